@@ -15,33 +15,36 @@ PROTOS := $(patsubst %,quorate/v1/%.proto,admin auth cluster common discovery el
 MODULE := quorate.invalid/quorate
 ARCHIVE := $(OUT)/dist/quorate-go-$(shell sed -n 's/^const Version = "\(.*\)"/\1/p' doc.go).tar.gz
 STUBS := internal/quoratev1
+MODULES := . quorategocron internal/frameworks
 
 # The version is part of each path, so a new pin installs the tool again.
 GEN_GO := $(OUT)/tools/google.golang.org/protobuf/cmd/protoc-gen-go@v1.36.11/protoc-gen-go
 GEN_GRPC := $(OUT)/tools/google.golang.org/grpc/cmd/protoc-gen-go-grpc@v1.6.2/protoc-gen-go-grpc
 STATICCHECK := $(OUT)/tools/honnef.co/go/tools/cmd/staticcheck@v0.7.0/staticcheck
 
-.PHONY: verify generate fresh-stubs test adapter package test-install test-released bench
+.PHONY: verify generate fresh-stubs test adapter package application test-install test-released bench
 
 verify: fresh-stubs $(STATICCHECK)
 	@diff -r $(OUT)/stubs/$(STUBS) $(STUBS) || { echo "the stubs are stale; run make -C sdk/go generate"; exit 1; }
 	@files=$$(gofmt -l .) && test -z "$$files" \
 		|| { echo "run gofmt -w on: $$files"; exit 1; }
-	go mod tidy -diff
-	go vet ./...
-	$(STATICCHECK) -checks all ./...
+	for module in $(MODULES); do \
+		(cd $$module && go mod tidy -diff && go vet ./... && $(STATICCHECK) -checks all ./...) || exit; done
 
 $(OUT)/tools/%:
 	GOBIN=$(@D) GOFLAGS='$(PLAIN)' go install $(*D)
 
 # The stubs name the version of protoc, which would make them differ between machines.
+# They get registries of their own: see doc.go beside them.
 fresh-stubs: $(GEN_GO) $(GEN_GRPC)
 	rm -rf $(OUT)/stubs && mkdir -p $(OUT)/stubs
 	protoc -I $(PROTO_DIR) --plugin=$(GEN_GO) --plugin=$(GEN_GRPC) \
 		--go_out=module=$(MODULE):$(OUT)/stubs --go-grpc_out=module=$(MODULE):$(OUT)/stubs $(PROTOS)
 	rm $(OUT)/stubs/$(STUBS)/cluster_grpc.pb.go
 	perl -ni -e 'print unless m{^//[-\s]+protoc\s+v}' $(OUT)/stubs/$(STUBS)/*.go
-	printf '// Package quoratev1 has the generated stubs of the API.\npackage quoratev1\n' >$(OUT)/stubs/$(STUBS)/doc.go
+	perl -pi -e 's/^\t\tFile: protoimpl.DescBuilder\{$$/TypeRegistry: &types,\n$$&\nFileRegistry: &files,/' $(OUT)/stubs/$(STUBS)/*.go
+	gofmt -w $(OUT)/stubs
+	cp $(STUBS)/doc.go $(OUT)/stubs/$(STUBS)
 
 generate: fresh-stubs
 	rm -rf $(STUBS) && mkdir -p internal && cp -R $(OUT)/stubs/$(STUBS) $(STUBS)
@@ -49,20 +52,29 @@ generate: fresh-stubs
 # The tests mostly wait, so more of them than cores can run at once. verify runs go vet.
 test:
 	go test -vet=off -count=1 -parallel 4 -timeout 5m . ./quoratetest
+	go test -C internal/frameworks -vet=off -count=1 -parallel 4 -timeout 5m .
 
 adapter:
 	go build -o $(OUT)/adapter ./internal/adapter
 
 package:
 	rm -rf $(OUT)/package $(OUT)/dist && mkdir -p $(OUT)/package/quorate-go $(OUT)/dist
-	cp -R *.go go.mod go.sum LICENSE README.md internal quoratetest $(OUT)/package/quorate-go
+	cp -R *.go go.mod go.sum LICENSE README.md examples internal quorategocron quoratekoanf quoratetest $(OUT)/package/quorate-go
 	tar -czf $(ARCHIVE) -C $(OUT)/package quorate-go
 
-test-install: package
-	./test-install.sh $(ARCHIVE)
+# Builds the example in a module of its own, from the archive. Go's build cache goes by contents, and skips what is unchanged.
+application: package
+	rm -rf $(OUT)/application/source && mkdir -p $(OUT)/application/source
+	cd $(OUT)/application/source && tar -xzf $(ARCHIVE) && cp quorate-go/examples/greeter/*.go quorate-go/go.mod quorate-go/go.sum . \
+		&& go mod edit -module app.invalid/greeter -require $(MODULE)@v0.0.0 -replace $(MODULE)=./quorate-go && go build -o ../run .
+
+test-install: package $(GEN_GO)
+	rm -rf $(OUT)/own-stubs && mkdir -p $(OUT)/own-stubs
+	protoc -I $(PROTO_DIR) --plugin=$(GEN_GO) --go_out=module=$(MODULE)/$(STUBS):$(OUT)/own-stubs quorate/v1/common.proto
+	./test-install.sh $(ARCHIVE) $(OUT)/own-stubs
 
 test-released:
-	mkdir -p $(OUT) && go doc -all . >$(OUT)/doc && go doc -all ./quoratetest >>$(OUT)/doc
+	mkdir -p $(OUT) && for package in . quoratetest quoratekoanf quorategocron; do go doc -C $$package -all . || exit; done >$(OUT)/doc
 	awk -f list-api.awk $(OUT)/doc >$(OUT)/go.txt
 	../../tests/released/compare $(OUT)/go.txt
 

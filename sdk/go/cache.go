@@ -3,11 +3,15 @@
 package quorate
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"iter"
 	"maps"
 	"slices"
 	"sync"
+
+	"google.golang.org/protobuf/proto"
 
 	pb "quorate.invalid/quorate/internal/quoratev1"
 )
@@ -17,12 +21,14 @@ type Tree struct {
 	keys     map[string]*KeyValue
 	revision int64
 	reloads  int
+	cluster  uint64
+	copied   *Error // Why the tree comes from a copy on disk. Nil for a tree from the cluster.
 }
 
 // Revision returns the revision of the store that the tree shows.
 func (t *Tree) Revision() int64 { return t.revision }
 
-// Reloads counts how often the cache has read the whole state again, after a compaction or a restore.
+// Reloads counts how often the cache has read the whole state again, after a compaction, a restore, or a start from a copy.
 // When the count rises, the revision may fall.
 func (t *Tree) Reloads() int { return t.reloads }
 
@@ -54,38 +60,137 @@ func (t *Tree) All() iter.Seq[KeyValue] {
 	}
 }
 
-// Cache holds a path and all paths below it. While the cluster is unreachable, it keeps the last state.
+// wire returns the form of the tree in a copy.
+func (t *Tree) wire() proto.Message {
+	state := &pb.RangeResponse{Header: &pb.Header{ClusterId: t.cluster, Revision: t.revision}}
+	for _, kv := range t.keys {
+		stored := &pb.KeyValue{
+			Key: []byte(kv.Key), Value: []byte(kv.Value), Version: kv.Version, LeaseId: kv.LeaseID,
+			CreateRevision: kv.CreateRevision, ModRevision: kv.ModRevision,
+		}
+		if !kv.Modified.IsZero() {
+			stored.ModifiedUnixMs = kv.Modified.UnixMilli()
+		}
+		state.Kvs = append(state.Kvs, stored)
+	}
+	return state
+}
+
+// readTree returns nil without a sound copy.
+func readTree(file *copyFile) *Tree {
+	var state pb.RangeResponse
+	if !file.read(&state) {
+		return nil
+	}
+	t := &Tree{keys: map[string]*KeyValue{}, revision: state.Header.GetRevision(), cluster: state.Header.GetClusterId()}
+	for _, kv := range state.Kvs {
+		t.keys[string(kv.Key)] = optionalKeyValue(kv)
+	}
+	return t
+}
+
+// Cache holds a path and all paths below it. During an outage or after a refusal, it keeps the last state and tries again.
+// See [Cache.Stale].
 type Cache struct {
 	client *Client
 	sub    subscription
+	file   *copyFile
 
 	mu       sync.Mutex
 	live     Tree                 // Its map changes in place.
 	frozen   map[string]*KeyValue // A copy of that map for snapshots, made on demand. Nil after a change.
 	changes  uint64
-	failure  *Error
+	failure  *Error // Why the cache has ended.
+	stale    *Error
+	refusal  *Error // The first one since the cache was up to date.
 	advanced signal
 }
 
 // Cache returns a cache of the subtree at path, once it is loaded. Close it when it is no longer needed.
+// With [WithCacheDir], it opens from its copy during an outage.
 func (c *Client) Cache(ctx context.Context, path string) (*Cache, error) {
-	cache, loaded := &Cache{client: c, live: Tree{reloads: -1}}, make(chan *Error, 1)
-	cache.sub = subscription{
+	cache := &Cache{client: c}
+	cache.file = c.copyFile(func() proto.Message { return cache.Snapshot().wire() }, "cache", path)
+	if err := cache.open(ctx, path, cache.file); err != nil {
+		return nil, err
+	}
+	cache.file.flush()
+	return cache, nil
+}
+
+func (c *Cache) open(ctx context.Context, path string, fallback *copyFile) error {
+	loaded := make(chan *Error, 1)
+	c.live.reloads = -1
+	c.sub = subscription{
 		key: path, scope: pb.WatchCreate_SUBTREE, snapshot: true, progressMs: progressIntervalMs,
+		survives: c.survives, caughtUp: c.caughtUp,
 		deliver: func(u update) bool {
-			cache.apply(u)
+			c.apply(u)
 			offer(loaded, nil)
 			return true
 		},
 		end: func(failure *Error) {
+			if c.survives(failure) {
+				c.client.spawn(c.watchAgain)
+				return
+			}
+			c.end(failure)
 			offer(loaded, failure)
-			cache.end(failure)
 		},
 	}
-	if err := c.watches.start(ctx, &cache.sub, loaded); err != nil {
-		return nil, err
+	err := c.client.watches.start(ctx, &c.sub, loaded, func(cause *Error) bool { return c.restore(readTree(fallback), cause) })
+	if err != nil {
+		c.Close()
 	}
-	return cache, nil
+	return err
+}
+
+// restore uses a copy, unless the cluster has answered meanwhile.
+func (c *Cache) restore(copied *Tree, cause *Error) bool {
+	// The hub ends a subscription under its lock, after it has asked whether the cache has a state.
+	c.client.watches.mu.Lock()
+	defer c.client.watches.mu.Unlock()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if copied != nil && c.changes == 0 && c.failure == nil {
+		copied.copied = cause
+		c.live, c.stale, c.changes = *copied, cause, 1
+	}
+	return c.changes > 0
+}
+
+// survives makes a cache that has a state stale.
+func (c *Cache) survives(failure *Error) bool {
+	c.mu.Lock()
+	survives := c.changes > 0 && !errors.Is(failure, ErrClosed)
+	isNews := survives && !failure.temporary && c.refusal == nil
+	if c.stale = failure; isNews {
+		c.refusal = failure
+	}
+	c.mu.Unlock()
+	if isNews {
+		c.client.logger.Warn("quorate: the cache is stale; trying again", "path", c.sub.key, "error", failure)
+	}
+	return survives
+}
+
+func (c *Cache) watchAgain() {
+	hub := &c.client.watches
+	if !c.client.sleep(c.client.closing, refusalPause) {
+		c.end(closedError("client"))
+	}
+	hub.mu.Lock()
+	defer hub.mu.Unlock()
+	if !errors.Is(c.Err(), ErrClosed) {
+		c.sub.wasRefused = true
+		hub.attach(&c.sub)
+	}
+}
+
+func (c *Cache) caughtUp() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.stale, c.refusal = nil, nil
 }
 
 func (c *Cache) apply(u update) {
@@ -94,6 +199,7 @@ func (c *Cache) apply(u update) {
 	if u.snapshot {
 		c.live.keys = make(map[string]*KeyValue, len(u.events))
 		c.live.reloads++
+		c.live.cluster, c.live.copied = c.sub.cluster, nil
 	}
 	for _, event := range u.events {
 		if kv := keyValue(event.Kv); event.Kind == pb.Event_DELETE {
@@ -105,8 +211,9 @@ func (c *Cache) apply(u update) {
 	if u.snapshot || len(u.events) > 0 {
 		c.frozen = nil
 		c.changes++
+		c.file.touch()
 	}
-	c.live.revision = u.revision
+	c.live.revision, c.stale, c.refusal = u.revision, nil, nil
 	c.advanced.fire()
 }
 
@@ -123,7 +230,9 @@ func (c *Cache) freeze() *Tree {
 	if c.frozen == nil {
 		c.frozen = maps.Clone(c.live.keys)
 	}
-	return &Tree{c.frozen, c.live.revision, c.live.reloads}
+	tree := c.live
+	tree.keys = c.frozen
+	return &tree
 }
 
 // Snapshot returns the present state. The first snapshot after a change copies the index of the keys.
@@ -156,7 +265,7 @@ func (c *Cache) await(ctx context.Context, isReady func() bool) (*Tree, error) {
 }
 
 // Snapshots yields the present state, and then the state after each change. A slow reader skips to the newest state.
-// The loop ends with ctx, or when the cache stops: see [Cache.Err].
+// The loop ends with ctx, or when the cache is closed.
 func (c *Cache) Snapshots(ctx context.Context) iter.Seq[*Tree] {
 	return func(yield func(*Tree) bool) {
 		var seen uint64
@@ -182,25 +291,37 @@ func (c *Cache) WaitUntil(ctx context.Context, revision int64) (*Tree, error) {
 		round, endRound := context.WithTimeout(ctx, pause)
 		tree, err := c.await(round, func() bool { return c.live.revision >= revision })
 		endRound()
-		if err == nil || ctx.Err() != nil || c.Err() != nil {
+		if err == nil || errors.Is(c.Err(), ErrClosed) {
 			return tree, err
+		}
+		if ctx.Err() != nil {
+			cause, _ := c.Stale().(*Error)
+			return nil, stopped(ctx, cause)
 		}
 		// The revision may have changed no key of the subtree.
 		c.client.watches.requestProgress(&c.sub)
 	}
 }
 
-// Err returns nil while the cache follows the cluster, or tries to. Otherwise it returns the cause, such as [ErrClosed]
-// or [ErrPermissionDenied].
+// Err returns [ErrClosed] for a closed cache, and a refusal such as [ErrPermissionDenied] while it lasts. Otherwise it
+// returns nil, also during an outage.
 func (c *Cache) Err() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.failure.orNil()
+	return cmp.Or(c.failure, c.refusal).orNil()
+}
+
+// Stale returns nil while the cache follows the cluster. Otherwise it returns why the state may be old.
+func (c *Cache) Stale() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return cmp.Or(c.failure, c.stale, c.client.monitor.outage.Load()).orNil()
 }
 
 // Close stops the updates. The last state stays readable. The result is always nil.
 func (c *Cache) Close() error {
-	c.client.watches.remove(&c.sub)
 	c.end(closedError("cache"))
+	c.client.watches.remove(&c.sub)
+	c.file.flush()
 	return nil
 }

@@ -9,6 +9,8 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
+
+	pb "quorate.invalid/quorate/internal/quoratev1"
 )
 
 const (
@@ -29,6 +31,7 @@ const (
 	reads           effect = iota
 	writesWithID           // A refusal can settle the outcome of earlier attempts.
 	writesWithoutID        // A refusal says nothing about earlier attempts. The request must be idempotent.
+	writesLarge            // Like writesWithID, but an attempt has all the time: a repetition would queue behind it on a thin link.
 )
 
 // request is one attempt of a call, or the whole life of one stream.
@@ -36,7 +39,11 @@ type request func(ctx context.Context, cn *conn) error
 
 func unary(method string, in, out any) request {
 	return func(ctx context.Context, cn *conn) error {
-		return cn.channel.Invoke(ctx, method, in, out, grpc.StaticMethod())
+		err := cn.channel.Invoke(ctx, method, in, out, grpc.StaticMethod())
+		if read, ok := in.(interface{ GetRead() *pb.ReadOptions }); err == nil && (!ok || !read.GetRead().GetSerializable()) {
+			cn.client.monitor.sawQuorum()
+		}
+		return err
 	}
 }
 
@@ -46,7 +53,11 @@ func (c *Client) attempt(ctx context.Context, do request) (failure *Error) {
 		return closedError("client")
 	}
 	cn := c.pool.take()
-	defer func() { c.pool.give(cn, failure) }()
+	defer func() {
+		if c.pool.give(cn, failure); failure != nil && failure.fault != faultNone {
+			c.monitor.failed(failure, false)
+		}
+	}()
 	token, failure := c.prepare(ctx, cn)
 	if failure != nil {
 		failure = failure.withOutcome(HappenedNo)
@@ -60,6 +71,7 @@ func (c *Client) attempt(ctx context.Context, do request) (failure *Error) {
 		ctx = metadata.NewOutgoingContext(ctx, nil)
 	}
 	err := do(ctx, cn)
+	cn.answered.Store(true)
 	if err == nil {
 		cn.quietTicks.Store(0)
 		return nil
@@ -103,13 +115,11 @@ func (c *Client) call(ctx context.Context, kind effect, do request) *Error {
 		pauses  = backoff{limit: callPauseMax}
 	)
 	for left := total; left > 0 && ctx.Err() == nil && c.alive.Err() == nil; left = time.Until(deadline) {
-		attemptCtx, cancel := context.WithTimeout(ctx, min(left, perAttempt))
-		failure := c.attempt(attemptCtx, do)
-		cancel()
+		failure := c.attemptWithin(ctx, kind, min(left, perAttempt), left, do)
 		if failure == nil {
 			return nil
 		}
-		settles := kind == writesWithID && failure.decisive
+		settles := kind != writesWithoutID && failure.decisive
 		if kind != reads && outcome != HappenedYes && (settles || failure.Happened != HappenedNo) {
 			outcome = failure.Happened
 		}
@@ -131,6 +141,27 @@ func (c *Client) call(ctx context.Context, kind effect, do request) *Error {
 		return closedError("client").withOutcome(outcome)
 	}
 	return stopped(ctx, last).withOutcome(outcome)
+}
+
+// attemptWithin gives an attempt its share of the call's time. A large request or answer may use all that is left.
+func (c *Client) attemptWithin(ctx context.Context, kind effect, share, left time.Duration, do request) *Error {
+	if kind == writesWithID || kind == writesWithoutID {
+		left = share
+	}
+	ctx, cancel := context.WithTimeout(ctx, left)
+	defer cancel()
+	if share == left {
+		return c.attempt(ctx, do)
+	}
+	brief, stop := c.untilStalled(ctx, share)
+	defer stop()
+	if kind == reads {
+		return c.attempt(brief, do)
+	}
+	if failure := c.attempt(brief, proveQuorum); failure != nil && failure.temporary {
+		return failure.withOutcome(HappenedNo)
+	}
+	return c.attempt(ctx, do)
 }
 
 func (c *Client) read(ctx context.Context, method string, in, out any) error {

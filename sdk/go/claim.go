@@ -14,7 +14,8 @@ const defaultLockTTL = 10 * time.Second
 
 // claim is a request for a lock or a leadership.
 type claim struct {
-	label string
+	name, label string
+	id          uint64
 	// ask makes one attempt. waitMs is 0 for a wait without a limit.
 	ask func(ctx context.Context, cn *conn, ttlMs, waitMs uint64) (*pb.AcquireResponse, error)
 	// withdraw leaves the queue, or releases a grant whose answer was lost.
@@ -28,6 +29,9 @@ func (c *Client) acquire(ctx context.Context, g *Guard, cl claim, o *options) er
 	}
 	if ctx.Err() != nil {
 		return stopped(ctx, nil)
+	}
+	if err := c.refuseNested(ctx, cl.name, o); err != nil {
+		return err
 	}
 	if err := c.addHolding(); err != nil {
 		return err
@@ -53,19 +57,25 @@ func (c *Client) acquire(ctx context.Context, g *Guard, cl claim, o *options) er
 		}
 		return failure.withOutcome(HappenedNo)
 	}
-	g.key, g.token = string(granted.Key), granted.Token
-	g.client, g.ttl, g.ownsKey = c, ttl, true
-	if err := g.begin(ctx, granted.LeaseId, requested, cl.label, ErrLockLost); err != nil {
+	c.monitor.sawQuorum()
+	h := &hold{name: cl.name, owner: o.owner, mode: o.mode, key: string(granted.Key), token: granted.Token}
+	h.client, h.ttl, h.ownsKey = c, ttl, true
+	if h.delayID = granted.DelayLeaseId; h.delayID != 0 {
+		h.release = &pb.ReleaseRequest{Name: []byte(cl.name), AcquireId: cl.id, Token: h.token}
+	}
+	if err := h.begin(ctx, granted.LeaseId, requested, cl.label, ErrLockLost); err != nil {
 		return err
 	}
-	g.watchKey(granted.Header)
+	h.watchKey(granted.Header)
+	h.guards.Store(1)
+	g.open(h)
 	return nil
 }
 
 // awaitGrant repeats ask until the grant, a refusal or the limit. The outcome of an error says whether a claim may exist.
 func (c *Client) awaitGrant(ctx context.Context, limit *time.Duration, ask request) *Error {
 	// The attempts have no deadline, because a member removes a waiter whose deadline is near.
-	waiting, cancel := context.WithCancel(c.closing)
+	waiting, cancel := context.WithCancel(c.stopping)
 	defer cancel()
 	defer context.AfterFunc(ctx, cancel)()
 
@@ -106,7 +116,7 @@ func (c *Client) awaitGrant(ctx context.Context, limit *time.Duration, ask reque
 			c.sleep(waiting, pause)
 		}
 	}
-	if c.closing.Err() != nil {
+	if c.stopping.Err() != nil {
 		return closedError("client").withOutcome(outcome)
 	}
 	return stopped(ctx, last).withOutcome(outcome)

@@ -7,6 +7,7 @@ import (
 	"context"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -20,32 +21,48 @@ type Client struct {
 	ids     *writeIDs
 	keeper  keeper
 	watches watchHub
+	monitor monitor
+	owned   sync.Map // The *ownedHold of each ownerKey.
 
-	// Close has two phases. First closing ends, and holdings are given back. Then alive ends, and the connections too.
-	closing, alive     context.Context
-	beginClose, finish context.CancelFunc
-	closeOnce          sync.Once
-	mu                 sync.Mutex     // Orders additions to the wait groups before the waits of Close.
-	holdings           sync.WaitGroup // The locks, leases and registrations that exist in the cluster, or may.
-	goroutines         sync.WaitGroup
+	shutdownWait time.Duration
+	cacheDir     string
+	copyFailed   atomic.Bool
+	progressed   atomic.Pointer[time.Time] // When a part of a large answer last arrived.
+
+	// Close ends these in order: jobs, waits and registrations; guards; holdings and streams; connections.
+	stopping, working, closing, alive       context.Context
+	stop, signalHolders, beginClose, finish context.CancelFunc
+	patient                                 context.Context // Ends if Close meets an outage.
+	hurry                                   context.CancelFunc
+	closeOnce                               sync.Once
+
+	mu                   sync.Mutex     // Guards the counters, and orders additions to the wait groups before the waits of Close.
+	holdings             sync.WaitGroup // The locks, leases and registrations that exist in the cluster, or may.
+	goroutines           sync.WaitGroup
+	registrations, works int
+	counted              signal
 }
 
 // Connect returns a client that has reached a member, and has logged in if it has a user.
+// With [WithCacheDir], an outage is no error: the client then begins as [ClientInterrupted].
 func Connect(ctx context.Context, opts ...ClientOption) (*Client, error) {
 	c, err := New(opts...)
 	if err != nil {
 		return nil, err
 	}
 	if failure := c.call(ctx, reads, func(context.Context, *conn) error { return nil }); failure != nil {
-		c.Close()
-		return nil, failure
+		if c.cacheDir == "" || !isOutage(failure) {
+			c.Close()
+			return nil, failure
+		}
+		c.monitor.failed(failure, true)
 	}
 	return c, nil
 }
 
 // New is like [Connect], but the client connects at its first call. So a program can start while the cluster is down.
 func New(opts ...ClientOption) (*Client, error) {
-	s := &settings{given: map[string]string{}}
+	s := &settings{given: map[string]string{}, shutdownWait: defaultShutdownWait}
 	for _, opt := range opts {
 		opt(s)
 	}
@@ -53,7 +70,7 @@ func New(opts ...ClientOption) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &Client{logger: cmp.Or(s.logger, slog.Default()), ids: newWriteIDs()}
+	c := &Client{logger: cmp.Or(s.logger, slog.Default()), ids: newWriteIDs(), shutdownWait: s.shutdownWait, cacheDir: s.path("CACHE_DIR")}
 	if c.timeout, err = s.timeout(); err != nil {
 		return nil, err
 	}
@@ -65,25 +82,14 @@ func New(opts ...ClientOption) (*Client, error) {
 	}
 	c.pool.init(c, addresses)
 	c.keeper.client, c.keeper.leases = c, map[int64]*renewal{}
-	c.watches.client = c
+	c.watches.client, c.monitor.client = c, c
+	c.monitor.states.add(ClientConnected)
 	c.alive, c.finish = context.WithCancel(context.Background())
 	c.closing, c.beginClose = context.WithCancel(c.alive)
+	c.patient, c.hurry = context.WithCancel(c.alive)
+	c.working, c.signalHolders = context.WithCancel(c.closing)
+	c.stopping, c.stop = context.WithCancel(c.working)
 	return c, nil
-}
-
-// Close releases the client's locks, revokes its leases and removes its instances. It waits for the cluster at most for
-// the timeout of a call; the rest then expires. Running calls fail with [ErrClosed], and all goroutines of the client
-// end. The result is always nil.
-func (c *Client) Close() error {
-	c.closeOnce.Do(func() {
-		c.locked(c.beginClose)
-		limit := time.AfterFunc(c.timeout, func() { c.locked(c.finish) })
-		c.holdings.Wait()
-		limit.Stop()
-		c.locked(c.finish)
-		c.goroutines.Wait()
-	})
-	return nil
 }
 
 func (c *Client) locked(f func()) {
@@ -107,7 +113,7 @@ func (c *Client) spawn(f func()) {
 func (c *Client) addHolding() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.closing.Err() != nil {
+	if c.stopping.Err() != nil {
 		return closedError("client")
 	}
 	c.holdings.Add(1)
@@ -139,17 +145,39 @@ func (c *Client) sleep(ctx context.Context, d time.Duration) bool {
 	return ctx.Err() == nil && c.alive.Err() == nil
 }
 
-// awaitStart waits for the first answer to a stream. last returns the latest failure, or nil.
-func (c *Client) awaitStart(ctx context.Context, limit time.Duration, started <-chan *Error, last func() *Error) error {
+// awaitStart waits for the first answer to a stream, until over is closed. last returns the latest failure, or nil.
+func (c *Client) awaitStart(ctx context.Context, over <-chan struct{}, started <-chan *Error, last func() *Error) error {
 	select {
 	case failure := <-started:
 		return failure.orNil()
 	case <-c.closing.Done():
 		return closedError("client")
-	case <-ctx.Done():
-	case <-time.After(limit):
+	case <-over:
 	}
 	return stopped(ctx, last())
+}
+
+func (c *Client) noteProgress() {
+	now := time.Now()
+	c.progressed.Store(&now)
+}
+
+// untilStalled returns a context that ends with errLate after limit without progress. On a thin link, all answers queue
+// behind a large one, so the progress of any large answer counts.
+func (c *Client) untilStalled(ctx context.Context, limit time.Duration) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	timer := time.AfterFunc(limit, func() {
+		defer cancel(errLate)
+		for at := c.progressed.Load(); at != nil && time.Since(*at) < limit; at = c.progressed.Load() {
+			if !c.sleep(ctx, limit-time.Since(*at)) {
+				return
+			}
+		}
+	})
+	return ctx, func() {
+		timer.Stop()
+		cancel(nil)
+	}
 }
 
 // offer sends value unless the buffer of ch is full.

@@ -37,6 +37,10 @@ const (
 	silentTicks = 11
 	// A tick with this many received bytes is not silence: a large message may be arriving on a slow link.
 	busyTickBytes = 16 << 10
+	// This many bytes in a tick without a whole answer are a part of a large one. That is 32 kbit/s.
+	partialTickBytes = 1 << 10
+	// An idle message has at most this size with its frame and TLS record. It is no part of an answer.
+	idleMessageBytes = 64
 )
 
 // errLate is the cause with which a stream is cancelled to move to another member.
@@ -58,6 +62,8 @@ type conn struct {
 	connected atomic.Bool
 
 	received   atomic.Int64 // Bytes since the last tick.
+	answered   atomic.Bool  // A whole answer has arrived since the last tick.
+	uploads    atomic.Int32 // Large writes in flight. A request for the status would queue behind them.
 	quietTicks atomic.Int32
 	streams    sync.Map // The set of open *stream.
 }
@@ -91,6 +97,7 @@ func (cn *conn) run() {
 		cn.client.pool.report(cn, cn.failure)
 	}
 	cancel()
+	cn.received.Store(0) // The certificates are no part of an answer.
 	cn.connected.Store(err == nil)
 	close(cn.ready)
 	if err == nil {
@@ -151,7 +158,18 @@ func (cn *conn) watchdog() {
 			return
 		case <-ticker.C:
 		}
-		if cn.received.Swap(0) >= busyTickBytes || !cn.client.pool.inUse(cn) {
+		received := cn.received.Swap(0)
+		isPartial := !cn.answered.Swap(false) && received >= partialTickBytes
+		if isPartial {
+			cn.client.noteProgress()
+			for each := range cn.streams.Range {
+				each.(*stream).quietTicks.Store(0)
+			}
+		}
+		if cn.uploads.Load() > 0 {
+			cn.quietTicks.Store(0)
+		}
+		if isPartial || received >= busyTickBytes || !cn.client.pool.inUse(cn) {
 			cn.quietTicks.Store(0)
 			continue
 		}

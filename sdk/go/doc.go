@@ -7,7 +7,7 @@
 // All types are safe for concurrent use. A context limits the call that takes it, and not the life of the result: a
 // guard, lease, watch, cache, service or registration lasts until its Close, or that of the client.
 //
-// Keys and values are strings, which may hold any bytes. Every error is or wraps an [*Error].
+// Keys and values are strings, which may hold any bytes. Every error of the client is or wraps an [*Error].
 package quorate
 
 // Version is the version of this library.

@@ -219,8 +219,9 @@ func fromDetail(detail *pb.ErrorDetail, message string) *Error {
 // fromStatus converts the error of a gRPC call to address.
 func fromStatus(err error, address string) *Error {
 	s := status.Convert(err)
-	for _, each := range s.Details() {
-		if detail, ok := each.(*pb.ErrorDetail); ok && detail.Kind != pb.ErrorDetail_KIND_UNSPECIFIED {
+	// Details would look in the global registry, which has the stubs of the program or none.
+	for _, each := range s.Proto().GetDetails() {
+		if detail := new(pb.ErrorDetail); each.UnmarshalTo(detail) == nil && detail.Kind != pb.ErrorDetail_KIND_UNSPECIFIED {
 			return fromDetail(detail, s.Message())
 		}
 	}

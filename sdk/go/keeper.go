@@ -39,14 +39,15 @@ type keeper struct {
 
 // renewal keeps one lease alive.
 type renewal struct {
-	keeper *keeper
-	id     int64
-	ttl    time.Duration
-	label  string // The lease or lock, for messages.
-	reason Reason // Of the error after a loss.
-	ctx    context.Context
-	end    context.CancelCauseFunc
-	proven chan struct{} // Closed when confirmed is a true send time.
+	keeper  *keeper
+	id      int64
+	delayID int64 // The lease of a lock delay, or 0. It is renewed with this one, so it ends one delay later.
+	ttl     time.Duration
+	label   string // The lease or lock, for messages.
+	reason  Reason // Of the error after a loss.
+	ctx     context.Context
+	end     context.CancelCauseFunc
+	proven  chan struct{} // Closed when confirmed is a true send time.
 
 	unproven  bool
 	confirmed time.Time // When the last confirmed request was sent.
@@ -55,8 +56,8 @@ type renewal struct {
 }
 
 // keep starts to renew a lease that was granted just now, and first requested at the given time.
-func (k *keeper) keep(id int64, ttl time.Duration, requested time.Time, label string, reason Reason) *renewal {
-	r := &renewal{keeper: k, id: id, ttl: ttl, label: label, reason: reason, confirmed: requested}
+func (k *keeper) keep(id, delayID int64, ttl time.Duration, requested time.Time, label string, reason Reason) *renewal {
+	r := &renewal{keeper: k, id: id, delayID: delayID, ttl: ttl, label: label, reason: reason, confirmed: requested}
 	r.ctx, r.end = context.WithCancelCause(context.Background())
 	r.proven = make(chan struct{})
 	// After a long wait, only a renewal shows how long the lease will last.
@@ -82,7 +83,7 @@ func (r *renewal) awaitProof(ctx context.Context) error {
 	select {
 	case <-r.proven:
 	case <-r.ctx.Done():
-	case <-r.keeper.client.closing.Done():
+	case <-r.keeper.client.stopping.Done():
 		return closedError("client")
 	case <-ctx.Done():
 		return stopped(ctx, nil)
@@ -115,6 +116,9 @@ func (r *renewal) ask() {
 	k := r.keeper
 	r.asked = time.Now()
 	if k.stream != nil {
+		if r.delayID != 0 {
+			k.stream.send(&pb.KeepAliveRequest{LeaseId: r.delayID})
+		}
 		k.stream.send(&pb.KeepAliveRequest{LeaseId: r.id})
 	} else if !k.running {
 		k.running = true
@@ -163,10 +167,14 @@ func (r *renewal) release() error {
 	if !r.isHeld() {
 		return context.Cause(r.ctx)
 	}
-	released := newError(Reacquire, r.reason, "%s was released", r.label)
-	released.causes = []error{ErrClosed}
-	r.stop(released)
+	r.stop(r.endedError("was released"))
 	return nil
+}
+
+func (r *renewal) endedError(how string) *Error {
+	ended := newError(Reacquire, r.reason, "%s %s", r.label, how)
+	ended.causes = []error{ErrClosed}
+	return ended
 }
 
 // run keeps a stream open. It returns when a stream ends and the client has no leases.
@@ -226,6 +234,7 @@ func (k *keeper) serve(ctx context.Context, cn *conn, pauses *backoff) error {
 		}
 		pauses.failures = 0
 		k.answered(&answer)
+		k.client.monitor.sawQuorum()
 	}
 }
 

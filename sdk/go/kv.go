@@ -7,6 +7,8 @@ import (
 	"iter"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	pb "quorate.invalid/quorate/internal/quoratev1"
 )
 
@@ -124,7 +126,7 @@ func (c *Client) Move(ctx context.Context, from, to string, opts ...CopyOption) 
 	return WriteResult{Revision: out.Header.GetRevision(), Count: out.Moved}, nil
 }
 
-func (c *Client) writeKeys(ctx context.Context, o *options, method string, in any, slot **pb.WriteId, out writeResponse) error {
+func (c *Client) writeKeys(ctx context.Context, o *options, method string, in proto.Message, slot **pb.WriteId, out writeResponse) error {
 	if o.err != nil {
 		return o.err
 	}

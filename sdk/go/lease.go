@@ -5,6 +5,7 @@ package quorate
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	pb "quorate.invalid/quorate/internal/quoratev1"
@@ -15,7 +16,12 @@ type holding struct {
 	client  *Client
 	renewal *renewal
 	ttl     time.Duration
-	ownsKey bool // The lease is that of a lock, so a revoke that deletes nothing shows a loss.
+	ownsKey bool         // The lease is that of a lock, so a revoke that deletes nothing shows a loss.
+	works   atomic.Int32 // The works that run under the lock.
+
+	// A lock with a delay has a second lease. Only a release ends that lease early, and never after a loss.
+	delayID int64
+	release *pb.ReleaseRequest
 
 	mu         sync.Mutex
 	unregister func() bool
@@ -26,10 +32,10 @@ type holding struct {
 // begin starts the renewals. After an error, the lease is revoked in the background.
 func (h *holding) begin(ctx context.Context, id int64, requested time.Time, label string, reason Reason) error {
 	c := h.client
-	h.renewal = c.keeper.keep(id, h.ttl, requested, label, reason)
+	h.renewal = c.keeper.keep(id, h.delayID, h.ttl, requested, label, reason)
 	if err := h.renewal.awaitProof(ctx); err != nil {
 		_ = h.renewal.release() // err says more.
-		h.revokeLater()
+		h.endLater(h.free)
 		return err
 	}
 	h.mu.Lock()
@@ -45,21 +51,27 @@ func (h *holding) close(byClient bool) error {
 	if !h.closed {
 		h.closed = true
 		h.unregister()
-		if h.result = h.giveBack(); byClient {
+		if h.result = h.giveBack(byClient); byClient {
 			h.result = h.renewal.check()
 		}
 	}
 	return h.result
 }
 
-func (h *holding) giveBack() error {
-	if lost := h.renewal.release(); lost != nil {
-		h.revokeLater()
+func (h *holding) giveBack(byClient bool) error {
+	lost := h.renewal.release()
+	if byClient && h.works.Load() > 0 {
+		h.client.logger.Warn("quorate: the work still runs, so its lock ends by its TTL", "lock", h.renewal.label)
+		h.client.holdings.Done()
 		return lost
 	}
-	deleted, failure := h.revoke(h.client.alive)
+	if lost != nil {
+		h.endLater(h.revoke)
+		return lost
+	}
+	deleted, failure := h.free(h.client.alive)
 	if failure != nil && failure.Reason != ErrLeaseNotFound {
-		h.revokeLater()
+		h.endLater(h.free)
 		return failure
 	}
 	h.client.holdings.Done()
@@ -72,15 +84,43 @@ func (h *holding) giveBack() error {
 	return nil
 }
 
-func (h *holding) revoke(ctx context.Context) (deleted int64, failure *Error) {
-	in, out := &pb.RevokeRequest{LeaseId: h.renewal.id}, new(pb.RevokeResponse)
-	failure = h.client.write(ctx, nil, pb.Lease_Revoke_FullMethodName, in, &in.Id, out)
-	return out.Deleted, h.client.withoutWriteID(failure)
+// free ends the holding without a lock delay.
+func (h *holding) free(ctx context.Context) (deleted int64, failure *Error) {
+	if h.delayID == 0 {
+		return h.revoke(ctx)
+	}
+	c, out, attempts := h.client, new(pb.ReleaseResponse), 0
+	failure = c.call(ctx, writesWithoutID, func(ctx context.Context, cn *conn) error {
+		attempts++
+		return unary(pb.Lock_Release_FullMethodName, h.release, out)(ctx, cn)
+	})
+	if failure != nil {
+		return 0, failure
+	}
+	// The lock is free. If a revoke fails, an empty lease expires.
+	if _, _ = h.revoke(ctx); out.Released {
+		_, _ = c.revoke(ctx, h.delayID)
+	}
+	// An attempt whose answer was lost may have released the lock.
+	if out.Released || attempts > 1 {
+		return 1, nil
+	}
+	return 0, nil
 }
 
-func (h *holding) revokeLater() {
+func (h *holding) revoke(ctx context.Context) (deleted int64, failure *Error) {
+	return h.client.revoke(ctx, h.renewal.id)
+}
+
+func (c *Client) revoke(ctx context.Context, id int64) (deleted int64, failure *Error) {
+	in, out := &pb.RevokeRequest{LeaseId: id}, new(pb.RevokeResponse)
+	failure = c.write(ctx, nil, pb.Lease_Revoke_FullMethodName, in, &in.Id, out)
+	return out.Deleted, c.withoutWriteID(failure)
+}
+
+func (h *holding) endLater(end func(context.Context) (int64, *Error)) {
 	h.client.dropHolding(h.ttl, func(ctx context.Context) *Error {
-		_, failure := h.revoke(ctx)
+		_, failure := end(ctx)
 		return failure
 	})
 }

@@ -5,6 +5,8 @@ package quorate
 import (
 	"context"
 	"errors"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	pb "quorate.invalid/quorate/internal/quoratev1"
@@ -24,19 +26,59 @@ const (
 // A process can be paused between a check and its next step. So write keys with [Guard.Put] or [Fenced], and let other
 // stores check [Guard.Token].
 type Guard struct {
+	*hold
+	ctx    context.Context
+	cancel context.CancelCauseFunc
+	leave  func() error
+}
+
+// hold is a granted lock. It has several guards only if it is reentrant.
+type hold struct {
 	holding
-	key   string
-	token int64
+	name, owner string
+	mode        pb.LockMode
+	key         string
+	token       int64
+	guards      atomic.Int32
+}
+
+// open makes g a guard of h, which has counted it.
+func (g *Guard) open(h *hold) {
+	g.hold = h
+	g.ctx, g.cancel = context.WithCancelCause(h.renewal.ctx)
+	unregister := context.AfterFunc(h.client.working, func() { _ = g.Check() })
+	g.leave = sync.OnceValue(func() (err error) {
+		unregister()
+		lost := g.Check()
+		g.cancel(h.renewal.endedError("was released"))
+		if h.guards.Add(-1) == 0 {
+			err = h.close(false)
+		}
+		if lost != nil {
+			return lost
+		}
+		return err
+	})
 }
 
 // Lock waits until the caller holds the lock, which is exclusive by default. Waiters are served in order.
-// Do not use names below other locks, such as "a/b" beside "a". A lock is not re-entrant.
+// Do not use names below other locks, such as "a/b" beside "a".
+//
+// Inside the work of [Client.WithLock] for the same name, Lock fails with [ErrLockConflict], unless it is [Reentrant].
 func (c *Client) Lock(ctx context.Context, name string, opts ...LockOption) (*Guard, error) {
-	o, id, g := collect(opts), randomID(), new(Guard)
+	o := collect(opts)
+	if o.reentrant && o.err == nil && ctx.Err() == nil {
+		return c.lockReentrant(ctx, name, o)
+	}
+	return c.lock(ctx, name, o)
+}
+
+func (c *Client) lock(ctx context.Context, name string, o *options) (*Guard, error) {
+	id, g := randomID(), new(Guard)
 	ask := func(ctx context.Context, cn *conn, ttlMs, waitMs uint64) (*pb.AcquireResponse, error) {
 		in := &pb.AcquireRequest{
 			Name: []byte(name), AcquireId: id, TtlMs: ttlMs, WaitMs: waitMs,
-			Mode: o.mode, Permits: uint32(o.permits), Owner: o.owner,
+			Mode: o.mode, Permits: uint32(o.permits), Owner: o.owner, LockDelayMs: uint64(o.delay.Milliseconds()),
 		}
 		if o.wait != nil && *o.wait <= 0 {
 			in.TryOnly, in.WaitMs = true, 0
@@ -44,7 +86,7 @@ func (c *Client) Lock(ctx context.Context, name string, opts ...LockOption) (*Gu
 		return pb.NewLockClient(cn.channel).Acquire(ctx, in)
 	}
 	withdraw := unary(pb.Lock_Release_FullMethodName, &pb.ReleaseRequest{Name: []byte(name), AcquireId: id}, new(pb.ReleaseResponse))
-	if err := c.acquire(ctx, g, claim{"lock " + name, ask, withdraw}, o); err != nil {
+	if err := c.acquire(ctx, g, claim{name, "lock " + name, id, ask, withdraw}, o); err != nil {
 		return nil, err
 	}
 	return g, nil
@@ -64,6 +106,7 @@ func (c *Client) WithLock(ctx context.Context, name string, work func(context.Co
 	return g.scope(ctx, func(ctx context.Context) error { return work(ctx, g) })
 }
 
+// scope runs work, and closes the guard. worksOnStack looks for its name.
 func (g *Guard) scope(ctx context.Context, work func(context.Context) error) (err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -73,7 +116,7 @@ func (g *Guard) scope(ctx context.Context, work func(context.Context) error) (er
 		if released := g.Close(); errors.Is(released, ErrLockLost) {
 			loss = released
 		} else if released != nil {
-			g.client.logger.Warn("quorate: the release was not confirmed", "lock", g.renewal.label, "error", released)
+			g.client.logger.Log(ctx, g.client.levelOf(released), "quorate: the release was not confirmed", "lock", g.renewal.label, "error", released)
 		}
 		// The error of work comes first, because errors.As must find a write whose outcome is unknown.
 		if err == nil {
@@ -82,7 +125,15 @@ func (g *Guard) scope(ctx context.Context, work func(context.Context) error) (er
 			err = errors.Join(err, loss)
 		}
 	}()
-	return work(ctx)
+	// The work is counted before the check. So Client.Close either waits for it, or it does not begin.
+	g.client.count(&g.client.works, 1)
+	defer g.client.count(&g.client.works, -1)
+	g.works.Add(1)
+	defer g.works.Add(-1)
+	if err := g.Check(); err != nil {
+		return err
+	}
+	return work(context.WithValue(ctx, scopeKey{g.client, g.name}, lockScope{g, ctx.Done()}))
 }
 
 // Token returns the fencing token, which is larger than those of all earlier holders. Send it with each write to the
@@ -92,12 +143,18 @@ func (g *Guard) Token() int64 { return g.token }
 // Key returns the key that exists as long as the hold.
 func (g *Guard) Key() string { return g.key }
 
-// Check returns [ErrLockLost] if the lock is lost or released. It reads the clock, and asks no member.
-func (g *Guard) Check() error { return g.renewal.check() }
+// Check returns [ErrLockLost] if the lock is lost or released, or the client is closing.
+// It reads the clock, and asks no member.
+func (g *Guard) Check() error {
+	if g.renewal.check() == nil && g.client.working.Err() != nil {
+		g.cancel(g.renewal.endedError("ends, because the client is closing"))
+	}
+	return context.Cause(g.ctx)
+}
 
 // Context ends when the lock is lost or released. [context.Cause] then returns the error of [Guard.Check], which after a
 // release also matches [ErrClosed].
-func (g *Guard) Context() context.Context { return g.renewal.ctx }
+func (g *Guard) Context() context.Context { return g.ctx }
 
 // Put is [Client.Put] with [Fenced].
 func (g *Guard) Put(ctx context.Context, key, value string, opts ...PutOption) error {
@@ -118,7 +175,7 @@ func (g *Guard) Txn(ctx context.Context, txn Txn, opts ...TxnOption) (TxnResult,
 
 // Close releases the lock. It returns [ErrLockLost] if the lock was lost before, or if [Client.Close] has released it.
 // After another error, the client keeps trying in the background. Later calls return the same result.
-func (g *Guard) Close() error { return g.close(false) }
+func (g *Guard) Close() error { return g.leave() }
 
 func (g *Guard) wire() *pb.Fence {
 	if g == nil {
@@ -128,35 +185,35 @@ func (g *Guard) wire() *pb.Fence {
 }
 
 // watchKey reports the deletion of the guard's key as a loss.
-func (g *Guard) watchKey(granted *pb.Header) {
-	c := g.client
+func (h *hold) watchKey(granted *pb.Header) {
+	c := h.client
 	c.spawn(func() {
 		ended := make(chan *Error, 1)
 		sub := &subscription{
-			key: g.key, snapshot: true, cluster: granted.GetClusterId(),
-			next: max(granted.GetRevision(), g.token) + 1, seen: granted.GetRevision(),
-			deliver: g.keyChanged, end: func(failure *Error) { offer(ended, failure) },
+			key: h.key, snapshot: true, cluster: granted.GetClusterId(),
+			next: max(granted.GetRevision(), h.token) + 1, seen: granted.GetRevision(),
+			deliver: h.keyChanged, end: func(failure *Error) { offer(ended, failure) },
 		}
 		defer c.watches.remove(sub)
 		// If the right to read the key is missing, the lease and the fence still protect the holder.
-		for pause := unwatchedTime; c.sleep(g.Context(), pause); pause = refusalPause {
+		for pause := unwatchedTime; c.sleep(h.renewal.ctx, pause); pause = refusalPause {
 			c.watches.add(sub)
 			select {
 			case failure := <-ended:
-				c.logger.Debug("quorate: cannot watch the key of a lock", "key", g.key, "error", failure)
-			case <-g.Context().Done():
+				c.logger.Debug("quorate: cannot watch the key of a lock", "key", h.key, "error", failure)
+			case <-h.renewal.ctx.Done():
 			}
 		}
 	})
 }
 
-func (g *Guard) keyChanged(u update) (more bool) {
+func (h *hold) keyChanged(u update) (more bool) {
 	deleted := u.snapshot && len(u.events) == 0
 	for _, event := range u.events {
-		deleted = deleted || event.Kind == pb.Event_DELETE || event.Kv.GetCreateRevision() != g.token
+		deleted = deleted || event.Kind == pb.Event_DELETE || event.Kv.GetCreateRevision() != h.token
 	}
 	if deleted {
-		g.renewal.lose(keyDeleted)
+		h.renewal.lose(keyDeleted)
 	}
 	return true
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"testing"
+	"time"
 
 	"quorate.invalid/quorate"
 )
@@ -52,7 +53,8 @@ func TestUnnoticedLossIsReported(t *testing.T) {
 
 func TestClosingTheClientIsALoss(t *testing.T) {
 	t.Parallel()
-	ctx, q := connect(t)
+	// Close must not wait for the work that calls it.
+	ctx, q := t.Context(), shared.Connect(t, quorate.WithTimeout(patience), quorate.WithShutdownWait(time.Hour))
 	err := q.WithLock(ctx, "closing", func(held context.Context, _ *quorate.Guard) error {
 		q.Close()
 		<-held.Done()
@@ -88,4 +90,40 @@ func TestShortestWaitWinsAFreeElection(t *testing.T) {
 	leadership := must(q.Campaign(ctx, "free", "first", quorate.Wait(0), quorate.TTL(patience)))
 	wantError(t, errorOf(q.Campaign(ctx, "free", "second", quorate.Wait(0))), quorate.ErrLockBusy)
 	wantEqual(t, "the leader", *must(q.Leader(ctx, "free")), quorate.Leader{Term: leadership.Token(), Value: "first"})
+}
+
+func TestNestedLockFailsOrJoins(t *testing.T) {
+	t.Parallel()
+	ctx, q := connect(t)
+	later := make(chan error)
+	err := q.WithLock(ctx, "nested", func(held context.Context, outer *quorate.Guard) error {
+		derived, cancel := context.WithCancel(held)
+		defer cancel()
+		wantError(t, errorOf(q.Lock(derived, "nested")), quorate.ErrLockConflict)
+		wantError(t, errorOf(q.Lock(held, "nested", quorate.Reentrant(), quorate.Shared())), quorate.ErrLockConflict)
+		inner := must(q.Lock(held, "nested", quorate.Reentrant()))
+		wantEqual(t, "the token", inner.Token(), outer.Token())
+		wantEqual(t, "the inner Close", inner.Close(), nil)
+
+		go func() { later <- errorOf(q.Lock(context.WithoutCancel(held), "nested", quorate.TTL(patience))) }()
+		eventually(ctx, t, "a detached goroutine waits", func() bool { return countKeys(ctx, q, "nested/") == 2 })
+		return outer.Put(held, "/nested", "")
+	}, quorate.TTL(patience))
+	wantEqual(t, "the work", err, nil)
+	wantEqual(t, "the detached goroutine", <-later, nil)
+}
+
+func TestWaitingCallsOfOneOwnerJoin(t *testing.T) {
+	t.Parallel()
+	ctx, q := connect(t)
+	rival, tokens := must(q.Lock(ctx, "owned", quorate.TTL(patience))), make(chan int64)
+	for range 2 {
+		go func() {
+			tokens <- must(q.Lock(ctx, "owned", quorate.Reentrant(), quorate.Owner("a"), quorate.TTL(patience))).Token()
+		}()
+	}
+	eventually(ctx, t, "the owner waits", func() bool { return countKeys(ctx, q, "owned/") == 2 })
+	wantError(t, errorOf(q.Lock(ctx, "owned", quorate.Reentrant(), quorate.Owner("a"), quorate.Wait(0))), quorate.ErrLockBusy)
+	rival.Close()
+	wantEqual(t, "the tokens", <-tokens, <-tokens)
 }

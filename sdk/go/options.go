@@ -26,6 +26,9 @@ type options struct {
 	permits int
 	wait    *time.Duration
 	owner   string
+	delay   time.Duration
+
+	reentrant, atLeastOnce, background bool
 
 	tags     []string
 	zone     string
@@ -77,6 +80,11 @@ type (
 		anyOption
 		forCampaign()
 	}
+	// A JobOption changes [Client.Once] or [Client.Every].
+	JobOption interface {
+		anyOption
+		forJob()
+	}
 	// A RegisterOption changes [Client.Register].
 	RegisterOption interface {
 		anyOption
@@ -105,6 +113,7 @@ func (option) forCopy()           {}
 func (option) forWatch()          {}
 func (option) forLock()           {}
 func (option) forCampaign()       {}
+func (option) forJob()            {}
 func (option) forRegister()       {}
 func (option) forService()        {}
 
@@ -205,6 +214,7 @@ func TTL(ttl time.Duration) interface {
 	PutOption
 	LockOption
 	CampaignOption
+	JobOption
 	RegisterOption
 } {
 	return option(func(o *options) {
@@ -218,6 +228,7 @@ func TTL(ttl time.Duration) interface {
 func Wait(limit time.Duration) interface {
 	LockOption
 	CampaignOption
+	JobOption
 } {
 	return option(func(o *options) { o.wait = &limit })
 }
@@ -239,8 +250,27 @@ func Permits(n int) LockOption {
 	})
 }
 
-// Owner names the holder for operators who inspect the lock.
+// Owner names the holder for operators who inspect the lock, and for [Reentrant].
 func Owner(name string) LockOption { return option(func(o *options) { o.owner = name }) }
+
+// Reentrant joins a hold that the caller already has. That is the hold of the work to which the context belongs, or this
+// client's reentrant hold with the same [Owner]. The guards share one token and one loss. The last Close releases the lock.
+func Reentrant() LockOption { return option(func(o *options) { o.reentrant = true }) }
+
+// LockDelay keeps the lock taken for this time after the holder's lease has expired. A release frees it at once.
+// The delay protects resources that cannot check tokens from late writes.
+func LockDelay(delay time.Duration) LockOption {
+	return option(func(o *options) {
+		o.require(delay == 0 || delay >= time.Millisecond, "the lock delay is "+delay.String()+"; give a duration such as 10*time.Second")
+		o.delay = delay
+	})
+}
+
+// AtLeastOnce records a slot only after its work has succeeded. After a failure or crash, the next caller runs it again.
+func AtLeastOnce() JobOption { return option(func(o *options) { o.atLeastOnce = true }) }
+
+// Background makes [Client.Register] return at once, in the state [Registering]. See [Registration.Err] for failures.
+func Background() RegisterOption { return option(func(o *options) { o.background = true }) }
 
 // Tags selects the instances that have all these tags.
 func Tags(tags ...string) ServiceOption {

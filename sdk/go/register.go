@@ -7,6 +7,7 @@ import (
 	"context"
 	"io"
 	"iter"
+	"slices"
 	"sync"
 	"time"
 	"unicode/utf8"
@@ -24,21 +25,14 @@ const (
 // RegistrationState says whether callers can find a registered instance.
 type RegistrationState string
 
-// The states of a [Registration]. [Client.Register] returns when the first one is over.
+// The states of a [Registration].
 const (
-	Registering RegistrationState = "registering" // No member has answered yet.
+	Registering RegistrationState = "registering" // No member has answered yet, or the registration stands by.
 	Registered  RegistrationState = "registered"  // The cluster has confirmed the registration.
 	Interrupted RegistrationState = "interrupted" // No member confirms it now, but callers still find the instance.
 	Lost        RegistrationState = "lost"        // Callers may no longer find it. The client registers it again.
 	Ended       RegistrationState = "ended"       // The registration was closed.
 )
-
-// stateLink is an element of the list of states. Readers follow the list, so they miss no state.
-type stateLink struct {
-	state   RegistrationState
-	next    *stateLink
-	hasNext chan struct{}
-}
 
 // Registration keeps an instance registered until Close. If the program dies, the instance disappears after its [TTL].
 type Registration struct {
@@ -60,7 +54,9 @@ type Registration struct {
 	mu        sync.Mutex
 	instance  *pb.Instance // Replaced, and never changed.
 	stored    signal       // Fired when a member has stored the present instance.
-	link      *stateLink
+	states    history[RegistrationState]
+	awaited   bool // Register has not returned, and reports a refusal itself.
+	standby   bool // An equal registration has the id.
 	failure   *Error
 	confirmed time.Time // When the last confirmed message was sent.
 	expiry    *time.Timer
@@ -68,8 +64,9 @@ type Registration struct {
 
 // Register announces an instance, and returns once the cluster lists it.
 //
-// After a crash, the program's earlier registration keeps the id until its TTL is over. So Register waits for the TTL and
-// the timeout of a call before it fails with [ErrInstanceExists].
+// If the id is registered with the same address and port, as by another worker or before a crash, Register returns at once.
+// The registration then stands by as [Registering], and takes over when the other one ends. With another address, Register
+// waits for the TTL and the timeout of a call before it fails with [ErrInstanceExists].
 func (c *Client) Register(ctx context.Context, instance Instance, opts ...RegisterOption) (*Registration, error) {
 	o := collect(opts)
 	o.require(o.ttl == 0 || o.ttl >= time.Second, "the TTL of an instance is "+o.ttl.String()+"; it must be at least 1s")
@@ -83,12 +80,19 @@ func (c *Client) Register(ctx context.Context, instance Instance, opts ...Regist
 	r := &Registration{
 		client: c, ttl: cmp.Or(o.ttl, defaultInstanceTTL), instance: wire, leaseID: int64(randomID()),
 		started: make(chan *Error, 1), done: make(chan struct{}), pauses: backoff{limit: streamPauseMax},
-		link: &stateLink{state: Registering, hasNext: make(chan struct{})}, reported: make(chan struct{}, 1),
+		awaited: !o.background, reported: make(chan struct{}, 1),
 	}
-	r.leaving, r.leave = context.WithCancel(c.closing)
+	r.states.add(Registering)
+	r.leaving, r.leave = context.WithCancel(c.stopping)
 	r.expiry = time.AfterFunc(r.ttl, r.expire)
+	c.count(&c.registrations, 1)
 	c.spawn(r.run)
-	if err := c.awaitStart(ctx, r.ttl+c.timeout, r.started, r.lastFailure); err != nil {
+	if o.background {
+		return r, nil
+	}
+	waiting, cancel := context.WithTimeout(ctx, r.ttl+c.timeout)
+	defer cancel()
+	if err := c.awaitStart(ctx, waiting.Done(), r.started, r.lastFailure); err != nil {
 		r.leave()
 		if last := r.lastFailure(); last != nil && last.Reason == ErrInstanceExists && ctx.Err() == nil {
 			return nil, last
@@ -101,6 +105,7 @@ func (c *Client) Register(ctx context.Context, instance Instance, opts ...Regist
 func (r *Registration) run() {
 	c := r.client
 	defer c.holdings.Done()
+	defer c.count(&c.registrations, -1)
 	defer close(r.done)
 	for r.leaving.Err() == nil {
 		ctx, abandon := context.WithCancelCause(c.alive)
@@ -112,11 +117,14 @@ func (r *Registration) run() {
 			c.sleep(r.leaving, r.failed(failure.withOutcome(HappenedNo)))
 		}
 	}
+	offer(r.started, closedError("client"))
 	if r.mayExist {
+		ctx, cancel := context.WithTimeout(c.alive, c.closeLimit())
+		defer cancel()
 		// The lease id protects a successor with the same instance id.
 		instance := r.current()
 		in := &pb.DeregisterRequest{Service: instance.Service, Id: instance.Id, LeaseId: r.leaseID}
-		r.result = c.call(c.alive, writesWithoutID, unary(pb.Discovery_Deregister_FullMethodName, in, new(pb.DeregisterResponse))).orNil()
+		r.result = c.call(ctx, writesWithoutID, unary(pb.Discovery_Deregister_FullMethodName, in, new(pb.DeregisterResponse))).orNil()
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -182,12 +190,13 @@ func (r *Registration) serve(ctx context.Context, cn *conn, late *time.Timer) er
 
 func (r *Registration) confirm(answer *pb.RegisterResponse, registered *pb.Instance, sent time.Time) {
 	r.leaseID, r.pauses.failures = answer.LeaseId, 0
+	r.client.monitor.sawQuorum()
 	for _, warning := range answer.Warnings {
 		r.client.logger.Warn("quorate: "+warning, "instance", r.current().Id)
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.confirmed, r.failure = sent, nil
+	r.confirmed, r.failure, r.awaited, r.standby = sent, nil, false, false
 	r.expiry.Reset(safeLife(r.ttl) - elapsed(sent))
 	r.enter(Registered)
 	offer(r.started, nil)
@@ -204,39 +213,59 @@ func (r *Registration) failed(failure *Error) time.Duration {
 		r.leaseID, isFinal, pause = int64(randomID()), false, pauseMin*time.Duration(min(r.pauses.failures, 50))
 	case ErrInstanceExists:
 		r.mayExist, isFinal, pause = false, false, callPauseMax
+		if r.standsBy() {
+			pause = streamPauseMax
+		}
 	}
 	r.mu.Lock()
-	isFirst := r.link.state == Registering
-	isNews := r.failure == nil || r.failure.Reason != failure.Reason
+	isFirst := r.states.latest().value == Registering
+	isNews := r.failure == nil || r.failure.Reason != failure.Reason || r.failure.temporary != failure.temporary
 	r.failure = failure
-	if r.link.state == Registered && r.leaving.Err() == nil {
+	if r.states.latest().value == Registered && r.leaving.Err() == nil {
 		r.enter(Interrupted)
 	}
 	if !isFirst && (failure.Reason == ErrInstanceExists || failure.Reason == ErrLeaseNotFound) {
 		r.enter(Lost)
 	}
+	awaited, standby := r.awaited, r.standby
 	r.mu.Unlock()
-	if isFirst && isFinal {
+	if awaited && isFinal {
 		offer(r.started, failure)
-	} else if isNews && (isFinal || failure.Reason == ErrInstanceExists) {
+	} else if isNews && (isFinal || failure.Reason == ErrInstanceExists && !standby) {
 		r.client.logger.Warn("quorate: cannot register the instance; trying again", "instance", r.current().Id, "error", failure)
 	}
 	return pause
 }
 
+// standsBy reports whether the registration that has the id announces the same address and port.
+func (r *Registration) standsBy() bool {
+	if r.standby { // Only this goroutine writes it.
+		return true
+	}
+	own, out := r.current(), new(pb.ResolveResponse)
+	in := &pb.ResolveRequest{Service: own.Service, Worst: pb.Health_MAINTENANCE}
+	isEqual := func(i *pb.Instance) bool { return i.Id == own.Id && i.Address == own.Address && i.Port == own.Port }
+	if r.client.read(r.leaving, pb.Discovery_Resolve_FullMethodName, in, out) != nil || !slices.ContainsFunc(out.Instances, isEqual) {
+		return false
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.standby, r.awaited = true, false
+	offer(r.started, nil)
+	return true
+}
+
 func (r *Registration) expire() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if state := r.link.state; (state == Registered || state == Interrupted) && elapsed(r.confirmed) >= safeLife(r.ttl) {
+	if state := r.states.latest().value; (state == Registered || state == Interrupted) && elapsed(r.confirmed) >= safeLife(r.ttl) {
 		r.enter(Lost)
 	}
 }
 
 func (r *Registration) enter(state RegistrationState) {
-	if last := r.link; last.state != state {
-		r.link = &stateLink{state: state, hasNext: make(chan struct{})}
-		last.next = r.link
-		close(last.hasNext)
+	if r.states.latest().value != state {
+		r.states.add(state)
 	}
 }
 
@@ -252,26 +281,18 @@ func (r *Registration) lastFailure() *Error {
 	return r.failure
 }
 
-func (r *Registration) lastLink() *stateLink {
+func (r *Registration) lastLink() *link[RegistrationState] {
 	r.expire()
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.link
+	return r.states.latest()
 }
 
 // State returns the present state.
-func (r *Registration) State() RegistrationState { return r.lastLink().state }
+func (r *Registration) State() RegistrationState { return r.lastLink().value }
 
 // States yields the present state, and then every later one. The loop ends with ctx, or after [Ended].
 func (r *Registration) States(ctx context.Context) iter.Seq[RegistrationState] {
 	return func(yield func(RegistrationState) bool) {
-		for link := r.lastLink(); yield(link.state) && link.state != Ended; link = link.next {
-			select {
-			case <-link.hasNext:
-			case <-ctx.Done():
-				return
-			}
-		}
+		r.lastLink().follow(ctx, context.Background(), func(state RegistrationState) bool { return yield(state) && state != Ended })
 	}
 }
 
@@ -279,7 +300,8 @@ func (r *Registration) States(ctx context.Context) iter.Seq[RegistrationState] {
 func (r *Registration) Err() error { return r.lastFailure().orNil() }
 
 // Report sets the health of the instance, with a note for people, and waits until the cluster has it. After a timeout,
-// the client still delivers the report once a member answers. Report is safe to repeat.
+// the client still delivers the report once a member answers. Report is safe to repeat. A registration that stands by
+// keeps the report until it takes over, and returns at once.
 func (r *Registration) Report(ctx context.Context, health Health, note string) error {
 	wire, known := healths[health]
 	switch {
@@ -294,10 +316,13 @@ func (r *Registration) Report(ctx context.Context, health Health, note string) e
 	instance := proto.CloneOf(r.instance)
 	instance.Health, instance.HealthNote = wire, note
 	r.instance = instance
-	stored := r.stored.wait()
+	stored, standby := r.stored.wait(), r.standby
 	r.mu.Unlock()
 	// The stream carries the report. ReportHealth names no lease, so it would also change a successor with the same id.
 	offer(r.reported, struct{}{})
+	if standby {
+		return nil
+	}
 	select {
 	case <-stored:
 		return nil

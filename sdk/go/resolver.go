@@ -44,7 +44,7 @@ func (b resolverBuilder) Build(target resolver.Target, channel resolver.ClientCo
 func feed(channel resolver.ClientConn, s *Service) {
 	config := channel.ParseServiceConfig(`{"loadBalancingConfig":[{"round_robin":{}}]}`)
 	// Calls wait for the first set as long as a call of the client would. Then they fail with the cause.
-	if err := s.client.awaitStart(s.ctx, s.client.timeout, s.started, s.lastFailure); err != nil {
+	if err := s.awaitLoad(s.ctx); err != nil {
 		channel.ReportError(err)
 	}
 	var last *pb.Header
@@ -52,7 +52,7 @@ func feed(channel resolver.ClientConn, s *Service) {
 		if seen != last {
 			last = seen
 			state := resolver.State{ServiceConfig: config}
-			for _, address := range s.preferredAddresses() {
+			for _, address := range s.addresses() {
 				state.Addresses = append(state.Addresses, resolver.Address{Addr: address})
 			}
 			// gRPC refuses only an empty set. Its calls then fail until the next change.
@@ -62,11 +62,11 @@ func feed(channel resolver.ClientConn, s *Service) {
 	})
 }
 
-func (s *Service) preferredAddresses() (addresses []string) {
+func (s *Service) addresses() (addresses []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, instance := range s.preferred {
-		addresses = append(addresses, Instance{Address: instance.Address, Port: int(instance.Port)}.Authority())
+	for _, b := range s.backends {
+		addresses = append(addresses, Instance{Address: b.instance.Address, Port: int(b.instance.Port)}.Authority())
 	}
 	slices.Sort(addresses)
 	return slices.Compact(addresses)

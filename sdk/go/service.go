@@ -7,16 +7,16 @@ import (
 	"context"
 	"iter"
 	"maps"
-	"math/rand/v2"
 	"slices"
 	"sync"
+
+	"google.golang.org/protobuf/proto"
 
 	pb "quorate.invalid/quorate/internal/quoratev1"
 )
 
-const defaultWeight = 100
-
-// Service holds the healthy instances of a service. While the cluster is unreachable, it keeps the last set.
+// Service holds the healthy instances of a service. During an outage or after a refusal, it keeps the last set and
+// tries again.
 type Service struct {
 	client  *Client
 	name    string
@@ -25,30 +25,61 @@ type Service struct {
 	ctx     context.Context
 	stop    context.CancelFunc
 	started chan *Error
+	file    *copyFile
 
 	mu        sync.Mutex
 	seen      *pb.Header // Nil until the first set.
-	instances map[string]*pb.Instance
-	preferred []*pb.Instance // The instances from which Pick chooses.
-	weightSum []int          // The running sum of their weights.
+	backends  map[string]*backend
+	budget    retryBudget
+	warned    bool // A refusal was logged since the last answer.
 	following bool
 	failure   *Error
 	changed   signal
 }
 
 // Service returns the live set of a service, once it is loaded. Close it when it is no longer needed.
+// With [WithCacheDir], it opens from its copy during an outage.
 func (c *Client) Service(ctx context.Context, name string, opts ...ServiceOption) (*Service, error) {
 	s := c.followService(name, collect(opts))
-	if err := c.awaitStart(ctx, c.timeout, s.started, s.lastFailure); err != nil {
+	if err := s.awaitLoad(ctx); err != nil {
 		s.stop()
 		return nil, err
 	}
 	return s, nil
 }
 
+// ServiceSummary is an entry of [Client.Services].
+type ServiceSummary struct {
+	Name      string
+	Instances int
+	Healthy   int
+}
+
+// Services yields all services in the order of their names. It reads pages as needed. An error is the last item.
+func (c *Client) Services(ctx context.Context) iter.Seq2[ServiceSummary, error] {
+	return func(yield func(ServiceSummary, error) bool) {
+		for in := new(pb.ServicesRequest); ; {
+			var page pb.ServicesResponse
+			if err := c.read(ctx, pb.Discovery_Services_FullMethodName, in, &page); err != nil {
+				yield(ServiceSummary{}, err)
+				return
+			}
+			for _, each := range page.Services {
+				if !yield(ServiceSummary{each.Name, int(each.Instances), int(each.Healthy)}, nil) {
+					return
+				}
+			}
+			if in.Cursor = page.NextCursor; len(in.Cursor) == 0 {
+				return
+			}
+		}
+	}
+}
+
 func (c *Client) followService(name string, o *options) *Service {
 	s := &Service{client: c, name: name, tags: o.tags, zone: o.zone, started: make(chan *Error, 1)}
-	s.instances = map[string]*pb.Instance{}
+	s.backends = map[string]*backend{}
+	s.file = c.copyFile(s.wire, append([]string{"service", name, o.onlyZone}, slices.Sorted(slices.Values(o.tags))...)...)
 	s.ctx, s.stop = context.WithCancel(c.closing)
 	c.spawn(func() { s.run(o.onlyZone) })
 	return s
@@ -63,13 +94,16 @@ func (s *Service) run(onlyZone string) {
 			return err
 		}
 		defer stream.close()
-		for {
+		for isFirst := true; ; isFirst = false {
 			var change pb.WatchServiceResponse
 			if err := stream.receive(&change); err != nil {
 				return err
 			}
 			if change.Snapshot || change.Header.Revision > in.AfterRevision {
 				in.AfterRevision, in.ClusterId = change.Header.Revision, change.Header.ClusterId
+			}
+			if isFirst { // It follows a read barrier.
+				s.client.monitor.sawQuorum()
 			}
 			pauses.failures = 0
 			s.apply(&change)
@@ -88,8 +122,13 @@ func (s *Service) run(onlyZone string) {
 		}
 		s.mu.Lock()
 		s.following, s.failure = false, failure
+		isNews := s.seen != nil && !failure.temporary && !s.warned
+		s.warned = s.warned || isNews
 		s.changed.fire()
 		s.mu.Unlock()
+		if isNews {
+			s.client.logger.Warn("quorate: the service is stale; trying again", "service", s.name, "error", failure)
+		}
 		s.client.sleep(s.ctx, pauses.next(failure))
 	}
 }
@@ -97,32 +136,59 @@ func (s *Service) run(onlyZone string) {
 func (s *Service) apply(change *pb.WatchServiceResponse) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.merge(change)
+	s.following, s.failure, s.warned = true, nil, false
+	s.file.touch()
+	offer(s.started, nil)
+}
+
+func (s *Service) merge(change *pb.WatchServiceResponse) {
+	known := s.backends
 	if change.Snapshot {
-		clear(s.instances)
+		s.backends = map[string]*backend{}
 	}
 	for _, id := range change.Removed {
-		delete(s.instances, id)
+		delete(s.backends, id)
 	}
 	for _, instance := range change.Changed {
-		s.instances[instance.Id] = instance
+		b := known[instance.Id]
+		// The failures of a predecessor say nothing about a new registration.
+		if b == nil || b.instance.Address != instance.Address || b.instance.Port != instance.Port || b.instance.Expired && !instance.Expired {
+			b = new(backend)
+		}
+		b.instance, s.backends[instance.Id] = instance, b
 	}
 	if !change.Protected {
-		maps.DeleteFunc(s.instances, func(_ string, i *pb.Instance) bool { return i.Expired })
+		maps.DeleteFunc(s.backends, func(_ string, b *backend) bool { return b.instance.Expired })
 	}
-	s.preferred = slices.Collect(maps.Values(s.instances))
-	isFar := func(i *pb.Instance) bool { return i.Zone != s.zone || i.Expired }
-	if near := slices.DeleteFunc(slices.Clone(s.preferred), isFar); s.zone != "" && len(near) > 0 {
-		s.preferred = near
-	}
-	sum := 0
-	s.weightSum = s.weightSum[:0]
-	for _, instance := range s.preferred {
-		sum += cmp.Or(int(instance.Weight), defaultWeight)
-		s.weightSum = append(s.weightSum, sum)
-	}
-	s.seen, s.following, s.failure = change.Header, true, nil
+	s.seen = change.Header
 	s.changed.fire()
-	offer(s.started, nil)
+}
+
+// wire returns the form of the set in a copy. Protected keeps the expired instances, if there are any.
+func (s *Service) wire() proto.Message {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	state := &pb.WatchServiceResponse{Header: s.seen, Snapshot: true, Protected: true}
+	for _, b := range s.backends {
+		state.Changed = append(state.Changed, b.instance)
+	}
+	return state
+}
+
+func (s *Service) awaitLoad(ctx context.Context) error {
+	defer s.file.flush()
+	return s.client.awaitLoad(ctx, s.started, s.lastFailure, func(cause *Error) bool {
+		var copied pb.WatchServiceResponse
+		found := s.file.read(&copied)
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if found && s.seen == nil {
+			s.merge(&copied)
+			s.failure = cmp.Or(s.failure, cause)
+		}
+		return s.seen != nil
+	})
 }
 
 func (s *Service) lastFailure() *Error {
@@ -131,34 +197,16 @@ func (s *Service) lastFailure() *Error {
 	return s.failure
 }
 
-// Pick draws an instance at random, by weight. It returns [ErrInstanceNotFound] if the service has none.
-func (s *Service) Pick() (Instance, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.ctx.Err() != nil {
-		return Instance{}, closedError("service")
-	}
-	if len(s.preferred) == 0 {
-		return Instance{}, s.noInstances()
-	}
-	at, _ := slices.BinarySearch(s.weightSum, 1+rand.IntN(s.weightSum[len(s.weightSum)-1]))
-	return instanceOf(s.preferred[at]), nil
-}
-
-func (s *Service) noInstances() error {
-	if len(s.tags) > 0 {
-		return newError(Retry, ErrInstanceNotFound, "the service %s has no healthy instance with the tags %q", s.name, s.tags)
-	}
-	return newError(Retry, ErrInstanceNotFound, "the service %s has no healthy instance", s.name)
-}
+// Name returns the name of the service.
+func (s *Service) Name() string { return s.name }
 
 // Instances returns the instances of all zones, in the order of their ids.
 func (s *Service) Instances() []Instance {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	instances := make([]Instance, 0, len(s.instances))
-	for _, id := range slices.Sorted(maps.Keys(s.instances)) {
-		instances = append(instances, instanceOf(s.instances[id]))
+	instances := make([]Instance, 0, len(s.backends))
+	for _, id := range slices.Sorted(maps.Keys(s.backends)) {
+		instances = append(instances, instanceOf(s.backends[id].instance))
 	}
 	return instances
 }
@@ -177,6 +225,9 @@ func (s *Service) Err() error {
 	}
 	return s.lastFailure().orNil()
 }
+
+// Stale is like [Cache.Stale].
+func (s *Service) Stale() error { return cmp.Or(s.Err(), s.client.monitor.outage.Load().orNil()) }
 
 // Updates yields the present instances, and then the instances after each change. A slow reader skips to the newest set.
 // The loop ends with ctx, or when the service is closed.
@@ -211,5 +262,6 @@ func (s *Service) onEachChange(ctx context.Context, f func(seen *pb.Header) bool
 // Close stops the updates. The result is always nil.
 func (s *Service) Close() error {
 	s.stop()
+	s.file.flush()
 	return nil
 }

@@ -33,6 +33,7 @@ type settings struct {
 	givenTimeout      *time.Duration
 	ignoreEnvironment bool
 	logger            *slog.Logger
+	shutdownWait      time.Duration
 }
 
 func (s *settings) get(name string) string {
@@ -119,6 +120,15 @@ func WithToken(token string) ClientOption { return setCredentials("TOKEN", token
 // WithTokenFile uses the API token in the first line of file, also after it was replaced.
 // The default is QUORATE_TOKEN_FILE.
 func WithTokenFile(file string) ClientOption { return setCredentials("TOKEN_FILE", file) }
+
+// WithCacheDir stores a copy of each cache, configuration and service in dir. During an outage they open from these copies.
+// The copies are not encrypted. The default is QUORATE_CACHE_DIR, or else no copies.
+func WithCacheDir(dir string) ClientOption { return set("CACHE_DIR", dir) }
+
+// WithShutdownWait sets how long [Client.Close] waits for work that holds a lock. The default is 5 s.
+func WithShutdownWait(limit time.Duration) ClientOption {
+	return func(s *settings) { s.shutdownWait = limit }
+}
 
 // WithLogger sets where the client reports failures that no call returns. The default is [slog.Default].
 func WithLogger(logger *slog.Logger) ClientOption { return func(s *settings) { s.logger = logger } }

@@ -105,8 +105,10 @@ func (s *stream) receive(message response) error {
 		s.accepted = true
 		s.conn.quietTicks.Store(0)
 		if message.GetHeader() != nil {
+			s.conn.answered.Store(true)
 			break
 		}
+		s.conn.received.Add(-idleMessageBytes)
 		if !s.answerDue.Load() {
 			s.quietTicks.Store(0)
 		}

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Installs the library as README.md says, from the archive and from a git URL, and runs the README's program.
-# Usage: test-install.sh ARCHIVE
+# The program also has stubs of its own.
+# Usage: test-install.sh ARCHIVE STUB_FOLDER
 set -euo pipefail
 export ARCHIVE=$1
 readme=$(cd "$(dirname "$0")" && pwd)/README.md
@@ -40,6 +41,8 @@ for source in "the archive" "a git URL"; do
   cd "$(mktemp -d "$work/app.XXXXXX")"
   go mod init app.invalid/app 2>/dev/null
   awk '/^```$/ && inside { exit } inside { print } /^```go$/ { inside = 1 }' "$readme" >main.go
+  cp -R "$2" own
+  echo 'package main; import _ "app.invalid/app/own"' >own.go
   install=$(grep "^| $source" "$readme" | awk -F '`' '{ print $(NF - 1) }')
   bash -euc "$install"
   go mod tidy

@@ -3,11 +3,13 @@
 package quorate
 
 import (
+	"bytes"
 	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync/atomic"
 )
@@ -49,7 +51,7 @@ func newTLSFiles(s *settings, secure bool) (*tlsFiles, error) {
 func (f *tlsFiles) load() error {
 	config := &tls.Config{ServerName: f.serverName, MinVersion: tls.VersionTLS12}
 	if f.ca != "" {
-		pem, err := readText(f.ca)
+		pem, err := readPEM(f.ca)
 		if err != nil {
 			return invalid("cannot read the CA certificate: %v", err)
 		}
@@ -59,9 +61,12 @@ func (f *tlsFiles) load() error {
 		}
 	}
 	if f.cert != "" {
-		cert, certErr := readText(f.cert)
-		key, keyErr := readText(cmp.Or(f.key, f.cert))
+		cert, certErr := readPEM(f.cert)
+		key, keyErr := readPEM(cmp.Or(f.key, f.cert))
 		pair, err := tls.X509KeyPair(cert, key)
+		if err != nil && bytes.Contains(key, []byte("ENCRYPTED")) {
+			return invalid("the key in %s is encrypted; decrypt it with openssl pkey", cmp.Or(f.key, f.cert))
+		}
 		if err = cmp.Or(certErr, keyErr, err); err != nil {
 			return invalid("cannot use the client certificate %s with the key in %s: %v", f.cert, cmp.Or(f.key, f.cert), err)
 		}
@@ -70,6 +75,14 @@ func (f *tlsFiles) load() error {
 	}
 	f.last.Store(config)
 	return nil
+}
+
+var pemBlock = regexp.MustCompile(`(?s)-----BEGIN .*?-----END [^-]*-----`)
+
+// readPEM returns the blocks of a file, each on lines of its own. Go silently skips blocks that were joined otherwise.
+func readPEM(file string) ([]byte, error) {
+	content, err := os.ReadFile(file)
+	return bytes.Join(pemBlock.FindAll(content, -1), []byte("\n")), err
 }
 
 // tlsAdvice maps phrases in errors to the next step. gRPC passes on only the text of a failed handshake.

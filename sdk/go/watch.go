@@ -61,7 +61,7 @@ func (c *Client) Watch(ctx context.Context, key string, opts ...WatchOption) (*W
 			w.wake.fire()
 		},
 	}
-	if err := c.watches.start(ctx, &w.sub, started); err != nil {
+	if err := c.watches.start(ctx, &w.sub, started, func(*Error) bool { return false }); err != nil {
 		return nil, err
 	}
 	return w, nil

@@ -36,6 +36,9 @@ type subscription struct {
 	start      func()                   // Optional. Called whenever a member has accepted the watch.
 	deliver    func(update) (more bool) // False removes the subscription. It can be added again.
 	end        func(*Error)
+	survives   func(*Error) bool // Optional. Called when the stream fails. True keeps the subscription, even after a refusal.
+	caughtUp   func()            // Optional. Called at each progress mark. A resumed watch asks for one.
+	wasRefused bool              // The subscription needs a new stream, because a stream keeps its first credentials.
 
 	cluster uint64
 	next    int64 // The first revision that was not delivered. 0 until it is known.
@@ -49,11 +52,12 @@ type subscription struct {
 
 // watchGroup is a set of subscriptions that share a stream. It ends with the last of them.
 type watchGroup struct {
-	cancel   context.CancelFunc
-	subs     map[uint64]*subscription
-	stream   *stream         // Nil between attempts.
-	starting map[uint64]bool // The watches that the member has not answered yet.
-	failure  *Error
+	cancel    context.CancelFunc
+	subs      map[uint64]*subscription
+	stream    *stream         // Nil between attempts.
+	starting  map[uint64]bool // The watches that the member has not answered yet.
+	failure   *Error
+	needsMark bool // Ask for a progress mark once all watches have started.
 }
 
 type watchHub struct {
@@ -71,7 +75,9 @@ func (h *watchHub) add(sub *subscription) {
 }
 
 func (h *watchHub) attach(sub *subscription) {
-	at := slices.IndexFunc(h.groups, func(g *watchGroup) bool { return len(g.subs) < watchesPerStream })
+	at := slices.IndexFunc(h.groups, func(g *watchGroup) bool {
+		return len(g.subs) < watchesPerStream && (!sub.wasRefused || g.stream == nil)
+	})
 	if at < 0 {
 		ctx, cancel := context.WithCancel(h.client.closing)
 		g := &watchGroup{cancel: cancel, subs: map[uint64]*subscription{}}
@@ -114,21 +120,25 @@ func (h *watchHub) requestProgress(sub *subscription) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if g := sub.group; g != nil && g.stream != nil {
-		g.stream.send(&pb.WatchRequest{Request: &pb.WatchRequest_Progress{Progress: &pb.WatchProgress{}}})
+		g.requestProgress()
 	}
 }
 
-// start adds sub, and waits for a value in started.
-func (h *watchHub) start(ctx context.Context, sub *subscription, started <-chan *Error) error {
+func (g *watchGroup) requestProgress() {
+	g.stream.send(&pb.WatchRequest{Request: &pb.WatchRequest_Progress{Progress: &pb.WatchProgress{}}})
+}
+
+// start adds sub, and waits for a value in started. restore is that of awaitLoad.
+func (h *watchHub) start(ctx context.Context, sub *subscription, started <-chan *Error, restore func(*Error) bool) error {
 	h.add(sub)
-	err := h.client.awaitStart(ctx, h.client.timeout, started, func() *Error {
+	err := h.client.awaitLoad(ctx, started, func() *Error {
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		if sub.group == nil {
 			return nil
 		}
 		return sub.group.failure
-	})
+	}, restore)
 	if err != nil {
 		h.remove(sub)
 	}
@@ -139,6 +149,7 @@ func (sub *subscription) create() {
 	sub.fragments, sub.snapshotAt = nil, nil
 	g := sub.group
 	g.starting[sub.id] = true
+	g.needsMark = g.needsMark || sub.caughtUp != nil && sub.next > 0
 	g.stream.answerDue.Store(true)
 	g.stream.send(&pb.WatchRequest{Request: &pb.WatchRequest_Create{Create: &pb.WatchCreate{
 		WatchId: sub.id, Key: []byte(sub.key), Scope: sub.scope, Snapshot: sub.snapshot,
@@ -158,6 +169,9 @@ func (h *watchHub) run(ctx context.Context, g *watchGroup) {
 		h.mu.Lock()
 		g.stream, g.failure = nil, failure
 		for _, sub := range g.subs {
+			if sub.survives != nil && sub.survives(failure.withOutcome(HappenedNo)) {
+				continue
+			}
 			// A watch that has run before waits for new certificates, or for an upgrade of the members.
 			if !failure.temporary || isFinal && sub.cluster == 0 {
 				h.detach(sub)
@@ -191,6 +205,13 @@ func (h *watchHub) serve(ctx context.Context, cn *conn, g *watchGroup, pauses *b
 		if err := s.receive(&message); err != nil {
 			return err
 		}
+		// A snapshot is linearizable. A member without a quorum can send all other messages.
+		if message.Snapshot {
+			h.client.monitor.sawQuorum()
+		}
+		if message.Fragment {
+			h.client.noteProgress()
+		}
 		if failure := h.dispatch(g, &message); failure != nil {
 			return failure
 		}
@@ -204,6 +225,10 @@ func (h *watchHub) dispatch(g *watchGroup, message *pb.WatchResponse) *Error {
 	defer h.mu.Unlock()
 	delete(g.starting, message.WatchId)
 	g.stream.answerDue.Store(len(g.starting) > 0)
+	if g.needsMark && len(g.starting) == 0 {
+		g.needsMark = false
+		g.requestProgress()
+	}
 	sub := g.subs[message.WatchId]
 	if sub == nil {
 		return nil
@@ -264,6 +289,9 @@ func (sub *subscription) take(message *pb.WatchResponse) bool {
 		}
 	}
 	sub.fragments = nil
+	if message.ProgressRevision > 0 && sub.caughtUp != nil && header.ClusterId == sub.cluster {
+		sub.caughtUp()
+	}
 	if mark := message.ProgressRevision; sub.next > 0 && mark >= sub.next && header.ClusterId == sub.cluster {
 		sub.next, sub.seen = mark+1, max(sub.seen, mark)
 		return sub.deliver(update{revision: mark})

@@ -11,11 +11,16 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	pb "quorate.invalid/quorate/internal/quoratev1"
 )
 
 // The cluster remembers ids for a limited part of its log, so a new id needs a log index that is at most this old.
 const logIndexAgeMax = 10 * time.Second
+
+// A larger write needs over a second on a link of 2 Mbit/s.
+const smallWriteBytesMax = 256 << 10
 
 // WriteID names one write of one client. See [Repeat].
 type WriteID struct {
@@ -114,12 +119,16 @@ type writeResponse interface {
 }
 
 // write runs a call with a write id. slot is the field of in for the id. repeated is the id of an earlier call, or nil.
-func (c *Client) write(ctx context.Context, repeated *WriteID, method string, in any, slot **pb.WriteId, out writeResponse) *Error {
+func (c *Client) write(ctx context.Context, repeated *WriteID, method string, in proto.Message, slot **pb.WriteId, out writeResponse) *Error {
 	if repeated != nil && repeated.owner != c.ids {
 		return invalid("the write id belongs to another client; use the client that it came from")
 	}
 	id, send := repeated, unary(method, in, out)
-	failure := c.call(ctx, writesWithID, func(ctx context.Context, cn *conn) error {
+	kind := writesWithID
+	if proto.Size(in) > smallWriteBytesMax {
+		kind = writesLarge
+	}
+	failure := c.call(ctx, kind, func(ctx context.Context, cn *conn) error {
 		if id == nil {
 			if c.ids.isStale() {
 				if err := c.ids.refresh(ctx, cn); err != nil {
@@ -129,6 +138,10 @@ func (c *Client) write(ctx context.Context, repeated *WriteID, method string, in
 			id = c.ids.next()
 		}
 		*slot = c.ids.wire(id)
+		if kind == writesLarge {
+			cn.uploads.Add(1)
+			defer cn.uploads.Add(-1)
+		}
 		return send(ctx, cn)
 	})
 	if id == nil {

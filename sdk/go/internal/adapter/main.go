@@ -9,6 +9,7 @@ import (
 	"log"
 	"os"
 	"sync"
+	"sync/atomic"
 
 	"quorate.invalid/quorate"
 )
@@ -19,12 +20,16 @@ type adapter struct {
 	handles []any // The handle n is at index n-1.
 	out     *json.Encoder
 
-	cancels  sync.Map // The context.CancelFunc of each running request, by its id.
-	writeIDs sync.Map // The *quorate.WriteID of each failed request, by its id.
+	cancels    sync.Map // The context.CancelFunc of each running request, by its id.
+	writeIDs   sync.Map // The *quorate.WriteID of each failed request, by its id.
+	webClients sync.Map // The *http.Client of each service, by its handle.
+
+	works      atomic.Int32
+	inputEnded chan struct{}
 }
 
 func main() {
-	a := &adapter{out: json.NewEncoder(os.Stdout)}
+	a := &adapter{out: json.NewEncoder(os.Stdout), inputEnded: make(chan struct{})}
 	var running sync.WaitGroup
 	everything, stop := context.WithCancel(context.Background())
 	for in := json.NewDecoder(os.Stdin); ; {
@@ -42,6 +47,7 @@ func main() {
 			a.serve(ctx, r)
 		})
 	}
+	close(a.inputEnded)
 	if client := a.current(); client != nil {
 		client.Close()
 	}

@@ -9,9 +9,12 @@ import (
 	"io"
 	"iter"
 	"log"
+	"net/http"
+	"strings"
 
 	"quorate.invalid/quorate"
 	"quorate.invalid/quorate/internal/leak"
+	"quorate.invalid/quorate/quoratetest"
 )
 
 func (a *adapter) run(ctx context.Context, r *request) (result, error) {
@@ -22,6 +25,9 @@ func (a *adapter) run(ctx context.Context, r *request) (result, error) {
 		if r.Timeout != nil {
 			opts = append(opts, quorate.WithTimeout(r.Timeout.duration()))
 		}
+		if r.ShutdownWait != nil {
+			opts = append(opts, quorate.WithShutdownWait(r.ShutdownWait.duration()))
+		}
 		client, err := quorate.Connect(ctx, opts...)
 		a.mu.Lock()
 		defer a.mu.Unlock()
@@ -29,7 +35,27 @@ func (a *adapter) run(ctx context.Context, r *request) (result, error) {
 		return result{}, err
 	case "disconnect":
 		err := q.Close()
+		if a.works.Load() > 0 {
+			return result{fields: object{"leftovers": []string{"a work"}}}, err
+		}
 		return result{fields: object{"leftovers": append([]string{}, leak.Find()...)}}, err
+	case "state":
+		return result{fields: object{"state": q.State()}}, nil
+	case "states":
+		ctx, cancel := context.WithCancel(ctx)
+		next, _ := iter.Pull(q.States(ctx))
+		next() // The present state has no event.
+		return result{handle: closer(cancel), events: func(emit emit) {
+			for state, more := next(); more; state, more = next() {
+				emit("state", object{"state": state})
+			}
+		}}, nil
+	case "test_server":
+		member, err := quoratetest.Launch(ctx)
+		if err != nil {
+			return result{}, foreign(err)
+		}
+		return result{fields: object{"endpoint": member.Endpoint}, handle: closer(member.Stop)}, nil
 	case "cancel":
 		if cancel, ok := a.cancels.Load(r.Call); ok {
 			cancel.(context.CancelFunc)()
@@ -78,6 +104,22 @@ func (a *adapter) run(ctx context.Context, r *request) (result, error) {
 		ctx, cancel := context.WithCancel(ctx)
 		return result{handle: closer(cancel), events: eventsOf("leader", q.Observe(ctx, r.Name), leaderJSON)}, nil
 
+	case "once", "every", "lead":
+		return a.job(ctx, q, r), nil
+	case "finish":
+		var err error
+		if r.Fail {
+			err = errors.New("the work has failed")
+		}
+		a.handle(r.Handle).(*job).finish <- foreign(err)
+		return result{}, nil
+
+	case "config":
+		return config(ctx, q, r.Path)
+	case "value":
+		config := a.handle(r.Handle).(*quorate.Config[settings])
+		stale, value := config.Stale(), config.Value()
+		return result{fields: object{"name": value.Name, "size": value.Size, "stale": stale != nil}}, nil
 	case "watch":
 		watch, err := q.Watch(ctx, r.Key, optionsOf[quorate.WatchOption](a, r)...)
 		if err != nil || r.Unread {
@@ -87,7 +129,8 @@ func (a *adapter) run(ctx context.Context, r *request) (result, error) {
 	case "cache":
 		return cache(ctx, q, r.Path)
 	case "snapshot":
-		tree, err := a.handle(r.Handle).(*quorate.Cache).WaitUntil(ctx, r.MinRevision)
+		cache := a.handle(r.Handle).(*quorate.Cache)
+		tree, err := cache.WaitUntil(ctx, r.MinRevision)
 		if err != nil {
 			return result{}, err
 		}
@@ -95,7 +138,7 @@ func (a *adapter) run(ctx context.Context, r *request) (result, error) {
 		for kv := range tree.All() {
 			kvs = append(kvs, kvJSON(kv))
 		}
-		return result{fields: object{"revision": decimal(tree.Revision()), "kvs": kvs}}, nil
+		return result{fields: object{"revision": decimal(tree.Revision()), "kvs": kvs, "stale": cache.Stale() != nil}}, nil
 
 	case "register":
 		registration, err := q.Register(ctx, quorate.Instance{
@@ -117,6 +160,13 @@ func (a *adapter) run(ctx context.Context, r *request) (result, error) {
 			ids = append(ids, instance.ID)
 		}
 		return result{fields: object{"ids": ids, "following": service.Following()}}, nil
+	case "services":
+		return listOf("names", q.Services(ctx), func(service quorate.ServiceSummary) any { return service.Name })
+	case "report_failure":
+		a.handle(r.Handle).(*quorate.Service).ReportFailure(quorate.Instance{ID: r.Instance})
+		return result{}, nil
+	case "http":
+		return a.http(ctx, r)
 	case "pick":
 		service := a.handle(r.Handle).(*quorate.Service)
 		return listOf("ids", func(yield func(quorate.Instance, error) bool) {
@@ -137,6 +187,15 @@ func optionsOf[O any](a *adapter, r *request) (opts []O) {
 	if r.Wait != nil {
 		add(quorate.Wait(r.Wait.duration()))
 	}
+	if r.LockDelay != nil {
+		add(quorate.LockDelay(r.LockDelay.duration()))
+	}
+	if r.Owner != "" {
+		add(quorate.Owner(r.Owner))
+	}
+	if r.Reentrant {
+		add(quorate.Reentrant())
+	}
 	if r.Lease != 0 {
 		add(quorate.OnLease(a.handle(r.Lease).(*quorate.Lease)))
 	}
@@ -150,6 +209,10 @@ func optionsOf[O any](a *adapter, r *request) (opts []O) {
 		add(quorate.FromRevision(r.StartRevision))
 	}
 	switch {
+	case r.Background:
+		add(quorate.Background())
+	case r.Record == "after":
+		add(quorate.AtLeastOnce())
 	case r.Subtree || r.Scope == "subtree":
 		add(quorate.Subtree())
 	case r.Scope == "children":
@@ -248,6 +311,37 @@ func cache(ctx context.Context, q *quorate.Client, path string) (result, error) 
 		}
 		emitFailure(emit, cache.Err())
 	}}, err
+}
+
+type settings struct {
+	Name string `quorate:"name,required"`
+	Size int64  `quorate:"size,required"`
+}
+
+func config(ctx context.Context, q *quorate.Client, path string) (result, error) {
+	config, err := quorate.LoadConfig[settings](ctx, q, path)
+	return result{handle: config, events: func(emit emit) {
+		for u, err := range config.Updates(ctx) {
+			if err != nil {
+				emit("invalid", object{"keys": u.Keys})
+			} else {
+				emit("changed", object{"revision": decimal(u.Revision), "keys": u.Keys, "name": u.Value.Name, "size": u.Value.Size})
+			}
+		}
+	}}, err
+}
+
+func (a *adapter) http(ctx context.Context, r *request) (result, error) {
+	service := a.handle(r.Handle).(*quorate.Service)
+	client, _ := a.webClients.LoadOrStore(r.Handle, &http.Client{Transport: quorate.NewTransport(nil, service)})
+	request := must(http.NewRequestWithContext(ctx, r.Method, "http://"+service.Name()+r.Path, strings.NewReader(r.Body)))
+	answer, err := client.(*http.Client).Do(request)
+	if err != nil {
+		return result{}, foreign(err)
+	}
+	defer answer.Body.Close()
+	body, err := io.ReadAll(answer.Body)
+	return result{fields: object{"status": answer.StatusCode, "body": string(body)}}, foreign(err)
 }
 
 func eventsOf[T any](event string, items iter.Seq2[T, error], convert func(T) object) func(emit) {

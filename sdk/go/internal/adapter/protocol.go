@@ -25,6 +25,10 @@ type request struct {
 	Subtree, Unread                              bool
 	Permits, Count                               int
 
+	Owner, Record, Method, Body string
+	Reentrant, Background, Fail bool
+	Slot                        int64 `json:"slot,string"`
+
 	Compares        []compare
 	Then, Otherwise []request
 
@@ -37,6 +41,9 @@ type request struct {
 	Timeout       *milliseconds `json:"timeout_ms"`
 	TTL           *milliseconds `json:"ttl_ms"`
 	Wait          *milliseconds `json:"wait_ms"`
+	ShutdownWait  *milliseconds `json:"shutdown_wait_ms"`
+	LockDelay     *milliseconds `json:"lock_delay_ms"`
+	Period        milliseconds  `json:"period_ms"`
 	StartRevision int64         `json:"start_revision,string"`
 	MinRevision   int64         `json:"min_revision,string"`
 }
@@ -86,6 +93,14 @@ func asError(err error) (e *quorate.Error) {
 		log.Fatalf("the library has returned a %T: %v", err, err)
 	}
 	return e
+}
+
+// foreign gives an error that is not the client's the form of the protocol.
+func foreign(err error) error {
+	if err == nil {
+		return nil
+	}
+	return &quorate.Error{Kind: quorate.GiveUp, Happened: quorate.HappenedNo, Message: err.Error()}
 }
 
 func errorJSON(err error) object {

@@ -3082,7 +3082,9 @@ func file_quorate_v1_auth_proto_init() {
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
+		TypeRegistry: &types,
 		File: protoimpl.DescBuilder{
+			FileRegistry:  &files,
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quorate_v1_auth_proto_rawDesc), len(file_quorate_v1_auth_proto_rawDesc)),
 			NumEnums:      1,

@@ -775,7 +775,9 @@ func file_quorate_v1_election_proto_init() {
 	file_quorate_v1_election_proto_msgTypes[8].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
+		TypeRegistry: &types,
 		File: protoimpl.DescBuilder{
+			FileRegistry:  &files,
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quorate_v1_election_proto_rawDesc), len(file_quorate_v1_election_proto_rawDesc)),
 			NumEnums:      0,

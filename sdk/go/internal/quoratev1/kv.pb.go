@@ -4300,7 +4300,9 @@ func file_quorate_v1_kv_proto_init() {
 	file_quorate_v1_kv_proto_msgTypes[42].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
+		TypeRegistry: &types,
 		File: protoimpl.DescBuilder{
+			FileRegistry:  &files,
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quorate_v1_kv_proto_rawDesc), len(file_quorate_v1_kv_proto_rawDesc)),
 			NumEnums:      4,

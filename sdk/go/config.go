@@ -1,0 +1,188 @@
+// Typed configuration. A Config always has a valid value, and its copy on disk holds only valid trees.
+
+package quorate
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"reflect"
+	"slices"
+	"sync/atomic"
+
+	"google.golang.org/protobuf/proto"
+)
+
+// ConfigUpdate is one change of a [Config].
+type ConfigUpdate[T any] struct {
+	Value    T        // The last valid value.
+	Revision int64    // The revision of the change.
+	Keys     []string // The keys whose values differ from those of the valid value before, in byte order.
+}
+
+// Config is a typed value that follows a key or a subtree. An invalid change is logged once, and leaves the value as it is.
+type Config[T any] struct {
+	cache *Cache
+	path  string
+	parse func(*Tree) (T, error)
+	file  *copyFile
+
+	seen    *Tree // The last tree, valid or not. One goroutine at a time uses it.
+	states  history[configState[T]]
+	copied  atomic.Pointer[Error] // Why the value comes from the copy, until a tree of the cluster is parsed.
+	running context.Context
+}
+
+type configState[T any] struct {
+	tree           *Tree // The last valid one.
+	valid, refused ConfigUpdate[T]
+	failure        *Error // Nil unless the cluster has an invalid tree, which refused describes.
+}
+
+// LoadConfig reads the key or subtree at path as a T, and follows it. The type of each target decides how text is read:
+//
+//   - A struct or a map with string keys takes the keys below its path, or a JSON object. A slice takes a JSON array.
+//   - A string or []byte takes the text as it is.
+//   - Numbers, booleans, [time.Duration] and [encoding.TextUnmarshaler] take their usual text, with or without spaces.
+//
+// A field matches its name in any case, or the name in its tag "quorate" or "json". A missing key leaves the zero value,
+// unless the field has a tag such as `default:"20"` or `quorate:"size,required"`. Other keys are ignored. If *T has a method
+// Validate() error, it decides too.
+//
+// If the value is invalid at the start and there is no valid copy, LoadConfig fails with [ErrInvalidArgument].
+func LoadConfig[T any](ctx context.Context, c *Client, path string) (*Config[T], error) {
+	return ParseConfig(ctx, c, path, func(tree *Tree) (T, error) { return decodeTree[T](tree, path) })
+}
+
+// ParseConfig is [LoadConfig] with the caller's own parser, which must not block.
+func ParseConfig[T any](ctx context.Context, c *Client, path string, parse func(*Tree) (T, error)) (*Config[T], error) {
+	config := &Config[T]{path: path, parse: parse, cache: &Cache{client: c}}
+	// A tree that is valid for one type may be invalid for another.
+	config.file = c.copyFile(func() proto.Message { return config.state().tree.wire() }, "config", path, reflect.TypeFor[T]().String())
+	if err := config.cache.open(ctx, path, config.file); err != nil {
+		return nil, err
+	}
+	first := config.cache.Snapshot()
+	if failure := config.begin(first); failure != nil {
+		if copied := readTree(config.file); copied == nil || config.begin(copied) != nil {
+			config.cache.Close()
+			return nil, cmp.Or(first.copied, failure)
+		}
+		config.take(first)
+	} else if first.copied == nil {
+		config.file.touch()
+		config.file.flush()
+	}
+	config.copied.Store(first.copied)
+	running, stop := context.WithCancel(context.Background())
+	config.running = running
+	c.spawn(func() {
+		defer stop()
+		for tree := range config.cache.Snapshots(c.closing) {
+			config.take(tree)
+			config.copied.Store(tree.copied)
+		}
+	})
+	return config, nil
+}
+
+func (c *Config[T]) state() configState[T] { return c.states.latest().value }
+
+func (c *Config[T]) read(tree *Tree) (value T, failure *Error) {
+	var err error
+	defer func() {
+		// One bad value must not crash all programs that follow it.
+		if cause := recover(); cause != nil {
+			err = fmt.Errorf("the parser has panicked: %v", cause)
+		}
+		if err != nil {
+			failure = invalid("invalid configuration at %s: %v", c.path, err)
+			failure.causes = []error{err}
+		}
+	}()
+	value, err = c.parse(tree)
+	return value, nil
+}
+
+func (c *Config[T]) begin(tree *Tree) *Error {
+	value, failure := c.read(tree)
+	if failure == nil {
+		c.seen = tree
+		c.states.add(configState[T]{tree: tree, valid: ConfigUpdate[T]{value, tree.revision, differingKeys(new(Tree), tree)}})
+	}
+	return failure
+}
+
+func (c *Config[T]) take(tree *Tree) {
+	if len(differingKeys(c.seen, tree)) == 0 {
+		return
+	}
+	c.seen = tree
+	state := c.state()
+	keys := differingKeys(state.tree, tree)
+	if len(keys) == 0 { // An invalid change was undone.
+		c.states.add(configState[T]{tree: state.tree, valid: state.valid})
+		return
+	}
+	value, failure := c.read(tree)
+	if failure == nil {
+		c.states.add(configState[T]{tree: tree, valid: ConfigUpdate[T]{value, tree.revision, keys}})
+		c.file.touch()
+		return
+	}
+	// The text of the program's own parser may quote a secret.
+	cause := decodeError("the program refuses it")
+	errors.As(failure, &cause)
+	c.cache.client.logger.Warn("quorate: invalid configuration; keeping the last valid value", "keys", keys, "cause", cause)
+	state.refused, state.failure = ConfigUpdate[T]{state.valid.Value, tree.revision, keys}, failure
+	c.states.add(state)
+}
+
+func differingKeys(before, after *Tree) (keys []string) {
+	for key, kv := range after.keys {
+		if old := before.keys[key]; old == nil || old.Value != kv.Value {
+			keys = append(keys, key)
+		}
+	}
+	for key := range before.keys {
+		if after.keys[key] == nil {
+			keys = append(keys, key)
+		}
+	}
+	slices.Sort(keys)
+	return keys
+}
+
+// Value returns the last valid value. All callers share its maps, slices and pointers, so do not change them.
+func (c *Config[T]) Value() T { return c.state().valid.Value }
+
+// Updates yields the present value, and then each change. An invalid change comes with an error, and the loop goes on.
+// Quick changes may come as one. The loop ends with ctx, or at Close.
+func (c *Config[T]) Updates(ctx context.Context) iter.Seq2[ConfigUpdate[T], error] {
+	return func(yield func(ConfigUpdate[T], error) bool) {
+		var last *Tree
+		c.states.latest().follow(ctx, c.running, func(state configState[T]) bool {
+			if state.tree != last && !yield(state.valid, nil) {
+				return false
+			}
+			last = state.tree
+			return state.failure == nil || yield(state.refused, state.failure)
+		})
+	}
+}
+
+// Invalid returns why the cluster's present value is not used, or nil.
+func (c *Config[T]) Invalid() error { return c.state().failure.orNil() }
+
+// Stale is like [Cache.Stale].
+func (c *Config[T]) Stale() error { return cmp.Or(c.cache.Stale(), c.copied.Load().orNil()) }
+
+// Close stops the updates. The last value stays readable. The result is always nil.
+func (c *Config[T]) Close() error {
+	c.cache.Close()
+	<-c.running.Done()
+	c.file.flush()
+	return nil
+}

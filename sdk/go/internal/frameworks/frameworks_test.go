@@ -1,0 +1,118 @@
+// These tests run the integrations in the real frameworks. Their own module keeps the frameworks out of the library's go.mod.
+
+package frameworks_test
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/go-co-op/gocron/v2"
+	"github.com/google/uuid"
+	"github.com/knadh/koanf/v2"
+
+	"quorate.invalid/quorate"
+	"quorate.invalid/quorate/quorategocron"
+	"quorate.invalid/quorate/quoratekoanf"
+	"quorate.invalid/quorate/quoratetest"
+)
+
+func check(err error) {
+	if err != nil {
+		panic(err)
+	}
+}
+
+func must[T any](value T, err error) T {
+	check(err)
+	return value
+}
+
+func connect(t *testing.T) (context.Context, *quorate.Client) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	t.Cleanup(cancel)
+	return ctx, quoratetest.Start(t).Connect(t, quorate.WithTimeout(time.Minute))
+}
+
+type jsonParser struct{ koanf.Parser }
+
+func (jsonParser) Unmarshal(text []byte) (fields map[string]any, err error) {
+	err = json.Unmarshal(text, &fields)
+	return fields, err
+}
+
+func TestKoanf(t *testing.T) {
+	ctx, q := connect(t)
+	for key, value := range map[string]string{"/app": `{"debug":true}`, "/app/db": "", "/app/db/pool": "20", "/app/db/user": "007"} {
+		must(q.Put(ctx, key, value))
+	}
+	provider, k := must(quoratekoanf.New(ctx, q, "/app")), koanf.New(".")
+	check(k.Load(provider, nil))
+	check(k.Load(provider, jsonParser{}))
+	if k.Int("db.pool") != 20 || k.String("db.user") != "007" || !k.Bool("debug") {
+		t.Fatalf("got %v", k.All())
+	}
+
+	// This change falls between Load and Watch.
+	must(q.Put(ctx, "/app/db/pool", "30"))
+	events := make(chan any, 1)
+	check(provider.Watch(func(event any, _ error) { events <- event }))
+	keys := (<-events).([]string)
+	if check(k.Load(provider, nil)); k.Int("db.pool") != 30 || !slices.Equal(keys, []string{"/app/db/pool"}) {
+		t.Fatalf("got %v after a change of %v", k.All(), keys)
+	}
+}
+
+// runJob lets a new scheduler start a job. It returns nil if the job has run, or else the error of the locker.
+func runJob(option gocron.SchedulerOption) error {
+	scheduler, outcome := must(gocron.NewScheduler(option, gocron.WithStopTimeout(time.Minute))), make(chan error, 1)
+	defer scheduler.Shutdown()
+	must(scheduler.NewJob(gocron.OneTimeJob(gocron.OneTimeJobStartImmediately()), gocron.NewTask(func() { outcome <- nil }),
+		gocron.WithName("example.invalid/app.report"),
+		gocron.WithEventListeners(gocron.AfterLockError(func(_ uuid.UUID, _ string, err error) { outcome <- err }))))
+	scheduler.Start()
+	return <-outcome
+}
+
+func TestLockerRunsAShortJobOnce(t *testing.T) {
+	ctx, q := connect(t)
+	const century = 100 * 365 * 24 * time.Hour
+	locker := must(quorategocron.NewLocker(q, "/jobs", century))
+	check(runJob(gocron.WithDistributedLocker(locker)))
+	if err := runJob(gocron.WithDistributedLocker(locker)); !errors.Is(err, quorategocron.ErrAlreadyRun) {
+		t.Fatalf("got %v from a scheduler whose clock is late", err)
+	}
+
+	lock := must(locker.Lock(ctx, "long"))
+	if _, err := q.Lock(ctx, "/jobs/long", quorate.Wait(0)); !errors.Is(err, quorate.ErrLockBusy) {
+		t.Fatalf("got %v while the job runs", err)
+	}
+	check(lock.Unlock(ctx))
+	must(q.Lock(ctx, "/jobs/long", quorate.Wait(0)))
+}
+
+func TestElectorHandsOver(t *testing.T) {
+	ctx, q := connect(t)
+	leads := func(elector *quorategocron.Elector) {
+		for ; elector.IsLeader(ctx) != nil; time.Sleep(5 * time.Millisecond) {
+			check(ctx.Err())
+		}
+		check(runJob(gocron.WithDistributedElector(elector)))
+	}
+	follows := func(elector *quorategocron.Elector) {
+		if err := elector.IsLeader(ctx); !errors.Is(err, quorategocron.ErrNotLeader) {
+			t.Fatalf("got %v from a second elector", err)
+		}
+	}
+	first := quorategocron.NewElector(q, "/scheduler", "first", quorate.TTL(time.Hour))
+	leads(first)
+	second := quorategocron.NewElector(q, "/scheduler", "second", quorate.TTL(time.Hour))
+	follows(second)
+	first.Close()
+	leads(second)
+	follows(first)
+}

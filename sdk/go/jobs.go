@@ -1,0 +1,214 @@
+// Jobs that run once in the cluster, and a leader that campaigns again.
+//
+// The record of a job is written only through the guard of its lock, and only rises.
+
+package quorate
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// A record that is ahead by two periods and this time comes from a wrong clock, and stops the job.
+const recordAheadMax = time.Minute
+
+// A Job is the work for one slot. The loss of the lock and [Client.Close] cancel ctx.
+type Job func(ctx context.Context, guard *Guard, slot int64) error
+
+// Once runs work unless a program of the cluster has run this slot or a later one. It reports whether work was called.
+// It holds the lock name meanwhile, and keeps the last slot in the key name + ".slot".
+//
+// By default it records the slot first, so work runs at most once. See [AtLeastOnce].
+func (c *Client) Once(ctx context.Context, name string, slot int64, work Job, opts ...JobOption) (ran bool, err error) {
+	run := jobRun{client: c, name: name, slot: slot}
+	err = run.try(ctx, work, *collect(opts))
+	return run.began, err
+}
+
+// jobRun is one attempt to run a slot.
+type jobRun struct {
+	client *Client
+	name   string
+	slot   int64
+	ends   time.Time // After this time the work does not begin. Zero without a limit.
+
+	recorded int64
+	began    bool
+}
+
+func (r *jobRun) key() string { return r.name + ".slot" }
+
+func (r *jobRun) isDue(ctx context.Context) (bool, error) {
+	ctx, cancel := r.client.untilStopping(ctx)
+	defer cancel()
+	kv, err := r.client.Get(ctx, r.key())
+	inTime := r.ends.IsZero() || time.Now().Before(r.ends)
+	switch {
+	case r.client.stopping.Err() != nil:
+		return false, closedError("client")
+	case errors.Is(err, ErrKeyNotFound):
+		return inTime, nil
+	case err != nil:
+		return false, err
+	}
+	recorded, err := strconv.ParseInt(strings.TrimSpace(kv.Value), 10, 64)
+	if err != nil {
+		return false, newError(FixRequest, ErrPrecondition, "the key %s must hold the last slot as a number; correct or delete it", r.key())
+	}
+	r.recorded = recorded
+	return inTime && r.slot > recorded, nil
+}
+
+func (r *jobRun) try(ctx context.Context, work Job, o options) error {
+	if o.err != nil {
+		return o.err
+	}
+	if due, err := r.isDue(ctx); !due {
+		return err
+	}
+	if left := time.Until(r.ends); !r.ends.IsZero() && (o.wait == nil || *o.wait > left) {
+		o.wait = &left
+	}
+	g, err := r.client.lock(ctx, r.name, &o)
+	if err != nil {
+		return err
+	}
+	return g.scope(ctx, func(ctx context.Context) error {
+		if due, err := r.isDue(ctx); !due {
+			return err
+		}
+		// A cancel would leave open whether the slot is used up.
+		record := func() error { return g.Put(context.WithoutCancel(ctx), r.key(), strconv.FormatInt(r.slot, 10)) }
+		if !o.atLeastOnce {
+			if err := record(); err != nil {
+				return err
+			}
+		}
+		r.began = true
+		if err := work(ctx, g, r.slot); err != nil || !o.atLeastOnce {
+			return err
+		}
+		return record()
+	})
+}
+
+// Every calls [Client.Once] in each period, beginning with the present one. The slot is the start of the period, in
+// milliseconds since the Unix epoch. Missed slots are not made up.
+//
+// Every logs the errors of work, and outlasts outages and refusals. It returns only for a wrong argument, at the end of
+// ctx, or with [ErrClosed].
+func (c *Client) Every(ctx context.Context, name string, period time.Duration, work Job, opts ...JobOption) error {
+	if period < time.Millisecond {
+		return invalid("the period is %v; give a duration such as time.Minute", period)
+	}
+	running, cancel := c.untilStopping(ctx)
+	defer cancel()
+	var (
+		o, length   = collect(opts), period.Milliseconds()
+		failures    = retryLog{client: c, name: name}
+		finished    = int64(-1)
+		warnedAhead bool
+	)
+	for c.endOfJob(ctx) == nil {
+		slot := time.Now().UnixMilli() / length * length
+		run := jobRun{client: c, name: name, slot: slot, ends: time.UnixMilli(slot + length)}
+		if slot == finished {
+			// The wall clock may be set meanwhile.
+			c.sleep(running, min(time.Until(run.ends), clockInterval))
+			continue
+		}
+		err := run.try(ctx, work, *o)
+		if !warnedAhead && run.recorded > slot+2*length+recordAheadMax.Milliseconds() {
+			warnedAhead = true
+			c.logger.Warn("quorate: the job does not run, because its record is in the future; check the clocks, and delete the key",
+				"key", run.key(), "slot", run.recorded)
+		}
+		switch {
+		case c.endOfJob(ctx) != nil:
+		case run.began || err == nil || errors.Is(err, ErrLockBusy):
+			finished, failures.warned = slot, false
+			if run.began && err != nil {
+				c.logger.Log(ctx, c.levelOf(err), "quorate: the job has failed", "job", name, "slot", slot, "error", err)
+			}
+		case errors.Is(err, ErrInvalidArgument):
+			return err
+		default:
+			c.sleep(running, failures.note(err))
+		}
+	}
+	return c.endOfJob(ctx)
+}
+
+// Lead runs work whenever the caller is the leader. After a loss it cancels the context of work, waits for work to return,
+// and campaigns again. It outlasts outages and refusals.
+//
+// If work returns while the caller leads, Lead resigns and returns that result. It also returns for a wrong argument, at
+// the end of ctx or of a [Wait], or with [ErrClosed].
+func (c *Client) Lead(ctx context.Context, name, value string, work func(context.Context, *Leadership) error, opts ...CampaignOption) error {
+	running, cancel := c.untilStopping(ctx)
+	defer cancel()
+	for failures := (retryLog{client: c, name: name}); c.endOfJob(ctx) == nil; {
+		var began, finished bool
+		var result error
+		err := c.WithLeadership(ctx, name, value, func(ctx context.Context, l *Leadership) error {
+			began, result = true, work(ctx, l)
+			finished = l.Check() == nil
+			return nil
+		}, opts...)
+		switch {
+		case finished:
+			return result
+		case c.endOfJob(ctx) != nil:
+		case began:
+			failures.warned = false
+			c.logger.Warn("quorate: the leadership is lost; campaigning again", "election", name, "error", err)
+		case errors.Is(err, ErrInvalidArgument), errors.Is(err, ErrLockBusy), errors.Is(err, ErrLockConflict), errors.Is(err, ErrTooLarge):
+			return err
+		default:
+			c.sleep(running, failures.note(err))
+		}
+	}
+	return c.endOfJob(ctx)
+}
+
+// endOfJob returns why a job must end, or nil.
+func (c *Client) endOfJob(ctx context.Context) error {
+	switch {
+	case c.stopping.Err() != nil:
+		return closedError("client")
+	case ctx.Err() != nil:
+		return stopped(ctx, nil)
+	}
+	return nil
+}
+
+// levelOf keeps the effects of an outage out of the log, because the monitor reports the outage itself.
+func (c *Client) levelOf(err error) slog.Level {
+	if (isOutage(err) || errors.Is(err, ErrClosed)) && c.monitor.failing.Load() {
+		return slog.LevelDebug
+	}
+	return slog.LevelWarn
+}
+
+// retryLog warns once about a series of refusals.
+type retryLog struct {
+	client *Client
+	name   string
+	warned bool
+}
+
+// note returns the pause before the next attempt.
+func (l *retryLog) note(err error) time.Duration {
+	if isOutage(err) || errors.Is(err, ErrLockLost) {
+		return callPauseMax
+	}
+	if !l.warned {
+		l.warned = true
+		l.client.logger.Warn("quorate: cannot start the job; trying again", "job", l.name, "error", err)
+	}
+	return refusalPause
+}

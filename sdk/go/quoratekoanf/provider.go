@@ -1,0 +1,87 @@
+// Package quoratekoanf is a provider for koanf (github.com/knadh/koanf/v2). It does not import koanf.
+package quoratekoanf
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"sync/atomic"
+
+	"quorate.invalid/quorate"
+)
+
+// Provider offers a subtree as nested fields, or one key as a document for a parser. It reads from memory.
+type Provider struct {
+	path  string
+	trees *quorate.Config[*quorate.Tree]
+	read  atomic.Pointer[quorate.Tree] // The last tree that koanf has got.
+}
+
+// New loads path, like [quorate.Client.Cache].
+func New(ctx context.Context, client *quorate.Client, path string) (*Provider, error) {
+	trees, err := quorate.ParseConfig(ctx, client, path, func(tree *quorate.Tree) (*quorate.Tree, error) { return tree, nil })
+	if err != nil {
+		return nil, err
+	}
+	p := &Provider{path: path, trees: trees}
+	p.read.Store(trees.Value())
+	return p, nil
+}
+
+func (p *Provider) tree() *quorate.Tree {
+	tree := p.trees.Value()
+	p.read.Store(tree)
+	return tree
+}
+
+// Read returns the keys below the path as nested maps of strings. A key that is also a directory is left out.
+func (p *Provider) Read() (map[string]any, error) {
+	root := map[string]any{}
+	// A key comes before the keys below it, which then replace it.
+	for kv := range p.tree().All() {
+		relative, isBelow := strings.CutPrefix(kv.Key, strings.TrimSuffix(p.path, "/")+"/")
+		if !isBelow {
+			continue
+		}
+		at, names := root, strings.Split(relative, "/")
+		for _, name := range names[:len(names)-1] {
+			if _, isMap := at[name].(map[string]any); !isMap {
+				at[name] = map[string]any{}
+			}
+			at = at[name].(map[string]any)
+		}
+		at[names[len(names)-1]] = text(kv)
+	}
+	return root, nil
+}
+
+// ReadBytes returns the value of the path's own key.
+func (p *Provider) ReadBytes() ([]byte, error) {
+	kv, exists := p.tree().Get(p.path)
+	if !exists {
+		return nil, fmt.Errorf("quoratekoanf: %w: %s; load a subtree without a parser", quorate.ErrKeyNotFound, p.path)
+	}
+	return []byte(text(kv)), nil
+}
+
+func text(kv quorate.KeyValue) string { return strings.TrimPrefix(kv.Value, "\uFEFF") }
+
+// Watch calls changed after each change since the last read, in a goroutine that ends at Close. The event is the []string
+// of the changed keys. Load the provider into a new Koanf then, because Load removes no keys. All errors are nil.
+func (p *Provider) Watch(changed func(event any, err error)) error {
+	known := p.read.Load()
+	go func() {
+		for update := range p.trees.Updates(context.Background()) {
+			if update.Value != known {
+				changed(update.Keys, nil)
+			}
+		}
+	}()
+	return nil
+}
+
+// Stale is like [quorate.Cache.Stale].
+func (p *Provider) Stale() error { return p.trees.Stale() }
+
+// Close stops the updates. The result is always nil.
+func (p *Provider) Close() error { return p.trees.Close() }
