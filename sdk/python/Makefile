@@ -9,12 +9,14 @@ export PYTHONPYCACHEPREFIX := $(OUT)/pycache
 export RUFF_CACHE_DIR := $(OUT)/ruff
 export MYPY_CACHE_DIR := $(OUT)/mypy
 
+PINS := tools/requirements.txt tools/frameworks.txt examples/greeter/requirements.txt
 # The pins are part of the path, so new ones install the tools again.
-TOOLS := $(OUT)/tools-$(shell { $(PYTHON) --version; cat tools/requirements.txt tools/oldest.txt; } | cksum | cut -d' ' -f1)
+TOOLS := $(OUT)/tools-$(shell { $(PYTHON) --version; cat $(PINS) tools/oldest.txt; } | cksum | cut -d' ' -f1)
 READY := $(TOOLS)/ready
 RUN := PYTHONPATH=$(CURDIR)/src $(TOOLS)/bin/python
+WHEEL := $(RUN) -c 'import sys, flit_core.buildapi as flit; print(flit.build_wheel(sys.argv[1]))'
 
-.PHONY: verify generate format test adapter package test-install test-released bench
+.PHONY: verify generate format test adapter application package test-install test-released bench
 
 verify: $(READY)
 	rm -rf $(OUT)/generated && sh tools/generate.sh $(OUT)/generated && $(RUN) tools/make_plain.py $(OUT)/generated
@@ -36,7 +38,7 @@ format: $(READY)
 	$(PYTHON) tools/make_plain.py src
 
 test: $(READY)
-	$(RUN) -m pytest -q -p quorate.pytest_plugin -o cache_dir=$(OUT)/pytest $(TESTS)
+	$(RUN) -m pytest -q -p no:anyio -p quorate.pytest_plugin -o cache_dir=$(OUT)/pytest $(TESTS)
 
 # The executables use a copy of the sources, so they outlive this checkout. `adapter-plain` cannot cancel a call.
 adapter: $(READY)
@@ -49,7 +51,24 @@ adapter: $(READY)
 
 package: $(READY)
 	rm -rf $(OUT)/dist && mkdir $(OUT)/dist
-	$(RUN) -c 'import sys, flit_core.buildapi as flit; print(flit.build_wheel(sys.argv[1]))' $(OUT)/dist
+	$(WHEEL) $(OUT)/dist
+
+# The application runs with the installed wheel, and with the pinned frameworks among the tools.
+APP := $(OUT)/application
+APP_READY := $(APP)/ready-$(shell { echo $(TOOLS); \
+	find src examples/greeter pyproject.toml Makefile -type f ! -name '*.pyc' | LC_ALL=C sort | xargs cksum; } | cksum | cut -d' ' -f1)
+
+application: $(APP_READY)
+
+$(APP_READY): | $(READY)
+	rm -rf $(APP) && mkdir $(APP) && cp examples/greeter/*.py $(APP)
+	$(WHEEL) $(APP)
+	$(TOOLS)/bin/pip install --quiet --no-compile --no-index --no-deps --target $(APP)/packages $(APP)/*.whl
+	printf '#!/bin/sh\nPYTHONPATH=%s exec %s -X pycache_prefix=%s -m gunicorn -c %s "$$@"\n' \
+		$(APP):$(APP)/packages $(TOOLS)/bin/python $(PYTHONPYCACHEPREFIX) $(APP)/gunicorn.conf.py >$(APP)/run
+	chmod +x $(APP)/run
+	$(APP)/run --check-config
+	touch $@
 
 test-install: package
 	$(RUN) tools/check_install.py $(OUT)/dist/*.whl $(TOOLS)/wheels
@@ -63,7 +82,7 @@ bench: $(READY)
 
 $(READY):
 	rm -rf $(TOOLS) && $(PYTHON) -m venv $(TOOLS)
-	$(TOOLS)/bin/pip install --quiet --no-compile -r tools/requirements.txt
+	$(TOOLS)/bin/pip install --quiet --no-compile $(PINS:%=-r %)
 	$(TOOLS)/bin/pip download --quiet -d $(TOOLS)/wheels -c tools/requirements.txt flit_core grpcio protobuf
 	$(TOOLS)/bin/pip download --quiet -d $(TOOLS)/wheels -r tools/oldest.txt
 	touch $@

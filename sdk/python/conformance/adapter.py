@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
 import logging
 import os
@@ -10,10 +11,12 @@ import sys
 import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import asdict, dataclass
 from typing import Any
 
 import quorate
 from plants import plant
+from quorate.testing import Member
 
 Json = dict[str, Any]
 
@@ -77,6 +80,52 @@ def operation_of(fields: Json) -> quorate.Operation:
     return quorate.Get(fields["key"]) if fields["op"] == "get" else quorate.Delete(fields["key"])
 
 
+@dataclass
+class Settings:
+    name: str
+    size: int
+
+
+class Work:
+    """The work of a job. Unless it `waits` for `finish`, it returns at once."""
+
+    def __init__(self, number: int, *, waits: bool) -> None:
+        self.number, self.waits = number, waits
+        self.loop = asyncio.get_running_loop()
+        self.announced = asyncio.Event()
+        # Each item ends one run, and says whether that fails.
+        self.endings: asyncio.Queue[bool] = asyncio.Queue()
+        self.function = self.run_plain if PLAIN else self.run
+
+    def emit(self, event: str, **fields: Any) -> None:
+        say({"handle": self.number, "event": event, **fields})
+
+    async def run(self, guard: Any, slot: int | None = None) -> None:
+        await self.announced.wait()
+        self.emit("began", token=str(guard.token), **({} if slot is None else {"slot": str(slot)}))
+        if PLAIN and self.waits:
+            guard.on_lost(lambda _: self.loop.call_soon_threadsafe(self.emit, "cancelled"))
+        while self.waits:
+            try:
+                if await self.endings.get():
+                    raise quorate.QuorateError("the work has failed")
+                return
+            except asyncio.CancelledError:
+                self.emit("cancelled")
+
+    def run_plain(self, *arguments: Any) -> None:
+        asyncio.run_coroutine_threadsafe(self.run(*arguments), self.loop).result()
+
+
+class Listener:
+    """The handle of `states`."""
+
+    closed = False
+
+    def close(self) -> None:
+        self.closed = True
+
+
 class Adapter:
     """Each method `op_NAME` serves one `op` of the protocol."""
 
@@ -85,6 +134,9 @@ class Adapter:
         self.handles: dict[int, Any] = {}
         self.calls: dict[int, asyncio.Task[None]] = {}
         self.readers: list[asyncio.Task[None]] = []
+        self.numbers = itertools.count(1)
+        self.works: dict[int, Work] = {}
+        self.http: dict[int, Any] = {}
         self.write_ids: dict[int, quorate.WriteId | None] = {}
 
     async def serve(self) -> None:
@@ -93,6 +145,11 @@ class Adapter:
         while line := await asyncio.to_thread(sys.stdin.buffer.readline):
             request = json.loads(line)
             self.calls[request["id"]] = asyncio.create_task(self.answer(request))
+        for work in self.works.values():
+            work.waits = False
+            work.endings.put_nowait(False)
+        for http in self.http.values():
+            await call(http.close if PLAIN else http.aclose)
         if self.client:
             await call(self.client.close)
         await asyncio.gather(*self.calls.values(), *self.readers)
@@ -113,7 +170,7 @@ class Adapter:
 
     def keep(self, handle: Any, events: Callable[[int], Coroutine[Any, Any, None]] | None = None) -> Json:
         """The task for the events starts after the answer, because nothing is awaited in between."""
-        number = len(self.handles) + 1
+        number = next(self.numbers)
         self.handles[number] = handle
         if events:
             self.readers.append(asyncio.create_task(events(number)))
@@ -143,7 +200,9 @@ class Adapter:
 
     async def op_connect(self, request: Json) -> None:
         self.client = await call(
-            quorate.connect if PLAIN else quorate.aio.connect, timeout=seconds(request, "timeout_ms")
+            quorate.connect if PLAIN else quorate.aio.connect,
+            timeout=seconds(request, "timeout_ms"),
+            shutdown_wait=seconds(request, "shutdown_wait_ms"),
         )
 
     async def op_disconnect(self, _: Json) -> Json:
@@ -199,7 +258,9 @@ class Adapter:
 
     async def op_lock(self, request: Json) -> Json:
         shared = request.get("mode") == "shared"
-        return await self.claim(request, self.client.lock, shared=shared, permits=request.get("permits"))
+        fields = {name: request.get(name) for name in ("permits", "owner", "reentrant")}
+        delay = seconds(request, "lock_delay_ms")
+        return await self.claim(request, self.client.lock, shared=shared, lock_delay=delay, **fields)
 
     async def op_campaign(self, request: Json) -> Json:
         return await self.claim(request, self.client.campaign, value=bytes.fromhex(request["value"]))
@@ -236,10 +297,10 @@ class Adapter:
     async def op_snapshot(self, request: Json) -> Json:
         cache = self.handles[request["handle"]]
         tree = await call(cache.wait_until, int(request["min_revision"])) if "min_revision" in request else cache.tree
-        return {"revision": str(tree.revision), "kvs": [kv_json(kv) for kv in tree.values()]}
+        return {"revision": str(tree.revision), "kvs": [kv_json(kv) for kv in tree.values()], "stale": cache.stale}
 
     async def op_register(self, request: Json) -> Json:
-        fields = {name: request.get(name) for name in ("address", "port", "tags", "zone", "weight")}
+        fields = {name: request.get(name) for name in ("address", "port", "tags", "zone", "weight", "background")}
         ttl = seconds(request, "ttl_ms")
         registration = await call(self.client.register, request["service"], request["instance"], ttl=ttl, **fields)
         return self.keep_reading(registration, registration.changes(), "state", lambda state: {"state": state})
@@ -258,8 +319,105 @@ class Adapter:
     async def op_pick(self, request: Json) -> Json:
         return {"ids": [self.handles[request["handle"]].pick().id for _ in range(request["count"])]}
 
+    async def op_report_failure(self, request: Json) -> None:
+        service = self.handles[request["handle"]]
+        service.report_failure(next(each for each in service.instances if each.id == request["instance"]))
+
+    async def op_services(self, _: Json) -> Json:
+        return {"names": await collect(self.client.services())}
+
+    async def op_http(self, request: Json) -> Json:
+        # Only one case needs these, and their import is slow.
+        import httpx
+
+        from quorate.httpx import AsyncTransport, Transport
+
+        service = self.handles[number := request["handle"]]
+        if number not in self.http:
+            kinds: Any = (httpx.Client, Transport) if PLAIN else (httpx.AsyncClient, AsyncTransport)
+            self.http[number] = kinds[0](transport=kinds[1](service), timeout=None)
+        url = f"http://{service.name}{request['path']}"
+        try:
+            response = await call(self.http[number].request, request["method"], url, content=request.get("body"))
+        except httpx.HTTPError as error:
+            raise quorate.Unavailable(repr(error)) from error
+        return {"status": response.status_code, "body": response.text}
+
+    async def op_state(self, _: Json) -> Json:
+        return {"state": self.client.state}
+
+    async def op_states(self, _: Json) -> Json:
+        listener, last, loop = Listener(), self.client.state, asyncio.get_running_loop()
+        answer = self.keep(listener)
+
+        def changed(state: str) -> None:
+            nonlocal last
+            if state != last and not listener.closed:
+                last = state
+                loop.call_soon_threadsafe(say, {**answer, "event": "state", "state": state})
+
+        self.client.on_state(changed)
+        return answer
+
+    async def op_config(self, request: Json) -> Json:
+        config, loop = await call(self.client.config, request["path"], Settings), asyncio.get_running_loop()
+        answer = self.keep(config)
+
+        def emit(event: str, **fields: Any) -> None:
+            loop.call_soon_threadsafe(say, {**answer, "event": event, **fields})
+
+        config.on_change(lambda new: emit("changed", revision=str(new.revision), keys=new.keys, **asdict(new.value)))
+        config.on_invalid(lambda error: emit("invalid", keys=error.keys))
+        return answer
+
+    async def op_value(self, request: Json) -> Json:
+        config = self.handles[request["handle"]]
+        return {"stale": config.stale, **asdict(config.value)}
+
+    def new_work(self, *, waits: bool) -> Work:
+        work = Work(next(self.numbers), waits=waits)
+        self.works[work.number] = work
+        return work
+
+    def keep_job(self, work: Work, outcome: Coroutine[Any, Any, bool | None]) -> Json:
+        async def events() -> None:
+            work.announced.set()
+            try:
+                work.emit("done", ran=await outcome)
+            except quorate.QuorateError as error:
+                work.emit("error", error=error_json(error))
+
+        self.readers.append(asyncio.create_task(events()))
+        return {"handle": work.number}
+
+    async def op_once(self, request: Json) -> Json:
+        work, slot = self.new_work(waits=True), int(request["slot"])
+        options = {"record": request.get("record"), "ttl": seconds(request, "ttl_ms")}
+        return self.keep_job(work, call(self.client.once, request["name"], slot, work.function, **options))
+
+    async def start_job(self, request: Json, function: Any, argument: object, work: Work) -> Json:
+        job = await call(function, request["name"], argument, work.function, ttl=seconds(request, "ttl_ms"))
+        self.handles[work.number] = job
+        return self.keep_job(work, call(job.result))
+
+    async def op_every(self, request: Json) -> Json:
+        period = seconds(request, "period_ms")
+        return await self.start_job(request, self.client.every, period, self.new_work(waits=False))
+
+    async def op_lead(self, request: Json) -> Json:
+        value = bytes.fromhex(request["value"])
+        return await self.start_job(request, self.client.lead, value, self.new_work(waits=True))
+
+    async def op_finish(self, request: Json) -> None:
+        self.works[request["handle"]].endings.put_nowait(request.get("fail", False))
+
+    async def op_test_server(self, _: Json) -> Json:
+        member = await asyncio.to_thread(Member)
+        return {**self.keep(member), "endpoint": member.endpoint}
+
     async def op_close(self, request: Json) -> None:
-        await call(self.handles[request["handle"]].close)
+        handle = self.handles[request["handle"]]
+        await (asyncio.to_thread(handle.close) if isinstance(handle, Member | Listener) else call(handle.close))
 
     async def op_cancel(self, request: Json) -> None:
         if PLAIN:
@@ -269,8 +427,6 @@ class Adapter:
 
 
 if __name__ == "__main__":
-    logging.basicConfig(format="%(relativeCreated)6d ms %(name)s: %(message)s")
-    logging.getLogger("quorate").setLevel(logging.DEBUG)
     if fault := os.environ.get("QUORATE_PLANT"):
         plant(fault)
     asyncio.run(Adapter().serve())

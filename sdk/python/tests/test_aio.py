@@ -59,3 +59,55 @@ def test_a_client_serves_several_loops_and_calls_back_on_the_right_one(q: quorat
     asyncio.run(main("1"))
     asyncio.run(main("2"))
     asyncio.run(client.close())
+
+
+def test_each_block_of_one_call_holds_the_lock_and_only_another_task_may_wait(member: Member) -> None:
+    async def main() -> None:
+        async with member.connect_aio() as client:
+            lock = client.lock("/t/lock")
+
+            async def enter() -> int:
+                async with lock as guard:
+                    return guard.token
+
+            async with lock as first:
+                other = asyncio.create_task(enter())
+                await asyncio.sleep(0)
+                with pytest.raises(quorate.InvalidArgument, match="wait for itself"):
+                    await enter()
+            assert first.token < await other < await enter()
+
+    asyncio.run(main())
+
+
+def test_a_callback_outlives_its_cancelled_error(q: quorate.Client, member: Member) -> None:
+    async def main() -> None:
+        sizes: asyncio.Queue[int] = asyncio.Queue()
+
+        async def callback(tree: quorate.Tree) -> None:
+            await sizes.put(len(tree))
+            raise asyncio.CancelledError
+
+        async with member.connect_aio() as client:
+            (await client.cache("/t")).on_change(callback)
+            assert await sizes.get() == 0
+            q.put("/t/a", "")
+            assert await asyncio.wait_for(sizes.get(), PATIENCE) == 1
+
+    asyncio.run(main())
+
+
+def test_a_work_that_closes_the_client_does_not_wait_for_itself(q: quorate.Client, member: Member) -> None:
+    async def main() -> None:
+        client = await quorate.aio.connect(member.endpoint, timeout=PATIENCE, shutdown_wait=3600, environ={})
+
+        async def work(*_: object) -> None:
+            with pytest.raises(asyncio.CancelledError):
+                await client.close()
+            await client.close()
+
+        with pytest.raises(quorate.LockLost):
+            await client.once("/t/job", 1, work, ttl=600)
+
+    asyncio.run(main())
+    until_contenders(q, "/t/job", 1)

@@ -38,11 +38,12 @@ def test_a_report_returns_when_the_cluster_has_it(q: quorate.Client) -> None:
 def test_expired_instances_are_not_preferred() -> None:
     # A member lists expired instances only after a large outage, so this test makes the messages.
     resolver = Resolver(MagicMock(), wire.WatchServiceRequest(), "east")
+    resolver.file = None
 
     def picks_after(instance: wire.Instance) -> set[str]:
         resolver.received(MagicMock(), wire.WatchServiceResponse(protected=True, changed=[instance]))
         return {resolver.pick().id for _ in range(200)}
 
     assert picks_after(wire.Instance(id="expired", zone="east", expired=True)) == {"expired"}
-    assert picks_after(wire.Instance(id="far", zone="west")) == {"expired", "far"}
+    assert picks_after(wire.Instance(id="far", zone="west")) == {"far"}
     assert picks_after(wire.Instance(id="near", zone="east")) == {"near"}

@@ -1,3 +1,4 @@
+import contextlib
 import itertools
 import queue
 import signal
@@ -37,9 +38,13 @@ def test_the_end_of_the_block_reports_a_loss_once(q: quorate.Client) -> None:
 
 def test_a_loss_does_not_hide_the_error_of_the_block(q: quorate.Client) -> None:
     guard = q.lock("/t/lock")
-    q.delete(guard.key)
-    with pytest.raises(KeyError), guard:
+
+    def fail() -> None:
+        q.delete(guard.key)
         raise KeyError
+
+    with pytest.raises(KeyError), guard:
+        fail()
 
 
 def test_a_released_guard_is_not_lost_but_writes_nothing(q: quorate.Client) -> None:
@@ -73,7 +78,7 @@ def test_ctrl_c_leaves_the_queue(q: quorate.Client) -> None:
 
     # A shell may start the tests with SIGINT ignored.
     before = signal.signal(signal.SIGUSR1, signal.default_int_handler)
-    with q.lock("/t/lock"):
+    with contextlib.closing(q.lock("/t/lock")):
         threading.Thread(target=interrupt).start()
         with pytest.raises(KeyboardInterrupt):
             q.lock("/t/lock", ttl=600)
@@ -123,3 +128,41 @@ def test_a_sleep_of_the_machine_is_a_final_loss(q: quorate.Client, monkeypatch: 
     monkeypatch.undo()
     with pytest.raises(quorate.LockLost):
         guard.close()
+
+
+def test_each_block_of_one_guard_holds_the_lock(q: quorate.Client) -> None:
+    lock = q.lock("/t/lock")
+
+    def enter(_: int) -> int:
+        with lock as guard:
+            lock.put("/t/a", "")
+            assert guard.token == lock.token
+            return guard.token
+
+    with ThreadPoolExecutor(4) as pool:
+        assert len(set(pool.map(enter, range(8)))) == 8
+    with pytest.raises(quorate.LockLost):
+        lock.check()
+    until_contenders(q, "/t/lock", 0)
+
+
+def test_no_block_begins_with_a_lost_guard_or_a_closed_lease(q: quorate.Client) -> None:
+    guard, lease = q.lock("/t/lock"), q.lease()
+    q.delete(guard.key)
+    guard.wait_lost()
+    lease.close()
+    with pytest.raises(quorate.LockLost), guard:
+        pytest.fail("the block runs")
+    with pytest.raises(quorate.LeaseLost), lease:
+        pytest.fail("the block runs")
+
+
+def test_a_nested_lock_fails_unless_it_is_reentrant_or_shared(q: quorate.Client) -> None:
+    with q.lock("/t/lock"), pytest.raises(quorate.InvalidArgument, match="wait for itself"):
+        q.lock("/t/lock")
+    with q.lock("/t/lock", shared=True), q.lock("/t/lock", shared=True), pytest.raises(quorate.LockBusy):
+        q.lock("/t/lock", wait=3600)
+    with q.lock("/t/lock", reentrant=True) as outer, ThreadPoolExecutor() as pool:
+        with q.lock("/t/lock", reentrant=True) as inner:
+            assert inner.token == outer.token
+        assert isinstance(pool.submit(q.lock, "/t/lock", reentrant=True, wait=0).exception(), quorate.LockBusy)

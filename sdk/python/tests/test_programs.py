@@ -1,14 +1,17 @@
 """Runs the examples, and other whole programs."""
 
-import signal
+import json
+import socket
 import subprocess
 import sys
+from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
 
 import quorate
-from support import PATIENCE
+from support import PATIENCE, eventually
 
 HOME = Path(__file__).parent.parent
 
@@ -33,31 +36,45 @@ def test_lock_example() -> None:
     assert sorted(map(output_of, programs)) == [f"the counter is {value}\n" for value in (1, 2, 3)]
 
 
-def test_discovery_example() -> None:
-    assert output_of(start(HOME / "examples/discovery.py")).endswith(" says hello\n")
-
-
-def test_config_example(quorate_client: quorate.Client) -> None:
-    # A program inherits an ignored SIGINT, as from a shell's background job, but not a handler.
-    before = signal.signal(signal.SIGINT, signal.default_int_handler)
-    program = start(HOME / "examples/config.py")
-    signal.signal(signal.SIGINT, before)
-    try:
-        assert program.stdout
-        assert program.stdout.readline() == "the pool has 10 connections\n"
-        quorate_client.put("/config/pool", "many")
-        assert program.stdout.readline().startswith("ignoring b'many'")
-        quorate_client.put("/config/pool", "40")
-        assert program.stdout.readline() == "the pool has 40 connections\n"
-    finally:
-        program.send_signal(signal.SIGINT)
-        output_of(program)
-
-
 def test_fork() -> None:
     assert output_of(start("-W", "ignore::DeprecationWarning", HOME / "tests/forking.py", "5")) == "done\n"
 
 
-def test_a_program_ends_without_close() -> None:
-    code = "import quorate; q = quorate.connect(timeout=60); q.lock('a'); q.cache('/a'); q.service('a'); print('done')"
-    assert output_of(start("-c", code)) == "done\n"
+def test_a_holder_that_forks_often_keeps_its_lock() -> None:
+    assert output_of(start(HOME / "tests/spawning.py")) == "done\n"
+
+
+def test_a_normal_exit_closes_the_client(quorate_client: quorate.Client) -> None:
+    code = "import quorate; q = quorate.connect(timeout=60); q.lock('a', ttl=600); q.cache('/a'); q.service('a')"
+    output_of(start("-c", code + "; q.register('a', 'a', address='h', port=1, ttl=600)"))
+    assert list(quorate_client.scan()) == []
+
+
+@pytest.mark.parametrize("options", ["-k gevent", "--preload", "-k gevent --preload", "-k gevent --preload -e PATCH=1"])
+def test_two_workers_of_gunicorn(quorate_client: quorate.Client, options: str) -> None:
+    q, workers = quorate_client, set[int]()
+
+    def both_have_the_change() -> bool:
+        assert server.poll() is None
+        with closing(HTTPConnection("127.0.0.1", port, timeout=PATIENCE)) as http:
+            http.request("GET", "/")
+            worker, *values = json.load(http.getresponse())
+        if values == ["2", 2, 2, ["a"]]:
+            workers.add(worker)
+        return len(workers) == 2
+
+    q.put("/size", "1")
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        port = listener.getsockname()[1]
+        arguments = f"-m gunicorn -w 2 -t 0 --no-control-socket -b fd://{listener.fileno()} {options} hosted:app"
+        server = subprocess.Popen(
+            [sys.executable, *arguments.split()], cwd=HOME / "tests", pass_fds=[listener.fileno()], text=True
+        )
+    try:
+        both_have_the_change()
+        q.put("/size", "2")
+        eventually(both_have_the_change)
+    finally:
+        server.terminate()
+        output_of(server)
+    assert q.get("/services/hosted/a") is None

@@ -6,6 +6,8 @@ import inspect
 from collections.abc import Iterator
 
 import quorate
+import quorate.httpx
+import quorate.pydantic_settings
 import quorate.pytest_plugin
 import quorate.testing
 
@@ -41,8 +43,8 @@ def members(name: str, kind: type) -> Iterator[str]:
         found |= {member: value for member, value in vars(base).items() if member not in fields}
     if dataclasses.is_dataclass(kind):
         yield from (f"{name} has {field.name} at {at}" for at, field in enumerate(dataclasses.fields(kind)))
-    # Programs create only dataclasses, whose fields say how, and test members.
-    if not name.startswith("testing."):
+    # Programs create only dataclasses, whose fields say how, test members and integrations.
+    if not name.startswith(("testing.", "httpx.", "pydantic_settings.")):
         found.pop("__init__", None)
     for member, value in found.items():
         if not member.startswith("_") or member in PROTOCOLS:
@@ -63,7 +65,7 @@ def describe(name: str, value: object) -> Iterator[str]:
         yield name
 
 
-for module in (quorate, quorate.aio, quorate.testing, quorate.pytest_plugin):
+for module in (quorate, quorate.aio, quorate.httpx, quorate.pydantic_settings, quorate.testing, quorate.pytest_plugin):
     own = [name for name, value in vars(module).items() if getattr(value, "__module__", "") == module.__name__]
     for public in getattr(module, "__all__", own):
         if not public.startswith("_"):

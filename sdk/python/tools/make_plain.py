@@ -8,6 +8,8 @@ SOURCE = Path(__file__).parent.parent / "src/quorate/aio"
 REPLACEMENTS = {
     r" *@opens\n": "",
     r"\bopens, ": "",
+    r"\bAwaitable, ": "",
+    r"\bAwaitable\[([^\[\]]+)\]": r"\1",
     r"an `async with`": "a `with`",
     r"\b(async|await) ": "",
     r"__a(enter|exit|iter|next)__": r"__\1__",

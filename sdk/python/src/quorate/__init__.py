@@ -14,6 +14,7 @@ from quorate._errors import (
     EndpointUnusable,
     Happened,
     InvalidArgument,
+    InvalidConfig,
     Kind,
     LeaseLost,
     LockBusy,
@@ -27,12 +28,15 @@ from quorate._errors import (
 )
 from quorate._plain._client import Client, connect
 from quorate._plain._guards import Guard, Leadership, Lease
-from quorate._plain._handles import Cache, Observation, Registration, Service, Watch
+from quorate._plain._handles import Cache, Config, Observation, Registration, Service, Watch
+from quorate._plain._jobs import Job
 from quorate._txn import Compare, Delete, Get, Operation, Put, TxnResult
 from quorate._types import (
     Change,
     Changes,
     Child,
+    ClientState,
+    ConfigChange,
     Data,
     DeleteResult,
     Duration,
@@ -54,9 +58,12 @@ __all__ = [
     "Changes",
     "Child",
     "Client",
+    "ClientState",
     "Closed",
     "Compacted",
     "Compare",
+    "Config",
+    "ConfigChange",
     "Data",
     "Delete",
     "DeleteResult",
@@ -69,6 +76,8 @@ __all__ = [
     "Health",
     "Instance",
     "InvalidArgument",
+    "InvalidConfig",
+    "Job",
     "KeyValue",
     "Kind",
     "Leader",

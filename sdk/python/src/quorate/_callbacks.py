@@ -3,19 +3,24 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import inspect
 import threading
 from collections.abc import Callable
 from typing import Generic, TypeVar
 
 from quorate._errors import InvalidArgument
-from quorate._io import Io, complete, log, post
+from quorate._io import Io, complete, log, post, start_task
 from quorate._runtime import Resource
 
 T = TypeVar("T")
 
-# A loop refers to its tasks only weakly.
-_TASKS: set[asyncio.Task[None]] = set()
+
+def check_function(io: Io, function: object, what: str) -> None:
+    if not callable(function):
+        raise InvalidArgument(f"the {what} must be a function, not {type(function).__name__}")
+    if io.blocks and inspect.iscoroutinefunction(function):
+        raise InvalidArgument(f"a coroutine function as the {what} needs quorate.aio")
 
 
 class Callback(Generic[T]):
@@ -33,10 +38,7 @@ class Callback(Generic[T]):
         version: Callable[[], object],
         value: Callable[[], T],
     ) -> None:
-        if not callable(function):
-            raise InvalidArgument(f"the callback must be a function, not {type(function).__name__}")
-        if io.blocks and inspect.iscoroutinefunction(function):
-            raise InvalidArgument("a coroutine function as a callback needs quorate.aio")
+        check_function(io, function, "callback")
         resource.refuse_inherited()
         self._resource, self._function, self._version, self._value = resource, function, version, value
         self._loop = None if io.blocks else asyncio.get_running_loop()
@@ -45,8 +47,17 @@ class Callback(Generic[T]):
         self._running = False
 
     def start(self) -> None:
+        if not self._loop:
+            self._resource.movers.append(self._move)
         self._resource.signal.subscribe(self._look)
         self._look()
+
+    def _move(self, heir: Resource) -> None:
+        if self._running:
+            # The fork has cut a call off.
+            self._seen = None
+        self._resource, self._lock, self._running = heir, threading.Lock(), False
+        self.start()
 
     def _look(self) -> None:
         with self._lock:
@@ -54,14 +65,11 @@ class Callback(Generic[T]):
                 return
             self._running = True
         if self._loop:
-            post(self._loop, self._start_task)
+            post(self._loop, lambda: start_task(self._catch_up()))
         else:
-            self._resource.runtime.start_thread(lambda: complete(self._catch_up()), "quorate-callback")
-
-    def _start_task(self) -> None:
-        task = asyncio.ensure_future(self._catch_up())
-        _TASKS.add(task)
-        task.add_done_callback(_TASKS.discard)
+            # Python 3.12 starts no thread during its exit.
+            with contextlib.suppress(RuntimeError):
+                self._resource.runtime.start_thread(lambda: complete(self._catch_up()), "quorate-callback")
 
     async def _catch_up(self) -> None:
         while True:
@@ -75,5 +83,11 @@ class Callback(Generic[T]):
                 result = self._function(self._value())
                 if self._loop and inspect.isawaitable(result):
                     await result
-            except Exception:
+            except asyncio.CancelledError:
+                # The function may have awaited a task that it has cancelled. It must still get later versions.
+                log.debug("a callback was cancelled", exc_info=True)
+            except BaseException as error:
+                if self._loop and not isinstance(error, Exception):
+                    self._running = False
+                    raise
                 log.exception("a callback has raised an exception")

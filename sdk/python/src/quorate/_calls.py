@@ -6,25 +6,36 @@ A call ends by its deadline. After an unanswered attempt, a write is repeated on
 from __future__ import annotations
 
 import collections
+import contextlib
 import threading
 import time
 import weakref
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
 from dataclasses import replace
 from typing import Any, Generic
 
 from google.protobuf.message import Message
 
 from quorate._connection import Connection, M, Metadata, Method, unusable
+from quorate._contact import Contact
+from quorate._copies import Copies
 from quorate._endpoints import Endpoints, backoff, entropy
 from quorate._errors import Closed, EndpointUnusable, Failure, Happened, InvalidArgument, Kind, QuorateError, WriteId
-from quorate._io import ASYNC, Io, log
+from quorate._fork import gate
+from quorate._io import ASYNC, Io, log, post
 from quorate._login import Login
 from quorate._runtime import Runtime
 from quorate._settings import Settings
-from quorate._wire import admin_pb2, common_pb2
+from quorate._wire import admin_pb2, common_pb2, lease_pb2
 
 _STATUS = Method("Admin/Status", admin_pb2.StatusResponse)
+# Only the leader of a quorum answers this, and it needs no right.
+_PROBE = Method("Lease/TimeToLive", lease_pb2.TimeToLiveResponse)
+_PROBE_WITHIN_S = 2.0
+# A larger write gets the whole time of its call, because a repetition would share a thin link with it.
+_LARGE_BYTES = 256 << 10
+# During an outage, a fork waits this long for the client to catch up.
+_FORK_WAIT_IN_OUTAGE_S = 0.02
 # With several endpoints, one attempt may take this part of the call's time.
 ATTEMPT_PART = 0.4
 # A member that says nothing for this long is left. An idle stream has a message each second.
@@ -93,12 +104,32 @@ class Caller:
         self.login = Login(settings)
         self.ids = WriteIds()
         self.runtime = Runtime()
+        self.contact = Contact(self.runtime, self._probe)
+        self.copies = Copies(settings)
+        self._has_copies = bool(settings.cache_dir)
         self._lock = threading.Lock()
 
-    async def prepare(self, io: Io, connection: Connection, within: float, *, new_id: bool = False) -> Metadata:
+    async def _probe(self) -> None:
+        call = Call(self, _PROBE, lease_pb2.TimeToLiveRequest(lease_id=1))
+        await call.attempt(ASYNC, time.monotonic() + _PROBE_WITHIN_S, _PROBE_WITHIN_S)
+
+    @contextlib.contextmanager
+    def delaying_forks(self, is_behind: Callable[[], bool]) -> Iterator[None]:
+        """Lets a fork wait while `is_behind` is true. The function runs on the thread that forks."""
+
+        def delays(waited: float) -> bool:
+            return is_behind() and (waited < _FORK_WAIT_IN_OUTAGE_S or not self.contact.interrupted)
+
+        gate.behind.add(delays)
+        try:
+            yield
+        finally:
+            gate.behind.discard(delays)
+
+    async def prepare(self, io: Io, connection: Connection, within: float, *, recheck: bool = False) -> Metadata:
         """Checks the member and logs in, if that is needed. Returns the credentials. A failure has written nothing."""
         metadata = self.login.metadata()
-        needs_status = connection.cluster_id is None or (new_id and self.ids.is_stale())
+        needs_status = connection.cluster_id is None or recheck
         if metadata is not None and not needs_status:
             return metadata
         deadline = time.monotonic() + within
@@ -145,7 +176,9 @@ class Caller:
         connection.cluster_id = status.header.cluster_id
         self.ids.saw(status.applied_index, sent=-1)
 
-    def succeeded(self, connection: Connection) -> None:
+    def succeeded(self, connection: Connection, *, quorum: bool = True) -> None:
+        if quorum:
+            self.contact.confirmed()
         self.endpoints.succeeded(connection)
         self.login.accepted()
 
@@ -153,6 +186,9 @@ class Caller:
         """Records a failure, and returns it with the final word on whether another attempt is useful."""
         log.debug("an attempt at %s has failed: %s", connection.address, failure.message)
         self.endpoints.failed(connection, failure)
+        if connection.forked and failure.is_outage:
+            return replace(failure, forked=True)
+        self.contact.failed(failure)
         if failure.reason == "UNAUTHENTICATED" and (pause := self.login.refused(sent)) is not None:
             return replace(failure, temporary=True, retry_after=pause or None)
         if failure.raises is EndpointUnusable and self.endpoints.all_unusable():
@@ -168,10 +204,20 @@ class Caller:
         return replace(last, message=message)
 
     def pause_after(self, failure: Failure, failures: int, longest: float = PAUSE_MAX_S) -> float:
+        if failure.forked:
+            return 0
         return failure.retry_after * entropy.uniform(1, 1.25) if failure.retry_after else backoff(failures, longest)
 
     async def connect(self, io: Io) -> None:
-        await self.read(io, _STATUS, admin_pb2.StatusRequest())
+        self.contact.connecting = True
+        try:
+            await self.read(io, _STATUS, admin_pb2.StatusRequest())
+        except QuorateError as error:
+            if not (self._has_copies and error._is_outage) or self.endpoints.any_unusable():
+                raise
+            self.contact.connecting = False
+            self.contact.failed(Failure(str(error)), interrupts=True)
+        self.contact.connecting = False
 
     def read(self, io: Io, method: Method[M], request: Message) -> Coroutine[Any, Any, M]:
         return Call(self, method, request).run(io)
@@ -212,7 +258,8 @@ class Call(Generic[M]):
         try:
             while True:
                 try:
-                    return await self._attempt(io, deadline)
+                    attempt = self._attempt_between_forks if last and last.forked else self.attempt
+                    return await attempt(io, deadline, caller.timeout * ATTEMPT_PART)
                 except Failure as raised:
                     failure = raised
                 self.in_doubt |= failure.happened is not Happened.NO
@@ -234,25 +281,53 @@ class Call(Generic[M]):
             if self._wire_id is not None and self._id is None:
                 caller.ids.acknowledge(self._wire_id.sequence)
 
-    async def _attempt(self, io: Io, deadline: float) -> M:
+    async def _attempt_between_forks(self, io: Io, deadline: float, share: float) -> M:
+        """Uses the client's loop, because the caller's loop stands still while its own fork waits for this attempt."""
+        runtime = self._caller.runtime
+
+        async def attempt() -> M:
+            with self._caller.delaying_forks(lambda: True):
+                while True:
+                    try:
+                        return await self.attempt(ASYNC, deadline, share)
+                    except Failure as failure:
+                        if not failure.forked or time.monotonic() + _LAST_ATTEMPT_S >= deadline:
+                            raise
+                        self.in_doubt |= failure.happened is not Happened.NO
+
+        job = runtime.submit(attempt())
+        try:
+            await job.wait(io, None)
+        except BaseException:
+            post(runtime.loop, lambda: job.task and job.task.cancel())
+            raise
+        if isinstance(error := job.exception(), Closed):
+            raise Failure(str(error), Kind.GIVE_UP, happened=Happened.UNKNOWN, temporary=False, raises=Closed)
+        return job.result()
+
+    async def attempt(self, io: Io, deadline: float, share: float) -> M:
+        """With several endpoints, the attempt may take only `share` seconds."""
         caller, wire_id = self._caller, self._wire_id
-        if caller.endpoints.several:
-            deadline = min(deadline, time.monotonic() + caller.timeout * ATTEMPT_PART)
+        until = min(deadline, time.monotonic() + share) if caller.endpoints.several else deadline
+        large = self._writes and until < deadline and self._request.ByteSize() > _LARGE_BYTES
         new_id = wire_id is not None and not wire_id.sequence
         connection = caller.endpoints.take()
         metadata = None
         try:
-            metadata = await caller.prepare(io, connection, deadline - time.monotonic(), new_id=new_id)
+            recheck = large or (new_id and caller.ids.is_stale())
+            metadata = await caller.prepare(io, connection, until - time.monotonic(), recheck=recheck)
             if wire_id is not None:
                 if new_id:
                     caller.ids.begin(wire_id)
                 wire_id.lowest_unacknowledged = caller.ids.lowest_unacknowledged(wire_id.sequence)
-            response = await connection.send(io, self._method, self._request, metadata, deadline - time.monotonic())
+            left = (deadline if large else until) - time.monotonic()
+            response = await connection.send(io, self._method, self._request, metadata, left)
         except Failure as failure:
             raise caller.failed(connection, failure, metadata) from None
         finally:
             caller.endpoints.give_back(connection)
-        caller.succeeded(connection)
+        is_local = self._method is _STATUS or getattr(getattr(self._request, "read", None), "serializable", False)
+        caller.succeeded(connection, quorum=not is_local)
         if wire_id is not None and (log_index := getattr(response, "log_index", 0)):
             caller.ids.saw(log_index, wire_id.seen_log_index)
         return response

@@ -1,52 +1,56 @@
 """The common part of locks and elections. A claim waits in a queue, and becomes a hold when a member grants it.
 
-A claim keeps one id at every member. A wait that ends without a hold leaves no claim behind. A hold counts as lost
-before its lease can have ended, and as soon as its key is seen to be deleted.
+A claim keeps one id at every member. A wait that ends without a hold leaves no claim behind.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import time
-from collections.abc import Coroutine, Sequence
+from collections.abc import Coroutine
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from google.protobuf.message import Message
 
 from quorate._calls import ATTEMPT_PART, PAUSE_MAX_S, SILENCE_S, Call, Caller
 from quorate._connection import Connection, Metadata, Method
-from quorate._errors import Closed, Failure, Happened, Kind, LeaseLost, LockLost, QuorateError
-from quorate._io import ASYNC, Io, log
-from quorate._leases import KEEP_ALIVE, Keeper, KeptLease, Losable, Moment, revoke, revoke_now
+from quorate._endpoints import entropy
+from quorate._errors import (
+    Failure,
+    Happened,
+    InvalidArgument,
+    Kind,
+    LeaseLost,
+    LockBusy,
+    LockLost,
+    QuorateError,
+)
+from quorate._holds import Grip, Hold, Share
+from quorate._io import ASYNC, Io, Signal, log
+from quorate._leases import KEEP_ALIVE, Keeper, KeptLease, Moment, level_of
+from quorate._scopes import Scope, enclosing
 from quorate._streams import Stream, read_error
 from quorate._types import to_millis, to_text
-from quorate._watches import Watcher, Watches
+from quorate._watches import Watches
 from quorate._wire.election_pb2 import (
     CampaignRequest,
     CampaignResponse,
-    ProclaimRequest,
-    ProclaimResponse,
     ResignRequest,
     ResignResponse,
 )
-from quorate._wire.lock_pb2 import AcquireRequest, AcquireResponse, ReleaseRequest, ReleaseResponse
-from quorate._wire.watch_pb2 import Event, WatchCreate
-
-T = TypeVar("T")
+from quorate._wire.lock_pb2 import EXCLUSIVE, AcquireRequest, AcquireResponse, ReleaseRequest, ReleaseResponse
 
 _ACQUIRE = Method("Lock/Acquire", AcquireResponse)
 _RELEASE = Method("Lock/Release", ReleaseResponse)
 _CAMPAIGN = Method("Election/Campaign", CampaignResponse)
-_PROCLAIM = Method("Election/Proclaim", ProclaimResponse)
 _RESIGN = Method("Election/Resign", ResignResponse)
 # The member ends a limited wait itself. Its answer may come this much later.
 _ANSWER_SLACK_S = 1.0
 # A wait shorter than this needs no stream that shows whether its member is alive.
 _MONITOR_AFTER_S = 0.2
-# A hold shorter than this needs no watch. A later watch still sees every deletion since the grant.
-_WATCH_AFTER_S = 0.05
+# A free lock is granted within this time, so a fork waits no longer for an answer.
+_GRANT_WITHIN_S = 0.05
 
 
 @dataclass
@@ -55,8 +59,14 @@ class Claim:
     ttl: float
     # The lease of the caller. Without it, the claim gets a lease of its own.
     session: KeptLease | None
+    # Claims with the same owner share one hold. It is None unless the lock is reentrant.
+    owner: object = None
+    # A member has confirmed the release.
+    released: bool = False
 
     def __post_init__(self) -> None:
+        field = "acquire_id" if isinstance(self.request, AcquireRequest) else "campaign_id"
+        setattr(self.request, field, entropy.randrange(1, 1 << 64))
         if self.session:
             self.request.lease_id = self.session.id
         else:
@@ -66,6 +76,20 @@ class Claim:
     def label(self) -> str:
         what = "lock" if isinstance(self.request, AcquireRequest) else "leadership of"
         return f"the {what} {to_text(self.request.name)!r}"
+
+    @property
+    def mode(self) -> int:
+        return getattr(self.request, "mode", EXCLUSIVE)
+
+    @property
+    def identity(self) -> object:
+        """Reentrant claims share a hold if this is equal."""
+        return self.request.name, self.mode, self.session, self.owner
+
+    def waits_for(self, held: Claim) -> bool:
+        if self.request.name != held.request.name or (self.owner and self.identity == held.identity):
+            return False
+        return EXCLUSIVE in (self.mode, held.mode) or getattr(self.request, "permits", 0) == 1
 
     async def ask(self, connection: Connection, metadata: Metadata) -> Any:
         """Sends no deadline, because a deadline at a live member would cost the position in the queue."""
@@ -85,7 +109,8 @@ class Claim:
             request = ResignRequest(name=asked.name, lease_id=asked.lease_id, campaign_id=asked.campaign_id, term=token)
         call: Call[Any] = Call(caller, method, request, writes=True)
         response = await call.run(ASYNC)
-        return call.in_doubt or bool(response.released if method is _RELEASE else response.resigned)
+        self.released = response.released if method is _RELEASE else response.resigned
+        return call.in_doubt or self.released
 
     async def withdraw(self, caller: Caller) -> None:
         """Releases the claim in whatever state it is, and tries until its lease has ended."""
@@ -97,7 +122,7 @@ class Claim:
             except QuorateError as error:
                 over = self.session.error or self.session.closed if self.session else began.elapsed() > self.ttl
                 if over or caller.runtime.closing or error.kind not in (Kind.RETRY, Kind.RETRY_SAME_ID):
-                    log.warning("%s was not released, and ends with its lease: %s", self.label, error)
+                    log.log(level_of(error), "%s was not released, and ends with its lease: %s", self.label, error)
                     return
                 await asyncio.sleep(min(error.retry_after or PAUSE_MAX_S, caller.timeout))
 
@@ -109,22 +134,67 @@ class Claims:
         self.caller, self.keeper, self.watches = keeper.caller, keeper, watches
         # The number of waits at each connection, and the task that monitors it.
         self._monitors: dict[Connection, tuple[int, asyncio.Task[None]]] = {}
+        # The holds whose leases are renewed.
+        self.holds: set[Hold] = set()
+        # Any thread adds and removes scopes.
+        self.scopes: set[Scope] = set()
+        # The reentrant holds by identity. The value is None while the first claim waits.
+        self._reentrant: dict[object, Hold | None] = {}
+        self._reentrant_changed = Signal()
+
+    async def take(self, io: Io, claim: Claim, wait: float | None) -> Grip:
+        """Runs in the caller's thread or task."""
+        for hold in (scope.hold for scope in enclosing()):
+            if hold.claims is self and not hold.closed and not hold.loss() and claim.waits_for(hold.claim):
+                # A limited wait would end with `LockBusy`, which its caller expects.
+                raises = InvalidArgument if wait is None else LockBusy
+                raise raises(
+                    f"the caller already holds {claim.label}, and would wait for itself; "
+                    "pass the guard on, or take a lock with reentrant=True each time"
+                )
+        opening: Coroutine[Any, Any, Grip] = self._join(claim, wait) if claim.owner else self.acquire(claim, wait)
+        return await self.caller.runtime.open(io, opening)
+
+    async def _join(self, claim: Claim, wait: float | None) -> Share:
+        known, identity, began = self._reentrant, claim.identity, Moment()
+        if not await ASYNC.until(self._reentrant_changed, lambda: known.get(identity, True), wait):
+            raise LockBusy(f"an earlier call of the same owner still waits for {claim.label}")
+        if (hold := known.get(identity)) and not hold.loss():
+            return Share(hold)
+        known[identity] = None
+        try:
+            hold = known[identity] = await self.acquire(claim, wait and max(wait - began.elapsed(), 0))
+        except BaseException:
+            del known[identity]
+            raise
+        finally:
+            self._reentrant_changed.notify()
+        hold.signal.subscribe(lambda: known.get(identity) is hold and known.pop(identity))
+        return Share(hold)
 
     async def acquire(self, claim: Claim, wait: float | None) -> Hold:
         asked = Moment()
         waiting = _Waiting(self, claim, wait)
+        delay = None
         try:
-            grant = await waiting.run()
+            with self.caller.delaying_forks(waiting.is_behind):
+                grant = await waiting.run()
             try:
+                if delay_id := getattr(grant, "delay_lease_id", 0):
+                    # This lease lasts longer. It is renewed as often as the other, so that the whole delay remains.
+                    ttl = claim.session.ttl if claim.session else claim.ttl
+                    delay = await self.keeper.adopt(delay_id, ttl, asked)
                 lease = claim.session or await self.keeper.adopt(grant.lease_id, claim.ttl, asked)
             except LeaseLost:
                 raise LockLost(f"{claim.label} was lost before its grant arrived; ask for it again") from None
             lease.require_open()
         except BaseException:
+            if delay:
+                delay.lose("it was abandoned")
             if waiting.may_exist:
                 self.caller.runtime.clean_up(claim.withdraw(self.caller))
             raise
-        return Hold(self, claim, grant, lease)
+        return Hold(self, claim, grant, lease, delay)
 
     def begin_monitor(self, connection: Connection) -> None:
         waits, task = self._monitors.get(connection) or (0, self.caller.runtime.spawn(self._monitor(connection)))
@@ -168,6 +238,11 @@ class _Waiting:
         self._limit = None if wait is None else max(wait + _ANSWER_SLACK_S, claims.caller.timeout)
         # An attempt may have put the claim into the queue.
         self.may_exist = False
+        self._asked_at: float | None = None
+
+    def is_behind(self) -> bool:
+        asked_at = self._asked_at
+        return asked_at is None or time.monotonic() - asked_at < _GRANT_WITHIN_S
 
     def _left(self, limit: float) -> float:
         return limit - (time.monotonic() - self._began)
@@ -206,7 +281,7 @@ class _Waiting:
                 request.try_only = True
             elif self._wait is not None:
                 request.wait_ms = to_millis(self._left(self._wait))
-            self.may_exist = True
+            self.may_exist, self._asked_at = True, time.monotonic()
             answer = asyncio.ensure_future(self._claim.ask(connection, metadata))
             answer.add_done_callback(lambda task: task.cancelled() or task.exception())
             waker = ASYNC.waker()
@@ -229,6 +304,7 @@ class _Waiting:
             self.may_exist = existed or failure.happened is not Happened.NO
             raise caller.failed(connection, failure, metadata) from None
         finally:
+            self._asked_at = None
             caller.endpoints.give_back(connection)
         caller.succeeded(connection)
         return grant
@@ -236,101 +312,3 @@ class _Waiting:
     def _check_session(self) -> None:
         if session := self._claim.session:
             session.require_open()
-
-
-class Hold(Losable):
-    def __init__(self, claims: Claims, claim: Claim, grant: AcquireResponse | CampaignResponse, lease: KeptLease):
-        super().__init__(claims.caller.runtime)
-        self.caller, self.claim, self.lease = claims.caller, claim, lease
-        self.key = grant.key
-        self.token = grant.token if isinstance(grant, AcquireResponse) else grant.term
-        if not claim.session:
-            # The hold closes its own lease, also when the client closes.
-            self.runtime.resources.pop(lease, None)
-        header = grant.header
-        create = WatchCreate(key=self.key, start_revision=header.revision + 1, cluster_id=header.cluster_id)
-        create.snapshot, create.min_revision = True, header.revision
-        self._watcher = _KeyWatcher(claims.watches, create, self)
-        self.runtime.resources.pop(self._watcher)
-        self._timer = self.runtime.loop.call_later(_WATCH_AFTER_S, claims.watches.add, self._watcher)
-        lease.signal.subscribe(self._lease_changed)
-
-    def lost_error(self, cause: str) -> QuorateError:
-        return LockLost(f"{self.claim.label} is lost: {cause}; another client may hold it now")
-
-    def overdue(self) -> str | None:
-        return self.lease.overdue()
-
-    def _lease_changed(self) -> None:
-        if self.lease.error or self.lease.closed:
-            self.lose(self.lease.cause or "its lease was closed")
-
-    def stop(self) -> None:
-        self._timer.cancel()
-        self._watcher.stop()
-        self.lease.signal.unsubscribe(self._lease_changed)
-        if self.error and not self.claim.session:
-            self.lease.lose("its hold is lost")
-
-    async def write(self, io: Io, call: Coroutine[Any, Any, T]) -> T:
-        """Awaits a fenced write. After its refusal, the hold is lost at once, and not only when its watch says so."""
-        try:
-            return await call
-        except QuorateError as error:
-            if error.reason == LockLost.reason:
-                with contextlib.suppress(Closed):
-                    await self.runtime.call(io, self._refused())
-            raise
-
-    async def _refused(self) -> None:
-        self.lose("the cluster has refused its write")
-
-    async def proclaim(self, io: Io, value: bytes) -> None:
-        asked = self.claim.request
-        assert isinstance(asked, CampaignRequest)
-        request = ProclaimRequest(name=asked.name, lease_id=asked.lease_id, campaign_id=asked.campaign_id)
-        request.term, request.value = self.token, value
-        await self.write(io, Call(self.caller, _PROCLAIM, request, writes=True).run(io))
-
-    async def release(self) -> None:
-        caller, claim = self.caller, self.claim
-        if self.error:
-            self.runtime.clean_up(claim.withdraw(caller) if claim.session else revoke(caller, self.lease.id))
-            return
-        try:
-            # Revoking the hold's own lease also deletes its key. This is one write, and it has a write id.
-            held = await (claim.release(caller, self.token) if claim.session else revoke_now(caller, self.lease.id))
-        except QuorateError as error:
-            # The work was done under the lock. An error here would make a caller repeat it.
-            log.warning("%s is released in the background: %s", claim.label, error)
-            if not self.runtime.closing:
-                self.runtime.clean_up(claim.withdraw(caller))
-        else:
-            if not held:
-                self.error = self.lost_error("it had ended before its release")
-        finally:
-            if not claim.session:
-                self.lease.lose("its hold is released")
-
-
-class _KeyWatcher(Watcher):
-    """Watches the key of a hold. After a compaction or a restore, the member sends the state of the key."""
-
-    def __init__(self, watches: Watches, create: WatchCreate, hold: Hold) -> None:
-        super().__init__(watches, create)
-        self._hold = hold
-
-    def changed(self, revision: int, events: Sequence[Event]) -> None:
-        if any(event.kind == Event.DELETE for event in events):
-            self._hold.lose("its key was deleted")
-
-    def replaced(self, revision: int, events: Sequence[Event]) -> None:
-        if not any(event.kv.create_revision == self._hold.token for event in events):
-            self._hold.lose("its key was deleted")
-
-    def refused(self, failure: Failure) -> None:
-        """Keeps trying. The lease decides meanwhile whether the hold is safe."""
-
-    def end(self, error: QuorateError) -> None:
-        log.warning("a forced release of %s will not be noticed: %s", self._hold.claim.label, error)
-        super().end(error)

@@ -15,6 +15,7 @@ from google.protobuf.message import DecodeError, Message
 from quorate._errors import EndpointUnusable, Failure, Happened, InvalidArgument, Kind
 from quorate._fork import gate
 from quorate._io import Io
+from quorate._meter import Meter
 from quorate._runtime import Job
 from quorate._settings import Tls
 from quorate._wire import common_pb2, status_pb2
@@ -50,6 +51,9 @@ _TLS_FAULTS = {
     r"WRONG_VERSION_NUMBER": "the member does not use TLS; remove the TLS settings, or check the port",
     r"Peer name|Hostname Verification": "the member's certificate is for another name; set server_name to that name",
     r"CERTIFICATE_VERIFY_FAILED": "the member's certificate has expired or is from another CA; check the CA file",
+    r"ALERT_HANDSHAKE_FAILURE|NO_COMMON_SIGNATURE_ALGORITHMS": (
+        "the two sides share no algorithm; Python's gRPC cannot use Ed25519 keys, so use ECDSA or RSA"
+    ),
     # gRPC reports the member's alert after the handshake as corrupted data.
     r"ALERT_\w*(CERTIFICATE|UNKNOWN_CA|DECRYPT)|TSI_DATA_CORRUPTED": (
         "the member wants a client certificate from its CA; check cert, key"
@@ -74,7 +78,8 @@ class Connection:
         self.jobs: dict[str, Job[None]] = {}
         # The calls and streams that use the connection. A retired one is closed after the last of them.
         self.users = 0
-        self.retired = self.closed = False
+        self.retired = self.closed = self.forked = False
+        self.meter = Meter()
         # The member has answered here, so a later fault of TLS may come from files that have changed since.
         self._answered = False
         self._lock = threading.Lock()
@@ -93,8 +98,9 @@ class Connection:
 
     def _new_channel(self) -> grpc.Channel:
         target = f"dns:///{self.address}"
+        options = [*_OPTIONS, *self.meter.options]
         if not self._tls:
-            return grpc.insecure_channel(target, _OPTIONS)
+            return grpc.insecure_channel(target, options)
         try:
             credentials = grpc.ssl_channel_credentials(*self._tls.read())
         except InvalidArgument as error:
@@ -102,7 +108,7 @@ class Connection:
             raise Failure(str(error)) from None
         name = self._tls.server_name
         return grpc.secure_channel(
-            target, credentials, _OPTIONS + [("grpc.ssl_target_name_override", name)] * bool(name)
+            target, credentials, options + [("grpc.ssl_target_name_override", name)] * bool(name)
         )
 
     def has_dropped(self) -> bool:
@@ -126,6 +132,7 @@ class Connection:
 
     def _close(self) -> None:
         with self._lock:
+            self.forked |= gate.forking and not self.closed
             self.closed = True
             channel, self._channel = self._channel, None
         if channel:
@@ -134,13 +141,15 @@ class Connection:
 
     async def send(self, io: Io, method: Method[M], request: Message, metadata: Metadata, timeout: float | None) -> M:
         """Makes one attempt of a unary call."""
+        # Under gevent, each blocking call would occupy a thread of the small pool that the streams need too.
+        blocks = (io.blocks or gate.threadless) and not gate.cooperative
         try:
             with gate:
                 unary = self._unary.get(method.name)
                 if not unary:
                     unary = self._unary[method.name] = self._stub(self._open().unary_unary, method)
-                outcome = (unary if io.blocks else unary.future)(request, timeout, metadata)
-            response: M | None = outcome if io.blocks else await self._result(io, outcome)
+                outcome = (unary if blocks else unary.future)(request, timeout, metadata)
+            response: M | None = outcome if blocks else await self._result(io, outcome)
         except grpc.RpcError as error:
             raise self.failure_of(error) from None
         except ValueError:

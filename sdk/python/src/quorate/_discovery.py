@@ -3,20 +3,29 @@
 from __future__ import annotations
 
 import asyncio
-import itertools
+import contextlib
+import json
+from collections.abc import Callable
 from dataclasses import replace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
+from quorate._balance import Balancer
 from quorate._calls import SILENCE_S, Call, Caller
 from quorate._connection import Connection, Method
 from quorate._endpoints import entropy
 from quorate._errors import Failure, Happened, InvalidArgument, Kind, NoInstances, QuorateError
 from quorate._io import ASYNC, log
-from quorate._leases import Moment, patience_of
+from quorate._leases import Moment, level_of, patience_of
+from quorate._mirror import Mirror
 from quorate._streams import Follower, Loading, Stream, read_error
 from quorate._types import Instance, RegistrationState, instance_of, to_millis
 from quorate._wire import discovery_pb2 as wire
+from quorate._wire.kv_pb2 import GetRequest, GetResponse
 
+if TYPE_CHECKING:
+    from quorate._core import Core
+
+_GET = Method("Kv/Get", GetResponse)
 _DEREGISTER = Method("Discovery/Deregister", wire.DeregisterResponse)
 _NOTE_BYTES_MAX = 1024
 # The id often belongs to the previous run of the program. A start waits for its TTL, and this much longer.
@@ -28,7 +37,7 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
 
     method = Method("Discovery/Register", wire.RegisterResponse)
 
-    def __init__(self, caller: Caller, instance: wire.Instance, ttl: float) -> None:
+    def __init__(self, caller: Caller, instance: wire.Instance, ttl: float, *, background: bool) -> None:
         Follower.__init__(self, caller)
         Loading.__init__(self, caller)
         self.state: RegistrationState = "registering"
@@ -45,19 +54,43 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
         self._in_doubt = False
         # Another program has had the id.
         self._was_taken = False
+        # That program has the same address and port, as another worker of one server has.
+        self._stands_by = self._warned = False
+        self._comparing: asyncio.Task[None] | None = None
+        self._background = background
         # The end of the stream on which `Leave` was sent.
         self._left: asyncio.Future[Failure | None] | None = None
 
     async def begin(self) -> None:
         self.start()
-        await self.load(self)
+        if not self._background:
+            await self.load(self)
 
     async def wait_ready(self, follower: Follower[Any]) -> None:
         if not await ASYNC.until(self.signal, lambda: self.ready or self.error or self._was_taken, self.caller.timeout):
             raise read_error(self.caller.timed_out(self.caller.timeout, self.last_failure))
         limit = self._ttl + _PREDECESSOR_SLACK_S
-        if not await ASYNC.until(self.signal, lambda: self.ready or self.error, limit):
+        if not await ASYNC.until(self.signal, lambda: self.ready or self.error or self._stands_by, limit):
             raise read_error(self.caller.timed_out(limit, self.last_failure))
+
+    async def _compare(self) -> None:
+        own = self._instance
+        request = GetRequest(key=f"/services/{own.service}/{own.id}".encode())
+        with contextlib.suppress(QuorateError, ValueError, LookupError, TypeError):
+            other = json.loads((await self.caller.read(ASYNC, _GET, request)).kv.value)
+            same = (other["address"], other["port"]) == (own.address, own.port)
+            self._stands_by = same and self.state != "registered"
+            self.signal.notify()
+            if not same and not self._warned:
+                self._warned = True
+                log.warning("the instance %s of %s waits, because another address has its id", own.id, own.service)
+        self._comparing = None
+
+    def awaits_answer(self) -> bool:
+        return bool(self._asked_at) or super().awaits_answer()
+
+    def is_worth_a_warning(self, refusal: Failure) -> bool:
+        return refusal.reason not in ("INSTANCE_EXISTS", "LEASE_NOT_FOUND")
 
     def _enter(self, state: RegistrationState) -> None:
         if self.state not in (state, "ended"):
@@ -102,7 +135,7 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
         loop, elapsed = self.runtime.loop, sent.elapsed()
         self._expiry = loop.call_later(self._ttl - elapsed, self._enter, "lost")
         self._heartbeat = loop.call_later(self._ttl / 3 - elapsed, lambda: self._send(heartbeat=True))
-        self.ready = True
+        self.ready, self._stands_by = True, False
         self._enter("registered")
         if self._stored_report != self._sent_report:
             self._stored_report = self._sent_report
@@ -119,11 +152,17 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
         elif failure.reason == "INSTANCE_EXISTS":
             self._was_taken = True
             self.signal.notify()
-        elif not failure.temporary and not self.ready:
+            if not self._stands_by and not self._comparing:
+                self._comparing = self.runtime.spawn(self._compare())
+        elif not failure.temporary and not self._outlives(failure):
             self._may_exist &= self._in_doubt
             self.end(read_error(failure))
         if self.state == "registered":
             self._enter("interrupted")
+
+    def _outlives(self, refusal: Failure) -> bool:
+        is_final = refusal.reason in ("INVALID_ARGUMENT", "TOO_LARGE")
+        return self.ready or ((self._background or self._stands_by) and not is_final)
 
     def pause_after_refusal(self, failure: Failure) -> float:
         pauses: dict[str | None, float] = {"LEASE_NOT_FOUND": 0.01, "INSTANCE_EXISTS": self.pause_max}
@@ -139,6 +178,8 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
         number = self._last_report = self._last_report + 1
         if not self._asked_at:
             self._send(heartbeat=False)
+        if self._stands_by and not self.ready:
+            return
         timeout = self.caller.timeout
         await ASYNC.until(self.signal, lambda: self._stored_report >= number or self.state == "ended", timeout)
         if self._stored_report < number:
@@ -171,26 +212,36 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
         try:
             await Call(self.caller, _DEREGISTER, request, writes=True).run(ASYNC)
         except QuorateError as error:
-            log.warning("the instance %s was not deregistered, and ends after its TTL: %s", self._instance.id, error)
+            log.log(
+                level_of(error),
+                "the instance %s was not deregistered, and ends after its TTL: %s",
+                self._instance.id,
+                error,
+            )
 
 
-class Resolver(Follower[wire.WatchServiceResponse], Loading):
+class Resolver(Follower[wire.WatchServiceResponse], Mirror):
     """The set changes only when the cluster says so. Without a cluster, the last known instances stay."""
 
     method = Method("Discovery/Watch", wire.WatchServiceResponse)
+    large = True
 
     def __init__(self, caller: Caller, request: wire.WatchServiceRequest, prefer_zone: str | None) -> None:
         Follower.__init__(self, caller)
         Loading.__init__(self, caller)
         self.instances: tuple[Instance, ...] = ()
-        self.following = False
-        self._request, self._prefer_zone = request, prefer_zone
-        # The instances that `pick` draws from, and the running sums of their weights.
-        self._draw: tuple[list[Instance], list[int]] = ([], [])
+        self.name, self.balancer, self._request = request.service, Balancer(prefer_zone), request
+        self.label = f"the service {self.name}"
+        self.file = caller.copies.file("service", self.name, *sorted(request.tags))
+        # Each instance with its message, for the copy. The dict is replaced, and never changed.
+        self._known: dict[str, tuple[Instance, bytes]] = {}
 
-    async def begin(self) -> None:
+    def follow(self) -> Resolver:
         self.start()
-        await self.load(self)
+        return self
+
+    def is_worth_a_warning(self, refusal: Failure) -> bool:
+        return False
 
     def request(self, connection: Connection) -> wire.WatchServiceRequest:
         return self._request
@@ -198,29 +249,44 @@ class Resolver(Follower[wire.WatchServiceResponse], Loading):
     def received(self, stream: Stream[wire.WatchServiceResponse], message: wire.WatchServiceResponse) -> None:
         stream.due.stop()
         self._request.after_revision, self._request.cluster_id = message.header.revision, message.header.cluster_id
-        known = {} if message.snapshot else {instance.id: instance for instance in self.instances}
-        for instance_id in message.removed:
-            known.pop(instance_id, None)
-        known.update((each.id, instance_of(each)) for each in message.changed)
-        instances = [each for _, each in sorted(known.items()) if message.protected or not each.expired]
-        near = [each for each in instances if each.zone == self._prefer_zone and not each.expired] or instances
-        self._draw = near, list(itertools.accumulate(each.weight for each in near))
-        self.instances = tuple(instances)
-        self.ready = self.following = True
+        before = self.instances
+        self._apply(message)
+        if message.snapshot or not self.ready or self.instances != before:
+            self.keep()
+        self.caught_up()
         self.signal.notify()
 
-    def broke(self, failure: Failure) -> None:
-        self.following = False
-        if not failure.temporary and not self.ready:
-            self.end(read_error(failure))
+    def _apply(self, message: wire.WatchServiceResponse) -> None:
+        known = {} if message.snapshot else self._known.copy()
+        for instance_id in message.removed:
+            known.pop(instance_id, None)
+        known.update((each.id, (instance_of(each), each.SerializeToString())) for each in message.changed)
+        self._known = {key: each for key, each in sorted(known.items()) if message.protected or not each[0].expired}
+        instances = tuple(instance for instance, _ in self._known.values())
+        self.balancer.update(instances)
+        self.instances = instances
 
-    def stop(self) -> None:
-        self.following = False
-        super().stop()
+    def snapshot(self) -> Callable[[], wire.WatchServiceResponse]:
+        known, header = self._known, {"cluster_id": self._request.cluster_id, "revision": self._request.after_revision}
+        changed = (wire.Instance.FromString(message) for _, message in known.values())
+        return lambda: wire.WatchServiceResponse(header=header, snapshot=True, protected=True, changed=list(changed))
+
+    async def restore(self, state: bytes) -> None:
+        if not self._request.cluster_id:
+            self._apply(wire.WatchServiceResponse.FromString(state))
+        self.ready = True
+
+    def bequeath(self, core: Core) -> Resolver:
+        request = wire.WatchServiceRequest(service=self.name, tags=self._request.tags)
+        heir = Resolver(core.caller, request, self.balancer.prefer_zone)
+        heir._apply(self.snapshot()())
+        return heir
+
+    def broke(self, failure: Failure) -> None:
+        self.fell_behind(failure)
 
     def pick(self) -> Instance:
-        instances, sums = self._draw
-        if not instances:
+        if not (instance := self.balancer.pick()):
             tags = f" with the tags {', '.join(self._request.tags)}" if self._request.tags else ""
             raise NoInstances(f"the service {self._request.service} has no healthy instance{tags}")
-        return entropy.choices(instances, cum_weights=sums)[0]
+        return instance

@@ -17,6 +17,7 @@ _BACKLOG = 10_000
 
 class Observer(Follower[LeaderResponse], Loading):
     method = Method("Election/Observe", LeaderResponse)
+    large, needs_quorum = True, False
 
     def __init__(self, caller: Caller, name: bytes) -> None:
         Follower.__init__(self, caller)

@@ -100,6 +100,9 @@ class Endpoints:
     def all_unusable(self) -> bool:
         return all(each.last_failure and each.last_failure.raises is EndpointUnusable for each in self._all.values())
 
+    def any_unusable(self) -> bool:
+        return any(each.last_failure and each.last_failure.raises is EndpointUnusable for each in self._all.values())
+
     def describe(self, last: Failure) -> str:
         """Joins the last failure of a call with those of the other endpoints."""
         failures = [last, *(failure for each in self._all.values() if (failure := each.last_failure))]

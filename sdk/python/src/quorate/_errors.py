@@ -6,6 +6,9 @@ import enum
 from dataclasses import dataclass
 from types import TracebackType
 
+# The reasons of temporary errors that show a member or the cluster to be unavailable.
+_OUTAGES = (None, "NO_QUORUM", "DEADLINE", "SHUTTING_DOWN", "MEMBER_FAILED")
+
 
 class Kind(str, enum.Enum):
     """What the caller should do about an error."""
@@ -57,12 +60,23 @@ class QuorateError(Exception):
     retry_after: float | None = None
     """The seconds to wait before the next attempt, if a member named them."""
 
+    @property
+    def _is_outage(self) -> bool:
+        return self.kind in (Kind.RETRY, Kind.RETRY_SAME_ID) and self.reason in _OUTAGES
+
 
 class InvalidArgument(QuorateError, ValueError):
     """The library or the cluster refused an argument or a setting."""
 
     kind = Kind.FIX_REQUEST
     reason = "INVALID_ARGUMENT"
+
+
+class InvalidConfig(InvalidArgument):
+    """The keys of a configuration do not fit its type. The message has no values, but its `__cause__` may."""
+
+    keys: tuple[str, ...] = ()
+    """The keys whose values differ from those of the last valid state."""
 
 
 class Unavailable(QuorateError):
@@ -159,6 +173,17 @@ class Failure(Exception):
     revision: int = 0
     # The class of the error, if the reason does not tell it.
     raises: type[QuorateError] | None = None
+    # A fork of this process has closed the connection.
+    forked: bool = False
+
+    @property
+    def is_outage(self) -> bool:
+        return self.temporary and self.reason in _OUTAGES and not self.raises and not self.forked
+
+    @property
+    def is_refusal(self) -> bool:
+        """An operator must act, if only by replacing the file of a secret."""
+        return not self.temporary or (self.reason == "UNAUTHENTICATED" and bool(self.retry_after))
 
     def error(self, write_id: WriteId | None = None) -> QuorateError:
         """Makes the error for the caller. An unknown outcome never gets a class that invites a blind retry."""

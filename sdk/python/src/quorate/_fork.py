@@ -2,6 +2,7 @@
 
 gRPC survives a fork only if no thread is inside it. Otherwise the child can crash or hang. So all channels are closed
 before a fork, and threads wait at a gate until it is over. The parent then reconnects, as after a broken connection.
+Forks in quick succession would starve it, so from time to time a fork first lets it catch up.
 """
 
 from __future__ import annotations
@@ -19,6 +20,9 @@ import grpc
 # A fork waits at most this long for threads to leave gRPC. They need about a millisecond. The limit is for a fork in a
 # signal handler, whose own thread may be inside.
 _LEAVE_WITHIN_S = 5.0
+# Forks may disturb the clients for this long. The next one then waits for them, but not for longer than a failover.
+_CATCH_UP_EVERY_S = 0.1
+_CATCH_UP_WITHIN_S = 3.0
 _CONDITION_CODE = (threading.Condition.__enter__.__code__, threading.Condition.__exit__.__code__)
 
 
@@ -44,6 +48,18 @@ class _Gate:
         # One item for each thread inside. A list needs no lock, so a thread can leave while a fork holds the gate.
         self._inside: list[None] = []
         self._anchors: dict[int, grpc.Channel] = {}
+        # Each function says whether a stream or call waits for an answer. It gets the seconds that the fork has waited.
+        self.behind: set[Callable[[float], bool]] = set()
+        self._catch_up_at = 0.0
+        self.forking = False
+        # The threads are gevent's greenlets.
+        self.cooperative = False
+        # The interpreter exits, and starts no more threads.
+        self.threadless = False
+
+    def cooperate(self) -> None:
+        # A lock from before gevent's patches would admit all greenlets at once.
+        self.lock, self.cooperative = threading.RLock(), True
 
     def __enter__(self) -> None:
         with self.lock:
@@ -63,8 +79,26 @@ class _Gate:
         if os.getpid() not in self._anchors:
             self._anchors[os.getpid()] = grpc.insecure_channel("dns:///anchor.invalid")
 
+    def _let_catch_up(self) -> None:
+        began = time.monotonic()
+        if began < self._catch_up_at:
+            return
+        behind = self.behind.copy()
+        while (waited := time.monotonic() - began) < _CATCH_UP_WITHIN_S:
+            if not (behind := {each for each in behind if each in self.behind and each(waited)}):
+                break
+            time.sleep(0.002)
+        self._catch_up_at = time.monotonic() + _CATCH_UP_EVERY_S
+
     def before_fork(self) -> None:
+        try:
+            self._let_catch_up()
+        finally:
+            self._close_all()
+
+    def _close_all(self) -> None:
         self.lock.acquire()
+        self.forking = True
         deadline = time.monotonic() + _LEAVE_WITHIN_S
         while (self._inside or self.closers) and time.monotonic() < deadline:
             for close in list(self.closers):
@@ -72,10 +106,12 @@ class _Gate:
             time.sleep(0.001)
 
     def after_fork_in_parent(self) -> None:
+        self.forking = False
         self.lock.release()
 
     def after_fork_in_child(self) -> None:
         self.lock, self.closers, self._inside = threading.RLock(), set(), []
+        self.behind, self.forking = set(), False
 
 
 gate = _Gate()

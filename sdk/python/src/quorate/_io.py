@@ -18,6 +18,8 @@ from typing import Any, TypeVar
 T = TypeVar("T")
 
 log = logging.getLogger("quorate")
+# A loop refers to its tasks only weakly.
+_TASKS: set[asyncio.Task[None]] = set()
 
 
 def complete(coroutine: Coroutine[Any, Any, T]) -> T:
@@ -94,6 +96,12 @@ def post(loop: asyncio.AbstractEventLoop, function: Callable[..., object], *argu
     """Calls a function on a loop, from any thread. A closed loop has no use for it."""
     with contextlib.suppress(RuntimeError):
         loop.call_soon_threadsafe(function, *arguments)
+
+
+def start_task(coroutine: Coroutine[Any, Any, None]) -> None:
+    task = asyncio.ensure_future(coroutine)
+    _TASKS.add(task)
+    task.add_done_callback(_TASKS.discard)
 
 
 class Io:

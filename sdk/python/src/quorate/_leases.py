@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import copy
+import logging
 import time
 
 from quorate._calls import Caller
@@ -44,6 +45,11 @@ class Moment:
 def patience_of(ttl: float) -> float:
     """The seconds that a member has to answer a renewal. Another member is then asked in time."""
     return min(ttl / 4, 2.0)
+
+
+def level_of(error: QuorateError) -> int:
+    """The log level of a failed cleanup. The client logs an outage once, and not for each handle."""
+    return logging.DEBUG if error._is_outage else logging.WARNING
 
 
 class Losable(Resource):
@@ -86,6 +92,7 @@ class KeptLease(Losable):
         """`sent` is a time before the lease began. Without it, the lease is renewed at once, and is not `confirmed`."""
         super().__init__(keeper.caller.runtime)
         self._keeper, self.id, self.ttl = keeper, lease_id, ttl
+        self._renew_after = ttl / 3
         self.confirmed = sent
         self.cause: str | None = None
         self._renewal: asyncio.TimerHandle | None = None
@@ -117,7 +124,8 @@ class KeptLease(Losable):
             self.lose(cause)
             return
         self.confirmed = sent
-        self._renewal = self.runtime.loop.call_later(self.ttl / 3 - sent.elapsed(), self._keeper.renew, self)
+        due = min(self.ttl / 3, self._renew_after) - sent.elapsed()
+        self._renewal = self.runtime.loop.call_later(due, self._keeper.renew, self)
         if not self._expiry:
             self._look_at_clock()
             self.signal.notify()
@@ -201,6 +209,9 @@ class Keeper(Follower[lease_pb2.KeepAliveResponse]):
         elif self.stream and not self._due:
             self.stream.due.stop()
 
+    def awaits_answer(self) -> bool:
+        return bool(self._due)
+
     def patience(self) -> float:
         # A new connection needs some time, however short the TTL is.
         return max(self._patience, 0.5)
@@ -241,4 +252,4 @@ async def revoke(caller: Caller, lease_id: int) -> None:
     try:
         await revoke_now(caller, lease_id)
     except QuorateError as error:
-        log.warning("the lease %x was not revoked, and ends after its TTL: %s", lease_id, error)
+        log.log(level_of(error), "the lease %x was not revoked, and ends after its TTL: %s", lease_id, error)

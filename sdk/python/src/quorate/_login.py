@@ -58,6 +58,11 @@ class Login:
     def accepted(self) -> None:
         self._accepted, self._refused_since = True, None
 
+    def refused_for(self) -> float:
+        """The seconds for which the secret has been refused."""
+        since = self._refused_since
+        return time.monotonic() - since if since else 0
+
     def refused(self, sent: Metadata | None) -> float | None:
         """Handles UNAUTHENTICATED. `sent` is None if the login itself was refused.
 

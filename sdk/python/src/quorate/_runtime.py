@@ -13,10 +13,11 @@ import threading
 import time
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
+from quorate import _gevent
 from quorate._errors import Closed, QuorateError
-from quorate._io import Io, Signal, log, post
+from quorate._io import ASYNC, Io, Signal, log, post
 
 T = TypeVar("T")
 
@@ -24,11 +25,26 @@ T = TypeVar("T")
 _JOIN_WITHIN_S = 1.0
 
 
+def _new_selector(pid: int) -> selectors.BaseSelector:
+    # Unlike epoll, poll has no state in the kernel that the child of a fork could change.
+    selector: Any = getattr(selectors, "PollSelector", selectors.SelectSelector)()
+    select = selector.select
+
+    def select_in_parent(timeout: float | None) -> Any:
+        ready = select(timeout)
+        if os.getpid() != pid:
+            # A greenlet survives a fork. In the child, it would renew the parent's leases and take its wake-ups.
+            threading.Event().wait()
+        return ready
+
+    selector.select = select_in_parent
+    return cast("selectors.BaseSelector", selector)
+
+
 class Runtime:
     def __init__(self) -> None:
         self.pid = os.getpid()
-        # Unlike epoll, poll has no state in the kernel that the child of a fork could change.
-        self.loop = asyncio.SelectorEventLoop(getattr(selectors, "PollSelector", selectors.SelectSelector)())
+        self.loop = asyncio.SelectorEventLoop(_new_selector(self.pid))
         # The open handles, in the order of their creation.
         self.resources: dict[Resource, None] = {}
         # `close` cancels the calls, then awaits the cleanups, and cancels the background tasks last.
@@ -44,6 +60,7 @@ class Runtime:
         self.thread.start()
 
     def _run(self) -> None:
+        _gevent.hide_loop()
         self.loop.run_forever()
         while tasks := asyncio.all_tasks(self.loop):
             for task in tasks:
@@ -112,6 +129,24 @@ class Runtime:
             raise
         return job.result()
 
+    async def off_loop(self, function: Callable[[], T]) -> T:
+        """Runs the user's code or a slow function on another thread, so that renewals go on."""
+        job: Job[T] = Job()
+
+        def call() -> None:
+            try:
+                job.set_result(function())
+            except Exception as error:
+                job.set_exception(error)
+
+        try:
+            self.start_thread(call, "quorate-worker")
+        except RuntimeError:
+            # Python 3.12 starts no thread during its exit.
+            call()
+        await job.wait(ASYNC, None)
+        return job.result()
+
     def start_thread(self, target: Callable[[], None], name: str) -> None:
         thread = threading.Thread(target=target, name=name, daemon=True)
         thread.start()
@@ -169,6 +204,8 @@ class Resource:
         self.closed = False
         # The resource has ended for another cause. Callers get copies, because each `raise` extends the traceback.
         self.error: QuorateError | None = None
+        # The functions that move the callbacks to the resource that replaces this one in the child of a fork.
+        self.movers: list[Callable[[Resource], None]] = []
         runtime.resources[self] = None
 
     @property

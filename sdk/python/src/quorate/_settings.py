@@ -21,7 +21,9 @@ _DEFAULT_PORT = 2379
 _DEFAULT_TIMEOUT_S = 5.0
 _TIMEOUT_MAX_S = 10_000 * 86400
 _UNITS_S = {"ms": 0.001, "s": 1, "m": 60, "h": 3600, "d": 86400}
-_NAMES = "endpoints at timeout tls tls_dir ca cert key server_name user password password_file token token_file"
+_NAMES = (
+    "endpoints at timeout tls tls_dir ca cert key server_name user password password_file token token_file cache_dir"
+)
 VARIABLES = {name: f"QUORATE_{name.upper()}" for name in _NAMES.split()}
 # An argument also replaces the variables that belong to the old value.
 _REPLACES = {
@@ -48,13 +50,16 @@ class Tls:
         roots = _read(self.ca, "CA file") if self.ca else _read(Path(system), "CA file") if system else None
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         try:
-            if self.ca:
-                context.load_verify_locations(self.ca)
-        except OSError:
+            if self.ca and roots is not None:
+                roots = _certificates(roots)
+                context.load_verify_locations(cadata=roots.decode("ascii"))
+        except (OSError, ValueError):
             raise InvalidArgument(f"the CA file {self.ca} has no certificate in PEM form") from None
         if not (self.cert and self.key):
             return roots, None, None
         cert, key = _read(self.cert, "client certificate"), _read(self.key, "client key")
+        if re.search(rb"BEGIN ENCRYPTED|Proc-Type: 4,ENCRYPTED", key):
+            raise InvalidArgument(f"the client key {self.key} is encrypted; store it without a passphrase")
         try:
             context.load_cert_chain(self.cert, self.key, password=lambda: b"")
         except OSError as error:
@@ -63,6 +68,13 @@ class Tls:
                 "they must belong together, in PEM form and without a passphrase"
             ) from None
         return roots, key, cert
+
+
+def _certificates(pem: bytes) -> bytes:
+    """Drops all that members tolerate between certificates, such as revocation lists, and separates joined ones."""
+    return b"".join(
+        block + b"\n" for block in re.findall(rb"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----", pem)
+    )
 
 
 @dataclass(frozen=True)
@@ -94,6 +106,7 @@ class Settings:
     tls: Tls | None
     user: str | None
     secret: Secret | None
+    cache_dir: Path | None = None
 
 
 def resolve(
@@ -132,6 +145,7 @@ def resolve(
         tls=_tls(values, any(scheme == "https" for scheme, _ in parsed)),
         user=values.get("user"),
         secret=_secret(values),
+        cache_dir=_path(values, "cache_dir") if values.get("cache_dir") else None,
     )
 
 

@@ -18,6 +18,7 @@ from quorate._connection import Connection, M, Metadata, Method
 from quorate._errors import EndpointUnusable, Failure, Happened, QuorateError
 from quorate._fork import gate
 from quorate._io import ASYNC, log, post
+from quorate._meter import COUNTS_BYTES, Meter
 from quorate._runtime import Resource
 
 _IDLE_MESSAGES = (("quorate-idle-ms", "1000"),)
@@ -31,18 +32,31 @@ class Watchdog:
     """A timeout that does not blame the member for a pause of this process.
 
     The last fifth of the time starts only when the loop runs again. Messages that came during a pause are read in it.
+    With a meter, the time starts again if bytes have arrived in its second half.
     """
 
-    def __init__(self, expired: Callable[[], None]) -> None:
-        self._expired = expired
+    def __init__(self, expired: Callable[[], None], meter: Meter | None) -> None:
+        self._expired, self._meter = expired, meter
         self._timer: asyncio.TimerHandle | None = None
+        self._seconds, self._reading = 0.0, 0
 
     def start(self, seconds: float) -> None:
         self.stop()
-        self._timer = asyncio.get_running_loop().call_later(seconds * 0.8, self._finish, seconds * 0.2)
+        self._seconds = seconds
+        self._after(0.5, self._halfway)
 
-    def _finish(self, seconds: float) -> None:
-        self._timer = asyncio.get_running_loop().call_later(seconds, self._expired)
+    def _after(self, part: float, step: Callable[[], None]) -> None:
+        self._timer = asyncio.get_running_loop().call_later(self._seconds * part, step)
+
+    def _halfway(self) -> None:
+        self._reading = self._meter.read() if self._meter else 0
+        self._after(0.3, lambda: self._after(0.2, self._finish))
+
+    def _finish(self) -> None:
+        if self._meter and self._meter.has_advanced(self._reading):
+            self.start(self._seconds)
+        else:
+            self._expired()
 
     def stop(self) -> None:
         if self._timer:
@@ -60,7 +74,10 @@ class Stream(Generic[M]):
         request: Message | None,
         metadata: Metadata,
         received: Callable[[M], None],
+        *,
+        large: bool = False,
     ) -> None:
+        """With `large`, an answer that is due may take as long as its bytes arrive."""
         self._caller, self._connection, self._received = caller, connection, received
         self._requests: queue.SimpleQueue[Any] = queue.SimpleQueue()
         requests = iter(self._requests.get, None) if request is None else request
@@ -69,9 +86,15 @@ class Stream(Generic[M]):
         # The result is None if the member has ended the stream with OK.
         self.ended: asyncio.Future[Failure | None] = caller.runtime.loop.create_future()
         # Runs while an answer is due. A member can be alive and still unable to serve.
-        self.due = Watchdog(lambda: self.end(Failure(f"{connection.address} did not answer on a stream in time")))
-        self._silence = Watchdog(self._fell_silent)
-        self._silence.start(SILENCE_S)
+        self.due = Watchdog(
+            lambda: self.end(Failure(f"{connection.address} did not answer on a stream in time")),
+            connection.meter if large else None,
+        )
+        self.meter = connection.meter
+        # Without a count of bytes, a longer timeout of the client gives a large message more time.
+        self.patience = SILENCE_S if COUNTS_BYTES else max(SILENCE_S, caller.timeout / 2)
+        self._silence = Watchdog(self._fell_silent, self.meter)
+        self._silence.start(self.patience)
         caller.runtime.start_thread(self._read, "quorate-stream")
 
     def send(self, request: Message) -> None:
@@ -95,13 +118,13 @@ class Stream(Generic[M]):
     def _deliver(self, message: Any) -> None:
         self._room.release()
         if not self.ended.done():
-            self._silence.start(SILENCE_S)
+            self._silence.start(self.patience)
             # A message without a header only shows that the member is alive.
             if message.HasField("header") or message.ByteSize():
                 self._received(message)
 
     def _fell_silent(self) -> None:
-        failure = Failure(f"{self._connection.address} was silent for {SILENCE_S} s")
+        failure = Failure(f"{self._connection.address} was silent for {self.patience:g} s")
         self._caller.endpoints.failed(self._connection, failure)
         self.end(failure)
         # This also moves the calls and the other streams of the connection.
@@ -124,19 +147,32 @@ class Follower(ABC, Generic[M]):
     method: Method[M]
     # The longest pause between two attempts, in seconds.
     pause_max = 0.5
+    # The answers may be large.
+    large = False
+    # A member answers a new stream only while it has a quorum.
+    needs_quorum = True
 
     def __init__(self, caller: Caller) -> None:
         self.caller = caller
         self.stream: Stream[M] | None = None
         self.last_failure: Failure | None = None
         self._task: asyncio.Task[None] | None = None
+        # A member has answered on the current stream.
+        self._served = False
+
+    def awaits_answer(self) -> bool:
+        """For any thread."""
+        return not self._served
+
+    def is_worth_a_warning(self, refusal: Failure) -> bool:
+        return True
 
     def request(self, connection: Connection) -> Message | None:
         """Returns the request for a new stream, or None if the method takes a stream of requests."""
         return None
 
     def opened(self, stream: Stream[M]) -> None:
-        stream.due.start(SILENCE_S)
+        stream.due.start(stream.patience)
 
     @abstractmethod
     def received(self, stream: Stream[M], message: M) -> None: ...
@@ -161,15 +197,24 @@ class Follower(ABC, Generic[M]):
         self._task = self.stream = None
 
     async def _run(self) -> None:
+        def is_behind() -> bool:
+            last = self.last_failure
+            return self.awaits_answer() and not (last and last.is_refusal)
+
+        with self.caller.delaying_forks(is_behind):
+            await self._serve_all()
+
+    async def _serve_all(self) -> None:
         failures = 0
         while True:
             try:
                 failure, served = await self._serve()
             except Failure:
                 return
-            failures = 0 if served else failures + 1
+            failures = 0 if served or failure.forked else failures + 1
             last = self.last_failure
-            if not failure.temporary and (not last or last.temporary or last.reason != failure.reason):
+            is_new = not last or last.temporary or last.reason != failure.reason
+            if not failure.temporary and is_new and self.is_worth_a_warning(failure):
                 log.warning("the stream %s was refused: %s", self.method.name, failure.message)
             self.last_failure = failure
             self.broke(failure)
@@ -193,17 +238,22 @@ class Follower(ABC, Generic[M]):
             self.received(stream, message)
             if not served and not stream.ended.done():
                 served, self.last_failure = True, None
-                caller.succeeded(connection)
+                self._served = True
+                caller.succeeded(connection, quorum=self.needs_quorum)
 
         try:
             needs_login = caller.login.metadata() is None
             metadata = await caller.prepare(ASYNC, connection, max(self.patience(), caller.timeout * needs_login))
-            stream = self.stream = Stream(caller, connection, self.method, self.request(connection), metadata, received)
+            request = self.request(connection)
+            stream = self.stream = Stream(
+                caller, connection, self.method, request, metadata, received, large=self.large
+            )
             self.opened(stream)
             raise await asyncio.shield(stream.ended) or Failure(f"{connection.address} has ended a stream")
         except Failure as failure:
             return caller.failed(connection, failure, metadata), served
         finally:
+            self._served = False
             if stream:
                 stream.end(None)
             if self.stream is stream:
@@ -241,9 +291,17 @@ class Loading(Resource):
             raise
 
     async def wait_ready(self, follower: Follower[Any]) -> None:
+        async def ends_in_half_the_time() -> bool:
+            return await ASYNC.until(self.signal, lambda: self.ready or self.error, self.caller.timeout / 2)
+
         progress = self.progress
-        while not await ASYNC.until(self.signal, lambda: self.ready or self.error, self.caller.timeout):
-            if progress == self.progress:
+        while not await ends_in_half_the_time():
+            stream = follower.stream
+            reading = stream.meter.read() if stream else 0
+            if await ends_in_half_the_time():
+                return
+            receives = stream and stream is follower.stream and stream.meter.has_advanced(reading)
+            if progress == self.progress and not receives:
                 raise read_error(self.caller.timed_out(self.caller.timeout, follower.last_failure))
             progress = self.progress
 

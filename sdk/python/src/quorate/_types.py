@@ -8,11 +8,15 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from functools import cached_property
 from types import MappingProxyType
-from typing import Literal, TypeAlias
+from typing import Generic, Literal, TypeAlias, TypeVar
 
 from quorate._errors import InvalidArgument
 from quorate._wire import common_pb2, discovery_pb2, election_pb2
 
+T = TypeVar("T")
+
+ClientState: TypeAlias = Literal["connected", "interrupted"]
+"""A client is interrupted when its requests have reached no quorum for 3 s."""
 Data: TypeAlias = str | bytes
 """A key, a name or a value. Text is sent as UTF-8."""
 Duration: TypeAlias = float | timedelta
@@ -116,6 +120,21 @@ class Changes:
 
     revision: int
     changes: tuple[Change, ...]
+
+
+@dataclass(frozen=True)
+class ConfigChange(Generic[T]):
+    """A valid state of a configuration.
+
+    Attributes:
+        value: The value.
+        revision: The revision of the store that it shows.
+        keys: The sorted keys whose values differ from those that this listener got last. At first, these are all.
+    """
+
+    value: T
+    revision: int
+    keys: tuple[str, ...]
 
 
 class Tree(Mapping[str, KeyValue]):

@@ -9,15 +9,14 @@ from __future__ import annotations
 import collections
 import itertools
 import threading
-import time
 from collections.abc import Sequence
 
-from quorate._calls import SILENCE_S, Caller
+from quorate._calls import Caller
 from quorate._connection import Method
-from quorate._errors import Failure, Kind, QuorateError, Unavailable
-from quorate._io import Io, log, post
+from quorate._errors import Failure, Kind
+from quorate._io import post
 from quorate._streams import Follower, Loading, Stream
-from quorate._types import Change, Changes, KeyValue, Tree, key_value_of, to_text
+from quorate._types import Change, Changes, key_value_of, to_text
 from quorate._wire.watch_pb2 import (
     Event,
     WatchCancel,
@@ -30,8 +29,6 @@ from quorate._wire.watch_pb2 import (
 
 # Progress keeps the revision of an idle watch ahead of compactions.
 PROGRESS_MS = 5000
-# A member may be behind when it reports progress, so a caller that waits for a revision asks again this often.
-_ASK_EVERY_S = 0.1
 # A watch whose reader is this far behind leaves the stream. It resumes when the reader has caught up.
 _BACKLOG_BYTES = 4 << 20
 # About the memory that a change needs beside its key and value.
@@ -46,6 +43,8 @@ _ENDS = {
 
 class Watcher(Loading):
     """One watch. `create` always holds the request that resumes it."""
+
+    logs_refusals = False
 
     def __init__(self, watches: Watches, create: WatchCreate) -> None:
         super().__init__(watches.caller)
@@ -71,6 +70,23 @@ class Watcher(Loading):
 
     def interrupted(self) -> None:
         self.following, self._held, self._snapshot = False, [], None
+
+    @property
+    def is_current(self) -> bool:
+        return self.following and not self._snapshot
+
+    def broke(self, failure: Failure) -> None:
+        self.interrupted()
+        if not failure.temporary:
+            self.refused(failure)
+
+    def cancelled(self, failure: Failure) -> None:
+        """Handles a refusal of this watch alone."""
+        self.end(failure.error())
+
+    def resume(self) -> None:
+        if not self.closed and not self.error:
+            self.watches.add(self)
 
     def stop(self) -> None:
         self.watches.remove(self)
@@ -113,12 +129,19 @@ class Watcher(Loading):
 
 class Watches(Follower[WatchResponse]):
     method = Method("Watch/Watch", WatchResponse)
+    large, needs_quorum = True, False
 
     def __init__(self, caller: Caller) -> None:
         super().__init__(caller)
         self._ids = itertools.count(1)
         self._watchers: dict[int, Watcher] = {}
         self._unconfirmed: set[int] = set()
+
+    def awaits_answer(self) -> bool:
+        return not all(watcher.is_current for watcher in self._watchers.copy().values())
+
+    def is_worth_a_warning(self, refusal: Failure) -> bool:
+        return not all(watcher.logs_refusals for watcher in self._watchers.values())
 
     def add(self, watcher: Watcher) -> None:
         # A new id keeps late messages of an earlier turn of this watcher away from it.
@@ -147,7 +170,7 @@ class Watches(Follower[WatchResponse]):
 
     def _create(self, stream: Stream[WatchResponse], watcher: Watcher) -> None:
         if not self._unconfirmed:
-            stream.due.start(SILENCE_S)
+            stream.due.start(stream.patience)
         self._unconfirmed.add(watcher.create.watch_id)
         stream.send(WatchRequest(create=watcher.create))
 
@@ -161,7 +184,7 @@ class Watches(Follower[WatchResponse]):
         if self._unconfirmed and (message.watch_id in self._unconfirmed or message.fragment):
             self._unconfirmed.discard(message.watch_id)
             if self._unconfirmed:
-                stream.due.start(SILENCE_S)
+                stream.due.start(stream.patience)
             else:
                 stream.due.stop()
         watcher = self._watchers.get(message.watch_id)
@@ -171,18 +194,16 @@ class Watches(Follower[WatchResponse]):
             watcher.take(message)
         elif reason := _ENDS.get(message.end.reason):
             text, revision = message.end.message, message.end.compact_revision
-            watcher.end(Failure(text, Kind.FIX_REQUEST, reason, temporary=False, revision=revision).error())
+            watcher.cancelled(Failure(text, Kind.FIX_REQUEST, reason, temporary=False, revision=revision))
         else:
             stream.end(Failure(message.end.message or "the member has ended a watch", reason="NO_QUORUM"))
 
     def broke(self, failure: Failure) -> None:
         for watcher in list(self._watchers.values()):
-            watcher.interrupted()
-            if not failure.temporary:
-                watcher.refused(failure)
+            watcher.broke(failure)
 
 
-def _change_of(event: Event) -> Change:
+def change_of(event: Event) -> Change:
     kv = None if event.kind == Event.DELETE else key_value_of(event.kv)
     return Change(kv.key if kv else to_text(event.kv.key), kv)
 
@@ -200,7 +221,7 @@ class QueueWatcher(Watcher):
     def changed(self, revision: int, events: Sequence[Event]) -> None:
         size = sum(len(event.kv.key) + len(event.kv.value) + _CHANGE_BYTES for event in events)
         with self._lock:
-            self.queue.append((Changes(revision, tuple(map(_change_of, events))), size))
+            self.queue.append((Changes(revision, tuple(map(change_of, events))), size))
             self._backlog += size
 
     def advanced(self) -> None:
@@ -218,76 +239,5 @@ class QueueWatcher(Watcher):
             self._backlog -= size
             if self._paused and self._backlog <= _BACKLOG_BYTES // 2:
                 self._paused = False
-                post(self.runtime.loop, self._resume)
+                post(self.runtime.loop, self.resume)
         return changes
-
-    def _resume(self) -> None:
-        if not self.closed and not self.error:
-            self.watches.add(self)
-
-
-class CacheWatcher(Watcher):
-    """Keeps the keys of a subtree. They are copied only when a `Tree` that shares them is out."""
-
-    def __init__(self, watches: Watches, create: WatchCreate) -> None:
-        super().__init__(watches, create)
-        self._lock = threading.Lock()
-        self._keys: dict[str, KeyValue] = {}
-        self._shared = False
-        self._tree: Tree | None = None
-        self.revision = 0
-        self._resets = -1
-        # Rises with each change of the keys, but not with mere progress.
-        self.version = 0
-
-    def end(self, error: QuorateError) -> None:
-        # A program that only has a callback would not notice.
-        if self.ready and not self.runtime.closing:
-            log.warning("the cache of %s has ended: %s", to_text(self.create.key), error)
-        super().end(error)
-
-    def get(self, key: str) -> KeyValue | None:
-        with self._lock:
-            return self._keys.get(key)
-
-    def tree(self) -> Tree:
-        with self._lock:
-            if self._tree is None:
-                self._tree, self._shared = Tree(self._keys, self.revision, self._resets), True
-            return self._tree
-
-    def changed(self, revision: int, events: Sequence[Event]) -> None:
-        with self._lock:
-            if self._shared:
-                self._keys, self._shared = self._keys.copy(), False
-            for change in map(_change_of, events):
-                if change.kv:
-                    self._keys[change.key] = change.kv
-                else:
-                    self._keys.pop(change.key, None)
-            self._tree, self.revision = None, revision
-            self.version += 1
-
-    def replaced(self, revision: int, events: Sequence[Event]) -> None:
-        keys = {kv.key: kv for kv in (key_value_of(event.kv) for event in events)}
-        with self._lock:
-            self._keys, self._shared, self._tree, self.revision = keys, False, None, revision
-            self._resets += 1
-            self.version += 1
-
-    async def reach(self, io: Io, revision: int, timeout: float) -> None:
-        """Waits for a revision. Only a progress mark tells of a revision that has changed other keys."""
-        deadline = time.monotonic() + timeout
-        while not await io.until(self.signal, lambda: self.revision >= revision or self.error or self.closed, 0):
-            left = deadline - time.monotonic()
-            if left <= 0:
-                raise Unavailable(f"the cache is at revision {self.revision}, and has not reached {revision} in time")
-            post(self.runtime.loop, self.watches.ask_for_progress)
-            await io.until(self.signal, lambda: self.revision >= revision, min(left, _ASK_EVERY_S))
-
-    def advanced(self) -> None:
-        with self._lock:
-            if self.revision < self.create.start_revision - 1:
-                self._tree, self.revision = None, self.create.start_revision - 1
-        self.ready = True
-        self.signal.notify()

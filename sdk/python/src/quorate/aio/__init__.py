@@ -9,13 +9,16 @@ blocked event loop loses no lock. A cancelled write may still be applied.
 
 from quorate.aio._client import Client, connect
 from quorate.aio._guards import Guard, Leadership, Lease
-from quorate.aio._handles import Cache, Observation, Registration, Service, Watch
+from quorate.aio._handles import Cache, Config, Observation, Registration, Service, Watch
+from quorate.aio._jobs import Job
 from quorate.aio._mode import Opening
 
 __all__ = [
     "Cache",
     "Client",
+    "Config",
     "Guard",
+    "Job",
     "Leadership",
     "Lease",
     "Observation",

@@ -2,33 +2,54 @@
 
 from __future__ import annotations
 
+import copy
+import functools
 import os
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Literal, TypeVar
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping, Sequence
+from typing import Any, Literal, TypeVar
 
-from quorate._claims import Claim, Hold
+from quorate._caches import CacheWatcher
+from quorate._callbacks import Callback
+from quorate._claims import Claim
+from quorate._config import ConfigWatcher
 from quorate._connection import Method
 from quorate._core import Core, Cores
 from quorate._discovery import Registrar, Resolver
 from quorate._elections import Observer
-from quorate._endpoints import entropy
 from quorate._errors import InvalidArgument, checked_arguments
+from quorate._holds import Grip
 from quorate._leases import KeptLease
+from quorate._scopes import current_owner
 from quorate._settings import File, resolve
 from quorate._streams import Loading
-from quorate._types import Data, Duration, Health, Leader, leader_of, to_bytes, to_health, to_limit, to_seconds, to_tags
-from quorate._watches import PROGRESS_MS, CacheWatcher, QueueWatcher
+from quorate._types import (
+    ClientState,
+    Data,
+    Duration,
+    Health,
+    Leader,
+    leader_of,
+    to_bytes,
+    to_health,
+    to_limit,
+    to_millis,
+    to_seconds,
+    to_tags,
+)
+from quorate._watches import PROGRESS_MS, QueueWatcher
 from quorate._wire import discovery_pb2, election_pb2, lock_pb2
 from quorate._wire.watch_pb2 import WatchCreate
 
 from ._guards import Guard, Leadership, Lease
-from ._handles import Cache, Closing, Observation, Registration, Service, Watch
-from ._keys import Keys
+from ._handles import Cache, Closing, Config, Observation, Registration, Service, Watch
+from ._jobs import Jobs
 from ._mode import IO, opens, run
 
+T = TypeVar("T")
 L = TypeVar("L", bound=Loading)
 
 _LEADER = Method("Election/Leader", election_pb2.LeaderResponse)
+_SERVICES = Method("Discovery/Services", discovery_pb2.ServicesResponse)
 _SCOPES = {"key": WatchCreate.KEY, "children": WatchCreate.CHILDREN, "subtree": WatchCreate.SUBTREE}
 
 
@@ -47,6 +68,8 @@ async def connect(
     password_file: File | None = None,
     token: str | None = None,
     token_file: File | None = None,
+    cache_dir: File | None = None,
+    shutdown_wait: Duration = 5,
     environ: Mapping[str, str] | None = None,
 ) -> Client:
     """Connects to a cluster, and logs in.
@@ -68,11 +91,14 @@ async def connect(
         password_file: A file whose first line is the password.
         token: An API token, instead of a user.
         token_file: A file whose first line is the token.
+        cache_dir: A folder for copies of caches, configurations and services. With it, a program starts during an
+            outage.
+        shutdown_wait: How long `close` waits for the blocks and jobs that work under a lock.
         environ: The variables to use instead of `os.environ`.
 
     Raises:
         InvalidArgument: A setting is wrong.
-        Unavailable: No member has answered within `timeout`.
+        Unavailable: No member has answered within `timeout`, and there is no `cache_dir`.
         EndpointUnusable: The TLS settings do not fit, or all members are older than 0.3.0.
         AccessDenied: The password is wrong.
     """
@@ -84,7 +110,9 @@ async def connect(
         "token": token,
         "token_file": token_file,
     }
-    client = Client(Cores(resolve(endpoints, timeout, tls | login, os.environ if environ is None else environ)))
+    arguments = tls | login | {"cache_dir": cache_dir}
+    settings = resolve(endpoints, timeout, arguments, os.environ if environ is None else environ)
+    client = Client(Cores(settings, to_seconds(shutdown_wait, "shutdown_wait", zero=True)))
     try:
         await run(client._core().caller.connect(IO))
     except BaseException:
@@ -93,10 +121,11 @@ async def connect(
     return client
 
 
-class Client(Keys, Closing):
+class Client(Jobs, Closing):
     """A client of a cluster, made by `connect`. One is enough for a program.
 
-    Any thread and any event loop may use it. So may the child of a `fork`, but not the handles that were open then.
+    Any thread and any event loop may use it. So may the child of a `fork`, where its first use also reopens
+    the caches, configurations and services. Other handles stay with the parent.
     """
 
     def __init__(self, cores: Cores) -> None:
@@ -106,8 +135,21 @@ class Client(Keys, Closing):
         return self._cores.current()
 
     async def close(self) -> None:
-        """Ends all waits, releases all locks and leases, deregisters all instances, and stops the client's threads."""
+        """Ends all waits, deregisters, signals the holders, waits for them, releases, and stops the client's threads.
+
+        A block or job that outlasts `shutdown_wait`, or makes this call, keeps its lock until the TTL is over. A normal
+        exit of the program closes the client too.
+        """
         await run(self._cores.close(IO))
+
+    @property
+    def state(self) -> ClientState:
+        """Whether the client reaches a quorum. A client without calls or handles notices no outage."""
+        return self._core().caller.contact.state
+
+    def on_state(self, callback: Callable[[ClientState], object]) -> None:
+        """Calls a function with the current state, and again after each change. It runs as for `Cache.on_change`."""
+        Callback(IO, self._core().caller.contact, callback, lambda: self.state, lambda: self.state).start()
 
     async def _load(self, make: Callable[[Core], L]) -> L:
         core = self._core()
@@ -134,9 +176,21 @@ class Client(Keys, Closing):
     @opens
     async def cache(self, path: str) -> Cache:
         """Keeps a path and all keys below it in memory, and returns once they are loaded."""
-        create = WatchCreate(key=to_bytes(path, "path"), scope=WatchCreate.SUBTREE, snapshot=True)
-        create.progress_interval_ms = PROGRESS_MS
-        return Cache(await self._load(lambda core: CacheWatcher(core.watches, create)))
+        return Cache(await self._load(lambda core: CacheWatcher(core.watches, path)), self._cores)
+
+    @opens
+    async def config(self, path: str, target: Callable[..., T]) -> Config[T]:
+        """Keeps a key or a subtree in memory as a typed value, and returns once it has a valid one.
+
+        Args:
+            path: A key with JSON or a single value, or a directory whose relative paths are nested fields.
+            target: A dataclass, a model of pydantic, or a type such as `int` or `list[str]`. Or a function that takes
+                the `Tree`, and raises an exception if that is invalid.
+
+        Raises:
+            InvalidConfig: The keys do not fit, and there is no valid copy in `cache_dir`.
+        """
+        return Config(await self._load(lambda core: ConfigWatcher(core.watches, path, target)), self._cores)
 
     @opens
     async def lease(self, ttl: Duration = 10) -> Lease:
@@ -155,6 +209,8 @@ class Client(Keys, Closing):
         permits: int | None = None,
         lease: Lease | None = None,
         owner: str = "",
+        reentrant: bool = False,
+        lock_delay: Duration = 0,
     ) -> Guard:
         """Waits for a lock, in the order of arrival. An interrupted or cancelled wait leaves the queue.
 
@@ -166,18 +222,27 @@ class Client(Keys, Closing):
             permits: Admit this many holders. All must pass the same number.
             lease: Tie the lock to this lease of the same client, instead of one of its own with `ttl`.
             owner: A name of the holder, for operators who list the contenders.
+            reentrant: Join a reentrant hold of this client with the same mode and `owner`. Without `owner`, join that
+                of the same thread or task. The last guard releases the lock.
+            lock_delay: If the holder's lease ends, the lock stays taken for this time. A release frees it at once.
 
         Raises:
             LockBusy: Others held the lock until `wait` was over.
             LockLost: The lock was granted, but lost before the answer arrived.
+            InvalidArgument: The caller would wait for ever for its own enclosing block.
         """
         if shared and permits is not None:
             raise InvalidArgument("a lock is either shared or has permits; pass only one of them")
         mode = lock_pb2.SHARED if shared else lock_pb2.EXCLUSIVE if permits is None else lock_pb2.PERMIT
         with checked_arguments:
             request = lock_pb2.AcquireRequest(name=to_bytes(name, "name"), mode=mode, permits=permits, owner=owner)
-        request.acquire_id = entropy.randrange(1, 1 << 64)
-        return Guard(await self._claim(Claim(request, to_seconds(ttl, "ttl"), self._session(lease)), wait))
+        if delay := to_seconds(lock_delay, "lock_delay", zero=True):
+            request.lock_delay_ms = to_millis(delay)
+
+        def take() -> Coroutine[Any, Any, Grip]:
+            return self._take(request, ttl, lease, wait, (owner or current_owner()) if reentrant else None)
+
+        return Guard(await run(take()), take)
 
     @opens
     async def campaign(
@@ -194,17 +259,19 @@ class Client(Keys, Closing):
         The other arguments and the errors are those of `lock`.
         """
         request = election_pb2.CampaignRequest(name=to_bytes(name, "name"), value=to_bytes(value, "value"))
-        request.campaign_id = entropy.randrange(1, 1 << 64)
-        return Leadership(await self._claim(Claim(request, to_seconds(ttl, "ttl"), self._session(lease)), wait))
+        take = functools.partial(self._take, request, ttl, lease, wait, None)
+        return Leadership(await run(take()), take)
 
     def _session(self, lease: Lease | None) -> KeptLease | None:
         if lease is not None and not (isinstance(lease, Lease) and lease._resource.runtime is self._core().runtime):
             raise InvalidArgument("lease must come from the same client, in this process")
         return lease._resource if lease else None
 
-    async def _claim(self, claim: Claim, wait: Duration | None) -> Hold:
-        core, limit = self._core(), to_limit(wait, "wait")
-        return await run(core.runtime.open(IO, core.claims.acquire(claim, limit)))
+    def _take(
+        self, request: Any, ttl: Duration, lease: Lease | None, wait: Duration | None, owner: object
+    ) -> Coroutine[Any, Any, Grip]:
+        claim = Claim(copy.deepcopy(request), to_seconds(ttl, "ttl"), self._session(lease), owner)
+        return self._core().claims.take(IO, claim, to_limit(wait, "wait"))
 
     async def leader(self, name: Data) -> Leader | None:
         """Returns the leader of an election, or None."""
@@ -230,10 +297,13 @@ class Client(Keys, Closing):
         weight: int = 100,
         health: Health = "passing",
         ttl: Duration = 15,
+        background: bool = False,
     ) -> Registration:
         """Registers an instance of a service, and returns once callers can find it.
 
-        The id may still belong to the previous run of the program. The call then waits for up to `ttl` and 5 s.
+        If another program has the id with the same address and port, the call returns at once. The registration then
+        stands by as "registering", and takes over when the other ends. With another address, the call waits for up to
+        `ttl` and 5 s.
 
         Args:
             service: The name of the service, of lower-case letters, digits, "-", "_" and ".".
@@ -246,6 +316,7 @@ class Client(Keys, Closing):
             weight: The share of the load, relative to other instances: 1 to 65 535.
             health: The first health. `Registration.report` changes it.
             ttl: The instance is removed this long after the program has died.
+            background: Return at once, and register when the cluster answers. Refusals are logged.
         """
         seconds = to_seconds(ttl, "ttl")
         if weight == 0:
@@ -255,7 +326,7 @@ class Client(Keys, Closing):
             wire.weight, wire.health = weight, to_health(health)
             wire.tags.extend(to_tags(tags))
             wire.metadata.update(metadata or {})
-        return Registration(await self._load(lambda core: Registrar(core.caller, wire, seconds)))
+        return Registration(await self._load(lambda core: Registrar(core.caller, wire, seconds, background=background)))
 
     @opens
     async def service(self, name: str, *, tags: Iterable[str] = (), prefer_zone: str | None = None) -> Service:
@@ -268,4 +339,15 @@ class Client(Keys, Closing):
         """
         with checked_arguments:
             request = discovery_pb2.WatchServiceRequest(service=name, tags=to_tags(tags))
-        return Service(await self._load(lambda core: Resolver(core.caller, request, prefer_zone)))
+        return Service(await self._load(lambda core: Resolver(core.caller, request, prefer_zone)), self._cores)
+
+    async def services(self) -> AsyncIterator[str]:
+        """Yields the names of all services, in order."""
+        request = discovery_pb2.ServicesRequest()
+        while True:
+            page = await self._read(_SERVICES, request)
+            for service in page.services:
+                yield service.name
+            if not page.next_cursor:
+                return
+            request.cursor = page.next_cursor

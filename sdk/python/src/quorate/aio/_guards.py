@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable, Coroutine
 from types import TracebackType
 from typing import Any, TypeVar
 
 from quorate._callbacks import Callback
-from quorate._claims import Hold
 from quorate._connection import M, Method
-from quorate._errors import LockLost, QuorateError, WriteId
+from quorate._errors import InvalidArgument, LockLost, QuorateError, WriteId
+from quorate._holds import Grip
 from quorate._leases import KeptLease, Losable
+from quorate._scopes import Blocks, Scope
 from quorate._types import Data, Duration, to_bytes, to_text
 
 from ._handles import Handle
@@ -57,28 +59,56 @@ class Lease(Held[KeptLease]):
         return self._resource.id
 
 
-class Guard(Held[Hold], Writer):
+class Guard(Held[Grip], Writer):
     """A held lock. It belongs to no thread or task.
 
     The writes of a guard are fenced: the cluster applies them only while the lock is held. Otherwise they raise
-    `LockLost`.
+    `LockLost`. The first `with` block uses the hold of this guard. Each further one waits for the lock again.
     """
+
+    def __init__(self, grip: Grip, again: Callable[[], Coroutine[Any, Any, Grip]] | None = None) -> None:
+        super().__init__(grip)
+        self._again, self._entries = again, itertools.count()
+        self._blocks: Blocks[tuple[Grip, Scope]] = Blocks()
+
+    @property
+    def _resource(self) -> Grip:
+        # Only the thread or task of a further block gets its hold. For all others, the guard stays ended.
+        block = self._blocks.current()
+        return block[0] if block else self._opened
+
+    async def _enter(self) -> Guard:
+        grip = self._opened
+        if next(self._entries) or grip.closed or grip.inherited:
+            if not self._again:
+                raise InvalidArgument("the guard of a job cannot begin a block; the job releases it")
+            grip = await run(self._again())
+        self._blocks.enter((grip, Scope(grip.hold)))
+        if loss := grip.loss():
+            await self.__aexit__(type(loss), loss, None)
+            raise loss
+        return self if grip is self._opened else type(self)(grip, self._again)._entered()
+
+    def _entered(self) -> Guard:
+        next(self._entries)
+        return self
 
     @property
     def token(self) -> int:
         """The fencing token, larger than those of all earlier holders. Other stores must refuse a smaller one."""
-        return self._resource.token
+        return self._resource.hold.token
 
     @property
     def key(self) -> str:
         """The key that exists as long as the hold."""
-        return to_text(self._resource.key)
+        return to_text(self._resource.hold.key)
 
     def _send(self, method: Method[M], request: Any, repeat: WriteId | None, writes: bool) -> Coroutine[Any, Any, M]:
-        hold = self._resource
+        grip = self._resource
+        hold = grip.hold
         # An earlier attempt may have been applied before the loss. Only the cluster knows, so a repetition is sent.
         if repeat is None or hold.inherited:
-            hold.require_open()
+            grip.require_open()
         request.fence.key, request.fence.token = hold.key, hold.token
         call = hold.caller.write(IO, method, request, repeat) if writes else hold.caller.read(IO, method, request)
         return hold.write(IO, call)
@@ -100,8 +130,10 @@ class Guard(Held[Hold], Writer):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
+        grip, scope = self._blocks.leave()
+        scope.end()
         try:
-            await self.close()
+            await Guard(grip).close()
         except LockLost:
             # The loss must not hide the block's own error, such as an `OutcomeUnknown` or a cancellation.
             if error is None:
@@ -114,4 +146,4 @@ class Leadership(Guard):
     async def proclaim(self, value: Data) -> None:
         """Changes the value that observers see. Raises `LockLost` if the leadership is lost."""
         self.check()
-        await run(self._resource.proclaim(IO, to_bytes(value, "value")))
+        await run(self._resource.hold.proclaim(IO, to_bytes(value, "value")))

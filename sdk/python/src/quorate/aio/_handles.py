@@ -3,18 +3,25 @@
 from __future__ import annotations
 
 import contextlib
+import time
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable
 from types import TracebackType
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar, cast
 
+from quorate._caches import CacheWatcher
 from quorate._callbacks import Callback
+from quorate._config import EMPTY, ConfigWatcher, differences
+from quorate._core import Cores
 from quorate._discovery import Registrar, Resolver
 from quorate._elections import Observer
-from quorate._errors import Closed, checked_arguments
+from quorate._errors import Closed, InvalidArgument, InvalidConfig, QuorateError, checked_arguments
+from quorate._mirror import Mirror
 from quorate._runtime import Resource
+from quorate._streams import read_error
 from quorate._types import (
     Changes,
+    ConfigChange,
     Duration,
     Health,
     Instance,
@@ -25,12 +32,13 @@ from quorate._types import (
     to_health,
     to_limit,
 )
-from quorate._watches import CacheWatcher, QueueWatcher
+from quorate._watches import QueueWatcher
 
 from ._mode import IO, run
 
 T = TypeVar("T")
 R = TypeVar("R", bound=Resource)
+M = TypeVar("M", bound=Mirror)
 H = TypeVar("H", bound="Closing")
 
 
@@ -40,8 +48,11 @@ class Closing(ABC):
     @abstractmethod
     async def close(self) -> None: ...
 
-    async def __aenter__(self: H) -> H:
+    async def _enter(self) -> Closing:
         return self
+
+    async def __aenter__(self: H) -> H:
+        return cast("H", await self._enter())
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
@@ -51,7 +62,16 @@ class Closing(ABC):
 
 class Handle(Closing, Generic[R]):
     def __init__(self, resource: R) -> None:
-        self._resource = resource
+        self._opened = resource
+
+    @property
+    def _resource(self) -> R:
+        return self._opened
+
+    async def _enter(self) -> Closing:
+        if self._resource.closed:
+            self._resource.require_open()
+        return self
 
     async def close(self) -> None:
         """Ends the use of this handle. A second call does nothing, and neither does a call in the child of a fork."""
@@ -136,6 +156,10 @@ class Live(Handle[R], Generic[R, T]):
     @abstractmethod
     def _value(self) -> T: ...
 
+    def _reader(self) -> Callable[[], T]:
+        """Returns the function that gives one listener its values."""
+        return self._value
+
     def on_change(self, callback: Callable[[T], object]) -> None:
         """Calls a function with the current state, and again after each change. A slow function skips states.
 
@@ -143,11 +167,12 @@ class Live(Handle[R], Generic[R, T]):
         and may be a coroutine function. Its exceptions are logged.
         """
         self._resource.require_open()
-        Callback(IO, self._resource, callback, self._version, self._value).start()
+        Callback(IO, self._resource, callback, self._version, self._reader()).start()
 
     async def changes(self) -> AsyncIterator[T]:
         """Yields the current state, and again after each change, until `close`. A slow reader skips states."""
         seen: object = None
+        read = self._reader()
 
         def has_changed() -> bool:
             return self._version() != seen
@@ -155,14 +180,103 @@ class Live(Handle[R], Generic[R, T]):
         while await self._wait(has_changed) and not self._resource.closed:
             self._resource.require_open()
             seen = self._version()
-            yield self._value()
+            yield read()
 
 
-class Cache(Live[CacheWatcher, Tree]):
-    """A copy of a subtree in memory. Without a cluster it keeps the last state, and later catches up.
+class Mirrored(Live[M, T]):
+    def __init__(self, resource: M, cores: Cores) -> None:
+        super().__init__(resource)
+        self._cores = cores
 
-    If the right to read is withdrawn, each use raises `AccessDenied`.
-    """
+    def _newest(self) -> M:
+        while heir := (mirror := self._opened).heir:
+            self._opened = cast("M", heir)
+        return mirror
+
+    @property
+    def _resource(self) -> M:
+        mirror = self._opened
+        if mirror.inherited and not mirror.closed:
+            self._cores.current()
+            return self._newest()
+        return mirror
+
+    async def close(self) -> None:
+        """Ends the use of this handle in this process. A second call does nothing."""
+        if (mirror := self._newest()).inherited:
+            mirror.closed = True
+        await super().close()
+
+    @property
+    def following(self) -> bool:
+        """False while no member sends the changes."""
+        return not self.stale
+
+    @property
+    def stale(self) -> bool:
+        """True while the state may be old, because of an outage or a refusal. The client keeps trying."""
+        return self.stale_cause is not None
+
+    @property
+    def stale_cause(self) -> QuorateError | None:
+        """Why the state is stale, or None."""
+        try:
+            self._resource.require_open()
+        except QuorateError as error:
+            return error
+        return read_error(failure) if (failure := self._resource.stale) else None
+
+
+class Config(Mirrored[ConfigWatcher[T], ConfigChange[T]], Generic[T]):
+    """A key or a subtree as a typed value. An invalid change leaves the last valid value in place."""
+
+    def _version(self) -> int:
+        return self._resource.updates
+
+    def _valid(self) -> tuple[T, Tree]:
+        valid = self._resource.valid
+        assert valid
+        return valid
+
+    def _value(self) -> ConfigChange[T]:
+        return self._reader()()
+
+    def _reader(self) -> Callable[[], ConfigChange[T]]:
+        last = EMPTY
+
+        def read() -> ConfigChange[T]:
+            nonlocal last
+            before, (value, last) = last, self._valid()
+            return ConfigChange(value, last.revision, differences(before, last))
+
+        return read
+
+    @property
+    def value(self) -> T:
+        """The last valid value. Read fields that belong together from one value."""
+        self._resource.require_open()
+        return self._valid()[0]
+
+    @property
+    def invalid(self) -> InvalidConfig | None:
+        """Why the newest state is invalid, or None if it is valid."""
+        return self._resource.invalid
+
+    def on_invalid(self, callback: Callable[[InvalidConfig], object]) -> None:
+        """Calls a function once for each invalid state, also the current one. It runs as for `on_change`."""
+        self._resource.require_open()
+        last = self._resource.last_invalid
+        corrected = None if self.invalid else last
+
+        def newest() -> Any:
+            error = self._resource.last_invalid
+            return None if error is corrected else error
+
+        Callback(IO, self._resource, callback, newest, newest).start()
+
+
+class Cache(Mirrored[CacheWatcher, Tree]):
+    """A copy of a subtree in memory. During an outage or a refusal it keeps the last state, and later catches up."""
 
     def _version(self) -> int:
         return self._resource.version
@@ -177,9 +291,9 @@ class Cache(Live[CacheWatcher, Tree]):
         return self._value()
 
     @property
-    def following(self) -> bool:
-        """False while no member sends the changes."""
-        return self._resource.following and not self._resource.inherited
+    def path(self) -> str:
+        """The root of the subtree."""
+        return self._opened.path
 
     def get(self, key: str) -> KeyValue | None:
         """Returns a key of the current state, such as "/config/pool", or None."""
@@ -199,7 +313,7 @@ class Cache(Live[CacheWatcher, Tree]):
         return self.tree
 
 
-class Service(Live[Resolver, tuple[Instance, ...]]):
+class Service(Mirrored[Resolver, tuple[Instance, ...]]):
     """The healthy instances of a service, in memory. Without a cluster it keeps the last ones."""
 
     def _version(self) -> object:
@@ -215,18 +329,37 @@ class Service(Live[Resolver, tuple[Instance, ...]]):
         return self._value()
 
     @property
-    def following(self) -> bool:
-        """False while no member sends the changes."""
-        return self._resource.following and not self._resource.inherited
+    def name(self) -> str:
+        """The name of the service."""
+        return self._opened.name
 
     def pick(self) -> Instance:
         """Draws an instance by weight, from the preferred zone if that has a live one. This needs no request.
+
+        It avoids instances that rest after a failure or have expired, unless there are no others.
 
         Raises:
             NoInstances: The service has no healthy instance.
         """
         self._resource.require_open()
         return self._resource.pick()
+
+    def report_failure(self, instance: Instance) -> None:
+        """Lets an instance rest for 0.5 s. `pick` then returns it once, as a trial, whose failure doubles the rest.
+
+        Report successes too. Without a result, the next trial comes after 30 s, which is also the longest rest.
+        """
+        self._resource.balancer.failed(_checked(instance), time.monotonic(), at_once=True)
+
+    def report_success(self, instance: Instance) -> None:
+        """Ends the rest of an instance."""
+        self._resource.balancer.succeeded(_checked(instance), time.monotonic())
+
+
+def _checked(instance: Instance) -> Instance:
+    if not isinstance(instance, Instance):
+        raise InvalidArgument(f"the instance must come from Service.pick, but it is a {type(instance).__name__}")
+    return instance
 
 
 class Registration(Live[Registrar, RegistrationState]):
@@ -247,7 +380,8 @@ class Registration(Live[Registrar, RegistrationState]):
     async def report(self, health: Health, note: str = "") -> None:
         """Reports the health of the instance. Callers do not see a "critical" one. `note` gives people the reason.
 
-        The call waits until the cluster has the report. It never changes a successor with the same id.
+        The call waits until the cluster has the report. It never changes a successor with the same id. A
+        registration that stands by returns at once, and keeps the report until it takes over.
 
         Raises:
             OutcomeUnknown: No member has confirmed the report in time. The client still delivers it, until `close`.

@@ -1,0 +1,218 @@
+"""A granted lock or leadership.
+
+A hold counts as lost before its lease can have ended, and as soon as its key is seen to be deleted. After a loss, a
+hold with a lock delay is never released, so that the delay takes effect.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Coroutine, Sequence
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from quorate._calls import Call
+from quorate._connection import Method
+from quorate._errors import Closed, Failure, LockLost, QuorateError
+from quorate._io import Io, log
+from quorate._leases import KeptLease, Losable, level_of, revoke, revoke_now
+from quorate._watches import Watcher, Watches
+from quorate._wire.election_pb2 import (
+    CampaignRequest,
+    CampaignResponse,
+    ProclaimRequest,
+    ProclaimResponse,
+)
+from quorate._wire.lock_pb2 import AcquireResponse
+from quorate._wire.watch_pb2 import Event, WatchCreate
+
+if TYPE_CHECKING:
+    from quorate._claims import Claim, Claims
+
+T = TypeVar("T")
+
+_PROCLAIM = Method("Election/Proclaim", ProclaimResponse)
+# A hold shorter than this needs no watch. A later watch still sees every deletion since the grant.
+_WATCH_AFTER_S = 0.05
+
+
+class Grip(Losable):
+    """The state behind a guard: a hold, or one share of a reentrant hold."""
+
+    @property
+    def hold(self) -> Hold:
+        raise NotImplementedError
+
+
+class Hold(Grip):
+    def __init__(
+        self,
+        claims: Claims,
+        claim: Claim,
+        grant: AcquireResponse | CampaignResponse,
+        lease: KeptLease,
+        delay: KeptLease | None,
+    ) -> None:
+        super().__init__(claims.caller.runtime)
+        self.caller, self.claim, self.lease = claims.caller, claim, lease
+        self.claims, self._delay, self.key = claims, delay, grant.key
+        self.shares = 0
+        self.released = self._dismissed = self._releasing = False
+        claims.holds.add(self)
+        self.token = grant.token if isinstance(grant, AcquireResponse) else grant.term
+        # The hold closes its own leases, also when the client closes.
+        self._own = [each for each in (lease, delay) if each and each is not claim.session]
+        for each in self._own:
+            self.runtime.resources.pop(each, None)
+        header = grant.header
+        create = WatchCreate(key=self.key, start_revision=header.revision + 1, cluster_id=header.cluster_id)
+        create.snapshot, create.min_revision = True, header.revision
+        self._watcher = _KeyWatcher(claims.watches, create, self)
+        self.runtime.resources.pop(self._watcher)
+        self._timer = self.runtime.loop.call_later(_WATCH_AFTER_S, claims.watches.add, self._watcher)
+        lease.signal.subscribe(self._lease_changed)
+
+    @property
+    def hold(self) -> Hold:
+        return self
+
+    def dismiss(self, cause: str) -> None:
+        """Tells the holder to stop, as at a loss. The leases are still renewed until the release."""
+        if not self.error:
+            self._dismissed = True
+            self.lose(cause)
+
+    def client_closes(self) -> None:
+        self.dismiss("the client was closed")
+
+    def abandon(self) -> None:
+        """Stops the renewal of the hold's own leases."""
+        self.claims.holds.discard(self)
+        for lease in self._own:
+            lease.lose("its hold has ended")
+
+    def lost_error(self, cause: str) -> QuorateError:
+        return LockLost(f"{self.claim.label} is lost: {cause}; another client may hold it now")
+
+    def overdue(self) -> str | None:
+        return self.lease.overdue()
+
+    def _lease_changed(self) -> None:
+        if self.lease.error or self.lease.closed:
+            self.lose(self.lease.cause or "its lease was closed")
+
+    def stop(self) -> None:
+        self._timer.cancel()
+        self._watcher.stop()
+        self.lease.signal.unsubscribe(self._lease_changed)
+        if self.error and not self._dismissed:
+            self.abandon()
+
+    async def write(self, io: Io, call: Coroutine[Any, Any, T]) -> T:
+        """Awaits a fenced write. After its refusal, the hold is lost at once, and not only when its watch says so."""
+        try:
+            return await call
+        except QuorateError as error:
+            if error.reason == LockLost.reason:
+                with contextlib.suppress(Closed):
+                    await self.runtime.call(io, self._refused())
+            raise
+
+    async def _refused(self) -> None:
+        self.lose("the cluster has refused its write")
+
+    async def proclaim(self, io: Io, value: bytes) -> None:
+        asked = self.claim.request
+        assert isinstance(asked, CampaignRequest)
+        request = ProclaimRequest(name=asked.name, lease_id=asked.lease_id, campaign_id=asked.campaign_id)
+        request.term, request.value = self.token, value
+        await self.write(io, Call(self.caller, _PROCLAIM, request, writes=True).run(io))
+
+    async def release(self) -> None:
+        if self._releasing:
+            return
+        self._releasing = True
+        caller, claim = self.caller, self.claim
+        try:
+            if not self.error or (self._dismissed and not self.overdue()):
+                await self._release_held()
+            elif not self._delay:
+                self.runtime.clean_up(claim.withdraw(caller) if claim.session else revoke(caller, self.lease.id))
+        finally:
+            self.released = True
+            self.abandon()
+
+    async def _release_held(self) -> None:
+        caller, claim = self.caller, self.claim
+        try:
+            if claim.session or self._delay:
+                held = await claim.release(caller, self.token)
+            else:
+                # Revoking the hold's own lease also deletes its key. This is one write, and it has a write id.
+                held = bool(await revoke_now(caller, self.lease.id))
+        except QuorateError as error:
+            # The work was done under the lock. An error here would make a caller repeat it.
+            log.log(level_of(error), "%s is released in the background: %s", claim.label, error)
+            if not self.runtime.closing:
+                self.runtime.clean_up(claim.withdraw(caller))
+            return
+        if not held:
+            self.error = self.error or self.lost_error("it had ended before its release")
+        elif self._delay and claim.released:
+            for lease in self._own:
+                self.runtime.clean_up(revoke(caller, lease.id))
+
+
+class Share(Grip):
+    """One guard of a reentrant hold. The last one releases the hold."""
+
+    def __init__(self, hold: Hold) -> None:
+        super().__init__(hold.runtime)
+        self._hold = hold
+        hold.shares += 1
+        hold.signal.subscribe(self._hold_changed)
+
+    @property
+    def hold(self) -> Hold:
+        return self._hold
+
+    def lost_error(self, cause: str) -> QuorateError:
+        return self._hold.lost_error(cause)
+
+    def overdue(self) -> str | None:
+        return self._hold.overdue()
+
+    def _hold_changed(self) -> None:
+        if self._hold.error:
+            self.end(self._hold.error)
+
+    def stop(self) -> None:
+        self._hold.signal.unsubscribe(self._hold_changed)
+
+    async def release(self) -> None:
+        self._hold.shares -= 1
+        if not self._hold.shares:
+            await self._hold.close()
+            self.error = self.error or self._hold.error
+
+
+class _KeyWatcher(Watcher):
+    """Watches the key of a hold. After a compaction or a restore, the member sends the state of the key."""
+
+    def __init__(self, watches: Watches, create: WatchCreate, hold: Hold) -> None:
+        super().__init__(watches, create)
+        self._hold = hold
+
+    def changed(self, revision: int, events: Sequence[Event]) -> None:
+        if any(event.kind == Event.DELETE for event in events):
+            self._hold.lose("its key was deleted")
+
+    def replaced(self, revision: int, events: Sequence[Event]) -> None:
+        if not any(event.kv.create_revision == self._hold.token for event in events):
+            self._hold.lose("its key was deleted")
+
+    def refused(self, failure: Failure) -> None:
+        """Keeps trying. The lease decides meanwhile whether the hold is safe."""
+
+    def end(self, error: QuorateError) -> None:
+        log.warning("a forced release of %s will not be noticed: %s", self._hold.claim.label, error)
+        super().end(error)

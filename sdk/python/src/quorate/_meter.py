@@ -1,0 +1,56 @@
+"""Counts the bytes that a channel has received, so that a large message on a thin link is not taken for silence.
+
+gRPC shows only whole messages, but Linux counts bytes for each socket. gRPC copies its keepalive timeout into the
+socket's TCP_USER_TIMEOUT, so a unique timeout identifies the socket of a channel.
+"""
+
+from __future__ import annotations
+
+import _socket
+import contextlib
+import itertools
+import os
+import socket
+import sys
+
+# About Linux's own limit for unacknowledged data, so the mark changes no behaviour.
+_MARK_MS = 900_001
+_MARKS = 100_000
+_NUMBERS = itertools.count()
+# The position of `tcpi_bytes_received` in `struct tcp_info`.
+_RECEIVED = slice(128, 136)
+# Pings and window updates stay below this between two readings.
+_PROGRESS_BYTES = 2048
+
+COUNTS_BYTES = sys.platform == "linux"
+
+
+class Meter:
+    def __init__(self) -> None:
+        self._mark = _MARK_MS + next(_NUMBERS) % _MARKS
+        self._descriptor: int | None = None
+        # gRPC sets the option only while its pings are on. These would come every 12 days.
+        self.options = [("grpc.keepalive_time_ms", 1 << 30), ("grpc.keepalive_timeout_ms", self._mark)]
+
+    def read(self) -> int:
+        """Returns 0 if the number is unknown."""
+        if self._descriptor is None and COUNTS_BYTES:
+            with contextlib.suppress(OSError):
+                self._descriptor = next(filter(self._read, map(int, os.listdir("/proc/self/fd"))), None)
+        return 0 if self._descriptor is None else self._read(self._descriptor)
+
+    def has_advanced(self, reading: int) -> bool:
+        return self.read() - reading >= _PROGRESS_BYTES
+
+    def _read(self, descriptor: int) -> int:
+        if sys.platform == "linux":
+            with contextlib.suppress(OSError):
+                # With SOCK_NONBLOCK, Python leaves the mode of the descriptor alone. gevent does not patch `_socket`.
+                borrowed = _socket.socket(socket.AF_INET, socket.SOCK_STREAM | socket.SOCK_NONBLOCK, 0, descriptor)
+                try:
+                    if borrowed.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == self._mark:
+                        info = borrowed.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _RECEIVED.stop)
+                        return int.from_bytes(info[_RECEIVED], sys.byteorder)
+                finally:
+                    borrowed.detach()
+        return 0

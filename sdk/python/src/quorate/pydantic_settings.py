@@ -1,0 +1,35 @@
+"""A source for pydantic-settings. It needs the extra `quorate[pydantic-settings]`."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from pydantic.fields import FieldInfo
+from pydantic_settings import BaseSettings, PydanticBaseSettingsSource, SettingsError
+
+import quorate
+from quorate._decode import for_pydantic, nest
+
+__all__ = ["QuorateSettingsSource"]
+
+
+class QuorateSettingsSource(PydanticBaseSettingsSource):
+    """Reads settings from the current tree of a cache. Return it from `settings_customise_sources`.
+
+    Paths below that of the cache are nested fields. Without such paths, the cache's own key is a JSON object.
+    """
+
+    def __init__(self, settings_cls: type[BaseSettings], cache: quorate.Cache | quorate.aio.Cache) -> None:
+        super().__init__(settings_cls)
+        self._cache = cache
+
+    def __call__(self) -> dict[str, Any]:
+        """Returns all values, from one revision."""
+        values = for_pydantic(nest(self._cache.tree, self._cache.path), self.settings_cls)
+        if not isinstance(values, dict):
+            raise SettingsError(f"the key {self._cache.path} must be a JSON object or a directory")
+        return values
+
+    def get_field_value(self, field: FieldInfo, field_name: str) -> tuple[Any, str, bool]:
+        """Returns the value of one field."""
+        return self().get(field_name), field_name, False

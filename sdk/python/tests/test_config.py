@@ -1,0 +1,82 @@
+from dataclasses import dataclass, field
+from typing import Any, Literal
+
+import pytest
+from pydantic import BaseModel
+from pydantic_settings import BaseSettings, PydanticBaseSettingsSource
+
+import quorate
+from quorate.pydantic_settings import QuorateSettingsSource
+from support import eventually
+
+
+@dataclass
+class Pool:
+    size: int
+    hosts: list[str] = field(default_factory=list)
+
+
+@dataclass
+class Plain:
+    password: str
+    debug: bool
+    pool: Pool | None
+    mode: Literal["a", "b"] = "a"
+
+
+class Model(BaseModel):
+    password: str
+    debug: bool
+    pool: Pool | None
+
+
+def store(q: quorate.Client) -> None:
+    values = {"password": "012345", "debug": "\ufefftrue\r\n", "pool": "", "pool/size": " 7\n", "pool/hosts": '["a"]'}
+    q.txn(then=[quorate.Put(f"/t/{key}", value) for key, value in values.items()])
+
+
+@pytest.mark.parametrize("kind", [Plain, Model])
+def test_the_type_decides_how_text_is_read(q: quorate.Client, kind: Any, caplog: pytest.LogCaptureFixture) -> None:
+    store(q)
+    config = q.config("/t", kind)
+    q.put("/t/pool/size", "hunter2")
+    eventually(lambda: config.invalid)
+    assert config.value == kind(password="012345", debug=True, pool=Pool(7, ["a"]))
+    assert "invalid configuration at /t: /t/pool/size" in caplog.text
+    assert "hunter2" not in caplog.text
+    q.put("/t/pool/size", " 7\n")
+    eventually(lambda: not config.invalid)
+
+
+def test_a_single_key_is_json_or_a_scalar(q: quorate.Client) -> None:
+    def read(text: str, target: Any) -> Any:
+        q.put("/t/a", text)
+        with q.config("/t/a", target) as config:
+            return config.value
+
+    assert read('\ufeff{"size": 1, "other": 2}', Pool) == Pool(1)
+    assert read('{"a": [1, "b"]}', dict[str, tuple[float, str]]) == {"a": (1.0, "b")}
+    assert read(" false ", bool) is False
+    assert read("x", lambda tree: list(tree)) == ["/t/a"]
+    for text in ('{"size": 1.5}', '{"size": true}', '{"size": null}', "{", "[]", ""):
+        with pytest.raises(quorate.InvalidConfig, match="/t/a"):
+            read(text, Pool)
+    with pytest.raises(quorate.InvalidConfig, match=r"ValueError; changed keys: /t/a$"):
+        read("hunter2", lambda tree: int(tree["/t/a"].text))
+
+
+def test_the_source_for_pydantic_settings(q: quorate.Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    store(q)
+    cache = q.cache("/t")
+
+    class Settings(BaseSettings, env_prefix="TEST_"):
+        password: str = ""
+        debug: bool = True
+        pool: Pool | None = None
+
+        @classmethod
+        def settings_customise_sources(cls, *_: Any, **sources: Any) -> tuple[PydanticBaseSettingsSource, ...]:
+            return sources["env_settings"], QuorateSettingsSource(cls, cache)
+
+    monkeypatch.setenv("TEST_DEBUG", "false")
+    assert Settings().model_dump() == {"password": "012345", "debug": False, "pool": {"size": 7, "hosts": ["a"]}}

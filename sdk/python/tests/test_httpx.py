@@ -1,0 +1,99 @@
+"""The plain transport, and the times of the breaker. The conformance suite covers the transport for asyncio."""
+
+import contextlib
+import os
+import ssl
+import subprocess
+import threading
+from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
+from types import SimpleNamespace
+
+import httpx
+import pytest
+
+import quorate
+from quorate._balance import Balancer
+from quorate._types import instance_of
+from quorate._wire.discovery_pb2 import Instance
+from quorate.httpx import Transport
+from support import PATIENCE
+
+
+@contextlib.contextmanager
+def serve(status: int, tls: ssl.SSLContext | None = None) -> Iterator[int]:
+    class Handler(BaseHTTPRequestHandler):
+        def do_PUT(self) -> None:
+            body = self.rfile.read(int(self.headers["Content-Length"]))
+            self.send_response(status)
+            self.send_header("Echo", f"{self.headers['Host']}{self.path} {body.decode()}")
+            self.send_header("Content-Length", "0")
+            self.end_headers()
+
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        if tls:
+            server.socket = tls.wrap_socket(server.socket, server_side=True)
+        threading.Thread(target=server.serve_forever, args=[0.01]).start()
+        try:
+            yield server.server_port
+        finally:
+            server.shutdown()
+
+
+@pytest.fixture(autouse=True)
+def patient_connections(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("quorate.httpx._CONNECT_WITHIN_S", PATIENCE)
+
+
+def test_only_a_body_in_memory_is_repeated_and_other_hosts_pass(q: quorate.Client) -> None:
+    with serve(503) as bad, serve(200) as good:
+        q.register("web", "bad", address="127.0.0.1", port=bad, zone="near")
+        q.register("web", "good", address="127.0.0.1", port=good)
+        transport = Transport(q.service("web", prefer_zone="near"), q.service("empty"))
+        with httpx.Client(transport=transport, timeout=PATIENCE) as http:
+            response = http.put("http://web/a%2Fb?c", content="x")
+            assert (response.status_code, response.headers["Echo"], response.url.host) == (200, "web/a%2Fb?c x", "web")
+            assert http.put("http://web/", content=iter([b"x"]), headers={"Content-Length": "1"}).status_code == 503
+            assert http.put(f"http://127.0.0.1:{bad}/").status_code == 503
+            with pytest.raises(httpx.ConnectError, match="no healthy instance"):
+                http.put("http://empty/")
+
+
+def test_tls_checks_the_name_of_the_service(q: quorate.Client, tmp_path: Path) -> None:
+    for command in ("ca", "member n1 --host secure"):
+        program = os.environ.get("QUORATE_BIN") or "quorate"
+        subprocess.run([program, "cert", *command.split()], cwd=tmp_path, check=True, capture_output=True)
+    tls, folder = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), tmp_path / "certs/n1"
+    tls.load_cert_chain(folder / "member.crt", folder / "member.key")
+    with serve(200, tls) as port:
+        for name in ("secure", "other"):
+            q.register(name, "a", address="127.0.0.1", port=port)
+        verify = ssl.create_default_context(cafile=folder / "ca.crt")
+        transport = Transport(q.service("secure"), q.service("other"), verify=verify)
+        with httpx.Client(transport=transport, timeout=PATIENCE) as http:
+            assert http.put("https://secure/").status_code == 200
+            with pytest.raises(httpx.ConnectError, match="not valid for 'other'"):
+                http.put("https://other/")
+
+
+def test_a_rest_doubles_and_ends_with_one_trial(monkeypatch: pytest.MonkeyPatch) -> None:
+    now = 1.0
+    monkeypatch.setattr("quorate._balance.time", SimpleNamespace(monotonic=lambda: now))
+    balancer, (near, far) = Balancer("near"), (instance_of(Instance(id=zone, zone=zone)) for zone in ("near", "far"))
+    balancer.update([near, far])
+    for rest in (0.5, 1, 2, 4, 8, 16, 30, 30):
+        balancer.failed(near, now, at_once=True)
+        now += 0.7 * rest
+        assert balancer.pick() == far
+        now += 0.6 * rest
+        assert [balancer.pick(), balancer.pick()] == [near, far]
+    now += 31
+    assert balancer.pick() == near
+    balancer.succeeded(near, now)
+    for _ in range(10):
+        assert balancer.pick() == near
+        balancer.succeeded(near, now)
+        balancer.failed(near, now, at_once=False)
+    balancer.failed(near, now, at_once=False)
+    assert balancer.pick() == far
