@@ -19,29 +19,34 @@ INTERNALS = $(foreach name,api code comp file main model parser processing tree 
 FORMAT = java $(QUICK) $(INTERNALS) -cp $$(cat $(OUT)/tools/classpath) com.palantir.javaformat.java.Main --palantir
 
 LIBRARY := $(sort $(shell find src/main -name '*.java'))
-SOURCES := $(LIBRARY) $(sort $(shell find src/test examples tools -name '*.java'))
-STUB_INPUTS := pom.xml $(sort $(wildcard ../../proto/quorate/v1/*.proto))
+SOURCES := $(LIBRARY) $(sort $(shell find src/test examples -name '*.java') $(wildcard tools/*.java))
+# These need other dependencies, so only test-install compiles them.
+NEIGHBOURS := $(sort $(wildcard tools/neighbours/*/*.java))
+STUB_INPUTS := wire/pom.xml $(sort $(wildcard ../../proto/quorate/v1/*.proto))
 
 stamp = $(OUT)/$(1)/stamp-$(shell sha256sum $(2) | sha256sum | cut -c1-16)
 TOOLS := $(call stamp,tools,tools/pom.xml)
 STUBS := $(call stamp,stubs,$(STUB_INPUTS))
 CLASSES := $(call stamp,classes,Makefile $(STUB_INPUTS) $(SOURCES))
 ARCHIVE := $(subst /classes/stamp,/archive/stamp,$(CLASSES))
-VERIFIED := $(call stamp,verified,Makefile tools/pom.xml $(STUB_INPUTS) $(SOURCES))
-PACKAGED := $(call stamp,packaged,Makefile ../../LICENSE $(STUB_INPUTS) $(LIBRARY))
+VERIFIED := $(call stamp,verified,Makefile tools/pom.xml $(STUB_INPUTS) $(SOURCES) $(NEIGHBOURS))
+PACKAGED := $(call stamp,packaged,Makefile quorate.pom NOTICE ../../LICENSE $(STUB_INPUTS) $(LIBRARY))
 EMPTY = echo "java: making $(@D)" && rm -rf $(@D) && mkdir -p $(@D)
 
-DEPENDENCIES = $(OUT)/stubs/stubs.jar:$$(cat $(OUT)/stubs/classpath)
+NAME := quorate-$(shell sed -n 's|^  <version>\(.*\)</version>|\1|p' quorate.pom)
+DEPENDENCIES = $(OUT)/stubs/wire.jar:$(OUT)/stubs/stubs.jar:$$(cat $(OUT)/stubs/classpath)
 CLASS_PATH = $(DEPENDENCIES):$(OUT)/classes/classes.jar
 # The archive has the classes that a client needs, parsed and verified. The JVM's own log must not go to stdout.
 SHARED = -XX:SharedArchiveFile=$(OUT)/archive/classes.jsa -Xlog:disable -Xlog:all=warning:stderr
+# The JDK's HTTP client sends the name of a service as Host only with this property.
+HOST = -Djdk.httpclient.allowRestrictedHeaders=host
 
 .PHONY: generate format verify test adapter package test-install test-released bench
 
 generate: $(STUBS)
 
 format: $(TOOLS)
-	@$(FORMAT) --replace $(SOURCES)
+	@$(FORMAT) --replace $(SOURCES) $(NEIGHBOURS)
 
 verify: $(VERIFIED)
 
@@ -50,11 +55,11 @@ test: $(ARCHIVE)
 		--disable-banner --disable-ansi-colors --fail-if-no-tests --select-package quorate $(JUNIT)
 
 adapter: $(ARCHIVE)
-	@printf '#!/bin/sh\nexec java %s -cp %s Adapter\n' "$(QUICK) $(SHARED)" "$(CLASS_PATH)" > $(OUT)/adapter.new
+	@printf '#!/bin/sh\nexec java %s -cp %s Adapter\n' "$(QUICK) $(SHARED) $(HOST)" "$(CLASS_PATH)" > $(OUT)/adapter.new
 	chmod +x $(OUT)/adapter.new && mv $(OUT)/adapter.new $(OUT)/adapter
 
 package: $(PACKAGED)
-	rm -rf $(OUT)/dist && mkdir $(OUT)/dist && cp $(OUT)/packaged/*.jar $(OUT)/dist
+	rm -rf $(OUT)/dist && mkdir $(OUT)/dist && cp $(OUT)/packaged/quorate-* $(OUT)/dist
 
 test-install: package
 	MAVEN_OPTS="$(QUICK) $$MAVEN_OPTS" tools/test-install $(OUT)/dist $(OUT)/repository
@@ -74,9 +79,7 @@ $(TOOLS):
 
 $(STUBS):
 	@$(EMPTY)
-	@$(MVN) -Dquorate.target=$(@D) generate-sources $(DEPENDENCY):build-classpath -Dmdep.outputFile=$(@D)/classpath
-	@$(JAVAC) --release 17 -nowarn -cp $$(cat $(@D)/classpath) -d $(@D)/classes $$(find $(@D) -name '*.java')
-	@jar --create --no-compress --file $(@D)/stubs.jar -C $(@D)/classes .
+	@$(MVN) -f wire/pom.xml -Dquorate.target=$(@D) package $(DEPENDENCY):build-classpath -Dmdep.outputFile=$(@D)/classpath
 	@touch $@
 
 $(CLASSES): | $(STUBS)
@@ -93,7 +96,7 @@ $(ARCHIVE): | $(CLASSES)
 # doclint would also demand a tag for each parameter, so only its complaints about missing comments count.
 $(VERIFIED): | $(STUBS) $(TOOLS)
 	@$(EMPTY)
-	@$(FORMAT) --dry-run --set-exit-if-changed $(SOURCES) || { echo 'run "make format" for these files'; exit 1; }
+	@$(FORMAT) --dry-run --set-exit-if-changed $(SOURCES) $(NEIGHBOURS) || { echo 'run "make format" for these files'; exit 1; }
 	@$(JAVAC) $(addprefix -J,$(INTERNALS)) --release 17 -Xlint:all -Werror -Xdoclint:all,-missing \
 		-XDcompilePolicy=simple --should-stop=ifError=FLOW -processorpath $$(cat $(OUT)/tools/classpath) \
 		'-Xplugin:ErrorProne -Xep:DefaultPackage:OFF' -cp $(DEPENDENCIES) -d $(@D)/classes $(SOURCES)
@@ -103,6 +106,13 @@ $(VERIFIED): | $(STUBS) $(TOOLS)
 
 $(PACKAGED): | $(STUBS)
 	@$(EMPTY)
-	@$(MVN) -Dquorate.target=$(@D) -Dquorate.stubs=$(OUT)/stubs/classes -Dmaven.test.skip package
-	@jar --create --file $(@D)/$$(basename $(@D)/*.jar .jar)-sources.jar -C src/main/java .
+	@$(JAVAC) --release 17 -cp $(DEPENDENCIES) -d $(@D)/classes $(LIBRARY)
+	@mkdir -p $(@D)/classes/META-INF/maven/quorate/quorate
+	@cp quorate.pom $(@D)/classes/META-INF/maven/quorate/quorate/pom.xml
+	@cp NOTICE ../../LICENSE $(@D)/classes/META-INF
+	@cp quorate.pom $(@D)/$(NAME).pom
+	@cp $(OUT)/stubs/wire.jar $(@D)/$(NAME).jar
+	@printf 'Automatic-Module-Name: quorate\n' > $(@D)/manifest
+	@jar --update --file $(@D)/$(NAME).jar --manifest $(@D)/manifest -C $(@D)/classes .
+	@jar --create --file $(@D)/$(NAME)-sources.jar -C src/main/java .
 	@touch $@

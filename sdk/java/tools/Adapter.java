@@ -4,6 +4,10 @@ import com.google.gson.JsonParser;
 import java.io.BufferedReader;
 import java.io.IOException;
 import java.io.InputStreamReader;
+import java.net.URI;
+import java.net.http.HttpClient;
+import java.net.http.HttpRequest;
+import java.net.http.HttpResponse;
 import java.nio.charset.StandardCharsets;
 import java.time.Duration;
 import java.util.Map;
@@ -14,7 +18,9 @@ import java.util.concurrent.CompletionException;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicLong;
+import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.Consumer;
 import java.util.function.Function;
 import java.util.stream.Stream;
@@ -23,11 +29,13 @@ import quorate.Changes;
 import quorate.Child;
 import quorate.ClientBuilder;
 import quorate.Compare;
+import quorate.Config;
 import quorate.Delete;
 import quorate.Election;
 import quorate.Guard;
 import quorate.Health;
 import quorate.Instance;
+import quorate.JobBuilder;
 import quorate.Leadership;
 import quorate.Lease;
 import quorate.LockBuilder;
@@ -37,7 +45,9 @@ import quorate.Quorate;
 import quorate.QuorateException;
 import quorate.Registration;
 import quorate.Service;
+import quorate.ServiceHttp;
 import quorate.ServiceQuery;
+import quorate.TestMember;
 import quorate.Tree;
 import quorate.Txn;
 import quorate.Watch;
@@ -50,12 +60,15 @@ public final class Adapter {
     private static final Gson GSON = new GsonBuilder().serializeNulls().create();
 
     /** An answer with a handle. Its events begin after the answer is written. */
-    private record Opened(AutoCloseable handle, Json answer, Consumer<Consumer<Json>> events) {}
+    record Opened(AutoCloseable handle, Json answer, Consumer<Consumer<Json>> events) {}
+
+    private record Sized(String name, long size) {}
 
     private final Map<Long, AutoCloseable> handles = new ConcurrentHashMap<>();
     private final Map<Long, CompletableFuture<?>> waits = new ConcurrentHashMap<>();
     private final Map<Long, WriteId> failedWrites = new ConcurrentHashMap<>();
     private final AtomicLong lastHandle = new AtomicLong();
+    private final Map<Service, HttpClient> httpClients = new ConcurrentHashMap<>();
     private volatile Quorate q;
 
     public static void main(String[] arguments) throws IOException {
@@ -65,6 +78,11 @@ public final class Adapter {
         for (String line = input.readLine(); line != null; line = input.readLine()) {
             var request = new Request(JsonParser.parseString(line).getAsJsonObject());
             workers.execute(() -> adapter.serve(request));
+        }
+        for (AutoCloseable handle : adapter.handles.values()) {
+            if (handle instanceof Background job) {
+                job.finishAll();
+            }
         }
         if (adapter.q != null) {
             adapter.q.close();
@@ -100,7 +118,7 @@ public final class Adapter {
         }
     }
 
-    private static Throwable unwrap(Throwable error) {
+    static Throwable unwrap(Throwable error) {
         return error instanceof CompletionException ? error.getCause() : error;
     }
 
@@ -108,6 +126,7 @@ public final class Adapter {
         return switch (r.text("op")) {
             case "connect" -> {
                 ClientBuilder builder = Quorate.builder();
+                r.millis("shutdown_wait_ms").ifPresent(builder::shutdownWait);
                 q = r.millis("timeout_ms").map(builder::timeout).orElse(builder).connect();
                 yield new Json();
             }
@@ -118,6 +137,18 @@ public final class Adapter {
                 yield Json.of(
                         "leftovers",
                         threads.filter(name -> name.startsWith("quorate")).toList());
+            }
+            case "state" -> Json.of("state", Json.name(q.state()));
+            case "states" -> states();
+            case "services" -> Json.of("names", q.services());
+            case "config" ->
+                config(q.config(r.text("path"), fields -> new Sized(fields.text("name"), fields.number("size"))));
+            case "once" -> new Background().once(job(r), r);
+            case "every" -> new Background().every(job(r), r);
+            case "lead" -> new Background().lead(election(r), r);
+            case "test_server" -> {
+                var member = TestMember.start();
+                yield new Opened(member, Json.of("endpoint", member.endpoint()), events -> {});
             }
             case "get" -> Json.of("kv", Json.kv(q.get(r.text("key"))));
             case "put" -> new Json().withLong("revision", writes(r).put(put(r)).revision());
@@ -156,7 +187,7 @@ public final class Adapter {
         };
     }
 
-    private static Json runOnHandle(Request r, AutoCloseable handle) throws Exception {
+    private Json runOnHandle(Request r, AutoCloseable handle) throws Exception {
         switch (r.text("op")) {
             case "close" -> handle.close();
             case "check" -> {
@@ -166,13 +197,29 @@ public final class Adapter {
                     ((Guard) handle).check();
                 }
             }
+            case "finish" -> ((Background) handle).finish(r.isTrue("fail"));
+            case "report_failure" -> {
+                var service = (Service) handle;
+                service.instances().stream()
+                        .filter(each -> each.id().equals(r.text("instance")))
+                        .forEach(service::reportFailure);
+            }
+            case "http" -> {
+                return http((Service) handle, r);
+            }
+            case "value" -> {
+                var config = (Config<?>) handle;
+                return sized((Sized) config.get()).with("stale", config.isStale());
+            }
             case "proclaim" -> ((Leadership) handle).proclaim(r.bytes("value"));
             case "report" -> ((Registration) handle).report(r.constant("health", Health.class));
             case "snapshot" -> {
                 Tree tree = r.has("min_revision")
                         ? ((Cache) handle).awaitRevision(r.number("min_revision"))
                         : ((Cache) handle).snapshot();
-                return Json.of("kvs", Json.kvs(tree.all())).withLong("revision", tree.revision());
+                return Json.of("kvs", Json.kvs(tree.all()))
+                        .with("stale", ((Cache) handle).isStale())
+                        .withLong("revision", tree.revision());
             }
             case "instances" -> {
                 boolean following = ((Service) handle).isFollowing();
@@ -193,6 +240,52 @@ public final class Adapter {
             default -> throw new IllegalArgumentException("unknown op " + r.text("op"));
         }
         return new Json();
+    }
+
+    private Json http(Service service, Request r) throws IOException, InterruptedException {
+        HttpClient client =
+                httpClients.computeIfAbsent(service, each -> ServiceHttp.client(HttpClient.newHttpClient(), each));
+        var body = r.optional("body")
+                .map(HttpRequest.BodyPublishers::ofString)
+                .orElse(HttpRequest.BodyPublishers.noBody());
+        var request = HttpRequest.newBuilder(URI.create("http://" + service.name() + r.text("path")))
+                .method(r.text("method"), body);
+        var answer = client.send(request.build(), HttpResponse.BodyHandlers.ofString());
+        return Json.of("status", answer.statusCode()).with("body", answer.body());
+    }
+
+    private Opened states() {
+        var closed = new AtomicBoolean();
+        var last = new AtomicReference<>(q.state());
+        return new Opened(
+                () -> closed.set(true),
+                new Json(),
+                events -> q.onState(state -> {
+                    if (last.getAndSet(state) != state && !closed.get()) {
+                        events.accept(Json.of("event", "state").with("state", Json.name(state)));
+                    }
+                }));
+    }
+
+    private static Json sized(Sized value) {
+        return Json.of("name", value.name()).with("size", value.size());
+    }
+
+    private static Opened config(Config<Sized> config) {
+        return new Opened(config, new Json(), events -> {
+            config.onChange(change -> events.accept(sized(change.value())
+                    .with("event", "changed")
+                    .with("keys", change.keys())
+                    .withLong("revision", change.revision())));
+            config.onInvalid(
+                    invalid -> events.accept(Json.of("event", "invalid").with("keys", invalid.keys())));
+        });
+    }
+
+    private JobBuilder job(Request r) {
+        JobBuilder job = q.job(r.text("name"));
+        job = r.millis("ttl_ms").map(job::ttl).orElse(job);
+        return r.optional("record").orElse("").equals("after") ? job.recordAfter() : job;
     }
 
     private Writes writes(Request r) {
@@ -255,6 +348,9 @@ public final class Adapter {
         LockBuilder lock = q.lock(r.text("name"));
         lock = r.millis("ttl_ms").map(lock::ttl).orElse(lock);
         lock = r.millis("wait_ms").map(lock::waitFor).orElse(lock);
+        lock = r.millis("lock_delay_ms").map(lock::lockDelay).orElse(lock);
+        lock = r.optional("owner").map(lock::owner).orElse(lock);
+        lock = r.isTrue("reentrant") ? lock.reentrant(r.optional("owner").orElse("")) : lock;
         return switch (r.optional("mode").orElse("exclusive")) {
             case "shared" -> lock.shared();
             case "permit" -> lock.permits((int) r.number("permits"));
@@ -328,7 +424,13 @@ public final class Adapter {
                 .withZone(r.optional("zone").orElse(""));
         instance = r.has("weight") ? instance.withWeight((int) r.number("weight")) : instance;
         Optional<Duration> ttl = r.millis("ttl_ms");
-        Registration registration = ttl.isPresent() ? q.register(instance, ttl.get()) : q.register(instance);
+        Registration registration;
+        if (r.isTrue("background")) {
+            registration =
+                    ttl.isPresent() ? q.registerInBackground(instance, ttl.get()) : q.registerInBackground(instance);
+        } else {
+            registration = ttl.isPresent() ? q.register(instance, ttl.get()) : q.register(instance);
+        }
         return new Opened(
                 registration,
                 new Json(),

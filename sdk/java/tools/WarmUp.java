@@ -35,7 +35,7 @@ public final class WarmUp extends AdminGrpc.AdminImplBase {
         Adapter.main(arguments);
 
         for (String path : System.getProperty("java.class.path").split(File.pathSeparator, -1)) {
-            if (path.matches(".*/(stubs|classes|protobuf-java-[\\d.]+)\\.jar")) {
+            if (path.matches(".*/(wire|classes)\\.jar")) {
                 load(path);
             }
         }
@@ -44,7 +44,7 @@ public final class WarmUp extends AdminGrpc.AdminImplBase {
     private static void load(String path) throws Exception {
         try (var jar = new JarFile(path)) {
             for (JarEntry entry : Collections.list(jar.entries())) {
-                if (entry.getName().endsWith(".class")) {
+                if (entry.getName().matches("(quorate/(internal/(v1|google/protobuf)/)?)?[^/]+\\.class")) {
                     Class.forName(
                             entry.getName().replace(".class", "").replace('/', '.'),
                             false,

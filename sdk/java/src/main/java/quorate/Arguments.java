@@ -1,7 +1,7 @@
 package quorate;
 
-import com.google.protobuf.ByteString;
 import java.time.Duration;
+import quorate.internal.google.protobuf.ByteString;
 
 /** Converts the arguments of callers for the wire, and refuses those that the wire would change silently. */
 final class Arguments {

@@ -1,19 +1,24 @@
 package quorate;
 
 import java.util.List;
+import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.Consumer;
 import quorate.QuorateException.Kind;
-import quorate.v1.Event;
-import quorate.v1.WatchCreate;
+import quorate.internal.v1.Event;
+import quorate.internal.v1.WatchCreate;
+import quorate.internal.v1.WatchResponse;
 
 /**
  * A copy of a path and all paths below it, which follows the store. It reads the state again after a compaction or a
- * restore. While no member answers, it keeps the last state.
+ * restore. During an outage or after a refusal, it keeps the last state and tries again.
  */
 public final class Cache implements AutoCloseable {
     /** A caller that waits for a revision asks the member this often for its progress. */
     private static final long ASK_MS = 100;
+
+    /** After a refusal, the watch is tried again after this time. */
+    private static final long REFUSAL_PAUSE_MS = 1000;
 
     private final Core core;
     private final String path;
@@ -22,31 +27,71 @@ public final class Cache implements AutoCloseable {
     private final CompletableFuture<Void> loaded = new CompletableFuture<>();
     private final CompletableFuture<Void> ended = new CompletableFuture<>();
     private final Trees trees;
-    private volatile Failure failure;
+    private final WatchCreate create;
+    private final Staleness staleness;
+    private final Copy copy;
 
-    Cache(Core core, String path) {
+    /** False for the cache of a configuration, which stores only valid trees. */
+    private final boolean storesAll;
+
+    private volatile Failure failure;
+    private volatile long clusterId;
+
+    /** The generation of the tree that came from the copy, or 0. */
+    private volatile long copiedGeneration;
+
+    Cache(Core core, String path, Copy copy, boolean storesAll) {
+        this.copy = copy;
+        this.storesAll = storesAll;
+        staleness = new Staleness(core, "the cache of " + path);
         this.core = core;
         this.path = path;
         trees = new Trees(core.loop);
         listeners = new Listeners<>(core.loop, trees::current, true);
-        var create = WatchCreate.newBuilder()
+        create = WatchCreate.newBuilder()
                 .setKey(Arguments.utf8(path))
                 .setScope(WatchCreate.Scope.SUBTREE)
                 .setSnapshot(true)
                 .setProgressIntervalMs(Watches.PROGRESS_MS)
                 .build();
-        core.open(
+        WatchResponse stored = copy.read(WatchResponse.parser());
+        core.load(
                 sink,
-                () -> sink.entry = core.watches.add(create, sink),
+                sink::watch,
                 loaded,
-                core.timeoutMs(),
-                () -> sink.entry.lastFailure());
+                () -> sink.entry.lastFailure(),
+                stored == null ? null : why -> openCopy(stored, why));
+        copy.flush();
+    }
+
+    private void openCopy(WatchResponse stored, Failure why) {
+        copiedGeneration = 1;
+        staleness.begin(why);
+        trees.replace(stored.getHeader().getRevision(), stored.getEventsList());
+        loaded.complete(null);
+    }
+
+    /** A tree from the copy is not written back, because another process may have stored a newer one. */
+    void store(Tree tree) {
+        if (tree.generation() > copiedGeneration) {
+            copy.store(() -> tree.toCopy(clusterId));
+        }
+    }
+
+    /** Returns true while the state may be out of date, because of an outage or a refusal. */
+    public boolean isStale() {
+        return staleness.cause().isPresent();
+    }
+
+    /** Returns the cause of {@link #isStale}. */
+    public Optional<QuorateException> staleCause() {
+        return staleness.cause().map(why -> why.exception());
     }
 
     /**
      * Returns the present state, without a call.
      *
-     * @throws QuorateException if the cache is closed, or has ended because the caller's rights are gone
+     * @throws QuorateException if the cache is closed
      */
     public Tree snapshot() {
         if (failure != null) {
@@ -64,8 +109,10 @@ public final class Cache implements AutoCloseable {
     private synchronized void await(long wanted) {
         long untilMs = Loop.nowMs() + core.timeoutMs();
         long askAtMs = Loop.nowMs();
+        long before = trees.revision();
         while (trees.revision() < wanted && failure == null) {
-            if (Loop.nowMs() >= untilMs) {
+            boolean isArriving = trees.revision() == before && core.endpoints.sinceTransferMs() < core.timeoutMs();
+            if (Loop.nowMs() >= untilMs && !isArriving) {
                 String text = "the cache of %s is at revision %d, and has not reached %d in time";
                 throw Failure.unanswered(text.formatted(path, trees.revision(), wanted))
                         .exception();
@@ -88,7 +135,7 @@ public final class Cache implements AutoCloseable {
         listeners.add(listener);
     }
 
-    /** Completes when the cache is closed. It fails if the cache cannot follow the store any longer. */
+    /** Completes when the cache is closed. */
     public CompletableFuture<Void> ended() {
         return ended.copy();
     }
@@ -99,6 +146,7 @@ public final class Cache implements AutoCloseable {
         if (end(Failure.local(Kind.GIVE_UP, null, "the cache of " + path + " is closed"))) {
             core.loop.callback(() -> ended.complete(null));
         }
+        copy.flush();
     }
 
     private boolean end(Failure why) {
@@ -124,17 +172,39 @@ public final class Cache implements AutoCloseable {
         /** Only the loop uses it. */
         Watches.Entry entry;
 
+        void watch() {
+            if (failure == null || entry == null) {
+                entry = core.watches.add(create, this);
+            }
+        }
+
+        @Override
+        public void started() {
+            if (entry.hasPosition()) {
+                staleness.end();
+            }
+        }
+
         @Override
         public void state(long newRevision, List<Event> events) {
+            clusterId = entry.clusterId();
             trees.replace(newRevision, events);
-            wake();
-            listeners.changed();
+            staleness.end();
+            core.reach.sawQuorum();
+            publish();
             loaded.complete(null);
         }
 
         @Override
         public void changes(long newRevision, List<Event> events) {
             trees.change(newRevision, events);
+            publish();
+        }
+
+        private void publish() {
+            if (storesAll) {
+                copy.store(() -> trees.current().toCopy(clusterId));
+            }
             wake();
             listeners.changed();
         }
@@ -147,13 +217,22 @@ public final class Cache implements AutoCloseable {
 
         @Override
         public void ended(Failure why) {
-            boolean wasLoaded = loaded.isDone();
-            if (end(why) && wasLoaded) {
-                core.loop.callback(() -> {
-                    Loop.LOG.warn("the cache of {} has ended: {}", path, why.message());
-                    ended.completeExceptionally(why.exception());
-                });
+            if (!loaded.completeExceptionally(why.thrown())) {
+                staleness.begin(why);
+                var unused = core.loop.after(REFUSAL_PAUSE_MS, this::watch);
             }
+        }
+
+        @Override
+        public void interrupted(Failure why) {
+            if (loaded.isDone()) {
+                staleness.begin(why);
+            }
+        }
+
+        @Override
+        public boolean servesHolders() {
+            return true;
         }
 
         @Override

@@ -1,6 +1,5 @@
 package quorate;
 
-import io.grpc.MethodDescriptor;
 import java.util.EnumSet;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
@@ -11,9 +10,14 @@ import java.util.function.ToLongFunction;
 import quorate.Failure.Nature;
 import quorate.QuorateException.Happened;
 import quorate.QuorateException.Kind;
+import quorate.internal.google.protobuf.MessageLite;
+import quorate.internal.grpc.MethodDescriptor;
+import quorate.internal.v1.ClusterGrpc;
+import quorate.internal.v1.MemberListRequest;
+import quorate.internal.v1.StatusResponse;
 
 /**
- * One unary call with its retries. It ends by its deadline, whatever the members do.
+ * One unary call with its retries. It ends by its deadline, unless the answer of a read is still arriving.
  *
  * <p>The attempts follow each other, each on the thread that ended the previous step. So a call that succeeds at once
  * never passes the loop. Only {@link #abort} runs concurrently.
@@ -24,6 +28,9 @@ final class Call<Q, A> {
 
     /** A later attempt would be cut off by the deadline, and leave the outcome unknown. */
     private static final long LAST_ATTEMPT_MS = 50;
+
+    /** On a thin link, the repetition of a larger write would only compete with its first attempt. */
+    private static final int LARGE_BYTES = 256 << 10;
 
     /** A member gives these refusals only after it has looked up the write id, so they also settle earlier attempts. */
     private static final Set<Reason> DECISIVE = EnumSet.of(
@@ -37,13 +44,14 @@ final class Call<Q, A> {
     final CompletableFuture<A> result = new CompletableFuture<>();
     private final Core core;
     private final MethodDescriptor<Q, A> method;
-    private final Function<quorate.v1.WriteId, Q> request;
+    private final Function<quorate.internal.v1.WriteId, Q> request;
     private final boolean writes;
 
     /** Null for a call without a write id. */
     private final ToLongFunction<A> logIndex;
 
     private Consumer<Failure> onFailure = failure -> {};
+    private long timeoutMs;
     private long deadlineMs;
     private int failures;
     private Failure last;
@@ -60,7 +68,7 @@ final class Call<Q, A> {
     private Call(
             Core core,
             MethodDescriptor<Q, A> method,
-            Function<quorate.v1.WriteId, Q> request,
+            Function<quorate.internal.v1.WriteId, Q> request,
             boolean writes,
             ToLongFunction<A> logIndex) {
         this.core = core;
@@ -68,6 +76,7 @@ final class Call<Q, A> {
         this.request = request;
         this.writes = writes;
         this.logIndex = logIndex;
+        timeoutMs = core.timeoutMs();
     }
 
     static <Q, A> Call<Q, A> read(Core core, MethodDescriptor<Q, A> method, Q request) {
@@ -82,7 +91,7 @@ final class Call<Q, A> {
     static <Q, A> Call<Q, A> write(
             Core core,
             MethodDescriptor<Q, A> method,
-            Function<quorate.v1.WriteId, Q> request,
+            Function<quorate.internal.v1.WriteId, Q> request,
             ToLongFunction<A> logIndex) {
         return new Call<>(core, method, request, true, logIndex);
     }
@@ -96,6 +105,17 @@ final class Call<Q, A> {
         repeated = earlier != null;
         inDoubt = repeated;
         return this;
+    }
+
+    /** Replaces the timeout of the client. */
+    Call<Q, A> within(long limitMs) {
+        timeoutMs = limitMs;
+        return this;
+    }
+
+    /** Whether an attempt without an answer may have been applied. */
+    synchronized boolean wasInDoubt() {
+        return inDoubt;
     }
 
     /** The observer sees the failure before the caller does. */
@@ -128,7 +148,7 @@ final class Call<Q, A> {
         }
         // The first channel of a process loads gRPC's classes, which must not use up the time.
         Connection first = core.endpoints.pick();
-        deadlineMs = Loop.nowMs() + core.timeoutMs();
+        deadlineMs = Loop.nowMs() + timeoutMs;
         attempt(first);
         return this;
     }
@@ -143,7 +163,7 @@ final class Call<Q, A> {
     }
 
     private void attempt(Connection connection) {
-        long untilMs = Math.min(deadlineMs, Loop.nowMs() + core.attemptMs());
+        long untilMs = Math.min(deadlineMs, Loop.nowMs() + core.attemptMs(timeoutMs));
         CompletableFuture<String> prepared =
                 connection.prepare(logIndex != null && id == null && core.writeIds.isStale());
         if (prepared.isDone() && !prepared.isCompletedExceptionally()) {
@@ -177,7 +197,30 @@ final class Call<Q, A> {
             }
         }
         Q message = request.apply(id == null ? null : core.writeIds.wire(id));
-        Connection.Exchange<A> sent = connection.unary(method, message, token, Math.max(1, untilMs - Loop.nowMs()));
+        if (!writes || untilMs == deadlineMs || ((MessageLite) message).getSerializedSize() <= LARGE_BYTES) {
+            transmit(connection, message, token, untilMs);
+            return;
+        }
+        // A linearizable read shows that this member has a quorum. The write then gets all the time.
+        var check = connection.unary(
+                ClusterGrpc.getMemberListMethod(),
+                MemberListRequest.getDefaultInstance(),
+                token,
+                Math.max(1, untilMs - Loop.nowMs()));
+        Core.when(check, (answer, error) -> {
+            if (error != null && Failure.of(error).isTemporary()) {
+                failed(connection, Failure.of(error).with(Happened.NO));
+            } else if (!result.isDone()) {
+                transmit(connection, message, token, deadlineMs);
+            }
+        });
+    }
+
+    private void transmit(Connection connection, Q message, String token, long untilMs) {
+        long leftMs = Math.max(1, untilMs - Loop.nowMs());
+        Connection.Exchange<A> sent = writes
+                ? connection.unary(method, message, token, leftMs)
+                : connection.read(method, message, token, leftMs);
         exchange = sent;
         Core.when(sent, (answer, error) -> {
             if (error == null) {
@@ -196,6 +239,9 @@ final class Call<Q, A> {
             ended = true;
         }
         core.endpoints.succeeded(connection);
+        if (!(answer instanceof StatusResponse)) {
+            core.reach.sawQuorum();
+        }
         if (id != null) {
             core.writeIds.sawAnswer(id, logIndex.applyAsLong(answer));
             if (!repeated) {
@@ -226,8 +272,8 @@ final class Call<Q, A> {
         }
         long leftMs = deadlineMs - Loop.nowMs();
         long pauseMs = Loop.pauseMs(failure, failures++, PAUSE_MAX_MS);
-        if (pauseMs + Math.min(LAST_ATTEMPT_MS, core.timeoutMs() / 10) >= leftMs) {
-            end(Failure.timedOut(core.timeoutMs() - leftMs, last));
+        if (pauseMs + Math.min(LAST_ATTEMPT_MS, timeoutMs / 10) >= leftMs) {
+            end(Failure.timedOut(timeoutMs - leftMs, last));
         } else if (!result.isDone()) {
             var unused = core.loop.after(pauseMs, () -> attempt(core.endpoints.pick()));
         }

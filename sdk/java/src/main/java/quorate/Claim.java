@@ -1,12 +1,13 @@
 package quorate;
 
-import io.grpc.MethodDescriptor;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.Function;
 import java.util.function.LongFunction;
 import java.util.function.Supplier;
 import quorate.QuorateException.Happened;
-import quorate.v1.AcquireResponse;
+import quorate.internal.google.protobuf.ByteString;
+import quorate.internal.grpc.MethodDescriptor;
+import quorate.internal.v1.AcquireResponse;
 
 /**
  * Waits for a lock or a leadership, at any member. It runs on the loop.
@@ -31,6 +32,18 @@ final class Claim<Q, A> implements Core.Resource {
     private static final long HANDOVER_MS = 2000;
 
     /**
+     * What a caller asks for.
+     *
+     * @param isAlone whether the hold excludes all others
+     * @param sharing equal for the reentrant claims of one owner and mode, and null for other claims
+     */
+    record Terms(ByteString name, long id, boolean isAlone, Object sharing) {
+        boolean joins(Terms other) {
+            return sharing != null && sharing.equals(other.sharing) && name.equals(other.name);
+        }
+    }
+
+    /**
      * The calls of a lock or of an election.
      *
      * @param request makes the request from the remaining wait, which may be 0 or {@link #UNLIMITED}
@@ -38,6 +51,7 @@ final class Claim<Q, A> implements Core.Resource {
      */
     record Protocol<Q, A>(
             String label,
+            Terms terms,
             MethodDescriptor<Q, A> method,
             LongFunction<Q> request,
             Function<A, AcquireResponse> grant,
@@ -67,23 +81,42 @@ final class Claim<Q, A> implements Core.Resource {
         limit = core.loop.timer();
     }
 
-    Hold await() {
+    <G extends Guard> G await(Function<Hold, G> wrap) {
+        if (waitMs != 0) {
+            core.scopes.checkWait(protocol.terms(), protocol.label());
+        }
         start();
-        return checked(Core.await(result, this::abandon));
+        G guard = wrap.apply(Core.await(result, this::abandon));
+        guard.thread = Thread.currentThread();
+        core.scopes.add(checked(guard));
+        return guard;
     }
 
-    <G> CompletableFuture<G> async(Function<Hold, G> guard) {
+    <G extends Guard> CompletableFuture<G> async(Function<Hold, G> wrap) {
         start();
-        return core.publish(result, granted -> guard.apply(checked(granted)), this::abandon, Hold::release);
+        return core.publish(result, granted -> checked(wrap.apply(granted)), this::abandon, Hold::leave);
     }
 
-    private static Hold checked(Hold granted) {
-        Failure loss = granted.loss();
+    /** The guard is attached first, so that it misses no signal. */
+    private static <G extends Guard> G checked(G guard) {
+        guard.hold.attach(guard);
+        Failure loss = guard.hold.lossOrSignal();
         if (loss != null) {
-            granted.release();
+            guard.hold.detach(guard);
+            guard.hold.leave();
             throw loss.exception();
         }
-        return granted;
+        return guard;
+    }
+
+    /** Ends the wait if the hold belongs to the same owner. */
+    private void join(Hold other) {
+        if (!over && hold == null && other.key != null && protocol.terms().joins(other.key.terms()) && other.join()) {
+            if (!result.complete(other)) {
+                other.leave();
+            }
+            end(Failure.INTERRUPTED);
+        }
     }
 
     private void start() {
@@ -92,6 +125,9 @@ final class Claim<Q, A> implements Core.Resource {
             return;
         }
         core.loop.run(() -> {
+            if (protocol.terms().sharing() != null) {
+                core.all(Hold.class).forEach(this::join);
+            }
             if (waitMs != UNLIMITED && !over) {
                 long limitMs = Math.max(waitMs == 0 ? 0 : waitMs + ANSWER_SLACK_MS, core.timeoutMs());
                 limit.set(limitMs, () -> end(Failure.timedOut(limitMs, last)));
@@ -154,13 +190,19 @@ final class Claim<Q, A> implements Core.Resource {
     private void granted(AcquireResponse grant) {
         core.endpoints.succeeded(leave().connection);
         limit.cancel();
-        var key = new Hold.Key(grant.getKey(), grant.getToken(), grant.getHeader());
+        var key = new Hold.Key(
+                grant.getKey(), grant.getToken(), grant.getHeader(), protocol.terms(), grant.getDelayLeaseId());
+        core.reach.sawQuorum();
         hold = new Hold(core, protocol.label(), grant.getLeaseId(), ttlMs, key);
         hold.begin(asked);
         Core.when(hold.ready, (ready, error) -> {
             core.forget(this);
             if (error != null || !result.complete(ready)) {
                 core.loop.run(() -> end(error == null ? Failure.INTERRUPTED : Failure.of(error)));
+            } else if (protocol.terms().sharing() != null) {
+                for (Claim<?, ?> waiting : core.all(Claim.class)) {
+                    waiting.join(ready);
+                }
             }
         });
     }
@@ -177,7 +219,7 @@ final class Claim<Q, A> implements Core.Resource {
             attempt.exchange.abandon();
         }
         if (hold != null) {
-            hold.release();
+            hold.leave();
         } else if (mayExist) {
             core.cleanUp(protocol.withdraw(), ttlMs);
         }

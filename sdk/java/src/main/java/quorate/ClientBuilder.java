@@ -14,6 +14,9 @@ public final class ClientBuilder {
     private static final String PREFIX = "QUORATE_";
 
     private final Map<String, String> values = new HashMap<>();
+    private boolean startOffline;
+    private long shutdownWaitMs = 5000;
+    private boolean closeAtExit = true;
 
     ClientBuilder(Map<String, String> variables) {
         variables.forEach((name, value) -> {
@@ -68,7 +71,7 @@ public final class ClientBuilder {
         return set("CA", file);
     }
 
-    /** Sets {@code QUORATE_CERT} and {@code QUORATE_KEY}: the PEM files of the client's certificate and PKCS #8 key. */
+    /** Sets {@code QUORATE_CERT} and {@code QUORATE_KEY}: the PEM files of the client's certificate and key. */
     public ClientBuilder certificate(Path certificate, Path key) {
         return set("CERT", certificate).set("KEY", key);
     }
@@ -76,6 +79,32 @@ public final class ClientBuilder {
     /** Sets {@code QUORATE_SERVER_NAME}: the name in the members' certificates, if it is not that of the endpoints. */
     public ClientBuilder serverName(String name) {
         return set("SERVER_NAME", name);
+    }
+
+    /**
+     * Sets {@code QUORATE_CACHE_DIR}: a folder for copies of caches, configurations and services. During an outage,
+     * {@link #connect} then succeeds, and they open from their copies. Several processes may share the folder.
+     */
+    public ClientBuilder cacheDir(Path folder) {
+        return set("CACHE_DIR", folder);
+    }
+
+    /** Lets {@link #connect} succeed during an outage even without {@link #cacheDir}. */
+    public ClientBuilder startOffline(boolean allowed) {
+        startOffline = allowed;
+        return this;
+    }
+
+    /** Sets how long {@link Quorate#close} waits for work that holds a lock. The default is 5 s. */
+    public ClientBuilder shutdownWait(Duration limit) {
+        shutdownWaitMs = Arguments.millis(limit, "the wait");
+        return this;
+    }
+
+    /** By default, a shutdown hook closes the client. Hooks run concurrently, so pass false if your own uses the client. */
+    public ClientBuilder closeAtExit(boolean closes) {
+        closeAtExit = closes;
+        return this;
     }
 
     /**
@@ -88,7 +117,7 @@ public final class ClientBuilder {
     }
 
     Settings settings() {
-        return Settings.of(values);
+        return Settings.of(values, new Settings.Lifetime(startOffline, shutdownWaitMs, closeAtExit));
     }
 
     private ClientBuilder withoutCredentials() {

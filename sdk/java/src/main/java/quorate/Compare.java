@@ -1,6 +1,6 @@
 package quorate;
 
-import com.google.protobuf.ByteString;
+import quorate.internal.google.protobuf.ByteString;
 
 /** A condition of a {@link Txn}. A missing key has 0 as its version and its revisions, and no value. */
 public final class Compare {
@@ -16,9 +16,9 @@ public final class Compare {
         LESS
     }
 
-    final quorate.v1.Compare wire;
+    final quorate.internal.v1.Compare wire;
 
-    private Compare(quorate.v1.Compare.Builder wire) {
+    private Compare(quorate.internal.v1.Compare.Builder wire) {
         this.wire = wire.build();
     }
 
@@ -57,9 +57,9 @@ public final class Compare {
         return new Compare(on(key, relation).setModRevision(revision));
     }
 
-    private static quorate.v1.Compare.Builder on(String key, Relation relation) {
-        return quorate.v1.Compare.newBuilder()
+    private static quorate.internal.v1.Compare.Builder on(String key, Relation relation) {
+        return quorate.internal.v1.Compare.newBuilder()
                 .setKey(Arguments.utf8(key))
-                .setRelation(quorate.v1.Compare.Relation.valueOf(relation.name()));
+                .setRelation(quorate.internal.v1.Compare.Relation.valueOf(relation.name()));
     }
 }

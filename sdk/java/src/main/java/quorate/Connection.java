@@ -1,25 +1,26 @@
 package quorate;
 
-import io.grpc.Attributes;
-import io.grpc.CallOptions;
-import io.grpc.ClientCall;
-import io.grpc.ClientStreamTracer;
-import io.grpc.Context;
-import io.grpc.Grpc;
-import io.grpc.InsecureChannelCredentials;
-import io.grpc.ManagedChannel;
-import io.grpc.Metadata;
-import io.grpc.MethodDescriptor;
-import io.grpc.Status;
 import java.io.IOException;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.Supplier;
 import quorate.QuorateException.Happened;
-import quorate.v1.AdminGrpc;
-import quorate.v1.StatusRequest;
-import quorate.v1.StatusResponse;
+import quorate.internal.grpc.Attributes;
+import quorate.internal.grpc.CallOptions;
+import quorate.internal.grpc.ClientCall;
+import quorate.internal.grpc.ClientStreamTracer;
+import quorate.internal.grpc.Context;
+import quorate.internal.grpc.Grpc;
+import quorate.internal.grpc.InsecureChannelCredentials;
+import quorate.internal.grpc.ManagedChannel;
+import quorate.internal.grpc.Metadata;
+import quorate.internal.grpc.MethodDescriptor;
+import quorate.internal.grpc.Status;
+import quorate.internal.v1.AdminGrpc;
+import quorate.internal.v1.StatusRequest;
+import quorate.internal.v1.StatusResponse;
 
 /**
  * One gRPC channel to one member. A channel that fails is replaced, so gRPC's long pause before a reconnect never
@@ -29,6 +30,18 @@ final class Connection {
     private static final int ANSWER_BYTES_MAX = 64 << 20;
     private static final Metadata.Key<String> AUTHORIZATION =
             Metadata.Key.of("authorization", Metadata.ASCII_STRING_MARSHALLER);
+
+    private static final Metadata.Key<String> TIMEOUT =
+            Metadata.Key.of("grpc-timeout", Metadata.ASCII_STRING_MARSHALLER);
+
+    /** The header has at most eight digits. */
+    private static final long TIMEOUT_MAX_MS = 99_999_999;
+
+    /** A message above this size is a transfer, which delays the other calls on a thin link. */
+    private static final long TRANSFER_BYTES = 16 << 10;
+
+    /** When bytes of a transfer last arrived. */
+    volatile long transferAtMs = Loop.NEVER_MS;
 
     final String address;
     final long createdMs = Loop.nowMs();
@@ -50,16 +63,23 @@ final class Connection {
     private boolean retired;
 
     /** Observes one call below gRPC's API. */
-    static final class Traffic extends ClientStreamTracer.Factory {
+    final class Traffic extends ClientStreamTracer.Factory {
         /** The call has reached an open connection, so the member may have received it. */
         volatile boolean sent;
 
-        /** Bytes have arrived since the reader cleared this. A large message counts before it is whole. */
-        volatile boolean heard;
+        /** When bytes last arrived. A large message counts before it is whole. */
+        volatile long heardAtMs = Loop.NEVER_MS;
 
         @Override
         public ClientStreamTracer newClientStreamTracer(ClientStreamTracer.StreamInfo info, Metadata headers) {
             return new ClientStreamTracer() {
+                private long messageBytes;
+
+                @Override
+                public void inboundMessage(int number) {
+                    messageBytes = 0;
+                }
+
                 @Override
                 public void streamCreated(Attributes attributes, Metadata sentHeaders) {
                     sent = true;
@@ -67,7 +87,11 @@ final class Connection {
 
                 @Override
                 public void inboundWireSize(long bytes) {
-                    heard = true;
+                    heardAtMs = Loop.nowMs();
+                    messageBytes += bytes;
+                    if (messageBytes > TRANSFER_BYTES) {
+                        transferAtMs = heardAtMs;
+                    }
                 }
             };
         }
@@ -76,6 +100,7 @@ final class Connection {
     /** The answer to one request. */
     static final class Exchange<A> extends CompletableFuture<A> {
         private final ClientCall<?, A> call;
+        private volatile Future<?> timer;
 
         private Exchange(ClientCall<?, A> call) {
             this.call = call;
@@ -200,7 +225,33 @@ final class Connection {
 
     /** Sends one request. A timeout of 0 means none. */
     <Q, A> Exchange<A> unary(MethodDescriptor<Q, A> method, Q request, String token, long timeoutMs) {
+        return exchange(method, request, headers(token), new Traffic(), timeoutMs);
+    }
+
+    /** Like {@link #unary}, but the timeout starts again whenever bytes of the answer arrive. */
+    <Q, A> Exchange<A> read(MethodDescriptor<Q, A> method, Q request, String token, long timeoutMs) {
         var traffic = new Traffic();
+        Metadata headers = headers(token);
+        headers.put(TIMEOUT, Math.min(timeoutMs, TIMEOUT_MAX_MS) + "m");
+        Exchange<A> exchange = exchange(method, request, headers, traffic, 0);
+        endIfStalled(exchange, traffic, timeoutMs, timeoutMs);
+        Core.when(exchange, (answer, error) -> exchange.timer.cancel(false));
+        return exchange;
+    }
+
+    private void endIfStalled(Exchange<?> exchange, Traffic traffic, long timeoutMs, long afterMs) {
+        exchange.timer = core.loop.after(afterMs, () -> {
+            long leftMs = traffic.heardAtMs + timeoutMs - Loop.nowMs();
+            if (leftMs > 0) {
+                endIfStalled(exchange, traffic, timeoutMs, leftMs);
+            } else {
+                exchange.call.cancel("no answer in time", null);
+            }
+        });
+    }
+
+    private <Q, A> Exchange<A> exchange(
+            MethodDescriptor<Q, A> method, Q request, Metadata headers, Traffic traffic, long timeoutMs) {
         ClientCall<Q, A> call = newCall(method, traffic, timeoutMs);
         var exchange = new Exchange<>(call);
         call.start(
@@ -222,7 +273,7 @@ final class Connection {
                         }
                     }
                 },
-                headers(token));
+                headers);
         call.request(1);
         call.sendMessage(request);
         call.halfClose();

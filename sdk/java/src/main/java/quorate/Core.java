@@ -9,13 +9,14 @@ import java.util.concurrent.CompletionException;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.BiConsumer;
 import java.util.function.Consumer;
 import java.util.function.Function;
 import java.util.function.Supplier;
 
 /**
- * The parts that all objects of one client share, and the order in which they end.
+ * The parts that all objects of one client share.
  *
  * <p>The futures inside the library complete on any thread, and fail with {@link Failure.Thrown}. Users get only the
  * futures of {@link #publish}.
@@ -26,10 +27,18 @@ final class Core {
     /** The pause between the calls of a clean-up in the background. */
     private static final long CLEAN_UP_PAUSE_MS = 250;
 
+    /** During a known outage, closing waits only this long for a clean-up. */
+    private static final long OUTAGE_WAIT_MS = 500;
+
     /** Something that the client ends when it is closed. */
     interface Resource {
         /** Begins the end without blocking. Closing waits for the work that this passes to {@link #track}. */
         void shutDown();
+
+        /** If true, the resource ends only after the holders of locks have had their time. */
+        default boolean servesHolders() {
+            return false;
+        }
     }
 
     final Settings settings;
@@ -40,12 +49,18 @@ final class Core {
     final Keeper keeper;
     final Watches watches;
     final Sentinels sentinels;
+    final Reach reach;
+    final Scopes scopes = new Scopes();
+    final Shutdown shutdown;
+    final AtomicBoolean warnedOfCopies = new AtomicBoolean();
 
-    private final Object closeLock = new Object();
     private final Set<Resource> resources = new HashSet<>();
     private final Set<CompletableFuture<?>> tracked = ConcurrentHashMap.newKeySet();
 
-    /** Users can start nothing new. The clean-up still makes calls. */
+    /** Users can open nothing new. Holders of locks still make calls. */
+    private volatile boolean stopping;
+
+    /** Users can make no calls. The clean-up still makes calls. */
     private volatile boolean closing;
 
     private volatile boolean closed;
@@ -56,6 +71,8 @@ final class Core {
         keeper = new Keeper(this);
         watches = new Watches(this);
         sentinels = new Sentinels(this);
+        reach = new Reach(this);
+        shutdown = new Shutdown(this);
     }
 
     /** A positive random number. */
@@ -69,7 +86,11 @@ final class Core {
 
     /** An attempt leaves time for two other members. */
     long attemptMs() {
-        return settings.addresses().size() == 1 ? timeoutMs() : Math.max(1, timeoutMs() * 2 / 5);
+        return attemptMs(timeoutMs());
+    }
+
+    long attemptMs(long callMs) {
+        return settings.addresses().size() == 1 ? callMs : Math.max(1, callMs * 2 / 5);
     }
 
     /** The limit of a handshake or login. It may outlast one caller, so that it succeeds for the next. */
@@ -81,41 +102,86 @@ final class Core {
         return closed;
     }
 
+    boolean isStopping() {
+        return stopping;
+    }
+
     boolean isClosing() {
         return closing;
     }
 
     /** Returns false if the client is closing. The caller must then end the resource itself. */
     synchronized boolean adopt(Resource resource) {
-        return !closing && resources.add(resource);
+        return !stopping && resources.add(resource);
     }
 
     synchronized void forget(Resource resource) {
         resources.remove(resource);
     }
 
+    synchronized <R> List<R> all(Class<R> type) {
+        return resources.stream().filter(type::isInstance).map(type::cast).toList();
+    }
+
     /** Starts a resource on the loop, and waits until it is ready. After a failure, the resource is shut down. */
-    void open(Resource resource, Runnable start, CompletableFuture<?> ready, long limitMs, Supplier<Failure> last) {
+    void open(Resource resource, Runnable start, CompletableFuture<?> ready) {
         synchronized (this) {
-            if (closing) {
+            if (stopping) {
                 throw Failure.CLOSED.exception();
             }
             resources.add(resource);
             // Inside the lock, so that the start precedes a shut-down on the loop.
             loop.run(start);
         }
-        Future<?> timer = loop.after(
-                limitMs,
-                () -> ready.completeExceptionally(
-                        Failure.timedOut(limitMs, last.get()).thrown()));
         try {
             await(ready, failure -> ready.completeExceptionally(failure.thrown()));
         } catch (QuorateException error) {
             resource.shutDown();
             throw error;
-        } finally {
-            timer.cancel(false);
         }
+    }
+
+    /**
+     * Like {@link #open}, with the timeout of a call, which counts only time without a transfer.
+     *
+     * @param useCopy makes the resource ready during an outage, on the loop. Null without a copy.
+     */
+    void load(
+            Resource resource,
+            Runnable start,
+            CompletableFuture<?> ready,
+            Supplier<Failure> last,
+            Consumer<Failure> useCopy) {
+        Runnable giveUp = () -> {
+            Failure failure = Failure.timedOut(timeoutMs(), last.get());
+            if (useCopy != null && failure.isOutage()) {
+                useCopy.accept(failure);
+            } else {
+                ready.completeExceptionally(failure.thrown());
+            }
+        };
+        Runnable begin = () -> {
+            start.run();
+            Failure outage = reach.outage();
+            if (useCopy != null && outage != null && outage.isOutage()) {
+                useCopy.accept(outage);
+            } else {
+                afterStall(timeoutMs(), ready, giveUp);
+            }
+        };
+        open(resource, begin, ready);
+    }
+
+    private void afterStall(long delayMs, CompletableFuture<?> ready, Runnable giveUp) {
+        Future<?> timer = loop.after(delayMs, () -> {
+            long leftMs = timeoutMs() - endpoints.sinceTransferMs();
+            if (leftMs > 0) {
+                afterStall(leftMs, ready, giveUp);
+            } else if (!ready.isDone()) {
+                giveUp.run();
+            }
+        });
+        when(ready, (value, error) -> timer.cancel(false));
     }
 
     /** Makes closing wait for this work. It fails if the client ends first. */
@@ -199,7 +265,7 @@ final class Core {
             try {
                 action.accept(value, error);
             } catch (RuntimeException | Error bug) {
-                Loop.LOG.error("a task of the Quorate client has failed", bug);
+                Log.error("a task of the Quorate client has failed", bug);
             }
             return null;
         });
@@ -218,27 +284,28 @@ final class Core {
         }
     }
 
-    /** A second caller waits for the clean-up too, because the JVM may exit as soon as that caller returns. */
-    void close() {
-        synchronized (closeLock) {
-            if (closed) {
-                return;
-            }
-            endResources();
-        }
-        loop.close();
+    synchronized void refuseResources() {
+        stopping = true;
     }
 
-    /** Ends all resources at once, and gives their clean-up the time of one call. */
-    private void endResources() {
-        List<Resource> open;
-        synchronized (this) {
-            closing = true;
-            open = List.copyOf(resources);
-        }
-        open.forEach(Resource::shutDown);
+    void refuseCalls() {
+        closing = true;
+    }
+
+    private void completeInOutage(CompletableFuture<Void> timeUp) {
+        var unused = loop.after(OUTAGE_WAIT_MS, () -> {
+            if (reach.outage() == null) {
+                completeInOutage(timeUp);
+            } else {
+                timeUp.complete(null);
+            }
+        });
+    }
+
+    void awaitTracked(long limitMs) {
         var timeUp = new CompletableFuture<Void>();
-        var unused = loop.after(timeoutMs(), () -> timeUp.complete(null));
+        var unused = loop.after(limitMs, () -> timeUp.complete(null));
+        completeInOutage(timeUp);
         do {
             var all = CompletableFuture.allOf(tracked.toArray(CompletableFuture<?>[]::new));
             // A task on the loop may track further work.
@@ -246,6 +313,9 @@ final class Core {
             then(all, (value, error) -> settled.complete(null));
             CompletableFuture.anyOf(settled, timeUp).join();
         } while (!timeUp.isDone() && !tracked.isEmpty());
+    }
+
+    void disconnect() {
         closed = true;
         calls.forEach(call -> call.abort(Failure.CLOSED));
         tracked.forEach(work -> work.completeExceptionally(Failure.CLOSED.thrown()));

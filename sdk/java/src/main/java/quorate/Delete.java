@@ -1,9 +1,9 @@
 package quorate;
 
 import java.util.Objects;
-import quorate.v1.DeleteRequest;
-import quorate.v1.Expect;
-import quorate.v1.TxnOp;
+import quorate.internal.v1.DeleteRequest;
+import quorate.internal.v1.Expect;
+import quorate.internal.v1.TxnOp;
 
 /** A delete of at most 10 000 keys. A missing key is not an error. Each method returns a changed copy. */
 public final class Delete extends Op {

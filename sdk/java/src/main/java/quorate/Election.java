@@ -1,16 +1,16 @@
 package quorate;
 
-import com.google.protobuf.ByteString;
 import java.time.Duration;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
-import quorate.v1.AcquireResponse;
-import quorate.v1.CampaignRequest;
-import quorate.v1.CampaignResponse;
-import quorate.v1.ElectionGrpc;
-import quorate.v1.LeaderRequest;
-import quorate.v1.LeaderResponse;
-import quorate.v1.ResignRequest;
+import quorate.internal.google.protobuf.ByteString;
+import quorate.internal.v1.AcquireResponse;
+import quorate.internal.v1.CampaignRequest;
+import quorate.internal.v1.CampaignResponse;
+import quorate.internal.v1.ElectionGrpc;
+import quorate.internal.v1.LeaderRequest;
+import quorate.internal.v1.LeaderResponse;
+import quorate.internal.v1.ResignRequest;
 
 /** An election: a lock whose holder is the leader, and has a value for others. Each option returns a changed copy. */
 public final class Election {
@@ -50,7 +50,7 @@ public final class Election {
     /** Like {@link #campaign(String)}, for bytes. */
     public Leadership campaign(byte[] value) {
         long id = Core.randomId();
-        return new Leadership(core, claim(id, value).await(), name, id);
+        return claim(id, value).await(hold -> new Leadership(core, hold, name, id));
     }
 
     /** Like {@link #campaign(String)}, without blocking. A cancel or a timeout of this future ends the candidacy. */
@@ -62,6 +62,50 @@ public final class Election {
     public CompletableFuture<Leadership> campaignAsync(byte[] value) {
         long id = Core.randomId();
         return claim(id, value).async(hold -> new Leadership(core, hold, name, id));
+    }
+
+    /**
+     * Runs the work in the background whenever this program is the leader. A loss interrupts the work. After its end, the
+     * job campaigns again, also through outages. If the work ends while it leads, the job resigns and has its result.
+     */
+    public <T> Job<T> lead(String value, Guard.Work<? super Leadership, T> work) {
+        return lead(Arguments.utf8(value).toByteArray(), work);
+    }
+
+    /** Like {@link #lead(String, Guard.Work)}, for bytes. */
+    public <T> Job<T> lead(byte[] value, Guard.Work<? super Leadership, T> work) {
+        byte[] own = value.clone();
+        return Job.start(core, "the candidate for " + name.toStringUtf8(), job -> leadUntilDone(job, own, work));
+    }
+
+    private <T> T leadUntilDone(Job<T> job, byte[] value, Guard.Work<? super Leadership, T> work) {
+        while (!job.isStopped()) {
+            Leadership leadership;
+            try {
+                leadership = campaign(value);
+            } catch (QuorateException error) {
+                job.backOff(error);
+                continue;
+            }
+            boolean endsItself = false;
+            try (leadership) {
+                T result;
+                try {
+                    result = job.under(leadership, () -> leadership.interruptibly(() -> work.run(leadership)));
+                } finally {
+                    endsItself = !job.isStopped() && !leadership.wasLost();
+                }
+                if (endsItself) {
+                    return result;
+                }
+            } catch (RuntimeException error) {
+                if (endsItself && !leadership.wasLost()) {
+                    throw error;
+                }
+                Log.debug("the work of a former leader has ended: %s", error);
+            }
+        }
+        return null;
     }
 
     /** Reads the present leader. */
@@ -92,6 +136,7 @@ public final class Election {
         var resign = ResignRequest.newBuilder().setName(name).setCampaignId(id).build();
         var protocol = new Claim.Protocol<>(
                 "the leadership of " + name.toStringUtf8(),
+                new Claim.Terms(name, id, true, null),
                 ElectionGrpc.getCampaignMethod(),
                 leftMs -> request.toBuilder().setWaitMs(Math.max(0, leftMs)).build(),
                 grant -> AcquireResponse.newBuilder()

@@ -76,15 +76,23 @@ final class Endpoints {
 
     /** The endpoint has not answered in time. */
     void late(Connection connection) {
+        core.reach.failed(Failure.unanswered(connection.address + ": no answer in time"));
         rest(connection, false, Loop.nowMs() - connection.createdMs >= REPLACE_AGE_MS);
     }
 
     /** Leaves the endpoint if the failure is its own. It gets a new connection, which may lead to another member. */
     void failed(Connection connection, Failure failure) {
         if (failure.nature() == Nature.MEMBER || failure.nature() == Nature.UNUSABLE) {
-            Loop.LOG.debug("leaving {}: {}", connection.address, failure.message());
+            core.reach.failed(failure);
+            Log.debug("leaving %s: %s", connection.address, failure.message());
             rest(connection, failure.nature() == Nature.UNUSABLE, true);
         }
+    }
+
+    /** The time since bytes of a large message last arrived from any member. */
+    synchronized long sinceTransferMs() {
+        return Loop.nowMs()
+                - open.stream().mapToLong(each -> each.transferAtMs).max().orElse(Loop.NEVER_MS);
     }
 
     /** Whether another attempt may succeed without the help of people. */

@@ -1,14 +1,14 @@
 package quorate;
 
-import com.google.protobuf.Any;
-import com.google.protobuf.InvalidProtocolBufferException;
-import io.grpc.Metadata;
-import io.grpc.Status;
 import java.util.Arrays;
 import java.util.concurrent.CompletionException;
 import quorate.QuorateException.Happened;
 import quorate.QuorateException.Kind;
-import quorate.v1.ErrorDetail;
+import quorate.internal.google.protobuf.Any;
+import quorate.internal.google.protobuf.InvalidProtocolBufferException;
+import quorate.internal.grpc.Metadata;
+import quorate.internal.grpc.Status;
+import quorate.internal.v1.ErrorDetail;
 
 /**
  * An error inside the library. It becomes a {@link QuorateException} on the thread that receives it, so that the stack
@@ -131,7 +131,7 @@ record Failure(
             return null;
         }
         try {
-            for (Any any : com.google.rpc.Status.parseFrom(bytes).getDetailsList()) {
+            for (Any any : quorate.internal.google.rpc.Status.parseFrom(bytes).getDetailsList()) {
                 // Any.unpack would load the descriptors of all messages.
                 if (any.getTypeUrl().endsWith("/quorate.v1.ErrorDetail")) {
                     return ErrorDetail.parseFrom(any.getValue());
@@ -166,7 +166,7 @@ record Failure(
         return text.toString();
     }
 
-    private static Throwable unwrap(Throwable error) {
+    static Throwable unwrap(Throwable error) {
         return error instanceof CompletionException && error.getCause() != null ? error.getCause() : error;
     }
 
@@ -188,6 +188,11 @@ record Failure(
 
     Thrown thrown() {
         return new Thrown(this, null);
+    }
+
+    /** Refused credentials can be temporary too, but the cluster has answered then. */
+    boolean isOutage() {
+        return isTemporary() && reason != Reason.UNAUTHENTICATED;
     }
 
     boolean isTemporary() {

@@ -1,11 +1,11 @@
 package quorate;
 
-import io.grpc.Attributes;
-import io.grpc.CallCredentials;
-import io.grpc.Metadata;
-import io.grpc.Status;
 import java.util.concurrent.Executor;
 import java.util.concurrent.atomic.AtomicReference;
+import quorate.internal.grpc.Attributes;
+import quorate.internal.grpc.CallCredentials;
+import quorate.internal.grpc.Metadata;
+import quorate.internal.grpc.Status;
 
 /**
  * Lets calls use only the first TCP connection of a channel. gRPC reconnects without notice, with the old certificates

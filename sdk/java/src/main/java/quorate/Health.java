@@ -9,11 +9,11 @@ public enum Health {
     /** The instance gets no calls. */
     CRITICAL;
 
-    quorate.v1.Health wire() {
-        return quorate.v1.Health.valueOf(name());
+    quorate.internal.v1.Health wire() {
+        return quorate.internal.v1.Health.valueOf(name());
     }
 
-    static Health of(quorate.v1.Health wire) {
+    static Health of(quorate.internal.v1.Health wire) {
         return switch (wire) {
             case PASSING -> PASSING;
             case WARNING -> WARNING;

@@ -1,15 +1,21 @@
 package quorate;
 
-import com.google.protobuf.ByteString;
 import java.util.List;
+import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.function.BiConsumer;
+import java.util.stream.Stream;
 import quorate.QuorateException.Kind;
-import quorate.v1.Event;
-import quorate.v1.Header;
-import quorate.v1.LeaseGrpc;
-import quorate.v1.RevokeRequest;
-import quorate.v1.RevokeResponse;
-import quorate.v1.WatchCreate;
+import quorate.internal.google.protobuf.ByteString;
+import quorate.internal.v1.Event;
+import quorate.internal.v1.Header;
+import quorate.internal.v1.LeaseGrpc;
+import quorate.internal.v1.LockGrpc;
+import quorate.internal.v1.ReleaseRequest;
+import quorate.internal.v1.RevokeRequest;
+import quorate.internal.v1.RevokeResponse;
+import quorate.internal.v1.WatchCreate;
 
 /**
  * A lease that this client renews, with the key of its lock or leadership if it has one.
@@ -22,7 +28,7 @@ final class Hold implements Core.Resource, Watches.Sink {
     private static final long WATCH_PAUSE_MS = 2000;
 
     /** The key of a lock or leadership, which existed at the revision of the header. */
-    record Key(ByteString name, long token, Header header) {}
+    record Key(ByteString name, long token, Header header, Claim.Terms terms, long delayLeaseId) {}
 
     final long leaseId;
     final long ttlMs;
@@ -33,18 +39,27 @@ final class Hold implements Core.Resource, Watches.Sink {
     /** Completes when the lease is known to last for a while. */
     final CompletableFuture<Hold> ready = new CompletableFuture<>();
 
-    /** The future of the user. It completes on a callback thread. */
+    /** The future for the user of a plain lease. It completes on a callback thread. */
     final CompletableFuture<QuorateException> lost = new CompletableFuture<>();
 
     private final Core core;
     private final String label;
     private final CompletableFuture<Void> released = new CompletableFuture<>();
+    private final List<Guard> guards = new CopyOnWriteArrayList<>();
     private Moment since = Moment.now();
     private long validMs;
     private String loss;
     private Failure renewalFailure;
     private boolean releasing;
-    private boolean closeCalled;
+
+    /** Why the holders must stop, although the lease is still renewed. Null before. */
+    private String stopReason;
+
+    /** The client was closed before any loss, so the release may end the lock delay. */
+    private volatile boolean endsInOrder;
+
+    /** The callers that share a reentrant hold. The last one releases it. */
+    private int users = 1;
 
     // Only the loop uses these.
     private Watches.Entry watch;
@@ -130,10 +145,78 @@ final class Hold implements Core.Resource, Watches.Sink {
     }
 
     private void tell(String why) {
+        guards.forEach(guard -> guard.signal(failure(why)));
         core.loop.callback(() -> {
-            Loop.LOG.warn("{} is lost: {}", label, why);
+            Log.warn("%s is lost: %s", label, why);
             lost.complete(failure(why).exception());
         });
+    }
+
+    long delayLeaseId() {
+        return key == null ? 0 : key.delayLeaseId();
+    }
+
+    /** Tells the holders to stop. The renewals go on, so fenced writes still work. */
+    void signal(String why) {
+        synchronized (this) {
+            if (releasing) {
+                return;
+            }
+            stopReason = why;
+        }
+        guards.forEach(guard -> guard.signal(failure(why)));
+    }
+
+    /** Like {@link #loss}, but a signal counts too. */
+    Failure lossOrSignal() {
+        Failure why = loss();
+        synchronized (this) {
+            return why == null && stopReason != null ? failure(stopReason) : why;
+        }
+    }
+
+    /** Ends the renewals without a release. */
+    void abandon() {
+        core.forget(this);
+        lose("the client was closed while its work still ran, so it ends by its TTL");
+    }
+
+    void attach(Guard guard) {
+        guards.add(guard);
+    }
+
+    void detach(Guard guard) {
+        guards.remove(guard);
+    }
+
+    /** The threads that are known to work under this hold. */
+    synchronized Stream<Thread> threads() {
+        return releasing
+                ? Stream.empty()
+                : guards.stream().map(guard -> guard.thread).filter(Objects::nonNull);
+    }
+
+    /** Adds a user. Returns false if the hold has not begun, or has ended. */
+    boolean join() {
+        boolean lasts = ready.isDone() && loss() == null;
+        synchronized (this) {
+            if (!lasts || users == 0) {
+                return false;
+            }
+            users++;
+            return true;
+        }
+    }
+
+    /** Removes a user. Returns true if that has begun the release. */
+    boolean leave() {
+        synchronized (this) {
+            if (--users > 0) {
+                return false;
+            }
+        }
+        release();
+        return true;
     }
 
     /** Null while the hold lasts. */
@@ -151,30 +234,25 @@ final class Hold implements Core.Resource, Watches.Sink {
         }
     }
 
-    private Failure failure(String why) {
+    Failure failure(String why) {
         Reason reason = key == null ? Reason.LEASE_NOT_FOUND : Reason.LOCK_LOST;
         return Failure.local(Kind.REACQUIRE, reason, label + " is lost: " + why);
     }
 
-    /** Releases the hold and waits. The first call throws if a lock or leadership was lost. */
-    void close() {
-        boolean first;
-        synchronized (this) {
-            first = !closeCalled;
-            closeCalled = true;
-        }
-        release();
-        try {
-            Core.join(released);
-        } catch (QuorateException error) {
-            if (first && key != null) {
-                throw error;
-            }
-        }
+    /** Returns the loss that preceded the release, or null. */
+    Failure awaitRelease() {
+        return released.handle((done, error) -> error == null ? null : Failure.of(error))
+                .join();
+    }
+
+    @Override
+    public boolean servesHolders() {
+        return true;
     }
 
     @Override
     public void shutDown() {
+        endsInOrder = !isLost();
         lose("the client was closed");
         release();
     }
@@ -194,21 +272,54 @@ final class Hold implements Core.Resource, Watches.Sink {
         }
         core.forget(this);
         if (earlier != null) {
-            core.cleanUp(this::revoke, ttlMs);
             released.completeExceptionally(failure(earlier).thrown());
-            answered.complete(null);
-            return;
         }
-        Core.when(revoke().start().result, (answer, error) -> {
-            revoked(answer, error == null ? null : Failure.of(error));
+        BiConsumer<Boolean, Failure> finish = (gone, failure) -> {
+            if (earlier == null) {
+                finishRelease(gone, failure);
+            }
             answered.complete(null);
+        };
+        if (delayLeaseId() != 0 && (earlier == null || endsInOrder)) {
+            releaseWithDelay(finish);
+        } else if (earlier != null) {
+            core.cleanUp(() -> revoke(leaseId), ttlMs);
+            answered.complete(null);
+        } else {
+            Core.when(revoke(leaseId).start().result, (answer, error) -> {
+                Failure failure = error == null ? null : Failure.of(error);
+                finish.accept(
+                        failure == null
+                                ? key != null && answer.getDeleted() == 0
+                                : failure.reason() == Reason.LEASE_NOT_FOUND,
+                        failure);
+            });
+        }
+    }
+
+    /** A revoke would start the delay. The lease of the delay is revoked only if no loss can have come first. */
+    private void releaseWithDelay(BiConsumer<Boolean, Failure> finish) {
+        var request = ReleaseRequest.newBuilder()
+                .setName(key.terms().name())
+                .setAcquireId(key.terms().id())
+                .setToken(key.token())
+                .build();
+        var call = Call.idempotent(core, LockGrpc.getReleaseMethod(), request);
+        Core.when(call.start().result, (answer, error) -> {
+            if (error != null) {
+                finish.accept(false, Failure.of(error));
+                return;
+            }
+            core.cleanUp(() -> revoke(leaseId), ttlMs);
+            if (answer.getReleased()) {
+                core.cleanUp(() -> revoke(delayLeaseId()), ttlMs);
+            }
+            finish.accept(!answer.getReleased() && !call.wasInDoubt(), null);
         });
     }
 
-    private void revoked(RevokeResponse answer, Failure failure) {
+    private void finishRelease(boolean gone, Failure failure) {
         core.loop.run(this::stop);
-        boolean gone =
-                failure == null ? key != null && answer.getDeleted() == 0 : failure.reason() == Reason.LEASE_NOT_FOUND;
         String why = gone ? "it had ended before its release" : "it was released";
         synchronized (this) {
             loss = why;
@@ -220,18 +331,20 @@ final class Hold implements Core.Resource, Watches.Sink {
         }
         // The protected work is done. An exception could make the caller repeat it.
         if (failure != null) {
-            Loop.LOG.warn("{} is not released yet, and ends within {} ms: {}", label, ttlMs, failure.message());
-            core.cleanUp(this::revoke, ttlMs);
+            if (core.reach.outage() == null) {
+                Log.warn("%s is not released yet, and ends within %s ms: %s", label, ttlMs, failure.message());
+            }
+            core.cleanUp(() -> revoke(leaseId), ttlMs);
         }
         core.loop.callback(() -> lost.cancel(false));
         released.complete(null);
     }
 
-    private Call<?, RevokeResponse> revoke() {
+    private Call<?, RevokeResponse> revoke(long lease) {
         return Call.write(
                 core,
                 LeaseGrpc.getRevokeMethod(),
-                id -> RevokeRequest.newBuilder().setId(id).setLeaseId(leaseId).build(),
+                id -> RevokeRequest.newBuilder().setId(id).setLeaseId(lease).build(),
                 RevokeResponse::getLogIndex);
     }
 
@@ -276,7 +389,7 @@ final class Hold implements Core.Resource, Watches.Sink {
     public void ended(Failure failure) {
         if (!warned) {
             warned = true;
-            Loop.LOG.warn("only fenced writes will notice a forced release of {}: {}", label, failure.message());
+            Log.warn("only fenced writes will notice a forced release of %s: %s", label, failure.message());
         }
         var unused = core.loop.after(WATCH_PAUSE_MS, () -> watchKey(0));
     }

@@ -8,9 +8,9 @@ public final class Instance {
     private static final int WEIGHT_DEFAULT = 100;
     private static final int NUMBER_MAX = 65_535;
 
-    final quorate.v1.Instance wire;
+    final quorate.internal.v1.Instance wire;
 
-    Instance(quorate.v1.Instance wire) {
+    Instance(quorate.internal.v1.Instance wire) {
         this.wire = wire;
     }
 
@@ -22,7 +22,7 @@ public final class Instance {
      * @param address an IP address or a host name
      */
     public static Instance of(String service, String id, String address, int port) {
-        return new Instance(quorate.v1.Instance.newBuilder()
+        return new Instance(quorate.internal.v1.Instance.newBuilder()
                 .setService(service)
                 .setId(id)
                 .setAddress(address)

@@ -3,9 +3,9 @@ package quorate;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
-import quorate.v1.KeepAliveRequest;
-import quorate.v1.KeepAliveResponse;
-import quorate.v1.LeaseGrpc;
+import quorate.internal.v1.KeepAliveRequest;
+import quorate.internal.v1.KeepAliveResponse;
+import quorate.internal.v1.LeaseGrpc;
 
 /**
  * Renews all leases of a client on one stream. Only the loop uses it.
@@ -93,6 +93,12 @@ final class Keeper extends MemberStream<KeepAliveRequest, KeepAliveResponse> {
         // After a pause of this process, a lost lease must not be extended.
         if (!renewal.hold.isLost()) {
             renewal.sent = Moment.now();
+            // The lease of a lock delay must outlast this one by the delay, so both are renewed together.
+            if (renewal.hold.delayLeaseId() != 0) {
+                send(KeepAliveRequest.newBuilder()
+                        .setLeaseId(renewal.hold.delayLeaseId())
+                        .build());
+            }
             send(KeepAliveRequest.newBuilder().setLeaseId(renewal.hold.leaseId).build());
             awaitAnswer(renewal);
         }
@@ -127,6 +133,7 @@ final class Keeper extends MemberStream<KeepAliveRequest, KeepAliveResponse> {
             renewal.hold.lose("its lease has expired or was revoked");
             return;
         }
+        core.reach.sawQuorum();
         renewal.hold.confirm(renewal.sent, answer.getTtlMs());
         renewal.next.set(answer.getTtlMs() / 3 - renewal.sent.ageMs(), () -> renew(renewal));
         renewal.due = false;

@@ -4,9 +4,9 @@ import java.time.Instant;
 
 /** One version of a key. It is immutable. */
 public final class KeyValue {
-    private final quorate.v1.KeyValue wire;
+    final quorate.internal.v1.KeyValue wire;
 
-    KeyValue(quorate.v1.KeyValue wire) {
+    KeyValue(quorate.internal.v1.KeyValue wire) {
         this.wire = wire;
     }
 

@@ -2,9 +2,9 @@ package quorate;
 
 /** The leader of an election. It is immutable. */
 public final class Leader {
-    private final quorate.v1.Leader wire;
+    private final quorate.internal.v1.Leader wire;
 
-    Leader(quorate.v1.Leader wire) {
+    Leader(quorate.internal.v1.Leader wire) {
         this.wire = wire;
     }
 

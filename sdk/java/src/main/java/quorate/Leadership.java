@@ -1,8 +1,8 @@
 package quorate;
 
-import com.google.protobuf.ByteString;
-import quorate.v1.ElectionGrpc;
-import quorate.v1.ProclaimRequest;
+import quorate.internal.google.protobuf.ByteString;
+import quorate.internal.v1.ElectionGrpc;
+import quorate.internal.v1.ProclaimRequest;
 
 /** The guard of an election's leader. Its token is the term, and closing it resigns. */
 public final class Leadership extends Guard {

@@ -2,9 +2,9 @@ package quorate;
 
 import java.time.Duration;
 import java.util.concurrent.CompletableFuture;
-import quorate.v1.GrantRequest;
-import quorate.v1.GrantResponse;
-import quorate.v1.LeaseGrpc;
+import quorate.internal.v1.GrantRequest;
+import quorate.internal.v1.GrantResponse;
+import quorate.internal.v1.LeaseGrpc;
 
 /**
  * A lease that the client renews until it is closed. Its keys are deleted when it ends.
@@ -59,6 +59,7 @@ public final class Lease implements AutoCloseable {
     /** Revokes the lease, which deletes its keys. If no member answers, the lease ends within its TTL. */
     @Override
     public void close() {
-        hold.close();
+        hold.release();
+        hold.awaitRelease();
     }
 }

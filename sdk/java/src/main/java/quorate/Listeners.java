@@ -11,6 +11,8 @@ import java.util.function.Supplier;
 /** Tells users of a value and its changes. The calls of one listener are in order, and do not delay other listeners. */
 final class Listeners<T> {
     private final Loop loop;
+
+    /** Gives null while there is nothing to tell. */
     private final Supplier<T> present;
 
     /** A slow listener gets only the newest value, and the loop never computes one. */
@@ -70,12 +72,12 @@ final class Listeners<T> {
         private void run() {
             for (Supplier<T> next = next(); next != null; next = next()) {
                 T value = next.get();
-                if (!value.equals(last)) {
+                if (value != null && !value.equals(last)) {
                     last = value;
                     try {
                         action.accept(value);
                     } catch (RuntimeException | Error error) {
-                        Loop.LOG.error("a listener has failed, and will be called again at the next change", error);
+                        Log.error("a listener has failed, and will be called again at the next change", error);
                     }
                 }
             }

@@ -1,13 +1,16 @@
 package quorate;
 
 import java.time.Duration;
+import java.util.List;
+import java.util.Objects;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
-import quorate.v1.AcquireRequest;
-import quorate.v1.AcquireResponse;
-import quorate.v1.LockGrpc;
-import quorate.v1.LockMode;
-import quorate.v1.ReleaseRequest;
+import java.util.function.Supplier;
+import quorate.internal.v1.AcquireRequest;
+import quorate.internal.v1.AcquireResponse;
+import quorate.internal.v1.LockGrpc;
+import quorate.internal.v1.LockMode;
+import quorate.internal.v1.ReleaseRequest;
 
 /**
  * The options of a lock. By default it is exclusive, and the wait has no limit. Waiters get the lock in the order of
@@ -18,14 +21,19 @@ public final class LockBuilder {
     private final AcquireRequest template;
     private final long waitMs;
 
+    /** Gives the owner of a reentrant lock. Null for another lock. */
+    private final Supplier<Object> holder;
+
     LockBuilder(Core core, String name) {
         this(
                 core,
                 AcquireRequest.newBuilder().setName(Arguments.utf8(name)).setTtlMs(Claim.TTL_DEFAULT_MS),
-                Claim.UNLIMITED);
+                Claim.UNLIMITED,
+                null);
     }
 
-    private LockBuilder(Core core, AcquireRequest.Builder template, long waitMs) {
+    private LockBuilder(Core core, AcquireRequest.Builder template, long waitMs, Supplier<Object> holder) {
+        this.holder = holder;
         this.core = core;
         this.template = template.build();
         this.waitMs = waitMs;
@@ -34,29 +42,50 @@ public final class LockBuilder {
     /** Allows other shared holders at the same time. */
     public LockBuilder shared() {
         return new LockBuilder(
-                core, template.toBuilder().setMode(LockMode.SHARED).clearPermits(), waitMs);
+                core, template.toBuilder().setMode(LockMode.SHARED).clearPermits(), waitMs, holder);
     }
 
     /** Allows this many holders at the same time. All contenders must name the same number. */
     public LockBuilder permits(int permits) {
         Arguments.positive(permits, "the number of permits");
         return new LockBuilder(
-                core, template.toBuilder().setMode(LockMode.PERMIT).setPermits(permits), waitMs);
+                core, template.toBuilder().setMode(LockMode.PERMIT).setPermits(permits), waitMs, holder);
     }
 
     /** Sets how long the lock outlives a dead holder. The default is 10 s, and the minimum 500 ms. */
     public LockBuilder ttl(Duration ttl) {
-        return new LockBuilder(core, template.toBuilder().setTtlMs(Arguments.positiveMillis(ttl, "the TTL")), waitMs);
+        return new LockBuilder(
+                core, template.toBuilder().setTtlMs(Arguments.positiveMillis(ttl, "the TTL")), waitMs, holder);
     }
 
     /** Names the holder for operators. */
     public LockBuilder owner(String owner) {
-        return new LockBuilder(core, template.toBuilder().setOwnerBytes(Arguments.utf8(owner)), waitMs);
+        return new LockBuilder(core, template.toBuilder().setOwnerBytes(Arguments.utf8(owner)), waitMs, holder);
+    }
+
+    /** Keeps the lock taken for this time after its lease has ended. A release in time has no delay. */
+    public LockBuilder lockDelay(Duration delay) {
+        return new LockBuilder(
+                core, template.toBuilder().setLockDelayMs(Arguments.millis(delay, "the lock delay")), waitMs, holder);
+    }
+
+    /** Like {@link #reentrant(Object)}. The owner is the thread that acquires. */
+    public LockBuilder reentrant() {
+        return new LockBuilder(core, template.toBuilder(), waitMs, Thread::currentThread);
+    }
+
+    /**
+     * Joins a reentrant hold of this client with an equal owner and the same mode. The guards share the token, the options
+     * of the first, and a loss. The last close releases the lock.
+     */
+    public LockBuilder reentrant(Object owner) {
+        Objects.requireNonNull(owner);
+        return new LockBuilder(core, template.toBuilder(), waitMs, () -> owner);
     }
 
     /** Limits the wait. Zero only tries. */
     public LockBuilder waitFor(Duration limit) {
-        return new LockBuilder(core, template.toBuilder(), Arguments.millis(limit, "the wait"));
+        return new LockBuilder(core, template.toBuilder(), Arguments.millis(limit, "the wait"), holder);
     }
 
     /**
@@ -65,7 +94,20 @@ public final class LockBuilder {
      * @throws LockBusyException if the limit of {@link #waitFor} is over
      */
     public Guard acquire() {
-        return new Guard(core, claim().await());
+        return claim().await(hold -> new Guard(core, hold));
+    }
+
+    /**
+     * Takes the lock, runs the work on this thread, and releases the lock. A loss interrupts the work. Inside the work, a
+     * wait for the same lock fails at once, unless both are reentrant.
+     *
+     * @throws LockLostException if the lock was lost
+     * @throws java.util.concurrent.CompletionException with a checked exception of the work
+     */
+    public <T> T call(Guard.Work<Guard, T> work) {
+        try (Guard guard = acquire()) {
+            return guard.interruptibly(() -> work.run(guard));
+        }
     }
 
     /** Like {@link #acquire}, without blocking. A cancel or a timeout of this future leaves the queue. */
@@ -88,8 +130,11 @@ public final class LockBuilder {
                 .setName(request.getName())
                 .setAcquireId(request.getAcquireId())
                 .build();
+        boolean isAlone = request.getMode() == LockMode.EXCLUSIVE || request.getPermits() == 1;
+        Object sharing = holder == null ? null : List.of(holder.get(), request.getMode(), request.getPermits());
         var protocol = new Claim.Protocol<>(
                 "lock " + request.getName().toStringUtf8(),
+                new Claim.Terms(request.getName(), request.getAcquireId(), isAlone, sharing),
                 LockGrpc.getAcquireMethod(),
                 leftMs -> request.toBuilder()
                         .setTryOnly(leftMs == 0)

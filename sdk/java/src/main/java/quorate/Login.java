@@ -8,8 +8,8 @@ import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import quorate.Failure.Nature;
 import quorate.QuorateException.Happened;
-import quorate.v1.AuthGrpc;
-import quorate.v1.LoginRequest;
+import quorate.internal.v1.AuthGrpc;
+import quorate.internal.v1.LoginRequest;
 
 /** The credentials of a client, and the session that all its calls share. No error shows a secret. */
 final class Login {
@@ -20,7 +20,7 @@ final class Login {
     private static final long FILE_LAG_MS = 60_000;
 
     /** Null with a token, or without credentials. */
-    private final String user;
+    final String user;
 
     private final Path file;
 
@@ -144,7 +144,7 @@ final class Login {
                 refusal = null;
             }
         } catch (IOException halfWritten) {
-            Loop.LOG.debug("the last secret stays in use: {}", halfWritten.toString());
+            Log.debug("the last secret stays in use: %s", halfWritten.toString());
         }
     }
 

@@ -8,15 +8,14 @@ import java.util.concurrent.SynchronousQueue;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
-import org.slf4j.Logger;
-import org.slf4j.LoggerFactory;
 
 /**
  * The threads of a client. One thread, the loop, runs all streams and timers, and never blocks. The code of users runs
  * on callback threads, so that it cannot delay the renewal of a lease.
  */
 final class Loop {
-    static final Logger LOG = LoggerFactory.getLogger("quorate");
+    /** Earlier than each value of {@link #nowMs}, and safe in differences. */
+    static final long NEVER_MS = Long.MIN_VALUE / 2;
 
     /** Closing waits this long for callbacks that still run. */
     private static final long CALLBACKS_END_MS = 1000;
@@ -106,7 +105,7 @@ final class Loop {
         try {
             task.run();
         } catch (RuntimeException | Error bug) {
-            LOG.error("a task of the Quorate client has failed", bug);
+            Log.error("a task of the Quorate client has failed", bug);
         }
     }
 

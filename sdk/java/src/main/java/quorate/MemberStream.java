@@ -1,11 +1,11 @@
 package quorate;
 
-import com.google.protobuf.MessageLite;
-import io.grpc.ClientCall;
-import io.grpc.Metadata;
-import io.grpc.MethodDescriptor;
-import io.grpc.Status;
 import quorate.QuorateException.Happened;
+import quorate.internal.google.protobuf.MessageLite;
+import quorate.internal.grpc.ClientCall;
+import quorate.internal.grpc.Metadata;
+import quorate.internal.grpc.MethodDescriptor;
+import quorate.internal.grpc.Status;
 
 /** A stream that moves to another member when its member fails or is silent. Only the loop uses it. */
 abstract class MemberStream<Q, A extends MessageLite> {
@@ -111,6 +111,14 @@ abstract class MemberStream<Q, A extends MessageLite> {
         }
     }
 
+    /** An open call keeps the rights of its token, so a replaced token needs a new call. */
+    final void useNewestToken() {
+        Login login = core.settings.login();
+        if (isOpen() && login.user == null && !current.token.equals(login.token())) {
+            reconnect(Failure.unanswered("the token was replaced"));
+        }
+    }
+
     final void fail(Failure failure) {
         core.endpoints.failed(current.connection, failure);
         reconnect(failure.with(Happened.NO));
@@ -152,14 +160,16 @@ abstract class MemberStream<Q, A extends MessageLite> {
     /** One call at one member. Its events are ignored once it is not the current one. */
     private final class Attempt extends ClientCall.Listener<A> {
         final Connection connection;
-        final Connection.Traffic traffic = new Connection.Traffic();
+        final Connection.Traffic traffic;
         final long sinceMs = Loop.nowMs();
         ClientCall<Q, A> call;
         String token;
         int quietTicks;
+        long heardAtMs = Loop.NEVER_MS;
 
         Attempt(Connection connection) {
             this.connection = connection;
+            traffic = connection.new Traffic();
         }
 
         void open(String preparedToken, Throwable error) {
@@ -181,8 +191,9 @@ abstract class MemberStream<Q, A extends MessageLite> {
         }
 
         void tick() {
-            if (traffic.heard) {
-                traffic.heard = false;
+            long newestMs = Math.max(traffic.heardAtMs, connection.transferAtMs);
+            if (newestMs > heardAtMs) {
+                heardAtMs = newestMs;
                 quietTicks = 0;
             }
             if (++quietTicks >= SILENT_TICKS) {

@@ -1,11 +1,11 @@
 package quorate;
 
-import com.google.protobuf.ByteString;
 import java.util.Optional;
-import quorate.v1.ElectionGrpc;
-import quorate.v1.Header;
-import quorate.v1.LeaderResponse;
-import quorate.v1.ObserveRequest;
+import quorate.internal.google.protobuf.ByteString;
+import quorate.internal.v1.ElectionGrpc;
+import quorate.internal.v1.Header;
+import quorate.internal.v1.LeaderResponse;
+import quorate.internal.v1.ObserveRequest;
 
 /** Feeds a watch with the leaders of an election. It runs on the loop. */
 final class Observer extends MemberStream<ObserveRequest, LeaderResponse> implements Watch.Source {

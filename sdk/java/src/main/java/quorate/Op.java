@@ -1,7 +1,7 @@
 package quorate;
 
-import quorate.v1.GetRequest;
-import quorate.v1.TxnOp;
+import quorate.internal.v1.GetRequest;
+import quorate.internal.v1.TxnOp;
 
 /** An operation of a {@link Txn}: a {@link Put}, a {@link Delete} or a {@link #get}. It is immutable. */
 public abstract sealed class Op permits Put, Delete, Op.Get {

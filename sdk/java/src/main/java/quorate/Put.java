@@ -1,11 +1,11 @@
 package quorate;
 
-import com.google.protobuf.ByteString;
 import java.time.Duration;
 import java.util.Objects;
-import quorate.v1.Expect;
-import quorate.v1.PutRequest;
-import quorate.v1.TxnOp;
+import quorate.internal.google.protobuf.ByteString;
+import quorate.internal.v1.Expect;
+import quorate.internal.v1.PutRequest;
+import quorate.internal.v1.TxnOp;
 
 /**
  * A write of one key. Each method returns a changed copy. A condition that does not hold fails with {@link

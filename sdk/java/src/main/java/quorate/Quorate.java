@@ -1,15 +1,15 @@
 package quorate;
 
 import io.grpc.NameResolverProvider;
-import io.grpc.NameResolverRegistry;
 import java.time.Duration;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
-import quorate.v1.AdminGrpc;
-import quorate.v1.StatusRequest;
-import quorate.v1.WatchCreate;
+import java.util.function.Consumer;
+import quorate.internal.v1.AdminGrpc;
+import quorate.internal.v1.StatusRequest;
+import quorate.internal.v1.WatchCreate;
 
 /**
  * A client of one cluster. A program needs only one, which all its threads share.
@@ -18,7 +18,16 @@ import quorate.v1.WatchCreate;
  * {@link QuorateException}, and leaves the thread's interrupt status set.
  */
 public final class Quorate extends Writes implements AutoCloseable {
-    private NameResolverProvider resolver;
+    /** Whether the client reaches a quorum of the cluster. */
+    public enum State {
+        /** The cluster answers. The loss of one member does not end this state. */
+        CONNECTED,
+        /** Calls or streams have failed for 3 s, or the client has started without the cluster. */
+        INTERRUPTED
+    }
+
+    /** Has no type of gRPC, which the application may lack. */
+    private Object resolver;
 
     private Quorate(Core core) {
         super(core, null);
@@ -44,11 +53,30 @@ public final class Quorate extends Writes implements AutoCloseable {
         try {
             Call.read(core, AdminGrpc.getStatusMethod(), StatusRequest.getDefaultInstance())
                     .await();
-            return new Quorate(core);
         } catch (RuntimeException error) {
-            core.close();
-            throw error;
+            boolean mayStart =
+                    settings.cacheDir() != null || settings.lifetime().startOffline();
+            if (mayStart && error instanceof QuorateException known && known.failure.isOutage()) {
+                core.reach.interrupt(known.failure);
+            } else {
+                core.shutdown.run();
+                throw error;
+            }
         }
+        if (settings.lifetime().closeAtExit()) {
+            core.shutdown.runAtExit();
+        }
+        return new Quorate(core);
+    }
+
+    /** Returns the present state, without a call. A client without calls and open objects notices no outage. */
+    public State state() {
+        return core.reach.state();
+    }
+
+    /** Calls the listener with the present state, and with each later one. */
+    public void onState(Consumer<? super State> listener) {
+        core.reach.listeners.add(listener);
     }
 
     /** Reads one key. */
@@ -88,7 +116,21 @@ public final class Quorate extends Writes implements AutoCloseable {
 
     /** Loads a path and all paths below it, and keeps the copy up to date. */
     public Cache cache(String path) {
-        return new Cache(core, path);
+        return new Cache(core, path, new Copy(core, "cache", Arguments.utf8(path)), true);
+    }
+
+    /**
+     * Follows a key or a subtree as a value of the caller's type. An invalid change keeps the last valid value.
+     *
+     * @throws QuorateException of the kind {@code FIX_REQUEST} if the keys are invalid, and there is no valid copy
+     */
+    public <T> Config<T> config(String path, Config.Parser<T> parser) {
+        return new Config<>(core, path, parser);
+    }
+
+    /** Prepares a job that runs once in the cluster. It uses the lock {@code name} and the key {@code name.slot}. */
+    public JobBuilder job(String name) {
+        return new JobBuilder(this, name, lock(name), Arguments.FOREVER.toMillis(), false);
     }
 
     /** Prepares a lock. {@link LockBuilder#acquire} takes it. The name must not be below another lock's name. */
@@ -108,12 +150,27 @@ public final class Quorate extends Writes implements AutoCloseable {
 
     /**
      * Registers an instance, and keeps it registered. If a predecessor still has the id, this waits up to the TTL and 5 s
-     * for its end.
+     * for its end. If that one has the same address and port, this returns at once, and takes over when it ends.
      *
      * @param ttl how long the instance outlives a dead program, at least 1 s
      */
     public Registration register(Instance instance, Duration ttl) {
-        return new Registrar(core, instance, Arguments.positiveMillis(ttl, "the TTL")).open();
+        return new Registrar(core, instance, Arguments.positiveMillis(ttl, "the TTL")).open(false);
+    }
+
+    /** Like {@link #registerInBackground(Instance, Duration)}, with a TTL of 15 s. */
+    public Registration registerInBackground(Instance instance) {
+        return registerInBackground(instance, Duration.ofMillis(Registrar.TTL_DEFAULT_MS));
+    }
+
+    /** Like {@link #register(Instance, Duration)}, but returns at once. It logs a refusal, and keeps trying. */
+    public Registration registerInBackground(Instance instance, Duration ttl) {
+        return new Registrar(core, instance, Arguments.positiveMillis(ttl, "the TTL")).open(true);
+    }
+
+    /** Lists the names of all services, in order. */
+    public List<String> services() {
+        return Reads.services(core);
     }
 
     /** Loads the healthy instances of a service, and keeps the set up to date. */
@@ -129,6 +186,7 @@ public final class Quorate extends Writes implements AutoCloseable {
     /**
      * Returns the provider for gRPC targets such as {@code quorate:///orders?tag=v2&zone=east}. Their channels call the
      * healthy instances in turn, without weights. {@link #close} removes the provider from the default registry.
+     * The application brings its own gRPC.
      *
      * <pre>{@code
      * NameResolverRegistry.getDefaultRegistry().register(q.nameResolver());
@@ -136,22 +194,18 @@ public final class Quorate extends Writes implements AutoCloseable {
      */
     public synchronized NameResolverProvider nameResolver() {
         if (resolver == null) {
-            resolver = new ResolverProvider(core);
+            resolver = ResolverProvider.create(core);
         }
-        return resolver;
+        return (NameResolverProvider) resolver;
     }
 
     /**
-     * Ends all locks, leases, registrations, waits and watches, and then the connections and threads. If no member
-     * answers, this takes the timeout of one call, and the leases expire.
+     * Stops jobs and waits, deregisters, and signals the holders of locks. It then waits up to {@link
+     * ClientBuilder#shutdownWait} for other threads to close their guards, and ends everything else. A lock whose thread
+     * still works is not released, and ends by its TTL. An outage adds a few seconds.
      */
     @Override
     public void close() {
-        synchronized (this) {
-            if (resolver != null) {
-                NameResolverRegistry.getDefaultRegistry().deregister(resolver);
-            }
-        }
-        core.close();
+        core.shutdown.run();
     }
 }

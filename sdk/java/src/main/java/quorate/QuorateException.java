@@ -43,6 +43,7 @@ public sealed class QuorateException extends RuntimeException permits LockBusyEx
     private final Happened happened;
 
     private final transient WriteId writeId;
+    final transient Failure failure;
 
     QuorateException(Failure failure, WriteId writeId) {
         super(failure.message(), failure.cause());
@@ -50,6 +51,7 @@ public sealed class QuorateException extends RuntimeException permits LockBusyEx
         this.reason = failure.reason();
         this.happened = failure.happened();
         this.writeId = writeId;
+        this.failure = failure;
     }
 
     /** Returns what the caller should do. */

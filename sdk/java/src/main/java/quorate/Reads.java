@@ -1,16 +1,19 @@
 package quorate;
 
-import com.google.protobuf.ByteString;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Optional;
-import quorate.v1.GetRequest;
-import quorate.v1.GetResponse;
-import quorate.v1.KvGrpc;
-import quorate.v1.ListRequest;
-import quorate.v1.ListResponse;
-import quorate.v1.RangeRequest;
-import quorate.v1.RangeResponse;
+import quorate.internal.google.protobuf.ByteString;
+import quorate.internal.v1.DiscoveryGrpc;
+import quorate.internal.v1.GetRequest;
+import quorate.internal.v1.GetResponse;
+import quorate.internal.v1.KvGrpc;
+import quorate.internal.v1.ListRequest;
+import quorate.internal.v1.ListResponse;
+import quorate.internal.v1.RangeRequest;
+import quorate.internal.v1.RangeResponse;
+import quorate.internal.v1.ServicesRequest;
+import quorate.internal.v1.ServicesResponse;
 
 /** Reads keys and directories. All pages of one read show the same revision. */
 final class Reads {
@@ -45,6 +48,18 @@ final class Reads {
                 request.setRevision(page.getHeader().getRevision());
             }
         }
+    }
+
+    static List<String> services(Core core) {
+        var request = ServicesRequest.newBuilder();
+        List<String> all = new ArrayList<>();
+        do {
+            ServicesResponse page = Call.read(core, DiscoveryGrpc.getServicesMethod(), request.build())
+                    .await();
+            page.getServicesList().forEach(service -> all.add(service.getName()));
+            request.setCursor(page.getNextCursor());
+        } while (!request.getCursor().isEmpty());
+        return List.copyOf(all);
     }
 
     static List<Child> list(Core core, String path) {

@@ -8,13 +8,14 @@ import java.util.concurrent.atomic.AtomicBoolean;
 import quorate.QuorateException.Happened;
 import quorate.QuorateException.Kind;
 import quorate.Registration.State;
-import quorate.v1.DeregisterRequest;
-import quorate.v1.DiscoveryGrpc;
-import quorate.v1.Heartbeat;
-import quorate.v1.Leave;
-import quorate.v1.RegisterInstance;
-import quorate.v1.RegisterRequest;
-import quorate.v1.RegisterResponse;
+import quorate.internal.v1.DeregisterRequest;
+import quorate.internal.v1.DiscoveryGrpc;
+import quorate.internal.v1.Heartbeat;
+import quorate.internal.v1.Leave;
+import quorate.internal.v1.RegisterInstance;
+import quorate.internal.v1.RegisterRequest;
+import quorate.internal.v1.RegisterResponse;
+import quorate.internal.v1.ResolveRequest;
 
 /** The stream of a {@link Registration}. It runs on the loop, and has at most one unanswered message. */
 final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> implements Core.Resource {
@@ -39,7 +40,7 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
 
     private final List<CompletableFuture<Void>> unanswered = new ArrayList<>();
     private volatile State state = State.REGISTERING;
-    private quorate.v1.Instance instance;
+    private quorate.internal.v1.Instance instance;
     private long leaseId = Core.randomId();
 
     /** The send time of the unanswered message, or null. */
@@ -48,6 +49,11 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
     private boolean mayExist;
     private boolean hasPredecessor;
     private boolean leaving;
+    private boolean comparing;
+    private boolean warned;
+
+    /** Another program has registered the same id, address and port. */
+    private boolean standsBy;
 
     Registrar(Core core, Instance instance, long ttlMs) {
         super(core, DiscoveryGrpc.getRegisterMethod(), PAUSE_MAX_DEFAULT_MS);
@@ -59,19 +65,55 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
         expiry = core.loop.timer();
     }
 
-    Registration open() {
-        Runnable giveUp = () -> {
-            if (!hasPredecessor) {
-                registered.completeExceptionally(
-                        Failure.timedOut(core.timeoutMs(), lastFailure()).thrown());
-            }
-        };
+    Registration open(boolean inBackground) {
+        if (inBackground) {
+            registered.complete(null);
+        }
         Runnable begin = () -> {
-            expiry.set(core.timeoutMs(), giveUp);
+            expiry.set(core.timeoutMs(), this::limitStart);
             start();
         };
-        core.open(this, begin, registered, Math.max(core.timeoutMs(), ttlMs + PREDECESSOR_SLACK_MS), this::lastFailure);
+        core.open(this, begin, registered);
         return new Registration(this);
+    }
+
+    private void limitStart() {
+        long limitMs = Math.max(core.timeoutMs(), hasPredecessor ? ttlMs + PREDECESSOR_SLACK_MS : 0);
+        expiry.set(limitMs - core.timeoutMs(), () -> {
+            Failure failure = Failure.timedOut(limitMs, lastFailure());
+            if (!registered.completeExceptionally(failure.thrown()) && !standsBy && lastFailure() != null) {
+                warnOnce(lastFailure());
+            }
+        });
+    }
+
+    /** The client itself logs an outage. */
+    private void warnOnce(Failure failure) {
+        if (!failure.isOutage() && !warned) {
+            warned = true;
+            Log.warn("%s is not registered, and the client keeps trying: %s", label, failure.message());
+        }
+    }
+
+    private void compareWithPredecessor() {
+        comparing = true;
+        var request = ResolveRequest.newBuilder()
+                .setService(instance.getService())
+                .setWorst(quorate.internal.v1.Health.MAINTENANCE)
+                .build();
+        core.then(Call.read(core, DiscoveryGrpc.getResolveMethod(), request).start().result, (answer, error) -> {
+            comparing = false;
+            standsBy = error == null && answer.getInstancesList().stream().anyMatch(this::isSameServer);
+            if (standsBy) {
+                registered.complete(null);
+            }
+        });
+    }
+
+    private boolean isSameServer(quorate.internal.v1.Instance other) {
+        return other.getId().equals(instance.getId())
+                && other.getAddress().equals(instance.getAddress())
+                && other.getPort() == instance.getPort();
     }
 
     State state() {
@@ -79,7 +121,7 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
     }
 
     /** Any thread may call this. */
-    void report(quorate.v1.Health health, String note) {
+    void report(quorate.internal.v1.Health health, String note) {
         if (closing.get()) {
             throw ENDED.exception();
         }
@@ -94,6 +136,9 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
                     instance.toBuilder().setHealth(health).setHealthNote(note).build();
             unsent.removeIf(CompletableFuture::isDone);
             unsent.add(done);
+            if (standsBy && state == State.REGISTERING) {
+                done.complete(null);
+            }
             if (isOpen() && sent == null) {
                 sendInstance();
             }
@@ -142,12 +187,13 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
             return;
         }
         if (state == State.REGISTERING) {
-            answer.getWarningsList().forEach(warning -> Loop.LOG.warn("{}: {}", label, warning));
+            answer.getWarningsList().forEach(warning -> Log.warn("%s: %s", label, warning));
         }
         long ageMs = sent.ageMs();
         sent = null;
         leaseId = answer.getLeaseId();
-        expiry.set(ttlMs - Math.min(ttlMs / 10, 1000) - ageMs, () -> lose("no heartbeat was confirmed in time"));
+        expiry.set(ttlMs - Math.min(ttlMs / 10, 1000) - ageMs, () -> lose(lastFailure()));
+        warned = false;
         enter(State.REGISTERED);
         registered.complete(null);
         unanswered.forEach(report -> report.complete(null));
@@ -176,24 +222,29 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
             leaseId = Core.randomId();
         }
         if (state == State.REGISTERING) {
-            if (!isTaken && !hasExpired && endsStream(failure, false)) {
-                registered.completeExceptionally(failure.thrown());
+            if (isTaken && !standsBy && !comparing) {
+                compareWithPredecessor();
+            } else if (!isTaken
+                    && !hasExpired
+                    && endsStream(failure, false)
+                    && !registered.completeExceptionally(failure.thrown())) {
+                warnOnce(failure);
             }
         } else if (isTaken || hasExpired) {
-            lose(failure.message());
+            lose(failure);
         } else if (state == State.REGISTERED) {
             enter(State.INTERRUPTED);
+        } else if (state == State.LOST) {
+            warnOnce(failure);
         }
     }
 
-    private void lose(String why) {
-        if (state != State.LOST) {
-            Loop.LOG.warn(
-                    "{} is lost, and will be registered again: {}",
-                    label,
-                    lastFailure() == null ? why : lastFailure().message());
-            enter(State.LOST);
+    /** An expired lease is the usual end of an outage, and the next attempt heals it. */
+    private void lose(Failure why) {
+        if (why != null && why.reason() != Reason.LEASE_NOT_FOUND) {
+            warnOnce(why);
         }
+        enter(State.LOST);
     }
 
     private void enter(State newState) {
@@ -260,11 +311,9 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
                         .result,
                 (answer, error) -> {
                     if (error != null && Failure.of(error).isTemporary()) {
-                        Loop.LOG.warn(
-                                "{} is not deregistered yet, and ends within {} ms: {}",
-                                label,
-                                ttlMs,
-                                Failure.of(error).message());
+                        Log.debug(
+                                "%s is not deregistered yet, and ends within %s ms: %s",
+                                label, ttlMs, Failure.of(error).message());
                         core.cleanUp(() -> Call.idempotent(core, DiscoveryGrpc.getDeregisterMethod(), request), ttlMs);
                     }
                     ended.complete(null);

@@ -8,7 +8,7 @@ public final class Registration implements AutoCloseable {
 
     /** What the client knows of its instance. */
     public enum State {
-        /** The first attempt is running. */
+        /** The instance is not registered yet, or an equal registration of another program has its id. */
         REGISTERING,
         /** The cluster confirms the heartbeats. */
         REGISTERED,
@@ -43,7 +43,7 @@ public final class Registration implements AutoCloseable {
 
     /**
      * Changes the health of the instance, and waits until the cluster has it. After a timeout, the client still delivers
-     * the report once a member answers.
+     * the report once a member answers. A registration that stands by keeps the report for its own turn.
      *
      * @param note the reason for people, at most 1 024 bytes
      */

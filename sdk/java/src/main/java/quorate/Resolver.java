@@ -3,7 +3,6 @@ package quorate;
 import io.grpc.EquivalentAddressGroup;
 import io.grpc.NameResolver;
 import io.grpc.Status;
-import io.grpc.StatusOr;
 import java.net.InetSocketAddress;
 import java.util.List;
 import java.util.Map;
@@ -97,13 +96,14 @@ final class Resolver extends NameResolver {
         });
     }
 
+    @SuppressWarnings("deprecation") // The application's gRPC may be older than the replacements.
     private void publish(List<EquivalentAddressGroup> addresses) {
         // round_robin refuses an empty list, and would go on calling the last instance. Another policy drops its
         // connections.
         String policy = addresses.isEmpty() ? "pick_first" : "round_robin";
         var config = Map.of("loadBalancingConfig", List.of(Map.of(policy, Map.of())));
-        var unused = listener.onResult2(ResolutionResult.newBuilder()
-                .setAddressesOrError(StatusOr.fromValue(addresses))
+        listener.onResult(ResolutionResult.newBuilder()
+                .setAddresses(addresses)
                 .setServiceConfig(args.getServiceConfigParser().parseServiceConfig(config))
                 .build());
     }

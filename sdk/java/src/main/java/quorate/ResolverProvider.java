@@ -2,12 +2,13 @@ package quorate;
 
 import io.grpc.NameResolver;
 import io.grpc.NameResolverProvider;
+import io.grpc.NameResolverRegistry;
 import java.net.URI;
 import java.net.URLDecoder;
 import java.nio.charset.StandardCharsets;
 
-/** Makes {@code quorate:///orders?tag=v2&zone=east} a gRPC target. */
-final class ResolverProvider extends NameResolverProvider {
+/** Makes {@code quorate:///orders?tag=v2&zone=east} a target of the application's gRPC, which may be absent. */
+final class ResolverProvider extends NameResolverProvider implements Core.Resource {
     private static final String SCHEME = "quorate";
 
     /** Below the 5 of DNS, so that a target without a scheme stays a host name. */
@@ -15,8 +16,25 @@ final class ResolverProvider extends NameResolverProvider {
 
     private final Core core;
 
-    ResolverProvider(Core core) {
+    private ResolverProvider(Core core) {
         this.core = core;
+    }
+
+    /** The result has no type of gRPC, so the JVM verifies the caller without gRPC. */
+    static Object create(Core core) {
+        var provider = new ResolverProvider(core);
+        core.adopt(provider);
+        return provider;
+    }
+
+    @Override
+    public boolean servesHolders() {
+        return true;
+    }
+
+    @Override
+    public void shutDown() {
+        NameResolverRegistry.getDefaultRegistry().deregister(this);
     }
 
     @Override

@@ -5,9 +5,9 @@ import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
-import quorate.v1.KeepAliveRequest;
-import quorate.v1.KeepAliveResponse;
-import quorate.v1.LeaseGrpc;
+import quorate.internal.v1.KeepAliveRequest;
+import quorate.internal.v1.KeepAliveResponse;
+import quorate.internal.v1.LeaseGrpc;
 
 /**
  * Notices that the member of a waiting call is silent. Only the loop uses it.

@@ -2,7 +2,7 @@ package quorate;
 
 import java.util.List;
 import java.util.Objects;
-import quorate.v1.WatchServiceRequest;
+import quorate.internal.v1.WatchServiceRequest;
 
 /** Selects instances of a service. Each method returns a changed copy. */
 public final class ServiceQuery {

@@ -15,8 +15,12 @@ import java.util.regex.Pattern;
  *
  * @param addresses {@code host:port} of each member
  * @param tls null for plain text
+ * @param cacheDir the folder for copies, or null
  */
-record Settings(List<String> addresses, long timeoutMs, Tls tls, Login login) {
+record Settings(List<String> addresses, long timeoutMs, Tls tls, Login login, Path cacheDir, Lifetime lifetime) {
+    /** How a client starts and ends. No variable sets this. */
+    record Lifetime(boolean startOffline, long shutdownWaitMs, boolean closeAtExit) {}
+
     private static final int PORT_DEFAULT = 2379;
     private static final long TIMEOUT_DEFAULT_MS = 5000;
     private static final long TIMEOUT_MAX_MS = 10_000 * 86_400_000L;
@@ -24,7 +28,7 @@ record Settings(List<String> addresses, long timeoutMs, Tls tls, Login login) {
     private static final Map<String, Long> UNIT_MS =
             Map.of("ms", 1L, "s", 1000L, "m", 60_000L, "h", 3_600_000L, "d", 86_400_000L);
 
-    static Settings of(Map<String, String> values) {
+    static Settings of(Map<String, String> values, Lifetime lifetime) {
         if (values.containsKey("AT") && !values.containsKey("ENDPOINTS")) {
             throw Failure.invalid("only the command line reads QUORATE_AT; set QUORATE_ENDPOINTS to that cluster");
         }
@@ -43,7 +47,9 @@ record Settings(List<String> addresses, long timeoutMs, Tls tls, Login login) {
                 given.stream().map(Settings::address).distinct().toList(),
                 values.containsKey("TIMEOUT") ? millis(values.get("TIMEOUT")) : TIMEOUT_DEFAULT_MS,
                 secure ? Tls.of(values) : null,
-                Login.of(values));
+                Login.of(values),
+                path(values, "CACHE_DIR"),
+                lifetime);
     }
 
     /** The file or folder of a setting, or null. No shell expands {@code ~} in a file of variables. */

@@ -77,7 +77,8 @@ public final class TestMember implements AutoCloseable {
 
     /** Returns a builder for a client of this member. It ignores the environment, and gives each call a minute. */
     public ClientBuilder builder() {
-        return Quorate.builder(Map.of("QUORATE_ENDPOINTS", endpoint(), "QUORATE_TIMEOUT", START_SECONDS + "s"));
+        return Quorate.builder(Map.of("QUORATE_ENDPOINTS", endpoint(), "QUORATE_TIMEOUT", START_SECONDS + "s"))
+                .closeAtExit(false);
     }
 
     /** Connects a client of {@link #builder}. Close it before the member. */

@@ -1,12 +1,6 @@
 package quorate;
 
-import io.grpc.Grpc;
-import io.grpc.ManagedChannelBuilder;
-import io.grpc.TlsChannelCredentials;
-import java.io.ByteArrayInputStream;
 import java.io.IOException;
-import java.io.InputStream;
-import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.security.cert.CertificateException;
@@ -15,6 +9,9 @@ import java.util.Locale;
 import java.util.Map;
 import java.util.stream.Stream;
 import javax.net.ssl.SSLException;
+import quorate.internal.grpc.Grpc;
+import quorate.internal.grpc.ManagedChannelBuilder;
+import quorate.internal.grpc.TlsChannelCredentials;
 
 /** The TLS settings. Each new connection reads the files again. Any field may be null. */
 record Tls(Path ca, Path certificate, Path key, String serverName) {
@@ -54,33 +51,12 @@ record Tls(Path ca, Path certificate, Path key, String serverName) {
     private TlsChannelCredentials.Builder credentials() throws IOException {
         var credentials = TlsChannelCredentials.newBuilder();
         if (ca != null) {
-            credentials.trustManager(pem(ca, "CERTIFICATE", "QUORATE_CA must name a PEM file"));
+            credentials.trustManager(Pem.trust(ca));
         }
         if (certificate != null) {
-            credentials.keyManager(
-                    pem(certificate, "CERTIFICATE", "QUORATE_CERT must name a PEM file"),
-                    pem(
-                            key,
-                            "PRIVATE KEY",
-                            "set QUORATE_KEY, or convert the key with `openssl pkcs8 -topk8 -nocrypt`"));
+            credentials.keyManager(Pem.identity(certificate, key));
         }
         return credentials;
-    }
-
-    private static InputStream pem(Path file, String label, String advice) throws IOException {
-        byte[] bytes;
-        try {
-            bytes = Files.readAllBytes(file);
-        } catch (IOException unreadable) {
-            throw new IOException("cannot read the TLS file " + file + " (" + unreadable + ")", unreadable);
-        }
-        String text = new String(bytes, StandardCharsets.ISO_8859_1);
-        if (!text.contains("-----BEGIN " + label + "-----")) {
-            throw new IOException(file + " has no \"BEGIN " + label + "\"; " + advice);
-        }
-        // The JDK's parser fails at a byte order mark.
-        int start = text.indexOf("-----BEGIN ");
-        return new ByteArrayInputStream(bytes, start, bytes.length - start);
     }
 
     /** Says how to correct a failed handshake. Null if the failure may pass by itself. */

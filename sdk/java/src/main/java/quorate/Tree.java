@@ -1,11 +1,18 @@
 package quorate;
 
-import com.google.protobuf.ByteString;
 import java.util.Collection;
 import java.util.Collections;
+import java.util.List;
 import java.util.NavigableMap;
 import java.util.NoSuchElementException;
+import java.util.Objects;
 import java.util.Optional;
+import java.util.TreeMap;
+import java.util.TreeSet;
+import quorate.internal.google.protobuf.ByteString;
+import quorate.internal.v1.Event;
+import quorate.internal.v1.Header;
+import quorate.internal.v1.WatchResponse;
 
 /** The keys of a {@link Cache} at one revision. It is immutable, and never shows a part of a transaction. */
 public final class Tree {
@@ -17,6 +24,34 @@ public final class Tree {
         this.keys = keys;
         this.revision = revision;
         this.generation = generation;
+    }
+
+    static Tree of(WatchResponse copy) {
+        var keys = new TreeMap<ByteString, KeyValue>(ByteString.unsignedLexicographicalComparator());
+        copy.getEventsList().forEach(event -> keys.put(event.getKv().getKey(), new KeyValue(event.getKv())));
+        return new Tree(keys, copy.getHeader().getRevision(), 0);
+    }
+
+    WatchResponse toCopy(long clusterId) {
+        var copy = WatchResponse.newBuilder()
+                .setHeader(Header.newBuilder().setClusterId(clusterId).setRevision(revision));
+        keys.values().forEach(kv -> copy.addEvents(Event.newBuilder().setKv(kv.wire)));
+        return copy.build();
+    }
+
+    /** The keys that only one tree has, or whose values differ, in byte order. */
+    List<String> differences(Tree other) {
+        var names = new TreeSet<>(keys.navigableKeySet());
+        names.addAll(other.keys.keySet());
+        return names.stream()
+                .filter(name -> !Objects.equals(valueOf(name), other.valueOf(name)))
+                .map(ByteString::toStringUtf8)
+                .toList();
+    }
+
+    private ByteString valueOf(ByteString key) {
+        KeyValue kv = keys.get(key);
+        return kv == null ? null : kv.wire.getValue();
     }
 
     /** Returns the revision of the store that this tree shows. */

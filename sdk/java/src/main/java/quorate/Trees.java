@@ -1,12 +1,12 @@
 package quorate;
 
-import com.google.protobuf.ByteString;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.NavigableMap;
 import java.util.TreeMap;
-import quorate.v1.Event;
+import quorate.internal.google.protobuf.ByteString;
+import quorate.internal.v1.Event;
 
 /**
  * Turns the changes of a cache into immutable trees. A new tree copies all keys, so its first reader builds it. The loop

@@ -4,10 +4,10 @@ import java.util.Arrays;
 import java.util.List;
 import java.util.Objects;
 import java.util.Optional;
-import quorate.v1.TxnOp;
-import quorate.v1.TxnOpResponse;
-import quorate.v1.TxnRequest;
-import quorate.v1.TxnResponse;
+import quorate.internal.v1.TxnOp;
+import quorate.internal.v1.TxnOpResponse;
+import quorate.internal.v1.TxnRequest;
+import quorate.internal.v1.TxnResponse;
 
 /**
  * A transaction: conditions, and two lists of operations. All its changes have one revision. Each method returns a

@@ -123,7 +123,7 @@ public final class Watch<T> implements Iterable<T>, AutoCloseable {
                 forEach(action);
                 done.complete(null);
             } catch (RuntimeException | Error error) {
-                Loop.LOG.warn("the reader of a watch has stopped: {}", error.toString());
+                Log.warn("the reader of a watch has stopped: %s", error.toString());
                 done.completeExceptionally(error);
             }
         });
@@ -144,7 +144,7 @@ public final class Watch<T> implements Iterable<T>, AutoCloseable {
     }
 
     Watch<T> open(Runnable start, Supplier<Failure> lastFailure) {
-        core.open(resource, start, started, core.timeoutMs(), lastFailure);
+        core.load(resource, start, started, lastFailure, null);
         return this;
     }
 

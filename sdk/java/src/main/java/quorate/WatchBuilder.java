@@ -1,8 +1,8 @@
 package quorate;
 
 import java.util.List;
-import quorate.v1.Event;
-import quorate.v1.WatchCreate;
+import quorate.internal.v1.Event;
+import quorate.internal.v1.WatchCreate;
 
 /** The options of a watch. By default it follows one key from now on. Each option returns a changed copy. */
 public final class WatchBuilder {

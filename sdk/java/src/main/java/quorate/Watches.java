@@ -7,15 +7,15 @@ import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import quorate.QuorateException.Kind;
-import quorate.v1.Event;
-import quorate.v1.Header;
-import quorate.v1.WatchCancel;
-import quorate.v1.WatchCreate;
-import quorate.v1.WatchEnd;
-import quorate.v1.WatchGrpc;
-import quorate.v1.WatchProgress;
-import quorate.v1.WatchRequest;
-import quorate.v1.WatchResponse;
+import quorate.internal.v1.Event;
+import quorate.internal.v1.Header;
+import quorate.internal.v1.WatchCancel;
+import quorate.internal.v1.WatchCreate;
+import quorate.internal.v1.WatchEnd;
+import quorate.internal.v1.WatchGrpc;
+import quorate.internal.v1.WatchProgress;
+import quorate.internal.v1.WatchRequest;
+import quorate.internal.v1.WatchResponse;
 
 /**
  * Runs the watches, caches and guards of a client on shared streams. Only the loop uses it.
@@ -47,6 +47,9 @@ final class Watches {
             return false;
         }
 
+        /** The stream has broken, and the watch will resume. */
+        default void interrupted(Failure failure) {}
+
         void ended(Failure failure);
     }
 
@@ -66,6 +69,7 @@ final class Watches {
             stream = new Stream(core);
             streams.add(stream);
         }
+        stream.useNewestToken();
         var entry = new Entry(stream, create, sink);
         stream.entries.add(entry);
         entry.create();
@@ -117,6 +121,15 @@ final class Watches {
                         .setProgress(WatchProgress.getDefaultInstance())
                         .build());
             }
+        }
+
+        long clusterId() {
+            return clusterId;
+        }
+
+        /** False while the whole state is still to come. */
+        boolean hasPosition() {
+            return nextRevision > 0 && snapshot == null;
         }
 
         Failure lastFailure() {
@@ -269,6 +282,8 @@ final class Watches {
                 entry.withdraw();
                 if (endsStream(failure, entry.started)) {
                     entry.end(failure);
+                } else {
+                    entry.sink.interrupted(failure);
                 }
             }
             if (entries.isEmpty()) {

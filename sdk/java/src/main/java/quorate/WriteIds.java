@@ -25,12 +25,12 @@ final class WriteIds {
     }
 
     /** The id in the form for the next attempt. */
-    synchronized quorate.v1.WriteId wire(WriteId id) {
+    synchronized quorate.internal.v1.WriteId wire(WriteId id) {
         while (!unacknowledged.isEmpty()
                 && unacknowledged.firstEntry().getValue().refersTo(null)) {
             unacknowledged.pollFirstEntry();
         }
-        return quorate.v1.WriteId.newBuilder()
+        return quorate.internal.v1.WriteId.newBuilder()
                 .setClientId(client)
                 .setSequence(id.sequence)
                 .setLowestUnacknowledged(unacknowledged.isEmpty() ? id.sequence : unacknowledged.firstKey())

@@ -1,11 +1,11 @@
 package quorate;
 
 import java.util.concurrent.CompletableFuture;
-import quorate.v1.DeleteResponse;
-import quorate.v1.Fence;
-import quorate.v1.KvGrpc;
-import quorate.v1.PutResponse;
-import quorate.v1.TxnResponse;
+import quorate.internal.v1.DeleteResponse;
+import quorate.internal.v1.Fence;
+import quorate.internal.v1.KvGrpc;
+import quorate.internal.v1.PutResponse;
+import quorate.internal.v1.TxnResponse;
 
 /**
  * The writes of a client or of a guard. The cluster applies each call at most once, however often the library sends it.
@@ -108,6 +108,11 @@ public abstract sealed class Writes permits Quorate, Guard {
                 txn.repeats);
     }
 
+    /** Why a fenced write must not be sent, or null. */
+    Failure fenceLoss() {
+        return hold.loss();
+    }
+
     private Fence fence() {
         return Fence.newBuilder()
                 .setKey(hold.key.name())
@@ -123,7 +128,7 @@ public abstract sealed class Writes permits Quorate, Guard {
                     hold.lose("the cluster has refused a fenced write");
                 }
             });
-            Failure loss = hold.loss();
+            Failure loss = fenceLoss();
             // Only the cluster knows whether a repeated write was applied before the loss.
             if (loss != null && repeats == null) {
                 call.abort(loss);

@@ -100,9 +100,11 @@ class CallTest {
 
     @Test
     void withoutAWriteIdARefusalLeavesEarlierAttemptsUnknown() {
-        Executable proclaim =
-                () -> Call.idempotent(q.core, ElectionGrpc.getProclaimMethod(), ProclaimRequest.getDefaultInstance())
-                        .await();
+        Executable proclaim = () -> Call.idempotent(
+                        q.core,
+                        quorate.internal.v1.ElectionGrpc.getProclaimMethod(),
+                        quorate.internal.v1.ProclaimRequest.getDefaultInstance())
+                .await();
         assertEquals(
                 Happened.UNKNOWN,
                 refusedAfterALostAnswer(ErrorDetail.Kind.LOCK_LOST, proclaim).happened());

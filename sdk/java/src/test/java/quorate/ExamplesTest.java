@@ -44,19 +44,20 @@ class ExamplesTest extends WithMember {
         assertEquals("2", q.get("/counter").orElseThrow().text());
     }
 
-    @Test
-    void liveConfig() throws IOException, InterruptedException {
-        Process process = start("LiveConfig");
-        assertEquals("the pool has size 10", process.inputReader().readLine());
-        q.put("/config/pool", "30");
-        assertEquals("the pool has size 30", process.inputReader().readLine());
-        q.put("/config/pool", "stop");
-        assertEquals("", finish(process));
+    /** Exits without closing anything. */
+    static final class Careless {
+        public static void main(String[] arguments) {
+            Quorate q = Quorate.builder().shutdownWait(LONG).connect();
+            q.register(Instance.of("careless", "a", "127.0.0.1", 8080), LONG);
+            q.lock("/careless").ttl(LONG).acquire();
+            System.exit(0);
+        }
     }
 
     @Test
-    void greeter() throws IOException, InterruptedException {
-        assertEquals("hello", finish(start("Greeter")));
-        assertEquals(List.of(), q.range("/services/greeter/"));
+    void anExitDeregistersAndReleases() throws IOException, InterruptedException {
+        assertEquals("", finish(start(Careless.class.getName())));
+        assertEquals(List.of(), q.range("/services/careless/"));
+        assertEquals(List.of(), q.range("/careless/"));
     }
 }

@@ -10,6 +10,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CompletableFuture;
@@ -20,6 +21,23 @@ import org.junit.jupiter.api.function.Executable;
 import quorate.QuorateException.Happened;
 
 class KeysTest extends WithMember {
+    @Test
+    void theTypeOfAFieldDecidesHowItIsRead() {
+        q.put("/typed", "\uFEFF{}");
+        q.put("/typed/db/on", " True\n");
+        q.put("/typed/share", "0.5 ");
+        Fields fields = q.config("/typed", all -> all).get();
+        assertEquals(Map.of("", "{}", "db/on", " True\n", "share", "0.5 "), fields.asMap());
+        assertEquals("{}", fields.text(""));
+        assertTrue(fields.flag("db/on", false));
+        assertEquals(0.5, fields.decimal("share"));
+        assertEquals(7, fields.integer("missing", 7));
+        assertThrows(IllegalArgumentException.class, () -> fields.flag("share", false));
+        var error =
+                assertThrows(QuorateException.class, () -> q.config("/typed", all -> Long.valueOf(all.text("db/on"))));
+        assertFalse(error.getMessage().contains("True"), error.getMessage());
+    }
+
     @Test
     void futuresCompleteOnCallbackThreadsThatMayBlock() {
         String text = q.putAsync(Put.of("/async", "1"))

@@ -6,11 +6,13 @@ import static org.junit.jupiter.api.Assertions.assertInstanceOf;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import java.io.IOException;
 import java.time.Duration;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
+import java.util.concurrent.CountDownLatch;
 import org.junit.jupiter.api.Test;
 import quorate.QuorateException.Happened;
 
@@ -30,6 +32,98 @@ class LockTest extends WithMember {
         assertThrows(CompletionException.class, guard.lost()::join);
         assertThrows(LockLostException.class, () -> guard.put("/threads", ""));
         assertTrue(lock.tryAcquire().orElseThrow().token() > guard.token());
+    }
+
+    @Test
+    void aNestedLockFailsUnlessItIsReentrant() {
+        LockBuilder lock = q.lock("nested").ttl(LONG);
+        var error = assertThrows(QuorateException.class, () -> lock.call(outer -> lock.acquire()));
+        assertEquals(Optional.of(Reason.LOCK_CONFLICT), error.reason());
+        LockBuilder reentrant = lock.reentrant();
+        try (Guard outer = reentrant.acquire()) {
+            assertEquals(outer.token(), reentrant.call(Guard::token));
+            assertEquals(
+                    Optional.empty(),
+                    CompletableFuture.supplyAsync(reentrant::tryAcquire, task -> new Thread(task).start())
+                            .join());
+            outer.check();
+        }
+    }
+
+    @Test
+    void aThreadMayWaitForAGuardThatItHasPassedOn() {
+        LockBuilder lock = q.lock("/passed").ttl(LONG);
+        Guard first = lock.acquire();
+        try (Watch<Changes> queue = q.watch("/passed").subtree().open()) {
+            var unused = queue.forEachAsync(waiter -> first.close());
+            assertTrue(lock.call(Guard::token) > first.token());
+        }
+    }
+
+    @Test
+    void waitersOfOneOwnerShareTheGrant() {
+        LockBuilder lock = q.lock("owned").ttl(LONG);
+        Guard rival = lock.acquire();
+        var first = lock.reentrant("owner").acquireAsync();
+        var second = lock.reentrant("owner").acquireAsync();
+        rival.close();
+        assertEquals(first.join().token(), second.join().token());
+        first.join().close();
+        second.join().close();
+        lock.acquire().close();
+    }
+
+    @Test
+    void theInterruptOfALossEndsWithTheWork() {
+        assertThrows(
+                LockLostException.class,
+                () -> q.lock("signalled").ttl(LONG).call(guard -> {
+                    q.deleteAsync(Delete.key(guard.key())).join();
+                    guard.lost().join();
+                    assertTrue(Thread.currentThread().isInterrupted());
+                    return null;
+                }));
+        assertFalse(Thread.interrupted());
+    }
+
+    @Test
+    void closingWaitsForAnotherThreadButNotForItself() throws InterruptedException {
+        Quorate client = member.builder().shutdownWait(LONG).connect();
+        var closer = new Thread(() -> {
+            client.lock("/closed/own").ttl(LONG).lockDelay(LONG).acquire();
+            client.close();
+        });
+        try (Guard guard = client.lock("/closed/other").ttl(LONG).acquire()) {
+            closer.start();
+            guard.lost().join();
+            assertThrows(LockLostException.class, guard::check);
+            guard.put("/last-words", "");
+        }
+        closer.join();
+        assertEquals(List.of(), q.range("/closed/"));
+    }
+
+    @Test
+    void workThatWasToldToStopWritesNoRecord() {
+        JobBuilder job = q.job("/stopped").ttl(LONG).recordAfter();
+        assertThrows(LockLostException.class, () -> job.once(1, (guard, slot) -> guard.hold.signal("stop")));
+        assertTrue(job.once(1, (guard, slot) -> {}));
+    }
+
+    @Test
+    void aScheduleOutlivesAFailedWorkAndItsCloseInterrupts() throws InterruptedException {
+        var runs = new CountDownLatch(2);
+        Job<Void> job = q.job("/scheduled").ttl(LONG).every(Duration.ofMillis(500), (guard, slot) -> {
+            runs.countDown();
+            if (runs.getCount() > 0) {
+                throw new IOException("the first run fails on purpose");
+            }
+            new CountDownLatch(1).await();
+        });
+        runs.await();
+        job.close();
+        job.result().join();
+        q.lock("/scheduled").acquire().close();
     }
 
     @Test

@@ -47,7 +47,7 @@ class TestMemberTest {
                         () -> Core.join(core.endpoints.pick().prepare(false)));
                 assertTrue(error.getMessage().contains("does not use TLS"), error.getMessage());
             } finally {
-                core.close();
+                core.shutdown.run();
             }
         }
     }

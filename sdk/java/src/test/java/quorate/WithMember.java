@@ -28,7 +28,7 @@ abstract class WithMember {
 
     @BeforeEach
     void connect() {
-        q = member.connect();
+        q = member.builder().shutdownWait(Duration.ZERO).connect();
     }
 
     @AfterEach
