@@ -41,11 +41,12 @@ for source in "the archive" "a git URL"; do
   cd "$(mktemp -d "$work/app.XXXXXX")"
   go mod init app.invalid/app 2>/dev/null
   awk '/^```$/ && inside { exit } inside { print } /^```go$/ { inside = 1 }' "$readme" >main.go
-  cp -R "$2" own
-  echo 'package main; import _ "app.invalid/app/own"' >own.go
   install=$(grep "^| $source" "$readme" | awk -F '`' '{ print $(NF - 1) }')
   bash -euc "$install"
   go mod tidy
+  # The stubs come after tidy, which would otherwise take the newest protobuf instead of the pinned one.
+  cp -R "$2" own
+  echo 'package main; import _ "app.invalid/app/own"' >own.go
   output=$(QUORATE_ENDPOINTS=$endpoint QUORATE_TIMEOUT=60s go run .)
   if [[ $output != $'orders is at 10.0.0.7:8080\nbacking up with token '[1-9]* ]]; then
     echo "from $source, the README's program has printed: $output" && exit 1
