@@ -1,14 +1,23 @@
 //! The list of all cases, and of the planted faults that they must find.
 
 mod access;
+mod by_name;
+mod configuration;
+mod copies;
 mod counter;
 mod discovery;
 mod endpoints;
 mod history;
+mod holds;
+mod jobs;
+mod key_forms;
 mod keys;
 mod leases;
 mod locks;
 mod loss;
+mod outages;
+mod shutdown;
+mod test_server;
 mod watches;
 mod writes;
 
@@ -33,19 +42,29 @@ macro_rules! case {
 /// Long cases come first, so that the run does not end with one of them alone.
 pub static CASES: &[Case] = &[
     case!("moving-instance", "17, 18", discovery::moving_instance),
+    case!("outage", "21, 22", outages::outage),
+    case!("thin-link", "5, 16", endpoints::thin_link),
+    case!("copies", "21, 23", copies::copies),
     case!("renewal", "1, 7, 8", leases::renewal),
     case!("lost-before-grant", "8, 13", loss::lost_before_grant),
     case!("unknown-outcome", "2, 3", writes::unknown_outcome),
     case!(HEAVY, "7", leases::many_locks),
     case!("long-wait", "10", locks::long_wait),
+    case!("refusals", "16, 17, 19, 21, 22", outages::refusals),
+    case!("shutdown", "26", shutdown::shutdown),
     case!("failover", "4, 5", endpoints::failover),
     case!("wrong-settings", "3, 4", endpoints::wrong_settings),
     case!("paused-holder", "8, 12", loss::paused_holder),
-    case!("old-member", "21", endpoints::old_member),
+    case!("old-member", "12", endpoints::old_member),
     case!("certificates", "6", access::certificates),
+    case!("configuration", "21, 23", configuration::configuration),
+    case!("key-forms", "6", key_forms::key_forms),
+    case!("jobs", "22", jobs::jobs),
     case!("restore", "15, 16, 17, 19", history::restore),
-    case!("live-set", "19, 20", discovery::live_set),
+    case!("live-set", "19, 20, 21, 24", discovery::live_set),
     case!("queue-position", "5, 9", locks::queue_position),
+    case!("http", "24", by_name::http),
+    case!("reentrant", "13, 25", holds::reentrant),
     case!("successor", "17, 18", discovery::successor),
     case!("write-once", "1, 2", writes::write_once),
     case!("keys", "3, 4", keys::keys),
@@ -54,10 +73,11 @@ pub static CASES: &[Case] = &[
     case!("compaction", "11, 15, 16", history::compaction),
     case!("password", "6, 15", access::password),
     case!("token", "6", access::token),
+    case!("test-server", "none", test_server::test_server),
     case!("lock-modes", "9, 13", locks::modes),
     case!("fence", "11, 12, 13", loss::fence),
     case!("election", "9, 11, 12, 13", locks::election),
-    case!("close", "9, 13, 18", leases::close),
+    case!("close", "9, 13, 18, 26", leases::close),
 ];
 
 /// This case keeps a core busy. Several of its runs at once would starve each other.

@@ -19,7 +19,7 @@ use tokio::process::Child;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 
-use crate::check::{Outcome, PATIENCE, ensure, same, shorten};
+use crate::check::{Outcome, PATIENCE, ensure, eventually, has, same, shorten};
 
 /// A report shows this many of the last lines of the protocol, and as many of stderr.
 const LINES_KEPT: usize = 30;
@@ -99,6 +99,8 @@ pub struct Adapter {
     requests: Option<mpsc::UnboundedSender<String>>,
     last_id: Cell<u64>,
     inbox: watch::Sender<Inbox>,
+    /// The lines of stderr.
+    warnings: Arc<Mutex<Vec<String>>>,
     transcript: Arc<Transcript>,
 }
 
@@ -121,8 +123,12 @@ impl Adapter {
                 && stdin.write_all(line.as_bytes()).await.is_ok()
             {}
         });
-        let (log, name) = (transcript.clone(), program.name.clone());
-        tokio::spawn(each_line(stderr, move |line| log.push(&log.stderr, &name, line)));
+        let warnings = Arc::new(Mutex::new(Vec::new()));
+        let (log, name, lines) = (transcript.clone(), program.name.clone(), warnings.clone());
+        tokio::spawn(each_line(stderr, move |line| {
+            log.push(&log.stderr, &name, line);
+            lines.lock().push(line.to_owned());
+        }));
         let inbox = watch::Sender::new(Inbox::default());
         let (log, source, received) = (transcript.clone(), format!("{} <", program.name), inbox.clone());
         tokio::spawn(async move {
@@ -134,7 +140,7 @@ impl Adapter {
             received.send_modify(|inbox| _ = inbox.end.get_or_insert_with(|| "the adapter has ended".to_owned()));
         });
         let (name, transcript) = (program.name.clone(), transcript.clone());
-        Ok(Self { name, child, group, requests: Some(requests), last_id: Cell::new(0), inbox, transcript })
+        Ok(Self { name, child, group, requests: Some(requests), last_id: Cell::new(0), inbox, warnings, transcript })
     }
 
     /// Sends a request, and returns its id.
@@ -191,6 +197,12 @@ impl Adapter {
         Ok(answer["error"].take())
     }
 
+    /// Repeats a call until its answer has the fields of `expected`.
+    pub async fn until(&self, op: &str, fields: Value, expected: Value) -> Outcome {
+        let what = format!("`{op}` answers {}", shorten(&expected.to_string()));
+        eventually(&what, async || Ok(has(&self.ask(op, fields.clone()).await?, &expected))).await
+    }
+
     /// Makes a call that must return a handle.
     pub async fn open(&self, op: &str, fields: Value) -> Outcome<u64> {
         handle(&self.call(op, fields).await?)
@@ -198,6 +210,27 @@ impl Adapter {
 
     pub async fn close(&self, handle: u64) -> Outcome {
         self.call("close", json!({"handle": handle})).await.map(drop)
+    }
+
+    pub async fn disconnect(&self) -> Outcome {
+        self.call("disconnect", json!({})).await.map(drop)
+    }
+
+    /// The lines of stderr that contain this text.
+    pub fn logged(&self, text: &str) -> Vec<String> {
+        self.warnings.lock().iter().filter(|line| line.contains(text)).cloned().collect()
+    }
+
+    /// Waits for a line of stderr with this text, which must be the only one.
+    pub async fn logs_once(&self, text: &str) -> Outcome<String> {
+        eventually(&format!("a line with {text:?} on stderr"), async || Ok(!self.logged(text).is_empty())).await?;
+        let lines = self.logged(text);
+        ensure!(lines.len() == 1, "expected one line with {text:?} on stderr, but got {lines:?}");
+        Ok(lines.concat())
+    }
+
+    pub fn forget_log(&self) {
+        self.warnings.lock().clear();
     }
 
     /// The next event of a handle must have the fields of `expected`.
@@ -213,7 +246,7 @@ impl Adapter {
     pub async fn later_event(&self, handle: u64, expected: Value) -> Outcome<Value> {
         let found = |inbox: &mut Inbox| {
             let events = inbox.events.get_mut(&handle)?;
-            std::iter::from_fn(|| events.pop_front()).find(|event| crate::check::has(event, &expected))
+            std::iter::from_fn(|| events.pop_front()).find(|event| has(event, &expected))
         };
         self.take(&format!("the event {expected} of handle {handle}"), found).await
     }

@@ -4,6 +4,7 @@
 //! - All cases run on the main thread, which holds the harness's turn for the shared cluster.
 //! - A run that is interrupted by a signal leaves no process behind.
 
+mod backend;
 mod cases;
 mod check;
 mod driver;

@@ -1,8 +1,8 @@
 //! What a case works with: its adapters, its proxy, its names, and a client of the runner that bypasses the proxy.
 //!
 //! Invariants:
-//! - In the shared cluster, a case uses only names from [`Scene::key`] and the service [`Scene::service`]. It neither
-//!   compacts nor stops a member there.
+//! - In the shared cluster, a case uses only names from [`Scene::key`] and services that begin with
+//!   [`Scene::service`]. It neither compacts nor stops a member there.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

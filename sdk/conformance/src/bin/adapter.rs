@@ -1,11 +1,13 @@
 //! The adapter of the Rust library: maps JSON lines to its public API. `sdk/conformance/README.md` has the protocol.
 //!
 //! Invariants:
-//! - Each request runs in a task of its own. Only `disconnect` runs alone, because it counts the tasks.
+//! - Each request runs in a task of its own. Only `disconnect` runs in the main task, because it counts the tasks.
 //! - The answer with a handle is printed before the task of its events starts.
 
 #[path = "adapter/handles.rs"]
 mod handles;
+#[path = "adapter/jobs.rs"]
+mod jobs;
 #[path = "adapter/json.rs"]
 mod json;
 #[path = "adapter/ops.rs"]
@@ -18,6 +20,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt as _;
+use futures::future::LocalBoxFuture;
+use futures::stream::FuturesUnordered;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::sync::oneshot;
@@ -32,19 +37,22 @@ const TASKS_END_WITHIN: Duration = Duration::from_secs(10);
 
 #[tokio::main(worker_threads = 2)]
 async fn main() -> io::Result<()> {
+    tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_ansi(false).with_writer(io::stderr).init();
     let adapter = Arc::new(Adapter::default());
     let mut calls = JoinSet::new();
     let mut cancels: HashMap<u64, oneshot::Sender<()>> = HashMap::new();
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
-    while let Some(line) = lines.next_line().await? {
+    let mut disconnects = FuturesUnordered::<LocalBoxFuture<'_, ()>>::new();
+    loop {
+        let line = tokio::select! {
+            line = lines.next_line() => line?,
+            Some(()) = disconnects.next() => continue,
+        };
+        let Some(line) = line else { break };
         while calls.try_join_next().is_some() {}
         cancels.retain(|_, cancel| !cancel.is_closed());
         match serde_json::from_str(&line) {
-            Ok(Request { id, op: Op::Disconnect }) => {
-                calls.shutdown().await;
-                adapter.disconnect().await;
-                answer(id, json!({"leftovers": leftovers().await}));
-            }
+            Ok(Request { id, op: Op::Disconnect }) => disconnects.push(Box::pin(disconnect(&adapter, id))),
             Ok(Request { id, op: Op::Cancel { call } }) => {
                 // Dropping the sender ends the call.
                 cancels.remove(&call);
@@ -62,8 +70,16 @@ async fn main() -> io::Result<()> {
         }
     }
     calls.shutdown().await;
+    adapter.handles.finish_works();
+    while disconnects.next().await.is_some() {}
     adapter.disconnect().await;
     Ok(())
+}
+
+async fn disconnect(adapter: &Adapter, id: u64) {
+    adapter.disconnect().await;
+    let leftovers = if adapter.handles.forget() { vec!["a work"] } else { leftovers().await };
+    answer(id, json!({"leftovers": leftovers}));
 }
 
 async fn call(adapter: Arc<Adapter>, id: u64, op: Op, cancelled: oneshot::Receiver<()>) {

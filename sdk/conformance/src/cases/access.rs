@@ -13,12 +13,12 @@ use crate::scene::{LONG_CALL_MS, LONG_TTL_MS, Scene, connect, first_error};
 
 const ROOT_PASSWORD: &str = "the password of root";
 
-fn right_of(user: &str) -> Grant {
+pub fn right_of(user: &str) -> Grant {
     Grant::keys(Access::ReadWrite, KeySet::subtree(format!("/{user}")))
 }
 
 /// Starts a member with access control. Alice and Bob each have a role with their name, and may use only their subtree.
-async fn secured_member(scene: &mut Scene, flags: &[&str]) -> Outcome<Cluster> {
+pub async fn secured_member(scene: &mut Scene, flags: &[&str]) -> Outcome<Cluster> {
     let cluster = scene.own_members(1, flags).await?;
     let auth = scene.store.auth();
     auth.user_add("root", ROOT_PASSWORD).await?;
@@ -36,7 +36,7 @@ async fn secured_member(scene: &mut Scene, flags: &[&str]) -> Outcome<Cluster> {
 }
 
 /// Replaces a file in one step, and returns its path.
-fn write(folder: &Path, name: &str, content: &str) -> Outcome<String> {
+pub fn write(folder: &Path, name: &str, content: &str) -> Outcome<String> {
     let (new, path) = (folder.join("new"), folder.join(name));
     std::fs::write(&new, content)?;
     std::fs::rename(new, &path)?;

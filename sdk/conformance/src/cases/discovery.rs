@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
+use prost::Message as _;
 use quorate::{Health, Instance, Op, Txn};
+use quorate_proto::v1::ServicesRequest;
 use quorate_proto::v1::error_detail::Kind;
 use serde_json::{Value, json};
 
-use crate::check::{Outcome, ensure, eventually, has, same};
+use super::outages::until_state;
+use crate::check::{Outcome, ensure, eventually, same};
 use crate::driver::Adapter;
 use crate::proxy::{ALL_PORTS, Verdict, refusal};
 use crate::scene::{LONG_TTL_MS, SHORT_TTL_MS, Scene};
@@ -29,9 +32,7 @@ fn document(mut fields: Value) -> String {
 }
 
 pub async fn until_instances(adapter: &Adapter, service: u64, ids: &[&str], following: bool) -> Outcome {
-    let expected = json!({"ids": ids, "following": following});
-    let is_reached = async || Ok(has(&adapter.call("instances", json!({"handle": service})).await?, &expected));
-    eventually(&format!("the instances {expected}"), is_reached).await
+    adapter.until("instances", json!({"handle": service}), json!({"ids": ids, "following": following})).await
 }
 
 async fn registered(scene: &Scene) -> Outcome<Instance> {
@@ -120,6 +121,9 @@ pub async fn successor(scene: &mut Scene) -> Outcome {
     refuse_streams();
     adapter.close(registration).await?;
     ensure!(scene.get(&key).await?.is_none(), "expected `close` to deregister the instance without its stream");
+
+    proxy.heal();
+    standby(scene, &adapter).await?;
     adapter.finish().await
 }
 
@@ -150,19 +154,22 @@ pub async fn live_set(scene: &mut Scene) -> Outcome {
 
     scene.proxy.take_down(&ALL_PORTS).await?;
     until_instances(&adapter, all, &["heavy", "light"], false).await?;
+    until_state(&adapter, "interrupted").await?;
     adapter.call("pick", json!({"handle": all, "count": 1})).await?;
     scene.store.delete(scene.instance_key("heavy")).await?;
     put_instance(scene, "sick", json!({"tags": ["v2"]})).await?;
     scene.proxy.heal();
     until_instances(&adapter, all, &["light", "sick"], true).await?;
+    until_state(&adapter, "connected").await?;
     put_instance(scene, "light", json!({})).await?;
     until_instances(&adapter, tagged, &["sick"], true).await?;
 
     protection(scene, &adapter, all).await?;
+    service_names(scene, &adapter).await?;
     adapter.finish().await
 }
 
-/// Most instances expire at once. They stay in the set until others replace them.
+/// Most instances expire at once. They stay in the set until others replace them, but `pick` prefers a live one.
 async fn protection(scene: &Scene, adapter: &Adapter, service: u64) -> Outcome {
     let lease = scene.store.lease(Duration::from_secs(2)).grant_unattended().await?.id;
     let put = |txn: Txn, id: &&str| {
@@ -173,10 +180,48 @@ async fn protection(scene: &Scene, adapter: &Adapter, service: u64) -> Outcome {
     // When the library shows this later change, it has also seen the expiry.
     scene.store.delete(scene.instance_key("sick")).await?;
     until_instances(adapter, service, &["light", "x1", "x2", "x3"], true).await?;
+    adapter.gives("pick", json!({"handle": service, "count": 20}), json!({"ids": vec!["light"; 20]})).await?;
     for id in ["y1", "y2", "y3"] {
         put_instance(scene, id, json!({})).await?;
     }
     until_instances(adapter, service, &["light", "y1", "y2", "y3"], true).await?;
     let resolved = scene.store.service(&scene.service).resolve().await?;
     same("the protection of the service", &resolved.protected.into(), &false.into())
+}
+
+/// Workers of one server register the same instance.
+async fn standby(scene: &Scene, adapter: &Adapter) -> Outcome {
+    let (key, equal) = (scene.instance_key("w"), Instance::new(&scene.service, "w").address("127.0.0.1").port(8080));
+    let worker = scene.store.register(equal).ttl(Duration::from_mins(1)).await?;
+    let lease = scene.lease_of(&key).await?;
+    let leaving = adapter.open("register", instance(scene, "w", LONG_TTL_MS)).await?;
+    let staying = adapter.open("register", instance(scene, "w", LONG_TTL_MS)).await?;
+    adapter.close(leaving).await?;
+    ensure!(scene.lease_of(&key).await? == lease, "expected a standby to leave the instance to its owner");
+    for event in adapter.events(staying) {
+        same("the state of a standby", &event, &json!({"state": "registering"}))?;
+    }
+    worker.deregister().await?;
+    adapter.later_event(staying, json!({"state": "registered"})).await?;
+    ensure!(scene.lease_of(&key).await? != lease, "expected the standby to take over with a lease of its own");
+    adapter.close(staying).await
+}
+
+/// The proxy makes the pages small.
+async fn service_names(scene: &Scene, adapter: &Adapter) -> Outcome {
+    let own: Vec<String> = (0..7).map(|i| format!("{}-{i}", scene.service)).collect();
+    for name in &own {
+        scene.put(&format!("/services/{name}/a"), &document(json!({}))).await?;
+    }
+    scene.proxy.inject(|message| {
+        if message.is("Discovery/Services") && message.is_request {
+            Verdict::Replace(ServicesRequest { page_size: 5, ..message.decode() }.encode_to_vec().into())
+        } else {
+            Verdict::Pass
+        }
+    });
+    let mut listed: Vec<String> = serde_json::from_value(adapter.call("services", json!({})).await?["names"].take())?;
+    listed.retain(|name| own.contains(name));
+    ensure!(listed == own, "expected the services {own:?}, but got {listed:?}");
+    scene.proxy.ensure_injected()
 }

@@ -1,9 +1,10 @@
-//! The choice of a member: failover, silence, members that are too old, and settings that are wrong.
+//! The choice of a member: failover, silence, thin links, members that are too old, and settings that are wrong.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use prost::Message as _;
+use quorate_chaos::Forwarder;
 use quorate_proto::v1::StatusResponse;
 use serde_json::json;
 use tokio::time::Instant;
@@ -106,4 +107,27 @@ pub async fn wrong_settings(scene: &mut Scene) -> Outcome {
         adapter.finish().await?;
     }
     Ok(())
+}
+
+/// At 200 kB/s, the subtree needs longer than a call may take, and one change longer than a member may be silent.
+pub async fn thin_link(scene: &mut Scene) -> Outcome {
+    let member = scene.own_members(1, &[]).await?;
+    let mut links = Vec::new();
+    for _ in ALL_PORTS {
+        let link = Forwarder::direct(quorate_tests::address::free().into(), member.places[0].client.parse()?).await?;
+        link.slow_down();
+        links.push(link);
+    }
+    for i in 0..28 {
+        scene.put(&format!("/config/{i}"), &"v".repeat(50_000)).await?;
+    }
+    let endpoints: Vec<String> = links.iter().map(|link| link.address().to_string()).collect();
+    let adapter = scene.connect_with(&[("QUORATE_ENDPOINTS", &endpoints.join(","))], None).await?;
+    let cache = adapter.open("cache", json!({"path": "/config"})).await?;
+    scene.put("/config/large", &"v".repeat(900_000)).await?;
+    let revision = scene.put("/config/small", "v").await?;
+    adapter.later_event(cache, json!({"event": "changed", "revision": revision.to_string()})).await?;
+    let keys = adapter.call("snapshot", json!({"handle": cache})).await?["kvs"].as_array().map_or(0, Vec::len);
+    ensure!(keys == 30, "expected 30 keys in the cache, but got {keys}");
+    adapter.finish().await
 }

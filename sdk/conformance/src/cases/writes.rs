@@ -89,6 +89,7 @@ pub async fn unknown_outcome(scene: &mut Scene) -> Outcome {
     adapter.fails("put", put, json!({"reason": "UNAUTHENTICATED", "happened": "unknown"})).await?;
 
     repeat_by_the_caller(scene, &adapter).await?;
+    large_write(scene, &adapter).await?;
     adapter.finish().await
 }
 
@@ -139,4 +140,18 @@ fn same_id(attempts: &[WriteId]) -> Outcome<WriteId> {
     let is_one = attempts.iter().all(|id| is_sound(id) && fixed(id) == fixed(&attempts[0]));
     ensure!(is_one, "expected the same complete write id in each attempt, but got {attempts:?}");
     Ok(attempts[0])
+}
+
+/// The answer takes longer than an attempt of a small write may. On a thin link, a repetition would travel too.
+async fn large_write(scene: &Scene, adapter: &Adapter) -> Outcome {
+    scene.proxy.take_requests();
+    scene.proxy.inject(|message| match message {
+        _ if message.is_write() => Verdict::After(Box::pin(tokio::time::sleep(Duration::from_millis(2_500)))),
+        _ => Verdict::Pass,
+    });
+    // On a busy machine, the rest of the call's time may be too short.
+    adapter.ask("put", json!({"key": scene.key("large"), "value": "01".repeat(300_000)})).await?;
+    let attempts = scene.proxy.requests(Message::is_write).len();
+    ensure!(attempts == 1, "expected one attempt of a large write, but got {attempts}");
+    Ok(())
 }

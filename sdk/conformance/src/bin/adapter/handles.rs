@@ -10,11 +10,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use parking_lot::Mutex;
-use quorate::{Fence, Instances, Leadership, LeaseGuard, LockGuard, Reflector, Registration, Result, WatchStream};
+use quorate::testing::Member;
+use quorate::{
+    Configuration, Fence, HttpClient, Instances, Leadership, LeaseGuard, LockGuard, Reflector, Registration, Result,
+    WatchStream,
+};
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
+use crate::jobs::Work;
 use crate::json::{self, invalid, print};
+use crate::request::Settings;
 
 /// The events of a handle. An error is the last one.
 pub type Events = BoxStream<'static, Result<Value>>;
@@ -25,7 +31,14 @@ pub enum Resource {
     Leadership(Leadership),
     Cache(Reflector),
     Registration(Registration),
-    Service(Instances),
+    Service(Instances, Box<HttpClient>),
+    Configuration(Configuration<Settings>),
+    Job(Arc<Work>),
+    TestServer {
+        _member: Member,
+    },
+    /// A release consumes the guard, so only its fence can be used afterwards.
+    Ended(Fence),
     UnreadWatch {
         _stream: Mutex<WatchStream>,
     },
@@ -39,6 +52,7 @@ impl Resource {
             Self::Lease(lease) => lease.check(),
             Self::Lock(guard) => guard.check(),
             Self::Leadership(leadership) => leadership.check(),
+            Self::Ended(fence) => fence.check(),
             _ => Err(wrong_handle()),
         }
     }
@@ -47,6 +61,7 @@ impl Resource {
         match self {
             Self::Lock(guard) => Ok(guard.into()),
             Self::Leadership(leadership) => Ok(leadership.into()),
+            Self::Ended(fence) => Ok(fence.clone()),
             _ => Err(wrong_handle()),
         }
     }
@@ -87,6 +102,7 @@ type OpenHandle = (Arc<Resource>, JoinHandle<()>);
 pub struct Handles {
     last: AtomicU64,
     open: Mutex<HashMap<u64, OpenHandle>>,
+    ended: Mutex<HashMap<u64, Arc<Resource>>>,
 }
 
 impl Handles {
@@ -107,11 +123,15 @@ impl Handles {
     }
 
     pub fn get(&self, handle: u64) -> Result<Arc<Resource>> {
-        self.open.lock().get(&handle).map(|(resource, _)| Arc::clone(resource)).ok_or_else(wrong_handle)
+        let open = self.open.lock().get(&handle).map(|(resource, _)| Arc::clone(resource));
+        open.or_else(|| self.ended.lock().get(&handle).cloned()).ok_or_else(wrong_handle)
     }
 
     pub async fn close(&self, handle: u64) -> Result<()> {
         let (resource, printer) = self.open.lock().remove(&handle).ok_or_else(wrong_handle)?;
+        if let Ok(fence) = resource.fence() {
+            self.ended.lock().insert(handle, Arc::new(Resource::Ended(fence)));
+        }
         // The events of a registration end by themselves, with the state `ended`.
         let is_registration = matches!(*resource, Resource::Registration(_));
         let printer = if is_registration {
@@ -128,8 +148,25 @@ impl Handles {
         closed
     }
 
-    pub async fn close_all(&self) {
-        let handles: Vec<u64> = self.open.lock().keys().copied().collect();
-        futures::future::join_all(handles.into_iter().map(|handle| self.close(handle))).await;
+    pub fn finish_works(&self) {
+        for (resource, _) in self.open.lock().values() {
+            if let Resource::Job(work) = &**resource {
+                work.finish_for_ever();
+            }
+        }
+    }
+
+    /// Drops all handles but those whose works still run. Returns whether there is such a work.
+    pub fn forget(&self) -> bool {
+        self.ended.lock().clear();
+        let mut open = self.open.lock();
+        open.retain(|_, (resource, printer)| {
+            let is_running = matches!(&**resource, Resource::Job(work) if work.is_running());
+            if !is_running {
+                printer.abort();
+            }
+            is_running
+        });
+        !open.is_empty()
     }
 }

@@ -7,14 +7,16 @@ use std::time::Duration;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
 use quorate::{
-    Client, ClientBuilder, Compare, Error, Health, Instance, Instances, LockMode, OpResult, Reflector, Relation,
-    Result, Revision, Token, Txn, WriteId,
+    Client, ClientBuilder, Compare, Configuration, Error, Health, HttpClient, Instance, Instances, LeaseGuard,
+    LockMode, OpResult, Reflector, Relation, Result, Revision, Token, Txn, WriteId,
 };
 use serde_json::{Value, json};
+use tokio_stream::wrappers::WatchStream;
 
 use crate::handles::{Events, Handles, Resource, wrong_handle};
+use crate::jobs;
 use crate::json::{self, invalid};
-use crate::request::{self, Decimal, Hex, Op, TxnOp};
+use crate::request::{self, Decimal, Hex, Op, Settings, TxnOp};
 
 pub enum Outcome {
     Answer(Value),
@@ -32,13 +34,17 @@ pub struct Adapter {
     pub handles: Handles,
     /// The write ids of failed puts, by the id of their request.
     write_ids: Mutex<HashMap<u64, WriteId>>,
+    /// The lease of each owner of reentrant locks.
+    sessions: tokio::sync::Mutex<HashMap<String, LeaseGuard>>,
 }
 
 impl Adapter {
-    /// A client has no method `close`. It ends when its guards and clones are gone.
     pub async fn disconnect(&self) {
-        self.handles.close_all().await;
-        *self.client.lock() = None;
+        let client = self.client.lock().take();
+        if let Some(client) = client {
+            client.close().await;
+        }
+        self.sessions.lock().await.clear();
     }
 
     fn client(&self) -> Result<Client> {
@@ -47,7 +53,12 @@ impl Adapter {
 
     pub async fn run(&self, id: u64, op: Op) -> Result<Outcome> {
         Ok(Outcome::Answer(match op {
-            Op::Connect { timeout_ms } => self.connect(timeout_ms).await?,
+            Op::Connect { timeout_ms, shutdown_wait_ms } => self.connect(timeout_ms, shutdown_wait_ms).await?,
+            Op::State => json!({"state": self.client()?.connection_state().to_string()}),
+            Op::Services => {
+                let services = self.client()?.services().await?;
+                json!({"names": services.into_iter().map(|service| service.name).collect::<Value>()})
+            }
             Op::Get { key } => json!({"kv": self.client()?.get(key).await?.kv.as_ref().map(json::kv)}),
             Op::Put(put) => self.put(id, put).await?,
             Op::Delete { key, subtree, guard } => self.delete(key, subtree == Some(true), guard).await?,
@@ -66,15 +77,24 @@ impl Adapter {
             | Op::Snapshot { handle, .. }
             | Op::Report { handle, .. }
             | Op::Instances { handle }
+            | Op::Value { handle }
+            | Op::ReportFailure { handle, .. }
+            | Op::Http { handle, .. }
+            | Op::Finish { handle, .. }
             | Op::Pick { handle, .. } => apply(&*self.handles.get(handle)?, op).await?,
+            Op::Lock(request) => return self.lock(request).await,
+            Op::TestServer => return test_server().await,
             op => return open(&self.client()?, op).await,
         }))
     }
 
-    async fn connect(&self, timeout_ms: Option<u64>) -> Result<Value> {
+    async fn connect(&self, timeout_ms: Option<u64>, shutdown_wait_ms: Option<u64>) -> Result<Value> {
         let mut builder = ClientBuilder::from_env()?;
         if let Some(timeout_ms) = timeout_ms {
             builder = builder.deadline(Duration::from_millis(timeout_ms));
+        }
+        if let Some(wait_ms) = shutdown_wait_ms {
+            builder = builder.shutdown_wait(Duration::from_millis(wait_ms));
         }
         let client = builder.connect().await?;
         *self.client.lock() = Some(client);
@@ -86,7 +106,7 @@ impl Adapter {
             None => self.client()?.put(put.key, put.value.0),
             Some(Resource::Lock(guard)) => guard.put(put.key, put.value.0),
             Some(Resource::Leadership(leadership)) => leadership.put(put.key, put.value.0),
-            Some(_) => return Err(wrong_handle()),
+            Some(ended) => self.client()?.put(put.key, put.value.0).fence(ended.fence()?),
         };
         if let Some(ttl_ms) = put.ttl_ms {
             call = call.ttl(Duration::from_millis(ttl_ms));
@@ -116,6 +136,36 @@ impl Adapter {
             call = call.fence(self.handles.get(guard)?.fence()?);
         }
         Ok(json!({"deleted": call.await?.deleted}))
+    }
+
+    async fn lock(&self, request: request::Lock) -> Result<Outcome> {
+        let client = self.client()?;
+        let mut lock = client.lock(request.name).mode(match request.mode.as_deref() {
+            None | Some("exclusive") => LockMode::Exclusive,
+            Some("shared") => LockMode::Shared,
+            Some("permit") => LockMode::Permit(request.permits.unwrap_or_default()),
+            Some(other) => return Err(invalid(format!("there is no mode {other}"))),
+        });
+        if let Some(ttl_ms) = request.ttl_ms {
+            lock = lock.ttl(Duration::from_millis(ttl_ms));
+        }
+        if let Some(wait_ms) = request.wait_ms {
+            lock = lock.wait(Duration::from_millis(wait_ms));
+        }
+        if let Some(delay_ms) = request.delay_ms {
+            lock = lock.lock_delay(Duration::from_millis(delay_ms));
+        }
+        let owner = request.owner.unwrap_or_default();
+        if request.reentrant == Some(true) {
+            let mut sessions = self.sessions.lock().await;
+            if sessions.get(&owner).is_none_or(|session| session.check().is_err()) {
+                let session = client.lease(Duration::from_millis(request.ttl_ms.unwrap_or(10_000))).grant().await?;
+                sessions.insert(owner.clone(), session);
+            }
+            lock = lock.session(&sessions[&owner]).reentrant();
+        }
+        let guard = lock.owner(owner).acquire().await?;
+        Ok(guarded(hold(guard.key(), guard.token()), Resource::Lock(guard)))
     }
 
     async fn txn(&self, request: request::Txn) -> Result<Value> {
@@ -177,16 +227,28 @@ async fn apply(resource: &Resource, op: Op) -> Result<Value> {
                 cache.wait_until(Revision(revision)).await?;
             }
             let tree = cache.snapshot();
-            return Ok(
-                json!({"revision": tree.revision().to_string(), "kvs": tree.iter().map(json::kv).collect::<Value>()}),
-            );
+            let kvs: Value = tree.iter().map(json::kv).collect();
+            return Ok(json!({"revision": tree.revision().to_string(), "kvs": kvs, "stale": cache.stale().is_some()}));
         }
-        (Resource::Service(instances), Op::Instances { .. }) => {
+        (Resource::Configuration(configuration), Op::Value { .. }) => {
+            let value = configuration.get();
+            return Ok(json!({"name": value.name, "size": value.size, "stale": configuration.stale().is_some()}));
+        }
+        (Resource::Job(work), Op::Finish { fail, .. }) => work.finish(fail == Some(true)),
+        (Resource::Service(instances, _), Op::ReportFailure { instance, .. }) => instances.report_failure(&instance),
+        (Resource::Service(instances, caller), Op::Http { method, path, body, .. }) => {
+            let url = format!("http://{}{path}", instances.service());
+            let request = http::Request::builder().method(method.as_str()).uri(url).body(body.unwrap_or_default());
+            let (head, body) = caller.request(request.map_err(invalid)?).await?.into_parts();
+            let body = body.bytes().await?;
+            return Ok(json!({"status": head.status.as_u16(), "body": String::from_utf8_lossy(&body)}));
+        }
+        (Resource::Service(instances, _), Op::Instances { .. }) => {
             let set = instances.now();
             let ids: Vec<&String> = set.instances.iter().map(|instance| &instance.id).collect();
             return Ok(json!({"ids": ids, "following": set.following}));
         }
-        (Resource::Service(instances), Op::Pick { count, .. }) => return Ok(pick(instances, count)),
+        (Resource::Service(instances, _), Op::Pick { count, .. }) => return Ok(pick(instances, count)),
         _ => return Err(wrong_handle()),
     }
     Ok(json!({}))
@@ -209,7 +271,14 @@ async fn open(client: &Client, op: Op) -> Result<Outcome> {
             let lease = client.lease(Duration::from_millis(ttl_ms)).grant().await?;
             guarded(json!({"lease_id": lease.id().get().to_string()}), Resource::Lease(lease))
         }
-        Op::Lock(request) => lock(client, request).await?,
+        Op::States => {
+            let states = WatchStream::from_changes(client.connection_states());
+            opened(Resource::Stream, states.map(|now| Ok(json!({"event": "state", "state": now.to_string()}))).boxed())
+        }
+        Op::Once(request) => jobs::once(client, request),
+        Op::Every(request) => jobs::every(client, request),
+        Op::Lead(request) => jobs::lead(client, request),
+        Op::Config { path } => configuration(client.config::<Settings>(path).await?),
         Op::Campaign { name, value, ttl_ms, wait_ms } => {
             let mut election = client.election(name);
             if let Some(ttl_ms) = ttl_ms {
@@ -234,13 +303,14 @@ async fn open(client: &Client, op: Op) -> Result<Outcome> {
         Op::Service { service, tags, prefer_zone } => {
             let service = tags.into_iter().flatten().fold(client.service(service), quorate::Service::tag);
             let instances = service.zone(prefer_zone.unwrap_or_default()).instances().await?;
-            opened(Resource::Service(instances), stream::empty().boxed())
+            let caller = Box::new(HttpClient::new([instances.clone()]));
+            opened(Resource::Service(instances, caller), stream::empty().boxed())
         }
         _ => return Err(invalid("this request opens no handle")),
     })
 }
 
-fn opened(resource: Resource, events: Events) -> Outcome {
+pub fn opened(resource: Resource, events: Events) -> Outcome {
     Outcome::Opened { fields: json!({}), resource: Arc::new(resource), events }
 }
 
@@ -251,23 +321,6 @@ fn guarded(fields: Value, guard: Resource) -> Outcome {
 
 fn hold(key: &[u8], token: Token) -> Value {
     json!({"key": String::from_utf8_lossy(key), "token": token.to_string()})
-}
-
-async fn lock(client: &Client, request: request::Lock) -> Result<Outcome> {
-    let mut lock = client.lock(request.name).mode(match request.mode.as_deref() {
-        None | Some("exclusive") => LockMode::Exclusive,
-        Some("shared") => LockMode::Shared,
-        Some("permit") => LockMode::Permit(request.permits.unwrap_or_default()),
-        Some(other) => return Err(invalid(format!("there is no mode {other}"))),
-    });
-    if let Some(ttl_ms) = request.ttl_ms {
-        lock = lock.ttl(Duration::from_millis(ttl_ms));
-    }
-    if let Some(wait_ms) = request.wait_ms {
-        lock = lock.wait(Duration::from_millis(wait_ms));
-    }
-    let guard = lock.acquire().await?;
-    Ok(guarded(hold(guard.key(), guard.token()), Resource::Lock(guard)))
 }
 
 async fn watch(client: &Client, request: request::Watch) -> Result<Outcome> {
@@ -311,10 +364,33 @@ async fn register(client: &Client, request: request::Register) -> Result<Outcome
     if let Some(ttl_ms) = request.ttl_ms {
         register = register.ttl(Duration::from_millis(ttl_ms));
     }
+    if request.background == Some(true) {
+        register = register.background();
+    }
     let registration = register.await?;
     let states = stream::unfold((registration.subscribe(), None), |(mut status, last)| async move {
         let state = status.wait_for(|status| Some(status.state) != last).await.ok()?.state;
         Some((Ok(json!({"event": "state", "state": json::name(&state)})), (status, Some(state))))
     });
     Ok(opened(Resource::Registration(registration), states.boxed()))
+}
+
+fn configuration(configuration: Configuration<Settings>) -> Outcome {
+    let valid = WatchStream::from_changes(configuration.subscribe()).map(|now| {
+        let (revision, Settings { name, size }) = (now.revision.to_string(), &*now.value);
+        json!({"event": "changed", "revision": revision, "keys": now.keys, "name": name, "size": size})
+    });
+    let refused = WatchStream::from_changes(configuration.invalid())
+        .filter_map(|now| std::future::ready(now.map(|change| json!({"event": "invalid", "keys": change.keys}))));
+    opened(Resource::Configuration(configuration), stream::select(valid, refused).map(Ok).boxed())
+}
+
+async fn test_server() -> Result<Outcome> {
+    let member = quorate::testing::Member::start().await.map_err(invalid)?;
+    let fields = json!({"endpoint": member.endpoint()});
+    Ok(Outcome::Opened {
+        fields,
+        resource: Arc::new(Resource::TestServer { _member: member }),
+        events: stream::empty().boxed(),
+    })
 }

@@ -13,7 +13,9 @@ pub struct Request {
 #[derive(Deserialize)]
 #[serde(tag = "op", rename_all = "snake_case")]
 pub enum Op {
-    Connect { timeout_ms: Option<u64> },
+    Connect { timeout_ms: Option<u64>, shutdown_wait_ms: Option<u64> },
+    State,
+    States,
     Disconnect,
     Get { key: String },
     Put(Put),
@@ -31,11 +33,21 @@ pub enum Op {
     Watch(Watch),
     Cache { path: String },
     Snapshot { handle: u64, min_revision: Option<Decimal> },
+    Config { path: String },
+    Value { handle: u64 },
     Register(Register),
     Report { handle: u64, health: String },
     Service { service: String, tags: Option<Vec<String>>, prefer_zone: Option<String> },
     Instances { handle: u64 },
     Pick { handle: u64, count: usize },
+    ReportFailure { handle: u64, instance: String },
+    Http { handle: u64, method: String, path: String, body: Option<String> },
+    Services,
+    Once(Once),
+    Every(Every),
+    Lead(Lead),
+    Finish { handle: u64, fail: Option<bool> },
+    TestServer,
     Close { handle: u64 },
     Cancel { call: u64 },
 }
@@ -83,6 +95,10 @@ pub struct Lock {
     pub permits: Option<u32>,
     pub ttl_ms: Option<u64>,
     pub wait_ms: Option<u64>,
+    #[serde(rename = "lock_delay_ms")]
+    pub delay_ms: Option<u64>,
+    pub owner: Option<String>,
+    pub reentrant: Option<bool>,
 }
 
 #[derive(Deserialize)]
@@ -102,7 +118,37 @@ pub struct Register {
     pub tags: Option<Vec<String>>,
     pub zone: Option<String>,
     pub weight: Option<u32>,
+    pub background: Option<bool>,
     pub ttl_ms: Option<u64>,
+}
+
+#[derive(Deserialize)]
+pub struct Once {
+    pub name: String,
+    pub slot: Decimal,
+    pub record: Option<String>,
+    pub ttl_ms: Option<u64>,
+}
+
+#[derive(Deserialize)]
+pub struct Every {
+    pub name: String,
+    pub period_ms: u64,
+    pub ttl_ms: Option<u64>,
+}
+
+#[derive(Deserialize)]
+pub struct Lead {
+    pub name: String,
+    pub value: Hex,
+    pub ttl_ms: Option<u64>,
+}
+
+/// The type of `config`.
+#[derive(Deserialize)]
+pub struct Settings {
+    pub name: String,
+    pub size: i64,
 }
 
 /// A value, in hexadecimal.
