@@ -4,6 +4,7 @@ import json
 import socket
 import subprocess
 import sys
+import time
 from contextlib import closing
 from http.client import HTTPConnection
 from pathlib import Path
@@ -66,7 +67,8 @@ def test_two_workers_of_gunicorn(quorate_client: quorate.Client, options: str) -
     q.put("/size", "1")
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
-        arguments = f"-m gunicorn -w 2 -t 0 --no-control-socket -b fd://{listener.fileno()} {options} hosted:app"
+        limits = f"--timeout 0 --graceful-timeout {PATIENCE}"
+        arguments = f"-m gunicorn -w 2 {limits} --no-control-socket -b fd://{listener.fileno()} {options} hosted:app"
         server = subprocess.Popen(
             [sys.executable, *arguments.split()], cwd=HOME / "tests", pass_fds=[listener.fileno()], text=True
         )
@@ -76,5 +78,7 @@ def test_two_workers_of_gunicorn(quorate_client: quorate.Client, options: str) -
         eventually(both_have_the_change)
     finally:
         server.terminate()
+        stopped_at = time.monotonic()
         output_of(server)
+    assert time.monotonic() - stopped_at < PATIENCE, "gunicorn has killed a worker that hung"
     assert q.get("/services/hosted/a") is None

@@ -112,7 +112,7 @@ class Core:
         """Returns the leases under which a work still runs."""
         deadline = time.monotonic() + self.shutdown_wait
         while time.monotonic() < deadline:
-            if not self.claims.scopes.copy().difference(own):
+            if all(scope in own or scope.hold.closed for scope in self.claims.scopes.copy()):
                 break
             await asyncio.sleep(_LOOK_EVERY_S)
         running = {scope.hold for scope in self.claims.scopes.copy()} & self.claims.holds

@@ -54,6 +54,8 @@ class _Gate:
         self.forking = False
         # The threads are gevent's greenlets.
         self.cooperative = False
+        # These run when all channels are closed, and after the fork in the parent.
+        self.around_fork: tuple[Callable[[], None], Callable[[], None]] | None = None
         # The interpreter exits, and starts no more threads.
         self.threadless = False
 
@@ -71,12 +73,16 @@ class _Gate:
         if trace:
             _release_conditions(trace)
 
+    @property
+    def is_anchored(self) -> bool:
+        return os.getpid() in self._anchors
+
     def anchor(self) -> None:
         """Keeps gRPC initialized, with a channel that never connects.
 
         Without a channel, gRPC shuts down in the background. A fork during that time hangs.
         """
-        if os.getpid() not in self._anchors:
+        if not self.is_anchored:
             self._anchors[os.getpid()] = grpc.insecure_channel("dns:///anchor.invalid")
 
     def _let_catch_up(self) -> None:
@@ -104,8 +110,12 @@ class _Gate:
             for close in list(self.closers):
                 close()
             time.sleep(0.001)
+        if self.around_fork:
+            self.around_fork[0]()
 
     def after_fork_in_parent(self) -> None:
+        if self.around_fork:
+            self.around_fork[1]()
         self.forking = False
         self.lock.release()
 

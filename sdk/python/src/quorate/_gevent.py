@@ -10,6 +10,7 @@ from typing import Any
 
 from quorate._fork import gate
 
+_HELPER_ENDS_WITHIN_S = 2.0
 _LOOPS: weakref.WeakKeyDictionary[Any, asyncio.AbstractEventLoop | None] = weakref.WeakKeyDictionary()
 
 
@@ -21,6 +22,8 @@ def adapt() -> None:
     gate.cooperate()
     if not getattr(sys.modules.get("grpc._cython.cygrpc"), "g_gevent_activated", False):
         importlib.import_module("grpc.experimental.gevent").init_gevent()
+    helper = _Helper()
+    gate.around_fork = helper.stop, helper.resume
 
     def switched(event: str, greenlets: tuple[Any, Any]) -> None:
         origin, target = greenlets
@@ -32,6 +35,30 @@ def adapt() -> None:
             previous(event, greenlets)
 
     previous = sys.modules["greenlet"].settrace(switched)
+
+
+class _Helper:
+    """Under gevent, gRPC keeps a real thread waiting while any channel is open, even the gate's anchor.
+
+    If that thread waits during a fork, the child hangs at its exit.
+    """
+
+    def __init__(self) -> None:
+        self._grpc = sys.modules["grpc._cython.cygrpc"]
+        self._stopped = False
+        self._patience = _HELPER_ENDS_WITHIN_S
+
+    def stop(self) -> None:
+        self._stopped = gate.is_anchored and hasattr(self._grpc, "gevent_decrement_channel_count")
+        if self._stopped:
+            self._grpc.gevent_decrement_channel_count()
+            if not self._grpc.g_gevent_pool.join(self._patience):
+                # The program has channels of its own, so later forks would wait in vain too.
+                self._patience = 0
+
+    def resume(self) -> None:
+        if self._stopped:
+            self._grpc.gevent_increment_channel_count()
 
 
 def hide_loop() -> None:

@@ -56,6 +56,9 @@ class Blocks(Generic[T]):
     def __init__(self) -> None:
         self._open: list[tuple[object, T]] = []
 
+    def __bool__(self) -> bool:
+        return bool(self._open)
+
     def enter(self, item: T) -> None:
         self._open.append((current_owner(), item))
 

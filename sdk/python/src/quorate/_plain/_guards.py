@@ -131,8 +131,11 @@ class Guard(Held[Grip], Writer):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        grip, scope = self._blocks.leave()
-        scope.end()
+        grip = self._opened
+        # `ExitStack.push` leaves a block that it has not entered.
+        if self._blocks:
+            grip, scope = self._blocks.leave()
+            scope.end()
         try:
             Guard(grip).close()
         except LockLost:
