@@ -16,6 +16,7 @@ func TestReportLeavesASuccessorAlone(t *testing.T) {
 	// With this TTL, no heartbeat tells the old registration that it was replaced.
 	old := must(q.Register(ctx, instance, quorate.TTL(time.Hour)))
 	must(q.Delete(ctx, key))
+	instance.Port = 2
 	must(q.Register(ctx, instance, quorate.TTL(time.Hour)))
 	before := must(q.Get(ctx, key)).Value
 
