@@ -1,0 +1,92 @@
+# Builds and checks the Spring Boot starter and its example. All output goes to OUT, also Maven's repository.
+#
+# As in ../java, each step leaves a stamp with the checksum of its inputs, and runs again only if they differ.
+
+OUT ?= $(abspath ../../target/sdk/spring)
+QUORATE_BIN ?= $(abspath ../../target/debug/quorate)
+export QUORATE_BIN
+JAVA_OUT = $(abspath $(OUT)/../java)
+
+# Short programs use the least CPU time with the simple compiler and collector.
+QUICK = -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -XX:-UsePerfData
+MVN = MAVEN_OPTS="$(QUICK) $$MAVEN_OPTS" mvn --batch-mode --quiet -Dmaven.repo.local=$(OUT)/repository -Dmaven.test.skip
+LIST_JARS = org.apache.maven.plugins:maven-dependency-plugin:3.8.1:build-classpath -Dmdep.outputFile=$(@D)/classpath
+JAVAC = javac $(addprefix -J,$(QUICK)) -encoding UTF-8 -g -proc:none -parameters --release 17
+
+# Error Prone and the formatter use the internals of javac.
+INTERNALS = $(foreach name,api code comp file main model parser processing tree util, \
+	--add-opens=jdk.compiler/com.sun.tools.javac.$(name)=ALL-UNNAMED)
+FORMAT = java $(QUICK) $(INTERNALS) -cp $$(cat $(OUT)/tools/classpath) com.palantir.javaformat.java.Main --palantir
+
+files = $(sort $(shell find $(1) -type f))
+LIBRARY := $(addprefix ../java/,Makefile quorate.pom wire/pom.xml src/main) ../../proto/quorate
+STARTER := Makefile pom.xml src/main ../../LICENSE $(LIBRARY)
+SOURCES := $(filter %.java,$(call files,src application/src))
+
+stamp = $(OUT)/$(1)/stamp-$(shell sha256sum $(call files,$(2)) | sha256sum | cut -c1-16)
+TOOLS := $(call stamp,tools,../java/tools/pom.xml)
+PACKAGED := $(call stamp,packaged,$(STARTER))
+TESTS := $(call stamp,tests,$(STARTER) src/test)
+VERIFIED := $(call stamp,verified,$(STARTER) $(SOURCES) ../java/tools/pom.xml)
+APPLICATION := $(call stamp,application,$(STARTER) application/pom.xml application/src)
+EMPTY = echo "spring: making $(@D)" && rm -rf $(@D) && mkdir -p $(@D)
+
+VERSION := $(shell sed -n 's|^  <version>\(.*\)</version>|\1|p' pom.xml)
+NAME = quorate-spring-boot-starter-$(VERSION)
+DEPENDENCIES = $$(cat $(OUT)/packaged/classpath)
+CLASS_PATH = $(OUT)/packaged/$(NAME).jar:$(DEPENDENCIES)
+
+.PHONY: format verify test package application
+
+format: $(TOOLS)
+	@$(FORMAT) --replace $(SOURCES)
+
+verify: $(VERIFIED)
+
+test: $(PACKAGED) $(TESTS)
+	@java $(QUICK) -cp $(OUT)/tests:$(CLASS_PATH) org.junit.platform.console.ConsoleLauncher execute \
+		--disable-banner --disable-ansi-colors --fail-if-no-tests --select-package quorate.spring $(JUNIT)
+
+package: $(PACKAGED)
+	rm -rf $(OUT)/dist && mkdir $(OUT)/dist && cp $(OUT)/packaged/*.jar $(OUT)/dist
+
+application: $(APPLICATION)
+
+$(TOOLS):
+	@$(EMPTY)
+	@$(MVN) -f ../java/tools/pom.xml $(LIST_JARS)
+	@touch $@
+
+# Both jars go to Maven's repository, where the example finds them.
+$(PACKAGED):
+	@$(EMPTY)
+	$(MAKE) -C ../java package OUT=$(JAVA_OUT)
+	@rm -rf $(OUT)/repository/quorate
+	@$(MVN) install:install-file -Dfile=$(JAVA_OUT)/dist/quorate-$(VERSION).jar -Dquorate.target=$(@D) install $(LIST_JARS)
+	@jar --create --file $(@D)/$(NAME)-sources.jar -C src/main/java .
+	@touch $@
+
+$(TESTS): | $(PACKAGED)
+	@$(EMPTY)
+	@$(JAVAC) -cp $(CLASS_PATH) -d $(@D) $(filter src/test/%,$(SOURCES))
+	@touch $@
+
+# Spring's classes name annotations that are not on the class path, which the lint "classfile" would report.
+$(VERIFIED): | $(PACKAGED) $(TOOLS)
+	@$(EMPTY)
+	@$(FORMAT) --dry-run --set-exit-if-changed $(SOURCES) || { echo 'run "make format" for these files'; exit 1; }
+	@$(JAVAC) $(addprefix -J,$(INTERNALS)) -Xlint:all,-classfile -Werror -Xdoclint:all,-missing \
+		-XDcompilePolicy=simple --should-stop=ifError=FLOW -processorpath $$(cat $(OUT)/tools/classpath) \
+		-Xplugin:ErrorProne -cp $(DEPENDENCIES) -d $(@D)/classes $(SOURCES)
+	@touch $@
+
+# The JVM starts faster from extracted jars than from nested ones.
+$(APPLICATION): | $(PACKAGED)
+	@$(EMPTY)
+	@cp -R application/pom.xml application/src $(@D)
+	@$(MVN) -f $(@D)/pom.xml package
+	@java $(QUICK) -Djarmode=tools -jar $(@D)/target/greeter-1.jar extract --destination $(@D)/extracted
+	@printf '#!/bin/sh\nexec java %s -jar %s "$$@"\n' \
+		"$(QUICK) -Dspring.backgroundpreinitializer.ignore=true" $(@D)/extracted/greeter-1.jar > $(@D)/run
+	@chmod +x $(@D)/run
+	@touch $@

@@ -1,0 +1,236 @@
+package quorate.spring;
+
+import java.lang.reflect.AnnotatedElement;
+import java.lang.reflect.Executable;
+import java.lang.reflect.Method;
+import java.lang.reflect.Modifier;
+import java.lang.reflect.Parameter;
+import java.util.ArrayList;
+import java.util.Arrays;
+import java.util.List;
+import java.util.Map;
+import java.util.function.Supplier;
+import java.util.stream.Collectors;
+import org.springframework.beans.factory.annotation.Value;
+import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
+import org.springframework.beans.factory.config.PlaceholderConfigurerSupport;
+import org.springframework.beans.factory.support.RootBeanDefinition;
+import org.springframework.boot.autoconfigure.context.PropertyPlaceholderAutoConfiguration;
+import org.springframework.boot.context.properties.ConfigurationProperties;
+import org.springframework.boot.context.properties.ConfigurationPropertiesBinding;
+import org.springframework.boot.context.properties.bind.BindException;
+import org.springframework.boot.context.properties.bind.BindHandler;
+import org.springframework.boot.context.properties.bind.BindMethod;
+import org.springframework.boot.context.properties.bind.Bindable;
+import org.springframework.boot.context.properties.bind.Binder;
+import org.springframework.boot.context.properties.bind.PropertySourcesPlaceholdersResolver;
+import org.springframework.boot.context.properties.bind.handler.IgnoreErrorsBindHandler;
+import org.springframework.boot.context.properties.bind.handler.IgnoreTopLevelConverterNotFoundBindHandler;
+import org.springframework.boot.context.properties.bind.handler.NoUnboundElementsBindHandler;
+import org.springframework.boot.context.properties.bind.validation.BindValidationException;
+import org.springframework.boot.context.properties.bind.validation.ValidationBindHandler;
+import org.springframework.boot.context.properties.source.ConfigurationPropertySources;
+import org.springframework.boot.context.properties.source.UnboundElementsSourceFilter;
+import org.springframework.boot.convert.ApplicationConversionService;
+import org.springframework.boot.logging.LogLevel;
+import org.springframework.boot.validation.MessageInterpolatorFactory;
+import org.springframework.core.MethodParameter;
+import org.springframework.core.annotation.AnnotatedElementUtils;
+import org.springframework.core.convert.ConversionException;
+import org.springframework.core.convert.TypeDescriptor;
+import org.springframework.core.env.ConfigurableEnvironment;
+import org.springframework.core.env.MutablePropertySources;
+import org.springframework.util.ClassUtils;
+import org.springframework.util.ReflectionUtils;
+import org.springframework.util.function.SingletonSupplier;
+import org.springframework.validation.FieldError;
+import org.springframework.validation.Validator;
+import org.springframework.validation.annotation.Validated;
+import org.springframework.validation.beanvalidation.OptionalValidatorFactoryBean;
+
+/**
+ * Binds properties to new objects of the types that the application's beans ask for, and so finds invalid values before a
+ * bean sees them. Each failure is an {@link IllegalArgumentException} without a cause, because Spring's messages quote values.
+ */
+final class Bindings {
+    /** An object that a {@code @Bean} method prepares is not {@code complete} here, so its constraints are not checked. */
+    private record Target(Class<?> type, ConfigurationProperties annotation, BindMethod method, boolean complete) {}
+
+    private record Placeholder(String expression, TypeDescriptor type) {}
+
+    private final ConfigurableListableBeanFactory beans;
+    private final ApplicationConversionService conversions = new ApplicationConversionService();
+    private final List<Target> targets = new ArrayList<>();
+    private final List<Placeholder> placeholders = new ArrayList<>();
+    private final Supplier<Validator> constraints = SingletonSupplier.of(() -> Constraints.validator());
+
+    Bindings(ConfigurableListableBeanFactory beans) {
+        this.beans = beans;
+        ApplicationConversionService.addBeans(conversions, beans, ConfigurationPropertiesBinding.VALUE);
+        for (String name : beans.getBeanDefinitionNames()) {
+            var definition = (RootBeanDefinition) beans.getMergedBeanDefinition(name);
+            if (!definition.isAbstract() && !beans.isFactoryBean(name)) {
+                Class<?> type = beans.getType(name, false);
+                if (type != null) {
+                    inspect(name, definition, ClassUtils.getUserClass(type));
+                }
+            }
+        }
+    }
+
+    /** Returns the sources that the environment would have with these values. */
+    static MutablePropertySources with(
+            ConfigurableEnvironment environment, ConfigImport source, Map<String, Object> values) {
+        var sources = copy(environment);
+        source.install(sources, values);
+        return sources;
+    }
+
+    static MutablePropertySources copy(ConfigurableEnvironment environment) {
+        var sources = new MutablePropertySources();
+        // The attached source is a view of the real environment.
+        environment.getPropertySources().stream()
+                .filter(each -> !ConfigurationPropertySources.isAttachedConfigurationPropertySource(each))
+                .forEach(sources::addLast);
+        return sources;
+    }
+
+    static void checkLogLevels(MutablePropertySources sources) {
+        try {
+            new Binder(ConfigurationPropertySources.from(sources), new PropertySourcesPlaceholdersResolver(sources))
+                    .bind("logging.level", Bindable.mapOf(String.class, LogLevel.class));
+        } catch (BindException error) {
+            throw describe(error);
+        }
+    }
+
+    void check(MutablePropertySources sources) {
+        checkLogLevels(sources);
+        Binder binder = binder(sources);
+        targets.forEach(target -> bind(binder, target));
+        var resolver = ConfigurationPropertySources.createPropertyResolver(sources);
+        for (Placeholder each : placeholders) {
+            try {
+                String text = resolver.resolveRequiredPlaceholders(each.expression());
+                if (!text.contains("#{")
+                        && ClassUtils.isSimpleValueType(each.type().getType())
+                        && conversions.canConvert(String.class, each.type().getType())) {
+                    conversions.convert(text, each.type());
+                }
+            } catch (IllegalArgumentException | ConversionException error) {
+                throw new IllegalArgumentException(each.expression() + " is missing or no valid "
+                        + each.type().getName());
+            }
+        }
+    }
+
+    Object create(MutablePropertySources sources, Class<?> type) {
+        for (Target target : targets) {
+            if (target.type() == type && target.complete()) {
+                return bind(binder(sources), target);
+            }
+        }
+        throw new IllegalArgumentException(type.getName()
+                + " is no @ConfigurationProperties class that properties alone can create; list such a class"
+                + " in @EnableConfigurationProperties");
+    }
+
+    private void inspect(String name, RootBeanDefinition definition, Class<?> type) {
+        Method factory = definition.getResolvedFactoryMethod();
+        var annotation = beans.findAnnotationOnBean(name, ConfigurationProperties.class, false);
+        if (annotation != null) {
+            if (definition.getAttribute(BindMethod.class.getName()) == BindMethod.VALUE_OBJECT) {
+                targets.add(new Target(type, annotation, BindMethod.VALUE_OBJECT, true));
+                return;
+            }
+            if (Arrays.stream(type.getDeclaredConstructors()).anyMatch(each -> each.getParameterCount() == 0)) {
+                targets.add(
+                        new Target(type, annotation, BindMethod.JAVA_BEAN, definition.getFactoryMethodName() == null));
+            }
+        }
+        // The application may never create such a bean, and then needs none of its properties.
+        if (definition.isLazyInit() || definition.isPrototype()) {
+            return;
+        }
+        ReflectionUtils.doWithFields(
+                type,
+                field -> note(field, () -> new TypeDescriptor(field)),
+                field -> !Modifier.isStatic(field.getModifiers()));
+        Executable[] creators = factory == null ? type.getDeclaredConstructors() : new Executable[] {factory};
+        if (creators.length == 1) {
+            for (Parameter parameter : creators[0].getParameters()) {
+                note(parameter, () -> new TypeDescriptor(MethodParameter.forParameter(parameter)));
+            }
+        }
+    }
+
+    private void note(AnnotatedElement element, Supplier<TypeDescriptor> type) {
+        Value value = element.getAnnotation(Value.class);
+        // An expression can come from a placeholder configurer that tolerates or supplies missing properties.
+        if (value != null && hasOnlyDefaultConfigurer()) {
+            placeholders.add(new Placeholder(value.value(), type.get()));
+        }
+    }
+
+    private boolean hasOnlyDefaultConfigurer() {
+        return Arrays.stream(beans.getBeanNamesForType(PlaceholderConfigurerSupport.class, false, false))
+                .allMatch(name -> beans.containsBeanDefinition(name)
+                        && PropertyPlaceholderAutoConfiguration.class
+                                .getName()
+                                .equals(beans.getBeanDefinition(name).getBeanClassName()));
+    }
+
+    private Binder binder(MutablePropertySources sources) {
+        return new Binder(
+                ConfigurationPropertySources.from(sources),
+                new PropertySourcesPlaceholdersResolver(sources),
+                conversions,
+                beans::copyRegisteredEditorsTo);
+    }
+
+    private Object bind(Binder binder, Target target) {
+        BindHandler handler = new IgnoreTopLevelConverterNotFoundBindHandler();
+        if (target.annotation().ignoreInvalidFields()) {
+            handler = new IgnoreErrorsBindHandler(handler);
+        }
+        if (!target.annotation().ignoreUnknownFields()) {
+            handler = new NoUnboundElementsBindHandler(handler, new UnboundElementsSourceFilter());
+        }
+        if (target.complete()
+                && AnnotatedElementUtils.hasAnnotation(target.type(), Validated.class)
+                && ClassUtils.isPresent("jakarta.validation.Validator", beans.getBeanClassLoader())) {
+            handler = new ValidationBindHandler(handler, constraints.get());
+        }
+        Bindable<?> bindable = Bindable.of(target.type()).withBindMethod(target.method());
+        String prefix = target.annotation().prefix();
+        try {
+            return target.complete()
+                    ? binder.bindOrCreate(prefix, bindable, handler)
+                    : binder.bind(prefix, bindable, handler);
+        } catch (BindException error) {
+            throw describe(error);
+        }
+    }
+
+    private static IllegalArgumentException describe(BindException error) {
+        String text = "the property " + error.getName() + " is no valid "
+                + error.getTarget().getType();
+        if (error.getCause() instanceof BindValidationException broken) {
+            text += broken.getValidationErrors().getAllErrors().stream()
+                    .map(each -> (each instanceof FieldError field ? field.getField() + " " : "") + "violates @"
+                            + each.getCode())
+                    .collect(Collectors.joining(", ", ": ", ""));
+        }
+        return new IllegalArgumentException(text);
+    }
+
+    /** A class of its own, because Bean Validation is optional. */
+    private static final class Constraints {
+        static Validator validator() {
+            var validator = new OptionalValidatorFactoryBean();
+            validator.setMessageInterpolator(new MessageInterpolatorFactory().getObject());
+            validator.afterPropertiesSet();
+            return validator;
+        }
+    }
+}

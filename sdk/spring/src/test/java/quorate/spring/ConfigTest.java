@@ -1,0 +1,229 @@
+package quorate.spring;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import jakarta.validation.constraints.Min;
+import java.io.PrintWriter;
+import java.io.StringWriter;
+import java.nio.file.Path;
+import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import java.util.UUID;
+import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.function.Function;
+import java.util.function.IntSupplier;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
+import org.springframework.beans.factory.annotation.Value;
+import org.springframework.boot.actuate.health.Health;
+import org.springframework.boot.actuate.health.HealthIndicator;
+import org.springframework.boot.actuate.health.Status;
+import org.springframework.boot.actuate.health.StatusAggregator;
+import org.springframework.boot.autoconfigure.ImportAutoConfiguration;
+import org.springframework.boot.autoconfigure.context.PropertyPlaceholderAutoConfiguration;
+import org.springframework.boot.context.properties.ConfigurationProperties;
+import org.springframework.boot.context.properties.EnableConfigurationProperties;
+import org.springframework.boot.context.properties.bind.DefaultValue;
+import org.springframework.cloud.autoconfigure.ConfigurationPropertiesRebinderAutoConfiguration;
+import org.springframework.cloud.autoconfigure.RefreshAutoConfiguration;
+import org.springframework.cloud.client.discovery.DiscoveryClient;
+import org.springframework.cloud.context.environment.EnvironmentChangeEvent;
+import org.springframework.cloud.context.refresh.ContextRefresher;
+import org.springframework.context.ApplicationContext;
+import org.springframework.context.ConfigurableApplicationContext;
+import org.springframework.context.annotation.Bean;
+import org.springframework.context.annotation.Configuration;
+import org.springframework.context.event.EventListener;
+import org.springframework.validation.annotation.Validated;
+import quorate.Delete;
+import quorate.Put;
+import quorate.Txn;
+
+class ConfigTest extends WithMember {
+    @ConfigurationProperties("pool")
+    @Validated
+    record Pool(
+            @DefaultValue("none") String name,
+            @DefaultValue("1") @Min(1) int size,
+            List<String> hosts) {}
+
+    @ConfigurationProperties("pool")
+    static class MutablePool {
+        volatile int size;
+
+        public void setSize(int size) {
+            this.size = size;
+        }
+    }
+
+    @Configuration(proxyBeanMethods = false)
+    @ImportAutoConfiguration({
+        QuorateAutoConfiguration.class,
+        PropertyPlaceholderAutoConfiguration.class,
+        RefreshAutoConfiguration.class,
+        ConfigurationPropertiesRebinderAutoConfiguration.class
+    })
+    @EnableConfigurationProperties({Pool.class, MutablePool.class})
+    static class App {
+        final List<Set<String>> changes = new CopyOnWriteArrayList<>();
+
+        @Bean
+        @org.springframework.cloud.context.config.annotation.RefreshScope
+        IntSupplier limit(@Value("${limit:0}") int limit) {
+            return () -> limit;
+        }
+
+        @EventListener
+        void changed(EnvironmentChangeEvent event) {
+            changes.add(event.getKeys());
+        }
+    }
+
+    @TempDir
+    Path copies;
+
+    private static Pool pool(ApplicationContext app) {
+        return app.getBean(LiveProperties.class).get(Pool.class);
+    }
+
+    private static String state(ApplicationContext app, String path) {
+        return app.getBean(LiveProperties.class).states().get(path);
+    }
+
+    @Test
+    void aChangeReachesEachKindOfBean() throws Exception {
+        q.put("/config/shop", "pool: {name: document, size: 2}");
+        q.put("/config/shop/pool/name", "\uFEFF012345");
+        q.put("/config/shop/pool/hosts/0", "a");
+        try (var app = run(App.class, "spring.application.name=shop", "spring.config.import=quorate:")) {
+            assertEquals(new Pool("012345", 2, List.of("a")), app.getBean(Pool.class));
+            assertEquals(2, pool(app).size());
+            assertEquals(0, app.getBean(IntSupplier.class).getAsInt());
+
+            q.txn(Txn.when().then(Put.of("/config/shop/pool/size", " 3\n"), Put.of("/config/shop/limit", "7")));
+            await(7, app.getBean(IntSupplier.class)::getAsInt);
+            assertEquals(3, pool(app).size());
+            assertEquals(3, app.getBean(MutablePool.class).size);
+            assertEquals(List.of(Set.of("limit", "pool.size")), app.getBean(App.class).changes);
+
+            q.delete(Delete.subtree("/config/shop"));
+            await(new Pool("none", 1, null), () -> pool(app));
+        }
+    }
+
+    @ParameterizedTest
+    @CsvSource({"/pool/size,many", "/pool/size,0", "/limit,many", "/logging/level/shop,loud", "'',a: [", "'',text"})
+    void anInvalidChangeKeepsTheLastValidValueAlsoAcrossARestart(String key, String value) throws Exception {
+        String path = "/" + UUID.randomUUID();
+        String[] properties = {"spring.config.import=quorate:" + path + ",quorate:/other", "quorate.cache-dir=" + copies
+        };
+        try (var app = run(App.class, properties)) {
+            q.put(path + "/pool/name", "valid");
+            await("valid", () -> pool(app).name());
+            q.txn(Txn.when().then(Put.of(path + "/pool/name", "later"), Put.of(path + key, value)));
+            await("invalid", () -> state(app, path));
+            assertEquals("valid", app.getEnvironment().getProperty("pool.name"));
+        }
+        try (var app = run(App.class, properties)) {
+            assertEquals("valid", app.getBean(Pool.class).name());
+            await("invalid", () -> state(app, path));
+            q.delete(path + key);
+            await("later", () -> pool(app).name());
+        }
+    }
+
+    @Test
+    void aManualRefreshLetsNoInvalidValueIn() throws Exception {
+        q.put("/manual.properties", "size=4");
+        try (var app = run(App.class, "spring.config.import=quorate:/manual.properties?prefix=pool")) {
+            q.put("/manual.properties", "size=many");
+            await("invalid", () -> state(app, "/manual.properties"));
+            app.getBean(ContextRefresher.class).refresh();
+            assertEquals(4, pool(app).size());
+        }
+    }
+
+    @Test
+    void anInvalidStartWithoutACopyNamesThePropertyButNotItsValue() {
+        q.put("/wrong/pool/size", "s3cret");
+        var error = assertThrows(
+                RuntimeException.class,
+                () -> run(App.class, "spring.config.import=optional:quorate:/wrong", "logging.level.root=off"));
+        var trace = new StringWriter();
+        error.printStackTrace(new PrintWriter(trace));
+        assertTrue(trace.toString().contains("pool.size"), trace::toString);
+        assertFalse(trace.toString().contains("s3cret"), trace::toString);
+    }
+
+    @Test
+    void anApplicationStartsDuringAnOutageFromItsCopyAndStaysHealthy() throws Exception {
+        q.put("/copied/pool/size", "5");
+        q.put("/late/pool/name", "late");
+        try (var link = new Link(member)) {
+            String endpoints = "quorate.endpoints=" + link.endpoint();
+            String folder = "quorate.cache-dir=" + copies;
+            run(App.class, endpoints, folder, "spring.config.import=quorate:/copied")
+                    .close();
+            link.cut();
+            q.put("/copied/pool/size", "6");
+            try (var app = run(
+                    App.class,
+                    endpoints,
+                    folder,
+                    "quorate.timeout=500ms",
+                    "spring.config.import=quorate:/copied,optional:quorate:/late")) {
+                assertEquals(new Pool("none", 5, null), pool(app));
+                Health health = app.getBean(HealthIndicator.class).health();
+                assertEquals(
+                        Map.of("cluster", "interrupted", "imports", Map.of("/copied", "stale", "/late", "missing")),
+                        health.getDetails());
+                assertEquals(
+                        Status.UP, StatusAggregator.getDefault().getAggregateStatus(Status.UP, health.getStatus()));
+                assertEquals(List.of(), app.getBean(DiscoveryClient.class).getServices());
+
+                link.mend();
+                await(new Pool("late", 6, null), () -> pool(app));
+                await(
+                        Status.UP,
+                        () -> app.getBean(HealthIndicator.class).health().getStatus());
+            }
+        }
+    }
+
+    @Test
+    void withoutACopyOnlyAnOptionalImportStartsDuringAnOutage() throws Exception {
+        try (var link = new Link(member)) {
+            link.cut();
+            Function<String, ConfigurableApplicationContext> start = location -> run(
+                    App.class,
+                    "quorate.endpoints=" + link.endpoint(),
+                    "quorate.timeout=100ms",
+                    "spring.config.import=" + location);
+            start.apply("optional:quorate:/a").close();
+            var error = assertThrows(IllegalStateException.class, () -> start.apply("quorate:/a"));
+            assertTrue(error.getMessage().startsWith("cannot import quorate:/a: "), error::getMessage);
+        }
+    }
+
+    @Test
+    void aDisabledStarterImportsNothing() {
+        q.put("/disabled/pool/size", "9");
+        try (var app = run(App.class, "quorate.enabled=false", "spring.config.import=quorate:/disabled")) {
+            assertEquals(1, app.getBean(Pool.class).size());
+            assertFalse(app.containsBean("quorate"));
+        }
+    }
+
+    @Test
+    void aMalformedImportIsRefused() {
+        for (String location : List.of("localhost:2379", "//localhost/config", "/config?profile=a")) {
+            assertThrows(IllegalArgumentException.class, () -> new ConfigImport(location, true));
+        }
+    }
+}

@@ -1,0 +1,112 @@
+package quorate.spring;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Optional;
+import java.util.concurrent.atomic.AtomicInteger;
+import java.util.function.Supplier;
+import net.javacrumbs.shedlock.core.ClockProvider;
+import net.javacrumbs.shedlock.core.LockAssert;
+import net.javacrumbs.shedlock.core.LockConfiguration;
+import net.javacrumbs.shedlock.core.SimpleLock;
+import net.javacrumbs.shedlock.spring.annotation.EnableSchedulerLock;
+import net.javacrumbs.shedlock.spring.annotation.SchedulerLock;
+import org.junit.jupiter.api.Test;
+import org.springframework.boot.autoconfigure.ImportAutoConfiguration;
+import org.springframework.context.annotation.Configuration;
+import org.springframework.context.annotation.Import;
+
+class ShedLockTest extends WithMember {
+    private static final Duration LONG = Duration.ofHours(1);
+    private static final Duration SHORT = Duration.ofMillis(300);
+
+    static class Report {
+        @SchedulerLock(name = "report", lockAtLeastFor = "1h")
+        public void write(AtomicInteger runs) {
+            LockAssert.assertLocked();
+            runs.incrementAndGet();
+        }
+    }
+
+    @Configuration(proxyBeanMethods = false)
+    @ImportAutoConfiguration(QuorateAutoConfiguration.class)
+    @EnableSchedulerLock(defaultLockAtMostFor = "2h")
+    @Import(Report.class)
+    static class App {}
+
+    private static LockConfiguration times(String name, Duration atMost, Duration atLeast) {
+        return new LockConfiguration(ClockProvider.now(), name, atMost, atLeast);
+    }
+
+    private static Optional<SimpleLock> lock(String name, Duration atMost, Duration atLeast) {
+        return new QuorateLockProvider(q, "/shedlock").lock(times(name, atMost, atLeast));
+    }
+
+    private static boolean takes(String name) {
+        return lock(name, LONG, Duration.ZERO).isPresent();
+    }
+
+    @Test
+    void lockAtLeastForOutlivesTheApplication() {
+        var runs = new AtomicInteger();
+        for (int start = 0; start < 2; start++) {
+            try (var app = run(App.class)) {
+                app.getBean(Report.class).write(runs);
+            }
+        }
+        assertEquals(1, runs.get());
+    }
+
+    @Test
+    void anUnlockFreesTheLockAlsoAfterAnInterrupt() {
+        SimpleLock held = lock("plain", LONG, Duration.ZERO).orElseThrow();
+        assertFalse(takes("plain"));
+        Thread.currentThread().interrupt();
+        held.unlock();
+        assertTrue(Thread.interrupted());
+        assertTrue(takes("plain"));
+    }
+
+    @Test
+    void bothTimesEndAndALateHolderLeavesItsSuccessorAlone() throws Exception {
+        lock("least", LONG, SHORT).orElseThrow().unlock();
+        SimpleLock late = lock("most", SHORT, Duration.ZERO).orElseThrow();
+        SimpleLock changed = lock("extended", LONG, Duration.ZERO)
+                .orElseThrow()
+                .extend(SHORT, Duration.ZERO)
+                .orElseThrow();
+        for (String name : List.of("least", "most", "extended")) {
+            await(true, () -> takes(name));
+        }
+        late.unlock();
+        assertFalse(takes("most"));
+        assertEquals(Optional.empty(), changed.extend(LONG, Duration.ZERO));
+    }
+
+    @Test
+    void anOutageSkipsTheTaskAndLeavesNoLockBehind() throws Exception {
+        try (var link = new Link(member);
+                var client = member.builder()
+                        .endpoints(link.endpoint())
+                        .timeout(Duration.ofMillis(500))
+                        .startOffline(true)
+                        .connect()) {
+            var provider = new QuorateLockProvider(client, "/shedlock");
+            List<SimpleLock> held = new ArrayList<>();
+            Supplier<Boolean> take = () -> provider.lock(times("outage", LONG, Duration.ZERO))
+                    .map(held::add)
+                    .orElse(false);
+            await(true, take);
+            link.cut();
+            held.get(0).unlock();
+            assertFalse(take.get());
+            link.mend();
+            await(true, take);
+        }
+    }
+}
