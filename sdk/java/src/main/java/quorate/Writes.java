@@ -123,16 +123,17 @@ public abstract sealed class Writes permits Quorate, Guard {
     final <A> Call<?, A> guarded(Call<?, A> call, WriteId repeats) {
         call.repeating(repeats);
         if (hold != null) {
-            call.onFailure(failure -> {
-                if (failure.reason() == Reason.LOCK_LOST) {
-                    hold.lose("the cluster has refused a fenced write");
-                }
-            });
             Failure loss = fenceLoss();
             // Only the cluster knows whether a repeated write was applied before the loss.
             if (loss != null && repeats == null) {
                 call.abort(loss);
             }
+            // After the abort, because the refusal of a closed guard must not end a hold that others share.
+            call.onFailure(failure -> {
+                if (failure.reason() == Reason.LOCK_LOST) {
+                    hold.lose("the cluster has refused a fenced write");
+                }
+            });
         }
         return call;
     }
