@@ -1,13 +1,13 @@
 //! Compiles the `.proto` files without protoc, and writes their descriptors for gRPC reflection.
 
-#[cfg_attr(not(feature = "wire"), expect(clippy::unnecessary_wraps, reason = "fails only with the feature"))]
+#[cfg_attr(not(feature = "client"), expect(clippy::unnecessary_wraps, reason = "fails only with the feature"))]
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    #[cfg(feature = "wire")]
+    #[cfg(feature = "client")]
     wire::compile()?;
     Ok(())
 }
 
-#[cfg(feature = "wire")]
+#[cfg(feature = "client")]
 mod wire {
     use std::path::PathBuf;
 
@@ -52,14 +52,16 @@ mod wire {
     pub fn compile() -> Result<(), Box<dyn std::error::Error>> {
         println!("cargo:rerun-if-changed=quorate");
         println!("cargo:rerun-if-changed=etcd");
-        let descriptors = protox::compile(FILES, ["."])?;
+        let has_all = cfg!(feature = "wire");
+        let descriptors =
+            protox::compile(FILES.iter().filter(|file| has_all || file.starts_with("quorate/v1/")), ["."])?;
         let out = PathBuf::from(std::env::var("OUT_DIR")?);
         std::fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
         let (mut of_clients, mut between_members) = (descriptors.clone(), descriptors);
         of_clients.file.retain(|file| file.package() != BETWEEN_MEMBERS);
         between_members.file.retain(|file| file.package() == BETWEEN_MEMBERS);
         // With `bytes::Bytes`, a decoded value shares the received buffer.
-        let configure = || tonic_prost_build::configure().bytes(".");
+        let configure = || tonic_prost_build::configure().bytes(".").build_server(has_all).build_transport(has_all);
         configure().codec_path("crate::CallCodec").skip_debug(SECRET).compile_fds(of_clients)?;
         configure()
             .codec_path("crate::checked::CheckedCodec")

@@ -265,6 +265,7 @@ impl Client {
 
     /// Reads from one endpoint. Repeats the request only after another login.
     pub(crate) async fn once<C: Call>(&self, endpoint: &Arc<Endpoint>, call: C) -> Result<C::Answer> {
+        self.state().check_usable()?;
         let after = self.state().config.deadline;
         let deadline = Instant::now() + after;
         let answer = async {

@@ -3,7 +3,7 @@
 //! Invariants:
 //! - After an unknown outcome, a write is repeated only under its own request id. A write without an id is repeated
 //!   only if it is idempotent, or after a refusal that says that nothing happened.
-//! - A call ends by its deadline, whatever the endpoints do.
+//! - A call ends by its deadline, whatever the endpoints do. Only a [`Loading`] read goes on while bytes arrive.
 //! - Dropping the future of a call stops its retries. A request that was already sent may still be applied.
 
 use std::sync::Arc;
@@ -13,13 +13,14 @@ use quorate_proto::v1;
 use tokio::time::Instant;
 
 use crate::client::{Client, ClientState};
+use crate::config::bounded;
 use crate::endpoints::Endpoint;
 use crate::error::{Error, Happened, Reason, Result};
 use crate::write_id::WriteId;
 
 mod requests;
 
-pub(crate) use requests::{Call, Safety, timed};
+pub(crate) use requests::{Call, Loading, Safety, timed};
 
 /// Retries wait a random time below this, which doubles with each attempt (full jitter), …
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
@@ -30,6 +31,8 @@ pub(crate) const ATTEMPT_PART: f64 = 0.4;
 /// No attempt starts with less time than this, or than a tenth of the call's time. Members refuse that long before a
 /// deadline. A later attempt would be cut off, and leave the outcome unknown.
 const LAST_ATTEMPT_MIN: Duration = Duration::from_millis(50);
+/// A transfer that breaks gets a new deadline this often. A link that always breaks must end the call.
+const TRANSFERS_MAX: u32 = 4;
 
 /// The message of an attempt without an answer.
 pub(crate) const TIMED_OUT: &str = "the attempt timed out";
@@ -45,6 +48,7 @@ impl Client {
     /// Runs a call with all its retries.
     pub(crate) async fn run<C: Call>(&self, call: C, options: CallOptions) -> Result<C::Answer> {
         let shared = self.state();
+        shared.check_usable()?;
         let safety = call.safety();
         if let Some(id) = &options.write_id {
             if safety != Safety::Id {
@@ -54,7 +58,7 @@ impl Client {
                 return Err(Error::invalid("the write id belongs to another client; use the client that it came from"));
             }
         }
-        let after = options.deadline.unwrap_or(shared.config.deadline);
+        let after = options.deadline.map_or(shared.config.deadline, bounded);
         let mut run = Run {
             shared,
             safety,
@@ -72,6 +76,8 @@ impl Client {
                 Ok(answer) => {
                     shared.endpoints.succeeded(&endpoint);
                     if let Some(id) = &run.id {
+                        // A write needs a quorum.
+                        shared.endpoints.outage.end();
                         shared.ids.saw_answer_to(id, C::log_index(&answer));
                     }
                     shared.ids.saw_log_index(C::log_index(&answer));
@@ -112,6 +118,9 @@ impl Run<'_> {
             }
             self.id = Some(id);
         }
+        if call.is_loading() {
+            return self.load(endpoint, call, until, told).await;
+        }
         if call.is_large() {
             // On a thin link, a repetition would only compete with the first attempt. So a linearizable read shows that
             // this member has a quorum, and the write gets all the time. Pings still find a member that falls silent.
@@ -126,6 +135,17 @@ impl Run<'_> {
     async fn send<C: Call>(&self, to: &Arc<Endpoint>, call: C, until: Instant, told: Instant) -> Result<C::Answer> {
         let answered = tokio::time::timeout_at(until, call.send(to.clone(), told, self.shared.config.batching)).await;
         answered.unwrap_or_else(|_| Err(Error::unreachable(&to.address, TIMED_OUT, Happened::Unknown)))
+    }
+
+    /// Sends a read whose answer may take longer than the deadline. A batch would make other calls wait for it.
+    async fn load<C: Call>(&mut self, to: &Arc<Endpoint>, call: C, until: Instant, told: Instant) -> Result<C::Answer> {
+        let received = &self.shared.config.received;
+        let (before, period) = (received.bytes(), until.saturating_duration_since(Instant::now()));
+        let answered = received.timeout(period, call.send(to.clone(), told, false)).await;
+        if received.has_grown(before) && self.attempts < TRANSFERS_MAX {
+            self.deadline = Instant::now() + self.after;
+        }
+        answered.unwrap_or_else(|| Err(Error::unreachable(&to.address, TIMED_OUT, Happened::No)))
     }
 
     /// Creates a write id, after refreshing the log index if it is stale.

@@ -19,11 +19,13 @@ use crate::endpoints::Endpoint;
 use crate::error::Result;
 
 mod held;
+mod scope;
 mod session;
 mod waiting;
 mod watch;
 
 pub(crate) use held::{Held, HoldStatus};
+pub(crate) use scope::{AtLoss, refuse_nested, stop_awaiting_caller};
 pub(crate) use session::{Session, TTL_DEFAULT};
 pub(crate) use waiting::{ClaimRequest, WaitLimit, wait};
 pub(crate) use watch::HoldWatch;

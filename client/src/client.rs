@@ -3,16 +3,19 @@
 //! Invariants:
 //! - Dropping the last clone ends all tasks of the client.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use tokio::runtime::Handle;
 use tonic::transport::Channel;
 
 use crate::claim::HoldWatch;
 use crate::config::{ClientBuilder, Config};
+use crate::copies::Copies;
 use crate::endpoints::{Endpoint, Endpoints};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::lease::Keeper;
+use crate::shutdown::Shutdown;
+use crate::tasks::Lifeline;
 use crate::write_id::WriteIds;
 
 /// A connection to a cluster. Clones are cheap and share connections, request ids and leases.
@@ -34,7 +37,26 @@ pub(crate) struct ClientState {
     pub(crate) config: Config,
     pub(crate) keeper: Keeper,
     pub(crate) hold_watch: HoldWatch,
+    /// Empty without a folder for copies.
+    pub(crate) copies: OnceLock<Arc<Copies>>,
     pub(crate) runtime: Handle,
+    pub(crate) lifeline: Lifeline,
+    pub(crate) shutdown: Arc<Shutdown>,
+}
+
+impl ClientState {
+    /// Returns an error if no call can succeed any more.
+    pub(crate) fn check_usable(&self) -> Result<()> {
+        if self.shutdown.is_closed() {
+            return Err(Error::Closed);
+        }
+        if self.lifeline.has_runtime_ended() {
+            return Err(Error::invalid(
+                "the tokio runtime that created this client has ended; create a client in each runtime, or one with own_thread()",
+            ));
+        }
+        Ok(())
+    }
 }
 
 impl Client {
@@ -81,8 +103,6 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn channel_of(&self, address: impl AsRef<str>) -> Result<Channel> {
-        // The channel starts a task.
-        let _runtime = self.0.runtime.enter();
         Ok(self.endpoint(address.as_ref())?.plain_channel.clone())
     }
 

@@ -3,17 +3,19 @@
 //! Invariants:
 //! - Every setting has a default that suits a cluster in one region.
 
-use std::sync::Arc;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-
-use tokio::runtime::Handle;
 
 use crate::claim::HoldWatch;
 use crate::client::{Client, ClientState};
+use crate::copies::Copies;
 use crate::endpoints::{Endpoint, Endpoints};
 use crate::error::{Error, Result};
 use crate::lease::Keeper;
 use crate::login::{Credentials, Login};
+use crate::received::Received;
+use crate::tasks::Lifeline;
 use crate::tls::{Tls, TlsClient};
 use crate::write_id::WriteIds;
 
@@ -21,6 +23,12 @@ mod environment;
 
 /// The shortest accepted deadline and timeout.
 const DEADLINE_MIN: Duration = Duration::from_millis(1);
+/// Longer limits count as this one of 10 years, so that adding them to the clock cannot overflow.
+const DEADLINE_MAX: Duration = Duration::from_hours(10 * 365 * 24);
+
+pub(crate) fn bounded(limit: Duration) -> Duration {
+    limit.min(DEADLINE_MAX)
+}
 
 /// The settings of a new [`Client`]; made by [`Client::builder`]. For errors, see [`ErrorKind`](crate::ErrorKind).
 ///
@@ -37,6 +45,10 @@ const DEADLINE_MIN: Duration = Duration::from_millis(1);
 #[derive(Debug, Clone)]
 pub struct ClientBuilder {
     endpoints: Vec<String>,
+    /// The endpoints come from the environment, so those of the program replace them.
+    has_default_endpoints: bool,
+    has_own_thread: bool,
+    cache_dir: Option<PathBuf>,
     tls: Option<Tls>,
     pub(crate) credentials: Credentials,
     config: Config,
@@ -49,16 +61,21 @@ pub(crate) struct Config {
     pub(crate) keep_alive_interval: Duration,
     pub(crate) keep_alive_timeout: Duration,
     pub(crate) batching: bool,
+    pub(crate) shutdown_wait: Duration,
     /// `None`: all connections are plain text.
     pub(crate) tls: Option<Arc<TlsClient>>,
     pub(crate) login: Arc<Login>,
+    pub(crate) received: Arc<Received>,
 }
 
 impl Default for ClientBuilder {
     fn default() -> Self {
         Self {
             endpoints: Vec::new(),
+            has_default_endpoints: false,
+            has_own_thread: false,
             tls: None,
+            cache_dir: None,
             credentials: Credentials::None,
             config: Config {
                 deadline: Duration::from_secs(5),
@@ -66,8 +83,10 @@ impl Default for ClientBuilder {
                 keep_alive_interval: Duration::from_secs(1),
                 keep_alive_timeout: Duration::from_secs(2),
                 batching: true,
+                shutdown_wait: Duration::from_secs(5),
                 tls: None,
                 login: Arc::default(),
+                received: Arc::default(),
             },
         }
     }
@@ -75,13 +94,17 @@ impl Default for ClientBuilder {
 
 impl ClientBuilder {
     /// Adds members as `host:port`, `http://host:port` or `https://host:port`. One text may name several, separated by
-    /// commas. The default port is 2379. One `https://` turns on TLS for all endpoints.
+    /// commas. The default port is 2379. One `https://` turns on TLS for all endpoints. The first call replaces the endpoints
+    /// of [`from_env`](Self::from_env).
     ///
     /// ```no_run
     /// let builder = quorate::Client::builder().endpoints(["10.0.0.1:2379,10.0.0.2:2379"]);
     /// ```
     #[must_use]
     pub fn endpoints<T: AsRef<str>>(mut self, endpoints: impl IntoIterator<Item = T>) -> Self {
+        if std::mem::take(&mut self.has_default_endpoints) {
+            self.endpoints.clear();
+        }
         for text in endpoints {
             let each = text.as_ref().split(',').map(str::trim).filter(|each| !each.is_empty());
             self.endpoints.extend(each.map(str::to_owned));
@@ -132,14 +155,14 @@ impl ClientBuilder {
     /// Limits the time of each call, with its retries. Default: 5 s. A call can set its own deadline.
     #[must_use]
     pub fn deadline(mut self, deadline: Duration) -> Self {
-        self.config.deadline = deadline.max(DEADLINE_MIN);
+        self.config.deadline = deadline.clamp(DEADLINE_MIN, DEADLINE_MAX);
         self
     }
 
     /// Limits the time for opening a connection. Default: 1 s. Raise it for distant members.
     #[must_use]
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
-        self.config.connect_timeout = timeout.max(DEADLINE_MIN);
+        self.config.connect_timeout = timeout.clamp(DEADLINE_MIN, DEADLINE_MAX);
         self
     }
 
@@ -152,8 +175,8 @@ impl ClientBuilder {
     /// ```
     #[must_use]
     pub fn probe(mut self, interval: Duration, timeout: Duration) -> Self {
-        self.config.keep_alive_interval = interval.max(DEADLINE_MIN);
-        self.config.keep_alive_timeout = timeout.max(DEADLINE_MIN);
+        self.config.keep_alive_interval = interval.clamp(DEADLINE_MIN, DEADLINE_MAX);
+        self.config.keep_alive_timeout = timeout.clamp(DEADLINE_MIN, DEADLINE_MAX);
         self
     }
 
@@ -165,8 +188,33 @@ impl ClientBuilder {
         self
     }
 
+    /// Sets how long [`Client::close`] waits for work under locks. Default: 5 s.
+    #[must_use]
+    pub fn shutdown_wait(mut self, limit: Duration) -> Self {
+        self.config.shutdown_wait = bounded(limit);
+        self
+    }
+
+    /// Runs the tasks of the client on a thread of its own, instead of the runtime that creates it. Use this for a
+    /// static client that several runtimes share, and if the runtime does not run all the time.
+    #[must_use]
+    pub fn own_thread(mut self) -> Self {
+        self.has_own_thread = true;
+        self
+    }
+
+    /// Stores the last state of each reflector, configuration and service in this folder. During an outage,
+    /// [`connect`](Self::connect) then succeeds, and they open from their copies. A refusal opens no copy.
+    ///
+    /// Processes may share the folder. The files are not encrypted; on Unix, only their owner may read them.
+    #[must_use]
+    pub fn cache_dir(mut self, folder: impl Into<PathBuf>) -> Self {
+        self.cache_dir = Some(folder.into());
+        self
+    }
+
     /// Creates the client and waits until a member has answered. If none answers within the deadline, this is an error:
-    /// check the endpoints, or call again later.
+    /// check the endpoints, or call again later. With a [`cache_dir`](Self::cache_dir), the client starts as interrupted.
     ///
     /// ```no_run
     /// # async fn example() -> quorate::Result<()> {
@@ -175,15 +223,15 @@ impl ClientBuilder {
     /// ```
     pub async fn connect(self) -> Result<Client> {
         let client = self.build()?;
-        client.status().await?;
+        client.first_contact().await?;
         Ok(client)
     }
 
-    /// Creates the client without waiting for a connection. The first call opens one. This method must run within a
-    /// tokio runtime, which then runs the client's tasks. Certificates and keys that cannot be used are an error.
+    /// Creates the client without waiting for a connection. The first call opens one. Without
+    /// [`own_thread`](Self::own_thread), this method must run within a tokio runtime, which then runs the client's tasks.
+    /// Certificates and keys that cannot be used are an error.
     pub fn build(mut self) -> Result<Client> {
-        let runtime = Handle::try_current()
-            .map_err(|_| Error::invalid("a client needs a tokio runtime; call this from async code"))?;
+        let (lifeline, runtime) = if self.has_own_thread { Lifeline::of_new_thread()? } else { Lifeline::of_caller()? };
         if self.endpoints.is_empty() {
             return Err(Error::invalid("no endpoint is given; name at least one as \"host:port\""));
         }
@@ -192,17 +240,27 @@ impl ClientBuilder {
             self.config.tls = Some(Arc::new(TlsClient::new(self.tls.unwrap_or_default())?));
         }
         self.config.login = Arc::new(Login::new(self.credentials)?);
+        // Clones of a builder must not share the count.
+        self.config.received = Arc::default();
         let mut endpoints = Vec::new();
         for address in &self.endpoints {
             endpoints.push(Arc::new(Endpoint::new(address, &self.config, &runtime)?));
         }
-        Ok(Client(Arc::new(ClientState {
+        let client = Client(Arc::new(ClientState {
             endpoints: Endpoints::new(endpoints, self.config.clone()),
             ids: Arc::new(WriteIds::new()),
             config: self.config,
             keeper: Keeper::default(),
             hold_watch: HoldWatch::default(),
+            copies: OnceLock::new(),
             runtime,
-        })))
+            lifeline,
+            shutdown: Arc::default(),
+        }));
+        client.0.endpoints.outage.attach(&client.0);
+        if let Some(folder) = self.cache_dir {
+            client.0.copies.get_or_init(|| Copies::new(&client, folder));
+        }
+        Ok(client)
     }
 }

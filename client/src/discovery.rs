@@ -15,6 +15,7 @@ use crate::error::Result;
 
 mod balance;
 mod check;
+mod connect;
 mod discover;
 mod instance;
 mod live;
@@ -27,6 +28,8 @@ pub use balance::{
     BalancePolicy, Balanced, BreakerState, ChannelSnapshot, Idempotent, InstanceStatus, Resilient, ResilientLayer,
     ServiceChannel, Transport,
 };
+#[cfg(feature = "http")]
+pub use balance::{HttpBody, HttpClient};
 pub use check::{CheckKind, HealthCheck};
 pub use discover::ServiceDiscover;
 pub use instance::{Health, Instance};

@@ -11,10 +11,11 @@ use futures::future::BoxFuture;
 use quorate_proto::{LeaseId, Token, v1};
 
 use crate::call::CallOptions;
-use crate::claim::{self, Claim, ClaimRequest, Kind, Session, WaitLimit};
+use crate::claim::{self, AtLoss, Claim, ClaimRequest, Kind, Session, WaitLimit};
 use crate::client::Client;
 use crate::endpoints::Endpoint;
-use crate::error::Result;
+use crate::error::{Error, ErrorKind, Reason, Result};
+use crate::job::Retries;
 use crate::lease::LeaseGuard;
 use crate::types::{IntoBytes, milliseconds};
 
@@ -26,8 +27,8 @@ pub use observe::Leaders;
 
 /// An election; made by [`Client::election`].
 ///
-/// [`campaign`](Self::campaign) fails with [`Reason::LockBusy`](crate::Reason::LockBusy) when the limit set by
-/// [`wait`](Self::wait) has passed: try again later. For other errors, see [`ErrorKind`](crate::ErrorKind).
+/// [`campaign`](Self::campaign) fails with [`Reason::LockBusy`] when the limit set by
+/// [`wait`](Self::wait) has passed: try again later. For other errors, see [`ErrorKind`].
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -44,6 +45,7 @@ pub struct Election {
     name: Bytes,
     session: Session,
     wait: Option<Duration>,
+    at_loss: AtLoss,
 }
 
 impl Client {
@@ -56,7 +58,7 @@ impl Client {
     /// ```
     pub fn election(&self, name: impl IntoBytes) -> Election {
         let (client, name) = (self.clone(), name.into_bytes());
-        Election { client, name, session: Session::default(), wait: None }
+        Election { client, name, session: Session::default(), wait: None, at_loss: AtLoss::Drop }
     }
 }
 
@@ -78,11 +80,67 @@ impl Election {
     }
 
     /// Campaigns for at most this long. After that, [`campaign`](Self::campaign) fails with
-    /// [`Reason::LockBusy`](crate::Reason::LockBusy).
+    /// [`Reason::LockBusy`].
     #[must_use]
     pub fn wait(mut self, limit: Duration) -> Self {
         self.wait = Some(limit);
         self
+    }
+
+    /// Lets the work of [`lead`](Self::lead) end by itself after a loss: see [`Lock::cooperative`](crate::Lock::cooperative).
+    #[must_use]
+    pub fn cooperative(mut self) -> Self {
+        self.at_loss = AtLoss::Await;
+        self
+    }
+
+    /// Runs `work` whenever this candidate leads. At a loss it drops the work, and campaigns again. If the work ends while
+    /// the candidate leads, it resigns and returns the result.
+    ///
+    /// It outlasts outages and refused credentials. It fails after a wrong request, the limit of [`wait`](Self::wait) or the
+    /// loss of a shared session, and with [`Error::Closed`] when the client closes.
+    ///
+    /// ```no_run
+    /// # async fn send_bills(term: quorate::Token) {}
+    /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
+    /// client.election("billing").lead("host-7", async |leadership| send_bills(leadership.term()).await).await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn lead<T>(&self, value: impl IntoBytes, mut work: impl AsyncFnMut(&Leadership) -> T) -> Result<T> {
+        let (value, mut retries) = (value.into_bytes(), Retries::default());
+        let shutdown = &self.client.state().shutdown;
+        loop {
+            let error = match self.campaign(value.clone()).await {
+                Ok(leadership) => {
+                    retries = Retries::default();
+                    let done = leadership.held.run(true, self.at_loss, Box::pin(work(&leadership))).await;
+                    match leadership.check().and(done) {
+                        Ok(done) => match leadership.held.finish().await {
+                            Ok(()) => return Ok(done),
+                            Err(lost) => lost,
+                        },
+                        Err(lost) => lost,
+                    }
+                }
+                Err(error) if self.is_final(&error) => return Err(error),
+                Err(error) => error,
+            };
+            let pause =
+                async { tokio::time::sleep(retries.failed(&String::from_utf8_lossy(&self.name), &error)).await };
+            shutdown.while_open(pause).await?;
+        }
+    }
+
+    /// Whether a further campaign is of no use. Operators can correct credentials, rights and certificates meanwhile.
+    fn is_final(&self, error: &Error) -> bool {
+        match error.kind() {
+            ErrorKind::FixRequest => {
+                !matches!(error.reason(), Some(Reason::Unauthenticated | Reason::PermissionDenied))
+            }
+            ErrorKind::Reacquire => self.session.check().is_err(),
+            ErrorKind::Retry | ErrorKind::RetrySameId => self.wait.is_some(),
+            ErrorKind::GiveUp => matches!(error, Error::Closed),
+        }
     }
 
     /// Waits until this candidate leads. Other clients can read the `value`, which usually names the candidate.
@@ -95,6 +153,7 @@ impl Election {
     /// # Ok(()) }
     /// ```
     pub async fn campaign(&self, value: impl IntoBytes) -> Result<Leadership> {
+        claim::refuse_nested(&self.client, &self.name, true)?;
         let limit = self.wait.map_or(WaitLimit::Unlimited, |limit| WaitLimit::For(limit.max(Duration::from_millis(1))));
         let (lease_id, ttl_ms) = self.session.wire();
         let claim = Claim::new(Kind::Election, self.name.clone(), lease_id);

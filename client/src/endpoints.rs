@@ -20,6 +20,7 @@ use crate::batch_stream::BatchStream;
 use crate::config::Config;
 use crate::error::{Error, Reason, Result};
 use crate::login::{Login, MemberChannel};
+use crate::outage::Outage;
 use crate::transport;
 
 /// The port of the native API.
@@ -59,8 +60,9 @@ macro_rules! service {
 }
 
 impl Endpoint {
-    /// Must be called within a tokio runtime, because the channel starts a task.
     pub(crate) fn new(address: &str, config: &Config, runtime: &Handle) -> Result<Self> {
+        // The channel starts a task.
+        let _runtime = runtime.enter();
         let address = parse(address, config.tls.is_some())?;
         let malformed = |error: &dyn Display| Error::invalid(format!("the endpoint {address:?} is malformed: {error}"));
         // Requests name the scheme of the origin. The connection does not depend on it.
@@ -149,6 +151,7 @@ pub(crate) struct Endpoints {
     all: Vec<Mutex<Arc<Endpoint>>>,
     choice: Mutex<Choice>,
     config: Config,
+    pub(crate) outage: Outage,
 }
 
 struct Choice {
@@ -171,7 +174,12 @@ impl Endpoints {
             current: rand::random_range(0..all.len().max(1)),
             health: vec![EndpointHealth::default(); all.len()],
         };
-        Self { all: all.into_iter().map(Mutex::new).collect(), choice: Mutex::new(choice), config }
+        Self {
+            all: all.into_iter().map(Mutex::new).collect(),
+            choice: Mutex::new(choice),
+            config,
+            outage: Outage::default(),
+        }
     }
 
     pub(crate) fn all(&self) -> impl Iterator<Item = Arc<Endpoint>> {
@@ -198,6 +206,7 @@ impl Endpoints {
 
     /// The endpoint caused this error. The client switches to another endpoint if the endpoint itself has failed.
     pub(crate) fn failed(&self, endpoint: &Arc<Endpoint>, error: &Error) {
+        self.outage.suspect(error);
         let broken = match error {
             Error::Unreachable { .. } | Error::Tls { .. } | Error::Protocol { .. } => true,
             Error::Refused(refusal) => match refusal.reason {
@@ -216,7 +225,6 @@ impl Endpoints {
         let cannot_serve =
             matches!(error.reason(), Some(Reason::NoQuorum | Reason::ShuttingDown | Reason::MemberFailed));
         if cannot_serve || now >= endpoint.created + RECONNECT_AGE {
-            let _runtime = endpoint.runtime.enter();
             // The address was accepted before.
             if let Ok(new) = Endpoint::new(&endpoint.address, &self.config, &endpoint.runtime) {
                 *self.all[at].lock() = Arc::new(new);

@@ -250,6 +250,7 @@ pub enum Error {
         /// The id of the write, if its outcome is unknown.
         write_id: Option<WriteId>,
         /// The error of the last attempt.
+        #[source]
         last: Option<Box<Error>>,
     },
     /// The lease is lost.

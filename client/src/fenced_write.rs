@@ -45,6 +45,12 @@ impl Fence {
         Self { key: key.into_bytes(), token, status: None }
     }
 
+    /// Like [`LockGuard::check`](crate::LockGuard::check), for tasks and threads that cannot borrow the guard. It also fails
+    /// after the guard has ended. A fence from [`Fence::new`] has no guard, and always passes.
+    pub fn check(&self) -> Result<()> {
+        self.status.as_ref().map_or(Ok(()), HoldStatus::check)
+    }
+
     pub(crate) fn of_guard(key: Bytes, token: Token, status: HoldStatus) -> Self {
         Self { key, token, status: Some(status) }
     }
@@ -107,7 +113,7 @@ impl Client {
     ) -> Result<OpResult> {
         let compares = fences.iter().map(Fence::compare).collect::<Result<_>>()?;
         if options.write_id.is_none() {
-            fences.iter().filter_map(|fence| fence.status.as_ref()).try_for_each(HoldStatus::check)?;
+            fences.iter().filter_map(|fence| fence.status.as_ref()).try_for_each(HoldStatus::check_held)?;
         }
         let read = if let v1::txn_op::Op::Txn(txn) = &mut op { txn.read.take() } else { None };
         let request = v1::TxnRequest { compares, then: vec![v1::TxnOp { op: Some(op) }], read, ..Default::default() };

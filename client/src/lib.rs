@@ -27,14 +27,19 @@
 //! | change several keys, all or nothing | [`Client::txn`] with a [`Txn`] |
 //! | receive changes as they happen | [`Client::watch`] |
 //! | keep a copy of a subtree in memory | [`Client::reflector`] |
+//! | follow configuration as a type of your own | [`Client::config`] |
+//! | start while the cluster is down | [`ClientBuilder::cache_dir`], [`Client::connection_state`] |
 //! | let keys disappear when this process ends | [`Client::lease`] |
 //! | run a task in one process at a time, or in at most N | [`Client::lock`], [`Client::with_lock`], [`Client::multi_lock`] |
-//! | elect a leader | [`Client::election`] |
+//! | run a job once in the cluster, or once in each period | [`Client::job`] |
+//! | elect a leader | [`Client::election`], [`Election::lead`] |
+//! | deregister and release before the program ends | [`Client::close`] |
+//! | call without async code | [`ClientBuilder::connect_blocking`] |
 //! | write only while a lock is held | [`LockGuard::put`], [`LockGuard::delete`], or a [`Fence`] on any write |
 //! | refuse late writes to a resource outside the cluster | [`FenceGate`], with a lock's token |
 //! | wait for others, count, hand over work | [`Client::barrier`], [`Client::double_barrier`], [`Client::counter`], [`Client::queue`] |
 //! | register an instance of a service | [`Client::register`] |
-//! | find and call the instances of a service | [`Client::service`] |
+//! | find and call the instances of a service | [`Client::service`], [`HttpClient`] |
 //!
 //! [`ClientBuilder::from_env`] takes endpoints, TLS and credentials from the variables of the command line.
 //!
@@ -42,6 +47,9 @@
 //!
 //! A client uses TLS if [`ClientBuilder::tls`] has settings, or if an endpoint begins with `https://`. This holds for all its
 //! connections, also to members that it learns from others.
+//!
+//! The cryptography comes from the provider that the program has installed for rustls. Without one, the feature `aws-lc-rs`
+//! or `ring` chooses it. `ring` is a default feature: turn it off if other crates of the program use aws-lc-rs.
 //!
 //! # Access control
 //!
@@ -65,11 +73,13 @@
 mod admin;
 mod auth;
 mod batch_stream;
+mod blocking;
 mod call;
 mod claim;
 mod client;
 mod cluster;
 mod config;
+mod copies;
 mod discovery;
 mod election;
 mod endpoints;
@@ -77,15 +87,22 @@ mod error;
 mod fence;
 mod fenced_write;
 mod import;
+mod job;
 mod kv;
 mod lease;
 mod load;
 mod lock;
 mod login;
 mod member_stream;
+mod outage;
+mod received;
 mod recipes;
 mod reflector;
+mod shutdown;
+mod staleness;
 mod tasks;
+#[cfg(feature = "testing")]
+pub mod testing;
 mod tls;
 mod transport;
 mod txn;
@@ -97,6 +114,7 @@ pub use admin::{Digest, Reloaded, Snapshot, Status};
 pub use auth::{
     Access, ApiToken, Auth, AuthStatus, Decision, Grant, KeySet, NewApiToken, RefusedCaller, Role, Session, User,
 };
+pub use blocking::BlockingClient;
 pub use bytes::Bytes;
 pub use client::Client;
 pub use cluster::{Member, Members, Upgraded};
@@ -107,10 +125,14 @@ pub use discovery::{
     ResilientLayer, Resolved, Service, ServiceChange, ServiceChannel, ServiceDiscover, ServiceSummary, ServiceWatch,
     Services, ServicesPage, Transport,
 };
+#[cfg(feature = "http")]
+pub use discovery::{HttpBody, HttpClient};
 pub use election::{Election, Leader, Leaders, Leadership};
 pub use error::{Error, ErrorKind, Happened, Lost, Reason, Refusal, Result};
 pub use fence::{FenceGate, FenceGates, Fenced};
 pub use fenced_write::Fence;
+pub use http;
+pub use job::Job;
 pub use kv::{
     Apply, Attributes, Child, Compact, CompactResponse, CopyTree, CopyTreeResponse, Cursor, Delete, DeleteResponse,
     Directory, Get, GetResponse, History, HistoryPage, InspectResponse, InspectedKey, KeyEdit, KeyOwner, KeyValues,
@@ -123,10 +145,14 @@ pub use lock::{
     Contender, ForceRelease, ListLocks, ListedLock, Lock, LockGuard, LockInfo, LockInfoCall, LockKind, LockMode,
     LocksPage,
 };
+pub use outage::ConnectionState;
 pub use quorate_proto::{ApiTokenId, ClientId, Key, KeyError, LeaseId, MemberId, Path, PathError, Revision, Token};
 pub use recipes::{Barrier, Counter, DoubleBarrier, MultiLock, MultiLockGuard, Queue, QueueFull};
 pub use reflector::{Change, Changes, Reflector, ReflectorBuilder, Tree};
+#[cfg(feature = "serde")]
+pub use reflector::{Configuration, Configured, InvalidConfig};
 pub use tls::{Tls, TlsFault};
+pub use tonic;
 pub use txn::{Compare, Op, OpResult, Relation, Txn, TxnCall, TxnResponse};
 pub use types::{Header, IntoBytes, KeyValue};
 pub use watch::{Event, EventKind, Watch, WatchEvents, WatchStream};
@@ -139,3 +165,8 @@ mod fake;
 #[cfg(doctest)]
 #[doc = include_str!("../../README.md")]
 struct Readme;
+
+/// Compiles the programs of this crate's own README.
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct CrateReadme;

@@ -10,10 +10,10 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use quorate_proto::v1;
 
-use crate::claim::{self, Claim, ClaimRequest, Kind, Session, WaitLimit};
+use crate::claim::{self, AtLoss, Claim, ClaimRequest, Kind, Session, WaitLimit};
 use crate::client::Client;
 use crate::endpoints::Endpoint;
-use crate::error::{Error, ErrorKind, Reason, Result};
+use crate::error::{Error, Reason, Result};
 use crate::lease::LeaseGuard;
 use crate::types::{IntoBytes, milliseconds};
 
@@ -43,6 +43,12 @@ pub enum LockMode {
     Permit(u32),
 }
 
+impl LockMode {
+    fn admits_one(self) -> bool {
+        matches!(self, Self::Exclusive | Self::Permit(1))
+    }
+}
+
 /// A lock that is ready to be acquired; made by [`Client::lock`].
 ///
 /// Waiting has no deadline unless [`wait`](Self::wait) sets one. It continues while members fail, and ends only when
@@ -50,7 +56,7 @@ pub enum LockMode {
 /// the queue in the background.
 ///
 /// An error with [`Reason::LockBusy`] means that the wait limit has passed: try again later. For other errors, see
-/// [`ErrorKind`].
+/// [`ErrorKind`](crate::ErrorKind).
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -67,6 +73,7 @@ pub struct Lock {
     request: v1::AcquireRequest,
     session: Session,
     wait: Option<Duration>,
+    pub(crate) at_loss: AtLoss,
 }
 
 impl Client {
@@ -80,7 +87,7 @@ impl Client {
     /// ```
     pub fn lock(&self, name: impl IntoBytes) -> Lock {
         let request = v1::AcquireRequest { name: name.into_bytes(), ..v1::AcquireRequest::default() };
-        Lock { client: self.clone(), request, session: Session::default(), wait: None }
+        Lock { client: self.clone(), request, session: Session::default(), wait: None, at_loss: AtLoss::Drop }
     }
 
     /// Waits for the lock, runs `work`, and releases the lock: [`Lock::with`] with default options.
@@ -167,11 +174,18 @@ impl Lock {
         self
     }
 
+    /// Never drops the work of [`with`](Self::with). The work must watch [`LockGuard::lost`] or [`LockGuard::check`], and end
+    /// by itself. Use this for work that must clean up, or that waits for a thread or a process, which a drop does not stop.
+    pub fn cooperative(mut self) -> Self {
+        self.at_loss = AtLoss::Await;
+        self
+    }
+
     /// Waits until the lock is held.
     ///
     /// Dropping this future leaves the queue.
     pub async fn acquire(self) -> Result<LockGuard> {
-        let Self { client, mut request, session, wait } = self;
+        let Self { client, mut request, session, wait, .. } = self;
         if request.reentrant && (matches!(session, Session::Own(_)) || request.owner.is_empty()) {
             return Err(Error::invalid("a reentrant lock needs a session and an owner; call session() and owner()"));
         }
@@ -181,6 +195,9 @@ impl Lock {
             None => WaitLimit::Unlimited,
         };
         let mode = mode_of(request.mode(), request.permits);
+        if !request.reentrant && limit != WaitLimit::Zero {
+            claim::refuse_nested(&client, &request.name, mode.admits_one())?;
+        }
         (request.lease_id, request.ttl_ms) = session.wire();
         let mut claim = Claim::new(Kind::Lock, request.name.clone(), request.lease_id);
         claim.delayed = request.lock_delay_ms > 0;
@@ -209,8 +226,10 @@ impl Lock {
     }
 
     /// Waits for the lock, runs `work`, and releases the lock. If the lock is lost meanwhile, `work` is dropped at its
-    /// current await, and the error has the kind [`ErrorKind::Reacquire`]. The error is the same if the loss is only
-    /// noticed at the release.
+    /// current await, and the error has the kind [`ErrorKind::Reacquire`](crate::ErrorKind::Reacquire). The error is the
+    /// same if the loss is only noticed at the release, or if [`Client::close`] drops the work.
+    ///
+    /// Inside `work`, a wait for the same lock fails at once, unless it is [`reentrant`](Self::reentrant) or shared.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -222,24 +241,11 @@ impl Lock {
     /// # Ok(()) }
     /// ```
     pub async fn with<T>(self, work: impl AsyncFnOnce(&LockGuard) -> T) -> Result<T> {
+        let at_loss = self.at_loss;
         let guard = self.acquire().await?;
-        let done = tokio::select! {
-            biased;
-            _ = guard.lost() => None,
-            done = work(&guard) => Some(done),
-        };
-        let Some(done) = done else {
-            guard.check()?;
-            return Err(Error::Closed);
-        };
-        match guard.release().await {
-            Err(error) if error.kind() == ErrorKind::Reacquire => Err(error),
-            Err(error) => {
-                tracing::debug!(%error, "the lock is released in the background");
-                Ok(done)
-            }
-            Ok(()) => Ok(done),
-        }
+        let done = guard.held.run(guard.mode.admits_one(), at_loss, Box::pin(work(&guard))).await?;
+        guard.held.finish().await?;
+        Ok(done)
     }
 }
 

@@ -100,7 +100,7 @@ impl Session {
 #[derive(Default)]
 pub(crate) struct Login {
     /// `None`: the client never logs in.
-    user: Option<String>,
+    pub(crate) user: Option<String>,
     source: Option<Source>,
     state: Mutex<LoginState>,
 }
@@ -156,6 +156,13 @@ impl Login {
             (state.session, state.since) = (session, Some(Instant::now()));
         }
         state.last_read = secret;
+    }
+
+    /// A handle that keeps trying was refused. A new token may have the right that the old one lacks.
+    pub(crate) fn read_again_after(&self, error: &Error) {
+        if self.user.is_none() && error.reason() == Some(Reason::PermissionDenied) {
+            self.read_again();
+        }
     }
 
     /// This client has changed a password. If it was its own, the old session is void.

@@ -158,6 +158,7 @@ impl<T> MemberStream<T> {
         tracing::debug!(%error, stream = self.name, "the stream continues at another member");
         if let Some(endpoint) = &self.endpoint {
             endpoints.failed(endpoint, error);
+            endpoint.login.read_again_after(error);
         }
         self.close();
         let pause = backoff(self.failures, self.pause_max);

@@ -12,21 +12,26 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::{BoxStream, Stream, StreamExt as _};
-use quorate_proto::{Key, Path, Revision};
+use quorate_proto::{Key, Path, Revision, v1};
 use tokio::sync::broadcast::error::RecvError;
 
 use crate::client::Client;
+use crate::copies::CopyFile;
 use crate::error::{Error, Result};
 use crate::kv::into_future;
-use crate::tasks::{self, Task, TaskGuard};
-use crate::types::{IntoBytes, KeyValue};
-use crate::watch::WatchEvents;
+use crate::tasks::TaskGuard;
+use crate::types::{Header, IntoBytes, KeyValue};
+use crate::watch::{Event, EventKind, WatchEvents};
 
 mod follow;
 mod mirror;
+#[cfg(feature = "serde")]
+mod typed;
 
 use follow::Subtree;
 use mirror::Mirror;
+#[cfg(feature = "serde")]
+pub use typed::{Configuration, Configured, InvalidConfig};
 
 /// The first and the longest pause between requests for progress while a caller waits for a revision.
 const ASK_FIRST: Duration = Duration::from_millis(20);
@@ -45,23 +50,16 @@ const ASK_MAX: Duration = Duration::from_millis(500);
 pub struct ReflectorBuilder(Subtree);
 
 impl ReflectorBuilder {
-    /// Limits the time for each page of the first read. The default is the client's deadline.
+    /// Limits the time without progress for each page of a read. The default is the client's deadline.
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.0.deadline = Some(deadline);
         self
     }
 
     async fn run(self) -> Result<Reflector> {
-        let subtree = self.0;
-        let root = subtree.path.as_ref() == b"/";
-        if !root {
-            Path::new(subtree.path.clone()).map_err(|error| Error::invalid(error.to_string()))?;
-        }
-        let runtime = subtree.client.state().runtime.clone();
-        let (tree, watch) = subtree.begin().await?;
-        let mirror = Arc::new(Mirror::new(tree, watch.requester()));
-        let task = tasks::spawn(&runtime, Task::Reflector, subtree.follow(watch, mirror.clone()));
-        Ok(Reflector { mirror, _task: Arc::new(task) })
+        let copy = CopyFile::new(&self.0.client, "cache", &self.0.path);
+        let stored = copy.read().await.map(Tree::of);
+        self.0.open(stored, copy).await
     }
 }
 
@@ -69,7 +67,7 @@ into_future!(ReflectorBuilder => Reflector);
 
 impl Client {
     /// Keeps a path and everything below it in memory. The path `/` means all paths. Awaiting it reads the subtree
-    /// once.
+    /// once, or opens its [copy](crate::ClientBuilder::cache_dir) during an outage.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -85,12 +83,12 @@ impl Client {
 /// A copy of a subtree in memory; made by [`Client::reflector`]. Clones share the copy, and dropping the last one ends
 /// it.
 ///
-/// The reflector survives failures of members. If the history it needs is compacted, it reads the subtree again and
-/// reports the difference. Meanwhile the copy stays as it was; [`Reflector::revision`] says how old it is.
+/// The reflector survives outages and refusals. If the history it needs is compacted, it reads the subtree again and
+/// reports the difference. Meanwhile the copy stays as it was, and [`Reflector::stale`] says why.
 ///
-/// If [`Changes`] or [`wait_until`](Self::wait_until) returns an error, the copy is no longer updated: start a new
-/// reflector. [`Error::Compacted`] from `wait_until` only means that the cluster was emptied or restored, and that its
-/// revisions started again; the copy is still updated. For other errors, see [`ErrorKind`](crate::ErrorKind).
+/// [`Changes`] and [`wait_until`](Self::wait_until) return an error when the client is closed. [`Error::Compacted`] from
+/// `wait_until` only means that the cluster was emptied or restored, and that its revisions started again; the copy is
+/// still updated.
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -130,7 +128,12 @@ impl Reflector {
         self.mirror.tree().revision
     }
 
-    /// How often the whole subtree was read again, after a compaction or a restore. Each time, [`Changes`] has one
+    /// Why the copy may be old; `None` while it follows the cluster. The reflector keeps trying.
+    pub fn stale(&self) -> Option<Error> {
+        self.mirror.staleness.cause()
+    }
+
+    /// How often the whole subtree was read again, such as after a compaction or a refusal. Each time, [`Changes`] has one
     /// difference instead of the single changes.
     pub fn reloads(&self) -> u64 {
         self.mirror.state().borrow().reloads
@@ -167,7 +170,7 @@ impl Reflector {
     }
 
     /// Waits until the copy reflects this revision of the store. After a write, wait for its revision to read the
-    /// result here. The future may be dropped at any time.
+    /// result here. It also waits while the copy is stale. The future may be dropped at any time.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client, config: quorate::Reflector) -> quorate::Result<()> {
@@ -214,10 +217,27 @@ impl std::fmt::Debug for Reflector {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tree {
     revision: Revision,
+    cluster_id: u64,
     kvs: Arc<BTreeMap<Bytes, KeyValue>>,
 }
 
 impl Tree {
+    /// Builds a tree for a test. All keys count as created at `revision`.
+    ///
+    /// ```
+    /// let tree = quorate::Tree::new(quorate::Revision(7), [("/config/pool", "20")]);
+    /// assert_eq!(tree.get("/config/pool").unwrap().value, "20");
+    /// ```
+    pub fn new<K: IntoBytes, V: IntoBytes>(revision: Revision, kvs: impl IntoIterator<Item = (K, V)>) -> Self {
+        let at = revision.get();
+        let created = v1::KeyValue { create_revision: at, mod_revision: at, version: 1, ..Default::default() };
+        let kvs = kvs.into_iter().map(|(key, value)| {
+            let kv = v1::KeyValue { key: key.into_bytes(), value: value.into_bytes(), ..created };
+            (kv.key.clone(), kv.into())
+        });
+        Self { revision, cluster_id: 0, kvs: Arc::new(kvs.collect()) }
+    }
+
     /// The revision of the tree.
     pub fn revision(&self) -> Revision {
         self.revision
@@ -242,6 +262,28 @@ impl Tree {
     pub fn is_empty(&self) -> bool {
         self.kvs.is_empty()
     }
+
+    fn of(wire: v1::RangeResponse) -> Self {
+        let Header { revision, cluster_id, .. } = wire.header.into();
+        let kvs = wire.kvs.into_iter().filter(|kv| is_path(&kv.key)).map(|kv| (kv.key.clone(), kv.into()));
+        Self { revision, cluster_id, kvs: Arc::new(kvs.collect()) }
+    }
+
+    fn wire(&self) -> v1::RangeResponse {
+        let header = v1::Header { cluster_id: self.cluster_id, revision: self.revision.get(), ..Default::default() };
+        v1::RangeResponse { header: Some(header), kvs: self.iter().map(KeyValue::wire).collect(), ..Default::default() }
+    }
+
+    /// Changes the keys, and gives each event the key as it was before.
+    fn apply(&mut self, events: &mut [Event]) {
+        for event in events {
+            let kvs = Arc::make_mut(&mut self.kvs);
+            event.previous = match event.kind {
+                EventKind::Put => kvs.insert(event.kv.key.clone(), event.kv.clone()),
+                EventKind::Delete => kvs.remove(&event.kv.key),
+            };
+        }
+    }
 }
 
 /// An item of [`Changes`].
@@ -261,7 +303,7 @@ pub enum Change {
 }
 
 /// The changes of a [`Reflector`] as a stream; made by [`Reflector::changes`]. It ends with an error when the
-/// reflector fails: see [`Reflector`]. It may be dropped, or polled again after a pause, at any time.
+/// client is closed. It may be dropped, or polled again after a pause, at any time.
 #[must_use = "a stream does nothing until polled"]
 pub struct Changes {
     begins_with: Tree,

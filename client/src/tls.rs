@@ -44,6 +44,8 @@ pub struct Tls {
     system_roots: bool,
     identity: Option<Identity>,
     server_name: Option<String>,
+    /// The handshake offers no HTTP/2.
+    is_for_http_1: bool,
 }
 
 /// The certificate of the client, and its key.
@@ -132,8 +134,7 @@ impl Tls {
     }
 
     fn config(&self, texts: &Texts) -> Result<Arc<ClientConfig>> {
-        #[allow(deprecated, reason = "since 0.23.48, rustls prefers aws-lc-rs, which takes long to build")]
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = provider()?;
         let verifier = Arc::new(self.verifier(texts, &provider)?);
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let builder = builder.map_err(|error| Error::invalid(format!("TLS cannot be used: {error}")))?;
@@ -157,7 +158,9 @@ impl Tls {
                 })?,
             _ => builder.with_no_client_auth(),
         };
-        config.alpn_protocols = vec![HTTP_2.to_vec()];
+        if !self.is_for_http_1 {
+            config.alpn_protocols = vec![HTTP_2.to_vec()];
+        }
         Ok(Arc::new(config))
     }
 
@@ -178,6 +181,21 @@ impl Tls {
         }
         Ok(Verifier { named, system, algorithms: provider.signature_verification_algorithms })
     }
+}
+
+/// The provider that the program has installed, or else that of a feature. The library never installs one.
+fn provider() -> Result<Arc<rustls::crypto::CryptoProvider>> {
+    #[allow(deprecated, reason = "since 0.23.48, rustls prefers aws-lc-rs, which takes long to build")]
+    let of_features: &[fn() -> rustls::crypto::CryptoProvider] = &[
+        #[cfg(feature = "aws-lc-rs")]
+        rustls::crypto::aws_lc_rs::default_provider,
+        #[cfg(feature = "ring")]
+        rustls::crypto::ring::default_provider,
+    ];
+    let installed = rustls::crypto::CryptoProvider::get_default().cloned();
+    installed.or_else(|| of_features.first().map(|create| Arc::new(create()))).ok_or_else(|| {
+        Error::invalid("TLS needs a provider; turn on the feature `ring` or `aws-lc-rs` of the crate quorate")
+    })
 }
 
 /// All texts of the settings, as they were at one moment.
@@ -257,6 +275,11 @@ impl TlsClient {
         let texts = settings.read()?;
         let config = settings.config(&texts)?;
         Ok(Self { settings, server_name, current: Mutex::new((texts, config)) })
+    }
+
+    #[cfg(feature = "http")]
+    pub(crate) fn for_http_1(settings: Tls) -> Result<Self> {
+        Self::new(Tls { is_for_http_1: true, ..settings })
     }
 
     /// The configuration for a new connection. If files have changed, it follows them.

@@ -27,6 +27,7 @@ use tonic::transport::{Channel, Endpoint};
 use tower::{BoxError, Service, ServiceExt as _, service_fn};
 
 use crate::config::Config;
+use crate::received::Received;
 use crate::tls::{TlsClient, TlsFault, explain};
 
 /// The first byte of a TLS alert, with which a TLS server answers plain text. An answer in HTTP/2 begins with the
@@ -72,7 +73,7 @@ impl Service<http::Request<Body>> for ExplainedChannel {
     }
 }
 
-fn names(error: &(dyn std::error::Error + 'static), reason: &str) -> bool {
+pub(crate) fn names(error: &(dyn std::error::Error + 'static), reason: &str) -> bool {
     std::iter::successors(Some(error), |&error| error.source()).any(|error| error.to_string().contains(reason))
 }
 
@@ -84,26 +85,26 @@ pub(crate) fn channel(endpoint: &Endpoint, config: &Config) -> ExplainedChannel 
     tcp.set_nodelay(true);
     tcp.set_connect_timeout(Some(within));
     let goodbye = Goodbye::default();
-    let of_connection = Arc::clone(&goodbye);
+    let (of_connection, received) = (Arc::clone(&goodbye), Arc::clone(&config.received));
     let begin = move || {
         *of_connection.lock() = None;
-        (tcp.clone(), Arc::clone(&of_connection))
+        (tcp.clone(), Arc::clone(&of_connection), Arc::clone(&received))
     };
     let plain = match config.tls.clone() {
         None => endpoint.connect_with_connector_lazy(service_fn(move |uri: Uri| {
-            let (tcp, goodbye) = begin();
+            let (tcp, goodbye, received) = begin();
             async move {
                 let stream = tcp.oneshot(uri).await?.into_inner();
-                Ok::<_, BoxError>(TokioIo::new(CheckedStream::new(stream, goodbye)))
+                Ok::<_, BoxError>(TokioIo::new(CheckedStream::new(stream, goodbye, received)))
             }
         })),
         Some(tls) => endpoint.connect_with_connector_lazy(service_fn(move |uri: Uri| {
-            let ((tcp, goodbye), tls) = (begin(), tls.clone());
+            let ((tcp, goodbye, received), tls) = (begin(), tls.clone());
             async move {
                 let host = uri.host().unwrap_or_default().to_owned();
                 let stream = tcp.oneshot(uri).await?.into_inner();
                 let stream = handshake(&tls, &host, stream, within).await?;
-                Ok::<_, BoxError>(TokioIo::new(CheckedStream::new(stream, goodbye)))
+                Ok::<_, BoxError>(TokioIo::new(CheckedStream::new(stream, goodbye, received)))
             }
         })),
     };
@@ -118,7 +119,7 @@ fn goodbye_in(first: &[u8]) -> Option<String> {
     (!reason.is_empty()).then(|| String::from_utf8_lossy(reason).into_owned())
 }
 
-async fn handshake(
+pub(crate) async fn handshake(
     tls: &TlsClient,
     host: &str,
     stream: TcpStream,
@@ -140,12 +141,13 @@ async fn handshake(
 struct CheckedStream<S> {
     stream: S,
     is_answered: bool,
+    received: Arc<Received>,
     goodbye: Goodbye,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> CheckedStream<S> {
-    fn new(stream: S, goodbye: Goodbye) -> Self {
-        Self { stream, is_answered: false, goodbye }
+    fn new(stream: S, goodbye: Goodbye, received: Arc<Received>) -> Self {
+        Self { stream, is_answered: false, received, goodbye }
     }
 
     /// A refusing server closes the connection, so a write may fail before the refusal was read. HTTP/2 does not pass the
@@ -164,10 +166,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for CheckedStream<S> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.is_answered {
-            return Pin::new(&mut self.stream).poll_read(context, buffer);
-        }
         let before = buffer.filled().len();
+        if self.is_answered {
+            let read = Pin::new(&mut self.stream).poll_read(context, buffer);
+            self.received.add(buffer.filled().len() - before);
+            return read;
+        }
         ready!(Pin::new(&mut self.stream).poll_read(context, buffer)).map_err(explain)?;
         match buffer.filled().get(before) {
             Some(&TLS_ALERT) => return Poll::Ready(Err(TlsFault::tls_required())),
@@ -248,7 +252,7 @@ mod tests {
     async fn a_call_learns_the_refusal_although_a_write_fails_before_it_is_read() {
         // The pipe to the server takes the preface of HTTP/2 and no more, so the next write waits.
         let ((reader, mut to_client), (writer, from_client)) = (duplex(1), duplex(24));
-        let mut stream = Some(CheckedStream::new(join(reader, writer), Goodbye::default()));
+        let mut stream = Some(CheckedStream::new(join(reader, writer), Goodbye::default(), Arc::default()));
         let connect = service_fn(move |_| std::future::ready(stream.take().map(TokioIo::new).ok_or("used twice")));
         let mut kv = KvClient::new(Endpoint::from_static("http://server").connect_with_connector_lazy(connect));
         let put = tokio::spawn(async move { kv.put(PutRequest::default()).await });

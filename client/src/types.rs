@@ -80,6 +80,19 @@ impl KeyValue {
     pub fn value_text(&self) -> Cow<'_, str> {
         String::from_utf8_lossy(&self.value)
     }
+
+    pub(crate) fn wire(&self) -> v1::KeyValue {
+        v1::KeyValue {
+            key: self.key.clone(),
+            value: self.value.clone(),
+            create_revision: self.create_revision.get(),
+            mod_revision: self.mod_revision.get(),
+            version: self.version,
+            lease_id: LeaseId::wire(self.lease),
+            created_unix_ms: self.created_unix_ms,
+            modified_unix_ms: self.modified_unix_ms,
+        }
+    }
 }
 
 impl From<v1::KeyValue> for KeyValue {

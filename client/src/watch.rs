@@ -5,6 +5,7 @@
 //!   impossible, the stream ends with an error.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use quorate_proto::{Key, Revision, v1};
 
 use crate::client::Client;
 use crate::error::Result;
+use crate::staleness::Staleness;
 use crate::types::{IntoBytes, KeyValue, milliseconds};
 
 mod assembler;
@@ -42,6 +44,7 @@ pub struct Watch {
     create: v1::WatchCreate,
     deadline: Option<Duration>,
     give_up_after: Option<Duration>,
+    staleness: Option<Arc<Staleness>>,
 }
 
 impl Client {
@@ -55,7 +58,7 @@ impl Client {
     /// ```
     pub fn watch(&self, key: impl IntoBytes) -> Watch {
         let create = v1::WatchCreate { watch_id: 1, key: key.into_bytes(), ..Default::default() };
-        Watch { client: self.clone(), create, deadline: None, give_up_after: None }
+        Watch { client: self.clone(), create, deadline: None, give_up_after: None, staleness: None }
     }
 }
 
@@ -138,6 +141,7 @@ impl Watch {
         let deadline = self.deadline.unwrap_or(self.client.state().config.deadline);
         let mut follower = WatchFollower::new(self.client, self.create, self.give_up_after);
         follower.start(deadline).await?;
+        follower.staleness = self.staleness;
         Ok(WatchStream {
             next_revision: follower.next_revision(),
             requester: follower.requester(),
@@ -147,6 +151,12 @@ impl Watch {
             })
             .boxed(),
         })
+    }
+
+    /// Records each break of the stream there. After a break, the watch asks for a progress mark.
+    pub(crate) fn report_to(mut self, staleness: Arc<Staleness>) -> Self {
+        self.staleness = Some(staleness);
+        self
     }
 
     fn scope(mut self, scope: v1::watch_create::Scope) -> Self {

@@ -1,28 +1,28 @@
 //! The messages of all APIs, generated from the `.proto` files in this folder, and types for keys, paths and ids.
 //!
-//! Without the feature `wire` there are only these types. So the crate of the state machine can use them and still
-//! builds in seconds.
+//! Without a feature there are only these types. So the crate of the state machine can use them and still
+//! builds in seconds. `client` adds the native API for clients, and `wire` adds everything.
 
 #[cfg(feature = "wire")]
 mod checked;
-#[cfg(feature = "wire")]
+#[cfg(feature = "client")]
 mod codec;
-#[cfg(feature = "wire")]
+#[cfg(feature = "client")]
 mod detail;
 mod ids;
 mod key;
 mod path;
-#[cfg(feature = "wire")]
+#[cfg(feature = "client")]
 mod secrets;
 
-#[cfg(feature = "wire")]
+#[cfg(feature = "client")]
 pub use codec::{CallCodec, CallEncoder};
 pub use ids::{ApiTokenId, ClientId, ClusterId, LeaseId, MemberId, Revision, Token};
 pub use key::{Key, KeyError};
 pub use path::{Path, PathError};
 
 /// Messages and services of the native API, package `quorate.v1`.
-#[cfg(feature = "wire")]
+#[cfg(feature = "client")]
 #[allow(missing_docs, clippy::all, clippy::pedantic, reason = "generated code")]
 pub mod v1 {
     tonic::include_proto!("quorate.v1");

@@ -5,6 +5,7 @@
 
 use std::fmt;
 
+#[cfg(feature = "wire")]
 use crate::etcd::etcdserverpb as etcd;
 use crate::v1;
 
@@ -27,6 +28,10 @@ without_secrets! {
     v1::UserAddRequest: id, name, no_password;
     v1::SetPasswordRequest: id, name, no_password;
     v1::TokenCreateResponse: header, id, expires_ms;
+}
+
+#[cfg(feature = "wire")]
+without_secrets! {
     etcd::AuthenticateRequest: name;
     etcd::AuthenticateResponse: header;
     etcd::AuthUserAddRequest: name, options;
@@ -34,6 +39,7 @@ without_secrets! {
 }
 
 #[cfg(test)]
+#[cfg(feature = "wire")]
 mod tests {
     use super::*;
 

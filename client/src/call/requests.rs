@@ -46,6 +46,11 @@ pub(crate) trait Call: Clone + Send + Sync + 'static {
         false
     }
 
+    /// Whether the deadline counts only time without progress.
+    fn is_loading(&self) -> bool {
+        false
+    }
+
     /// The field for the write id, if the request has one.
     fn id_slot(&mut self) -> Option<&mut Option<v1::WriteId>> {
         None
@@ -63,6 +68,26 @@ pub(crate) trait Call: Clone + Send + Sync + 'static {
         deadline: Instant,
         batching: bool,
     ) -> BoxFuture<'static, Result<Self::Answer>>;
+}
+
+/// A read that fills a reflector.
+#[derive(Clone)]
+pub(crate) struct Loading<C>(pub(crate) C);
+
+impl<C: Call> Call for Loading<C> {
+    type Answer = C::Answer;
+
+    fn safety(&self) -> Safety {
+        self.0.safety()
+    }
+
+    fn is_loading(&self) -> bool {
+        true
+    }
+
+    fn send(self, endpoint: Arc<Endpoint>, deadline: Instant, batching: bool) -> BoxFuture<'static, Result<C::Answer>> {
+        self.0.send(endpoint, deadline, batching)
+    }
 }
 
 /// A request that tells the member how much time is left.

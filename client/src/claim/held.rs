@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_proto::{LeaseId, Revision, Token, v1};
 use tokio::sync::SetOnce;
 
@@ -18,12 +19,23 @@ use crate::client::Client;
 use crate::error::{Error, ErrorKind, Lost, Result};
 use crate::fenced_write::Fence;
 use crate::lease::{LeaseGuard, LeaseState};
+use crate::shutdown::{Hook, Shutdown, Step, Ticket};
 use crate::tasks::{self, Task};
 use crate::txn::{Compare, Relation};
 use crate::types::Header;
 
 /// The longest pause between attempts to release a claim.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// How the program uses a hold.
+pub(super) enum Usage {
+    /// The program has the guard, so the client cannot know whether work runs.
+    Bare,
+    /// Work runs in a known scope.
+    Work { _awaited: Option<Ticket> },
+    /// The guard was released or dropped.
+    Ended,
+}
 
 /// Says whether a claim is lost. A guard shares it with its fenced writes.
 #[derive(Clone)]
@@ -32,14 +44,41 @@ pub(crate) struct HoldStatus {
     lease: Arc<LeaseState>,
     /// Set when the key of the claim is deleted. The first reason counts.
     lost: Arc<SetOnce<Lost>>,
+    pub(super) usage: Arc<Mutex<Usage>>,
+    pub(super) shutdown: Arc<Shutdown>,
 }
 
 impl HoldStatus {
-    /// Returns an error if the claim is lost, according to the cluster or to the clock.
+    /// Returns an error if the holder must stop its work.
     pub(crate) fn check(&self) -> Result<()> {
-        match self.lost.get().copied().or_else(|| self.lease.lost()) {
-            Some(reason) => Err(self.lost_by(reason)),
-            None => Ok(()),
+        self.check_held()?;
+        if self.shutdown.signalled.initialized() { Err(self.lost_by(Lost::Closed)) } else { Ok(()) }
+    }
+
+    /// Returns an error if the claim is lost or its guard has ended. A client that closes still holds it for a while.
+    pub(crate) fn check_held(&self) -> Result<()> {
+        let ended = || matches!(*self.usage.lock(), Usage::Ended).then_some(Lost::Released);
+        self.loss().or_else(ended).map_or(Ok(()), |reason| Err(self.lost_by(reason)))
+    }
+
+    /// The reason if the claim is lost, according to the cluster or to the clock.
+    fn loss(&self) -> Option<Lost> {
+        self.lost.get().copied().or_else(|| self.lease.lost())
+    }
+
+    /// Ends the hold of a client that closes. Returns whether the claim may be released.
+    fn close(&self) -> bool {
+        match *self.usage.lock() {
+            Usage::Bare => self.loss().is_none() && self.lost.set(Lost::Closed).is_ok(),
+            Usage::Work { .. } => {
+                tracing::warn!(
+                    hold = &*self.label,
+                    "the client closes while work runs; the hold ends by its time to live"
+                );
+                self.lease.revoke_at_end(false);
+                false
+            }
+            Usage::Ended => false,
         }
     }
 
@@ -48,7 +87,7 @@ impl HoldStatus {
         let _ = self.lost.set(Lost::Gone);
     }
 
-    fn lost_by(&self, reason: Lost) -> Error {
+    pub(super) fn lost_by(&self, reason: Lost) -> Error {
         Error::HoldLost { name: self.label.to_string(), reason }
     }
 }
@@ -59,12 +98,13 @@ pub(crate) struct Held {
     pub(crate) claim: Claim,
     pub(crate) key: Bytes,
     pub(crate) token: Token,
-    status: HoldStatus,
+    pub(crate) status: HoldStatus,
     /// The guard of the lease, if the lease belongs to this claim alone.
     own_session: Option<LeaseGuard>,
     /// Keeps the lease of a lock delay alive. Dropping this stops the renewal, so that the lease expires.
     delay: Option<LeaseGuard>,
     released: bool,
+    _at_close: Hook,
 }
 
 impl Held {
@@ -78,8 +118,21 @@ impl Held {
         let delay = delay.map(|lease| lease.revoke_on_drop(false));
         let (key, token, header) = (granted.key, Token(granted.token), Header::from(granted.header));
         let lost = client.state().hold_watch.watch(client.state(), key.clone(), token, &header);
-        let status = HoldStatus { label: claim.label().into(), lease, lost };
-        Self { client: client.clone(), claim, key, token, status, own_session, delay, released: false }
+        let (usage, shutdown) = (Arc::new(Mutex::new(Usage::Bare)), client.state().shutdown.clone());
+        let status = HoldStatus { label: claim.label().into(), lease, lost, usage, shutdown };
+        let at_close =
+            release_at_close(client.clone(), claim.clone(), status.clone(), delay.as_ref().map(LeaseGuard::id));
+        Self {
+            client: client.clone(),
+            claim,
+            key,
+            token,
+            status,
+            own_session,
+            delay,
+            released: false,
+            _at_close: at_close,
+        }
     }
 
     pub(crate) fn lease(&self) -> LeaseId {
@@ -100,6 +153,7 @@ impl Held {
             biased;
             reason = self.status.lost.wait() => *reason,
             reason = self.status.lease.until_lost() => reason,
+            () = self.status.shutdown.signalled.wait() => Lost::Closed,
         }
     }
 
@@ -123,7 +177,9 @@ impl Held {
     /// Releases the claim. An error of kind [`ErrorKind::Reacquire`] means that it was lost earlier.
     pub(crate) async fn release(mut self) -> Result<()> {
         // After an error, `drop` releases the claim in the background.
-        self.check()?;
+        self.status.check_held()?;
+        let _ticket = self.status.shutdown.begin_cleanup();
+        *self.status.usage.lock() = Usage::Ended;
         let released = match &self.own_session {
             // Revoking the claim's own session also deletes its key. This is one write, and it has a write id.
             Some(own) if !self.claim.delayed => match self.client.lease_revoke(own.id()).await {
@@ -157,8 +213,11 @@ impl Held {
 
 impl Drop for Held {
     fn drop(&mut self) {
+        // Closing must not overtake the clean-up that starts here.
+        let _ticket = self.status.shutdown.begin_cleanup();
+        *self.status.usage.lock() = Usage::Ended;
         // After a loss, a release would also end the lock delay.
-        let stays_delayed = self.claim.delayed && self.check().is_err();
+        let stays_delayed = self.claim.delayed && self.status.loss().is_some();
         if !self.released && !stays_delayed {
             let lease = self.status.lease.clone();
             let over = async move {
@@ -173,6 +232,22 @@ impl std::fmt::Debug for Held {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} with token {}", self.claim.label(), self.token)
     }
+}
+
+fn release_at_close(client: Client, claim: Claim, status: HoldStatus, delay: Option<LeaseId>) -> Hook {
+    status.shutdown.clone().on(Step::Release, move || {
+        // The next step revokes the claim's own session, which releases a claim without a delay.
+        let needs_release = status.close() && (claim.lease_id != 0 || claim.delayed);
+        async move {
+            if needs_release
+                && matches!(claim.release(&client, None).await, Ok(Released::Now))
+                && let Some(delay) = delay
+            {
+                // Otherwise the lease expires.
+                let _ = client.lease_revoke(delay).await;
+            }
+        }
+    })
 }
 
 /// The lock was released normally, so no delay is needed.
@@ -193,8 +268,8 @@ pub(super) fn release_later(
         // Dropping the session revokes it, which releases the claim.
         return;
     }
-    let (client, claim, runtime) = (client.clone(), claim.clone(), client.state().runtime.clone());
-    tasks::spawn_detached(&runtime, Task::Release, async move {
+    let (client, claim, state) = (client.clone(), claim.clone(), client.state());
+    tasks::spawn_cleanup(state, Task::Release, async move {
         match release_until(&client, &claim, over).await {
             Ok(Released::Now) => end_delay(delay),
             Ok(Released::Earlier | Released::NowOrEarlier) => {}

@@ -49,7 +49,7 @@ impl Session {
     }
 
     /// Returns an error if an existing session is lost.
-    pub(super) fn check(&self) -> Result<()> {
+    pub(crate) fn check(&self) -> Result<()> {
         match self {
             Self::Shared(lease) => lease.check(),
             Self::Own(_) => Ok(()),

@@ -1,8 +1,8 @@
 //! Waits until a claim is granted, at any member.
 //!
 //! Invariants:
-//! - A wait ends by the grant, the loss of the session, a refusal, or the caller's limit. No timeout of an attempt ends
-//!   it.
+//! - A wait ends by the grant, the loss of the session, a refusal, a TLS fault at all endpoints, the caller's limit, or
+//!   the closing of the client. No timeout of an attempt ends it.
 //! - A grant that arrives after the session was lost is an error.
 //! - If an attempt may have left a claim, dropping the wait releases that claim in the background.
 
@@ -51,22 +51,28 @@ pub(crate) async fn wait(
     request: impl ClaimRequest,
     limit: WaitLimit,
 ) -> Result<Held> {
+    client.state().check_usable()?;
+    // Closing waits until the claim has left the queue.
+    let _ticket = client.state().shutdown.begin_cleanup();
     let (since, asked) = (Instant::now(), BootInstant::now());
     let mut waiting =
         Waiting { client, claim, session, limit, since, asked, may_exist: false, failures: 0, refused_at: None };
-    loop {
-        let endpoint = client.state().endpoints.pick();
-        match waiting.attempt(&endpoint, request.clone()).await {
-            Ok(answer) => {
-                client.state().endpoints.succeeded(&endpoint);
-                return waiting.granted(answer, &endpoint).await;
-            }
-            Err(error) => {
-                client.state().endpoints.failed(&endpoint, &error);
-                waiting.failed(error).await?;
+    let attempts = async move {
+        loop {
+            let endpoint = client.state().endpoints.pick();
+            match waiting.attempt(&endpoint, request.clone()).await {
+                Ok(answer) => {
+                    client.state().endpoints.succeeded(&endpoint);
+                    return waiting.granted(answer, &endpoint).await;
+                }
+                Err(error) => {
+                    client.state().endpoints.failed(&endpoint, &error);
+                    waiting.failed(error).await?;
+                }
             }
         }
-    }
+    };
+    client.state().shutdown.while_open(Box::pin(attempts)).await?
 }
 
 struct Waiting<'a> {
@@ -138,7 +144,7 @@ impl Waiting<'_> {
                 .refused_at
                 .replace(Instant::now())
                 .is_none_or(|at| at.elapsed() > self.client.state().config.deadline);
-        if !error.is_temporary() && !is_first_refusal {
+        if !error.is_temporary() && !is_first_refusal || self.client.state().endpoints.is_final(&error) {
             return Err(error);
         }
         tracing::debug!(claim = %self.claim.label(), %error, "the wait continues at another member");

@@ -57,11 +57,11 @@ impl HoldWatch {
         let (keys, _) = self.0.get_or_init(|| {
             let (keys, queue) = mpsc::unbounded_channel();
             let task = WatchTask::new(Arc::downgrade(shared), queue, granted.cluster_id);
-            (keys, tasks::spawn(&shared.runtime, Task::HoldWatch, task.run()))
+            (keys, tasks::spawn_until_closed(shared, Task::HoldWatch, task.run()))
         });
         let lost = Arc::new(SetOnce::new());
         let next = Revision(granted.revision.get().max(token.0)).next();
-        // If the task has ended, the runtime has too.
+        // The task ends only with the client or its runtime.
         let _ = keys.send(KeyWatch { key, token, lost: Arc::downgrade(&lost), next, uncertain: false });
         lost
     }

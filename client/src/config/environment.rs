@@ -15,7 +15,7 @@ const ENDPOINT_DEFAULT: &str = "127.0.0.1:2379";
 
 impl ClientBuilder {
     /// Takes endpoints, TLS and credentials from the variables of the command line. So a program reaches the same cluster
-    /// as `quorate` does, also when `quorate lock` runs it. Later calls add endpoints, and replace other settings.
+    /// as `quorate` does, also when `quorate lock` runs it. Later calls replace these settings.
     ///
     /// | Variable | Meaning |
     /// |---|---|
@@ -25,6 +25,7 @@ impl ClientBuilder {
     /// | `QUORATE_SERVER_NAME` | the name in the certificates of the members |
     /// | `QUORATE_USER`, with `QUORATE_PASSWORD_FILE` or `QUORATE_PASSWORD` | the user who logs in |
     /// | `QUORATE_TOKEN_FILE` or `QUORATE_TOKEN` | an API token, instead of a user |
+    /// | `QUORATE_CACHE_DIR` | the folder for [copies](Self::cache_dir) |
     ///
     /// The client reads the files again when they change. Only the command line knows named clusters, so `QUORATE_AT`
     /// without `QUORATE_ENDPOINTS` is an error.
@@ -62,7 +63,8 @@ impl Variables<'_> {
             return Err(Error::invalid("only the command line knows the cluster of QUORATE_AT; set QUORATE_ENDPOINTS"));
         }
         let builder = ClientBuilder::default().endpoints([endpoints.as_deref().unwrap_or(ENDPOINT_DEFAULT)]);
-        self.with_credentials(ClientBuilder { tls: self.tls()?, ..builder })
+        let builder = ClientBuilder { cache_dir: self.path("QUORATE_CACHE_DIR"), ..builder };
+        self.with_credentials(ClientBuilder { tls: self.tls()?, has_default_endpoints: true, ..builder })
     }
 
     fn tls(&self) -> Result<Option<Tls>> {
@@ -127,6 +129,13 @@ mod tests {
             found.map(|(_, value)| (*value).to_owned())
         };
         Variables(&read).builder()
+    }
+
+    #[test]
+    fn the_endpoints_of_the_program_replace_those_of_the_environment() {
+        for variables in [&[("ENDPOINTS", "a:1")][..], &[]] {
+            assert_eq!(builder(variables).unwrap().endpoints(["b:2"]).endpoints(["c:3"]).endpoints, ["b:2", "c:3"]);
+        }
     }
 
     #[test]

@@ -28,6 +28,8 @@ mod answer;
 mod attempts;
 mod backend;
 mod breaker;
+#[cfg(feature = "http")]
+mod by_name;
 mod ejection;
 mod layer;
 mod load;
@@ -39,6 +41,8 @@ mod verdict;
 
 use attempts::Attempts;
 pub use breaker::BreakerState;
+#[cfg(feature = "http")]
+pub use by_name::{HttpBody, HttpClient};
 pub use layer::{Resilient, ResilientLayer};
 pub use policy::BalancePolicy;
 use pool::Pool;
@@ -166,7 +170,7 @@ impl<S> Balanced<S> {
     /// ```
     pub fn snapshot(&self) -> ChannelSnapshot {
         let now = Instant::now();
-        let set = self.pool.source.as_ref().map(super::live::Instances::now);
+        let set = self.pool.source.as_ref().map(super::live::FollowedService::now);
         let members = self.pool.members();
         ChannelSnapshot {
             instances: members.iter().map(|member| member.backend.status(&member.instance, now)).collect(),

@@ -232,6 +232,20 @@ impl Instance {
             ..v1::Instance::default()
         }
     }
+
+    /// The instance as the cluster has sent it, for a copy on disk.
+    pub(crate) fn stored(&self) -> v1::Instance {
+        v1::Instance {
+            create_revision: self.create_revision.get(),
+            mod_revision: self.mod_revision.get(),
+            lease_id: LeaseId::wire(self.lease),
+            malformed: self.malformed.clone().unwrap_or_default(),
+            expired: self.expired,
+            absent: self.absent,
+            consul_id: self.consul_id.clone().unwrap_or_default(),
+            ..self.wire()
+        }
+    }
 }
 
 impl From<v1::Instance> for Instance {

@@ -14,6 +14,7 @@ use super::instance::{Health, Instance};
 use crate::client::Client;
 use crate::error::{Error, Happened, Reason, Result};
 use crate::kv::into_future;
+use crate::shutdown::{Hook, Step};
 use crate::tasks::{self, Task, TaskGuard};
 
 mod cut;
@@ -25,6 +26,8 @@ use keep::{Command, RegistrationTask};
 const TTL_DEFAULT: Duration = Duration::from_secs(15);
 /// The longest wait for the clean end of a registration's stream.
 const CLOSE_WITHIN: Duration = Duration::from_secs(3);
+/// The pause between two reads of the instance that has the id.
+const COMPARE_EVERY: Duration = Duration::from_secs(1);
 
 /// An instance that is ready to be registered; made by [`Client::register`].
 ///
@@ -45,6 +48,8 @@ pub struct Register {
     instance: Instance,
     ttl: Duration,
     permanent: bool,
+    background: bool,
+    standby: bool,
     deadline: Option<Duration>,
     status: watch::Sender<RegistrationStatus>,
 }
@@ -59,7 +64,16 @@ impl Register {
             warnings: Vec::new(),
             last_error: None,
         });
-        Self { client: client.clone(), instance, ttl: TTL_DEFAULT, permanent: false, deadline: None, status }
+        Self {
+            client: client.clone(),
+            instance,
+            ttl: TTL_DEFAULT,
+            permanent: false,
+            background: false,
+            standby: true,
+            deadline: None,
+            status,
+        }
     }
 
     /// Follows the status of the registration, even before the instance is registered. `last_error` says what the
@@ -92,6 +106,21 @@ impl Register {
         self
     }
 
+    /// Returns the guard at once, in the state [`Registering`](RegistrationState::Registering), so that a program can
+    /// start during an outage. The guard keeps trying, and logs a refusal once.
+    pub fn background(mut self) -> Self {
+        self.background = true;
+        self
+    }
+
+    /// Sets whether to stand by if another registration has the same id, address and port, as the workers of one server
+    /// do. Default: true. The guard then returns in the state [`Registering`](RegistrationState::Registering), and takes
+    /// over when the other one ends. Comparing needs the right to read the service. A permanent instance never stands by.
+    pub fn standby(mut self, standby: bool) -> Self {
+        self.standby = standby;
+        self
+    }
+
     /// Limits the time for the first registration. The default is the client's deadline plus the time to live: after a
     /// crash, the earlier registration of the program keeps the id until its lease ends.
     pub fn deadline(mut self, deadline: Duration) -> Self {
@@ -104,10 +133,28 @@ impl Register {
         let (commands, queue) = mpsc::channel(16);
         let (first, registered) = oneshot::channel();
         let (client, permanent, status) = (self.client.clone(), self.permanent, self.status.subscribe());
+        let (background, standby) = (self.background, self.standby && !permanent);
+        // The hook comes first, so that closing either sees the registration or prevents it.
+        let at_close = (!permanent).then(|| {
+            let ending = end(client.clone(), commands.clone(), status.clone(), None);
+            client.state().shutdown.on(Step::Deregister, move || ending)
+        });
+        client.state().check_usable()?;
+        if client.state().shutdown.is_closing() {
+            return Err(Error::Closed);
+        }
         let task = RegistrationTask::new(self, queue, first);
-        let task = tasks::spawn(&client.state().runtime, Task::Registration, task.run());
-        let mut registration = Registration { client, commands, status, permanent, task: Some(task), released: false };
-        match tokio::time::timeout(within, registered).await {
+        let task = Some(tasks::spawn_until_closed(client.state(), Task::Registration, task.run()));
+        let mut registration =
+            Registration { client, commands, status, permanent, task, released: false, _at_close: at_close };
+        if background {
+            return Ok(registration);
+        }
+        let outcome = tokio::select! {
+            outcome = tokio::time::timeout(within, registered) => outcome,
+            () = registration.finds_its_equal(), if standby => Ok(Ok(Ok(()))),
+        };
+        match outcome {
             Ok(Ok(Ok(()))) => Ok(registration),
             Ok(Ok(Err(error))) => {
                 registration.released = true;
@@ -142,7 +189,7 @@ into_future!(Register => Registration);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RegistrationState {
-    /// No member has answered yet.
+    /// No member has confirmed the registration yet, or it stands by.
     Registering,
     /// The cluster has confirmed the registration.
     Registered,
@@ -204,6 +251,7 @@ pub struct Registration {
     permanent: bool,
     task: Option<TaskGuard>,
     released: bool,
+    _at_close: Option<Hook>,
 }
 
 impl Registration {
@@ -234,7 +282,8 @@ impl Registration {
         let _ = status.wait_for(lost).await;
     }
 
-    /// Replaces the contents of the registration. Service and id must stay the same.
+    /// Replaces the contents of the registration. Service and id must stay the same. If the deadline of the client passes,
+    /// this fails, but the guard keeps trying with the new contents.
     ///
     /// ```no_run
     /// # async fn example(registration: quorate::Registration) -> quorate::Result<()> {
@@ -250,8 +299,15 @@ impl Registration {
         }
         let (done, outcome) = oneshot::channel();
         let update = Command::Update(Box::new(instance), done);
-        self.commands.send(update).await.map_err(|_| Error::Closed)?;
-        outcome.await.map_err(|_| Error::Closed)?
+        let confirmed = async {
+            self.commands.send(update).await.map_err(|_| Error::Closed)?;
+            outcome.await.map_err(|_| Error::Closed)?
+        };
+        let after = self.client.state().config.deadline;
+        tokio::time::timeout(after, confirmed).await.unwrap_or_else(|_| {
+            let last = self.status().last_error.map(Box::new);
+            Err(Error::Deadline { after, happened: Happened::Unknown, write_id: None, last })
+        })
     }
 
     /// Reports the health of the instance: as the answer to its TTL check, or as its own view. Returns the resulting
@@ -281,6 +337,24 @@ impl Registration {
         Ok(was_there)
     }
 
+    /// Completes when the id belongs to another registration with the same address and port.
+    async fn finds_its_equal(&self) {
+        let (mut status, own) = (self.status.clone(), self.status().instance);
+        let is_taken = |status: &RegistrationStatus| {
+            status.last_error.as_ref().and_then(Error::reason) == Some(Reason::InstanceExists)
+        };
+        let is_equal = |other: &Instance| other.id == own.id && other.authority() == own.authority();
+        while status.wait_for(is_taken).await.is_ok() {
+            let stored = self.client.service(&own.service).worst(Health::Maintenance).resolve().await;
+            if stored.is_ok_and(|stored| stored.instances.iter().any(is_equal)) {
+                return;
+            }
+            tokio::time::sleep(COMPARE_EVERY).await;
+        }
+        // The task has ended, and the caller learns that from it.
+        std::future::pending::<()>().await;
+    }
+
     /// The names, unless they belong to a successor, whose health this guard must not change.
     fn own_names(&self) -> Result<(String, String)> {
         let taken = self.status().last_error.filter(|error| error.reason() == Some(Reason::InstanceExists));
@@ -298,16 +372,8 @@ impl Drop for Registration {
         if self.released || self.permanent {
             return;
         }
-        let (service, id) = self.names();
-        let (client, commands, task) = (self.client.clone(), self.commands.clone(), self.task.take());
-        let (status, runtime) = (self.status.clone(), client.state().runtime.clone());
-        tasks::spawn_detached(&runtime, Task::Deregister, async move {
-            let may_own_id = stop(&commands).await;
-            drop(task);
-            if may_own_id && let Err(error) = remove(&client, &status).await {
-                tracing::debug!(service, id, %error, "a dropped registration was not removed; its lease will expire");
-            }
-        });
+        let ending = end(self.client.clone(), self.commands.clone(), self.status.clone(), self.task.take());
+        tasks::spawn_cleanup(self.client.state(), Task::Deregister, ending);
     }
 }
 
@@ -317,6 +383,21 @@ impl std::fmt::Debug for Registration {
         let mut shown = f.debug_struct("Registration");
         shown.field("service", &status.instance.service).field("id", &status.instance.id);
         shown.field("state", &status.state).finish_non_exhaustive()
+    }
+}
+
+/// Deregisters for a dropped guard or a closing client.
+async fn end(
+    client: Client,
+    commands: mpsc::Sender<Command>,
+    status: watch::Receiver<RegistrationStatus>,
+    task: Option<TaskGuard>,
+) {
+    let may_own_id = stop(&commands).await;
+    drop(task);
+    if may_own_id && let Err(error) = remove(&client, &status).await {
+        let id = status.borrow().instance.id.clone();
+        tracing::debug!(id, %error, "a registration was not removed; its lease will expire");
     }
 }
 

@@ -4,24 +4,24 @@
 //! - The caller's own zone is a preference: if it has no instances, those of all zones are used. `only_zone` is a
 //!   filter.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_proto::v1;
+use tokio::sync::oneshot;
 use tonic::transport::{Channel, Endpoint};
 
 use super::balance::{BalancePolicy, BalancePool, Balanced, Make, ServiceChannel};
+use super::connect;
 use super::discover::ServiceDiscover;
 use super::instance::{Health, Instance};
-use super::live::Instances;
+use super::live::{FollowedService, Instances};
 use super::watch::{ServiceFollower, ServiceWatch};
 use crate::call::CallOptions;
 use crate::client::Client;
-use crate::error::Result;
+use crate::error::{Error, Result};
+use crate::tls::{Tls, TlsClient};
 use crate::types::Header;
-
-/// How often a connection is probed while calls are in flight, and the longest wait for the answer.
-const PROBE_EVERY: Duration = Duration::from_secs(5);
-const PROBE_WITHIN: Duration = Duration::from_secs(3);
 
 /// A service whose instances a caller needs; made by [`Client::service`]. For errors, see
 /// [`ErrorKind`](crate::ErrorKind).
@@ -42,6 +42,7 @@ pub struct Service {
     only_zone: String,
     worst: Health,
     policy: BalancePolicy,
+    tls: Option<Result<Arc<TlsClient>>>,
     options: CallOptions,
 }
 
@@ -55,6 +56,7 @@ impl Service {
             only_zone: String::new(),
             worst: Health::Unspecified,
             policy: BalancePolicy::default(),
+            tls: None,
             options: CallOptions::default(),
         }
     }
@@ -87,6 +89,13 @@ impl Service {
     /// Sets how failing instances are treated and when calls are retried.
     pub fn policy(mut self, policy: BalancePolicy) -> Self {
         self.policy = policy;
+        self
+    }
+
+    /// Makes the gRPC channels use TLS. The certificates of the instances need the name of the service, or
+    /// [`Tls::server_name`]. These settings win over those of [`Service::channel_with`].
+    pub fn tls(mut self, tls: Tls) -> Self {
+        self.tls = Some(TlsClient::new(tls).map(Arc::new));
         self
     }
 
@@ -135,10 +144,11 @@ impl Service {
     /// # Ok(()) }
     /// ```
     pub fn watch(&self) -> ServiceWatch {
-        ServiceWatch::new(self.follower())
+        ServiceWatch::new(ServiceFollower::new(self.client.clone(), self.watch_request()))
     }
 
-    /// Keeps the instances in memory. Returns when they were read once.
+    /// Keeps the instances in memory. Returns when they were read once, or during an outage with their
+    /// [copy](crate::ClientBuilder::cache_dir).
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -147,9 +157,7 @@ impl Service {
     /// # Ok(()) }
     /// ```
     pub async fn instances(&self) -> Result<Instances> {
-        let instances = self.live();
-        instances.first(self.options.deadline.unwrap_or(self.client.state().config.deadline)).await?;
-        Ok(instances)
+        Ok(Instances::new(self.loaded().await?, self.own_zone.clone(), self.policy.clone()))
     }
 
     /// Creates a tonic channel to all live instances, and waits until they are known; there may be none yet. The
@@ -162,16 +170,16 @@ impl Service {
     /// # Ok(()) }
     /// ```
     pub async fn channel(&self) -> Result<ServiceChannel> {
-        Ok(self.balanced_over(self.instances().await?, Box::new(self.make_channel(|_, endpoint| endpoint))))
+        Ok(self.balanced_over(self.loaded().await?, Box::new(self.make_channel(|_, endpoint| endpoint))))
     }
 
     /// Creates the same channel without waiting. The first calls wait until the instances are known, for at most 5 s.
     pub fn channel_lazy(&self) -> ServiceChannel {
-        self.balanced_over(self.live(), Box::new(self.make_channel(|_, endpoint| endpoint)))
+        self.balanced_over(self.follow().0, Box::new(self.make_channel(|_, endpoint| endpoint)))
     }
 
     /// Creates the same channel as [`Service::channel`]. `adjust` can change the settings of each connection, such as
-    /// timeouts, windows and TLS.
+    /// timeouts, windows and the TLS of tonic. It may be called twice for an instance.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -182,7 +190,7 @@ impl Service {
         &self,
         adjust: impl Fn(&Instance, Endpoint) -> Endpoint + Send + Sync + 'static,
     ) -> Result<ServiceChannel> {
-        Ok(self.balanced_over(self.instances().await?, Box::new(self.make_channel(adjust))))
+        Ok(self.balanced_over(self.loaded().await?, Box::new(self.make_channel(adjust))))
     }
 
     /// Creates the same balancer over transports of your own. `make` is called once for each instance.
@@ -201,7 +209,7 @@ impl Service {
         &self,
         make: impl Fn(&Instance) -> Result<S, String> + Send + Sync + 'static,
     ) -> Result<Balanced<S>> {
-        Ok(self.balanced_over(self.instances().await?, Box::new(make)))
+        Ok(self.balanced_over(self.loaded().await?, Box::new(make)))
     }
 
     /// The instances as a stream of [`tower::discover::Change`], for the balancers of `tower`.
@@ -215,24 +223,34 @@ impl Service {
         ServiceDiscover::new(self.watch(), make)
     }
 
-    fn live(&self) -> Instances {
-        Instances::begin(&self.client, &self.name, &self.own_zone, self.follower())
+    fn follow(&self) -> (FollowedService, oneshot::Receiver<Result<()>>) {
+        let within = self.options.deadline.unwrap_or(self.client.state().config.deadline);
+        FollowedService::begin(&self.client, self.watch_request(), within)
     }
 
-    fn follower(&self) -> ServiceFollower {
-        let request = v1::WatchServiceRequest {
+    async fn loaded(&self) -> Result<FollowedService> {
+        self.client.state().check_usable()?;
+        if let Some(Err(error)) = &self.tls {
+            return Err(error.clone());
+        }
+        let (source, first) = self.follow();
+        first.await.unwrap_or(Err(Error::Closed))?;
+        Ok(source)
+    }
+
+    fn watch_request(&self) -> v1::WatchServiceRequest {
+        v1::WatchServiceRequest {
             service: self.name.clone(),
             tags: self.tags.clone(),
             zone: self.only_zone.clone(),
             worst: self.worst.wire(),
             after_revision: 0,
             cluster_id: 0,
-        };
-        ServiceFollower::new(self.client.clone(), request)
+        }
     }
 
-    fn balanced_over<S>(&self, instances: Instances, make: Box<Make<S>>) -> Balanced<S> {
-        Balanced::new(BalancePool::live(instances, self.own_zone.clone(), self.policy.clone(), make))
+    fn balanced_over<S>(&self, source: FollowedService, make: Box<Make<S>>) -> Balanced<S> {
+        Balanced::new(BalancePool::live(source, self.own_zone.clone(), self.policy.clone(), make))
     }
 
     fn make_channel(
@@ -240,15 +258,10 @@ impl Service {
         adjust: impl Fn(&Instance, Endpoint) -> Endpoint + Send + Sync + 'static,
     ) -> impl Fn(&Instance) -> Result<Channel, String> + Send + Sync + 'static {
         let (runtime, connect_timeout) = (self.client.state().runtime.clone(), self.policy.connect_timeout);
+        let tls = self.tls.clone();
         move |instance| {
-            let endpoint = Endpoint::from_shared(format!("http://{}", instance.authority()))
-                .map_err(|error| format!("the address {:?} is malformed: {error}", instance.authority()))?
-                .connect_timeout(connect_timeout)
-                .tcp_nodelay(true)
-                .http2_keep_alive_interval(PROBE_EVERY)
-                .keep_alive_timeout(PROBE_WITHIN);
             let _within = runtime.enter();
-            Ok(adjust(instance, endpoint).connect_lazy())
+            connect::channel(instance, tls.clone(), connect_timeout, |endpoint| adjust(instance, endpoint))
         }
     }
 }

@@ -63,7 +63,10 @@ impl ServiceWatch {
     pub(super) fn new(follower: ServiceFollower) -> Self {
         let stream = futures::stream::try_unfold(follower, |mut follower| async move {
             loop {
-                match follower.next().await {
+                follower.client.state().check_usable()?;
+                let shutdown = follower.client.state().shutdown.clone();
+                let next = shutdown.until_closed(follower.next()).await?;
+                match next {
                     Ok(change) => return Ok(Some((change, follower))),
                     Err(error) if is_temporary(&error) => {}
                     Err(error) => return Err(error),
@@ -98,6 +101,10 @@ impl ServiceFollower {
         Self { client, request, stream, expired: BTreeSet::new(), pause: None }
     }
 
+    pub(super) fn cluster_id(&self) -> u64 {
+        self.stream.cluster_id
+    }
+
     /// Returns the next change. After an error, the next call resumes the stream.
     pub(super) async fn next(&mut self) -> Result<ServiceChange> {
         if let Some(pause) = self.pause {
@@ -123,6 +130,8 @@ impl ServiceFollower {
             return Err(Error::replaced(Revision(1)));
         }
         self.stream.succeeded(endpoints);
+        // A member begins this watch with a read barrier.
+        endpoints.outage.end();
         Ok(response)
     }
 

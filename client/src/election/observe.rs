@@ -43,7 +43,9 @@ impl Leaders {
         let stream = MemberStream::new("the stream of leaders", PAUSE_MAX);
         let observer = Observer { client, name, stream, seen: 0, last: None };
         let leaders = futures::stream::try_unfold(observer, |mut observer| async move {
-            let leader = observer.next().await?;
+            observer.client.state().check_usable()?;
+            let shutdown = observer.client.state().shutdown.clone();
+            let leader = shutdown.until_closed(observer.next()).await??;
             Ok(Some((leader, observer)))
         });
         Self(leaders.boxed())

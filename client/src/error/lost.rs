@@ -29,6 +29,8 @@ pub enum Lost {
     Unauthenticated,
     /// The cluster refused the keep-alives for a missing right, so the lease may have expired.
     PermissionDenied,
+    /// The program has called [`Client::close`](crate::Client::close).
+    Closed,
 }
 
 impl fmt::Display for Lost {
@@ -37,6 +39,7 @@ impl fmt::Display for Lost {
             Self::Gone => "it has expired or was revoked",
             Self::NotConfirmed => "no keep-alive was confirmed in time",
             Self::Released => "it was released",
+            Self::Closed => "its client was closed",
             Self::Taken => "its key was deleted, for example by a forced release",
             Self::Unauthenticated => {
                 "keep-alives were refused, because the password or token is missing or no longer valid"

@@ -45,8 +45,11 @@ impl TlsServer {
     }
 
     pub(crate) fn at(self, address: &str, fake: &Fake) -> Server {
+        self.forwarding(address, fake.address.clone())
+    }
+
+    pub(crate) fn forwarding(self, address: &str, target: String) -> Server {
         let acceptor = TlsAcceptor::from(Arc::new(self.config()));
-        let target = fake.address.clone();
         Server::listen(address, |listener| async move { serve(listener, acceptor, target).await })
     }
 

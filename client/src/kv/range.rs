@@ -122,7 +122,7 @@ impl Range {
         v1::RangeRequest { read: None, ..self.request }
     }
 
-    pub(crate) fn pages(self) -> BoxStream<'static, Result<RangeResponse>> {
+    fn pages(self) -> BoxStream<'static, Result<RangeResponse>> {
         futures::stream::try_unfold(Some(self), |range| async move {
             let Some(mut range) = range else { return Ok(None) };
             if range.limit == Some(0) {

@@ -4,6 +4,7 @@
 //! - A guard that has reported the loss of its lease never takes it back.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -13,6 +14,7 @@ use tokio::sync::SetOnce;
 use super::clock::{BootInstant, alive_until};
 use crate::client::Client;
 use crate::error::{Error, Lost, Result};
+use crate::shutdown::{Hook, Step};
 
 /// The longest sleep between looks at the clock. Timers stop while the machine sleeps, but the lease runs on.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -25,9 +27,24 @@ pub(crate) struct LeaseState {
     pub(super) unconfirmed: Mutex<Lost>,
     /// The first reason counts.
     pub(super) lost: SetOnce<Lost>,
+    /// The lease is still to be revoked, when its guard is dropped or its client closes.
+    revokes: AtomicBool,
 }
 
 impl LeaseState {
+    /// Sets whether the end of the guard revokes the lease. Otherwise it only stops the renewal, so that the lease expires.
+    pub(crate) fn revoke_at_end(&self, revokes: bool) {
+        self.revokes.store(revokes, Ordering::Release);
+    }
+
+    fn end(&self, client: &Client, reason: Lost) {
+        let is_gone = self.lost() == Some(Lost::Gone);
+        let _ = self.lost.set(reason);
+        if self.revokes.swap(false, Ordering::AcqRel) && !is_gone {
+            super::keeper::revoke_later(client.clone(), self.id);
+        }
+    }
+
     pub(super) fn ttl(&self) -> Duration {
         self.until.lock().0
     }
@@ -94,17 +111,24 @@ impl LeaseState {
 pub struct LeaseGuard {
     state: Arc<LeaseState>,
     client: Client,
-    released: bool,
+    _at_close: Hook,
 }
 
 impl LeaseGuard {
     /// Creates the guard of a lease that was granted or renewed by a request sent at `sent`.
     pub(crate) fn new(client: &Client, id: LeaseId, ttl: Duration, sent: BootInstant) -> Self {
         let until = Mutex::new((ttl, alive_until(sent, ttl)));
-        let state =
-            Arc::new(LeaseState { id, until, unconfirmed: Mutex::new(Lost::NotConfirmed), lost: SetOnce::new() });
+        let state = Arc::new(LeaseState {
+            id,
+            until,
+            unconfirmed: Mutex::new(Lost::NotConfirmed),
+            lost: SetOnce::new(),
+            revokes: true.into(),
+        });
         client.state().keeper.keep(client.state(), &state, sent);
-        Self { state, client: client.clone(), released: false }
+        let (lease, owner) = (state.clone(), client.clone());
+        let at_close = client.state().shutdown.on(Step::Revoke, move || async move { lease.end(&owner, Lost::Closed) });
+        Self { state, client: client.clone(), _at_close: at_close }
     }
 
     /// The id of the lease.
@@ -134,21 +158,21 @@ impl LeaseGuard {
 
     /// Ends the lease and deletes its keys, in one revision. Returns the number of deleted keys. If this future is
     /// dropped, the lease is ended in the background.
-    pub async fn revoke(mut self) -> Result<u64> {
+    pub async fn revoke(self) -> Result<u64> {
         let deleted = self.client.lease_revoke(self.state.id).await?;
         self.release();
         Ok(deleted)
     }
 
     /// Stops renewing the lease without ending it. Returns the id, so that another client can renew the lease.
-    pub fn leave(mut self) -> LeaseId {
+    pub fn leave(self) -> LeaseId {
         self.release();
         self.state.id
     }
 
-    /// Sets whether dropping the guard ends the lease. Otherwise it only stops the renewal, so that the lease expires.
-    pub(crate) fn revoke_on_drop(mut self, revoke: bool) -> Self {
-        self.released = !revoke;
+    /// Sets whether dropping the guard ends the lease.
+    pub(crate) fn revoke_on_drop(self, revoke: bool) -> Self {
+        self.state.revoke_at_end(revoke);
         self
     }
 
@@ -157,8 +181,8 @@ impl LeaseGuard {
         &self.state
     }
 
-    fn release(&mut self) {
-        self.released = true;
+    fn release(&self) {
+        self.state.revoke_at_end(false);
         let _ = self.state.lost.set(Lost::Released);
     }
 }
@@ -171,14 +195,7 @@ impl From<&LeaseGuard> for LeaseId {
 
 impl Drop for LeaseGuard {
     fn drop(&mut self) {
-        if self.released {
-            return;
-        }
-        let gone = self.state.lost() == Some(Lost::Gone);
-        self.release();
-        if !gone {
-            super::keeper::revoke_later(self.client.clone(), self.state.id);
-        }
+        self.state.end(&self.client, Lost::Released);
     }
 }
 

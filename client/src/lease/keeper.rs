@@ -50,17 +50,17 @@ impl Keeper {
                 stream: MemberStream::new("the keep-alive stream", PAUSE_MAX),
                 requests: None,
             };
-            (leases, tasks::spawn(&shared.runtime, Task::LeaseKeeper, task.run()))
+            (leases, tasks::spawn_until_closed(shared, Task::LeaseKeeper, task.run()))
         });
-        // If the task has ended, the runtime has too.
+        // The task ends only with the client or its runtime.
         let _ = leases.send((Arc::downgrade(state), sent));
     }
 }
 
 /// Revokes the lease of a dropped guard, in the background.
 pub(super) fn revoke_later(client: Client, id: LeaseId) {
-    let runtime = client.state().runtime.clone();
-    tasks::spawn_detached(&runtime, Task::LeaseRevoke, async move {
+    let state = client.state().clone();
+    tasks::spawn_cleanup(&state, Task::LeaseRevoke, async move {
         if let Err(error) = client.lease_revoke(id).await {
             tracing::debug!(lease = %id, %error, "a dropped lease was not revoked; it will expire");
         }

@@ -41,7 +41,7 @@ use crate::types::IntoBytes;
 /// ```
 #[must_use = "the lock is given back when its guard is dropped"]
 pub struct LockGuard {
-    pub(super) held: Held,
+    pub(crate) held: Held,
     pub(super) mode: LockMode,
 }
 

@@ -321,3 +321,50 @@ async fn what_cannot_be_joined_again_is_refused_here() {
     let error = fake.client().lock("jobs").reentrant().acquire().await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::FixRequest);
 }
+
+#[tokio::test]
+async fn a_nested_lock_fails_but_another_task_may_wait() {
+    let fake = Script::default().start();
+    let client = fake.client();
+    let exclusive = client.lock("a").ttl(PATIENCE).with(async |_| {
+        assert_eq!(client.lock("a").shared().acquire().await.unwrap_err().kind(), ErrorKind::FixRequest);
+        assert_eq!(client.election("a").campaign("").await.unwrap_err().kind(), ErrorKind::FixRequest);
+        drop(client.lock("b").acquire().await.unwrap());
+        drop(tokio::spawn(client.lock("a").acquire()).await.unwrap().unwrap());
+    });
+    Box::pin(exclusive).await.unwrap();
+    let shared = || client.lock("a").ttl(PATIENCE).shared();
+    drop(shared().with(async |_| shared().acquire().await).await.unwrap().unwrap());
+}
+
+/// Another guard of a reentrant lock may keep the key, so the cluster would accept the write.
+#[tokio::test]
+async fn the_fence_of_an_ended_guard_writes_nothing() {
+    let fake = Script::default().start();
+    let client = fake.client();
+    let session = client.lease(PATIENCE).grant().await.unwrap();
+    let guard = client.lock("a").session(&session).acquire().await.unwrap();
+    let fence = crate::Fence::from(&guard);
+    guard.release().await.unwrap();
+    let error = client.put("/a", "1").fence(fence).await.unwrap_err();
+    assert!(matches!(error, Error::HoldLost { reason: Lost::Released, .. }), "{error}");
+}
+
+#[tokio::test]
+async fn the_longest_durations_mean_no_limit() {
+    let (fake, max) = (Script::default().start(), Duration::MAX);
+    let builder = Client::builder().endpoints([&fake.address]).deadline(max).connect_timeout(max).probe(max, max);
+    let client = builder.shutdown_wait(max).connect().await.unwrap();
+    client.put("/a", "1").deadline(max).await.unwrap();
+    client.status_of(&fake.address).await.unwrap();
+    assert!(client.lock("a").try_acquire().await.unwrap().is_some());
+    client.close().await;
+}
+
+#[tokio::test]
+async fn the_source_of_a_missed_deadline_is_the_last_refusal() {
+    let locks = Locks::on_attempt(|_| Turn::Refuse(refusal(WireKind::NoQuorum, WireHappened::No, 3_600_000)));
+    let fake = Script::default().with_locks(&locks).start();
+    let error = fake.client().lock("a").wait(PATIENCE).acquire().await.unwrap_err();
+    assert_eq!(std::error::Error::source(&error).unwrap().to_string(), "NoQuorum");
+}

@@ -1,28 +1,33 @@
-//! Reads a subtree, follows it with a watch, and reads it again if the history of the watch is compacted.
+//! Reads a subtree, follows it with a watch, and reads it again whenever the watch ends.
 //!
 //! Invariants:
-//! - The watch starts at the revision after the one that was read.
+//! - The watch starts at the revision after the one that was read. It never continues a copy from the disk.
+//! - Only the end of the client ends a reflector that has a tree.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::stream::{StreamExt as _, TryStreamExt as _};
-use quorate_proto::Revision;
+use futures::stream::StreamExt as _;
+use quorate_proto::{Key, Path, v1};
 
 use super::mirror::Mirror;
-use super::{Tree, is_path};
-use crate::call::backoff;
+use super::{Reflector, Tree};
+use crate::call::{CallOptions, Loading, backoff};
 use crate::client::Client;
+use crate::copies::CopyFile;
 use crate::error::{Error, Result};
+use crate::staleness::Staleness;
+use crate::tasks::{self, Task};
 use crate::watch::WatchStream;
 
 /// How often an idle watch receives a progress mark. The mark lets it resume after a compaction of changes that do not
 /// match.
 const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 /// The longest pause before the subtree is read again after a failure.
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// The number of keys in a page.
+const PAGE_KEYS: u32 = 1000;
 
 /// The subtree to read.
 #[derive(Debug, Clone)]
@@ -33,60 +38,80 @@ pub(super) struct Subtree {
 }
 
 impl Subtree {
-    fn deadline(&self) -> Duration {
-        self.deadline.unwrap_or(self.client.state().config.deadline)
-    }
-
-    /// Keeps the mirror up to date until that fails for good.
-    pub(super) async fn follow(self, mut watch: WatchStream, mirror: Arc<Mirror>) {
-        loop {
-            let error = match watch.next().await {
-                Some(Ok(changes)) => {
-                    mirror.take(changes);
-                    continue;
-                }
-                Some(Err(error)) => error,
-                None => Error::Closed,
-            };
-            let restarted = match error {
-                Error::Compacted { .. } => self.begin_again().await,
-                error => Err(error),
-            };
-            match restarted {
-                Ok((tree, new_watch)) => {
-                    mirror.replace(tree, new_watch.requester());
-                    watch = new_watch;
-                }
-                Err(error) => {
-                    tracing::warn!(%error, "the reflector has failed");
-                    return mirror.fail(error);
-                }
-            }
+    /// Starts a reflector that stores its trees in `copy`. During an outage it begins with `fallback`.
+    pub(super) async fn open(self, fallback: Option<Tree>, copy: CopyFile) -> Result<Reflector> {
+        if self.path.as_ref() != b"/" {
+            Path::new(self.path.clone()).map_err(|error| Error::invalid(error.to_string()))?;
         }
+        let shared = self.client.state().clone();
+        shared.check_usable()?;
+        let staleness = Arc::new(Staleness::new(format!("the cache of {}", String::from_utf8_lossy(&self.path))));
+        let began = shared.endpoints.outage.load(fallback.is_some(), Box::pin(self.begin(&staleness))).await;
+        let (tree, watch) = match (began, fallback) {
+            (Ok((tree, watch)), _) => (tree, Some(watch)),
+            (Err(error), Some(tree)) if error.is_outage() => {
+                staleness.set(error);
+                (tree, None)
+            }
+            (Err(error), _) => return Err(error),
+        };
+        let requester = watch.as_ref().map(WatchStream::requester).unwrap_or_default();
+        let mirror = Arc::new(Mirror::new(tree, requester, staleness));
+        if watch.is_some() {
+            store(&mirror, &copy);
+            copy.flush().await;
+        }
+        let following = shared.shutdown.until_closed(self.follow(watch, mirror.clone(), copy));
+        let followed = mirror.clone();
+        let task = tasks::spawn(&shared.runtime, Task::Reflector, async move {
+            if let Err(closed) = following.await {
+                followed.fail(closed);
+            }
+        });
+        Ok(Reflector { mirror, _task: Arc::new(task) })
     }
 
-    /// Like `begin`, but continues after a temporary error.
-    async fn begin_again(&self) -> Result<(Tree, WatchStream)> {
+    /// Keeps the mirror up to date.
+    async fn follow(self, mut watch: Option<WatchStream>, mirror: Arc<Mirror>, copy: CopyFile) {
         let mut failures = 0;
         loop {
-            match self.begin().await {
-                Err(error) if error.is_temporary() || matches!(error, Error::Deadline { .. }) => {
+            let has_changed = match &mut watch {
+                Some(watch) => watch.next().await.unwrap_or(Err(Error::Closed)).map(|changes| {
+                    failures = 0;
+                    let has_events = !changes.is_progress();
+                    mirror.take(changes);
+                    has_events
+                }),
+                None => self.begin(&mirror.staleness).await.map(|(tree, new_watch)| {
+                    mirror.replace(tree, new_watch.requester());
+                    watch = Some(new_watch);
+                    true
+                }),
+            };
+            match has_changed {
+                Ok(true) => store(&mirror, &copy),
+                Ok(false) => {}
+                Err(error) => {
+                    watch = None;
+                    self.client.state().config.login.read_again_after(&error);
+                    mirror.staleness.set(error);
                     tokio::time::sleep(backoff(failures, PAUSE_MAX)).await;
-                    failures += 1;
+                    failures = failures.saturating_add(1);
                 }
-                began => return began,
             }
         }
     }
 
     /// Reads the subtree, and starts a watch from the next revision.
-    pub(super) async fn begin(&self) -> Result<(Tree, WatchStream)> {
+    async fn begin(&self, staleness: &Arc<Staleness>) -> Result<(Tree, WatchStream)> {
+        let deadline = self.deadline.unwrap_or(self.client.state().config.deadline);
         loop {
             let began = async {
                 let tree = self.read().await?;
-                let from = tree.revision.next();
-                let watch = self.client.watch(&self.path).subtree().from(from).progress(PROGRESS_EVERY);
-                Ok((tree, watch.deadline(self.deadline()).start().await?))
+                self.client.state().endpoints.outage.end();
+                let watch = self.client.watch(&self.path).subtree().from(tree.revision.next());
+                let watch = watch.progress(PROGRESS_EVERY).deadline(deadline).report_to(staleness.clone());
+                Ok((tree, watch.start().await?))
             };
             match began.await {
                 // The revision was compacted between two pages or before the watch. A new read gets a newer one.
@@ -97,21 +122,29 @@ impl Subtree {
     }
 
     async fn read(&self) -> Result<Tree> {
-        let mut below = self.path.to_vec();
-        if below != b"/" {
-            below.push(b'/');
+        let options = || CallOptions { deadline: self.deadline, write_id: None };
+        let is_root = self.path.as_ref() == b"/";
+        let start = if is_root { self.path.clone() } else { Bytes::from([&self.path[..], b"/"].concat()) };
+        let end = Key::prefix_end(&start).unwrap_or_default();
+        let mut range = v1::RangeRequest { start, end, limit: PAGE_KEYS, ..Default::default() };
+        let mut all = self.client.run(Loading(range.clone()), options()).await?;
+        range.revision = all.header.as_ref().map_or(0, |header| header.revision);
+        while let Some(last) = all.kvs.last().filter(|_| all.more) {
+            range.start = Key::after(&last.key).into();
+            let page = self.client.run(Loading(range.clone()), options()).await?;
+            all.more = page.more && !page.kvs.is_empty();
+            all.kvs.extend(page.kvs);
         }
-        let mut pages = self.client.prefix(below).deadline(self.deadline()).pages();
-        let mut revision = Revision::ZERO;
-        let mut kvs = BTreeMap::new();
-        while let Some(page) = pages.try_next().await? {
-            revision = page.header.revision;
-            kvs.extend(page.kvs.into_iter().filter(|kv| is_path(&kv.key)).map(|kv| (kv.key.clone(), kv)));
+        if !is_root {
+            let get = v1::GetRequest { key: self.path.clone(), revision: range.revision, ..Default::default() };
+            all.kvs.extend(self.client.run(Loading(get), options()).await?.kv);
         }
-        if self.path.as_ref() != b"/" {
-            let get = self.client.get(&self.path).at(revision).deadline(self.deadline());
-            kvs.extend(get.await?.kv.map(|kv| (kv.key.clone(), kv)));
-        }
-        Ok(Tree { revision, kvs: Arc::new(kvs) })
+        Ok(Tree::of(all))
     }
+}
+
+/// The writer takes the tree later, because each change would copy a tree that waits for it.
+fn store(mirror: &Arc<Mirror>, copy: &CopyFile) {
+    let mirror = mirror.clone();
+    copy.store(move || mirror.tree().wire());
 }

@@ -12,13 +12,18 @@ use tokio::sync::{broadcast, watch};
 
 use super::{Tree, is_path};
 use crate::error::Error;
+use crate::staleness::Staleness;
 use crate::types::KeyValue;
 use crate::watch::{Event, EventKind, ProgressRequester, WatchEvents};
 
 /// A slow subscriber may be this many transactions behind. After that it gets the whole tree instead.
 const BEHIND_MAX: usize = 1024;
 
-pub(super) struct Mirror(watch::Sender<MirrorState>);
+pub(super) struct Mirror {
+    state: watch::Sender<MirrorState>,
+    /// Cleared under the lock of `state`, so that an old tree never counts as fresh.
+    pub(super) staleness: Arc<Staleness>,
+}
 
 pub(super) struct MirrorState {
     pub(super) tree: Tree,
@@ -34,30 +39,31 @@ pub(super) struct MirrorState {
 }
 
 impl Mirror {
-    pub(super) fn new(tree: Tree, requester: ProgressRequester) -> Self {
+    pub(super) fn new(tree: Tree, requester: ProgressRequester, staleness: Arc<Staleness>) -> Self {
         let listeners = Some(broadcast::Sender::new(BEHIND_MAX));
-        Self(watch::Sender::new(MirrorState { tree, failure: None, restarts: 0, reloads: 0, listeners, requester }))
+        let state = MirrorState { tree, failure: None, restarts: 0, reloads: 0, listeners, requester };
+        Self { state: watch::Sender::new(state), staleness }
     }
 
     pub(super) fn tree(&self) -> Tree {
-        self.0.borrow().tree.clone()
+        self.state.borrow().tree.clone()
     }
 
     pub(super) fn state(&self) -> watch::Receiver<MirrorState> {
-        self.0.subscribe()
+        self.state.subscribe()
     }
 
     pub(super) fn request_progress(&self) {
-        self.0.borrow().requester.request();
+        self.state.borrow().requester.request();
     }
 
     pub(super) fn failure(&self) -> Error {
-        self.0.borrow().failure.clone().unwrap_or(Error::Closed)
+        self.state.borrow().failure.clone().unwrap_or(Error::Closed)
     }
 
     /// The current tree, and a receiver of all later changes.
     pub(super) fn subscribe(&self) -> (Tree, broadcast::Receiver<Arc<WatchEvents>>) {
-        let state = self.0.borrow();
+        let state = self.state.borrow();
         let receiver = match &state.listeners {
             Some(listeners) => listeners.subscribe(),
             // The sender is dropped, so the receiver is closed at once.
@@ -69,16 +75,9 @@ impl Mirror {
     /// Applies the changes of one revision, or a progress mark.
     pub(super) fn take(&self, mut changes: WatchEvents) {
         changes.events.retain(|event| is_path(&event.kv.key));
-        self.0.send_modify(|state| {
-            if !changes.events.is_empty() {
-                let kvs = Arc::make_mut(&mut state.tree.kvs);
-                for event in &mut changes.events {
-                    event.previous = match event.kind {
-                        EventKind::Put => kvs.insert(event.kv.key.clone(), event.kv.clone()),
-                        EventKind::Delete => kvs.remove(&event.kv.key),
-                    };
-                }
-            }
+        self.state.send_modify(|state| {
+            self.staleness.clear();
+            state.tree.apply(&mut changes.events);
             state.tree.revision = state.tree.revision.max(changes.revision);
             state.publish(changes);
         });
@@ -86,20 +85,22 @@ impl Mirror {
 
     /// Replaces the tree after a new read, and publishes the difference. Progress is now requested from a new watch.
     pub(super) fn replace(&self, tree: Tree, requester: ProgressRequester) {
-        self.0.send_modify(|state| {
+        self.state.send_modify(|state| {
             let events = difference(&state.tree.kvs, &tree.kvs, tree.revision);
             // After the cluster was emptied, the new revision may be lower.
             state.restarts += u32::from(tree.revision < state.tree.revision);
             state.reloads += 1;
+            self.staleness.clear();
             state.requester = requester;
             state.publish(WatchEvents { revision: tree.revision, events });
             state.tree = tree;
         });
     }
 
-    /// The reflector has failed for good.
+    /// The client is closed.
     pub(super) fn fail(&self, error: Error) {
-        self.0.send_modify(|state| (state.failure, state.listeners) = (Some(error), None));
+        self.staleness.set(error.clone());
+        self.state.send_modify(|state| (state.failure, state.listeners) = (Some(error), None));
     }
 }
 
@@ -165,10 +166,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_subscriber_gets_what_comes_after_its_tree() {
-        let first = Tree { revision: Revision(5), kvs: Arc::new(tree(&[kv("/a", 2)])) };
-        let mirror = Mirror::new(first, ProgressRequester::default());
+        let first = Tree { revision: Revision(5), cluster_id: 0, kvs: Arc::new(tree(&[kv("/a", 2)])) };
+        let mirror = Mirror::new(first, ProgressRequester::default(), Arc::new(Staleness::new(String::new())));
         let (begin, mut changes) = mirror.subscribe();
-        let second = Tree { revision: Revision(7), kvs: Arc::new(tree(&[kv("/a", 6)])) };
+        let second = Tree { revision: Revision(7), cluster_id: 0, kvs: Arc::new(tree(&[kv("/a", 6)])) };
         mirror.replace(second, ProgressRequester::default());
         assert_eq!((begin.revision(), begin.get("/a").unwrap().mod_revision), (Revision(5), Revision(2)));
         let change = changes.recv().await.unwrap();

@@ -4,6 +4,8 @@
 //! - The first tree plus all changes gives the current tree.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -12,8 +14,8 @@ use quorate_proto::v1::batch_answer::Answer;
 use quorate_proto::v1::batch_item::Request as Item;
 use quorate_proto::v1::watch_end::Reason as End;
 
-use crate::fake::{PATIENCE, Reply, Script, kv, put_event};
-use crate::{Change, EventKind, KeyValue, Revision, Tree, WatchEvents};
+use crate::fake::{PATIENCE, Reply, Script, kv, put_event, until};
+use crate::{Change, EventKind, KeyValue, Reason, Revision, Tree, WatchEvents};
 
 /// Answers reads like a store that has these keys below `/c` at this revision.
 fn reading(item: &Item, revision: i64, kvs: &[v1::KeyValue]) -> Reply {
@@ -138,19 +140,36 @@ async fn a_slow_listener_gets_the_whole_tree() {
 }
 
 #[tokio::test]
-async fn one_that_cannot_go_on_says_so() {
+async fn a_refusal_makes_it_stale_and_only_closing_ends_it() {
+    let is_allowed = Arc::new(AtomicBool::new(false));
+    let allows = is_allowed.clone();
     let fake = Script::default()
-        .on_item(|_, item| reading(item, 10, &[kv("/c/a", "1", 3)]))
-        .on_watch(|_, _, pipe| async move {
+        .on_item(move |nth, item| match nth {
+            0 | 1 => reading(item, 10, &[kv("/c/a", "1", 3)]),
+            _ if allows.load(Ordering::Relaxed) => reading(item, 20, &[kv("/c/a", "2", 20)]),
+            _ => Reply::Refuse(tonic::Status::permission_denied("no right")),
+        })
+        .on_watch(|nth, _, pipe| async move {
             pipe.created(10).await;
-            pipe.end(End::Invalid, 0).await;
+            if nth == 0 {
+                pipe.end(End::PermissionDenied, 0).await;
+            }
+            std::future::pending::<()>().await;
         })
         .start();
-    let reflector = fake.client().reflector("/c").await.unwrap();
-    let error = tokio::time::timeout(PATIENCE, reflector.wait_until(Revision(99))).await.unwrap();
-    assert!(error.is_err());
+    let client = fake.client();
+    let reflector = client.reflector("/c").await.unwrap();
+    until(|| reflector.stale().is_some_and(|cause| cause.reason() == Some(Reason::PermissionDenied))).await;
+    assert_eq!(reflector.get("/c/a").unwrap().value, "1");
+
+    is_allowed.store(true, Ordering::Relaxed);
+    tokio::time::timeout(PATIENCE, reflector.wait_until(Revision(20))).await.unwrap().unwrap();
+    assert!(reflector.stale().is_none());
+
+    client.close().await;
+    assert!(tokio::time::timeout(PATIENCE, reflector.wait_until(Revision(99))).await.unwrap().is_err());
     assert!(matches!(reflector.changes().next().await, Some(Err(_))));
-    assert!(reflector.get("/c/a").is_some(), "what was known stays readable");
+    assert_eq!(reflector.get("/c/a").unwrap().value, "2");
 }
 
 #[tokio::test]

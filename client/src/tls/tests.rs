@@ -274,3 +274,12 @@ async fn an_expired_ca_is_not_trusted_beside_a_new_one() {
     let server = TlsServer::new(new.issue(&[HOST])).in_front_of(&fake);
     client_of(&server, both).get("/a").await.unwrap();
 }
+
+#[tokio::test]
+async fn a_wait_for_a_lock_ends_at_a_tls_fault() {
+    let fake = Script::default().start();
+    let server = TlsServer::new(Authority::new("other").issue(&[HOST])).in_front_of(&fake);
+    let client = client_of(&server, trusting(&Authority::new("ca")));
+    let waited = tokio::time::timeout(crate::fake::PATIENCE, client.lock("a").acquire()).await.unwrap();
+    assert_fault(waited, TlsFault::OtherCa, "CA certificate of this cluster");
+}

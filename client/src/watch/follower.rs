@@ -20,6 +20,7 @@ use super::assembler::Assembler;
 use crate::client::Client;
 use crate::error::{Error, Happened, Reason, Result};
 use crate::member_stream::MemberStream;
+use crate::staleness::Staleness;
 
 /// The longest pause between attempts to resume.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -37,6 +38,7 @@ pub(super) struct WatchFollower {
     give_up_after: Option<Duration>,
     /// The error that ends the watch. Events that arrived before it are delivered first.
     failure: Option<Error>,
+    pub(super) staleness: Option<Arc<Staleness>>,
 }
 
 /// Requests progress marks on the current stream of the watch.
@@ -66,6 +68,7 @@ impl WatchFollower {
             down_since: None,
             give_up_after,
             failure: None,
+            staleness: None,
         }
     }
 
@@ -79,6 +82,7 @@ impl WatchFollower {
 
     /// Waits until a member serves the watch.
     pub(super) async fn start(&mut self, after: Duration) -> Result<()> {
+        self.client.state().check_usable()?;
         let mut last = None;
         let connected = async {
             while !self.stream.is_open() {
@@ -113,7 +117,9 @@ impl WatchFollower {
             if let Some(failure) = self.failure.take() {
                 return Err(failure);
             }
-            self.failure = self.step().await.err();
+            self.client.state().check_usable()?;
+            let shutdown = self.client.state().shutdown.clone();
+            self.failure = shutdown.until_closed(self.step()).await?.err();
         }
     }
 
@@ -138,6 +144,9 @@ impl WatchFollower {
         let given_up = self.give_up_after.is_some_and(|limit| down_since.elapsed() >= limit);
         if !error.is_temporary() || given_up {
             return Err(error);
+        }
+        if let Some(staleness) = &self.staleness {
+            staleness.set(error);
         }
         tokio::time::sleep(pause).await;
         Ok(())
@@ -178,6 +187,9 @@ impl WatchFollower {
         }
         self.seen = self.seen.max(revision);
         *self.requester.0.lock() = Some(requests);
+        if self.staleness.is_some() {
+            self.requester.request();
+        }
         self.take(first)
     }
 

@@ -26,18 +26,18 @@ use super::verdict::{self, Verdict};
 pub(super) struct Attempts<S> {
     pub(super) pool: Arc<Pool<S>>,
     parts: request::Parts,
-    replay: ReplayBody,
+    pub(super) replay: ReplayBody,
     /// Another attempt may replace a failure before the first message.
     pub(super) idempotent: bool,
     /// The caller's deadline.
     pub(super) deadline: Option<Instant>,
     /// The instances that failed during this call.
-    tried: Vec<Arc<Backend<S>>>,
+    pub(super) tried: Vec<Arc<Backend<S>>>,
     /// The number of attempts that an instance may have executed.
-    sent: u32,
+    pub(super) sent: u32,
 }
 
-impl<S: Transport> Attempts<S> {
+impl<S> Attempts<S> {
     pub(super) fn new(pool: Arc<Pool<S>>, request: Request<Body>, idempotent: bool) -> Self {
         let (parts, body) = request.into_parts();
         let deadline = verdict::timeout_in(&parts.headers).map(|timeout| Instant::now() + timeout);
@@ -46,7 +46,10 @@ impl<S: Transport> Attempts<S> {
     }
 
     /// Makes attempts until one is answered or no other is allowed.
-    pub(super) async fn run(mut self) -> Result<Response<Body>, Status> {
+    pub(super) async fn run(mut self) -> Result<Response<Body>, Status>
+    where
+        S: Transport,
+    {
         let mut last = None;
         loop {
             let Some(body) = self.replay.body() else {
@@ -107,7 +110,7 @@ impl<S: Transport> Attempts<S> {
         drop(ticket);
         self.tried.push(backend);
         let allowed = match verdict {
-            Verdict::NeverSent(_) => self.tried.len() < self.pool.members().len().max(2),
+            Verdict::NeverSent(_) => self.tried.len() < 2 || self.pool.has_other_than(&self.tried),
             Verdict::Failed => self.idempotent && self.sent < self.pool.policy.attempts && self.pool.budget.withdraw(),
             Verdict::Served | Verdict::FailedForGood => false,
         };
@@ -137,7 +140,7 @@ impl<S: Transport> Attempts<S> {
         }
     }
 
-    fn request(&self, body: Body) -> Request<Body> {
+    pub(super) fn request(&self, body: Body) -> Request<Body> {
         let mut parts = self.parts.clone();
         if let Some(deadline) = self.deadline {
             let left = deadline.saturating_duration_since(Instant::now());

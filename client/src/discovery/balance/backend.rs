@@ -71,6 +71,19 @@ impl<S> Backend<S> {
         self.stats.lock().load.begin();
         Ticket { backend: self.clone(), began: now, role: Role::Anyway, reported: false }
     }
+
+    /// Takes the outcome of a call that the caller has made itself. One failure opens the breaker.
+    pub(super) fn report(&self, has_succeeded: bool, now: Instant) {
+        let mut stats = self.stats.lock();
+        if has_succeeded {
+            (stats.breaker, stats.record) = (Breaker::new(now), Record::default());
+            return;
+        }
+        if stats.breaker.allows(now) {
+            stats.breaker.begin(now, &self.policy);
+        }
+        stats.breaker.failed(Failure::Refused, now, Role::Probe, &self.policy, rand::random_range(0.0..1.0));
+    }
 }
 
 impl InstanceStats {
@@ -88,6 +101,11 @@ pub(super) struct Ticket<S> {
 }
 
 impl<S> Ticket<S> {
+    /// The caller makes the call itself. A trial stays open until it is reported, or until it expires.
+    pub(super) fn hand_over(mut self) {
+        self.reported = true;
+    }
+
     /// The response has started.
     pub(super) fn answered(&self, now: Instant) {
         self.backend.stats.lock().load.measured(now.saturating_duration_since(self.began), now);

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use rand::seq::IndexedRandom as _;
 use tokio::time::Instant;
 use tower::retry::budget::TpsBudget;
 
@@ -16,7 +17,7 @@ use super::ejection::{self, Record};
 use super::picker::{self, Cost};
 use super::policy::BalancePolicy;
 use crate::discovery::instance::Instance;
-use crate::discovery::live::{Instances, LiveSet};
+use crate::discovery::live::{FollowedService, LiveSet};
 
 /// The number of attempts to choose an instance, when other calls take the last place of its half-open breaker.
 const RACES: usize = 4;
@@ -30,11 +31,13 @@ type Members<S> = Arc<Vec<Member<S>>>;
 
 pub(in crate::discovery) struct Pool<S> {
     /// The followed service; `None` for a pool with a single transport.
-    pub(super) source: Option<Instances>,
+    pub(super) source: Option<FollowedService>,
     pub(super) policy: Arc<BalancePolicy>,
     /// The budget for retries: each served call adds to it.
     pub(super) budget: TpsBudget,
     zone: String,
+    /// The choice ignores the load, and avoids expired instances.
+    is_by_weight: bool,
     make: Box<Make<S>>,
     /// The instances, and the live set that they were made from.
     members: Mutex<(Arc<LiveSet>, Members<S>)>,
@@ -46,10 +49,33 @@ pub(super) struct Member<S> {
     pub(super) backend: Arc<Backend<S>>,
 }
 
+/// The pool of [`Instances`](crate::Instances), which has no connections.
+impl Pool<Instance> {
+    pub(in crate::discovery) fn by_weight(source: FollowedService, zone: String, policy: BalancePolicy) -> Self {
+        Self { is_by_weight: true, ..Self::live(source, zone, policy, Box::new(|instance| Ok(instance.clone()))) }
+    }
+
+    /// Chooses an instance for a call that the caller makes itself.
+    pub(in crate::discovery) fn draw(&self) -> Option<Instance> {
+        let ticket = self.pick(&[], Instant::now())?;
+        // The backend has the first description. Tags, weight and health may have changed since.
+        let (members, first) = (self.members(), &ticket.backend.transport);
+        let instance = find(&members, &first.id).map_or(first, |member| &member.instance).clone();
+        ticket.hand_over();
+        Some(instance)
+    }
+
+    pub(in crate::discovery) fn report(&self, id: &str, has_succeeded: bool) {
+        if let Some(member) = find(&self.members(), id) {
+            member.backend.report(has_succeeded, Instant::now());
+        }
+    }
+}
+
 impl<S> Pool<S> {
     /// Creates a pool that follows a live set.
     pub(in crate::discovery) fn live(
-        source: Instances,
+        source: FollowedService,
         zone: String,
         policy: BalancePolicy,
         make: Box<Make<S>>,
@@ -65,7 +91,7 @@ impl<S> Pool<S> {
     }
 
     fn new(
-        source: Option<Instances>,
+        source: Option<FollowedService>,
         members: Vec<Member<S>>,
         zone: String,
         policy: BalancePolicy,
@@ -77,6 +103,7 @@ impl<S> Pool<S> {
             budget: TpsBudget::new(BUDGET_WINDOW, policy.retries_per_second.min(1_000_000), share),
             policy: Arc::new(policy),
             zone,
+            is_by_weight: false,
             make,
             members: Mutex::new((Arc::default(), Arc::new(members))),
             next_sweep: Mutex::new(Instant::now() + ejection::INTERVAL),
@@ -85,14 +112,14 @@ impl<S> Pool<S> {
 
     /// The name of the service; empty for a pool with a single transport.
     pub(super) fn service(&self) -> &str {
-        self.source.as_ref().map_or("", Instances::service)
+        self.source.as_ref().map_or("", FollowedService::service)
     }
 
     /// The current instances.
     pub(super) fn members(&self) -> Arc<Vec<Member<S>>> {
         let mut members = self.members.lock();
         let (known, all) = &mut *members;
-        if let Some(set) = self.source.as_ref().map(Instances::now)
+        if let Some(set) = self.source.as_ref().map(FollowedService::now)
             && !Arc::ptr_eq(known, &set)
         {
             *all = Arc::new(self.renewed(all, &set));
@@ -101,12 +128,20 @@ impl<S> Pool<S> {
         all.clone()
     }
 
+    pub(super) fn has_other_than(&self, tried: &[Arc<Backend<S>>]) -> bool {
+        self.members().iter().any(|member| !tried.iter().any(|each| Arc::ptr_eq(each, &member.backend)))
+    }
+
     /// Chooses an instance that is not in `tried`, if there is one.
     pub(super) fn pick(&self, tried: &[Arc<Backend<S>>], now: Instant) -> Option<Ticket<S>> {
         let members = self.members();
         self.sweep_if_due(&members, now);
         let choose = |is_wanted: &dyn Fn(&Member<S>) -> bool| {
             let wanted: Vec<&Member<S>> = members.iter().filter(|member| is_wanted(member)).collect();
+            if self.is_by_weight {
+                let drawn = wanted.choose_weighted(&mut rand::rng(), |member| u64::from(member.instance.weight.max(1)));
+                return drawn.ok().copied().map(|member| &member.backend);
+            }
             let cost = |member: &&Member<S>| member.backend.cost(now, member.instance.weight);
             let costs: Vec<Cost> = wanted.iter().map(cost).collect();
             picker::choose(&mut rand::rng(), &costs).map(|at| &wanted[at].backend)
@@ -114,9 +149,11 @@ impl<S> Pool<S> {
         let is_near = |member: &Member<S>| !self.zone.is_empty() && member.instance.zone == self.zone;
         let is_new = |member: &Member<S>| !tried.iter().any(|each| Arc::ptr_eq(each, &member.backend));
         let is_usable = |member: &Member<S>| member.backend.is_usable(now);
+        let is_ready = |member: &Member<S>| is_new(member) && is_usable(member);
+        let is_preferred = |member: &Member<S>| is_ready(member) && !(self.is_by_weight && member.instance.expired);
         for _ in 0..RACES {
-            let near = choose(&|member| is_near(member) && is_new(member) && is_usable(member));
-            let chosen = near.or_else(|| choose(&|member| is_new(member) && is_usable(member)));
+            let near = choose(&|member| is_near(member) && is_preferred(member));
+            let chosen = near.or_else(|| choose(&is_preferred)).or_else(|| choose(&is_ready));
             let Some(backend) = chosen else { break };
             if let Some(ticket) = backend.begin(now) {
                 return Some(ticket);
@@ -140,7 +177,7 @@ impl<S> Pool<S> {
             if !instance.has_address() {
                 continue;
             }
-            let known = old.iter().find(|member| reaches_the_same(&member.instance, instance));
+            let known = find(old, &instance.id).filter(|member| reaches_the_same(&member.instance, instance));
             let backend = match known {
                 Some(member) => member.backend.clone(),
                 None => match (self.make)(instance) {
@@ -169,6 +206,11 @@ impl<S> Pool<S> {
             tracing::info!(service = %self.service(), id, "the instance is ejected: it fails far more often than the others");
         }
     }
+}
+
+/// The members are in the order of their ids.
+fn find<'a, S>(members: &'a [Member<S>], id: &str) -> Option<&'a Member<S>> {
+    members.binary_search_by(|member| member.instance.id.as_str().cmp(id)).ok().map(|at| &members[at])
 }
 
 /// Whether both descriptions can share a transport.

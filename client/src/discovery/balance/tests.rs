@@ -12,19 +12,19 @@ use quorate_proto::v1::kv_client::KvClient;
 use tower::Layer as _;
 
 use super::{BalancePolicy, BreakerState, ResilientLayer, ServiceChannel};
-use crate::Instance;
 use crate::discovery::fake::{Member, Registry, client};
-use crate::fake::{Fake, PATIENCE, Reply, Script, until, usual, with_growing_limit};
+use crate::fake::{Authority, Fake, PATIENCE, Reply, Script, TlsServer, until, usual, with_growing_limit};
+use crate::{Instance, Tls};
 
 /// Starts and registers an instance that answers by script.
 fn register(registry: &Registry, id: &str, zone: &str, script: Script) -> Fake {
     let fake = script.without_batch().start();
-    registry.put(instance(id, &fake).zone(zone).wire());
+    registry.put(instance(id, &fake.address).zone(zone).wire());
     fake
 }
 
-fn instance(id: &str, fake: &Fake) -> Instance {
-    let (address, port) = fake.address.split_once(':').unwrap();
+pub(super) fn instance(id: &str, address: &str) -> Instance {
+    let (address, port) = address.split_once(':').unwrap();
     Instance::new("orders", id).address(address).port(port.parse().unwrap())
 }
 
@@ -350,4 +350,43 @@ async fn a_first_call_waits_for_instances_no_longer_than_its_deadline() {
         began.elapsed() < limit * 2
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_channel_that_asks_for_tls_uses_it_or_fails() {
+    let registry = Registry::new();
+    let (member, authority) = (registry.member(), Authority::new("ca"));
+    let policy = BalancePolicy { connect_timeout: PATIENCE, ..BalancePolicy::default() };
+    let service = client([&member]).service("orders").policy(policy);
+    let secure = service.clone().tls(Tls::new().ca_pem(&authority.pem));
+    let plain = register(&registry, "a", "", Script::default());
+    let https = |instance: &Instance, _| {
+        tonic::transport::Endpoint::from_shared(format!("https://{}", instance.authority())).unwrap()
+    };
+    get(&service.channel_with(https).await.unwrap()).await.unwrap_err();
+    get(&secure.channel().await.unwrap()).await.unwrap_err();
+    assert_eq!(calls(&plain), 0);
+    assert!(service.tls(Tls::new().ca_pem("none")).channel().await.is_err());
+
+    let front = TlsServer::new(authority.issue(&["orders"])).in_front_of(&plain);
+    registry.put(instance("a", &front.address).wire());
+    get(&secure.channel().await.unwrap()).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_reported_instance_rests_and_then_gets_one_trial() {
+    let registry = Registry::new();
+    let member = registry.member();
+    registry.put(instance("near", "127.0.0.1:1").zone("here").wire());
+    registry.put(instance("far", "127.0.0.1:2").wire());
+    let orders = client([&member]).service("orders").zone("here").instances().await.unwrap();
+    let near_picks = || (0..10).filter(|_| orders.pick().unwrap().id == "near").count();
+    tokio::time::pause();
+    orders.report_failure("near");
+    for (seconds, expected) in [(0, 0), (1, 1), (1, 0), (30, 1)] {
+        tokio::time::advance(Duration::from_secs(seconds)).await;
+        assert_eq!(near_picks(), expected, "after {seconds} s more");
+    }
+    orders.report_success("near");
+    assert_eq!(near_picks(), 10);
 }

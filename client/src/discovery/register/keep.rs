@@ -69,6 +69,8 @@ pub(super) struct RegistrationTask {
     confirmed: Option<Instant>,
     /// False before the first message, and after a member has said that another registration has the id.
     may_own_id: bool,
+    /// The refusal that was logged last, unless a confirmation has followed.
+    logged: Option<Reason>,
 }
 
 impl RegistrationTask {
@@ -91,6 +93,7 @@ impl RegistrationTask {
             open_at: Some(Instant::now()),
             confirmed: None,
             may_own_id: false,
+            logged: None,
         }
     }
 
@@ -208,6 +211,9 @@ impl RegistrationTask {
 
     fn received(&mut self, answer: v1::RegisterResponse) {
         self.stream.succeeded(&self.client.state().endpoints);
+        // Only a quorum confirms a lease.
+        self.client.state().endpoints.outage.end();
+        self.logged = None;
         self.confirmed = self.unanswered.pop_front().or(self.confirmed);
         self.lease_id = answer.lease_id;
         if answer.ttl_ms > 0 {
@@ -253,11 +259,7 @@ impl RegistrationTask {
         let is_taken = error.reason() == Some(Reason::InstanceExists);
         self.may_own_id &= !is_taken;
         if is_taken && self.confirmed.is_none() {
-            // The id usually belongs to the previous run of the same program, whose lease will end.
-            let last = self.status.borrow().last_error.as_ref().and_then(Error::reason);
-            if last != Some(Reason::InstanceExists) {
-                tracing::warn!(%error, "waiting for the end of an earlier registration with the same id");
-            }
+            self.wait_for_id(&error);
         } else if error.reason() == Some(Reason::LeaseNotFound) {
             self.lease_id = rand::random_range(1..=i64::MAX);
         } else if !is_temporary(&error) {
@@ -280,13 +282,30 @@ impl RegistrationTask {
         self.open_at = Some(Instant::now() + pause);
     }
 
+    /// The id usually belongs to another worker, or to the previous run of the same program, whose lease will end.
+    fn wait_for_id(&mut self, error: &Error) {
+        if self.is_news(error) {
+            tracing::warn!(%error, "waiting for the end of an earlier registration with the same id");
+        }
+        // An update takes effect when this registration takes over.
+        if self.before.take().is_some()
+            && let Some(updating) = self.waiting.take()
+        {
+            let _ = updating.send(Ok(()));
+        }
+    }
+
     /// Returns the refusal to the waiting caller, or logs it.
     fn refused(&mut self, error: &Error) {
-        if let Some(waiting) = self.waiting.take() {
-            let _ = waiting.send(Err(error.clone()));
-        } else {
+        let is_returned = self.waiting.take().is_some_and(|waiting| waiting.send(Err(error.clone())).is_ok());
+        if !is_returned && self.is_news(error) {
             tracing::warn!(%error, id = %self.instance.id, "the instance cannot be registered; trying again");
         }
+    }
+
+    fn is_news(&mut self, error: &Error) -> bool {
+        let reason = error.reason().unwrap_or(Reason::Internal);
+        self.logged.replace(reason) != Some(reason)
     }
 
     /// Waits for the missing answers, then cuts the stream. Afterwards no message of the stream has any effect.

@@ -110,11 +110,11 @@ async fn a_program_that_was_killed_and_started_again_waits_for_its_earlier_self(
     let client = client([&member]);
     registry.put(quorate_proto::v1::Instance { lease_id: 7, ..instance().wire() });
     with_growing_limit(Duration::from_millis(300), async |limit| {
-        client.register(instance()).deadline(limit).await.unwrap_err().reason() == Some(Reason::InstanceExists)
+        client.register(instance().port(81)).deadline(limit).await.unwrap_err().reason() == Some(Reason::InstanceExists)
     })
     .await;
 
-    let register = client.register(instance());
+    let register = client.register(instance()).standby(false);
     let mut status = register.subscribe();
     let registering = tokio::spawn(register.into_future());
     let told = status.wait_for(|status| status.last_error.is_some()).await.unwrap().last_error.clone();
@@ -177,4 +177,30 @@ async fn a_member_that_falls_silent_is_left_and_the_loss_is_told() {
     let mut status = registration.subscribe();
     let back = status.wait_for(|status| status.state == RegistrationState::Registered);
     tokio::time::timeout(PATIENCE, back).await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn an_equal_registration_stands_by_and_takes_over_with_its_latest_contents() {
+    let registry = Registry::new();
+    let member = registry.member();
+    let client = client([&member]);
+    let owner = client.register(instance()).await.unwrap();
+    let standby = client.register(instance()).await.unwrap();
+    standby.update(instance().weight(7)).await.unwrap();
+    assert_eq!(standby.status().state, RegistrationState::Registering);
+    owner.deregister().await.unwrap();
+    registry.until(|registry| registry.instance("a").is_some_and(|instance| instance.weight == 7)).await;
+}
+
+#[tokio::test]
+async fn an_update_fails_at_the_deadline_and_is_applied_later() {
+    let registry = Registry::new();
+    let member = registry.member();
+    let client = crate::Client::builder().endpoints([&member.address]).deadline(Duration::from_millis(50));
+    registry.silence(true);
+    let registration = client.build().unwrap().register(instance()).background().await.unwrap();
+    let error = tokio::time::timeout(PATIENCE, registration.update(instance().weight(7))).await.unwrap().unwrap_err();
+    assert_eq!(error.happened(), crate::Happened::Unknown);
+    registry.silence(false);
+    registry.until(|registry| registry.instance("a").is_some_and(|instance| instance.weight == 7)).await;
 }

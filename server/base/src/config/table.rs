@@ -38,7 +38,7 @@ pub const RELOADABLE: &[&str] = &[
     "trace-percent",
 ];
 
-/// `QUORATE_*` variables of the client commands and of `serve` itself.
+/// `QUORATE_*` variables of the client commands, of the libraries and of `serve` itself.
 pub const NOT_SETTINGS: &[&str] = &[
     "endpoints",
     "at",
@@ -51,6 +51,7 @@ pub const NOT_SETTINGS: &[&str] = &[
     "password-file",
     "token",
     "token-file",
+    "cache-dir",
     "timeout",
     "output",
     "config",

@@ -36,6 +36,7 @@ fn a_flag_wins_over_the_environment_and_that_over_the_file() {
         ("QUORATE_HEARTBEAT_MS", "90"),
         ("QUORATE_ENDPOINTS", "x"),
         ("QUORATE_TOKEN_FILE", "x"),
+        ("QUORATE_CACHE_DIR", "x"),
         ("PATH", "y"),
     ];
     settings.read_environment(variables.map(|(k, v)| (k.to_owned(), v.to_owned()))).unwrap();
