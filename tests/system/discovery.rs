@@ -102,7 +102,7 @@ async fn an_instance_can_be_found_updated_drained_and_removed() {
 
     // On a slow machine the deadline may end before the first answer.
     until("the refusal of a taken id", || async {
-        let taken = client.register(instance("a")).deadline(Duration::from_secs(1)).await.unwrap_err();
+        let taken = client.register(instance("a").port(2)).deadline(Duration::from_secs(1)).await.unwrap_err();
         if taken.reason() == Some(quorate::Reason::InstanceExists) { Ok(()) } else { Err(taken) }
     })
     .await;

@@ -81,7 +81,8 @@ pub struct RegisterArgs {
 pub async fn run(args: RegisterArgs, client: &Client, output: Output) -> Result<(), Failure> {
     let mut signals = Signals::listen(&signals::ending())?;
     let instance = instance(&args);
-    let mut register = client.register(instance).ttl(args.ttl);
+    // The command must start only when the instance is its own.
+    let mut register = client.register(instance).ttl(args.ttl).standby(false);
     if args.permanent {
         register = register.permanent();
     }
