@@ -148,7 +148,7 @@ final class Call<Q, A> {
         }
         // The first channel of a process loads gRPC's classes, which must not use up the time.
         Connection first = core.endpoints.pick();
-        deadlineMs = Loop.nowMs() + timeoutMs;
+        deadlineMs = core.transport.nowMs() + timeoutMs;
         attempt(first);
         return this;
     }
@@ -163,7 +163,7 @@ final class Call<Q, A> {
     }
 
     private void attempt(Connection connection) {
-        long untilMs = Math.min(deadlineMs, Loop.nowMs() + core.attemptMs(timeoutMs));
+        long untilMs = Math.min(deadlineMs, core.transport.nowMs() + core.attemptMs(timeoutMs));
         CompletableFuture<String> prepared =
                 connection.prepare(logIndex != null && id == null && core.writeIds.isStale());
         if (prepared.isDone() && !prepared.isCompletedExceptionally()) {
@@ -172,7 +172,7 @@ final class Call<Q, A> {
         }
         // Other calls share the preparation, so only a copy may time out.
         CompletableFuture<String> own = prepared.copy();
-        Future<?> timer = core.loop.after(untilMs - Loop.nowMs(), () -> own.complete(null));
+        Future<?> timer = core.transport.after(untilMs - core.transport.nowMs(), () -> own.complete(null));
         Core.when(own, (token, error) -> {
             timer.cancel(false);
             if (error != null) {
@@ -206,7 +206,7 @@ final class Call<Q, A> {
                 ClusterGrpc.getMemberListMethod(),
                 MemberListRequest.getDefaultInstance(),
                 token,
-                Math.max(1, untilMs - Loop.nowMs()));
+                Math.max(1, untilMs - core.transport.nowMs()));
         Core.when(check, (answer, error) -> {
             if (error != null && Failure.of(error).isTemporary()) {
                 failed(connection, Failure.of(error).with(Happened.NO));
@@ -217,7 +217,7 @@ final class Call<Q, A> {
     }
 
     private void transmit(Connection connection, Q message, String token, long untilMs) {
-        long leftMs = Math.max(1, untilMs - Loop.nowMs());
+        long leftMs = Math.max(1, untilMs - core.transport.nowMs());
         Connection.Exchange<A> sent = writes
                 ? connection.unary(method, message, token, leftMs)
                 : connection.read(method, message, token, leftMs);
@@ -270,7 +270,7 @@ final class Call<Q, A> {
         if (last == null || !isSilence(failure) || isSilence(last)) {
             last = failure;
         }
-        long leftMs = deadlineMs - Loop.nowMs();
+        long leftMs = deadlineMs - core.transport.nowMs();
         long pauseMs = Loop.pauseMs(failure, failures++, PAUSE_MAX_MS);
         if (pauseMs + Math.min(LAST_ATTEMPT_MS, timeoutMs / 10) >= leftMs) {
             end(Failure.timedOut(timeoutMs - leftMs, last));

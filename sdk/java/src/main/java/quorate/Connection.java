@@ -12,12 +12,12 @@ import quorate.internal.grpc.CallOptions;
 import quorate.internal.grpc.ClientCall;
 import quorate.internal.grpc.ClientStreamTracer;
 import quorate.internal.grpc.Context;
-import quorate.internal.grpc.Grpc;
 import quorate.internal.grpc.InsecureChannelCredentials;
 import quorate.internal.grpc.ManagedChannel;
 import quorate.internal.grpc.Metadata;
 import quorate.internal.grpc.MethodDescriptor;
 import quorate.internal.grpc.Status;
+import quorate.internal.grpc.netty.shaded.io.grpc.netty.NettyChannelBuilder;
 import quorate.internal.v1.AdminGrpc;
 import quorate.internal.v1.StatusRequest;
 import quorate.internal.v1.StatusResponse;
@@ -40,7 +40,7 @@ final class Connection {
     /** A message above this size is a transfer, which delays the other calls on a thin link. */
     private static final long TRANSFER_BYTES = 16 << 10;
 
-    /** When bytes of a transfer last arrived. */
+    /** When bytes of a transfer last arrived, by the clock of the transport. */
     volatile long transferAtMs = Loop.NEVER_MS;
 
     final String address;
@@ -87,7 +87,7 @@ final class Connection {
 
                 @Override
                 public void inboundWireSize(long bytes) {
-                    heardAtMs = Loop.nowMs();
+                    heardAtMs = core.transport.nowMs();
                     messageBytes += bytes;
                     if (messageBytes > TRANSFER_BYTES) {
                         transferAtMs = heardAtMs;
@@ -119,9 +119,11 @@ final class Connection {
         Failure failure = null;
         try {
             String target = "dns:///" + address.replace("[", "%5B").replace("]", "%5D");
-            built = (tls == null
-                            ? Grpc.newChannelBuilder(target, InsecureChannelCredentials.create())
-                            : tls.channel(target))
+            built = core.transport
+                    .attach(
+                            tls == null
+                                    ? NettyChannelBuilder.forTarget(target, InsecureChannelCredentials.create())
+                                    : tls.channel(target))
                     .directExecutor()
                     .disableRetry()
                     .disableServiceConfigLookUp()
@@ -164,7 +166,7 @@ final class Connection {
         if (broken != null) {
             return CompletableFuture.failedFuture(broken.thrown());
         }
-        return unary(AdminGrpc.getStatusMethod(), StatusRequest.getDefaultInstance(), "", core.preparationMs())
+        return read(AdminGrpc.getStatusMethod(), StatusRequest.getDefaultInstance(), "", core.preparationMs())
                 .handle((answer, error) -> {
                     if (error != null) {
                         throw diagnose(Failure.of(error).with(Happened.NO)).thrown();
@@ -240,8 +242,8 @@ final class Connection {
     }
 
     private void endIfStalled(Exchange<?> exchange, Traffic traffic, long timeoutMs, long afterMs) {
-        exchange.timer = core.loop.after(afterMs, () -> {
-            long leftMs = traffic.heardAtMs + timeoutMs - Loop.nowMs();
+        exchange.timer = core.transport.after(afterMs, () -> {
+            long leftMs = traffic.heardAtMs + timeoutMs - core.transport.nowMs();
             if (leftMs > 0) {
                 endIfStalled(exchange, traffic, timeoutMs, leftMs);
             } else {

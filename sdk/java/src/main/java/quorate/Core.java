@@ -43,6 +43,7 @@ final class Core {
 
     final Settings settings;
     final Loop loop = new Loop();
+    final Transport transport = new Transport(loop);
     final WriteIds writeIds = new WriteIds();
     final Set<Call<?, ?>> calls = ConcurrentHashMap.newKeySet();
     final Endpoints endpoints;
@@ -173,7 +174,7 @@ final class Core {
     }
 
     private void afterStall(long delayMs, CompletableFuture<?> ready, Runnable giveUp) {
-        Future<?> timer = loop.after(delayMs, () -> {
+        Future<?> timer = transport.after(delayMs, () -> {
             long leftMs = timeoutMs() - endpoints.sinceTransferMs();
             if (leftMs > 0) {
                 afterStall(leftMs, ready, giveUp);
@@ -320,5 +321,6 @@ final class Core {
         calls.forEach(call -> call.abort(Failure.CLOSED));
         tracked.forEach(work -> work.completeExceptionally(Failure.CLOSED.thrown()));
         endpoints.close();
+        transport.close();
     }
 }

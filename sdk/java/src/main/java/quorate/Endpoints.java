@@ -91,7 +91,7 @@ final class Endpoints {
 
     /** The time since bytes of a large message last arrived from any member. */
     synchronized long sinceTransferMs() {
-        return Loop.nowMs()
+        return core.transport.nowMs()
                 - open.stream().mapToLong(each -> each.transferAtMs).max().orElse(Loop.NEVER_MS);
     }
 

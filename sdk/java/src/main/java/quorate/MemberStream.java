@@ -15,11 +15,11 @@ abstract class MemberStream<Q, A extends MessageLite> {
     private static final Metadata.Key<String> IDLE =
             Metadata.Key.of("quorate-idle-ms", Metadata.ASCII_STRING_MARSHALLER);
 
-    /** Silence is counted in ticks of the loop, so that a pause of this process counts as a single one. */
+    /** The silence of a member is checked this often. */
     private static final long TICK_MS = 250;
 
-    /** A member sends a message each second. It is silent after 2.5 s without one. */
-    private static final int SILENT_TICKS = 10;
+    /** A member sends a message each second. It is silent after this time without one, by the clock of the transport. */
+    private static final long SILENT_MS = 2250;
 
     /** The number of messages that may wait for the loop. */
     private static final int READ_AHEAD = 16;
@@ -164,8 +164,7 @@ abstract class MemberStream<Q, A extends MessageLite> {
         final long sinceMs = Loop.nowMs();
         ClientCall<Q, A> call;
         String token;
-        int quietTicks;
-        long heardAtMs = Loop.NEVER_MS;
+        long heardAtMs = core.transport.nowMs();
 
         Attempt(Connection connection) {
             this.connection = connection;
@@ -181,7 +180,7 @@ abstract class MemberStream<Q, A extends MessageLite> {
                 return;
             }
             token = preparedToken;
-            quietTicks = 0;
+            heardAtMs = core.transport.nowMs();
             Metadata headers = Connection.headers(token);
             headers.put(IDLE, "1000");
             call = connection.newCall(method, traffic, 0);
@@ -192,11 +191,7 @@ abstract class MemberStream<Q, A extends MessageLite> {
 
         void tick() {
             long newestMs = Math.max(traffic.heardAtMs, connection.transferAtMs);
-            if (newestMs > heardAtMs) {
-                heardAtMs = newestMs;
-                quietTicks = 0;
-            }
-            if (++quietTicks >= SILENT_TICKS) {
+            if (core.transport.nowMs() - Math.max(newestMs, heardAtMs) > SILENT_MS) {
                 silent();
             } else {
                 timer.set(TICK_MS, this::tick);
@@ -209,7 +204,7 @@ abstract class MemberStream<Q, A extends MessageLite> {
                 if (!equals(current)) {
                     return;
                 }
-                quietTicks = 0;
+                heardAtMs = core.transport.nowMs();
                 call.request(1);
                 if (!message.equals(message.getDefaultInstanceForType())) {
                     lastFailure = null;

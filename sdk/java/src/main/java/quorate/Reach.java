@@ -71,7 +71,7 @@ final class Reach {
 
     private synchronized void later(long delayMs, LongConsumer step) {
         long ofRound = round;
-        var unused = core.loop.after(delayMs, () -> step.accept(ofRound));
+        var unused = core.transport.after(delayMs, () -> step.accept(ofRound));
     }
 
     private synchronized boolean lasts(long ofRound) {
@@ -80,7 +80,7 @@ final class Reach {
 
     private void beginProbes(long ofRound) {
         probe(ofRound);
-        var unused = core.loop.after(OUTAGE_MS - PROBE_PAUSE_MS, () -> confirm(ofRound));
+        var unused = core.transport.after(OUTAGE_MS - PROBE_PAUSE_MS, () -> confirm(ofRound));
     }
 
     private void probe(long ofRound) {

@@ -9,9 +9,8 @@ import java.util.Locale;
 import java.util.Map;
 import java.util.stream.Stream;
 import javax.net.ssl.SSLException;
-import quorate.internal.grpc.Grpc;
-import quorate.internal.grpc.ManagedChannelBuilder;
 import quorate.internal.grpc.TlsChannelCredentials;
+import quorate.internal.grpc.netty.shaded.io.grpc.netty.NettyChannelBuilder;
 
 /** The TLS settings. Each new connection reads the files again. Any field may be null. */
 record Tls(Path ca, Path certificate, Path key, String serverName) {
@@ -42,9 +41,9 @@ record Tls(Path ca, Path certificate, Path key, String serverName) {
         return tls;
     }
 
-    ManagedChannelBuilder<?> channel(String target) throws IOException {
-        ManagedChannelBuilder<?> builder =
-                Grpc.newChannelBuilder(target, credentials().build());
+    NettyChannelBuilder channel(String target) throws IOException {
+        NettyChannelBuilder builder =
+                NettyChannelBuilder.forTarget(target, credentials().build());
         return serverName == null ? builder : builder.overrideAuthority(serverName.strip());
     }
 

@@ -15,12 +15,36 @@ import java.util.Optional;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
+import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.LinkedBlockingQueue;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.function.Executable;
 import quorate.QuorateException.Happened;
 
 class KeysTest extends WithMember {
+    @Test
+    void aStallOfTheClientIsNotTheSilenceOfAMember() throws InterruptedException {
+        var core = new Core(member.builder().timeout(Duration.ofSeconds(1)).settings());
+        var stalled = new CountDownLatch(1);
+        var resume = new CompletableFuture<Void>();
+        core.transport.thread.execute(() -> {
+            stalled.countDown();
+            resume.join();
+        });
+        try {
+            stalled.await();
+            var read = Reads.get(core, "/k").start().result;
+            var cache = CompletableFuture.supplyAsync(() -> new Config<>(core, "/k", Fields::asMap));
+            // The stall is the fault, and lasts longer than the timeout.
+            Thread.sleep(1500);
+            assertFalse(read.isDone());
+            assertFalse(cache.isDone());
+        } finally {
+            resume.complete(null);
+            core.shutdown.run();
+        }
+    }
+
     @Test
     void theTypeOfAFieldDecidesHowItIsRead() {
         q.put("/typed", "\uFEFF{}");
