@@ -10,13 +10,15 @@ WORK := $(LIBRARY)/work
 BIN := $(OUT)/node_modules/.bin
 CODE := src test examples conformance bench eslint.config.js
 FILES := $(CODE) package.json tsconfig.json README.md
-LOCKS := package-lock.json tools/package-lock.json
+LOCKS := package-lock.json tools/package-lock.json examples/greeter/package-lock.json
+APPLICATION := $(OUT)/application
 # admin.proto imports cluster.proto.
 PROTOS := $(patsubst %,quorate/v1/%.proto,admin auth cluster common discovery election kv lease lock watch)
 PRETTIER := $(BIN)/prettier --log-level warn $(CODE) '!src/gen'
 TARBALL := $(OUT)/dist/quorate-$(shell sed -n 's/^  "version": "\(.*\)",/\1/p' package.json).tgz
+PACK := npm pack --ignore-scripts --loglevel=error --pack-destination
 STRIP_ADDRESSES := const file = process.argv[1]; \
-	const keep = (name, value) => (name === "funding" || name === "resolved" ? undefined : value); \
+	const keep = (name, value) => (["funding", "resolved", "deprecated"].includes(name) ? undefined : value); \
 	fs.writeFileSync(file, JSON.stringify(JSON.parse(fs.readFileSync(file), keep), null, 2) + "\n")
 
 # Installs the packages of the directory $(1) into $(2), unless they are there.
@@ -26,7 +28,7 @@ install = mkdir -p $(2) && cd $(1) && pins="package.json package-lock.json .npmr
 stubs = mkdir -p $(1) && protoc -I ../../proto --plugin=$(BIN)/protoc-gen-es --es_out=$(1) \
 	--es_opt=target=ts,import_extension=js $(PROTOS)
 
-.PHONY: verify generate format test adapter package test-install test-released bench tools build
+.PHONY: verify generate format test adapter application package test-install test-released bench tools build
 .NOTPARALLEL:
 
 # A change of any file or tool empties WORK, so the mark is that of exactly this code.
@@ -39,7 +41,7 @@ verify: build
 generate: tools
 	rm -rf src/gen && $(call stubs,src/gen)
 
-# .npmrc keeps download addresses out of a lock file. This also removes those of sponsors.
+# .npmrc keeps download addresses out of a lock file. This also removes those of sponsors and notices.
 format: tools
 	$(PRETTIER) --write
 	for lock in $(LOCKS); do node -e '$(STRIP_ADDRESSES)' $$lock || exit 1; done
@@ -53,7 +55,15 @@ adapter: build
 
 package: build
 	rm -rf $(OUT)/dist && mkdir -p $(OUT)/dist && cp ../../LICENSE $(WORK)
-	cd $(WORK) && npm pack --ignore-scripts --loglevel=error --pack-destination $(OUT)/dist
+	cd $(WORK) && $(PACK) $(OUT)/dist
+
+# Installs the example with the packed library, unless it is from the same build.
+application: build
+	@$(call install,examples/greeter,$(APPLICATION))
+	@cmp -s $(WORK)/.sum $(APPLICATION)/node_modules/.sum || { cd $(APPLICATION) && rm -rf *.tgz node_modules/quorate && \
+		(cd $(WORK) && $(PACK) $(APPLICATION)) && cp $(WORK)/examples/greeter/app.js . && \
+		npm install --no-save --ignore-scripts --prefer-offline --no-audit --loglevel=error ./quorate-*.tgz && \
+		printf '#!/bin/sh\nexec node "%s"\n' $(APPLICATION)/app.js > run && chmod +x run && cp $(WORK)/.sum node_modules; }
 
 test-install: package
 	cd $(WORK) && TARBALL=$(TARBALL) SOURCE=$(CURDIR) node --test --test-reporter=spec dist/test/install.js

@@ -23,4 +23,6 @@ export default defineConfig(
       ],
     },
   },
+  // The example application is CommonJS. The compiler checks its names.
+  { files: ["examples/greeter/*.js"], rules: { "@typescript-eslint/no-require-imports": "off", "no-undef": "off" } },
 );

@@ -3,66 +3,13 @@
 import { createInterface } from "node:readline";
 import { setImmediate } from "node:timers/promises";
 
-import type { Cache, Client, Compare, Guard, Health, KeyValue, Leader, Leadership, Lease } from "quorate";
-import type { LockOptions, Operation, Registration, Service, WatchOptions, WriteId } from "quorate";
+import type { Cache, Client, Compare, Guard, KeyValue, Leader, Leadership, Lease } from "quorate";
+import type { LockOptions, Operation, Registration, Service, WriteId } from "quorate";
 import { connect, QuorateError } from "quorate";
 
-interface WireOperation {
-  op: Operation["op"];
-  key: string;
-  value?: string;
-}
-
-/** The fields of all requests. Each `op` has only some of them. */
-interface Request {
-  id: number;
-  op: string;
-  key: string;
-  value: string;
-  name: string;
-  path: string;
-  prefix: string;
-  handle: number;
-  call: number;
-  count: number;
-  service: string;
-  instance: string;
-  address: string;
-  port: number;
-  health: Health;
-  timeout_ms?: number;
-  ttl_ms?: number;
-  wait_ms?: number;
-  lease?: number;
-  guard?: number;
-  repeat?: number;
-  expect?: string;
-  subtree?: boolean;
-  compares?: { key: string; target: keyof typeof TARGETS; relation: Compare["relation"]; operand: string }[];
-  then?: WireOperation[];
-  otherwise?: WireOperation[];
-  mode?: LockOptions["mode"];
-  permits?: number;
-  scope?: WatchOptions["scope"];
-  start_revision?: string;
-  min_revision?: string;
-  unread?: boolean;
-  tags?: string[];
-  zone?: string;
-  prefer_zone?: string;
-  weight?: number;
-}
-
-type Fields = Record<string, unknown>;
-type Emit = (event: string, fields?: Fields) => void;
-
-interface Handle {
-  value: unknown;
-  close(): unknown;
-  /** Starts the events, after the answer with the handle is written. */
-  follow?(emit: Emit): unknown;
-  closing?: boolean;
-}
+import { APPLICATION_OPS, closeHelpers, finishWorks, OutsideError } from "./application-ops.js";
+import type { Emit, Fields, Handle, Ops, Request, WireOperation } from "./protocol.js";
+import { handles, open, q, session, unhex, valueOf } from "./protocol.js";
 
 const TARGETS = {
   value: "value",
@@ -72,28 +19,15 @@ const TARGETS = {
 } as const;
 const CANCELLED = new Error("cancelled");
 
-const handles = new Map<number, Handle>();
 const waits = new Map<number, AbortController>();
 const writeIds = new Map<number, WriteId>();
-let client: Client | undefined;
 
 const hex = (bytes: Uint8Array): string => Buffer.from(bytes).toString("hex");
-const unhex = (text = ""): Uint8Array => Buffer.from(text, "hex");
 const bigint = (text: string | undefined): bigint | undefined => (text === undefined ? undefined : BigInt(text));
 
 function write(line: Fields): void {
   const text = JSON.stringify(line, (_, value: unknown) => (typeof value === "bigint" ? String(value) : value));
   process.stdout.write(`${text}\n`);
-}
-
-function q(): Client {
-  if (!client) throw new Error("the adapter is not connected");
-  return client;
-}
-
-function valueOf(handle: number): unknown {
-  if (!handles.has(handle)) throw new Error(`there is no handle ${handle}`);
-  return handles.get(handle)?.value;
 }
 
 function writer({ guard }: Request): Client | Guard {
@@ -111,13 +45,10 @@ function leaderOf(leader: Leader | undefined): Fields | null {
 }
 
 function errorOf(error: unknown): Fields {
+  if (error instanceof OutsideError)
+    return { kind: "give_up", reason: null, happened: "unknown", message: error.message };
   if (!(error instanceof QuorateError)) throw error;
   return { kind: error.kind, reason: error.reason ?? null, happened: error.happened, message: error.message };
-}
-
-function open(handle: Handle, fields: Fields = {}): Fields {
-  handles.set(handles.size + 1, handle);
-  return { handle: handles.size, ...fields };
 }
 
 /** The signal also aborts at a release, which is no loss. */
@@ -144,12 +75,14 @@ async function claim(request: Request, ask: (options: LockOptions) => Promise<Gu
 
 async function disconnect(): Promise<void> {
   for (const handle of handles.values()) handle.closing = true;
-  await client?.close();
+  await session.client?.close();
+  await closeHelpers();
 }
 
-const OPS: Record<string, (request: Request) => Promise<Fields> | Fields> = {
+const OPS: Ops = {
+  ...APPLICATION_OPS,
   async connect(request) {
-    client = await connect({ timeoutMs: request.timeout_ms });
+    session.client = await connect({ timeoutMs: request.timeout_ms, shutdownWaitMs: request.shutdown_wait_ms });
     return {};
   },
   async disconnect() {
@@ -199,8 +132,10 @@ const OPS: Record<string, (request: Request) => Promise<Fields> | Fields> = {
     const lease = await q().lease(request.ttl_ms ?? NaN);
     return openHeld(lease, () => lease.revoke(), { lease_id: lease.id });
   },
-  lock: (request) =>
-    claim(request, (options) => q().lock(request.name, { ...options, mode: request.mode, permits: request.permits })),
+  lock(request) {
+    const { name, mode, permits, owner, reentrant, lock_delay_ms: lockDelayMs } = request;
+    return claim(request, (options) => q().lock(name, { ...options, mode, permits, owner, reentrant, lockDelayMs }));
+  },
   campaign: (request) => claim(request, (options) => q().campaign(request.name, unhex(request.value), options)),
   check({ handle }) {
     (valueOf(handle) as Lease | Guard).check();
@@ -245,10 +180,13 @@ const OPS: Record<string, (request: Request) => Promise<Fields> | Fields> = {
   async snapshot({ handle, min_revision }) {
     const cache = valueOf(handle) as Cache;
     const tree = min_revision === undefined ? cache.tree : await cache.waitUntil(BigInt(min_revision));
-    return { revision: tree.revision, kvs: [...tree].map(kvOf) };
+    return { revision: tree.revision, kvs: [...tree].map(kvOf), stale: cache.stale };
   },
-  async register({ service, instance, address, port, tags, zone, weight, ttl_ms }) {
-    const me = await q().register({ service, id: instance, address, port, tags, zone, weight }, { ttlMs: ttl_ms });
+  async register({ service, instance, address, port, tags, zone, weight, ttl_ms, background }) {
+    const me = await q().register(
+      { service, id: instance, address, port, tags, zone, weight },
+      { ttlMs: ttl_ms, background },
+    );
     return open({
       value: me,
       close: () => me.close(),
@@ -302,4 +240,5 @@ async function serve(request: Request): Promise<void> {
 }
 
 for await (const line of createInterface({ input: process.stdin })) void serve(JSON.parse(line) as Request);
+finishWorks();
 await disconnect();

@@ -1,14 +1,14 @@
 // Checks and converts the arguments of callers. Programs in plain JavaScript have no compiler that does it.
 
 import { randomBytes } from "node:crypto";
-import { inspect } from "node:util";
+import { inspect, types } from "node:util";
 
 import { invalid } from "./errors.js";
 import type { Bytes } from "./types.js";
 
 /** Copies the bytes, so that all attempts send the same request even if the caller reuses its buffer. */
 export function bytesOf(name: string, given: Bytes): Uint8Array {
-  if (given instanceof Uint8Array) return Buffer.from(given);
+  if (types.isUint8Array(given)) return Buffer.from(given);
   if (typeof given !== "string") throw invalid(`${name} must be a string or a Uint8Array, not ${typeof given}`);
   if (!given.isWellFormed()) throw invalid(`${name} has half of a surrogate pair; pass a Uint8Array for raw bytes`);
   return Buffer.from(given);

@@ -1,11 +1,16 @@
 // A copy of a subtree in memory, which a watch keeps up to date.
 
+import { fromBinary } from "@bufbuild/protobuf";
+
 import { bigintOf, bytesOf } from "./arguments.js";
 import type { Cluster } from "./cluster.js";
+import { encode } from "./connection.js";
+import type { Copy } from "./copies.js";
 import { closed, type QuorateError } from "./errors.js";
 import { Fault, timedOut } from "./fault.js";
-import { type Event, Event_Kind, WatchCreate_Scope as Scope } from "./gen/quorate/v1/watch_pb.js";
+import { type Event, Event_Kind, WatchCreate_Scope as Scope, WatchResponseSchema } from "./gen/quorate/v1/watch_pb.js";
 import { Feed } from "./inbox.js";
+import { CALL, checkOptions } from "./options.js";
 import { deferred, Timer, within } from "./time.js";
 import { type CallOptions, KeyValue } from "./types.js";
 import type { Subscription, WatchHub } from "./watch-hub.js";
@@ -20,13 +25,42 @@ export class Tree implements Iterable<KeyValue> {
   /** Starts at 1, and rises when the cache has read the whole state again, after a compaction or a restore. */
   readonly generation: number;
   readonly #keys: ReadonlyMap<string, KeyValue>;
+  readonly #clusterId: bigint;
 
   /** @internal */
-  constructor(revision: bigint, generation: number, keys: ReadonlyMap<string, KeyValue>) {
+  constructor(revision: bigint, generation: number, keys: ReadonlyMap<string, KeyValue>, clusterId: bigint) {
+    this.#clusterId = clusterId;
     this.revision = revision;
     this.generation = generation;
     this.#keys = keys;
     Object.freeze(this);
+  }
+
+  /** @internal */
+  static decode(content: Uint8Array): Tree {
+    const { header, events } = fromBinary(WatchResponseSchema, content);
+    const kvs = events.flatMap(({ kv }) => (kv ? [new KeyValue(kv)] : []));
+    return new Tree(header?.revision ?? 0n, 1, new Map(kvs.map((kv) => [kv.key, kv])), header?.clusterId ?? 0n);
+  }
+
+  /** @internal The content of a copy on disk. */
+  encode(): Uint8Array {
+    const events = Array.from(
+      this.#keys.values(),
+      ({ keyBytes, value, createRevision, modRevision, version, leaseId }) => ({
+        kv: { key: keyBytes, value, createRevision, modRevision, version, leaseId },
+      }),
+    );
+    return encode(WatchResponseSchema, { header: { revision: this.revision, clusterId: this.#clusterId }, events });
+  }
+
+  /** @internal The sorted keys that only one of the trees has, or that have different values. */
+  differences(other?: Tree): string[] {
+    const differs = (key: string): boolean => {
+      const [own, others] = [this.get(key), other?.get(key)];
+      return own !== others && (!own || !others || Buffer.compare(own.value, others.value) !== 0);
+    };
+    return [...new Set([...this.#keys.keys(), ...(other ? other.#keys.keys() : [])])].filter(differs).sort();
   }
 
   /** The number of keys. */
@@ -50,9 +84,12 @@ export class Tree implements Iterable<KeyValue> {
   }
 }
 
-/** A path and all keys below it, in memory. Made by {@link Client.cache}. Without a cluster, it keeps the last tree. */
+/** A path and all keys below it, in memory. Made by {@link Client.cache}. No outage or refusal ends it. */
 export class Cache implements AsyncIterable<Tree>, Disposable {
+  /** @internal Called for each revision with a change. */
+  applied: (() => void) | undefined;
   readonly #cluster: Cluster;
+  readonly #copy: Copy | undefined;
   readonly #subscription: Subscription;
   readonly #disown: () => void;
   readonly #feed = new Feed(() => this.tree);
@@ -65,45 +102,75 @@ export class Cache implements AsyncIterable<Tree>, Disposable {
   #tree: Tree | undefined;
   #revision = 0n;
   #generation = 0;
+  /** 0 until the cluster has sent a tree. */
+  #clusterId = 0n;
   #error: QuorateError | undefined;
 
   /** @internal */
-  private constructor(cluster: Cluster, hub: WatchHub, path: string) {
+  private constructor(cluster: Cluster, hub: WatchHub, path: string, copy: Copy | undefined) {
     this.#cluster = cluster;
+    this.#copy = copy;
+    const refusals = cluster.refusals(`the cache of ${path} is stale`);
     this.#subscription = hub.subscribe(
       { scope: Scope.SUBTREE, key: bytesOf("the path", path), snapshot: true },
       {
-        snapshot: (revision, events) => {
-          this.#keys = new Map();
+        snapshot: (revision, events, clusterId) => {
+          cluster.reachability.sawQuorum();
+          [this.#keys, this.#clusterId, this.#error] = [new Map<string, KeyValue>(), clusterId, undefined];
           this.#generation++;
           this.#apply(revision, events);
         },
         transaction: (revision, events) => this.#apply(revision, events),
         progress: (revision) => this.#reached(revision),
-        failed: (error) => {
+        retries: () => this.#generation > 0,
+        interrupted: (error) => {
+          this.#error = error;
           // A program that only reads `tree` would not notice that it is stale.
-          if (this.#generation > 0) cluster.report(error);
-          this.#end((this.#error = error));
+          if (this.#generation > 0) refusals.report(error);
         },
+        resumed: () => {
+          this.#error = undefined;
+          refusals.clear();
+        },
+        failed: () => this.close(),
       },
     );
     this.#disown = cluster.own(() => this.close());
   }
 
-  /** @internal */
-  static async load(cluster: Cluster, hub: WatchHub, path: string, options: CallOptions): Promise<Cache> {
-    const cache = new Cache(cluster, hub, path);
-    await cache.#subscription.started(options, () => cache.close());
-    return cache;
+  /** @internal A caller that passes `ownCopy` writes it itself. */
+  static async load(
+    cluster: Cluster,
+    hub: WatchHub,
+    path: string,
+    options: CallOptions,
+    ownCopy?: Copy,
+  ): Promise<Cache> {
+    options.signal?.throwIfAborted();
+    const copy = ownCopy ?? cluster.copies?.of("cache", path);
+    const cache = new Cache(cluster, hub, path, ownCopy ? undefined : copy);
+    const load = (): Promise<void> => cache.#subscription.started(options);
+    try {
+      await (copy?.open(load, (content, cause) => cache.#restore(Tree.decode(content), cause)) ?? load());
+      return cache;
+    } catch (error) {
+      cache.close();
+      throw error;
+    }
   }
 
   /** The newest tree. */
   get tree(): Tree {
     this.#keysAreShared = true;
-    return (this.#tree ??= new Tree(this.#revision, this.#generation, this.#keys));
+    return (this.#tree ??= new Tree(this.#revision, this.#generation, this.#keys, this.#clusterId));
   }
 
-  /** Why the cache no longer follows the cluster, for example a revoked right. The client's `onError` gets it too. */
+  /** Whether the cluster may have changes that have not arrived. The cache keeps its tree, and tries again. */
+  get stale(): boolean {
+    return this.#error !== undefined || this.#ended.signal.aborted;
+  }
+
+  /** Why the cache is stale. The client's `onError` also gets a refusal, such as a revoked right. */
   get error(): QuorateError | undefined {
     return this.#error;
   }
@@ -124,17 +191,20 @@ export class Cache implements AsyncIterable<Tree>, Disposable {
 
   /** Waits for a tree that shows `revision`, for example that of the caller's own write. */
   async waitUntil(revision: bigint, options: CallOptions = {}): Promise<Tree> {
+    checkOptions("waitUntil", options, CALL);
     bigintOf("the revision", revision);
     const timeoutMs = this.#cluster.timeoutOf(options);
     const [reached, timer] = [deferred(), new Timer()];
-    const check = (): void => (this.#revision >= revision ? reached.resolve() : undefined);
+    // The revision of a copy from disk may belong to another cluster.
+    const check = (): void => (this.#revision >= revision && this.#clusterId !== 0n ? reached.resolve() : undefined);
     // The revision may belong to a key outside of the subtree. Then only a progress mark shows it.
     const askAfter = (ms: number): void =>
       timer.set(ms, () => {
         this.#subscription.requestProgress();
         askAfter(Math.min(ms * 2, ASK_MAX_MS));
       });
-    const late = (): Error => timedOut(timeoutMs, new Fault(`the cache is at revision ${this.#revision}`));
+    const late = (): Error =>
+      this.#error ?? timedOut(timeoutMs, new Fault(`the cache is at revision ${this.#revision}`));
     this.#waiters.add(check);
     askAfter(5);
     check();
@@ -149,10 +219,14 @@ export class Cache implements AsyncIterable<Tree>, Disposable {
 
   /** Stops the updates, listeners and loops. `tree` stays readable. */
   close(): void {
-    this.#end();
+    this.#disown();
+    this.#subscription.close();
+    this.#copy?.close();
+    this.#feed.end();
+    this.#ended.abort(closed("the cache"));
   }
 
-  /** Yields the current tree, and then the newest one after each change. Throws if the cache fails. */
+  /** Yields the current tree, and then the newest one after each change. */
   [Symbol.asyncIterator](): AsyncIterator<Tree, undefined> {
     return this.#feed.values();
   }
@@ -171,6 +245,8 @@ export class Cache implements AsyncIterable<Tree>, Disposable {
     }
     this.#reached(revision);
     this.#feed.changed();
+    this.#copy?.store(() => this.tree.encode());
+    this.applied?.();
   }
 
   #reached(revision: bigint): void {
@@ -178,10 +254,7 @@ export class Cache implements AsyncIterable<Tree>, Disposable {
     for (const check of this.#waiters) check();
   }
 
-  #end(error?: QuorateError): void {
-    this.#disown();
-    this.#subscription.close();
-    this.#feed.end(error);
-    this.#ended.abort(error ?? closed("the cache"));
+  #restore(tree: Tree, cause: QuorateError): void {
+    [this.#tree, this.#revision, this.#generation, this.#error] = [tree, tree.revision, tree.generation, cause];
   }
 }

@@ -7,16 +7,19 @@
 
 import { bytesOf, choiceOf, countOf, millisecondsOf, randomId, stringOf, textOf } from "./arguments.js";
 import type { CallPlan, Cluster } from "./cluster.js";
-import { invalid, QuorateError } from "./errors.js";
+import { invalid, newError, QuorateError } from "./errors.js";
 import { Fault, timedOut } from "./fault.js";
 import type { Header } from "./gen/quorate/v1/common_pb.js";
 import { Election } from "./gen/quorate/v1/election_pb.js";
 import { Lock, LockMode } from "./gen/quorate/v1/lock_pb.js";
 import { Event_Kind, WatchCreate_Scope as Scope } from "./gen/quorate/v1/watch_pb.js";
-import { Guard, type Hold, Leadership } from "./guard.js";
+import type { Hold } from "./guard.js";
 import type { Keeper } from "./keeper.js";
 import { keepOrRevoke, KEY_DELETED, Tenure } from "./lease.js";
-import { Instant, onAbort, Timer } from "./time.js";
+import { CAMPAIGN, checkOptions } from "./options.js";
+import { currentScopes } from "./scope.js";
+import { Share } from "./share.js";
+import { ignore, Instant, onAbort, Timer, within } from "./time.js";
 import type { Bytes, CallOptions } from "./types.js";
 import type { WatchHub } from "./watch-hub.js";
 
@@ -36,8 +39,12 @@ export interface LockOptions extends CampaignOptions {
   mode?: "exclusive" | "shared" | "permit" | undefined;
   /** The number of permits, which implies the mode `permit`. All contenders must give the same number. */
   permits?: number | undefined;
-  /** The name of the holder for people, as `quorate lock` shows it. */
+  /** The name of the holder for `reentrant`, and for people, as `quorate lock` shows it. */
   owner?: string | undefined;
+  /** Joins the hold of an enclosing `withLock`, or this client's reentrant hold with the same `owner`. */
+  reentrant?: boolean | undefined;
+  /** After a loss, the lock stays taken for this time. A release has no delay. */
+  lockDelayMs?: number | undefined;
 }
 
 const TTL_DEFAULT_MS = 10_000;
@@ -53,6 +60,7 @@ interface Grant {
   key: Uint8Array;
   token: bigint;
   leaseId: bigint;
+  delayLeaseId?: bigint;
 }
 
 /** The requests in which a lock differs from an election. */
@@ -68,6 +76,8 @@ export class Claims {
   readonly #cluster: Cluster;
   readonly #keeper: Keeper;
   readonly #hub: WatchHub;
+  /** The reentrant holds and waits that have an owner, by name and owner. */
+  readonly #owned = new Map<string, Promise<Share>>();
 
   constructor(cluster: Cluster, keeper: Keeper, hub: WatchHub) {
     this.#cluster = cluster;
@@ -75,7 +85,17 @@ export class Claims {
     this.#hub = hub;
   }
 
-  async lock(lockName: Bytes, options: LockOptions): Promise<Guard> {
+  lock(name: Bytes, options: LockOptions): Promise<Share> {
+    return this.#cluster.track(this.#lock(name, options));
+  }
+
+  campaign(name: Bytes, value: Bytes, options: CampaignOptions): Promise<Share> {
+    return this.#cluster.track(this.#campaign(name, value, options));
+  }
+
+  async #lock(lockName: Bytes, options: LockOptions): Promise<Share> {
+    checkOptions("lock", options, { ...CAMPAIGN, mode: 0, permits: 0, owner: 0, reentrant: 0, lockDelayMs: 0 });
+    options.signal?.throwIfAborted();
     const [cluster, name, id] = [this.#cluster, bytesOf("the name", lockName), randomId()];
     const mode = choiceOf("mode", options.mode ?? (options.permits === undefined ? "exclusive" : "permit"), MODES);
     if ((mode === LockMode.PERMIT) !== (options.permits !== undefined)) {
@@ -83,8 +103,11 @@ export class Claims {
     }
     const permits = options.permits === undefined ? 0 : countOf("permits", options.permits, 1_000_000);
     const owner = stringOf("owner", options.owner ?? "");
-    const request = { name, acquireId: id, mode, permits, owner, tryOnly: options.waitMs === 0 };
-    const hold = await this.#acquire(options, {
+    const lockDelayMs = BigInt(millisecondsOf("lockDelayMs", options.lockDelayMs ?? 0, 0));
+    const enclosing = this.#enclosing(name, mode, options);
+    if (enclosing) return join(enclosing, mode);
+    const request = { name, acquireId: id, mode, permits, owner, lockDelayMs, tryOnly: options.waitMs === 0 };
+    const claim: Claim = {
       label: `lock ${textOf(name)}`,
       ask: (plan, call, fields) =>
         cluster.call(Lock.method.acquire, plan, call, () => ({
@@ -93,12 +116,51 @@ export class Claims {
           ...(request.tryOnly && { waitMs: 0n }),
         })),
       withdraw: (call) => cluster.call(Lock.method.release, CLEAN_UP, call, () => ({ name, acquireId: id })),
-    });
-    return new Guard({ ...hold, name, id });
+    };
+    const acquire = async (waitMs = options.waitMs): Promise<Share> =>
+      new Share({ ...(await this.#acquire({ ...options, waitMs }, claim)), name, id, mode, owner });
+    return options.reentrant && owner !== "" ? this.#joinOwner(name, mode, options, acquire) : acquire();
   }
 
-  async campaign(electionName: Bytes, value: Bytes, options: CampaignOptions): Promise<Leadership> {
+  /** Returns the hold that a reentrant call joins. Throws if the call would wait for the work that makes it. */
+  #enclosing(name: Uint8Array, mode: LockMode, { owner, reentrant, waitMs, permits }: LockOptions): Hold | undefined {
+    const hold = currentScopes()
+      .map((scope) => scope.hold)
+      .filter((each) => each.cluster === this.#cluster && each.tenure.guards > 0)
+      .find((each) => Buffer.compare(each.name, name) === 0 && (owner ?? each.owner) === each.owner);
+    if (!hold || reentrant) return hold;
+    if (waitMs === 0 || (mode === hold.mode && mode !== LockMode.EXCLUSIVE && permits !== 1)) return undefined;
+    const advice = "pass reentrant: true to join the hold, or another owner if the work does not await this call";
+    throw conflict(`${textOf(name)} is held by the work that asks for it, which would wait for itself; ${advice}`);
+  }
+
+  /** An owner has one contender. Its other calls wait for that one, and the next takes over if it gives up. */
+  async #joinOwner(
+    name: Uint8Array,
+    mode: LockMode,
+    options: LockOptions,
+    acquire: (waitMs: number) => Promise<Share>,
+  ): Promise<Share> {
+    const key = `${Buffer.from(name).toString("hex")} ${options.owner ?? ""}`;
+    const [waitMs, began] = [waitOf(options), performance.now()];
+    const leftMs = (): number => waitMs && Math.max(1, began + waitMs - performance.now());
+    const busy = (): Error => newError(`lock ${textOf(name)} is busy`, { kind: "retry", reason: "LOCK_BUSY" });
+    for (let first = this.#owned.get(key); first; first = this.#owned.get(key)) {
+      const share = await within(first.catch(ignore), [options.signal], leftMs(), busy);
+      share?.hold.tenure.kept.check();
+      if (share && !share.hold.tenure.signal.aborted) return join(share.hold, mode);
+    }
+    const own = acquire(leftMs());
+    const forget = (): void => void this.#owned.delete(key);
+    this.#owned.set(key, own);
+    own.then(({ hold }) => onAbort(hold.tenure.signal, forget), forget);
+    return own;
+  }
+
+  async #campaign(electionName: Bytes, value: Bytes, options: CampaignOptions): Promise<Share> {
+    checkOptions("campaign", options, CAMPAIGN);
     const [cluster, name, id] = [this.#cluster, bytesOf("the name", electionName), randomId()];
+    this.#enclosing(name, LockMode.EXCLUSIVE, options);
     const request = { name, campaignId: id, value: bytesOf("the value", value) };
     const hold = await this.#acquire(options, {
       label: `the leadership of ${textOf(name)}`,
@@ -108,27 +170,27 @@ export class Claims {
       },
       withdraw: (call) => cluster.call(Election.method.resign, CLEAN_UP, call, () => ({ name, campaignId: id })),
     });
-    return new Leadership({ ...hold, name, id });
+    return new Share({ ...hold, name, id, mode: LockMode.EXCLUSIVE, owner: "" });
   }
 
-  async #acquire(options: CampaignOptions, claim: Claim): Promise<Omit<Hold, "name" | "id">> {
+  async #acquire(options: CampaignOptions, claim: Claim): Promise<Omit<Hold, "name" | "id" | "mode" | "owner">> {
     const [cluster, askedAt] = [this.#cluster, new Instant()];
     const ttlMs = millisecondsOf("ttlMs", options.ttlMs ?? TTL_DEFAULT_MS);
     const grant = await this.#wait(options, ttlMs, claim);
-    const kept = await keepOrRevoke(cluster, this.#keeper, grant.leaseId, ttlMs, askedAt, options.signal);
+    const kept = await keepOrRevoke(cluster, this.#keeper, grant, ttlMs, askedAt, options.signal);
     const tenure = new Tenure(cluster, kept, claim.label, "LOCK_LOST");
-    if (options.signal?.aborted) tenure.abandon("the caller has stopped waiting");
+    if (options.signal?.aborted || cluster.stopping.aborted) tenure.abandon("the caller has stopped waiting");
     options.signal?.throwIfAborted();
-    cluster.closing.throwIfAborted();
+    cluster.stopping.throwIfAborted();
     tenure.check();
     this.#watch(tenure, grant);
     return { cluster, tenure, key: grant.key, token: grant.token };
   }
 
-  async #wait({ waitMs: given = Infinity, signal }: CampaignOptions, ttlMs: number, claim: Claim): Promise<Grant> {
-    const waitMs = given === Infinity ? given : millisecondsOf("waitMs", given, 0);
+  async #wait(options: CampaignOptions, ttlMs: number, claim: Claim): Promise<Grant> {
+    const [waitMs, { signal }] = [waitOf(options), options];
     const [cluster, began, stop, timer] = [this.#cluster, performance.now(), new AbortController(), new Timer()];
-    const removers = [signal, cluster.closing].map((each) => onAbort(each, () => stop.abort(each?.reason)));
+    const removers = [signal, cluster.stopping].map((each) => onAbort(each, () => stop.abort(each?.reason)));
     const timeoutMs = Math.max(waitMs + ANSWER_SLACK_MS, cluster.timeoutOf());
     const late = (): void => stop.abort(timedOut(timeoutMs, new Fault(`no member has decided on ${claim.label}`)));
     if (waitMs > 0 && waitMs < Infinity) timer.set(timeoutMs, late);
@@ -172,6 +234,22 @@ export class Claims {
     }, UNWATCHED_MS);
     onAbort(tenure.signal, () => clearTimeout(timer));
   }
+}
+
+function waitOf({ waitMs = Infinity }: CampaignOptions): number {
+  return waitMs === Infinity ? waitMs : millisecondsOf("waitMs", waitMs, 0);
+}
+
+function join(hold: Hold, mode: LockMode): Share {
+  hold.cluster.stopping.throwIfAborted();
+  hold.tenure.check();
+  if (mode !== hold.mode)
+    throw conflict(`the caller holds ${textOf(hold.name)} in another mode; release that hold first`);
+  return new Share(hold);
+}
+
+function conflict(message: string): QuorateError {
+  return newError(message, { kind: "fix_request", reason: "LOCK_CONFLICT" });
 }
 
 /** Whether a member has answered, and has left no contender. */

@@ -3,33 +3,41 @@
 import { type CampaignOptions, Claims, type LockOptions } from "./claim.js";
 import { Cache } from "./cache.js";
 import { Cluster } from "./cluster.js";
-import { invalid } from "./errors.js";
-import type { Guard, Leadership } from "./guard.js";
+import { Config } from "./config.js";
+import { QuorateError } from "./errors.js";
+import { Guard, Leadership } from "./guard.js";
+import { type EveryOptions, type Job, Jobs, type LeadOptions, type OnceOptions, type SlotWork } from "./jobs.js";
 import { Keeper } from "./keeper.js";
 import type { Child, CopyOptions, CopyResult, DeleteOptions, DeleteResult, PutOptions, PutResult } from "./kv.js";
 import { Kv, type ReadOptions, type Stat, type Txn, type TxnResult } from "./kv.js";
 import { grant, type Lease } from "./lease.js";
 import { type Leader, Observer, readLeader } from "./observer.js";
+import { CALL, checkOptions, optionsAndWork } from "./options.js";
+import type { Parser } from "./parser.js";
 import { type NewInstance, type RegisterOptions, Registration } from "./registration.js";
 import { channelOptions } from "./resolver.js";
-import { Service, type ServiceOptions } from "./service.js";
+import { currentScopes } from "./scope.js";
+import { listServices, Service, type ServiceOptions, type ServiceSummary } from "./service.js";
 import { type ConnectOptions, settingsOf } from "./settings.js";
-import { deferred, ignore } from "./time.js";
-import type { Bytes, CallOptions, KeyValue, WriteOptions } from "./types.js";
+import { deferred } from "./time.js";
+import type { Bytes, CallOptions, ClientState, KeyValue, WriteOptions } from "./types.js";
 import { WatchHub } from "./watch-hub.js";
 import { Watch, type WatchOptions } from "./watch.js";
 
 /**
  * Connects to a cluster, and resolves when a member has answered. The `QUORATE_*` variables of the command line are the
- * defaults of the options. One client is enough for a program.
+ * defaults of the options. One client is enough for a program. With `cacheDir`, it also resolves during an outage.
  */
 export async function connect(options: ConnectOptions = {}): Promise<Client> {
-  const cluster = new Cluster(settingsOf(options), options.onError);
+  const cluster = new Cluster(settingsOf(options), options);
   try {
     await cluster.reach({ signal: options.signal });
   } catch (error) {
-    await cluster.close();
-    throw error;
+    if (!cluster.copies || !(error instanceof QuorateError) || error.kind !== "retry") {
+      await cluster.close();
+      throw error;
+    }
+    cluster.reachability.failed(error.message, 0);
   }
   return new Client(cluster);
 }
@@ -41,6 +49,7 @@ export class Client implements AsyncDisposable {
   readonly #keeper: Keeper;
   readonly #hub: WatchHub;
   readonly #claims: Claims;
+  readonly #jobs: Jobs;
   #closed: Promise<void> | undefined;
 
   /** @internal */
@@ -50,6 +59,20 @@ export class Client implements AsyncDisposable {
     this.#keeper = new Keeper(cluster);
     this.#hub = new WatchHub(cluster);
     this.#claims = new Claims(cluster, this.#keeper, this.#hub);
+    this.#jobs = new Jobs(cluster, this.#claims);
+  }
+
+  /** Whether the cluster is reachable. The client logs each change once. */
+  get state(): ClientState {
+    return this.#cluster.reachability.state;
+  }
+
+  /**
+   * Calls `listener` after each change of `state`. Its errors go to `onError`.
+   * @returns A function that removes the listener.
+   */
+  onState(listener: (state: ClientState) => unknown): () => void {
+    return this.#cluster.reachability.listeners.add(listener);
   }
 
   /** Reads a key. Resolves with `undefined` if it does not exist. */
@@ -108,13 +131,26 @@ export class Client implements AsyncDisposable {
   }
 
   /** Loads a path and all keys below it, and keeps them up to date in memory. */
-  cache(path: string, options: CallOptions = {}): Promise<Cache> {
+  async cache(path: string, options: CallOptions = {}): Promise<Cache> {
+    checkOptions("cache", options, CALL);
     return Cache.load(this.#cluster, this.#hub, path, options);
   }
 
-  /** Waits for a lock, in the order of arrival. Locks are not re-entrant. */
+  /**
+   * Follows a key or a subtree as a value of the caller's type. The keys below `path` are its fields. An invalid change
+   * keeps the last valid value. Without any valid value, the call rejects with the kind `fix_request`.
+   *
+   * @example
+   * const pool = await client.config("/config/pool", z.object({ size: z.int().default(10) }));
+   */
+  async config<T>(path: string, parser: Parser<T>, options: CallOptions = {}): Promise<Config<T>> {
+    checkOptions("config", options, CALL);
+    return Config.load(this.#cluster, this.#hub, path, parser, options);
+  }
+
+  /** Waits for a lock, in the order of arrival. */
   lock(name: Bytes, options: LockOptions = {}): Promise<Guard> {
-    return this.#cluster.track(this.#claims.lock(name, options));
+    return this.#cluster.track(this.#claims.lock(name, options).then((share) => new Guard(share)));
   }
 
   /**
@@ -125,25 +161,48 @@ export class Client implements AsyncDisposable {
   /** The same, with the options of {@link Client.lock}. */
   withLock<T>(name: Bytes, options: LockOptions, work: (guard: Guard) => T | Promise<T>): Promise<T>;
   async withLock<T>(name: Bytes, ...rest: [Work<T>] | [LockOptions, Work<T>]): Promise<T> {
-    const [options, work] = rest.length === 1 ? [{}, rest[0]] : rest;
-    if (typeof work !== "function") throw invalid("the last argument of withLock must be a function");
-    const guard = await this.lock(name, options);
-    let result: T;
-    try {
-      result = await work(guard);
-    } catch (error) {
-      // Node's own functions wrap the reason of a signal in an AbortError.
-      const isLoss = guard.signal.aborted && error instanceof Error && error.cause === guard.signal.reason;
-      await guard[Symbol.asyncDispose]().catch(ignore);
-      throw isLoss ? guard.signal.reason : error;
-    }
-    await guard[Symbol.asyncDispose]();
-    return result;
+    const [options, work] = optionsAndWork<LockOptions, Work<T>>("withLock", rest);
+    const share = await this.#claims.lock(name, options);
+    return share.run(() => work(new Guard(share)));
+  }
+
+  /** Runs `work` under the lock `name`, unless this slot or a later one has run. Resolves with whether it ran. */
+  once(name: string, slot: bigint | number, work: SlotWork): Promise<boolean>;
+  /** The same, with options. */
+  once(name: string, slot: bigint | number, options: OnceOptions, work: SlotWork): Promise<boolean>;
+  async once(name: string, slot: bigint | number, ...rest: [SlotWork] | [OnceOptions, SlotWork]): Promise<boolean> {
+    return this.#jobs.once(name, slot, ...optionsAndWork<OnceOptions, SlotWork>("once", rest));
+  }
+
+  /**
+   * Runs `work` once in the cluster for each period, from the current one on. The slot is the start of the period in
+   * Unix milliseconds. Missed slots are not made up. Errors of the work go to `onError`, and the job goes on.
+   */
+  every(name: string, periodMs: number, work: SlotWork): Job;
+  /** The same, with options. */
+  every(name: string, periodMs: number, options: EveryOptions, work: SlotWork): Job;
+  every(name: string, periodMs: number, ...rest: [SlotWork] | [EveryOptions, SlotWork]): Job {
+    return this.#jobs.every(name, periodMs, ...optionsAndWork<EveryOptions, SlotWork>("every", rest));
+  }
+
+  /**
+   * Runs `work` whenever the caller leads. After a loss, it waits for the end of the work, and campaigns again. If the
+   * work ends by itself, it resigns and passes on the outcome. It resolves with `undefined` when it is stopped.
+   */
+  lead<T>(name: Bytes, value: Bytes, work: LeaderWork<T>): Promise<T | undefined>;
+  /** The same, with options. */
+  lead<T>(name: Bytes, value: Bytes, options: LeadOptions, work: LeaderWork<T>): Promise<T | undefined>;
+  async lead<T>(
+    name: Bytes,
+    value: Bytes,
+    ...rest: [LeaderWork<T>] | [LeadOptions, LeaderWork<T>]
+  ): Promise<T | undefined> {
+    return this.#jobs.lead(name, value, ...optionsAndWork<LeadOptions, LeaderWork<T>>("lead", rest));
   }
 
   /** Waits until the caller leads an election. Other programs can read `value`, for example an address. */
   campaign(name: Bytes, value: Bytes, options: CampaignOptions = {}): Promise<Leadership> {
-    return this.#cluster.track(this.#claims.campaign(name, value, options));
+    return this.#cluster.track(this.#claims.campaign(name, value, options).then((share) => new Leadership(share)));
   }
 
   /** Reads the leader of an election. Resolves with `undefined` if there is none. */
@@ -156,7 +215,10 @@ export class Client implements AsyncDisposable {
     return Observer.start(this.#cluster, name, options);
   }
 
-  /** Registers an instance. If an earlier run of the program still has the id, this waits for the end of its TTL. */
+  /**
+   * Registers an instance. If another process has the id with the same address and port, this resolves at once and
+   * takes over when that one ends. With another address, it waits for the end of that registration's TTL.
+   */
   register(instance: NewInstance, options: RegisterOptions = {}): Promise<Registration> {
     return Registration.start(this.#cluster, instance, options);
   }
@@ -164,6 +226,11 @@ export class Client implements AsyncDisposable {
   /** Loads the healthy instances of a service, and keeps them up to date in memory. */
   service(name: string, options: ServiceOptions = {}): Promise<Service> {
     return Service.load(this.#cluster, name, options);
+  }
+
+  /** Lists all services in the order of their names. Each page has the time of one call. */
+  services(options: CallOptions = {}): Promise<ServiceSummary[]> {
+    return listServices(this.#cluster, options);
   }
 
   /**
@@ -178,10 +245,12 @@ export class Client implements AsyncDisposable {
   }
 
   /**
-   * Releases all locks, revokes all leases, removes all registrations, and ends all watches and calls. It never rejects.
-   * If no member answers within the time of one call, the leases end with their TTL.
+   * Removes all registrations, aborts the signals of all guards, and waits up to `shutdownWaitMs` for their works. Then
+   * it releases locks and leases, and ends all watches and calls. It never rejects. A lock ends with its TTL instead if
+   * its work still runs, or if no member answers.
    */
   close(): Promise<void> {
+    for (const { hold, skipWait } of currentScopes()) if (hold.cluster === this.#cluster) skipWait();
     if (!this.#closed) {
       // A listener of a guard's signal may call `close` again, before the first call has returned.
       const { promise, resolve, reject } = deferred();
@@ -198,3 +267,4 @@ export class Client implements AsyncDisposable {
 }
 
 type Work<T> = (guard: Guard) => T | Promise<T>;
+type LeaderWork<T> = (leadership: Leadership) => T | Promise<T>;

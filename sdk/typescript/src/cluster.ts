@@ -3,18 +3,22 @@
 // Invariants:
 // - After an attempt with an unknown outcome, a write is repeated only with the same write id. Its outcome stays
 //   unknown until a member gives a final answer.
-// - A call ends by its deadline, whatever the members do.
+// - A call ends by its deadline, whatever the members do. Only a read goes on while a large answer arrives.
+// - `close` has one order: end waits, deregister, signal the holders, wait for their works, release, disconnect.
 
 import type { DescMessage, MessageInitShape, MessageShape } from "@bufbuild/protobuf";
 
 import { millisecondsOf } from "./arguments.js";
 import { type Connection, encode, type Method } from "./connection.js";
+import { Copies } from "./copies.js";
 import { Endpoints } from "./endpoints.js";
-import { closed, type Happened, messageOf, QuorateError, type Reason } from "./errors.js";
+import { closed, type Happened, isError, messageOf, QuorateError, type Reason } from "./errors.js";
 import { Fault, timedOut } from "./fault.js";
+import { Cluster as ClusterService } from "./gen/quorate/v1/cluster_pb.js";
 import type { Header } from "./gen/quorate/v1/common_pb.js";
 import { Login } from "./login.js";
-import type { Settings } from "./settings.js";
+import { Reachability } from "./reachability.js";
+import type { ConnectOptions, Settings } from "./settings.js";
 import { backoffMs, ignore, pause, within } from "./time.js";
 import { Tls } from "./tls.js";
 import type { CallOptions, WriteOptions } from "./types.js";
@@ -28,6 +32,12 @@ const BACKOFF_MAX_MS = 250;
 const ATTEMPT_MIN_MS = 50;
 /** An attempt to get a lock that has lasted this long was in the queue. Its failure starts a new back-off. */
 const QUEUED_MS = 1000;
+/** On a thin link, the repetition of a larger write would only compete with its first attempt. */
+const LARGE_BYTES = 256 << 10;
+/** A closing client signals its holders after this time, even if a deregistration is still unanswered. */
+const DEREGISTER_MS = 2000;
+/** During an outage, each step of `close` tries the cluster for this long. */
+const LAST_TRY_MS = 1000;
 /**
  * These refusals also tell the outcome of earlier attempts with the same id. A member gives others, such as
  * `PERMISSION_DENIED`, before the cluster has looked up the id.
@@ -52,6 +62,7 @@ export interface CallPlan {
   readonly waits?: boolean;
   /** The call is allowed while the client closes. */
   readonly cleansUp?: boolean;
+  readonly triesOnce?: boolean;
 }
 
 export const READ: CallPlan = { effect: "read" };
@@ -67,26 +78,54 @@ interface Run extends CallPlan {
   ambiguous: boolean;
 }
 
+/** Reports the first refusal of a handle that keeps trying. After `clear`, it reports the next one. */
+export interface Refusals {
+  report(error: QuorateError): void;
+  clear(): void;
+}
+
 export class Cluster {
   readonly endpoints: Endpoints;
   readonly login: Login;
+  readonly reachability = new Reachability(this);
+  readonly copies: Copies | undefined;
+  /** The ends of the works that run under a lock. */
+  readonly works = new Set<Promise<void>>();
   readonly #timeoutMs: number;
+  readonly #shutdownWaitMs: number;
+  readonly #logger: NonNullable<ConnectOptions["logger"]>;
   readonly #onError: (error: Error) => void;
   readonly #writeIds = new WriteIds();
+  readonly #stopping = new AbortController();
+  readonly #draining = new AbortController();
   readonly #closing = new AbortController();
   readonly #closed = new AbortController();
+  readonly #registrations = new Set<() => unknown>();
   readonly #resources = new Set<() => unknown>();
   readonly #cleanUps = new Set<Promise<unknown>>();
 
-  constructor(settings: Settings, onError = (error: Error): void => process.emitWarning(error)) {
+  constructor(settings: Settings, { onError, logger }: ConnectOptions) {
     this.#timeoutMs = settings.timeoutMs;
-    this.#onError = onError;
+    this.#shutdownWaitMs = settings.shutdownWaitMs;
+    this.#logger = logger ?? console;
+    this.#onError = onError ?? ((error) => (logger ? logger.warn(error.message) : process.emitWarning(error)));
+    this.copies = settings.cacheDir === undefined ? undefined : new Copies(this, settings.cacheDir, settings);
     this.login = new Login(settings.login);
     const tls = settings.tls && new Tls(settings.tls);
     this.endpoints = new Endpoints(settings.endpoints, { tls, login: this.login, writeIds: this.#writeIds });
   }
 
-  /** Aborts when `close` begins. */
+  /** Aborts when `close` begins. No lock, job or registration starts afterwards. */
+  get stopping(): AbortSignal {
+    return this.#stopping.signal;
+  }
+
+  /** Aborts when the holders must stop. Their works can still make calls. */
+  get draining(): AbortSignal {
+    return this.#draining.signal;
+  }
+
+  /** Aborts when all calls and handles must end. */
   get closing(): AbortSignal {
     return this.#closing.signal;
   }
@@ -99,17 +138,21 @@ export class Cluster {
   call<I extends DescMessage, O extends DescMessage>(
     method: Method<I, O>,
     plan: CallPlan,
-    options: WriteOptions,
+    options: WriteOptions & { serializable?: boolean | undefined },
     request: (id: WireId | undefined) => MessageInitShape<I>,
   ): Promise<MessageShape<O>> {
     return this.#retry(plan, options, async (connection, token, withinMs, run) => {
       if (plan.effect === "write") run.id ??= this.#writeIds.next();
       const id = run.id && this.#writeIds.wire(run.id);
       const bytes = encode(method.input, request(id));
+      const isLarge = plan.effect !== "read" && bytes.length > LARGE_BYTES;
+      const endMonitoring = isLarge ? await this.#prepareLargeWrite(connection, token, withinMs, run) : ignore;
+      const limitMs = isLarge ? run.deadline - performance.now() : withinMs;
       const wasAmbiguous = run.ambiguous;
       run.ambiguous = plan.effect !== "read";
       try {
-        const answer = await connection.unary(method, bytes, token, withinMs, run.signal);
+        const answer = await connection.unary(method, bytes, token, limitMs, run.signal, plan.effect === "read");
+        if (!options.serializable) this.reachability.sawQuorum();
         const { header, logIndex = 0n } = answer as { header?: Header; logIndex?: bigint };
         this.#writeIds.sawLogIndex(header?.clusterId ?? 0n, logIndex);
         return answer;
@@ -117,6 +160,8 @@ export class Cluster {
         if (fault instanceof Fault && fault.happened === "no")
           run.ambiguous = wasAmbiguous && !(id && DECISIONS.has(fault.reason));
         throw fault;
+      } finally {
+        endMonitoring();
       }
     });
   }
@@ -127,9 +172,16 @@ export class Cluster {
   }
 
   /** `close` is called when the client closes. Returns a function that prevents this. */
-  own(close: () => unknown): () => void {
-    this.#resources.add(close);
-    return () => this.#resources.delete(close);
+  own(close: () => unknown, when: "first" | "last" = "last"): () => void {
+    const owned = when === "first" ? this.#registrations : this.#resources;
+    owned.add(close);
+    return () => owned.delete(close);
+  }
+
+  /** Notes the failure of one attempt of a call or stream. */
+  failed(connection: Connection, fault: Fault): void {
+    this.endpoints.failed(connection, fault);
+    if (fault.blamesMember) this.reachability.failed(fault.message);
   }
 
   /** Makes `close` wait for work that must not be left half done. */
@@ -142,20 +194,65 @@ export class Cluster {
   /** Passes on an error that no call can report. */
   report(error: unknown): void {
     // Outside of the library's own stack, a handler that throws cannot damage the client.
-    queueMicrotask(() => this.#onError(error instanceof Error ? error : new Error(messageOf(error))));
+    queueMicrotask(() => this.#onError(isError(error) ? error : new Error(messageOf(error))));
+  }
+
+  warn(message: string): void {
+    queueMicrotask(() => this.#logger.warn(message));
+  }
+
+  /** An outage is no refusal: the client logs it once for all handles. */
+  refusals(effect: string): Refusals {
+    let isReported = false;
+    return {
+      report: ({ kind, reason, message }) => {
+        if (isReported || reason === undefined || (kind !== "fix_request" && kind !== "give_up")) return;
+        isReported = true;
+        this.report(new QuorateError(`${effect}, and the client keeps trying: ${message}`, { kind, reason }));
+      },
+      clear: () => (isReported = false),
+    };
   }
 
   /** Ends all resources. Their releases get the time of one call together. */
   async close(): Promise<void> {
+    this.#stopping.abort(closed());
+    const leaving = [...this.#registrations].map((close) => close());
+    if (leaving.length > 0) await this.#whileReachable(Promise.allSettled(leaving), DEREGISTER_MS);
+    this.#draining.abort(closed());
+    if (this.works.size > 0) await within(Promise.all(this.works), [], this.#shutdownWaitMs).catch(ignore);
     this.#closing.abort(closed());
     for (const close of [...this.#resources]) void this.track(Promise.resolve(close()));
     const cleanedUp = async (): Promise<void> => {
       while (this.#cleanUps.size > 0) await Promise.all(this.#cleanUps);
     };
-    await within(cleanedUp(), [], this.#timeoutMs).catch(ignore);
+    await this.#whileReachable(cleanedUp());
+    this.reachability.close();
     this.#closed.abort(closed());
     await this.endpoints.close();
     await cleanedUp();
+  }
+
+  async #whileReachable(step: Promise<unknown>, maxMs = Infinity): Promise<void> {
+    const outage = new AbortController();
+    const remove = this.reachability.listeners.add((state) => state === "interrupted" && outage.abort());
+    const limitMs = this.reachability.state === "interrupted" ? LAST_TRY_MS : maxMs;
+    await within(step, [outage.signal], Math.min(limitMs, this.#timeoutMs)).catch(ignore);
+    remove();
+  }
+
+  /** A large write gets all the time of its call, so its member must first show a quorum. Returns the monitor's end. */
+  async #prepareLargeWrite(connection: Connection, token: string, withinMs: number, run: Run): Promise<() => void> {
+    // A monitor that starts later would wait behind the write, and take that for silence.
+    const endMonitoring = connection.monitor();
+    try {
+      await connection.unary(ClusterService.method.memberList, Buffer.alloc(0), token, withinMs, run.signal);
+    } catch (fault) {
+      if (fault instanceof Fault && !fault.temporary) return endMonitoring;
+      endMonitoring();
+      throw fault;
+    }
+    return endMonitoring;
   }
 
   async #retry<T>(
@@ -187,8 +284,8 @@ export class Cluster {
           return answer;
         } catch (fault) {
           if (!(fault instanceof Fault)) throw fault;
-          this.endpoints.failed(connection, fault);
-          if (!fault.temporary || (fault.unusable && this.endpoints.areUnusable)) throw fault;
+          this.failed(connection, fault);
+          if (plan.triesOnce || !fault.temporary || (fault.unusable && this.endpoints.areUnusable)) throw fault;
           // An attempt that the deadline has cut off says less than the failure before it.
           if (!last || fault.reason !== undefined || performance.now() < run.deadline - ATTEMPT_MIN_MS) last = fault;
           if (plan.waits && performance.now() - began > QUEUED_MS) failures = 0;

@@ -3,6 +3,7 @@
 // Invariants:
 // - No request is sent before `Admin.Status` has shown that the member knows fences. An older member ignores them.
 // - A stream that is silent for 2.5 s breaks the whole connection, so that all its calls move to another member.
+//   Bytes that arrive are no silence: on a thin link, one message can take longer.
 
 import { create, type DescMessage, fromBinary, type MessageInitShape, type MessageShape } from "@bufbuild/protobuf";
 import { type DescMethod, toBinary } from "@bufbuild/protobuf";
@@ -15,7 +16,7 @@ import { Auth } from "./gen/quorate/v1/auth_pb.js";
 import { Watch } from "./gen/quorate/v1/watch_pb.js";
 import type { Login } from "./login.js";
 import { type Address, authorityOf } from "./settings.js";
-import { deferred, ignore, onAbort, pause, TIMER_MAX_MS, Watchdog } from "./time.js";
+import { deferred, ignore, onAbort, pause, PROGRESS_BYTES, TIMER_MAX_MS, Watchdog } from "./time.js";
 import type { Tls } from "./tls.js";
 import { Transport } from "./transport.js";
 import type { WriteIds } from "./write-ids.js";
@@ -27,6 +28,11 @@ const SILENCE_MS = 2500;
 const LOGIN_MS = 10_000;
 /** Most calls are answered sooner, and need no stream that shows whether the member is alive. */
 const UNMONITORED_MS = 300;
+/** Upper bounds for the bytes of HTTP/2 around one message, and around one call. */
+const MESSAGE_FRAME_BYTES = 64;
+const CALL_FRAME_BYTES = 1024;
+/** The header `grpc-timeout` has at most 8 digits. */
+const HEADER_MAX_MS = 99_999_999;
 
 export type Method<I extends DescMessage, O extends DescMessage> = DescMethod & { input: I; output: O };
 
@@ -55,6 +61,7 @@ export class Connection {
   readonly #createdAt = performance.now();
   /** Ends each call in flight. */
   readonly #calls = new Set<(fault: Fault) => void>();
+  #smallBytes = 0;
   #checked = false;
   #retired = false;
   #broken: Fault | undefined;
@@ -83,6 +90,11 @@ export class Connection {
     return performance.now() - this.#createdAt;
   }
 
+  /** Grows while large messages arrive. Small ones do not count, so that a busy client still notices a stalled call. */
+  get bulkBytes(): number {
+    return this.#transport.bytesRead - this.#smallBytes;
+  }
+
   /** The token for a request, if the request can be sent without `prepare`. */
   preparedToken(): string | undefined {
     return this.#checked ? this.#context.login.token() : undefined;
@@ -102,34 +114,50 @@ export class Connection {
     return login.token() ?? (this.#loggingIn ??= logIn());
   }
 
-  /** Rejects with a fault, or with the reason of the signal. Silence ends a call before a long time limit does. */
+  /**
+   * Rejects with a fault, or with the reason of the signal. Silence ends a call before a long time limit does. With
+   * `isRead`, the member must begin its answer in time, and the transfer may then last as long as it makes progress.
+   */
   async unary<O extends DescMessage>(
     method: Method<DescMessage, O>,
     request: Buffer,
     token: string | undefined,
     withinMs: number,
     signal?: AbortSignal,
+    isRead = false,
   ): Promise<MessageShape<O>> {
     if (this.#broken) throw new Fault(this.#broken.message, { happened: "no" });
     const { promise, resolve, reject } = deferred<MessageShape<O>>();
+    const [metadata, patience] = [metadataOf(token), new Watchdog()];
+    const countsProgress = isRead && withinMs <= HEADER_MAX_MS;
+    if (countsProgress) metadata.set("grpc-timeout", `${Math.max(1, Math.ceil(withinMs))}m`);
     const call = this.#transport.client.makeUnaryRequest(
       pathOf(method),
       (bytes: Buffer) => bytes,
-      (bytes) => fromBinary(method.output, bytes),
+      (bytes) => this.#decode(method.output, bytes),
       request,
-      metadataOf(token),
-      withinMs > TIMER_MAX_MS ? {} : { deadline: Date.now() + Math.ceil(withinMs) },
+      metadata,
+      countsProgress || withinMs > TIMER_MAX_MS ? {} : { deadline: Date.now() + Math.ceil(withinMs) },
       (error, answer) => (answer ? resolve(answer) : reject(error && this.#faultOf(error, token))),
     );
     this.#calls.add(reject);
-    const removeHandler = onAbort(signal, () => {
-      reject(signal?.reason);
+    const cancel = (reason: unknown): void => {
+      reject(reason);
       call.cancel();
-    });
+    };
+    if (countsProgress)
+      patience.setIdle(
+        withinMs,
+        () => this.bulkBytes,
+        () => cancel(Fault.late(this.address)),
+      );
+    // grpc-js still sends a call that is cancelled in the turn of its start. A lock would then be granted to no caller.
+    const removeHandler = onAbort(signal, () => setImmediate(cancel, signal?.reason));
     const endMonitoring = token !== undefined && withinMs > SILENCE_MS ? this.#monitorIfSlow() : ignore;
     try {
       return await promise;
     } finally {
+      patience.clear();
       removeHandler();
       endMonitoring();
       this.#finished(reject);
@@ -149,16 +177,23 @@ export class Connection {
     const call = this.#transport.client.makeBidiStreamRequest(
       pathOf(method),
       (bytes: Buffer) => bytes,
-      (bytes) => fromBinary(method.output, bytes),
+      (bytes) => this.#decode(method.output, bytes),
       metadata,
     );
     const ended = deferred<Fault>();
     const silence = new Watchdog();
-    const listen = (): void => silence.set(SILENCE_MS, () => this.destroy(new Fault(`${this.address} is silent`)));
+    const listen = (): void =>
+      silence.setIdle(
+        SILENCE_MS,
+        () => this.#transport.bytesRead,
+        () => this.destroy(new Fault(`${this.address} is silent`)),
+      );
     const end = (fault: Fault): void => {
       if (!this.#calls.has(end)) return;
       silence.clear();
       call.cancel();
+      // As in `unary`, the first cancel can come too early.
+      setImmediate(() => call.cancel());
       ended.resolve(fault);
       this.#finished(end);
     };
@@ -179,6 +214,14 @@ export class Connection {
       if (method.methodKind === "server_streaming") call.end();
     };
     return { send, ended: ended.promise };
+  }
+
+  /** Watches for silence until the returned function is called. */
+  monitor(): () => void {
+    if (this.#slowCalls++ === 0) void this.#monitorMember((this.#monitor = new AbortController()).signal);
+    return () => {
+      if (--this.#slowCalls === 0) this.#monitor?.abort();
+    };
   }
 
   /** Takes no new calls, and closes the connection after the last one. */
@@ -233,14 +276,11 @@ export class Connection {
 
   /** Returns a function to call at the end of the call. */
   #monitorIfSlow(): () => void {
-    let isSlow = false;
-    const timer = setTimeout(() => {
-      isSlow = true;
-      if (this.#slowCalls++ === 0) void this.#monitorMember((this.#monitor = new AbortController()).signal);
-    }, UNMONITORED_MS);
+    let end = ignore;
+    const timer = setTimeout(() => (end = this.monitor()), UNMONITORED_MS);
     return () => {
       clearTimeout(timer);
-      if (isSlow && --this.#slowCalls === 0) this.#monitor?.abort();
+      end();
     };
   }
 
@@ -253,6 +293,11 @@ export class Connection {
     }
   }
 
+  #decode<O extends DescMessage>(schema: O, bytes: Buffer): MessageShape<O> {
+    if (bytes.length < PROGRESS_BYTES) this.#smallBytes += bytes.length + MESSAGE_FRAME_BYTES;
+    return fromBinary(schema, bytes);
+  }
+
   #faultOf(status: StatusObject, token: string | undefined): Fault {
     const fault = Fault.ofStatus(status, this.address);
     if (fault.reason === "UNAUTHENTICATED" && token !== undefined) fault.temporary = this.#context.login.refused(token);
@@ -260,6 +305,7 @@ export class Connection {
   }
 
   #finished(call: (fault: Fault) => void): void {
+    this.#smallBytes += CALL_FRAME_BYTES;
     this.#calls.delete(call);
     if (this.#retired) this.retire();
   }

@@ -1,5 +1,7 @@
 // The errors that callers see. Each error says what to do next, and whether a write was applied.
 
+import { types } from "node:util";
+
 /**
  * What the caller should do.
  *
@@ -82,6 +84,16 @@ export class QuorateError extends Error {
     this.compactRevision = fields.compactRevision;
     this.currentModRevision = fields.currentModRevision;
   }
+
+  /** The fields for `JSON.stringify`, which refuses a `bigint`. */
+  toJSON(): Record<string, string | undefined> {
+    const { name, message, kind, reason, happened } = this;
+    const [compactRevision, currentModRevision] = [
+      this.compactRevision?.toString(),
+      this.currentModRevision?.toString(),
+    ];
+    return { name, message, kind, reason, happened, compactRevision, currentModRevision };
+  }
 }
 
 /** Another client held the lock, or led the election, until the wait was over. */
@@ -113,5 +125,10 @@ export function closed(what = "the client"): QuorateError {
 
 /** @internal */
 export function messageOf(error: unknown): string {
-  return error instanceof Error ? error.message : String(error);
+  return isError(error) ? error.message : String(error);
+}
+
+/** @internal Under Jest, Node's own errors are no instances of the program's `Error`. */
+export function isError(error: unknown): error is Error {
+  return error instanceof Error || types.isNativeError(error);
 }

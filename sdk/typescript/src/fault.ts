@@ -102,7 +102,7 @@ export function timedOut(afterMs: number, last: Fault | undefined, happened?: Ha
 
 /** Finds the details in field 3 of a `google.rpc.Status`. */
 function detailOf(status: string | Buffer | undefined): ErrorDetail | undefined {
-  if (!(status instanceof Uint8Array)) return undefined;
+  if (!Buffer.isBuffer(status)) return undefined;
   try {
     for (const reader = new BinaryReader(status); reader.pos < reader.len;) {
       const [field, type] = reader.tag();

@@ -1,6 +1,7 @@
 // Queues between the library's streams and the async iterators of callers.
 
 import type { Cluster } from "./cluster.js";
+import { outsideScopes } from "./scope.js";
 import { type Deferred, deferred, ignore, onAbort } from "./time.js";
 
 /** A queue with an end. When it is full, it drops its oldest item. */
@@ -89,7 +90,28 @@ export class Feed<T> {
       }
     };
     // The owner of the feed reports the error that ends it.
-    run().catch(ignore);
+    outsideScopes(run).catch(ignore);
     return () => stop.abort();
+  }
+}
+
+/** Listeners that get every event. They run outside of the library's stack, and their errors go to `onError`. */
+export class Listeners<T> {
+  readonly #cluster: Cluster;
+  readonly #all = new Set<(event: T) => unknown>();
+
+  constructor(cluster: Cluster) {
+    this.#cluster = cluster;
+  }
+
+  add(listener: (event: T) => unknown): () => void {
+    this.#all.add(listener);
+    return () => void this.#all.delete(listener);
+  }
+
+  call(event: T, listeners: Iterable<(event: T) => unknown> = this.#all): void {
+    for (const listener of listeners) {
+      outsideScopes(() => Promise.resolve(event).then(listener)).catch((error: unknown) => this.#cluster.report(error));
+    }
   }
 }

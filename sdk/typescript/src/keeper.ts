@@ -16,8 +16,15 @@ const MARGIN_MAX_MS = 1000;
 /** Timers stop while the machine is suspended. So each lease reads the clock at least this often. */
 const TICK_MAX_MS = 1000;
 
+/** A lease, and that of its lock delay. Both are renewed together, so that the second always lasts longer by the delay. */
+export interface LeaseIds {
+  readonly leaseId: bigint;
+  readonly delayLeaseId?: bigint;
+}
+
 export class KeptLease {
   readonly id: bigint;
+  readonly ids: LeaseIds;
   /** Why the lease is no longer renewed. The text continues "the lease is lost: …". */
   ended: string | undefined;
   /** Called once, when the lease is lost. */
@@ -33,9 +40,10 @@ export class KeptLease {
   #confirmedAt: Instant | undefined;
 
   /** Without `confirmedAt`, the age of the lease is unknown, and it is renewed at once. */
-  constructor(keeper: Keeper, id: bigint, ttlMs: number, confirmedAt: Instant | undefined) {
+  constructor(keeper: Keeper, ids: LeaseIds, ttlMs: number, confirmedAt: Instant | undefined) {
     this.#keeper = keeper;
-    this.id = id;
+    this.id = ids.leaseId;
+    this.ids = ids;
     this.#ttlMs = ttlMs;
     this.#confirmedAt = confirmedAt;
   }
@@ -101,14 +109,14 @@ export class Keeper {
 
   /** Renews a lease that was created after `askedAt`. If that is long ago, this waits for the first renewal. */
   async keep(
-    id: bigint,
+    ids: LeaseIds,
     ttlMs: number,
     askedAt: Instant | undefined,
     signal: AbortSignal | undefined,
   ): Promise<KeptLease> {
     const isFresh = askedAt !== undefined && askedAt.elapsedMs() < ttlMs / 4;
-    const lease = new KeptLease(this, id, ttlMs, isFresh ? askedAt : undefined);
-    this.#leases.set(id, lease);
+    const lease = new KeptLease(this, ids, ttlMs, isFresh ? askedAt : undefined);
+    this.#leases.set(lease.id, lease);
     lease.tick();
     if (isFresh) return lease;
     const timeoutMs = this.#cluster.timeoutOf();
@@ -144,6 +152,7 @@ export class Keeper {
   /** Without an open stream, only the patience starts: it also limits the time to open one. */
   #send(lease: KeptLease): void {
     lease.sentAt = this.#stream?.isOpen ? new Instant() : undefined;
+    if (lease.ids.delayLeaseId) this.#stream?.send({ leaseId: lease.ids.delayLeaseId });
     this.#stream?.send({ leaseId: lease.id });
     const wait = (): void =>
       lease.patience.set(lease.patienceMs, () => {
@@ -155,6 +164,7 @@ export class Keeper {
 
   #received({ leaseId, ttlMs }: KeepAliveResponse): void {
     this.#stream?.served();
+    this.#cluster.reachability.sawQuorum();
     const lease = this.#leases.get(leaseId);
     const sentAt = lease?.sentAt;
     if (ttlMs === 0n) return lease?.lose("it has expired or was revoked");

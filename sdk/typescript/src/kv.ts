@@ -7,6 +7,7 @@ import { type Cluster, READ, WRITE } from "./cluster.js";
 import { invalid } from "./errors.js";
 import * as wire from "./gen/quorate/v1/kv_pb.js";
 import type { Lease } from "./lease.js";
+import { CALL, checkOptions, WRITE_CALL } from "./options.js";
 import { type Bytes, type CallOptions, KeyValue, type WriteOptions } from "./types.js";
 
 /** The options of reads. */
@@ -144,6 +145,7 @@ export interface Fence {
 const { method } = wire.Kv;
 const { EQUAL, NOT_EQUAL, GREATER, LESS } = wire.Compare_Relation;
 const RELATIONS = { "=": EQUAL, "!=": NOT_EQUAL, ">": GREATER, "<": LESS };
+const PUT_FIELDS = { lease: 0, ttlMs: 0, sequential: 0 };
 const TARGETS = { value: 0, version: 0, createRevision: 0, modRevision: 0, leaseId: 0 };
 
 /** @internal */
@@ -163,18 +165,23 @@ export class Kv {
   }
 
   async put(key: Bytes, value: Bytes, options: PutOptions): Promise<PutResult> {
+    checkOptions("put", options, { ...PUT_FIELDS, expect: 0, ...WRITE_CALL });
     const request = { ...putRequest(key, value, options), expect: expectOf(options.expect), fence: this.#fence };
     const answer = await this.#cluster.call(method.put, WRITE, options, (id) => ({ ...request, id }));
     return { revision: answer.header?.revision ?? 0n, key: textOf(answer.key.length > 0 ? answer.key : request.key) };
   }
 
   async delete(key: Bytes, options: DeleteOptions): Promise<DeleteResult> {
+    checkOptions("delete", options, { subtree: 0, expect: 0, ...WRITE_CALL });
     const request = { ...deleteRequest(key, options.subtree), expect: expectOf(options.expect), fence: this.#fence };
     const answer = await this.#cluster.call(method.delete, WRITE, options, (id) => ({ ...request, id }));
     return { revision: answer.header?.revision ?? 0n, deleted: Number(answer.deleted) };
   }
 
-  async txn({ compares = [], then = [], otherwise = [] }: Txn, options: WriteOptions): Promise<TxnResult> {
+  async txn(txn: Txn, options: WriteOptions): Promise<TxnResult> {
+    checkOptions("a transaction", txn, { compares: 0, then: 0, otherwise: 0 });
+    checkOptions("txn", options, WRITE_CALL);
+    const { compares = [], then = [], otherwise = [] } = txn;
     const request = { compares: compares.map(compareOf), then: then.map(opOf), otherwise: otherwise.map(opOf) };
     // A replayed answer has no values. So a transaction that only reads gets no write id, and simply runs again.
     const plan = [...then, ...otherwise].every(({ op }) => op === "get") ? READ : WRITE;
@@ -215,6 +222,7 @@ export class Kv {
   }
 
   async stat(path: string, options: CallOptions): Promise<Stat> {
+    checkOptions("stat", options, CALL);
     const request = { path: stringOf("the path", path) };
     const { kv, directory, valueBytes } = await this.#cluster.call(method.stat, READ, options, () => request);
     return { kv: kv && new KeyValue(kv), valueBytes: Number(valueBytes), children: Number(directory?.children ?? 0) };
@@ -233,7 +241,9 @@ export class Kv {
   }
 }
 
-function copyRequest(from: string, to: string, { keepLeases = false }: CopyOptions) {
+function copyRequest(from: string, to: string, options: CopyOptions) {
+  checkOptions("a copy or move", options, { keepLeases: 0, ...WRITE_CALL });
+  const { keepLeases = false } = options;
   return { from: stringOf("the source", from), to: stringOf("the destination", to), keepLeases };
 }
 
@@ -243,7 +253,9 @@ export function endOfPrefix(prefix: Uint8Array): Uint8Array {
   return Uint8Array.from(prefix.subarray(0, last + 1), (byte, index) => (index === last ? byte + 1 : byte));
 }
 
-function readFields({ revision = 0n, serializable }: ReadOptions) {
+function readFields(options: ReadOptions) {
+  checkOptions("a read", options, { revision: 0, serializable: 0, ...CALL });
+  const { revision = 0n, serializable } = options;
   return { revision: bigintOf("revision", revision), read: { serializable: Boolean(serializable), minRevision: 0n } };
 }
 
@@ -268,6 +280,7 @@ function expectOf(expect: Expect | undefined): MessageInitShape<typeof wire.Expe
 }
 
 function compareOf(compare: Compare): MessageInitShape<typeof wire.CompareSchema> {
+  checkOptions("a compare", compare, { key: 0, target: 0, relation: 0, operand: 0 });
   choiceOf("target", compare.target, TARGETS);
   return {
     key: bytesOf("the key", compare.key),
@@ -280,7 +293,8 @@ function compareOf(compare: Compare): MessageInitShape<typeof wire.CompareSchema
 }
 
 function opOf(operation: Operation): MessageInitShape<typeof wire.TxnOpSchema> {
-  choiceOf("op", operation.op, { get: 0, put: 0, delete: 0 });
+  const fields = choiceOf<string, object>("op", operation.op, { get: {}, put: PUT_FIELDS, delete: { subtree: 0 } });
+  checkOptions<object>(`a ${operation.op} in a transaction`, operation, { op: 0, key: 0, value: 0, ...fields });
   switch (operation.op) {
     case "get":
       return { op: { case: "get", value: { key: bytesOf("the key", operation.key) } } };

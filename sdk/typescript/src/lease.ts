@@ -5,13 +5,17 @@ import type { Cluster } from "./cluster.js";
 import { WRITE } from "./cluster.js";
 import { newError, QuorateError } from "./errors.js";
 import { Lease as LeaseService } from "./gen/quorate/v1/lease_pb.js";
-import type { Keeper, KeptLease } from "./keeper.js";
+import type { Keeper, KeptLease, LeaseIds } from "./keeper.js";
+import { checkOptions, WRITE_CALL } from "./options.js";
 import { deferred, ignore, Instant } from "./time.js";
 import type { WriteOptions } from "./types.js";
 
 /** @internal The life of a lease in the hands of a caller: its loss, its signal and its end. */
 export class Tenure {
   readonly kept: KeptLease;
+  /** The unreleased guards of a lock, and the works that run under it. */
+  guards = 0;
+  works = 0;
   readonly #cluster: Cluster;
   readonly #label: string;
   readonly #reason: "LOCK_LOST" | "LEASE_NOT_FOUND";
@@ -24,14 +28,15 @@ export class Tenure {
     this.#cluster = cluster;
     this.#label = label;
     this.#reason = reason;
-    this.#disown = cluster.own(() => this.abandon("the client was closed"));
+    // A release would let the next holder run beside a work that has not stopped. Such a lock ends with its TTL.
+    this.#disown = cluster.own(() => (this.works > 0 ? kept.lose(CLIENT_CLOSED) : this.abandon(CLIENT_CLOSED)));
     // A loss does not revoke the lease, because the holder needs the rest of the TTL to stop its work.
     kept.onLost = (why) => {
       this.#disown();
-      this.#ended.abort(this.#lost(why));
+      this.#ended.abort(this.lost(why));
     };
     if (kept.ended !== undefined) kept.onLost(kept.ended);
-    if (cluster.closing.aborted) this.abandon("the client was closed");
+    if (cluster.closing.aborted) this.abandon(CLIENT_CLOSED);
   }
 
   get signal(): AbortSignal {
@@ -43,10 +48,12 @@ export class Tenure {
     this.signal.throwIfAborted();
   }
 
-  /** Reports a loss, and then revokes the lease in the background. */
+  /** Reports a loss, and then revokes the lease in the background. After an earlier loss, a lock delay goes on. */
   abandon(why: string): void {
+    this.kept.check();
+    const ids = this.kept.ended === undefined ? this.kept.ids : { leaseId: this.kept.id };
     this.kept.lose(why);
-    void this.#cluster.track(revoke(this.#cluster, this.kept.id));
+    void this.#cluster.track(revoke(this.#cluster, ids));
   }
 
   /** Revokes the lease once. Rejects if it was lost before. */
@@ -60,13 +67,17 @@ export class Tenure {
     return this.#release;
   }
 
+  leaveScope(): Promise<void> {
+    return this.#release?.catch(ignore) ?? this.onlyLoss(this.release());
+  }
+
   /** The end of a scope reports a loss. An unanswered release is no failure of the work, which must not be repeated. */
-  async leaveScope(): Promise<void> {
-    if (this.#release) return this.#release.catch(ignore);
+  async onlyLoss(release: Promise<void>, isQuiet = false): Promise<void> {
     try {
-      await this.release();
+      await release;
     } catch (error) {
       if (error instanceof QuorateError && error.kind === "reacquire") throw error;
+      if (isQuiet) return;
       this.#cluster.report(new Error(`${this.#label} was not released, and ends with its TTL`, { cause: error }));
     }
   }
@@ -78,17 +89,23 @@ export class Tenure {
     this.signal.throwIfAborted();
     this.#disown();
     this.kept.stop("it was released");
-    this.#ended.abort(newError(`${this.#label} was released`, { kind: "reacquire", reason: this.#reason }));
-    const deleted = await revoke(this.#cluster, this.kept.id);
-    if (deleted === undefined) throw this.#lost("it has expired or was revoked");
-    if (deleted === 0n && this.#reason === "LOCK_LOST") throw this.#lost(KEY_DELETED);
+    this.#ended.abort(this.released());
+    const deleted = await revoke(this.#cluster, this.kept.ids);
+    if (deleted === undefined) throw this.lost("it has expired or was revoked");
+    if (deleted === 0n && this.#reason === "LOCK_LOST") throw this.lost(KEY_DELETED);
   }
 
-  #lost(why: string): QuorateError {
+  released(): QuorateError {
+    return newError(`${this.#label} was released`, { kind: "reacquire", reason: this.#reason });
+  }
+
+  lost(why: string): QuorateError {
     return newError(`${this.#label} is lost: ${why}`, { kind: "reacquire", reason: this.#reason });
   }
 }
 
+/** @internal */
+export const CLIENT_CLOSED = "the client was closed";
 /** @internal */
 export const KEY_DELETED = "its key was deleted, by the end of its lease or by a forced release";
 
@@ -125,11 +142,12 @@ export class Lease implements AsyncDisposable {
 
 /** @internal */
 export async function grant(cluster: Cluster, keeper: Keeper, ttl: number, options: WriteOptions): Promise<Lease> {
+  checkOptions("lease", options, WRITE_CALL);
   const [ttlMs, askedAt] = [BigInt(millisecondsOf("ttlMs", ttl)), new Instant()];
   const granted = await cluster.call(LeaseService.method.grant, WRITE, options, (id) => ({ id, ttlMs }));
   // A repeated grant may be much older than this call.
   const since = options.writeId ? undefined : askedAt;
-  const kept = await keepOrRevoke(cluster, keeper, granted.leaseId, Number(granted.ttlMs), since, options.signal);
+  const kept = await keepOrRevoke(cluster, keeper, granted, Number(granted.ttlMs), since, options.signal);
   const tenure = new Tenure(cluster, kept, `lease ${granted.leaseId.toString(16)}`, "LEASE_NOT_FOUND");
   tenure.check();
   return new Lease(tenure);
@@ -146,11 +164,13 @@ export async function keepOrRevoke(cluster: Cluster, keeper: Keeper, ...lease: P
   }
 }
 
-/** Returns the number of deleted keys, or nothing if the lease did not exist. */
-async function revoke(cluster: Cluster, leaseId: bigint): Promise<bigint | undefined> {
+/** Returns the number of deleted keys, or nothing if the lease did not exist. Only a clean release ends a delay. */
+async function revoke(cluster: Cluster, { leaseId, delayLeaseId }: LeaseIds): Promise<bigint | undefined> {
   try {
     const plan = { effect: "write", cleansUp: true } as const;
-    return (await cluster.call(LeaseService.method.revoke, plan, {}, (id) => ({ id, leaseId }))).deleted;
+    const { deleted } = await cluster.call(LeaseService.method.revoke, plan, {}, (id) => ({ id, leaseId }));
+    if (delayLeaseId && deleted > 0n) await revoke(cluster, { leaseId: delayLeaseId });
+    return deleted;
   } catch (error) {
     if (error instanceof QuorateError && error.reason === "LEASE_NOT_FOUND") return undefined;
     throw error;

@@ -5,7 +5,7 @@ import type { DescMessage, MessageInitShape, MessageShape } from "@bufbuild/prot
 import type { Cluster } from "./cluster.js";
 import type { Connection, Method, OpenStream } from "./connection.js";
 import { Fault, timedOut } from "./fault.js";
-import { backoffMs, pause, Watchdog, within } from "./time.js";
+import { backoffMs, ignore, pause, PROGRESS_BYTES, Watchdog, within } from "./time.js";
 import type { CallOptions } from "./types.js";
 
 /** A member that has not answered a request of a stream for this time is left. */
@@ -14,6 +14,8 @@ export const PATIENCE_MS = 2000;
 const BACKOFF_MAX_MS = 250;
 /** The pause after a refusal that only an operator can end. */
 const REFUSED_PAUSE_MS = 500;
+/** A stale handle tries again after this time, even if a member asks for more. */
+const PAUSE_MAX_MS = 5000;
 /** A file of credentials may be replaced this long after the cluster has begun to refuse the old ones. */
 const FILE_LAG_MAX_MS = 60_000;
 
@@ -33,7 +35,7 @@ export class MemberStream<I extends DescMessage, O extends DescMessage> {
   readonly #owner: StreamOwner<O>;
   readonly #closed = new AbortController();
   readonly #patience = new Watchdog();
-  #attempt: { connection: Connection; ended: AbortController } | undefined;
+  #attempt: { connection: Connection; ended: AbortController; bytesBefore: number; token?: string } | undefined;
   #open: OpenStream<I> | undefined;
   #failures = 0;
   #answered = false;
@@ -51,17 +53,34 @@ export class MemberStream<I extends DescMessage, O extends DescMessage> {
     return this.#open !== undefined;
   }
 
-  /** Waits for the first result of the owner, within the time of a call. After a failure, it calls `close`. */
-  async started(first: Promise<void>, options: CallOptions, close: () => void): Promise<void> {
+  /** Waits for the first result of the owner, for the time of a call without progress. A failure calls `close`. */
+  async started(first: Promise<void>, options: CallOptions, close = ignore): Promise<void> {
+    const [late, timer] = [new AbortController(), new Watchdog()];
     try {
       const timeoutMs = this.#cluster.timeoutOf(options);
-      await within(first, [options.signal, this.#cluster.closing], timeoutMs, () =>
-        timedOut(timeoutMs, this.lastFault),
+      timer.setIdle(
+        timeoutMs,
+        () => this.#loadedBytes,
+        () => late.abort(timedOut(timeoutMs, this.lastFault)),
       );
+      await within(first, [options.signal, this.#cluster.closing, late.signal]);
     } catch (error) {
       close();
       throw error;
+    } finally {
+      timer.clear();
     }
+  }
+
+  /** A part of a snapshot has arrived. That is progress, whatever its size. */
+  advanced(): void {
+    if (this.#attempt) this.#attempt.bytesBefore -= 2 * PROGRESS_BYTES;
+  }
+
+  /** A stream has the rights of the token that opened it. This opens it again if the token was replaced. */
+  useNewestToken(): void {
+    if (!this.isOpen || this.#attempt?.token === this.#cluster.login.token()) return;
+    this.leaveMember(new Fault("the credentials were replaced", { blamesMember: false }));
   }
 
   /** Without an open stream, the message is dropped. The owner sends its requests again in `opened`. */
@@ -69,9 +88,12 @@ export class MemberStream<I extends DescMessage, O extends DescMessage> {
     this.#open?.send(message);
   }
 
-  /** Leaves the member unless `served` is called within `ms`. */
-  expectAnswer(ms = PATIENCE_MS): void {
-    if (this.#attempt) this.#patience.set(ms, () => this.leaveMember());
+  /** Leaves the member unless `served` is called within `ms`. Without `ms`, a large answer may take its time. */
+  expectAnswer(ms?: number): void {
+    if (!this.#attempt) return;
+    const leave = (): void => this.leaveMember();
+    if (ms === undefined) this.#patience.setIdle(PATIENCE_MS, () => this.#loadedBytes, leave);
+    else this.#patience.set(ms, leave);
   }
 
   /** The member serves the requests of the owner. */
@@ -92,6 +114,10 @@ export class MemberStream<I extends DescMessage, O extends DescMessage> {
     this.leaveMember(new Fault("the stream is closed"));
   }
 
+  get #loadedBytes(): number {
+    return this.#attempt ? this.#attempt.connection.bulkBytes - this.#attempt.bytesBefore : 0;
+  }
+
   async #run(): Promise<void> {
     const { endpoints } = this.#cluster;
     const isClosed = (): boolean => this.#closed.signal.aborted;
@@ -101,20 +127,21 @@ export class MemberStream<I extends DescMessage, O extends DescMessage> {
       if (isClosed()) return;
       this.lastFault = fault;
       // The owner expects a clean end after it has said goodbye. Otherwise the member is shutting down.
-      if (!fault.endedCleanly) endpoints.failed(connection, fault);
+      if (!fault.endedCleanly) this.#cluster.failed(connection, fault);
       this.#owner.broke(fault, this.#isFinal(fault));
-      if (fault.endedCleanly && !isClosed()) endpoints.failed(connection, fault);
+      if (fault.endedCleanly && !isClosed()) this.#cluster.failed(connection, fault);
       const pauseMs = fault.temporary ? backoffMs(this.#failures++, BACKOFF_MAX_MS) : REFUSED_PAUSE_MS;
-      await pause(fault.retryAfterMs || pauseMs, this.#closed.signal);
+      await pause(Math.min(fault.retryAfterMs || pauseMs, PAUSE_MAX_MS), this.#closed.signal);
     }
   }
 
   async #serve(connection: Connection): Promise<Fault> {
     const ended = new AbortController();
-    this.#attempt = { connection, ended };
+    this.#attempt = { connection, ended, bytesBefore: connection.bulkBytes };
     try {
       const token = await within(connection.prepare(), [ended.signal]);
       ended.signal.throwIfAborted();
+      this.#attempt.token = token;
       this.#open = connection.stream(this.#method, token, ended.signal, (message) => this.#owner.received(message));
       this.#owner.opened(connection);
       return await this.#open.ended;

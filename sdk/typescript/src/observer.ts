@@ -6,6 +6,7 @@ import type * as wire from "./gen/quorate/v1/election_pb.js";
 import { Election } from "./gen/quorate/v1/election_pb.js";
 import { Inbox } from "./inbox.js";
 import { MemberStream } from "./member-stream.js";
+import { CALL, checkOptions } from "./options.js";
 import { deferred } from "./time.js";
 import type { Bytes, CallOptions } from "./types.js";
 
@@ -52,6 +53,7 @@ export class Observer implements AsyncIterableIterator<Leader | undefined, undef
 
   /** @internal */
   static async start(cluster: Cluster, name: Bytes, options: CallOptions): Promise<Observer> {
+    checkOptions("observe", options, CALL);
     cluster.closing.throwIfAborted();
     const observer = new Observer(cluster, bytesOf("the name", name));
     await observer.#stream.started(observer.#started.promise, options, () => observer.close());
@@ -106,6 +108,7 @@ export class Observer implements AsyncIterableIterator<Leader | undefined, undef
 
 /** @internal */
 export async function readLeader(cluster: Cluster, name: Bytes, options: CallOptions): Promise<Leader | undefined> {
+  checkOptions("leader", options, CALL);
   const request = { name: bytesOf("the name", name) };
   return leaderOf(await cluster.call(Election.method.leader, READ, options, () => request));
 }

@@ -11,12 +11,15 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
 
 import { choiceOf, countOf, millisecondsOf, randomId, stringOf, stringsOf } from "./arguments.js";
-import type { Cluster } from "./cluster.js";
+import type { Cluster, Refusals } from "./cluster.js";
 import { encode } from "./connection.js";
 import { closed, invalid, QuorateError } from "./errors.js";
 import { type Fault, timedOut } from "./fault.js";
 import * as wire from "./gen/quorate/v1/discovery_pb.js";
+import { Listeners } from "./inbox.js";
+import { Kv } from "./kv.js";
 import { MemberStream, PATIENCE_MS } from "./member-stream.js";
+import { CALL, checkOptions } from "./options.js";
 import { type Deferred, deferred, Instant, Timer, within } from "./time.js";
 import type { CallOptions } from "./types.js";
 
@@ -47,12 +50,14 @@ export interface NewInstance {
 export interface RegisterOptions extends CallOptions {
   /** The instance disappears this long after its program has died, at least 1 000. The default is 15 000. */
   ttlMs?: number | undefined;
+  /** Resolves at once in the state `registering`, so that the program can start during an outage. */
+  background?: boolean | undefined;
 }
 
 /**
  * The state of a registration.
  *
- * - `registering`: no member has answered yet.
+ * - `registering`: no member has answered yet, or another process has registered the same id, address and port.
  * - `registered`: the cluster has confirmed the registration.
  * - `interrupted`: no member confirms it now, but callers still see the instance.
  * - `lost`: it was not confirmed within its TTL. The client registers it again as soon as a member answers.
@@ -72,7 +77,8 @@ export class Registration implements AsyncDisposable {
   readonly #ttlMs: number;
   readonly #disown: () => void;
   readonly #registered = deferred();
-  readonly #listeners = new Set<(state: RegistrationState) => unknown>();
+  readonly #listeners: Listeners<RegistrationState>;
+  readonly #refusals: Refusals;
   readonly #heartbeat = new Timer();
   readonly #expiry = new Timer();
   /** The calls of `report` that wait, and whether the stream has sent each report or a later one. */
@@ -83,6 +89,9 @@ export class Registration implements AsyncDisposable {
   #sentReport = this.#report;
   #sentAt: Instant | undefined;
   #awaitsAnswer = false;
+  /** The caller has the handle, so no call can report a refusal. */
+  #isReturned = false;
+  #rival: "unknown" | "reading" | "equal" = "unknown";
   #state: RegistrationState = "registering";
   #left: Deferred<void> | undefined;
   #closed: Promise<void> | undefined;
@@ -92,6 +101,8 @@ export class Registration implements AsyncDisposable {
     this.#cluster = cluster;
     this.#instance = instanceOf(instance);
     this.#ttlMs = ttlMs;
+    this.#listeners = new Listeners(cluster);
+    this.#refusals = cluster.refusals(`the registration of ${instance.service}/${instance.id} is refused`);
     // A field of the wrong type must fail here, and not later in the background.
     encode(wire.InstanceSchema, this.#instance);
     this.#stream = new MemberStream(cluster, wire.Discovery.method.register, {
@@ -99,17 +110,31 @@ export class Registration implements AsyncDisposable {
       received: (answer) => this.#received(answer),
       broke: (fault, final) => this.#broke(fault, final),
     });
-    this.#disown = cluster.own(() => this.close());
+    this.#disown = cluster.own(() => this.close(), "first");
   }
 
   /** @internal */
   static async start(cluster: Cluster, instance: NewInstance, options: RegisterOptions): Promise<Registration> {
-    cluster.closing.throwIfAborted();
+    cluster.stopping.throwIfAborted();
+    checkOptions("register", options, { ...CALL, ttlMs: 0, background: 0 });
+    checkOptions("an instance", instance, {
+      service: 0,
+      id: 0,
+      address: 0,
+      port: 0,
+      tags: 0,
+      metadata: 0,
+      zone: 0,
+      weight: 0,
+    });
+    options.signal?.throwIfAborted();
     const ttlMs = millisecondsOf("ttlMs", options.ttlMs ?? TTL_DEFAULT_MS);
     // After a crash, the earlier registration of the same program keeps the id until its lease ends.
     const timeoutMs = options.timeoutMs ?? cluster.timeoutOf() + ttlMs;
     const me = new Registration(cluster, instance, ttlMs);
-    await me.#stream.started(me.#registered.promise, { ...options, timeoutMs }, () => void me.close());
+    if (!options.background)
+      await me.#stream.started(me.#registered.promise, { ...options, timeoutMs }, () => void me.close());
+    me.#isReturned = true;
     return me;
   }
 
@@ -128,8 +153,7 @@ export class Registration implements AsyncDisposable {
    * @returns A function that removes the listener.
    */
   onState(listener: (state: RegistrationState) => unknown): () => void {
-    this.#listeners.add(listener);
-    return () => void this.#listeners.delete(listener);
+    return this.#listeners.add(listener);
   }
 
   /**
@@ -137,12 +161,15 @@ export class Registration implements AsyncDisposable {
    * the client still delivers the report. It outlasts a new registration, and never changes a successor with this id.
    */
   async report(health: Health, options: CallOptions & { note?: string | undefined } = {}): Promise<void> {
+    checkOptions("report", options, { ...CALL, note: 0 });
     if (this.#closed) throw closed("the registration");
     options.signal?.throwIfAborted();
     const timeoutMs = this.#cluster.timeoutOf(options);
     const healthNote = stringOf("note", options.note ?? "");
     if (Buffer.byteLength(healthNote) > NOTE_BYTES_MAX) throw invalid(`the note has more than ${NOTE_BYTES_MAX} bytes`);
     this.#report = { health: choiceOf("health", health, HEALTHS), healthNote };
+    // A standby has nothing in the cluster. It sends the report when it takes over.
+    if (this.#rival === "equal" && this.#state === "registering") return;
     const call = { stored: deferred(), isSent: false };
     this.#waiting.add(call);
     if (this.#stream.isOpen && !this.#awaitsAnswer) this.#sendInstance();
@@ -194,6 +221,9 @@ export class Registration implements AsyncDisposable {
 
   #received(answer: wire.RegisterResponse): void {
     this.#stream.served();
+    this.#cluster.reachability.sawQuorum();
+    this.#refusals.clear();
+    this.#rival = "unknown";
     this.#leaseId = answer.leaseId;
     this.#awaitsAnswer = false;
     if (this.#left) return;
@@ -213,11 +243,32 @@ export class Registration implements AsyncDisposable {
       return fault.endedCleanly ? this.#left.resolve() : this.#left.reject(fault);
     }
     if (fault.reason === "LEASE_NOT_FOUND") this.#leaseId = randomId();
-    else if (final && fault.reason !== "INSTANCE_EXISTS") this.#registered.reject(fault.toError());
+    else if (fault.reason === "INSTANCE_EXISTS") void this.#standByIfEqual(fault);
+    else if (this.#isReturned) this.#refusals.report(fault.toError());
+    else if (final) this.#registered.reject(fault.toError());
     if (this.#state === "registered") this.#enter("interrupted");
   }
 
+  /** The workers of one server share a port. One registers it, and the others keep trying until that one ends. */
+  async #standByIfEqual(fault: Fault): Promise<void> {
+    if (this.#rival !== "unknown") return;
+    this.#rival = "reading";
+    const { service, id, address, port } = this.#instance;
+    let isEqual = false;
+    try {
+      const kv = await new Kv(this.#cluster).get(`/services/${service}/${id}`, {});
+      const stored = kv && (JSON.parse(kv.text) as Partial<NewInstance>);
+      isEqual = stored?.address === address && stored.port === port;
+      if (stored && !isEqual && this.#isReturned) this.#refusals.report(fault.toError());
+    } catch {
+      // The next refusal reads the instance again.
+    }
+    this.#rival = isEqual ? "equal" : "unknown";
+    if (isEqual) this.#registered.resolve();
+  }
+
   async #leave(): Promise<void> {
+    this.#registered.reject(closed());
     this.#disown();
     this.#heartbeat.clear();
     this.#expiry.clear();
@@ -245,11 +296,7 @@ export class Registration implements AsyncDisposable {
   #enter(state: RegistrationState): void {
     if (state === this.#state) return;
     this.#state = state;
-    for (const listener of this.#listeners) {
-      Promise.resolve(state)
-        .then(listener)
-        .catch((error: unknown) => this.#cluster.report(error));
-    }
+    this.#listeners.call(state);
   }
 }
 

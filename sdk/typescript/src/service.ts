@@ -1,11 +1,17 @@
 // The instances of a service in memory. The set changes only when the cluster reports a change.
 
+import { fromBinary } from "@bufbuild/protobuf";
+
 import { stringOf, stringsOf } from "./arguments.js";
-import type { Cluster } from "./cluster.js";
+import { Breaker, type Outcome, RetryBudget } from "./breaker.js";
+import { type Cluster, READ } from "./cluster.js";
+import { encode } from "./connection.js";
+import type { Copy } from "./copies.js";
 import { QuorateError } from "./errors.js";
 import * as wire from "./gen/quorate/v1/discovery_pb.js";
 import { Feed } from "./inbox.js";
 import { MemberStream } from "./member-stream.js";
+import { CALL, checkOptions } from "./options.js";
 import { authorityOf } from "./settings.js";
 import { deferred } from "./time.js";
 import type { CallOptions } from "./types.js";
@@ -18,7 +24,7 @@ export interface ServiceOptions extends CallOptions {
   tags?: readonly string[] | undefined;
   /** Only instances of this zone. */
   zone?: string | undefined;
-  /** The caller's zone. `pick` leaves it only if it has no instance that has not expired. */
+  /** The caller's zone. `pick` leaves it only if all its instances rest or have expired. */
   preferZone?: string | undefined;
 }
 
@@ -46,11 +52,26 @@ export interface Instance {
   readonly expired: boolean;
 }
 
+/** A service in the list of {@link Client.services}. */
+export interface ServiceSummary {
+  /** The name of the service. */
+  readonly name: string;
+  /** The number of its instances. */
+  readonly instances: number;
+  /** The number of those that can take calls. */
+  readonly healthy: number;
+}
+
 /** The live instances of a service. Made by {@link Client.service}. Without a cluster, it keeps the last set. */
 export class Service implements AsyncIterable<readonly Instance[]>, Disposable {
   /** The name of the service. */
   readonly name: string;
+  /** @internal */
+  readonly budget = new RetryBudget();
   readonly #cluster: Cluster;
+  readonly #copy: Copy | undefined;
+  /** By id. An instance that moves or registers anew starts without a history. */
+  readonly #breakers = new Map<string, Breaker>();
   readonly #preferZone: string | undefined;
   readonly #stream: MemberStream<typeof wire.WatchServiceRequestSchema, typeof wire.WatchServiceResponseSchema>;
   readonly #disown: () => void;
@@ -59,6 +80,8 @@ export class Service implements AsyncIterable<readonly Instance[]>, Disposable {
   #instances: readonly Instance[] = [];
   #position = { afterRevision: 0n, clusterId: 0n };
   #following = false;
+  #isLoaded = false;
+  #error: QuorateError | undefined;
 
   /** @internal */
   private constructor(cluster: Cluster, name: string, { tags, zone = "", preferZone }: ServiceOptions) {
@@ -66,16 +89,23 @@ export class Service implements AsyncIterable<readonly Instance[]>, Disposable {
     this.#cluster = cluster;
     this.#preferZone = preferZone;
     const request = { service: name, tags: stringsOf("tags", tags), zone: stringOf("zone", zone) };
+    this.#copy = cluster.copies?.of("service", name, request.tags.toSorted(), zone);
+    const refusals = cluster.refusals(`the service ${name} is stale`);
     this.#stream = new MemberStream(cluster, wire.Discovery.method.watch, {
       opened: () => {
         this.#stream.send({ ...request, ...this.#position });
         this.#stream.expectAnswer();
       },
-      received: (change) => this.#apply(change),
+      received: (change) => {
+        refusals.clear();
+        this.#received(change);
+      },
       broke: (fault, final) => {
         this.#following = false;
+        this.#error = fault.toError();
         if (fault.reason === "FUTURE_REVISION" || fault.reason === "COMPACTED") this.#position.afterRevision = 0n;
-        else if (final) this.#loaded.reject(fault.toError());
+        else if (this.#isLoaded) refusals.report(this.#error);
+        else if (final) this.#loaded.reject(this.#error);
       },
     });
     this.#disown = cluster.own(() => this.close());
@@ -84,9 +114,21 @@ export class Service implements AsyncIterable<readonly Instance[]>, Disposable {
   /** @internal */
   static async load(cluster: Cluster, name: string, options: ServiceOptions): Promise<Service> {
     cluster.closing.throwIfAborted();
+    checkOptions("service", options, { ...CALL, tags: 0, zone: 0, preferZone: 0 });
+    options.signal?.throwIfAborted();
     const service = new Service(cluster, name, options);
-    await service.#stream.started(service.#loaded.promise, options, () => service.close());
-    return service;
+    const load = (): Promise<void> => service.#stream.started(service.#loaded.promise, options);
+    const restore = (content: Uint8Array, cause: QuorateError): void => {
+      service.#apply(fromBinary(wire.WatchServiceResponseSchema, content));
+      service.#error = cause;
+    };
+    try {
+      await (service.#copy?.open(load, restore) ?? load());
+      return service;
+    } catch (error) {
+      service.close();
+      throw error;
+    }
   }
 
   /** The instances, in the order of their ids. A change makes a new array. */
@@ -99,20 +141,59 @@ export class Service implements AsyncIterable<readonly Instance[]>, Disposable {
     return this.#following;
   }
 
-  /** Why the service is not following. The client keeps trying. */
-  get error(): QuorateError | undefined {
-    return this.#stream.lastFault?.toError();
+  /** The opposite of `following`, under the name that caches use. */
+  get stale(): boolean {
+    return !this.#following;
   }
 
-  /** Draws an instance by weight, from the preferred zone if it has a live one. Without any, throws the kind `retry`. */
+  /** Why the service is stale. The client keeps trying. */
+  get error(): QuorateError | undefined {
+    return this.#error;
+  }
+
+  /**
+   * Draws an instance by weight. It prefers instances that do not rest, then those that have not expired, and then the
+   * preferred zone. Without any instance, it throws the kind `retry`.
+   */
   pick(): Instance {
-    const near = this.#instances.filter(({ zone, expired }) => zone !== "" && zone === this.#preferZone && !expired);
-    const candidates = near.length > 0 ? near : this.#instances;
+    const choice = this.choose();
+    if (!choice) throw this.noInstance();
+    return choice.instance;
+  }
+
+  /** Lets an instance rest, so that `pick` and HTTP by name avoid it. After the rest, it is picked once as a trial. */
+  reportFailure(instance: Instance | string): void {
+    this.#breakerOf(instance)?.rest();
+  }
+
+  /** Ends the rest or the trial of an instance. Both reports also take its id. */
+  reportSuccess(instance: Instance | string): void {
+    this.#breakerOf(instance)?.recover();
+  }
+
+  /** @internal Starts a request at an instance whose authority is not `excluded`. */
+  choose(excluded?: ReadonlySet<string>): { instance: Instance; settle: (outcome: Outcome) => void } | undefined {
+    let candidates = this.#instances.filter(({ authority }) => !excluded?.has(authority));
+    const prefer = (isBetter: (instance: Instance) => boolean | undefined): void => {
+      const better = candidates.filter(isBetter);
+      if (better.length > 0) candidates = better;
+    };
+    prefer(({ id }) => this.#breakers.get(id)?.isAvailable);
+    const allRest = !candidates.some(({ id }) => this.#breakers.get(id)?.isAvailable);
+    if (!allRest) {
+      prefer(({ expired }) => !expired);
+      prefer(({ zone, expired }) => zone !== "" && zone === this.#preferZone && !expired);
+    }
     let lot = Math.floor(Math.random() * candidates.reduce((sum, { weight }) => sum + weight, 0));
-    const picked = candidates.find(({ weight }) => (lot -= weight) < 0);
-    if (picked) return picked;
+    const instance = candidates.find(({ weight }) => (lot -= weight) < 0);
+    const settle = instance && this.#breakers.get(instance.id)?.begin();
+    return settle && { instance, settle };
+  }
+
+  /** @internal */
+  noInstance(): QuorateError {
     const message = `the service ${this.name} has no healthy instance that matches`;
-    throw new QuorateError(message, { kind: "retry", reason: "INSTANCE_NOT_FOUND" });
+    return new QuorateError(message, { kind: "retry", reason: "INSTANCE_NOT_FOUND" });
   }
 
   /**
@@ -129,6 +210,7 @@ export class Service implements AsyncIterable<readonly Instance[]>, Disposable {
     this.#disown();
     this.#stream.close();
     this.#following = false;
+    this.#copy?.close();
     this.#feed.end();
   }
 
@@ -142,22 +224,63 @@ export class Service implements AsyncIterable<readonly Instance[]>, Disposable {
     this.close();
   }
 
-  #apply(change: wire.WatchServiceResponse): void {
+  #breakerOf(instance: Instance | string): Breaker | undefined {
+    return this.#breakers.get(typeof instance === "string" ? instance : instance.id);
+  }
+
+  #received(change: wire.WatchServiceResponse): void {
+    const { revision = 0n, clusterId = 0n } = change.header ?? {};
+    if (change.snapshot || revision > this.#position.afterRevision)
+      this.#position = { afterRevision: revision, clusterId };
+    if (this.#apply(change)) {
+      const copy = { header: change.header, snapshot: true };
+      this.#copy?.store(() =>
+        encode(wire.WatchServiceResponseSchema, { ...copy, changed: this.#instances.map(wireOf) }),
+      );
+    }
+    // The first answer of a stream follows a read barrier.
+    if (!this.#following) this.#cluster.reachability.sawQuorum();
+    [this.#following, this.#error] = [true, undefined];
+    this.#stream.served();
+    this.#loaded.resolve();
+  }
+
+  /** Returns whether the set has changed. */
+  #apply(change: wire.WatchServiceResponse): boolean {
+    this.#isLoaded = true;
     const kept = change.snapshot ? [] : this.#instances.filter(({ expired }) => change.protected || !expired);
     const byId = new Map(kept.map((instance) => [instance.id, instance]));
     for (const id of change.removed) byId.delete(id);
     for (const instance of change.changed) byId.set(instance.id, instanceOf(instance));
-    const { revision = 0n, clusterId = 0n } = change.header ?? {};
-    if (change.snapshot || revision > this.#position.afterRevision)
-      this.#position = { afterRevision: revision, clusterId };
-    if (change.snapshot || change.changed.length > 0 || byId.size !== this.#instances.length) {
-      this.#instances = Object.freeze([...byId.values()].sort((a, b) => (a.id < b.id ? -1 : 1)));
-      this.#feed.changed();
+    if (!change.snapshot && change.changed.length === 0 && byId.size === this.#instances.length) return false;
+    for (const { id, authority, expired } of this.#instances) {
+      const now = byId.get(id);
+      if (now?.authority !== authority || (expired && !now.expired)) this.#breakers.delete(id);
     }
-    this.#following = true;
-    this.#stream.served();
-    this.#loaded.resolve();
+    for (const id of byId.keys()) if (!this.#breakers.has(id)) this.#breakers.set(id, new Breaker());
+    this.#instances = Object.freeze([...byId.values()].sort((a, b) => (a.id < b.id ? -1 : 1)));
+    this.#feed.changed();
+    return true;
   }
+}
+
+/** @internal */
+export async function listServices(cluster: Cluster, options: CallOptions): Promise<ServiceSummary[]> {
+  checkOptions("services", options, CALL);
+  const all: ServiceSummary[] = [];
+  const request: { cursor: Uint8Array } = { cursor: new Uint8Array() };
+  do {
+    const page = await cluster.call(wire.Discovery.method.services, READ, options, () => request);
+    for (const { name, instances, healthy } of page.services)
+      all.push({ name, instances: Number(instances), healthy: Number(healthy) });
+    request.cursor = page.nextCursor;
+  } while (request.cursor.length > 0);
+  return all;
+}
+
+function wireOf(instance: Instance) {
+  const health = instance.health === "warning" ? wire.Health.WARNING : wire.Health.PASSING;
+  return { ...instance, tags: [...instance.tags], health };
 }
 
 function instanceOf({ id, address, port, tags, metadata, zone, weight, health, expired }: wire.Instance): Instance {

@@ -7,6 +7,7 @@ import { join, resolve } from "node:path";
 
 import { millisecondsOf, stringOf, stringsOf } from "./arguments.js";
 import { invalid } from "./errors.js";
+import { CALL, checkOptions, type Names } from "./options.js";
 
 /** The options of {@link connect}. An option replaces its variable. An empty variable counts as not set. */
 export interface ConnectOptions {
@@ -36,11 +37,17 @@ export interface ConnectOptions {
   token?: string | undefined;
   /** A file with the token in its first line. It is read again when it changes. `QUORATE_TOKEN_FILE`. */
   tokenFile?: string | undefined;
+  /** A folder for copies of caches and services, with which the program starts during an outage. `QUORATE_CACHE_DIR`. */
+  cacheDir?: string | undefined;
+  /** `close` waits this long for the works of `withLock`, `once`, `every` and `lead`. The default is 5 000. */
+  shutdownWaitMs?: number | undefined;
+  /** Receives warnings, such as the start and the end of an outage. The default is `console`. */
+  logger?: { warn(message: string): unknown } | undefined;
   /** The variables to read, instead of `process.env`. `{}` ignores the environment. */
   env?: Readonly<Record<string, string | undefined>> | undefined;
   /** Ends the wait for the first member. */
   signal?: AbortSignal | undefined;
-  /** Receives errors that no call can report, such as those of listeners. The default is `process.emitWarning`. */
+  /** Receives errors that no call can report, such as those of listeners. Else `logger`, or `process.emitWarning`. */
   onError?: ((error: Error) => void) | undefined;
 }
 
@@ -66,9 +73,12 @@ export interface Settings {
   readonly timeoutMs: number;
   readonly tls: TlsSettings | undefined;
   readonly login: LoginSettings;
+  readonly cacheDir: string | undefined;
+  readonly shutdownWaitMs: number;
 }
 
 const PORT_DEFAULT = 2379;
+const SHUTDOWN_WAIT_DEFAULT_MS = 5000;
 const TIMEOUT_MAX_MS = 10_000 * 86_400_000;
 const UNITS_MS: Record<string, number> = { ms: 1, s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000 };
 
@@ -83,10 +93,21 @@ const VARIABLES = {
   passwordFile: "QUORATE_PASSWORD_FILE",
   token: "QUORATE_TOKEN",
   tokenFile: "QUORATE_TOKEN_FILE",
+  cacheDir: "QUORATE_CACHE_DIR",
 } as const;
 type Name = keyof typeof VARIABLES;
 type Values = Partial<Record<Name, string>>;
 
+const OPTIONS: Names<ConnectOptions> = {
+  ...VARIABLES,
+  ...CALL,
+  endpoints: 0,
+  tls: 0,
+  env: 0,
+  onError: 0,
+  logger: 0,
+  shutdownWaitMs: 0,
+};
 const TLS_NAMES: Name[] = ["tlsDir", "ca", "cert", "key", "serverName"];
 
 /** An option also replaces the variables that belong to its old value. */
@@ -102,6 +123,8 @@ const REPLACED: Partial<Record<Name, Name[]>> = {
 /** @internal */
 export function settingsOf(options: ConnectOptions): Settings {
   if (typeof options !== "object") throw invalid('connect takes options, as in connect({ endpoints: "host:2379" })');
+  checkOptions("connect", options, OPTIONS);
+  if (options.logger && typeof options.logger.warn !== "function") throw invalid("the logger needs a method warn");
   const variable = (name: string): string | undefined => nonEmpty((options.env ?? process.env)[name]);
   const names = Object.keys(VARIABLES) as Name[];
   const replaced = names.flatMap((name) => (nonEmpty(options[name]) === undefined ? [] : (REPLACED[name] ?? [])));
@@ -128,6 +151,8 @@ export function settingsOf(options: ConnectOptions): Settings {
     timeoutMs: millisecondsOf("the timeout", timeoutMs),
     tls: needsTls || (options.tls ?? parseTlsMode(variable("QUORATE_TLS") ?? "off")) ? tlsOf(values) : undefined,
     login: loginOf(values),
+    cacheDir: pathOf(values.cacheDir),
+    shutdownWaitMs: millisecondsOf("shutdownWaitMs", options.shutdownWaitMs ?? SHUTDOWN_WAIT_DEFAULT_MS, 0),
   };
 }
 

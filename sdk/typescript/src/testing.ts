@@ -2,6 +2,8 @@
 
 /// <reference lib="esnext.disposable" preserve="true" />
 
+import "./dispose.js";
+
 import { spawn } from "node:child_process";
 import { rmSync } from "node:fs";
 import { mkdtemp, rm } from "node:fs/promises";
@@ -11,6 +13,7 @@ import { createInterface } from "node:readline";
 
 import { type Client, connect } from "./client.js";
 import { QuorateError } from "./errors.js";
+import { checkOptions } from "./options.js";
 import type { ConnectOptions } from "./settings.js";
 import { deferred, within } from "./time.js";
 
@@ -41,6 +44,7 @@ export interface TestMember extends AsyncDisposable {
 
 /** Starts a member on free ports of the loopback interface, with its data in a temporary directory. */
 export async function startMember(options: MemberOptions = {}): Promise<TestMember> {
+  checkOptions("startMember", options, { program: 0, args: 0, timeoutMs: 0 });
   const fromEnvironment = process.env["QUORATE_BIN"] ?? "";
   const { program = fromEnvironment || "quorate", args = [], timeoutMs = 30_000 } = options;
   const directory = await mkdtemp(join(tmpdir(), "quorate-"));

@@ -4,6 +4,10 @@
 export const TIMER_MAX_MS = 2 ** 31 - 1;
 /** After a pause of this process, a member gets at most this long to show that it is alive. */
 const GRACE_MAX_MS = 500;
+/** This many bytes show that a transfer goes on. Idle messages and pings are much smaller. */
+export const PROGRESS_BYTES = 4096;
+/** A socket has no event for bytes that HTTP/2 consumes, so its counter is read this often. */
+const SAMPLE_MS = 400;
 
 /** A moment on two clocks. The monotonic clock stops while the machine is suspended, and the wall clock can jump. */
 export class Instant {
@@ -38,6 +42,19 @@ export class Watchdog extends Timer {
   override set(ms: number, fire: () => void): void {
     const due = performance.now() + ms;
     super.set(ms, () => super.set(Math.min(performance.now() - due, GRACE_MAX_MS), fire));
+  }
+
+  /** Fires after `ms` without progress. `bytes` reads a counter of received bytes, which may start again. */
+  setIdle(ms: number, bytes: () => number, fire: () => void): void {
+    let [mark, due] = [bytes(), performance.now() + ms];
+    const sample = (): void => {
+      const [count, now] = [bytes(), performance.now()];
+      if (count >= mark + PROGRESS_BYTES) [mark, due] = [count, now + ms];
+      mark = Math.min(mark, count);
+      if (now >= due) fire();
+      else this.set(Math.min(due - now, SAMPLE_MS), sample);
+    };
+    this.set(Math.min(ms, SAMPLE_MS), sample);
   }
 }
 

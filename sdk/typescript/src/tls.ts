@@ -19,6 +19,7 @@ const ADVICE: [RegExp, string][] = [
   [/ALTNAME/, "the certificate of the member has another name; use that name, or set QUORATE_SERVER_NAME"],
   [/CERT_HAS_EXPIRED/, "the certificate of the member has expired; renew it"],
   [/CERT_NOT_YET_VALID/, "the certificate of the member is not valid yet; compare the clocks of both machines"],
+  [/UNABLE_TO_GET_ISSUER_CERT$/, "the CA file has only an intermediate certificate; add its root, or update Node"],
   [/UNABLE_TO_|SELF_SIGNED|SIGNATURE/, "the certificate of the member is from another CA; set QUORATE_CA to that CA"],
   [/^ERR_(SSL|TLS)_|CERT|^INVALID_(CA|PURPOSE)/, "the handshake failed"],
 ];
@@ -52,6 +53,9 @@ export class Tls {
   #load(): SecureContext {
     const { ca, cert, key } = this.#settings;
     const files = { ca: read("CA certificate", ca), cert: read("client certificate", cert), key: read("key", key) };
+    if (/BEGIN ENCRYPTED|Proc-Type: 4,ENCRYPTED/.test(files.key ?? "")) {
+      throw invalid(`the key ${String(key)} is encrypted; store it without a passphrase`);
+    }
     try {
       // Node silently ignores a CA file without certificates.
       if (files.ca) new X509Certificate(files.ca);
@@ -59,7 +63,8 @@ export class Tls {
       throw invalid(`${String(ca)} has no CA certificate in the PEM format`, error);
     }
     try {
-      return createSecureContext(files);
+      // Members trust each certificate of the CA file, also that of an intermediate CA.
+      return createSecureContext({ ...files, allowPartialTrustChain: ca !== undefined });
     } catch (error) {
       throw invalid(
         `cannot use the certificate ${String(cert)} with the key ${String(key)}: ${messageOf(error)}`,
@@ -77,7 +82,8 @@ export function tlsAdvice(error: NodeJS.ErrnoException & { reason?: string }): s
 
 function read(what: string, file: string | undefined): string | undefined {
   try {
-    return file && readFileSync(file, "utf8").replace(/^\uFEFF/, "");
+    // Joined files have markers behind a BOM or behind each other. OpenSSL finds them only at the start of a line.
+    return file && readFileSync(file, "utf8").replaceAll("\uFEFF", "").replaceAll("-----BEGIN", "\n-----BEGIN");
   } catch (error) {
     throw invalid(`cannot read the ${what} ${String(file)}: ${messageOf(error)}`, error);
   }

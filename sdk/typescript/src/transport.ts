@@ -70,6 +70,10 @@ export class Transport extends ChannelCredentials {
     return this.#socket !== undefined;
   }
 
+  get bytesRead(): number {
+    return this.#socket?.bytesRead ?? 0;
+  }
+
   /** Breaks the connection without cancelling its calls. So a member keeps the positions of waiters for a moment. */
   destroy(): Promise<void> {
     this.#socket?.destroy();

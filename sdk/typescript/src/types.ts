@@ -7,6 +7,9 @@ import type * as wire from "./gen/quorate/v1/common_pb.js";
 /** A key, a value or a name. A string is sent as UTF-8. */
 export type Bytes = string | Uint8Array;
 
+/** A client is `interrupted` after 3 s without a quorum of the cluster, until one answers again. */
+export type ClientState = "connected" | "interrupted";
+
 /** The options of every call. */
 export interface CallOptions {
   /** Ends the call. For a watch, cache, lease, lock or registration, it ends only the wait for the result. */
@@ -54,5 +57,12 @@ export class KeyValue {
   /** The value as UTF-8 text. */
   get text(): string {
     return textOf(this.value);
+  }
+
+  /** The fields for `JSON.stringify`: the value as text, and numbers as decimal strings. */
+  toJSON(): Record<string, string> {
+    const { key, text: value, createRevision, modRevision, version, leaseId } = this;
+    const fields = Object.entries({ key, value, createRevision, modRevision, version, leaseId });
+    return Object.fromEntries(fields.map(([name, field]) => [name, String(field)]));
   }
 }

@@ -11,7 +11,7 @@ import { Fault } from "./fault.js";
 import type * as wire from "./gen/quorate/v1/watch_pb.js";
 import { Watch, WatchEnd_Reason as End } from "./gen/quorate/v1/watch_pb.js";
 import { MemberStream } from "./member-stream.js";
-import { deferred } from "./time.js";
+import { deferred, Timer } from "./time.js";
 import type { CallOptions } from "./types.js";
 
 /** A member allows 10 000 watches on a stream. The rest is room for those whose cancellation is in flight. */
@@ -23,20 +23,29 @@ export type WatchRequest = Pick<wire.WatchCreate, "scope" | "key"> &
 export interface Subscriber {
   /** The subscriber outlasts refusals of the whole stream. */
   readonly persists?: boolean;
+  /** Whether the watch is created again after any refusal, instead of failing. */
+  retries?(): boolean;
+  /** No member serves the watch now. */
+  interrupted?(error: QuorateError): void;
+  /** A member continues the watch at its position. */
+  resumed?(): void;
   transaction(revision: bigint, events: wire.Event[]): void;
-  snapshot?(revision: bigint, events: wire.Event[]): void;
+  snapshot?(revision: bigint, events: wire.Event[], clusterId: bigint): void;
   progress?(revision: bigint): void;
   failed(error: QuorateError): void;
 }
 
 /** While nothing changes, progress marks keep the position of a watch ahead of compactions. */
 const PROGRESS_MS = 5000n;
+/** The pause after a refusal that only an operator can end. */
+const RETRY_MS = 1000;
 
 export class Subscription {
   readonly subscriber: Subscriber;
   readonly #hub: WatchHub;
   readonly #request: WatchRequest;
   readonly #started = deferred();
+  readonly #retry = new Timer();
   #lane: Lane | undefined;
   #closed = false;
   /** The first undelivered revision. It is 0 until a member has fixed the start. */
@@ -57,7 +66,7 @@ export class Subscription {
   }
 
   /** Waits until a member serves the watch, and has sent the first snapshot. After a failure, it calls `close`. */
-  async started(options: CallOptions, close: () => void): Promise<void> {
+  async started(options: CallOptions, close?: () => void): Promise<void> {
     await this.#lane?.stream.started(this.#started.promise, options, close);
   }
 
@@ -73,10 +82,19 @@ export class Subscription {
 
   close(): void {
     this.#closed = true;
+    this.#retry.clear();
     this.suspend();
   }
 
   fail(error: QuorateError): void {
+    if (this.subscriber.retries?.()) {
+      this.suspend();
+      this.subscriber.interrupted?.(error);
+      return this.#retry.set(RETRY_MS, () => {
+        this.resume();
+        this.#lane?.stream.useNewestToken();
+      });
+    }
     this.close();
     this.#started.reject(error);
     this.subscriber.failed(error);
@@ -100,6 +118,8 @@ export class Subscription {
       this.#next ||= revision + 1n;
       this.#started.resolve();
     }
+    if (message.created && !message.end && !message.snapshot && clusterId === this.#clusterId)
+      this.subscriber.resumed?.();
     if (clusterId === this.#clusterId && revision > this.#seen) this.#seen = revision;
     if (message.snapshot) [this.#fragments, this.#snapshotAt] = [[], { revision, clusterId }];
     for (const event of message.events) {
@@ -124,7 +144,7 @@ export class Subscription {
     [this.#fragments, this.#snapshotAt, this.#next] = [[], undefined, revision + 1n];
     if (!snapshot) return this.subscriber.transaction(revision, events);
     [this.#clusterId, this.#seen] = [snapshot.clusterId, revision];
-    this.subscriber.snapshot?.(revision, events);
+    this.subscriber.snapshot?.(revision, events, snapshot.clusterId);
     this.#started.resolve();
   }
 }
@@ -146,8 +166,13 @@ class Lane {
       received: (message) => this.#received(message),
       broke: (fault, final) => {
         this.#unconfirmed.clear();
-        if (!final) return;
-        for (const each of [...this.ids.keys()]) if (!each.subscriber.persists) each.fail(fault.toError());
+        const error = fault.toError();
+        for (const each of [...this.ids.keys()]) {
+          each.subscriber.interrupted?.(error);
+          // Running watches wait for a new token file. A cache that is still loading fails as a call does.
+          const isRefused = !fault.temporary && each.subscriber.retries?.() === false;
+          if ((final || isRefused) && !each.subscriber.persists) each.fail(error);
+        }
       },
     });
   }
@@ -186,6 +211,7 @@ class Lane {
       this.stream.served();
       if (this.#unconfirmed.size > 0) this.stream.expectAnswer();
     }
+    if (message.fragment) this.stream.advanced();
     subscription?.received(message);
     if (fault && this.#byId.has(message.watchId)) subscription?.fail(fault.toError());
   }

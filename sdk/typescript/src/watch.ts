@@ -5,6 +5,7 @@ import type { Cluster } from "./cluster.js";
 import { type Event, Event_Kind, WatchCreate_Scope as Scope } from "./gen/quorate/v1/watch_pb.js";
 import { Inbox } from "./inbox.js";
 import { endOfPrefix } from "./kv.js";
+import { CALL, checkOptions } from "./options.js";
 import { type Bytes, type CallOptions, KeyValue } from "./types.js";
 import type { Subscription, WatchHub } from "./watch-hub.js";
 
@@ -79,6 +80,7 @@ export class Watch implements AsyncIterableIterator<Changes, undefined>, Disposa
 
   /** @internal */
   static async start(cluster: Cluster, hub: WatchHub, key: Bytes, options: WatchOptions): Promise<Watch> {
+    checkOptions("watch", options, { scope: 0, startRevision: 0, previous: 0, ...CALL });
     const watch = new Watch(cluster, hub, bytesOf("the key", key), options);
     await watch.#subscription.started(options, () => watch.close());
     return watch;

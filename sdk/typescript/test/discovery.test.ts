@@ -11,7 +11,7 @@ import { encode } from "../src/connection.js";
 import { StatusResponseSchema } from "../src/gen/quorate/v1/admin_pb.js";
 import { WatchServiceResponseSchema } from "../src/gen/quorate/v1/discovery_pb.js";
 import { q } from "./shared.js";
-import { failureOf, PATIENT } from "./support.js";
+import { failureOf, first, PATIENT } from "./support.js";
 
 /** With this TTL, no heartbeat tells a registration that it was replaced. */
 const LONG = { ttlMs: 3_600_000 };
@@ -38,6 +38,16 @@ test("a report resolves when the cluster has it", async () => {
   });
   await Promise.all([me.report("warning"), me.report("passing"), me.report("critical", { note: "the disk is full" })]);
   assert.match((await q.get("/services/reports/a"))?.text ?? "", /the disk is full/);
+});
+
+test("a standby keeps its report until it takes over", async () => {
+  const instance = { service: "standby", id: "a", address: "127.0.0.1", port: 1 };
+  const worker = await q.register(instance, LONG);
+  await using standby = await q.register(instance, LONG);
+  await standby.report("warning", { note: "warming up" });
+  using stored = await q.cache("/services/standby");
+  await worker.close();
+  await first(stored, (tree) => /warming up/.test(tree.text("/services/standby/a") ?? ""));
 });
 
 test("an aborted report has an unknown outcome", async () => {
@@ -72,6 +82,6 @@ test("expired instances are not preferred", async (t) => {
     using service = await client.service("orders", { preferZone });
     return [...new Set(Array.from({ length: 200 }, () => service.pick().id))].sort();
   };
-  assert.deepEqual(await picksIn("east"), ["east-expired", "west-expired", "west-live"]);
+  assert.deepEqual(await picksIn("east"), ["west-live"]);
   assert.deepEqual(await picksIn("west"), ["west-live"]);
 });

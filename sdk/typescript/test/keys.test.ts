@@ -1,7 +1,14 @@
 // Keys, watches and caches: the parts of the API that the conformance suite does not reach.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
+import { type AddressInfo, createConnection, createServer } from "node:net";
+import { pipeline } from "node:stream/promises";
 import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+
+import type { KeyValue, Parser } from "quorate";
+import { z } from "zod";
 
 import { deferred } from "../src/time.js";
 import { member, q } from "./shared.js";
@@ -44,6 +51,54 @@ test("a sequential put returns its key, and old revisions stay readable", async 
   assert.equal((await q.get(key, { revision }))?.text, "old");
 });
 
+test("keys and errors can be logged as JSON", async () => {
+  const { revision } = await q.put("/json", "v");
+  assert.match(JSON.stringify(await q.get("/json")), new RegExp(`"value":"v".*"modRevision":"${revision}"`));
+  assert.match(JSON.stringify(await failureOf(q.put("/json", "", { expect: "absent" }))), /"reason":"PRECONDITION"/);
+});
+
+test("the type of a configuration decides how text is read", async () => {
+  const keys = { db: "", "db/password": "12345", "db/tls": "False\n", hosts: '["a"]', "__proto__/x": "1" };
+  for (const [key, value] of Object.entries(keys)) await q.put(`/typed/${key}`, value);
+  const valueOf = async <T>(path: string, parser: Parser<T>): Promise<T> => {
+    using config = await q.config(path, parser);
+    return config.value;
+  };
+  const all = z.object({ db: z.object({ password: z.string(), tls: z.boolean() }), hosts: z.array(z.string()) });
+  const expected = { db: { password: "12345", tls: false }, hosts: ["a"] };
+  assert.deepEqual(await valueOf("/typed", all), expected);
+  assert.deepEqual(await valueOf("/typed", (input) => all.parse(input)), expected);
+  assert.ok(!("x" in {}));
+  assert.equal(await valueOf("/typed/db/password", z.int()), 12345);
+  assert.equal(await valueOf("/typed/hosts", String), '["a"]');
+  assert.equal(await valueOf("/typed/none", z.int().default(3)), 3);
+  assert.deepEqual(await valueOf("/typed/none", z.object({ size: z.int().default(3) })), { size: 3 });
+  await assert.rejects(valueOf("/typed/db", z.int()), { kind: "fix_request", message: /check \/typed\/db$/ });
+});
+
+test("a read lasts beyond its deadline while its answer arrives", async () => {
+  await q.put("/thin", new Uint8Array(350_000));
+  await using link = createServer((near) => {
+    const far = createConnection(Number(member.endpoint.split(":")[1]), "127.0.0.1");
+    // 100 kB each second.
+    async function* throttle(chunks: AsyncIterable<Buffer>): AsyncGenerator<Buffer> {
+      for await (const chunk of chunks) {
+        for (let at = 0; at < chunk.length; at += 5000) yield await sleep(50, chunk.subarray(at, at + 5000));
+      }
+    }
+    near.on("close", () => far.destroy()).pipe(far);
+    pipeline(far, throttle, near).catch(() => near.destroy());
+  }).listen(0, "127.0.0.1");
+  await once(link, "listening");
+  await using client = await member.connect({
+    ...PATIENT,
+    endpoints: `127.0.0.1:${(link.address() as AddressInfo).port}`,
+  });
+  const read = (): Promise<KeyValue | undefined> => client.get("/thin", { timeoutMs: 3000 });
+  // A stalled machine can use up the time before the first byte.
+  assert.equal((await read().catch(read).catch(read))?.value.length, 350_000);
+});
+
 test("keys may be any bytes, and a write does not see later changes of its buffer", async () => {
   const [key, value] = [Uint8Array.of(0xfe, 0xff, 0x00), Uint8Array.of(1)];
   const written = q.put(key, value);
@@ -68,6 +123,14 @@ test("a wrong argument rejects the promise, and the error names it", async () =>
     [q.put("/k", "", { writeId: { sequence: 1n } }), /writeId/],
     [q.get("/k", { timeoutMs: NaN }), /timeoutMs/],
     [q.txn({ then: [wrong({ op: "set", key: "/k" })] }), /op must be one of get, put, delete/],
+    [q.put("/k", "", wrong({ ifAbsent: true })), /put has no option ifAbsent; it has .*expect/],
+    [q.delete("/k", wrong(true)), /as an object/],
+    [q.txn(wrong({ compare: [] })), /no option compare;/],
+    [q.txn({ then: [wrong({ op: "put", key: "/k", value: "", expect: "absent" })] }), /no option expect/],
+    [q.lock("l", wrong({ timeoutMs: 1 })), /no option timeoutMs/],
+    [q.register(wrong({ ...instance, tag: "v2" })), /no option tag;/],
+    [q.config("/k", wrong({})), /schema/],
+    [q.once("j", 1.5, () => 0), /slot/],
     [q.lease(0), /ttlMs/],
     [q.lock("l", { waitMs: -1 }), /waitMs/],
     [q.lock("l", { mode: "permit" }), /permits/],

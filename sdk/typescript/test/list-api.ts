@@ -2,7 +2,7 @@
 
 import ts from "typescript";
 
-const entries = ["index", "testing"];
+const entries = ["index", "testing", "undici"];
 const file = (entry: string): string => `dist/src/${entry}.d.ts`;
 const program = ts.createProgram(entries.map(file), { strict: true, module: ts.ModuleKind.NodeNext, types: ["node"] });
 const checker = program.getTypeChecker();

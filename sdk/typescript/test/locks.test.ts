@@ -6,6 +6,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 import { LockBusyError, LockLostError } from "quorate";
 
+import { deferred } from "../src/time.js";
 import { member, q } from "./shared.js";
 import { collect, failureOf, first, PATIENT } from "./support.js";
 
@@ -119,4 +120,67 @@ test("closing a client ends its guards, waits, loops and later calls", async () 
   const later = [client.get("/k"), client.cache("/k"), client.lease(1000), client.service("s")].map(failureOf);
   for (const error of await Promise.all([waiting, ...later])) assert.equal(error.message, "the client is closed");
   assert.equal(await q.get(guard.key), undefined);
+});
+
+test("a nested lock fails at once or joins, and another task waits", async () => {
+  const entered = deferred();
+  const others = [entered.promise.then(() => q.withLock("/nested", HELD, ({ token }) => token))];
+  using queue = await q.cache("/nested");
+  const token = await q.withLock("/nested", HELD, async (outer) => {
+    await assert.rejects(q.lock("/nested"), { kind: "fix_request", message: /wait for itself/ });
+    await assert.rejects(q.lock("/nested", { reentrant: true, mode: "shared" }), /another mode/);
+    const inner = await q.withLock("/nested", { reentrant: true }, (guard) => guard);
+    assert.equal(inner.token, outer.token);
+    assert.throws(() => inner.check(), /was released/);
+    await outer.put("/still-held", "");
+    entered.resolve();
+    others.push(q.withLock("/nested", { ...HELD, owner: "background" }, (guard) => guard.token));
+    await first(queue, (tree) => tree.size === 3);
+    return outer.token;
+  });
+  for (const other of others) assert.ok((await other) > token);
+});
+
+test("concurrent calls of one owner share a hold, even if the first gives up", async () => {
+  const [options, stop] = [{ ...HELD, owner: "a", reentrant: true }, new AbortController()];
+  const given = assert.rejects(q.lock("owned", { ...options, signal: stop.signal }), { name: "AbortError" });
+  const both = Promise.all([q.lock("owned", options), q.lock("owned", options)]);
+  stop.abort();
+  const [[a, b]] = await Promise.all([both, given]);
+  assert.equal(a.token, b.token);
+});
+
+test("close waits for the work of withLock, but not from inside it", async () => {
+  const client = await member.connect({ ...PATIENT, shutdownWaitMs: HELD.ttlMs });
+  const entered = deferred();
+  const slow = client.withLock("draining", HELD, async ({ signal }) => {
+    entered.resolve();
+    await new Promise((resolve) => signal.addEventListener("abort", resolve));
+    await assert.rejects(q.lock("draining", TRY), LockBusyError);
+    await client.put("/cleaned-up", "");
+  });
+  await entered.promise;
+  const closing = client.withLock("closer", HELD, () => client.close());
+  await Promise.all([slow, closing].map((work) => assert.rejects(work, LockLostError)));
+  assert.deepEqual(await collect(q.range("draining/")), []);
+});
+
+test("a periodic job warns of a future record, outlives a failed work, and can close itself", async () => {
+  const [warned, closed, lines] = [deferred(), deferred(), new Array<string>()];
+  const warn = (line: string): void => {
+    if (line.includes("the job") && lines.push(line)) warned.resolve();
+  };
+  await using client = await member.connect({ ...PATIENT, logger: { warn } });
+  await q.put("periodic.slot", String(Date.now() * 2));
+  let runs = 0;
+  const job = client.every("periodic", 500, HELD, async () => {
+    if (runs++ === 0) throw new Error("no disk");
+    await job.close();
+    closed.resolve();
+  });
+  await warned.promise;
+  await q.delete("periodic.slot");
+  await closed.promise;
+  await job.close();
+  assert.match(lines.join("\n"), /^.*periodic.slot is far in the future.*\n.*has failed in slot \d+: no disk$/);
 });

@@ -38,9 +38,13 @@ test("two copies of the configuration example both change the setting", async ()
   assert.equal((await q.get("/config/pool"))?.text, "20");
 });
 
-test("the discovery example calls its own instance, and deregisters it", async () => {
-  assert.match(await runExample("discovery"), /hello from (orders-\d+)\n\1 is ended/);
-  assert.equal((await q.stat("/services/orders")).children, 0);
+test("an outage does not keep a program alive that has no open handle", async () => {
+  await using killed = await startMember(PATIENT);
+  const code = `
+    const q = await connect();
+    process.kill(${killed.pid}, "SIGKILL");
+    while (await q.get("/k", { timeoutMs: 100 }).then(() => true, () => false));`;
+  await runCode(code, killed.endpoint);
 });
 
 test("a program ends after it has closed its client, although the member is frozen", async () => {

@@ -15,6 +15,8 @@ test("empty variables give the defaults of the command line", () => {
     timeoutMs: 5000,
     tls: undefined,
     login: { secret: undefined, secretFile: undefined },
+    cacheDir: undefined,
+    shutdownWaitMs: 5000,
   });
 });
 
@@ -48,6 +50,7 @@ test("an option replaces its variable and those that belong to it", () => {
 test("a wrong setting is refused with its cause, and without its secret", () => {
   const wrong: [ConnectOptions, RegExp][] = [
     [{ endpoints: "2379" }, /"2379" is malformed/],
+    [{ endpoint: "a.invalid" } as never, /no option endpoint;/],
     [{ endpoints: [] }, /empty/],
     [{ endpoints: "https://a.invalid", tls: false }, /asks for TLS/],
     [{ key: "client.key" }, /QUORATE_CERT/],

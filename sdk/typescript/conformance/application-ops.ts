@@ -1,0 +1,114 @@
+// The adapter's operations for the client's state, jobs, typed configuration, HTTP by name and the test server.
+
+import type { Config, Guard, Service } from "quorate";
+import { QuorateError } from "quorate";
+import { startMember } from "quorate/testing";
+import type { ServiceDispatcher } from "quorate/undici";
+
+import { type Emit, type Fields, open, type Ops, q, unhex, valueOf } from "./protocol.js";
+
+/** The failure of a work or of an HTTP request. */
+export class OutsideError extends Error {}
+
+/** A job whose works return at `finish`. */
+interface Gate {
+  finish?: (fail?: boolean) => void;
+}
+
+type Work = (guard: Guard, slot?: bigint) => Promise<void>;
+
+const gates: Gate[] = [];
+const dispatchers = new Map<number, ServiceDispatcher>();
+const members: AsyncDisposable[] = [];
+let hasInputEnded = false;
+
+export function finishWorks(): void {
+  hasInputEnded = true;
+  for (const gate of gates) gate.finish?.();
+}
+
+export async function closeHelpers(): Promise<void> {
+  for (const dispatcher of dispatchers.values()) await dispatcher.destroy();
+  if (hasInputEnded) for (const member of members) await member[Symbol.asyncDispose]();
+}
+
+function openJob(run: (work: Work, signal: AbortSignal) => Promise<Fields>): Fields {
+  const gate: Gate = {};
+  const stop = new AbortController();
+  gates.push(gate);
+  const follow = async (emit: Emit): Promise<void> => {
+    const work: Work = async ({ token, signal }, slot) => {
+      const cancelled = (): void => emit("cancelled");
+      emit("began", { token, slot });
+      signal.addEventListener("abort", cancelled);
+      const fails = !hasInputEnded && (await new Promise<boolean | undefined>((resolve) => (gate.finish = resolve)));
+      signal.removeEventListener("abort", cancelled);
+      if (fails) throw new OutsideError("the work has failed");
+    };
+    emit("done", await run(work, stop.signal));
+  };
+  return open({ value: gate, close: () => stop.abort(new OutsideError("the job was closed")), follow });
+}
+
+export const APPLICATION_OPS: Ops = {
+  state: () => ({ state: q().state }),
+  states() {
+    let remove: (() => void) | undefined;
+    const follow = (emit: Emit): unknown => (remove = q().onState((state) => emit("state", { state })));
+    return open({ value: undefined, close: () => remove?.(), follow });
+  },
+  services: async () => ({ names: (await q().services()).map(({ name }) => name) }),
+  report_failure({ handle, instance }) {
+    (valueOf(handle) as Service).reportFailure(instance);
+    return {};
+  },
+  async http({ handle, method, path, body }) {
+    // Most cases need neither undici nor zod, and each costs time to load.
+    const { ServiceDispatcher } = await import("quorate/undici");
+    const service = valueOf(handle) as Service;
+    const dispatcher = dispatchers.get(handle) ?? new ServiceDispatcher([service]);
+    dispatchers.set(handle, dispatcher);
+    try {
+      const response = await fetch(`http://${service.name}${path}`, { method, body, dispatcher: dispatcher as never });
+      return { status: response.status, body: await response.text() };
+    } catch (error) {
+      const { cause = error } = error as Error;
+      throw cause instanceof QuorateError ? cause : new OutsideError(String(cause));
+    }
+  },
+  async config({ path }) {
+    const { z } = await import("zod");
+    const config = await q().config(path, z.object({ name: z.string(), size: z.int() }));
+    const follow = (emit: Emit): void => {
+      const first = config.value;
+      config.onChange((value, change) => value !== first && emit("changed", { ...change, ...value }));
+      config.onInvalid(({ keys }) => emit("invalid", { keys }));
+    };
+    return open({ value: config, close: () => config.close(), follow });
+  },
+  value({ handle }) {
+    const { value, stale } = valueOf(handle) as Config<Fields>;
+    return { ...value, stale };
+  },
+  once: ({ name, slot, record, ttl_ms: ttlMs }) =>
+    openJob(async (work, signal) => ({ ran: await q().once(name, BigInt(slot), { record, ttlMs, signal }, work) })),
+  lead: ({ name, value, ttl_ms: ttlMs }) =>
+    openJob(async (work, signal) => {
+      await q().lead(name, unhex(value), { ttlMs, signal }, work);
+      return {};
+    }),
+  every({ name, period_ms, ttl_ms: ttlMs }) {
+    let emit: Emit | undefined;
+    const job = q().every(name, period_ms, { ttlMs }, ({ token }, slot) => emit?.("began", { token, slot }));
+    return open({ value: job, close: () => job.close(), follow: (given) => (emit = given) });
+  },
+  finish({ handle, fail }) {
+    (valueOf(handle) as Gate).finish?.(fail);
+    return {};
+  },
+  async test_server() {
+    const member = await startMember();
+    members.push(member);
+    return open({ value: member, close: () => member.stop() }, { endpoint: member.endpoint });
+  },
+};

@@ -1,0 +1,93 @@
+// The circuit breaker of one instance, and the retry budget of one service. The numbers are those of all libraries.
+//
+// Invariants:
+// - A resting instance gets no request while another one is available. After its rest, it gets one trial at a time.
+// - Only the failure of a trial makes the next rest longer. Older requests in flight give no new information.
+
+/** An instance rests after this many failures in a row, or if half of at least 20 requests within 10 s have failed. */
+const FAILURES_IN_A_ROW = 5;
+const WINDOW_REQUESTS = 20;
+const WINDOW_MS = 10_000;
+/** Each failed trial doubles the rest. A trial without a result ends after the longest rest. */
+const REST_MIN_MS = 500;
+const REST_MAX_MS = 30_000;
+/** Retries add at most a fifth to the load of a service, and a quiet caller still gets some. */
+const RETRIES_PER_SUCCESS = 0.2;
+const RETRIES_PER_SECOND = 10;
+
+export type Outcome = "succeeded" | "failed" | "refused" | "cancelled";
+
+/** The successes and failures of the current window of time. */
+class Counts {
+  successes = 0;
+  failures = 0;
+  readonly #began = performance.now();
+
+  current(): Counts {
+    return performance.now() - this.#began < WINDOW_MS ? this : new Counts();
+  }
+}
+
+export class Breaker {
+  #phase: "working" | "resting" | "trial" = "working";
+  #until = 0;
+  #rests = 0;
+  #failuresInARow = 0;
+  #counts = new Counts();
+
+  get isAvailable(): boolean {
+    return this.#phase === "working" || performance.now() >= this.#until;
+  }
+
+  /** Starts a request. Returns a function that takes its outcome. */
+  begin(): (outcome: Outcome) => void {
+    if (this.#phase === "working") return (outcome) => this.#count(outcome);
+    const isTrial = this.isAvailable;
+    if (isTrial) [this.#phase, this.#until] = ["trial", performance.now() + REST_MAX_MS];
+    return (outcome) => {
+      if (outcome === "succeeded") return this.recover();
+      if (!isTrial || this.#phase !== "trial") return;
+      if (outcome === "cancelled") this.#until = 0;
+      else this.rest();
+    };
+  }
+
+  rest(): void {
+    if (this.#phase === "resting" && !this.isAvailable) return;
+    const restMs = Math.min(REST_MIN_MS * 2 ** this.#rests++, REST_MAX_MS) * (0.75 + Math.random() / 2);
+    [this.#phase, this.#until] = ["resting", performance.now() + restMs];
+  }
+
+  recover(): void {
+    [this.#phase, this.#rests, this.#failuresInARow, this.#counts] = ["working", 0, 0, new Counts()];
+  }
+
+  #count(outcome: Outcome): void {
+    if (outcome === "cancelled" || this.#phase !== "working") return;
+    const counts = (this.#counts = this.#counts.current());
+    if (outcome === "succeeded") {
+      counts.successes++;
+      this.#failuresInARow = 0;
+      return;
+    }
+    counts.failures++;
+    const failsOften = counts.failures + counts.successes >= WINDOW_REQUESTS && counts.failures >= counts.successes;
+    if (++this.#failuresInARow >= FAILURES_IN_A_ROW || failsOften || outcome === "refused") this.rest();
+  }
+}
+
+export class RetryBudget {
+  #counts = new Counts();
+
+  deposit(): void {
+    (this.#counts = this.#counts.current()).successes++;
+  }
+
+  withdraw(): boolean {
+    const counts = (this.#counts = this.#counts.current());
+    const allowed = (RETRIES_PER_SECOND * WINDOW_MS) / 1000 + counts.successes * RETRIES_PER_SUCCESS;
+    if (counts.failures + 1 > allowed) return false;
+    counts.failures++;
+    return true;
+  }
+}
