@@ -11,7 +11,7 @@ RELEASE = $(CARGO_TARGET_DIR)/optimised/release/quorate
 .DEFAULT_GOAL := help
 .PHONY: help setup build demo example check test test-slow sdk test-sdk bench-sdk test-console screenshots bench-console flaws foreign differential one-tree fuzz simulate soak pauses busy verify fix restart release release-tuned package bench clean
 .PHONY: ci released audit build-conformance stage-setup stage-build stage-units stage-simulation stage-in-process stage-system stage-faults
-.PHONY: stage-sdk-lint stage-sdk-tests stage-conformance stage-console-lint stage-console-tests
+.PHONY: stage-sdk-lint stage-sdk-tests stage-conformance stage-applications stage-console-lint stage-console-tests
 # Prerequisites run in their order, also with -j.
 .NOTPARALLEL:
 
@@ -24,7 +24,7 @@ help:
 	@echo "make ci      verify, test and test-slow in one pass, with the time of each stage"
 	@echo "make released  build the programs of released versions in $(CARGO_TARGET_DIR)/released; name it in TEST_RELEASED"
 	@echo "make audit   check the licences and advisories of the dependencies"
-	@echo "make sdk     build the wheel, the npm tarball and the jar in $(CARGO_TARGET_DIR)/sdk/*/dist"
+	@echo "make sdk     build the crates, the wheel, the npm tarball and the jars in $(CARGO_TARGET_DIR)/sdk/*/dist"
 	@echo "make test-sdk  lint and test the client libraries (LANGUAGES=python for one); a part of test-slow"
 	@echo "make bench-sdk  compare each library with its bare stub"
 	@echo "make test-console  lint the web console, and drive it in Chromium; a part of test-slow"
@@ -134,27 +134,32 @@ stage-faults:
 # Each library has a Makefile with the same targets: sdk/README.md.
 LANGUAGES ?= python go typescript java
 SDK = $(abspath $(CARGO_TARGET_DIR))/sdk
-for_languages = scripts/setup sdk && for language in $(LANGUAGES); do \
+# The starter belongs to Java, and has its application. sdk/rust packages the crate, whose tests are in the workspace.
+STARTER = $(if $(filter java,$(LANGUAGES)),spring)
+APPLICATIONS = rust $(LANGUAGES:java=spring)
+for_folders = scripts/setup sdk && for language in $(or $(2),$(LANGUAGES)); do \
 	$(1) OUT=$(SDK)/$$language QUORATE_BIN=$(abspath $(BIN)) || exit; done
-each_library = $(call for_languages,$(MAKE) -C sdk/$$language $(1))
-each_changed_library = $(call for_languages,scripts/sdk-check $(SDK)/$$language/passed $$language $(1))
+each_library = $(call for_folders,$(MAKE) -C sdk/$$language $(1),$(2))
+each_changed_library = $(call for_folders,scripts/sdk-check $(SDK)/$$language/passed $$language $(1),$(2))
 
 sdk:
-	@$(call each_library,package)
+	@$(call each_library,package,rust $(LANGUAGES) $(STARTER))
 
-test-sdk: build-conformance stage-sdk-lint stage-sdk-tests stage-conformance
+test-sdk: build-conformance stage-sdk-lint stage-sdk-tests stage-conformance stage-applications
 
 build-conformance: setup
 	@scripts/announce-build
 	$(CARGO) build --locked --workspace --bin quorate --bin quorate-conformance --bin quorate-adapter
 
-# The adapters are built here, because they need no member either.
+# The adapters and the applications are built here, because they need no member either.
 stage-sdk-lint:
 	@$(call each_library,adapter)
 	@$(call each_changed_library,verify)
+	@$(call each_library,application,$(APPLICATIONS))
+	@$(call each_library,verify,rust $(STARTER))
 
 stage-sdk-tests:
-	@$(call each_library,test)
+	@$(call each_library,test,rust $(LANGUAGES) $(STARTER))
 	@$(call each_changed_library,test-install)
 	@$(call each_changed_library,test-released)
 
@@ -163,6 +168,9 @@ stage-conformance:
 	$(BIN)-conformance --quorate $(BIN) --adapter rust=$(BIN)-adapter --known-failure rust/old-member \
 		$(foreach language,$(LANGUAGES),--adapter $(language)=$(SDK)/$(language)/adapter) \
 		$(if $(filter python,$(LANGUAGES)),--planted python=$(SDK)/python/adapter)
+
+stage-applications:
+	$(MAKE) -C sdk/applications SDK=$(SDK) QUORATE_BIN=$(abspath $(BIN)) APPLICATIONS="$(APPLICATIONS)"
 
 bench-sdk: build
 	$(CARGO) build --locked --workspace --example put_overhead

@@ -1,0 +1,21 @@
+# Runs the example applications together. `make test-sdk` in the root folder builds them first.
+SDK ?= $(abspath ../../target/sdk)
+QUORATE_BIN ?= quorate
+APPLICATIONS ?= rust python go typescript spring
+export SDK QUORATE_BIN APPLICATIONS
+export PYTHONDONTWRITEBYTECODE := 1
+
+PINS := ../python/tools/requirements.txt
+TOOLS := $(SDK)/applications/tools-$(shell { python3 --version; cat $(PINS); } | cksum | cut -d' ' -f1)
+
+.PHONY: test
+
+test: $(TOOLS)/ready
+	$(TOOLS)/bin/ruff format --no-cache --check --quiet
+	$(TOOLS)/bin/ruff check --no-cache --quiet
+	$(TOOLS)/bin/pytest -q -s --tb=short -p no:cacheprovider
+
+$(TOOLS)/ready:
+	rm -rf $(TOOLS) && python3 -m venv $(TOOLS)
+	$(TOOLS)/bin/pip install --quiet -c $(PINS) pytest ruff
+	touch $@
