@@ -111,6 +111,8 @@ async fn one_member_changes_nothing(scene: &Scene, adapter: &Adapter) -> Outcome
     if since.elapsed() < Duration::from_secs(2) {
         sleep_until(since + LONGER_THAN_GRACE).await;
         same("the changes of state at the loss of one member", &adapter.events(states).into(), &json!([]))?;
+    } else {
+        eprintln!("warning: NOT CHECKED on this slow machine: the loss of one member is no outage");
     }
     scene.proxy.heal();
     adapter.close(states).await

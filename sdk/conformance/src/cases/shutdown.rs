@@ -60,8 +60,11 @@ async fn works_end_in_time(scene: &Scene, adapter: &Adapter) -> Outcome {
     adapter.next_event(job, json!({"event": "cancelled"})).await?;
     let is_gone = async || -> Outcome<bool> { Ok(scene.get(&scene.instance_key("a")).await?.is_none()) };
     // A library does not wait long for a busy member to deregister the instance.
-    let was_slow = since.elapsed() >= Duration::from_secs(1);
-    ensure!(was_slow || is_gone().await?, "expected the instance to be deregistered before the works are signalled");
+    if since.elapsed() < Duration::from_secs(1) {
+        ensure!(is_gone().await?, "expected the instance to be deregistered before the works are signalled");
+    } else {
+        eprintln!("warning: NOT CHECKED on this slow machine: the instance leaves before the works are signalled");
+    }
     eventually("the instance is deregistered while the works run", is_gone).await?;
     adapter.next_event(leader, json!({"event": "cancelled"})).await?;
     scene.until_contenders(&busy, 1).await?;
