@@ -56,7 +56,7 @@ func (c *Client) WithLeadership(ctx context.Context, name, value string, work fu
 
 // Proclaim changes the leader's value, or fails with [ErrLockLost]. It is safe to repeat.
 func (l *Leadership) Proclaim(ctx context.Context, value string) error {
-	if err := l.Check(); err != nil {
+	if err := l.checkFence(); err != nil {
 		return err
 	}
 	in := &pb.ProclaimRequest{Name: l.name, CampaignId: l.campaignID, Term: l.token, Value: []byte(value)}

@@ -81,19 +81,33 @@ func (r *jobRun) try(ctx context.Context, work Job, o options) error {
 		if due, err := r.isDue(ctx); !due {
 			return err
 		}
-		// A cancel would leave open whether the slot is used up.
-		record := func() error { return g.Put(context.WithoutCancel(ctx), r.key(), strconv.FormatInt(r.slot, 10)) }
 		if !o.atLeastOnce {
-			if err := record(); err != nil {
+			if err := r.record(ctx, g); err != nil {
 				return err
 			}
+		}
+		// The confirmation of the record can arrive after a loss.
+		if err := g.Check(); err != nil {
+			return err
 		}
 		r.began = true
 		if err := work(ctx, g, r.slot); err != nil || !o.atLeastOnce {
 			return err
 		}
-		return record()
+		return r.record(ctx, g)
 	})
+}
+
+// record uses up the slot, unless the work was told to stop: it may then have returned early.
+func (r *jobRun) record(ctx context.Context, g *Guard) error {
+	if err := g.Check(); err != nil {
+		return err
+	}
+	if ctx.Err() != nil {
+		return stopped(ctx, nil)
+	}
+	// A cancel would leave open whether the slot is used up.
+	return g.Put(context.WithoutCancel(ctx), r.key(), strconv.FormatInt(r.slot, 10))
 }
 
 // Every calls [Client.Once] in each period, beginning with the present one. The slot is the start of the period, in

@@ -43,3 +43,28 @@ func TestEveryLogsAndGoesOn(t *testing.T) {
 	q.Close()
 	wantError(t, <-ended, quorate.ErrClosed)
 }
+
+func TestSignalledWorkWritesButLeavesItsSlotOpen(t *testing.T) {
+	t.Parallel()
+	ctx, other := connect(t)
+	q := shared.Connect(t, quorate.WithTimeout(patience), quorate.WithShutdownWait(patience))
+	caller, cancel := context.WithCancel(ctx)
+	defer cancel()
+	for _, each := range []struct {
+		ctx  context.Context
+		stop func()
+		want error
+	}{{caller, cancel, context.Canceled}, {ctx, func() { q.Close() }, quorate.ErrLockLost}} {
+		var guard *quorate.Guard
+		_, err := q.Once(each.ctx, "/signalled", 1, func(held context.Context, g *quorate.Guard, _ int64) error {
+			guard = g
+			go each.stop()
+			<-held.Done()
+			wantEqual(t, "the checkpoint", g.Put(context.WithoutCancel(held), "/checkpoint", ""), nil)
+			return nil
+		}, quorate.AtLeastOnce(), quorate.TTL(patience))
+		wantError(t, err, each.want)
+		wantError(t, guard.Put(ctx, "/checkpoint", ""), quorate.ErrLockLost)
+		wantError(t, errorOf(other.Get(ctx, "/signalled.slot")), quorate.ErrKeyNotFound)
+	}
+}

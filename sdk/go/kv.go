@@ -132,7 +132,7 @@ func (c *Client) writeKeys(ctx context.Context, o *options, method string, in pr
 	}
 	// A repeated write goes to the cluster even after a loss, because only the cluster knows the first outcome.
 	if o.fence != nil && o.repeated == nil {
-		if err := o.fence.Check(); err != nil {
+		if err := o.fence.checkFence(); err != nil {
 			return err
 		}
 	}

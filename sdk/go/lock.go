@@ -30,6 +30,7 @@ type Guard struct {
 	ctx    context.Context
 	cancel context.CancelCauseFunc
 	leave  func() error
+	left   atomic.Bool
 }
 
 // hold is a granted lock. It has several guards only if it is reentrant.
@@ -51,6 +52,7 @@ func (g *Guard) open(h *hold) {
 		unregister()
 		lost := g.Check()
 		g.cancel(h.renewal.endedError("was released"))
+		g.left.Store(true)
 		if h.guards.Add(-1) == 0 {
 			err = h.close(false)
 		}
@@ -150,6 +152,14 @@ func (g *Guard) Check() error {
 		g.cancel(g.renewal.endedError("ends, because the client is closing"))
 	}
 	return context.Cause(g.ctx)
+}
+
+// checkFence is Check for a write. A closing client still holds the lock, so a work can save its progress.
+func (g *Guard) checkFence() error {
+	if g.renewal.check() == nil && !g.left.Load() {
+		return nil
+	}
+	return g.Check()
 }
 
 // Context ends when the lock is lost or released. [context.Cause] then returns the error of [Guard.Check], which after a

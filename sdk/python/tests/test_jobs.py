@@ -66,6 +66,7 @@ def test_close_waits_for_a_block_and_holds_its_lock(q: quorate.Client, member: M
         with client.lock("/t/lock", lease=client.lease(600), reentrant=True) as guard:
             entered.set()
             guard.wait_lost()
+            guard.put("/t/checkpoint", "")
             with pytest.raises(quorate.LockBusy):
                 q.lock("/t/lock", wait=0.2)
 
@@ -74,7 +75,36 @@ def test_close_waits_for_a_block_and_holds_its_lock(q: quorate.Client, member: M
         entered.wait()
         client.close()
     assert isinstance(working.exception(), quorate.LockLost)
+    assert q.get("/t/checkpoint")
     until_contenders(q, "/t/lock", 0)
+
+
+def test_a_signalled_work_writes_but_leaves_its_slot_open(q: quorate.Client, member: Member) -> None:
+    client = quorate.connect(member.endpoint, timeout=PATIENCE, shutdown_wait=3600, environ={})
+
+    def work(guard: quorate.Guard, _: int) -> None:
+        pool.submit(client.close)
+        guard.wait_lost()
+        guard.put("/t/checkpoint", "")
+
+    with ThreadPoolExecutor() as pool, pytest.raises(quorate.LockLost):
+        client.once("/t/job", 1, work, record="after", ttl=600)
+    assert q.get("/t/checkpoint")
+    assert q.get("/t/job.slot") is None
+
+
+def test_a_second_close_does_not_wait_for_its_own_work(q: quorate.Client, member: Member) -> None:
+    client = quorate.connect(member.endpoint, timeout=PATIENCE, shutdown_wait=3600, environ={})
+
+    def work(guard: quorate.Guard, _: int) -> None:
+        pool.submit(client.close)
+        guard.wait_lost()
+        client.close()
+        guard.put("/t/too-late", "")
+
+    with ThreadPoolExecutor() as pool, pytest.raises(quorate.LockLost):
+        client.once("/t/closer", 1, work, ttl=600)
+    until_contenders(q, "/t/closer", 1)
 
 
 def test_the_decorator_suits_apscheduler_and_celery(q: quorate.Client, clock: list[int]) -> None:

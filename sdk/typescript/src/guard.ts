@@ -102,7 +102,7 @@ export class Leadership extends Guard {
 
 async function fenced<T>(share: Share, { writeId }: WriteOptions, write: () => Promise<T>): Promise<T> {
   // Only the cluster knows whether the first call with this id was applied before the loss.
-  if (!writeId) share.check();
+  if (!writeId) share.checkFence();
   try {
     return await write();
   } catch (error) {

@@ -113,6 +113,10 @@ export class Jobs {
       }
       refusals.clear();
       share.cancelAt(options.signal, STOPPED);
+      onAbort(share.signal, () => {
+        if (share.wasGivenUp || isStopped()) return;
+        this.#cluster.warn(`${messageOf(share.signal.reason)}; campaigning again when its work has ended`);
+      });
       const term: { result?: Promise<T> } = {};
       const serve = async (): Promise<void> => {
         const result = (async () => work(new Leadership(share)))();
@@ -150,13 +154,18 @@ export class Jobs {
     const share = await this.#claims.lock(name, wait);
     share.cancelAt(options.signal, STOPPED);
     const guard = new Guard(share);
+    const writeRecord = (): Promise<unknown> => {
+      // A work that was told to stop may have returned early, so its slot stays open.
+      guard.check();
+      return guard.put(`${name}.slot`, String(slot));
+    };
     return share.run(async () => {
       if (Date.now() >= endsAt || slot <= (await this.#lastSlot(name, guard.signal))) return false;
       this.#cluster.stopping.throwIfAborted();
-      if (RECORDS_FIRST[record]) await guard.put(`${name}.slot`, String(slot));
+      if (RECORDS_FIRST[record]) await writeRecord();
       guard.check();
       await work(guard, slot);
-      if (!RECORDS_FIRST[record]) await guard.put(`${name}.slot`, String(slot));
+      if (!RECORDS_FIRST[record]) await writeRecord();
       return true;
     }, true);
   }

@@ -35,6 +35,12 @@ export class Share {
     if (!this.isHeld()) this.signal.throwIfAborted();
   }
 
+  /** Like `check`, but a holder that was told to stop passes while it has the lock, so it can save its progress. */
+  checkFence(): void {
+    if (this.#release) this.check();
+    this.hold.tenure.check();
+  }
+
   /** Tells the holder to stop when `signal` aborts. The lease is still renewed until the release. */
   cancelAt(signal: AbortSignal | undefined, why: string): void {
     if (!this.signal.aborted) this.#removers.push(onAbort(signal, () => this.#end(this.hold.tenure.lost(why))));

@@ -184,3 +184,29 @@ test("a periodic job warns of a future record, outlives a failed work, and can c
   await job.close();
   assert.match(lines.join("\n"), /^.*periodic.slot is far in the future.*\n.*has failed in slot \d+: no disk$/);
 });
+
+test("a signalled work writes, but leaves its slot open", async () => {
+  const client = await member.connect({ ...PATIENT, shutdownWaitMs: HELD.ttlMs });
+  const entered = deferred();
+  const job = client.once("signalled", 1, { ...HELD, record: "after" }, async (guard) => {
+    entered.resolve();
+    await new Promise((resolve) => guard.signal.addEventListener("abort", resolve));
+    assert.throws(() => guard.check(), LockLostError);
+    await guard.put("/checkpoint", "");
+  });
+  await entered.promise;
+  await Promise.all([client.close(), assert.rejects(job, LockLostError)]);
+  assert.ok(await q.get("/checkpoint"));
+  assert.equal(await q.get("signalled.slot"), undefined);
+});
+
+test("lead warns of a loss, but not when it resigns", async () => {
+  const lines: string[] = [];
+  await using client = await member.connect({ ...PATIENT, logger: { warn: (line: string) => void lines.push(line) } });
+  let terms = 0;
+  await client.lead("deposed", "me", HELD, async ({ key, signal }) => {
+    if (terms++ > 0) return;
+    await Promise.all([new Promise((resolve) => signal.addEventListener("abort", resolve)), q.delete(key)]);
+  });
+  assert.match(lines.filter((line) => line.includes("deposed")).join("\n"), /^.*leadership of deposed is lost.*$/);
+});

@@ -46,6 +46,8 @@ class Core:
         self.keeper = Keeper(self.caller)
         self.watches = Watches(self.caller)
         self.claims = Claims(self.keeper, self.watches)
+        # The scopes that wait in `close`, and so cannot end before it.
+        self._closers: set[Scope] = set()
 
     async def load(self, make: Callable[[Core], L]) -> L:
         resource = make(self)
@@ -89,6 +91,7 @@ class Core:
     async def _close(self, own: Collection[Scope]) -> None:
         """`own` has the scopes around the call of `close`."""
         runtime = self.runtime
+        self._closers.update(own)
         if runtime.closing:
             return
         runtime.closing = True
@@ -99,7 +102,7 @@ class Core:
             await asyncio.wait([runtime.spawn(self._end(registrars))], timeout=_DEREGISTER_WITHIN_S)
             for hold in list(self.claims.holds):
                 hold.client_closes()
-            in_use = await self._await_works(own)
+            in_use = await self._await_works()
             mirrors = [each for each in list(runtime.resources) if isinstance(each, Mirror)]
             await self._end([*self.claims.holds, *runtime.resources], in_use)
             # A copy does not need the cluster, so an outage must not cut it off.
@@ -108,11 +111,11 @@ class Core:
             self.caller.endpoints.close()
             runtime.stop()
 
-    async def _await_works(self, own: Collection[Scope]) -> Collection[Resource]:
+    async def _await_works(self) -> Collection[Resource]:
         """Returns the leases under which a work still runs."""
         deadline = time.monotonic() + self.shutdown_wait
         while time.monotonic() < deadline:
-            if all(scope in own or scope.hold.closed for scope in self.claims.scopes.copy()):
+            if all(scope in self._closers or scope.hold.closed for scope in self.claims.scopes.copy()):
                 break
             await asyncio.sleep(_LOOK_EVERY_S)
         running = {scope.hold for scope in self.claims.scopes.copy()} & self.claims.holds

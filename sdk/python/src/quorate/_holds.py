@@ -42,6 +42,14 @@ class Grip(Losable):
     def hold(self) -> Hold:
         raise NotImplementedError
 
+    def require_fence(self) -> None:
+        """Like `require_open`, but a dismissed holder passes while it has the lock, so it can save its progress."""
+        try:
+            self.require_open()
+        except LockLost:
+            if self.closed or self.inherited or not self.hold.is_winding_up():
+                raise
+
 
 class Hold(Grip):
     def __init__(
@@ -80,6 +88,9 @@ class Hold(Grip):
         if not self.error:
             self._dismissed = True
             self.lose(cause)
+
+    def is_winding_up(self) -> bool:
+        return self._dismissed and not self._releasing and not self.overdue()
 
     def client_closes(self) -> None:
         self.dismiss("the client was closed")

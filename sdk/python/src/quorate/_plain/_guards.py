@@ -109,7 +109,7 @@ class Guard(Held[Grip], Writer):
         hold = grip.hold
         # An earlier attempt may have been applied before the loss. Only the cluster knows, so a repetition is sent.
         if repeat is None or hold.inherited:
-            grip.require_open()
+            grip.require_fence()
         request.fence.key, request.fence.token = hold.key, hold.token
         call = hold.caller.write(IO, method, request, repeat) if writes else hold.caller.read(IO, method, request)
         return hold.write(IO, call)
@@ -149,5 +149,5 @@ class Leadership(Guard):
 
     def proclaim(self, value: Data) -> None:
         """Changes the value that observers see. Raises `LockLost` if the leadership is lost."""
-        self.check()
+        self._resource.require_fence()
         run(self._resource.hold.proclaim(IO, to_bytes(value, "value")))

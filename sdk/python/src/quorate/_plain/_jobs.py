@@ -82,10 +82,13 @@ class _Slots:
         with guard:
             if not self.is_due(slot):
                 return False
+            guard.check()
             if self._before:
                 guard.put(self.key, str(slot))
             supervise(guard._resource, lambda: work(guard, slot))
             if not self._before:
+                # A work that was told to stop may have returned early, so its slot stays open.
+                guard.check()
                 guard.put(self.key, str(slot))
         return True
 

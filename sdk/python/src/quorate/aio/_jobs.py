@@ -81,10 +81,13 @@ class _Slots:
         async with guard:
             if not await self.is_due(slot):
                 return False
+            guard.check()
             if self._before:
                 await guard.put(self.key, str(slot))
             await supervise(guard._resource, lambda: work(guard, slot))
             if not self._before:
+                # A work that was told to stop may have returned early, so its slot stays open.
+                guard.check()
                 await guard.put(self.key, str(slot))
         return True
 

@@ -189,6 +189,11 @@ final class Hold implements Core.Resource, Watches.Sink {
         guards.remove(guard);
     }
 
+    /** The threads that are inside a work under this hold. */
+    Stream<Thread> workers() {
+        return guards.stream().filter(Guard::isWorking).map(guard -> guard.thread);
+    }
+
     /** The threads that are known to work under this hold. */
     synchronized Stream<Thread> threads() {
         return releasing

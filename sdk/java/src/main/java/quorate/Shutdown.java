@@ -62,7 +62,7 @@ final class Shutdown {
                 core.all(Hold.class).stream().filter(hold -> hold.key != null).toList();
         locks.forEach(hold -> hold.signal("the client was closed"));
         awaitHolders(locks);
-        locks.stream().filter(this::isBusy).forEach(Hold::abandon);
+        locks.stream().filter(hold -> isBusy(hold) || hasWork(hold)).forEach(Hold::abandon);
 
         core.refuseCalls();
         core.all(Core.Resource.class).forEach(Core.Resource::shutDown);
@@ -82,6 +82,11 @@ final class Shutdown {
 
     private boolean isBusy(Hold hold) {
         return hold.threads().anyMatch(thread -> thread.isAlive() && !closers.contains(thread) && !isExiting(thread));
+    }
+
+    /** A work that closes the client is not awaited. But it goes on afterwards, so its lock must stay. */
+    private static boolean hasWork(Hold hold) {
+        return hold.workers().anyMatch(thread -> !isExiting(thread));
     }
 
     /** {@code System.exit} waits for the hooks, and never returns to the work. */

@@ -104,6 +104,14 @@ class LockTest extends WithMember {
     }
 
     @Test
+    void workThatClosesTheClientKeepsItsLock() {
+        Quorate client = member.builder().shutdownWait(LONG).connect();
+        JobBuilder job = client.job("/closer").ttl(LONG);
+        assertThrows(LockLostException.class, () -> job.once(1, (guard, slot) -> client.close()));
+        assertEquals(1, q.range("/closer/").size());
+    }
+
+    @Test
     void workThatWasToldToStopWritesNoRecord() {
         JobBuilder job = q.job("/stopped").ttl(LONG).recordAfter();
         assertThrows(LockLostException.class, () -> job.once(1, (guard, slot) -> guard.hold.signal("stop")));
