@@ -17,13 +17,15 @@ fn the_functions_of_the_library_stay() {
     let mut lines: BTreeSet<String> = exported.iter().map(|name| format!("pub use {name}")).collect();
     let source = source(&root().join("client/src")) + &source(&root().join("proto/src"));
     let declarations = declarations(&source);
+    let private_traits: BTreeSet<&str> =
+        source.split(") trait ").skip(1).filter_map(|rest| words(rest).next()).collect();
     let mut attributes = Vec::new();
     for item in declarations.chunk_by(|_, next| next.starts_with(' ')) {
         if item[0].starts_with('#') {
             attributes.extend(words(&item[0]));
             continue;
         }
-        let is_private_trait = |word| source.contains(&format!(") trait {word}"));
+        let is_private_trait = |word: &str| private_traits.contains(word);
         let subject = item[0].split_once(" for ").map_or(&*item[0], |(_, subject)| subject);
         let is_exported = (words(subject).any(|word| exported.contains(word)) || item[0].contains("IntoBytes for "))
             && !attributes.contains(&"hidden")
