@@ -43,11 +43,13 @@ type configState[T any] struct {
 
 // LoadConfig reads the key or subtree at path as a T, and follows it. The type of each target decides how text is read:
 //
-//   - A struct or a map with string keys takes the keys below its path, or a JSON object. A slice takes a JSON array.
+//   - A struct or a map with string keys takes the JSON object in its key and the keys below it, which win.
+//   - A slice takes a JSON array. An empty key or null is an empty slice, or a nil pointer.
 //   - A string or []byte takes the text as it is.
 //   - Numbers, booleans, [time.Duration] and [encoding.TextUnmarshaler] take their usual text, with or without spaces.
 //
-// A field matches its name in any case, or the name in its tag "quorate" or "json". A missing key leaves the zero value,
+// A field matches its name in any case, or the name in its tag "quorate" or "json". MaxSize also matches max_size and max-size.
+// A missing key leaves the zero value,
 // unless the field has a tag such as `default:"20"` or `quorate:"size,required"`. Other keys are ignored. If *T has a method
 // Validate() error, it decides too.
 //

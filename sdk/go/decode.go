@@ -26,20 +26,31 @@ type node struct {
 	key      string
 	text     string
 	hasText  bool
-	json     json.RawMessage // The source of text, inside a document.
+	json     json.RawMessage   // The source of text, inside a document.
+	above    []json.RawMessage // The objects that the documents above have for this path, the nearest first.
+	isKey    bool              // The tree has a key at or below this path.
 	children map[string]*node
 }
 
 func decodeTree[T any](tree *Tree, path string) (value T, err error) {
 	root := &node{key: strings.TrimSuffix(path, "/")}
 	for key, kv := range tree.keys {
+		if kv.Value == "" && strings.HasSuffix(key, "/") {
+			continue // A folder of Consul.
+		}
 		at := root
 		for name := range strings.FieldsFuncSeq(strings.TrimPrefix(key, root.key), func(r rune) bool { return r == '/' }) {
 			at = at.child(name)
+			at.isKey = true
 		}
 		at.text, at.hasText = kv.Value, true
 	}
-	if err = root.decode(reflect.ValueOf(&value).Elem()); err != nil {
+	target := reflect.ValueOf(&value).Elem()
+	if t := target.Type(); t.Kind() == reflect.Pointer && t.Elem().Kind() == reflect.Struct {
+		target.Set(reflect.New(t.Elem())) // Validate needs a receiver.
+		target = target.Elem()
+	}
+	if err = root.decode(target); err != nil {
 		return value, err
 	}
 	for _, receiver := range []any{&value, value} {
@@ -68,8 +79,40 @@ func (n *node) setJSON(source json.RawMessage) *node {
 		if json.Unmarshal(source, &n.text) != nil {
 			n.text = string(source)
 		}
+	} else if len(source) > 0 && source[0] == '{' && string(n.json) != "null" {
+		n.above = append(n.above, source)
 	}
 	return n
+}
+
+// isNull says whether this is an empty key or JSON's null. For a string, a key with the text "null" is neither.
+func (n *node) isNull(t reflect.Type) bool {
+	switch text := strings.TrimSpace(n.withoutBOM()); {
+	case !isScalar(t) && (len(n.children) > 0 || len(n.above) > 0 && text == ""):
+		return false
+	case n.json != nil:
+		return string(n.json) == "null"
+	default:
+		return n.text == "" || t.Kind() != reflect.String && (text == "" || text == "null")
+	}
+}
+
+// isAbsent says whether a field of this type is read as if it had no key.
+func (n *node) isAbsent(t reflect.Type) bool {
+	if isScalar(t) {
+		return !n.hasText || string(n.json) == "null"
+	}
+	return t.Kind() == reflect.Struct && n.isNull(t)
+}
+
+func isScalar(t reflect.Type) bool {
+	return parsesItself(t) ||
+		!slices.Contains([]reflect.Kind{reflect.Pointer, reflect.Struct, reflect.Map, reflect.Slice, reflect.Interface}, t.Kind())
+}
+
+func parsesItself(t reflect.Type) bool {
+	pointer := reflect.PointerTo(t)
+	return pointer.Implements(reflect.TypeFor[encoding.TextUnmarshaler]()) || pointer.Implements(reflect.TypeFor[json.Unmarshaler]())
 }
 
 func (n *node) withoutBOM() string { return strings.TrimPrefix(n.text, "\uFEFF") }
@@ -80,11 +123,11 @@ func (n *node) wrong(format string, args ...any) error {
 
 func (n *node) decode(target reflect.Value) error {
 	t := target.Type()
-	switch target.Addr().Interface().(type) {
-	case encoding.TextUnmarshaler, json.Unmarshaler:
-		return n.decodeLeaf(target)
-	}
 	switch kind := t.Kind(); {
+	case parsesItself(t):
+		return n.decodeLeaf(target)
+	case kind == reflect.Pointer && n.isNull(t.Elem()):
+		return nil
 	case kind == reflect.Pointer:
 		target.Set(reflect.New(t.Elem()))
 		return n.decode(target.Elem())
@@ -103,15 +146,14 @@ func (n *node) decode(target reflect.Value) error {
 
 func (n *node) decodeObject(target reflect.Value) error {
 	// ZooKeeper's clients give each directory an empty value.
-	if text := strings.TrimSpace(n.withoutBOM()); text != "" {
+	own := json.RawMessage(cmp.Or(strings.TrimSpace(n.withoutBOM()), "null"))
+	for _, document := range append([]json.RawMessage{own}, n.above...) {
 		var members map[string]json.RawMessage
-		if json.Unmarshal([]byte(text), &members) != nil || members == nil {
+		if json.Unmarshal(document, &members) != nil {
 			return n.wrong("is not a JSON object")
 		}
 		for name, source := range members {
-			if string(source) != "null" {
-				n.child(name).setJSON(source)
-			}
+			n.child(name).setJSON(source)
 		}
 	}
 	t, names := target.Type(), slices.Sorted(maps.Keys(n.children))
@@ -120,6 +162,9 @@ func (n *node) decodeObject(target reflect.Value) error {
 	}
 	target.Set(reflect.MakeMap(t))
 	for _, name := range names {
+		if n.children[name].isAbsent(t.Elem()) {
+			continue
+		}
 		element := reflect.New(t.Elem()).Elem()
 		if err := n.children[name].decode(element); err != nil {
 			return err
@@ -135,10 +180,7 @@ func (n *node) decodeFields(target reflect.Value, names []string) (err error) {
 		tagged, flag, _ := strings.Cut(field.Tag.Get("quorate"), ",")
 		jsonName, _, _ := strings.Cut(field.Tag.Get("json"), ",")
 		name := cmp.Or(tagged, jsonName, strings.ToLower(field.Name))
-		found := n.children[name]
-		if at := slices.IndexFunc(names, func(each string) bool { return strings.EqualFold(each, name) }); found == nil && at >= 0 {
-			found = n.children[names[at]]
-		}
+		found := n.find(name, names, tagged+jsonName == "")
 		missing := &node{key: n.key + "/" + name}
 		missing.text, missing.hasText = field.Tag.Lookup("default")
 		isStruct := field.Type.Kind() == reflect.Struct
@@ -148,7 +190,7 @@ func (n *node) decodeFields(target reflect.Value, names []string) (err error) {
 		case field.Anonymous && isStruct && tagged+jsonName == "":
 			err = n.decodeFields(target.Field(i), names)
 		case !field.IsExported() || name == "-":
-		case found != nil:
+		case found != nil && !found.isAbsent(field.Type):
 			err = found.decode(target.Field(i))
 		case flag == "required":
 			err = missing.wrong("is missing")
@@ -161,9 +203,29 @@ func (n *node) decodeFields(target reflect.Value, names []string) (err error) {
 	return err
 }
 
+var withoutSeparators = strings.NewReplacer("_", "", "-", "")
+
+// find prefers a key to a member of a document, and then the exact name.
+func (n *node) find(name string, names []string, untagged bool) *node {
+	found := n.children[name]
+	for _, each := range names {
+		matches := strings.EqualFold(each, name) || untagged && strings.EqualFold(withoutSeparators.Replace(each), name)
+		switch other := n.children[each]; {
+		case !matches:
+		case found == nil:
+			found = other
+		case other.isKey && !found.isKey:
+			found = other.setJSON(found.json)
+		case found.isKey && !other.isKey:
+			found.setJSON(other.json)
+		}
+	}
+	return found
+}
+
 func (n *node) decodeArray(target reflect.Value) error {
 	var items []json.RawMessage
-	if json.Unmarshal([]byte(n.withoutBOM()), &items) != nil {
+	if !n.isNull(target.Type()) && json.Unmarshal([]byte(n.withoutBOM()), &items) != nil {
 		return n.wrong("is not a JSON array")
 	}
 	target.Set(reflect.MakeSlice(target.Type(), len(items), len(items)))
@@ -208,16 +270,19 @@ func (n *node) decodeLeaf(target reflect.Value) (err error) {
 
 func (n *node) decodeByKind(target reflect.Value, text string) error {
 	switch kind := target.Kind(); {
-	case kind == reflect.String && (n.json == nil || n.json[0] != '{' && n.json[0] != '['):
+	case kind == reflect.String && string(n.json) != "null" && (n.json == nil || n.json[0] != '{' && n.json[0] != '['):
 		target.SetString(n.withoutBOM())
 		return nil
 	case kind == reflect.Slice:
 		target.SetBytes([]byte(n.text))
 		return nil
 	case kind == reflect.Bool:
-		value, err := strconv.ParseBool(text)
-		target.SetBool(value)
-		return err
+		at := slices.Index([]string{"false", "true", "no", "yes", "off", "on", "0", "1"}, strings.ToLower(text))
+		if at < 0 {
+			return strconv.ErrSyntax
+		}
+		target.SetBool(at%2 == 1)
+		return nil
 	case target.CanInt():
 		value, err := strconv.ParseInt(text, 10, target.Type().Bits())
 		target.SetInt(value)

@@ -40,7 +40,7 @@ func (p *Provider) Read() (map[string]any, error) {
 	// A key comes before the keys below it, which then replace it.
 	for kv := range p.tree().All() {
 		relative, isBelow := strings.CutPrefix(kv.Key, strings.TrimSuffix(p.path, "/")+"/")
-		if !isBelow {
+		if isFolder := kv.Value == "" && strings.HasSuffix(kv.Key, "/"); isFolder || !isBelow {
 			continue
 		}
 		at, names := root, strings.Split(relative, "/")

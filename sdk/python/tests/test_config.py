@@ -48,6 +48,24 @@ def test_the_type_decides_how_text_is_read(q: quorate.Client, kind: Any, caplog:
     eventually(lambda: not config.invalid)
 
 
+@pytest.mark.parametrize("kind", [Plain, Model])
+def test_keys_override_a_document(q: quorate.Client, kind: Any) -> None:
+    def pool(key: str, text: str) -> Any:
+        q.put(key, text)
+        with q.config("/t", kind) as config:
+            return config.value.pool
+
+    assert pool("/t", '{"password": "a", "debug": "On", "pool": null}') is None
+    for key in ("/t/", "/t/pool/", "/t/pool", "/t/debug/below"):
+        assert pool(key, "") is None
+    assert pool("/t/pool", '{"size": "4", "hosts": null}') == Pool(4)
+    assert pool("/t/pool/hosts", '["a", 1.10]') == Pool(4, ["a", "1.10"])
+    assert pool("/t/pool/hosts", "") == Pool(4)
+    assert pool("/t/pool/size", "5") == Pool(5)
+    with pytest.raises(quorate.InvalidConfig, match="/t/pool"):
+        pool("/t/pool", "text")
+
+
 def test_a_single_key_is_json_or_a_scalar(q: quorate.Client) -> None:
     def read(text: str, target: Any) -> Any:
         q.put("/t/a", text)

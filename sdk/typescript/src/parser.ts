@@ -26,6 +26,77 @@ export type Parsed<T> = { value: T } | { refused: string[]; cause: unknown };
 
 type Fields = Record<string, unknown>;
 
+/** A path of the tree, or a part of a document. */
+class Field {
+  stored: string | Uint8Array | undefined;
+  /** What the documents above say about this field. */
+  member: unknown;
+  readonly below = new Map<string, Field>();
+  /** The readings that the parser has not refused. It gets the first. */
+  #readings: unknown[] | undefined;
+  #isDirectory = false;
+
+  child(name: string): Field {
+    const child = this.below.get(name) ?? new Field();
+    this.below.set(name, child);
+    return child;
+  }
+
+  input(): unknown {
+    const [reading] = (this.#readings ??= this.#allReadings());
+    const part = (name: string, member: unknown): Field => Object.assign(this.child(name), { member });
+    if (Array.isArray(reading)) return reading.map((item, index) => part(String(index), item).input());
+    if (!isObject(reading)) return reading;
+    for (const [name, member] of Object.entries(reading)) part(name, member);
+    const entries = [...this.below].flatMap(([name, field]) => {
+      const value = field.input();
+      // Only the last reading leaves a field out, because a record would always accept that.
+      return value === undefined && field.#readings?.length === 1 ? [] : [[name, value] as const];
+    });
+    return Object.fromEntries(entries);
+  }
+
+  /** Moves to the next reading, if there is one. A directory that breaks a rule must not become a default. */
+  refuse(issue: Issue): boolean {
+    const { code, expected } = issue as Fields;
+    if (!this.#readings || this.#readings.length < 2) return false;
+    const wantsScalar = code === "invalid_value" || /^(string|number|bigint|boolean)$/.test(String(expected));
+    if (this.#isDirectory && isObject(this.#readings[0]) && !wantsScalar) return false;
+    this.#readings.shift();
+    return true;
+  }
+
+  /** Keeps this reading only if `fits` agrees. */
+  attempt(reading: unknown, fits: () => boolean): boolean {
+    this.#readings?.unshift(reading);
+    if (fits()) return true;
+    this.#readings?.shift();
+    return false;
+  }
+
+  *nulls(path: string[] = []): Generator<[Field, string[]]> {
+    if (!this.#isDirectory && (this.stored === "" || (this.stored ?? this.member) === null)) yield [this, path];
+    for (const [name, field] of this.below) yield* field.nulls([...path, name]);
+  }
+
+  #allReadings(): unknown[] {
+    const own = this.stored ?? this.member;
+    const isBlank = typeof this.stored === "string" && this.stored.trim() === "";
+    const json = isBlank ? null : typeof own === "string" ? merge(this.member, convert(own)) : own;
+    const flag = typeof own === "string" || typeof own === "number" ? flagOf(String(own)) : undefined;
+    const readings = [own];
+    if (json === null) readings.push(null, [], undefined);
+    else if (json !== undefined && typeof json !== "string") readings.push(json);
+    // The last reading gives the error, and that of a number says more.
+    if (flag !== undefined) readings.push(flag, json ?? own);
+
+    this.#isDirectory = this.below.size > 0 || (isBlank && isObject(this.member));
+    if (!this.#isDirectory) return readings;
+    if (isObject(json)) return [json, own];
+    return own === undefined || json === null ? [merge(this.member, {}), ...readings] : readings;
+  }
+}
+
 /** @internal */
 export function checkParser(parser: unknown): void {
   if (typeof parser !== "function" && !("~standard" in Object(parser))) {
@@ -36,24 +107,54 @@ export function checkParser(parser: unknown): void {
 /** @internal */
 export function parseTree<T>(parser: Parser<T>, path: string, tree: Tree): Parsed<T> {
   const root = path === "/" ? "" : path;
-  if (tree.size === 0) {
-    // The type may have a default as a whole, or one for each field.
-    const whole = parse(parser, root, undefined);
-    return "value" in whole ? whole : parse(parser, root, {});
+  const top = new Field();
+  for (const kv of tree) {
+    // Consul stores a folder in this way.
+    if (kv.key.endsWith("/") && kv.value.length === 0) continue;
+    const names = kv.key === path ? [] : kv.key.slice(root.length + 1).split("/");
+    const field = names.reduce((parent, name) => parent.child(name), top);
+    field.stored = isUtf8(kv.value) ? kv.text.replace(/^\uFEFF/, "") : kv.value;
   }
-  const values = new Map<string, unknown>();
-  for (const kv of tree) values.set(kv.key, isUtf8(kv.value) ? kv.text.replace(/^\uFEFF/, "") : kv.value);
-  for (;;) {
-    const parsed = parse(parser, root, nest(root, values));
-    if ("value" in parsed) return parsed;
-    const converted = parsed.refused.map((key) => [key, convert(values.get(key))] as const);
-    const others = converted.filter(([, value]) => value !== undefined && typeof value !== "string");
-    if (others.length === 0) return parsed;
-    for (const [key, value] of others) values.set(key, value);
-  }
+  let outcome = parse(parser, top.input());
+  while ("issues" in outcome && advance(top, outcome.issues)) outcome = parse(parser, top.input());
+  // The type may have a default as a whole, or one for each field.
+  if ("issues" in outcome && (top.input() ?? "") === "") outcome = parse(parser, {});
+  if ("value" in outcome) return { value: withNulls(parser, top, outcome.value) };
+  const keys = outcome.issues.map((issue) => [root, ...namesOf(issue)].join("/"));
+  return { refused: [...new Set(keys)], cause: outcome.cause };
 }
 
-function parse<T>(parser: Parser<T>, root: string, input: unknown): Parsed<T> {
+function namesOf({ path = [] }: Issue): string[] {
+  return path.map((part) => String(typeof part === "object" ? part.key : part));
+}
+
+/** Returns whether a refused field has another reading. */
+function advance(top: Field, issues: readonly Issue[]): boolean {
+  const moved = new Set<Field>();
+  for (const issue of issues) {
+    const field = namesOf(issue).reduce<Field | undefined>((parent, name) => parent?.below.get(name), top);
+    if (field && !moved.has(field) && field.refuse(issue)) moved.add(field);
+  }
+  return moved.size > 0;
+}
+
+/** An optional string or list accepts an empty value too. Only the result shows that it may have none. */
+function withNulls<T>(parser: Parser<T>, top: Field, first: T): T {
+  let value = first;
+  for (const [field, path] of top.nulls()) {
+    const isNullIn = (whole: unknown): boolean =>
+      (path.reduce((part, name) => (Object(part) as Fields)[name], whole) ?? null) === null;
+    const fits = (): boolean => {
+      const outcome = parse(parser, top.input());
+      if ("value" in outcome && isNullIn(outcome.value)) value = outcome.value;
+      return isNullIn(value);
+    };
+    if (!isNullIn(value) && !field.attempt(null, fits)) field.attempt(undefined, fits);
+  }
+  return value;
+}
+
+function parse<T>(parser: Parser<T>, input: unknown): { value: T } | { issues: Issue[]; cause: unknown } {
   let cause: unknown;
   try {
     const verdict = "~standard" in parser ? now(parser["~standard"].validate(input)) : { value: now(parser(input)) };
@@ -63,9 +164,7 @@ function parse<T>(parser: Parser<T>, root: string, input: unknown): Parsed<T> {
     cause = error;
   }
   const { issues } = Object(cause) as { issues?: unknown };
-  const keyOf = ({ path = [] }: Issue): string =>
-    [root, ...path.map((part) => String(typeof part === "object" ? part.key : part))].join("/");
-  return { refused: Array.isArray(issues) ? [...new Set(issues.map(keyOf))] : [], cause };
+  return { issues: Array.isArray(issues) ? (issues as Issue[]) : [], cause };
 }
 
 function now<T>(result: T | Promise<T>): T {
@@ -74,30 +173,26 @@ function now<T>(result: T | Promise<T>): T {
   throw invalid("the parser of a configuration must not be async");
 }
 
-/** A directory hides the value of its own key, which comes first in byte order. */
-function nest(root: string, values: ReadonlyMap<string, unknown>): unknown {
-  // Without a prototype, a key named `__proto__` is an ordinary field.
-  const directory = (): Fields => Object.create(null) as Fields;
-  const top = directory();
-  for (const [key, value] of values) {
-    const names = key.slice(root.length).split("/");
-    const last = names.pop() ?? "";
-    let parent = top;
-    for (const name of names) {
-      if (Object.getPrototypeOf(parent[name] ?? "") !== null) parent[name] = directory();
-      parent = parent[name] as Fields;
-    }
-    parent[last] = value;
-  }
-  return top[""];
+function isObject(value: unknown): value is Fields {
+  return Object.prototype.toString.call(value) === "[object Object]";
 }
 
-function convert(value: unknown): unknown {
-  if (typeof value !== "string") return undefined;
+function merge(base: unknown, over: unknown): unknown {
+  if (!isObject(base) || !isObject(over)) return over;
+  const merged = Object.entries(over).map(([name, value]) => [name, merge(base[name], value)] as const);
+  return { ...base, ...Object.fromEntries(merged) };
+}
+
+function flagOf(text: string): boolean | undefined {
+  if (/^(true|yes|on|1)$/i.test(text.trim())) return true;
+  return /^(false|no|off|0)$/i.test(text.trim()) ? false : undefined;
+}
+
+function convert(value: string): unknown {
   const text = value.trim();
   if (/^[+-]?\d+$/.test(text)) return Number.isSafeInteger(Number(text)) ? Number(text) : BigInt(text);
   try {
-    return JSON.parse(/^(true|false)$/i.test(text) ? text.toLowerCase() : text);
+    return JSON.parse(text);
   } catch {
     return undefined;
   }

@@ -76,6 +76,32 @@ test("the type of a configuration decides how text is read", async () => {
   await assert.rejects(valueOf("/typed/db", z.int()), { kind: "fix_request", message: /check \/typed\/db$/ });
 });
 
+test("a configuration reads folders, nulls and documents", async () => {
+  const pool = z.object({ size: z.int().default(1) });
+  const small = pool.refine(({ size }) => size < 5).default({ size: 2 });
+  const rows: [Record<string, string>, Parser<unknown>, unknown][] = [
+    [{ "": "" }, pool, { size: 1 }],
+    [{ "/size/unit": "2" }, pool, { size: 1 }],
+    [{ "/": "", "/a": "ON", "/b": "0", "/c/": "" }, z.record(z.string(), z.boolean()), { a: true, b: false }],
+    [{ "": '{"a": {"size": "4"}}', "/a": "" }, z.object({ a: pool.nullable() }), { a: { size: 4 } }],
+    [{ "/a": "", "/b": "" }, z.object({ a: pool.nullable(), b: small }), { a: null, b: { size: 2 } }],
+    [{ "/a": "", "/b": "" }, z.object({ a: z.string().nullable(), b: z.string().default("x") }), { a: null, b: "" }],
+    [{ "": '{"a": null}', "/b": "" }, z.record(z.string(), z.array(z.int())), { a: [], b: [] }],
+    [{ "": '["a", 1.10]' }, z.array(z.string()), undefined],
+    [{ "/size": "7" }, small, undefined],
+  ];
+  for (const [row, [keys, parser, expected]] of rows.entries()) {
+    const path = `/rows/${String(row)}`;
+    for (const [key, value] of Object.entries(keys)) await q.put(path + key, value);
+    if (expected === undefined) {
+      await assert.rejects(q.config(path, parser), { kind: "fix_request" });
+    } else {
+      using config = await q.config(path, parser);
+      assert.deepEqual(config.value, expected);
+    }
+  }
+});
+
 test("a read lasts beyond its deadline while its answer arrives", async () => {
   await q.put("/thin", new Uint8Array(350_000));
   await using link = createServer((near) => {

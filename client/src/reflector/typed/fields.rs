@@ -4,13 +4,14 @@
 //! - The type decides how a value is read: `007` is 7 for a number, and stays `007` for a string.
 //! - An error names a key and what was expected, but never a value.
 
-use std::collections::BTreeSet;
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
 use bytes::Bytes;
 use serde::de::value::{MapAccessDeserializer, MapDeserializer, SeqDeserializer};
 use serde::de::{self, DeserializeOwned, Deserializer, Expected, IntoDeserializer, Unexpected, Visitor};
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use crate::error::Error;
 use crate::reflector::Tree;
@@ -21,14 +22,31 @@ const DEPTH_MAX: usize = 128;
 impl Tree {
     /// Reads the key or the subtree at `path` as a value of the type `T`.
     ///
-    /// A struct, a map or a list takes the keys below its path, or else the JSON in its own key. A string takes the text
-    /// as it is. Numbers and booleans may have white space around them. `#[serde(flatten)]` and untagged enums name no
-    /// type, so there a text counts as JSON if it is valid JSON.
+    /// A struct or a map takes the JSON object in its key and the keys below it, which win. A string takes the text as it
+    /// is. An empty key is `None` or an empty list. `#[serde(flatten)]` and untagged enums name no type, so there a text
+    /// counts as JSON if it is valid JSON.
     pub fn parse<T: DeserializeOwned>(&self, path: &str) -> crate::Result<T> {
-        T::deserialize(Field { tree: self, path: path.to_owned(), depth: 0 }).map_err(|fault| {
-            Error::invalid(format!("invalid configuration at {}: {fault}", fault.key.as_deref().unwrap_or(path)))
-        })
+        let mut hints = BTreeMap::new();
+        loop {
+            let root = Field { tree: Some(self), hints: &hints, path: path.to_owned(), member: None, depth: 0 };
+            let Fault { what, key, hint } = match T::deserialize(root) {
+                Ok(value) => return Ok(value),
+                Err(fault) => fault,
+            };
+            let key = key.unwrap_or_else(|| path.to_owned());
+            let Some(hint) = hint.filter(|_| !hints.contains_key(&key)) else {
+                return Err(Error::invalid(format!("invalid configuration at {key}: {what}")));
+            };
+            hints.insert(key, hint);
+        }
     }
+}
+
+/// How the next pass reads a key. Serde names the type of a field only when it is too late to leave the field out.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Hint {
+    Absent,
+    Null,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -36,11 +54,16 @@ impl Tree {
 struct Fault {
     what: String,
     key: Option<String>,
+    hint: Option<Hint>,
 }
 
 impl Fault {
     fn new(what: impl Into<String>) -> Self {
-        Self { what: what.into(), key: None }
+        Self { what: what.into(), key: None, hint: None }
+    }
+
+    fn absent() -> Self {
+        Self { hint: Some(Hint::Absent), ..Self::new("the key does not exist") }
     }
 }
 
@@ -82,8 +105,12 @@ impl From<serde_json::Error> for Fault {
 
 /// A path with its value and the keys below it. Both may be missing.
 struct Field<'a> {
-    tree: &'a Tree,
+    /// `None` for a part of a document that no key overrides. Then `path` is that of the document.
+    tree: Option<&'a Tree>,
+    hints: &'a BTreeMap<String, Hint>,
     path: String,
+    /// What the documents above say about this field.
+    member: Option<Value>,
     depth: usize,
 }
 
@@ -91,40 +118,91 @@ impl<'a> Field<'a> {
     /// Adds this key to a fault that has none yet.
     fn read<T>(&self, read: impl FnOnce() -> Result<T, Fault>) -> Result<T, Fault> {
         let read = if self.depth < DEPTH_MAX { read() } else { Err(Fault::new("the keys are nested too deeply")) };
-        read.map_err(|fault| Fault { key: fault.key.or_else(|| Some(self.path.clone())), what: fault.what })
+        read.map_err(|fault| Fault { key: fault.key.or_else(|| Some(self.path.clone())), ..fault })
     }
 
-    fn bytes(&self) -> Result<&'a [u8], Fault> {
-        self.tree.get(&self.path).map(|kv| &kv.value[..]).ok_or_else(|| Fault::new("the key does not exist"))
+    /// The value of the key. Other APIs store a directory as an empty key, so that hides no object.
+    fn stored(&self) -> Option<&'a [u8]> {
+        let value = &self.tree?.get(&self.path)?.value[..];
+        let is_directory = value.is_empty() && self.member.as_ref().is_some_and(Value::is_object);
+        (!is_directory).then_some(value)
     }
 
-    fn text(&self) -> Result<&'a str, Fault> {
-        let text = std::str::from_utf8(self.bytes()?).map_err(|_| Fault::new("the value is not UTF-8"))?;
-        Ok(text.strip_prefix('\u{feff}').unwrap_or(text))
+    fn text(&self) -> Result<Cow<'_, str>, Fault> {
+        match (self.stored(), &self.member) {
+            (Some(bytes), _) => {
+                let text = std::str::from_utf8(bytes).map_err(|_| Fault::new("the value is not UTF-8"))?;
+                Ok(Cow::Borrowed(text.strip_prefix('\u{feff}').unwrap_or(text)))
+            }
+            (None, Some(Value::String(text))) => Ok(Cow::Borrowed(text.as_str())),
+            (None, Some(json @ (Value::Bool(_) | Value::Number(_)))) => Ok(Cow::Owned(json.to_string())),
+            (None, Some(_)) => Err(Fault::new("the JSON does not fit the type")),
+            (None, None) => Err(Fault::absent()),
+        }
     }
 
+    fn is_blank(&self) -> bool {
+        self.stored().is_some() && self.text().is_ok_and(|text| text.trim().is_empty())
+    }
+
+    /// A missing or empty key is null.
     fn json(&self) -> Result<Value, Fault> {
-        Ok(serde_json::from_str(self.text()?)?)
+        let mut json = self.member.clone().unwrap_or_default();
+        if self.is_blank() {
+            json = Value::Null;
+        } else if self.stored().is_some() {
+            merge(&mut json, serde_json::from_str(&self.text()?)?);
+        }
+        Ok(json)
     }
 
-    fn children(&self) -> Vec<(String, Self)> {
-        let prefix = format!("{}/", self.path.trim_end_matches('/'));
-        let later = self.tree.kvs.range(Bytes::from(prefix.clone())..);
-        let below = later.map_while(|(key, _)| key.strip_prefix(prefix.as_bytes()));
-        let names: BTreeSet<&str> =
-            below.filter_map(|rest| std::str::from_utf8(rest).ok()?.split('/').next()).collect();
-        let child = |name: &str| Self { tree: self.tree, path: format!("{prefix}{name}"), depth: self.depth + 1 };
-        names.into_iter().map(|name| (name.to_owned(), child(name))).collect()
+    /// The names of the keys below, without Consul's folders.
+    fn names(&self) -> BTreeSet<&'a str> {
+        let Some(tree) = self.tree else { return BTreeSet::new() };
+        let prefix = self.below("");
+        let later = tree.kvs.range(Bytes::from(prefix.clone())..);
+        later
+            .take_while(|(key, _)| key.starts_with(prefix.as_bytes()))
+            .filter(|(key, kv)| !(key.ends_with(b"/") && kv.value.is_empty()))
+            .filter_map(|(key, _)| std::str::from_utf8(&key[prefix.len()..]).ok()?.split('/').next())
+            .filter(|name| self.hints.get(&self.below(name)) != Some(&Hint::Absent))
+            .collect()
     }
 
-    /// Whether the key exists, and no key below it does.
-    fn is_leaf(&self) -> bool {
-        self.tree.get(&self.path).is_some() && self.children().is_empty()
+    fn below(&self, name: &str) -> String {
+        format!("{}/{name}", self.path.trim_end_matches('/'))
     }
 
-    /// Whether a struct or a list is in the key itself. Other APIs store a directory as an empty key.
-    fn is_document(&self) -> bool {
-        self.is_leaf() && !self.text().is_ok_and(|text| text.trim().is_empty())
+    fn child(&self, name: &str, member: Option<Value>) -> Self {
+        Self { tree: self.tree, hints: self.hints, path: self.below(name), member, depth: self.depth + 1 }
+    }
+
+    fn part(&self, json: Value) -> Self {
+        Self { tree: None, hints: self.hints, path: self.path.clone(), member: Some(json), depth: self.depth + 1 }
+    }
+
+    /// The names and values of the keys below, and of the other members of the object.
+    fn entries(&self) -> Result<Vec<(Self, Self)>, Fault> {
+        let mut members = match self.json()? {
+            Value::Object(members) => members,
+            Value::Null => Map::new(),
+            _ => return Err(Fault::new("expected a JSON object")),
+        };
+        let entry = |name: &str| (self.part(Value::from(name)), self.child(name, members.remove(name)));
+        let mut entries: Vec<_> = self.names().into_iter().map(entry).collect();
+        entries.extend(members.into_iter().map(|(name, json)| (self.part(Value::String(name)), self.part(json))));
+        Ok(entries)
+    }
+}
+
+fn merge(base: &mut Value, over: Value) {
+    match (base, over) {
+        (Value::Object(base), Value::Object(over)) => {
+            for (name, json) in over {
+                merge(base.entry(name).or_insert(Value::Null), json);
+            }
+        }
+        (base, over) => *base = over,
     }
 }
 
@@ -159,7 +237,6 @@ impl<'de> Deserializer<'de> for Field<'_> {
     type Error = Fault;
 
     scalars! {
-        deserialize_bool => visit_bool,
         deserialize_i64 => visit_i64,
         deserialize_u64 => visit_u64,
         deserialize_i128 => visit_i128,
@@ -183,25 +260,41 @@ impl<'de> Deserializer<'de> for Field<'_> {
         deserialize_unit_struct(&'static str) => deserialize_unit,
         deserialize_tuple(usize) => deserialize_seq,
         deserialize_tuple_struct(&'static str, usize) => deserialize_seq,
-        deserialize_struct(&'static str, &'static [&'static str]) => deserialize_map,
     }
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
-        if !self.is_leaf() {
+        if !self.names().is_empty() || (self.stored().is_none() && self.member.is_none()) {
             return self.deserialize_map(visitor);
         }
         match self.json() {
-            Ok(json) => self.read(|| Ok(json.deserialize_any(visitor)?)),
-            Err(_) => self.deserialize_str(visitor),
+            Ok(json) if !self.is_blank() => self.read(|| Ok(json.deserialize_any(visitor)?)),
+            _ => self.deserialize_str(visitor),
         }
     }
 
+    fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
+        self.read(|| match self.text()?.trim().to_ascii_lowercase().as_str() {
+            "true" | "yes" | "on" | "1" => visitor.visit_bool(true),
+            "false" | "no" | "off" | "0" => visitor.visit_bool(false),
+            _ => Err(Fault::new("expected a boolean")),
+        })
+    }
+
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
-        self.read(|| visitor.visit_str(self.text()?))
+        self.read(|| {
+            // The parser of JSON has lost the spelling of a number such as 1.10.
+            if self.stored().is_none() && self.member.as_ref().is_some_and(Value::is_f64) {
+                return Err(Fault::new("expected a string in quotes"));
+            }
+            visitor.visit_str(&self.text()?)
+        })
     }
 
     fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
-        self.read(|| visitor.visit_bytes(self.bytes()?))
+        self.read(|| match self.stored() {
+            Some(bytes) => visitor.visit_bytes(bytes),
+            None => Ok(self.member.clone().ok_or_else(Fault::absent)?.deserialize_bytes(visitor)?),
+        })
     }
 
     fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
@@ -209,53 +302,62 @@ impl<'de> Deserializer<'de> for Field<'_> {
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
-        let is_missing = self.tree.get(&self.path).is_none() && self.children().is_empty();
-        if is_missing { visitor.visit_none() } else { visitor.visit_some(self) }
+        if !self.names().is_empty() || !self.json().is_ok_and(|json| json.is_null()) {
+            return visitor.visit_some(self);
+        }
+        if self.stored().is_none_or(<[u8]>::is_empty) || self.hints.get(&self.path) == Some(&Hint::Null) {
+            return visitor.visit_none();
+        }
+        // Only a string keeps white space or the text `null`.
+        visitor.visit_some(self).map_err(|fault| Fault { hint: Some(Hint::Null), ..fault })
     }
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &'static str, visitor: V) -> Result<V::Value, Fault> {
         visitor.visit_newtype_struct(self)
     }
 
+    fn deserialize_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        _: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Fault> {
+        let is_field_key = self.depth > 0 && self.tree.is_some();
+        if is_field_key && self.names().is_empty() && self.json().is_ok_and(|json| json.is_null()) {
+            return self.read(|| Err(Fault::absent()));
+        }
+        self.deserialize_map(visitor)
+    }
+
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
-        self.read(|| {
-            if self.is_document() {
-                return Ok(self.json()?.deserialize_map(visitor)?);
-            }
-            MapDeserializer::<_, Fault>::new(self.children().into_iter()).deserialize_any(visitor)
-        })
+        self.read(|| MapDeserializer::<_, Fault>::new(self.entries()?.into_iter()).deserialize_any(visitor))
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
         self.read(|| {
-            if self.is_document() {
-                return Ok(self.json()?.deserialize_seq(visitor)?);
-            }
-            let mut children = self.children();
-            children.sort_by_key(|(name, _)| name.parse::<u64>().ok());
-            SeqDeserializer::<_, Fault>::new(children.into_iter().map(|(_, child)| child)).deserialize_any(visitor)
+            let mut names: Vec<&str> = self.names().into_iter().collect();
+            names.sort_by_key(|name| name.parse::<u64>().ok());
+            let items: Vec<Self> = match self.json()? {
+                Value::Array(items) if names.is_empty() => items.into_iter().map(|item| self.part(item)).collect(),
+                Value::Array(_) | Value::Null => names.into_iter().map(|name| self.child(name, None)).collect(),
+                _ => return Err(Fault::new("expected a JSON array")),
+            };
+            SeqDeserializer::<_, Fault>::new(items.into_iter()).deserialize_any(visitor)
         })
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
         self,
-        name: &'static str,
-        variants: &'static [&'static str],
+        _: &'static str,
+        _: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Fault> {
-        self.read(|| {
-            let children = self.children();
-            match children.len() {
-                0 => match self.text()?.trim() {
-                    text if text.starts_with(['{', '"']) => {
-                        Ok(self.json()?.deserialize_enum(name, variants, visitor)?)
-                    }
-                    text => visitor.visit_enum(de::value::StrDeserializer::<Fault>::new(text)),
-                },
-                1 => visitor
-                    .visit_enum(MapAccessDeserializer::new(MapDeserializer::<_, Fault>::new(children.into_iter()))),
-                _ => Err(Fault::new("expected the keys of one variant")),
+        self.read(|| match self.entries() {
+            Ok(entries) if entries.len() > 1 => Err(Fault::new("expected the keys of one variant")),
+            Ok(entries) if entries.len() == 1 => {
+                visitor.visit_enum(MapAccessDeserializer::new(MapDeserializer::<_, Fault>::new(entries.into_iter())))
             }
+            _ => visitor.visit_enum(de::value::StrDeserializer::<Fault>::new(self.text()?.trim().trim_matches('"'))),
         })
     }
 }
@@ -306,10 +408,34 @@ mod tests {
     }
 
     #[test]
+    fn keys_override_a_document() {
+        let document = ("/c", r#"{"name": "a", "on": false, "pool": {"size": "4"}}"#);
+        let read = parse(&[document, ("/c/", ""), ("/c/on", "YES"), ("/c/pool", ""), ("/c/name/x", "1")]).unwrap();
+        assert_eq!(read, Settings { name: "a".into(), on: true, pool: Some(Pool { size: 4 }), ..Settings::default() });
+    }
+
+    #[test]
+    fn nulls_and_folders_are_no_values() {
+        for kv in [
+            ("/c", r#"{"pool": null, "ports": null}"#),
+            ("/c/pool", ""),
+            ("/c/pool", "null"),
+            ("/c/pool/", ""),
+            ("/c/ports", ""),
+            ("/c/mode", ""),
+            ("/c/on/x", "1"),
+        ] {
+            assert_eq!(parse(&[kv]).unwrap(), Settings::default(), "{kv:?}");
+        }
+    }
+
+    #[test]
     fn an_error_names_the_key_but_no_value() {
         for (key, value) in [
             ("/c/pool/size", "4711"),
             ("/c/on", "4711"),
+            ("/c", "4711"),
+            ("/c", r#"{"name": 4711.10}"#),
             ("/c/mode", "4711"),
             ("/c/pool", r#"{"size": "4711"}"#),
             ("/c/ports", "[4711"),

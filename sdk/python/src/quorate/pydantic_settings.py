@@ -16,7 +16,7 @@ __all__ = ["QuorateSettingsSource"]
 class QuorateSettingsSource(PydanticBaseSettingsSource):
     """Reads settings from the current tree of a cache. Return it from `settings_customise_sources`.
 
-    Paths below that of the cache are nested fields. Without such paths, the cache's own key is a JSON object.
+    Paths below that of the cache are nested fields. They override the JSON object in the cache's own key.
     """
 
     def __init__(self, settings_cls: type[BaseSettings], cache: quorate.Cache | quorate.aio.Cache) -> None:

@@ -5,6 +5,7 @@ import java.util.Collections;
 import java.util.LinkedHashMap;
 import java.util.Locale;
 import java.util.Map;
+import java.util.Optional;
 import java.util.function.Function;
 
 /**
@@ -36,10 +37,11 @@ public final class Fields {
         return tree;
     }
 
-    /** Returns the texts of all fields by their names, in order. */
+    /** Returns the texts of all fields by their names, in order, without Consul's folders. */
     public Map<String, String> asMap() {
         Map<String, String> all = new LinkedHashMap<>();
-        tree.all()
+        tree.all().stream()
+                .filter(kv -> !(kv.key().endsWith("/") && kv.wire.getValue().isEmpty()))
                 .forEach(kv -> all.put(
                         kv.key().startsWith(prefix) ? kv.key().substring(prefix.length()) : "", withoutMark(kv)));
         return Collections.unmodifiableMap(all);
@@ -50,9 +52,9 @@ public final class Fields {
         return read(name, "text", text -> text);
     }
 
-    /** Like {@link #text(String)}, with a value for a missing key. */
+    /** Like {@link #text(String)}, with a value for a missing key. If that is null, an empty key is null too. */
     public String text(String name, String fallback) {
-        return has(name) ? text(name) : fallback;
+        return has(name) || (fallback != null && find(name).isPresent()) ? text(name) : fallback;
     }
 
     /** Reads a required field as an integer of 32 bits. */
@@ -60,7 +62,7 @@ public final class Fields {
         return read(name, "an integer of 32 bits", text -> Integer.parseInt(text.strip()));
     }
 
-    /** Like {@link #integer(String)}, with a value for a missing key. */
+    /** Like {@link #integer(String)}, with a value for a missing or empty key. */
     public int integer(String name, int fallback) {
         return has(name) ? integer(name) : fallback;
     }
@@ -70,7 +72,7 @@ public final class Fields {
         return read(name, "an integer of 64 bits", text -> Long.parseLong(text.strip()));
     }
 
-    /** Like {@link #number(String)}, with a value for a missing key. */
+    /** Like {@link #number(String)}, with a value for a missing or empty key. */
     public long number(String name, long fallback) {
         return has(name) ? number(name) : fallback;
     }
@@ -80,23 +82,35 @@ public final class Fields {
         return read(name, "a decimal number", text -> new BigDecimal(text.strip()).doubleValue());
     }
 
-    /** Like {@link #decimal(String)}, with a value for a missing key. */
+    /** Like {@link #decimal(String)}, with a value for a missing or empty key. */
     public double decimal(String name, double fallback) {
         return has(name) ? decimal(name) : fallback;
     }
 
-    /** Reads a required field as true or false. */
+    /** Reads a required field as true or false, yes or no, on or off, 1 or 0. */
     public boolean flag(String name) {
         return read(name, "true or false", Fields::parseFlag);
     }
 
-    /** Like {@link #flag(String)}, with a value for a missing key. */
+    /** Like {@link #flag(String)}, with a value for a missing or empty key. */
     public boolean flag(String name, boolean fallback) {
         return has(name) ? flag(name) : fallback;
     }
 
     private boolean has(String name) {
-        return tree.get(keyOf(name)).isPresent();
+        return find(name).filter(kv -> !kv.wire.getValue().isEmpty()).isPresent();
+    }
+
+    /** A directory above a field may have a JSON object, which the parser reads itself, but no other text. */
+    private Optional<KeyValue> find(String name) {
+        if (!name.isEmpty()) {
+            String parent = name.substring(0, Math.max(0, name.lastIndexOf('/')));
+            String text = find(parent).map(Fields::withoutMark).orElse("").strip();
+            if (!text.isEmpty() && !text.startsWith("{")) {
+                throw new WrongField(keyOf(parent) + " is a single value, but must have fields");
+            }
+        }
+        return tree.get(keyOf(name));
     }
 
     private String keyOf(String name) {
@@ -104,7 +118,7 @@ public final class Fields {
     }
 
     private <V> V read(String name, String expected, Function<String, V> parse) {
-        KeyValue kv = tree.get(keyOf(name)).orElseThrow(() -> new WrongField(keyOf(name) + " is missing"));
+        KeyValue kv = find(name).orElseThrow(() -> new WrongField(keyOf(name) + " is missing"));
         if (!kv.wire.getValue().isValidUtf8()) {
             throw new WrongField(kv.key() + " is not UTF-8");
         }
@@ -122,8 +136,8 @@ public final class Fields {
 
     private static boolean parseFlag(String text) {
         return switch (text.strip().toLowerCase(Locale.ROOT)) {
-            case "true" -> true;
-            case "false" -> false;
+            case "true", "yes", "on", "1" -> true;
+            case "false", "no", "off", "0" -> false;
             default -> throw new IllegalArgumentException();
         };
     }

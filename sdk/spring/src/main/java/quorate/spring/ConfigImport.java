@@ -2,7 +2,6 @@ package quorate.spring;
 
 import java.io.IOException;
 import java.io.StringReader;
-import java.nio.charset.StandardCharsets;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
@@ -10,13 +9,11 @@ import java.util.Objects;
 import java.util.Properties;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
-import org.springframework.beans.factory.config.YamlPropertiesFactoryBean;
 import org.springframework.boot.context.config.ConfigDataResource;
 import org.springframework.boot.env.OriginTrackedMapPropertySource;
 import org.springframework.core.env.ConfigurableEnvironment;
 import org.springframework.core.env.MapPropertySource;
 import org.springframework.core.env.MutablePropertySources;
-import org.springframework.core.io.ByteArrayResource;
 import quorate.KeyValue;
 import quorate.Tree;
 
@@ -77,12 +74,19 @@ final class ConfigImport extends ConfigDataResource {
             String text = key.text().replaceFirst("^\uFEFF", "");
             if (key.key().equals(path)) {
                 document(text).forEach((name, value) -> values.put(prefixed(name.toString()), value));
-            } else {
+            } else if (!text.isEmpty() || !isDirectory(tree, key.key())) {
                 String name = key.key().substring(path.length() + 1);
                 values.put(prefixed(name.replaceAll("/(\\d+)(?=/|$)", "[$1]").replace('/', '.')), text);
             }
         }
         return values;
+    }
+
+    /** Consul's folders and ZooKeeper's parents are empty keys, which would hide the items of a list. */
+    private static boolean isDirectory(Tree tree, String key) {
+        String prefix = key + "/";
+        return key.endsWith("/")
+                || tree.all().stream().anyMatch(each -> each.key().startsWith(prefix));
     }
 
     private String prefixed(String name) {
@@ -96,9 +100,7 @@ final class ConfigImport extends ConfigDataResource {
                 properties.load(new StringReader(text));
                 return properties;
             }
-            var yaml = new YamlPropertiesFactoryBean();
-            yaml.setResources(new ByteArrayResource(text.getBytes(StandardCharsets.UTF_8)));
-            Properties properties = yaml.getObject();
+            Properties properties = TextYaml.parse(text);
             // Spring gives this name to the content of a document that is no mapping.
             if (!properties.containsKey("document") || text.contains("document")) {
                 return properties;

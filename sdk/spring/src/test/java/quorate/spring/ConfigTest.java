@@ -117,6 +117,19 @@ class ConfigTest extends WithMember {
         }
     }
 
+    @Test
+    void jsonKeepsItsSpellingAndDirectoriesHideNothing() throws Exception {
+        q.put("/json", "{\n\t\"pool\": {\"name\":1.10, \"size\":\"4\"},\n\t\"url\": \"a\\/b\\\\/\"\n}");
+        List.of("/", "/pool", "/pool/size/", "/pool/hosts").forEach(key -> q.put("/json" + key, ""));
+        q.put("/json/pool/hosts/0", "a");
+        try (var app = run(App.class, "spring.config.import=quorate:/json")) {
+            assertEquals(new Pool("1.10", 4, List.of("a")), pool(app));
+            assertEquals("a/b\\/", app.getEnvironment().getProperty("url"));
+            q.put("/json", "{\"pool\": {\"size\": 2.7}}");
+            await("invalid", () -> state(app, "/json"));
+        }
+    }
+
     @ParameterizedTest
     @CsvSource({"/pool/size,many", "/pool/size,0", "/limit,many", "/logging/level/shop,loud", "'',a: [", "'',text"})
     void anInvalidChangeKeepsTheLastValidValueAlsoAcrossARestart(String key, String value) throws Exception {
