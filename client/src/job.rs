@@ -188,6 +188,8 @@ impl Job {
             guard.held.status.check_held()?;
             let result = work(&guard, slot).await;
             if self.records_after && result.is_ok() {
+                // A work that was signalled may have returned early.
+                guard.check()?;
                 guard.put(self.record.clone(), slot.to_string()).await?;
             }
             Ok(Outcome::Ran(result))
