@@ -96,6 +96,7 @@ pub async fn configuration(scene: &mut Scene) -> Outcome {
     // Java's core has no parser of JSON, and refuses a document.
     scene.put("/document", DOCUMENT.1).await?;
     let reads_json = adapter.open("config", json!({"path": "/document"})).await.is_ok();
+    ensure!(reads_json || scene.programs[0].name == "java", "expected a JSON document to be read");
     for (row, (keys, size)) in INPUTS.iter().chain(JSON_INPUTS.iter().filter(|_| reads_json)).enumerate() {
         let path = format!("/inputs/{row}");
         for &(rest, value) in *keys {

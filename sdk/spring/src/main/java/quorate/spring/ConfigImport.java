@@ -76,7 +76,9 @@ final class ConfigImport extends ConfigDataResource {
                 document(text).forEach((name, value) -> values.put(prefixed(name.toString()), value));
             } else if (!text.isEmpty() || !isDirectory(tree, key.key())) {
                 String name = key.key().substring(path.length() + 1);
-                values.put(prefixed(name.replaceAll("/(\\d+)(?=/|$)", "[$1]").replace('/', '.')), text);
+                String property =
+                        prefixed(name.replaceAll("/(\\d+)(?=/|$)", "[$1]").replace('/', '.'));
+                TextYaml.items(text).forEach((index, value) -> values.put(property + index, value));
             }
         }
         return values;

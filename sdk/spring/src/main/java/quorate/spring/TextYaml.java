@@ -1,7 +1,9 @@
 package quorate.spring;
 
 import java.nio.charset.StandardCharsets;
+import java.util.Map;
 import java.util.Properties;
+import java.util.regex.Pattern;
 import org.springframework.beans.factory.config.YamlPropertiesFactoryBean;
 import org.springframework.core.io.ByteArrayResource;
 import org.yaml.snakeyaml.DumperOptions;
@@ -16,6 +18,19 @@ import org.yaml.snakeyaml.resolver.Resolver;
 
 /** Reads YAML or JSON, and leaves each scalar as text. So 1.10 keeps its spelling, and 2.7 is no integer. */
 final class TextYaml extends YamlPropertiesFactoryBean {
+    /** The start of a JSON array. YAML alone would also take {@code [::1]} and {@code [0-9]} for lists. */
+    private static final Pattern ARRAY =
+            Pattern.compile("[\\[\\s]*\\[\\s*(?:[\\]\"{]|(?:-?[\\d.]+|true|false|null)\\s*[,\\]])");
+
+    /** The items of a JSON array under names such as {@code [0].host}. Other text has the empty name. */
+    static Map<?, ?> items(String text) {
+        try {
+            return ARRAY.matcher(text).lookingAt() ? parse("{\"\": " + text + "}") : Map.of("", text);
+        } catch (YAMLException notAnArray) {
+            return Map.of("", text);
+        }
+    }
+
     static Properties parse(String text) {
         try {
             return load(text);

@@ -118,6 +118,22 @@ class ConfigTest extends WithMember {
     }
 
     @Test
+    void anImportedListHasItsItems() {
+        q.put("/lists/pool/name", "[0-9]");
+        q.put("/lists/pool/size", "4");
+        q.put("/lists/pool/hosts", "[\"a,b\",1.10]");
+        q.put("/lists/routes", "[{\"to\":\"x\"}]");
+        q.put("/lists/none", "[]");
+        q.put("/lists/note", "[1] first");
+        try (var app = run(App.class, "spring.config.import=quorate:/lists")) {
+            assertEquals(new Pool("[0-9]", 4, List.of("a,b", "1.10")), pool(app));
+            assertEquals("x", app.getEnvironment().getProperty("routes[0].to"));
+            assertEquals("", app.getEnvironment().getProperty("none"));
+            assertEquals("[1] first", app.getEnvironment().getProperty("note"));
+        }
+    }
+
+    @Test
     void jsonKeepsItsSpellingAndDirectoriesHideNothing() throws Exception {
         q.put("/json", "{\n\t\"pool\": {\"name\":1.10, \"size\":\"4\"},\n\t\"url\": \"a\\/b\\\\/\"\n}");
         List.of("/", "/pool", "/pool/size/", "/pool/hosts").forEach(key -> q.put("/json" + key, ""));
