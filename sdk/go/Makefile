@@ -62,7 +62,7 @@ package:
 	cp -R *.go go.mod go.sum LICENSE README.md examples internal quorategocron quoratekoanf quoratetest $(OUT)/package/quorate-go
 	tar -czf $(ARCHIVE) -C $(OUT)/package quorate-go
 
-# Builds the example in a module of its own, from the archive. Go's build cache goes by contents, and skips what is unchanged.
+# Builds the example in a separate module, from the archive. Go's build cache goes by contents, and skips what is unchanged.
 application: package
 	rm -rf $(OUT)/application/source && mkdir -p $(OUT)/application/source
 	cd $(OUT)/application/source && tar -xzf $(ARCHIVE) && cp quorate-go/examples/greeter/*.go quorate-go/go.mod quorate-go/go.sum . \

@@ -35,7 +35,7 @@ func (c *Client) refuseNested(ctx context.Context, name string, o *options) erro
 		return nil
 	}
 	canShare := o.mode == outer.guard.mode && o.mode != pb.LockMode_EXCLUSIVE && o.permits != 1
-	// Another goroutine with a context of its own may outlive the work, and then gets the lock.
+	// Another goroutine with a separate context may outlive the work, and then gets the lock.
 	if canShare || ctx.Done() != outer.done && worksOnStack() == 0 {
 		return nil
 	}

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs the library as README.md says, from the archive and from a git URL, and runs the README's program.
-# The program also has stubs of its own.
+# The program also has its own stubs.
 # Usage: test-install.sh ARCHIVE STUB_FOLDER
 set -euo pipefail
 export ARCHIVE=$1

@@ -79,7 +79,7 @@ func (f *tlsFiles) load() error {
 
 var pemBlock = regexp.MustCompile(`(?s)-----BEGIN .*?-----END [^-]*-----`)
 
-// readPEM returns the blocks of a file, each on lines of its own. Go silently skips blocks that were joined otherwise.
+// readPEM returns the blocks of a file, each on separate lines. Go silently skips blocks that were joined otherwise.
 func readPEM(file string) ([]byte, error) {
 	content, err := os.ReadFile(file)
 	return bytes.Join(pemBlock.FindAll(content, -1), []byte("\n")), err

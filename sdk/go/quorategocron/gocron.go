@@ -82,7 +82,7 @@ type Elector struct {
 	result     error
 }
 
-// NewElector campaigns in the background, like [quorate.Client.Lead]. A job that is due while nobody leads is skipped.
+// NewElector campaigns in the background, like [quorate.Client.Lead]. A job that is due without a leader is skipped.
 func NewElector(client *quorate.Client, name, value string, opts ...quorate.CampaignOption) *Elector {
 	ctx, cancel := context.WithCancel(context.Background())
 	e := &Elector{cancel: cancel, done: make(chan struct{})}

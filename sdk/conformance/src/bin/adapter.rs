@@ -1,7 +1,7 @@
 //! The adapter of the Rust library: maps JSON lines to its public API. `sdk/conformance/README.md` has the protocol.
 //!
 //! Invariants:
-//! - Each request runs in a task of its own. Only `disconnect` runs in the main task, because it counts the tasks.
+//! - Each request runs in a separate task. Only `disconnect` runs in the main task, because it counts the tasks.
 //! - The answer with a handle is printed before the task of its events starts.
 
 #[path = "adapter/handles.rs"]

@@ -53,7 +53,7 @@ class _Helper:
         if self._stopped:
             self._grpc.gevent_decrement_channel_count()
             if not self._grpc.g_gevent_pool.join(self._patience):
-                # The program has channels of its own, so later forks would wait in vain too.
+                # The program has other channels, so later forks would wait in vain too.
                 self._patience = 0
 
     def resume(self) -> None:

@@ -206,10 +206,10 @@ fn a_leader_that_loses_large_packets_gives_way_although_a_follower_lags() {
         world.settle().await;
         let (leader, others) = roles(world);
         let (net, at) = (&world.environment.net, |id: u64| &*world.running[&id].consensus);
-        net.lose_large(between(&[leader], &others[..1]).into_iter());
+        net.lose_large(between(&[leader], &others[..1]));
         assert!(submit(at(leader), idle_write(2 * PACKET_BYTES), PAUSE_MAX).await);
         until(world, "the follower has stalled", || at(others[0]).condition().stall.is_some()).await;
-        net.lose_large(between(&[leader], &others).into_iter());
+        net.lose_large(between(&[leader], &others));
         assert!(!submit(at(leader), idle_write(2 * PACKET_BYTES), PROBE).await);
         assert_eq!(probe_writes(at(others[1]), PAUSE_MAX, Instant::now() + PAUSE_MAX + 4 * PROBE).await, Ok(()));
         net.heal();

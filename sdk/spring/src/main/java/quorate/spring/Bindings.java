@@ -224,7 +224,7 @@ final class Bindings {
         return new IllegalArgumentException(text);
     }
 
-    /** A class of its own, because Bean Validation is optional. */
+    /** A separate class, because Bean Validation is optional. */
     private static final class Constraints {
         static Validator validator() {
             var validator = new OptionalValidatorFactoryBean();

@@ -16,7 +16,7 @@ import quorate.Tree;
 /**
  * Reads the imports before logging and conditions need them. No bean is known yet, so {@link LiveProperties} checks the values later.
  *
- * <p>It has a client of its own. Spring Boot drops all log lines at this time, so a lasting client would not report an outage.
+ * <p>It has a separate client. Spring Boot drops all log lines at this time, so a lasting client would not report an outage.
  */
 final class FirstRead implements ApplicationListener<ApplicationEnvironmentPreparedEvent>, Ordered {
     @Override
