@@ -47,6 +47,7 @@ help:
 	@echo "make package build a Debian package and a tarball in $(CARGO_TARGET_DIR)/package"
 	@echo "make bench   compare with etcd, ZooKeeper and Consul (AGAINST=consul, QUICK=1, WORKS=put-64,get-64, PEER=/path/to/etcd, OUT=DIR)"
 	@echo "             SECURED=1 compares Quorate with TLS and users with Quorate without them"
+	@echo "             EARLIER=/path/to/quorate compares with that program; ROUNDS=3 and SUBJECTS=quorate-same-client shorten a run"
 
 setup:
 	@scripts/setup
@@ -264,6 +265,9 @@ bench: export AGAINST := $(AGAINST)
 bench: export QUICK := $(QUICK)
 bench: export WORKS := $(WORKS)
 bench: export SECURED := $(SECURED)
+bench: export EARLIER := $(EARLIER)
+bench: export SUBJECTS := $(SUBJECTS)
+bench: export ROUNDS := $(ROUNDS)
 bench: export PEER := $(PEER)
 bench: export OUT := $(OUT)
 bench: export DATA := $(DATA)

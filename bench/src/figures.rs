@@ -24,6 +24,22 @@ pub enum Metric {
     P99,
     /// CPU time of all three members per operation, in µs.
     Cpu,
+    /// Bytes that all three members wrote to disk, per operation.
+    DiskBytes,
+    /// Operations per second in the slowest window of the steady work.
+    WorstRate,
+    /// The longest call, in ms.
+    Longest,
+    /// Compactions of history during the load.
+    Compactions,
+    /// Time to write the first tenth of the keys, in s.
+    FillTimeTenth,
+    /// Time to write all keys, in s.
+    FillTime,
+    /// The time for all keys, as a multiple of the time for the first tenth.
+    FillGrowth,
+    /// The highest resident memory that one member has had, in MB.
+    PeakMemory,
     /// Rate during an event, as a share of the rate before.
     RateKept,
     /// p99 during an event, as a multiple of the p99 before.
@@ -59,6 +75,14 @@ impl Metric {
             Self::P50 => "p50, ms",
             Self::P99 => "p99, ms",
             Self::Cpu => "server CPU, µs each",
+            Self::DiskBytes => "to disk, bytes each",
+            Self::WorstRate => "a second, worst window",
+            Self::Longest => "longest call, ms",
+            Self::Compactions => "compactions of history",
+            Self::FillTimeTenth => "first tenth of the keys, s",
+            Self::FillTime => "all keys, s",
+            Self::FillGrowth => "all keys, × first tenth",
+            Self::PeakMemory => "highest resident, one member, MB",
             Self::RateKept => "rate, × before",
             Self::P99Kept => "p99, × before",
             Self::Pause => "longest pause, ms",
@@ -125,9 +149,12 @@ impl Figures {
         self.0.extend(work.0);
     }
 
-    /// Adds rate, latencies and CPU time of a window.
+    /// Adds rate, latencies, CPU time and disk writes of a window. A window without operations has only a rate.
     pub fn add_window(&mut self, work: &str, subject: Subject, window: &mut Window) {
         self.add(work, Metric::Rate, subject, rate(window));
+        if window.operations == 0 {
+            return;
+        }
         window.latencies.sort_unstable();
         for (metric, share) in [(Metric::P50, 0.5), (Metric::P99, 0.99)] {
             if let Some(latency) = percentile(&window.latencies, share) {
@@ -136,6 +163,7 @@ impl Figures {
         }
         let cpu = window.cpu.as_secs_f64() * 1e6 / float(window.operations);
         self.add(work, Metric::Cpu, subject, cpu);
+        self.add(work, Metric::DiskBytes, subject, float(window.written_bytes) / float(window.operations));
     }
 
     /// Adds the number of errors in a window, and prints one of them.
@@ -234,15 +262,15 @@ mod tests {
     }
 
     #[test]
-    fn a_window_becomes_four_figures() {
+    fn a_window_becomes_five_figures() {
         let latencies = (1..=100).map(Duration::from_millis).rev().collect();
         let (elapsed, cpu) = (Duration::from_secs(2), Duration::from_millis(10));
-        let mut window = Window { operations: 100, elapsed, cpu, latencies, errors: Vec::new() };
+        let mut window = Window { operations: 100, elapsed, cpu, written_bytes: 4_000, latencies, errors: Vec::new() };
         let mut figures = Figures::default();
         figures.add_window("put-1", Subject::Peer, &mut window);
         let median = |metric| figures.row("put-1", metric).unwrap().median(Subject::Peer).unwrap();
-        let seen = [Metric::Rate, Metric::P50, Metric::P99, Metric::Cpu].map(median);
-        for (seen, expected) in seen.iter().zip([50.0, 50.0, 99.0, 100.0]) {
+        let seen = [Metric::Rate, Metric::P50, Metric::P99, Metric::Cpu, Metric::DiskBytes].map(median);
+        for (seen, expected) in seen.iter().zip([50.0, 50.0, 99.0, 100.0, 40.0]) {
             assert!((seen - expected).abs() < 1e-9, "{seen} is not {expected}");
         }
     }

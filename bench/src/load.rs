@@ -1,13 +1,13 @@
-//! Runs callers in a closed loop, first for a warm-up and then for a measured window.
+//! Runs callers in a closed loop, first for a warm-up and then for one or more measured windows.
 //!
 //! Invariants:
 //! - An operation counts if it ends within the window.
-//! - The CPU time of the members is read at the beginning and at the end of the window.
+//! - The CPU time and the disk writes of the members are read at the beginning and at the end of the window.
 //! - Each caller has one operation in flight, and uses all connections in turn. So every member gets an equal share.
 //! - A caller that returns an error ends the run. A caller that goes on after an error must count it with [`Caller::failed`].
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use rand::rngs::SmallRng;
@@ -29,12 +29,15 @@ pub struct Caller<C = Connection> {
     pub number: usize,
     pool: Pool<C>,
     turn: usize,
-    phase: Arc<AtomicU8>,
+    /// The number of the current window, or `WARM_UP`, or `OVER`.
+    phase: Arc<AtomicUsize>,
     /// Dropped when the first operation begins.
     preparing: Option<mpsc::Sender<()>>,
     /// When the current operation began. `None`: there is none, or it has failed.
     begun: Option<Instant>,
-    latencies: Vec<Duration>,
+    /// One list for each window.
+    latencies: Vec<Vec<Duration>>,
+    longest: Duration,
     errors: Vec<Failure>,
 }
 
@@ -52,17 +55,25 @@ impl<C> Caller<C> {
     /// Counts the current operation as an error instead of an operation, also outside the window.
     pub fn failed(&mut self, failure: Failure) {
         self.errors.push(failure);
-        self.begun = None;
+        self.end_operation(self.phase.load(Ordering::Acquire));
+    }
+
+    /// Returns the latency of the current operation, unless it ends during the warm-up.
+    fn end_operation(&mut self, phase: usize) -> Option<Duration> {
+        let latency = self.begun.take().filter(|_| phase != WARM_UP)?.elapsed();
+        self.longest = self.longest.max(latency);
+        Some(latency)
     }
 
     /// Ends the current operation, and returns the connection for the next one. `None`: the window is over.
     pub fn next_turn(&mut self) -> Option<&C> {
         let phase = self.phase.load(Ordering::Acquire);
         self.preparing = None;
+        let latency = self.end_operation(phase);
         match phase {
             WARM_UP => {}
-            MEASURED => self.latencies.extend(self.begun.map(|begun| begun.elapsed())),
-            _ => return None,
+            OVER => return None,
+            window => self.latencies[window].extend(latency),
         }
         self.turn += 1;
         self.begun = Some(Instant::now());
@@ -76,15 +87,72 @@ pub struct Window {
     pub elapsed: Duration,
     /// CPU time of all members during the window.
     pub cpu: Duration,
+    /// Bytes that all members wrote to disk during the window.
+    pub written_bytes: u64,
     /// The latency of each operation. For watches, of each write until it has reached all watchers.
     pub latencies: Vec<Duration>,
     /// Failed operations, including those of the warm-up.
     pub errors: Vec<Failure>,
 }
 
-const WARM_UP: u8 = 0;
-const MEASURED: u8 = 1;
-const OVER: u8 = 2;
+/// Windows that followed each other under one load.
+pub struct Series {
+    /// The sum of all windows. Only it has the errors.
+    pub whole: Window,
+    pub windows: Vec<Window>,
+    /// The longest call, also among those that failed, or that ended after the last window.
+    pub longest: Duration,
+}
+
+impl Series {
+    fn new(windows: Vec<Window>) -> Self {
+        let whole = Window {
+            elapsed: windows.iter().map(|window| window.elapsed).sum(),
+            cpu: windows.iter().map(|window| window.cpu).sum(),
+            written_bytes: windows.iter().map(|window| window.written_bytes).sum(),
+            ..Window::default()
+        };
+        Self { whole, windows, longest: Duration::ZERO }
+    }
+
+    fn add<C>(&mut self, caller: Caller<C>) {
+        for (window, latencies) in self.windows.iter_mut().zip(caller.latencies) {
+            for sum in [window, &mut self.whole] {
+                sum.operations += latencies.len() as u64;
+                sum.latencies.extend_from_slice(&latencies);
+            }
+        }
+        self.whole.errors.extend(caller.errors);
+        self.longest = self.longest.max(caller.longest);
+    }
+}
+
+/// The counters of a cluster at one moment.
+pub struct Usage {
+    pub at: Instant,
+    cpu: Duration,
+    written_bytes: u64,
+}
+
+impl Usage {
+    pub fn of(cluster: &Cluster) -> Result<Self> {
+        let (cpu, written_bytes) = (cluster.cpu()?, cluster.written_bytes()?);
+        Ok(Self { at: Instant::now(), cpu, written_bytes })
+    }
+
+    /// The window between two moments, without its operations.
+    pub fn since(&self, before: &Self) -> Window {
+        Window {
+            elapsed: self.at.duration_since(before.at),
+            cpu: self.cpu.saturating_sub(before.cpu),
+            written_bytes: self.written_bytes.saturating_sub(before.written_bytes),
+            ..Window::default()
+        }
+    }
+}
+
+const WARM_UP: usize = usize::MAX - 1;
+const OVER: usize = usize::MAX;
 
 /// Runs `count` callers of a work for the warm-up and the measured time.
 pub async fn run<C: Clone + Send + Sync + 'static, F: Future<Output = Result<Caller<C>>> + Send + 'static>(
@@ -96,7 +164,20 @@ pub async fn run<C: Clone + Send + Sync + 'static, F: Future<Output = Result<Cal
     warm_up: Duration,
     measured: Duration,
 ) -> Result<Window> {
-    let phase = Arc::new(AtomicU8::new(WARM_UP));
+    Ok(series(pool, cluster, round, count, work, warm_up, &[measured]).await?.whole)
+}
+
+/// Like [`run`], with one window for each of the `lengths`. A single window may have no operations.
+pub async fn series<C: Clone + Send + Sync + 'static, F: Future<Output = Result<Caller<C>>> + Send + 'static>(
+    pool: &Pool<C>,
+    cluster: &Cluster,
+    round: usize,
+    count: usize,
+    work: impl Fn(Caller<C>) -> F,
+    warm_up: Duration,
+    lengths: &[Duration],
+) -> Result<Series> {
+    let phase = Arc::new(AtomicUsize::new(WARM_UP));
     let (preparing, mut prepared) = mpsc::channel(1);
     let mut running = JoinSet::new();
     for number in 0..count {
@@ -108,7 +189,8 @@ pub async fn run<C: Clone + Send + Sync + 'static, F: Future<Output = Result<Cal
             phase: Arc::clone(&phase),
             preparing: Some(preparing.clone()),
             begun: None,
-            latencies: Vec::new(),
+            latencies: vec![Vec::new(); lengths.len()],
+            longest: Duration::ZERO,
             errors: Vec::new(),
         }));
     }
@@ -116,32 +198,68 @@ pub async fn run<C: Clone + Send + Sync + 'static, F: Future<Output = Result<Cal
     // Nothing is sent. The channel ends when all callers are prepared.
     with_timeout(async { Ok(prepared.recv().await) }).await?;
     sleep(warm_up).await;
-    let cpu = cluster.cpu()?;
-    let begun = Instant::now();
-    phase.store(MEASURED, Ordering::Release);
-    sleep(measured).await;
+    let (mut before, mut windows) = (Usage::of(cluster)?, Vec::new());
+    for (number, length) in lengths.iter().enumerate() {
+        phase.store(number, Ordering::Release);
+        sleep(*length).await;
+        let after = Usage::of(cluster)?;
+        windows.push(after.since(&before));
+        before = after;
+    }
     phase.store(OVER, Ordering::Release);
-    let elapsed = begun.elapsed();
-    let cpu = cluster.cpu()?.saturating_sub(cpu);
-    let mut window = Window { elapsed, cpu, ..Window::default() };
+    let mut measured = Series::new(windows);
     let ended = async {
         while let Some(ended) = running.join_next().await {
-            let caller = ended.map_err(call("running a caller"))??;
-            window.latencies.extend(caller.latencies);
-            window.errors.extend(caller.errors);
+            measured.add(ended.map_err(call("running a caller"))??);
         }
         Ok(())
     };
     with_timeout(ended).await?;
-    window.operations = window.latencies.len() as u64;
-    if window.operations == 0 {
-        let cause = window.errors.first().map(|error| format!(": {error}")).unwrap_or_default();
+    if measured.whole.operations == 0 {
+        let cause = measured.whole.errors.first().map(|error| format!(": {error}")).unwrap_or_default();
         return wrong(format!("no operation ended within the window{cause}"));
     }
-    Ok(window)
+    Ok(measured)
 }
 
 /// Fails if a call takes longer than [`PATIENCE`].
 pub async fn with_timeout<T>(answer: impl Future<Output = Result<T>>) -> Result<T> {
     timeout(PATIENCE, answer).await.unwrap_or_else(|_| wrong("a call was never answered"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::stage::Subject;
+
+    #[test]
+    fn an_operation_counts_in_the_window_of_its_end_and_a_late_one_only_as_the_longest() {
+        let mut caller = Caller {
+            round: 0,
+            number: 0,
+            pool: Pool { subject: Subject::Peer, connections: vec![0_u8].into() },
+            turn: 0,
+            phase: Arc::default(),
+            preparing: None,
+            begun: None,
+            latencies: vec![Vec::new(); 3],
+            longest: Duration::ZERO,
+            errors: Vec::new(),
+        };
+        for phase in [WARM_UP, WARM_UP, 0, 0, 2] {
+            caller.phase.store(phase, Ordering::Release);
+            assert!(caller.next_turn().is_some());
+        }
+        caller.failed(Failure("refused".to_owned()));
+        assert!(caller.next_turn().is_some());
+        caller.begun = Instant::now().checked_sub(Duration::from_secs(5));
+        caller.phase.store(OVER, Ordering::Release);
+        assert!(caller.next_turn().is_none());
+
+        let mut measured = Series::new(vec![Window::default(); 3]);
+        measured.add(caller);
+        assert_eq!(measured.windows.iter().map(|window| window.operations).collect::<Vec<_>>(), [2, 0, 1]);
+        assert_eq!((measured.whole.operations, measured.whole.errors.len()), (3, 1));
+        assert!(measured.longest >= Duration::from_secs(5));
+    }
 }

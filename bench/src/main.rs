@@ -7,7 +7,8 @@
 //!
 //! Invariants:
 //! - An error ends the run. Its table names the error, and has the figures of all works that were complete before.
-//!   Only a failed put or read of a ZooKeeper or Consul client is counted instead, because these clients go on.
+//!   Only a failed put or read of a ZooKeeper or Consul client is counted instead, because these clients go on. So is a
+//!   failed call of the steady work.
 
 mod cluster;
 mod comparison;
@@ -20,11 +21,13 @@ mod load;
 mod plan;
 mod report;
 mod stage;
+mod steady;
 mod targets;
 mod wire;
 mod works;
 mod zookeeper;
 
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -37,7 +40,7 @@ use crate::failure::{Result, io, wrong};
 use crate::figures::Figures;
 use crate::report::Report;
 use crate::stage::Subject;
-use crate::works::Selection;
+use crate::works::{Selection, progress};
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
@@ -70,8 +73,14 @@ struct Args {
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     subjects: Vec<Subject>,
     /// Compare Quorate with TLS and users with Quorate without them, both on etcd's wire, instead of with etcd
-    #[arg(long, conflicts_with_all = ["subjects", "against"])]
+    #[arg(long, conflicts_with_all = ["earlier", "against"])]
     secured: bool,
+    /// An earlier quorate binary, which takes the place of the other system in each comparison
+    #[arg(long, value_name = "FILE")]
+    earlier: Option<PathBuf>,
+    /// Rounds of each work; also the most compactions, kills and restarts
+    #[arg(long, value_name = "COUNT")]
+    rounds: Option<NonZeroUsize>,
     /// Use short windows and small stores, as a test of the bench; the figures mean little
     #[arg(long)]
     quick: bool,
@@ -95,13 +104,17 @@ fn main() -> ExitCode {
 
 fn run(args: Args) -> Result<()> {
     let plan = if args.quick { plan::QUICK } else { plan::FULL };
-    let subjects = if args.secured { vec![Subject::Peer, Subject::QuorateSameClient] } else { args.subjects };
+    let plan = args.rounds.map_or(plan, |rounds| plan.with_rounds(rounds.get()));
+    let against_itself = args.secured || args.earlier.is_some();
+    let subjects =
+        if against_itself && args.subjects.is_empty() { Subject::SAME_CLIENT.to_vec() } else { args.subjects };
     let comparisons = if args.secured { vec![Comparison::Secured] } else { args.against };
     let selection = Selection::new(&comparisons, &args.works, subjects)?;
     let peer = Some(args.peer).filter(|_| !args.secured);
     let paths = Paths {
         peer,
         quorate: args.quorate,
+        earlier: args.earlier,
         zookeeper_jars: args.zookeeper_jars,
         consul: args.consul,
         data: args.data,
@@ -112,6 +125,7 @@ fn run(args: Args) -> Result<()> {
         let mut figures = Figures::default();
         let result = runtime.block_on(unless_stopped(comparison.run(&paths, &plan, &selection, &mut figures)));
         if !figures.rows().is_empty() {
+            progress("report");
             let report = Report::new(comparison, &paths, plan, figures, result.as_ref().err())?;
             println!("{}", report.table());
             report.write(&args.out)?;

@@ -56,6 +56,16 @@ pub const FAILOVER_WINDOW: Duration = Duration::from_secs(3);
 pub const HISTORY_CALLERS: usize = 512;
 /// Callers that read while history is compacted.
 pub const COMPACTION_CALLERS: usize = 64;
+/// Callers of the steady work.
+pub const STEADY_CALLERS: usize = 512;
+/// The same on Consul's API, where no work has more callers.
+pub const STEADY_CONSUL_CALLERS: usize = 64;
+/// Windows of the steady work from one compaction of history to the next: a minute in a full run.
+pub const STEADY_COMPACTION_WINDOWS: u32 = 6;
+/// ZooKeeper sessions that the callers of the mixed work share.
+pub const MIXED_SESSIONS: usize = 4;
+/// The fill work ends with this multiple of the keys of its first part.
+pub const FILL_GROWTH: u64 = 10;
 /// Keys in each transaction that fills a store.
 pub const FILL_TXN_KEYS: u64 = 100;
 /// Callers that fill a store at the same time.
@@ -110,6 +120,19 @@ pub struct Plan {
     pub nodes: u64,
     /// Services in the comparison with Consul. Each has [`INSTANCES`] instances, and as many waiting queries.
     pub services: usize,
+    /// Windows of the steady work, which follow each other without a pause.
+    pub steady_windows: u32,
+    pub steady_window: Duration,
+    /// Keys in the first part of the fill work.
+    pub fill_keys: u64,
+}
+
+impl Plan {
+    /// Sets the number of rounds. Compactions, kills and restarts take long, so their numbers only fall.
+    pub fn with_rounds(self, rounds: usize) -> Self {
+        let [compactions, kills, restarts] = [self.compactions, self.kills, self.restarts].map(|own| own.min(rounds));
+        Self { rounds, compactions, kills, restarts, ..self }
+    }
 }
 
 /// `make bench`.
@@ -130,6 +153,9 @@ pub const FULL: Plan = Plan {
     jvm_passes: 5,
     nodes: 1_000_000,
     services: 500,
+    steady_windows: 30,
+    steady_window: Duration::from_secs(10),
+    fill_keys: 1_000_000,
 };
 
 /// `make bench QUICK=1`.
@@ -150,4 +176,7 @@ pub const QUICK: Plan = Plan {
     jvm_passes: 1,
     nodes: 20_000,
     services: 50,
+    steady_windows: 9,
+    steady_window: Duration::from_millis(400),
+    fill_keys: 10_000,
 };

@@ -1,4 +1,4 @@
-//! The set-up of a measurement: one cluster of each system, and the clients that drive them.
+//! The set-up of a measurement: one cluster of each measured system, and the clients that drive them.
 //!
 //! Invariants:
 //! - Each client has the same number of connections to every member. The kernel's table of connections confirms it.
@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::proc::connections_to;
@@ -23,6 +24,7 @@ use crate::wire::Connection;
 #[serde(rename_all = "kebab-case")]
 pub enum Subject {
     /// The other system, with the client of its API. In a run with `--secured`, it is Quorate without TLS and users.
+    /// With `--earlier`, it is the earlier Quorate.
     Peer,
     /// Quorate, with the same client.
     #[value(alias = "quorate-etcd-wire")]
@@ -39,38 +41,46 @@ pub struct Pool<C = Connection> {
 }
 
 pub struct Stage {
-    /// etcd and Quorate, or Quorate without and with TLS and users.
-    pub clusters: [Cluster; 2],
+    /// etcd and Quorate, or Quorate without and with TLS and users. A system without a subject has no cluster.
+    clusters: Vec<Cluster>,
     /// One for each subject, etcd's first.
     pub pools: Vec<Pool>,
 }
 
 impl Subject {
-    /// The index of its cluster in [`Stage::clusters`].
-    pub fn cluster(self) -> usize {
-        usize::from(self != Self::Peer)
+    pub const ALL: [Self; 3] = [Self::Peer, Self::QuorateSameClient, Self::QuorateNative];
+    pub const SAME_CLIENT: [Self; 2] = [Self::Peer, Self::QuorateSameClient];
+
+    pub fn shares_cluster_with(self, other: Self) -> bool {
+        (self == Self::Peer) == (other == Self::Peer)
     }
 }
 
 impl Stage {
-    /// Starts both clusters, fills them with `keys` keys, and opens all pools. `run_in` is explained in
+    /// Starts the clusters of the subjects, fills them with `keys` keys, and opens the pools. `run_in` is explained in
     /// [`Plan`](crate::plan::Plan).
-    pub async fn open(paths: &Paths, keys: u64, run_in: usize, round_trip: Option<Duration>) -> Result<Self> {
+    pub async fn open(
+        paths: &Paths,
+        subjects: &[Subject],
+        keys: u64,
+        run_in: usize,
+        round_trip: Option<Duration>,
+    ) -> Result<Self> {
         let systems =
             if paths.peer.is_some() { [System::Peer, System::Quorate] } else { [System::Quorate, System::Secured] };
-        let clusters = [
-            Cluster::start(systems[0], paths, round_trip).await?,
-            Cluster::start(systems[1], paths, round_trip).await?,
-        ];
-        let mut stage = Self { clusters, pools: Vec::new() };
+        let mut stage = Self { clusters: Vec::new(), pools: Vec::new() };
         for subject in [Subject::Peer, Subject::QuorateNative] {
+            if !subjects.iter().any(|measured| measured.shares_cluster_with(subject)) {
+                continue;
+            }
+            stage.clusters.push(Cluster::start(subject, systems, paths, round_trip).await?);
             let connections = stage.connect(subject).await?;
             fill::fill(&connections, 0..keys).await?;
             for _ in 0..run_in {
                 fill::fill(&connections, 0..KEYS).await?;
             }
         }
-        for subject in [Subject::Peer, Subject::QuorateSameClient, Subject::QuorateNative] {
+        for &subject in subjects {
             let pool = stage.pool(subject).await?;
             stage.pools.push(pool);
         }
@@ -81,16 +91,26 @@ impl Stage {
     }
 
     /// Opens a stage with the keys that most works use.
-    pub async fn usual(paths: &Paths, run_in: usize) -> Result<Self> {
-        Self::open(paths, KEYS + UNTOUCHED_KEYS, run_in, None).await
+    pub async fn usual(paths: &Paths, subjects: &[Subject], run_in: usize) -> Result<Self> {
+        Self::open(paths, subjects, KEYS + UNTOUCHED_KEYS, run_in, None).await
     }
 
     pub fn cluster(&self, subject: Subject) -> &Cluster {
-        &self.clusters[subject.cluster()]
+        &self.clusters[self.index_of(subject)]
     }
 
     pub fn cluster_mut(&mut self, subject: Subject) -> &mut Cluster {
-        &mut self.clusters[subject.cluster()]
+        let index = self.index_of(subject);
+        &mut self.clusters[index]
+    }
+
+    fn index_of(&self, subject: Subject) -> usize {
+        if subject == Subject::Peer { 0 } else { self.clusters.len() - 1 }
+    }
+
+    /// The pool that prepares data for `pool`: that of Quorate's own client if it is there, because it writes faster.
+    pub fn writer_for<'a>(&'a self, pool: &'a Pool) -> &'a Pool {
+        self.pools.iter().rfind(|other| other.subject.shares_cluster_with(pool.subject)).unwrap_or(pool)
     }
 
     async fn connect(&self, subject: Subject) -> Result<Vec<Connection>> {
@@ -143,8 +163,8 @@ impl Stage {
         wrong(format!("the number of connections to {subject:?} keeps changing"))
     }
 
-    /// The Raft terms of both clusters.
-    pub async fn terms(&self) -> Result<[u64; 2]> {
-        Ok([self.clusters[0].term().await?, self.clusters[1].term().await?])
+    /// The Raft term of the cluster of each pool.
+    pub async fn terms(&self) -> Result<Vec<u64>> {
+        try_join_all(self.pools.iter().map(|pool| self.cluster(pool.subject).term())).await
     }
 }

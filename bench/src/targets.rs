@@ -6,7 +6,8 @@
 use crate::comparison::Comparison;
 use crate::figures::{Metric, Row};
 use crate::stage::Subject;
-use crate::works::{DISTANT_GET, DISTANT_PUT};
+use crate::steady::STEADY_WINDOWS;
+use crate::works::{DISTANT_GET, DISTANT_PUT, FILL, MEMORY};
 
 /// A bound for the ratio of Quorate's median to the peer's.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -19,24 +20,60 @@ pub enum Target {
     AtMost(f64),
     /// Quorate's value is zero, whatever the peer's is.
     Zero,
+    /// The value of Quorate's own client is at most this, in a work without a peer.
+    Limit(f64),
 }
 
 pub fn of(row: &Row, comparison: Comparison) -> Option<Target> {
     use Comparison::{Consul, Etcd, Secured, ZooKeeper};
+    if row.work == STEADY_WINDOWS {
+        return None;
+    }
     match (row.work.as_str(), row.metric, comparison) {
-        // Both systems need one round trip for a write, so Quorate cannot be ahead.
-        (DISTANT_PUT, Metric::Rate, Etcd) => Some(Target::AtLeast(0.95)),
-        (DISTANT_GET, Metric::Rate, Etcd) => Some(Target::AtLeast(1.4)),
-        (_, Metric::Rate, Etcd) => Some(Target::Above),
+        (FILL, metric, _) => of_fill(metric),
+        (work, Metric::Rate, _) => of_rate(work, comparison),
+        (_, Metric::WorstRate, Etcd | ZooKeeper | Consul) => Some(Target::Above),
+        (_, Metric::P99, Etcd | ZooKeeper | Consul) => Some(Target::AtMost(1.0)),
         (_, Metric::Pause | Metric::RestartTime | Metric::Memory | Metric::MemberMemory, Etcd) => Some(Target::Below),
-        ("put-64" | "put-512" | "get-64" | "get-512", Metric::Rate, Secured) => Some(Target::AtLeast(0.8)),
         ("get-64" | "get-512", Metric::Cpu, Secured) => Some(Target::AtMost(1.4)),
-        ("put-64" | "put-512" | "get-64" | "get-512", Metric::Rate, ZooKeeper) | ("get-64", Metric::Rate, Consul) => {
-            Some(Target::AtLeast(1.5))
-        }
-        (_, Metric::Memory, ZooKeeper) => Some(Target::AtMost(0.333)),
-        ("put-64", Metric::Rate, Consul) => Some(Target::AtLeast(2.5)),
+        (MEMORY, Metric::Memory, ZooKeeper) => Some(Target::AtMost(0.333)),
         (_, Metric::NeedlessAnswers, Consul) => Some(Target::Zero),
+        _ => None,
+    }
+}
+
+/// No work may be slower than with an earlier program of Quorate.
+pub fn against_earlier(row: &Row) -> Option<Target> {
+    if row.work == FILL {
+        return of_fill(row.metric);
+    }
+    let is_rate = matches!(row.metric, Metric::Rate | Metric::WorstRate);
+    (is_rate && row.work != STEADY_WINDOWS).then_some(Target::AtLeast(1.0))
+}
+
+fn of_rate(work: &str, comparison: Comparison) -> Option<Target> {
+    use Comparison::{Consul, Etcd, Secured, ZooKeeper};
+    let least = match (work, comparison) {
+        // Both systems need one round trip for a write, so Quorate cannot be ahead.
+        (DISTANT_PUT, Etcd) => 0.95,
+        (DISTANT_GET, Etcd) => 1.4,
+        ("put-64" | "put-512", Etcd) => 2.5,
+        ("get-64" | "get-512", Etcd) => 2.0,
+        ("put-1", ZooKeeper) => 1.1,
+        ("get-large-tree-64", ZooKeeper) => 1.2,
+        ("put-64" | "put-512" | "get-64" | "get-512" | "mixed-4x16", ZooKeeper) | ("get-64", Consul) => 1.5,
+        ("put-64", Consul) => 3.0,
+        ("put-64" | "put-512", Secured) => 0.85,
+        ("get-64" | "get-512", Secured) => 0.8,
+        _ => return (comparison != Secured).then_some(Target::Above),
+    };
+    Some(Target::AtLeast(least))
+}
+
+fn of_fill(metric: Metric) -> Option<Target> {
+    match metric {
+        Metric::FillGrowth => Some(Target::Limit(12.0)),
+        Metric::RestartTime => Some(Target::Limit(2_000.0)),
         _ => None,
     }
 }
@@ -51,6 +88,7 @@ impl Target {
             Self::AtLeast(least) => ratio? >= least,
             Self::AtMost(most) => ratio? <= most,
             Self::Zero => row.summary(Subject::QuorateSameClient)? <= 0.0,
+            Self::Limit(most) => row.summary(Subject::QuorateNative)? <= most,
         })
     }
 
@@ -61,6 +99,7 @@ impl Target {
             Self::AtLeast(least) => format!("≥ {least}×"),
             Self::AtMost(most) => format!("≤ {most}×"),
             Self::Zero => "0".to_owned(),
+            Self::Limit(most) => format!("≤ {most}"),
         }
     }
 }
@@ -84,9 +123,9 @@ mod tests {
 
     #[test]
     fn quorate_must_be_ahead_of_etcd_with_the_same_client() {
-        assert_eq!(is_met("put-64", Metric::Rate, Some(101.0), 50.0), Some(true));
-        assert_eq!(is_met("put-64", Metric::Rate, Some(100.0), 500.0), Some(false));
-        assert_eq!(is_met("put-64", Metric::Rate, None, 500.0), Some(true));
+        assert_eq!(is_met("lock-1", Metric::Rate, Some(101.0), 50.0), Some(true));
+        assert_eq!(is_met("lock-1", Metric::Rate, Some(100.0), 500.0), Some(false));
+        assert_eq!(is_met("lock-1", Metric::Rate, None, 500.0), Some(true));
         assert_eq!(is_met("failover", Metric::Pause, Some(101.0), 50.0), Some(false));
     }
 
@@ -99,6 +138,15 @@ mod tests {
             let row = &figures.rows()[0];
             assert_eq!(of(row, Comparison::Consul).unwrap().is_met(row), Some(is_met));
         }
+    }
+
+    #[test]
+    fn tails_and_fills_have_goals() {
+        assert_eq!(is_met("lock-1", Metric::P99, Some(101.0), 0.0), Some(false));
+        assert_eq!(is_met("steady", Metric::WorstRate, Some(101.0), 0.0), Some(true));
+        assert_eq!(is_met(STEADY_WINDOWS, Metric::Rate, Some(101.0), 0.0), None);
+        assert_eq!(is_met(FILL, Metric::FillGrowth, None, 12.1), Some(false));
+        assert_eq!(is_met(FILL, Metric::RestartTime, None, 1_900.0), Some(true));
     }
 
     #[test]

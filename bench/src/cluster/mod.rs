@@ -24,6 +24,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::failure::{Result, io, wrong};
 use crate::plan::{MEMBERS, PATIENCE, POLL_INTERVAL, SETTLING_PATIENCE};
+use crate::stage::Subject;
 use crate::wire;
 use process::Process;
 
@@ -48,6 +49,8 @@ pub struct Paths {
     pub peer: Option<PathBuf>,
     /// The `quorate` binary.
     pub quorate: PathBuf,
+    /// An earlier `quorate` binary, which takes the place of each peer.
+    pub earlier: Option<PathBuf>,
     /// The directory with the jars of ZooKeeper's server.
     pub zookeeper_jars: PathBuf,
     /// The `consul` binary.
@@ -125,7 +128,16 @@ fn must_be_a_disk(dir: &Path) -> Result<()> {
 
 impl Cluster {
     /// Starts three members with empty directories, and waits for a leader. `round_trip` makes them distant.
-    pub async fn start(system: System, paths: &Paths, round_trip: Option<Duration>) -> Result<Self> {
+    ///
+    /// The subject chooses one of the two systems of its comparison.
+    pub async fn start(
+        subject: Subject,
+        [peer, quorate]: [System; 2],
+        paths: &Paths,
+        round_trip: Option<Duration>,
+    ) -> Result<Self> {
+        let earlier = paths.earlier.as_ref().filter(|_| subject == Subject::Peer);
+        let system = if subject == Subject::Peer && earlier.is_none() { peer } else { quorate };
         let dir = tempfile::Builder::new().prefix("quorate-bench-").tempdir_in(&paths.data);
         let dir = dir.map_err(io(format!("cannot create a directory in {}", paths.data.display())))?;
         must_be_a_disk(dir.path())?;
@@ -143,7 +155,7 @@ impl Cluster {
             (System::Peer, Some(etcd)) => etcd.clone(),
             (System::ZooKeeper, _) => zookeeper::JAVA.into(),
             (System::Consul, _) => paths.consul.clone(),
-            _ => paths.quorate.clone(),
+            _ => earlier.unwrap_or(&paths.quorate).clone(),
         };
         if system == System::ZooKeeper {
             (0..MEMBERS).try_for_each(|i| zookeeper::configure(&members, i))?;
@@ -164,6 +176,15 @@ impl Cluster {
 
     pub fn members(&self) -> &[Member] {
         &self.members
+    }
+
+    pub fn runs_in_jvm(&self) -> bool {
+        self.system == System::ZooKeeper
+    }
+
+    /// Whether the members keep old values until a client of etcd's API compacts them.
+    pub fn has_history(&self) -> bool {
+        !matches!(self.system, System::ZooKeeper | System::Consul)
     }
 
     /// Starts or restarts member `i`.
@@ -193,6 +214,16 @@ impl Cluster {
         self.running().map(|process| proc::cpu(process.id())).sum()
     }
 
+    /// The bytes that all members have written to disk so far.
+    pub fn written_bytes(&self) -> Result<u64> {
+        self.running().map(|process| proc::written_bytes(process.id())).sum()
+    }
+
+    /// The highest resident memory that one of the members has had.
+    pub fn peak_resident_bytes(&self) -> Result<u64> {
+        self.running().try_fold(0_u64, |peak, process| Ok(peak.max(proc::peak_resident_bytes(process.id())?)))
+    }
+
     /// Resident memory of all members.
     pub fn resident_bytes(&self) -> Result<u64> {
         self.running().map(|process| proc::resident_bytes(process.id())).sum()
@@ -206,7 +237,7 @@ impl Cluster {
     /// The live heap of all members, if they run in a JVM. This forces a full garbage collection.
     pub fn live_heap_bytes(&self) -> Result<Option<u64>> {
         let sum = || self.running().map(|process| zookeeper::live_heap_bytes(process.id())).sum();
-        (self.system == System::ZooKeeper).then(sum).transpose()
+        self.runs_in_jvm().then(sum).transpose()
     }
 
     /// Waits until all running members know the same running leader, and returns its index.

@@ -1,4 +1,4 @@
-//! Reads CPU time, memory and connections of processes from /proc.
+//! Reads CPU time, memory, disk writes and connections of processes from /proc.
 //!
 //! Invariants:
 //! - CPU time includes all threads, in user and in system mode.
@@ -32,15 +32,29 @@ fn ticks(stat: &str) -> Option<u32> {
 }
 
 pub fn resident_bytes(pid: u32) -> Result<u64> {
-    let path = format!("/proc/{pid}/status");
+    Ok(read_field(pid, "status", "VmRSS:")? * 1024)
+}
+
+/// The highest resident memory since the start of the process.
+pub fn peak_resident_bytes(pid: u32) -> Result<u64> {
+    Ok(read_field(pid, "status", "VmHWM:")? * 1024)
+}
+
+/// The bytes that the process has written to disk so far. The kernel counts a whole page each time it becomes dirty.
+pub fn written_bytes(pid: u32) -> Result<u64> {
+    read_field(pid, "io", "write_bytes:")
+}
+
+fn read_field(pid: u32, file: &str, name: &str) -> Result<u64> {
+    let path = format!("/proc/{pid}/{file}");
     let text = std::fs::read_to_string(&path).map_err(io(format!("cannot read {path}")))?;
-    match field_kib(&text, "VmRSS:") {
-        Some(kib) => Ok(kib * 1024),
-        None => wrong(format!("{path} has no VmRSS")),
+    match field(&text, name) {
+        Some(number) => Ok(number),
+        None => wrong(format!("{path} has no line {name:?}")),
     }
 }
 
-fn field_kib(text: &str, name: &str) -> Option<u64> {
+fn field(text: &str, name: &str) -> Option<u64> {
     let line = text.lines().find_map(|line| line.strip_prefix(name))?;
     line.split_whitespace().next()?.parse().ok()
 }
@@ -67,7 +81,7 @@ pub fn machine() -> String {
     let model = cpus.lines().find_map(|line| line.strip_prefix("model name")).unwrap_or_default();
     let model = model.trim_start_matches([' ', '\t', ':']).trim();
     let cores = std::thread::available_parallelism().map_or(0, std::num::NonZero::get);
-    let memory = field_kib(&read("/proc/meminfo"), "MemTotal:").unwrap_or(0) >> 20;
+    let memory = field(&read("/proc/meminfo"), "MemTotal:").unwrap_or(0) >> 20;
     let kernel = read("/proc/sys/kernel/osrelease");
     format!("{cores} cores of {model}, {memory} GiB, Linux {}", kernel.trim())
 }
@@ -94,6 +108,12 @@ mod tests {
             sum = std::hint::black_box(sum.wrapping_mul(31).wrapping_add(7));
         }
         assert!(resident_bytes(pid).unwrap() > 100_000);
+        assert!(peak_resident_bytes(pid).unwrap() > 100_000);
+    }
+
+    #[test]
+    fn written_bytes_are_not_the_cancelled_ones() {
+        assert_eq!(field("wchar: 9\ncancelled_write_bytes: 1\nwrite_bytes: 4096\n", "write_bytes:"), Some(4096));
     }
 
     #[test]

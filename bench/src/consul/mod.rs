@@ -22,9 +22,10 @@ use crate::figures::{Figures, Metric, float};
 use crate::fill::FILL_ROUND;
 use crate::keys::{Values, path, random};
 use crate::load::{self, Caller, with_timeout};
-use crate::plan::{FAILOVER_PAUSE, FILL_CALLERS, KEYS, MEMBERS, PATIENCE, POLL_INTERVAL, Plan};
+use crate::plan::{FAILOVER_PAUSE, FILL_CALLERS, KEYS, MEMBERS, PATIENCE, POLL_INTERVAL, Plan, STEADY_CONSUL_CALLERS};
 use crate::stage::{Pool, Subject};
-use crate::works::{ELECTIONS, Selection, rounds};
+use crate::steady::{self, STEADY};
+use crate::works::{ELECTIONS, Selection, progress, rounds};
 
 type PooledClient = Arc<Mutex<HttpClient>>;
 
@@ -37,35 +38,48 @@ const CLOSED_LOOPS: [(&str, usize, Option<&str>); 4] = [
 ];
 
 pub fn names() -> Vec<&'static str> {
-    CLOSED_LOOPS.iter().map(|(name, ..)| *name).chain([waiting::NAME]).collect()
+    CLOSED_LOOPS.iter().map(|(name, ..)| *name).chain([waiting::NAME, STEADY]).collect()
 }
 
 pub async fn run(paths: &Paths, plan: &Plan, selection: &Selection, figures: &mut Figures) -> Result<()> {
-    let subjects = [Subject::Peer, Subject::QuorateSameClient].into_iter().filter(|one| selection.measures(*one));
+    let subjects = selection.among(&Subject::SAME_CLIENT);
     if CLOSED_LOOPS.iter().any(|(name, ..)| selection.has(name)) {
         let mut clusters = Vec::new();
-        for subject in subjects.clone() {
-            let mut cluster = start(subject, paths).await?;
-            fill(&open(subject, &mut cluster, FILL_CALLERS).await?).await?;
-            cluster.wait_until_idle().await?;
-            clusters.push((subject, cluster));
+        progress("keys for the comparison with Consul");
+        for &subject in &subjects {
+            clusters.push((subject, start_with_keys(subject, paths).await?));
         }
         closed_loops(&mut clusters, plan, selection, figures).await?;
     }
     if selection.has(waiting::NAME) {
-        eprintln!("bench: {}, {} services", waiting::NAME, plan.services);
+        progress(&format!("{}, {} services", waiting::NAME, plan.services));
+        let mut own = Figures::default();
+        for &subject in &subjects {
+            waiting::run(subject, &start(subject, paths).await?, plan, &mut own).await?;
+        }
+        figures.append(own);
+    }
+    if selection.has(STEADY) {
         let mut own = Figures::default();
         for subject in subjects {
-            waiting::run(subject, &start(subject, paths).await?, plan, &mut own).await?;
+            let mut cluster = start_with_keys(subject, paths).await?;
+            let pool = open(subject, &mut cluster, STEADY_CONSUL_CALLERS).await?;
+            steady::run(&pool, &cluster, STEADY_CONSUL_CALLERS, |caller| repeat(caller, None), plan, &mut own).await?;
         }
         figures.append(own);
     }
     Ok(())
 }
 
+async fn start_with_keys(subject: Subject, paths: &Paths) -> Result<Cluster> {
+    let mut cluster = start(subject, paths).await?;
+    fill(&open(subject, &mut cluster, FILL_CALLERS).await?).await?;
+    cluster.wait_until_idle().await?;
+    Ok(cluster)
+}
+
 async fn start(subject: Subject, paths: &Paths) -> Result<Cluster> {
-    let system = if subject == Subject::Peer { System::Consul } else { System::QuorateForConsul };
-    let cluster = Cluster::start(system, paths, None).await?;
+    let cluster = Cluster::start(subject, [System::Consul, System::QuorateForConsul], paths, None).await?;
     // A young cluster of Quorate refuses requests until its leader has raised the state version.
     let deadline = Instant::now() + PATIENCE;
     for member in cluster.members() {

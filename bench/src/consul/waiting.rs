@@ -20,7 +20,7 @@ use super::HttpClient;
 use crate::cluster::Cluster;
 use crate::failure::{Failure, Result, io, wrong};
 use crate::figures::{Figures, Metric, float, mb};
-use crate::load::{Window, with_timeout};
+use crate::load::{Usage, Window, with_timeout};
 use crate::plan::{FILL_CALLERS, INSTANCES, MEMBERS, Plan};
 use crate::stage::Subject;
 
@@ -141,7 +141,7 @@ async fn change_all(
     wakes: &mut UnboundedReceiver<Result<Wake>>,
 ) -> Result<(Window, u64)> {
     let (mut clients, mut latencies, mut needless) = (clients(cluster), Vec::new(), 0);
-    let (cpu, begun) = (cluster.cpu()?, Instant::now());
+    let before = Usage::of(cluster)?;
     for service in 0..services {
         let (sent, mut missing) = (Instant::now(), INSTANCES);
         register(&mut clients, service * INSTANCES, CHANGED).await?;
@@ -156,6 +156,5 @@ async fn change_all(
             latencies.extend((missing == 0).then(|| wake.at.saturating_duration_since(sent)));
         }
     }
-    let (elapsed, cpu) = (begun.elapsed(), cluster.cpu()?.saturating_sub(cpu));
-    Ok((Window { operations: services as u64, elapsed, cpu, latencies, errors: Vec::new() }, needless))
+    Ok((Window { operations: services as u64, latencies, ..Usage::of(cluster)?.since(&before) }, needless))
 }

@@ -15,6 +15,7 @@ use crate::comparison::Comparison;
 use crate::failure::{Failure, Result, io};
 use crate::figures::Figures;
 use crate::plan::{self, Plan};
+use crate::stage::Subject;
 
 #[derive(Serialize)]
 pub struct Report {
@@ -22,6 +23,8 @@ pub struct Report {
     peer: String,
     quorate: String,
     comparison: Comparison,
+    /// The peer is an earlier program of Quorate.
+    against_earlier: bool,
     seed: u64,
     members: usize,
     /// `None`: each caller has its own connection.
@@ -42,17 +45,21 @@ impl Report {
         figures: Figures,
         failure: Option<&Failure>,
     ) -> Result<Self> {
-        let peer = match (comparison, &paths.peer) {
-            (Comparison::ZooKeeper, _) => zookeeper::version(&paths.zookeeper_jars)?,
-            (Comparison::Consul, _) => version(&paths.consul)?,
-            (_, Some(etcd)) => version(etcd)?,
-            (_, None) => "itself without TLS and users".to_owned(),
+        let has_peer = figures.rows().iter().any(|row| row.values.contains_key(&Subject::Peer));
+        let peer = match (comparison, &paths.peer, &paths.earlier) {
+            _ if !has_peer => "no other system".to_owned(),
+            (_, _, Some(earlier)) => format!("the earlier {}", version(earlier)?),
+            (Comparison::ZooKeeper, ..) => zookeeper::version(&paths.zookeeper_jars)?,
+            (Comparison::Consul, ..) => version(&paths.consul)?,
+            (_, Some(etcd), _) => version(etcd)?,
+            (_, None, _) => "itself without TLS and users".to_owned(),
         };
         Ok(Self {
             machine: proc::machine(),
             peer,
             quorate: version(&paths.quorate)?,
             comparison,
+            against_earlier: paths.earlier.is_some(),
             seed: plan::SEED,
             members: plan::MEMBERS,
             connections_per_member: matches!(comparison, Comparison::Etcd | Comparison::Secured)
@@ -66,18 +73,19 @@ impl Report {
     }
 
     pub fn table(&self) -> String {
-        let Self { peer, quorate, machine, .. } = self;
-        let table = table::of(&self.figures, self.comparison);
+        let Self { peer, quorate, machine, plan: Plan { rounds, .. }, .. } = self;
+        let table = table::of(&self.figures, self.comparison, self.against_earlier);
         let ended = self.failure.as_ref().map(|failure| format!("\n**This run ended early: {failure}.**\n"));
-        format!("{quorate} against {peer}; {machine}.\n\n{table}{}", ended.unwrap_or_default())
+        format!("{quorate} against {peer}; {machine}. Rounds: {rounds}.\n\n{table}{}", ended.unwrap_or_default())
     }
 
     /// Writes the table and the JSON document into a directory.
     pub fn write(&self, dir: &Path) -> Result<()> {
         let json = serde_json::to_string_pretty(self).map_err(|error| Failure(error.to_string()))?;
         std::fs::create_dir_all(dir).map_err(io(format!("cannot create {}", dir.display())))?;
+        let suffix = if self.against_earlier { "-earlier" } else { "" };
         for (extension, text) in [("md", self.table()), ("json", json + "\n")] {
-            let path = dir.join(self.comparison.file_stem()).with_extension(extension);
+            let path = dir.join(format!("{}{suffix}.{extension}", self.comparison.file_stem()));
             std::fs::write(&path, text).map_err(io(format!("cannot write {}", path.display())))?;
         }
         Ok(())

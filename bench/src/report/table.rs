@@ -12,12 +12,12 @@ use crate::targets::{self, Target};
 const TEXT_COLUMNS: usize = 2;
 
 /// The table, and a line with the number of targets met.
-pub fn of(figures: &Figures, comparison: Comparison) -> String {
-    let mut lines = vec![head(comparison)];
+pub fn of(figures: &Figures, comparison: Comparison, against_earlier: bool) -> String {
+    let mut lines = vec![head(comparison, against_earlier)];
     let (mut met, mut missed) = (0, 0);
     let mut work = "";
     for row in figures.rows() {
-        let target = targets::of(row, comparison);
+        let target = if against_earlier { targets::against_earlier(row) } else { targets::of(row, comparison) };
         let verdict = target.map(|target| target.is_met(row));
         met += usize::from(verdict == Some(Some(true)));
         missed += usize::from(verdict == Some(Some(false)));
@@ -42,10 +42,10 @@ pub fn of(figures: &Figures, comparison: Comparison) -> String {
     format!("{}\nTargets: {met} met, {missed} missed.\n", aligned(&lines))
 }
 
-fn head(comparison: Comparison) -> Vec<String> {
+fn head(comparison: Comparison, against_earlier: bool) -> Vec<String> {
     let mut head = vec!["work", "figure"];
     for &(subject, heading) in comparison.columns() {
-        head.push(heading);
+        head.push(if against_earlier && subject == Subject::Peer { "earlier Quorate" } else { heading });
         head.extend((subject != Subject::Peer).then_some("×"));
     }
     head.into_iter().chain(["target", ""]).map(str::to_owned).collect()
@@ -112,16 +112,18 @@ mod tests {
             figures.add("put-64", Metric::Rate, subject, rate);
             figures.add("put-64", Metric::Cpu, subject, cpu);
         }
-        let table = of(&figures, Comparison::Etcd);
+        let table = of(&figures, Comparison::Etcd, false);
         let lines: Vec<String> = table.lines().map(|l| l.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
-        assert_eq!(lines[2], "| put-64 | a second | 8 000 | 20 000 | 2.50 | 40 000 | 5.00 | > 1× | met |");
+        assert_eq!(lines[2], "| put-64 | a second | 8 000 | 20 000 | 2.50 | 40 000 | 5.00 | ≥ 2.5× | met |");
         assert_eq!(lines[3], "| | server CPU, µs each | 200 | 100 | 0.50 | 50.0 | 0.25 | | |");
         assert_eq!(lines.last().unwrap(), "Targets: 1 met, 0 missed.");
         let widths: Vec<_> = table.lines().take(4).map(|line| line.chars().count()).collect();
         assert!(widths.iter().all(|width| *width == widths[0]), "columns line up: {table}");
-        let table = of(&figures, Comparison::Secured);
-        assert!(table.contains("TLS and users") && table.contains("≥ 0.8×"), "{table}");
-        let table = of(&figures, Comparison::ZooKeeper).split_whitespace().collect::<Vec<_>>().join(" ");
+        let table = of(&figures, Comparison::Secured, false);
+        assert!(table.contains("TLS and users") && table.contains("≥ 0.85×"), "{table}");
+        let table = of(&figures, Comparison::ZooKeeper, true);
+        assert!(table.contains("earlier Quorate") && table.contains("≥ 1×"), "{table}");
+        let table = of(&figures, Comparison::ZooKeeper, false).split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(table.starts_with("| work | figure | ZooKeeper | Quorate | × | target | |"), "{table}");
         assert!(table.contains("| put-64 | a second | 8 000 | 20 000 | 2.50 | ≥ 1.5× | met |"), "{table}");
     }
@@ -130,7 +132,7 @@ mod tests {
     fn a_target_without_figures_is_neither_met_nor_missed() {
         let mut figures = Figures::default();
         figures.add("put-512", Metric::Rate, Subject::Peer, 1.0);
-        let table = of(&figures, Comparison::Etcd);
+        let table = of(&figures, Comparison::Etcd, false);
         assert!(table.contains("not measured") && table.contains("0 met, 0 missed"), "{table}");
     }
 }

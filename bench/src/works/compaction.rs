@@ -12,18 +12,18 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::point;
-use crate::cluster::Cluster;
 use crate::failure::Result;
 use crate::figures::Figures;
 use crate::fill;
 use crate::load;
 use crate::plan::{COMPACTION_CALLERS, Plan};
-use crate::stage::Pool;
+use crate::stage::{Pool, Stage};
 
 pub const NAME: &str = "compaction";
 
-pub async fn run(pool: &Pool, cluster: &Cluster, round: usize, plan: &Plan, figures: &mut Figures) -> Result<()> {
-    let last = fill::history(&pool.connections, plan.compacted_revisions, round).await?;
+pub async fn run(stage: &Stage, pool: &Pool, round: usize, plan: &Plan, figures: &mut Figures) -> Result<()> {
+    let cluster = stage.cluster(pool.subject);
+    let last = fill::history(&stage.writer_for(pool).connections, plan.compacted_revisions, round).await?;
     cluster.wait_until_idle().await?;
     let gets = || load::run(pool, cluster, round, COMPACTION_CALLERS, point::get, plan.warm_up, plan.compacting);
     let mut before = gets().await?;

@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! - The rounds of a work alternate between etcd and Quorate, so that a disturbance of the machine affects both.
-//! - The works with distant members, restarts, failovers or many leases have their own clusters. All other works share one
-//!   pair of clusters, whose memory is read at the end.
+//! - The works with distant members, restarts, failovers, many leases or steady puts have their own clusters. All other
+//!   works share one pair of clusters, whose memory is read at the end.
 //! - Elections during these works are counted. There should be none.
 
 mod compaction;
@@ -17,6 +17,9 @@ mod restart;
 mod sessions;
 mod watch;
 
+use std::sync::LazyLock;
+use std::time::Instant;
+
 use futures::future::{BoxFuture, FutureExt as _};
 
 use crate::cluster::Paths;
@@ -25,8 +28,9 @@ use crate::failure::{Result, wrong};
 use crate::figures::{Figures, Metric, float, mb};
 use crate::fill;
 use crate::load::{self, Caller, Window};
-use crate::plan::{DISTANT_ROUND_TRIP, KEYS, LISTING_CALLERS, Plan};
+use crate::plan::{DISTANT_ROUND_TRIP, FILL_GROWTH, KEYS, LISTING_CALLERS, Plan, STEADY_CALLERS};
 use crate::stage::{Pool, Stage, Subject};
+use crate::steady::{self, STEADY};
 
 pub const WATCH: &str = "watch-1000";
 pub const WATCH_SERVICE: &str = "watch-service-1000";
@@ -39,6 +43,7 @@ pub const ELECTIONS: &str = "elections";
 use compaction::NAME as COMPACTION;
 pub use failover::NAME as FAILOVER;
 use range::LIST_PAGES;
+pub use restart::FILL;
 use restart::NAME as RESTART;
 use sessions::{EXPIRY, KEEP_ALIVES};
 
@@ -92,6 +97,8 @@ pub fn names() -> Vec<&'static str> {
             EXPIRY,
             FAILOVER,
             RESTART,
+            STEADY,
+            FILL,
         ])
         .collect()
 }
@@ -103,7 +110,7 @@ pub struct Selection {
 }
 
 impl Selection {
-    /// An empty list means all works, or all subjects. Each named work must belong to one of the comparisons.
+    /// An empty list means all works but [`FILL`], or all subjects. Each named work must belong to one of the comparisons.
     pub fn new(comparisons: &[Comparison], named: &[String], subjects: Vec<Subject>) -> Result<Self> {
         let mut known = Vec::new();
         for name in comparisons.iter().flat_map(|comparison| comparison.works()) {
@@ -114,7 +121,7 @@ impl Selection {
         if let Some(unknown) = named.iter().find(|name| !known.contains(&name.as_str())) {
             return wrong(format!("there is no work {unknown:?}; there are {}", known.join(", ")));
         }
-        let all = || known.iter().map(|name| (*name).to_owned()).collect();
+        let all = || known.iter().filter(|name| **name != FILL).map(|name| (*name).to_owned()).collect();
         Ok(Self { works: if named.is_empty() { all() } else { named.to_vec() }, subjects })
     }
 
@@ -122,49 +129,74 @@ impl Selection {
         self.works.iter().any(|one| one == name)
     }
 
-    pub fn measures(&self, subject: Subject) -> bool {
-        self.subjects.is_empty() || self.subjects.contains(&subject)
+    /// The selected subjects among those that a work has.
+    pub fn among(&self, subjects: &[Subject]) -> Vec<Subject> {
+        subjects.iter().copied().filter(|subject| self.subjects.is_empty() || self.subjects.contains(subject)).collect()
     }
+}
 
-    /// Removes the pools of all other subjects.
-    fn apply(&self, mut stage: Stage) -> Stage {
-        stage.pools.retain(|pool| self.measures(pool.subject));
-        stage
-    }
+/// Prints the step that begins, with the seconds since the first one.
+pub fn progress(step: &str) {
+    static BEGUN: LazyLock<Instant> = LazyLock::new(Instant::now);
+    eprintln!("bench: {:>4} s  {step}", BEGUN.elapsed().as_secs());
 }
 
 /// Runs the selected works. If one fails, `figures` still has those of all earlier works.
 pub async fn run(paths: &Paths, plan: &Plan, selection: &Selection, figures: &mut Figures) -> Result<()> {
-    let own_stage = [DISTANT_PUT, DISTANT_GET, KEEP_ALIVES, EXPIRY, FAILOVER, RESTART];
+    let subjects = selection.among(&Subject::ALL);
+    let own_stage = [DISTANT_PUT, DISTANT_GET, KEEP_ALIVES, EXPIRY, FAILOVER, RESTART, STEADY, FILL];
     if names().iter().any(|name| selection.has(name) && !own_stage.contains(name)) {
-        let stage = selection.apply(Stage::usual(paths, plan.run_in).await?);
+        progress("run-in");
+        let stage = Stage::usual(paths, &subjects, plan.run_in).await?;
         on_one_stage(&stage, plan, selection, figures).await?;
     }
     if selection.has(DISTANT_PUT) || selection.has(DISTANT_GET) {
-        let stage = selection.apply(Stage::open(paths, KEYS, 0, Some(DISTANT_ROUND_TRIP)).await?);
+        let stage = Stage::open(paths, &subjects, KEYS, 0, Some(DISTANT_ROUND_TRIP)).await?;
         closed_loops(&DISTANT, &stage, plan, selection, figures).await?;
     }
     if selection.has(KEEP_ALIVES) || selection.has(EXPIRY) {
-        eprintln!("bench: {KEEP_ALIVES} and {EXPIRY}, {} leases", plan.leases);
-        let (stage, mut own) = (selection.apply(Stage::usual(paths, plan.run_in).await?), Figures::default());
-        sessions::run(&stage, plan, &mut own).await?;
+        progress(&format!("{KEEP_ALIVES} and {EXPIRY}, {} leases", plan.leases));
+        let (with_expiry, mut own) = (selection.has(EXPIRY), Figures::default());
+        for subject in selection.among(&Subject::SAME_CLIENT) {
+            let stage = Stage::usual(paths, &[subject], if with_expiry { plan.run_in } else { 0 }).await?;
+            sessions::run(&stage.pools[0], stage.cluster(subject), plan, with_expiry, &mut own).await?;
+        }
         figures.append(own);
     }
     if selection.has(FAILOVER) {
-        eprintln!("bench: {FAILOVER}");
-        let (mut stage, mut own) = (selection.apply(Stage::usual(paths, plan.run_in).await?), Figures::default());
+        progress(FAILOVER);
+        let (mut stage, mut own) = (Stage::usual(paths, &subjects, 0).await?, Figures::default());
         for pool in stage.pools.clone() {
             failover::run(&mut stage, &pool, plan, &mut own).await?;
         }
         figures.append(own);
     }
     if selection.has(RESTART) {
-        eprintln!("bench: {RESTART}, {} keys", plan.restart_keys);
+        progress(&format!("{RESTART}, {} keys", plan.restart_keys));
         let (mut stage, mut own) =
-            (selection.apply(Stage::open(paths, plan.restart_keys, 0, None).await?), Figures::default());
-        for subject in stage.pools.iter().map(|pool| pool.subject).collect::<Vec<_>>() {
+            (Stage::open(paths, &subjects, plan.restart_keys, 0, None).await?, Figures::default());
+        for subject in subjects {
             restart::run(&mut stage, subject, plan, &mut own).await?;
         }
+        figures.append(own);
+    }
+    Box::pin(long_writes(paths, plan, selection, figures)).await
+}
+
+async fn long_writes(paths: &Paths, plan: &Plan, selection: &Selection, figures: &mut Figures) -> Result<()> {
+    if selection.has(STEADY) {
+        let mut own = Figures::default();
+        for subject in selection.among(&Subject::SAME_CLIENT) {
+            let stage = Stage::open(paths, &[subject], KEYS, 0, None).await?;
+            let (pool, cluster) = (&stage.pools[0], stage.cluster(subject));
+            steady::run(pool, cluster, STEADY_CALLERS, point::put_despite_errors, plan, &mut own).await?;
+        }
+        figures.append(own);
+    }
+    if selection.has(FILL) {
+        progress(&format!("{FILL}, {} keys", plan.fill_keys * FILL_GROWTH));
+        let mut own = Figures::default();
+        restart::fill_and_kill(paths, plan, &mut own).await?;
         figures.append(own);
     }
     Ok(())
@@ -175,7 +207,7 @@ async fn on_one_stage(stage: &Stage, plan: &Plan, selection: &Selection, figures
     closed_loops(&CLOSED_LOOPS, stage, plan, selection, figures).await?;
     if selection.has(LIST_PAGES) {
         for subject in [Subject::Peer, Subject::QuorateNative] {
-            if let Some(pool) = stage.pools.iter().find(|pool| pool.subject.cluster() == subject.cluster()) {
+            if let Some(pool) = stage.pools.iter().find(|pool| pool.subject.shares_cluster_with(subject)) {
                 fill::fill(&pool.connections, range::LISTED).await?;
             }
         }
@@ -199,18 +231,17 @@ async fn on_one_stage(stage: &Stage, plan: &Plan, selection: &Selection, figures
         }
     }
     if selection.has(COMPACTION) {
-        eprintln!("bench: {COMPACTION}, {} revisions", plan.compacted_revisions);
+        progress(&format!("{COMPACTION}, {} revisions", plan.compacted_revisions));
         let mut own = Figures::default();
         for round in 0..plan.compactions {
             for pool in order(&stage.pools, round) {
-                compaction::run(pool, stage.cluster(pool.subject), round, plan, &mut own).await?;
+                compaction::run(stage, pool, round, plan, &mut own).await?;
             }
         }
         figures.append(own);
     }
     let terms_after = stage.terms().await?;
-    for pool in &stage.pools {
-        let at = pool.subject.cluster();
+    for (at, pool) in stage.pools.iter().enumerate() {
         let elections = terms_after[at].saturating_sub(terms[at]);
         figures.add(ELECTIONS, Metric::Elections, pool.subject, float(elections));
         if selection.has(MEMORY) {
@@ -246,7 +277,7 @@ pub async fn rounds<C>(
     figures: &mut Figures,
     run: impl AsyncFn(&Pool<C>, usize) -> Result<Window>,
 ) -> Result<()> {
-    eprintln!("bench: {name}");
+    progress(name);
     let mut own = Figures::default();
     for round in 0..plan.rounds {
         for pool in order(pools, round) {
@@ -285,7 +316,9 @@ mod tests {
     fn works_are_selected_by_name() {
         let some = select(&[Comparison::Etcd], &["put-64", "restart"]).unwrap();
         assert!(some.has("put-64") && some.has(RESTART) && !some.has("get-64"));
-        assert!(select(&[Comparison::Etcd], &[]).unwrap().has(MEMORY));
+        let usual = select(&[Comparison::Etcd], &[]).unwrap();
+        assert!(usual.has(MEMORY) && usual.has(STEADY) && !usual.has(FILL));
+        assert!(select(&[Comparison::Etcd], &[FILL]).unwrap().has(FILL));
         let refused = select(&[Comparison::Etcd], &["put-65"]).err().unwrap().to_string();
         assert!(refused.contains("put-65") && refused.contains("put-64"), "{refused}");
     }

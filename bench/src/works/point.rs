@@ -5,14 +5,29 @@
 //! - Every compare holds, because each caller has its own key and knows the revision of its last change.
 
 use rand::RngExt as _;
+use tokio::time::sleep;
 
 use crate::failure::Result;
 use crate::keys::{Values, key, own_key};
 use crate::load::Caller;
-use crate::plan::{KEYS, MIXED_PUTS};
+use crate::plan::{FAILOVER_PAUSE, KEYS, MIXED_PUTS};
 
 pub async fn put(caller: Caller) -> Result<Caller> {
     points(caller, 100, false).await
+}
+
+/// Like [`put`], but a failed put is counted, and its caller goes on.
+pub async fn put_despite_errors(mut caller: Caller) -> Result<Caller> {
+    let mut random = caller.random();
+    let mut values = Values::new(&mut random);
+    while let Some(connection) = caller.next_turn() {
+        let result = connection.put(key(random.random_range(0..KEYS)), values.fresh(), 0).await;
+        if let Err(failure) = result {
+            caller.failed(failure);
+            sleep(FAILOVER_PAUSE).await;
+        }
+    }
+    Ok(caller)
 }
 
 pub async fn get(caller: Caller) -> Result<Caller> {

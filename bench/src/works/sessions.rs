@@ -3,8 +3,7 @@
 //! Invariants:
 //! - Every keep-alive is for an existing lease, or the run fails.
 //! - Before the leases end, one pass renews all of them. So they all end within the time that the pass took.
-//! - These works have their own clusters, so that leases that are still ending disturb no other work.
-//! - Quorate goes first, because etcd ends at most a thousand leases per second.
+//! - These works have their own clusters, one at a time, so that leases that are still ending disturb no other measurement.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -19,7 +18,7 @@ use crate::failure::Result;
 use crate::figures::{Figures, Metric, float};
 use crate::load::{self, Caller, with_timeout};
 use crate::plan::{EXPIRY_CALLERS, LEASE_CALLERS, Plan};
-use crate::stage::{Pool, Stage, Subject};
+use crate::stage::Pool;
 
 pub const KEEP_ALIVES: &str = "keep-alives";
 pub const EXPIRY: &str = "mass-expiry";
@@ -34,19 +33,15 @@ async fn renew(mut caller: Caller, leases: Arc<[i64]>) -> Result<Caller> {
     Ok(caller)
 }
 
-pub async fn run(stage: &Stage, plan: &Plan, figures: &mut Figures) -> Result<()> {
-    let pools = stage.pools.iter().filter(|pool| pool.subject != Subject::QuorateNative);
-    for pool in pools.rev() {
-        one(pool, stage.cluster(pool.subject), plan, figures).await?;
-    }
-    Ok(())
-}
-
-async fn one(pool: &Pool, cluster: &Cluster, plan: &Plan, figures: &mut Figures) -> Result<()> {
+/// Measures keep-alives. The expiry is optional, because it waits for a whole time to live.
+pub async fn run(pool: &Pool, cluster: &Cluster, plan: &Plan, with_expiry: bool, figures: &mut Figures) -> Result<()> {
     let leases: Arc<[i64]> = grant(pool, plan).await?.into();
     let renewer = |caller| renew(caller, Arc::clone(&leases));
     let mut kept = load::run(pool, cluster, 0, LEASE_CALLERS, renewer, plan.warm_up, plan.measured).await?;
     figures.add_window(KEEP_ALIVES, pool.subject, &mut kept);
+    if !with_expiry {
+        return Ok(());
+    }
 
     // No lease may end during the first window.
     renew_all(pool, &leases).await?;

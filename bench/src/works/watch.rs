@@ -21,7 +21,7 @@ use tokio::time::timeout;
 use crate::cluster::Cluster;
 use crate::failure::{Result, call, wrong};
 use crate::keys::{Values, own_key, random};
-use crate::load::{Window, with_timeout};
+use crate::load::{Usage, Window, with_timeout};
 use crate::plan::{PATIENCE, WATCHED_KEYS, WATCHERS};
 use crate::stage::Pool;
 use crate::wire::Watcher;
@@ -179,13 +179,10 @@ async fn write(
     while begun.elapsed() < warm_up {
         fan_out().await?;
     }
-    let mut window = Window::default();
-    let (cpu, begun) = (cluster.cpu()?, Instant::now());
-    while begun.elapsed() < measured {
-        window.latencies.push(fan_out().await?);
+    let (before, mut latencies) = (Usage::of(cluster)?, Vec::new());
+    while before.at.elapsed() < measured {
+        latencies.push(fan_out().await?);
     }
-    window.elapsed = begun.elapsed();
-    window.cpu = cluster.cpu()?.saturating_sub(cpu);
-    window.operations = (window.latencies.len() * source.watched.keys() * WATCHERS) as u64;
-    Ok(window)
+    let operations = (latencies.len() * source.watched.keys() * WATCHERS) as u64;
+    Ok(Window { operations, latencies, ..Usage::of(cluster)?.since(&before) })
 }

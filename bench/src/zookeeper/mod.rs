@@ -1,11 +1,12 @@
 //! The works of the comparison with ZooKeeper: writes, reads, memory and the failover.
 //!
 //! Invariants:
-//! - A caller is one session with one request in flight.
+//! - A caller is one session with one request in flight. Only the callers of the mixed work share sessions.
 //! - The rounds of a work alternate between the systems, and begin after the JVMs have run the same kinds of request.
 //! - A failed operation does not count for the rate. It is counted as an error, and its caller goes on.
-//! - The failover has its own clusters. All other works share one cluster of each system.
+//! - The failover and the steady work have their own clusters. All other works share one cluster of each system.
 
+mod mixed;
 mod session;
 mod side;
 
@@ -20,14 +21,17 @@ use crate::failure::Result;
 use crate::figures::{Figures, Metric, float, mb, ms};
 use crate::keys::{Values, path, random};
 use crate::load::{self, Caller, Window, with_timeout};
-use crate::plan::{FAILOVER_PAUSE, KEYS, Plan};
+use crate::plan::{FAILOVER_PAUSE, KEYS, MIXED_SESSIONS, Plan, STEADY_CALLERS};
 use crate::stage::{Pool, Subject};
-use crate::works::{ELECTIONS, FAILOVER, MEMORY, Selection, order};
+use crate::steady::{self, STEADY};
+use crate::works::{ELECTIONS, FAILOVER, MEMORY, Selection, order, progress};
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Operation {
     SetData,
     GetData,
+    /// Some callers of each session write, and the others read.
+    Mixed,
 }
 
 /// A work whose callers repeat one operation, each time on a random node.
@@ -46,13 +50,14 @@ const fn closed_loop(name: &'static str, callers: usize, operation: Operation) -
 
 const PUT_64: ClosedLoop = closed_loop("put-64", 64, Operation::SetData);
 const GET_64: ClosedLoop = closed_loop("get-64", 64, Operation::GetData);
-const CLOSED_LOOPS: [ClosedLoop; 6] = [
+const CLOSED_LOOPS: [ClosedLoop; 7] = [
     PUT_64,
     closed_loop("put-512", 512, Operation::SetData),
     closed_loop("put-1", 1, Operation::SetData),
     GET_64,
     closed_loop("get-512", 512, Operation::GetData),
     closed_loop("get-1", 1, Operation::GetData),
+    closed_loop("mixed-4x16", 64, Operation::Mixed),
 ];
 /// Reads of the large tree. They belong to the memory work, because they fill the caches and show the price of less memory.
 const GET_LARGE_TREE: &str = "get-large-tree-64";
@@ -60,15 +65,15 @@ const GET_LARGE_TREE: &str = "get-large-tree-64";
 const WARM_UP: &str = "warm-up";
 
 pub fn names() -> Vec<&'static str> {
-    CLOSED_LOOPS.iter().map(|work| work.name).chain([MEMORY, FAILOVER]).collect()
+    CLOSED_LOOPS.iter().map(|work| work.name).chain([MEMORY, FAILOVER, STEADY]).collect()
 }
 
 pub async fn run(paths: &Paths, plan: &Plan, selection: &Selection, figures: &mut Figures) -> Result<()> {
-    if names().iter().any(|name| *name != FAILOVER && selection.has(name)) {
+    if names().iter().any(|name| ![FAILOVER, STEADY].contains(name) && selection.has(name)) {
         shared_works(&mut start(paths, selection).await?, plan, selection, figures).await?;
     }
     if selection.has(FAILOVER) {
-        eprintln!("bench: {FAILOVER}");
+        progress(FAILOVER);
         let (mut sides, mut own) = (start(paths, selection).await?, Figures::default());
         for round in 0..plan.kills {
             for side in &mut sides {
@@ -77,25 +82,36 @@ pub async fn run(paths: &Paths, plan: &Plan, selection: &Selection, figures: &mu
         }
         figures.append(own);
     }
+    if selection.has(STEADY) {
+        let mut own = Figures::default();
+        for subject in selection.among(&Subject::SAME_CLIENT) {
+            let mut side = Side::start(subject, paths).await?;
+            if side.cluster.runs_in_jvm() {
+                progress(WARM_UP);
+                warm_up(&mut side, plan, &[PUT_64], figures).await?;
+            }
+            let pool = side.open(STEADY_CALLERS).await?;
+            steady::run(&pool, &side.cluster, STEADY_CALLERS, |caller| repeat(caller, PUT_64), plan, &mut own).await?;
+        }
+        figures.append(own);
+    }
     Ok(())
 }
 
 async fn start(paths: &Paths, selection: &Selection) -> Result<Vec<Side>> {
     let mut sides = Vec::new();
-    for subject in [Subject::Peer, Subject::QuorateSameClient] {
-        if selection.measures(subject) {
-            sides.push(Side::start(subject, paths).await?);
-        }
+    for subject in selection.among(&Subject::SAME_CLIENT) {
+        sides.push(Side::start(subject, paths).await?);
     }
     Ok(sides)
 }
 
 async fn shared_works(sides: &mut [Side], plan: &Plan, selection: &Selection, figures: &mut Figures) -> Result<()> {
-    eprintln!("bench: {WARM_UP} for the comparison with ZooKeeper");
+    progress(&format!("{WARM_UP} for the comparison with ZooKeeper"));
     let mut terms = Vec::new();
     for side in &mut *sides {
         terms.push(side.cluster.term().await?);
-        warm_up(side, plan, figures).await?;
+        warm_up(side, plan, &warm_up_works(selection), figures).await?;
     }
     for work in CLOSED_LOOPS.into_iter().filter(|work| selection.has(work.name)) {
         rounds(sides, plan, work, figures).await?;
@@ -110,13 +126,25 @@ async fn shared_works(sides: &mut [Side], plan: &Plan, selection: &Selection, fi
     Ok(())
 }
 
-/// Runs writes and reads without a measurement, and waits for the background work that they cause.
-async fn warm_up(side: &mut Side, plan: &Plan, figures: &mut Figures) -> Result<()> {
+/// One work for each kind of request that the selected works measure.
+fn warm_up_works(selection: &Selection) -> Vec<ClosedLoop> {
+    let has = |operation: Operation| {
+        CLOSED_LOOPS
+            .iter()
+            .any(|work| selection.has(work.name) && [operation, Operation::Mixed].contains(&work.operation))
+    };
+    let reads = has(Operation::GetData) || selection.has(MEMORY);
+    has(Operation::SetData).then_some(PUT_64).into_iter().chain(reads.then_some(GET_64)).collect()
+}
+
+/// Runs works without a measurement, and waits for the background work that they cause.
+async fn warm_up(side: &mut Side, plan: &Plan, works: &[ClosedLoop], figures: &mut Figures) -> Result<()> {
     let pool = side.open(PUT_64.callers).await?;
-    let passes = if side.subject == Subject::Peer { plan.jvm_passes } else { 1 };
+    let passes = if side.cluster.runs_in_jvm() { plan.jvm_passes } else { 1 };
     for pass in 0..passes {
         // Writes are slower and run more code, so the JVM needs more time to compile their path.
-        for (work, windows) in [(PUT_64, 3), (GET_64, 1)] {
+        for &work in works {
+            let windows = if work.operation == Operation::SetData { 3 } else { 1 };
             let window = window(side, &pool, work, pass, plan.warm_up, plan.measured * windows).await?;
             figures.add_errors(WARM_UP, side.subject, &window);
         }
@@ -127,10 +155,11 @@ async fn warm_up(side: &mut Side, plan: &Plan, figures: &mut Figures) -> Result<
 
 /// Runs all rounds of a work for both systems.
 async fn rounds(sides: &mut [Side], plan: &Plan, work: ClosedLoop, figures: &mut Figures) -> Result<()> {
-    eprintln!("bench: {}", work.name);
+    progress(work.name);
     let (mut pools, mut own) = (Vec::new(), Figures::default());
+    let sessions = if work.operation == Operation::Mixed { MIXED_SESSIONS } else { work.callers };
     for side in sides {
-        pools.push((side.open(work.callers).await?, &*side));
+        pools.push((side.open(sessions).await?, &*side));
     }
     for round in 0..plan.rounds {
         for (pool, side) in order(&pools, round) {
@@ -154,6 +183,9 @@ async fn window(
     warm_up: Duration,
     measured: Duration,
 ) -> Result<Window> {
+    if work.operation == Operation::Mixed {
+        return mixed::window(pool, &side.cluster, round, work.callers, warm_up, measured).await;
+    }
     load::run(pool, &side.cluster, round, work.callers, |caller| repeat(caller, work), warm_up, measured).await
 }
 
@@ -163,9 +195,10 @@ async fn repeat(mut caller: Caller<PooledSession>, work: ClosedLoop) -> Result<C
     let mut values = Values::new(&mut random);
     while caller.next_turn().is_some() {
         let path = path(random.random_range(0..work.nodes));
-        let result = match work.operation {
-            Operation::SetData => session.set(path, values.fresh()).await,
-            Operation::GetData => session.get(path).await,
+        let result = if work.operation == Operation::SetData {
+            session.set(path, values.fresh()).await
+        } else {
+            session.get(path).await
         };
         if let Err(failure) = result {
             caller.failed(failure);
@@ -177,7 +210,7 @@ async fn repeat(mut caller: Caller<PooledSession>, work: ClosedLoop) -> Result<C
 
 /// Grows the tree, reads all over it, and then reads the memory of the idle members.
 async fn memory(sides: &mut [Side], plan: &Plan, figures: &mut Figures) -> Result<()> {
-    eprintln!("bench: {MEMORY}, {} nodes", plan.nodes);
+    progress(&format!("{MEMORY}, {} nodes", plan.nodes));
     for side in &mut *sides {
         side.fill(KEYS..plan.nodes).await?;
         side.cluster.wait_until_idle().await?;
@@ -218,4 +251,19 @@ async fn failover(side: &mut Side, plan: &Plan, round: usize, figures: &mut Figu
     side.cluster.run(leader)?;
     side.cluster.wait_for_leader().await?;
     side.cluster.wait_until_idle().await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::comparison::Comparison;
+
+    #[test]
+    fn only_measured_requests_are_warmed_up() {
+        for (name, expected) in [("put-1", "put-64"), (MEMORY, "get-64"), ("mixed-4x16", "put-64 get-64")] {
+            let selection = Selection::new(&[Comparison::ZooKeeper], &[name.to_owned()], Vec::new()).unwrap();
+            let warmed: Vec<_> = warm_up_works(&selection).iter().map(|work| work.name).collect();
+            assert_eq!(warmed.join(" "), expected);
+        }
+    }
 }

@@ -33,8 +33,8 @@ pub struct Side {
 impl Side {
     /// Starts a cluster with [`KEYS`] nodes.
     pub async fn start(subject: Subject, paths: &Paths) -> Result<Self> {
-        let system = if subject == Subject::Peer { System::ZooKeeper } else { System::QuorateForZooKeeper };
-        let mut side = Self { subject, cluster: Cluster::start(system, paths, None).await? };
+        let systems = [System::ZooKeeper, System::QuorateForZooKeeper];
+        let mut side = Self { subject, cluster: Cluster::start(subject, systems, paths, None).await? };
         // A young cluster of Quorate serves no session before its leader has raised the state version.
         for member in side.cluster.members() {
             let mut session = Session::new(member.zookeeper_address());
