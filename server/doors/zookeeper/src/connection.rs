@@ -1,7 +1,7 @@
 //! Serves the requests of one connection, in the order in which they arrive.
 //!
-//! Consecutive writes form a run, which goes into one log entry. The next run waits in the socket meanwhile. Reads are
-//! local, and are answered one by one.
+//! Writes form a run, which goes into one log entry. The next run waits in the socket meanwhile. Reads are local, and a
+//! plain read between two writes does not end their run.
 //!
 //! Invariants, which are the rules of order that clients rely on:
 //! 1. Requests take effect, and are answered, in the order sent.
@@ -10,6 +10,7 @@
 //! 4. After a resume, no write of the older connection takes effect: see [`crate::session`].
 
 mod local;
+mod run;
 mod waiting;
 
 use std::convert::Infallible;
@@ -20,13 +21,13 @@ use std::time::Duration;
 
 use quorate_base::error::RequestError;
 use quorate_base::runtime::due;
-use quorate_member::{Call, NodeWatchEnd, Position, RunResult, write_in_order};
+use quorate_member::{Call, NodeWatchEnd, Position, RunResult};
 use quorate_state::command::Command;
 use quorate_state::flaw::Flaw;
-use quorate_state::nodes::{LeaseClaim, Nodes};
+use quorate_state::nodes::LeaseClaim;
 use quorate_state::outcome::Rejection;
 use quorate_zookeeper_wire::{ConnectRequest, ErrorCode, Op, Reply, Request, Response, xid};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
 use crate::ZooKeeperDoor;
 use crate::hangup::{Hangup, end, refuse};
@@ -36,7 +37,8 @@ use crate::session::ClientSession;
 use crate::socket::{FrameSocket, Stream};
 use crate::watches::SessionWatches;
 use crate::words::WordFacts;
-use crate::writes::{Translator, is_write};
+use crate::writes::is_write;
+use run::RunRequest;
 use waiting::STALL_MAX;
 
 /// With access control, a connection must log in within this time after its handshake.
@@ -45,9 +47,6 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 const STRANGER_BYTES_MAX: usize = 64 << 10;
 /// While a client does not take its replies, this many bytes of its further requests are received.
 const WAITING_BYTES_MAX: usize = 32 << 20;
-/// A run has at most this many writes, so that their replies do not wait for many more.
-const RUN_WRITES_MAX: usize = 512;
-
 /// A connection that waits for a limit shows in the audit log and the metrics this often.
 const LIMIT_RECORD_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -67,6 +66,8 @@ pub(crate) struct SessionConnection<'s, 'd, S> {
     zxid: i64,
     /// When the present request began, or when its client last got a sign of life.
     waiting_since: Instant,
+    /// It is never later than the next sign of life. It is set anew only when it fires, and not for each request.
+    beat_timer: Pin<Box<Sleep>>,
     login_until: Instant,
     has_asked: bool,
     /// The last login had the fixed xid, as those of most clients have.
@@ -100,7 +101,9 @@ impl<'s, 'd, S: Stream> SessionConnection<'s, 'd, S> {
         session: ClientSession,
         request: &ConnectRequest,
     ) -> Result<Self, Hangup> {
+        let now = Instant::now();
         let mut connection = Self {
+            beat_timer: Box::pin(sleep_until(now + session.beat_interval())),
             reader: door.reader(&logins),
             watches: SessionWatches::new(door, logins.call()),
             door,
@@ -109,8 +112,8 @@ impl<'s, 'd, S: Stream> SessionConnection<'s, 'd, S> {
             session,
             held: None,
             zxid: 0,
-            waiting_since: Instant::now(),
-            login_until: Instant::now() + LOGIN_TIMEOUT,
+            waiting_since: now,
+            login_until: now + LOGIN_TIMEOUT,
             has_asked: false,
             has_auth_xid: false,
             limited_at: None,
@@ -169,10 +172,11 @@ impl<'s, 'd, S: Stream> SessionConnection<'s, 'd, S> {
         }
     }
 
+    /// Rare steps are boxed, so that the future of each request does not grow.
     async fn handle(&mut self, asked: PendingRequest<'d>) -> Result<(), Hangup> {
         if let Some(request @ (Request::Auth { .. } | Request::Sasl { .. })) = &asked.request {
             self.has_auth_xid = asked.ticket.xid == xid::AUTH;
-            return self.log_in(asked.ticket.xid, request).await;
+            return Box::pin(self.log_in(asked.ticket.xid, request)).await;
         }
         if asked.op != Some(Op::Ping) && self.logins.have_all_failed() {
             // Only under the fixed xid do clients take the refusal as final.
@@ -181,7 +185,7 @@ impl<'s, 'd, S: Stream> SessionConnection<'s, 'd, S> {
             return Err(Hangup::Because("no login was valid"));
         }
         if asked.op != Some(Op::Ping) && !std::mem::replace(&mut self.has_asked, true) {
-            self.logins.first_request().await;
+            Box::pin(self.logins.first_request()).await;
         }
         self.take_session().await?;
         let call = self.admit(&asked).await?;
@@ -189,13 +193,15 @@ impl<'s, 'd, S: Stream> SessionConnection<'s, 'd, S> {
             return self.refuse_stranger(&call, &asked);
         }
         self.waiting_since = Instant::now();
-        if self.session.needs_renewal() {
+        if self.session.needs_renewal(self.waiting_since) {
             self.flush().await?;
-            self.session.renew(self.logins.call()).await?;
+            Box::pin(self.session.renew(self.logins.call())).await?;
         }
         match asked.request {
-            Some(request) if is_write(&request) => self.write_run(asked.ticket, call, request).await,
-            Some(Request::CloseSession) => self.close_session(&asked.ticket, &call).await,
+            Some(request) if is_write(&request) => {
+                self.serve_run(RunRequest { ticket: asked.ticket, call, request }, asked.bytes).await
+            }
+            Some(Request::CloseSession) => Box::pin(self.close_session(&asked.ticket, &call)).await,
             request => {
                 if asked.op != Some(Op::Ping) {
                     self.until_published(self.session.fresh_state()).await?;
@@ -283,49 +289,6 @@ impl<'s, 'd, S: Stream> SessionConnection<'s, 'd, S> {
         if asked.op == Some(Op::CloseSession) { Err(Hangup::Because("the session is closed")) } else { Ok(()) }
     }
 
-    /// Submits a write together with the writes that have arrived behind it.
-    async fn write_run(&mut self, ticket: Ticket<'d>, call: Call, request: Request) -> Result<(), Hangup> {
-        let (reader, session) = (Arc::clone(&self.reader), Some(self.session.claim()));
-        let translator = Translator { root: &reader.root, identities: &reader.identities };
-        let (mut writes, mut waiting, mut next) = (Vec::new(), Vec::new(), Some((ticket, call, request)));
-        while let Some((ticket, call, request)) = next {
-            let (steps, form) = translator.steps(request);
-            let nodes =
-                Nodes { root: reader.root.key().clone(), session, identities: reader.identities.clone(), steps };
-            writes.push((call.clone(), Command::Nodes(nodes)));
-            waiting.push((ticket, call, form));
-            next = if writes.len() < RUN_WRITES_MAX { self.next_write() } else { None };
-        }
-        self.flush().await?;
-        let results = self.alive_during(std::pin::pin!(write_in_order(writes, STALL_MAX))).await?;
-        // Each call gets its result for the audit log, also if the connection closes before its reply.
-        let replies: Vec<_> = (waiting.into_iter().zip(results))
-            .map(|((ticket, call, form), RunResult { result, at })| {
-                (ticket, form.reply(&call, &reader.root, result), at)
-            })
-            .collect();
-        for (ticket, reply, at) in replies {
-            let reply = reply?;
-            self.catch_up(at).await?;
-            self.reply(&ticket, reply);
-        }
-        Ok(())
-    }
-
-    /// The next request, if it has arrived, is a write, and passes the limits now.
-    fn next_write(&mut self) -> Option<(Ticket<'d>, Call, Request)> {
-        let next = self.next().transpose()?;
-        let write = next.as_ref().ok().filter(|asked| asked.request.as_ref().is_some_and(is_write));
-        let call = write.and_then(|asked| self.logins.call().admit(self.door.method(asked.op), asked.bytes).ok());
-        match (call, next) {
-            (Some(call), Ok(PendingRequest { ticket, request: Some(request), .. })) => Some((ticket, call, request)),
-            (_, next) => {
-                self.held = Some(next);
-                None
-            }
-        }
-    }
-
     async fn close_session(&mut self, ticket: &Ticket<'d>, call: &Call) -> Result<(), Hangup> {
         self.flush().await?;
         let revoke = Command::LeaseClaim(LeaseClaim::Revoke(self.session.claim()));
@@ -356,7 +319,7 @@ impl<'s, 'd, S: Stream> SessionConnection<'s, 'd, S> {
             return Ok(());
         }
         let member = Arc::clone(self.logins.call().member());
-        Ok(self.alive_during(member.until_applied(at.log_index)).await??)
+        Ok(self.alive_during(std::pin::pin!(member.until_applied(at.log_index))).await??)
     }
 
     async fn send_events(&mut self, last: Position) -> Result<(), Hangup> {

@@ -1,7 +1,8 @@
 //! Reads of nodes from this member's store.
 //!
 //! Invariants:
-//! - All answers of one request, and the checks of its roles and ACLs, come from one view.
+//! - All answers of one request, and the checks of its roles and ACLs, come from one view. Only a read between two writes
+//!   takes the node and its ACL from its place in the run.
 //! - A node is read only if the caller's roles allow it. The built-in nodes need only a login.
 //! - Any other node on the way to a grant of the caller is present, with an empty `Stat`.
 //! - A request reads no more data and names once it has read [`REPLY_BYTES_MAX`] bytes of them.
@@ -13,7 +14,7 @@ use bytes::Bytes;
 use quorate_base::error::RequestError;
 use quorate_member::{Call, Needs, Position, StoreView, Weight};
 use quorate_proto::{Key, LeaseId};
-use quorate_state::nodes::{Identity, Node, permission};
+use quorate_state::nodes::{Identity, Node, PlacedNode, permission};
 use quorate_state::outcome::Rejection;
 use quorate_state::view::ReadError;
 use quorate_zookeeper_wire::{ErrorCode, Response};
@@ -53,16 +54,19 @@ pub(crate) type NodeAnswer = Result<Result<Response, ErrorCode>, Rejection>;
 struct NodeLookup<'a, 'v> {
     reader: &'a NodeReader,
     view: &'a StoreView<'v>,
+    placed: Option<&'a PlacedNode>,
     passes_acls: bool,
     bytes_left: Cell<usize>,
 }
 
 impl NodeReader {
-    /// Answers each query. A query without a target names a path that no node can have.
+    /// Answers each query. A query without a target names a path that no node can have. `placed` is the node of a
+    /// single query that needs no children.
     pub async fn read(
         self: &Arc<Self>,
         call: &Call,
         queries: Vec<(Option<NodeTarget>, Query)>,
+        placed: Option<PlacedNode>,
     ) -> Result<(Vec<NodeAnswer>, Position), RequestError> {
         let is_light = queries.len() == 1 && !matches!(queries[0].1, Query::Children { .. } | Query::Descendants);
         let needs = queries.iter().filter_map(|(target, query)| {
@@ -72,10 +76,13 @@ impl NodeReader {
         let (needs, reader, sender) = (needs.collect(), Arc::clone(self), call.sender());
         let member = Arc::clone(call.member());
         let weight = if is_light { Weight::Light } else { Weight::Heavy };
+        let place = placed.as_ref().map(|placed| Position { log_index: placed.log_index, revision: placed.revision });
         let read = call.read_nodes(needs, weight, move |view, who, verdicts| {
             let (passes_acls, bytes_left) = (view.passes_access_lists(who)?, Cell::new(REPLY_BYTES_MAX));
-            let (lookup, mut verdicts) =
-                (NodeLookup { reader: &reader, view, passes_acls, bytes_left }, verdicts.iter());
+            let (lookup, mut verdicts) = (
+                NodeLookup { reader: &reader, view, placed: placed.as_ref(), passes_acls, bytes_left },
+                verdicts.iter(),
+            );
             let found = queries.iter().map(|(target, query)| {
                 let Some(target) = target else { return Ok(Ok(Err(ErrorCode::NoNode))) };
                 match target.built_in.is_none().then(|| verdicts.next()).flatten() {
@@ -98,7 +105,7 @@ impl NodeReader {
         });
         let ((found, bytes), at) = read.await?;
         call.count_read(bytes);
-        Ok((found, at))
+        Ok((found, place.unwrap_or(at)))
     }
 
     /// The paths of a session's ephemeral nodes that begin with a text.
@@ -131,7 +138,10 @@ impl NodeLookup<'_, '_> {
                 self.view.node_without_data(&target.key)?
             }
             (None, _) if self.bytes_left.get() == 0 => return Ok(Err(ErrorCode::BadArguments)),
-            (None, _) => self.view.node(&target.key)?,
+            (None, _) => match self.placed {
+                Some(placed) => self.view.placed_node(&target.key, placed)?,
+                None => self.view.node(&target.key)?,
+            },
         };
         let Some(node) = node.or_else(|| is_root.then(Node::default)) else { return Ok(Err(ErrorCode::NoNode)) };
         // Data that the ACL withholds was read too.

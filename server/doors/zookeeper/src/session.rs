@@ -164,13 +164,13 @@ impl ClientSession {
         self.renew(call).await
     }
 
-    pub fn needs_renewal(&self) -> bool {
-        self.renewed_at.is_none_or(|at| at.elapsed() >= RENEWAL_AGE_MAX)
+    pub fn needs_renewal(&self, now: Instant) -> bool {
+        self.renewed_at.is_none_or(|at| now.duration_since(at) >= RENEWAL_AGE_MAX)
     }
 
     /// Renews the lease, unless the last renewal is recent enough.
     pub async fn renew(&mut self, call: &Call) -> Result<(), Hangup> {
-        if self.needs_renewal() { self.renew_now(call).await } else { Ok(()) }
+        if self.needs_renewal(Instant::now()) { self.renew_now(call).await } else { Ok(()) }
     }
 
     pub async fn renew_now(&mut self, call: &Call) -> Result<(), Hangup> {

@@ -10,7 +10,7 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::atomic::Ordering::Relaxed;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes, BytesMut};
@@ -34,7 +34,7 @@ pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
 
-#[expect(clippy::struct_excessive_bools, reason = "two independent facts about each direction")]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts about each direction")]
 pub(crate) struct FrameSocket<'d, S> {
     stream: S,
     input: BytesMut,
@@ -45,6 +45,8 @@ pub(crate) struct FrameSocket<'d, S> {
     /// A large buffer is given back once it is empty.
     has_large_input: bool,
     has_large_output: bool,
+    /// The last read has filled the buffer, so more bytes may have arrived.
+    has_rest: bool,
     /// The client sends no more bytes.
     has_ended: bool,
     /// No frame waits in `output`, or in a buffer of the stream.
@@ -65,6 +67,7 @@ impl<'d, S: Stream> FrameSocket<'d, S> {
             frame_rest,
             has_large_input,
             has_large_output,
+            has_rest: false,
             has_ended,
             is_sent,
             facts,
@@ -91,6 +94,12 @@ impl<'d, S: Stream> FrameSocket<'d, S> {
         if self.has_ended { Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()) } else { Ok(()) }
     }
 
+    /// Takes bytes for which the last read had no room, without waiting. Returns whether there were any.
+    pub fn fill_rest(&mut self) -> Result<bool, Hangup> {
+        let mut cx = Context::from_waker(Waker::noop());
+        Ok(std::mem::take(&mut self.has_rest) && self.poll_fill(&mut cx)?.is_ready() && !self.has_ended)
+    }
+
     fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.input.is_empty() && std::mem::take(&mut self.has_large_input) {
             self.input = BytesMut::new();
@@ -103,6 +112,7 @@ impl<'d, S: Stream> FrameSocket<'d, S> {
         let read = ready!(pin!(self.stream.read_buf(&mut self.input)).poll(cx))?;
         self.read_bytes = if read == room { 4 * read } else { read }.clamp(READ_BYTES_MIN, READ_BYTES_MAX);
         self.has_large_input |= self.input.len() > READ_BYTES_MIN;
+        self.has_rest = read == room;
         self.has_ended = read == 0;
         Poll::Ready(Ok(()))
     }
@@ -121,7 +131,8 @@ impl<'d, S: Stream> FrameSocket<'d, S> {
     /// Sends frames until all are sent, which gives true, or until the client has sent more bytes. Some clients read no
     /// reply while their write blocks. So the input grows meanwhile, up to `input_bytes_max`.
     pub async fn send(&mut self, input_bytes_max: usize, patience: Duration) -> Result<bool, Hangup> {
-        if self.is_sent {
+        // Most replies leave at once, and need no timer.
+        if self.is_sent || poll_fn(|cx| Poll::Ready(self.poll_send(cx))).await?.is_ready() {
             return Ok(true);
         }
         let sent = poll_fn(|cx| match self.poll_send(cx) {

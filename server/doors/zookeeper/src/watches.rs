@@ -113,7 +113,7 @@ impl<'d> SessionWatches<'d> {
     pub async fn next_up_to(&mut self, last: Position, identities: &[Identity]) -> Result<Option<Event>, Hangup> {
         while let Some(notice) = self.index.next_up_to(last).map_err(Hangup::Watches)? {
             match notice {
-                NodeNotice::AccountsChanged => self.index.check_rights().await?,
+                NodeNotice::AccountsChanged => Box::pin(self.index.check_rights()).await?,
                 NodeNotice::Event { at, path: key, change, access } => {
                     if let Some((kind, path)) = self.fire(&key, change)
  // Boxed, so that the future of each request does not grow.

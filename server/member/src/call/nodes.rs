@@ -54,7 +54,14 @@ impl Member {
 
     /// Waits until this member has applied the entry at this index, at most for ten seconds.
     pub async fn until_applied(&self, log_index: u64) -> Result<(), RequestError> {
-        Ok(self.consensus.wait_index(log_index, due::default()).await.map_err(|error| self.explain(error))?)
+        let next_index = self.consensus.applied_now().next_index;
+        if next_index <= log_index {
+            // Only one caller for each entry has a timer, and wakes at the earlier entries. If it leaves, the next takes over.
+            let (shared, deadline) = (self.hub.nodes().entry_wait(log_index, next_index), due::default());
+            let applied = shared.get_or_try_init(|| self.consensus.wait_index(log_index, deadline)).await;
+            applied.map_err(|error| self.explain(error))?;
+        }
+        Ok(())
     }
 }
 

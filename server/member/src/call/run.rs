@@ -19,6 +19,7 @@ use quorate_consensus::leader_call::EncodedCommand;
 use quorate_consensus::{CommittedRun, RUN_COMMANDS_MAX};
 use quorate_state::command::{Command, Envelope, Principal};
 use quorate_state::flaw::Flaw;
+use quorate_state::nodes::{PlacedRead, Placement};
 use quorate_state::outcome::{AccessError, Rejection};
 use tokio::time::Instant;
 
@@ -43,28 +44,44 @@ pub struct RunResult {
 /// each. A write that is rejected, or refused for disk space, does not stop the later ones. After any other consensus
 /// error, all later writes fail too.
 pub async fn write_in_order(writes: Vec<(Call, Command)>, patience: Duration) -> Vec<RunResult> {
+    write_around_reads(writes, Vec::new(), patience).await.0
+}
+
+/// Like [`write_in_order`], with reads between the writes. This member notes their nodes when it applies the writes.
+/// [`Call::read_nodes`] must still check the rights of each read.
+pub async fn write_around_reads(
+    writes: Vec<(Call, Command)>,
+    reads: Vec<PlacedRead>,
+    patience: Duration,
+) -> (Vec<RunResult>, Option<Placement>) {
     if Flaw::RunUnordered.is_planted() {
-        let alone = writes.into_iter().map(|write| run(vec![write], patience));
-        return join_all(alone).await.into_iter().flatten().collect();
+        let alone = writes.into_iter().map(|write| run(vec![write], Vec::new(), patience));
+        return (join_all(alone).await.into_iter().flat_map(|(results, _)| results).collect(), None);
     }
-    run(writes, patience).await
+    run(writes, reads, patience).await
 }
 
 impl Call {
     /// A run of one write: see [`write_in_order`].
     pub async fn write_alone(&self, command: Command, patience: Duration) -> RunResult {
-        let result = run(vec![(self.clone(), command)], patience).await.pop();
+        let result = run(vec![(self.clone(), command)], Vec::new(), patience).await.0.pop();
         result.unwrap_or_else(|| unreachable!("a run has one result for each write"))
     }
 }
 
-async fn run(writes: Vec<(Call, Command)>, patience: Duration) -> Vec<RunResult> {
-    let Some(member) = writes.first().map(|(call, _)| call.member.clone()) else { return Vec::new() };
+async fn run(
+    writes: Vec<(Call, Command)>,
+    reads: Vec<PlacedRead>,
+    patience: Duration,
+) -> (Vec<RunResult>, Option<Placement>) {
+    let Some(member) = writes.first().map(|(call, _)| call.member.clone()) else { return (Vec::new(), None) };
     let end = Instant::now() + patience;
     let minted = member.request_ids.mint_run(writes.len(), member.seen_index());
+    let placement =
+        (!reads.is_empty()).then(|| member.hub.nodes().placed_reads().place(minted.id, writes.len(), reads));
     let mut run =
         Run { results: Vec::with_capacity(writes.len()), attempts: Attempts { end, unknown: None }, failure: None };
-    let (mut part, mut bytes) = (Vec::<RunWrite>::new(), 0);
+    let (mut part, mut bytes) = (Vec::<RunWrite>::with_capacity(writes.len().min(RUN_COMMANDS_MAX)), 0);
     for (offset, (call, command)) in writes.into_iter().enumerate() {
         let has_other_sender = part.last().is_some_and(|last| last.call.who != call.who);
         if part.len() >= RUN_COMMANDS_MAX || bytes >= PART_BYTES_MAX || has_other_sender {
@@ -81,12 +98,13 @@ async fn run(writes: Vec<(Call, Command)>, patience: Duration) -> Vec<RunResult>
     }
     run.send(part).await;
     let mut newest = Position::default();
-    let in_order = |mut result: RunResult| {
+    let mut in_order = |mut result: RunResult| {
         newest = newest.or_later(result.at);
         result.at = newest;
         result
     };
-    run.results.into_iter().flatten().map(in_order).collect()
+    // Unlike `flatten`, this reuses the list.
+    (run.results.into_iter().filter_map(|result| result.map(&mut in_order)).collect(), placement)
 }
 
 struct Run {
@@ -115,7 +133,10 @@ impl Run {
         }
         check_sizes(&envelope.command, &call.member.limits)?;
         let pending = call.begin_write(&envelope.command)?;
-        if let Err(error) = authorise(&call, &mut envelope).await {
+        // Boxed, so that the futures of writes without access control do not grow.
+        if call.member.has_access_control()
+            && let Err(error) = Box::pin(authorise(&call, &mut envelope)).await
+        {
             if let RequestError::Consensus(failure) = &error {
                 self.failure = Some(failure.clone());
             }
@@ -164,7 +185,7 @@ impl Run {
             return Err(ConsensusError::NoQuorum { reason, happened: Happened::Unknown });
         }
         if is(AccessError::OldRevision.into()) {
-            match call.with_changed_user().await {
+            match Box::pin(call.with_changed_user()).await {
                 Ok(renewed) if set_sender(part, &renewed.who) => return Ok(()),
                 Err(RequestError::Consensus(error)) => return Err(error),
                 // The writes stay rejected.
@@ -194,11 +215,8 @@ impl Run {
 
 /// Refuses a write without the right before it takes room in the log. Gives it the present principal of its user.
 async fn authorise(call: &Call, envelope: &mut Envelope) -> Result<(), RequestError> {
-    if call.member.has_access_control() {
-        call.authorise(envelope, Attempt::First).await?;
-        // Boxed, so that the futures of writes without access control do not grow.
-        envelope.principal = Box::pin(call.clone().with_current_rights()).await?.who;
-    }
+    call.authorise(envelope, Attempt::First).await?;
+    envelope.principal = call.clone().with_current_rights().await?.who;
     Ok(())
 }
 

@@ -9,6 +9,7 @@
 //! | write | [`Command::Nodes`](crate::command::Command::Nodes), answered by `Done::Nodes` or `Rejection::Step` |
 //! | sessions | [`Command::LeaseClaim`](crate::command::Command::LeaseClaim), `LeaseRecord::claim`, `LeaseChange::Claimed` |
 //! | read | [`View::node`](crate::view::View::node) and its neighbours |
+//! | read between two commands | [`PlacedReads`] |
 //! | events | [`Applied::node_events`](crate::apply::Applied::node_events) |
 //!
 //! Invariants:
@@ -25,6 +26,7 @@ pub(crate) mod cache;
 mod claim;
 pub(crate) mod events;
 mod net_change;
+mod placed;
 pub(crate) mod records;
 mod steps;
 mod view;
@@ -37,6 +39,7 @@ use crate::command::Span;
 pub use access::{AccessEntry, AccessList, Identity, is_network, permission};
 pub use claim::{Claim, ClaimRecord, LeaseClaim, LeaseSecret};
 pub use events::EventAccess;
+pub use placed::{PlacedNode, PlacedRead, PlacedReads, Placement};
 pub use view::DueNodes;
 
 /// Before state version 7, a command has at most this many steps. More are rejected as `TooManyChanges`.

@@ -6,6 +6,7 @@
 mod frames;
 mod logins;
 mod nodes;
+mod pipelines;
 mod rights;
 mod serve;
 mod sessions;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use quorate_base::error::RequestError;
 use quorate_member::{Call, Position};
 use quorate_state::flaw::Flaw;
-use quorate_state::nodes::LONG_STEPS_MAX;
+use quorate_state::nodes::{LONG_STEPS_MAX, PlacedNode};
 use quorate_zookeeper_wire::{
     AddWatchMode, ErrorCode, Event, EventType, Identity, ItemResult, ReadItem, Request, Response, WatchKind, Watches,
 };
@@ -42,8 +42,8 @@ impl<'d, S: Stream> SessionConnection<'_, 'd, S> {
         call: &Call,
         request: Option<Request>,
     ) -> Result<(), Hangup> {
-        if let Some((path, query, watch)) = request.as_ref().and_then(as_query) {
-            return self.read(ticket, call, path, query, watch).await;
+        if let Some(asked) = request.as_ref().and_then(as_query) {
+            return self.read(ticket, call, asked, None).await;
         }
         let result = match request {
             Some(Request::MultiRead(items)) => return self.read_many(ticket, call, &items).await,
@@ -56,7 +56,7 @@ impl<'d, S: Stream> SessionConnection<'_, 'd, S> {
                 self.reply(ticket, ended(call, found));
                 return Ok(());
             }
-            Some(Request::Sync { path }) => self.sync(call).await.map(|()| Ok(Response::Path(path)))?,
+            Some(Request::Sync { path }) => Box::pin(self.sync(call)).await.map(|()| Ok(Response::Path(path)))?,
             Some(Request::CheckWatches { path, kind }) => self.find_watches(&path, kind, false).await?,
             Some(Request::RemoveWatches { path, kind }) => self.find_watches(&path, kind, true).await?,
             Some(Request::Ping) => Ok(Response::Empty),
@@ -76,21 +76,20 @@ impl<'d, S: Stream> SessionConnection<'_, 'd, S> {
         if code == Some(ErrorCode::Unimplemented) { Err(Hangup::Because("the operation is unknown")) } else { Ok(()) }
     }
 
-    /// Reads one node. `watch` is the kind of watch to set on it, or 0.
-    async fn read(
+    /// Reads one node. `watch` is the kind of watch to set on it, or 0. Without `placed`, it reads the present state.
+    pub(super) async fn read(
         &mut self,
         ticket: &Ticket<'d>,
         call: &Call,
-        path: &str,
-        query: Query,
-        watch: Kinds,
+        (path, query, watch): (&str, Query, Kinds),
+        placed: Option<PlacedNode>,
     ) -> Result<(), Hangup> {
         let target = self.door.root.target(path);
-        let watched = target.clone().filter(|_| watch != 0);
+        let watched = target.as_ref().filter(|_| watch != 0).cloned();
         if let Some(Err(reached)) = watched.as_ref().map(|target| self.watches.announce(target, watch)) {
             return self.reply_refusal(ticket, call, reached.into());
         }
-        let (mut found, at) = self.reader.read(call, vec![(target, query)]).await?;
+        let (mut found, at) = self.reader.read(call, vec![(target, query)], placed).await?;
         let found = found.pop().unwrap_or(Ok(Err(ErrorCode::NoNode)));
         self.catch_up(at).await?;
         if let Some(target) = &watched {
@@ -118,7 +117,7 @@ impl<'d, S: Stream> SessionConnection<'_, 'd, S> {
             ReadItem::GetData { path } => (self.door.root.target(path), Query::Data),
             ReadItem::GetChildren { path } => (self.door.root.target(path), Query::Children { with_stat: false }),
         });
-        let (found, at) = self.reader.read(call, queries.collect()).await?;
+        let (found, at) = self.reader.read(call, queries.collect(), None).await?;
         self.catch_up(at).await?;
         end_with_first_refusal(call, &found);
         let results = found.into_iter().map(|found| match found.unwrap_or(Err(ErrorCode::NoAuth)) {
@@ -149,7 +148,7 @@ impl<'d, S: Stream> SessionConnection<'_, 'd, S> {
             announced.inspect_err(|reached| call.end(Code::ResourceExhausted, &reached.to_string()))?;
         }
         let queries = listed.iter().map(|(target, ..)| (target.clone(), Query::Watch)).collect();
-        let (found, at) = self.reader.read(call, queries).await?;
+        let (found, at) = self.reader.read(call, queries, None).await?;
         self.catch_up(at).await?;
         end_with_first_refusal(call, &found);
         let mut settled = Vec::new();
@@ -220,7 +219,7 @@ impl RestoredList {
 }
 
 /// The path, the query and the watch of a well-formed request about one node.
-fn as_query(request: &Request) -> Option<(&str, Query, Kinds)> {
+pub(super) fn as_query(request: &Request) -> Option<(&str, Query, Kinds)> {
     let once = |kind, watch: &bool| if *watch { kind } else { 0 };
     Some(match request {
         Request::Exists { path, watch: false } if !path.contains('\0') => (path, Query::Presence, 0),

@@ -11,7 +11,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use quorate_zookeeper_wire::{Reply, Response, xid};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
 use super::SessionConnection;
 use crate::hangup::Hangup;
@@ -33,7 +33,12 @@ impl<S: Stream> SessionConnection<'_, '_, S> {
     /// Safe to cancel.
     async fn beat(&mut self) -> Result<Infallible, Hangup> {
         loop {
-            sleep_until(self.waiting_since + self.session.beat_interval()).await;
+            self.beat_timer.as_mut().await;
+            let due = self.waiting_since + self.session.beat_interval();
+            if self.beat_timer.deadline() < due {
+                self.beat_timer.as_mut().reset(due);
+                continue;
+            }
             if self.logins.call().member().is_closing() {
                 return Err(Hangup::Because("this member is shutting down"));
             }

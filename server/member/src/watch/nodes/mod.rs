@@ -22,8 +22,9 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use quorate_proto::{ApiTokenId, LeaseId, Revision};
 use quorate_state::apply::Applied;
-use quorate_state::nodes::{AccessList, NodeEvent, NodeEventKind};
+use quorate_state::nodes::{AccessList, NodeEvent, NodeEventKind, PlacedReads};
 use quorate_state::outcome::LeaseChange;
+use tokio::sync::OnceCell;
 
 use crate::Position;
 pub use queue::{NodeChange, NodeNotice, NodeWatchEnd};
@@ -34,7 +35,12 @@ const EVENTS_PER_TURN: usize = 1_024;
 
 /// Each member has one.
 #[derive(Default)]
-pub(crate) struct NodeIndex(Mutex<Tables>);
+pub(crate) struct NodeIndex {
+    tables: Mutex<Tables>,
+    placed_reads: Arc<PlacedReads>,
+    /// By log index.
+    entry_waits: Mutex<BTreeMap<u64, Arc<OnceCell<()>>>>,
+}
 
 /// A connection is named by a number. Ordered maps keep a simulation repeatable.
 #[derive(Default)]
@@ -62,6 +68,20 @@ pub(crate) struct NodeWatcher {
 }
 
 impl NodeIndex {
+    /// The reads of the connections that wait for their place in the log.
+    pub(crate) fn placed_reads(&self) -> Arc<PlacedReads> {
+        Arc::clone(&self.placed_reads)
+    }
+
+    /// The wait that all connections share for a log entry. Forgets the waits for the entries before `next_index`.
+    pub(crate) fn entry_wait(&self, log_index: u64, next_index: u64) -> Arc<OnceCell<()>> {
+        let mut waits = self.entry_waits.lock();
+        while let Some(applied) = waits.first_entry().filter(|first| *first.key() < next_index) {
+            applied.remove();
+        }
+        Arc::clone(waits.entry(log_index).or_default())
+    }
+
     pub(crate) fn watcher(self: Arc<Self>) -> NodeWatcher {
         self.bounded_watcher(QUEUE_BYTES_MAX)
     }
@@ -69,7 +89,7 @@ impl NodeIndex {
     fn bounded_watcher(self: Arc<Self>, bytes_max: usize) -> NodeWatcher {
         let queue = Arc::new(NoticeQueue::new(bytes_max));
         let id = {
-            let mut tables = self.0.lock();
+            let mut tables = self.tables.lock();
             tables.last_id += 1;
             let id = tables.last_id;
             tables.queues.insert(id, Arc::clone(&queue));
@@ -83,7 +103,7 @@ impl NodeIndex {
         if applied.node_events.is_empty() && applied.leases.is_empty() && applied.auth.is_none() {
             return;
         }
-        let (mut tables, log_index) = (self.0.lock(), applied.changes.log_index);
+        let (mut tables, log_index) = (self.tables.lock(), applied.changes.log_index);
         if applied.auth.is_some() {
             let first = Position { log_index, revision: Revision::ZERO };
             tables.queues.values().for_each(|queue| queue.push(first, NodeNotice::AccountsChanged));
@@ -105,23 +125,23 @@ impl NodeIndex {
 
     /// A snapshot has replaced the store, and its changes have no events.
     pub(crate) fn installed(&self) {
-        self.0.lock().queues.values().for_each(|queue| queue.end_now(NodeWatchEnd::SnapshotInstalled));
+        self.tables.lock().queues.values().for_each(|queue| queue.end_now(NodeWatchEnd::SnapshotInstalled));
     }
 
     /// The path of each entry.
     pub(crate) fn watched(&self) -> Vec<Bytes> {
-        let tables = self.0.lock();
+        let tables = self.tables.lock();
         tables.exact.iter().chain(&tables.recursive).map(|(path, _)| path.clone()).collect()
     }
 
     /// The first API token of a connection to expire, with that time in ms since 1970.
     pub(crate) fn first_token_end(&self) -> Option<(i64, ApiTokenId)> {
-        self.0.lock().token_ends.values().min_by_key(|(ends_ms, _)| *ends_ms).copied()
+        self.tables.lock().token_ends.values().min_by_key(|(ends_ms, _)| *ends_ms).copied()
     }
 
     /// The entries of all connections.
     pub(crate) fn len(&self) -> usize {
-        let tables = self.0.lock();
+        let tables = self.tables.lock();
         tables.exact.len() + tables.recursive.len()
     }
 }
@@ -200,17 +220,17 @@ impl NodeWatcher {
     pub(crate) fn add(&mut self, path: &[u8], recursive: bool) {
         let path = Bytes::copy_from_slice(path);
         self.paths[usize::from(recursive)].insert(path.clone());
-        self.index.0.lock().entries(recursive).insert((path, self.id));
+        self.index.tables.lock().entries(recursive).insert((path, self.id));
     }
 
     /// False: there is no such entry.
     pub(crate) fn remove(&mut self, path: &[u8], recursive: bool) -> bool {
         let Some(path) = self.paths[usize::from(recursive)].take(path) else { return false };
-        self.index.0.lock().entries(recursive).remove(&(path, self.id))
+        self.index.tables.lock().entries(recursive).remove(&(path, self.id))
     }
 
     pub(crate) fn follow(&mut self, lease: LeaseId, holder: u64) {
-        let mut tables = self.index.0.lock();
+        let mut tables = self.index.tables.lock();
         if let Some(earlier) = self.lease.replace(lease) {
             tables.holders.remove(&(earlier, self.id));
         }
@@ -218,7 +238,7 @@ impl NodeWatcher {
     }
 
     pub(crate) fn set_token_end(&self, end: Option<(i64, ApiTokenId)>) {
-        let mut tables = self.index.0.lock();
+        let mut tables = self.index.tables.lock();
         tables.token_ends.remove(&self.id);
         tables.token_ends.extend(end.map(|end| (self.id, end)));
     }
@@ -241,10 +261,10 @@ impl Drop for NodeWatcher {
         // One lock for each entry, so that a connection with a million entries does not hold up apply.
         for (paths, recursive) in std::mem::take(&mut self.paths).into_iter().zip([false, true]) {
             for path in paths {
-                self.index.0.lock().entries(recursive).remove(&(path, self.id));
+                self.index.tables.lock().entries(recursive).remove(&(path, self.id));
             }
         }
-        let mut tables = self.index.0.lock();
+        let mut tables = self.index.tables.lock();
         tables.queues.remove(&self.id);
         tables.token_ends.remove(&self.id);
         if let Some(lease) = self.lease {

@@ -86,7 +86,7 @@ fn removed_and_dropped_entries_leave_nothing_behind() {
     index.publish(&entry(1, &[(2, Changed, "/a"), (3, Changed, "/b"), (4, Changed, "/a/c")]));
     assert_eq!((taken(&watcher), index.len()), (vec!["Changed /a".to_owned()], 1));
     drop(watcher);
-    let tables = index.0.lock();
+    let tables = index.tables.lock();
     assert!(tables.queues.is_empty() && tables.exact.is_empty() && tables.holders.is_empty());
 }
 
