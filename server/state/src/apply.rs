@@ -19,7 +19,7 @@ use crate::digest::{self, Digest, DigestMark};
 use crate::draft::Draft;
 use crate::fingerprint::Origin;
 use crate::flaw::Flaw;
-use crate::nodes::NodeEvent;
+use crate::nodes::{NodeEvent, PlacedReads};
 use crate::outcome::{Change, ChangeKind, Changes, Fault, LeaseChange, Outcome, Rejection, RevisionChanges};
 use crate::store::{CachedStore, Read, Store, StoreCache, WriteBatch};
 use crate::versions::STATE_VERSION;
@@ -90,6 +90,7 @@ pub struct Machine<S> {
     /// Entries were decided but not written.
     latched: bool,
     reports_node_events: bool,
+    placed_reads: Option<Arc<PlacedReads>>,
 }
 
 impl<S: Store> Machine<S> {
@@ -103,12 +104,27 @@ impl<S: Store> Machine<S> {
         }
         let cache = RefCell::new(StoreCache::open(&store)?);
         let accounts = Arc::new(Accounts::open(&store)?);
-        Ok(Self { store, cache, head, accounts, membership, window, latched: false, reports_node_events: false })
+        Ok(Self {
+            store,
+            cache,
+            head,
+            accounts,
+            membership,
+            window,
+            latched: false,
+            reports_node_events: false,
+            placed_reads: None,
+        })
     }
 
     /// Says whether later entries fill [`Applied::node_events`]. Members may differ in this, because it changes no stored byte.
     pub fn report_node_events(&mut self, wanted: bool) {
         self.reports_node_events = wanted;
+    }
+
+    /// Later entries answer these reads. That changes no stored byte either.
+    pub fn answer_reads(&mut self, reads: Option<Arc<PlacedReads>>) {
+        self.placed_reads = reads;
     }
 
     pub fn store(&self) -> &S {
@@ -167,7 +183,7 @@ impl<S: Store> Machine<S> {
         draft.node_events = self.reports_node_events.then(Vec::new);
         let mut applied = Vec::with_capacity(entries.len());
         for entry in entries {
-            applied.push(apply_entry(&mut draft, &mut self.window, entry)?);
+            applied.push(apply_entry(&mut draft, &mut self.window, self.placed_reads.as_deref(), entry)?);
             if let Payload::Membership(members) = &entry.payload {
                 self.membership = Some((entry.position, members.clone()));
             }
@@ -229,7 +245,12 @@ pub(crate) fn check_format<R: Read>(read: &R) -> Result<records::Head, Fault> {
     }
 }
 
-fn apply_entry<S: Read>(draft: &mut Draft<'_, S>, window: &mut Window, entry: &Entry) -> Result<Applied, Fault> {
+fn apply_entry<S: Read>(
+    draft: &mut Draft<'_, S>,
+    window: &mut Window,
+    reads: Option<&PlacedReads>,
+    entry: &Entry,
+) -> Result<Applied, Fault> {
     let index = entry.position.index;
     if let Some(last) = draft.head.applied
         && (last.index.checked_add(1) != Some(index) || entry.position.term < last.term)
@@ -243,7 +264,7 @@ fn apply_entry<S: Read>(draft: &mut Draft<'_, S>, window: &mut Window, entry: &E
         Payload::Membership(members) => {
             draft.store.put(keys::MEMBERSHIP.to_vec(), records::membership(entry.position, members));
         }
-        Payload::Batch(batch) => BatchRun::new(draft, window, index).run(batch, &mut applied)?,
+        Payload::Batch(batch) => BatchRun::new(draft, window, reads, index).run(batch, &mut applied)?,
     }
     window.forget(index, &mut draft.head);
     digest::mark(&mut draft.store, index, draft.head.digest);
@@ -254,6 +275,7 @@ fn apply_entry<S: Read>(draft: &mut Draft<'_, S>, window: &mut Window, entry: &E
 struct BatchRun<'d, 's, S> {
     draft: &'d mut Draft<'s, S>,
     window: &'d mut Window,
+    reads: Option<&'d PlacedReads>,
     index: u64,
     first_revision: Revision,
     digest: Digest,
@@ -261,9 +283,9 @@ struct BatchRun<'d, 's, S> {
 }
 
 impl<'d, 's, S: Read> BatchRun<'d, 's, S> {
-    fn new(draft: &'d mut Draft<'s, S>, window: &'d mut Window, index: u64) -> Self {
+    fn new(draft: &'d mut Draft<'s, S>, window: &'d mut Window, reads: Option<&'d PlacedReads>, index: u64) -> Self {
         let (first_revision, digest) = (draft.head.revision.next(), Digest::new(draft.head.digest, index));
-        Self { draft, window, index, first_revision, digest, record: records::ChangeRecord::default() }
+        Self { draft, window, reads, index, first_revision, digest, record: records::ChangeRecord::default() }
     }
 
     fn run(mut self, batch: &Batch, applied: &mut Applied) -> Result<(), Fault> {
@@ -300,6 +322,9 @@ impl<'d, 's, S: Read> BatchRun<'d, 's, S> {
             && let Some(outcome) = self.window.check(&self.draft.head, request, origin, &envelope.command)?
         {
             return Ok(outcome);
+        }
+        if let (Some(reads), Some(request)) = (self.reads, &envelope.request) {
+            reads.answer_before(request, self.draft)?;
         }
         let result = self.draft.decide(&envelope.principal, &envelope.command)?;
         if !self.draft.changes.is_empty() {

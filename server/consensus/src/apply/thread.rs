@@ -144,6 +144,7 @@ impl ApplyThread {
     /// Executes entries and writes them to the store, in one write. An entry that asks for a scrub ends a write, and
     /// the next one waits until the scrub has its snapshot.
     async fn write(&mut self, entries: &[StateEntry]) -> io::Result<Vec<Applied>> {
+        self.machine.answer_reads(self.sink.placed_reads());
         self.machine.report_node_events(self.shared.collects_node_events.load(Ordering::SeqCst));
         let mut applied = Vec::with_capacity(entries.len());
         for part in entries.split_inclusive(asks_for_scrub) {

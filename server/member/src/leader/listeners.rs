@@ -9,6 +9,7 @@ use quorate_consensus::ApplySink;
 use quorate_proto::Revision;
 use quorate_state::accounts::AuthStatus;
 use quorate_state::apply::Applied;
+use quorate_state::nodes::PlacedReads;
 use quorate_state::outcome::{Changes, LeaseChange};
 
 use super::Lessor;
@@ -40,6 +41,10 @@ impl ApplySink for Listeners {
 
     fn nodes_applied(&self, applied: &Applied) {
         self.hub.nodes().publish(applied);
+    }
+
+    fn placed_reads(&self) -> Option<Arc<PlacedReads>> {
+        Some(self.hub.nodes().placed_reads())
     }
 
     fn applied(&self, changes: Changes, leases: &[LeaseChange]) {

@@ -114,7 +114,7 @@ impl<'d, S: Stream> SessionConnection<'_, 'd, S> {
         let next = self.next_arrived(*run_bytes < RUN_BYTES_MAX).transpose()?;
         let request = next.as_ref().ok().and_then(|asked| asked.request.as_ref());
         let target = request.and_then(|request| self.target_of_plain_read(request));
-        let joins = request.is_some_and(is_write);
+        let joins = target.is_some() || request.is_some_and(is_write);
         let joining = next.as_ref().ok().filter(|_| joins);
         let call = joining.and_then(|asked| self.logins.call().admit(self.door.method(asked.op), asked.bytes).ok());
         match (call, next) {
