@@ -71,7 +71,7 @@ impl Session {
             let outcome = tokio::time::timeout_at(deadline, call(self)).await;
             match outcome {
                 Ok(Err(_)) if !self.has_expired && Instant::now() + FAILOVER_PAUSE < deadline => {
-                    sleep(FAILOVER_PAUSE).await
+                    sleep(FAILOVER_PAUSE).await;
                 }
                 Ok(result) => return result,
                 Err(_) => return wrong(format!("{} has not answered within {PATIENCE:?}", self.member)),
