@@ -9,16 +9,21 @@
 //! - A party that has used up its share is refused at once. No caller waits for room, and a slow task costs only a
 //!   bounded amount of memory.
 //! - An item counts from when it is queued until the task takes it.
+//! - The task is woken when the sender's runtime has polled its ready tasks. So their items share one wake of another
+//!   thread, and then one write to a socket or one log entry. No timer is involved.
 
 use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use futures::Stream;
 use parking_lot::Mutex;
 use quorate_base::error::{ConsensusError, Happened};
 use quorate_base::runtime::tasks::Tasks;
-use tokio::sync::mpsc;
+use tokio::task::coop::cooperative;
 use tokio::time::{Instant, timeout_at};
 
 use crate::shares::{Party, Shares};
@@ -36,14 +41,11 @@ const RETRY_AFTER: Duration = Duration::from_millis(50);
 pub(crate) struct QueueSender<T> {
     /// Names the queue in the error of a refused caller.
     name: &'static str,
-    /// Has one message for each item, so the shares bound it.
-    arrivals: mpsc::UnboundedSender<()>,
     turns: Arc<Mutex<Turns<T>>>,
 }
 
 /// The task's end.
 pub(crate) struct QueueReceiver<T> {
-    arrivals: mpsc::UnboundedReceiver<()>,
     turns: Arc<Mutex<Turns<T>>>,
 }
 
@@ -55,15 +57,27 @@ struct Turns<T> {
     served: u64,
     items: Shares,
     bytes: Shares,
+    senders: usize,
+    /// The task, while it waits for an item.
+    task: Option<Waker>,
+    has_ended: bool,
 }
 
 /// One party may queue `items_max` items.
 pub(crate) fn bounded_queue<T>(name: &'static str, items_max: usize) -> (QueueSender<T>, QueueReceiver<T>) {
-    let (sender, receiver) = mpsc::unbounded_channel();
     let (items, bytes) = (Shares::new(items_max), Shares::new(BYTES_MAX));
-    let turns = Turns { waiting: BTreeMap::new(), newest: BTreeMap::new(), served: 0, items, bytes };
+    let turns = Turns {
+        waiting: BTreeMap::new(),
+        newest: BTreeMap::new(),
+        served: 0,
+        items,
+        bytes,
+        senders: 1,
+        task: None,
+        has_ended: false,
+    };
     let turns = Arc::new(Mutex::new(turns));
-    (QueueSender { name, arrivals: sender, turns: Arc::clone(&turns) }, QueueReceiver { arrivals: receiver, turns })
+    (QueueSender { name, turns: Arc::clone(&turns) }, QueueReceiver { turns })
 }
 
 impl<T> Turns<T> {
@@ -83,7 +97,7 @@ impl<T> Turns<T> {
 
     fn pop(&mut self) -> Option<T> {
         let ((turn, party), (bytes, item)) = self.waiting.pop_first()?;
-        self.served = turn;
+        (self.served, self.task) = (turn, None);
         self.items.give_back(party, 1);
         self.bytes.give_back(party, bytes);
         if self.items.held(party) == 0 {
@@ -95,7 +109,21 @@ impl<T> Turns<T> {
 
 impl<T> Clone for QueueSender<T> {
     fn clone(&self) -> Self {
-        Self { name: self.name, arrivals: self.arrivals.clone(), turns: Arc::clone(&self.turns) }
+        self.turns.lock().senders += 1;
+        Self { name: self.name, turns: Arc::clone(&self.turns) }
+    }
+}
+
+impl<T> Drop for QueueSender<T> {
+    fn drop(&mut self) {
+        let mut turns = self.turns.lock();
+        turns.senders -= 1;
+        if turns.senders == 0
+            && let Some(task) = turns.task.take()
+        {
+            drop(turns);
+            task.wake();
+        }
     }
 }
 
@@ -108,16 +136,22 @@ impl<T> QueueSender<T> {
     /// Fails with `Overloaded` when the party has used up its share, and with `ShuttingDown` when the task has ended.
     pub(crate) fn try_send_as(&self, party: Party, item: T, bytes: usize) -> Result<(), ConsensusError> {
         let mut turns = self.turns.lock();
-        if self.arrivals.is_closed() {
+        if turns.has_ended {
             return Err(ConsensusError::ShuttingDown { happened: Happened::No });
         }
         if !turns.has_room(party, bytes) {
             return Err(self.overloaded());
         }
         turns.push(party, item, bytes);
+        // Each sender wakes it, because the runtime of an earlier one may be busy.
+        let task = turns.task.clone();
         drop(turns);
-        // If the task has ended meanwhile, it has dropped the item like all others.
-        let _ = self.arrivals.send(());
+        // A pending `yield_now` has handed its waker to the runtime, which wakes it after the ready tasks.
+        if let Some(task) = task
+            && pin!(tokio::task::yield_now()).poll(&mut Context::from_waker(&task)).is_ready()
+        {
+            task.wake();
+        }
         Ok(())
     }
 
@@ -135,8 +169,15 @@ impl<T> QueueSender<T> {
 impl<T: Send + 'static> QueueReceiver<T> {
     /// The next item. `None` when all senders are gone.
     pub(crate) async fn recv(&mut self) -> Option<T> {
-        self.arrivals.recv().await?;
-        self.turns.lock().pop()
+        let next = poll_fn(|context| {
+            let mut turns = self.turns.lock();
+            if turns.waiting.is_empty() && turns.senders > 0 {
+                turns.task = Some(context.waker().clone());
+                return Poll::Pending;
+            }
+            Poll::Ready(turns.pop())
+        });
+        cooperative(next).await
     }
 
     /// The next item. `None` also when the member stops, and no item is left.
@@ -150,7 +191,6 @@ impl<T: Send + 'static> QueueReceiver<T> {
 
     /// An item that is already queued.
     pub(crate) fn try_recv(&mut self) -> Option<T> {
-        self.arrivals.try_recv().ok()?;
         self.turns.lock().pop()
     }
 
@@ -169,7 +209,7 @@ impl<T: Send + 'static> QueueReceiver<T> {
 
 impl<T> Drop for QueueReceiver<T> {
     fn drop(&mut self) {
-        self.arrivals.close();
+        self.turns.lock().has_ended = true;
         // The callers learn of the end when their items are dropped.
         let waiting = std::mem::take(&mut self.turns.lock().waiting);
         drop(waiting);

@@ -180,7 +180,7 @@ impl CallLane {
         let vital = matches!(call, LeaderCall::Write(command) if command.is_vital);
         let mut calls = self.calls.lock();
         let requests = match &calls.open {
-            Some((target, requests)) if *target == leader.get() => requests.clone(),
+            Some((target, requests)) if *target == leader.get() => requests,
             _ => return Ok(None),
         };
         let party = call.party();

@@ -34,7 +34,7 @@ impl RaftObserver {
     /// Works until the member stops.
     pub async fn run(mut self, tasks: Tasks) -> Result<(), String> {
         let mut metrics = self.raft.metrics();
-        let mut was_member = false;
+        let (mut was_member, mut stopped) = (false, std::pin::pin!(tasks.stopped()));
         loop {
             let seen = {
                 // Borrowed only for these lines, because openraft's core waits for it.
@@ -74,7 +74,7 @@ impl RaftObserver {
                 } else if changed.is_err() {
                     return Ok(());
                 },
-                () = tasks.stopped() => return Ok(()),
+                () = &mut stopped => return Ok(()),
             }
         }
     }

@@ -236,7 +236,8 @@ async fn submit(call: &Call, part: &[RunWrite]) -> Result<CommittedRun, Consensu
     let member = &call.member;
     let measured: Vec<_> = part.iter().map(|write| write.call.measure_write()).collect();
     let commands = part.iter().map(|write| write.encoded.clone()).collect();
-    let run = member.consensus.submit_run(commands, call.deadline).await.map_err(|error| member.explain(error))?;
+    let run = std::pin::pin!(member.consensus.submit_run(commands, call.deadline));
+    let run = member.wake_batchers.wait(&member.tasks, run).await.map_err(|error| member.explain(error))?;
     for (step, _measured) in measured {
         step.written(run.stages);
     }

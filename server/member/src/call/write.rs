@@ -179,8 +179,9 @@ impl Call {
         let (step, _measured) = self.measure_write();
         let command = EncodedCommand { may_wait: self.may_wait, is_vital: self.is_vital, ..self.encode(&envelope) };
         drop(envelope);
+        let submitted = std::pin::pin!(member.consensus.submit_encoded(command, self.deadline));
         let submitted =
-            member.consensus.submit_encoded(command, self.deadline).await.map_err(|error| member.explain(error));
+            member.wake_batchers.wait(&member.tasks, submitted).await.map_err(|error| member.explain(error));
         let submitted = submitted.inspect_err(|_| member.tasks.metrics.writes_failed.inc())?;
         step.written(submitted.stages);
         self.written(submitted.outcome, submitted.term, submitted.log_index)

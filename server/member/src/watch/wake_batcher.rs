@@ -1,4 +1,4 @@
-//! Wakes the watch streams of a client runtime from within that runtime.
+//! Wakes the watch streams and the waiting calls of a client runtime from within that runtime.
 //!
 //! A change is published on the apply thread. To wake a task of another runtime from there costs a system call. So the
 //! apply thread puts the wakers into a list and wakes one task of that runtime, the wake batcher, which wakes the
@@ -10,9 +10,12 @@
 
 use std::collections::HashMap;
 use std::convert::Infallible;
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::Arc;
-use std::task::Waker;
+use std::task::{Context, Wake, Waker};
 
+use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 use quorate_base::runtime::tasks::{Task, Tasks};
 use tokio::runtime::Handle;
@@ -33,6 +36,33 @@ impl WakeBatchers {
             wake_batcher
         });
         Arc::clone(wake_batcher)
+    }
+
+    /// Waits for an answer that another thread gives to many callers at once.
+    pub fn wait<'a, F: Future>(
+        &self,
+        tasks: &Tasks,
+        mut answer: Pin<&'a mut F>,
+    ) -> impl Future<Output = F::Output> + use<'a, F> {
+        let relay = Arc::new(WakeRelay { caller: AtomicWaker::new(), wake_batcher: self.here(tasks) });
+        let waker = Waker::from(Arc::clone(&relay));
+        poll_fn(move |context| {
+            relay.caller.register(context.waker());
+            answer.as_mut().poll(&mut Context::from_waker(&waker))
+        })
+    }
+}
+
+struct WakeRelay {
+    caller: AtomicWaker,
+    wake_batcher: Arc<WakeBatcher>,
+}
+
+impl Wake for WakeRelay {
+    fn wake(self: Arc<Self>) {
+        if let Some(caller) = self.caller.take() {
+            self.wake_batcher.add(caller);
+        }
     }
 }
 
@@ -89,7 +119,6 @@ impl WakeBatcher {
 
 #[cfg(test)]
 mod tests {
-    use std::future::poll_fn;
     use std::task::Poll;
     use std::time::Duration;
 
