@@ -163,6 +163,10 @@ impl Hub {
         let newest = state.window.revision();
         let from = from.unwrap_or(newest.next());
         let from = flawed(from, state.window.first());
+        // A watch that comes too late needs a larger window for its next attempt.
+        if from <= newest {
+            state.window.note_wanted();
+        }
         if from < state.window.first() {
             return None;
         }
@@ -276,10 +280,12 @@ impl HubState {
         self.window.push(Arc::clone(item));
         let mut behind = Vec::new();
         if item.is_indexed() {
+            self.window.note_wanted();
             behind.extend(self.index.all().filter(|watcher| !watcher.offer_revision(item)).cloned());
         } else {
             for (at, change) in (0..).zip(&item.changes) {
                 self.index.matching(&change.key, |watcher| {
+                    self.window.note_wanted();
                     let position = WindowPosition { revision: item.revision, change: at };
                     if watcher.interest().wants_kind(change) && !watcher.offer(position) {
                         behind.push(Arc::clone(watcher));

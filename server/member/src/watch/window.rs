@@ -4,6 +4,7 @@
 //! - The revisions have no gaps and end at `revision`.
 //! - The window exceeds its bound at most by its newest revision, which it always keeps. Encoded events come on top:
 //!   about the same size again for each API that has watches of them.
+//! - It grows to that bound only while it has a revision that a watch wants.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
@@ -19,6 +20,8 @@ use super::interest::Scope;
 const REVISION_BYTES: usize = size_of::<Published>() + 4 * size_of::<usize>();
 /// The memory of a change without its key and value: the struct, and the reference counters of both.
 const CHANGE_BYTES: usize = size_of::<Change>() + 2 * 4 * size_of::<usize>();
+/// This many bytes stay although no watch wants them, for the watches that are about to join.
+const UNWANTED_BYTES_MAX: usize = 1 << 20;
 /// Only a range delete or the end of a lease has more changes. Watches then find theirs by key.
 const SCANNED_CHANGES_MAX: usize = 10_000;
 
@@ -103,12 +106,14 @@ pub struct Window {
     bytes: usize,
     bytes_max: usize,
     revision: Revision,
+    /// The newest revision that a watch may have to take.
+    wanted: Revision,
 }
 
 impl Window {
     /// An empty window after `revision`.
     pub fn new(bytes_max: usize, revision: Revision) -> Self {
-        Self { items: VecDeque::new(), bytes: 0, bytes_max, revision }
+        Self { items: VecDeque::new(), bytes: 0, bytes_max, revision, wanted: Revision::ZERO }
     }
 
     pub fn revision(&self) -> Revision {
@@ -126,11 +131,20 @@ impl Window {
         self.revision = item.revision;
         self.bytes += item.bytes;
         self.items.push_back(item);
-        while self.bytes > self.bytes_max && self.items.len() > 1 {
+        while self.bytes > self.bound() && self.items.len() > 1 {
             if let Some(oldest) = self.items.pop_front() {
                 self.bytes -= oldest.bytes;
             }
         }
+    }
+
+    /// Notes that a watch has revisions pending, up to the newest one.
+    pub(super) fn note_wanted(&mut self) {
+        self.wanted = self.revision;
+    }
+
+    fn bound(&self) -> usize {
+        if self.first() <= self.wanted { self.bytes_max } else { self.bytes_max.min(UNWANTED_BYTES_MAX) }
     }
 
     /// Empties the window. The store is at `revision` now.
@@ -168,6 +182,19 @@ mod tests {
         assert!(window.get(Revision(16)).is_none());
         assert_eq!(window.since(Revision(14)).count(), 2);
         assert_eq!(window.since(Revision(16)).count(), 0);
+    }
+
+    #[test]
+    fn only_changes_that_a_watch_wants_fill_the_window() {
+        for (watched, is_kept) in [("/a", true), ("/other", false)] {
+            let (hub, value) = (crate::watch::Hub::default(), "x".repeat(UNWANTED_BYTES_MAX / 2));
+            let watcher = |id| watcher_of(id, Scope::Key(Key::new(watched).unwrap()));
+            hub.begin(Revision(1));
+            hub.join(&watcher(1), None).unwrap();
+            let revisions = (2..8).map(|revision| put(revision, "/a", &value, 0)).collect();
+            hub.publish(quorate_state::outcome::Changes { log_index: 1, revisions });
+            assert_eq!(hub.join(&watcher(2), Some(Revision(2))).is_some(), is_kept);
+        }
     }
 
     #[test]
