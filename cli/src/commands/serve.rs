@@ -172,8 +172,16 @@ pub fn run(args: ServeArgs, output: Output) -> Result<(), Failure> {
 fn check(settings: &Settings, config: &Config, output: Output) -> Result<(), Failure> {
     log::parse(&config.log)?;
     Server::check(config).map_err(|error| Failure::Failed(error.to_string()))?;
-    let rows =
-        settings.effective().map(|(name, value, source)| (name, value, source.unwrap_or_else(|| "default".to_owned())));
+    let rows = settings.effective().map(|(name, value, source)| {
+        let value = match name {
+            "cache-bytes" if value.is_empty() => config.cache_bytes.to_string(),
+            "memory-bytes" if value.is_empty() => {
+                (config.cache_bytes + quorate_base::config::memory::WRITE_BUFFER_BYTES).to_string()
+            }
+            _ => value,
+        };
+        (name, value, source.unwrap_or_else(|| "default".to_owned()))
+    });
     if output.is_json() {
         return output
             .json(&rows.map(|(name, value, source)| (name, json!({"value": value, "source": source}))).collect());

@@ -25,6 +25,9 @@ use crate::store::{CachedStore, Read, Store, StoreCache, WriteBatch};
 use crate::versions::STATE_VERSION;
 use crate::view;
 
+/// The cache of a machine that serves no clients.
+const CACHE_BYTES: usize = 8 << 20;
+
 /// The position of an entry in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogPosition {
@@ -64,8 +67,6 @@ pub struct Applied {
     pub auth: Option<AuthStatus>,
     /// The changes of nodes, in order. Empty unless [`Machine::report_node_events`] has asked for them.
     pub node_events: Vec<NodeEvent>,
-    /// For the read cache: the paths whose records have changed in a way that `changes` does not tell.
-    pub changed_node_records: Vec<Bytes>,
 }
 
 /// Entries that are decided, but not yet written to the store.
@@ -82,7 +83,7 @@ pub struct Decided {
 #[derive(Debug)]
 pub struct Machine<S> {
     store: S,
-    cache: RefCell<StoreCache>,
+    pub(crate) cache: RefCell<StoreCache>,
     pub(crate) head: records::Head,
     accounts: Arc<Accounts>,
     membership: Option<(LogPosition, Bytes)>,
@@ -96,13 +97,18 @@ pub struct Machine<S> {
 impl<S: Store> Machine<S> {
     /// Opens a store, which may be empty. Rebuilds the window of request ids.
     pub fn open(store: S) -> Result<Self, Fault> {
+        Self::with_cache(store, CACHE_BYTES)
+    }
+
+    /// The same, with this much memory for single records.
+    pub fn with_cache(store: S, cache_bytes: usize) -> Result<Self, Fault> {
         let head = check_format(&store)?;
         let membership = view::membership(&store)?;
         let window = Window::rebuild(&store, &head)?;
         if head.state_version > STATE_VERSION {
             return Err(Fault::NewerFormat { found: head.state_version, known: STATE_VERSION });
         }
-        let cache = RefCell::new(StoreCache::open(&store)?);
+        let cache = RefCell::new(StoreCache::open(&store, cache_bytes)?);
         let accounts = Arc::new(Accounts::open(&store)?);
         Ok(Self {
             store,
@@ -292,6 +298,9 @@ impl<'d, 's, S: Read> BatchRun<'d, 's, S> {
         self.draft.begin_batch(batch.stamp_ms);
         let auth_before = self.draft.head.auth;
         applied.outcomes.reserve_exact(batch.commands.len());
+        applied.changes.revisions.reserve_exact(batch.commands.len());
+        self.record.revisions.reserve_exact(batch.commands.len());
+        self.record.requests.reserve_exact(batch.commands.len());
         for envelope in &batch.commands {
             let outcome = self.command(envelope, applied)?;
             applied.outcomes.push(outcome);
@@ -356,9 +365,6 @@ impl<'d, 's, S: Read> BatchRun<'d, 's, S> {
     fn publish_nodes(&mut self, applied: &mut Applied) -> Result<(), Fault> {
         for (key, value) in self.draft.node_writes.drain(..) {
             self.digest.node_record(&key, &value);
-            if let [keys::table::DIRECTORY | keys::table::NODE, path @ ..] = &key[..] {
-                applied.changed_node_records.push(Bytes::copy_from_slice(path));
-            }
         }
         self.draft.take_node_events(&mut applied.node_events)
     }

@@ -44,8 +44,13 @@ pub fn purge_step<S: Store>(store: &S) -> Result<Purge, Fault> {
 pub(crate) fn purge_at_most<S: Store>(store: &S, changes_max: u64) -> Result<Purge, Fault> {
     let records::Head { compacted: mark, state_version, .. } = view::head(store)?;
     let before = purged(store)?;
-    let mut step = Step { purged: before, batch: WriteBatch::default(), changes: 0, changes_max };
+    let mut step = Step { purged: before, versions: Vec::new(), batch: WriteBatch::default(), changes: 0, changes_max };
     let more = if before.revision < mark { step.walk(store, mark)? } else { false };
+    // The store inserts keys faster in their order.
+    step.versions.sort_unstable();
+    for key in step.versions.drain(..) {
+        step.batch.delete(key);
+    }
     if state_version >= versions::ATTRIBUTES && step.purged.revision > before.revision {
         for (revision, path) in past::changes(store, before.revision, step.purged.revision)? {
             step.batch.delete(keys::past(path.as_bytes(), revision));
@@ -99,6 +104,8 @@ enum End {
 
 struct Step {
     purged: records::Purged,
+    /// The keys in `h` to delete.
+    versions: Vec<Vec<u8>>,
     batch: WriteBatch,
     changes: u64,
     changes_max: u64,
@@ -153,10 +160,10 @@ impl Step {
             return End::Full;
         }
         if change.previous > Revision::ZERO {
-            self.batch.delete(keys::history(change.key, change.previous));
+            self.versions.push(keys::history(change.key, change.previous));
         }
         if change.kind != records::ChangeTag::Put || Flaw::CompactsTooMuch.is_planted() {
-            self.batch.delete(keys::history(change.key, revision));
+            self.versions.push(keys::history(change.key, revision));
         }
         self.changes += 1;
         self.purged.changes += 1;

@@ -52,7 +52,7 @@ const WINDOW_REQUESTS: u64 = 2_000_000;
 const WINDOW_BYTES: usize = 64 << 20;
 
 /// Most encoded answers are not longer.
-const ANSWER_BYTES: usize = 48;
+const ANSWER_BYTES: usize = 80;
 
 /// The approximate memory of a remembered request without its answer.
 const REQUEST_OVERHEAD_BYTES: usize = 96;
@@ -297,6 +297,8 @@ pub(crate) fn encode_answer(origin: Option<Origin>, command: &Command, outcome: 
         let chosen = Some(&done.key).filter(|key| **key != put.key);
         out.byte(PUT).revision(outcome.revision).lease(done.lease);
         out.option(chosen, |out, key| out.bytes(key.as_bytes()));
+    } else if matches!(outcome.result, Ok(Done::Nodes(_))) {
+        out.byte(WHOLE).outcome(outcome);
     } else {
         out.byte(WHOLE).outcome(&without_values(outcome));
     }

@@ -32,9 +32,7 @@ pub(crate) struct Hash(pub(crate) Xxh3);
 
 impl Hash {
     pub(crate) fn numbers<const N: usize>(&mut self, numbers: [i64; N]) {
-        for number in numbers {
-            self.0.update(&number.to_le_bytes());
-        }
+        self.0.update(numbers.map(i64::to_le_bytes).as_flattened());
     }
 
     pub(crate) fn bytes(&mut self, bytes: &[u8]) {

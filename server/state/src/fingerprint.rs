@@ -6,6 +6,8 @@
 //! - All sessions of a user are the same sender, at every auth revision.
 //! - These hashes are stored, and count for the digest. A change of them needs a new state version.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use quorate_proto::{ApiTokenId, LeaseId};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -59,8 +61,11 @@ impl Fingerprint {
         if let Command::Refused(fingerprint) = command {
             return *fingerprint;
         }
-        let mut asked = command.clone();
-        clear(&mut asked);
+        let mut asked = Cow::Borrowed(command);
+        // The most frequent commands have nothing to clear.
+        if !matches!(command, Command::Nodes(_) | Command::Put(Put { owner: Owner::None, .. })) {
+            clear(asked.to_mut());
+        }
         let hash = xxh3_64(&Writer::with_capacity(COMMAND_BYTES).command(&asked).finish());
         Self { kind: kind_of(command), hash }
     }

@@ -113,6 +113,9 @@ pub(crate) fn range<R: Read>(read: &R, query: &RangeQuery, revision: Revision) -
     if query.refine != Refine::default() && !query.count_only {
         return refine::range(read, query, revision);
     }
+    if let (Span::Key(key), NEWEST) = (&query.span, revision) {
+        return single(read, query, key);
+    }
     let mut bounds = bounds_of(&query.span);
     if query.descending {
         bounds.reverse();
@@ -122,12 +125,7 @@ pub(crate) fn range<R: Read>(read: &R, query: &RangeQuery, revision: Revision) -
     }
     let mut answer = RangeAnswer::new(query);
     for bounds in &bounds {
-        let take = |kv: KeyValue| Ok(answer.take(kv));
-        if let (Span::Key(key), NEWEST, false) = (&query.span, revision, query.keys_only) {
-            newest(read, key)?.map(take).transpose()?;
-        } else {
-            scan::scan(read, bounds, revision, Wanted::of(query), take)?;
-        }
+        scan::scan(read, bounds, revision, Wanted::of(query), |kv| Ok(answer.take(kv)))?;
         if answer.is_full() {
             break;
         }
@@ -137,6 +135,18 @@ pub(crate) fn range<R: Read>(read: &R, query: &RangeQuery, revision: Revision) -
         counts.note_page(read, bounds, revision, query.descending, &done)?;
     }
     Ok(done)
+}
+
+/// Answers a query for the newest version of one key, without a cursor.
+fn single<R: Read>(read: &R, query: &RangeQuery, key: &Key) -> Result<RangeDone, Fault> {
+    let Some(meta) = current(read, key.as_bytes())? else { return Ok(RangeDone::default()) };
+    if query.count_only {
+        return Ok(RangeDone { count: 1, ..RangeDone::default() });
+    }
+    let value = if query.keys_only { Bytes::new() } else { value_of(read, key, &meta)?.value };
+    let mut answer = RangeAnswer::new(query);
+    answer.take(KeyValue { key: key.clone(), value, meta });
+    answer.done(|| Ok(1))
 }
 
 /// The answer to a query. The keys are added in order.

@@ -1,7 +1,7 @@
 //! Keeps ranges of the key space in memory that clients read often.
 //!
 //! In the store, a read of a range passes old versions and deleted keys. The read cache has only the newest versions,
-//! already decoded. It serves clients. While commands are applied, `store/cache.rs` does a similar job.
+//! already decoded. Reads of single keys add nothing to it, because `store/records.rs` serves them.
 //!
 //! Invariants:
 //! - A range in the cache has all its keys at the revision of the cache, with metadata and values. A key that is
@@ -20,13 +20,11 @@ use quorate_proto::Key;
 use crate::accounts::Accounts;
 use crate::apply::{Applied, LogPosition, Machine};
 use crate::codec::records::Head;
-use crate::command::{RangeQuery, Refine};
+use crate::command::{RangeQuery, Refine, Span};
 use crate::flaw::Flaw;
 use crate::history::{self, Bounds, RangeAnswer};
-use crate::nodes::cache::CachedNodes;
-use crate::nodes::records::NodeRecords;
 use crate::outcome::{Change, ChangeKind, KeyValue, Meta, RangeDone};
-use crate::store::Store;
+use crate::store::{RecordCache, Store};
 
 /// New ranges have at most this many keys. They are split at twice as many. The number is small, because a change may
 /// have to copy them all.
@@ -38,8 +36,6 @@ const RANGE_BYTES: usize = 256;
 const KEYS_MAX: usize = 1_024;
 /// Nor are answers cached that need more than a quarter of the memory.
 const SHARE_MAX: usize = 4;
-/// The records of nodes take at most a third of the memory. Each node also needs a range, which is at least twice as large.
-const NODES_SHARE_MAX: usize = 3;
 
 /// A clone shares all memory, and does not change afterwards.
 #[derive(Debug, Clone)]
@@ -49,7 +45,9 @@ pub struct ReadCache {
     pub(crate) accounts: Option<Arc<Accounts>>,
     /// Each range by its first key.
     ranges: OrdMap<Bytes, Arc<CachedRange>>,
-    nodes: CachedNodes,
+    pub(crate) records: Arc<RecordCache>,
+    /// The records belong to this cache while they have this state.
+    pub(crate) records_state: u64,
     /// The memory of the ranges.
     bytes: usize,
     bytes_max: usize,
@@ -76,15 +74,22 @@ pub struct StoreAnswer {
     head: Head,
     bounds: Bounds,
     kvs: Vec<KeyValue>,
-    /// The records of the node at the start of the bounds, if the read was of that node.
-    node: Option<NodeRecords>,
 }
 
 impl ReadCache {
     pub fn new<S: Store>(machine: &Machine<S>, bytes_max: usize) -> Self {
         let (head, accounts) = (machine.head, machine.accounts_in_force());
-        let (ranges, nodes) = (OrdMap::new(), CachedNodes::default());
-        Self { head, accounts, ranges, nodes, bytes: 0, bytes_max, hand: Bytes::new() }
+        let records = Arc::clone(&machine.cache.borrow().records);
+        Self {
+            head,
+            accounts,
+            ranges: OrdMap::new(),
+            records_state: records.state(),
+            records,
+            bytes: 0,
+            bytes_max,
+            hand: Bytes::new(),
+        }
     }
 
     /// The last applied log entry.
@@ -103,15 +108,9 @@ impl ReadCache {
         Ok(range.position(key).ok().map(|at| &range.kvs[at]))
     }
 
-    /// The key and the records of a node, if the cache has both.
-    pub(crate) fn node(&self, path: &[u8]) -> Option<(Option<&KeyValue>, &NodeRecords)> {
-        let records = self.nodes.get(path)?;
-        Some((self.get(path).ok()?, records))
-    }
-
     /// Answers a query for the newest versions.
     pub(crate) fn range(&self, query: &RangeQuery) -> Result<RangeDone, Miss> {
-        if query.descending || query.refine != Refine::default() {
+        if matches!(query.span, Span::Key(_)) || query.descending || query.refine != Refine::default() {
             return Err(Miss);
         }
         let bounds = history::bounds_of(&query.span);
@@ -170,9 +169,7 @@ impl ReadCache {
     pub fn follow<S: Store>(&mut self, machine: &Machine<S>, applied: &[Applied]) {
         self.head = machine.head;
         self.accounts = machine.accounts_in_force();
-        for applied in applied {
-            self.nodes.follow(applied);
-        }
+        self.records_state = self.records.state();
         if self.ranges.is_empty() {
             return;
         }
@@ -188,8 +185,10 @@ impl ReadCache {
     fn change(&mut self, change: &Change) {
         let key = change.key.as_bytes();
         // Checked first, because `get_prev_mut` copies what readers share, even if nothing is found.
-        let is_known = self.range_of(key).is_ok();
-        let Some((_, range)) = self.ranges.get_prev_mut(key).filter(|_| is_known) else { return };
+        if self.range_of(key).is_err() {
+            return;
+        }
+        let Some((_, range)) = self.ranges.get_prev_mut(key) else { return };
         let range = Arc::make_mut(range);
         self.bytes -= range.bytes();
         match (&change.kind, range.position(key)) {
@@ -198,7 +197,8 @@ impl ReadCache {
             (ChangeKind::Delete { .. }, Ok(at)) => drop(range.kvs.remove(at)),
             (ChangeKind::Delete { .. }, Err(_)) => {}
         }
-        let cut_off = range.cut();
+        // A range that is only written stops growing.
+        let cut_off = range.cut().filter(|_| std::mem::take(range.was_read.get_mut()));
         self.bytes += range.bytes();
         if let Some((start, half)) = cut_off {
             self.insert(start, half);
@@ -213,14 +213,11 @@ impl ReadCache {
     }
 
     fn learn_one(&mut self, found: StoreAnswer) {
-        let StoreAnswer { head, bounds: (start, end), kvs, node } = found;
+        let StoreAnswer { head, bounds: (start, end), kvs } = found;
         let bytes: usize = kvs.iter().map(bytes_of).sum();
         let is_empty = end.as_ref().is_some_and(|end| *end <= start);
         if is_empty || head.applied != self.head.applied || bytes > self.bytes_max / SHARE_MAX {
             return;
-        }
-        if let Some(records) = node {
-            self.nodes.insert(&start, records, self.bytes_max / NODES_SHARE_MAX);
         }
         let (mut start, end) = (Bytes::copy_from_slice(&start), end.as_deref().map(Bytes::copy_from_slice));
         self.forget(&start, end.as_ref());
@@ -279,7 +276,6 @@ impl ReadCache {
             (known_upto, bytes) = (range.end.as_ref(), bytes + range.bytes());
         }
         assert_eq!(bytes, self.bytes, "bytes are counted");
-        let bytes = bytes + self.nodes.bytes();
         assert!(bytes <= self.bytes_max, "{bytes} bytes, {} may be", self.bytes_max);
     }
 
@@ -292,7 +288,7 @@ impl ReadCache {
     /// Removes ranges that were not read lately, with the clock algorithm of Corbató's "A paging experiment with the
     /// Multics system" (1968).
     fn shrink(&mut self) {
-        while self.bytes + self.nodes.bytes() > self.bytes_max {
+        while self.bytes > self.bytes_max {
             let next = self.ranges.get_next(&self.hand).or_else(|| self.ranges.iter().next());
             let Some((start, range)) = next else { return };
             let (start, stays) = (start.clone(), range.was_read.swap(false, Ordering::Relaxed));
@@ -352,7 +348,7 @@ impl StoreAnswer {
     /// Makes cacheable ranges of the answer to a query for the newest versions.
     pub(crate) fn in_answer(head: Head, query: &RangeQuery, done: &RangeDone) -> Vec<Self> {
         let is_whole = !query.keys_only && !query.count_only && query.refine == Refine::default();
-        if !is_whole || query.descending || done.kvs.len() >= KEYS_MAX {
+        if !is_whole || matches!(query.span, Span::Key(_)) || query.descending || done.kvs.len() >= KEYS_MAX {
             return Vec::new();
         }
         let upto = done.kvs.last().filter(|_| done.more).map(|last| Key::after(last.key.as_bytes()).into());
@@ -363,31 +359,13 @@ impl StoreAnswer {
             let (part, rest) = kvs.split_at(here);
             if done.more && rest.is_empty() {
                 // The answer says nothing about keys after its last one.
-                found.extend(upto.map(|upto| Self {
-                    head,
-                    bounds: (start, Some(upto)),
-                    kvs: part.to_vec(),
-                    node: None,
-                }));
+                found.extend(upto.map(|upto| Self { head, bounds: (start, Some(upto)), kvs: part.to_vec() }));
                 return found;
             }
-            found.push(Self { head, bounds: (start, end), kvs: part.to_vec(), node: None });
+            found.push(Self { head, bounds: (start, end), kvs: part.to_vec() });
             kvs = rest;
         }
         found
-    }
-
-    pub(crate) fn of_key(head: Head, key: &Key, kv: Option<&KeyValue>) -> Self {
-        Self {
-            head,
-            bounds: (key.to_bytes(), Some(Key::after(key.as_bytes()).into())),
-            kvs: kv.into_iter().cloned().collect(),
-            node: None,
-        }
-    }
-
-    pub(crate) fn of_node(head: Head, path: &Key, kv: Option<&KeyValue>, records: NodeRecords) -> Self {
-        Self { node: Some(records), ..Self::of_key(head, path, kv) }
     }
 }
 

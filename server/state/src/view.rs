@@ -237,9 +237,7 @@ impl<R: Read> View<R> {
         if let Some(Ok(known)) = self.read_cache.as_ref().map(|read_cache| read_cache.get(key.as_bytes())) {
             return Ok(known.cloned());
         }
-        let kv = history::newest(&self.read, key)?;
-        self.remember(|| [StoreAnswer::of_key(self.head, key, kv.as_ref())]);
-        Ok(kv)
+        Ok(history::newest(&self.read, key)?)
     }
 
     pub fn range(&self, query: &RangeQuery) -> Result<RangeDone, ReadError> {
@@ -251,14 +249,10 @@ impl<R: Read> View<R> {
             return Ok(done);
         }
         let done = history::range(&self.read, query, revision)?;
-        self.remember(|| StoreAnswer::in_answer(self.head, query, &done));
-        Ok(done)
-    }
-
-    pub(crate) fn remember<I: IntoIterator<Item = StoreAnswer>>(&self, found: impl FnOnce() -> I) {
-        if let Some(remembered) = &self.found {
-            remembered.borrow_mut().extend(found());
+        if let Some(found) = &self.found {
+            found.borrow_mut().extend(StoreAnswer::in_answer(self.head, query, &done));
         }
+        Ok(done)
     }
 
     /// Runs a transaction that only reads. One that would write is rejected as [`Rejection::Invalid`].

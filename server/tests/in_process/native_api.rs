@@ -76,10 +76,13 @@ async fn keys_are_put_read_and_deleted_alone_and_in_ranges() {
 /// Whether the read cache can answer for this existing key.
 fn is_in_memory(server: &TestServer, key: &str) -> bool {
     let opened = server.consensus.cached_store();
-    // The view has no store behind the cache, so any other read fails.
-    let store = Pinned::late(&*opened.store, None);
+    // The store behind the caches is empty, so any other read finds no value.
+    let store = quorate_state::store::MemoryStore::new();
     let key = Key::new(key.to_owned()).unwrap();
-    let read = opened.read_cache.current().map(|read_cache| View::of_read_cache(read_cache, store).get(&key, None));
+    let read = opened
+        .read_cache
+        .current()
+        .map(|cache| View::of_read_cache(cache.clone(), Pinned::cached(&store, &cache)).get(&key, None));
     matches!(read, Some(Ok(Some(_))))
 }
 

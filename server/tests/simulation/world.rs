@@ -217,7 +217,11 @@ impl World {
             trace: trace.clone(),
             applied: Arc::default(),
             dir: dir.path().to_owned(),
-            caches: Caches { blocks: Cache::new_lru_cache(8 << 20), read_cache_bytes: READ_CACHE_BYTES },
+            caches: Caches {
+                blocks: Cache::new_lru_cache(8 << 20),
+                record_bytes: 2 * READ_CACHE_BYTES,
+                read_cache_bytes: READ_CACHE_BYTES,
+            },
             rules,
             window_bytes: settings.window_bytes,
             read_ms_max: settings.read_ms_max,

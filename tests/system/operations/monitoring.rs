@@ -188,6 +188,7 @@ async fn a_reload_changes_the_log_of_slow_requests_and_names_what_needs_a_restar
         settings["cache-bytes"],
         json!({"value": "64MiB", "source": format!("{}: cache-bytes", file.display())})
     );
+    assert_eq!(settings["memory-bytes"]["value"], (136 << 20).to_string());
     assert_eq!([&settings["name"]["source"], &settings["log"]["source"]], ["--name", "default"]);
 
     // The revision never comes, so the read waits for its deadline.

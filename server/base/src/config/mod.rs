@@ -12,6 +12,7 @@ mod guests;
 mod home;
 #[doc(hidden)]
 pub mod log_filter;
+pub mod memory;
 mod operations;
 mod parse;
 pub mod quantity;
@@ -81,7 +82,7 @@ pub struct Config {
     pub snapshot_log_bytes: u64,
     /// The memory for recent changes, from which watchers are served.
     pub watch_window_bytes: usize,
-    /// The memory for the store: one half for keys that are read often, the other half for blocks of its files.
+    /// The memory for the caches of the store.
     pub cache_bytes: usize,
     /// `host:port` on which DNS queries are answered. `None`: DNS is off.
     pub dns_listen: Option<String>,

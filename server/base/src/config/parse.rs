@@ -50,7 +50,7 @@ pub fn resolve(settings: &Settings) -> Result<Config, ConfigError> {
         disk_reserve_bytes: settings.number("disk-reserve-bytes")?,
         snapshot_log_bytes: settings.number("snapshot-log-bytes")?,
         watch_window_bytes: settings.size("watch-window-bytes")?,
-        cache_bytes: settings.size("cache-bytes")?,
+        cache_bytes: super::memory::cache_bytes(settings)?,
         dns_listen: settings.optional_address("dns-listen")?,
         metrics_listen: settings.optional_address("metrics-listen")?,
         dns_domain,

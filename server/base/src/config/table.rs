@@ -52,6 +52,7 @@ pub const NOT_SETTINGS: &[&str] = &[
     "token",
     "token-file",
     "cache-dir",
+    "bin",
     "timeout",
     "output",
     "config",
@@ -212,11 +213,18 @@ pub const SETTINGS: &[Setting] = &[
         "Memory for recent changes, from which watchers are served; slower watchers read history.",
     ),
     number(
+        "memory-bytes",
+        "BYTES",
+        "",
+        (83_886_080, 549_755_813_888),
+        "The budget that caches and write buffers share; empty: a quarter of the container's or machine's memory. Lower it on a shared machine.",
+    ),
+    number(
         "cache-bytes",
         "BYTES",
-        "33554432",
+        "",
         (1_048_576, 68_719_476_736),
-        "Memory for the store: half for keys that are read often, half for blocks of its files. Raise it when reads miss.",
+        "Memory for the caches alone; empty: memory-bytes less 72 MiB for write buffers.",
     ),
     text(
         "metrics-listen",

@@ -25,6 +25,16 @@ fn the_defaults_are_a_single_durable_member() {
 }
 
 #[test]
+fn caches_get_what_the_budget_leaves_or_their_own_size() {
+    let caches = |pairs| with(pairs).unwrap().cache_bytes >> 20;
+    assert_eq!(caches(&[("memory-bytes", "100 MiB")]), 28);
+    assert_eq!(caches(&[("cache-bytes", "2MiB")]), 2);
+    assert_eq!(caches(&[("memory-bytes", "1GiB"), ("cache-bytes", "2MiB")]), 2);
+    assert!(caches(&[]) >= 32);
+    assert!(refused(&[("memory-bytes", "1GiB"), ("cache-bytes", "1GiB")]).contains("set only memory-bytes"));
+}
+
+#[test]
 fn a_flag_wins_over_the_environment_and_that_over_the_file() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("quorate.toml");
@@ -37,6 +47,7 @@ fn a_flag_wins_over_the_environment_and_that_over_the_file() {
         ("QUORATE_ENDPOINTS", "x"),
         ("QUORATE_TOKEN_FILE", "x"),
         ("QUORATE_CACHE_DIR", "x"),
+        ("QUORATE_BIN", "x"),
         ("PATH", "y"),
     ];
     settings.read_environment(variables.map(|(k, v)| (k.to_owned(), v.to_owned()))).unwrap();

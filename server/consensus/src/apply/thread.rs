@@ -73,8 +73,8 @@ impl ApplyThread {
     ) -> io::Result<Self> {
         let path = dir.path();
         let store = Arc::new(RocksStore::open(&path, &caches.blocks).map_err(|error| open_error(&path, &error))?);
-        let machine =
-            Machine::open(store.clone()).map_err(|fault| open_error(&path, &StoreError::Io(fault.to_string())))?;
+        let machine = Machine::with_cache(store.clone(), caches.record_bytes)
+            .map_err(|fault| open_error(&path, &StoreError::Io(fault.to_string())))?;
         let meta = meta_of(&store)?;
         let shared = Arc::new(AppliedState {
             store: Arc::new(CurrentStore::new(CachedStore::of(&machine, caches.read_cache_bytes))),
@@ -209,7 +209,7 @@ impl ApplyThread {
         if Flaw::HalfSnapshot.is_planted() {
             store.write(flaw::half_of_a_store()).map_err(io::Error::other)?;
         }
-        let machine = Machine::open(store.clone()).map_err(io::Error::other)?;
+        let machine = Machine::with_cache(store.clone(), self.caches.record_bytes).map_err(io::Error::other)?;
         let compacted = View::new(store.snapshot()).map_err(io::Error::other)?.compact_revision();
         self.dir.advance()?;
         self.machine = machine;

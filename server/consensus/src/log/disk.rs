@@ -38,6 +38,8 @@ use crate::types::{Entry, LogId, Vote};
 
 /// Bytes of a table in memory. A write-ahead file has about as many.
 const TABLE_BYTES: usize = 8 << 20;
+const TABLES_MAX: u8 = 3;
+pub(crate) const LOG_BUFFER_BYTES: usize = TABLE_BYTES * TABLES_MAX as usize;
 /// Tables are written to disk in pieces of this size. A sync waits for one piece at most.
 const PIECE_BYTES: u64 = 64 << 10;
 /// Old write-ahead files that are kept to be overwritten. Tables may fill faster than they are written to disk.
@@ -136,7 +138,7 @@ impl RocksLogDisk {
         // Entries are written once, read from the tail in memory, and purged in order. So the database gets little
         // memory, no compression and few files. A restart reads the write buffers again from the write-ahead files.
         options.set_write_buffer_size(TABLE_BYTES);
-        options.set_max_write_buffer_number(3);
+        options.set_max_write_buffer_number(TABLES_MAX.into());
         options.set_compression_type(DBCompressionType::None);
         options.set_target_file_size_base(TABLE_BYTES as u64);
         options.create_missing_column_families(true);

@@ -33,7 +33,7 @@ use crate::log::tail::Tail;
 use crate::types::{Entry, LogId, TypeConfig, Vote};
 
 /// Bytes of entries that stay in memory for followers and apply.
-pub const TAIL_BYTES_MAX: u64 = 16 << 20;
+pub const TAIL_BYTES_MAX: u64 = 4 << 20;
 /// Bytes of entries that replication gets at a time; at least one entry.
 const REPLICATE_BYTES_MAX: u64 = 1 << 20;
 /// Bytes of entries that apply gets at a time, from disk and from memory each; at least one entry.

@@ -20,11 +20,16 @@ use crate::store::rocks::RocksStore;
 #[derive(Clone)]
 pub struct Caches {
     pub blocks: Cache,
-    /// For keys that are read often.
+    /// For single keys and their records.
+    pub record_bytes: usize,
+    /// For ranges that are read often.
     pub read_cache_bytes: usize,
 }
 
-/// On a miss, only every fourth result is cached, so that keys read once rarely get in.
+/// The page cache of the operating system has the blocks too. A larger cache would fill with blocks of merged files.
+const BLOCK_BYTES_MAX: usize = 16 << 20;
+
+/// On a miss, only every fourth result is cached, so that ranges read once rarely get in.
 const LEARNS_ONE_OF: usize = 4;
 
 /// The cache, or nothing while the store is written.
@@ -34,9 +39,11 @@ pub struct SharedReadCache {
 }
 
 impl Caches {
-    /// Splits `bytes` evenly between keys and blocks. Blocks are also in the page cache of the operating system.
+    /// Ranges get a third of what the blocks leave.
     pub fn new(bytes: usize) -> Self {
-        Self { blocks: Cache::new_lru_cache(bytes - bytes / 2), read_cache_bytes: bytes / 2 }
+        let blocks = (bytes / 4).min(BLOCK_BYTES_MAX);
+        let third = (bytes - blocks) / 3;
+        Self { blocks: Cache::new_lru_cache(blocks), record_bytes: 2 * third, read_cache_bytes: third }
     }
 }
 

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use quorate_base::config::memory::WRITE_BUFFER_BYTES;
 use quorate_base::net::open_files;
 use quorate_state::flaw::Flaw;
 use quorate_state::store::{Cursor, Read, Store, StoreError, Write, WriteBatch};
@@ -22,12 +23,18 @@ use rocksdb::{
     WriteOptions,
 };
 
+use crate::log::disk::LOG_BUFFER_BYTES;
 use crate::store::merges::MergeControl;
 use crate::store::rewrites::{self, Slice};
 
 /// The format of the tables of store and log. It is pinned, so that a newer `RocksDB` writes nothing that the previous
 /// release cannot read.
 pub(crate) const TABLE_FORMAT: i32 = 5;
+
+/// The tables in memory. With those of the log, they are the write buffers in the budget of memory.
+const BUFFER_BYTES: usize = 2 << 20;
+const BUFFERS_MAX: u8 = 24;
+const _: () = assert!(BUFFER_BYTES * BUFFERS_MAX as usize + LOG_BUFFER_BYTES == WRITE_BUFFER_BYTES);
 
 /// What an entry of a write batch takes besides its bytes, at most.
 const WRITE_OVERHEAD_BYTES: usize = 16;
@@ -192,9 +199,9 @@ fn options(cache: &Cache) -> Result<(Options, MergeControl), rocksdb::Error> {
     let merges = MergeControl::set_up(&mut options);
     // A write searches its position in the table in memory, and most steps miss the processor's cache if the table is
     // larger. So tables are small, and eight are flushed together. A filter tells which of them has a key.
-    options.set_write_buffer_size(2 << 20);
+    options.set_write_buffer_size(BUFFER_BYTES);
     options.set_min_write_buffer_number_to_merge(8);
-    options.set_max_write_buffer_number(24);
+    options.set_max_write_buffer_number(BUFFERS_MAX.into());
     options.set_memtable_prefix_bloom_ratio(0.05);
     options.set_memtable_whole_key_filtering(true);
     // A merge rewrites the whole level below, which is mostly many times larger. So it waits until many tables have

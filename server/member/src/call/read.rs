@@ -168,7 +168,8 @@ impl Call {
 
     pub(crate) async fn barrier_until(&self, deadline: Instant) -> Result<(), ConsensusError> {
         let _step = self.step("read barrier");
-        self.member.consensus.read_barrier(deadline).await.map_err(|error| self.member.explain(error))
+        let barrier = std::pin::pin!(self.member.consensus.read_barrier(deadline));
+        self.member.wake_batchers.wait(&self.member.tasks, barrier).await.map_err(|error| self.member.explain(error))
     }
 
     /// Waits until a state version is in force, at most for `patience`. A new cluster needs a moment to raise it.
@@ -263,7 +264,7 @@ fn from_read_cache<T>(
     read: &impl Fn(&StoreView<'_>) -> Result<T, ReadError>,
 ) -> Option<Result<T, ReadError>> {
     let read_cache = opened.read_cache.current()?;
-    let store = Pinned::late(&*opened.store, read_cache.applied());
+    let store = Pinned::cached(&*opened.store, &read_cache);
     let view = View::of_read_cache(read_cache, store);
     // Only rights depend on the time.
     let view = if view.auth().enabled { view.at_time(tasks.wall_ms()) } else { view };

@@ -73,7 +73,7 @@ impl History for ConsensusHistory {
         let opened = self.consensus.cached_store();
         // The read cache has all accounts. Without it, for example during a write, they come from the store.
         if let Some(read_cache) = opened.read_cache.current() {
-            let store = Pinned::late(&*opened.store, read_cache.applied());
+            let store = Pinned::cached(&*opened.store, &read_cache);
             return self.check(&View::of_read_cache(read_cache, store), scope);
         }
         self.check(&View::new(opened.store.snapshot()).map_err(ReadError::from)?, scope)

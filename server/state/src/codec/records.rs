@@ -52,6 +52,10 @@ pub(crate) fn tombstone() -> Vec<u8> {
     vec![FORMAT, TOMBSTONE]
 }
 
+pub(crate) fn is_tombstone(version: &[u8]) -> bool {
+    version == [FORMAT, TOMBSTONE]
+}
+
 /// Reads a value of `h`. `None` is a deletion. The value is a slice of `bytes`.
 pub(crate) fn read_version(bytes: &Bytes) -> Result<Option<(Meta, Bytes)>, DecodeError> {
     Ok(version_parts(bytes)?.map(|(meta, value)| (meta, bytes.slice_ref(value))))
@@ -217,7 +221,7 @@ pub(crate) struct RequestEntry {
 
 impl ChangeRecord {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut out = Writer::with_capacity(64);
+        let mut out = Writer::with_capacity(64 * (self.revisions.len() + 2 * self.requests.len()));
         out.byte(FORMAT).list(&self.revisions, |out, changes| {
             out.list(changes, |out, change| {
                 out.byte(change.kind as u8).bytes(change.key.as_bytes()).revision(change.previous)

@@ -22,7 +22,6 @@
 //! Create and Delete change no key, but count as a child of `/`.
 
 mod access;
-pub(crate) mod cache;
 mod claim;
 pub(crate) mod events;
 mod net_change;

@@ -20,7 +20,7 @@ impl<S: Read> Draft<'_, S> {
     pub(super) fn write_net_change(
         &mut self,
         root: &Key,
-        nodes: &BTreeMap<Key, Scratch>,
+        nodes: &BTreeMap<Key, Box<Scratch>>,
         mut events: Vec<(Key, NodeEventKind)>,
     ) -> Result<(), Fault> {
         self.keep_past_of(nodes)?;
@@ -54,7 +54,7 @@ impl<S: Read> Draft<'_, S> {
     }
 
     /// Keeps the records of the keys that stay with other attributes, or are created anew. A delete keeps its own.
-    fn keep_past_of(&mut self, nodes: &BTreeMap<Key, Scratch>) -> Result<(), Fault> {
+    fn keep_past_of(&mut self, nodes: &BTreeMap<Key, Box<Scratch>>) -> Result<(), Fault> {
         let makes_revision = nodes.values().any(|node| node.meta != node.stored);
         let at = if makes_revision { self.revision() } else { self.head.revision };
         for (key, node) in nodes {

@@ -11,13 +11,12 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use bytes::Bytes;
 use quorate_proto::{ClientId, Key, Revision};
 
-use super::{Node, TOP, records};
+use super::Node;
+use super::view::read_node;
 use crate::command::RequestId;
 use crate::draft::Draft;
-use crate::history;
 use crate::outcome::Fault;
 use crate::store::Read;
 use crate::view::{ReadError, View};
@@ -75,7 +74,7 @@ impl PlacedReads {
         answers.truncate(due.len());
         let (log_index, revision) = (draft.head.applied.map_or(0, |position| position.index), draft.head.revision);
         for read in due.iter().skip(answers.len()) {
-            answers.push(PlacedNode { log_index, revision, without_data: without_data(&draft.store, &read.path)? });
+            answers.push(PlacedNode { log_index, revision, without_data: read_node(&draft.store, &read.path, false)? });
         }
         Ok(())
     }
@@ -115,14 +114,6 @@ impl<R: Read> View<R> {
         }
         Ok(Some(node))
     }
-}
-
-fn without_data<R: Read>(store: &R, path: &Key) -> Result<Option<Node>, Fault> {
-    let Some((is_key, records)) = records::read(store, path)? else { return Ok(None) };
-    let meta = if is_key { history::current(store, path.as_bytes())? } else { None };
-    let exists = meta.is_some() || records.directory.children > 0 || path.as_bytes() == TOP;
-    let (stat, data) = (records.stat(meta.as_ref(), 0), (!records.node.is_null(meta.as_ref())).then(Bytes::new));
-    Ok(exists.then_some(Node { stat, data, access: records.node.access }))
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

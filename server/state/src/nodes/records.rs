@@ -164,7 +164,7 @@ impl<S: Read> Draft<'_, S> {
         Ok(true)
     }
 
-    /// Writes or deletes a record that does not follow from the changes of keys. The digest and the read cache need to know.
+    /// Writes or deletes a record that does not follow from the changes of keys. The digest needs to know.
     fn write_node_part(&mut self, stored: Vec<u8>, value: Option<Vec<u8>>) {
         let value = value.map(Bytes::from);
         self.node_writes.push((stored.clone(), value.clone().unwrap_or_default()));

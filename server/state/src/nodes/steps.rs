@@ -68,7 +68,7 @@ struct Run<'r, R> {
     /// The revision and the time of all changes.
     revision: Revision,
     stamp_ms: i64,
-    nodes: BTreeMap<Key, Scratch>,
+    nodes: BTreeMap<Key, Box<Scratch>>,
     events: Vec<(Key, NodeEventKind)>,
 }
 
@@ -91,8 +91,10 @@ impl<S: Read> Draft<'_, S> {
                 Err(Failed::Step(reason)) => return Err(Rejection::Step { index, reason }.into()),
                 Err(Failed::Fault(fault)) => return Err(fault.into()),
             }
-            let new_events = &run.events[lists.len()..];
-            lists.extend(new_events.iter().map(|(path, _)| run.event_access(path)));
+            if self.node_events.is_some() {
+                let new_events = &run.events[lists.len()..];
+                lists.extend(new_events.iter().map(|(path, _)| run.event_access(path)));
+            }
         }
         self.event_lists.of_steps = lists;
         let Run { nodes, events, .. } = run;
@@ -328,7 +330,7 @@ impl<R: Read> Run<'_, R> {
 
     fn node(&mut self, path: &Key) -> Result<&mut Scratch, Fault> {
         if !self.nodes.contains_key(path) {
-            let loaded = self.load(path)?;
+            let loaded = Box::new(self.load(path)?);
             return Ok(self.nodes.entry(path.clone()).or_insert(loaded));
         }
         Ok(self.nodes.entry(path.clone()).or_default())

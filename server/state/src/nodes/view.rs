@@ -4,19 +4,18 @@
 //! - These reads check no rights and no access lists. The API checks [`read_span`](super::read_span) in the same view, and
 //!   compares [`Node::access`] with the identities of its caller unless `View::passes_access_lists`.
 //! - A key that is no path names a missing node. A root below `/` may be missing too: the API shows `Node::default()` then.
-//! - [`View::node`] needs no cursor, and a read cache keeps its answer.
+//! - [`View::node`] needs no cursor, so the cache of records can answer it.
 
 use bytes::Bytes;
 use quorate_proto::{Key, Revision};
 
-use super::records::{self, NodeRecords};
+use super::records;
 use super::{Node, NodeKind, TOP};
 use crate::codec::keys;
 use crate::codec::records::DirectoryRecord;
 use crate::command::{Command, Delete, Expect, Span};
 use crate::history;
-use crate::outcome::{Fault, KeyValue, Meta};
-use crate::read_cache::StoreAnswer;
+use crate::outcome::{Fault, Meta};
 use crate::store::{Read, visit_prefix};
 use crate::view::{ReadError, View};
 
@@ -37,27 +36,12 @@ impl<R: Read> View<R> {
 
     /// A node with its data and its access list.
     pub fn node(&self, path: &Key) -> Result<Option<Node>, ReadError> {
-        let cached = self.read_cache.as_ref().and_then(|read_cache| read_cache.node(path.as_bytes()));
-        if let Some((kv, records)) = cached {
-            return Ok(node_of(path, kv, records));
-        }
-        let Some((is_key, records)) = records::read(&self.read, path)? else { return Ok(None) };
-        let kv = if is_key { history::newest(&self.read, path)? } else { None };
-        let node = node_of(path, kv.as_ref(), &records);
-        self.remember(|| [StoreAnswer::of_node(self.head, path, kv.as_ref(), records)]);
-        Ok(node)
+        Ok(read_node(&self.read, path, true)?)
     }
 
     /// A node as if its data were empty. So the read costs little, however large the data is.
     pub fn node_without_data(&self, path: &Key) -> Result<Option<Node>, ReadError> {
-        let of = |meta: Option<Meta>, records: &NodeRecords| {
-            node_of(path, meta.map(|meta| KeyValue { key: path.clone(), value: Bytes::new(), meta }).as_ref(), records)
-        };
-        if let Some((kv, records)) = self.read_cache.as_ref().and_then(|read_cache| read_cache.node(path.as_bytes())) {
-            return Ok(of(kv.map(|kv| kv.meta), records));
-        }
-        let Some((is_key, records)) = records::read(&self.read, path)? else { return Ok(None) };
-        Ok(of(if is_key { history::current(&self.read, path.as_bytes())? } else { None }, &records))
+        Ok(read_node(&self.read, path, false)?)
     }
 
     /// The names of all children in byte order. A missing node has none. `None`: the names take more than `bytes_max`,
@@ -134,11 +118,14 @@ impl<R: Read> View<R> {
     }
 }
 
-fn node_of(path: &Key, kv: Option<&KeyValue>, records: &NodeRecords) -> Option<Node> {
-    if kv.is_none() && records.directory.children == 0 && path.as_bytes() != TOP {
-        return None;
-    }
-    let (meta, value) = (kv.map(|kv| &kv.meta), kv.map(|kv| kv.value.clone()).unwrap_or_default());
-    let stat = records.stat(meta, value.len());
-    Some(Node { stat, data: (!records.node.is_null(meta)).then_some(value), access: records.node.access.clone() })
+pub(super) fn read_node<R: Read>(read: &R, path: &Key, with_data: bool) -> Result<Option<Node>, Fault> {
+    let Some((is_key, records)) = records::read(read, path)? else { return Ok(None) };
+    let meta = if is_key { history::current(read, path.as_bytes())? } else { None };
+    let value = match &meta {
+        None if records.directory.children == 0 && path.as_bytes() != TOP => return Ok(None),
+        Some(meta) if with_data => history::value_of(read, path, meta)?.value,
+        _ => Bytes::new(),
+    };
+    let stat = records.stat(meta.as_ref(), value.len());
+    Ok(Some(Node { stat, data: (!records.node.is_null(meta.as_ref())).then_some(value), access: records.node.access }))
 }

@@ -3,7 +3,6 @@
 use quorate_proto::Revision;
 
 use super::*;
-use crate::command::Span;
 use crate::outcome::{Changes, RevisionChanges};
 use crate::store::MemoryStore;
 
@@ -28,12 +27,7 @@ fn read_cache(bytes_max: usize) -> (Machine<MemoryStore>, ReadCache) {
 
 fn learn(read_cache: &mut ReadCache, start: &str, end: &str, keys: &[&str]) {
     let bounds = (Bytes::from(start.to_owned()), Some(Bytes::from(end.to_owned())));
-    read_cache.learn([StoreAnswer {
-        head: read_cache.head,
-        bounds,
-        kvs: keys.iter().map(|key| kv(key)).collect(),
-        node: None,
-    }]);
+    read_cache.learn([StoreAnswer { head: read_cache.head, bounds, kvs: keys.iter().map(|key| kv(key)).collect() }]);
     read_cache.audit();
 }
 
@@ -84,17 +78,18 @@ fn a_long_range_is_split_and_an_unread_one_is_removed() {
     let (machine, mut read_cache) = read_cache(40_000);
     learn(&mut read_cache, "a", "b", &[]);
     let put = |n: usize| changed(ChangeKind::Put { meta: META, value: Bytes::new() }, &format!("a{n:05}"));
-    for n in 0..=2 * RANGE_KEYS {
+    assert!(range(&read_cache, "a", "b").is_some());
+    for n in 0..=9 * RANGE_KEYS {
         read_cache.follow(&machine, &[put(n)]);
         read_cache.audit();
     }
-    assert_eq!(read_cache.ranges.len(), 2);
+    assert_eq!(read_cache.ranges.len(), 2, "it was not read after the first split");
     learn(&mut read_cache, "x", "y", &["x1", "x2"]);
     for n in 0..1_000 {
         assert!(range(&read_cache, "x", "y").is_some(), "it is read each time");
         learn(&mut read_cache, &format!("m{n:05}"), &format!("m{n:05}z"), &[]);
     }
-    assert!(range(&read_cache, "a", "b").is_none(), "no client reads it");
+    assert!(range(&read_cache, "a", "a00001").is_none(), "no client reads it");
 }
 
 #[test]

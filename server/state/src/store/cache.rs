@@ -2,7 +2,7 @@
 //!
 //! For one key, `RocksDB` searches all its tables in memory. Its cursors pass each deleted key until a compaction
 //! removes it. Most reads of the machine have one of three reasons, and the cache answers each:
-//! - An overwrite needs the stored record of the key. `records` has small records that were written or read lately.
+//! - An overwrite needs the stored record of the key. `records` has it, and readers share that part.
 //! - A lock needs to know whether its queue is empty, where many contender keys were deleted. `empty_ranges` has ranges
 //!   of the store without any key.
 //! - A grant of a lease checks that its id does not exist. `lease_ids` has all ids.
@@ -18,19 +18,15 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_proto::{Key, LeaseId};
-use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Cursor, Read, StoreError, Write, WriteBatch, visit_prefix};
+use super::{Cursor, Read, RecordCache, StoreError, WriteBatch, visit_prefix};
 use crate::codec::keys::{self, table};
 use crate::outcome::Fault;
 
-/// The hash of a key says which slot its record takes. A newer record replaces an older one.
-const SLOTS: usize = 1 << 15;
-/// Longer records are not kept.
-const BYTES_MAX: usize = 256;
 /// This many ids take 3 MiB.
 const LEASE_IDS_MAX: usize = 256 * 1024;
 /// All ranges are forgotten when there are more, because each write searches them.
@@ -39,25 +35,13 @@ const RANGES_MAX: usize = 1024;
 /// The value of a key, or `None` if there is no such key.
 type Value = Option<Bytes>;
 
-#[derive(Debug, Clone)]
-struct Record {
-    key: Vec<u8>,
-    value: Value,
-}
-
 #[derive(Debug)]
 pub(crate) struct StoreCache {
-    records: Vec<Option<Box<Record>>>,
+    pub(crate) records: Arc<RecordCache>,
     /// The end of each range (exclusive), by its start. Ranges do not touch each other.
     empty_ranges: BTreeMap<Vec<u8>, Vec<u8>>,
     /// `None`: there are, or were, too many.
     lease_ids: Option<BTreeSet<LeaseId>>,
-}
-
-/// Tables whose records are small and are read again.
-fn has_records(key: &[u8]) -> bool {
-    use table::{ATTACHED, CHILD, CURRENT, DIRECTORY, LEASE, NODE};
-    matches!(key.first(), Some(&(CURRENT | DIRECTORY | CHILD | LEASE | ATTACHED | NODE)))
 }
 
 /// Tables that the machine scans while keys come and go.
@@ -69,35 +53,22 @@ fn lease_id(key: &[u8]) -> Option<LeaseId> {
     key.starts_with(&[table::LEASE]).then(|| keys::split_lease(key).ok()).flatten()
 }
 
-fn slot(key: &[u8]) -> usize {
-    let [high, low, ..] = xxh3_64(key).to_be_bytes();
-    usize::from(u16::from_be_bytes([high, low])) % SLOTS
-}
-
 impl StoreCache {
     /// Reads the lease ids. The rest is learnt later.
-    pub(crate) fn open<R: Read>(store: &R) -> Result<Self, Fault> {
+    pub(crate) fn open<R: Read>(store: &R, record_bytes: usize) -> Result<Self, Fault> {
         let mut lease_ids = BTreeSet::new();
         visit_prefix(store, &[table::LEASE], &[table::LEASE], |key, _| {
             lease_ids.insert(keys::split_lease(key)?);
             Ok(lease_ids.len() <= LEASE_IDS_MAX)
         })?;
         let lease_ids = (lease_ids.len() <= LEASE_IDS_MAX).then_some(lease_ids);
-        Ok(Self { records: vec![None; SLOTS], empty_ranges: BTreeMap::new(), lease_ids })
+        Ok(Self { records: Arc::new(RecordCache::new(record_bytes)), empty_ranges: BTreeMap::new(), lease_ids })
     }
 
     /// Notes a batch that is about to be written.
     pub(crate) fn note(&mut self, batch: &WriteBatch) {
-        for write in &batch.writes {
-            let (key, value) = match write {
-                Write::Put { key, value } => (key, Some(value)),
-                Write::Delete { key } => (key, None),
-                // Only history is deleted in ranges, and it is not cached.
-                Write::DeleteRange { .. } => continue,
-            };
-            if has_records(key) {
-                self.keep(key, value.cloned());
-            }
+        self.records.note(batch);
+        for (key, value) in batch.single_writes() {
             if has_ranges(key) {
                 if value.is_some() { self.split_range(key) } else { self.add_range(key, &Key::after(key)) }
             }
@@ -123,7 +94,7 @@ impl StoreCache {
         }
         self.add_range(start, end);
         if let Some((key, value)) = found {
-            self.keep(key, Some(Bytes::copy_from_slice(value)));
+            self.keep(key, value);
         }
     }
 
@@ -134,17 +105,11 @@ impl StoreCache {
         {
             return Some(None);
         }
-        let record = self.records[slot(key)].as_deref().filter(|record| record.key == key);
-        record.map(|record| record.value.clone()).or_else(|| self.range_around(key).map(|_| None))
+        self.records.get(key).ok().or_else(|| self.range_around(key).map(|_| None))
     }
 
-    fn keep(&mut self, key: &[u8], value: Value) {
-        let slot = &mut self.records[slot(key)];
-        if key.len() + value.as_ref().map_or(0, Bytes::len) <= BYTES_MAX {
-            *slot = Some(Box::new(Record { key: key.to_vec(), value }));
-        } else if slot.as_deref().is_some_and(|record| record.key == key) {
-            *slot = None;
-        }
+    fn keep(&self, key: &[u8], value: &[u8]) {
+        self.records.keep(self.records.state(), key, Some(value));
     }
 
     /// The empty range that `key` lies in.
@@ -200,16 +165,13 @@ impl<S: Read> Read for CachedStore<'_, S> {
         Self: 'a;
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        if !has_records(key) {
-            return self.store.get(key);
-        }
         if let Some(known) = self.cache.borrow().get(key) {
             return Ok(known);
         }
         let value = self.store.get(key)?;
-        // Each command on nodes reads the lease of its session and the records of a parent, and seldom writes them.
-        if value.is_some() {
-            self.cache.borrow_mut().keep(key, value.clone());
+        // A missing record is mostly about to be written.
+        if let Some(value) = &value {
+            self.cache.borrow().keep(key, value);
         }
         Ok(value)
     }

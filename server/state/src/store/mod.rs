@@ -9,11 +9,13 @@ mod cache;
 mod memory;
 mod overlay;
 mod pinned;
+mod records;
 
 pub(crate) use cache::{CachedStore, StoreCache};
 pub use memory::{MemoryCursor, MemoryStore};
 pub(crate) use overlay::Overlay;
 pub use pinned::{Pinned, PinnedCursor};
+pub(crate) use records::RecordCache;
 
 use std::ops::Deref;
 
@@ -160,6 +162,15 @@ impl Write {
 }
 
 impl WriteBatch {
+    /// Each key with its new value. Ranges are left out, because no cache has the change records that they delete.
+    fn single_writes(&self) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
+        self.writes.iter().filter_map(|write| match write {
+            Write::Put { key, value } => Some((&key[..], Some(&value[..]))),
+            Write::Delete { key } => Some((&key[..], None)),
+            Write::DeleteRange { .. } => None,
+        })
+    }
+
     pub fn put(&mut self, key: impl Into<Vec<u8>>, value: impl Into<Bytes>) {
         self.writes.push(Write::Put { key: key.into(), value: value.into() });
     }

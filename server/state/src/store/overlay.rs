@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Cursor, Read, StoreError, WriteBatch};
 
@@ -17,17 +18,25 @@ type Pending = Option<Bytes>;
 
 type Writes = BTreeMap<Vec<u8>, Pending>;
 
+/// The word and the bit of a key in the filter of an overlay.
+fn filter_bit(key: &[u8]) -> (usize, u64) {
+    let [word, bit, ..] = xxh3_64(key).to_le_bytes();
+    (usize::from(word), 1 << (bit % 64))
+}
+
 #[derive(Debug)]
 pub(crate) struct Overlay<'b, R> {
     base: &'b R,
     writes: Writes,
+    /// Has the bit of each written key. Most reads are of other keys, and skip the search.
+    filter: Box<[u64; 256]>,
     /// The keys written since `begin`, with their pending writes before. `None` outside of transactions.
     journal: Option<Vec<(Vec<u8>, Option<Pending>)>>,
 }
 
 impl<'b, R: Read> Overlay<'b, R> {
     pub(crate) fn new(base: &'b R) -> Self {
-        Self { base, writes: Writes::new(), journal: None }
+        Self { base, writes: Writes::new(), filter: Box::new([0; 256]), journal: None }
     }
 
     pub(crate) fn put(&mut self, key: Vec<u8>, value: impl Into<Bytes>) {
@@ -39,6 +48,8 @@ impl<'b, R: Read> Overlay<'b, R> {
     }
 
     fn set(&mut self, key: Vec<u8>, value: Option<Bytes>) {
+        let (word, bit) = filter_bit(&key);
+        self.filter[word] |= bit;
         if let Some(journal) = &mut self.journal {
             let before = self.writes.insert(key.clone(), value);
             journal.push((key, before));
@@ -85,7 +96,8 @@ impl<R: Read> Read for Overlay<'_, R> {
         Self: 'a;
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        match self.writes.get(key) {
+        let (word, bit) = filter_bit(key);
+        match (self.filter[word] & bit != 0).then(|| self.writes.get(key)).flatten() {
             Some(value) => Ok(value.clone()),
             None => self.base.get(key),
         }

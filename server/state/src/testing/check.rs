@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate_proto::{Key, Path, Revision};
 
 use super::audit::audit;
-use super::check_nodes::{asked_paths, compare_nodes, compare_tree};
+use super::check_nodes::{compare_nodes, compare_tree};
 use super::check_prefixes::PrefixCheck;
 use super::model::Model;
 use super::model::directories;
@@ -43,7 +43,7 @@ pub(super) fn same<T: PartialEq + Debug>(what: &str, found: T, wanted: T) {
     assert!(found == wanted, "{what}\n   found {found:?}\n  wanted {wanted:?}");
 }
 
-/// Removes the reasons of rejections and the hints for the read cache, which the model does not have.
+/// Removes the reasons of rejections, which the model does not have.
 fn without_reasons(mut applied: Applied) -> Applied {
     // The model has no access lists in its events. The comparison with ZooKeeper checks them.
     for event in &mut applied.node_events {
@@ -61,11 +61,7 @@ fn without_reasons(mut applied: Applied) -> Applied {
         }),
         ..outcome
     };
-    Applied {
-        outcomes: applied.outcomes.into_iter().map(reduce).collect(),
-        changed_node_records: Vec::new(),
-        ..applied
-    }
+    Applied { outcomes: applied.outcomes.into_iter().map(reduce).collect(), ..applied }
 }
 
 /// Runs a history on `store` in groups, with purges, and on a store in memory entry by entry, without purges and node
@@ -187,13 +183,13 @@ fn check_read_cache<S: Store>(read_cache: &mut ReadCache, store: &S, model: &Mod
     for query in asked.iter().filter(|_| !number.is_multiple_of(3)) {
         view.range(query).expect("a range");
     }
-    if let Some(key) = model.state.keys.keys().nth(number % 7) {
-        view.get(key, None).expect("a get");
-    }
-    view.get(&Key::new(format!("/a/{number}")).expect("a key"), None).expect("a get");
-    let tree = Tree::of(&model.state);
-    for path in asked_paths(&tree).iter().skip(number % 2).step_by(2) {
-        view.node(path).expect("a node");
+    let (tree, cached) =
+        (Tree::of(&model.state), View::of_read_cache(read_cache.clone(), Pinned::cached(store, read_cache)));
+    if !number.is_multiple_of(3) {
+        compare_nodes(&cached, &tree);
+        for (key, kv) in &model.state.keys {
+            same("a cached key", cached.get(key, None).expect("a get").as_ref(), Some(kv));
+        }
     }
     let found = view.found();
     if number % 4 == 1 {

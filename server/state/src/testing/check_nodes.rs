@@ -12,7 +12,7 @@ use crate::store::Read;
 use crate::view::View;
 
 /// The paths of all nodes, and of some keys that may be no nodes.
-pub(super) fn asked_paths(tree: &Tree) -> Vec<Key> {
+fn asked_paths(tree: &Tree) -> Vec<Key> {
     let others = ["/a", "/a/b", "/a/b/c", "/b", "/a/", "k"].map(|path| Key::new(path).expect("a key"));
     others.into_iter().filter(|path| !tree.0.contains_key(path)).chain(tree.0.keys().cloned()).collect()
 }

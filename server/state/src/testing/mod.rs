@@ -27,9 +27,9 @@ use crate::apply::Machine;
 use crate::outcome::Fault;
 use crate::store::Store;
 
-/// Opens a machine with a small window of request ids, so that short logs reach its bounds.
+/// Opens a machine with a small cache and window of request ids, so that short logs reach their bounds.
 pub fn open_with_window<S: Store>(store: S, window_indexes: u64, window_bytes: usize) -> Result<Machine<S>, Fault> {
-    let mut machine = Machine::open(store)?;
+    let mut machine = Machine::with_cache(store, 32 << 10)?;
     machine.set_window(window_indexes, window_bytes);
     Ok(machine)
 }

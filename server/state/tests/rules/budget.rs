@@ -10,7 +10,7 @@ use quorate_state::command::*;
 use quorate_state::nodes::{Claim, Create, LeaseClaim, LeaseSecret, Nodes, Step};
 use quorate_state::range_counts::RangeCounts;
 use quorate_state::read_cache::ReadCache;
-use quorate_state::store::{Cursor, MemoryCursor, MemoryStore, Read, Store, StoreError, WriteBatch};
+use quorate_state::store::{Cursor, MemoryCursor, MemoryStore, Pinned, Read, Store, StoreError, WriteBatch};
 use quorate_state::view::View;
 
 #[derive(Default)]
@@ -163,15 +163,18 @@ fn a_session_reads_its_lease_and_a_parent_once_and_a_cached_node_needs_no_store(
     assert_eq!(store.counted(), [2, 0, 1, 4 + 2], "as much as a put of a new key");
 
     let mut read_cache = ReadCache::new(&machine, 1 << 20);
-    let view = View::new(&store).unwrap().remembering();
-    view.node(&key("/a/d")).unwrap();
-    read_cache.learn(view.found());
-    store.counted();
+    let read = |cache: &ReadCache, path| {
+        View::of_read_cache(cache.clone(), Pinned::cached(&store, cache)).node(&key(path)).unwrap()
+    };
+    // A new node costs one lookup, for its value. An older one costs three after a restart, and a missing one costs one.
+    for (path, gets) in [("/a/d", 1), ("/a/d", 0), ("/a/b", 3), ("/a/b", 0), ("/none", 1), ("/none", 0)] {
+        assert_eq!((read(&read_cache, path).is_none(), store.counted()), (path == "/none", [gets, 0, 0, 0]), "{path}");
+    }
     let set = Step::Set { path: key("/a/d"), data: Some(Bytes::from("new")), version: None };
     let applied = machine.apply(&[nodes(6, set)]).unwrap();
     assert_eq!(store.counted(), [0, 0, 1, 4], "as much as an overwrite");
     read_cache.follow(&machine, &applied);
-    let node = View::of_read_cache(read_cache, &store).node(&key("/a/d")).unwrap().unwrap();
+    let node = read(&read_cache, "/a/d").unwrap();
     assert_eq!((node.data.unwrap(), store.counted()), (Bytes::from("new"), [0; 4]));
 }
 

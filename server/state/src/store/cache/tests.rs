@@ -5,6 +5,10 @@ use proptest::prelude::*;
 use super::*;
 use crate::store::{MemoryStore, Store};
 
+/// A record of this size does not fit into the small cache.
+const BYTES_MAX: usize = 256;
+const SMALL_CACHE_BYTES: usize = 32 << 10;
+
 struct Cached {
     store: MemoryStore,
     cache: RefCell<StoreCache>,
@@ -13,7 +17,7 @@ struct Cached {
 impl Cached {
     fn new() -> Self {
         let store = MemoryStore::new();
-        Self { cache: RefCell::new(StoreCache::open(&store).unwrap()), store }
+        Self { cache: RefCell::new(StoreCache::open(&store, SMALL_CACHE_BYTES).unwrap()), store }
     }
 
     fn read(&self) -> CachedStore<'_, MemoryStore> {
@@ -111,7 +115,7 @@ proptest! {
                 prop_assert_eq!(read.get(key).unwrap(), cached.store.get(key).unwrap(), "{:?}", key);
             }
             cached.check_ranges();
-            let reopened = StoreCache::open(&cached.store).unwrap();
+            let reopened = StoreCache::open(&cached.store, 0).unwrap();
             prop_assert_eq!(&reopened.lease_ids, &cached.cache.borrow().lease_ids);
         }
     }
@@ -171,12 +175,12 @@ fn ranges_are_bounded() {
 #[test]
 fn records_written_lately_are_kept() {
     let store = MemoryStore::new();
-    let cache = RefCell::new(StoreCache::open(&store).unwrap());
+    let cache = RefCell::new(StoreCache::open(&store, 4 << 20).unwrap());
     let key = |n: u32| format!("c/config/{n}").into_bytes();
     let mut batch = WriteBatch::default();
     (0..10_000).for_each(|n| batch.put(key(n), key(n)));
     cache.borrow_mut().note(&batch);
     let read = CachedStore { store: &store, cache: &cache };
     let kept = (0..10_000).filter(|n| read.get(&key(*n)).unwrap().is_some()).count();
-    assert!(kept > 8_000, "{kept}");
+    assert_eq!(kept, 10_000);
 }
