@@ -31,8 +31,9 @@ const MINUTE_MAX: Duration = Duration::from_mins(10);
 /// Growth is judged from this many rows.
 const ROWS_MIN: usize = 9;
 const BACKUPS_KEPT: usize = 2;
-/// With the defaults, the log and the history would grow for many hours before they reach their limits.
-const EARLY_LIMITS: [&str; 4] = ["--snapshot-log-bytes", "8388608", "--compact-age-s", "300"];
+/// With the defaults, the caches, the log and the history would grow for many hours before they reach their limits.
+const EARLY_LIMITS: [&str; 6] =
+    ["--cache-bytes", "33554432", "--snapshot-log-bytes", "8388608", "--compact-age-s", "300"];
 /// Written every second, so that the log has its full size after a quarter of an hour.
 const BALLAST_BYTES: usize = 64 << 10;
 
@@ -57,7 +58,7 @@ struct Bound {
     ceiling: u64,
 }
 
-/// The ceilings are a few times the configured use: 64 MiB of block cache, 120 MiB of tables in memory, a file for each
+/// The ceilings are a few times the configured use: 32 MiB of caches, 72 MiB of tables in memory, a file for each
 /// table, connection and thread, a log of 64 MiB and more, and a snapshot that keeps a copy of the state.
 const BOUNDS: [Bound; 3] = [
     Bound { name: "memory, MiB", of: |used| used.memory_mib, growth: 125, slack: 32, ceiling: 1_024 },

@@ -73,7 +73,7 @@ async fn keys_are_put_read_and_deleted_alone_and_in_ranges() {
     server.stop().await;
 }
 
-/// Whether the read cache can answer for this existing key.
+/// Whether the read cache can answer for a key that was just written. Any other key would be noted as missing.
 fn is_in_memory(server: &TestServer, key: &str) -> bool {
     let opened = server.consensus.cached_store();
     // The store behind the caches is empty, so any other read finds no value.

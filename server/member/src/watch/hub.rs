@@ -156,6 +156,11 @@ impl Hub {
         self.count(is_internal).fetch_sub(1, Ordering::Relaxed);
     }
 
+    /// Keeps the next revisions for a watch that reads history first.
+    pub(super) fn expect_join(&self) {
+        self.state.lock().window.note_wanted();
+    }
+
     /// Makes the watch live from the revision `from` on, or from the next one. Returns the newest revision. `None`: the
     /// window begins later.
     pub(super) fn join(&self, watcher: &Arc<Watcher>, from: Option<Revision>) -> Option<Revision> {

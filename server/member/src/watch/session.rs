@@ -289,6 +289,7 @@ impl WatchSession {
             self.mailbox.put(tag);
         } else {
             // The first revision is in the past, or the window has moved past it just now.
+            self.hub.expect_join();
             watch.phase = Phase::Queued(start.unwrap_or(newest.next()));
             self.queued.push_back(tag);
         }

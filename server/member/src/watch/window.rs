@@ -129,9 +129,11 @@ impl Window {
     pub fn push(&mut self, item: Arc<Published>) {
         assert_eq!(item.revision, self.revision.next(), "revisions are published without a gap");
         self.revision = item.revision;
+        // It shrinks as fast as it would grow. Freeing all at once would hold up apply.
+        let unwanted_max = self.bytes.saturating_sub(item.bytes).max(UNWANTED_BYTES_MAX);
         self.bytes += item.bytes;
         self.items.push_back(item);
-        while self.bytes > self.bound() && self.items.len() > 1 {
+        while self.bytes > self.bound(unwanted_max) && self.items.len() > 1 {
             if let Some(oldest) = self.items.pop_front() {
                 self.bytes -= oldest.bytes;
             }
@@ -143,8 +145,8 @@ impl Window {
         self.wanted = self.revision;
     }
 
-    fn bound(&self) -> usize {
-        if self.first() <= self.wanted { self.bytes_max } else { self.bytes_max.min(UNWANTED_BYTES_MAX) }
+    fn bound(&self, unwanted_max: usize) -> usize {
+        if self.first() <= self.wanted { self.bytes_max } else { self.bytes_max.min(unwanted_max) }
     }
 
     /// Empties the window. The store is at `revision` now.
@@ -195,6 +197,20 @@ mod tests {
             hub.publish(quorate_state::outcome::Changes { log_index: 1, revisions });
             assert_eq!(hub.join(&watcher(2), Some(Revision(2))).is_some(), is_kept);
         }
+    }
+
+    #[test]
+    fn an_unwanted_window_shrinks_in_small_steps() {
+        let (mut window, value) = (Window::new(4 * UNWANTED_BYTES_MAX, Revision(1)), "x".repeat(64 << 10));
+        for revision in 2..200 {
+            let first = window.first().get();
+            window.push(Arc::new(Published::new(put(revision, "/a", &value, 0))));
+            assert!(window.first().get() - first <= 2);
+            if revision == 2 {
+                window.note_wanted();
+            }
+        }
+        assert!(window.bytes <= UNWANTED_BYTES_MAX);
     }
 
     #[test]
