@@ -143,6 +143,10 @@ impl ApplySink for RecordingSink {
         self.then.accounts_changed(auth);
     }
 
+    fn placed_reads(&self) -> Option<Arc<quorate_state::nodes::PlacedReads>> {
+        self.then.placed_reads()
+    }
+
     fn nodes_applied(&self, applied: &Applied) {
         self.then.nodes_applied(applied);
     }

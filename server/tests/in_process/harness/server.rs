@@ -370,6 +370,9 @@ impl ApplySink for Recorder {
     fn accounts_changed(&self, auth: AuthStatus) {
         self.listeners.accounts_changed(auth);
     }
+    fn placed_reads(&self) -> Option<Arc<quorate_state::nodes::PlacedReads>> {
+        self.listeners.placed_reads()
+    }
     fn nodes_applied(&self, applied: &Applied) {
         self.listeners.nodes_applied(applied);
     }
