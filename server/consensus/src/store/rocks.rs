@@ -249,7 +249,8 @@ impl Read for RocksStore {
     type Cursor<'a> = RocksCursor<'a>;
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let value = self.db.get_pinned(key).map_err(io)?;
+        // The cache of records keeps the result. Keeping its block too would evict another block at each miss.
+        let value = self.db.get_pinned_opt(key, &read_options(false)).map_err(io)?;
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
     }
 
@@ -388,6 +389,18 @@ mod tests {
         assert_eq!(cursor.entry(), Some((&b"b"[..], &b"1"[..])));
         cursor.prev();
         assert_eq!(cursor.entry(), Some((&b"a"[..], &b"1"[..])));
+    }
+
+    #[test]
+    fn a_single_record_takes_no_room_in_the_cache_of_blocks() {
+        let (dir, cache) = (tempfile::tempdir().unwrap(), cache());
+        let store = RocksStore::open(&dir.path().join("s"), &cache).unwrap();
+        put(&store, "a", &"x".repeat(100_000));
+        store.flush(true).unwrap();
+        assert!(get(&store, "a").is_some());
+        assert!(cache.get_usage() < 100_000);
+        store.cursor(true).seek(b"a");
+        assert!(cache.get_usage() >= 100_000);
     }
 
     #[test]
