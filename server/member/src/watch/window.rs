@@ -140,9 +140,9 @@ impl Window {
         }
     }
 
-    /// Notes that a watch has revisions pending, up to the newest one.
+    /// Notes that a watch has revisions pending, up to the newest one. In an empty window, it wants the next one.
     pub(super) fn note_wanted(&mut self) {
-        self.wanted = self.revision;
+        self.wanted = self.revision.max(self.first());
     }
 
     fn bound(&self, unwanted_max: usize) -> usize {
@@ -197,6 +197,16 @@ mod tests {
             hub.publish(quorate_state::outcome::Changes { log_index: 1, revisions });
             assert_eq!(hub.join(&watcher(2), Some(Revision(2))).is_some(), is_kept);
         }
+    }
+
+    #[test]
+    fn an_empty_window_grows_for_a_watch_that_reads_history() {
+        let (mut window, value) = (Window::new(4 * UNWANTED_BYTES_MAX, Revision(1)), "x".repeat(UNWANTED_BYTES_MAX));
+        window.note_wanted();
+        for revision in 2..5 {
+            window.push(Arc::new(Published::new(put(revision, "/a", &value, 0))));
+        }
+        assert_eq!(window.first(), Revision(2));
     }
 
     #[test]
