@@ -175,9 +175,7 @@ fn check(settings: &Settings, config: &Config, output: Output) -> Result<(), Fai
     let rows = settings.effective().map(|(name, value, source)| {
         let value = match name {
             "cache-bytes" if value.is_empty() => config.cache_bytes.to_string(),
-            "memory-bytes" if value.is_empty() => {
-                (config.cache_bytes + quorate_base::config::memory::WRITE_BUFFER_BYTES).to_string()
-            }
+            "memory-bytes" if value.is_empty() => config.memory_bytes().to_string(),
             _ => value,
         };
         (name, value, source.unwrap_or_else(|| "default".to_owned()))

@@ -2,14 +2,24 @@
 
 use std::path::Path;
 
-use super::{ConfigError, Settings};
+use super::{Config, ConfigError, Settings};
 
 /// The most that store and log hold in tables that are not yet on disk. The caches get the rest of the budget.
 pub const WRITE_BUFFER_BYTES: usize = 72 << 20;
 /// A default budget has at least this much for caches.
 const CACHE_BYTES_MIN: usize = 32 << 20;
+/// The largest `cache-bytes` and the smallest `memory-bytes`. Derived sizes keep to them too, so they are valid settings.
+pub(super) const CACHE_BYTES_MAX: usize = 64 << 30;
+pub(super) const BUDGET_BYTES_MIN: usize = 80 << 20;
 /// The default budget is a quarter. Connections, watches and the kernel's cache of the files need the rest.
 const SHARES: usize = 4;
+
+impl Config {
+    /// The smallest budget that has room for the caches and the write buffers.
+    pub fn memory_bytes(&self) -> usize {
+        (self.cache_bytes + WRITE_BUFFER_BYTES).max(BUDGET_BYTES_MIN)
+    }
+}
 
 pub(super) fn cache_bytes(settings: &Settings) -> Result<usize, ConfigError> {
     let given = |name: &str| (!settings.text(name).is_empty()).then(|| settings.size(name)).transpose();
@@ -19,10 +29,10 @@ pub(super) fn cache_bytes(settings: &Settings) -> Result<usize, ConfigError> {
             let reason = format!("memory-bytes leaves {room} bytes for caches; set only memory-bytes");
             Err(settings.refuse("cache-bytes", &reason))
         }
-        (Some(caches), _) | (None, Some(caches)) => Ok(caches),
+        (Some(caches), _) | (None, Some(caches)) => Ok(caches.min(CACHE_BYTES_MAX)),
         (None, None) => {
             let budget = limit(|file| std::fs::read_to_string(file).unwrap_or_default()).unwrap_or(0) / SHARES;
-            Ok(budget.saturating_sub(WRITE_BUFFER_BYTES).max(CACHE_BYTES_MIN))
+            Ok(budget.saturating_sub(WRITE_BUFFER_BYTES).clamp(CACHE_BYTES_MIN, CACHE_BYTES_MAX))
         }
     }
 }

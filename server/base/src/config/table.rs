@@ -216,14 +216,14 @@ pub const SETTINGS: &[Setting] = &[
         "memory-bytes",
         "BYTES",
         "",
-        (83_886_080, 549_755_813_888),
+        (super::memory::BUDGET_BYTES_MIN as u64, 549_755_813_888),
         "The budget that caches and write buffers share; empty: a quarter of the container's or machine's memory. Lower it on a shared machine.",
     ),
     number(
         "cache-bytes",
         "BYTES",
         "",
-        (1_048_576, 68_719_476_736),
+        (1_048_576, super::memory::CACHE_BYTES_MAX as u64),
         "Memory for the caches alone; empty: memory-bytes less 72 MiB for write buffers.",
     ),
     text(

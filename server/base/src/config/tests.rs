@@ -31,6 +31,7 @@ fn caches_get_what_the_budget_leaves_or_their_own_size() {
     assert_eq!(caches(&[("cache-bytes", "2MiB")]), 2);
     assert_eq!(caches(&[("memory-bytes", "1GiB"), ("cache-bytes", "2MiB")]), 2);
     assert!(caches(&[]) >= 32);
+    assert_eq!(caches(&[("memory-bytes", "512GiB")]), 64 << 10);
     assert!(refused(&[("memory-bytes", "1GiB"), ("cache-bytes", "1GiB")]).contains("set only memory-bytes"));
 }
 
