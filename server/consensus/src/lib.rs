@@ -71,9 +71,7 @@ pub trait ApplySink: Send + Sync + 'static {
     /// [`Consensus::collect_node_events`].
     fn nodes_applied(&self, _applied: &Applied) {}
     /// The reads that apply answers between two commands.
-    fn placed_reads(&self) -> Option<std::sync::Arc<quorate_state::nodes::PlacedReads>> {
-        None
-    }
+    fn placed_reads(&self) -> Option<std::sync::Arc<quorate_state::nodes::PlacedReads>>;
     fn applied(&self, changes: Changes, leases: &[LeaseChange]);
     /// A snapshot has replaced the store: everything derived from earlier changes is void.
     fn installed(&self, revision: Revision, compact_revision: Revision);

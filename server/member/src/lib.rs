@@ -30,7 +30,7 @@ pub use call::nodes::NodeWatches;
 pub use call::operator::{Operator, SnapshotError};
 pub use call::position::Position;
 pub use call::read::{Freshness, StoreView, Weight};
-pub use call::run::{RunResult, write_around_reads, write_in_order};
+pub use call::run::{RunResult, write_around_reads};
 pub use call::scan::scan;
 pub use call::watches::Watches;
 pub use call::write::{UNEXPECTED, Written, new_lease_id, unexpected};

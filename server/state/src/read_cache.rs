@@ -18,7 +18,7 @@ use imbl::OrdMap;
 use quorate_proto::Key;
 
 use crate::accounts::Accounts;
-use crate::apply::{Applied, LogPosition, Machine};
+use crate::apply::{Applied, Machine};
 use crate::codec::records::Head;
 use crate::command::{RangeQuery, Refine, Span};
 use crate::flaw::Flaw;
@@ -90,11 +90,6 @@ impl ReadCache {
             bytes_max,
             hand: Bytes::new(),
         }
-    }
-
-    /// The last applied log entry.
-    pub fn applied(&self) -> Option<LogPosition> {
-        self.head.applied
     }
 
     #[cfg(any(test, feature = "testing"))]

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use quorate_base::error::{ConsensusError, Happened, RequestError};
-use quorate_member::{Call, Needs, NodeChange, NodeNotice, NodeWatchEnd, Position, RunResult, Weight, write_in_order};
+use quorate_member::{
+    Call, Needs, NodeChange, NodeNotice, NodeWatchEnd, Position, RunResult, Weight, write_around_reads,
+};
 use quorate_proto::{Key, LeaseId, Path};
 use quorate_state::accounts::{Access, AccountChange, Right};
 use quorate_state::command::{Command, Principal, Span};
@@ -43,7 +45,8 @@ fn chain(path: &str, versions: std::ops::Range<i32>) -> Vec<Command> {
 
 async fn write_within(call: &Call, commands: Vec<Command>, patience: Duration) -> Vec<RunResult> {
     let count = commands.len();
-    let results = write_in_order(commands.into_iter().map(|command| (call.clone(), command)).collect(), patience).await;
+    let writes = commands.into_iter().map(|command| (call.clone(), command)).collect();
+    let (results, _) = write_around_reads(writes, Vec::new(), patience).await;
     assert_eq!(results.len(), count);
     assert!(results.is_sorted_by(|earlier, later| later.at.includes(earlier.at)), "{results:?}");
     results

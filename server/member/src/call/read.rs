@@ -169,7 +169,7 @@ impl Call {
     pub(crate) async fn barrier_until(&self, deadline: Instant) -> Result<(), ConsensusError> {
         let _step = self.step("read barrier");
         let barrier = std::pin::pin!(self.member.consensus.read_barrier(deadline));
-        self.member.wake_batchers.wait(&self.member.tasks, barrier).await.map_err(|error| self.member.explain(error))
+        self.member.answer_of(barrier).await
     }
 
     /// Waits until a state version is in force, at most for `patience`. A new cluster needs a moment to raise it.

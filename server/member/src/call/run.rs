@@ -43,11 +43,8 @@ pub struct RunResult {
 /// Submits writes in order, and repeats them until their outcome is known, at most for `patience`. Returns one result for
 /// each. A write that is rejected, or refused for disk space, does not stop the later ones. After any other consensus
 /// error, all later writes fail too.
-pub async fn write_in_order(writes: Vec<(Call, Command)>, patience: Duration) -> Vec<RunResult> {
-    write_around_reads(writes, Vec::new(), patience).await.0
-}
-
-/// Like [`write_in_order`], with reads between the writes. This member notes their nodes when it applies the writes.
+///
+/// `reads` lie between the writes. This member notes their nodes when it applies the writes.
 /// [`Call::read_nodes`] must still check the rights of each read.
 pub async fn write_around_reads(
     writes: Vec<(Call, Command)>,
@@ -62,7 +59,7 @@ pub async fn write_around_reads(
 }
 
 impl Call {
-    /// A run of one write: see [`write_in_order`].
+    /// A run of one write: see [`write_around_reads`].
     pub async fn write_alone(&self, command: Command, patience: Duration) -> RunResult {
         let result = run(vec![(self.clone(), command)], Vec::new(), patience).await.0.pop();
         result.unwrap_or_else(|| unreachable!("a run has one result for each write"))
@@ -237,7 +234,7 @@ async fn submit(call: &Call, part: &[RunWrite]) -> Result<CommittedRun, Consensu
     let measured: Vec<_> = part.iter().map(|write| write.call.measure_write()).collect();
     let commands = part.iter().map(|write| write.encoded.clone()).collect();
     let run = std::pin::pin!(member.consensus.submit_run(commands, call.deadline));
-    let run = member.wake_batchers.wait(&member.tasks, run).await.map_err(|error| member.explain(error))?;
+    let run = member.answer_of(run).await?;
     for (step, _measured) in measured {
         step.written(run.stages);
     }

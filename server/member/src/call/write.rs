@@ -180,8 +180,7 @@ impl Call {
         let command = EncodedCommand { may_wait: self.may_wait, is_vital: self.is_vital, ..self.encode(&envelope) };
         drop(envelope);
         let submitted = std::pin::pin!(member.consensus.submit_encoded(command, self.deadline));
-        let submitted =
-            member.wake_batchers.wait(&member.tasks, submitted).await.map_err(|error| member.explain(error));
+        let submitted = member.answer_of(submitted).await;
         let submitted = submitted.inspect_err(|_| member.tasks.metrics.writes_failed.inc())?;
         step.written(submitted.stages);
         self.written(submitted.outcome, submitted.term, submitted.log_index)

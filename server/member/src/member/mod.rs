@@ -158,6 +158,14 @@ impl Member {
         }
     }
 
+    /// Waits for a call of the consensus, which answers many callers at once.
+    pub(crate) async fn answer_of<T>(
+        &self,
+        call: std::pin::Pin<&mut impl Future<Output = Result<T, ConsensusError>>>,
+    ) -> Result<T, ConsensusError> {
+        self.wake_batchers.wait(&self.tasks, call).await.map_err(|error| self.explain(error))
+    }
+
     /// The header of a response that reflects `revision`.
     pub fn header(&self, revision: Revision) -> Header {
         self.header_in_term(revision, self.consensus.term())
