@@ -3,8 +3,8 @@
 //!
 //! Invariants:
 //! - Order for each entry: written to the store, published to the sink, visible as applied, answered.
-//! - Applied data that is not flushed is bounded in bytes, entries and commands. So after a crash, a restart replays it
-//!   within two seconds.
+//! - Applied data that is not flushed is bounded in bytes, entries, commands and changed keys. That bounds the work of a
+//!   restart after a crash.
 //! - A scrub sees the store exactly after the entry that asks for it. Nothing is applied until the scrub has its
 //!   snapshot.
 //! - The thread ends at the first error, and that ends the member.
@@ -42,6 +42,8 @@ use crate::types::{Entry, EntryPayload, EntryResult, SnapshotDir, SnapshotMeta, 
 const UNFLUSHED_BYTES_MAX: usize = 24 << 20;
 const UNFLUSHED_ENTRIES_MAX: usize = 10_000;
 const UNFLUSHED_COMMANDS_MAX: usize = 40_000;
+/// One command may change thousands of keys, and each costs about as much as a put.
+const UNFLUSHED_KEYS_MAX: usize = UNFLUSHED_COMMANDS_MAX;
 
 type Responder = ApplyResponder<TypeConfig>;
 
@@ -61,6 +63,24 @@ struct Unflushed {
     bytes: usize,
     entries: usize,
     commands: usize,
+    keys: usize,
+}
+
+impl Unflushed {
+    fn count(&mut self, applied: &[Applied]) {
+        self.entries += applied.len();
+        for entry in applied {
+            self.commands += entry.outcomes.len();
+            self.keys += entry.changes.revisions.iter().map(|revision| revision.changes.len()).sum::<usize>();
+        }
+    }
+
+    fn is_due(&self) -> bool {
+        self.bytes >= UNFLUSHED_BYTES_MAX
+            || self.entries >= UNFLUSHED_ENTRIES_MAX
+            || self.commands >= UNFLUSHED_COMMANDS_MAX
+            || self.keys >= UNFLUSHED_KEYS_MAX
+    }
 }
 
 impl ApplyThread {
@@ -116,13 +136,18 @@ impl ApplyThread {
         let mut last = None;
         for (entry, responder) in entries {
             last = Some(entry.log_id);
-            if let EntryPayload::Membership(changed) = &entry.payload {
-                membership = Some(StoredMembership::new(Some(entry.log_id), changed.clone()));
+            match &entry.payload {
+                EntryPayload::Membership(changed) => {
+                    membership = Some(StoredMembership::new(Some(entry.log_id), changed.clone()));
+                }
+                EntryPayload::Normal(batch) => self.unflushed.bytes += batch.0.len(),
+                EntryPayload::Blank => {}
             }
-            decoded.push(self.decode(entry)?);
+            decoded.push(state_entry(entry)?);
             responders.push(responder);
         }
         let applied = self.write(&decoded).await?;
+        self.unflushed.count(&applied);
         let outcomes = self.publish(applied);
         tasks.metrics.applied(began);
         {
@@ -162,18 +187,6 @@ impl ApplyThread {
         Ok(applied)
     }
 
-    fn decode(&mut self, entry: Entry) -> io::Result<StateEntry> {
-        self.unflushed.entries += 1;
-        if let EntryPayload::Normal(batch) = &entry.payload {
-            self.unflushed.bytes += batch.0.len();
-        }
-        let entry = state_entry(entry)?;
-        if let Payload::Batch(batch) = &entry.payload {
-            self.unflushed.commands += batch.commands.len();
-        }
-        Ok(entry)
-    }
-
     fn publish(&self, applied: Vec<Applied>) -> Vec<EntryResult> {
         let publish = |applied: Applied| {
             if let Some(auth) = applied.auth {
@@ -187,10 +200,7 @@ impl ApplyThread {
     }
 
     fn flush_when_due(&mut self) -> io::Result<()> {
-        let due = self.unflushed.bytes >= UNFLUSHED_BYTES_MAX
-            || self.unflushed.entries >= UNFLUSHED_ENTRIES_MAX
-            || self.unflushed.commands >= UNFLUSHED_COMMANDS_MAX;
-        if due {
+        if self.unflushed.is_due() {
             self.unflushed = Unflushed::default();
             self.machine.store().flush(false).map_err(io::Error::other)?;
         }
@@ -257,4 +267,25 @@ pub fn state_entry(entry: Entry) -> io::Result<StateEntry> {
         })?),
     };
     Ok(StateEntry { position, payload })
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::Key;
+    use quorate_state::outcome::{Change, ChangeKind, Changes, RevisionChanges};
+
+    use super::*;
+
+    #[test]
+    fn few_entries_that_change_many_keys_cause_a_flush() {
+        let kind = ChangeKind::Delete { lease_ended: true };
+        let change = Change { kind, key: Key::new("/a").unwrap(), previous: Revision(1) };
+        let revision = RevisionChanges { revision: Revision(2), changes: vec![change; UNFLUSHED_KEYS_MAX / 2] };
+        let half = [Applied { changes: Changes { log_index: 1, revisions: vec![revision] }, ..Applied::default() }];
+        let mut unflushed = Unflushed::default();
+        unflushed.count(&half);
+        assert!(!unflushed.is_due());
+        unflushed.count(&half);
+        assert!(unflushed.is_due());
+    }
 }
