@@ -26,11 +26,12 @@ use Action::{FindInstance, Read, ReadInTxn, Register, Report, Resolve, Write};
 
 use crate::authentication::{change, secure};
 use crate::consul::TestAgent;
+use crate::eureka::TestRegistry;
 use crate::harness::{TestServer, test_config};
 use crate::zookeeper::{self, Session};
 
 /// The folder of a door, one of its APIs, the method of its first action, and its actions.
-const DOORS: [(&str, Api, &str, &[Action]); 8] = [
+const DOORS: [(&str, Api, &str, &[Action]); 9] = [
     ("grpc", Api::Native, "/quorate.v1.Kv/Get", &[Read, Write, Resolve, Report]),
     ("grpc", Api::Etcd, "/etcdserverpb.KV/Range", &[Read, Write, ReadInTxn]),
     ("grpc", Api::NativeJson, "/quorate.v1.Kv/Get", &[Read, Write, Resolve, Register, Report]),
@@ -38,6 +39,7 @@ const DOORS: [(&str, Api, &str, &[Action]); 8] = [
     ("dns", Api::Dns, "/dns/Query", &[Resolve]),
     ("zookeeper", Api::ZooKeeper, "/zookeeper/getData", &[Read, Write]),
     ("consul", Api::Consul, "/consul/kv/get", &[Read, Write, Resolve, Register, Report, FindInstance]),
+    ("eureka", Api::Eureka, "/eureka/application", &[Resolve, FindInstance, Register, Report]),
     ("grpc", Api::Prometheus, "/prometheus/targets", &[Resolve]),
 ];
 const DOCUMENT: &str = r#"{"address":"10.0.0.1","port":80}"#;
@@ -53,6 +55,7 @@ enum Api {
     Dns,
     ZooKeeper,
     Consul,
+    Eureka,
     Prometheus,
 }
 
@@ -79,6 +82,7 @@ struct Visitor {
     dns: TcpStream,
     dns_address: SocketAddr,
     consul: TestAgent,
+    eureka: TestRegistry,
     zookeeper: Port,
     /// Its login counts for the limits, so it is opened only when it is needed.
     session: Option<Session>,
@@ -104,6 +108,7 @@ impl Visitor {
             dns,
             dns_address,
             consul,
+            eureka: TestRegistry::at(server),
             zookeeper,
             session: None,
         }
@@ -127,9 +132,9 @@ impl Visitor {
                 Err(Code::PermissionDenied | Code::ResourceExhausted) => false,
                 Err(other) => panic!("{api:?} {action:?}: {other}"),
             },
-            Api::NativeJson | Api::EtcdJson | Api::Prometheus | Api::Consul => {
+            Api::NativeJson | Api::EtcdJson | Api::Prometheus | Api::Consul | Api::Eureka => {
                 match self.fetch(api, action, service, &key).await {
-                    (200, _) => true,
+                    (200 | 204, _) => true,
                     (403 | 429, _) => false,
                     // An instance that the caller may not read is unknown to it.
                     (404, _) if matches!((api, action), (Api::Consul, Report | FindInstance)) => false,
@@ -222,10 +227,22 @@ impl Visitor {
             }
             (Api::Consul, Report) => ("PUT", format!("agent/check/pass/service:{service}"), String::new()),
             (Api::Consul, FindInstance) => ("GET", format!("agent/service/{service}"), String::new()),
+            (Api::Eureka, Resolve) => ("GET", format!("apps/{service}"), String::new()),
+            (Api::Eureka, FindInstance) => ("GET", format!("apps/{service}/1"), String::new()),
+            (Api::Eureka, Register) => {
+                let instance = quorate_tests::eureka::instance(service, "3");
+                ("POST", format!("apps/{service}"), json!({"instance": instance}).to_string())
+            }
+            (Api::Eureka, Report) => ("PUT", format!("apps/{service}/3"), String::new()),
             _ => panic!("{api:?} has no {action:?}"),
         };
         if matches!(api, Api::Consul) {
             let answer = self.consul.as_user(&self.token).send(verb, &path, body).await;
+            return (answer.status, answer.text());
+        }
+        if matches!(api, Api::Eureka) {
+            let answer =
+                self.eureka.with_header("authorization", &self.token).send(&format!("{verb} {path}"), body).await;
             return (answer.status, answer.text());
         }
         self.web.with_header("authorization", &self.token).text(&format!("{verb} /{path}"), body).await
@@ -389,7 +406,8 @@ async fn top_names_the_caller_and_the_subtree_at_each_door() {
                 let row = rows.iter().find(|row| row.name == name).cloned().unwrap_or_default();
                 [row.requests > 0, row.received_bytes > 0, row.sent_bytes > 0]
             };
-            let subtree = [true, matches!(action, Write), matches!(action, Read)];
+            let has_counted_answer = matches!((api, action), (_, Read) | (Api::Eureka, Resolve));
+            let subtree = [true, matches!(action, Write), has_counted_answer];
             if row(&load.callers, caller) == [true; 3] && row(&load.subtrees, "/services/open/") == subtree {
                 break;
             }
@@ -401,7 +419,7 @@ async fn top_names_the_caller_and_the_subtree_at_each_door() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_guest_has_the_roles_of_its_user_at_each_door() {
-    let rules = ["native", "etcd", "zookeeper", "consul"].map(|api| format!("{api}@127.0.0.1=old"));
+    let rules = ["native", "etcd", "zookeeper", "consul", "eureka"].map(|api| format!("{api}@127.0.0.1=old"));
     let server =
         TestServer::single_with(Config { guests: Guests::parse(&rules.join(",")).unwrap(), ..test_config() }).await;
     let mut visitor = Visitor::of(&server).await;
