@@ -73,7 +73,7 @@ impl Question<'_> {
             DnsTarget::Server => {
                 Some(self.server.map_or_else(|| Answer::of(Vec::new()), |server| self.address(server)))
             }
-            DnsTarget::Nothing | DnsTarget::Instances(_) => Some(Answer::nothing()),
+            DnsTarget::Nothing | DnsTarget::Instances(_) | DnsTarget::Host(_) => Some(Answer::nothing()),
             DnsTarget::Address(address) => Some(self.address(*address)),
         }
     }
@@ -94,6 +94,22 @@ impl Question<'_> {
 
     fn address(self, address: IpAddr) -> Answer {
         Answer::of(self.address_record(address, TTL_S).into_iter().collect())
+    }
+
+    /// The answer for an existing host, whatever its health is.
+    pub fn host(self, address: &str) -> Answer {
+        if let Ok(address) = address.parse() {
+            return self.address(address);
+        }
+        let mut answer = Answer::of(Vec::new());
+        match host(address).filter(|_| !address.is_empty()) {
+            Some(own) if self.domain.zone_of(&own) => answer.hosts.push(own),
+            Some(alias) => {
+                answer.answers.push(Record::from_rdata(self.name.clone(), TTL_S, RData::CNAME(CNAME(alias))));
+            }
+            None => {}
+        }
+        answer
     }
 
     /// The answer for an existing service. `None`: no instance of it matches.

@@ -2,6 +2,7 @@
 //!
 //! Answers come from this member's own store. They may be old, but they need no quorum. This door may use
 //! `quorate-member` and `quorate-base`. Each query is a call of the role `dns`, and each packet a connection of its own.
+//! An agent serves the same names from another [`NameSource`].
 //!
 //! Invariants:
 //! - The number of queries in progress is limited. Further queries wait in the kernel, or the kernel drops them.
@@ -12,10 +13,11 @@
 mod answer;
 mod question;
 mod server;
+mod source;
 
 use std::convert::Infallible;
 use std::io::{self, IoSliceMut};
-use std::net::{SocketAddr, TcpListener, ToSocketAddrs as _, UdpSocket};
+use std::net::{IpAddr, SocketAddr, TcpListener, ToSocketAddrs as _, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,11 +30,12 @@ use quorate_base::net::socket::pause_after;
 use quorate_base::runtime::tasks::Task;
 use quorate_base::tls::Tls;
 use quorate_member::{Accepted, Door, Member, Port, PortRules, PortThreads};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, Interest};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, Interest};
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
-use server::{NameServer, Transport};
+use server::{Lookup, NameServer, Transport};
+pub use source::{LookupFailure, NameSource};
 
 /// UDP queries that are in progress at the same time.
 const QUERIES_MAX: usize = 64;
@@ -85,11 +88,35 @@ impl Sockets {
         let entered = runtime.enter();
         let udp = tokio::net::UdpSocket::from_std(self.udp)?;
         drop(entered);
-        let serving = packets(udp, state, Transport::Udp(udp_bytes_max), Arc::clone(&answers), Arc::clone(member));
+        let serving =
+            member_packets(udp, state, Transport::Udp(udp_bytes_max), Arc::clone(&answers), Arc::clone(member));
         member.tasks().spawn(Task::DnsUdp, runtime, serving);
         let threads = PortThreads { accept_on: runtime.clone(), serve_on: vec![runtime.clone()] };
         let rules = PortRules { connections_max: CONNECTIONS_MAX, files: Caller::Client, tls: Tls::default(), threads };
         member.port(self.tcp, rules, DnsDoor(answers))
+    }
+
+    /// Answers queries without a member, until the future is dropped. Call it inside a runtime.
+    pub fn serve_from<S: NameSource + 'static>(
+        self,
+        source: Arc<S>,
+        domains: Vec<Name>,
+        udp_bytes_max: u16,
+    ) -> io::Result<impl Future<Output = ()> + Send> {
+        let state = prepare(&self.udp)?;
+        let (udp, tcp) = (tokio::net::UdpSocket::from_std(self.udp)?, tokio::net::TcpListener::from_std(self.tcp)?);
+        Ok(async move {
+            let (source, domains) = (&*source, &domains[..]);
+            let answer = move |query: Vec<u8>, transport, asked| async move {
+                Lookup::new(source, domains).answer(&query, transport, asked).await.1
+            };
+            let of_packet = move |query, _, asked| answer(query, Transport::Udp(udp_bytes_max), asked);
+            let of_connection = move |stream: tokio::net::TcpStream| async move {
+                let asked = stream.local_addr()?.ip().to_canonical();
+                queries(stream, || {}, move |query| answer(query, Transport::Tcp, Some(asked))).await
+            };
+            tokio::join!(packets(udp, state, of_packet), connections(tcp, of_connection));
+        })
     }
 }
 
@@ -114,42 +141,74 @@ impl Door for DnsDoor {
         false
     }
 
-    async fn serve(&self, accepted: Accepted) -> io::Result<()> {
-        let port = accepted.port.clone();
+    async fn serve(&self, Accepted { connection, socket, port }: Accepted) -> io::Result<()> {
+        let (connection, asked) = (&connection, socket.local_address()?.ip().to_canonical());
+        let answer =
+            move |query: Vec<u8>| async move { self.0.answer(connection, &query, Transport::Tcp, Some(asked)).await };
         tokio::select! {
             biased;
             _ = port.closing() => Ok(()),
-            done = queries(accepted, &self.0) => done,
+            done = queries(socket, || port.stays(), answer) => done,
         }
     }
 }
 
-async fn packets(
+async fn member_packets(
     socket: tokio::net::UdpSocket,
     state: UdpSocketState,
     transport: Transport,
     answers: Arc<NameServer>,
     member: Arc<Member>,
 ) -> Result<(), Infallible> {
-    let mut stopped = std::pin::pin!(member.tasks().stopped());
+    let answer = |query: Vec<u8>, from, asked| {
+        let (answers, connection) = (&answers, member.connect(Some(from), None));
+        async move { answers.answer(&connection, &query, transport, asked).await }
+    };
+    tokio::select! {
+        biased;
+        () = member.tasks().stopped() => Ok(()),
+        () = packets(socket, state, answer) => Ok(()),
+    }
+}
+
+async fn connections<F: Future>(listener: tokio::net::TcpListener, serve: impl Fn(tokio::net::TcpStream) -> F) {
+    let mut open = FuturesUnordered::new();
+    loop {
+        let accepted = tokio::select! {
+            biased;
+            Some(_) = open.next(), if !open.is_empty() => continue,
+            accepted = listener.accept(), if open.len() < CONNECTIONS_MAX => accepted,
+        };
+        match accepted {
+            Ok((stream, _)) => open.push(serve(stream)),
+            Err(error) => pause_after(&error, "a DNS connection").await,
+        }
+    }
+}
+
+/// `answer` gets a query, its sender, and the address that was asked.
+async fn packets<F: Future<Output = Option<Vec<u8>>>>(
+    socket: tokio::net::UdpSocket,
+    state: UdpSocketState,
+    answer: impl Fn(Vec<u8>, SocketAddr, Option<IpAddr>) -> F,
+) {
     let mut in_flight = FuturesUnordered::new();
     // The kernel cuts a longer packet. The extra byte shows that.
     let mut buffer = vec![0; QUERY_BYTES_MAX + 1];
     loop {
         let received = tokio::select! {
             biased;
-            () = &mut stopped => return Ok(()),
             Some(()) = in_flight.next(), if !in_flight.is_empty() => continue,
             received = receive(&socket, &state, &mut buffer), if in_flight.len() < QUERIES_MAX => received,
         };
         match received {
             Ok(meta) if meta.len > QUERY_BYTES_MAX => {}
             Ok(meta) => {
-                let (socket, state, answers, query) = (&socket, &state, &answers, buffer[..meta.len].to_vec());
+                let (socket, state, query) = (&socket, &state, buffer[..meta.len].to_vec());
                 let asked = meta.dst_ip.map(|address| address.to_canonical());
-                let connection = member.connect(Some(meta.addr), None);
+                let answered = answer(query, meta.addr, asked);
                 in_flight.push(async move {
-                    if let Some(answer) = answers.answer(&connection, &query, transport, asked).await {
+                    if let Some(answer) = answered.await {
                         send(socket, state, &meta, &answer).await;
                     }
                 });
@@ -179,8 +238,11 @@ async fn send(socket: &tokio::net::UdpSocket, state: &UdpSocketState, asked: &Re
 }
 
 /// Answers the queries of a connection one after the other. The length of a message comes before it.
-async fn queries(Accepted { connection, socket: mut stream, port }: Accepted, answers: &NameServer) -> io::Result<()> {
-    let asked = stream.local_address()?.ip().to_canonical();
+async fn queries<F: Future<Output = Option<Vec<u8>>>>(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    on_query: impl Fn(),
+    answer: impl Fn(Vec<u8>) -> F,
+) -> io::Result<()> {
     loop {
         let mut length = [0; 2];
         // The client sends nothing more, or not in time.
@@ -189,10 +251,10 @@ async fn queries(Accepted { connection, socket: mut stream, port }: Accepted, an
         if length > QUERY_BYTES_MAX {
             return Ok(());
         }
-        port.stays();
+        on_query();
         let mut query = vec![0; length];
         timeout(IDLE_MAX, stream.read_exact(&mut query)).await??;
-        let Some(answer) = answers.answer(&connection, &query, Transport::Tcp, Some(asked)).await else {
+        let Some(answer) = answer(query).await else {
             return Ok(());
         };
         let length = u16::try_from(answer.len()).map_err(io::Error::other)?;

@@ -6,6 +6,7 @@
 //! | `<tag>.<service>.service`, `_<service>._<tag>.service` | those with a tag |
 //! | `_<service>._tcp.service`, `_<service>._tcp` | the instances, as RFC 2782 names them |
 //! | `<instance>.<service>.instance` | one instance |
+//! | `<host>.node` | the address of a host |
 //! | `<address in hex>.addr` | an address: what service records point at |
 //! | `ns` | the member that was asked |
 //!
@@ -15,7 +16,7 @@
 //! Invariants:
 //! - Any labels ask for something in this table, or for nothing.
 //! - A name exists if another one exists below it (RFC 8020). For such names, the result contains what has to exist
-//!   below.
+//!   below. Hosts are the exception: the host `a.b` does not make `b.node` exist.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -33,6 +34,8 @@ pub enum DnsTarget {
     /// The member that received the question.
     Server,
     Instances(Instances),
+    /// The name of a host, in lower case.
+    Host(String),
     Address(IpAddr),
     /// No such name can exist.
     Nothing,
@@ -71,13 +74,14 @@ pub fn parse_name(name: &Name, domain: &Name) -> DnsTarget {
     let Some(below) = labels.strip_suffix(&domain[..]) else { return DnsTarget::Elsewhere };
     let Some((kind, rest)) = below.split_last() else { return DnsTarget::Apex };
     match (kind.as_str(), rest) {
-        ("service" | "instance" | "addr" | "_tcp" | "_udp", []) => DnsTarget::Inner,
+        ("service" | "instance" | "node" | "addr" | "_tcp" | "_udp", []) => DnsTarget::Inner,
         ("ns", []) => DnsTarget::Server,
         ("service", rest) => service(rest),
         ("instance", rest) => {
             let ids = splits(rest).map(|(id, service)| (service, Only::Id(id)));
             instances(ids.chain([(rest.join("."), Only::None)]), rest)
         }
+        ("node", rest) => DnsTarget::Host(rest.join(".")),
         ("addr", [address]) => address_of(address).map_or(DnsTarget::Nothing, DnsTarget::Address),
         ("_tcp" | "_udp", rest) => instances(underscored(rest).map(|service| (service, Only::All)), rest),
         _ => DnsTarget::Nothing,
@@ -203,6 +207,12 @@ mod tests {
             let DnsTarget::Instances(Instances { above, .. }) = asked(name) else { panic!("{name}") };
             assert_eq!(above, services, "{name}");
         }
+    }
+
+    #[test]
+    fn hosts_have_names() {
+        assert_eq!(asked("Web-1.Rack.Node.q.example."), DnsTarget::Host("web-1.rack".to_owned()));
+        assert_eq!(asked("node.q.example."), DnsTarget::Inner);
     }
 
     #[test]

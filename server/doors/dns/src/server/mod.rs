@@ -17,13 +17,14 @@ use futures::FutureExt as _;
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{DNSClass, Name, Record, RecordType};
 use quorate_base::telemetry::requests::MethodKind;
-use quorate_member::discovery::{DNS_ROLE, DiscoveryError, Services};
+use quorate_member::discovery::DNS_ROLE;
 use quorate_member::{Connection, KnownMethod, Login, Member, Method};
 use tokio::time::timeout;
 use tonic::Code;
 
 use crate::answer::{Answer, Question, has_below};
 use crate::question::{DnsTarget, Instances, parse_name};
+use crate::source::{LookupFailure, NameSource};
 
 /// The largest UDP answer for a client without EDNS.
 const UDP_BYTES_MIN: u16 = 512;
@@ -55,8 +56,8 @@ pub struct NameServer {
 }
 
 /// The work on one query.
-struct Lookup<'a> {
-    services: Services,
+pub struct Lookup<'a, S> {
+    source: &'a S,
     domains: &'a [Name],
     /// Why the role `dns` may not read a service that the query names.
     refusal: OnceLock<String>,
@@ -77,22 +78,13 @@ impl NameServer {
         transport: Transport,
         server: Option<IpAddr>,
     ) -> Option<Vec<u8>> {
-        if bytes.len() < HEADER_BYTES || bytes[2] & 0x80 != 0 {
-            // The query is too short to have an id, or it is an answer. Two servers that answer each other's answers
-            // would never stop.
-            return None;
-        }
-        let id = u16::from_be_bytes([bytes[0], bytes[1]]);
-        let op_code = OpCode::from_u8((bytes[2] >> 3) & 0x0f);
-        let failed = |code| Message::error_msg(id, op_code, code).to_vec().ok();
-        let Ok(call) = connection.call(&self.method, None, None).await else { return failed(ResponseCode::Refused) };
-        let lookup = Lookup { services: call.services(), domains: &self.domains, refusal: OnceLock::new() };
-        let answered = AssertUnwindSafe(lookup.decoded(bytes, transport, server)).catch_unwind();
-        let (code, answer) = match timeout(PATIENCE, answered).await {
-            Ok(Ok(Ok((code, answer)))) => (code, Some(answer)),
-            Ok(Ok(Err(code))) => (code, failed(code)),
-            Ok(Err(_)) | Err(_) => (ResponseCode::ServFail, failed(ResponseCode::ServFail)),
+        query_head(bytes)?;
+        let Ok(call) = connection.call(&self.method, None, None).await else {
+            return failure(bytes, ResponseCode::Refused);
         };
+        let services = call.services();
+        let lookup = Lookup::new(&services, &self.domains);
+        let (code, answer) = lookup.answer(bytes, transport, server).await;
         match (code, lookup.refusal.get()) {
             (ResponseCode::NoError | ResponseCode::NXDomain, _) => call.end(Code::Ok, ""),
             (ResponseCode::Refused, Some(reason)) => call.end(Code::PermissionDenied, reason),
@@ -103,7 +95,38 @@ impl NameServer {
     }
 }
 
-impl Lookup<'_> {
+/// The id and the operation. `None`: the bytes are too short, or an answer. Two servers that answer each other's answers
+/// would never stop.
+fn query_head(bytes: &[u8]) -> Option<(u16, OpCode)> {
+    let [high, low, flags, ..] = *bytes.first_chunk::<HEADER_BYTES>()?;
+    (flags & 0x80 == 0).then(|| (u16::from_be_bytes([high, low]), OpCode::from_u8((flags >> 3) & 0x0f)))
+}
+
+fn failure(query: &[u8], code: ResponseCode) -> Option<Vec<u8>> {
+    let (id, op_code) = query_head(query)?;
+    Message::error_msg(id, op_code, code).to_vec().ok()
+}
+
+impl<'a, S: NameSource> Lookup<'a, S> {
+    pub fn new(source: &'a S, domains: &'a [Name]) -> Self {
+        Self { source, domains, refusal: OnceLock::new() }
+    }
+
+    /// The code of the answer, and its bytes if one is to be sent.
+    pub async fn answer(
+        &self,
+        bytes: &[u8],
+        transport: Transport,
+        server: Option<IpAddr>,
+    ) -> (ResponseCode, Option<Vec<u8>>) {
+        let answered = AssertUnwindSafe(self.decoded(bytes, transport, server)).catch_unwind();
+        match timeout(PATIENCE, answered).await {
+            Ok(Ok(Ok((code, answer)))) => (code, Some(answer)),
+            Ok(Ok(Err(code))) => (code, failure(bytes, code)),
+            Ok(Err(_)) | Err(_) => (ResponseCode::ServFail, failure(bytes, ResponseCode::ServFail)),
+        }
+    }
+
     async fn decoded(
         &self,
         bytes: &[u8],
@@ -115,9 +138,9 @@ impl Lookup<'_> {
             let domain = self.domain_of(query.name()).ok_or(ResponseCode::Refused)?;
             let question = Question { name: query.name(), kind: query.query_type(), domain, server };
             match self.found(question, &target_of(&query, domain)).await {
-                Ok(answer) => finish(question, answer, self.services.serial(), &mut response),
+                Ok(answer) => finish(question, answer, self.source.zone_serial(), &mut response),
                 Err(error) => {
-                    tracing::debug!(%error, name = %query.name(), "a name cannot be looked up");
+                    tracing::debug!(?error, name = %query.name(), "a name cannot be looked up");
                     response.metadata.response_code = ResponseCode::ServFail;
                 }
             }
@@ -132,7 +155,7 @@ impl Lookup<'_> {
     }
 
     /// The answer, including addresses of hosts in our own domain. `None`: the query is refused.
-    async fn found(&self, question: Question<'_>, target: &DnsTarget) -> Result<Option<Answer>, DiscoveryError> {
+    async fn found(&self, question: Question<'_>, target: &DnsTarget) -> Result<Option<Answer>, LookupFailure> {
         let Some(mut answer) = self.of_name(question, target).await? else { return Ok(None) };
         let hosts: HashSet<Name> = std::mem::take(&mut answer.hosts).into_iter().collect();
         for host in hosts.into_iter().take(HOSTS_MAX) {
@@ -157,7 +180,7 @@ impl Lookup<'_> {
 
     /// The addresses of a host in our own domain, as records of the name in the question. A host can be a service whose
     /// instances have further host names.
-    async fn addresses(&self, host: &Name, question: Question<'_>) -> Result<Vec<Record>, DiscoveryError> {
+    async fn addresses(&self, host: &Name, question: Question<'_>) -> Result<Vec<Record>, LookupFailure> {
         let (mut waiting, mut seen, mut records) = (vec![host.clone()], HashSet::new(), Vec::new());
         while let Some(host) = waiting.pop().filter(|_| seen.len() < HOSTS_MAX) {
             if !seen.insert(host.clone()) {
@@ -175,16 +198,33 @@ impl Lookup<'_> {
     }
 
     /// The answer for one name. `None`: the name is not in our domain, or asks only for services that DNS may not show.
-    async fn of_name(&self, question: Question<'_>, target: &DnsTarget) -> Result<Option<Answer>, DiscoveryError> {
-        let DnsTarget::Instances(Instances { ways, above }) = target else {
-            return Ok(question.without_instances(target, self.services.serial()));
-        };
-        let (mut is_above, mut refused) = (above.is_empty(), 0);
+    async fn of_name(&self, question: Question<'_>, target: &DnsTarget) -> Result<Option<Answer>, LookupFailure> {
+        match target {
+            DnsTarget::Instances(instances) => self.of_instances(question, instances).await,
+            DnsTarget::Host(name) => match self.source.host_address(name).await {
+                Err(LookupFailure::Refused(reason)) => {
+                    self.refusal.get_or_init(|| reason);
+                    Ok(None)
+                }
+                address => Ok(Some(address?.map_or_else(Answer::nothing, |address| question.host(&address)))),
+            },
+            _ => Ok(question.without_instances(target, self.source.zone_serial())),
+        }
+    }
+
+    async fn of_instances(&self, question: Question<'_>, wanted: &Instances) -> Result<Option<Answer>, LookupFailure> {
+        let Instances { ways, above } = wanted;
+        let (mut is_above, mut refused, mut lacks_copy) = (above.is_empty(), 0, false);
         for wanted in ways {
-            let looked = match self.services.find_service(&wanted.service).await {
-                Err(error) if error.is_refusal() => {
-                    self.refusal.get_or_init(|| error.to_string());
+            let looked = match self.source.service(&wanted.service).await {
+                Err(LookupFailure::Refused(reason)) => {
+                    self.refusal.get_or_init(|| reason);
                     refused += 1;
+                    continue;
+                }
+                // The first reading of `tag.web` is a service of that name. A copy of `web` must be enough.
+                Err(LookupFailure::NoCopy) => {
+                    lacks_copy = true;
                     continue;
                 }
                 looked => looked?,
@@ -195,7 +235,10 @@ impl Lookup<'_> {
             }
             is_above |= has_below(&looked, &wanted.only);
         }
-        if is_above || self.services.is_above_services(above).await? {
+        if lacks_copy {
+            return Err(LookupFailure::NoCopy);
+        }
+        if is_above || self.source.is_parent(above).await? {
             return Ok(Some(Answer::of(Vec::new())));
         }
         let is_refused = refused > 0 && refused == ways.len();
