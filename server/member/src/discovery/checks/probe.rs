@@ -1,15 +1,19 @@
 //! Makes one check: connects, asks, and judges the answer.
 //!
 //! Invariants:
-//! - A check connects to allowed addresses only, follows no redirects, and reads only the head of an answer.
+//! - A check connects to allowed addresses only, also after a redirect. It reads only the head of an answer.
+//! - Members send a plain GET and follow no redirects. Only an agent has [`HttpOptions`].
 //! - Any answer leads to an [`Outcome`].
+
+mod request;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Method, Request, StatusCode, Uri};
-use http_body_util::Empty;
+use http::response::Parts;
+use http::{Request, StatusCode, Uri};
+use http_body_util::Full;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -28,12 +32,14 @@ use tonic_health::pb::health_client::HealthClient;
 use super::networks::CheckNetworks;
 use super::trust::{client_config, unverified_config};
 use crate::discovery::check::{Check, Kind};
+use request::CheckRequest;
+pub use request::HttpOptions;
 
 /// The longest head of an answer.
 const HEAD_BYTES_MAX: usize = 16 << 10;
 /// The trusted certificates of the machine are loaded again after this time.
 const TRUST_AGE_MAX: Duration = Duration::from_mins(1);
-const AGENT: &str = concat!("quorate-check/", env!("CARGO_PKG_VERSION"));
+const REDIRECTS_MAX: usize = 10;
 
 /// The beginning of the note for a service that answers that it does not serve.
 const NOT_SERVING: &str = "grpc.health.v1 says";
@@ -86,12 +92,17 @@ impl Prober {
     }
 
     pub async fn probe(&self, check: &Check) -> Outcome {
+        self.probe_with(check, &HttpOptions::default()).await
+    }
+
+    pub async fn probe_with(&self, check: &Check, options: &HttpOptions) -> Outcome {
         let limit = Duration::from_millis(check.timeout_ms);
         let made = async {
-            let (host, port) = check.address().ok_or_else(|| "there is nothing to ask".to_owned())?;
-            let stream = self.networks.connect(&host, port).await?;
+            if check.http.is_some() {
+                return self.http(CheckRequest::new(check, options)?, options.follows_redirects).await;
+            }
+            let (host, stream) = self.connect(check).await?;
             let outcome = match check.kind() {
-                Some(Kind::Http(url)) => self.http(check, url, host, stream).await,
                 Some(Kind::Grpc { target, service }) if check.grpc_tls => {
                     let stream = self.secure(check, host, stream, Some(b"h2")).await?;
                     ask_health(stream, target, service).await
@@ -109,24 +120,25 @@ impl Prober {
         }
     }
 
-    async fn http(&self, check: &Check, url: &str, host: String, stream: TcpStream) -> Result<Outcome, String> {
-        let uri: Uri = url.parse().map_err(|error| format!("the URL is none: {error}"))?;
-        let authority = uri.authority().ok_or("the URL names no host")?;
-        let path = uri.path_and_query().map_or("/", |path| path.as_str());
-        let request = Request::builder()
-            .method(Method::GET)
-            .uri(path)
-            .header(http::header::HOST, authority.as_str())
-            .header(http::header::USER_AGENT, AGENT)
-            .header(http::header::CONNECTION, "close")
-            .body(Empty::<Bytes>::new())
-            .map_err(|error| error.to_string())?;
-        let status = if uri.scheme_str() == Some("https") {
-            get(self.secure(check, host, stream, None).await?, request).await?
-        } else {
-            get(stream, request).await?
-        };
-        Ok(judge(status))
+    async fn connect(&self, check: &Check) -> Result<(String, TcpStream), ProbeFailure> {
+        let (host, port) = check.address().ok_or_else(|| "there is nothing to ask".to_owned())?;
+        let stream = self.networks.connect(&host, port).await?;
+        Ok((host, stream))
+    }
+
+    async fn http(&self, mut request: CheckRequest, follows_redirects: bool) -> Result<Outcome, ProbeFailure> {
+        for _ in 0..=REDIRECTS_MAX {
+            let (host, stream) = self.connect(&request.check).await?;
+            let answer = if request.has_tls() {
+                send(self.secure(&request.check, host, stream, None).await?, request.build()?).await?
+            } else {
+                send(stream, request.build()?).await?
+            };
+            if !follows_redirects || !request.follow(&answer)? {
+                return Ok(judge(answer.status));
+            }
+        }
+        Err(format!("more than {REDIRECTS_MAX} redirects").into())
     }
 
     /// Makes the TLS handshake, with the options of the check. gRPC servers insist on their `protocol` in ALPN.
@@ -182,7 +194,7 @@ where
     }
 }
 
-async fn get<S>(stream: S, request: Request<Empty<Bytes>>) -> Result<StatusCode, String>
+async fn send<S>(stream: S, request: Request<Full<Bytes>>) -> Result<Parts, String>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
@@ -196,7 +208,7 @@ where
         // The connection may end after it has delivered the answer.
         _ = connection => answer.await,
     };
-    Ok(answer.map_err(|error| error.to_string())?.status())
+    Ok(answer.map_err(|error| error.to_string())?.into_parts().0)
 }
 
 fn judge(status: StatusCode) -> Outcome {

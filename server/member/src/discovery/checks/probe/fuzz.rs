@@ -18,10 +18,14 @@ fn answers_to_checks() {
     let corpus = include_str!("../../../../../../tests/corpus/answers.txt");
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     fuzz_in(ROOM, "answers to checks", corpus, |input| {
-        let request = Request::get("/").header(http::header::HOST, "a").body(Empty::new()).unwrap();
-        match runtime.block_on(get(Server::new(input, |asked| !asked.is_empty()), request)) {
-            Ok(status) => {
-                judge(status);
+        let check = Check { http: Some("http://a/b/c?d".to_owned()), ..Check::default() };
+        let mut request = CheckRequest::new(&check, &HttpOptions::default()).unwrap();
+        match runtime.block_on(send(Server::new(input, |asked| !asked.is_empty()), request.build().unwrap())) {
+            Ok(answer) => {
+                judge(answer.status);
+                if request.follow(&answer) == Ok(true) {
+                    assert!(request.check.address().is_some());
+                }
                 true
             }
             Err(why) => {
