@@ -1,0 +1,171 @@
+//! `quorate agent`: runs the agent of this host until it is asked to stop.
+//!
+//! Invariants:
+//! - A wrong flag, a bad file or a port in use ends the command before it writes to the cluster.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use ipnet::IpNet;
+use quorate_agent::{Agent, AgentSettings, Sockets};
+use quorate_base::config::{HttpAccess, LogFormat, Networks};
+use rustix::process::Signal;
+use tokio::net::TcpListener;
+
+use super::serve::log;
+use crate::connection::Connection;
+use crate::failure::Failure;
+use crate::input;
+use crate::output::Output;
+use crate::signals::Signals;
+
+pub const EXAMPLES: &str = "\
+The agent is optional. It reads Consul's service files, runs their checks, and serves Consul's API and DNS to the \
+programs of its host. On SIGTERM and Ctrl-C, it removes the host and its instances. On SIGHUP, it reads the files again. \
+With access control, --token-file needs read-write on /services/@hosts/NAME/.
+
+Examples:
+  quorate agent --endpoints q1:2379,q2:2379,q3:2379 --data-dir /var/lib/quorate-agent --config-dir /etc/consul.d
+  quorate agent --data-dir agent --token-file host.token --default-token-file reader.token";
+
+#[derive(Debug, Args)]
+pub struct AgentArgs {
+    /// Directory for the registrations that programs make at this agent
+    #[arg(long, value_name = "DIR")]
+    data_dir: PathBuf,
+    /// Directory with service files (*.json, *.hcl). May be repeated
+    #[arg(long, value_name = "DIR")]
+    config_dir: Vec<PathBuf>,
+    /// One service file. May be repeated
+    #[arg(long, value_name = "FILE")]
+    config_file: Vec<PathBuf>,
+    /// Name of this host. Default: `node_name` of the files, or the name of the machine
+    #[arg(long)]
+    name: Option<String>,
+    /// Address of this host, and of its instances that state none. Default: its address towards the members
+    #[arg(long, value_name = "IP", value_parser = address)]
+    address: Option<IpAddr>,
+    /// Address of Consul's HTTP API
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:8500")]
+    listen: String,
+    /// Address of the DNS server, or off
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:8600")]
+    dns_listen: String,
+    /// DNS domains of the services
+    #[arg(long, value_name = "DOMAIN,...", value_delimiter = ',', default_value = "quorate,consul,dc1.consul")]
+    dns_domain: Vec<String>,
+    /// File with the token for DNS, and for requests that have none
+    #[arg(long, value_name = "FILE")]
+    default_token_file: Option<PathBuf>,
+    /// Run the scripts that service files name as checks
+    #[arg(long)]
+    script_checks: bool,
+    /// Networks that checks may connect to, besides loopback and the address of this host
+    #[arg(long, value_name = "CIDR,...", value_delimiter = ',', value_parser = network)]
+    #[arg(default_value = "10.0.0.0/8,172.16.0.0/12,192.168.0.0/16,fc00::/7")]
+    check_networks: Vec<IpNet>,
+    /// Origins of web pages that may use the agent; *: all
+    #[arg(long, value_name = "ORIGIN,...", value_delimiter = ',')]
+    http_origins: Vec<String>,
+    /// Host names that requests may use, besides localhost and IP addresses; *: all
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
+    http_hosts: Vec<String>,
+    /// Keep the host on SIGTERM, so that a restart within --lease-ttl changes nothing
+    #[arg(long)]
+    stay: bool,
+    /// The host fails when its agent has been silent for this long
+    #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = period)]
+    lease_ttl: Duration,
+    /// Mean time between two comparisons of the catalog with the agent's definitions
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = period)]
+    repair_interval: Duration,
+    /// Level of the log on stderr. With --output json, its lines are JSON
+    #[arg(long, value_name = "LEVEL", default_value = "info", value_parser = ["error", "warn", "info", "debug"])]
+    log: String,
+}
+
+fn address(text: &str) -> Result<IpAddr, &'static str> {
+    let address = text.parse().ok().filter(|address: &IpAddr| !address.is_unspecified());
+    address.ok_or("write the IP address at which other hosts reach this one")
+}
+
+fn network(text: &str) -> Result<IpNet, &'static str> {
+    let single = || text.trim().parse::<IpAddr>().map(IpNet::from).ok();
+    text.trim().parse().ok().or_else(single).ok_or("write networks such as 10.0.0.0/8,fc00::/7")
+}
+
+fn period(text: &str) -> Result<Duration, String> {
+    let allowed = Duration::from_secs(1)..=Duration::from_hours(24);
+    Some(input::duration(text)?).filter(|period| allowed.contains(period)).ok_or_else(|| "write 1s to 24h".to_owned())
+}
+
+pub fn run(args: AgentArgs, connection: &Connection, output: Output) -> Result<(), Failure> {
+    let (_filter, repeats) = log::start(&args.log, if output.is_json() { LogFormat::Json } else { LogFormat::Text })?;
+    quorate_base::net::open_files::raise_limit();
+    // After a failure, the agent only takes more memory.
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
+    super::block_on(async {
+        tokio::select! {
+            served = Box::pin(serve(args, connection)) => served,
+            never = repeats.report() => match never {},
+        }
+    })
+}
+
+async fn serve(args: AgentArgs, connection: &Connection) -> Result<(), Failure> {
+    let mut signals = Signals::listen(&[Signal::TERM, Signal::INT, Signal::HUP])?;
+    let stays = args.stay;
+    let agent = start(args, connection).await?;
+    let stays = loop {
+        tokio::select! {
+            signal = signals.next() => if signal != Signal::HUP { break stays; },
+            () = agent.asked_to_leave() => break false,
+        }
+        if let Err(reason) = agent.reload().await {
+            tracing::error!("the reload has changed nothing: {reason}");
+        }
+    };
+    if stays {
+        agent.stop_and_stay().await;
+    } else {
+        agent.stop().await;
+    }
+    tracing::info!("the agent has stopped");
+    Ok(())
+}
+
+async fn start(args: AgentArgs, connection: &Connection) -> Result<Agent, Failure> {
+    let taken = |address: &str, flag: &str, error| {
+        Failure::Failed(format!("cannot listen on {address}: {error}; stop the other agent, or change {flag}"))
+    };
+    let listener = TcpListener::bind(&args.listen).await.map_err(|error| taken(&args.listen, "--listen", error))?;
+    let sockets = (args.dns_listen != "off").then(|| Sockets::bind(&args.dns_listen)).transpose();
+    let sockets = sockets.map_err(|error| taken(&args.dns_listen, "--dns-listen", error))?;
+    let http = listener.local_addr().map_err(|error| Failure::io("cannot listen", &error))?;
+    if !http.ip().is_loopback() {
+        tracing::warn!("other machines can reach {http}, which has no TLS and gives each caller the default token");
+    }
+    let settings = AgentSettings {
+        name: args.name,
+        address: args.address.map(|address| address.to_string()),
+        data_dir: Some(args.data_dir),
+        files: [args.config_dir, args.config_file].concat(),
+        default_token_file: args.default_token_file,
+        script_checks: args.script_checks,
+        check_networks: Networks(args.check_networks),
+        access: HttpAccess { origins: args.http_origins, hosts: args.http_hosts },
+        lease_ttl: args.lease_ttl,
+        repair_interval: args.repair_interval,
+    };
+    let builder = || Agent::tune(connection.builder());
+    let mut agent = Agent::start(builder().build()?, settings).await.map_err(Failure::Failed)?;
+    if let Some(sockets) = sockets {
+        let served = agent.serve_dns(sockets, builder(), &args.dns_domain);
+        served.map_err(|error| Failure::Usage(format!("cannot serve DNS: {error}; check --dns-domain")))?;
+    }
+    agent.serve_http(listener);
+    tracing::info!(%http, dns = args.dns_listen, "the agent is listening");
+    Ok(agent)
+}

@@ -1,0 +1,235 @@
+//! The routes `agent/…` that change definitions and results.
+//!
+//! The cluster gets each change first, with the credentials of the caller. So its roles decide, and a check never starts
+//! for a caller without the right. An equal registration writes nothing, and serves to test a caller.
+//!
+//! Invariants:
+//! - In an outage, only a caller whom the entry trusts changes it. The agent sends the change later.
+//! - A definition is on disk before its caller gets 200.
+//! - After 500, a repetition is safe.
+
+use std::sync::Arc;
+
+use http::{Response, StatusCode};
+use quorate_door_consul::local::{
+    Answered, CheckDefinition, ConsulError, ServiceDefinition, decode, parse_status, unknown_check, unknown_service,
+};
+use quorate_member::discovery::Health;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use tokio::sync::MutexGuard;
+use tokio::time::Instant;
+
+use crate::AgentCore;
+use crate::definitions::{HOST, OwnEntry, id_of};
+use crate::upstream::{Relayed, SenderLogin};
+
+/// The size of the largest instance in the cluster. The agent keeps each definition in memory.
+const DEFINITION_BYTES_MAX: usize = 256 << 10;
+
+#[derive(Deserialize, Default)]
+#[serde(default)]
+struct TtlUpdate {
+    status: String,
+    output: String,
+}
+
+fn definition<T: DeserializeOwned>(body: &[u8]) -> Answered<T> {
+    if body.len() > DEFINITION_BYTES_MAX {
+        let reason = format!("Request body too large: a definition may have {DEFINITION_BYTES_MAX} bytes");
+        return Err(ConsulError::too_large(reason));
+    }
+    decode(body)
+}
+
+impl AgentCore {
+    pub(crate) async fn register(
+        self: &Arc<Self>,
+        caller: &SenderLogin,
+        body: &[u8],
+        replaces_checks: bool,
+    ) -> Relayed {
+        let service: ServiceDefinition = definition(body)?;
+        let id = id_of(&service)?;
+        let _turn = self.take_turn().await?;
+        let mut entry = self.entry(&id).filter(|_| !replaces_checks).unwrap_or_default();
+        entry.set_service(service, caller.clone(), false);
+        self.change(caller, &id, Some(entry)).await
+    }
+
+    pub(crate) async fn deregister(self: &Arc<Self>, caller: &SenderLogin, id: &str) -> Relayed {
+        if id == HOST {
+            return Err(ConsulError::invalid("Missing service ID"));
+        }
+        let _turn = self.take_turn().await?;
+        if !self.is_accepted(caller, id) {
+            // The cluster lets each caller remove an instance that it does not have.
+            let tested = self.test(caller, id).await?;
+            if matches!(tested.status(), StatusCode::FORBIDDEN | StatusCode::TOO_MANY_REQUESTS) {
+                return Ok(tested);
+            }
+        }
+        self.change(caller, id, None).await
+    }
+
+    pub(crate) async fn register_check(self: &Arc<Self>, caller: &SenderLogin, body: &[u8]) -> Relayed {
+        let check: CheckDefinition = definition(body)?;
+        if check.name.is_empty() {
+            return Err(ConsulError::invalid("Missing check name"));
+        }
+        let id = check.service_id.clone();
+        let _turn = self.take_turn().await?;
+        let mut entry = self.entry(&id).ok_or_else(|| unknown_service(&id))?;
+        entry.set_check(check, false);
+        self.change(caller, &id, Some(entry)).await
+    }
+
+    pub(crate) async fn deregister_check(self: &Arc<Self>, caller: &SenderLogin, check_id: &str) -> Relayed {
+        let _turn = self.take_turn().await?;
+        let (id, _) = self.owner_of(check_id)?;
+        let mut entry = self.entry(&id).ok_or_else(|| unknown_check(check_id))?;
+        entry.checks.retain(|check| check.id() != check_id);
+        self.change(caller, &id, Some(entry)).await
+    }
+
+    pub(crate) async fn update(&self, caller: &SenderLogin, check_id: &str, body: &[u8]) -> Relayed {
+        let TtlUpdate { status, output } = decode(body)?;
+        self.report(caller, check_id, parse_status(&status).map_err(ConsulError::invalid)?, &output).await
+    }
+
+    /// A report that only renews the TTL seldom reaches the cluster.
+    pub(crate) async fn report(&self, caller: &SenderLogin, check_id: &str, status: Health, output: &str) -> Relayed {
+        let (id, has_ttl) = self.owner_of(check_id)?;
+        if !has_ttl {
+            return Err(ConsulError::invalid(format!("CheckID {check_id:?} does not have associated TTL")));
+        }
+        let is_renewal = self.contents.lock().record.results.get(check_id).is_some_and(|last| last.status == status);
+        if !(is_renewal && self.is_accepted(caller, &id)) {
+            if is_renewal && self.contents.lock().trusts(&id, caller) {
+                // The TTL must not end while the cluster is slow.
+                self.edit(|contents| contents.set_result(check_id, status, output));
+            }
+            let _turn = self.take_turn().await?;
+            let tested = self.test(caller, &id).await?;
+            // A rate limit or a full disk must not end a TTL.
+            let is_allowed = match tested.status() {
+                StatusCode::OK => true,
+                StatusCode::FORBIDDEN => false,
+                _ => self.contents.lock().trusts(&id, caller),
+            };
+            if !is_allowed {
+                return Ok(tested);
+            }
+            if self.owner_of(check_id)?.0 != id {
+                return Err(unknown_check(check_id));
+            }
+        }
+        if self.edit(|contents| contents.set_result(check_id, status, output)) {
+            self.flush_for_caller().await;
+        }
+        Ok(Response::default())
+    }
+
+    pub(crate) async fn reload_for(self: &Arc<Self>, caller: &SenderLogin) -> Relayed {
+        let tested = self.test_for_host(caller).await?;
+        if tested.status().is_success() {
+            let failed = |reason| ConsulError::failed(format!("Failed to reload, so nothing has changed: {reason}"));
+            self.reload().await.map_err(failed)?;
+            self.flush_for_caller().await;
+        }
+        Ok(tested)
+    }
+
+    pub(crate) async fn leave_for(&self, caller: &SenderLogin) -> Relayed {
+        let tested = self.test_for_host(caller).await?;
+        if tested.status().is_success() {
+            self.wake.asked_to_leave.notify_one();
+        }
+        Ok(tested)
+    }
+
+    /// Lets the next read of the caller show its change. After a failure, the agent sends the change later.
+    async fn flush_for_caller(&self) {
+        if !self.link.has_outage() {
+            drop(self.flush().await);
+        }
+    }
+
+    async fn take_turn(&self) -> Answered<MutexGuard<'_, ()>> {
+        self.admitted().await?;
+        Ok(self.turn.lock().await)
+    }
+
+    pub(crate) fn entry(&self, id: &str) -> Option<OwnEntry> {
+        self.contents.lock().record.entries.get(id).cloned()
+    }
+
+    /// The entry of a check, and whether the check has a TTL.
+    fn owner_of(&self, check_id: &str) -> Answered<(String, bool)> {
+        let contents = self.contents.lock();
+        let running = contents.running.get(check_id).ok_or_else(|| unknown_check(check_id))?;
+        Ok((running.entry.clone(), running.check.has_ttl()))
+    }
+
+    /// Whether the cluster has lately let this caller write the entry.
+    fn is_accepted(&self, caller: &SenderLogin, id: &str) -> bool {
+        let contents = self.contents.lock();
+        let accepted = contents.accepted.get(id);
+        accepted.is_some_and(|(login, at)| login == caller && at.elapsed() < self.settings.repair_interval)
+    }
+
+    async fn test_for_host(&self, caller: &SenderLogin) -> Relayed {
+        let _turn = self.take_turn().await?;
+        self.test(caller, HOST).await
+    }
+
+    /// Answers 200 if the caller may write the entry.
+    async fn test(&self, caller: &SenderLogin, id: &str) -> Relayed {
+        // If this fails, the next request fails too.
+        drop(self.adopt_tags(id).await);
+        let entry = self.entry(id).ok_or_else(|| unknown_service(id))?;
+        self.offer(caller, id, Some(&entry)).await
+    }
+
+    /// Replaces or removes an entry. The caller of this function has the turn.
+    async fn change(self: &Arc<Self>, caller: &SenderLogin, id: &str, entry: Option<OwnEntry>) -> Relayed {
+        if let Some(entry) = &entry {
+            self.validate(id, entry, &self.contents.lock().record.entries)?;
+        }
+        let response = self.offer(caller, id, entry.as_ref()).await?;
+        if response.status().is_success() {
+            self.edit(|contents| {
+                match entry {
+                    Some(entry) => contents.record.entries.insert(id.to_owned(), entry),
+                    None => contents.record.entries.remove(id),
+                };
+                self.follow_definitions(contents);
+            });
+            let unsaved = |reason| ConsulError::failed(format!("The change would be lost at a restart: {reason}"));
+            self.save().await.map_err(unsaved)?;
+        }
+        Ok(response)
+    }
+
+    /// Sends an entry with the credentials of the caller. 200: the agent may take it.
+    async fn offer(&self, caller: &SenderLogin, id: &str, entry: Option<&OwnEntry>) -> Relayed {
+        let is_trusted = self.contents.lock().trusts(id, caller);
+        if self.link.has_outage() && !is_trusted {
+            return Err(ConsulError::failed("No cluster leader: the agent cannot check your token; try again later"));
+        }
+        match self.send_entry(id, entry, caller).await {
+            Ok(response) if response.status().is_success() => {
+                self.contents.lock().accepted.insert(id.to_owned(), (caller.clone(), Instant::now()));
+            }
+            Ok(refusal) => {
+                if refusal.status() == StatusCode::FORBIDDEN {
+                    self.contents.lock().accepted.retain(|entry, (login, _)| entry != id || login != caller);
+                }
+                return Ok(refusal);
+            }
+            Err(_) if is_trusted => {}
+            Err(error) => return Err(error),
+        }
+        Ok(Response::default())
+    }
+}
