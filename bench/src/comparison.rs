@@ -10,7 +10,7 @@ use crate::figures::Figures;
 use crate::plan::Plan;
 use crate::stage::Subject;
 use crate::works::{self, Selection};
-use crate::{consul, zookeeper};
+use crate::{consul, eureka, zookeeper};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
@@ -19,6 +19,7 @@ pub enum Comparison {
     Etcd,
     ZooKeeper,
     Consul,
+    Eureka,
     /// Quorate with TLS and users against Quorate without them, with the works of etcd.
     #[value(skip)]
     Secured,
@@ -31,6 +32,7 @@ impl Comparison {
             Self::Etcd | Self::Secured => works::names(),
             Self::ZooKeeper => zookeeper::names(),
             Self::Consul => consul::names(),
+            Self::Eureka => eureka::names(),
         }
     }
 
@@ -40,6 +42,7 @@ impl Comparison {
             Self::Etcd | Self::Secured => works::run(paths, plan, selection, figures).await,
             Self::ZooKeeper => zookeeper::run(paths, plan, selection, figures).await,
             Self::Consul => consul::run(paths, plan, selection, figures).await,
+            Self::Eureka => Box::pin(eureka::run(paths, plan, selection, figures)).await,
         }
     }
 
@@ -53,6 +56,7 @@ impl Comparison {
             Self::Secured => &[(Peer, "plain"), (QuorateSameClient, "TLS and users"), (QuorateNative, "own client")],
             Self::ZooKeeper => &[(Peer, "ZooKeeper"), (QuorateSameClient, "Quorate")],
             Self::Consul => &[(Peer, "Consul"), (QuorateSameClient, "Quorate")],
+            Self::Eureka => &[(Peer, "Eureka"), (QuorateSameClient, "Quorate")],
         }
     }
 
@@ -62,6 +66,7 @@ impl Comparison {
             Self::Etcd | Self::Secured => "results",
             Self::ZooKeeper => "zookeeper",
             Self::Consul => "consul",
+            Self::Eureka => "eureka",
         }
     }
 }

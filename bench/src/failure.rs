@@ -1,7 +1,7 @@
 //! The errors that end a run.
 //!
 //! Invariants:
-//! - A work that returns an error has no figures, and ends the run.
+//! - A work that returns an error has no figures, and ends the run. Each step of the work `fleet` counts as a work.
 
 use std::fmt::Display;
 

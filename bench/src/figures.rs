@@ -65,6 +65,18 @@ pub enum Metric {
     Answers,
     /// Answers to waiting queries whose service has not changed.
     NeedlessAnswers,
+    /// Instances in a list.
+    Listed,
+    /// Time until all hosts and their instances are healthy, in s.
+    AllHealthy,
+    /// CPU time of all three members, in percent of one core.
+    CpuShare,
+    /// Writes that changed a key.
+    Revisions,
+    /// Entries of the Raft log, also those that change no key.
+    LogEntries,
+    /// The highest resident memory that an agent has had, in MB.
+    AgentMemory,
 }
 
 impl Metric {
@@ -96,6 +108,12 @@ impl Metric {
             Self::Ended => "share ended in the window",
             Self::Answers => "answers for each change",
             Self::NeedlessAnswers => "answers without a change",
+            Self::Listed => "instances in an answer",
+            Self::AllHealthy => "until all are healthy, s",
+            Self::CpuShare => "server CPU, % of a core",
+            Self::Revisions => "writes of keys",
+            Self::LogEntries => "entries of the log",
+            Self::AgentMemory => "highest resident, MB",
         }
     }
 }
@@ -155,15 +173,20 @@ impl Figures {
         if window.operations == 0 {
             return;
         }
-        window.latencies.sort_unstable();
-        for (metric, share) in [(Metric::P50, 0.5), (Metric::P99, 0.99)] {
-            if let Some(latency) = percentile(&window.latencies, share) {
-                self.add(work, metric, subject, ms(latency));
-            }
-        }
+        self.add_latencies(work, subject, &mut window.latencies);
         let cpu = window.cpu.as_secs_f64() * 1e6 / float(window.operations);
         self.add(work, Metric::Cpu, subject, cpu);
         self.add(work, Metric::DiskBytes, subject, float(window.written_bytes) / float(window.operations));
+    }
+
+    /// Sorts the latencies, and adds their median and their p99.
+    pub fn add_latencies(&mut self, work: &str, subject: Subject, latencies: &mut [Duration]) {
+        latencies.sort_unstable();
+        for (metric, share) in [(Metric::P50, 0.5), (Metric::P99, 0.99)] {
+            if let Some(latency) = percentile(latencies, share) {
+                self.add(work, metric, subject, ms(latency));
+            }
+        }
     }
 
     /// Adds the number of errors in a window, and prints one of them.

@@ -227,6 +227,20 @@ pub async fn with_timeout<T>(answer: impl Future<Output = Result<T>>) -> Result<
     timeout(PATIENCE, answer).await.unwrap_or_else(|_| wrong("a call was never answered"))
 }
 
+/// Repeats an attempt until it succeeds. After [`PATIENCE`], it returns the last failure.
+pub async fn until_ok<T>(mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
+    /// An attempt may read a whole catalog.
+    const PAUSE: Duration = Duration::from_millis(250);
+    let begun = Instant::now();
+    loop {
+        let result = with_timeout(attempt()).await;
+        if result.is_ok() || begun.elapsed() > PATIENCE {
+            return result;
+        }
+        sleep(PAUSE).await;
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,21 +1,23 @@
-//! Compares Quorate with etcd, ZooKeeper and Consul on this machine: three members of each, one load, and a table of ratios.
+//! Compares Quorate with etcd, ZooKeeper, Consul and Eureka on this machine: three members of each, one load, and a table of ratios.
 //!
 //! A comparison starts a cluster of each system, with data on the same disk. It then drives them alternately in short rounds, with
 //! callers in a closed loop, and reads the CPU time and memory of the members from /proc. A measured workload is called a
-//! work. `works/` has those for etcd, and `zookeeper/` and `consul/` the others. `plan.rs` has all numbers that define them,
-//! and `targets.rs` the targets.
+//! work. `works/` has those for etcd, and `zookeeper/`, `consul/` and `eureka/` the others. `plan.rs` has all numbers that
+//! define them, and `targets.rs` the targets.
 //!
 //! Invariants:
 //! - An error ends the run. Its table names the error, and has the figures of all works that were complete before.
 //!   Only a failed put or read of a ZooKeeper or Consul client is counted instead, because these clients go on. So is a
-//!   failed call of the steady work.
+//!   failed call of the steady work, and a failed heartbeat or fetch of Eureka's API.
 
 mod cluster;
 mod comparison;
 mod consul;
+mod eureka;
 mod failure;
 mod figures;
 mod fill;
+mod http;
 mod keys;
 mod load;
 mod plan;
@@ -48,7 +50,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 /// Threads of the load generator, which shares two cores with the members.
 const THREADS: usize = 2;
 
-/// Compares Quorate with etcd, ZooKeeper and Consul on this machine
+/// Compares Quorate with etcd, ZooKeeper, Consul and Eureka on this machine
 #[derive(Debug, Parser)]
 struct Args {
     /// The quorate binary
@@ -63,8 +65,11 @@ struct Args {
     /// The consul binary
     #[arg(long, value_name = "FILE", default_value = "target/foreign-clients/consul/bin/consul")]
     consul: PathBuf,
+    /// Directory with Eureka's server, as scripts/foreign-clients installs it
+    #[arg(long, value_name = "DIR", default_value = "target/foreign-clients/eureka")]
+    eureka: PathBuf,
     /// Compare with these systems, one after the other, separated by commas
-    #[arg(long, value_name = "NAMES", value_delimiter = ',', default_value = "etcd,zookeeper,consul")]
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', default_value = "etcd,zookeeper,consul,eureka")]
     against: Vec<Comparison>,
     /// Run only these works, separated by commas
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
@@ -117,6 +122,7 @@ fn run(args: Args) -> Result<()> {
         earlier: args.earlier,
         zookeeper_jars: args.zookeeper_jars,
         consul: args.consul,
+        eureka: args.eureka,
         data: args.data,
     };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(THREADS).enable_all().build();

@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! - The numbers are the same for both systems and all clients.
-//! - `QUICK` has shorter windows, fewer rounds, and fewer revisions, leases, keys, nodes and services than `FULL`.
-//!   Nothing else differs.
+//! - `QUICK` has shorter windows, fewer rounds, and fewer revisions, leases, keys, nodes, instances and agents than
+//!   `FULL`. Its agents repair more often, and its deltas still have the first registrations. Nothing else differs.
 
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ pub const WATCHERS: usize = 1_000;
 pub const WATCHED_KEYS: usize = 16;
 /// The time to live of most leases. None of them ends during a measurement.
 pub const LEASE_TTL: Duration = Duration::from_hours(4);
-/// Instances of each service that callers resolve or wait for.
+/// Instances of each service that callers resolve or wait for, and of each host in a fleet.
 pub const INSTANCES: usize = 10;
 /// Callers that grant and renew leases in the works with many leases.
 pub const LEASE_CALLERS: usize = 256;
@@ -84,6 +84,18 @@ pub const ZOOKEEPER_HEAP_MIB: u64 = 1_000;
 pub const SESSION_TIMEOUT_MS: i32 = 30_000;
 /// Sessions that connect at the same time. ZooKeeper's listen queue has room for 50.
 pub const SESSIONS_OPENING: usize = 48;
+/// The largest heap of a Eureka server. By default, the JVM could fill a quarter of the machine with garbage.
+pub const EUREKA_HEAP_MIB: u64 = 512;
+/// The instances of Eureka's API are spread evenly over this number of applications.
+pub const EUREKA_APPLICATIONS: usize = 500;
+/// The time between two changes while lists are fetched.
+pub const EUREKA_CHANGE_PAUSE: Duration = Duration::from_secs(1);
+/// The time between two registrations of the visibility work. Those of a full run cover the 30 s of Eureka's cache.
+pub const VISIBILITY_PAUSE: Duration = Duration::from_millis(300);
+/// Hosts with equal service files.
+pub const FLEET_GROUP: usize = 100;
+/// All members are down for this time. It is longer than the lease of an agent, so each agent has to join again.
+pub const FLEET_OUTAGE: Duration = Duration::from_secs(20);
 
 /// The numbers that differ between a full and a quick run.
 #[derive(Debug, Clone, Copy, serde::Serialize)]
@@ -113,7 +125,7 @@ pub struct Plan {
     /// Keys in the store of the restart work.
     pub restart_keys: u64,
     pub restarts: usize,
-    /// Before its first measurement, ZooKeeper runs writes and reads this many times, so that the JVM compiles them.
+    /// Before its first measurement, a JVM runs writes and reads this many times, so that it compiles them.
     /// Quorate runs them once.
     pub jvm_passes: usize,
     /// Nodes in the tree when the memory of ZooKeeper and Quorate is compared.
@@ -125,6 +137,15 @@ pub struct Plan {
     pub steady_window: Duration,
     /// Keys in the first part of the fill work.
     pub fill_keys: u64,
+    pub eureka_instances: usize,
+    /// The age of the first registrations when deltas are measured. Eureka drops a change after 180 to 210 s.
+    pub delta_age: Duration,
+    /// Instances in a delta, and single changes whose delay is measured.
+    pub changes: usize,
+    /// Simulated agents in the fleet work.
+    pub agents: usize,
+    /// The mean time between two repairs of such an agent.
+    pub repair_interval: Duration,
 }
 
 impl Plan {
@@ -156,6 +177,11 @@ pub const FULL: Plan = Plan {
     steady_windows: 30,
     steady_window: Duration::from_secs(10),
     fill_keys: 1_000_000,
+    eureka_instances: 10_000,
+    delta_age: Duration::from_secs(215),
+    changes: 100,
+    agents: 5_000,
+    repair_interval: Duration::from_mins(5),
 };
 
 /// `make bench QUICK=1`.
@@ -179,4 +205,9 @@ pub const QUICK: Plan = Plan {
     steady_windows: 9,
     steady_window: Duration::from_millis(400),
     fill_keys: 10_000,
+    eureka_instances: 200,
+    delta_age: Duration::ZERO,
+    changes: 10,
+    agents: 20,
+    repair_interval: Duration::from_secs(5),
 };

@@ -7,7 +7,7 @@ use crate::comparison::Comparison;
 use crate::figures::{Metric, Row};
 use crate::stage::Subject;
 use crate::steady::STEADY_WINDOWS;
-use crate::works::{DISTANT_GET, DISTANT_PUT, FILL, MEMORY};
+use crate::works::{DISTANT_GET, DISTANT_PUT, FILL, FLEET, FLEET_IDLE, MEMORY};
 
 /// A bound for the ratio of Quorate's median to the peer's.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -25,18 +25,20 @@ pub enum Target {
 }
 
 pub fn of(row: &Row, comparison: Comparison) -> Option<Target> {
-    use Comparison::{Consul, Etcd, Secured, ZooKeeper};
+    use Comparison::{Consul, Etcd, Eureka, Secured, ZooKeeper};
     if row.work == STEADY_WINDOWS {
         return None;
     }
     match (row.work.as_str(), row.metric, comparison) {
         (FILL, metric, _) => of_fill(metric),
+        (work, ..) if work.starts_with(FLEET) => of_fleet(row),
         (work, Metric::Rate, _) => of_rate(work, comparison),
         (_, Metric::WorstRate, Etcd | ZooKeeper | Consul) => Some(Target::Above),
-        (_, Metric::P99, Etcd | ZooKeeper | Consul) => Some(Target::AtMost(1.0)),
+        (_, Metric::P99, Etcd | ZooKeeper | Consul | Eureka) => Some(Target::AtMost(1.0)),
         (_, Metric::Pause | Metric::RestartTime | Metric::Memory | Metric::MemberMemory, Etcd) => Some(Target::Below),
         ("get-64" | "get-512", Metric::Cpu, Secured) => Some(Target::AtMost(1.4)),
         (MEMORY, Metric::Memory, ZooKeeper) => Some(Target::AtMost(0.333)),
+        (MEMORY, Metric::Memory, Eureka) => Some(Target::AtMost(0.2)),
         (_, Metric::NeedlessAnswers, Consul) => Some(Target::Zero),
         _ => None,
     }
@@ -47,18 +49,21 @@ pub fn against_earlier(row: &Row) -> Option<Target> {
     if row.work == FILL {
         return of_fill(row.metric);
     }
+    if row.work.starts_with(FLEET) {
+        return of_fleet(row);
+    }
     let is_rate = matches!(row.metric, Metric::Rate | Metric::WorstRate);
     (is_rate && row.work != STEADY_WINDOWS).then_some(Target::AtLeast(1.0))
 }
 
 fn of_rate(work: &str, comparison: Comparison) -> Option<Target> {
-    use Comparison::{Consul, Etcd, Secured, ZooKeeper};
+    use Comparison::{Consul, Etcd, Eureka, Secured, ZooKeeper};
     let least = match (work, comparison) {
         // Both systems need one round trip for a write, so Quorate cannot be ahead.
         (DISTANT_PUT, Etcd) => 0.95,
         (DISTANT_GET, Etcd) => 1.4,
         ("put-64" | "put-512", Etcd) => 2.5,
-        ("get-64" | "get-512", Etcd) => 2.0,
+        ("get-64" | "get-512", Etcd) | (_, Eureka) => 2.0,
         ("put-1", ZooKeeper) => 1.1,
         ("get-large-tree-64", ZooKeeper) => 1.2,
         ("put-64" | "put-512" | "get-64" | "get-512" | "mixed-4x16", ZooKeeper) | ("get-64", Consul) => 1.5,
@@ -74,6 +79,14 @@ fn of_fill(metric: Metric) -> Option<Target> {
     match metric {
         Metric::FillGrowth => Some(Target::Limit(12.0)),
         Metric::RestartTime => Some(Target::Limit(2_000.0)),
+        _ => None,
+    }
+}
+
+fn of_fleet(row: &Row) -> Option<Target> {
+    match (row.work.as_str(), row.metric) {
+        (FLEET_IDLE, Metric::Revisions) => Some(Target::Limit(0.0)),
+        (_, Metric::AgentMemory) => Some(Target::Limit(30.0)),
         _ => None,
     }
 }
@@ -147,6 +160,13 @@ mod tests {
         assert_eq!(is_met(STEADY_WINDOWS, Metric::Rate, Some(101.0), 0.0), None);
         assert_eq!(is_met(FILL, Metric::FillGrowth, None, 12.1), Some(false));
         assert_eq!(is_met(FILL, Metric::RestartTime, None, 1_900.0), Some(true));
+    }
+
+    #[test]
+    fn one_write_of_an_idle_fleet_misses_the_goal() {
+        assert_eq!(is_met(FLEET_IDLE, Metric::Revisions, None, 0.0), Some(true));
+        assert_eq!(is_met(FLEET_IDLE, Metric::Revisions, None, 1.0), Some(false));
+        assert_eq!(is_met(FLEET_IDLE, Metric::Memory, None, 1.0), None);
     }
 
     #[test]

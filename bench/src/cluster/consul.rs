@@ -9,8 +9,8 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use serde_json::Value;
 
 use super::Member;
-use crate::consul::HttpClient;
 use crate::failure::{Failure, Result, call};
+use crate::http::HttpClient;
 use crate::load::with_timeout;
 use crate::plan::MEMBERS;
 

@@ -3,13 +3,11 @@
 //! Invariants:
 //! - All other settings keep their defaults, including fsync.
 
-use std::path::Path;
-
-use super::{Member, System, consul, secure, zookeeper};
+use super::{Member, Paths, System, consul, eureka, secure, zookeeper};
 use crate::plan::PEER_QUOTA_BYTES;
 
 /// The arguments of member `i`.
-pub fn of(system: System, zookeeper_jars: &Path, members: &[Member], i: usize) -> Vec<String> {
+pub fn of(system: System, paths: &Paths, members: &[Member], i: usize) -> Vec<String> {
     let member = &members[i];
     let (client, peer, data) = (member.client_address(), member.peer_address(), member.data.display());
     let listen = member.peer_listen_address();
@@ -28,9 +26,14 @@ pub fn of(system: System, zookeeper_jars: &Path, members: &[Member], i: usize) -
             "--initial-cluster-state=new".to_owned(),
             format!("--quota-backend-bytes={PEER_QUOTA_BYTES}"),
         ]),
-        System::ZooKeeper => return zookeeper::arguments(zookeeper_jars, member),
+        System::ZooKeeper => return zookeeper::arguments(&paths.zookeeper_jars, member),
         System::Consul => return consul::arguments(members, member),
-        System::Quorate | System::Secured | System::QuorateForZooKeeper | System::QuorateForConsul => {
+        System::Eureka => return eureka::arguments(&paths.eureka, members, member),
+        System::Quorate
+        | System::Secured
+        | System::QuorateForZooKeeper
+        | System::QuorateForConsul
+        | System::QuorateForEureka => {
             arguments.insert(0, "serve".to_owned());
             arguments.extend([
                 format!("--listen={client}"),
@@ -48,6 +51,9 @@ pub fn of(system: System, zookeeper_jars: &Path, members: &[Member], i: usize) -
     }
     if system == System::QuorateForConsul {
         arguments.push(format!("--consul-listen={}", member.consul_address()));
+    }
+    if system == System::QuorateForEureka {
+        arguments.push(format!("--eureka-listen={}", member.eureka_address()));
     }
     arguments
 }

@@ -5,6 +5,7 @@
 //! - The data is on a disk. A file system in memory is refused, because fsync costs nothing there.
 
 mod consul;
+pub mod eureka;
 mod flags;
 pub mod proc;
 mod process;
@@ -22,11 +23,14 @@ use quorate_chaos::{Forwarder, Route};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
+use crate::eureka::{DELTA, EurekaClient};
 use crate::failure::{Result, io, wrong};
+use crate::load::with_timeout;
 use crate::plan::{MEMBERS, PATIENCE, POLL_INTERVAL, SETTLING_PATIENCE};
 use crate::stage::Subject;
 use crate::wire;
 use process::Process;
+pub use process::allow_connections;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum System {
@@ -41,6 +45,9 @@ pub enum System {
     Consul,
     /// Quorate with a port for Consul's clients.
     QuorateForConsul,
+    Eureka,
+    /// Quorate with a port for Eureka's clients.
+    QuorateForEureka,
 }
 
 #[derive(Debug, Clone)]
@@ -55,6 +62,8 @@ pub struct Paths {
     pub zookeeper_jars: PathBuf,
     /// The `consul` binary.
     pub consul: PathBuf,
+    /// The directory with the classes and jars of Eureka's server.
+    pub eureka: PathBuf,
     /// The directory for the data of all clusters.
     pub data: PathBuf,
 }
@@ -71,7 +80,7 @@ pub struct Member {
 pub struct Cluster {
     system: System,
     program: PathBuf,
-    zookeeper_jars: PathBuf,
+    paths: Paths,
     members: Vec<Member>,
     /// How clients connect. `None`: with plain text.
     pub tls: Option<Tls>,
@@ -89,6 +98,10 @@ impl Member {
 
     pub fn consul_address(&self) -> SocketAddrV4 {
         SocketAddrV4::new(self.address, 8500)
+    }
+
+    pub fn eureka_address(&self) -> SocketAddrV4 {
+        SocketAddrV4::new(self.address, 8761)
     }
 
     fn peer_address(&self) -> SocketAddrV4 {
@@ -153,7 +166,7 @@ impl Cluster {
         }
         let program = match (system, &paths.peer) {
             (System::Peer, Some(etcd)) => etcd.clone(),
-            (System::ZooKeeper, _) => zookeeper::JAVA.into(),
+            (System::ZooKeeper | System::Eureka, _) => zookeeper::JAVA.into(),
             (System::Consul, _) => paths.consul.clone(),
             _ => earlier.unwrap_or(&paths.quorate).clone(),
         };
@@ -162,7 +175,7 @@ impl Cluster {
         }
         let is_secured = system == System::Secured;
         let tls = is_secured.then(|| secure::make_certificates(&program, dir.path(), &members)).transpose()?;
-        let mut cluster = Self { system, program, zookeeper_jars: paths.zookeeper_jars.clone(), members, tls, dir };
+        let mut cluster = Self { system, program, paths: paths.clone(), members, tls, dir };
         for i in 0..MEMBERS {
             cluster.run(i)?;
         }
@@ -178,18 +191,43 @@ impl Cluster {
         &self.members
     }
 
+    pub fn endpoints(&self) -> Vec<String> {
+        self.members.iter().map(|member| member.client_address().to_string()).collect()
+    }
+
+    /// A directory that is removed with the cluster.
+    pub fn dir(&self) -> &Path {
+        self.dir.path()
+    }
+
+    /// Starts `quorate agent` with a service file. Also returns the address of its HTTP API.
+    pub fn start_agent(&self, services: &Path) -> Result<(Process, SocketAddrV4)> {
+        let http = SocketAddrV4::new(loopback(), 8500);
+        let arguments = [
+            "agent".to_owned(),
+            "--name=real".to_owned(),
+            format!("--endpoints={}", self.endpoints().join(",")),
+            format!("--data-dir={}", self.dir().join("agent").display()),
+            format!("--config-file={}", services.display()),
+            format!("--address={}", http.ip()),
+            format!("--listen={http}"),
+            format!("--dns-listen={}:8600", http.ip()),
+        ];
+        Ok((Process::start(&self.program, &arguments, &self.dir().join("agent.log"))?, http))
+    }
+
     pub fn runs_in_jvm(&self) -> bool {
-        self.system == System::ZooKeeper
+        matches!(self.system, System::ZooKeeper | System::Eureka)
     }
 
     /// Whether the members keep old values until a client of etcd's API compacts them.
     pub fn has_history(&self) -> bool {
-        !matches!(self.system, System::ZooKeeper | System::Consul)
+        !matches!(self.system, System::ZooKeeper | System::Consul | System::Eureka)
     }
 
     /// Starts or restarts member `i`.
     pub fn run(&mut self, i: usize) -> Result<()> {
-        let arguments = flags::of(self.system, &self.zookeeper_jars, &self.members, i);
+        let arguments = flags::of(self.system, &self.paths, &self.members, i);
         let output = self.dir.path().join(format!("{}.log", self.members[i].name));
         self.members[i].process = Some(Process::start(&self.program, &arguments, &output)?);
         Ok(())
@@ -266,6 +304,12 @@ impl Cluster {
             if self.system == System::ZooKeeper {
                 // A member has a role only while it leads, or follows the leader.
                 found = zookeeper::role(member.zookeeper_address()).await?.is_leader.then_some(i).or(found);
+                continue;
+            }
+            if self.system == System::Eureka {
+                // Eureka has no leader, so it is enough that all members serve.
+                with_timeout(EurekaClient::new(member).fetch(DELTA)).await?;
+                found = Some(i);
                 continue;
             }
             if self.system == System::Consul {

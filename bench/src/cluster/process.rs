@@ -1,4 +1,4 @@
-//! The process of one member.
+//! The process of one member or agent.
 //!
 //! Invariants:
 //! - The process is killed when its handle is dropped.
@@ -8,11 +8,23 @@ use std::fs::File;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, setrlimit};
 
 use crate::failure::{Result, io, wrong};
 
 const JAVA_OPTIONS: [&str; 3] = ["JAVA_TOOL_OPTIONS", "JDK_JAVA_OPTIONS", "_JAVA_OPTIONS"];
+
+/// Raises the limit of open files for this process.
+pub fn allow_connections(connections: usize) -> Result<()> {
+    /// Files besides the connections.
+    const OTHERS: u64 = 500;
+    let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
+    if let Some(files) = maximum.filter(|files| *files < connections as u64 + OTHERS) {
+        return wrong(format!("{connections} connections need more than {files} open files; raise ulimit -Hn"));
+    }
+    let raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+    raised.map_err(|error| io("cannot raise the limit of open files")(error.into()))
+}
 
 pub struct Process(Child);
 
@@ -58,7 +70,7 @@ impl Process {
     pub fn check(&mut self) -> Result<()> {
         match self.0.try_wait().map_err(io("cannot look at a member"))? {
             None => Ok(()),
-            Some(status) => wrong(format!("a member ended by itself: {status}")),
+            Some(status) => wrong(format!("a process ended by itself: {status}")),
         }
     }
 }

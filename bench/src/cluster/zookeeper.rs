@@ -64,8 +64,12 @@ fn class_path(jars: &Path) -> String {
 pub fn version(jars: &Path) -> Result<String> {
     let zookeeper = output_of(JAVA, &[&class_path(jars), "org.apache.zookeeper.version.VersionInfoMain"])?;
     let number = zookeeper.split_whitespace().skip_while(|word| *word != "version").nth(1).unwrap_or_default();
-    let java = output_of(JAVA, &["--version"])?.split_whitespace().take(2).collect::<Vec<_>>().join(" ");
+    let java = java_version()?;
     Ok(format!("ZooKeeper {number} ({java}, -Xmx{ZOOKEEPER_HEAP_MIB}m)"))
+}
+
+pub fn java_version() -> Result<String> {
+    Ok(output_of(JAVA, &["--version"])?.split_whitespace().take(2).collect::<Vec<_>>().join(" "))
 }
 
 /// The bytes of all reachable objects. This forces a full garbage collection, and needs `jcmd` of the JDK.

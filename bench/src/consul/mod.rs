@@ -5,7 +5,6 @@
 //! - A failed put or read does not count for the rate. It is counted as an error, and its caller goes on.
 //! - The waiting queries have their own clusters, so that their memory has no keys and no history in it.
 
-mod client;
 mod waiting;
 
 use std::sync::Arc;
@@ -13,16 +12,16 @@ use std::sync::Arc;
 use futures::future::try_join_all;
 use rand::RngExt as _;
 use tokio::sync::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
-pub use self::client::HttpClient;
 use crate::cluster::{Cluster, Paths, System};
 use crate::failure::Result;
 use crate::figures::{Figures, Metric, float};
 use crate::fill::FILL_ROUND;
+use crate::http::HttpClient;
 use crate::keys::{Values, path, random};
-use crate::load::{self, Caller, with_timeout};
-use crate::plan::{FAILOVER_PAUSE, FILL_CALLERS, KEYS, MEMBERS, PATIENCE, POLL_INTERVAL, Plan, STEADY_CONSUL_CALLERS};
+use crate::load::{self, Caller, until_ok, with_timeout};
+use crate::plan::{FAILOVER_PAUSE, FILL_CALLERS, KEYS, MEMBERS, Plan, STEADY_CONSUL_CALLERS};
 use crate::stage::{Pool, Subject};
 use crate::steady::{self, STEADY};
 use crate::works::{ELECTIONS, Selection, progress, rounds};
@@ -81,15 +80,9 @@ async fn start_with_keys(subject: Subject, paths: &Paths) -> Result<Cluster> {
 async fn start(subject: Subject, paths: &Paths) -> Result<Cluster> {
     let cluster = Cluster::start(subject, [System::Consul, System::QuorateForConsul], paths, None).await?;
     // A young cluster of Quorate refuses requests until its leader has raised the state version.
-    let deadline = Instant::now() + PATIENCE;
     for member in cluster.members() {
         let mut client = HttpClient::new(member.consul_address());
-        while let Err(failure) = with_timeout(client.get("/v1/catalog/services")).await {
-            if Instant::now() > deadline {
-                return Err(failure);
-            }
-            sleep(POLL_INTERVAL).await;
-        }
+        until_ok(async || client.get("/v1/catalog/services").await).await?;
     }
     Ok(cluster)
 }

@@ -11,15 +11,14 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use futures::stream::{self, StreamExt as _};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::task::JoinSet;
 
-use super::HttpClient;
-use crate::cluster::Cluster;
-use crate::failure::{Failure, Result, io, wrong};
+use crate::cluster::{Cluster, allow_connections};
+use crate::failure::{Failure, Result, wrong};
 use crate::figures::{Figures, Metric, float, mb};
+use crate::http::HttpClient;
 use crate::load::{Usage, Window, with_timeout};
 use crate::plan::{FILL_CALLERS, INSTANCES, MEMBERS, Plan};
 use crate::stage::Subject;
@@ -71,18 +70,6 @@ pub async fn run(subject: Subject, cluster: &Cluster, plan: &Plan, figures: &mut
     figures.add(NAME, Metric::NeedlessAnswers, subject, float(needless));
     figures.add(NAME, Metric::Memory, subject, mb(cluster.resident_bytes()?));
     Ok(())
-}
-
-/// Raises the limit of open files for this process.
-fn allow_connections(connections: usize) -> Result<()> {
-    /// Files besides the waiting connections.
-    const OTHERS: u64 = 500;
-    let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
-    if let Some(files) = maximum.filter(|files| *files < connections as u64 + OTHERS) {
-        return wrong(format!("{connections} connections need more than {files} open files; raise ulimit -Hn"));
-    }
-    let raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
-    raised.map_err(|error| io("cannot raise the limit of open files")(error.into()))
 }
 
 fn clients(cluster: &Cluster) -> Vec<HttpClient> {

@@ -10,7 +10,7 @@ use std::process::Command;
 
 use serde::Serialize;
 
-use crate::cluster::{Paths, proc, zookeeper};
+use crate::cluster::{Paths, eureka, proc, zookeeper};
 use crate::comparison::Comparison;
 use crate::failure::{Failure, Result, io};
 use crate::figures::Figures;
@@ -51,6 +51,7 @@ impl Report {
             (_, _, Some(earlier)) => format!("the earlier {}", version(earlier)?),
             (Comparison::ZooKeeper, ..) => zookeeper::version(&paths.zookeeper_jars)?,
             (Comparison::Consul, ..) => version(&paths.consul)?,
+            (Comparison::Eureka, ..) => eureka::version(&paths.eureka)?,
             (_, Some(etcd), _) => version(etcd)?,
             (_, None, _) => "itself without TLS and users".to_owned(),
         };

@@ -9,6 +9,7 @@
 mod compaction;
 pub mod discovery;
 mod failover;
+mod fleet;
 mod lease;
 mod lock;
 mod point;
@@ -42,6 +43,7 @@ pub const DISTANT_GET: &str = "get-distant-8";
 pub const ELECTIONS: &str = "elections";
 use compaction::NAME as COMPACTION;
 pub use failover::NAME as FAILOVER;
+pub use fleet::{FLEET, FLEET_IDLE};
 use range::LIST_PAGES;
 pub use restart::FILL;
 use restart::NAME as RESTART;
@@ -99,6 +101,7 @@ pub fn names() -> Vec<&'static str> {
             RESTART,
             STEADY,
             FILL,
+            FLEET,
         ])
         .collect()
 }
@@ -110,7 +113,8 @@ pub struct Selection {
 }
 
 impl Selection {
-    /// An empty list means all works but [`FILL`], or all subjects. Each named work must belong to one of the comparisons.
+    /// An empty list means all works but [`FILL`] and [`FLEET`], or all subjects. Each named work must belong to one of
+    /// the comparisons.
     pub fn new(comparisons: &[Comparison], named: &[String], subjects: Vec<Subject>) -> Result<Self> {
         let mut known = Vec::new();
         for name in comparisons.iter().flat_map(|comparison| comparison.works()) {
@@ -121,7 +125,8 @@ impl Selection {
         if let Some(unknown) = named.iter().find(|name| !known.contains(&name.as_str())) {
             return wrong(format!("there is no work {unknown:?}; there are {}", known.join(", ")));
         }
-        let all = || known.iter().filter(|name| **name != FILL).map(|name| (*name).to_owned()).collect();
+        let all =
+            || known.iter().filter(|name| !matches!(**name, FILL | FLEET)).map(|name| (*name).to_owned()).collect();
         Ok(Self { works: if named.is_empty() { all() } else { named.to_vec() }, subjects })
     }
 
@@ -144,7 +149,7 @@ pub fn progress(step: &str) {
 /// Runs the selected works. If one fails, `figures` still has those of all earlier works.
 pub async fn run(paths: &Paths, plan: &Plan, selection: &Selection, figures: &mut Figures) -> Result<()> {
     let subjects = selection.among(&Subject::ALL);
-    let own_stage = [DISTANT_PUT, DISTANT_GET, KEEP_ALIVES, EXPIRY, FAILOVER, RESTART, STEADY, FILL];
+    let own_stage = [DISTANT_PUT, DISTANT_GET, KEEP_ALIVES, EXPIRY, FAILOVER, RESTART, STEADY, FILL, FLEET];
     if names().iter().any(|name| selection.has(name) && !own_stage.contains(name)) {
         progress("run-in");
         let stage = Stage::usual(paths, &subjects, plan.run_in).await?;
@@ -180,7 +185,11 @@ pub async fn run(paths: &Paths, plan: &Plan, selection: &Selection, figures: &mu
         }
         figures.append(own);
     }
-    Box::pin(long_writes(paths, plan, selection, figures)).await
+    Box::pin(long_writes(paths, plan, selection, figures)).await?;
+    if selection.has(FLEET) {
+        Box::pin(fleet::run(paths, plan, figures)).await?;
+    }
+    Ok(())
 }
 
 async fn long_writes(paths: &Paths, plan: &Plan, selection: &Selection, figures: &mut Figures) -> Result<()> {
@@ -317,7 +326,7 @@ mod tests {
         let some = select(&[Comparison::Etcd], &["put-64", "restart"]).unwrap();
         assert!(some.has("put-64") && some.has(RESTART) && !some.has("get-64"));
         let usual = select(&[Comparison::Etcd], &[]).unwrap();
-        assert!(usual.has(MEMORY) && usual.has(STEADY) && !usual.has(FILL));
+        assert!(usual.has(MEMORY) && usual.has(STEADY) && !usual.has(FILL) && !usual.has(FLEET));
         assert!(select(&[Comparison::Etcd], &[FILL]).unwrap().has(FILL));
         let refused = select(&[Comparison::Etcd], &["put-65"]).err().unwrap().to_string();
         assert!(refused.contains("put-65") && refused.contains("put-64"), "{refused}");

@@ -1,8 +1,8 @@
-//! The HTTP client that drives both Consul and Quorate.
+//! The HTTP client that drives Consul, Eureka and Quorate.
 //!
 //! Invariants:
 //! - A client is one HTTP/1.1 connection with one request in flight. It connects again only if the connection has ended.
-//! - Each status other than 200 is an error.
+//! - Each status other than 2xx is an error, except in [`HttpClient::exchange`].
 
 use std::net::SocketAddrV4;
 
@@ -10,6 +10,7 @@ use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper::header::HOST;
+use hyper::http::response::Parts;
 use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
@@ -18,18 +19,38 @@ use crate::failure::{Result, call, io, wrong};
 
 pub struct HttpClient {
     address: SocketAddrV4,
+    headers: &'static [(&'static str, &'static str)],
     sender: Option<SendRequest<Full<Bytes>>>,
 }
 
 pub struct HttpAnswer {
+    pub status: StatusCode,
     /// `X-Consul-Index`, which only reads have.
     pub index: Option<u64>,
     pub body: Bytes,
 }
 
+impl HttpAnswer {
+    pub fn new(head: &Parts, body: Bytes) -> Self {
+        let index = head.headers.get("x-consul-index").and_then(|index| index.to_str().ok()?.parse().ok());
+        Self { status: head.status, index, body }
+    }
+
+    pub fn successful(self, target: &str) -> Result<Self> {
+        if self.status.is_success() {
+            return Ok(self);
+        }
+        wrong(format!("{target} was answered with {}: {}", self.status, String::from_utf8_lossy(&self.body)))
+    }
+}
+
 impl HttpClient {
     pub fn new(address: SocketAddrV4) -> Self {
-        Self { address, sender: None }
+        Self { address, headers: &[], sender: None }
+    }
+
+    pub fn with_headers(self, headers: &'static [(&'static str, &'static str)]) -> Self {
+        Self { headers, ..self }
     }
 
     pub async fn get(&mut self, target: &str) -> Result<HttpAnswer> {
@@ -40,18 +61,19 @@ impl HttpClient {
         self.send(Method::PUT, target, body).await.map(drop)
     }
 
-    async fn send(&mut self, method: Method, target: &str, body: Bytes) -> Result<HttpAnswer> {
+    pub async fn send(&mut self, method: Method, target: &str, body: Bytes) -> Result<HttpAnswer> {
+        self.exchange(method, target, body).await?.successful(target)
+    }
+
+    pub async fn exchange(&mut self, method: Method, target: &str, body: Bytes) -> Result<HttpAnswer> {
         let request = Request::builder().method(method).uri(target).header(HOST, self.address.to_string());
+        let request = self.headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
         let request = request.body(Full::new(body)).map_err(call("building a request"))?;
         let mut sender = self.connection().await?;
         let (head, body) = sender.send_request(request).await.map_err(call("a request"))?.into_parts();
         let body = body.collect().await.map_err(call("reading an answer"))?.to_bytes();
         self.sender = Some(sender);
-        if head.status != StatusCode::OK {
-            return wrong(format!("{target} was answered with {}: {}", head.status, String::from_utf8_lossy(&body)));
-        }
-        let index = head.headers.get("x-consul-index").and_then(|index| index.to_str().ok()?.parse().ok());
-        Ok(HttpAnswer { index, body })
+        Ok(HttpAnswer::new(&head, body))
     }
 
     async fn connection(&mut self) -> Result<SendRequest<Full<Bytes>>> {
