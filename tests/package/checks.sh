@@ -55,6 +55,21 @@ has '"etcdserver"' curl -s 127.0.0.1:2379/version
 has 'slow\\-request\\-ms' zcat /usr/share/man/man1/quorate-serve.1.gz
 has QUORATE_COMPLETE cat /usr/share/bash-completion/completions/quorate
 cp /usr/share/doc/quorate/copyright .
+
+# The agent runs only once it is enabled. A reload reads its files, and scripts run as its own user.
+fails systemctl is-enabled --quiet quorate-agent
+fails systemctl is-active --quiet quorate-agent
+sed -i 's/^AGENT_FLAGS="/&--script-checks /' /etc/default/quorate-agent
+systemctl enable --now quorate-agent
+eventually has 'the agent is ready' journalctl --unit quorate-agent
+echo 'service { name = "web" port = 80 check { args = ["id", "-un"] interval = "1s" } }' >/etc/quorate-agent.d/web.hcl
+systemctl reload quorate-agent
+eventually has '"Output": *"quorate-agent' curl -s '127.0.0.1:8500/v1/health/service/web?passing'
+systemctl stop quorate-agent
+has '^success$' systemctl show --property Result --value quorate-agent
+has 'config\\-dir' zcat /usr/share/man/man1/quorate-agent.1.gz
+
+# A member whose data is lost does not begin a new cluster. A purge leaves the data.
 systemctl stop quorate
 mv /var/lib/quorate/quorate/quorate-data /var/lib/quorate/quorate/lost
 fails systemctl start quorate
