@@ -38,6 +38,8 @@ pub struct Place {
     pub zookeeper: Option<String>,
     /// Where the member listens for Consul's clients, if at all.
     pub consul: Option<String>,
+    /// Where the member listens for Eureka's clients, if at all.
+    pub eureka: Option<String>,
     pub data: PathBuf,
     /// The program of the member.
     pub program: PathBuf,
@@ -76,6 +78,13 @@ impl Cluster {
     pub async fn start_with_consul(size: usize, extra: &[&str]) -> Self {
         let mut cluster = Self::prepare(size, extra);
         cluster.places.iter_mut().for_each(Place::open_consul_port);
+        cluster.started().await
+    }
+
+    /// The same with a Eureka port on each member.
+    pub async fn start_with_eureka(size: usize, extra: &[&str]) -> Self {
+        let mut cluster = Self::prepare(size, extra);
+        cluster.places.iter_mut().for_each(Place::open_eureka_port);
         cluster.started().await
     }
 
@@ -160,6 +169,11 @@ impl Cluster {
     /// `host:port` of the Consul port of member `i`.
     pub fn consul(&self, i: usize) -> &str {
         self.places[i].consul.as_deref().expect("the member has a Consul port")
+    }
+
+    /// `host:port` of the Eureka port of member `i`.
+    pub fn eureka(&self, i: usize) -> &str {
+        self.places[i].eureka.as_deref().expect("the member has a Eureka port")
     }
 
     /// The connect string for ZooKeeper's clients, with all members that have such a port.
@@ -336,7 +350,8 @@ impl Place {
         let data = dir.path().join(&name);
         let (client, peer) = (at(address, 2379), at(address, 2380));
         let program = binary();
-        Self { client, peer, peer_listen: None, zookeeper: None, consul: None, name, data, program, namespace: None }
+        let (zookeeper, consul, eureka) = (None, None, None);
+        Self { name, client, peer, peer_listen: None, zookeeper, consul, eureka, data, program, namespace: None }
     }
 
     /// Gives the member a ZooKeeper port on its client address, from its next start on.
@@ -349,6 +364,12 @@ impl Place {
     pub fn open_consul_port(&mut self) {
         let (host, _) = self.client.rsplit_once(':').expect("an address with a port");
         self.consul = Some(format!("{host}:8500"));
+    }
+
+    /// The same for a Eureka port.
+    pub fn open_eureka_port(&mut self) {
+        let (host, _) = self.client.rsplit_once(':').expect("an address with a port");
+        self.eureka = Some(format!("{host}:8761"));
     }
 
     /// The flags of this member that never change.
@@ -364,6 +385,9 @@ impl Place {
         }
         if let Some(consul) = &self.consul {
             flags.extend(["--consul-listen", consul]);
+        }
+        if let Some(eureka) = &self.eureka {
+            flags.extend(["--eureka-listen", eureka]);
         }
         flags.into_iter().map(str::to_owned).collect()
     }
