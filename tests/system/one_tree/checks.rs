@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use quorate_tests::wait::PATIENCE;
 use quorate_zookeeper_wire::{Create, Mode};
+use serde_json::Value as Json;
 
 use super::clients::{Clients, SECRET};
 use super::view::View;
@@ -24,7 +25,7 @@ pub fn secrets(before: &View, after: &View, said: &Said) -> Vec<String> {
     leaked.chain(opened).map(|(path, _)| format!("secrets: everybody reads {path}")).collect()
 }
 
-/// A held key has the same holder, or it is deleted, which its holder sees. Instances keep their health.
+/// A held key has the same holder, or it is deleted, which its holder sees. Instances and hosts keep their health.
 pub fn holders(before: &View, after: &View, said: &Said) -> Vec<String> {
     let is_given_up = |path: &String| said.contains(path) && !after.keys.contains_key(path);
     let lost = before.keys.iter().filter(|(path, seen)| {
@@ -34,6 +35,17 @@ pub fn holders(before: &View, after: &View, said: &Said) -> Vec<String> {
         before.health.iter().filter(|(path, states)| after.health.get(*path) != Some(states) && !is_given_up(path));
     let lost = lost.map(|(path, _)| format!("holders: {path} has lost its holder"));
     lost.chain(changed.map(|(path, _)| format!("health: {path} has {:?}", after.health.get(path)))).collect()
+}
+
+/// The doors of Consul and Eureka list the same instances as healthy.
+pub async fn one_registry(clients: &Clients) -> Option<String> {
+    let (_, text) = clients.eureka.as_ref()?.text(&format!("GET /eureka/apps/{}", clients.name), "").await;
+    let listed: Json = serde_json::from_str(&text).unwrap_or_default();
+    let up = listed["application"]["instance"].as_array().into_iter().flatten().filter(|it| it["status"] == "UP");
+    let up: BTreeSet<_> = up.map(|it| it["instanceId"].as_str()).collect();
+    let passing = clients.consul.ok(&format!("GET /v1/health/service/{}?passing", clients.name), "").await;
+    let passing: BTreeSet<_> = passing.as_array().unwrap().iter().map(|it| it["Service"]["ID"].as_str()).collect();
+    (up != passing).then(|| format!("one registry: {up:?} are up, and {passing:?} pass"))
 }
 
 /// Whether the key is a contender or an ephemeral node, for whose end others wait.

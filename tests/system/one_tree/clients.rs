@@ -8,6 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use quorate::{Client, LockGuard};
 use quorate_tests::cluster::Cluster;
+use quorate_tests::eureka;
 use quorate_tests::web::Web;
 use quorate_tests::zookeeper::{Connection, session};
 use quorate_zookeeper_wire::{ANY_VERSION, Acl, Create, CreateOp, ErrorCode, Mode, Request, Response, permission};
@@ -17,13 +18,17 @@ use super::steps::{Kind, Place};
 
 /// The value of each node that is created with an ACL, and of no other.
 pub const SECRET: &str = "secret";
+/// The id of the host's own check.
+pub const NODE_CHECK: &str = "disk";
 
 pub struct Clients {
-    /// The name of this tree's directory, and of its service.
+    /// The name of this tree's directory, of its service and of its host.
     pub name: String,
     pub native: Client,
     pub http: Web,
     pub consul: Web,
+    /// `None`: the member is of release 0.3.0, which has neither this port nor hosts.
+    pub eureka: Option<Web>,
     /// A session that may read all nodes, and one without a login.
     pub owner: Connection,
     pub stranger: Connection,
@@ -33,6 +38,7 @@ pub struct Clients {
     lease: Json,
     consul_session: String,
     is_passing: bool,
+    failing: BTreeSet<String>,
     serial: u64,
 }
 
@@ -51,10 +57,12 @@ impl Clients {
             stranger: session(cluster.zookeeper(0)).await.unwrap(),
             http,
             consul,
+            eureka: cluster.places[0].eureka.as_deref().map(eureka::client),
             owner,
             guards: Vec::new(),
             modes: BTreeSet::new(),
             is_passing: false,
+            failing: BTreeSet::new(),
             serial: 0,
         }
     }
@@ -62,12 +70,18 @@ impl Clients {
     pub fn path(&self, place: Place) -> String {
         match place {
             Place::Area(area) => format!("/{}/{area}", self.name),
-            Place::Thing(_, kind @ (Kind::Instance | Kind::ConsulInstance)) => {
+            Place::Thing(_, Kind::Host) => format!("/services/@hosts/{}", self.name),
+            Place::Thing(_, kind) if kind.is_registered() => {
                 format!("/services/{0}/{0}{kind:?}", self.name)
             }
             Place::Thing(area, kind) => format!("/{}/{area}/{kind:?}", self.name),
             Place::Service => format!("/services/{}", self.name),
         }
+    }
+
+    /// The paths at and below which this tree has its keys.
+    pub fn tops(&self) -> [String; 3] {
+        [format!("/{}", self.name), self.path(Place::Service), self.path(Place::Thing(0, Kind::Host))]
     }
 
     /// Makes a thing, or uses it if it exists.
@@ -99,6 +113,7 @@ impl Clients {
                 drop(self.consul.ok(&format!("PUT /v1/kv{path}?flags=7&acquire={}", self.consul_session), value).await);
             }
             Kind::ConsulInstance => self.change_health(path.rsplit('/').next().unwrap()).await,
+            Kind::Host | Kind::HostedInstance | Kind::EurekaInstance => self.register(kind).await,
             Kind::Secret
             | Kind::Null
             | Kind::Container
@@ -157,6 +172,28 @@ impl Clients {
         self.consul.text("PUT /v1/agent/service/register", service.to_string()).await;
         let verb = if self.is_passing { "pass" } else { "fail" };
         self.consul.text(&format!("PUT /v1/agent/check/{verb}/service:{id}"), "").await;
+    }
+
+    /// Each registration of a kind has another health than the one before it.
+    async fn register(&mut self, kind: Kind) {
+        let Some(door) = &self.eureka else { return };
+        let id = format!("{}{kind:?}", self.name);
+        let is_failing = !self.failing.remove(&id) && self.failing.insert(id.clone());
+        if kind == Kind::EurekaInstance {
+            let mut instance = eureka::instance(&self.name, &id);
+            instance["ipAddr"] = json!("::1");
+            instance["status"] = json!(if is_failing { "DOWN" } else { "UP" });
+            eureka::register(door, &instance).await;
+            return;
+        }
+        let check = json!({"CheckID": NODE_CHECK, "Status": if is_failing { "critical" } else { "passing" }});
+        let mut entry = json!({"Node": self.name, "Address": "::1", "Check": check});
+        if kind == Kind::HostedInstance {
+            entry["Service"] = json!({"Service": self.name, "ID": id, "Port": 3});
+            entry["Check"]["CheckID"] = json!("own");
+            entry["Check"]["ServiceID"] = json!(id);
+        }
+        self.consul.text("PUT /v1/catalog/register", entry.to_string()).await;
     }
 
     pub async fn end(mut self) {

@@ -37,6 +37,9 @@ fn prepare(program: &Path) -> Cluster {
     let mut cluster = Cluster::prepare(1, &[]);
     cluster.places[0].open_zookeeper_port();
     cluster.places[0].open_consul_port();
+    if program == binary() {
+        cluster.places[0].open_eureka_port();
+    }
     program.clone_into(&mut cluster.places[0].program);
     cluster
 }
@@ -121,6 +124,20 @@ fn known_faults() -> Vec<(Vec<Step>, &'static str)> {
 async fn the_known_faults_are_gone() {
     let cluster = start(prepare(&binary())).await;
     for (steps, _) in known_faults() {
+        run(&cluster, &cluster, &steps).await.unwrap();
+    }
+}
+
+/// The usual seeds meet each kind with only a few tools.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tools_respect_hosts_and_the_instances_of_eureka() {
+    let cluster = start(prepare(&binary())).await;
+    let keeping = [Tool::Revert, Tool::Import, Tool::Copy, Tool::Edit, Tool::ConsoleSave];
+    let taking = [Tool::Move, Tool::Traffic, Tool::Remove, Tool::ConsoleRestore, Tool::Traffic, Tool::ConsoleDelete];
+    for kind in [Kind::Host, Kind::HostedInstance, Kind::EurekaInstance] {
+        let step =
+            |tool| Step { tool, place: Place::Thing(0, kind), other: 0, back: 0, is_undone: tool == Tool::Remove };
+        let steps: Vec<Step> = [Tool::Traffic].into_iter().chain(keeping).chain(taking).map(step).collect();
         run(&cluster, &cluster, &steps).await.unwrap();
     }
 }

@@ -14,7 +14,7 @@ macro_rules! listed {
 listed!(Kind, KINDS:
     Plain Leased Lock Election Instance Etcd
     Secret Null Container Timed Queue Ephemeral NodeLock
-    Flagged ConsulLock ConsulInstance);
+    Flagged ConsulLock ConsulInstance Host HostedInstance EurekaInstance);
 
 listed!(Tool, TOOLS:
     Traffic Copy CopyInPages Move MoveInPages Remove RemoveKey Revert Edit Export Import Prune
@@ -26,7 +26,7 @@ pub const OUTSIDE: [&str; 3] = [
     "get ls tree stat history diff watch exec render wait* status doctor top at completions manual \
      import snapshot snapshot-save snapshot-verify",
     // These are clients, as `Tool::Traffic` is.
-    "put txn lease* lock elect service*",
+    "put txn lease* lock elect service* host* agent",
     // These manage members, accounts and history.
     "serve demo chaos member* upgrade* reload cert* recover auth* user* role* token* compact",
 ];
@@ -53,6 +53,13 @@ pub struct Step {
     pub back: usize,
     /// `revert` takes the step back.
     pub is_undone: bool,
+}
+
+impl Kind {
+    /// Whether its key is below `/services`, and so in no area.
+    pub fn is_registered(self) -> bool {
+        matches!(self, Self::Instance | Self::ConsulInstance | Self::Host | Self::HostedInstance | Self::EurekaInstance)
+    }
 }
 
 impl Tool {
@@ -107,9 +114,7 @@ impl Step {
         let next = |area: usize| (area + 1 + self.other % (AREAS - 1)) % AREAS;
         match self.place {
             Place::Area(area) => Place::Area(next(area)),
-            Place::Thing(area, kind) if !matches!(kind, Kind::Instance | Kind::ConsulInstance) => {
-                Place::Thing(next(area), kind)
-            }
+            Place::Thing(area, kind) if !kind.is_registered() => Place::Thing(next(area), kind),
             _ => Place::Area(next(0)),
         }
     }

@@ -42,7 +42,7 @@ impl<'a> Run<'a> {
             clients.make(0, *kind).await;
         }
         let (views, files) = (vec![View::read(&mut clients).await], tempfile::tempdir().unwrap());
-        assert_eq!(views[0].health.len(), 2, "both instances run");
+        assert_eq!(views[0].health.len(), if clients.eureka.is_some() { 5 } else { 2 }, "all registrations count");
         std::fs::write(files.path().join("small.json"), r#"{"Plain": "file", "Flagged": "file"}"#).unwrap();
         Self { clients, cluster, source, files, views, said: Said::new(), named: None, broken: Vec::new() }
     }
@@ -55,7 +55,7 @@ impl<'a> Run<'a> {
         let has_changed = self.now().keys != before.keys;
         println!("{:?} changed the tree: {has_changed}", step.tool);
         if step.is_undone && step.tool != Tool::Traffic && has_changed {
-            for top in [format!("/{}", self.clients.name), self.clients.path(Place::Service)] {
+            for top in self.clients.tops() {
                 let (_, output) = self.command(&format!("revert {top} -r --yes --revision {}", before.revision));
                 self.said.extend(keys(&output["acl_replaced"]));
             }
@@ -77,6 +77,7 @@ impl<'a> Run<'a> {
             self.broken.extend([checks::holders(before, &after, &said), checks::blockers(before, &after)].concat());
         }
         self.broken.extend(self.named.take().iter().flat_map(|named| checks::dry_run(before, &after, named)));
+        self.broken.extend(checks::one_registry(&self.clients).await);
         self.broken.extend(checks::guards(&mut self.clients, &after).await);
         self.broken.extend(checks::queues(&mut self.clients, &after).await);
         // A new item turns a queue that was only a directory into a key.

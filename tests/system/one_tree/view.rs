@@ -4,18 +4,19 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate::{InspectedKey, LeaseId};
+use quorate_tests::wait::until;
 use quorate_tests::zookeeper::Connection;
 use quorate_zookeeper_wire::{Acl, Incoming, Request, Response};
 use serde_json::Value as Json;
 
-use super::clients::Clients;
-use super::steps::Place;
+use super::clients::{Clients, NODE_CHECK};
+use super::steps::{Kind, Place};
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct View {
     pub revision: i64,
     pub keys: BTreeMap<String, Seen>,
-    /// The states of the checks of each instance.
+    /// The states of the own checks of each instance and host.
     pub health: BTreeMap<String, Vec<Json>>,
 }
 
@@ -41,8 +42,9 @@ pub struct Content {
 
 impl View {
     pub async fn read(clients: &mut Clients) -> Self {
+        let health = until("the host's record in its instance", || health(clients)).await;
         let (mut found, mut revision) = (Vec::new(), 0);
-        for top in [format!("/{}", clients.name), clients.path(Place::Service)] {
+        for top in clients.tops() {
             let range = || clients.native.range(top.clone(), format!("{top}0"));
             let (header, keys) = match range().inspect().await {
                 Ok(answer) => (answer.header, answer.keys),
@@ -73,12 +75,7 @@ impl View {
             let content = Content { value: kv.value, public, acl, flags: entry["Flags"].clone(), details };
             keys.insert(path, Seen { content, holder, mod_revision: kv.mod_revision.get() });
         }
-        let instances = clients.consul.ok(&format!("GET /v1/health/service/{}", clients.name), "").await;
-        let health = instances.as_array().unwrap().iter().map(|instance| {
-            let checks = instance["Checks"].as_array().unwrap().iter().map(|check| check["Status"].clone());
-            (format!("/services/{}/{}", clients.name, instance["Service"]["ID"].as_str().unwrap()), checks.collect())
-        });
-        Self { revision, keys, health: health.collect() }
+        Self { revision, keys, health }
     }
 
     pub fn below(&self, path: &str) -> impl Iterator<Item = (&String, &Seen)> {
@@ -88,6 +85,29 @@ impl View {
     pub fn has_lease(&self, path: &str) -> bool {
         self.keys.get(path).is_some_and(|seen| matches!(seen.holder, Some((Some(_), ..))))
     }
+}
+
+/// Fails until the leader has copied a changed record of the host into its instance.
+async fn health(clients: &Clients) -> Result<BTreeMap<String, Vec<Json>>, String> {
+    let states = |checks: &Json, of_host: bool| -> Vec<Json> {
+        let chosen = checks.as_array().unwrap().iter().filter(|check| (check["CheckID"] == NODE_CHECK) == of_host);
+        chosen.map(|check| check["Status"].clone()).collect()
+    };
+    let (name, mut health) = (clients.name.as_str(), BTreeMap::new());
+    let of_host = states(&clients.consul.ok(&format!("GET /v1/health/node/{name}"), "").await, true);
+    let record = clients.path(Place::Thing(0, Kind::Host));
+    if clients.native.get(record.clone()).await.unwrap().kv.is_some() {
+        health.insert(record.clone(), of_host);
+    }
+    for instance in clients.consul.ok(&format!("GET /v1/health/service/{name}"), "").await.as_array().unwrap() {
+        let path = format!("/services/{name}/{}", instance["Service"]["ID"].as_str().unwrap());
+        let copied = states(&instance["Checks"], true);
+        if instance["Node"]["Node"] == name && copied != health.get(&record).cloned().unwrap_or_default() {
+            return Err(instance.to_string());
+        }
+        health.insert(path, states(&instance["Checks"], false));
+    }
+    Ok(health)
 }
 
 async fn ask(session: &mut Connection, paths: &[String], request: fn(String) -> Request) -> Vec<Option<Response>> {
