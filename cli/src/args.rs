@@ -8,9 +8,9 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand};
 
 use crate::commands::{
-    at, auth, cert, chaos, compact, completions, demo, diff, doctor, edit, elect, exec, export, history, import, kv,
-    lease, lock, manual, member, recover, reload, render, revert, role, serve, service, snapshot, status, token, top,
-    tree, txn, upgrade, user, wait, watch,
+    agent, at, auth, cert, chaos, compact, completions, demo, diff, doctor, edit, elect, exec, export, history, host,
+    import, kv, lease, lock, manual, member, recover, reload, render, revert, role, serve, service, snapshot, status,
+    token, top, tree, txn, upgrade, user, wait, watch,
 };
 use crate::connection::Connection;
 use crate::failure::{EXIT_CODES, Failure};
@@ -61,6 +61,9 @@ pub enum Command {
     /// Run a member, alone by default or as part of a cluster
     #[command(after_help = serve::EXAMPLES)]
     Serve(Box<serve::ServeArgs>),
+    /// Run the agent of this host: service files, local checks, Consul's API and DNS
+    #[command(after_help = agent::EXAMPLES)]
+    Agent(Box<agent::AgentArgs>),
     /// Start a three-member cluster on this machine, show what it does, and check it
     #[command(after_help = demo::EXAMPLES)]
     Demo(demo::DemoArgs),
@@ -133,6 +136,9 @@ pub enum Command {
     /// Register instances of services, find them, or take them out of service
     #[command(subcommand, after_help = service::EXAMPLES)]
     Service(service::ServiceCommand),
+    /// List the hosts on which instances run, take one out of service, or remove it
+    #[command(subcommand, after_help = host::EXAMPLES)]
+    Host(host::HostCommand),
     /// List, promote or remove members, or choose the leader
     #[command(subcommand, after_help = member::EXAMPLES)]
     Member(member::MemberCommand),

@@ -1,4 +1,4 @@
-//! Candidates for completion with TAB: keys, members, services, leases and accounts of the cluster.
+//! Candidates for completion with TAB: keys, members, services, hosts, leases and accounts of the cluster.
 //!
 //! Invariants:
 //! - If the cluster does not answer within [`PATIENCE`], there are no candidates and no error.
@@ -34,6 +34,10 @@ pub fn members() -> ArgValueCompleter {
 
 pub fn services() -> ArgValueCompleter {
     completer(async |client| Ok(client.services().await?.into_iter().map(|each| each.name.into()).collect()))
+}
+
+pub fn hosts() -> ArgValueCompleter {
+    completer(async |client| Ok(client.hosts().await?.into_iter().map(|each| each.name.into()).collect()))
 }
 
 pub fn leases() -> ArgValueCompleter {

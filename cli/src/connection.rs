@@ -10,7 +10,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate::{Client, Error, Happened, Reason, Tls, TlsFault};
+use quorate::{Client, ClientBuilder, Error, Happened, Reason, Tls, TlsFault};
 
 use crate::failure::Failure;
 use crate::output::note;
@@ -137,6 +137,10 @@ impl Connection {
 
     /// Makes a client, which connects at its first request.
     pub fn client(&self) -> Result<Client, Failure> {
+        Ok(self.builder().build()?)
+    }
+
+    pub fn builder(&self) -> ClientBuilder {
         let builder = Client::builder().endpoints(&self.endpoints).deadline(self.timeout);
         // A pipe gives its secret only once.
         let file = |option: &str| self.values.get(option).map(PathBuf::from).filter(|file| file.is_file());
@@ -147,10 +151,10 @@ impl Connection {
             (Credentials::Token(_), _, Some(file)) => builder.token_file(file),
             (Credentials::Token(token), _, None) => builder.token(token),
         };
-        Ok(match &self.tls {
-            Some(tls) => builder.tls(tls.clone()).build()?,
-            None => builder.build()?,
-        })
+        match &self.tls {
+            Some(tls) => builder.tls(tls.clone()),
+            None => builder,
+        }
     }
 
     /// The variables with which a command that this program runs reaches the same cluster.

@@ -17,6 +17,7 @@ mod balance;
 mod check;
 mod connect;
 mod discover;
+mod hosts;
 mod instance;
 mod live;
 mod register;
@@ -32,6 +33,7 @@ pub use balance::{
 pub use balance::{HttpBody, HttpClient};
 pub use check::{CheckKind, HealthCheck};
 pub use discover::ServiceDiscover;
+pub use hosts::{AgentState, Host, HostCheck, HostDescription};
 pub use instance::{Health, Instance};
 pub use live::{Instances, LiveSet};
 pub use register::{Register, Registration, RegistrationState, RegistrationStatus};

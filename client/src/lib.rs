@@ -86,6 +86,7 @@ mod endpoints;
 mod error;
 mod fence;
 mod fenced_write;
+mod forward;
 mod import;
 mod job;
 mod kv;
@@ -120,10 +121,10 @@ pub use client::Client;
 pub use cluster::{Member, Members, Upgraded};
 pub use config::ClientBuilder;
 pub use discovery::{
-    BalancePolicy, Balanced, BreakerState, ChannelSnapshot, CheckKind, Health, HealthCheck, Idempotent, Instance,
-    InstanceStatus, Instances, LiveSet, Register, Registration, RegistrationState, RegistrationStatus, Resilient,
-    ResilientLayer, Resolved, Service, ServiceChange, ServiceChannel, ServiceDiscover, ServiceSummary, ServiceWatch,
-    Services, ServicesPage, Transport,
+    AgentState, BalancePolicy, Balanced, BreakerState, ChannelSnapshot, CheckKind, Health, HealthCheck, Host,
+    HostCheck, HostDescription, Idempotent, Instance, InstanceStatus, Instances, LiveSet, Register, Registration,
+    RegistrationState, RegistrationStatus, Resilient, ResilientLayer, Resolved, Service, ServiceChange, ServiceChannel,
+    ServiceDiscover, ServiceSummary, ServiceWatch, Services, ServicesPage, Transport,
 };
 #[cfg(feature = "http")]
 pub use discovery::{HttpBody, HttpClient};

@@ -269,6 +269,11 @@ impl MemberChannel {
         Self { channel, login: Arc::clone(login), last_login: Arc::default() }
     }
 
+    /// The same connection, for requests that bring their own credentials.
+    pub(crate) fn without_credentials(&self) -> Self {
+        Self::new(self.channel.clone(), &Arc::default())
+    }
+
     /// Joins the login in progress, or begins one.
     fn log_in(&self) -> SharedLogin {
         let mut last = self.last_login.lock();

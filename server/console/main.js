@@ -9,6 +9,7 @@ import { href, remount, startRouter } from "./lib/router.js";
 import { state, subscribe } from "./lib/state.js";
 import { emptyState, pageHeader } from "./lib/widgets.js";
 import * as cluster from "./views/cluster.js";
+import * as hosts from "./views/hosts.js";
 import * as keys from "./views/keys.js";
 import * as leases from "./views/leases.js";
 import * as load from "./views/load.js";
@@ -21,6 +22,7 @@ const ROUTES = [
   { name: "cluster", title: "Cluster", icon: "cluster", mount: cluster.mount },
   { name: "keys", title: "Keys", icon: "key", mount: keys.mount },
   { name: "services", title: "Services", icon: "services", mount: services.mount },
+  { name: "hosts", title: "Hosts", icon: "screen", mount: hosts.mount },
   { name: "locks", title: "Locks", icon: "lock", mount: locks.mount },
   { name: "leases", title: "Leases", icon: "clock", mount: leases.mount },
   { name: "load", title: "Load", icon: "load", mount: load.mount },

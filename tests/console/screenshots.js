@@ -39,6 +39,8 @@ try {
       .first()
       .waitFor(),
   );
+  await addHost(member.url);
+  await shoot("hosts", "/ui/hosts?name=web-7", 640, (page) => page.getByText("Alive").waitFor());
   await shoot("locks", "/ui/locks", 400, (page) => page.getByText("waiting").first().waitFor());
   await shoot("keys", "/ui/keys?key=/config/features/checkout", 680, (page) =>
     page.getByText("History").first().waitFor(),
@@ -50,6 +52,27 @@ try {
   await closeBrowser();
   demo.kill("SIGINT");
   await ended;
+}
+
+/**
+ * The demo has no agent, so this sends what an agent would send.
+ * @param {string} url
+ */
+async function addHost(url) {
+  /** @type {(path: string, body: object) => Promise<unknown>} */
+  const put = (path, body) => fetch(url + path, { method: "PUT", body: JSON.stringify(body) });
+  const node = { Node: "web-7", Address: "10.0.0.7", NodeMeta: { rack: "7" } };
+  for (const [Service, Port, Status, Output] of [
+    ["shop", 8080, "passing", "200 OK"],
+    ["search", 9200, "critical", "connection refused"],
+  ]) {
+    const Checks = [
+      { Name: "Free disk", Status: "passing", Output: "61 % free" },
+      { Name: `Port ${Port}`, ServiceID: Service, Status, Output },
+    ];
+    await put("/consul/v1/catalog/register", { ...node, Service: { Service, Port, Tags: ["v2"] }, Checks });
+  }
+  await put("/v1/keys/services/@hosts/web-7/alive?ttl=1m", {});
 }
 
 async function consoleOrigin() {

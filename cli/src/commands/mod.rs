@@ -1,9 +1,10 @@
 //! The verbs, one file for each verb or family of verbs, and how each one runs.
 //!
 //! Invariants:
-//! - Ctrl-C ends a client verb with exit code 130. `serve`, `demo`, `chaos`, `lock`, `elect`, `service register` and all verbs
+//! - Ctrl-C ends a client verb with exit code 130. `serve`, `agent`, `demo`, `chaos`, `lock`, `elect`, `service register` and all verbs
 //!   that run a command handle signals themselves, because they must clean up.
 
+pub mod agent;
 pub mod at;
 pub mod auth;
 pub mod cert;
@@ -22,6 +23,7 @@ pub mod follow;
 pub mod grants;
 pub mod history;
 pub mod hold;
+pub mod host;
 pub mod import;
 pub mod kv;
 pub mod lease;
@@ -60,6 +62,7 @@ pub fn run(cli: Cli) -> Result<(), Failure> {
     let (output, global) = (Output::new(cli.global.output), &cli.global);
     match cli.command {
         Command::Serve(args) => serve::run(*args, output),
+        Command::Agent(args) => agent::run(*args, &global.connection()?, output),
         Command::Manual(args) => manual::run(&args),
         Command::Completions(args) => completions::run(&args),
         Command::Cert(verb) => cert::run(verb, output),
@@ -106,11 +109,10 @@ pub fn run(cli: Cli) -> Result<(), Failure> {
         Command::Txn(args) => request(global, output, async |client| txn::run(args, client, output).await),
         Command::Lease(verb) => request(global, output, async |client| lease::run(verb, client, output).await),
         Command::Service(verb) => request(global, output, async |client| service::run(verb, client, output).await),
+        Command::Host(verb) => request(global, output, async |client| host::run(verb, client, output).await),
         Command::Member(verb) => request(global, output, async |client| member::run(verb, client, output).await),
         Command::Upgrade(verb) => request(global, output, async |client| upgrade::run(verb, client, output).await),
-        Command::Snapshot(SnapshotCommand::Save(args)) => {
-            request(global, output, async |client| snapshot::save(args, client, output).await)
-        }
+        Command::Snapshot(SnapshotCommand::Save(args)) => run_save(args, global, output),
         Command::Compact(args) => request(global, output, async |client| compact::run(args, client, output).await),
         Command::Top(args) => request(global, output, async |client| top::run(args, client, output).await),
         Command::Auth(verb) => run_auth(verb, global, output),
@@ -118,6 +120,10 @@ pub fn run(cli: Cli) -> Result<(), Failure> {
         Command::Role(verb) => request(global, output, async |client| role::run(verb, client, output).await),
         Command::Token(verb) => request(global, output, async |client| token::run(verb, client, output).await),
     }
+}
+
+fn run_save(args: snapshot::SaveArgs, global: &Global, output: Output) -> Result<(), Failure> {
+    request(global, output, async |client| snapshot::save(args, client, output).await)
 }
 
 fn run_watch_command(args: watch::WatchArgs, global: &Global, output: Output) -> Result<(), Failure> {

@@ -5,7 +5,7 @@
 //! - A flag wins over a `QUORATE_*` variable, the variable over the file, and the file over the default.
 
 mod console;
-mod log;
+pub(super) mod log;
 mod reload;
 mod systemd;
 
@@ -144,7 +144,7 @@ pub fn run(args: ServeArgs, output: Output) -> Result<(), Failure> {
     }
     let force = force(&args.own, &config)?;
     let data_dir = config.data_dir.clone();
-    let (filter, repeats) = log::start(&config)?;
+    let (filter, repeats) = log::start(&config.log, config.log_format)?;
     let reloader = Reloader::new(args, &settings, filter);
     quorate_base::net::open_files::raise_limit();
     // With huge pages, a new member needs 60 MiB more, because each thread touches pages that it does not fill.

@@ -28,6 +28,9 @@ Examples:
   quorate service maintenance on orders orders-1 --note 'new disk'
   quorate service configure orders --protect-share 0.7";
 
+/// The titles for [`row_of`].
+pub const COLUMNS: [&str; 7] = ["ID", "ADDRESS", "HEALTH", "WEIGHT", "ZONE", "TAGS", "NOTE"];
+
 #[derive(Debug, Subcommand)]
 pub enum ServiceCommand {
     /// Register an instance until Ctrl-C, or while a command runs
@@ -206,8 +209,17 @@ async fn show(service: &str, filter: &FilterArgs, client: &Client, output: Outpu
         let instances: Vec<Json> = resolved.instances.iter().map(json_of).collect();
         return output.json(&json!({"instances": instances, "protected": resolved.protected}));
     }
-    let rows: Vec<Vec<String>> = resolved.instances.iter().map(row_of).collect();
-    output.table(&["ID", "ADDRESS", "HEALTH", "WEIGHT", "ZONE", "TAGS", "NOTE"], &rows)
+    let mut rows: Vec<Vec<String>> = resolved.instances.iter().map(row_of).collect();
+    let mut columns = COLUMNS.to_vec();
+    if resolved.instances.iter().any(|instance| instance.host.is_some()) {
+        // Only the note, which is free text, follows. So scripts find the other columns at their places.
+        let place = COLUMNS.len() - 1;
+        columns.insert(place, "HOST");
+        for (row, instance) in rows.iter_mut().zip(&resolved.instances) {
+            row.insert(place, printable(instance.host.as_deref().unwrap_or_default().as_bytes()));
+        }
+    }
+    output.table(&columns, &rows)
 }
 
 fn filtered(service: &str, filter: &FilterArgs, client: &Client) -> quorate::Service {
@@ -299,6 +311,9 @@ async fn maintenance(args: MaintenanceArgs, client: &Client, output: Output) -> 
     if health == Health::Unspecified && !output.is_json() {
         return output.line(&format!("the maintenance of {service}/{id} is over; it is not registered"));
     }
+    if health == Health::Maintenance && args.switch == Switch::Off {
+        note("the host of the instance is still in maintenance; `quorate host maintenance off` ends that");
+    }
     print_health(&service, &id, health, output)
 }
 
@@ -315,7 +330,7 @@ fn print_health(service: &str, id: &str, health: Health, output: Output) -> Resu
     )
 }
 
-fn row_of(instance: &Instance) -> Vec<String> {
+pub fn row_of(instance: &Instance) -> Vec<String> {
     let health = match instance {
         Instance { malformed: Some(_), .. } => "unreadable".to_owned(),
         Instance { absent: true, .. } => format!("{} (not registered)", instance.health),
@@ -330,7 +345,7 @@ fn row_of(instance: &Instance) -> Vec<String> {
         .to_vec()
 }
 
-fn json_of(instance: &Instance) -> Json {
+pub fn json_of(instance: &Instance) -> Json {
     json!({
         "service": instance.service, "id": instance.id, "address": instance.address, "port": instance.port,
         "tags": instance.tags, "metadata": instance.metadata, "weight": instance.weight, "zone": instance.zone,
@@ -338,5 +353,6 @@ fn json_of(instance: &Instance) -> Json {
         "create_revision": instance.create_revision.get(), "mod_revision": instance.mod_revision.get(),
         "lease": instance.lease.map(|lease| lease.to_string()), "malformed": instance.malformed,
         "expired": instance.expired, "absent": instance.absent, "consul_id": instance.consul_id,
+        "host": instance.host,
     })
 }

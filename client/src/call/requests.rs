@@ -195,6 +195,12 @@ calls! {
     discovery.deregister, DeregisterRequest => DeregisterResponse, Same;
     discovery.report_health, ReportHealthRequest => ReportHealthResponse, Same;
     discovery.set_maintenance, SetMaintenanceRequest => SetMaintenanceResponse, Same;
+    discovery.hosts, HostsRequest => HostsResponse, Read;
+    discovery.describe_host, DescribeHostRequest => DescribeHostResponse, Read;
+    discovery.set_host_maintenance, SetHostMaintenanceRequest => SetHostMaintenanceResponse, Same;
+    discovery.remove_host, RemoveHostRequest => RemoveHostResponse, Same;
+    discovery.set_host_alias, SetHostAliasRequest => SetHostAliasResponse, Same;
+    discovery.configure_hosts, ConfigureHostsRequest => ConfigureHostsResponse, Same;
     admin.status, StatusRequest => StatusResponse, Read;
     admin.digest, DigestRequest => DigestResponse, Read;
     admin.measure_disk, MeasureDiskRequest => MeasureDiskResponse, Read;

@@ -245,5 +245,11 @@ impl Discovery for Registry {
     missing! {
         services, ServicesRequest => ServicesResponse;
         set_maintenance, SetMaintenanceRequest => SetMaintenanceResponse;
+        hosts, HostsRequest => HostsResponse;
+        describe_host, DescribeHostRequest => DescribeHostResponse;
+        set_host_maintenance, SetHostMaintenanceRequest => SetHostMaintenanceResponse;
+        remove_host, RemoveHostRequest => RemoveHostResponse;
+        set_host_alias, SetHostAliasRequest => SetHostAliasResponse;
+        configure_hosts, ConfigureHostsRequest => ConfigureHostsResponse;
     }
 }

@@ -1,8 +1,8 @@
 //! An instance of a service: its address and its health.
 //!
 //! Invariants:
-//! - Fields that only the cluster sets (revisions, lease, `expired`, `malformed`, `absent`, `consul_id`) are never sent
-//!   to it.
+//! - Fields that only the cluster sets (revisions, lease, `expired`, `malformed`, `absent`, `consul_id`,
+//!   `warning_weight`) are never sent to it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -106,7 +106,9 @@ pub struct Instance {
     pub weight: u32,
     /// The zone; empty for none.
     pub zone: String,
-    /// The current health: the worst of the instance's own report and its checks.
+    /// The name of the [`Host`](crate::Host) on which the instance runs.
+    pub host: Option<String>,
+    /// The current health: the worst of the instance's own report, its checks and its host.
     pub health: Health,
     /// The reason for the health, for operators.
     pub health_note: String,
@@ -128,6 +130,8 @@ pub struct Instance {
     pub absent: bool,
     /// The id under which the instance was registered through Consul's API.
     pub consul_id: Option<String>,
+    /// The weight in DNS answers while the health is a warning. Only Consul's API sets it.
+    pub warning_weight: Option<u32>,
 }
 
 impl Instance {
@@ -182,6 +186,14 @@ impl Instance {
         self
     }
 
+    /// Names the host on which the instance runs. The instance then gets no calls while that host has failed or is in
+    /// maintenance.
+    #[must_use]
+    pub fn host(mut self, name: impl Into<String>) -> Self {
+        self.host = Some(name.into());
+        self
+    }
+
     /// Sets the health that the instance reports itself.
     #[must_use]
     pub fn health(mut self, health: Health) -> Self {
@@ -226,24 +238,28 @@ impl Instance {
             metadata: self.metadata.clone().into_iter().collect(),
             weight: self.weight,
             zone: self.zone.clone(),
+            host: self.host.clone().unwrap_or_default(),
             health: self.health.wire(),
             checks: self.checks.iter().map(HealthCheck::wire).collect(),
             health_note: self.health_note.clone(),
             ..v1::Instance::default()
         }
     }
+}
 
-    /// The instance as the cluster has sent it, for a copy on disk.
-    pub(crate) fn stored(&self) -> v1::Instance {
-        v1::Instance {
-            create_revision: self.create_revision.get(),
-            mod_revision: self.mod_revision.get(),
-            lease_id: LeaseId::wire(self.lease),
-            malformed: self.malformed.clone().unwrap_or_default(),
-            expired: self.expired,
-            absent: self.absent,
-            consul_id: self.consul_id.clone().unwrap_or_default(),
-            ..self.wire()
+/// The instance as the cluster has sent it, without the results of its checks.
+impl From<&Instance> for v1::Instance {
+    fn from(instance: &Instance) -> Self {
+        Self {
+            create_revision: instance.create_revision.get(),
+            mod_revision: instance.mod_revision.get(),
+            lease_id: LeaseId::wire(instance.lease),
+            malformed: instance.malformed.clone().unwrap_or_default(),
+            expired: instance.expired,
+            absent: instance.absent,
+            consul_id: instance.consul_id.clone().unwrap_or_default(),
+            warning_weight: instance.warning_weight,
+            ..instance.wire()
         }
     }
 }
@@ -259,6 +275,7 @@ impl From<v1::Instance> for Instance {
             metadata: wire.metadata.into_iter().collect(),
             weight: if wire.weight == 0 { WEIGHT_DEFAULT } else { wire.weight },
             zone: wire.zone,
+            host: (!wire.host.is_empty()).then_some(wire.host),
             health: Health::of(wire.health),
             health_note: wire.health_note,
             checks: wire.checks.into_iter().filter_map(HealthCheck::of).collect(),
@@ -269,6 +286,7 @@ impl From<v1::Instance> for Instance {
             expired: wire.expired,
             absent: wire.absent,
             consul_id: (!wire.consul_id.is_empty()).then_some(wire.consul_id),
+            warning_weight: wire.warning_weight,
         }
     }
 }
@@ -288,6 +306,7 @@ mod tests {
             .metadata("k", "v")
             .weight(7)
             .zone("z")
+            .host("h")
             .health(Health::Warning)
             .check(HealthCheck::http("http://a/").interval(Duration::from_secs(2)).failures(4))
             .check(

@@ -46,6 +46,8 @@ pub struct LiveSet {
     pub revision: Revision,
     /// More instances have expired at once than is plausible, so the cluster keeps them and marks them as expired.
     pub protected: bool,
+    /// The time for which DNS clients may cache the instances; `None` if the member is too old to say.
+    pub dns_ttl: Option<Duration>,
     /// The cluster answers. If not, this is the last known set.
     pub following: bool,
     known: bool,
@@ -210,6 +212,7 @@ impl InstancesTask {
                     instances: stored.changed.into_iter().map(Instance::from).collect(),
                     revision: Revision(stored.header.map_or(0, |header| header.revision)),
                     protected: stored.protected,
+                    dns_ttl: stored.dns_ttl_s.map(|seconds| Duration::from_secs(seconds.into())),
                     following: false,
                     known: true,
                 }));
@@ -255,14 +258,16 @@ impl InstancesTask {
             instances: self.instances.values().cloned().collect(),
             revision: change.revision,
             protected: change.protected,
+            dns_ttl: change.dns_ttl,
             following: true,
             known: true,
         });
         let (stored, cluster_id) = (set.clone(), self.follower.cluster_id());
         self.copy.store(move || v1::WatchServiceResponse {
             header: Some(v1::Header { cluster_id, revision: stored.revision.get(), ..Default::default() }),
-            changed: stored.instances.iter().map(Instance::stored).collect(),
+            changed: stored.instances.iter().map(v1::Instance::from).collect(),
             protected: stored.protected,
+            dns_ttl_s: stored.dns_ttl.and_then(|ttl| u32::try_from(ttl.as_secs()).ok()),
             ..Default::default()
         });
         self.sender.send_modify(|current| {

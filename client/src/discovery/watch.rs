@@ -43,6 +43,8 @@ pub struct ServiceChange {
     pub removed: Vec<String>,
     /// More instances have expired at once than is plausible, so the cluster keeps them and marks them as expired.
     pub protected: bool,
+    /// The time for which DNS clients may cache the instances; `None` if the member is too old to say.
+    pub dns_ttl: Option<Duration>,
 }
 
 /// The changes of a service; made by [`Service::watch`](crate::Service::watch). The first item is a snapshot. The
@@ -172,6 +174,7 @@ impl ServiceFollower {
             changed,
             removed: removed.into_iter().collect(),
             protected: response.protected,
+            dns_ttl: response.dns_ttl_s.map(|seconds| Duration::from_secs(seconds.into())),
         }
     }
 }

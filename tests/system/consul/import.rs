@@ -2,6 +2,7 @@
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use quorate::Health;
 use quorate_tests::address::free;
 use quorate_tests::certificates::{Authority, wanted};
 use quorate_tests::cluster::Cluster;
@@ -142,10 +143,13 @@ async fn assert_has_instances(ours: &Web) {
         let instances = ours.ok(&format!("GET /v1/catalog/service/{service}"), "").await;
         let fields_of =
             |instance: &Json| fields.iter().map(|field| instance[format!("Service{field}")].clone()).collect::<Json>();
-        instances.as_array().unwrap().iter().map(fields_of).collect::<Json>()
+        let mut rows: Vec<Json> = instances.as_array().unwrap().iter().map(fields_of).collect();
+        rows.sort_by_key(Json::to_string);
+        Json::from(rows)
     };
     let weights = json!({"Passing": 100, "Warning": 100});
-    let databases = json!([["db-db1", "10.0.0.1", weights], ["db-db2", "10.0.0.2", weights]]);
+    let databases = json!([["db", "10.0.0.1", weights], ["db", "10.0.0.2", weights], ["db", "10.0.0.9", weights]]);
+    assert_eq!(ours.ok("GET /v1/health/service/db?passing", "").await.as_array().unwrap().len(), 2);
     assert_eq!(shown("db", &["ID", "Address", "Weights"]).await, databases);
     let cache = json!([["Cache", "cache:1", 6379, ["a"], {"zone": "z"}, {"Passing": 3, "Warning": 2}]]);
     assert_eq!(shown("cache", &["Name", "ID", "Port", "Tags", "Meta", "Weights"]).await, cache);
@@ -174,12 +178,7 @@ async fn the_guide_leads_from_consul_to_quorate() {
     };
     let said = run(first).await;
     assert_ends(&said, 0, "written: 303, deleted: 0, unlocked: 1, left out because they end with a session: 1");
-    for text in [
-        "instances copied: 3, left out: 3",
-        "db of db on dead: its node fails a check",
-        "web of web on n1: it has checks",
-        "portless on n1: the port is 0",
-    ] {
+    for text in ["instances copied: 5, left out: 1", "hosts copied: 4", "web of web on n1: it has checks"] {
         assert_ends(&said, 0, text);
     }
     run(register).await;
@@ -202,6 +201,49 @@ async fn the_guide_leads_from_consul_to_quorate() {
     assert_ends(&again, 0, &format!("{}\nwritten: 0, deleted: 0,", said.1.lines().next().unwrap()));
     // An imported instance belongs to the agent, like a registered one.
     send(&ours, "PUT /v1/agent/service/deregister/cache:1", &Json::Null).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: runs Consul"]
+async fn nodes_become_hosts_and_a_later_registration_replaces_the_copy() {
+    let cluster = Cluster::start_with_consul(1, &[]).await;
+    let (reference, client) = (Reference::start().await, cluster.client().await);
+    let (ours, theirs) = (Web::new(cluster.consul(0)), Web::new(reference.address()));
+    let register = async |node: &str, address: &str, status: &str| {
+        let check = json!({"Name": "sql", "ServiceID": "db", "Status": status, "Output": "ä\n".repeat(1_000)});
+        let (service, meta) = (json!({"ID": "db", "Service": "db", "Port": 5432}), json!({"rack": "7"}));
+        let entry = json!({"Node": node, "Address": address, "NodeMeta": meta, "Service": service, "Check": check});
+        send(&theirs, "PUT /v1/catalog/register", &entry).await;
+    };
+    for (node, address) in [("DB1", "10.0.0.1"), ("db2", "10.0.0.2"), ("db3", "10.0.0.2"), ("moved", "10.0.0.4")] {
+        register(node, address, "warning").await;
+    }
+    send(&theirs, "PUT /v1/agent/service/register", &json!({"Name": "db", "Port": 1})).await;
+    send(&theirs, "PUT /v1/agent/maintenance?enable=true&reason=fan", &Json::Null).await;
+    assert_ends(&shell(&cluster, cluster.dir(), "quorate put /services/@hosts/moved/alive {} --ttl 1h").await, 0, "");
+    let flags = format!("--from {} --services", reference.address());
+    let said = import(&cluster, &flags).await;
+    assert_ends(&said, 0, "instances copied: 4, left out: 1\nhosts copied: 4");
+    assert_ends(&said, 0, "moved: it has an agent in this cluster");
+    let host = async |name: &str| client.host(name).await.unwrap().unwrap();
+    let first = host("db1").await;
+    assert_eq!((&*first.host.name, &*first.host.metadata["rack"]), ("DB1", "7"));
+    assert_eq!(first.host.aliases, ["10.0.0.1"]);
+    assert_eq!(first.instances[0].health, Health::Warning);
+    assert!(host("db2").await.host.aliases.is_empty(), "two nodes have its address");
+    assert_eq!(host("n1").await.instances[0].health, Health::Maintenance);
+
+    register("db2", "10.0.0.2", "passing").await;
+    assert_ends(&import(&cluster, &flags).await, 0, "db on db2: another instance is registered here");
+    let merge = format!("{flags} --merge");
+    assert_ends(&import(&cluster, &merge).await, 0, "instances copied: 4,");
+    assert_eq!(host("db2").await.instances[0].health, Health::Passing);
+    assert_eq!(host("db1").await, first, "an equal instance is not written again");
+
+    let own = json!({"Name": "db", "Address": "10.0.0.2", "Port": 5432, "Tags": ["own"], "Check": {"TTL": "1h"}});
+    send(&ours.with_header("Quorate-Host", "db3"), "PUT /v1/agent/service/register", &own).await;
+    assert_ends(&import(&cluster, &merge).await, 0, "db on db3: its program has registered it here");
+    assert_eq!(host("db3").await.instances.iter().map(|it| it.tags.concat()).collect::<Vec<_>>(), ["own"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

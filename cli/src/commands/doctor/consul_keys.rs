@@ -24,7 +24,7 @@ pub async fn advice(client: &Client) -> Option<String> {
     None
 }
 
-/// Whether a key has the settings of a service, or an instance. An empty key has nothing that an export could lose.
+/// Whether a key has the settings of a service, an instance or a host. An empty key has nothing that an export could lose.
 fn is_of_discovery(kv: &KeyValue) -> bool {
     let depth = kv.key.get(INSTANCES.len()..).map_or(0, |below| below.split(|byte| *byte == b'/').count());
     let is_readable = |key: Key| discovery::fault(&key, &kv.value).is_none();

@@ -9,6 +9,7 @@
 mod agent;
 mod copy;
 mod entries;
+mod hosts;
 mod services;
 
 use std::path::{Path, PathBuf};
@@ -65,7 +66,7 @@ pub struct ConsulArgs {
     /// The same as --to
     #[arg(long, value_name = "PATH", conflicts_with = "to", value_parser = input::directory, add = candidates::keys())]
     root: Option<String>,
-    /// Also copy the instances of services that have no checks, and name the others
+    /// Also copy the hosts, and the instances that no agent checks; name the other instances
     #[arg(long, conflicts_with = "file")]
     services: bool,
     /// ACL token of Consul. Other users of this machine can see it, so prefer --from-token-file
@@ -101,9 +102,11 @@ pub async fn run(mut args: ConsulArgs, connection: &Connection, output: Output) 
         source.unlocked, source.ephemeral
     ));
     lines.extend(args.services.then(|| format!("instances copied: {copied}, left out: {}", left_out.len())));
+    lines.extend(args.services.then(|| format!("hosts copied: {}", instances.hosts.count())));
     let document = json!({
         "keys": source.keys.len(), "root": target.directory, "digest": digest, "written": written, "deleted": deleted,
         "unlocked": source.unlocked, "ephemeral": source.ephemeral, "instances": copied, "instances_left_out": left_out,
+        "hosts": instances.hosts.count(),
     });
     plan.report(lines.join("\n"), document, output)?;
     instances.advise();
@@ -158,7 +161,7 @@ async fn import<'a>(
     patience: Duration,
 ) -> Result<(usize, Plan<'a>), Failure> {
     let (args, root) = (target.args, &target.directory);
-    copy::wait_for_state_version(client, patience).await?;
+    copy::wait_for_state_version(client, instances.is_some(), patience).await?;
     let present = PresentKeys::read(target, client).await?;
     let here = copy::read_keys(client, root).await?;
     source.refuse_own_sessions(&here)?;

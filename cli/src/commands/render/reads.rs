@@ -74,6 +74,7 @@ fn instance(instance: &Instance) -> Value {
         endpoint => instance.authority(),
         weight => instance.weight,
         zone => &instance.zone,
+        host => instance.host.as_deref().unwrap_or_default(),
         tags => instance.tags.iter().collect::<Value>(),
         metadata => Value::from_pairs(&instance.metadata),
         health => instance.health.to_string(),

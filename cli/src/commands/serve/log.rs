@@ -1,4 +1,4 @@
-//! The log of a member, on stderr.
+//! The log of a member or an agent, on stderr.
 //!
 //! Invariants:
 //! - A repeated line appears once a minute, with the number of repetitions.
@@ -15,7 +15,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quorate_base::config::log_filter::with_all_crates;
 use quorate_base::telemetry::log_queue::FLUSH_PATIENCE;
-use quorate_server::config::{Config, LogFormat};
+use quorate_server::config::LogFormat;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::filter::Directive;
@@ -33,14 +33,14 @@ const DEFAULT_FILTER: &str = "openraft=off";
 const LINES_MAX: usize = 10;
 const PERIOD: Duration = Duration::from_mins(1);
 
-pub fn start(config: &Config) -> Result<(Filter, Repeats), Failure> {
-    let (filter, handle) = reload::Layer::new(parse(&config.log)?);
+pub fn start(filter: &str, format: LogFormat) -> Result<(Filter, Repeats), Failure> {
+    let (filter, handle) = reload::Layer::new(parse(filter)?);
     let ansi = std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
     if let Err(error) = stderr::write_in_background(FLUSH_PATIENCE) {
         note(&format!("cannot start the log thread, so a full pipe on stderr would stop this member: {error}"));
     }
     let lines = tracing_subscriber::fmt::layer().with_writer(|| LogWriter);
-    let lines = match config.log_format {
+    let lines = match format {
         LogFormat::Text => lines.with_ansi(ansi).boxed(),
         LogFormat::Json => lines.json().flatten_event(true).with_span_list(false).boxed(),
     };

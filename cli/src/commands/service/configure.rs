@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use clap::Args;
 use quorate::Client;
-use quorate_member::discovery::ServiceSettings;
+use quorate_member::discovery::{HOSTS_DIRECTORY, ServiceSettings};
 use serde_json::{Map, Value as Json, json};
 
 use crate::failure::Failure;
@@ -42,6 +42,9 @@ pub struct ConfigureArgs {
 
 pub async fn run(args: ConfigureArgs, client: &Client, output: Output) -> Result<(), Failure> {
     let key = input::path(&format!("/services/{}", args.service)).map_err(Failure::Usage)?;
+    if key == HOSTS_DIRECTORY {
+        return Err(Failure::Usage(format!("{} is no service; use `quorate host configure`", args.service)));
+    }
     let found = client.get(key.as_str()).await?.kv;
     let mut faults = Vec::new();
     let mut document = match &found {

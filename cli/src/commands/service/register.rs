@@ -8,6 +8,7 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
 use quorate::{Client, Health, HealthCheck, Instance, Reason, Registration, RegistrationState, RegistrationStatus};
 use serde_json::json;
 use tokio::sync::watch;
@@ -58,6 +59,9 @@ pub struct RegisterArgs {
     /// Zone of the instance
     #[arg(long, default_value = "")]
     pub zone: String,
+    /// Host on which the instance runs; the instance gets no calls while that host has failed or is in maintenance
+    #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new(), add = candidates::hosts())]
+    pub host: Option<String>,
     /// Share of the load, relative to the other instances
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=65_535))]
     pub weight: u32,
@@ -216,6 +220,7 @@ fn instance(args: &RegisterArgs) -> Instance {
         .port(args.port)
         .zone(&args.zone)
         .weight(args.weight);
+    instance.host.clone_from(&args.host);
     for tag in &args.tag {
         instance = instance.tag(tag);
     }

@@ -83,6 +83,57 @@ func (Health) EnumDescriptor() ([]byte, []int) {
 	return file_quorate_v1_discovery_proto_rawDescGZIP(), []int{0}
 }
 
+type Host_Agent int32
+
+const (
+	// The host has no agent, so the cluster does not notice its failure.
+	Host_AGENT_UNSPECIFIED Host_Agent = 0
+	Host_ALIVE             Host_Agent = 1
+	// The lease of the agent has ended.
+	Host_FAILED Host_Agent = 2
+)
+
+// Enum value maps for Host_Agent.
+var (
+	Host_Agent_name = map[int32]string{
+		0: "AGENT_UNSPECIFIED",
+		1: "ALIVE",
+		2: "FAILED",
+	}
+	Host_Agent_value = map[string]int32{
+		"AGENT_UNSPECIFIED": 0,
+		"ALIVE":             1,
+		"FAILED":            2,
+	}
+)
+
+func (x Host_Agent) Enum() *Host_Agent {
+	p := new(Host_Agent)
+	*p = x
+	return p
+}
+
+func (x Host_Agent) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Host_Agent) Descriptor() protoreflect.EnumDescriptor {
+	return file_quorate_v1_discovery_proto_enumTypes[1].Descriptor()
+}
+
+func (Host_Agent) Type() protoreflect.EnumType {
+	return &file_quorate_v1_discovery_proto_enumTypes[1]
+}
+
+func (x Host_Agent) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Host_Agent.Descriptor instead.
+func (Host_Agent) EnumDescriptor() ([]byte, []int) {
+	return file_quorate_v1_discovery_proto_rawDescGZIP(), []int{19, 0}
+}
+
 type Instance struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// 1 to 253 lower-case letters, digits, `-`, `_` and `.`.
@@ -106,19 +157,25 @@ type Instance struct {
 	Checks []*HealthCheck `protobuf:"bytes,10,rep,name=checks,proto3" json:"checks,omitempty"`
 	// The reason for `health`, for people.
 	HealthNote string `protobuf:"bytes,11,opt,name=health_note,json=healthNote,proto3" json:"health_note,omitempty"`
+	// The name of the host on which the instance runs. Empty for none. The health of the host counts in `health`. A name
+	// needs state version 7.
+	Host string `protobuf:"bytes,19,opt,name=host,proto3" json:"host,omitempty"`
 	// The cluster sets all following fields.
 	CreateRevision int64 `protobuf:"varint,12,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
 	ModRevision    int64 `protobuf:"varint,13,opt,name=mod_revision,json=modRevision,proto3" json:"mod_revision,omitempty"`
 	LeaseId        int64 `protobuf:"varint,14,opt,name=lease_id,json=leaseId,proto3" json:"lease_id,omitempty"`
 	// Why the document of this instance cannot be read. Only `service` and `id` are set then.
 	Malformed string `protobuf:"bytes,15,opt,name=malformed,proto3" json:"malformed,omitempty"`
-	// The lease of the instance has ended. It is still listed because the service is protected: see ResolveResponse.
+	// The lease of the instance, or of its host's agent, has ended. It is still listed because the service is protected:
+	// see ResolveResponse.
 	Expired bool `protobuf:"varint,16,opt,name=expired,proto3" json:"expired,omitempty"`
 	// The instance is in maintenance, but not registered now. Only `service`, `id`, `health`, `health_note` and
 	// `mod_revision` are set.
 	Absent bool `protobuf:"varint,17,opt,name=absent,proto3" json:"absent,omitempty"`
 	// The id under which the instance was registered through Consul's API. Empty for other instances.
-	ConsulId      string `protobuf:"bytes,18,opt,name=consul_id,json=consulId,proto3" json:"consul_id,omitempty"`
+	ConsulId string `protobuf:"bytes,18,opt,name=consul_id,json=consulId,proto3" json:"consul_id,omitempty"`
+	// The weight in DNS answers while the health is WARNING. Only a registration through Consul's API sets it.
+	WarningWeight *uint32 `protobuf:"varint,20,opt,name=warning_weight,json=warningWeight,proto3,oneof" json:"warning_weight,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -230,6 +287,13 @@ func (x *Instance) GetHealthNote() string {
 	return ""
 }
 
+func (x *Instance) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
+}
+
 func (x *Instance) GetCreateRevision() int64 {
 	if x != nil {
 		return x.CreateRevision
@@ -279,9 +343,18 @@ func (x *Instance) GetConsulId() string {
 	return ""
 }
 
+func (x *Instance) GetWarningWeight() uint32 {
+	if x != nil && x.WarningWeight != nil {
+		return *x.WarningWeight
+	}
+	return 0
+}
+
 // A check that the cluster makes regularly.
 type HealthCheck struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
+	// A response has no kind for a check whose results come from an agent or through Consul's catalog.
+	//
 	// Types that are valid to be assigned to Kind:
 	//
 	//	*HealthCheck_Http
@@ -1260,7 +1333,9 @@ type WatchServiceResponse struct {
 	// `changed` instead.
 	Removed []string `protobuf:"bytes,4,rep,name=removed,proto3" json:"removed,omitempty"`
 	// See ResolveResponse. If it is false, remove all expired instances, even if they are not in `removed`.
-	Protected     bool `protobuf:"varint,5,opt,name=protected,proto3" json:"protected,omitempty"`
+	Protected bool `protobuf:"varint,5,opt,name=protected,proto3" json:"protected,omitempty"`
+	// The time to live of DNS answers for the service, in seconds. Older members leave it out.
+	DnsTtlS       *uint32 `protobuf:"varint,6,opt,name=dns_ttl_s,json=dnsTtlS,proto3,oneof" json:"dns_ttl_s,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1328,6 +1403,13 @@ func (x *WatchServiceResponse) GetProtected() bool {
 		return x.Protected
 	}
 	return false
+}
+
+func (x *WatchServiceResponse) GetDnsTtlS() uint32 {
+	if x != nil && x.DnsTtlS != nil {
+		return *x.DnsTtlS
+	}
+	return 0
 }
 
 type ServicesRequest struct {
@@ -1710,6 +1792,811 @@ func (x *SetMaintenanceResponse) GetHealth() Health {
 	return Health_HEALTH_UNSPECIFIED
 }
 
+// A machine on which instances run.
+type Host struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// An IP address or a host name. Empty if it is not known.
+	Address  string            `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
+	Metadata map[string]string `protobuf:"bytes,3,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Agent    Host_Agent        `protobuf:"varint,4,opt,name=agent,proto3,enum=quorate.v1.Host_Agent" json:"agent,omitempty"`
+	// MAINTENANCE if it is set, CRITICAL if the agent has failed, otherwise the worst of `checks`.
+	Health Health `protobuf:"varint,5,opt,name=health,proto3,enum=quorate.v1.Health" json:"health,omitempty"`
+	// The reason for `health`, for people.
+	HealthNote string `protobuf:"bytes,6,opt,name=health_note,json=healthNote,proto3" json:"health_note,omitempty"`
+	// The results of the checks of the host itself.
+	Checks []*HealthCheck `protobuf:"bytes,7,rep,name=checks,proto3" json:"checks,omitempty"`
+	// Requests to Consul's API from these addresses count as requests of this host.
+	Aliases []string `protobuf:"bytes,8,rep,name=aliases,proto3" json:"aliases,omitempty"`
+	// The number of its instances that the caller may read.
+	Instances uint64 `protobuf:"varint,9,opt,name=instances,proto3" json:"instances,omitempty"`
+	// The number of those that are healthy.
+	Healthy       uint64 `protobuf:"varint,10,opt,name=healthy,proto3" json:"healthy,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Host) Reset() {
+	*x = Host{}
+	mi := &file_quorate_v1_discovery_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Host) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Host) ProtoMessage() {}
+
+func (x *Host) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_discovery_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Host.ProtoReflect.Descriptor instead.
+func (*Host) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_discovery_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *Host) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Host) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *Host) GetMetadata() map[string]string {
+	if x != nil {
+		return x.Metadata
+	}
+	return nil
+}
+
+func (x *Host) GetAgent() Host_Agent {
+	if x != nil {
+		return x.Agent
+	}
+	return Host_AGENT_UNSPECIFIED
+}
+
+func (x *Host) GetHealth() Health {
+	if x != nil {
+		return x.Health
+	}
+	return Health_HEALTH_UNSPECIFIED
+}
+
+func (x *Host) GetHealthNote() string {
+	if x != nil {
+		return x.HealthNote
+	}
+	return ""
+}
+
+func (x *Host) GetChecks() []*HealthCheck {
+	if x != nil {
+		return x.Checks
+	}
+	return nil
+}
+
+func (x *Host) GetAliases() []string {
+	if x != nil {
+		return x.Aliases
+	}
+	return nil
+}
+
+func (x *Host) GetInstances() uint64 {
+	if x != nil {
+		return x.Instances
+	}
+	return 0
+}
+
+func (x *Host) GetHealthy() uint64 {
+	if x != nil {
+		return x.Healthy
+	}
+	return 0
+}
+
+type HostsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Begin after this name, which need not exist.
+	After string `protobuf:"bytes,1,opt,name=after,proto3" json:"after,omitempty"`
+	// The largest number of hosts, at most 10 000. 0 means 1 000.
+	Limit uint32       `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
+	Read  *ReadOptions `protobuf:"bytes,3,opt,name=read,proto3" json:"read,omitempty"`
+	// Also return `proxies`. This needs the right to read the key `/services/@hosts`.
+	WithProxies   bool `protobuf:"varint,4,opt,name=with_proxies,json=withProxies,proto3" json:"with_proxies,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HostsRequest) Reset() {
+	*x = HostsRequest{}
+	mi := &file_quorate_v1_discovery_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HostsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HostsRequest) ProtoMessage() {}
+
+func (x *HostsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_discovery_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HostsRequest.ProtoReflect.Descriptor instead.
+func (*HostsRequest) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_discovery_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *HostsRequest) GetAfter() string {
+	if x != nil {
+		return x.After
+	}
+	return ""
+}
+
+func (x *HostsRequest) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+func (x *HostsRequest) GetRead() *ReadOptions {
+	if x != nil {
+		return x.Read
+	}
+	return nil
+}
+
+func (x *HostsRequest) GetWithProxies() bool {
+	if x != nil {
+		return x.WithProxies
+	}
+	return false
+}
+
+type HostsResponse struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Header *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Hosts  []*Host                `protobuf:"bytes,2,rep,name=hosts,proto3" json:"hosts,omitempty"`
+	// More hosts follow. A page of large hosts may end before `limit`.
+	More bool `protobuf:"varint,3,opt,name=more,proto3" json:"more,omitempty"`
+	// Only with `with_proxies`. See ConfigureHostsRequest.
+	Proxies       []string `protobuf:"bytes,4,rep,name=proxies,proto3" json:"proxies,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HostsResponse) Reset() {
+	*x = HostsResponse{}
+	mi := &file_quorate_v1_discovery_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HostsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HostsResponse) ProtoMessage() {}
+
+func (x *HostsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_discovery_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HostsResponse.ProtoReflect.Descriptor instead.
+func (*HostsResponse) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_discovery_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *HostsResponse) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *HostsResponse) GetHosts() []*Host {
+	if x != nil {
+		return x.Hosts
+	}
+	return nil
+}
+
+func (x *HostsResponse) GetMore() bool {
+	if x != nil {
+		return x.More
+	}
+	return false
+}
+
+func (x *HostsResponse) GetProxies() []string {
+	if x != nil {
+		return x.Proxies
+	}
+	return nil
+}
+
+type DescribeHostRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Read  *ReadOptions           `protobuf:"bytes,2,opt,name=read,proto3" json:"read,omitempty"`
+	// Begin after this instance, as `service/id`. It need not exist.
+	After string `protobuf:"bytes,3,opt,name=after,proto3" json:"after,omitempty"`
+	// The largest number of instances, at most 10 000. 0 means 1 000.
+	Limit         uint32 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DescribeHostRequest) Reset() {
+	*x = DescribeHostRequest{}
+	mi := &file_quorate_v1_discovery_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DescribeHostRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DescribeHostRequest) ProtoMessage() {}
+
+func (x *DescribeHostRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_discovery_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DescribeHostRequest.ProtoReflect.Descriptor instead.
+func (*DescribeHostRequest) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_discovery_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *DescribeHostRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *DescribeHostRequest) GetRead() *ReadOptions {
+	if x != nil {
+		return x.Read
+	}
+	return nil
+}
+
+func (x *DescribeHostRequest) GetAfter() string {
+	if x != nil {
+		return x.After
+	}
+	return ""
+}
+
+func (x *DescribeHostRequest) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+type DescribeHostResponse struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Header *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	// Not set if the host does not exist.
+	Host *Host `protobuf:"bytes,2,opt,name=host,proto3" json:"host,omitempty"`
+	// The instances that the caller may read, of any health, in order of service and id.
+	Instances []*Instance `protobuf:"bytes,3,rep,name=instances,proto3" json:"instances,omitempty"`
+	// More instances follow. A page of large instances may end before `limit`.
+	More          bool `protobuf:"varint,4,opt,name=more,proto3" json:"more,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DescribeHostResponse) Reset() {
+	*x = DescribeHostResponse{}
+	mi := &file_quorate_v1_discovery_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DescribeHostResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DescribeHostResponse) ProtoMessage() {}
+
+func (x *DescribeHostResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_discovery_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DescribeHostResponse.ProtoReflect.Descriptor instead.
+func (*DescribeHostResponse) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_discovery_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *DescribeHostResponse) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *DescribeHostResponse) GetHost() *Host {
+	if x != nil {
+		return x.Host
+	}
+	return nil
+}
+
+func (x *DescribeHostResponse) GetInstances() []*Instance {
+	if x != nil {
+		return x.Instances
+	}
+	return nil
+}
+
+func (x *DescribeHostResponse) GetMore() bool {
+	if x != nil {
+		return x.More
+	}
+	return false
+}
+
+type SetHostMaintenanceRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// True takes the host out of service.
+	On bool `protobuf:"varint,2,opt,name=on,proto3" json:"on,omitempty"`
+	// The reason, for people.
+	Note          string `protobuf:"bytes,3,opt,name=note,proto3" json:"note,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetHostMaintenanceRequest) Reset() {
+	*x = SetHostMaintenanceRequest{}
+	mi := &file_quorate_v1_discovery_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetHostMaintenanceRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetHostMaintenanceRequest) ProtoMessage() {}
+
+func (x *SetHostMaintenanceRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_discovery_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetHostMaintenanceRequest.ProtoReflect.Descriptor instead.
+func (*SetHostMaintenanceRequest) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_discovery_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *SetHostMaintenanceRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SetHostMaintenanceRequest) GetOn() bool {
+	if x != nil {
+		return x.On
+	}
+	return false
+}
+
+func (x *SetHostMaintenanceRequest) GetNote() string {
+	if x != nil {
+		return x.Note
+	}
+	return ""
+}
+
+type SetHostMaintenanceResponse struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Header *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	// False if the host does not exist. Then nothing has changed.
+	Found         bool `protobuf:"varint,2,opt,name=found,proto3" json:"found,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetHostMaintenanceResponse) Reset() {
+	*x = SetHostMaintenanceResponse{}
+	mi := &file_quorate_v1_discovery_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetHostMaintenanceResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetHostMaintenanceResponse) ProtoMessage() {}
+
+func (x *SetHostMaintenanceResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_discovery_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetHostMaintenanceResponse.ProtoReflect.Descriptor instead.
+func (*SetHostMaintenanceResponse) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_discovery_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *SetHostMaintenanceResponse) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *SetHostMaintenanceResponse) GetFound() bool {
+	if x != nil {
+		return x.Found
+	}
+	return false
+}
+
+type RemoveHostRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RemoveHostRequest) Reset() {
+	*x = RemoveHostRequest{}
+	mi := &file_quorate_v1_discovery_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemoveHostRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemoveHostRequest) ProtoMessage() {}
+
+func (x *RemoveHostRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_discovery_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemoveHostRequest.ProtoReflect.Descriptor instead.
+func (*RemoveHostRequest) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_discovery_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *RemoveHostRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+type RemoveHostResponse struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Header *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	// False if the host did not exist.
+	Removed       bool `protobuf:"varint,2,opt,name=removed,proto3" json:"removed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RemoveHostResponse) Reset() {
+	*x = RemoveHostResponse{}
+	mi := &file_quorate_v1_discovery_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemoveHostResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemoveHostResponse) ProtoMessage() {}
+
+func (x *RemoveHostResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_discovery_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemoveHostResponse.ProtoReflect.Descriptor instead.
+func (*RemoveHostResponse) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_discovery_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *RemoveHostResponse) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *RemoveHostResponse) GetRemoved() bool {
+	if x != nil {
+		return x.Removed
+	}
+	return false
+}
+
+type SetHostAliasRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// An IP address.
+	Address string `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
+	// The name of the host, which need not exist yet. Empty removes the alias.
+	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetHostAliasRequest) Reset() {
+	*x = SetHostAliasRequest{}
+	mi := &file_quorate_v1_discovery_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetHostAliasRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetHostAliasRequest) ProtoMessage() {}
+
+func (x *SetHostAliasRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_discovery_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetHostAliasRequest.ProtoReflect.Descriptor instead.
+func (*SetHostAliasRequest) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_discovery_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *SetHostAliasRequest) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *SetHostAliasRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+type SetHostAliasResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetHostAliasResponse) Reset() {
+	*x = SetHostAliasResponse{}
+	mi := &file_quorate_v1_discovery_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetHostAliasResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetHostAliasResponse) ProtoMessage() {}
+
+func (x *SetHostAliasResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_discovery_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetHostAliasResponse.ProtoReflect.Descriptor instead.
+func (*SetHostAliasResponse) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_discovery_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *SetHostAliasResponse) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+type ConfigureHostsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Networks such as `10.0.9.0/24`, or single addresses. A request to Consul's API from there belongs to no host.
+	Proxies       []string `protobuf:"bytes,1,rep,name=proxies,proto3" json:"proxies,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ConfigureHostsRequest) Reset() {
+	*x = ConfigureHostsRequest{}
+	mi := &file_quorate_v1_discovery_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ConfigureHostsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ConfigureHostsRequest) ProtoMessage() {}
+
+func (x *ConfigureHostsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_discovery_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ConfigureHostsRequest.ProtoReflect.Descriptor instead.
+func (*ConfigureHostsRequest) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_discovery_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *ConfigureHostsRequest) GetProxies() []string {
+	if x != nil {
+		return x.Proxies
+	}
+	return nil
+}
+
+type ConfigureHostsResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ConfigureHostsResponse) Reset() {
+	*x = ConfigureHostsResponse{}
+	mi := &file_quorate_v1_discovery_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ConfigureHostsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ConfigureHostsResponse) ProtoMessage() {}
+
+func (x *ConfigureHostsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_discovery_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ConfigureHostsResponse.ProtoReflect.Descriptor instead.
+func (*ConfigureHostsResponse) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_discovery_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *ConfigureHostsResponse) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
 type ServicesResponse_Service struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -1725,7 +2612,7 @@ type ServicesResponse_Service struct {
 
 func (x *ServicesResponse_Service) Reset() {
 	*x = ServicesResponse_Service{}
-	mi := &file_quorate_v1_discovery_proto_msgTypes[20]
+	mi := &file_quorate_v1_discovery_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1737,7 +2624,7 @@ func (x *ServicesResponse_Service) String() string {
 func (*ServicesResponse_Service) ProtoMessage() {}
 
 func (x *ServicesResponse_Service) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_discovery_proto_msgTypes[20]
+	mi := &file_quorate_v1_discovery_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1786,7 +2673,7 @@ var File_quorate_v1_discovery_proto protoreflect.FileDescriptor
 const file_quorate_v1_discovery_proto_rawDesc = "" +
 	"\n" +
 	"\x1aquorate/v1/discovery.proto\x12\n" +
-	"quorate.v1\x1a\x17quorate/v1/common.proto\"\xf1\x04\n" +
+	"quorate.v1\x1a\x17quorate/v1/common.proto\"\xc4\x05\n" +
 	"\bInstance\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x18\n" +
@@ -1800,17 +2687,20 @@ const file_quorate_v1_discovery_proto_rawDesc = "" +
 	"\x06checks\x18\n" +
 	" \x03(\v2\x17.quorate.v1.HealthCheckR\x06checks\x12\x1f\n" +
 	"\vhealth_note\x18\v \x01(\tR\n" +
-	"healthNote\x12'\n" +
+	"healthNote\x12\x12\n" +
+	"\x04host\x18\x13 \x01(\tR\x04host\x12'\n" +
 	"\x0fcreate_revision\x18\f \x01(\x03R\x0ecreateRevision\x12!\n" +
 	"\fmod_revision\x18\r \x01(\x03R\vmodRevision\x12\x19\n" +
 	"\blease_id\x18\x0e \x01(\x03R\aleaseId\x12\x1c\n" +
 	"\tmalformed\x18\x0f \x01(\tR\tmalformed\x12\x18\n" +
 	"\aexpired\x18\x10 \x01(\bR\aexpired\x12\x16\n" +
 	"\x06absent\x18\x11 \x01(\bR\x06absent\x12\x1b\n" +
-	"\tconsul_id\x18\x12 \x01(\tR\bconsulId\x1a;\n" +
+	"\tconsul_id\x18\x12 \x01(\tR\bconsulId\x12*\n" +
+	"\x0ewarning_weight\x18\x14 \x01(\rH\x00R\rwarningWeight\x88\x01\x01\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xef\x03\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x11\n" +
+	"\x0f_warning_weight\"\xef\x03\n" +
 	"\vHealthCheck\x12\x14\n" +
 	"\x04http\x18\x01 \x01(\tH\x00R\x04http\x12\x12\n" +
 	"\x03tcp\x18\x02 \x01(\tH\x00R\x03tcp\x12\x14\n" +
@@ -1882,13 +2772,16 @@ const file_quorate_v1_discovery_proto_rawDesc = "" +
 	"\x05worst\x18\x04 \x01(\x0e2\x12.quorate.v1.HealthR\x05worst\x12%\n" +
 	"\x0eafter_revision\x18\x05 \x01(\x03R\rafterRevision\x12\x1d\n" +
 	"\n" +
-	"cluster_id\x18\x06 \x01(\x06R\tclusterId\"\xc6\x01\n" +
+	"cluster_id\x18\x06 \x01(\x06R\tclusterId\"\xf5\x01\n" +
 	"\x14WatchServiceResponse\x12*\n" +
 	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12\x1a\n" +
 	"\bsnapshot\x18\x02 \x01(\bR\bsnapshot\x12.\n" +
 	"\achanged\x18\x03 \x03(\v2\x14.quorate.v1.InstanceR\achanged\x12\x18\n" +
 	"\aremoved\x18\x04 \x03(\tR\aremoved\x12\x1c\n" +
-	"\tprotected\x18\x05 \x01(\bR\tprotected\"s\n" +
+	"\tprotected\x18\x05 \x01(\bR\tprotected\x12\x1f\n" +
+	"\tdns_ttl_s\x18\x06 \x01(\rH\x00R\adnsTtlS\x88\x01\x01B\f\n" +
+	"\n" +
+	"_dns_ttl_s\"s\n" +
 	"\x0fServicesRequest\x12\x1b\n" +
 	"\tpage_size\x18\x01 \x01(\rR\bpageSize\x12\x16\n" +
 	"\x06cursor\x18\x02 \x01(\fR\x06cursor\x12+\n" +
@@ -1921,13 +2814,75 @@ const file_quorate_v1_discovery_proto_rawDesc = "" +
 	"\x04note\x18\x04 \x01(\tR\x04note\"p\n" +
 	"\x16SetMaintenanceResponse\x12*\n" +
 	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12*\n" +
-	"\x06health\x18\x02 \x01(\x0e2\x12.quorate.v1.HealthR\x06health*Y\n" +
+	"\x06health\x18\x02 \x01(\x0e2\x12.quorate.v1.HealthR\x06health\"\xe2\x03\n" +
+	"\x04Host\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
+	"\aaddress\x18\x02 \x01(\tR\aaddress\x12:\n" +
+	"\bmetadata\x18\x03 \x03(\v2\x1e.quorate.v1.Host.MetadataEntryR\bmetadata\x12,\n" +
+	"\x05agent\x18\x04 \x01(\x0e2\x16.quorate.v1.Host.AgentR\x05agent\x12*\n" +
+	"\x06health\x18\x05 \x01(\x0e2\x12.quorate.v1.HealthR\x06health\x12\x1f\n" +
+	"\vhealth_note\x18\x06 \x01(\tR\n" +
+	"healthNote\x12/\n" +
+	"\x06checks\x18\a \x03(\v2\x17.quorate.v1.HealthCheckR\x06checks\x12\x18\n" +
+	"\aaliases\x18\b \x03(\tR\aaliases\x12\x1c\n" +
+	"\tinstances\x18\t \x01(\x04R\tinstances\x12\x18\n" +
+	"\ahealthy\x18\n" +
+	" \x01(\x04R\ahealthy\x1a;\n" +
+	"\rMetadataEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"5\n" +
+	"\x05Agent\x12\x15\n" +
+	"\x11AGENT_UNSPECIFIED\x10\x00\x12\t\n" +
+	"\x05ALIVE\x10\x01\x12\n" +
+	"\n" +
+	"\x06FAILED\x10\x02\"\x8a\x01\n" +
+	"\fHostsRequest\x12\x14\n" +
+	"\x05after\x18\x01 \x01(\tR\x05after\x12\x14\n" +
+	"\x05limit\x18\x02 \x01(\rR\x05limit\x12+\n" +
+	"\x04read\x18\x03 \x01(\v2\x17.quorate.v1.ReadOptionsR\x04read\x12!\n" +
+	"\fwith_proxies\x18\x04 \x01(\bR\vwithProxies\"\x91\x01\n" +
+	"\rHostsResponse\x12*\n" +
+	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12&\n" +
+	"\x05hosts\x18\x02 \x03(\v2\x10.quorate.v1.HostR\x05hosts\x12\x12\n" +
+	"\x04more\x18\x03 \x01(\bR\x04more\x12\x18\n" +
+	"\aproxies\x18\x04 \x03(\tR\aproxies\"\x82\x01\n" +
+	"\x13DescribeHostRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12+\n" +
+	"\x04read\x18\x02 \x01(\v2\x17.quorate.v1.ReadOptionsR\x04read\x12\x14\n" +
+	"\x05after\x18\x03 \x01(\tR\x05after\x12\x14\n" +
+	"\x05limit\x18\x04 \x01(\rR\x05limit\"\xb0\x01\n" +
+	"\x14DescribeHostResponse\x12*\n" +
+	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12$\n" +
+	"\x04host\x18\x02 \x01(\v2\x10.quorate.v1.HostR\x04host\x122\n" +
+	"\tinstances\x18\x03 \x03(\v2\x14.quorate.v1.InstanceR\tinstances\x12\x12\n" +
+	"\x04more\x18\x04 \x01(\bR\x04more\"S\n" +
+	"\x19SetHostMaintenanceRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
+	"\x02on\x18\x02 \x01(\bR\x02on\x12\x12\n" +
+	"\x04note\x18\x03 \x01(\tR\x04note\"^\n" +
+	"\x1aSetHostMaintenanceResponse\x12*\n" +
+	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12\x14\n" +
+	"\x05found\x18\x02 \x01(\bR\x05found\"'\n" +
+	"\x11RemoveHostRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"Z\n" +
+	"\x12RemoveHostResponse\x12*\n" +
+	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12\x18\n" +
+	"\aremoved\x18\x02 \x01(\bR\aremoved\"C\n" +
+	"\x13SetHostAliasRequest\x12\x18\n" +
+	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"B\n" +
+	"\x14SetHostAliasResponse\x12*\n" +
+	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\"1\n" +
+	"\x15ConfigureHostsRequest\x12\x18\n" +
+	"\aproxies\x18\x01 \x03(\tR\aproxies\"D\n" +
+	"\x16ConfigureHostsResponse\x12*\n" +
+	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header*Y\n" +
 	"\x06Health\x12\x16\n" +
 	"\x12HEALTH_UNSPECIFIED\x10\x00\x12\v\n" +
 	"\aPASSING\x10\x01\x12\v\n" +
 	"\aWARNING\x10\x02\x12\f\n" +
 	"\bCRITICAL\x10\x03\x12\x0f\n" +
-	"\vMAINTENANCE\x10\x042\xa8\x04\n" +
+	"\vMAINTENANCE\x10\x042\x97\b\n" +
 	"\tDiscovery\x12I\n" +
 	"\bRegister\x12\x1b.quorate.v1.RegisterRequest\x1a\x1c.quorate.v1.RegisterResponse(\x010\x01\x12K\n" +
 	"\n" +
@@ -1936,7 +2891,14 @@ const file_quorate_v1_discovery_proto_rawDesc = "" +
 	"\x05Watch\x12\x1f.quorate.v1.WatchServiceRequest\x1a .quorate.v1.WatchServiceResponse0\x01\x12E\n" +
 	"\bServices\x12\x1b.quorate.v1.ServicesRequest\x1a\x1c.quorate.v1.ServicesResponse\x12Q\n" +
 	"\fReportHealth\x12\x1f.quorate.v1.ReportHealthRequest\x1a .quorate.v1.ReportHealthResponse\x12W\n" +
-	"\x0eSetMaintenance\x12!.quorate.v1.SetMaintenanceRequest\x1a\".quorate.v1.SetMaintenanceResponseB:\n" +
+	"\x0eSetMaintenance\x12!.quorate.v1.SetMaintenanceRequest\x1a\".quorate.v1.SetMaintenanceResponse\x12<\n" +
+	"\x05Hosts\x12\x18.quorate.v1.HostsRequest\x1a\x19.quorate.v1.HostsResponse\x12Q\n" +
+	"\fDescribeHost\x12\x1f.quorate.v1.DescribeHostRequest\x1a .quorate.v1.DescribeHostResponse\x12c\n" +
+	"\x12SetHostMaintenance\x12%.quorate.v1.SetHostMaintenanceRequest\x1a&.quorate.v1.SetHostMaintenanceResponse\x12K\n" +
+	"\n" +
+	"RemoveHost\x12\x1d.quorate.v1.RemoveHostRequest\x1a\x1e.quorate.v1.RemoveHostResponse\x12Q\n" +
+	"\fSetHostAlias\x12\x1f.quorate.v1.SetHostAliasRequest\x1a .quorate.v1.SetHostAliasResponse\x12W\n" +
+	"\x0eConfigureHosts\x12!.quorate.v1.ConfigureHostsRequest\x1a\".quorate.v1.ConfigureHostsResponseB:\n" +
 	"\n" +
 	"quorate.v1P\x01Z*quorate.invalid/quorate/internal/quoratev1b\x06proto3"
 
@@ -1952,80 +2914,122 @@ func file_quorate_v1_discovery_proto_rawDescGZIP() []byte {
 	return file_quorate_v1_discovery_proto_rawDescData
 }
 
-var file_quorate_v1_discovery_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_quorate_v1_discovery_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
+var file_quorate_v1_discovery_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_quorate_v1_discovery_proto_msgTypes = make([]protoimpl.MessageInfo, 35)
 var file_quorate_v1_discovery_proto_goTypes = []any{
-	(Health)(0),                      // 0: quorate.v1.Health
-	(*Instance)(nil),                 // 1: quorate.v1.Instance
-	(*HealthCheck)(nil),              // 2: quorate.v1.HealthCheck
-	(*RegisterRequest)(nil),          // 3: quorate.v1.RegisterRequest
-	(*RegisterInstance)(nil),         // 4: quorate.v1.RegisterInstance
-	(*Heartbeat)(nil),                // 5: quorate.v1.Heartbeat
-	(*Leave)(nil),                    // 6: quorate.v1.Leave
-	(*RegisterResponse)(nil),         // 7: quorate.v1.RegisterResponse
-	(*DeregisterRequest)(nil),        // 8: quorate.v1.DeregisterRequest
-	(*DeregisterResponse)(nil),       // 9: quorate.v1.DeregisterResponse
-	(*ResolveRequest)(nil),           // 10: quorate.v1.ResolveRequest
-	(*ResolveResponse)(nil),          // 11: quorate.v1.ResolveResponse
-	(*WatchServiceRequest)(nil),      // 12: quorate.v1.WatchServiceRequest
-	(*WatchServiceResponse)(nil),     // 13: quorate.v1.WatchServiceResponse
-	(*ServicesRequest)(nil),          // 14: quorate.v1.ServicesRequest
-	(*ServicesResponse)(nil),         // 15: quorate.v1.ServicesResponse
-	(*ReportHealthRequest)(nil),      // 16: quorate.v1.ReportHealthRequest
-	(*ReportHealthResponse)(nil),     // 17: quorate.v1.ReportHealthResponse
-	(*SetMaintenanceRequest)(nil),    // 18: quorate.v1.SetMaintenanceRequest
-	(*SetMaintenanceResponse)(nil),   // 19: quorate.v1.SetMaintenanceResponse
-	nil,                              // 20: quorate.v1.Instance.MetadataEntry
-	(*ServicesResponse_Service)(nil), // 21: quorate.v1.ServicesResponse.Service
-	(*Header)(nil),                   // 22: quorate.v1.Header
-	(*ReadOptions)(nil),              // 23: quorate.v1.ReadOptions
+	(Health)(0),                        // 0: quorate.v1.Health
+	(Host_Agent)(0),                    // 1: quorate.v1.Host.Agent
+	(*Instance)(nil),                   // 2: quorate.v1.Instance
+	(*HealthCheck)(nil),                // 3: quorate.v1.HealthCheck
+	(*RegisterRequest)(nil),            // 4: quorate.v1.RegisterRequest
+	(*RegisterInstance)(nil),           // 5: quorate.v1.RegisterInstance
+	(*Heartbeat)(nil),                  // 6: quorate.v1.Heartbeat
+	(*Leave)(nil),                      // 7: quorate.v1.Leave
+	(*RegisterResponse)(nil),           // 8: quorate.v1.RegisterResponse
+	(*DeregisterRequest)(nil),          // 9: quorate.v1.DeregisterRequest
+	(*DeregisterResponse)(nil),         // 10: quorate.v1.DeregisterResponse
+	(*ResolveRequest)(nil),             // 11: quorate.v1.ResolveRequest
+	(*ResolveResponse)(nil),            // 12: quorate.v1.ResolveResponse
+	(*WatchServiceRequest)(nil),        // 13: quorate.v1.WatchServiceRequest
+	(*WatchServiceResponse)(nil),       // 14: quorate.v1.WatchServiceResponse
+	(*ServicesRequest)(nil),            // 15: quorate.v1.ServicesRequest
+	(*ServicesResponse)(nil),           // 16: quorate.v1.ServicesResponse
+	(*ReportHealthRequest)(nil),        // 17: quorate.v1.ReportHealthRequest
+	(*ReportHealthResponse)(nil),       // 18: quorate.v1.ReportHealthResponse
+	(*SetMaintenanceRequest)(nil),      // 19: quorate.v1.SetMaintenanceRequest
+	(*SetMaintenanceResponse)(nil),     // 20: quorate.v1.SetMaintenanceResponse
+	(*Host)(nil),                       // 21: quorate.v1.Host
+	(*HostsRequest)(nil),               // 22: quorate.v1.HostsRequest
+	(*HostsResponse)(nil),              // 23: quorate.v1.HostsResponse
+	(*DescribeHostRequest)(nil),        // 24: quorate.v1.DescribeHostRequest
+	(*DescribeHostResponse)(nil),       // 25: quorate.v1.DescribeHostResponse
+	(*SetHostMaintenanceRequest)(nil),  // 26: quorate.v1.SetHostMaintenanceRequest
+	(*SetHostMaintenanceResponse)(nil), // 27: quorate.v1.SetHostMaintenanceResponse
+	(*RemoveHostRequest)(nil),          // 28: quorate.v1.RemoveHostRequest
+	(*RemoveHostResponse)(nil),         // 29: quorate.v1.RemoveHostResponse
+	(*SetHostAliasRequest)(nil),        // 30: quorate.v1.SetHostAliasRequest
+	(*SetHostAliasResponse)(nil),       // 31: quorate.v1.SetHostAliasResponse
+	(*ConfigureHostsRequest)(nil),      // 32: quorate.v1.ConfigureHostsRequest
+	(*ConfigureHostsResponse)(nil),     // 33: quorate.v1.ConfigureHostsResponse
+	nil,                                // 34: quorate.v1.Instance.MetadataEntry
+	(*ServicesResponse_Service)(nil),   // 35: quorate.v1.ServicesResponse.Service
+	nil,                                // 36: quorate.v1.Host.MetadataEntry
+	(*Header)(nil),                     // 37: quorate.v1.Header
+	(*ReadOptions)(nil),                // 38: quorate.v1.ReadOptions
 }
 var file_quorate_v1_discovery_proto_depIdxs = []int32{
-	20, // 0: quorate.v1.Instance.metadata:type_name -> quorate.v1.Instance.MetadataEntry
+	34, // 0: quorate.v1.Instance.metadata:type_name -> quorate.v1.Instance.MetadataEntry
 	0,  // 1: quorate.v1.Instance.health:type_name -> quorate.v1.Health
-	2,  // 2: quorate.v1.Instance.checks:type_name -> quorate.v1.HealthCheck
+	3,  // 2: quorate.v1.Instance.checks:type_name -> quorate.v1.HealthCheck
 	0,  // 3: quorate.v1.HealthCheck.status:type_name -> quorate.v1.Health
-	4,  // 4: quorate.v1.RegisterRequest.register:type_name -> quorate.v1.RegisterInstance
-	5,  // 5: quorate.v1.RegisterRequest.heartbeat:type_name -> quorate.v1.Heartbeat
-	6,  // 6: quorate.v1.RegisterRequest.leave:type_name -> quorate.v1.Leave
-	1,  // 7: quorate.v1.RegisterInstance.instance:type_name -> quorate.v1.Instance
-	22, // 8: quorate.v1.RegisterResponse.header:type_name -> quorate.v1.Header
-	1,  // 9: quorate.v1.RegisterResponse.instance:type_name -> quorate.v1.Instance
-	22, // 10: quorate.v1.DeregisterResponse.header:type_name -> quorate.v1.Header
+	5,  // 4: quorate.v1.RegisterRequest.register:type_name -> quorate.v1.RegisterInstance
+	6,  // 5: quorate.v1.RegisterRequest.heartbeat:type_name -> quorate.v1.Heartbeat
+	7,  // 6: quorate.v1.RegisterRequest.leave:type_name -> quorate.v1.Leave
+	2,  // 7: quorate.v1.RegisterInstance.instance:type_name -> quorate.v1.Instance
+	37, // 8: quorate.v1.RegisterResponse.header:type_name -> quorate.v1.Header
+	2,  // 9: quorate.v1.RegisterResponse.instance:type_name -> quorate.v1.Instance
+	37, // 10: quorate.v1.DeregisterResponse.header:type_name -> quorate.v1.Header
 	0,  // 11: quorate.v1.ResolveRequest.worst:type_name -> quorate.v1.Health
-	23, // 12: quorate.v1.ResolveRequest.read:type_name -> quorate.v1.ReadOptions
-	22, // 13: quorate.v1.ResolveResponse.header:type_name -> quorate.v1.Header
-	1,  // 14: quorate.v1.ResolveResponse.instances:type_name -> quorate.v1.Instance
+	38, // 12: quorate.v1.ResolveRequest.read:type_name -> quorate.v1.ReadOptions
+	37, // 13: quorate.v1.ResolveResponse.header:type_name -> quorate.v1.Header
+	2,  // 14: quorate.v1.ResolveResponse.instances:type_name -> quorate.v1.Instance
 	0,  // 15: quorate.v1.WatchServiceRequest.worst:type_name -> quorate.v1.Health
-	22, // 16: quorate.v1.WatchServiceResponse.header:type_name -> quorate.v1.Header
-	1,  // 17: quorate.v1.WatchServiceResponse.changed:type_name -> quorate.v1.Instance
-	23, // 18: quorate.v1.ServicesRequest.read:type_name -> quorate.v1.ReadOptions
-	22, // 19: quorate.v1.ServicesResponse.header:type_name -> quorate.v1.Header
-	21, // 20: quorate.v1.ServicesResponse.services:type_name -> quorate.v1.ServicesResponse.Service
+	37, // 16: quorate.v1.WatchServiceResponse.header:type_name -> quorate.v1.Header
+	2,  // 17: quorate.v1.WatchServiceResponse.changed:type_name -> quorate.v1.Instance
+	38, // 18: quorate.v1.ServicesRequest.read:type_name -> quorate.v1.ReadOptions
+	37, // 19: quorate.v1.ServicesResponse.header:type_name -> quorate.v1.Header
+	35, // 20: quorate.v1.ServicesResponse.services:type_name -> quorate.v1.ServicesResponse.Service
 	0,  // 21: quorate.v1.ReportHealthRequest.health:type_name -> quorate.v1.Health
-	22, // 22: quorate.v1.ReportHealthResponse.header:type_name -> quorate.v1.Header
+	37, // 22: quorate.v1.ReportHealthResponse.header:type_name -> quorate.v1.Header
 	0,  // 23: quorate.v1.ReportHealthResponse.health:type_name -> quorate.v1.Health
-	22, // 24: quorate.v1.SetMaintenanceResponse.header:type_name -> quorate.v1.Header
+	37, // 24: quorate.v1.SetMaintenanceResponse.header:type_name -> quorate.v1.Header
 	0,  // 25: quorate.v1.SetMaintenanceResponse.health:type_name -> quorate.v1.Health
-	3,  // 26: quorate.v1.Discovery.Register:input_type -> quorate.v1.RegisterRequest
-	8,  // 27: quorate.v1.Discovery.Deregister:input_type -> quorate.v1.DeregisterRequest
-	10, // 28: quorate.v1.Discovery.Resolve:input_type -> quorate.v1.ResolveRequest
-	12, // 29: quorate.v1.Discovery.Watch:input_type -> quorate.v1.WatchServiceRequest
-	14, // 30: quorate.v1.Discovery.Services:input_type -> quorate.v1.ServicesRequest
-	16, // 31: quorate.v1.Discovery.ReportHealth:input_type -> quorate.v1.ReportHealthRequest
-	18, // 32: quorate.v1.Discovery.SetMaintenance:input_type -> quorate.v1.SetMaintenanceRequest
-	7,  // 33: quorate.v1.Discovery.Register:output_type -> quorate.v1.RegisterResponse
-	9,  // 34: quorate.v1.Discovery.Deregister:output_type -> quorate.v1.DeregisterResponse
-	11, // 35: quorate.v1.Discovery.Resolve:output_type -> quorate.v1.ResolveResponse
-	13, // 36: quorate.v1.Discovery.Watch:output_type -> quorate.v1.WatchServiceResponse
-	15, // 37: quorate.v1.Discovery.Services:output_type -> quorate.v1.ServicesResponse
-	17, // 38: quorate.v1.Discovery.ReportHealth:output_type -> quorate.v1.ReportHealthResponse
-	19, // 39: quorate.v1.Discovery.SetMaintenance:output_type -> quorate.v1.SetMaintenanceResponse
-	33, // [33:40] is the sub-list for method output_type
-	26, // [26:33] is the sub-list for method input_type
-	26, // [26:26] is the sub-list for extension type_name
-	26, // [26:26] is the sub-list for extension extendee
-	0,  // [0:26] is the sub-list for field type_name
+	36, // 26: quorate.v1.Host.metadata:type_name -> quorate.v1.Host.MetadataEntry
+	1,  // 27: quorate.v1.Host.agent:type_name -> quorate.v1.Host.Agent
+	0,  // 28: quorate.v1.Host.health:type_name -> quorate.v1.Health
+	3,  // 29: quorate.v1.Host.checks:type_name -> quorate.v1.HealthCheck
+	38, // 30: quorate.v1.HostsRequest.read:type_name -> quorate.v1.ReadOptions
+	37, // 31: quorate.v1.HostsResponse.header:type_name -> quorate.v1.Header
+	21, // 32: quorate.v1.HostsResponse.hosts:type_name -> quorate.v1.Host
+	38, // 33: quorate.v1.DescribeHostRequest.read:type_name -> quorate.v1.ReadOptions
+	37, // 34: quorate.v1.DescribeHostResponse.header:type_name -> quorate.v1.Header
+	21, // 35: quorate.v1.DescribeHostResponse.host:type_name -> quorate.v1.Host
+	2,  // 36: quorate.v1.DescribeHostResponse.instances:type_name -> quorate.v1.Instance
+	37, // 37: quorate.v1.SetHostMaintenanceResponse.header:type_name -> quorate.v1.Header
+	37, // 38: quorate.v1.RemoveHostResponse.header:type_name -> quorate.v1.Header
+	37, // 39: quorate.v1.SetHostAliasResponse.header:type_name -> quorate.v1.Header
+	37, // 40: quorate.v1.ConfigureHostsResponse.header:type_name -> quorate.v1.Header
+	4,  // 41: quorate.v1.Discovery.Register:input_type -> quorate.v1.RegisterRequest
+	9,  // 42: quorate.v1.Discovery.Deregister:input_type -> quorate.v1.DeregisterRequest
+	11, // 43: quorate.v1.Discovery.Resolve:input_type -> quorate.v1.ResolveRequest
+	13, // 44: quorate.v1.Discovery.Watch:input_type -> quorate.v1.WatchServiceRequest
+	15, // 45: quorate.v1.Discovery.Services:input_type -> quorate.v1.ServicesRequest
+	17, // 46: quorate.v1.Discovery.ReportHealth:input_type -> quorate.v1.ReportHealthRequest
+	19, // 47: quorate.v1.Discovery.SetMaintenance:input_type -> quorate.v1.SetMaintenanceRequest
+	22, // 48: quorate.v1.Discovery.Hosts:input_type -> quorate.v1.HostsRequest
+	24, // 49: quorate.v1.Discovery.DescribeHost:input_type -> quorate.v1.DescribeHostRequest
+	26, // 50: quorate.v1.Discovery.SetHostMaintenance:input_type -> quorate.v1.SetHostMaintenanceRequest
+	28, // 51: quorate.v1.Discovery.RemoveHost:input_type -> quorate.v1.RemoveHostRequest
+	30, // 52: quorate.v1.Discovery.SetHostAlias:input_type -> quorate.v1.SetHostAliasRequest
+	32, // 53: quorate.v1.Discovery.ConfigureHosts:input_type -> quorate.v1.ConfigureHostsRequest
+	8,  // 54: quorate.v1.Discovery.Register:output_type -> quorate.v1.RegisterResponse
+	10, // 55: quorate.v1.Discovery.Deregister:output_type -> quorate.v1.DeregisterResponse
+	12, // 56: quorate.v1.Discovery.Resolve:output_type -> quorate.v1.ResolveResponse
+	14, // 57: quorate.v1.Discovery.Watch:output_type -> quorate.v1.WatchServiceResponse
+	16, // 58: quorate.v1.Discovery.Services:output_type -> quorate.v1.ServicesResponse
+	18, // 59: quorate.v1.Discovery.ReportHealth:output_type -> quorate.v1.ReportHealthResponse
+	20, // 60: quorate.v1.Discovery.SetMaintenance:output_type -> quorate.v1.SetMaintenanceResponse
+	23, // 61: quorate.v1.Discovery.Hosts:output_type -> quorate.v1.HostsResponse
+	25, // 62: quorate.v1.Discovery.DescribeHost:output_type -> quorate.v1.DescribeHostResponse
+	27, // 63: quorate.v1.Discovery.SetHostMaintenance:output_type -> quorate.v1.SetHostMaintenanceResponse
+	29, // 64: quorate.v1.Discovery.RemoveHost:output_type -> quorate.v1.RemoveHostResponse
+	31, // 65: quorate.v1.Discovery.SetHostAlias:output_type -> quorate.v1.SetHostAliasResponse
+	33, // 66: quorate.v1.Discovery.ConfigureHosts:output_type -> quorate.v1.ConfigureHostsResponse
+	54, // [54:67] is the sub-list for method output_type
+	41, // [41:54] is the sub-list for method input_type
+	41, // [41:41] is the sub-list for extension type_name
+	41, // [41:41] is the sub-list for extension extendee
+	0,  // [0:41] is the sub-list for field type_name
 }
 
 func init() { file_quorate_v1_discovery_proto_init() }
@@ -2034,6 +3038,7 @@ func file_quorate_v1_discovery_proto_init() {
 		return
 	}
 	file_quorate_v1_common_proto_init()
+	file_quorate_v1_discovery_proto_msgTypes[0].OneofWrappers = []any{}
 	file_quorate_v1_discovery_proto_msgTypes[1].OneofWrappers = []any{
 		(*HealthCheck_Http)(nil),
 		(*HealthCheck_Tcp)(nil),
@@ -2045,6 +3050,7 @@ func file_quorate_v1_discovery_proto_init() {
 		(*RegisterRequest_Heartbeat)(nil),
 		(*RegisterRequest_Leave)(nil),
 	}
+	file_quorate_v1_discovery_proto_msgTypes[12].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		TypeRegistry: &types,
@@ -2052,8 +3058,8 @@ func file_quorate_v1_discovery_proto_init() {
 			FileRegistry:  &files,
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quorate_v1_discovery_proto_rawDesc), len(file_quorate_v1_discovery_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   21,
+			NumEnums:      2,
+			NumMessages:   35,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -23,13 +23,19 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Discovery_Register_FullMethodName       = "/quorate.v1.Discovery/Register"
-	Discovery_Deregister_FullMethodName     = "/quorate.v1.Discovery/Deregister"
-	Discovery_Resolve_FullMethodName        = "/quorate.v1.Discovery/Resolve"
-	Discovery_Watch_FullMethodName          = "/quorate.v1.Discovery/Watch"
-	Discovery_Services_FullMethodName       = "/quorate.v1.Discovery/Services"
-	Discovery_ReportHealth_FullMethodName   = "/quorate.v1.Discovery/ReportHealth"
-	Discovery_SetMaintenance_FullMethodName = "/quorate.v1.Discovery/SetMaintenance"
+	Discovery_Register_FullMethodName           = "/quorate.v1.Discovery/Register"
+	Discovery_Deregister_FullMethodName         = "/quorate.v1.Discovery/Deregister"
+	Discovery_Resolve_FullMethodName            = "/quorate.v1.Discovery/Resolve"
+	Discovery_Watch_FullMethodName              = "/quorate.v1.Discovery/Watch"
+	Discovery_Services_FullMethodName           = "/quorate.v1.Discovery/Services"
+	Discovery_ReportHealth_FullMethodName       = "/quorate.v1.Discovery/ReportHealth"
+	Discovery_SetMaintenance_FullMethodName     = "/quorate.v1.Discovery/SetMaintenance"
+	Discovery_Hosts_FullMethodName              = "/quorate.v1.Discovery/Hosts"
+	Discovery_DescribeHost_FullMethodName       = "/quorate.v1.Discovery/DescribeHost"
+	Discovery_SetHostMaintenance_FullMethodName = "/quorate.v1.Discovery/SetHostMaintenance"
+	Discovery_RemoveHost_FullMethodName         = "/quorate.v1.Discovery/RemoveHost"
+	Discovery_SetHostAlias_FullMethodName       = "/quorate.v1.Discovery/SetHostAlias"
+	Discovery_ConfigureHosts_FullMethodName     = "/quorate.v1.Discovery/ConfigureHosts"
 )
 
 // DiscoveryClient is the client API for Discovery service.
@@ -54,6 +60,19 @@ type DiscoveryClient interface {
 	// Takes an instance out of service, or back into service, whatever its checks say. Maintenance lasts until this call
 	// ends it, even if the instance is registered again in between.
 	SetMaintenance(ctx context.Context, in *SetMaintenanceRequest, opts ...grpc.CallOption) (*SetMaintenanceResponse, error)
+	// Lists the hosts in order of their names, ignoring case. A host exists while it has a record or an instance.
+	Hosts(ctx context.Context, in *HostsRequest, opts ...grpc.CallOption) (*HostsResponse, error)
+	// Returns one host and its instances.
+	DescribeHost(ctx context.Context, in *DescribeHostRequest, opts ...grpc.CallOption) (*DescribeHostResponse, error)
+	// Takes all instances of a host out of service, or back into service. This and the next two calls need state
+	// version 7.
+	SetHostMaintenance(ctx context.Context, in *SetHostMaintenanceRequest, opts ...grpc.CallOption) (*SetHostMaintenanceResponse, error)
+	// Removes a host, its aliases, and those of its instances that have no lease. A running agent registers them again.
+	RemoveHost(ctx context.Context, in *RemoveHostRequest, opts ...grpc.CallOption) (*RemoveHostResponse, error)
+	// Makes requests to Consul's API from an address count as requests of a host, or ends that.
+	SetHostAlias(ctx context.Context, in *SetHostAliasRequest, opts ...grpc.CallOption) (*SetHostAliasResponse, error)
+	// Replaces the settings that apply to all hosts.
+	ConfigureHosts(ctx context.Context, in *ConfigureHostsRequest, opts ...grpc.CallOption) (*ConfigureHostsResponse, error)
 }
 
 type discoveryClient struct {
@@ -146,6 +165,66 @@ func (c *discoveryClient) SetMaintenance(ctx context.Context, in *SetMaintenance
 	return out, nil
 }
 
+func (c *discoveryClient) Hosts(ctx context.Context, in *HostsRequest, opts ...grpc.CallOption) (*HostsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(HostsResponse)
+	err := c.cc.Invoke(ctx, Discovery_Hosts_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *discoveryClient) DescribeHost(ctx context.Context, in *DescribeHostRequest, opts ...grpc.CallOption) (*DescribeHostResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DescribeHostResponse)
+	err := c.cc.Invoke(ctx, Discovery_DescribeHost_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *discoveryClient) SetHostMaintenance(ctx context.Context, in *SetHostMaintenanceRequest, opts ...grpc.CallOption) (*SetHostMaintenanceResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SetHostMaintenanceResponse)
+	err := c.cc.Invoke(ctx, Discovery_SetHostMaintenance_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *discoveryClient) RemoveHost(ctx context.Context, in *RemoveHostRequest, opts ...grpc.CallOption) (*RemoveHostResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RemoveHostResponse)
+	err := c.cc.Invoke(ctx, Discovery_RemoveHost_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *discoveryClient) SetHostAlias(ctx context.Context, in *SetHostAliasRequest, opts ...grpc.CallOption) (*SetHostAliasResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SetHostAliasResponse)
+	err := c.cc.Invoke(ctx, Discovery_SetHostAlias_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *discoveryClient) ConfigureHosts(ctx context.Context, in *ConfigureHostsRequest, opts ...grpc.CallOption) (*ConfigureHostsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ConfigureHostsResponse)
+	err := c.cc.Invoke(ctx, Discovery_ConfigureHosts_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // DiscoveryServer is the server API for Discovery service.
 // All implementations must embed UnimplementedDiscoveryServer
 // for forward compatibility.
@@ -168,6 +247,19 @@ type DiscoveryServer interface {
 	// Takes an instance out of service, or back into service, whatever its checks say. Maintenance lasts until this call
 	// ends it, even if the instance is registered again in between.
 	SetMaintenance(context.Context, *SetMaintenanceRequest) (*SetMaintenanceResponse, error)
+	// Lists the hosts in order of their names, ignoring case. A host exists while it has a record or an instance.
+	Hosts(context.Context, *HostsRequest) (*HostsResponse, error)
+	// Returns one host and its instances.
+	DescribeHost(context.Context, *DescribeHostRequest) (*DescribeHostResponse, error)
+	// Takes all instances of a host out of service, or back into service. This and the next two calls need state
+	// version 7.
+	SetHostMaintenance(context.Context, *SetHostMaintenanceRequest) (*SetHostMaintenanceResponse, error)
+	// Removes a host, its aliases, and those of its instances that have no lease. A running agent registers them again.
+	RemoveHost(context.Context, *RemoveHostRequest) (*RemoveHostResponse, error)
+	// Makes requests to Consul's API from an address count as requests of a host, or ends that.
+	SetHostAlias(context.Context, *SetHostAliasRequest) (*SetHostAliasResponse, error)
+	// Replaces the settings that apply to all hosts.
+	ConfigureHosts(context.Context, *ConfigureHostsRequest) (*ConfigureHostsResponse, error)
 	mustEmbedUnimplementedDiscoveryServer()
 }
 
@@ -198,6 +290,24 @@ func (UnimplementedDiscoveryServer) ReportHealth(context.Context, *ReportHealthR
 }
 func (UnimplementedDiscoveryServer) SetMaintenance(context.Context, *SetMaintenanceRequest) (*SetMaintenanceResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method SetMaintenance not implemented")
+}
+func (UnimplementedDiscoveryServer) Hosts(context.Context, *HostsRequest) (*HostsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Hosts not implemented")
+}
+func (UnimplementedDiscoveryServer) DescribeHost(context.Context, *DescribeHostRequest) (*DescribeHostResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method DescribeHost not implemented")
+}
+func (UnimplementedDiscoveryServer) SetHostMaintenance(context.Context, *SetHostMaintenanceRequest) (*SetHostMaintenanceResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method SetHostMaintenance not implemented")
+}
+func (UnimplementedDiscoveryServer) RemoveHost(context.Context, *RemoveHostRequest) (*RemoveHostResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RemoveHost not implemented")
+}
+func (UnimplementedDiscoveryServer) SetHostAlias(context.Context, *SetHostAliasRequest) (*SetHostAliasResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method SetHostAlias not implemented")
+}
+func (UnimplementedDiscoveryServer) ConfigureHosts(context.Context, *ConfigureHostsRequest) (*ConfigureHostsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ConfigureHosts not implemented")
 }
 func (UnimplementedDiscoveryServer) mustEmbedUnimplementedDiscoveryServer() {}
 func (UnimplementedDiscoveryServer) testEmbeddedByValue()                   {}
@@ -328,6 +438,114 @@ func _Discovery_SetMaintenance_Handler(srv interface{}, ctx context.Context, dec
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Discovery_Hosts_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(HostsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DiscoveryServer).Hosts(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Discovery_Hosts_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DiscoveryServer).Hosts(ctx, req.(*HostsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Discovery_DescribeHost_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DescribeHostRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DiscoveryServer).DescribeHost(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Discovery_DescribeHost_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DiscoveryServer).DescribeHost(ctx, req.(*DescribeHostRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Discovery_SetHostMaintenance_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SetHostMaintenanceRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DiscoveryServer).SetHostMaintenance(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Discovery_SetHostMaintenance_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DiscoveryServer).SetHostMaintenance(ctx, req.(*SetHostMaintenanceRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Discovery_RemoveHost_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RemoveHostRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DiscoveryServer).RemoveHost(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Discovery_RemoveHost_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DiscoveryServer).RemoveHost(ctx, req.(*RemoveHostRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Discovery_SetHostAlias_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SetHostAliasRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DiscoveryServer).SetHostAlias(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Discovery_SetHostAlias_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DiscoveryServer).SetHostAlias(ctx, req.(*SetHostAliasRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Discovery_ConfigureHosts_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ConfigureHostsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DiscoveryServer).ConfigureHosts(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Discovery_ConfigureHosts_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DiscoveryServer).ConfigureHosts(ctx, req.(*ConfigureHostsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Discovery_ServiceDesc is the grpc.ServiceDesc for Discovery service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -354,6 +572,30 @@ var Discovery_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "SetMaintenance",
 			Handler:    _Discovery_SetMaintenance_Handler,
+		},
+		{
+			MethodName: "Hosts",
+			Handler:    _Discovery_Hosts_Handler,
+		},
+		{
+			MethodName: "DescribeHost",
+			Handler:    _Discovery_DescribeHost_Handler,
+		},
+		{
+			MethodName: "SetHostMaintenance",
+			Handler:    _Discovery_SetHostMaintenance_Handler,
+		},
+		{
+			MethodName: "RemoveHost",
+			Handler:    _Discovery_RemoveHost_Handler,
+		},
+		{
+			MethodName: "SetHostAlias",
+			Handler:    _Discovery_SetHostAlias_Handler,
+		},
+		{
+			MethodName: "ConfigureHosts",
+			Handler:    _Discovery_ConfigureHosts_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

@@ -1,4 +1,4 @@
-// One page of the instances of a service.
+// One page of the instances of a service, and the parts that the view Hosts shares with it.
 
 import { isKind, read, writeOnce } from "../../lib/api.js";
 import { ask } from "../../lib/dialog.js";
@@ -15,7 +15,11 @@ import { chips, denied } from "../shared.js";
  *   id: string, name: string, notes: string }} Check
  * @typedef {{ service: string, id: string, address: string, port: number, tags: string[], zone: string, weight: number,
  *   metadata: Record<string, string>, health: string, health_note: string, checks: Check[],
- *   malformed: string, expired: boolean, absent: boolean, consul_id: string }} Instance
+ *   malformed: string, expired: boolean, absent: boolean, consul_id: string, host: string }} Instance
+ */
+/**
+ * An instance or a host. `change` returns why it had no effect, or an empty text.
+ * @typedef {{ name: string, health: string, change: (request: { on: boolean, note: string }) => Promise<string> }} Maintained
  */
 
 const PAGE_SIZE = 25;
@@ -61,7 +65,9 @@ export function showInstances(parent, page, { name, signal: life, total }) {
     render(
       body,
       answer.protected && notice("warn", PROTECTED),
-      rows.length > 0 ? instanceTable(rows, updates.reload) : noInstances(name, isFiltered || Boolean(pager.after)),
+      rows.length > 0
+        ? instanceTable(rows, updates.reload, hostLink)
+        : noInstances(name, isFiltered || Boolean(pager.after)),
       pager.controls({ shown: rows.length, next, total: isFiltered ? undefined : total() }),
     );
   };
@@ -115,21 +121,22 @@ function before(prefix) {
 /**
  * @param {Instance[]} rows
  * @param {() => unknown} reload
+ * @param {(instance: Instance) => import('../../lib/dom.js').Content} link Leads to the service or to the host.
  */
-function instanceTable(rows, reload) {
+export function instanceTable(rows, reload, link) {
   return table({
     label: "Instances",
     rows,
-    key: ({ id }) => id,
+    key: keyOf,
     columns: [
-      { title: "Instance", class: "instance", cell: identity },
+      { title: "Instance", class: "instance", cell: (it) => [identity(it), link(it)] },
       { title: "Health", cell: health },
       { title: "Labels", class: "wide-only", cell: labels },
       {
         title: "Maintenance",
         hideTitle: true,
         class: "num",
-        cell: (it) => !it.malformed && maintenanceButton(it, reload),
+        cell: (it) => !it.malformed && maintenanceButton(maintenanceOf(it), reload),
       },
     ],
   });
@@ -147,12 +154,19 @@ function identity(instance) {
         { class: "detail" },
         userText(`${address.includes(":") ? `[${address}]` : address}:${port}`, { mono: true }),
       ),
-    consul_id && h("div", { class: "detail" }, "Consul ID ", userText(consul_id, { mono: true })),
+    consul_id && consul_id !== id && h("div", { class: "detail" }, "Consul ID ", userText(consul_id, { mono: true })),
   ];
 }
 
 /** @param {Instance} instance */
-function health({ health, health_note, malformed, expired, absent, checks }) {
+function hostLink({ host }) {
+  return (
+    host && h("div", { class: "detail" }, "Host ", h("a", { href: href("hosts", { name: host }) }, userText(host)))
+  );
+}
+
+/** @param {Pick<Instance, "health" | "health_note" | "checks"> & Partial<Instance>} subject An instance or a host. */
+export function health({ health, health_note, malformed, expired, absent, checks }) {
   const [tone, label] = (!malformed && HEALTH.get(health)) || ["bad", "Unreadable"];
   const note = malformed || (checks.some((check) => check.note === health_note) ? "" : health_note);
   return [
@@ -171,7 +185,8 @@ function health({ health, health_note, malformed, expired, absent, checks }) {
 /** @param {Check} check */
 function checkResult({ http, tcp, grpc, ttl_ms = 0, status, note, id, name, notes }) {
   const [tone, label] = HEALTH.get(status) ?? ["neutral", "No result"];
-  const target = http ?? (tcp ? `TCP ${tcp}` : grpc ? `gRPC ${grpc}` : `Reports every ${duration(ttl_ms)}`);
+  const target =
+    http ?? (tcp ? `TCP ${tcp}` : grpc ? `gRPC ${grpc}` : ttl_ms > 0 && `Reports every ${duration(ttl_ms)}`);
   return h(
     "li",
     null,
@@ -180,7 +195,7 @@ function checkResult({ http, tcp, grpc, ttl_ms = 0, status, note, id, name, note
       "span",
       null,
       (name || id) && h("div", null, userText(name || id)),
-      h("span", { class: "muted" }, userText(target)),
+      target && h("span", { class: "muted" }, userText(target)),
       notes && h("div", { class: "muted" }, userText(notes, { max: 1024 })),
       note && h("div", null, userText(note, { max: 1024 })),
     ),
@@ -200,30 +215,44 @@ function labels({ tags, zone, weight, metadata }) {
 
 /**
  * @param {Instance} instance
+ * @returns {Maintained}
+ */
+function maintenanceOf({ service, id, health }) {
+  const change = async (/** @type {{ on: boolean, note: string }} */ request) => {
+    const answer = await writeOnce("discovery/set-maintenance", { service, id, ...request });
+    if (!request.on && answer.health === "maintenance") return " stays out of service: its host is in maintenance.";
+    return "";
+  };
+  return { name: id, health, change };
+}
+
+/**
+ * @param {Maintained} subject
  * @param {() => unknown} reload
  */
-function maintenanceButton({ service, id, health }, reload) {
+export function maintenanceButton({ name, health, change }, reload) {
   const on = health !== "maintenance";
-  const change = async () => {
+  const onclick = async () => {
     const note = h("input", { maxlength: 256, autofocus: true, placeholder: "Optional" });
     const effect = on
       ? " gets no more traffic from clients that look it up. This lasts even if its program restarts."
       : " gets traffic again as soon as it is healthy.";
+    let obstacle = "";
     const isDone = await ask({
       title: on ? "Begin maintenance?" : "End maintenance?",
       body: [
-        h("p", null, h("strong", null, userText(id)), effect),
+        h("p", null, h("strong", null, userText(name)), effect),
         on && h("label", { class: "field" }, "Reason", note),
       ],
       confirm: on ? "Begin maintenance" : "End maintenance",
-      action: () => writeOnce("discovery/set-maintenance", { service, id, on, note: note.value }),
+      action: async () => void (obstacle = await change({ on, note: note.value })),
     });
     if (!isDone) return;
-    toast(userText(id), on ? " is in maintenance." : " is no longer in maintenance.");
+    toast(userText(name), obstacle || (on ? " is in maintenance." : " is no longer in maintenance."));
     reload();
   };
   const label = on ? "Maintenance" : "End maintenance";
-  return button(label, change, { small: true, label: `${label} of ${plainText(id)}` });
+  return button(label, onclick, { small: true, label: `${label} of ${plainText(name)}` });
 }
 
 /**

@@ -3,27 +3,13 @@
 //! Invariants:
 //! - Bytes that the encoding forbids are refused, never replaced.
 
+pub use quorate_base::text::{line_at, with_line_feeds};
+
 use super::Fault;
 
 /// Decodes a file, and removes its byte order mark. Line ends stay as they are.
 pub fn decode(bytes: &[u8]) -> Result<String, Fault> {
-    let mut text = match bytes {
-        [0xff, 0xfe, 0, 0, ..] => utf32(bytes, u32::from_le_bytes),
-        [0, 0, 0xfe, 0xff, ..] => utf32(bytes, u32::from_be_bytes),
-        // Without a mark, the zero byte of the first character shows UTF-16.
-        [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => utf16(bytes, u16::from_le_bytes),
-        [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => utf16(bytes, u16::from_be_bytes),
-        _ => std::str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
-            let at = error.valid_up_to();
-            let cause = format!("the byte {:#04x} is not UTF-8; save the file as UTF-8", bytes[at]);
-            Fault::new(line_at(bytes, at), cause)
-        }),
-    }?;
-    text.drain(..text.len() - text.trim_start_matches('\u{feff}').len());
-    match text.find('\0') {
-        Some(at) => Err(Fault::new(line_at(text.as_bytes(), at), "a text file has no zero byte; save it as UTF-8")),
-        None => Ok(text),
-    }
+    quorate_base::text::decode(bytes).map_err(|fault| Fault::new(fault.line, fault.cause))
 }
 
 /// Reads a file that is not Unicode as ISO 8859-1, as Java does with properties.
@@ -34,42 +20,9 @@ pub(super) fn decode_or_latin1(bytes: &[u8]) -> Result<String, Fault> {
         .or_else(|fault| if is_latin1() { Ok(bytes.iter().copied().map(char::from).collect()) } else { Err(fault) })
 }
 
-/// Ends each line with a line feed, instead of CRLF or CR.
-pub fn with_line_feeds(text: String) -> String {
-    if text.contains('\r') { text.replace("\r\n", "\n").replace('\r', "\n") } else { text }
-}
-
 /// Removes the fence of a block that was copied from Markdown. The lines keep their numbers.
 pub(super) fn without_fence(text: String) -> String {
     let fenced = text.strip_prefix("```").and_then(|rest| rest.trim_end().strip_suffix("\n```"));
     let inner = fenced.and_then(|fenced| fenced.split_once('\n')).map(|(_, inner)| format!("\n{inner}\n"));
     inner.unwrap_or(text)
-}
-
-/// The line of the byte at `offset`, counted from 1.
-pub(super) fn line_at(text: &[u8], offset: usize) -> usize {
-    text[..offset.min(text.len())].split(|byte| *byte == b'\n').count()
-}
-
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, Fault> {
-    let (units, rest) = bytes.as_chunks();
-    collect(char::decode_utf16(units.iter().copied().map(unit)).map(Result::ok), rest, "UTF-16")
-}
-
-fn utf32(bytes: &[u8], unit: fn([u8; 4]) -> u32) -> Result<String, Fault> {
-    let (units, rest) = bytes.as_chunks();
-    collect(units.iter().copied().map(unit).map(char::from_u32), rest, "UTF-32")
-}
-
-/// `rest` has the bytes after the last whole unit.
-fn collect(characters: impl Iterator<Item = Option<char>>, rest: &[u8], encoding: &str) -> Result<String, Fault> {
-    let mut text = String::new();
-    for character in characters.chain(rest.first().map(|_| None)) {
-        let Some(character) = character else {
-            let cause = format!("the file begins as {encoding}, but this line is not; save the file as UTF-8");
-            return Err(Fault::new(line_at(text.as_bytes(), text.len()), cause));
-        };
-        text.push(character);
-    }
-    Ok(text)
 }

@@ -32,19 +32,19 @@ pub struct ExistingKey {
     has_lease: bool,
 }
 
-/// Members ignore flags that were written before this version. A new cluster needs a moment to reach it.
-pub async fn wait_for_state_version(client: &Client, patience: Duration) -> Result<(), Failure> {
+/// Older members ignore flags and hosts. A new cluster needs a moment to reach its state version.
+pub async fn wait_for_state_version(client: &Client, has_hosts: bool, patience: Duration) -> Result<(), Failure> {
+    let needed = if has_hosts { versions::HOSTS } else { versions::HOLDS };
     let start = Instant::now();
     loop {
         let in_force = client.status().await?.state_version;
-        if in_force >= versions::HOLDS {
+        if in_force >= needed {
             return Ok(());
         }
         if start.elapsed() >= patience {
             return Err(Failure::Unavailable(format!(
-                "the import needs state version {}, but the cluster is at {in_force}; upgrade all members, and then \
-                 run `quorate upgrade finish`",
-                versions::HOLDS
+                "the import needs state version {needed}, but the cluster is at {in_force}; upgrade all members, and then \
+                 run `quorate upgrade finish`"
             )));
         }
         sleep(STATUS_PAUSE).await;

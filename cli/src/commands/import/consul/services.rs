@@ -1,9 +1,9 @@
-//! The instances of Consul's catalog that can be copied: those without checks. The catalog hides what a check probes.
+//! The instances of Consul's catalog that can be copied: those that no agent checks. The catalog hides what a check probes.
 //!
 //! Invariants:
-//! - An instance here is replaced only with `--merge` or `--overwrite`, and never if it has a lease or checks.
-//! - An instance whose node is critical is left out. Here it would pass for ever, and get requests.
-//! - Consul's ids are unique on one node, and Quorate's in the cluster. An id that several nodes use gets the node's name.
+//! - An instance here is replaced only with `--merge` or `--overwrite`, and never if it has a lease, a probe or a TTL.
+//! - An instance is left out if a check of its agent's node fails. Here it would pass for ever, and get requests.
+//! - An instance keeps its id and its host, so a later registration from that host replaces the copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::TryStreamExt as _;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use quorate::{Client, Key, KeyValue};
-use quorate_member::discovery::{ConsulOrigin, Document, TaggedAddress};
+use quorate_member::discovery::{ConsulOrigin, Document, Health, HostName, OnHost, TaggedAddress};
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
@@ -19,7 +19,7 @@ use super::super::batches::{FlaggedValue, KeyWrite};
 use super::super::plan::Plan;
 use super::agent::Agent;
 use super::copy::INSTANCES;
-use crate::commands::diff::subtree::counted;
+use super::hosts::{AGENT_CHECK, CatalogCheck, CatalogNode, NODE_MAINTENANCE, SourceHosts};
 use crate::failure::Failure;
 use crate::output::{note, printable};
 use crate::progress::Progress;
@@ -28,18 +28,31 @@ use crate::progress::Progress;
 const SERVERS: &str = "consul";
 const DEFAULT_WEIGHTS: CatalogWeights = CatalogWeights { passing: 1, warning: 1 };
 const HAS_CHECKS: &str = "it has checks, or is in maintenance";
+const IS_REGISTERED: &str = "its program has registered it here";
 
 #[derive(Default)]
 pub struct SourceInstances {
     pub documents: Vec<CopiedInstance>,
     pub left_out: Vec<LeftOutInstance>,
-    /// The number of instances whose id has got the name of its node.
-    renamed: usize,
+    pub hosts: SourceHosts,
+}
+
+/// The keys below `/services/` in this cluster.
+struct PresentInstances<'a> {
+    kvs: &'a BTreeMap<Bytes, KeyValue>,
+    /// By their ids in Consul's API. Instances of other APIs have the empty id.
+    by_id: BTreeMap<String, Vec<(&'a KeyValue, Document)>>,
+    may_replace: bool,
 }
 
 pub struct CopiedInstance {
-    key: Key,
-    value: Bytes,
+    host: HostName,
+    /// The plain key, and the key for the case that another instance has the plain one.
+    keys: [Key; 2],
+    /// Without its host.
+    document: Document,
+    /// Another node has this id too.
+    is_shared: bool,
     /// Its names, in case it is left out after all.
     names: LeftOutInstance,
 }
@@ -58,13 +71,6 @@ struct CatalogEntry {
     node: CatalogNode,
     service: CatalogService,
     checks: Option<Vec<CatalogCheck>>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct CatalogNode {
-    node: String,
-    address: String,
 }
 
 #[derive(Default, Deserialize)]
@@ -97,14 +103,6 @@ struct CatalogWeights {
     warning: u16,
 }
 
-#[derive(Deserialize)]
-struct CatalogCheck {
-    #[serde(rename = "ServiceID", default)]
-    service_id: String,
-    #[serde(rename = "Status", default)]
-    status: String,
-}
-
 impl SourceInstances {
     pub async fn of_agent(agent: &Agent) -> Result<Self, Failure> {
         let names: BTreeMap<String, Json> = agent.get("catalog/services?consistent").await?;
@@ -129,77 +127,115 @@ impl SourceInstances {
         for entry in &entries {
             *uses.entry(entry.service.id.clone()).or_default() += 1;
         }
-        let mut instances = Self::default();
-        for mut entry in entries {
-            let is_shared = uses.get(&entry.service.id).is_some_and(|uses| *uses > 1);
-            let original = entry.names();
-            if is_shared {
-                entry.service.id = format!("{}-{}", entry.service.id, entry.node.node);
-            }
-            let names = entry.names();
-            match entry.stored() {
-                Ok((key, value)) => {
-                    instances.renamed += usize::from(is_shared);
-                    instances.documents.push(CopiedInstance { key, value, names });
-                }
-                Err(reason) => instances.left_out.push(LeftOutInstance { reason, ..original }),
+        let hosts = SourceHosts::of_agent(agent, &entries.iter().map(|entry| &*entry.node.node).collect()).await?;
+        let mut instances = Self { hosts, ..Self::default() };
+        for entry in entries {
+            let (names, is_shared) = (entry.names(), uses.get(&entry.service.id).is_some_and(|uses| *uses > 1));
+            match entry.into_copy(is_shared) {
+                Ok(instance) => instances.documents.push(instance),
+                Err(reason) => instances.left_out.push(LeftOutInstance { reason, ..names }),
             }
         }
         Ok(instances)
     }
 
-    /// The documents that this cluster lacks. Leaves out those that would replace an instance which must stay.
+    /// The hosts and documents that this cluster lacks. Leaves out those that would replace an instance which must stay.
     pub async fn changed(
         &mut self,
         client: &Client,
         may_replace: bool,
         plan: &mut Plan<'_>,
     ) -> Result<Vec<KeyWrite>, Failure> {
-        let here = client.prefix(Bytes::from_static(INSTANCES)).stream();
-        let here: BTreeMap<Bytes, KeyValue> = here.map_ok(|kv| (kv.key.clone(), kv)).try_collect().await?;
-        let id_of = |kv: &KeyValue| Some((Document::read(&kv.value).ok()?.consul?.id, kv.key.clone()));
-        let mut keys_of_ids: BTreeMap<String, Bytes> = here.values().filter_map(id_of).collect();
-        let (mut changed, mut seen) = (Vec::new(), BTreeSet::new());
+        let kvs = client.prefix(Bytes::from_static(INSTANCES)).stream();
+        let kvs: BTreeMap<Bytes, KeyValue> = kvs.map_ok(|kv| (kv.key.clone(), kv)).try_collect().await?;
+        let here = PresentInstances::new(&kvs, may_replace);
+        let in_use = here.by_id.values().flatten().filter_map(|(_, document)| document.host()).collect();
+        // The hosts come first, or the leader would remove their records from the instances.
+        let mut changed = self.hosts.changed(&kvs, &in_use, may_replace).map_err(Failure::Failed)?;
+        let mut taken = BTreeSet::new();
         for instance in std::mem::take(&mut self.documents) {
-            let key = instance.key.to_bytes();
-            let differing = here.get(&key).filter(|kv| kv.value != instance.value);
-            let is_owned = |kv: &KeyValue| {
-                kv.lease.is_some() || Document::read(&kv.value).is_ok_and(|document| !document.checks.is_empty())
-            };
-            let reason = if *keys_of_ids.entry(instance.names.id.clone()).or_insert(key.clone()) != key
-                || !seen.insert(key.clone())
-            {
-                "another instance has its id"
-            } else if differing.is_some_and(is_owned) {
-                "its program has registered it here"
-            } else if differing.is_some() && !may_replace {
-                "another instance is registered here with its id; --merge or --overwrite replaces that"
-            } else {
-                if differing.is_some() || !here.contains_key(&key) {
-                    plan.note_any_write(&key, differing.is_some());
-                    changed
-                        .push((instance.key.clone(), Some(FlaggedValue { value: instance.value.clone(), flags: 0 })));
+            match here.write_for(&instance, &self.hosts, &mut taken) {
+                Ok(write) => {
+                    changed.extend(write);
+                    self.documents.push(instance);
                 }
-                self.documents.push(instance);
-                continue;
-            };
-            self.left_out.push(LeftOutInstance { reason: reason.to_owned(), ..instance.names });
+                Err(reason) => self.left_out.push(LeftOutInstance { reason, ..instance.names }),
+            }
         }
-        Ok(changed)
+        for (key, _) in &changed {
+            plan.note_any_write(&key.to_bytes(), kvs.contains_key(key.as_bytes()));
+        }
+        Ok(changed.into_iter().map(|(key, value)| (key, Some(FlaggedValue { value, flags: 0 }))).collect())
     }
 
     pub fn advise(&self) {
+        self.hosts.advise();
         for LeftOutInstance { service, id, node, reason } in &self.left_out {
             note(&printable(format!("left out the instance {id} of {service} on {node}: {reason}").as_bytes()));
         }
         if self.left_out.iter().any(|instance| instance.reason == HAS_CHECKS) {
-            note("programs register such instances again. For an agent's files, run `consul services register FILE`");
+            note(
+                "programs register such instances again, and `quorate agent` reads the service files of Consul's agent",
+            );
         }
-        if self.renamed > 0 {
-            note(&format!(
-                "ids are unique in this cluster, so the name of the node is appended to the id of {}",
-                counted(self.renamed, "instance")
-            ));
+    }
+}
+
+impl<'a> PresentInstances<'a> {
+    fn new(kvs: &'a BTreeMap<Bytes, KeyValue>, may_replace: bool) -> Self {
+        let mut by_id = BTreeMap::<_, Vec<_>>::new();
+        for kv in kvs.values() {
+            if let Ok(document) = Document::read(&kv.value) {
+                let id = document.consul.as_ref().map(|origin| origin.id.clone()).unwrap_or_default();
+                by_id.entry(id).or_default().push((kv, document));
+            }
+        }
+        Self { kvs, by_id, may_replace }
+    }
+
+    /// The write that copies an instance, or `None` if the copy exists. `taken` has the keys of the earlier instances.
+    fn write_for(
+        &self,
+        instance: &CopiedInstance,
+        hosts: &SourceHosts,
+        taken: &mut BTreeSet<Key>,
+    ) -> Result<Option<(Key, Bytes)>, String> {
+        let CopiedInstance { host, keys, document, .. } = instance;
+        let record = hosts.record(host).ok_or("its node is left out")?;
+        let namesakes = self.by_id.get(&instance.names.id).map_or(&[][..], Vec::as_slice);
+        let has_address = |old: &Document| (&old.address, old.port) == (&document.address, document.port);
+        let is_foreign = |other: &HostName| !hosts.has(other);
+        if namesakes.iter().any(|(_, old)| has_address(old) && old.host().is_some_and(is_foreign)) {
+            return Err(IS_REGISTERED.to_owned());
+        }
+        let is_same = |old: &Document| old.host().map_or_else(|| has_address(old), |other| other == host);
+        let stored = |key: &Key| self.kvs.get(key.as_bytes());
+        let is_usable =
+            |key: &Key| stored(key).is_none_or(|kv| Document::read(&kv.value).is_ok_and(|old| is_same(&old)));
+        let earlier = namesakes.iter().find(|(_, old)| old.host() == Some(host));
+        let fits = |key: &Key| earlier.map_or_else(|| is_usable(key), |(kv, _)| kv.key == key.as_bytes());
+        let key = keys.iter().find(|key| fits(key) && !taken.contains(*key));
+        let key = key.ok_or("another instance of its host has its id")?;
+        taken.insert(key.clone());
+
+        let mut on_host = OnHost::new(host.clone(), Some(record.clone()));
+        let shows_sharing = |old: &Document| !is_same(old) || old.on_host.as_ref().is_some_and(|it| it.shared_id);
+        on_host.shared_id = instance.is_shared || namesakes.iter().any(|(_, old)| shows_sharing(old));
+        let mut document = document.clone();
+        document.on_host = Some(on_host);
+        document.settle();
+        document.check()?;
+        let value = Bytes::from(document.write()?);
+        let is_checked = |old: Document| old.checks.iter().any(|check| check.result_of.is_none());
+        match stored(key) {
+            Some(kv) if kv.value == value => Ok(None),
+            Some(kv) if kv.lease.is_some() || Document::read(&kv.value).is_ok_and(is_checked) => {
+                Err(IS_REGISTERED.into())
+            }
+            Some(_) if !self.may_replace => {
+                Err("another instance is registered here with its id; --merge or --overwrite replaces that".into())
+            }
+            _ => Ok(Some((key.clone(), value))),
         }
     }
 }
@@ -210,14 +246,18 @@ impl CatalogEntry {
         LeftOutInstance { service, id, node, reason: String::new() }
     }
 
-    /// The key and the document that a registration at the Consul port would store, or the reason against that.
-    fn stored(self) -> Result<(Key, Bytes), String> {
+    /// The instance as `catalog/register` would store it, or the reason against that.
+    fn into_copy(self, is_shared: bool) -> Result<CopiedInstance, String> {
+        let names = self.names();
         let Self { node, service, checks } = self;
-        if checks.iter().flatten().any(|check| !check.service_id.is_empty()) {
-            return Err(HAS_CHECKS.to_owned());
-        }
-        if checks.iter().flatten().any(|check| check.status == "critical") {
-            return Err("its node fails a check, or is in maintenance".to_owned());
+        let (of_node, own): (Vec<_>, Vec<_>) = checks.into_iter().flatten().partition(|it| it.service_id.is_empty());
+        if of_node.iter().any(|check| check.id == AGENT_CHECK) {
+            if !own.is_empty() {
+                return Err(HAS_CHECKS.to_owned());
+            }
+            if of_node.iter().any(|check| check.health() == Health::Critical && check.id != NODE_MAINTENANCE) {
+                return Err("its node fails a check".to_owned());
+            }
         }
         if !service.kind.is_empty() {
             return Err(format!("Quorate has no service mesh, and its kind is {}", service.kind));
@@ -233,6 +273,7 @@ impl CatalogEntry {
         document.zone = document.metadata.get("zone").cloned().unwrap_or_default();
         let weights = service.weights.unwrap_or(CatalogWeights { passing: document.weight, warning: document.weight });
         document.weight = weights.passing.max(1);
+        document.checks = own.iter().map(CatalogCheck::result).collect();
         let tagged = service.tagged_addresses.unwrap_or_default().into_iter();
         let origin = ConsulOrigin {
             name: service.service,
@@ -243,10 +284,10 @@ impl CatalogEntry {
             warning_weight: weights.warning,
             enable_tag_override: service.enable_tag_override,
         };
-        let name = origin.instance_name().map_err(|error| error.to_string())?;
+        let host = HostName::new(node.node).map_err(|error| error.to_string())?;
+        let plain = origin.instance_name().map_err(|error| error.to_string())?;
+        let hashed = origin.instance_name_on(Some(&host)).map_err(|error| error.to_string())?;
         document.consul = Some(origin);
-        document.settle();
-        document.check()?;
-        Ok((name.key(), document.write()?.into()))
+        Ok(CopiedInstance { host, keys: [plain.key(), hashed.key()], document, is_shared, names })
     }
 }

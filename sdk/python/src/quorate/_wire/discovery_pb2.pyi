@@ -13,6 +13,18 @@ MAINTENANCE: Health
 PASSING: Health
 WARNING: Health
 
+class ConfigureHostsRequest(_message.Message):
+    __slots__ = ["proxies"]
+    PROXIES_FIELD_NUMBER: _ClassVar[int]
+    proxies: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, proxies: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class ConfigureHostsResponse(_message.Message):
+    __slots__ = ["header"]
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    header: _common_pb2.Header
+    def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ...) -> None: ...
+
 class DeregisterRequest(_message.Message):
     __slots__ = ["id", "lease_id", "service"]
     ID_FIELD_NUMBER: _ClassVar[int]
@@ -30,6 +42,30 @@ class DeregisterResponse(_message.Message):
     deregistered: bool
     header: _common_pb2.Header
     def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., deregistered: bool = ...) -> None: ...
+
+class DescribeHostRequest(_message.Message):
+    __slots__ = ["after", "limit", "name", "read"]
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    READ_FIELD_NUMBER: _ClassVar[int]
+    after: str
+    limit: int
+    name: str
+    read: _common_pb2.ReadOptions
+    def __init__(self, name: _Optional[str] = ..., read: _Optional[_Union[_common_pb2.ReadOptions, _Mapping]] = ..., after: _Optional[str] = ..., limit: _Optional[int] = ...) -> None: ...
+
+class DescribeHostResponse(_message.Message):
+    __slots__ = ["header", "host", "instances", "more"]
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    HOST_FIELD_NUMBER: _ClassVar[int]
+    INSTANCES_FIELD_NUMBER: _ClassVar[int]
+    MORE_FIELD_NUMBER: _ClassVar[int]
+    header: _common_pb2.Header
+    host: Host
+    instances: _containers.RepeatedCompositeFieldContainer[Instance]
+    more: bool
+    def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., host: _Optional[_Union[Host, _Mapping]] = ..., instances: _Optional[_Iterable[_Union[Instance, _Mapping]]] = ..., more: bool = ...) -> None: ...
 
 class HealthCheck(_message.Message):
     __slots__ = ["failures", "grpc", "grpc_tls", "http", "id", "interval_ms", "name", "note", "notes", "passes", "remove_after_ms", "status", "tcp", "timeout_ms", "tls_server_name", "tls_skip_verify", "ttl_ms"]
@@ -73,8 +109,68 @@ class Heartbeat(_message.Message):
     __slots__ = []
     def __init__(self) -> None: ...
 
+class Host(_message.Message):
+    __slots__ = ["address", "agent", "aliases", "checks", "health", "health_note", "healthy", "instances", "metadata", "name"]
+    class Agent(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+        __slots__ = []
+    class MetadataEntry(_message.Message):
+        __slots__ = ["key", "value"]
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    AGENT_FIELD_NUMBER: _ClassVar[int]
+    AGENT_UNSPECIFIED: Host.Agent
+    ALIASES_FIELD_NUMBER: _ClassVar[int]
+    ALIVE: Host.Agent
+    CHECKS_FIELD_NUMBER: _ClassVar[int]
+    FAILED: Host.Agent
+    HEALTHY_FIELD_NUMBER: _ClassVar[int]
+    HEALTH_FIELD_NUMBER: _ClassVar[int]
+    HEALTH_NOTE_FIELD_NUMBER: _ClassVar[int]
+    INSTANCES_FIELD_NUMBER: _ClassVar[int]
+    METADATA_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    address: str
+    agent: Host.Agent
+    aliases: _containers.RepeatedScalarFieldContainer[str]
+    checks: _containers.RepeatedCompositeFieldContainer[HealthCheck]
+    health: Health
+    health_note: str
+    healthy: int
+    instances: int
+    metadata: _containers.ScalarMap[str, str]
+    name: str
+    def __init__(self, name: _Optional[str] = ..., address: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., agent: _Optional[_Union[Host.Agent, str]] = ..., health: _Optional[_Union[Health, str]] = ..., health_note: _Optional[str] = ..., checks: _Optional[_Iterable[_Union[HealthCheck, _Mapping]]] = ..., aliases: _Optional[_Iterable[str]] = ..., instances: _Optional[int] = ..., healthy: _Optional[int] = ...) -> None: ...
+
+class HostsRequest(_message.Message):
+    __slots__ = ["after", "limit", "read", "with_proxies"]
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    READ_FIELD_NUMBER: _ClassVar[int]
+    WITH_PROXIES_FIELD_NUMBER: _ClassVar[int]
+    after: str
+    limit: int
+    read: _common_pb2.ReadOptions
+    with_proxies: bool
+    def __init__(self, after: _Optional[str] = ..., limit: _Optional[int] = ..., read: _Optional[_Union[_common_pb2.ReadOptions, _Mapping]] = ..., with_proxies: bool = ...) -> None: ...
+
+class HostsResponse(_message.Message):
+    __slots__ = ["header", "hosts", "more", "proxies"]
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    HOSTS_FIELD_NUMBER: _ClassVar[int]
+    MORE_FIELD_NUMBER: _ClassVar[int]
+    PROXIES_FIELD_NUMBER: _ClassVar[int]
+    header: _common_pb2.Header
+    hosts: _containers.RepeatedCompositeFieldContainer[Host]
+    more: bool
+    proxies: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., hosts: _Optional[_Iterable[_Union[Host, _Mapping]]] = ..., more: bool = ..., proxies: _Optional[_Iterable[str]] = ...) -> None: ...
+
 class Instance(_message.Message):
-    __slots__ = ["absent", "address", "checks", "consul_id", "create_revision", "expired", "health", "health_note", "id", "lease_id", "malformed", "metadata", "mod_revision", "port", "service", "tags", "weight", "zone"]
+    __slots__ = ["absent", "address", "checks", "consul_id", "create_revision", "expired", "health", "health_note", "host", "id", "lease_id", "malformed", "metadata", "mod_revision", "port", "service", "tags", "warning_weight", "weight", "zone"]
     class MetadataEntry(_message.Message):
         __slots__ = ["key", "value"]
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -90,6 +186,7 @@ class Instance(_message.Message):
     EXPIRED_FIELD_NUMBER: _ClassVar[int]
     HEALTH_FIELD_NUMBER: _ClassVar[int]
     HEALTH_NOTE_FIELD_NUMBER: _ClassVar[int]
+    HOST_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     LEASE_ID_FIELD_NUMBER: _ClassVar[int]
     MALFORMED_FIELD_NUMBER: _ClassVar[int]
@@ -98,6 +195,7 @@ class Instance(_message.Message):
     PORT_FIELD_NUMBER: _ClassVar[int]
     SERVICE_FIELD_NUMBER: _ClassVar[int]
     TAGS_FIELD_NUMBER: _ClassVar[int]
+    WARNING_WEIGHT_FIELD_NUMBER: _ClassVar[int]
     WEIGHT_FIELD_NUMBER: _ClassVar[int]
     ZONE_FIELD_NUMBER: _ClassVar[int]
     absent: bool
@@ -108,6 +206,7 @@ class Instance(_message.Message):
     expired: bool
     health: Health
     health_note: str
+    host: str
     id: str
     lease_id: int
     malformed: str
@@ -116,9 +215,10 @@ class Instance(_message.Message):
     port: int
     service: str
     tags: _containers.RepeatedScalarFieldContainer[str]
+    warning_weight: int
     weight: int
     zone: str
-    def __init__(self, service: _Optional[str] = ..., id: _Optional[str] = ..., address: _Optional[str] = ..., port: _Optional[int] = ..., tags: _Optional[_Iterable[str]] = ..., metadata: _Optional[_Mapping[str, str]] = ..., weight: _Optional[int] = ..., zone: _Optional[str] = ..., health: _Optional[_Union[Health, str]] = ..., checks: _Optional[_Iterable[_Union[HealthCheck, _Mapping]]] = ..., health_note: _Optional[str] = ..., create_revision: _Optional[int] = ..., mod_revision: _Optional[int] = ..., lease_id: _Optional[int] = ..., malformed: _Optional[str] = ..., expired: bool = ..., absent: bool = ..., consul_id: _Optional[str] = ...) -> None: ...
+    def __init__(self, service: _Optional[str] = ..., id: _Optional[str] = ..., address: _Optional[str] = ..., port: _Optional[int] = ..., tags: _Optional[_Iterable[str]] = ..., metadata: _Optional[_Mapping[str, str]] = ..., weight: _Optional[int] = ..., zone: _Optional[str] = ..., health: _Optional[_Union[Health, str]] = ..., checks: _Optional[_Iterable[_Union[HealthCheck, _Mapping]]] = ..., health_note: _Optional[str] = ..., host: _Optional[str] = ..., create_revision: _Optional[int] = ..., mod_revision: _Optional[int] = ..., lease_id: _Optional[int] = ..., malformed: _Optional[str] = ..., expired: bool = ..., absent: bool = ..., consul_id: _Optional[str] = ..., warning_weight: _Optional[int] = ...) -> None: ...
 
 class Leave(_message.Message):
     __slots__ = []
@@ -165,6 +265,20 @@ class RegisterResponse(_message.Message):
     ttl_ms: int
     warnings: _containers.RepeatedScalarFieldContainer[str]
     def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., lease_id: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., instance: _Optional[_Union[Instance, _Mapping]] = ..., renewed: bool = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class RemoveHostRequest(_message.Message):
+    __slots__ = ["name"]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    def __init__(self, name: _Optional[str] = ...) -> None: ...
+
+class RemoveHostResponse(_message.Message):
+    __slots__ = ["header", "removed"]
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    REMOVED_FIELD_NUMBER: _ClassVar[int]
+    header: _common_pb2.Header
+    removed: bool
+    def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., removed: bool = ...) -> None: ...
 
 class ReportHealthRequest(_message.Message):
     __slots__ = ["check", "health", "id", "note", "service"]
@@ -251,6 +365,38 @@ class ServicesResponse(_message.Message):
     services: _containers.RepeatedCompositeFieldContainer[ServicesResponse.Service]
     def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., services: _Optional[_Iterable[_Union[ServicesResponse.Service, _Mapping]]] = ..., next_cursor: _Optional[bytes] = ...) -> None: ...
 
+class SetHostAliasRequest(_message.Message):
+    __slots__ = ["address", "name"]
+    ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    address: str
+    name: str
+    def __init__(self, address: _Optional[str] = ..., name: _Optional[str] = ...) -> None: ...
+
+class SetHostAliasResponse(_message.Message):
+    __slots__ = ["header"]
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    header: _common_pb2.Header
+    def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ...) -> None: ...
+
+class SetHostMaintenanceRequest(_message.Message):
+    __slots__ = ["name", "note", "on"]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    NOTE_FIELD_NUMBER: _ClassVar[int]
+    ON_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    note: str
+    on: bool
+    def __init__(self, name: _Optional[str] = ..., on: bool = ..., note: _Optional[str] = ...) -> None: ...
+
+class SetHostMaintenanceResponse(_message.Message):
+    __slots__ = ["found", "header"]
+    FOUND_FIELD_NUMBER: _ClassVar[int]
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    found: bool
+    header: _common_pb2.Header
+    def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., found: bool = ...) -> None: ...
+
 class SetMaintenanceRequest(_message.Message):
     __slots__ = ["id", "note", "on", "service"]
     ID_FIELD_NUMBER: _ClassVar[int]
@@ -288,18 +434,20 @@ class WatchServiceRequest(_message.Message):
     def __init__(self, service: _Optional[str] = ..., tags: _Optional[_Iterable[str]] = ..., zone: _Optional[str] = ..., worst: _Optional[_Union[Health, str]] = ..., after_revision: _Optional[int] = ..., cluster_id: _Optional[int] = ...) -> None: ...
 
 class WatchServiceResponse(_message.Message):
-    __slots__ = ["changed", "header", "protected", "removed", "snapshot"]
+    __slots__ = ["changed", "dns_ttl_s", "header", "protected", "removed", "snapshot"]
     CHANGED_FIELD_NUMBER: _ClassVar[int]
+    DNS_TTL_S_FIELD_NUMBER: _ClassVar[int]
     HEADER_FIELD_NUMBER: _ClassVar[int]
     PROTECTED_FIELD_NUMBER: _ClassVar[int]
     REMOVED_FIELD_NUMBER: _ClassVar[int]
     SNAPSHOT_FIELD_NUMBER: _ClassVar[int]
     changed: _containers.RepeatedCompositeFieldContainer[Instance]
+    dns_ttl_s: int
     header: _common_pb2.Header
     protected: bool
     removed: _containers.RepeatedScalarFieldContainer[str]
     snapshot: bool
-    def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., snapshot: bool = ..., changed: _Optional[_Iterable[_Union[Instance, _Mapping]]] = ..., removed: _Optional[_Iterable[str]] = ..., protected: bool = ...) -> None: ...
+    def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., snapshot: bool = ..., changed: _Optional[_Iterable[_Union[Instance, _Mapping]]] = ..., removed: _Optional[_Iterable[str]] = ..., protected: bool = ..., dns_ttl_s: _Optional[int] = ...) -> None: ...
 
 class Health(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = []

@@ -301,7 +301,9 @@ impl From<DiscoveryError> for Refusal {
             DiscoveryError::TooLarge(_) => (Code::InvalidArgument, Kind::TooLarge),
             DiscoveryError::NotFound { .. } => (Code::NotFound, Kind::InstanceNotFound),
             DiscoveryError::Exists { .. } => (Code::AlreadyExists, Kind::InstanceExists),
-            DiscoveryError::Malformed { .. } => (Code::FailedPrecondition, Kind::Precondition),
+            DiscoveryError::Malformed { .. } | DiscoveryError::Ambiguous { .. } => {
+                (Code::FailedPrecondition, Kind::Precondition)
+            }
             DiscoveryError::Contended { .. } => (Code::Aborted, Kind::Precondition),
             DiscoveryError::Unavailable(_) => (Code::Unavailable, Kind::NoQuorum),
         };

@@ -211,6 +211,7 @@ impl Asked {
         let (kind, text) = match self.route.path.split('/').next() {
             Some("leases") => (Kind::LeaseNotFound, "the lease does not exist, or has ended"),
             Some("locks") => (Kind::LockLost, "no holder has this token; the hold has ended before"),
+            Some("hosts") => (Kind::KeyNotFound, "the host does not exist; /v1/hosts lists the hosts"),
             Some("elections") => (Kind::KeyNotFound, "the election has no leader"),
             _ => (Kind::KeyNotFound, "the key does not exist; a slash at the end of the path lists a directory"),
         };

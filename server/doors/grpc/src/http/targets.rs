@@ -109,7 +109,8 @@ async fn append(
             }
             page => page?,
         };
-        for instance in page.instances.iter().filter(|instance| !instance.absent && instance.malformed.is_empty()) {
+        // Absent and unreadable instances have no port, and Consul's API allows others without one.
+        for instance in page.instances.iter().filter(|instance| instance.port != 0) {
             text.extend((text.len() > 1).then_some(','));
             text.push_str(&group(instance).to_string());
         }
@@ -133,6 +134,9 @@ fn group(instance: &v1::Instance) -> Json {
     };
     for (name, value) in [("service", service), ("id", id), ("address", address), ("zone", zone)] {
         label(name, value);
+    }
+    if !instance.host.is_empty() {
+        label("host", &instance.host);
     }
     label("port", &port.to_string());
     label("health", &instance.health().as_str_name().to_ascii_lowercase());

@@ -13,7 +13,7 @@ use quorate_proto::v1::discovery_server::Discovery as Wire;
 use quorate_proto::{LeaseId, Revision, v1};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{register_stream, unary};
+use super::{hosts, register_stream, unary};
 use crate::answers::errors::{Refusal, Result};
 use crate::requests::cursor::Cursor;
 use crate::requests::{deadline, validate};
@@ -98,6 +98,7 @@ fn answers(member: &Arc<Member>, watching: Watching) -> WatchAnswers {
             changed: update.changed.into_values().collect(),
             removed: update.removed.into_iter().collect(),
             protected: update.protected,
+            dns_ttl_s: Some(update.dns_ttl_s),
         };
         Ok::<_, Status>(Some((answer, (member, watching, closing))))
     }))
@@ -138,5 +139,32 @@ impl Wire for DiscoveryService {
 
     async fn set_maintenance(&self, request: Request<v1::SetMaintenanceRequest>) -> Reply<v1::SetMaintenanceResponse> {
         unary(request, maintain).await
+    }
+
+    async fn hosts(&self, request: Request<v1::HostsRequest>) -> Reply<v1::HostsResponse> {
+        unary(request, hosts::list).await
+    }
+
+    async fn describe_host(&self, request: Request<v1::DescribeHostRequest>) -> Reply<v1::DescribeHostResponse> {
+        unary(request, hosts::describe).await
+    }
+
+    async fn set_host_maintenance(
+        &self,
+        request: Request<v1::SetHostMaintenanceRequest>,
+    ) -> Reply<v1::SetHostMaintenanceResponse> {
+        unary(request, hosts::maintain).await
+    }
+
+    async fn remove_host(&self, request: Request<v1::RemoveHostRequest>) -> Reply<v1::RemoveHostResponse> {
+        unary(request, hosts::remove).await
+    }
+
+    async fn set_host_alias(&self, request: Request<v1::SetHostAliasRequest>) -> Reply<v1::SetHostAliasResponse> {
+        unary(request, hosts::alias).await
+    }
+
+    async fn configure_hosts(&self, request: Request<v1::ConfigureHostsRequest>) -> Reply<v1::ConfigureHostsResponse> {
+        unary(request, hosts::configure).await
     }
 }

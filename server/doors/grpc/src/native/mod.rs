@@ -15,6 +15,7 @@ mod election;
 mod fuzz;
 mod grants;
 mod health;
+mod hosts;
 mod kv;
 mod lease;
 mod lock;

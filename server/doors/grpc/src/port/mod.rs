@@ -21,7 +21,7 @@ use quorate_base::net::goodbye::say_goodbye;
 use quorate_base::net::open_files::Caller;
 use quorate_base::tls::Tls;
 use quorate_base::tls::socket::Socket;
-use quorate_member::port::http::{Exchange, PendingResponse, serve_http};
+use quorate_member::port::http::{Exchange, MountedDoor, PendingResponse, serve_http};
 use quorate_member::{Accepted, Door, Member, Port, PortRules, PortThreads};
 use tonic::body::Body;
 use tonic::service::Routes;
@@ -46,6 +46,7 @@ pub struct GrpcDoor {
     services: Option<Arc<(Routes, Methods)>>,
     access: Arc<HttpAccess>,
     console: Option<ConsoleFiles>,
+    mounted: Option<MountedDoor>,
 }
 
 impl GrpcDoor {
@@ -55,6 +56,7 @@ impl GrpcDoor {
         listener: TcpListener,
         access: &HttpAccess,
         console: Option<ConsoleFiles>,
+        mounted: MountedDoor,
         threads: PortThreads,
     ) -> io::Result<Port> {
         let routes = native::with_reflection(native::routes(member)).map_err(io::Error::other)?;
@@ -62,6 +64,7 @@ impl GrpcDoor {
             services: Some(Arc::new((routes, Methods::register(member)))),
             access: Arc::new(access.clone()),
             console,
+            mounted: Some(mounted),
         };
         let tls = member.tls().clients.clone();
         member.port(listener, PortRules { connections_max: CONNECTIONS_MAX, files: Caller::Client, tls, threads }, door)
@@ -76,7 +79,8 @@ impl GrpcDoor {
     ) -> io::Result<Port> {
         let rules =
             PortRules { connections_max: METRICS_CONNECTIONS_MAX, files: Caller::Member, tls: Tls::default(), threads };
-        member.port(listener, rules, Self { services: None, access: Arc::new(access.clone()), console: None })
+        let door = Self { services: None, access: Arc::new(access.clone()), console: None, mounted: None };
+        member.port(listener, rules, door)
     }
 }
 
@@ -94,10 +98,14 @@ impl Door for GrpcDoor {
             .map(|services| CompatibleErrors(Admitted { services, connection: connection.clone() }));
         let gateway =
             Arc::new(Gateway { grpc, access: Arc::clone(&self.access), console: self.console, connection, has_tls });
+        let mounted = self.mounted.clone().map(|door| (door.connect(&accepted), door));
         let answer = move |request: Request<Incoming>, exchange: Option<Exchange>| -> PendingResponse {
             // A client of probes and metrics may always be displaced, because it only reads.
             if let Some(grpc) = &gateway.grpc {
                 port.stays();
+                if let Some((answer, _)) = mounted.as_ref().filter(|(_, door)| door.serves(request.uri().path())) {
+                    return answer(request).inspect(move |_| drop(exchange)).map(Ok).boxed();
+                }
                 if is_grpc(&request) {
                     return grpc.clone().call(request);
                 }

@@ -17,7 +17,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file quorate/v1/discovery.proto.
  */
 export const file_quorate_v1_discovery: GenFile = /*@__PURE__*/
-  fileDesc("ChpxdW9yYXRlL3YxL2Rpc2NvdmVyeS5wcm90bxIKcXVvcmF0ZS52MSLDAwoISW5zdGFuY2USDwoHc2VydmljZRgBIAEoCRIKCgJpZBgCIAEoCRIPCgdhZGRyZXNzGAMgASgJEgwKBHBvcnQYBCABKA0SDAoEdGFncxgFIAMoCRI0CghtZXRhZGF0YRgGIAMoCzIiLnF1b3JhdGUudjEuSW5zdGFuY2UuTWV0YWRhdGFFbnRyeRIOCgZ3ZWlnaHQYByABKA0SDAoEem9uZRgIIAEoCRIiCgZoZWFsdGgYCSABKA4yEi5xdW9yYXRlLnYxLkhlYWx0aBInCgZjaGVja3MYCiADKAsyFy5xdW9yYXRlLnYxLkhlYWx0aENoZWNrEhMKC2hlYWx0aF9ub3RlGAsgASgJEhcKD2NyZWF0ZV9yZXZpc2lvbhgMIAEoAxIUCgxtb2RfcmV2aXNpb24YDSABKAMSEAoIbGVhc2VfaWQYDiABKAMSEQoJbWFsZm9ybWVkGA8gASgJEg8KB2V4cGlyZWQYECABKAgSDgoGYWJzZW50GBEgASgIEhEKCWNvbnN1bF9pZBgSIAEoCRovCg1NZXRhZGF0YUVudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEi2QIKC0hlYWx0aENoZWNrEg4KBGh0dHAYASABKAlIABINCgN0Y3AYAiABKAlIABIOCgRncnBjGAMgASgJSAASEAoGdHRsX21zGAQgASgESAASEwoLaW50ZXJ2YWxfbXMYBSABKAQSEgoKdGltZW91dF9tcxgGIAEoBBIOCgZwYXNzZXMYByABKA0SEAoIZmFpbHVyZXMYCCABKA0SFwoPcmVtb3ZlX2FmdGVyX21zGAkgASgEEiIKBnN0YXR1cxgKIAEoDjISLnF1b3JhdGUudjEuSGVhbHRoEgwKBG5vdGUYCyABKAkSCgoCaWQYDCABKAkSDAoEbmFtZRgNIAEoCRINCgVub3RlcxgOIAEoCRIXCg90bHNfc2tpcF92ZXJpZnkYDyABKAgSFwoPdGxzX3NlcnZlcl9uYW1lGBAgASgJEhAKCGdycGNfdGxzGBEgASgIQgYKBGtpbmQingEKD1JlZ2lzdGVyUmVxdWVzdBIwCghyZWdpc3RlchgBIAEoCzIcLnF1b3JhdGUudjEuUmVnaXN0ZXJJbnN0YW5jZUgAEioKCWhlYXJ0YmVhdBgCIAEoCzIVLnF1b3JhdGUudjEuSGVhcnRiZWF0SAASIgoFbGVhdmUYAyABKAsyES5xdW9yYXRlLnYxLkxlYXZlSABCCQoHbWVzc2FnZSKWAQoQUmVnaXN0ZXJJbnN0YW5jZRImCghpbnN0YW5jZRgBIAEoCzIULnF1b3JhdGUudjEuSW5zdGFuY2USDgoGdHRsX21zGAIgASgEEhAKCGxlYXNlX2lkGAMgASgDEhEKCXBlcm1hbmVudBgEIAEoCBIWCg5leHBsaWNpdF9sZWF2ZRgFIAEoCBINCgVhZG9wdBgGIAEoCCILCglIZWFydGJlYXQiBwoFTGVhdmUiowEKEFJlZ2lzdGVyUmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISEAoIbGVhc2VfaWQYAiABKAMSDgoGdHRsX21zGAMgASgEEiYKCGluc3RhbmNlGAQgASgLMhQucXVvcmF0ZS52MS5JbnN0YW5jZRIPCgdyZW5ld2VkGAUgASgIEhAKCHdhcm5pbmdzGAYgAygJIkIKEURlcmVnaXN0ZXJSZXF1ZXN0Eg8KB3NlcnZpY2UYASABKAkSCgoCaWQYAiABKAkSEAoIbGVhc2VfaWQYAyABKAMiTgoSRGVyZWdpc3RlclJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEhQKDGRlcmVnaXN0ZXJlZBgCIAEoCCK9AQoOUmVzb2x2ZVJlcXVlc3QSDwoHc2VydmljZRgBIAEoCRIMCgR0YWdzGAIgAygJEgwKBHpvbmUYAyABKAkSIQoFd29yc3QYBCABKA4yEi5xdW9yYXRlLnYxLkhlYWx0aBIlCgRyZWFkGAUgASgLMhcucXVvcmF0ZS52MS5SZWFkT3B0aW9ucxINCgVhZnRlchgGIAEoCRINCgVsaW1pdBgHIAEoDRIWCg51bmhlYWx0aHlfb25seRgIIAEoCCJ/Cg9SZXNvbHZlUmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISJwoJaW5zdGFuY2VzGAIgAygLMhQucXVvcmF0ZS52MS5JbnN0YW5jZRIRCglwcm90ZWN0ZWQYAyABKAgSDAoEbW9yZRgEIAEoCCKRAQoTV2F0Y2hTZXJ2aWNlUmVxdWVzdBIPCgdzZXJ2aWNlGAEgASgJEgwKBHRhZ3MYAiADKAkSDAoEem9uZRgDIAEoCRIhCgV3b3JzdBgEIAEoDjISLnF1b3JhdGUudjEuSGVhbHRoEhYKDmFmdGVyX3JldmlzaW9uGAUgASgDEhIKCmNsdXN0ZXJfaWQYBiABKAYilwEKFFdhdGNoU2VydmljZVJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEhAKCHNuYXBzaG90GAIgASgIEiUKB2NoYW5nZWQYAyADKAsyFC5xdW9yYXRlLnYxLkluc3RhbmNlEg8KB3JlbW92ZWQYBCADKAkSEQoJcHJvdGVjdGVkGAUgASgIIlsKD1NlcnZpY2VzUmVxdWVzdBIRCglwYWdlX3NpemUYASABKA0SDgoGY3Vyc29yGAIgASgMEiUKBHJlYWQYAyABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zItQBChBTZXJ2aWNlc1Jlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEjYKCHNlcnZpY2VzGAIgAygLMiQucXVvcmF0ZS52MS5TZXJ2aWNlc1Jlc3BvbnNlLlNlcnZpY2USEwoLbmV4dF9jdXJzb3IYAyABKAwaTwoHU2VydmljZRIMCgRuYW1lGAEgASgJEhEKCWluc3RhbmNlcxgCIAEoBBIPCgdoZWFsdGh5GAMgASgEEhIKCnVucmVhZGFibGUYBCABKAQicwoTUmVwb3J0SGVhbHRoUmVxdWVzdBIPCgdzZXJ2aWNlGAEgASgJEgoKAmlkGAIgASgJEiIKBmhlYWx0aBgDIAEoDjISLnF1b3JhdGUudjEuSGVhbHRoEgwKBG5vdGUYBCABKAkSDQoFY2hlY2sYBSABKAkiXgoUUmVwb3J0SGVhbHRoUmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISIgoGaGVhbHRoGAIgASgOMhIucXVvcmF0ZS52MS5IZWFsdGgiTgoVU2V0TWFpbnRlbmFuY2VSZXF1ZXN0Eg8KB3NlcnZpY2UYASABKAkSCgoCaWQYAiABKAkSCgoCb24YAyABKAgSDAoEbm90ZRgEIAEoCSJgChZTZXRNYWludGVuYW5jZVJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEiIKBmhlYWx0aBgCIAEoDjISLnF1b3JhdGUudjEuSGVhbHRoKlkKBkhlYWx0aBIWChJIRUFMVEhfVU5TUEVDSUZJRUQQABILCgdQQVNTSU5HEAESCwoHV0FSTklORxACEgwKCENSSVRJQ0FMEAMSDwoLTUFJTlRFTkFOQ0UQBDKoBAoJRGlzY292ZXJ5EkkKCFJlZ2lzdGVyEhsucXVvcmF0ZS52MS5SZWdpc3RlclJlcXVlc3QaHC5xdW9yYXRlLnYxLlJlZ2lzdGVyUmVzcG9uc2UoATABEksKCkRlcmVnaXN0ZXISHS5xdW9yYXRlLnYxLkRlcmVnaXN0ZXJSZXF1ZXN0Gh4ucXVvcmF0ZS52MS5EZXJlZ2lzdGVyUmVzcG9uc2USQgoHUmVzb2x2ZRIaLnF1b3JhdGUudjEuUmVzb2x2ZVJlcXVlc3QaGy5xdW9yYXRlLnYxLlJlc29sdmVSZXNwb25zZRJMCgVXYXRjaBIfLnF1b3JhdGUudjEuV2F0Y2hTZXJ2aWNlUmVxdWVzdBogLnF1b3JhdGUudjEuV2F0Y2hTZXJ2aWNlUmVzcG9uc2UwARJFCghTZXJ2aWNlcxIbLnF1b3JhdGUudjEuU2VydmljZXNSZXF1ZXN0GhwucXVvcmF0ZS52MS5TZXJ2aWNlc1Jlc3BvbnNlElEKDFJlcG9ydEhlYWx0aBIfLnF1b3JhdGUudjEuUmVwb3J0SGVhbHRoUmVxdWVzdBogLnF1b3JhdGUudjEuUmVwb3J0SGVhbHRoUmVzcG9uc2USVwoOU2V0TWFpbnRlbmFuY2USIS5xdW9yYXRlLnYxLlNldE1haW50ZW5hbmNlUmVxdWVzdBoiLnF1b3JhdGUudjEuU2V0TWFpbnRlbmFuY2VSZXNwb25zZUI6CgpxdW9yYXRlLnYxUAFaKnF1b3JhdGUuaW52YWxpZC9xdW9yYXRlL2ludGVybmFsL3F1b3JhdGV2MWIGcHJvdG8z", [file_quorate_v1_common]);
+  fileDesc("ChpxdW9yYXRlL3YxL2Rpc2NvdmVyeS5wcm90bxIKcXVvcmF0ZS52MSKBBAoISW5zdGFuY2USDwoHc2VydmljZRgBIAEoCRIKCgJpZBgCIAEoCRIPCgdhZGRyZXNzGAMgASgJEgwKBHBvcnQYBCABKA0SDAoEdGFncxgFIAMoCRI0CghtZXRhZGF0YRgGIAMoCzIiLnF1b3JhdGUudjEuSW5zdGFuY2UuTWV0YWRhdGFFbnRyeRIOCgZ3ZWlnaHQYByABKA0SDAoEem9uZRgIIAEoCRIiCgZoZWFsdGgYCSABKA4yEi5xdW9yYXRlLnYxLkhlYWx0aBInCgZjaGVja3MYCiADKAsyFy5xdW9yYXRlLnYxLkhlYWx0aENoZWNrEhMKC2hlYWx0aF9ub3RlGAsgASgJEgwKBGhvc3QYEyABKAkSFwoPY3JlYXRlX3JldmlzaW9uGAwgASgDEhQKDG1vZF9yZXZpc2lvbhgNIAEoAxIQCghsZWFzZV9pZBgOIAEoAxIRCgltYWxmb3JtZWQYDyABKAkSDwoHZXhwaXJlZBgQIAEoCBIOCgZhYnNlbnQYESABKAgSEQoJY29uc3VsX2lkGBIgASgJEhsKDndhcm5pbmdfd2VpZ2h0GBQgASgNSACIAQEaLwoNTWV0YWRhdGFFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBQhEKD193YXJuaW5nX3dlaWdodCLZAgoLSGVhbHRoQ2hlY2sSDgoEaHR0cBgBIAEoCUgAEg0KA3RjcBgCIAEoCUgAEg4KBGdycGMYAyABKAlIABIQCgZ0dGxfbXMYBCABKARIABITCgtpbnRlcnZhbF9tcxgFIAEoBBISCgp0aW1lb3V0X21zGAYgASgEEg4KBnBhc3NlcxgHIAEoDRIQCghmYWlsdXJlcxgIIAEoDRIXCg9yZW1vdmVfYWZ0ZXJfbXMYCSABKAQSIgoGc3RhdHVzGAogASgOMhIucXVvcmF0ZS52MS5IZWFsdGgSDAoEbm90ZRgLIAEoCRIKCgJpZBgMIAEoCRIMCgRuYW1lGA0gASgJEg0KBW5vdGVzGA4gASgJEhcKD3Rsc19za2lwX3ZlcmlmeRgPIAEoCBIXCg90bHNfc2VydmVyX25hbWUYECABKAkSEAoIZ3JwY190bHMYESABKAhCBgoEa2luZCKeAQoPUmVnaXN0ZXJSZXF1ZXN0EjAKCHJlZ2lzdGVyGAEgASgLMhwucXVvcmF0ZS52MS5SZWdpc3Rlckluc3RhbmNlSAASKgoJaGVhcnRiZWF0GAIgASgLMhUucXVvcmF0ZS52MS5IZWFydGJlYXRIABIiCgVsZWF2ZRgDIAEoCzIRLnF1b3JhdGUudjEuTGVhdmVIAEIJCgdtZXNzYWdlIpYBChBSZWdpc3Rlckluc3RhbmNlEiYKCGluc3RhbmNlGAEgASgLMhQucXVvcmF0ZS52MS5JbnN0YW5jZRIOCgZ0dGxfbXMYAiABKAQSEAoIbGVhc2VfaWQYAyABKAMSEQoJcGVybWFuZW50GAQgASgIEhYKDmV4cGxpY2l0X2xlYXZlGAUgASgIEg0KBWFkb3B0GAYgASgIIgsKCUhlYXJ0YmVhdCIHCgVMZWF2ZSKjAQoQUmVnaXN0ZXJSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIQCghsZWFzZV9pZBgCIAEoAxIOCgZ0dGxfbXMYAyABKAQSJgoIaW5zdGFuY2UYBCABKAsyFC5xdW9yYXRlLnYxLkluc3RhbmNlEg8KB3JlbmV3ZWQYBSABKAgSEAoId2FybmluZ3MYBiADKAkiQgoRRGVyZWdpc3RlclJlcXVlc3QSDwoHc2VydmljZRgBIAEoCRIKCgJpZBgCIAEoCRIQCghsZWFzZV9pZBgDIAEoAyJOChJEZXJlZ2lzdGVyUmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISFAoMZGVyZWdpc3RlcmVkGAIgASgIIr0BCg5SZXNvbHZlUmVxdWVzdBIPCgdzZXJ2aWNlGAEgASgJEgwKBHRhZ3MYAiADKAkSDAoEem9uZRgDIAEoCRIhCgV3b3JzdBgEIAEoDjISLnF1b3JhdGUudjEuSGVhbHRoEiUKBHJlYWQYBSABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zEg0KBWFmdGVyGAYgASgJEg0KBWxpbWl0GAcgASgNEhYKDnVuaGVhbHRoeV9vbmx5GAggASgIIn8KD1Jlc29sdmVSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchInCglpbnN0YW5jZXMYAiADKAsyFC5xdW9yYXRlLnYxLkluc3RhbmNlEhEKCXByb3RlY3RlZBgDIAEoCBIMCgRtb3JlGAQgASgIIpEBChNXYXRjaFNlcnZpY2VSZXF1ZXN0Eg8KB3NlcnZpY2UYASABKAkSDAoEdGFncxgCIAMoCRIMCgR6b25lGAMgASgJEiEKBXdvcnN0GAQgASgOMhIucXVvcmF0ZS52MS5IZWFsdGgSFgoOYWZ0ZXJfcmV2aXNpb24YBSABKAMSEgoKY2x1c3Rlcl9pZBgGIAEoBiK9AQoUV2F0Y2hTZXJ2aWNlUmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISEAoIc25hcHNob3QYAiABKAgSJQoHY2hhbmdlZBgDIAMoCzIULnF1b3JhdGUudjEuSW5zdGFuY2USDwoHcmVtb3ZlZBgEIAMoCRIRCglwcm90ZWN0ZWQYBSABKAgSFgoJZG5zX3R0bF9zGAYgASgNSACIAQFCDAoKX2Ruc190dGxfcyJbCg9TZXJ2aWNlc1JlcXVlc3QSEQoJcGFnZV9zaXplGAEgASgNEg4KBmN1cnNvchgCIAEoDBIlCgRyZWFkGAMgASgLMhcucXVvcmF0ZS52MS5SZWFkT3B0aW9ucyLUAQoQU2VydmljZXNSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchI2CghzZXJ2aWNlcxgCIAMoCzIkLnF1b3JhdGUudjEuU2VydmljZXNSZXNwb25zZS5TZXJ2aWNlEhMKC25leHRfY3Vyc29yGAMgASgMGk8KB1NlcnZpY2USDAoEbmFtZRgBIAEoCRIRCglpbnN0YW5jZXMYAiABKAQSDwoHaGVhbHRoeRgDIAEoBBISCgp1bnJlYWRhYmxlGAQgASgEInMKE1JlcG9ydEhlYWx0aFJlcXVlc3QSDwoHc2VydmljZRgBIAEoCRIKCgJpZBgCIAEoCRIiCgZoZWFsdGgYAyABKA4yEi5xdW9yYXRlLnYxLkhlYWx0aBIMCgRub3RlGAQgASgJEg0KBWNoZWNrGAUgASgJIl4KFFJlcG9ydEhlYWx0aFJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEiIKBmhlYWx0aBgCIAEoDjISLnF1b3JhdGUudjEuSGVhbHRoIk4KFVNldE1haW50ZW5hbmNlUmVxdWVzdBIPCgdzZXJ2aWNlGAEgASgJEgoKAmlkGAIgASgJEgoKAm9uGAMgASgIEgwKBG5vdGUYBCABKAkiYAoWU2V0TWFpbnRlbmFuY2VSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIiCgZoZWFsdGgYAiABKA4yEi5xdW9yYXRlLnYxLkhlYWx0aCL9AgoESG9zdBIMCgRuYW1lGAEgASgJEg8KB2FkZHJlc3MYAiABKAkSMAoIbWV0YWRhdGEYAyADKAsyHi5xdW9yYXRlLnYxLkhvc3QuTWV0YWRhdGFFbnRyeRIlCgVhZ2VudBgEIAEoDjIWLnF1b3JhdGUudjEuSG9zdC5BZ2VudBIiCgZoZWFsdGgYBSABKA4yEi5xdW9yYXRlLnYxLkhlYWx0aBITCgtoZWFsdGhfbm90ZRgGIAEoCRInCgZjaGVja3MYByADKAsyFy5xdW9yYXRlLnYxLkhlYWx0aENoZWNrEg8KB2FsaWFzZXMYCCADKAkSEQoJaW5zdGFuY2VzGAkgASgEEg8KB2hlYWx0aHkYCiABKAQaLwoNTWV0YWRhdGFFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIjUKBUFnZW50EhUKEUFHRU5UX1VOU1BFQ0lGSUVEEAASCQoFQUxJVkUQARIKCgZGQUlMRUQQAiJpCgxIb3N0c1JlcXVlc3QSDQoFYWZ0ZXIYASABKAkSDQoFbGltaXQYAiABKA0SJQoEcmVhZBgDIAEoCzIXLnF1b3JhdGUudjEuUmVhZE9wdGlvbnMSFAoMd2l0aF9wcm94aWVzGAQgASgIInMKDUhvc3RzUmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISHwoFaG9zdHMYAiADKAsyEC5xdW9yYXRlLnYxLkhvc3QSDAoEbW9yZRgDIAEoCBIPCgdwcm94aWVzGAQgAygJImgKE0Rlc2NyaWJlSG9zdFJlcXVlc3QSDAoEbmFtZRgBIAEoCRIlCgRyZWFkGAIgASgLMhcucXVvcmF0ZS52MS5SZWFkT3B0aW9ucxINCgVhZnRlchgDIAEoCRINCgVsaW1pdBgEIAEoDSKRAQoURGVzY3JpYmVIb3N0UmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISHgoEaG9zdBgCIAEoCzIQLnF1b3JhdGUudjEuSG9zdBInCglpbnN0YW5jZXMYAyADKAsyFC5xdW9yYXRlLnYxLkluc3RhbmNlEgwKBG1vcmUYBCABKAgiQwoZU2V0SG9zdE1haW50ZW5hbmNlUmVxdWVzdBIMCgRuYW1lGAEgASgJEgoKAm9uGAIgASgIEgwKBG5vdGUYAyABKAkiTwoaU2V0SG9zdE1haW50ZW5hbmNlUmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISDQoFZm91bmQYAiABKAgiIQoRUmVtb3ZlSG9zdFJlcXVlc3QSDAoEbmFtZRgBIAEoCSJJChJSZW1vdmVIb3N0UmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISDwoHcmVtb3ZlZBgCIAEoCCI0ChNTZXRIb3N0QWxpYXNSZXF1ZXN0Eg8KB2FkZHJlc3MYASABKAkSDAoEbmFtZRgCIAEoCSI6ChRTZXRIb3N0QWxpYXNSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlciIoChVDb25maWd1cmVIb3N0c1JlcXVlc3QSDwoHcHJveGllcxgBIAMoCSI8ChZDb25maWd1cmVIb3N0c1Jlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyKlkKBkhlYWx0aBIWChJIRUFMVEhfVU5TUEVDSUZJRUQQABILCgdQQVNTSU5HEAESCwoHV0FSTklORxACEgwKCENSSVRJQ0FMEAMSDwoLTUFJTlRFTkFOQ0UQBDKXCAoJRGlzY292ZXJ5EkkKCFJlZ2lzdGVyEhsucXVvcmF0ZS52MS5SZWdpc3RlclJlcXVlc3QaHC5xdW9yYXRlLnYxLlJlZ2lzdGVyUmVzcG9uc2UoATABEksKCkRlcmVnaXN0ZXISHS5xdW9yYXRlLnYxLkRlcmVnaXN0ZXJSZXF1ZXN0Gh4ucXVvcmF0ZS52MS5EZXJlZ2lzdGVyUmVzcG9uc2USQgoHUmVzb2x2ZRIaLnF1b3JhdGUudjEuUmVzb2x2ZVJlcXVlc3QaGy5xdW9yYXRlLnYxLlJlc29sdmVSZXNwb25zZRJMCgVXYXRjaBIfLnF1b3JhdGUudjEuV2F0Y2hTZXJ2aWNlUmVxdWVzdBogLnF1b3JhdGUudjEuV2F0Y2hTZXJ2aWNlUmVzcG9uc2UwARJFCghTZXJ2aWNlcxIbLnF1b3JhdGUudjEuU2VydmljZXNSZXF1ZXN0GhwucXVvcmF0ZS52MS5TZXJ2aWNlc1Jlc3BvbnNlElEKDFJlcG9ydEhlYWx0aBIfLnF1b3JhdGUudjEuUmVwb3J0SGVhbHRoUmVxdWVzdBogLnF1b3JhdGUudjEuUmVwb3J0SGVhbHRoUmVzcG9uc2USVwoOU2V0TWFpbnRlbmFuY2USIS5xdW9yYXRlLnYxLlNldE1haW50ZW5hbmNlUmVxdWVzdBoiLnF1b3JhdGUudjEuU2V0TWFpbnRlbmFuY2VSZXNwb25zZRI8CgVIb3N0cxIYLnF1b3JhdGUudjEuSG9zdHNSZXF1ZXN0GhkucXVvcmF0ZS52MS5Ib3N0c1Jlc3BvbnNlElEKDERlc2NyaWJlSG9zdBIfLnF1b3JhdGUudjEuRGVzY3JpYmVIb3N0UmVxdWVzdBogLnF1b3JhdGUudjEuRGVzY3JpYmVIb3N0UmVzcG9uc2USYwoSU2V0SG9zdE1haW50ZW5hbmNlEiUucXVvcmF0ZS52MS5TZXRIb3N0TWFpbnRlbmFuY2VSZXF1ZXN0GiYucXVvcmF0ZS52MS5TZXRIb3N0TWFpbnRlbmFuY2VSZXNwb25zZRJLCgpSZW1vdmVIb3N0Eh0ucXVvcmF0ZS52MS5SZW1vdmVIb3N0UmVxdWVzdBoeLnF1b3JhdGUudjEuUmVtb3ZlSG9zdFJlc3BvbnNlElEKDFNldEhvc3RBbGlhcxIfLnF1b3JhdGUudjEuU2V0SG9zdEFsaWFzUmVxdWVzdBogLnF1b3JhdGUudjEuU2V0SG9zdEFsaWFzUmVzcG9uc2USVwoOQ29uZmlndXJlSG9zdHMSIS5xdW9yYXRlLnYxLkNvbmZpZ3VyZUhvc3RzUmVxdWVzdBoiLnF1b3JhdGUudjEuQ29uZmlndXJlSG9zdHNSZXNwb25zZUI6CgpxdW9yYXRlLnYxUAFaKnF1b3JhdGUuaW52YWxpZC9xdW9yYXRlL2ludGVybmFsL3F1b3JhdGV2MWIGcHJvdG8z", [file_quorate_v1_common]);
 
 /**
  * @generated from message quorate.v1.Instance
@@ -97,6 +97,14 @@ export type Instance = Message<"quorate.v1.Instance"> & {
   healthNote: string;
 
   /**
+   * The name of the host on which the instance runs. Empty for none. The health of the host counts in `health`. A name
+   * needs state version 7.
+   *
+   * @generated from field: string host = 19;
+   */
+  host: string;
+
+  /**
    * The cluster sets all following fields.
    *
    * @generated from field: int64 create_revision = 12;
@@ -121,7 +129,8 @@ export type Instance = Message<"quorate.v1.Instance"> & {
   malformed: string;
 
   /**
-   * The lease of the instance has ended. It is still listed because the service is protected: see ResolveResponse.
+   * The lease of the instance, or of its host's agent, has ended. It is still listed because the service is protected:
+   * see ResolveResponse.
    *
    * @generated from field: bool expired = 16;
    */
@@ -141,6 +150,13 @@ export type Instance = Message<"quorate.v1.Instance"> & {
    * @generated from field: string consul_id = 18;
    */
   consulId: string;
+
+  /**
+   * The weight in DNS answers while the health is WARNING. Only a registration through Consul's API sets it.
+   *
+   * @generated from field: optional uint32 warning_weight = 20;
+   */
+  warningWeight?: number | undefined;
 };
 
 /**
@@ -157,6 +173,8 @@ export const InstanceSchema: GenMessage<Instance> = /*@__PURE__*/
  */
 export type HealthCheck = Message<"quorate.v1.HealthCheck"> & {
   /**
+   * A response has no kind for a check whose results come from an agent or through Consul's catalog.
+   *
    * @generated from oneof quorate.v1.HealthCheck.kind
    */
   kind: {
@@ -705,6 +723,13 @@ export type WatchServiceResponse = Message<"quorate.v1.WatchServiceResponse"> & 
    * @generated from field: bool protected = 5;
    */
   protected: boolean;
+
+  /**
+   * The time to live of DNS answers for the service, in seconds. Older members leave it out.
+   *
+   * @generated from field: optional uint32 dns_ttl_s = 6;
+   */
+  dnsTtlS?: number | undefined;
 };
 
 /**
@@ -942,6 +967,437 @@ export const SetMaintenanceResponseSchema: GenMessage<SetMaintenanceResponse> = 
   messageDesc(file_quorate_v1_discovery, 18);
 
 /**
+ * A machine on which instances run.
+ *
+ * @generated from message quorate.v1.Host
+ */
+export type Host = Message<"quorate.v1.Host"> & {
+  /**
+   * @generated from field: string name = 1;
+   */
+  name: string;
+
+  /**
+   * An IP address or a host name. Empty if it is not known.
+   *
+   * @generated from field: string address = 2;
+   */
+  address: string;
+
+  /**
+   * @generated from field: map<string, string> metadata = 3;
+   */
+  metadata: { [key: string]: string };
+
+  /**
+   * @generated from field: quorate.v1.Host.Agent agent = 4;
+   */
+  agent: Host_Agent;
+
+  /**
+   * MAINTENANCE if it is set, CRITICAL if the agent has failed, otherwise the worst of `checks`.
+   *
+   * @generated from field: quorate.v1.Health health = 5;
+   */
+  health: Health;
+
+  /**
+   * The reason for `health`, for people.
+   *
+   * @generated from field: string health_note = 6;
+   */
+  healthNote: string;
+
+  /**
+   * The results of the checks of the host itself.
+   *
+   * @generated from field: repeated quorate.v1.HealthCheck checks = 7;
+   */
+  checks: HealthCheck[];
+
+  /**
+   * Requests to Consul's API from these addresses count as requests of this host.
+   *
+   * @generated from field: repeated string aliases = 8;
+   */
+  aliases: string[];
+
+  /**
+   * The number of its instances that the caller may read.
+   *
+   * @generated from field: uint64 instances = 9;
+   */
+  instances: bigint;
+
+  /**
+   * The number of those that are healthy.
+   *
+   * @generated from field: uint64 healthy = 10;
+   */
+  healthy: bigint;
+};
+
+/**
+ * Describes the message quorate.v1.Host.
+ * Use `create(HostSchema)` to create a new message.
+ */
+export const HostSchema: GenMessage<Host> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_discovery, 19);
+
+/**
+ * @generated from enum quorate.v1.Host.Agent
+ */
+export enum Host_Agent {
+  /**
+   * The host has no agent, so the cluster does not notice its failure.
+   *
+   * @generated from enum value: AGENT_UNSPECIFIED = 0;
+   */
+  AGENT_UNSPECIFIED = 0,
+
+  /**
+   * @generated from enum value: ALIVE = 1;
+   */
+  ALIVE = 1,
+
+  /**
+   * The lease of the agent has ended.
+   *
+   * @generated from enum value: FAILED = 2;
+   */
+  FAILED = 2,
+}
+
+/**
+ * Describes the enum quorate.v1.Host.Agent.
+ */
+export const Host_AgentSchema: GenEnum<Host_Agent> = /*@__PURE__*/
+  enumDesc(file_quorate_v1_discovery, 19, 0);
+
+/**
+ * @generated from message quorate.v1.HostsRequest
+ */
+export type HostsRequest = Message<"quorate.v1.HostsRequest"> & {
+  /**
+   * Begin after this name, which need not exist.
+   *
+   * @generated from field: string after = 1;
+   */
+  after: string;
+
+  /**
+   * The largest number of hosts, at most 10 000. 0 means 1 000.
+   *
+   * @generated from field: uint32 limit = 2;
+   */
+  limit: number;
+
+  /**
+   * @generated from field: quorate.v1.ReadOptions read = 3;
+   */
+  read?: ReadOptions | undefined;
+
+  /**
+   * Also return `proxies`. This needs the right to read the key `/services/@hosts`.
+   *
+   * @generated from field: bool with_proxies = 4;
+   */
+  withProxies: boolean;
+};
+
+/**
+ * Describes the message quorate.v1.HostsRequest.
+ * Use `create(HostsRequestSchema)` to create a new message.
+ */
+export const HostsRequestSchema: GenMessage<HostsRequest> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_discovery, 20);
+
+/**
+ * @generated from message quorate.v1.HostsResponse
+ */
+export type HostsResponse = Message<"quorate.v1.HostsResponse"> & {
+  /**
+   * @generated from field: quorate.v1.Header header = 1;
+   */
+  header?: Header | undefined;
+
+  /**
+   * @generated from field: repeated quorate.v1.Host hosts = 2;
+   */
+  hosts: Host[];
+
+  /**
+   * More hosts follow. A page of large hosts may end before `limit`.
+   *
+   * @generated from field: bool more = 3;
+   */
+  more: boolean;
+
+  /**
+   * Only with `with_proxies`. See ConfigureHostsRequest.
+   *
+   * @generated from field: repeated string proxies = 4;
+   */
+  proxies: string[];
+};
+
+/**
+ * Describes the message quorate.v1.HostsResponse.
+ * Use `create(HostsResponseSchema)` to create a new message.
+ */
+export const HostsResponseSchema: GenMessage<HostsResponse> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_discovery, 21);
+
+/**
+ * @generated from message quorate.v1.DescribeHostRequest
+ */
+export type DescribeHostRequest = Message<"quorate.v1.DescribeHostRequest"> & {
+  /**
+   * @generated from field: string name = 1;
+   */
+  name: string;
+
+  /**
+   * @generated from field: quorate.v1.ReadOptions read = 2;
+   */
+  read?: ReadOptions | undefined;
+
+  /**
+   * Begin after this instance, as `service/id`. It need not exist.
+   *
+   * @generated from field: string after = 3;
+   */
+  after: string;
+
+  /**
+   * The largest number of instances, at most 10 000. 0 means 1 000.
+   *
+   * @generated from field: uint32 limit = 4;
+   */
+  limit: number;
+};
+
+/**
+ * Describes the message quorate.v1.DescribeHostRequest.
+ * Use `create(DescribeHostRequestSchema)` to create a new message.
+ */
+export const DescribeHostRequestSchema: GenMessage<DescribeHostRequest> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_discovery, 22);
+
+/**
+ * @generated from message quorate.v1.DescribeHostResponse
+ */
+export type DescribeHostResponse = Message<"quorate.v1.DescribeHostResponse"> & {
+  /**
+   * @generated from field: quorate.v1.Header header = 1;
+   */
+  header?: Header | undefined;
+
+  /**
+   * Not set if the host does not exist.
+   *
+   * @generated from field: quorate.v1.Host host = 2;
+   */
+  host?: Host | undefined;
+
+  /**
+   * The instances that the caller may read, of any health, in order of service and id.
+   *
+   * @generated from field: repeated quorate.v1.Instance instances = 3;
+   */
+  instances: Instance[];
+
+  /**
+   * More instances follow. A page of large instances may end before `limit`.
+   *
+   * @generated from field: bool more = 4;
+   */
+  more: boolean;
+};
+
+/**
+ * Describes the message quorate.v1.DescribeHostResponse.
+ * Use `create(DescribeHostResponseSchema)` to create a new message.
+ */
+export const DescribeHostResponseSchema: GenMessage<DescribeHostResponse> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_discovery, 23);
+
+/**
+ * @generated from message quorate.v1.SetHostMaintenanceRequest
+ */
+export type SetHostMaintenanceRequest = Message<"quorate.v1.SetHostMaintenanceRequest"> & {
+  /**
+   * @generated from field: string name = 1;
+   */
+  name: string;
+
+  /**
+   * True takes the host out of service.
+   *
+   * @generated from field: bool on = 2;
+   */
+  on: boolean;
+
+  /**
+   * The reason, for people.
+   *
+   * @generated from field: string note = 3;
+   */
+  note: string;
+};
+
+/**
+ * Describes the message quorate.v1.SetHostMaintenanceRequest.
+ * Use `create(SetHostMaintenanceRequestSchema)` to create a new message.
+ */
+export const SetHostMaintenanceRequestSchema: GenMessage<SetHostMaintenanceRequest> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_discovery, 24);
+
+/**
+ * @generated from message quorate.v1.SetHostMaintenanceResponse
+ */
+export type SetHostMaintenanceResponse = Message<"quorate.v1.SetHostMaintenanceResponse"> & {
+  /**
+   * @generated from field: quorate.v1.Header header = 1;
+   */
+  header?: Header | undefined;
+
+  /**
+   * False if the host does not exist. Then nothing has changed.
+   *
+   * @generated from field: bool found = 2;
+   */
+  found: boolean;
+};
+
+/**
+ * Describes the message quorate.v1.SetHostMaintenanceResponse.
+ * Use `create(SetHostMaintenanceResponseSchema)` to create a new message.
+ */
+export const SetHostMaintenanceResponseSchema: GenMessage<SetHostMaintenanceResponse> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_discovery, 25);
+
+/**
+ * @generated from message quorate.v1.RemoveHostRequest
+ */
+export type RemoveHostRequest = Message<"quorate.v1.RemoveHostRequest"> & {
+  /**
+   * @generated from field: string name = 1;
+   */
+  name: string;
+};
+
+/**
+ * Describes the message quorate.v1.RemoveHostRequest.
+ * Use `create(RemoveHostRequestSchema)` to create a new message.
+ */
+export const RemoveHostRequestSchema: GenMessage<RemoveHostRequest> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_discovery, 26);
+
+/**
+ * @generated from message quorate.v1.RemoveHostResponse
+ */
+export type RemoveHostResponse = Message<"quorate.v1.RemoveHostResponse"> & {
+  /**
+   * @generated from field: quorate.v1.Header header = 1;
+   */
+  header?: Header | undefined;
+
+  /**
+   * False if the host did not exist.
+   *
+   * @generated from field: bool removed = 2;
+   */
+  removed: boolean;
+};
+
+/**
+ * Describes the message quorate.v1.RemoveHostResponse.
+ * Use `create(RemoveHostResponseSchema)` to create a new message.
+ */
+export const RemoveHostResponseSchema: GenMessage<RemoveHostResponse> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_discovery, 27);
+
+/**
+ * @generated from message quorate.v1.SetHostAliasRequest
+ */
+export type SetHostAliasRequest = Message<"quorate.v1.SetHostAliasRequest"> & {
+  /**
+   * An IP address.
+   *
+   * @generated from field: string address = 1;
+   */
+  address: string;
+
+  /**
+   * The name of the host, which need not exist yet. Empty removes the alias.
+   *
+   * @generated from field: string name = 2;
+   */
+  name: string;
+};
+
+/**
+ * Describes the message quorate.v1.SetHostAliasRequest.
+ * Use `create(SetHostAliasRequestSchema)` to create a new message.
+ */
+export const SetHostAliasRequestSchema: GenMessage<SetHostAliasRequest> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_discovery, 28);
+
+/**
+ * @generated from message quorate.v1.SetHostAliasResponse
+ */
+export type SetHostAliasResponse = Message<"quorate.v1.SetHostAliasResponse"> & {
+  /**
+   * @generated from field: quorate.v1.Header header = 1;
+   */
+  header?: Header | undefined;
+};
+
+/**
+ * Describes the message quorate.v1.SetHostAliasResponse.
+ * Use `create(SetHostAliasResponseSchema)` to create a new message.
+ */
+export const SetHostAliasResponseSchema: GenMessage<SetHostAliasResponse> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_discovery, 29);
+
+/**
+ * @generated from message quorate.v1.ConfigureHostsRequest
+ */
+export type ConfigureHostsRequest = Message<"quorate.v1.ConfigureHostsRequest"> & {
+  /**
+   * Networks such as `10.0.9.0/24`, or single addresses. A request to Consul's API from there belongs to no host.
+   *
+   * @generated from field: repeated string proxies = 1;
+   */
+  proxies: string[];
+};
+
+/**
+ * Describes the message quorate.v1.ConfigureHostsRequest.
+ * Use `create(ConfigureHostsRequestSchema)` to create a new message.
+ */
+export const ConfigureHostsRequestSchema: GenMessage<ConfigureHostsRequest> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_discovery, 30);
+
+/**
+ * @generated from message quorate.v1.ConfigureHostsResponse
+ */
+export type ConfigureHostsResponse = Message<"quorate.v1.ConfigureHostsResponse"> & {
+  /**
+   * @generated from field: quorate.v1.Header header = 1;
+   */
+  header?: Header | undefined;
+};
+
+/**
+ * Describes the message quorate.v1.ConfigureHostsResponse.
+ * Use `create(ConfigureHostsResponseSchema)` to create a new message.
+ */
+export const ConfigureHostsResponseSchema: GenMessage<ConfigureHostsResponse> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_discovery, 31);
+
+/**
  * @generated from enum quorate.v1.Health
  */
 export enum Health {
@@ -1059,6 +1515,67 @@ export const Discovery: GenService<{
     methodKind: "unary";
     input: typeof SetMaintenanceRequestSchema;
     output: typeof SetMaintenanceResponseSchema;
+  },
+  /**
+   * Lists the hosts in order of their names, ignoring case. A host exists while it has a record or an instance.
+   *
+   * @generated from rpc quorate.v1.Discovery.Hosts
+   */
+  hosts: {
+    methodKind: "unary";
+    input: typeof HostsRequestSchema;
+    output: typeof HostsResponseSchema;
+  },
+  /**
+   * Returns one host and its instances.
+   *
+   * @generated from rpc quorate.v1.Discovery.DescribeHost
+   */
+  describeHost: {
+    methodKind: "unary";
+    input: typeof DescribeHostRequestSchema;
+    output: typeof DescribeHostResponseSchema;
+  },
+  /**
+   * Takes all instances of a host out of service, or back into service. This and the next two calls need state
+   * version 7.
+   *
+   * @generated from rpc quorate.v1.Discovery.SetHostMaintenance
+   */
+  setHostMaintenance: {
+    methodKind: "unary";
+    input: typeof SetHostMaintenanceRequestSchema;
+    output: typeof SetHostMaintenanceResponseSchema;
+  },
+  /**
+   * Removes a host, its aliases, and those of its instances that have no lease. A running agent registers them again.
+   *
+   * @generated from rpc quorate.v1.Discovery.RemoveHost
+   */
+  removeHost: {
+    methodKind: "unary";
+    input: typeof RemoveHostRequestSchema;
+    output: typeof RemoveHostResponseSchema;
+  },
+  /**
+   * Makes requests to Consul's API from an address count as requests of a host, or ends that.
+   *
+   * @generated from rpc quorate.v1.Discovery.SetHostAlias
+   */
+  setHostAlias: {
+    methodKind: "unary";
+    input: typeof SetHostAliasRequestSchema;
+    output: typeof SetHostAliasResponseSchema;
+  },
+  /**
+   * Replaces the settings that apply to all hosts.
+   *
+   * @generated from rpc quorate.v1.Discovery.ConfigureHosts
+   */
+  configureHosts: {
+    methodKind: "unary";
+    input: typeof ConfigureHostsRequestSchema;
+    output: typeof ConfigureHostsResponseSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_quorate_v1_discovery, 0);

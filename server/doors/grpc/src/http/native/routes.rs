@@ -59,6 +59,8 @@ const SERVICE: &str = "services/{service}";
 const INSTANCE: &str = "services/{service}/{id}";
 const HEALTH: &str = "services/{service}/{id}/health";
 const MAINTENANCE: &str = "services/{service}/{id}/maintenance";
+const HOST: &str = "hosts/{name}";
+const HOST_MAINTENANCE: &str = "hosts/{name}/maintenance";
 
 #[rustfmt::skip]
 pub const ROUTES: &[Route] = &[
@@ -93,6 +95,13 @@ pub const ROUTES: &[Route] = &[
     route("PUT", MAINTENANCE, "Discovery/SetMaintenance", Shape::Plain, "Take an instance out of service")
         .with(&[("on", "true")]),
     route("DELETE", MAINTENANCE, "Discovery/SetMaintenance", Shape::Plain, "End the maintenance of an instance"),
+    route("GET", "hosts", "Discovery/Hosts", Shape::Plain, "List the hosts"),
+    route("GET", HOST, "Discovery/DescribeHost", Shape::Needs("host"), "Read a host and its instances"),
+    route("DELETE", HOST, "Discovery/RemoveHost", Shape::Plain, "Remove a host and its instances"),
+    route("PUT", HOST_MAINTENANCE, "Discovery/SetHostMaintenance", Shape::Needs("found"), "Take a host out of service")
+        .with(&[("on", "true")]),
+    route("DELETE", HOST_MAINTENANCE, "Discovery/SetHostMaintenance", Shape::Needs("found"),
+        "End the maintenance of a host"),
     route("GET", "members", "Cluster/MemberList", Shape::Plain, "List the members"),
     route("GET", "status", "Admin/Status", Shape::Plain, "Read the status of this member"),
 ];
