@@ -8,6 +8,7 @@
 //! | `net`, `tls` | addresses, sockets and the limit of open files; certificates and TLS of all ports |
 //! | `inbound` | bounds a gRPC request before it is decoded |
 //! | `telemetry` | metrics, traces, and the queue of a log |
+//! | `text` | the encodings of text files |
 #![deny(clippy::disallowed_macros)]
 
 #[warn(missing_docs)]
@@ -17,4 +18,5 @@ pub mod inbound;
 pub mod net;
 pub mod runtime;
 pub mod telemetry;
+pub mod text;
 pub mod tls;

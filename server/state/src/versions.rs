@@ -72,6 +72,9 @@ pub const ANY_SASL: u32 = 7;
 /// The first version in which the attributes of keys have a history, and apply knows their owners.
 pub const ATTRIBUTES: u32 = 7;
 
+/// The first version whose members all know hosts, checks that are only a result, and port 0. Apply sees none of them.
+pub const HOSTS: u32 = 7;
+
 /// The first release that knows a version of this program.
 pub fn first_release(version: u32) -> &'static str {
     RELEASES[version.clamp(FIRST, STATE_VERSION) as usize - 1]

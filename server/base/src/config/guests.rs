@@ -5,11 +5,12 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 /// The names of the APIs, and how the paths of their methods begin.
-const APIS: [(&str, &[&str]); 4] = [
+const APIS: [(&str, &[&str]); 5] = [
     ("native", &["/quorate.v1.", "/prometheus/"]),
     ("etcd", &["/etcdserverpb.", "/v3lockpb.", "/v3electionpb."]),
     ("zookeeper", &["/zookeeper/"]),
     ("consul", &["/consul/"]),
+    ("eureka", &["/eureka/"]),
 ];
 
 /// The users of callers without credentials. The default has none.
@@ -61,7 +62,7 @@ impl GuestRule {
         let (api, network) = callers.split_once('@').unwrap_or((callers, ""));
         let (api, network, user) = (api.trim(), network.trim(), user.trim());
         let known = APIS.iter().find(|(name, _)| name.eq_ignore_ascii_case(api));
-        let (_, paths) = known.ok_or_else(|| wrong("does not begin with native, etcd, zookeeper or consul"))?;
+        let (_, paths) = known.ok_or_else(|| wrong("does not begin with native, etcd, zookeeper, consul or eureka"))?;
         let network = network.parse().ok().or_else(|| network.parse::<IpAddr>().ok().map(IpNet::from));
         let network = network.ok_or_else(|| wrong("names no network"))?;
         match user {

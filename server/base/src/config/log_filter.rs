@@ -10,12 +10,13 @@ const FORMS: &str = "write off, error, warn, info, debug or trace, or levels of 
                      info,quorate_server=debug";
 
 /// The crates that write to the log of a member.
-const CRATES: [&str; 17] = [
+const CRATES: [&str; 18] = [
     "quorate",
     "quorate_base",
     "quorate_consensus",
     "quorate_door_consul",
     "quorate_door_dns",
+    "quorate_door_eureka",
     "quorate_door_grpc",
     "quorate_door_zookeeper",
     "quorate_member",

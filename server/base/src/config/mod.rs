@@ -110,6 +110,8 @@ pub struct Config {
     pub consul_datacenter: String,
     /// The directory that has the keys of Consul's clients. `None`: `/`.
     pub consul_kv_root: Option<quorate_proto::Path>,
+    /// `host:port` on which clients of Eureka are served. `None`: they are not served.
+    pub eureka_listen: Option<String>,
     /// TLS on the client port. `None`: plain text.
     pub client_tls: Option<PortTls>,
     /// TLS on the peer port. `None`: plain text.

@@ -64,6 +64,7 @@ pub fn resolve(settings: &Settings) -> Result<Config, ConfigError> {
         consul_listen: settings.optional_address("consul-listen")?,
         consul_datacenter: consul_datacenter(settings)?,
         consul_kv_root: root(settings, "consul-kv-root", "/consul")?,
+        eureka_listen: settings.optional_address("eureka-listen")?,
         allowed_members: allowed_members(settings, peer_tls.is_some())?,
         client_tls,
         peer_tls,

@@ -301,6 +301,12 @@ pub const SETTINGS: &[Setting] = &[
         "The directory that has the keys of Consul's clients. Change it if they use keys below services/, and give all members the same value.",
     ),
     text(
+        "eureka-listen",
+        "HOST:PORT",
+        "",
+        "Where clients of Eureka are served, with the TLS settings of the client port; empty: nowhere. Set it to let such programs connect, usually at port 8761.",
+    ),
+    text(
         "tls-dir",
         "DIR",
         "",

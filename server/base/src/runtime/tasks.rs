@@ -131,6 +131,8 @@ table! {
     Witness,        "q-witness",      Logged;
     /// Keeps the parsed instances in memory, once a door has asked for them.
     Catalog,        "q-catalog",      EndsMember;
+    /// At the leader: notes failed hosts in their instances, and ends their sessions.
+    Hosts,          "q-hosts",        EndsMember;
     /// Checks the rights and the compares of one renewal at the leader.
     RenewalGuard,   "q-guard",        Logged;
     /// Grants the lease of one session of Consul's API, and puts its record.

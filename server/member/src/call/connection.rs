@@ -23,6 +23,7 @@ use crate::{Call, KnownMethod, Login, Member, Method};
 pub struct Connection {
     member: Arc<Member>,
     pub(crate) link: Arc<ClientLink>,
+    ignores_certificate: bool,
 }
 
 /// A call that has not begun, because of a limit or of its credentials.
@@ -39,7 +40,7 @@ impl Member {
         from: Option<SocketAddr>,
         certificate: Option<CertificateDer<'static>>,
     ) -> Connection {
-        Connection { member: Arc::clone(self), link: self.meters.link(from, certificate) }
+        Connection { member: Arc::clone(self), link: self.meters.link(from, certificate), ignores_certificate: false }
     }
 }
 
@@ -56,6 +57,12 @@ impl Connection {
     /// The certificate of the client, in DER. It has been checked.
     pub fn certificate(&self) -> Option<&[u8]> {
         self.link.certificate_der()
+    }
+
+    /// The same connection for requests that its client forwards for others. They get no rights from its certificate.
+    #[must_use]
+    pub fn ignoring_certificate(self) -> Self {
+        Self { ignores_certificate: true, ..self }
     }
 
     /// Begins a call. A `token` counts before the certificate of the connection. `traceparent` is the header of that name.
@@ -98,7 +105,8 @@ impl Connection {
             return Ok(Principal::Nobody);
         }
         let authenticator = &self.member.authenticator;
-        let credentials = token.map(Credentials::Token).or_else(|| self.link.user_name().map(Credentials::Certificate));
+        let certified = || self.link.user_name().filter(|_| !self.ignores_certificate);
+        let credentials = token.map(Credentials::Token).or_else(|| certified().map(Credentials::Certificate));
         let credentials = match self.guest(path).filter(|_| login == Login::Needed && token.is_none()) {
             // The network vouches for this name, as a certificate would.
             Some(guest) if !self.has_own_user() && (authenticator.is_enabled() || self.knows_user(guest)) => {
@@ -125,6 +133,9 @@ impl Connection {
 
     /// A client that has shown a password must be refused, because only then it logs in again.
     fn has_own_user(&self) -> bool {
+        if self.ignores_certificate {
+            return false;
+        }
         self.link.early_login.get().is_some() || self.link.user_name().is_some_and(|name| self.knows_user(name))
     }
 

@@ -1,7 +1,7 @@
 //! A health check in the document of its instance, with its latest result.
 //!
 //! Invariants:
-//! - A check that passed [`Check::check`] has exactly one kind, and all its numbers are within bounds.
+//! - A check that passed [`Check::check`] has exactly one kind, or is only a result. All its numbers are within bounds.
 
 use quorate_proto::v1;
 use serde::{Deserialize, Serialize};
@@ -19,6 +19,7 @@ const IN_A_ROW_MAX: u32 = 100;
 const FAILURES_DEFAULT: u32 = 3;
 const REMOVE_AFTER_MIN_MS: u64 = 10_000;
 const TARGET_BYTES_MAX: usize = 2_048;
+const WORD_BYTES_MAX: usize = 64;
 const ID_BYTES_MAX: usize = 1_024;
 /// The note of a check that was never made.
 pub const NOT_CHECKED: &str = "not checked yet";
@@ -42,6 +43,7 @@ pub const FIELDS: &Fields = &[
     ("tls_skip_verify", Form::Added(&Form::Flag)),
     ("tls_server_name", Form::Added(&Form::Text)),
     ("grpc_tls", Form::Added(&Form::Flag)),
+    ("result_of", Form::Added(&Form::Text)),
     ("silent", Form::Added(&Form::Flag)),
 ];
 
@@ -68,6 +70,9 @@ pub struct Check {
     /// The instance must report at least this often.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
+    /// The check is only a result, which members never change. The word says how an agent makes it, such as `script`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub result_of: Option<String>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub tls_skip_verify: bool,
     /// The name in the certificate. Empty: the host of the check.
@@ -112,6 +117,16 @@ fn critical() -> Health {
 }
 
 impl Check {
+    /// The word in `result_of` if the sender has named none.
+    pub const EXTERNAL: &'static str = "external";
+
+    /// A check that is only a result.
+    pub fn result(id: String, status: Health) -> Self {
+        let mut check = Self { id, status, result_of: Some(Self::EXTERNAL.to_owned()), ..Self::default() };
+        check.fill_defaults();
+        check
+    }
+
     pub fn from_wire(wire: v1::HealthCheck) -> Self {
         use v1::health_check::Kind as Wire;
         let mut check = Self {
@@ -238,6 +253,9 @@ impl Check {
     /// Drops what is wrong in the fields that released versions ignore, so that their documents stay readable.
     pub(super) fn mend_added_fields(&mut self) {
         self.cut_texts();
+        if self.kind().is_some() {
+            self.result_of = None;
+        }
         if self.check_id().is_err() {
             self.id.clear();
         }
@@ -272,8 +290,11 @@ impl Check {
     /// Checks all bounds.
     pub fn check(&self) -> Result<(), String> {
         let kinds = [self.http.is_some(), self.tcp.is_some(), self.grpc.is_some(), self.ttl_ms.is_some()];
-        if kinds.into_iter().filter(|kind| *kind).count() != 1 {
+        if kinds.into_iter().filter(|kind| *kind).count() != usize::from(self.result_of.is_none()) {
             return Err("a check has exactly one of http, tcp, grpc and ttl_ms".to_owned());
+        }
+        if self.result_of.as_ref().is_some_and(|word| !(1..=WORD_BYTES_MAX).contains(&word.len())) {
+            return Err(format!("the type of a check has 1 to {WORD_BYTES_MAX} bytes"));
         }
         match self.kind() {
             Some(Kind::Http(url)) => check_url(url)?,

@@ -1,4 +1,4 @@
-//! Writes of Consul's API. They name an instance or a check by an id that is unique in the cluster.
+//! Writes of Consul's API. They name an instance or a check by an id that is unique on the caller's host.
 //!
 //! A write finds the instance in the catalog, reads it from the store, and changes it in one transaction. That compares
 //! all that was read, and claims the ids that are new ([`claims`](super::claims)).
@@ -7,21 +7,31 @@
 //! - Only instances with the field `consul` are found. An instance that the caller may not read is unknown to it.
 //! - A write that changes nothing writes nothing.
 //! - An instance with a lease is never replaced.
+//! - An id that the caller's host lacks reaches the one instance with this id, because a program may come through several
+//!   balancers. It never reaches an instance of an agent, or one whose id two hosts have registered.
+
+mod entries;
+mod placement;
+
+use std::sync::Arc;
 
 use quorate_proto::Revision;
 use quorate_state::command::{Expect, Owner, Txn, TxnOp};
 use quorate_state::versions;
 
-use super::catalog::{ConsulId, ListedInstance};
+use super::catalog::{ConsulId, ListedInstance, is_reached};
 use super::check::Check;
-use super::claims::Claims;
+use super::claims::ClaimingTxn;
 use super::document::{Document, Health, Maintenance, Reported, note};
 use super::error::DiscoveryError;
+use super::hosts::{HostName, OnHost};
 use super::names::InstanceName;
 use super::register::{Found, already_registered, removal};
 use super::report::{set_result, unchanged_since};
-use super::{ATTEMPTS_MAX, Services, maintenance, put};
+use super::{ATTEMPTS_MAX, ConsulOrigin, Services, maintenance, put};
 use crate::Freshness;
+pub use entries::CatalogEntry;
+use placement::RegisteredBy;
 
 /// The keys of an instance, as the store has them.
 struct ReadInstance {
@@ -38,59 +48,77 @@ struct Replacement<'a> {
     /// The old checks that the document continues.
     earlier: &'a [Check],
     document: Document,
-    /// The catalog was asked for the id at this revision.
-    looked_at: Revision,
+}
+
+impl<'a> Replacement<'a> {
+    fn edit(old: &'a ReadInstance, change: impl Fn(&mut Document)) -> Option<Self> {
+        let before = old.found.document()?;
+        let mut document = Document { maintenance: old.maintenance(), ..before.clone() };
+        change(&mut document);
+        Some(Self { old: Some(old), at: old, earlier: &before.checks, document })
+    }
 }
 
 impl Services {
     /// Registers a permanent instance whose document has the field `consul`. Its earlier checks stay, unless
     /// `replace_checks` is set. A check with a known id keeps its result.
     pub async fn register_consul(&self, mut asked: Document, replace_checks: bool) -> Result<(), DiscoveryError> {
-        let origin = asked.consul.clone().ok_or_else(|| DiscoveryError::invalid("the field consul is missing"))?;
         asked.checks.iter_mut().try_for_each(prepare)?;
-        asked.check().map_err(DiscoveryError::Invalid)?;
-        let (name, id) = (origin.instance_name()?, ConsulId::Instance(&origin.id));
+        let name = checked_origin(&asked)?.instance_name()?;
         self.require_version(versions::HOLDS).await?;
         for _ in 0..ATTEMPTS_MAX {
-            let (holders, looked_at) = self.holders(id, Freshness::LINEARIZABLE).await?;
-            let at = self.read_instance(name.clone()).await?;
-            let elsewhere = if holders.is_empty() || at.has(id) {
-                None
-            } else {
-                let holder = self.visible_among(holders).await?.ok_or_else(|| taken(id, None))?;
-                Some(self.read_instance(holder.name.clone()).await?)
-            };
-            if elsewhere.as_ref().is_some_and(|elsewhere| !elsewhere.has(id)) {
-                continue;
-            }
-            for replaced in [&at].into_iter().chain(&elsewhere) {
-                replaced.check_replaceable(&asked, id)?;
-            }
-            let old = elsewhere.as_ref().or(at.has(id).then_some(&at));
-            // The checks of another host say nothing about this one.
-            let before = old.and_then(|old| old.found.document()).filter(|before| before.address == asked.address);
-            let earlier = before.map_or(&[][..], |before| &before.checks);
-            let document = Document {
-                checks: merged(earlier, &asked.checks, replace_checks),
-                reported: before.map(|before| before.reported.clone()).unwrap_or_default(),
-                maintenance: old.and_then(ReadInstance::maintenance),
-                ..asked.clone()
-            };
-            if self.replace(Replacement { old, at: &at, earlier, document, looked_at }).await? {
+            let mut plan = self.begin_claiming().await?;
+            let record = self.record_for(self.host.as_ref()).await?;
+            asked.on_host = self.host.clone().map(|host| OnHost::new(host, record));
+            if Box::pin(self.plan_registration(asked.clone(), replace_checks, RegisteredBy::Caller, &mut plan)).await?
+                && self.write_claiming(plan).await?
+            {
                 return Ok(());
             }
         }
-        Err(id.contended())
+        Err(DiscoveryError::Contended { name: name.to_string() })
+    }
+
+    /// False: another write came between the reads.
+    async fn plan_registration(
+        &self,
+        mut asked: Document,
+        replace_checks: bool,
+        by: RegisteredBy,
+        plan: &mut ClaimingTxn,
+    ) -> Result<bool, DiscoveryError> {
+        let origin = checked_origin(&asked)?;
+        let Some(placed) = Box::pin(self.place(&asked, origin, by)).await? else { return Ok(false) };
+        for replaced in [&placed.at].into_iter().chain(&placed.elsewhere) {
+            replaced.check_replaceable(&asked, ConsulId::Instance(&origin.id), by)?;
+        }
+        let old = placed.old();
+        let before = old.and_then(|old| old.found.document());
+        match asked.on_host.as_mut().map(|on_host| on_host.record.take()) {
+            Some(record) => asked.copy_host(record.as_ref(), before),
+            None => asked.on_host = before.and_then(|before| before.on_host.clone()),
+        }
+        plan.grows |= before.is_none_or(|it| (&it.tags, &it.metadata) != (&asked.tags, &asked.metadata));
+        // The checks of another machine say nothing about this one.
+        let before = before.filter(|before| by == RegisteredBy::Catalog || before.address == asked.address);
+        let earlier = before.map_or(&[][..], |before| &before.checks);
+        let document = Document {
+            checks: merged(earlier, &asked.checks, replace_checks),
+            reported: before.map(|before| before.reported.clone()).unwrap_or_default(),
+            maintenance: old.and_then(ReadInstance::maintenance),
+            ..asked
+        };
+        Box::pin(self.plan_replacement(Replacement { old, at: &placed.at, earlier, document }, plan)).await?;
+        Ok(true)
     }
 
     /// Removes an instance, and ends its maintenance.
     pub async fn deregister_consul(&self, id: &str) -> Result<(), DiscoveryError> {
         let id = ConsulId::Instance(id);
         for _ in 0..ATTEMPTS_MAX {
-            let Some((old, free_at)) = self.read_holder(id).await? else { continue };
-            let mut txn = Txn::default();
-            old.remove_in(&mut txn)?;
-            if self.write_claiming(txn, Claims { ids: Vec::new(), free_at }).await? {
+            let Some((old, mut plan)) = self.read_holder(id).await? else { continue };
+            old.remove_in(&mut plan.txn)?;
+            if self.write_claiming(plan).await? {
                 return Ok(());
             }
         }
@@ -127,17 +155,21 @@ impl Services {
         let (id, reported) = (ConsulId::Check(check_id), Reported { health: status, note: note(output) });
         for attempt in 0..ATTEMPTS_MAX {
             // The report notices a stale answer. So the first look needs no read barrier.
-            let name = match self.visible_holder(id, Freshness::linearizable_if(attempt > 0)).await {
+            let holder = match self.visible_holder(id, Freshness::linearizable_if(attempt > 0)).await {
                 Err(DiscoveryError::NotFound { .. }) if attempt == 0 => continue,
                 found => found?.0,
             };
+            let name = &holder.name;
+            if self.host.as_ref().zip(holder.document.host()).is_some_and(|(own, its)| own != its) {
+                self.shared().stray_reports.count();
+            }
             let report = |document: &mut Document| {
-                if !id.is_in(document) {
+                if !self.reaches(id, document) {
                     return Err(id.unknown());
                 }
-                set_result(&name, document, check_id, &reported)
+                set_result(name, document, check_id, &reported)
             };
-            match self.take_report(&name, report).await {
+            match self.take_report(name, report).await {
                 Err(DiscoveryError::NotFound { .. } | DiscoveryError::Malformed { .. }) => {}
                 Err(error) if attempt == 0 && error.is_refusal() => {}
                 done => return done.map(drop),
@@ -149,12 +181,8 @@ impl Services {
     /// Changes the instance that has an id.
     async fn edit(&self, id: ConsulId<'_>, change: impl Fn(&mut Document)) -> Result<(), DiscoveryError> {
         for _ in 0..ATTEMPTS_MAX {
-            let Some((old, looked_at)) = self.read_holder(id).await? else { continue };
-            let Some(before) = old.found.document() else { continue };
-            let mut document = Document { maintenance: old.maintenance(), ..before.clone() };
-            change(&mut document);
-            let replacement = Replacement { old: Some(&old), at: &old, earlier: &before.checks, document, looked_at };
-            if self.replace(replacement).await? {
+            let Some((old, plan)) = self.read_holder(id).await? else { continue };
+            if self.write_edit(&old, plan, &change).await? {
                 return Ok(());
             }
         }
@@ -162,8 +190,23 @@ impl Services {
     }
 
     /// False: another write came first.
-    async fn replace(&self, replacement: Replacement<'_>) -> Result<bool, DiscoveryError> {
-        let Replacement { old, at, earlier, mut document, looked_at } = replacement;
+    async fn write_edit(
+        &self,
+        old: &ReadInstance,
+        mut plan: ClaimingTxn,
+        change: impl Fn(&mut Document),
+    ) -> Result<bool, DiscoveryError> {
+        let Some(replacement) = Replacement::edit(old, change) else { return Ok(false) };
+        Box::pin(self.plan_replacement(replacement, &mut plan)).await?;
+        Ok(Box::pin(self.write_claiming(plan)).await?)
+    }
+
+    async fn plan_replacement(
+        &self,
+        replacement: Replacement<'_>,
+        plan: &mut ClaimingTxn,
+    ) -> Result<(), DiscoveryError> {
+        let Replacement { old, at, earlier, mut document } = replacement;
         let moved = old.filter(|old| old.name != at.name);
         if (old.is_none() || moved.is_some()) && document.maintenance.is_none() {
             // Maintenance outlasts a deregistration through the native API.
@@ -172,35 +215,49 @@ impl Services {
         document.settle();
         document.check().map_err(DiscoveryError::Invalid)?;
         if moved.is_none() && at.found.document() == Some(&document) && at.found.is_recorded() {
-            return Ok(true);
+            return Ok(());
         }
-        let mut txn = Txn::default();
-        at.compare_in(&mut txn);
+        self.require_version(document.state_version()).await?;
+        // All ids of an instance are new on another host.
+        let (own, on_same_host) = (old.unwrap_or(at), old.filter(|old| old.host() == document.host()));
+        let is_new = |id: &&str| on_same_host.is_none_or(|old| !old.has(ConsulId::Check(id)));
+        let check_ids: Vec<String> = document.check_ids().filter(is_new).map(str::to_owned).collect();
+        for id in &check_ids {
+            self.check_free(id, document.host(), own).await?;
+            self.claim(ConsulId::Check(id), &mut document, own, plan).await?;
+        }
+        if let Some(id) = document.consul.as_ref().filter(|_| on_same_host.is_none()).map(|origin| origin.id.clone()) {
+            self.claim(ConsulId::Instance(&id), &mut document, own, plan).await?;
+        }
+        let (txn, record) = (&mut plan.txn, at.found.maintenance.as_ref());
+        at.compare_in(txn);
         txn.then.push(TxnOp::Put(put(at.name.key(), &document, Owner::Keep, Expect::Anything)?));
-        let record = at.found.maintenance.as_ref();
-        txn.then.extend(maintenance::update_record(&at.name, document.maintenance.as_ref(), record)?);
-        moved.map(|moved| moved.remove_in(&mut txn)).transpose()?;
-        old.unwrap_or(at).found.ttl_keys.follow(earlier, &at.name, &document.checks, &mut txn);
-
-        let is_new = |id: &&str| old.is_none_or(|old| !old.has(ConsulId::Check(id)));
-        let mut ids: Vec<&str> = document.check_ids().filter(is_new).collect();
-        for id in &ids {
-            self.check_free(id, old.unwrap_or(at)).await?;
-        }
-        ids.extend(document.consul.as_ref().filter(|_| old.is_none()).map(|origin| origin.id.as_str()));
-        Ok(self.write_claiming(txn, Claims { ids, free_at: looked_at }).await?)
+        txn.then.extend(maintenance::update_record_on(
+            document.host(),
+            &at.name,
+            document.maintenance.as_ref(),
+            record,
+        )?);
+        moved.map(|moved| moved.remove_in(txn)).transpose()?;
+        own.found.ttl_keys.follow(earlier, &at.name, &document.checks, txn);
+        Ok(())
     }
 
-    /// Refuses the id of a check if another instance has it.
-    async fn check_free(&self, check_id: &str, own: &ReadInstance) -> Result<(), DiscoveryError> {
+    /// Refuses the id of a check if another instance of the host has it.
+    async fn check_free(
+        &self,
+        check_id: &str,
+        host: Option<&HostName>,
+        own: &ReadInstance,
+    ) -> Result<(), DiscoveryError> {
         let id = ConsulId::Check(check_id);
-        let (mut holders, _) = self.holders(id, Freshness::LOCAL).await?;
+        let mut holders = self.read_catalog(|contents| contents.holders(host, id).to_vec()).await?;
         let own_id = own.found.document().and_then(|document| document.consul.as_ref()).map(|origin| &origin.id);
         holders.retain(|holder| holder.name != own.name && own_id.is_none_or(|own_id| holder.shown_id() != own_id));
         if holders.is_empty() {
             return Ok(());
         }
-        Err(taken(id, self.visible_among(holders).await?.as_deref()))
+        Err(taken(id, self.visible_among(id, holders).await?.as_deref()))
     }
 
     /// The instance that has an id, and the revision at which the catalog said so.
@@ -208,24 +265,29 @@ impl Services {
         &self,
         id: ConsulId<'_>,
         fresh: Freshness,
-    ) -> Result<(InstanceName, Revision), DiscoveryError> {
+    ) -> Result<(Arc<ListedInstance>, Revision), DiscoveryError> {
         let (holders, revision) = self.holders(id, fresh).await?;
-        let holder = self.visible_among(holders).await?.ok_or_else(|| id.unknown())?;
-        Ok((holder.name.clone(), revision))
+        let holder = self.visible_among(id, holders).await?.ok_or_else(|| id.unknown())?;
+        Ok((holder, revision))
+    }
+
+    fn reaches(&self, id: ConsulId<'_>, document: &Document) -> bool {
+        id.is_in(document) && is_reached(self.host.as_ref(), document)
     }
 
     /// Reads the instance that has an id from the store. `None`: it has lost the id just now.
-    async fn read_holder(&self, id: ConsulId<'_>) -> Result<Option<(ReadInstance, Revision)>, DiscoveryError> {
+    async fn read_holder(&self, id: ConsulId<'_>) -> Result<Option<(ReadInstance, ClaimingTxn)>, DiscoveryError> {
         self.require_version(versions::HOLDS).await?;
-        let (name, revision) = self.visible_holder(id, Freshness::LINEARIZABLE).await?;
-        let holder = self.read_instance(name).await?;
-        Ok(holder.has(id).then_some((holder, revision)))
+        let (holder, revision) = self.visible_holder(id, Freshness::LINEARIZABLE).await?;
+        let holder = self.read_instance(holder.name.clone()).await?;
+        let is_reached = holder.found.document().is_some_and(|document| self.reaches(id, document));
+        Ok(is_reached.then(|| (holder, ClaimingTxn::new(revision))))
     }
 
     async fn read_instance(&self, name: InstanceName) -> Result<ReadInstance, DiscoveryError> {
         let mut found = self.find(&name, None).await?;
         if let Some(document) = found.stored.as_mut().and_then(|stored| stored.document.as_mut().ok()) {
-            document.consul.take_if(|origin| origin.is_misplaced(&name));
+            document.drop_misplaced_origin(&name);
         }
         Ok(ReadInstance { name, found })
     }
@@ -236,20 +298,24 @@ impl ReadInstance {
         self.found.document().is_some_and(|document| id.is_in(document))
     }
 
+    fn host(&self) -> Option<&HostName> {
+        self.found.document()?.host()
+    }
+
     fn maintenance(&self) -> Option<Maintenance> {
         let recorded = self.found.maintenance.as_ref().map(maintenance::Record::maintenance);
         recorded.or_else(|| self.found.document()?.maintenance.as_ref()).cloned()
     }
 
-    /// Two hosts may use one id by mistake. The second must not push out the first while that is known to work.
-    fn check_replaceable(&self, asked: &Document, id: ConsulId<'_>) -> Result<(), DiscoveryError> {
+    /// Two machines behind one address may use one id. The second must not push out the first while that works.
+    fn check_replaceable(&self, asked: &Document, id: ConsulId<'_>, by: RegisteredBy) -> Result<(), DiscoveryError> {
         let Some(stored) = &self.found.stored else { return Ok(()) };
         let old = stored.readable(&self.name)?;
         if stored.meta.lease.is_some() || old.consul.is_some() && !id.is_in(old) {
             return Err(already_registered(&self.name, stored));
         }
         let is_working = !old.checks.is_empty() && old.checks.iter().all(|check| check.status != Health::Critical);
-        if is_working && old.address != asked.address {
+        if by == RegisteredBy::Caller && is_working && old.address != asked.address {
             let by = format!(
                 "{}:{} has it and passes its checks, so {}:{} cannot replace it",
                 old.address, old.port, asked.address, asked.port
@@ -283,6 +349,11 @@ fn taken(id: ConsulId<'_>, holder: Option<&ListedInstance>) -> DiscoveryError {
     DiscoveryError::Exists { name: id.to_string(), by }
 }
 
+fn checked_origin(asked: &Document) -> Result<&ConsulOrigin, DiscoveryError> {
+    asked.check().map_err(DiscoveryError::Invalid)?;
+    asked.consul.as_ref().ok_or_else(|| DiscoveryError::invalid("the field consul is missing"))
+}
+
 fn prepare(check: &mut Check) -> Result<(), DiscoveryError> {
     if check.id.is_empty() {
         return Err(DiscoveryError::invalid("a check needs an id"));
@@ -294,6 +365,7 @@ fn prepare(check: &mut Check) -> Result<(), DiscoveryError> {
 /// The checks after a registration. Earlier ones keep their order, so that their TTL keys rarely move.
 fn merged(earlier: &[Check], asked: &[Check], replaces: bool) -> Vec<Check> {
     let continued = |before: &Check| match asked.iter().find(|check| check.id == before.id) {
+        Some(check) if check.result_of.is_some() => Some(check.clone()),
         Some(check) => {
             Some(Check { status: before.status, note: before.note.clone(), silent: before.silent, ..check.clone() })
         }

@@ -17,6 +17,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::check::Check;
+use super::eureka::EurekaOrigin;
+use super::hosts::OnHost;
 use super::origin::ConsulOrigin;
 use super::written::{self, Fields, Form};
 
@@ -34,7 +36,7 @@ const METADATA_MAX: usize = 64;
 const METADATA_NAME_BYTES_MAX: usize = 128;
 const METADATA_VALUE_BYTES_MAX: usize = 4_096;
 const CHECKS_MAX: usize = 16;
-const WEIGHT_DEFAULT: u16 = 100;
+pub const WEIGHT_DEFAULT: u16 = 100;
 
 /// The known fields. The structs below explain them.
 const FIELDS: &Fields = &[
@@ -69,7 +71,7 @@ pub enum Health {
 pub struct Document {
     /// An IP address or a host name.
     pub address: String,
-    /// 1 to 65 535.
+    /// Only an instance of Consul's API may have 0.
     pub port: u16,
     /// Clients can select instances by tag.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -98,6 +100,11 @@ pub struct Document {
     /// Present if the instance was registered through Consul's API.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub consul: Option<ConsulOrigin>,
+    /// Present if the instance was registered through Eureka's API.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub eureka: Option<Box<EurekaOrigin>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub on_host: Option<OnHost>,
     /// Fields that this version does not know.
     #[serde(flatten)]
     pub unknown: Map<String, Value>,
@@ -141,6 +148,8 @@ impl Document {
             maintenance: None,
             checks: Vec::new(),
             consul: None,
+            eureka: None,
+            on_host: None,
             unknown: Map::new(),
         }
     }
@@ -157,11 +166,21 @@ impl Document {
             return Err(faults.join("; "));
         }
         let consul = fields.remove("consul");
+        let eureka = fields.remove("eureka");
+        let on_host = fields.remove("on_host");
         let mut document: Self = serde_json::from_value(fields.into()).map_err(|error| error.to_string())?;
         document.consul = consul.as_ref().and_then(ConsulOrigin::read);
         // An older document may use this name for something else.
         if let Some(other) = consul.filter(|_| document.consul.is_none()) {
             document.unknown.insert("consul".to_owned(), other);
+        }
+        document.eureka = eureka.as_ref().and_then(EurekaOrigin::read);
+        if let Some(other) = eureka.filter(|_| document.eureka.is_none()) {
+            document.unknown.insert("eureka".to_owned(), other);
+        }
+        document.on_host = on_host.as_ref().and_then(OnHost::read);
+        if let Some(other) = on_host.filter(|_| document.on_host.is_none()) {
+            document.unknown.insert("on_host".to_owned(), other);
         }
         if document.weight == 0 {
             document.weight = WEIGHT_DEFAULT;
@@ -194,6 +213,9 @@ impl Document {
 
     /// The first state version whose members all read this document, and keep it whole.
     pub(super) fn state_version(&self) -> u32 {
+        if self.on_host.is_some() || self.port == 0 || self.checks.iter().any(|check| check.result_of.is_some()) {
+            return versions::HOSTS;
+        }
         let has_more_tags =
             self.tags.len() > EARLIER_TAGS_MAX || self.tags.iter().any(|tag| tag.len() > EARLIER_TAG_BYTES_MAX);
         let is_new = has_more_tags || self.consul.is_some() || self.checks.iter().any(Check::has_added_fields);
@@ -213,7 +235,7 @@ impl Document {
         self.health_note = note;
     }
 
-    /// Maintenance comes first. Otherwise the worst of the report and the checks counts. The text is its note.
+    /// Maintenance comes first. Otherwise the worst of the report, the checks and the host counts. The text is its note.
     fn verdict(&self) -> (Health, &str) {
         if let Some(maintenance) = &self.maintenance {
             return (Health::Maintenance, &maintenance.note);
@@ -224,16 +246,17 @@ impl Document {
                 worst = (check.status, &check.note);
             }
         }
-        worst
+        self.on_host.as_ref().map(OnHost::health).filter(|of_host| of_host.0 > worst.0).unwrap_or(worst)
     }
 
     /// Checks all bounds.
     pub fn check(&self) -> Result<(), String> {
         check_address(&self.address)?;
-        if self.port == 0 {
+        if self.port == 0 && self.consul.is_none() {
             return Err("the port is 0; name one from 1 to 65535".to_owned());
         }
         self.check_tags()?;
+        self.eureka.as_deref().map_or(Ok(()), EurekaOrigin::check)?;
         if self.metadata.len() > METADATA_MAX {
             return Err(format!("there are {} metadata, at most {METADATA_MAX} are allowed", self.metadata.len()));
         }

@@ -22,6 +22,8 @@ pub enum DiscoveryError {
     Malformed { name: String, reason: String },
     #[error("{name} was changed by others again and again meanwhile; try again")]
     Contended { name: String },
+    #[error("several hosts have the {name}; name one in the header Quorate-Host, or give each instance its own id")]
+    Ambiguous { name: String },
     /// This member cannot answer now. Others can.
     #[error("{0}")]
     Unavailable(String),

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use quorate_proto::Key;
 
 use super::document::Document;
+use super::hosts;
 use super::names::{ServiceKey, check_id, misnamed, parse_key};
 use super::settings::ServiceSettings;
 
@@ -16,6 +17,9 @@ const KEYS_MAX: usize = 1_000;
 
 /// What is wrong with the document at this key. `None`: nothing, or the key does not belong to discovery.
 pub fn fault(key: &Key, value: &[u8]) -> Option<String> {
+    if hosts::is_of_hosts(key) {
+        return hosts::fault(key, value);
+    }
     let reason = match parse_key(key) {
         Some(ServiceKey::Settings(_)) => {
             let (_, faults) = ServiceSettings::read(value);
@@ -63,6 +67,11 @@ mod tests {
             ("/services/web", r#"{"dns_ttl":1}"#, Some("dns_ttl is no setting")),
             ("/services/web/a", good, None),
             ("/services/web/a/b", "{", None),
+            ("/services/@hosts", r#"{"proxies":["lb"]}"#, Some("no proxies")),
+            ("/services/@hosts/a", "{", Some("this host")),
+            ("/services/@hosts/A", "{}", Some("lower case")),
+            ("/services/@hosts/a", "{}", None),
+            ("/services/@hosts/a/alive", "", None),
             ("/elsewhere", "{", None),
         ] {
             let found = fault(&Key::new(key.to_owned()).unwrap(), value.as_bytes());

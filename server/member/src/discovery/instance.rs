@@ -9,9 +9,11 @@ use quorate_proto::v1;
 use quorate_proto::{Key, LeaseId, Revision};
 use quorate_state::outcome::{KeyValue, Meta};
 
+use super::catalog::ListedInstance;
 use super::check::{Check, Kind};
 use super::document::{Document, Health, Maintenance, Reported, check_note};
 use super::error::DiscoveryError;
+use super::hosts::{HostName, OnHost};
 use super::maintenance::Record;
 use super::names::{InstanceName, ServiceKey, check_id, parse_key};
 
@@ -130,6 +132,7 @@ fn document(instance: v1::Instance) -> Result<Document, DiscoveryError> {
     let number = |what: &str, number: u32| {
         u16::try_from(number).map_err(|_| invalid(format!("the {what} {number} is above {}", u16::MAX)))
     };
+    let host = Some(instance.host).filter(|host| !host.is_empty()).map(HostName::new).transpose()?;
     let mut document = Document {
         address: instance.address,
         port: number("port", instance.port)?,
@@ -146,6 +149,8 @@ fn document(instance: v1::Instance) -> Result<Document, DiscoveryError> {
         maintenance: None,
         checks,
         consul: None,
+        eureka: None,
+        on_host: host.map(|host| OnHost::new(host, None)),
         unknown: serde_json::Map::new(),
     };
     document.settle();
@@ -192,10 +197,21 @@ impl StoredInstance {
                 health: v1::Health::from(document.health()).into(),
                 checks: document.checks.iter().map(Check::to_wire).collect(),
                 health_note: document.health_note.clone(),
+                warning_weight: document.consul.as_ref().map(|origin| origin.warning_weight.into()),
                 consul_id: document.consul.as_ref().map(|origin| origin.id.clone()).unwrap_or_default(),
+                host: document.host().map(HostName::to_string).unwrap_or_default(),
+                expired: document.on_host.as_ref().is_some_and(OnHost::is_kept),
                 ..blank
             },
         }
+    }
+}
+
+impl ListedInstance {
+    /// The instance as the native API shows it.
+    pub fn to_wire(&self) -> v1::Instance {
+        let stored = StoredInstance { document: Ok(self.document.clone()), meta: self.meta };
+        stored.to_wire(self.name.service.as_str(), &self.name.id)
     }
 }
 

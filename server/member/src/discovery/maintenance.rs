@@ -16,10 +16,12 @@ use quorate_proto::{LeaseId, Revision, v1};
 use quorate_state::command::{Compare, Delete, Owner, Put, Span, Target, Txn, TxnOp};
 use quorate_state::outcome::{KeyValue, Meta};
 use quorate_state::view::ReadError;
+use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use super::document::{Health, Maintenance};
 use super::error::DiscoveryError;
+use super::hosts::HostName;
 use super::names::{InstanceName, MAINTENANCE_PREFIX, ServiceName, maintenance_of, span_of_prefix};
 use super::register::Found;
 use super::report::{put_document, unchanged_since};
@@ -36,7 +38,17 @@ const PATIENCE: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, PartialEq)]
 pub struct Record {
     maintenance: Maintenance,
+    host: Option<HostName>,
     meta: Meta,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct MaintenanceValue {
+    #[serde(flatten)]
+    maintenance: Maintenance,
+    /// Another host must not inherit the record with the key of its instance.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    host: Option<HostName>,
 }
 
 /// The records of a service, by the ids of their instances.
@@ -45,7 +57,12 @@ pub type Records = BTreeMap<String, Record>;
 impl Record {
     /// A value that cannot be read is a record without a note.
     pub fn new(value: &[u8], meta: Meta) -> Self {
-        Self { maintenance: serde_json::from_slice(value).unwrap_or_default(), meta }
+        let MaintenanceValue { maintenance, host } = serde_json::from_slice(value).unwrap_or_default();
+        Self { maintenance, host, meta }
+    }
+
+    pub fn host(&self) -> Option<&HostName> {
+        self.host.as_ref()
     }
 
     fn of(kv: &KeyValue) -> Self {
@@ -122,14 +139,28 @@ pub fn update_record(
     maintenance: Option<&Maintenance>,
     record: Option<&Record>,
 ) -> Result<Option<TxnOp>, DiscoveryError> {
+    update_record_on(None, name, maintenance, record)
+}
+
+/// The same for an instance of a host. `None`: the record keeps its host.
+pub fn update_record_on(
+    host: Option<&HostName>,
+    name: &InstanceName,
+    maintenance: Option<&Maintenance>,
+    record: Option<&Record>,
+) -> Result<Option<TxnOp>, DiscoveryError> {
+    let host = host.or_else(|| record?.host()).cloned();
     let owner = match (maintenance, record) {
         (None, None) => return Ok(None),
         (None, Some(_)) => return Ok(Some(TxnOp::Delete(Delete::new(Span::Key(name.maintenance_key()))))),
-        (Some(maintenance), Some(record)) if record.maintenance == *maintenance => return Ok(None),
+        (Some(maintenance), Some(record)) if record.maintenance == *maintenance && record.host == host => {
+            return Ok(None);
+        }
         (Some(_), Some(_)) => Owner::Keep,
         (Some(_), None) => Owner::Ttl { lease: new_lease_id(), ttl_ms: AWAY_MAX_MS },
     };
-    let value = serde_json::to_vec(&maintenance).map_err(|error| DiscoveryError::invalid(error.to_string()))?;
+    let value = MaintenanceValue { maintenance: maintenance.cloned().unwrap_or_default(), host };
+    let value = serde_json::to_vec(&value).map_err(|error| DiscoveryError::invalid(error.to_string()))?;
     Ok(Some(TxnOp::Put(Put::new(name.maintenance_key(), value.into(), owner))))
 }
 
@@ -150,7 +181,8 @@ impl Services {
             if stored.is_none() && record.is_none() && !(maintenance.is_some() && is_listed()) {
                 return Err(DiscoveryError::NotFound { name: name.to_string() });
             }
-            let mut then = Vec::from_iter(update_record(name, maintenance.as_ref(), record.as_ref())?);
+            let host = stored.as_ref().and_then(|stored| stored.document.as_ref().ok()?.host());
+            let mut then = Vec::from_iter(update_record_on(host, name, maintenance.as_ref(), record.as_ref())?);
             let mut health = maintenance.is_some().then_some(Health::Maintenance);
             // Maintenance can end even if the document cannot be read.
             let only_ends = maintenance.is_none() && record.is_some();

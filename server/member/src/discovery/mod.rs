@@ -5,7 +5,9 @@
 //! | `names.rs`, `document.rs`, `check.rs`, `settings.rs` | keys, and the JSON documents at them |
 //! | `written.rs`, `faults.rs` | tolerant reading of JSON, and reports of documents that cannot be read |
 //! | `register.rs`, `report.rs`, `maintenance.rs`, `ttl_keys.rs` | writes |
-//! | `consul.rs`, `origin.rs`, `claims.rs` | writes by the ids of Consul's API, which are unique in the cluster |
+//! | `consul.rs`, `origin.rs`, `claims.rs` | writes by the ids of Consul's API, which are unique on a host |
+//! | `eureka.rs` | writes and heartbeats of Eureka's API |
+//! | `hosts/` | the machines on which instances run, and the leader's job for them |
 //! | `catalog/` | all instances in memory, for reads with an index |
 //! | `resolve.rs`, `watch.rs`, `parents.rs`, `instance_cache.rs` | reads |
 //! | `checks/` | health checks that the cluster makes |
@@ -24,7 +26,9 @@ mod consul;
 mod dns_role;
 mod document;
 mod error;
+mod eureka;
 mod faults;
+mod hosts;
 mod instance;
 mod instance_cache;
 mod maintenance;
@@ -56,12 +60,18 @@ use tokio::time::Instant;
 
 use crate::{Call, Needs, StoreView};
 use catalog::Catalog;
-pub use catalog::{ListedInstance, ListedService, ServiceListing, listing_scope};
+pub use catalog::{HostListing, ListedHost, ListedInstance, ListedService, ServiceListing, listing_scope};
+pub use catalog::{Journal, JournalEntry, JournalService, JournalView};
 pub use check::Check;
-use checks::networks::CheckNetworks;
+pub use checks::networks::CheckNetworks;
+pub use checks::probe::{HttpOptions, Outcome, Prober};
+pub use consul::CatalogEntry;
+pub use document::note as cut_note;
 pub use document::{Document, Health, Maintenance, Reported};
 pub use error::DiscoveryError;
+pub use eureka::{EurekaName, EurekaOrigin, EurekaStatus, OverrideChange};
 pub use faults::fault;
+pub use hosts::{HOSTS_DIRECTORY, HostAgent, HostName, HostRecord, OnHost};
 use instance::StoredInstance;
 pub use instance::at as instance_at;
 pub use instance::{Registration, maintenance, reported};
@@ -88,25 +98,36 @@ pub(crate) struct Discovery {
     catalog: Catalog,
     networks: CheckNetworks,
     pub(crate) node_readers: node_readers::InstanceReadAsNode,
+    pub(crate) stray_reports: hosts::StrayReports,
 }
 
 /// The services, for one call.
 #[derive(Clone)]
 pub struct Services {
     call: Call,
+    /// The host to which the caller's ids of Consul's API belong.
+    host: Option<HostName>,
 }
 
 impl Discovery {
     /// Health checks connect to addresses in `networks` only.
     pub fn new(networks: Networks) -> Self {
-        let (protections, parents, instances, catalog, node_readers) = Default::default();
-        Self { protections, parents, instances, catalog, networks: CheckNetworks::new(networks), node_readers }
+        let (protections, parents, instances, catalog, node_readers, stray_reports) = Default::default();
+        Self {
+            protections,
+            parents,
+            instances,
+            catalog,
+            networks: CheckNetworks::new(networks),
+            node_readers,
+            stray_reports,
+        }
     }
 }
 
 impl Call {
     pub fn services(&self) -> Services {
-        Services { call: self.clone() }
+        Services { call: self.clone(), host: None }
     }
 }
 
@@ -118,6 +139,8 @@ impl Services {
         tasks.spawn_until_stopped(Task::Protection, &runtime, protection::run(self.clone()));
         tasks.spawn_until_stopped(Task::Maintenance, &runtime, maintenance::run(self.clone()));
         tasks.spawn_until_stopped(Task::Catalog, &runtime, catalog::run(self.clone()));
+        tasks.spawn_until_stopped(Task::Catalog, &runtime, self.clone().age_journal());
+        tasks.spawn_until_stopped(Task::Hosts, &runtime, hosts::job::run(self.clone()));
         tasks.spawn(Task::Checker, &runtime, checks::run(self.vital()));
         Ok(runtime)
     }
@@ -130,12 +153,12 @@ impl Services {
 
     /// The same for a step of a background job, which may take this long.
     fn within(&self, patience: Duration) -> Self {
-        Self { call: self.call.clone().until(Instant::now() + patience) }
+        Self { call: self.call.clone().until(Instant::now() + patience), host: self.host.clone() }
     }
 
     /// The same for writes of health and maintenance, which the quota does not refuse.
     fn vital(&self) -> Self {
-        Self { call: self.call.clone().vital() }
+        Self { call: self.call.clone().vital(), host: self.host.clone() }
     }
 
     /// Refuses a write that members of an earlier state version would drop or misread.

@@ -255,7 +255,7 @@ pub fn check_id(id: &str) -> Result<(), String> {
     Err(format!("the id {id:?} is not 1 to {NAME_BYTES_MAX} letters, digits, '-', '_' and '.'"))
 }
 
-fn key(text: String) -> Key {
+pub fn key(text: String) -> Key {
     #[expect(clippy::expect_used, reason = "the parts were checked: far below the longest key, and not empty")]
     Key::new(text).expect("a key of checked parts")
 }

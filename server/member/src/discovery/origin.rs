@@ -1,9 +1,9 @@
 //! The field `consul` of an instance: what a client of Consul's API has said, and the other fields cannot hold.
 //!
 //! Invariants:
-//! - The key of such an instance follows from its original name and id. The rule must never change, because stored
-//!   instances depend on it.
-//! - The field counts only at this key. A copy of the document at another key is an ordinary instance.
+//! - The key of such an instance follows from its original name and id, and perhaps its host. The rules must never
+//!   change, because stored instances depend on them.
+//! - The field counts only at these keys. A copy of the document at another key is an ordinary instance.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +11,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::document::text;
+use super::document::{Document, WEIGHT_DEFAULT, text};
 use super::error::DiscoveryError;
+use super::hosts::{HostName, scoped_id};
 use super::names::{InstanceName, check_id};
 
 const TEXT_BYTES_MAX: usize = 512;
@@ -25,7 +26,7 @@ const KEPT_CHARS_MAX: usize = 46;
 pub struct ConsulOrigin {
     /// The name of the service, in the case that the client wrote.
     pub name: String,
-    /// Unique in the cluster.
+    /// Unique on its host.
     pub id: String,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub tagged_addresses: BTreeMap<String, TaggedAddress>,
@@ -67,21 +68,50 @@ impl ConsulOrigin {
     }
 
     /// Whether the field stands in a document that was copied or moved to `name`, or that a program wrote itself.
-    pub(super) fn is_misplaced(&self, name: &InstanceName) -> bool {
-        !self.instance_name().is_ok_and(|own| own == *name)
+    pub(super) fn is_misplaced(&self, name: &InstanceName, host: Option<&HostName>) -> bool {
+        let is_it = |own: Result<InstanceName, DiscoveryError>| own.is_ok_and(|own| own == *name);
+        !is_it(self.instance_name()) && !is_it(self.instance_name_on(host))
+    }
+
+    /// The names of the instance if another host has those of [`Self::instance_name`].
+    pub fn instance_name_on(&self, host: Option<&HostName>) -> Result<InstanceName, DiscoveryError> {
+        Ok(InstanceName { id: with_hash(&self.id, &scoped_id(host, &self.id)), ..self.instance_name()? })
     }
 
     /// The names of the instance in the native API. An id that they cannot express gets a hash.
     pub fn instance_name(&self) -> Result<InstanceName, DiscoveryError> {
-        let id = if check_id(&self.id).is_ok() && !self.id.split('.').any(str::is_empty) {
-            self.id.clone()
-        } else {
-            let plain = |char: char| if char.is_ascii_alphanumeric() || char == '_' { char } else { '-' };
-            let kept: String = self.id.chars().take(KEPT_CHARS_MAX).map(plain).collect();
-            format!("{kept}-{:016x}", xxh3_64(self.id.as_bytes()))
-        };
-        let name = InstanceName::new(self.name.to_ascii_lowercase(), id)?;
-        name.check_dns()?;
-        Ok(name)
+        native_name(&self.name, &self.id)
+    }
+}
+
+/// The names in the native API for a service and an id of another API.
+pub(super) fn native_name(service: &str, id: &str) -> Result<InstanceName, DiscoveryError> {
+    let fits = check_id(id).is_ok() && !id.split('.').any(str::is_empty);
+    let name = InstanceName::new(service.to_ascii_lowercase(), if fits { id.to_owned() } else { with_hash(id, id) })?;
+    name.check_dns()?;
+    Ok(name)
+}
+
+/// The beginning of an id as a DNS label, with the hash of a text.
+fn with_hash(id: &str, hashed: &str) -> String {
+    let plain = |char: char| if char.is_ascii_alphanumeric() || char == '_' { char } else { '-' };
+    let kept: String = id.chars().take(KEPT_CHARS_MAX).map(plain).collect();
+    format!("{kept}-{:016x}", xxh3_64(hashed.as_bytes()))
+}
+
+impl Document {
+    /// Takes the weights of a registration. Consul's own tools send 1 and 1 if the user has stated none.
+    pub fn set_consul_weights(&mut self, passing: u16, warning: u16) {
+        let is_unstated = matches!((passing, warning), (0, 0) | (1, 1));
+        self.weight = if is_unstated || passing == 0 { WEIGHT_DEFAULT } else { passing };
+        if let Some(origin) = &mut self.consul {
+            origin.warning_weight = if is_unstated { WEIGHT_DEFAULT } else { warning };
+        }
+    }
+
+    pub(super) fn drop_misplaced_origin(&mut self, name: &InstanceName) {
+        let host = self.on_host.as_ref().map(|on_host| &on_host.name);
+        self.consul.take_if(|origin| origin.is_misplaced(name, host));
+        self.eureka.take_if(|origin| origin.is_misplaced(name));
     }
 }

@@ -6,13 +6,14 @@
 //! protection ends when enough instances exist again, or after `protect_for_s` with a quorum.
 //!
 //! Each member finds out by itself, from a watch. After a restart, a [`record`] leads to earlier expiries. A silent check
-//! is marked in its document, and passes there during the protection. So all members and doors show it alike.
+//! or host is marked in the document, and passes there during the protection. So all members and doors show it alike.
 //!
 //! Invariants:
 //! - The document of an expired instance is read from history. If it is compacted, the instance is not listed.
 //! - Live instances take no memory here: the store counts them by directory.
 
 mod record;
+mod silence;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,7 +25,7 @@ use quorate_state::outcome::ChangeKind;
 use quorate_state::view::ReadError;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::document::{Document, Health};
+use super::document::Document;
 use super::names::{
     InstanceName, PROTECTED_PREFIX, ROOT, ServiceKey, ServiceName, instance_of, parse_key, protected_of, span_of_prefix,
 };
@@ -34,6 +35,7 @@ use super::{DiscoveryError, ListedInstance, Services, instance};
 use crate::member::contact::Outages;
 use crate::watch::{MatchedRevision, OnContactLoss, Scope, WatchNotice, WatchSession, WatchSpec};
 use crate::{StoreView, Weight, scan};
+use silence::Silence;
 
 /// Losses within this time count as one event. A check adds its period, because the checks of a service take turns.
 const WINDOW: Duration = Duration::from_secs(30);
@@ -48,7 +50,7 @@ const TAG: u64 = 1;
 pub struct Protection {
     /// The expired instances by id, with their last documents.
     pub expired: Arc<BTreeMap<String, Arc<v1::Instance>>>,
-    /// The ids of the instances whose silent checks pass.
+    /// The ids of the instances whose silent checks and hosts pass.
     pub silent: Arc<BTreeSet<String>>,
     /// The readable ones of `expired`, as the catalog lists them.
     pub listed: Arc<[Arc<ListedInstance>]>,
@@ -111,34 +113,20 @@ impl Services {
 
     /// The protection of the service of an instance, once the task has seen the instance as this member's store has it.
     pub(super) async fn protection_of(&self, name: &InstanceName) -> Result<Option<Protection>, DiscoveryError> {
-        let (key, protections) = (name.key(), &self.shared().protections);
+        let key = name.key();
         let stored = self.call.member.read_unchecked(Weight::Light, move |view| view.get(&key, None)).await?;
-        let revision = stored.map_or(Revision::ZERO, |kv| kv.meta.mod_revision);
+        self.until_protections_at(stored.map_or(Revision::ZERO, |kv| kv.meta.mod_revision)).await?;
+        Ok(self.shared().protections.of(&name.service))
+    }
+
+    /// Waits until the task has seen a revision that has changed an instance.
+    pub(super) async fn until_protections_at(&self, revision: Revision) -> Result<(), DiscoveryError> {
+        let protections = &self.shared().protections;
         protections.reached(revision, self.call.deadline() - Instant::now()).await;
         if *protections.seen.borrow() < revision {
             return Err(DiscoveryError::Unavailable("this member is still reading the instances".to_owned()));
         }
-        Ok(protections.of(&name.service))
-    }
-}
-
-/// What the document of an instance says about its silent checks.
-#[derive(Debug, Clone, Copy)]
-struct Silence {
-    /// The longest interval or TTL among them.
-    period: Duration,
-    /// A protection keeps one of them from being critical.
-    is_kept: bool,
-}
-
-impl Silence {
-    fn of(document: &[u8]) -> Option<Self> {
-        // Few documents have the field, and the others need no parsing.
-        std::str::from_utf8(document).ok().filter(|text| text.contains("\"silent\""))?;
-        let checks = Document::read(document).ok()?.checks;
-        let silent = || checks.iter().filter(|check| check.silent);
-        let period = Duration::from_millis(silent().map(|check| check.ttl_ms.unwrap_or(check.interval_ms)).max()?);
-        Some(Self { period, is_kept: silent().any(|check| check.status != Health::Critical) })
+        Ok(())
     }
 }
 

@@ -17,6 +17,7 @@ use quorate_state::view::LeaseRecord;
 use super::check::Check;
 use super::document::Document;
 use super::error::DiscoveryError;
+use super::hosts::HostRecord;
 use super::instance::{Registration, StoredInstance, new_meta};
 use super::maintenance::{self, Record};
 use super::names::InstanceName;
@@ -77,7 +78,10 @@ impl Services {
                 held = adopted;
                 continue;
             }
-            let Some(PlannedWrite { owner, lease, document, renewed }) = plan(asked, held, alive, &found)? else {
+            let host = self.record_for(asked.document.host()).await?;
+            let Some(PlannedWrite { owner, lease, document, renewed }) =
+                plan(asked, held, alive, &found, host.as_ref())?
+            else {
                 let Some(stored) = &found.stored else { continue };
                 let ttl_ms = found.lease.map_or(0, |lease| lease.ttl_ms);
                 return Ok(v1::RegisterResponse { ttl_ms, ..self.registered(asked, stored, found.revision) });
@@ -235,6 +239,7 @@ fn plan(
     held: Option<LeaseId>,
     alive: bool,
     found: &Found,
+    host: Option<&HostRecord>,
 ) -> Result<Option<PlannedWrite>, DiscoveryError> {
     let document = match &found.stored {
         None => asked.document.clone(),
@@ -243,7 +248,8 @@ fn plan(
         }
         Some(stored) => stored.document.as_ref().map_or_else(|_| asked.document.clone(), |old| asked.over(old)),
     };
-    let document = found.with_maintenance(document);
+    let mut document = found.with_maintenance(document);
+    document.copy_host(host, found.document());
     let keeps_lease = match (asked.ttl_ms, &found.lease) {
         (None, _) => true,
         // A lease that the client was granted separately keeps its own time to live.

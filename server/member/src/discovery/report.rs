@@ -168,6 +168,11 @@ pub(super) fn set_result(
     let found = document.checks.iter_mut().enumerate().find(|(_, check)| check.id == id && !id.is_empty());
     let (at, check) =
         found.ok_or_else(|| DiscoveryError::NotFound { name: format!("check {:?} of {name}", note(id)) })?;
+    if check.result_of.is_some() {
+        return Err(DiscoveryError::invalid(format!(
+            "the check {id:?} has no TTL here; report to the agent of its host, or send its result by catalog/register"
+        )));
+    }
     if check.ttl_ms.is_none() {
         return Err(DiscoveryError::invalid(format!(
             "the check {id:?} has no TTL; the cluster makes it, and takes no reports for it"

@@ -18,11 +18,10 @@ use quorate_state::outcome::Fault;
 use quorate_state::view::{ListQuery, ReadError};
 
 use super::Services;
-use super::document::Document;
 use super::error::DiscoveryError;
 use super::instance_cache::InstanceCache;
 use super::maintenance::{self, Records};
-use super::names::{InstanceName, ROOT, ServiceName};
+use super::names::{ROOT, ServiceName};
 use super::protection::Protection;
 use super::settings::ServiceSettings;
 use crate::call::read::ReadSteps;
@@ -121,6 +120,8 @@ impl Filter {
             return self.worst == v1::Health::Maintenance && self.tags.is_empty() && self.zone.is_empty();
         }
         instance.health <= self.worst.into()
+            // Callers that want usable instances connect to the port.
+            && (instance.port != 0 || self.worst == v1::Health::Maintenance)
             && (!self.unhealthy_only || instance.expired || instance.health() != v1::Health::Passing)
             && (self.zone.is_empty() || self.zone == instance.zone)
             && self.tags.iter().all(|tag| instance.tags.contains(tag))
@@ -259,7 +260,9 @@ impl Services {
             resolved.add_expired(&protection, &filter);
         }
         resolved.instances.retain(|instance| !instance.absent);
-        use_warning_weights(&reading, &mut resolved.instances).await?;
+        for warned in resolved.instances.iter_mut().filter(|instance| instance.health() == v1::Health::Warning) {
+            warned.weight = warned.warning_weight.unwrap_or(warned.weight);
+        }
         let (reader, is_empty) = (service.clone(), resolved.instances.is_empty());
         let read = reading.read(Weight::Light, move |view| {
             let is_known = !is_empty || view.get(&reader.key(), None)?.is_some();
@@ -281,19 +284,6 @@ impl Services {
             .read(fresh, listing(), Weight::Heavy, move |view| services(view, &reader, &cache, after.clone(), limit));
         Ok(read.await?)
     }
-}
-
-/// An instance of Consul's API has a second weight, which counts while it has a warning. Only its document has it.
-async fn use_warning_weights(reading: &ReadSteps<'_>, instances: &mut [v1::Instance]) -> Result<(), DiscoveryError> {
-    let warned = instances.iter_mut().filter(|one| one.health() == v1::Health::Warning && !one.consul_id.is_empty());
-    for instance in warned {
-        let name = InstanceName::new(instance.service.clone(), instance.id.clone())?;
-        let stored = reading.read(Weight::Light, move |view| view.get(&name.key(), None)).await?;
-        if let Some(origin) = stored.and_then(|kv| Document::read(&kv.value).ok()?.consul) {
-            instance.weight = origin.warning_weight.into();
-        }
-    }
-    Ok(())
 }
 
 /// The next services that the reader may see. The page is empty only if there are none.

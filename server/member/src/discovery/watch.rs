@@ -2,7 +2,8 @@
 //!
 //! The watch covers the instances of the service and their maintenance records. It remembers by id which instances it
 //! has sent, so that it reports only those as removed. A watch that resumes after a revision begins with the instances
-//! of that revision.
+//! of that revision. It also covers the settings of the service, if the client may read their key. Other clients get the
+//! DNS TTL that was in force when their watch began.
 //!
 //! Invariants:
 //! - The watch ends with the right of its client to see the service.
@@ -15,6 +16,7 @@ use std::sync::Arc;
 use quorate_base::error::RequestError;
 use quorate_base::runtime::latest;
 use quorate_proto::{Key, Revision, v1};
+use quorate_state::command::Span;
 use quorate_state::outcome::{Change, ChangeKind, KeyValue, Rejection};
 use quorate_state::view::ReadError;
 
@@ -23,10 +25,10 @@ use super::error::DiscoveryError;
 use super::maintenance::{Record, Records};
 use super::names::{ServiceKey, ServiceName, maintenance_of, parse_key};
 use super::protection::Protection;
-use super::resolve::{Filter, Resolved};
+use super::resolve::{Filter, Resolved, settings};
 use crate::access::meter::OpenWatches;
 use crate::watch::{MatchedRevision, OnContactLoss, Scope, WatchNotice, WatchOver, WatchSession, WatchSpec};
-use crate::{Freshness, Weight};
+use crate::{Freshness, Needs, Weight};
 
 const TAG: u64 = 1;
 
@@ -41,6 +43,7 @@ pub struct ServiceUpdate {
     /// Instances that are gone, or do not match the filter any more.
     pub removed: BTreeSet<String>,
     pub protected: bool,
+    pub dns_ttl_s: u32,
 }
 
 /// The state in which an instance was sent.
@@ -62,6 +65,7 @@ pub struct Watching {
     protection: Option<Protection>,
     protections: latest::Receiver<Arc<BTreeMap<ServiceName, Protection>>>,
     revision: Revision,
+    dns_ttl_s: u32,
     /// The first update, until it is returned.
     first: Option<ServiceUpdate>,
 }
@@ -84,6 +88,7 @@ impl Services {
             protection: None,
             protections,
             revision: Revision::ZERO,
+            dns_ttl_s: 0,
             first: None,
         };
         let Some(after) = after else { return watching.start().await.map(|()| watching) };
@@ -150,7 +155,7 @@ impl Watching {
         }
         self.sent = sent(&resolved);
         self.records = std::mem::take(&mut resolved.records);
-        self.watch_after(resolved.revision);
+        self.watch_after(resolved.revision).await?;
         let changed = resolved.instances.into_iter().map(|instance| (instance.id.clone(), instance)).collect();
         let update = ServiceUpdate { snapshot: true, changed, ..self.update() };
         self.first = Some(update);
@@ -161,26 +166,48 @@ impl Watching {
     async fn resume(&mut self, resolved: Resolved) -> Result<(), DiscoveryError> {
         self.sent = sent(&resolved);
         self.records = resolved.records;
-        self.watch_after(resolved.revision);
+        self.watch_after(resolved.revision).await?;
         let update = self.protection_changed().await?;
         self.first = Some(update.unwrap_or_else(|| self.update()));
         Ok(())
     }
 
-    fn watch_after(&mut self, revision: Revision) {
+    async fn watch_after(&mut self, revision: Revision) -> Result<(), DiscoveryError> {
         self.revision = revision;
         let (start, end) = self.filter.service.maintenance_span();
         let instances = Scope::Children(self.filter.service.directory().into());
-        let scope = Scope::AnyOf(vec![instances, Scope::Range { start, end: Some(end) }]);
-        self.session.create(TAG, WatchSpec::new(scope, Some(revision.next())));
+        let mut scopes = vec![instances, Scope::Range { start, end: Some(end) }];
+        if self.read_settings().await? {
+            scopes.push(Scope::Key(self.filter.service.key()));
+        }
+        self.session.create(TAG, WatchSpec::new(Scope::AnyOf(scopes), Some(revision.next())));
+        Ok(())
+    }
+
+    /// Reads the DNS TTL. Returns whether the client may watch the key of the settings.
+    async fn read_settings(&mut self) -> Result<bool, DiscoveryError> {
+        let (service, sender) = (self.filter.service.clone(), self.discovery.call.sender());
+        let reading = self.discovery.reading(&self.filter.service, Freshness::LOCAL).await?;
+        let read = reading.read(Weight::Light, move |view| {
+            let may_watch = !view.auth().enabled || sender.has(view, &Needs::Keys(Span::Key(service.key())))?;
+            Ok((settings(view, &service)?.dns_ttl_s, may_watch))
+        });
+        let (dns_ttl_s, may_watch) = read.await?;
+        self.dns_ttl_s = dns_ttl_s;
+        Ok(may_watch)
     }
 
     fn update(&self) -> ServiceUpdate {
-        ServiceUpdate { revision: self.revision, protected: self.protection.is_some(), ..ServiceUpdate::default() }
+        let (revision, dns_ttl_s) = (self.revision, self.dns_ttl_s);
+        ServiceUpdate { revision, dns_ttl_s, protected: self.protection.is_some(), ..ServiceUpdate::default() }
     }
 
     async fn events(&mut self, items: Vec<MatchedRevision>) -> Result<Option<ServiceUpdate>, DiscoveryError> {
         let old_protection = self.protection.clone();
+        let (old_ttl_s, settings_key) = (self.dns_ttl_s, self.filter.service.key());
+        if items.iter().any(|matched| matched.matching().any(|change| change.key == settings_key)) {
+            self.read_settings().await?;
+        }
         let expired_at = items.iter().rev().find(|matched| matched.matching().any(is_expiry));
         if let Some(revision) = expired_at.map(|matched| matched.item.revision) {
             // The protection decides whether the expired instances stay in the list.
@@ -209,6 +236,7 @@ impl Watching {
         if is_changed {
             self.add_protection(&mut update).await?;
         }
+        let is_changed = is_changed || old_ttl_s != self.dns_ttl_s;
         Ok((is_changed || !update.changed.is_empty() || !update.removed.is_empty()).then_some(update))
     }
 
@@ -237,6 +265,7 @@ impl Watching {
 
     /// Adds the new state of an instance to the update. `None`: it is not registered.
     fn add(&mut self, id: &str, now: Option<v1::Instance>, mod_revision: Revision, update: &mut ServiceUpdate) {
+        let is_stored = now.is_some();
         let now = match (now, self.records.get(id)) {
             (Some(mut instance), Some(record)) => {
                 record.show(&mut instance);
@@ -256,7 +285,7 @@ impl Watching {
         let sent = Sent { mod_revision: mod_revision.get(), expired: instance.expired };
         let before = self.sent.insert(id.to_owned(), sent);
         // A change of the protection may have reported the expiry before this event.
-        if !(instance.expired && before.is_some_and(|before| before.expired)) {
+        if is_stored || !(instance.expired && before.is_some_and(|before| before.expired)) {
             update.changed.insert(id.to_owned(), instance);
         }
     }

@@ -37,8 +37,14 @@ const PAGE_BYTES: usize = 1 << 20;
 /// Runs the job whenever this member leads. It completes only when the member has stopped.
 pub(crate) async fn run(member: Arc<Member>) -> Result<(), Infallible> {
     // Under an older state version, keys with the names of records are a user's data.
-    if member.consensus.applied().wait_for(|mark| mark.state_version >= versions::HOLDS).await.is_err() {
-        return Ok(());
+    while_leading(&member, versions::HOLDS, || lead(&member)).await;
+    Ok(())
+}
+
+/// Starts a job whenever this member begins to lead, from a state version on. It completes when the member has stopped.
+pub(crate) async fn while_leading<F: Future<Output = Infallible>>(member: &Member, version: u32, job: impl Fn() -> F) {
+    if member.consensus.applied().wait_for(|mark| mark.state_version >= version).await.is_err() {
+        return;
     }
     let mut leadership = member.consensus.leadership();
     loop {
@@ -46,10 +52,10 @@ pub(crate) async fn run(member: Arc<Member>) -> Result<(), Infallible> {
         let has_ended = tokio::select! {
             biased;
             changed = leadership.changed() => changed.is_err(),
-            never = lead(&member), if matches!(now, Leadership::Leading { .. }) => match never {},
+            never = job(), if matches!(now, Leadership::Leading { .. }) => match never {},
         };
         if has_ended {
-            return Ok(());
+            return;
         }
     }
 }

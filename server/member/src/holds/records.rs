@@ -23,6 +23,8 @@ use crate::{StoreView, new_lease_id};
 const FORMAT: u32 = 1;
 /// Longer values are no records. A session with the longest texts, each byte escaped, is smaller.
 const VALUE_BYTES_MAX: usize = 16 << 10;
+/// The part of this that the checks of a session may take.
+const CHECKS_BYTES_MAX: usize = 4 << 10;
 /// The digits in each group of a UUID.
 const GROUPS: [usize; 5] = [8, 4, 4, 4, 12];
 /// Consul's longest lock delay.
@@ -67,17 +69,46 @@ pub struct FlagsRecord {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct SessionRecord {
     pub name: String,
-    /// Only a label.
+    /// The host of its checks.
     pub node: String,
     pub behavior: SessionBehavior,
     pub lock_delay_ns: u64,
     /// The client's own text, which it gets back. The lease has the time that counts.
     pub ttl: String,
-    /// The session names the check `serfHealth`, which always passes.
+    /// The session names the check `serfHealth`, which passes on a host without an agent.
     pub has_node_check: bool,
     /// `None`: the session is older than access control, or an older release has created it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub creator: Option<SessionCreator>,
+    #[serde(default, skip_serializing_if = "SessionChecks::is_empty")]
+    pub checks: SessionChecks,
+}
+
+/// The leader ends a session when one of these fails or is removed.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SessionChecks {
+    /// Without `serfHealth`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub node: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub service: Vec<String>,
+    /// For `serfHealth`: the lease of the host's agent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub alive: Option<i64>,
+}
+
+impl SessionChecks {
+    pub(crate) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    pub(crate) fn check(&self) -> Result<(), String> {
+        if encode(self).len() > CHECKS_BYTES_MAX {
+            return Err(format!("the ids of the session's checks have more than {CHECKS_BYTES_MAX} bytes; name fewer"));
+        }
+        Ok(())
+    }
 }
 
 /// A record behind the field that marks it as one.
@@ -253,6 +284,7 @@ mod tests {
             ttl: "15s".to_owned(),
             has_node_check: true,
             creator: None,
+            checks: SessionChecks::default(),
         };
         let golden = r#"{"hold":1,"name":"job","node":"10.0.0.7","behavior":"delete","lock_delay_ns":120000000000,"ttl":"15s","has_node_check":true}"#;
         assert_eq!(session.encode(), golden);

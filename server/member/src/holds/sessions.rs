@@ -51,8 +51,12 @@ pub struct SessionListing {
 
 impl StoredSession {
     pub(super) fn of(kv: &KeyValue) -> Option<Self> {
-        let id = SessionId::of_key(&kv.key).filter(|id| kv.meta.lease == Some(id.lease()))?;
-        Some(Self { id, record: SessionRecord::decode(&kv.value)?, meta: kv.meta })
+        Self::at(&kv.key, &kv.value, kv.meta)
+    }
+
+    pub(crate) fn at(key: &Key, value: &[u8], meta: Meta) -> Option<Self> {
+        let id = SessionId::of_key(key).filter(|id| meta.lease == Some(id.lease()))?;
+        Some(Self { id, record: SessionRecord::decode(value)?, meta })
     }
 
     pub fn holder(&self) -> KeyHolder {

@@ -55,6 +55,11 @@ pub enum Alarm {
 }
 
 impl Member {
+    /// The membership. Unlike [`Self::status`], it asks neither the store nor the disk.
+    pub fn members(&self) -> Vec<MemberRecord> {
+        self.consensus.status().members
+    }
+
     pub fn status(&self) -> MemberStatus {
         let (raft, disk, store) = (self.consensus.status(), self.consensus.disk(), self.consensus.store());
         MemberStatus {
@@ -97,6 +102,7 @@ impl Member {
         warnings.extend(self.consensus.progress_alarms());
         warnings.extend(self.seats.alarm());
         warnings.extend(self.node_alarms());
+        warnings.extend(self.discovery.stray_reports.alarm());
         warnings.extend(self.meters.guests.users().find_map(|name| self.guest_alarm(name)));
         if self.has_access_control() {
             warnings.extend((!self.tls.peers.is_required()).then(|| OPEN_PEER_PORT.to_owned()));

@@ -44,7 +44,7 @@ pub enum KeyOwner {
     ConsulEphemeral(String),
     /// The key holds or awaits a lock or an election.
     Contender,
-    /// The key is an instance of a service, which has a lease or whose health the cluster writes.
+    /// The key is a host's record, or an instance which has a lease or whose health the cluster writes.
     Registration,
     /// The key is a record of the members.
     Cluster,
@@ -143,6 +143,9 @@ fn is_registration<R: Read>(read: &R, key: &Key, meta: &Meta) -> Result<bool, Fa
     let names = key.as_bytes().strip_prefix(b"/services/");
     if names.is_none_or(|names| names.split(|byte| *byte == b'/').count() != 2) {
         return Ok(false);
+    }
+    if names.is_some_and(|names| names.starts_with(b"@hosts/")) {
+        return Ok(true);
     }
     let is_written = |text: &str| text.starts_with(r#"{"address":""#) && text.contains(r#","health":""#);
     Ok(meta.lease.is_some() || std::str::from_utf8(&history::value_of(read, key, meta)?.value).is_ok_and(is_written))

@@ -1,4 +1,4 @@
-//! The parsed instances at one revision, by service and by the ids of Consul's API.
+//! The parsed instances at one revision, by service, by host and by the ids of Consul's API.
 //!
 //! The index of a service is the revision of the last change of a key below it. The index of all services is that of a
 //! key below `/services/`. Changes give it directly. A load gets the same number from the keys and their directories.
@@ -16,8 +16,10 @@ use quorate_proto::{Key, Revision};
 use quorate_state::outcome::{Change, ChangeKind, Meta};
 use quorate_state::view::ReadError;
 
+use super::hosts::HostIndex;
 use crate::discovery::document::{Document, note};
 use crate::discovery::error::DiscoveryError;
+use crate::discovery::hosts::{HostKey, HostName, scoped_id};
 use crate::discovery::maintenance::Record;
 use crate::discovery::names::{
     InstanceName, MAINTENANCE_PREFIX, PROTECTIONS_KEY, ROOT, ServiceName, instance_of, maintenance_of, protections_key,
@@ -43,14 +45,14 @@ pub struct ListedService {
     tags: OnceLock<BTreeMap<String, BTreeSet<String>>>,
 }
 
-/// An id that is unique in the cluster. Instances and checks may use the same text.
+/// An id that is unique on a host. Instances and checks may use the same text.
 #[derive(Debug, Clone, Copy)]
 pub enum ConsulId<'a> {
     Instance(&'a str),
     Check(&'a str),
 }
 
-/// The instances that have each id. There are several only if a program has written the documents itself.
+/// The instances that have each id: on each host, and among all instances without an agent.
 #[derive(Debug, Default)]
 struct IdHolders(HashMap<String, Vec<Arc<ListedInstance>>>);
 
@@ -63,6 +65,7 @@ pub struct CatalogContents {
     /// The last change of an instance since the load. It may have begun or ended a protection.
     pub instance_changed: Revision,
     pub services: BTreeMap<ServiceName, Arc<ListedService>>,
+    pub hosts: HostIndex,
     records: HashMap<InstanceName, Record>,
     by_id: IdHolders,
     by_check_id: IdHolders,
@@ -75,7 +78,7 @@ impl ListedInstance {
         meta: Meta,
         record: Option<&Record>,
     ) -> Self {
-        document.consul.take_if(|origin| origin.is_misplaced(&name));
+        document.drop_misplaced_origin(&name);
         let mut stored = None;
         if let Some(record) = record.filter(|_| document.maintenance.is_none()) {
             stored = Some(Box::new(document.clone()));
@@ -83,6 +86,19 @@ impl ListedInstance {
             document.settle();
         }
         Self { name, document, meta, stored }
+    }
+
+    /// An instance of Consul's API that has no key. `None`: the document has no valid field `consul`.
+    pub fn unstored(document: Document) -> Option<Self> {
+        let name = document.consul.as_ref()?.instance_name().ok()?;
+        let (create_revision, mod_revision) = (Revision::FIRST, Revision::FIRST);
+        let meta = Meta { create_revision, mod_revision, version: 1, lease: None, created_ms: 0, modified_ms: 0 };
+        Some(Self::new(name, document, meta, None))
+    }
+
+    /// The document without the maintenance that only the record has.
+    pub(in crate::discovery) fn as_stored(&self) -> &Document {
+        self.stored.as_deref().unwrap_or(&self.document)
     }
 
     /// The name of its service, as a client of Consul's API has written it.
@@ -102,6 +118,15 @@ impl ListedService {
         Arc::new(Self { name: name.clone(), index, instances, tags })
     }
 
+    pub(super) fn group(instances: Vec<Arc<ListedInstance>>) -> Vec<Arc<Self>> {
+        let mut services = BTreeMap::new();
+        for instance in instances {
+            let service = services.entry(instance.name.service.clone()).or_insert_with_key(Self::empty);
+            Arc::make_mut(service).instances.insert(instance.name.id.clone(), instance);
+        }
+        services.into_values().collect()
+    }
+
     pub fn name(&self) -> &ServiceName {
         &self.name
     }
@@ -109,6 +134,10 @@ impl ListedService {
     /// In order of their keys.
     pub fn instances(&self) -> impl Iterator<Item = &Arc<ListedInstance>> {
         self.instances.values()
+    }
+
+    pub(super) fn get(&self, id: &str) -> Option<&Arc<ListedInstance>> {
+        self.instances.get(id)
     }
 
     /// The tags of all instances, by the [shown name](ListedInstance::shown_name). They are collected once after a change.
@@ -123,7 +152,17 @@ impl ListedService {
     }
 }
 
-impl ConsulId<'_> {
+/// Whether a caller on `host` may mean this instance by one of its ids.
+pub fn is_reached(host: Option<&HostName>, document: &Document) -> bool {
+    document.host() == host || !document.has_agent() && (host.is_none() || !document.has_shared_id())
+}
+
+impl<'a> ConsulId<'a> {
+    pub fn text(self) -> &'a str {
+        let (Self::Instance(id) | Self::Check(id)) = self;
+        id
+    }
+
     pub fn is_in(self, document: &Document) -> bool {
         document.consul.as_ref().is_some_and(|origin| match self {
             Self::Instance(id) => origin.id == id,
@@ -151,14 +190,16 @@ impl fmt::Display for ConsulId<'_> {
 
 impl IdHolders {
     fn add(&mut self, id: &str, instance: &Arc<ListedInstance>) {
-        let holders = self.0.entry(id.to_owned()).or_default();
+        let holders = self.0.entry(id.to_owned()).or_insert_with(|| Vec::with_capacity(1));
         // Sorted, so that all members choose the same one.
         holders.insert(holders.partition_point(|holder| holder.name < instance.name), Arc::clone(instance));
     }
 
     fn remove(&mut self, id: &str, instance: &Arc<ListedInstance>) {
         let Some(holders) = self.0.get_mut(id) else { return };
-        holders.retain(|holder| holder.name != instance.name);
+        if let Ok(at) = holders.binary_search_by(|holder| holder.name.cmp(&instance.name)) {
+            holders.remove(at);
+        }
         if holders.is_empty() {
             self.0.remove(id);
         }
@@ -197,6 +238,7 @@ impl CatalogContents {
 
     /// Applies a change of a key below `/services/`, of a maintenance record, or of the key of protections.
     pub fn apply(&mut self, revision: Revision, change: &Change) {
+        self.revision = revision;
         if change.key.as_bytes() == PROTECTIONS_KEY.as_bytes() {
             self.index_min = revision;
             return;
@@ -239,17 +281,43 @@ impl CatalogContents {
         });
     }
 
-    /// The instances that have an id, in order of their names.
-    pub fn holders(&self, id: ConsulId<'_>) -> Vec<Arc<ListedInstance>> {
-        let holders = match id {
-            ConsulId::Instance(id) => self.by_id.0.get(id),
-            ConsulId::Check(id) => self.by_check_id.0.get(id),
+    /// The instances that have an id on a host, in order of their names. `None`: all that have no agent.
+    pub fn holders(&self, host: Option<&HostName>, id: ConsulId<'_>) -> &[Arc<ListedInstance>] {
+        let index = match id {
+            ConsulId::Instance(_) => &self.by_id,
+            ConsulId::Check(_) => &self.by_check_id,
         };
-        holders.cloned().unwrap_or_default()
+        index.0.get(&scoped_id(host, id.text())).map_or(&[], Vec::as_slice)
+    }
+
+    /// The instances that a caller on `host` may mean by an id.
+    pub fn reached(&self, host: Option<&HostName>, id: ConsulId<'_>) -> Vec<Arc<ListedInstance>> {
+        let own = self.holders(host, id);
+        if !own.is_empty() || host.is_none_or(|host| self.hosts.has_agent(host)) {
+            return own.to_vec();
+        }
+        self.holders(None, id).iter().filter(|other| is_reached(host, &other.document)).cloned().collect()
+    }
+
+    /// The instances with an id that Consul's catalog shows at a node. Without a host, the address is the node.
+    pub fn on_node(&self, node: &HostName, id: ConsulId<'_>) -> Vec<Arc<ListedInstance>> {
+        let is_there = |it: &Document| it.on_host.is_none() && it.address.eq_ignore_ascii_case(node.as_str());
+        match self.holders(Some(node), id) {
+            [] => self.holders(None, id).iter().filter(|other| is_there(&other.document)).cloned().collect(),
+            own => own.to_vec(),
+        }
+    }
+
+    /// Whether an instance has a maintenance record.
+    pub fn has_record(&self, name: &InstanceName) -> bool {
+        self.records.contains_key(name)
     }
 
     /// Returns the revision of the maintenance record if only that shows the maintenance, and zero otherwise.
     fn set_document(&mut self, key: &Key, value: Option<(&[u8], Meta)>) -> Revision {
+        if let Some(key) = HostKey::parse(key) {
+            self.hosts.set_key(key, value, self.revision);
+        }
         let Some(name) = instance_of(key) else { return Revision::ZERO };
         let record = self.records.get(&name);
         let instance = value.and_then(|(value, meta)| {
@@ -265,7 +333,7 @@ impl CatalogContents {
     fn set_record(&mut self, name: &InstanceName, record: Option<Record>) -> bool {
         let old = self.services.get(&name.service).and_then(|service| service.instances.get(&name.id));
         let new = old.and_then(|old| {
-            let stored = old.stored.as_deref().unwrap_or(&old.document);
+            let stored = old.as_stored();
             let decides = stored.maintenance.is_none();
             decides.then(|| ListedInstance::new(name.clone(), stored.clone(), old.meta, record.as_ref()))
         });
@@ -289,6 +357,9 @@ impl CatalogContents {
         if service.instances.is_empty() {
             self.services.remove(&name.service);
         }
+        for (instance, exists) in old.iter().zip([false]).chain(instance.iter().zip([true])) {
+            self.hosts.set_instance(instance, exists, self.revision);
+        }
         self.update_ids(old.as_ref(), IdHolders::remove);
         self.update_ids(instance.as_ref(), IdHolders::add);
     }
@@ -299,9 +370,12 @@ impl CatalogContents {
         update: fn(&mut IdHolders, &str, &Arc<ListedInstance>),
     ) {
         let Some(instance) = instance.filter(|instance| instance.document.consul.is_some()) else { return };
-        update(&mut self.by_id, instance.shown_id(), instance);
-        for id in instance.document.check_ids() {
-            update(&mut self.by_check_id, id, instance);
+        let document = &instance.document;
+        for host in document.host().map(Some).into_iter().chain((!document.has_agent()).then_some(None)) {
+            update(&mut self.by_id, &scoped_id(host, instance.shown_id()), instance);
+            for id in document.check_ids() {
+                update(&mut self.by_check_id, &scoped_id(host, id), instance);
+            }
         }
     }
 }

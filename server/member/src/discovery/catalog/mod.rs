@@ -10,7 +10,9 @@
 //! - Only the expired instances of a protected service can be newer than the index. The index then rises soon.
 //! - Rights are checked after the instances were taken. So a read never shows what was written after a right ended.
 
+mod changes;
 mod contents;
+mod hosts;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -29,9 +31,11 @@ use super::{Services, changing};
 use crate::call::read::ReadSteps;
 use crate::watch::{OnContactLoss, Scope, WatchNotice, WatchOver, WatchSpec};
 use crate::{Freshness, Needs, Weight};
+pub use changes::{Journal, JournalEntry, JournalService, JournalView};
 use contents::CatalogContents;
-pub(super) use contents::ConsulId;
+pub(super) use contents::{ConsulId, is_reached};
 pub use contents::{ListedInstance, ListedService};
+pub use hosts::{HostListing, ListedHost};
 
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const TAG: u64 = 1;
@@ -43,6 +47,7 @@ pub struct Catalog {
     wanted: latest::Sender<Option<Revision>>,
     /// The revision of the contents. `None`: they are not loaded yet.
     reached: latest::Sender<Option<Revision>>,
+    journal: changes::JournalKeeper,
 }
 
 #[derive(Debug)]
@@ -150,7 +155,7 @@ impl Services {
     /// The instance with an id of Consul's API, if the caller may read it.
     pub async fn find_consul(&self, id: &str, fresh: Freshness) -> Result<Option<Arc<ListedInstance>>, DiscoveryError> {
         let (holders, _) = self.holders(ConsulId::Instance(id), fresh).await?;
-        let instance = self.visible_among(holders).await?;
+        let instance = self.visible_among(ConsulId::Instance(id), holders).await?;
         if let Some(instance) = &instance {
             // The audit log names the instance, and the dry run lists a caller from whom it would be hidden.
             self.call.reading(Freshness::LOCAL, Needs::Keys(Span::Key(instance.name.key()))).await?;
@@ -158,39 +163,45 @@ impl Services {
         Ok(instance)
     }
 
-    /// The instances that have an id, whatever the caller may read, and the revision of this answer.
+    /// The instances that the caller may mean by an id, whatever it may read, and the revision of this answer.
     pub(super) async fn holders(
         &self,
         id: ConsulId<'_>,
         fresh: Freshness,
     ) -> Result<(Vec<Arc<ListedInstance>>, Revision), DiscoveryError> {
         self.call.wait_until_fresh(fresh).await?;
-        self.read_catalog(|contents| (contents.holders(id), contents.revision)).await
+        self.read_catalog(|contents| (contents.reached(self.host.as_ref(), id), contents.revision)).await
     }
 
     /// The first holder of an id that the caller may change, or else the first that it may read. Another user may write
     /// a document with the same id into another service. That document must not take the reports of the caller.
     pub(super) async fn visible_among(
         &self,
+        id: ConsulId<'_>,
         holders: Vec<Arc<ListedInstance>>,
     ) -> Result<Option<Arc<ListedInstance>>, DiscoveryError> {
         let sender = self.call.sender();
         let read = self.call.read(Freshness::LOCAL, Needs::Login, Weight::Light, move |view| {
-            let mut readable = None;
+            let (mut changeable, mut readable) = (Vec::new(), Vec::new());
             for holder in &holders {
                 if sender.has(view, &changing(&holder.name))? {
-                    return Ok(Some(Arc::clone(holder)));
-                }
-                if readable.is_none() && sender.has(view, &Needs::Keys(Span::Key(holder.name.key())))? {
-                    readable = Some(Arc::clone(holder));
+                    changeable.push(Arc::clone(holder));
+                } else if sender.has(view, &Needs::Keys(Span::Key(holder.name.key())))? {
+                    readable.push(Arc::clone(holder));
                 }
             }
-            Ok(readable)
+            Ok(if changeable.is_empty() { readable } else { changeable })
         });
-        Ok(read.await?)
+        let visible = read.await?;
+        // An instance without a host has no other way to be reached.
+        let without_host = visible.iter().find(|holder| holder.document.on_host.is_none());
+        if without_host.is_some() || visible.windows(2).all(|two| two[0].document.host() == two[1].document.host()) {
+            return Ok(without_host.or(visible.first()).cloned());
+        }
+        if self.host.is_some() { Ok(None) } else { Err(DiscoveryError::Ambiguous { name: id.to_string() }) }
     }
 
-    async fn read_catalog<T>(&self, read: impl FnOnce(&CatalogContents) -> T) -> Result<T, DiscoveryError> {
+    pub(super) async fn read_catalog<T>(&self, read: impl FnOnce(&CatalogContents) -> T) -> Result<T, DiscoveryError> {
         let (catalog, revision) = (&self.shared().catalog, Some(self.call.member.revision()));
         if *catalog.reached.borrow() < revision {
             let mut reached = catalog.reached.subscribe();
@@ -268,7 +279,10 @@ async fn follow(
             WatchNotice::Events { items, .. } => {
                 for matched in &items {
                     revision = matched.item.revision;
-                    matched.matching().for_each(|change| contents.apply(revision, change));
+                    for change in matched.matching() {
+                        catalog.journal.note(&contents, change);
+                        contents.apply(revision, change);
+                    }
                 }
             }
             WatchNotice::Mark { revision: marked, .. } => revision = revision.max(marked),

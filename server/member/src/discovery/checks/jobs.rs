@@ -180,7 +180,7 @@ async fn remove(discovery: &Services, (name, at): &CheckId, check: &Check) -> Re
     let Some(stored) = stored else { return Ok(()) };
     let document = stored.readable(name)?;
     let is_critical = document.checks.get(*at).is_some_and(|it| it.is_same(check) && it.status == Health::Critical);
-    if is_critical && document.maintenance.is_none() && discovery.protection_of(name).await?.is_none() {
+    if is_critical && !document.is_in_maintenance() && discovery.protection_of(name).await?.is_none() {
         let (_, removed) = discovery.remove(name, vec![unchanged_since(name, stored.meta.mod_revision)]).await?;
         tracing::info!(instance = %name, removed, "removed an instance that was critical for too long");
     }

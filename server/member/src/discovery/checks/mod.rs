@@ -16,7 +16,7 @@ mod assignment;
 mod checker_key;
 mod jobs;
 pub(super) mod networks;
-mod probe;
+pub(super) mod probe;
 mod tracked;
 mod trust;
 mod witnesses;
@@ -114,7 +114,7 @@ struct InstanceChecks {
 impl InstanceChecks {
     fn read(document: &[u8]) -> Self {
         let document = Document::read(document).map(|document| {
-            let in_maintenance = document.maintenance.is_some();
+            let in_maintenance = document.is_in_maintenance();
             Self { checks: document.checks, in_maintenance }
         });
         document.unwrap_or_default()
@@ -136,7 +136,7 @@ fn load(view: &StoreView<'_>) -> Result<CheckedInstances, ReadError> {
     scan(view, span_of_prefix(&format!("{ROOT}/")), None, |kv| {
         if let Some(name) = instance_of(&kv.key) {
             let checked = InstanceChecks::read(&kv.value);
-            if !checked.checks.is_empty() {
+            if checked.checks.iter().any(|check| check.result_of.is_none()) {
                 loaded.checked.push((name, checked));
             }
         }
@@ -257,6 +257,7 @@ impl Checker {
         for (at, check) in checks.into_iter().enumerate() {
             let id = (name.clone(), at);
             match self.checks.get_mut(&id) {
+                _ if check.result_of.is_some() => self.forget(&id),
                 Some(tracked) if tracked.check.is_same(&check) => tracked.update(check, now),
                 _ => {
                     self.forget(&id);

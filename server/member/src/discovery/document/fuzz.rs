@@ -38,7 +38,7 @@ fn documents_of_instances() {
         assert_eq!(shown.malformed.is_empty(), Document::read(input).is_ok());
         let Ok(document) = Document::read(input) else { return false };
         for check in &document.checks {
-            assert!(check.kind().is_some());
+            assert_ne!(check.kind().is_some(), check.result_of.is_some());
             if let Some(Kind::Http(url)) = check.kind() {
                 let uri: http::Uri = url.parse().unwrap();
                 let authority = uri.authority().unwrap();

@@ -4,7 +4,9 @@
 //! |---|---|
 //! | `heads` | the version of HTTP, and the deadline for the head of a request |
 //! | `body` | bounded bodies and JSON |
+//! | `mount` | a door below a path of another one |
 //! | `web` | the rules for requests from web pages |
+//! | `caller` | the sender of a request, for doors with plain routes |
 //! | `credentials` | the header `Authorization` |
 //!
 //! Each client runtime has one thread. All streams that were woken queue their frames before the connection writes, so
@@ -19,8 +21,10 @@
 //!   opens another connection for new ones, which a load balancer may lead to another member.
 
 mod body;
+mod caller;
 mod credentials;
 mod heads;
+mod mount;
 mod web;
 
 use std::convert::Infallible;
@@ -43,10 +47,12 @@ use tonic::body::Body;
 
 use crate::{Accepted, Member, MeteredSocket, PortHandle};
 pub use body::{BodyError, BodyReader, parse_json};
+pub use caller::{HttpCaller, HttpRefusal, read_body, serve_requests};
 pub use credentials::{basic_credentials, bearer_token};
 pub use heads::{Exchange, HeadSocket};
 use heads::{ExchangeCount, HEAD_TIMEOUT};
-pub use web::{WebRefusal, WebRules, guard_response, host_of, is_fixed};
+pub use mount::{MountedAnswers, MountedDoor};
+pub use web::{WebRefusal, WebRules, check_web, guard_response, host_of, is_fixed};
 
 /// hyper buffers at most this much for a stream whose client does not read.
 const SEND_BUFFER_BYTES_MAX: usize = 32 << 10;

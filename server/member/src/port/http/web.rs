@@ -30,26 +30,18 @@ pub struct WebRefusal {
 impl WebRules<'_> {
     /// Refuses a request whose `origin` is not listed. A request without one comes from no foreign page.
     pub fn check_origin(self, head: &Parts, origin: Option<&HeaderValue>) -> Result<(), WebRefusal> {
-        match origin.filter(|origin| !is_listed(&self.access.origins, origin.to_str().unwrap_or_default())) {
-            Some(origin) => {
-                let reason = "web pages of this origin may not use the member; see http-origins";
-                Err(self.refuse(head, StatusCode::FORBIDDEN, reason, origin))
-            }
-            None => Ok(()),
-        }
+        let reason = "web pages of this origin may not use the member; see http-origins";
+        let foreign = foreign_origin(self.access, origin);
+        foreign.map_or(Ok(()), |origin| Err(self.refuse(head, StatusCode::FORBIDDEN, reason, origin)))
     }
 
     /// A web page can point its own host name at this member (DNS rebinding), and then read without an `Origin`. The
     /// certificate prevents that with TLS, and browsers use HTTP/2 only with TLS.
     pub fn check_host(self, head: &Parts) -> Result<(), WebRefusal> {
-        if self.has_tls || is_listed(&self.access.hosts, "*") {
+        if self.has_tls {
             return Ok(());
         }
-        let Some(named) = head.headers.get(header::HOST) else { return Ok(()) };
-        let host = named.to_str().ok().and_then(host_of).unwrap_or_default();
-        if is_listed(&self.access.hosts, &host) || is_fixed(&host) {
-            return Ok(());
-        }
+        let Some(named) = foreign_host(self.access, head) else { return Ok(()) };
         let reason = "the member does not answer for this host name; see http-hosts";
         Err(self.refuse(head, StatusCode::MISDIRECTED_REQUEST, reason, named))
     }
@@ -58,6 +50,26 @@ impl WebRules<'_> {
         self.connection.refused(head.uri.path(), &format!("{}: {reason}", header.as_bytes().escape_ascii()));
         WebRefusal { status, reason }
     }
+}
+
+/// Both rules for an agent, which has neither TLS nor an audit log.
+pub fn check_web(access: &HttpAccess, head: &Parts) -> Result<(), WebRefusal> {
+    if foreign_origin(access, head.headers.get(header::ORIGIN)).is_some() {
+        let reason = "web pages of this origin may not use the agent; see http-origins";
+        return Err(WebRefusal { status: StatusCode::FORBIDDEN, reason });
+    }
+    let reason = "the agent does not answer for this host name; see http-hosts";
+    foreign_host(access, head).map_or(Ok(()), |_| Err(WebRefusal { status: StatusCode::MISDIRECTED_REQUEST, reason }))
+}
+
+fn foreign_origin<'a>(access: &HttpAccess, origin: Option<&'a HeaderValue>) -> Option<&'a HeaderValue> {
+    origin.filter(|origin| !is_listed(&access.origins, origin.to_str().unwrap_or_default()))
+}
+
+fn foreign_host<'a>(access: &HttpAccess, head: &'a Parts) -> Option<&'a HeaderValue> {
+    let named = head.headers.get(header::HOST)?;
+    let host = named.to_str().ok().and_then(host_of).unwrap_or_default();
+    (!is_listed(&access.hosts, &host) && !is_fixed(&host)).then_some(named)
 }
 
 /// Tells browsers what they may do with a response. Pages of `origin` may read it, and may send the headers `allowed`.
