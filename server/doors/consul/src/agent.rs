@@ -1,23 +1,23 @@
-//! The routes `agent/…` that register instances and change their checks. `reads` has the others.
+//! The routes `agent/…` that register instances and change their checks. `reads` and `nodes` have the others.
 //!
-//! The cluster is one agent: ids are unique in it, and any member takes any request.
+//! Ids belong to the caller's host, and any member takes any request.
 //!
 //! Invariants:
 //! - These routes see only instances that were registered through this door.
 //! - An unknown id gives 404. Clients then register again.
 
-mod check_definition;
-mod definition;
-mod reads;
+pub(crate) mod check_definition;
+pub(crate) mod definition;
+pub(crate) mod nodes;
+pub(crate) mod reads;
 
 use quorate_member::discovery::{DiscoveryError, Health};
 use serde::Deserialize;
 
-use crate::listed::{MAINTENANCE_CHECK_PREFIX, name_in_path};
+use crate::listed::{MAINTENANCE_CHECK_PREFIX, NODE_MAINTENANCE_CHECK, name_in_path};
 use crate::{Answered, ConsulError, ConsulReply, ConsulRequest};
 use check_definition::{CheckDefinition, parse_status};
 use definition::ServiceDefinition;
-pub(crate) use reads::{checks, health_by_id, health_by_name, host, own, service, services};
 
 #[derive(Deserialize, Default)]
 #[serde(default)]
@@ -31,18 +31,26 @@ pub(crate) async fn register(request: &ConsulRequest) -> Answered {
         return Err(ConsulError::invalid("Request decode failed: EOF: Missing service name"));
     }
     let replaces_checks = request.flag("replace-existing-checks")?;
-    let document = request.json::<ServiceDefinition>()?.into_document(request.caller())?;
-    request.call.services().register_consul(document, replaces_checks).await?;
+    let (definition, own) = (request.json::<ServiceDefinition>()?, request.own_node().await?);
+    let document = definition.into_document(Some(own.address.as_str()).filter(|address| !address.is_empty()))?;
+    request.call.services().of_host(own.host).register_consul(document, replaces_checks).await?;
     Ok(ConsulReply::empty())
 }
 
 pub(crate) async fn deregister(request: &ConsulRequest) -> Answered {
     let id = name_in_path(request, "service ID")?;
-    reply_to(request.call.services().deregister_consul(id).await, || unknown_service(id))
+    reply_to(request.own_services().await?.deregister_consul(id).await, || unknown_service(id))
 }
 
 pub(crate) async fn maintenance(request: &ConsulRequest) -> Answered {
     let id = name_in_path(request, "service ID")?;
+    let reason = maintenance_reason(request)?;
+    let unknown = || unknown_service(id).behind(&format!("No service registered with ID {id:?}"));
+    reply_to(request.own_services().await?.maintain_consul(id, reason).await, unknown)
+}
+
+/// `None`: the request ends the maintenance.
+fn maintenance_reason(request: &ConsulRequest) -> Answered<Option<&str>> {
     let is_enabled =
         match request.param("enable") {
             None => return Err(ConsulError::invalid("Missing value for enable: add ?enable=true or ?enable=false")),
@@ -50,21 +58,22 @@ pub(crate) async fn maintenance(request: &ConsulRequest) -> Answered {
                 ConsulError::invalid(format!("Invalid value for enable: {value:?}; use true or false"))
             })?,
         };
-    let reason = is_enabled.then(|| request.param("reason").unwrap_or_default());
-    let unknown = || unknown_service(id).behind(&format!("No service registered with ID {id:?}"));
-    reply_to(request.call.services().maintain_consul(id, reason).await, unknown)
+    Ok(is_enabled.then(|| request.param("reason").unwrap_or_default()))
 }
 
 pub(crate) async fn register_check(request: &ConsulRequest) -> Answered {
     let definition: CheckDefinition = request.json()?;
-    let (services, id) = (request.call.services(), definition.owner()?.to_owned());
+    let (services, id) = (request.own_services().await?, definition.owner()?.to_owned());
     let instance = services.find_consul(&id, request.fresh).await?.ok_or_else(|| unknown_service(&id))?;
-    let check = definition.into_added_check(&instance.document.address)?;
+    let check = definition.member_check(&instance.document.address)?;
     reply_to(services.add_consul_check(&id, check).await, || unknown_service(&id))
 }
 
 pub(crate) async fn deregister_check(request: &ConsulRequest) -> Answered {
-    let (services, id) = (request.call.services(), name_in_path(request, "check ID")?);
+    let (services, id) = (request.own_services().await?, name_in_path(request, "check ID")?);
+    if id == NODE_MAINTENANCE_CHECK {
+        return nodes::maintain(request, None).await;
+    }
     let removed = match id.strip_prefix(MAINTENANCE_CHECK_PREFIX) {
         Some(instance) => services.maintain_consul(instance, None).await,
         None => services.remove_consul_check(id).await,
@@ -91,7 +100,7 @@ pub(crate) async fn update(request: &ConsulRequest) -> Answered {
 
 async fn report(request: &ConsulRequest, status: Health, output: &str) -> Answered {
     let id = name_in_path(request, "check ID")?;
-    reply_to(request.call.services().report_consul(id, status, output).await, || unknown_check(id))
+    reply_to(request.own_services().await?.report_consul(id, status, output).await, || unknown_check(id))
 }
 
 fn reply_to(written: Result<(), DiscoveryError>, unknown: impl FnOnce() -> ConsulError) -> Answered {
@@ -103,10 +112,13 @@ fn reply_to(written: Result<(), DiscoveryError>, unknown: impl FnOnce() -> Consu
 }
 
 /// Clients look for the first words, which are those of newer versions of Consul.
-fn unknown_service(id: &str) -> ConsulError {
-    ConsulError::not_found(format!("Unknown service ID {id:?}. agent/services lists the IDs that you may use."))
+pub fn unknown_service(id: &str) -> ConsulError {
+    ConsulError::not_found(format!(
+        "Unknown service ID {id:?}. agent/services lists the IDs of your host. For another host, use \
+         catalog/deregister or `quorate service deregister`."
+    ))
 }
 
-fn unknown_check(id: &str) -> ConsulError {
+pub fn unknown_check(id: &str) -> ConsulError {
     ConsulError::not_found(format!("Unknown check ID {id:?}. Register it again, or look for its ID in agent/checks."))
 }

@@ -1,13 +1,15 @@
 //! The routes `catalog/…`: the services and nodes that the caller may read, from any API and with any health.
 
+pub(crate) mod writes;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_member::discovery::ListedInstance;
 use serde::Serialize;
 
 use crate::listed::{
-    FlatServiceJson, ListNarrowing, NodeJson, ServiceJson, agent_node, answer_with, is_at_node, name_in_path,
-    read_listing, schemas,
+    CatalogPart, FlatServiceJson, ListNarrowing, MEMBERS_SERVICE, NodeJson, ReadCatalog, ServiceJson, ShownNode,
+    name_in_path, schemas,
 };
 use crate::{Answered, ConsulReply, ConsulRequest};
 
@@ -25,48 +27,47 @@ pub(crate) async fn datacenters(request: &ConsulRequest) -> Answered {
 
 /// The names of the services, each with the tags of its instances.
 pub(crate) async fn services(request: &ConsulRequest) -> Answered {
-    let narrowing = ListNarrowing::new(request, &schemas::FLAT_SERVICE)?;
-    let listing = read_listing(request, None).await?;
-    let index = listing.index;
+    let narrowing = ListNarrowing::new(&request.query, &schemas::FLAT_SERVICE)?;
+    let catalog = ReadCatalog::read(request, CatalogPart::AllServices).await?;
     if narrowing.keeps_all() {
         // Each Spring program asks every few seconds, so this path looks at no instance.
-        let names: BTreeMap<_, _> = listing.services.iter().flat_map(|service| service.tags()).collect();
-        return Ok(ConsulReply::json(&names).with_index(index));
+        let no_tags = BTreeSet::new();
+        let stored = catalog.services.iter().flat_map(|service| service.tags());
+        let mut names: BTreeMap<_, _> = stored.map(|(name, tags)| (name.as_str(), tags)).collect();
+        if !catalog.members.is_empty() {
+            names.entry(MEMBERS_SERVICE).or_insert(&no_tags);
+        }
+        return Ok(catalog.indexed(ConsulReply::json(&names)));
     }
-    let write = move |instances: &[&ListedInstance], datacenter: &str| {
+    let written = catalog.write(request, move |shown| {
         let mut names = BTreeMap::<&str, BTreeSet<&String>>::new();
-        for instance in instances.iter().filter(|instance| narrowing.keeps(&FlatServiceJson::new(instance, datacenter)))
-        {
+        let on_nodes = shown.instances.iter().filter(|it| narrowing.keeps_node(ShownNode::of_instance(it)));
+        for instance in on_nodes.filter(|it| narrowing.keeps(&FlatServiceJson::new(it, shown.datacenter))) {
             names.entry(instance.shown_name()).or_default().extend(&instance.document.tags);
         }
-        ConsulReply::json(&names).with_index(index)
-    };
-    answer_with(request, listing, write).await
+        Ok(ConsulReply::json(&names))
+    });
+    written.await
 }
 
 pub(crate) async fn service(request: &ConsulRequest) -> Answered {
     let name = name_in_path(request, "service name")?;
-    let narrowing = ListNarrowing::new(request, &schemas::FLAT_SERVICE)?;
-    let listing = read_listing(request, Some(name)).await?;
-    let index = listing.index;
-    let write = move |instances: &[&ListedInstance], datacenter: &str| {
-        let tagged = instances.iter().filter(|instance| narrowing.has_tags(instance));
-        let flat = tagged.map(|instance| FlatServiceJson::new(instance, datacenter));
-        ConsulReply::json(&flat.filter(|flat| narrowing.keeps(flat)).collect::<Vec<_>>()).with_index(index)
-    };
-    answer_with(request, listing, write).await
+    let narrowing = ListNarrowing::new(&request.query, &schemas::FLAT_SERVICE)?;
+    let written = ReadCatalog::read(request, CatalogPart::Service(name)).await?.write(request, move |shown| {
+        let chosen = shown.instances.iter().filter(|instance| narrowing.keeps_instance(instance));
+        let flat = chosen.map(|instance| FlatServiceJson::new(instance, shown.datacenter));
+        Ok(ConsulReply::json(&flat.filter(|flat| narrowing.keeps(flat)).collect::<Vec<_>>()))
+    });
+    written.await
 }
 
 pub(crate) async fn nodes(request: &ConsulRequest) -> Answered {
-    let narrowing = ListNarrowing::new(request, &schemas::NODE)?;
-    let listing = read_listing(request, None).await?;
-    let index = listing.index;
-    let write = move |instances: &[&ListedInstance], datacenter: &str| {
-        let addresses: BTreeSet<&str> = instances.iter().map(|instance| instance.document.address.as_str()).collect();
-        let nodes = addresses.into_iter().map(|address| NodeJson::new(address, datacenter));
-        ConsulReply::json(&nodes.filter(|node| narrowing.keeps(node)).collect::<Vec<_>>()).with_index(index)
-    };
-    answer_with(request, listing, write).await
+    let narrowing = ListNarrowing::new(&request.query, &schemas::NODE)?;
+    let written = ReadCatalog::read(request, CatalogPart::AllNodes).await?.write(request, move |shown| {
+        let nodes = shown.nodes().filter(|node| narrowing.keeps_node(*node)).map(|node| node.json(shown.datacenter));
+        Ok(ConsulReply::json(&nodes.filter(|node| narrowing.keeps(node)).collect::<Vec<_>>()))
+    });
+    written.await
 }
 
 /// A node with its services by id.
@@ -95,21 +96,16 @@ pub(crate) async fn node_services(request: &ConsulRequest) -> Answered {
     .await
 }
 
-/// `write` gets the instances that match the filter, those of this door first. An unknown node is `null`. The node
-/// of `agent/self` exists also without instances, because consul-template fails without it.
+/// `write` gets the instances that match the filter, those of this door first. An unknown node is `null`.
 async fn one_node(request: &ConsulRequest, write: fn(NodeJson<'_>, Vec<&ListedInstance>) -> ConsulReply) -> Answered {
-    let name = name_in_path(request, "node name")?.to_owned();
-    let is_agent = name == agent_node(request);
-    let narrowing = ListNarrowing::new(request, &schemas::SERVICE)?;
-    let listing = read_listing(request, None).await?;
-    let index = listing.index;
-    let write = move |instances: &[&ListedInstance], datacenter: &str| {
-        let mut here: Vec<_> = instances.iter().copied().filter(|instance| is_at_node(instance, &name)).collect();
-        let address = here.first().copied().map(|first| &first.document.address).or(is_agent.then_some(&name));
-        let Some(address) = address else { return ConsulReply::json_bytes("null").with_index(index) };
+    let name = name_in_path(request, "node name")?;
+    let narrowing = ListNarrowing::new(&request.query, &schemas::SERVICE)?;
+    let written = ReadCatalog::read(request, CatalogPart::Node(name)).await?.write(request, move |shown| {
+        let Some(node) = shown.nodes().next() else { return Ok(ConsulReply::json_bytes("null")) };
+        let mut here = shown.instances.clone();
         here.retain(|instance| narrowing.keeps(&ServiceJson::new(instance)));
         here.sort_by_key(|instance| instance.document.consul.is_none());
-        write(NodeJson::new(address, datacenter), here).with_index(index)
-    };
-    answer_with(request, listing, write).await
+        Ok(write(node.json(shown.datacenter), here))
+    });
+    written.await
 }

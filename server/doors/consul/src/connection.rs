@@ -3,20 +3,17 @@
 //! Invariants:
 //! - With access control, a request without credentials is refused before its body is read.
 //! - The query can have a token. It reaches neither the log nor the audit log.
+//! - A certificate does not count below [`MOUNT`]. It is the agent's, which must not lend its rights to its callers.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use http::header::{self, HeaderValue};
 use http::request::Parts;
 use http::{Method, Request, Response};
-use http_body::Body as _;
 use hyper::body::Incoming;
-use parking_lot::Mutex;
-use quorate_member::access::LoginError;
-use quorate_member::port::http::{BodyReader, WebRules, basic_credentials, bearer_token, guard_response};
-use quorate_member::{Accepted, Call, Connection, KnownMethod, SharedDoor};
+use quorate_member::port::http::{HttpCaller, HttpRefusal as _, bearer_token, guard_response, read_body};
+use quorate_member::{Accepted, Call, SharedDoor};
 use quorate_state::versions;
 use tonic::Code;
 use tonic::body::Body;
@@ -26,32 +23,42 @@ use crate::routes::{self, RouteKind};
 use crate::{Answered, ConsulError, ConsulReply, ConsulRequest, DoorParts};
 
 /// A request waits this long for the state version of the door. A new cluster raises it within a second.
-const VERSION_PATIENCE: Duration = Duration::from_secs(2);
-const ALLOWED_HEADERS: &str = "accept, authorization, content-type, traceparent, x-consul-token";
-const EXPOSED_HEADERS: &str = "x-consul-index, x-consul-knownleader, x-consul-lastcontact";
+pub(crate) const VERSION_PATIENCE: Duration = Duration::from_secs(2);
+/// The client port serves this door below this path, for agents.
+pub const MOUNT: &str = "/consul";
+/// Answers below [`MOUNT`] have it, so that an agent can tell them from the 404 of an older member. The value is `served`,
+/// or `unavailable` if the agent may send the request to another member.
+pub const DOOR_HEADER: &str = "quorate-door";
+pub const ALLOWED_HEADERS: &str = "accept, authorization, content-type, traceparent, x-consul-token";
+pub const EXPOSED_HEADERS: &str = "x-consul-index, x-consul-knownleader, x-consul-lastcontact";
 
 pub(crate) struct AgentConnection {
     door: Arc<DoorParts>,
-    connection: Connection,
-    has_tls: bool,
-    /// The last header with a right password, and the session for it. So only the first request logs in.
-    login: Mutex<Option<(HeaderValue, Arc<str>)>>,
+    caller: HttpCaller,
+    /// Each path begins with this.
+    mount: &'static str,
 }
 
 impl AgentConnection {
-    pub fn new(door: &Arc<DoorParts>, accepted: &Accepted) -> Self {
-        let (connection, has_tls) = (accepted.connection.clone(), accepted.socket.has_tls());
-        Self { door: Arc::clone(door), connection, has_tls, login: Mutex::default() }
+    pub fn new(door: &Arc<DoorParts>, accepted: &Accepted, mount: &'static str) -> Arc<Self> {
+        let connection = accepted.connection.clone();
+        let connection = if mount.is_empty() { connection } else { connection.ignoring_certificate() };
+        let caller = HttpCaller::new(connection, accepted.socket.has_tls(), door.methods.login.clone());
+        Arc::new(Self { door: Arc::clone(door), caller, mount })
     }
 
-    pub async fn serve(&self, request: Request<Incoming>) -> Response<Body> {
+    pub async fn serve(self: Arc<Self>, request: Request<Incoming>) -> Response<Body> {
         let (head, body) = request.into_parts();
-        let rules = WebRules { access: &self.door.access, connection: &self.connection, has_tls: self.has_tls };
         let origin = head.headers.get(header::ORIGIN);
-        if let Err(refusal) = rules.check_origin(&head, origin).and_then(|()| rules.check_host(&head)) {
+        if let Err(refusal) = self.caller.check_web_rules(&self.door.access, &head) {
             return ConsulError::from(refusal).into_response();
         }
-        let mut response = self.route(&head, body).await.unwrap_or_else(ConsulError::into_response);
+        let routed = self.route(&head, body).await;
+        let outcome = if routed.as_ref().is_err_and(ConsulError::is_unavailable) { "unavailable" } else { "served" };
+        let mut response = routed.unwrap_or_else(ConsulError::into_response);
+        if !self.mount.is_empty() {
+            response.headers_mut().insert(DOOR_HEADER, HeaderValue::from_static(outcome));
+        }
         guard_response(&mut response, &head, origin, ALLOWED_HEADERS);
         if origin.is_some() {
             let exposed = HeaderValue::from_static(EXPOSED_HEADERS);
@@ -61,17 +68,21 @@ impl AgentConnection {
     }
 
     async fn route(&self, head: &Parts, body: Incoming) -> Answered<Response<Body>> {
-        let (route, rest) = match routes::of_request(&head.method, head.uri.path()) {
+        let path = head.uri.path().strip_prefix(self.mount).unwrap_or_default();
+        let (route, rest) = match routes::of_request(&head.method, path) {
             Ok(found) => found,
             Err(error) => return Box::pin(self.unrouted(head, error)).await,
         };
         let query = QueryPairs::parse(head.uri.query());
         let method = self.door.methods.of(route, query.is_blocking());
-        let call = self.call(method, head, &query).await?;
+        let in_header = || head.headers.get("x-consul-token").filter(|value| !value.is_empty()).map(bearer_token);
+        let call = self.caller.call::<ConsulError>(method, query.filled("token").or_else(in_header), head).await?;
         let answered = async {
             admit(&call, route.kind).await?;
             check_settings(&call, &head.method).await?;
-            let body = read_body(&call, body).await?;
+            // A transaction has its values in Base64, which needs four bytes for three.
+            let bytes_max = call.member().limits().request_bytes_max / 3 * 4;
+            let body = read_body::<ConsulError>(&call, Body::new(body), bytes_max).await?;
             let request = ConsulRequest::new(&self.door, call.clone(), &route, head, (rest, query), body)?;
             let reply = (route.handler)(&request).await?;
             let mut response = reply.into_response(&request);
@@ -90,7 +101,7 @@ impl AgentConnection {
 
     /// Answers a request that no handler takes. It still counts for the limits.
     async fn unrouted(&self, head: &Parts, error: ConsulError) -> Answered<Response<Body>> {
-        let call = self.begin(&self.door.methods.unrouted, None, head).await?;
+        let call = self.caller.begin(&self.door.methods.unrouted, None, head).await?;
         // Browsers and load balancers ask with this method.
         if head.method == Method::OPTIONS {
             call.end(Code::Ok, "");
@@ -98,59 +109,6 @@ impl AgentConnection {
         }
         error.end(&call);
         Err(error)
-    }
-
-    /// Begins the call, with the first credentials that the request has.
-    async fn call(&self, method: &KnownMethod, head: &Parts, query: &QueryPairs) -> Answered<Call> {
-        let header = |name| head.headers.get(name).filter(|value| !value.is_empty());
-        let token = query.filled("token").or_else(|| header("x-consul-token").map(bearer_token));
-        let (None, Some(authorization)) = (token, header("authorization")) else {
-            return self.begin(method, token, head).await;
-        };
-        let is_checked =
-            self.connection.member().has_access_control() && method.method().login == quorate_member::Login::Needed;
-        if is_checked && authorization.as_bytes().get(..6).is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"basic "))
-        {
-            // Boxed, so that the futures of all other requests do not grow.
-            return Box::pin(self.call_with_password(method, head, authorization)).await;
-        }
-        self.begin(method, Some(bearer_token(authorization)), head).await
-    }
-
-    async fn call_with_password(&self, method: &KnownMethod, head: &Parts, header: &HeaderValue) -> Answered<Call> {
-        let known = self.login.lock().clone().filter(|(known, _)| known == header);
-        if let Some((_, session)) = known {
-            match self.begin(method, Some(&session), head).await {
-                // The session has ended. The password may still be right.
-                Err(error) if error.is_denied() => *self.login.lock() = None,
-                begun => return begun,
-            }
-        }
-        let session = self.log_in(head, header).await?;
-        *self.login.lock() = session.clone().map(|session| (header.clone(), session));
-        self.begin(method, session.as_deref(), head).await
-    }
-
-    /// `None`: access control has been disabled.
-    async fn log_in(&self, head: &Parts, header: &HeaderValue) -> Answered<Option<Arc<str>>> {
-        let call = self.begin(&self.door.methods.login, None, head).await?;
-        let login = basic_credentials(header, &self.connection).unwrap_or_default();
-        let session = match call.log_in(&login.name, &login.password).await {
-            Ok(session) => Ok(Some(session.into())),
-            Err(LoginError::Disabled) => Ok(None),
-            Err(error @ LoginError::Refused) => Err(ConsulError::denied(format!("Permission denied: {error}"))),
-            Err(LoginError::Request(error)) => Err(ConsulError::from(error).repeatable()),
-        };
-        match &session {
-            Ok(_) => call.end(Code::Ok, ""),
-            Err(error) => error.end(&call),
-        }
-        session
-    }
-
-    async fn begin(&self, method: &KnownMethod, token: Option<&str>, head: &Parts) -> Answered<Call> {
-        let traceparent = head.headers.get("traceparent").map(HeaderValue::as_bytes);
-        self.connection.call(method, token, traceparent).await.map_err(|refused| ConsulError::from(refused.error))
     }
 }
 
@@ -177,12 +135,5 @@ async fn check_settings(call: &Call, method: &Method) -> Answered<()> {
     } else {
         settings.refusal(SharedDoor::Consul).await
     };
-    refusal.map_or(Ok(()), |reason| Err(ConsulError::failed(reason)))
-}
-
-async fn read_body(call: &Call, body: Incoming) -> Answered<Bytes> {
-    let Some(meter) = call.meter().filter(|_| !body.is_end_stream()) else { return Ok(Bytes::new()) };
-    // A transaction has its values in Base64, which needs four bytes for three.
-    let bytes_max = call.member().limits().request_bytes_max / 3 * 4;
-    BodyReader::new(Body::new(body), bytes_max, Arc::clone(meter)).bytes().await
+    refusal.map_or(Ok(()), |reason| Err(ConsulError::unavailable(reason)))
 }

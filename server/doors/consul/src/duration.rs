@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use serde::de::{self, Deserialize, Deserializer, Visitor};
+use serde::{Serialize, Serializer};
 
 const SECOND_NS: u64 = 1_000_000_000;
 /// Go has two spellings with the Greek letter.
@@ -24,7 +25,7 @@ const FRACTION_DIGITS_MAX: usize = 18;
 
 /// A duration in JSON: a text, or nanoseconds as a number.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct GoDuration {
+pub struct GoDuration {
     pub duration: Duration,
     /// `None` if the client has sent a number.
     pub text: Option<String>,
@@ -94,6 +95,15 @@ fn product_ns(number: &str, unit_ns: u64) -> Option<u64> {
 fn decimal(number: u64, digits: u8) -> String {
     let (one, width) = (10_u64.pow(digits.into()), usize::from(digits));
     format!("{}.{:0width$}", number / one, number % one).trim_end_matches('0').trim_end_matches('.').to_owned()
+}
+
+impl Serialize for GoDuration {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match &self.text {
+            Some(text) => serializer.serialize_str(text),
+            None => serializer.serialize_u64(u64::try_from(self.duration.as_nanos()).unwrap_or(NS_MAX)),
+        }
+    }
 }
 
 impl<'de> Deserialize<'de> for GoDuration {

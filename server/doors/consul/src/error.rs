@@ -11,8 +11,9 @@ use http::{Response, StatusCode};
 use quorate_base::error::shorten::{REFUSAL_BYTES_MAX, shortened};
 use quorate_base::error::{ConsensusError, Happened, LimitReached, RequestError};
 use quorate_member::Call;
+use quorate_member::access::LoginError;
 use quorate_member::discovery::DiscoveryError;
-use quorate_member::port::http::{BodyError, WebRefusal};
+use quorate_member::port::http::{BodyError, HttpRefusal, WebRefusal};
 use quorate_proto::KeyError;
 use quorate_state::outcome::{AccessError, Rejection};
 use quorate_state::view::ReadError;
@@ -21,12 +22,12 @@ use tonic::body::Body;
 
 use crate::ConsulReply;
 
-pub(crate) type Answered<T = ConsulReply> = Result<T, ConsulError>;
+pub type Answered<T = ConsulReply> = Result<T, ConsulError>;
 
 /// Why a request is refused. The client gets the text as the body.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{text}")]
-pub(crate) struct ConsulError {
+pub struct ConsulError {
     status: StatusCode,
     /// The result in the metrics and the audit log.
     code: Code,
@@ -76,11 +77,16 @@ impl ConsulError {
         Self { header, ..Self::new(StatusCode::METHOD_NOT_ALLOWED, Code::InvalidArgument, text) }
     }
 
-    fn unavailable(text: impl Into<String>) -> Self {
+    pub(crate) fn is_unavailable(&self) -> bool {
+        self.status == StatusCode::INTERNAL_SERVER_ERROR
+            && matches!(self.code, Code::Unavailable | Code::DeadlineExceeded)
+    }
+
+    pub(crate) fn unavailable(text: impl Into<String>) -> Self {
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, Code::Unavailable, text)
     }
 
-    fn unknown_outcome(reason: impl std::fmt::Display) -> Self {
+    pub fn unknown_outcome(reason: impl std::fmt::Display) -> Self {
         let text = format!("The write may have happened, so read before you repeat it: {reason}");
         Self::new(StatusCode::FAILED_DEPENDENCY, Code::Unavailable, text)
     }
@@ -91,6 +97,7 @@ impl ConsulError {
     }
 
     /// The same error of a request that may be repeated without harm.
+    #[must_use]
     pub fn repeatable(self) -> Self {
         if self.status != StatusCode::FAILED_DEPENDENCY {
             return self;
@@ -99,23 +106,28 @@ impl ConsulError {
     }
 
     /// The same error, behind the words that Consul has for it on one route.
+    #[must_use]
     pub fn behind(self, words: &str) -> Self {
         Self { text: shortened(format!("{words}: {}", self.text), REFUSAL_BYTES_MAX), ..self }
-    }
-
-    pub fn is_denied(&self) -> bool {
-        self.status == StatusCode::FORBIDDEN
-    }
-
-    /// Records this error as the result of the call.
-    pub fn end(&self, call: &Call) {
-        call.end(self.code, &self.text);
     }
 
     pub fn into_response(self) -> Response<Body> {
         let mut response = ConsulReply::raw(self.text.into()).with_status(self.status).into_plain_response();
         response.headers_mut().extend(self.header.map(|header| *header));
         response
+    }
+}
+
+impl HttpRefusal for ConsulError {
+    fn of_login(error: LoginError) -> Self {
+        match error {
+            LoginError::Request(error) => Self::from(error).repeatable(),
+            refused => Self::denied(format!("Permission denied: {refused}")),
+        }
+    }
+
+    fn end(&self, call: &Call) {
+        call.end(self.code, &self.text);
     }
 }
 

@@ -26,9 +26,12 @@ struct LenientFields {
 
 struct LenientItems(std::iter::Enumerate<std::vec::IntoIter<Json>>);
 
-pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Answered<T> {
-    let decoded = T::deserialize(LenientJson(parse_json(body)?));
-    decoded.map_err(|error| ConsulError::invalid(format!("Request decode failed: {error}")))
+pub fn decode<T: DeserializeOwned>(body: &[u8]) -> Answered<T> {
+    decode_value(parse_json(body)?).map_err(|reason| ConsulError::invalid(format!("Request decode failed: {reason}")))
+}
+
+pub fn decode_value<T: DeserializeOwned>(value: Json) -> Result<T, String> {
+    T::deserialize(LenientJson(value)).map_err(|error| error.to_string())
 }
 
 fn is_same_name(left: &str, right: &str) -> bool {

@@ -1,4 +1,4 @@
-//! The door for clients of Consul's HTTP API. The whole cluster is one agent, and Consul's key `a/b` is the key `/a/b`.
+//! The door for clients of Consul's HTTP API. A node is a host, and Consul's key `a/b` is the key `/a/b`.
 //!
 //! | file | job |
 //! |---|---|
@@ -8,6 +8,7 @@
 //! | `blocking` | queries that wait for a change |
 //! | `kv`, `txn`, `sessions` | keys and locks |
 //! | `agent`, `catalog`, `health`, `listed`, `filter` | services and their checks |
+//! | `local` | the parts that `quorate agent` shares |
 //! | `status` | the leader and the voters |
 //!
 //! Invariants:
@@ -26,6 +27,7 @@ mod health;
 mod kv;
 mod lenient;
 mod listed;
+pub mod local;
 mod reply;
 mod request;
 mod routes;
@@ -33,23 +35,21 @@ mod sessions;
 mod status;
 mod txn;
 
-use std::convert::identity;
 use std::io;
 use std::net::TcpListener;
 use std::sync::Arc;
 
-use http::{Request, StatusCode};
-use hyper::body::Incoming;
+use http::StatusCode;
 use quorate_base::config::HttpAccess;
 use quorate_base::net::goodbye::say_goodbye;
 use quorate_base::net::open_files::Caller;
 use quorate_base::tls::socket::Socket;
-use quorate_member::port::http::{Exchange, PendingResponse, serve_http};
+use quorate_member::port::http::{MountedDoor, serve_requests};
 use quorate_member::{Accepted, Door, Member, Port, PortRules, PortThreads};
 use quorate_proto::{Path, Revision};
 
 use blocking::Indexed;
-use connection::AgentConnection;
+use connection::{AgentConnection, MOUNT};
 use duration::GoDuration;
 use error::{Answered, ConsulError};
 use reply::ConsulReply;
@@ -66,6 +66,7 @@ pub struct ConsulSettings {
     pub kv_root: Option<Path>,
 }
 
+#[derive(Clone)]
 pub struct ConsulDoor(Arc<DoorParts>);
 
 /// What all requests of the door share.
@@ -86,37 +87,34 @@ impl Default for ConsulSettings {
 }
 
 impl ConsulDoor {
-    /// Serves `listener` with the TLS settings of the client port.
-    pub fn open(
-        member: &Arc<Member>,
-        listener: TcpListener,
-        settings: ConsulSettings,
-        access: &HttpAccess,
-        threads: PortThreads,
-    ) -> io::Result<Port> {
+    pub fn new(member: &Member, settings: ConsulSettings, access: &HttpAccess) -> Self {
         let methods = RouteMethods::register(member);
         let index_min = member.restored_revision().max(Revision::FIRST);
         let parts =
             DoorParts { settings, access: access.clone(), methods, turns: kv::WriterTurns::default(), index_min };
+        Self(Arc::new(parts))
+    }
+
+    /// The door as a part of the client port.
+    pub fn mounted(self) -> MountedDoor {
+        MountedDoor::new(MOUNT, move |accepted| {
+            let connection = AgentConnection::new(&self.0, accepted, MOUNT);
+            Box::new(move |request| Box::pin(Arc::clone(&connection).serve(request)))
+        })
+    }
+
+    /// Serves `listener` with the TLS settings of the client port.
+    pub fn open(&self, member: &Arc<Member>, listener: TcpListener, threads: PortThreads) -> io::Result<Port> {
         let tls = member.tls().clients.clone();
         let rules = PortRules { connections_max: CONNECTIONS_MAX, files: Caller::Client, tls, threads };
-        member.port(listener, rules, Self(Arc::new(parts)))
+        member.port(listener, rules, self.clone())
     }
 }
 
 impl Door for ConsulDoor {
     async fn serve(&self, accepted: Accepted) -> io::Result<()> {
-        let (connection, port) = (Arc::new(AgentConnection::new(&self.0, &accepted)), accepted.port.clone());
-        let answer = move |request: Request<Incoming>, exchange: Option<Exchange>| -> PendingResponse {
-            port.stays();
-            let connection = Arc::clone(&connection);
-            Box::pin(async move {
-                let response = connection.serve(request).await;
-                drop(exchange);
-                Ok(response)
-            })
-        };
-        serve_http(accepted, identity, answer).await
+        let connection = AgentConnection::new(&self.0, &accepted, "");
+        serve_requests(accepted, move |request| Arc::clone(&connection).serve(request)).await
     }
 
     /// Lock holders repeat a request only after the status 500.

@@ -2,8 +2,10 @@
 //!
 //! Invariants:
 //! - The JSON of an instance depends on no other instance. So the index of its service covers it.
-//! - The worst check of an instance is as bad as its health in the native API.
+//! - The worst check of an instance and its node is as bad as its health in the native API.
 
+mod members;
+mod node;
 mod query;
 pub(crate) mod schemas;
 
@@ -12,12 +14,14 @@ use std::collections::BTreeMap;
 
 use quorate_member::discovery::{Check, Health, ListedInstance};
 use serde::Serialize;
-use xxhash_rust::xxh3::xxh3_128;
 
-pub(crate) use query::{ListNarrowing, agent_node, answer_with, name_in_path, read_listing};
+pub(crate) use members::{MEMBERS_SERVICE, member_instances};
+pub(crate) use node::{NodeJson, ShownNode};
+pub(crate) use query::{CatalogPart, ListNarrowing, ReadCatalog, name_in_path};
 
 /// Clients know these checks by their ids.
 pub(crate) const NODE_CHECK: &str = "serfHealth";
+pub(crate) const NODE_MAINTENANCE_CHECK: &str = "_node_maintenance";
 pub(crate) const MAINTENANCE_CHECK_PREFIX: &str = "_service_maintenance:";
 /// The check that shows the health which an instance has from another API.
 pub(crate) const NATIVE_CHECK_PREFIX: &str = "quorate:";
@@ -25,8 +29,6 @@ pub(crate) const NATIVE_CHECK_PREFIX: &str = "quorate:";
 pub(crate) const ZONE: &str = "zone";
 const NO_REASON: &str =
     "Maintenance mode is enabled for this service, but no reason was provided. This is a default message.";
-/// A node is not stored, so it never changes.
-const NODE_INDEXES: IndexesJson = IndexesJson { create_index: 1, modify_index: 1 };
 
 #[derive(Serialize, Default)]
 pub(crate) struct EmptyJson {}
@@ -36,21 +38,6 @@ pub(crate) struct EmptyJson {}
 pub(crate) struct IndexesJson {
     create_index: i64,
     modify_index: i64,
-}
-
-/// The address of one or more instances.
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct NodeJson<'a> {
-    #[serde(rename = "ID")]
-    id: String,
-    node: &'a str,
-    address: &'a str,
-    datacenter: &'a str,
-    tagged_addresses: EmptyJson,
-    meta: EmptyJson,
-    #[serde(flatten)]
-    indexes: IndexesJson,
 }
 
 #[derive(Serialize)]
@@ -81,8 +68,8 @@ pub(crate) struct FlatServiceJson<'a> {
     node: &'a str,
     address: &'a str,
     datacenter: &'a str,
-    tagged_addresses: EmptyJson,
-    node_meta: EmptyJson,
+    tagged_addresses: &'a BTreeMap<String, String>,
+    node_meta: &'a BTreeMap<String, String>,
     service_kind: &'a str,
     #[serde(rename = "ServiceID")]
     service_id: &'a str,
@@ -135,23 +122,8 @@ pub(crate) struct CheckJson<'a> {
     indexes: IndexesJson,
 }
 
-/// A UUID that is equal at all members.
-pub(crate) fn node_id(address: &str) -> String {
-    let hash = xxh3_128(address.as_bytes());
-    let part = |shift: u32, bits: u32| (hash >> shift) & ((1 << bits) - 1);
-    let parts = (part(96, 32), part(80, 16), part(64, 16), part(48, 16), part(0, 48));
-    format!("{:08x}-{:04x}-{:04x}-{:04x}-{:012x}", parts.0, parts.1, parts.2, parts.3, parts.4)
-}
-
-/// Whether `node` is the name or the id of the instance's node.
-pub(crate) fn is_at_node(instance: &ListedInstance, node: &str) -> bool {
-    const UUID_BYTES: usize = 36;
-    let address = &instance.document.address;
-    address.eq_ignore_ascii_case(node) || node.len() == UUID_BYTES && node_id(address).eq_ignore_ascii_case(node)
-}
-
 /// The status of a check with this health.
-pub(crate) fn status_word(health: Health) -> &'static str {
+pub fn status_word(health: Health) -> &'static str {
     match health {
         Health::Passing => "passing",
         Health::Warning => "warning",
@@ -172,13 +144,6 @@ pub(crate) fn overall_health(instance: &ListedInstance) -> Health {
 impl IndexesJson {
     fn of(instance: &ListedInstance) -> Self {
         Self { create_index: instance.meta.create_revision.get(), modify_index: instance.meta.mod_revision.get() }
-    }
-}
-
-impl<'a> NodeJson<'a> {
-    pub fn new(address: &'a str, datacenter: &'a str) -> Self {
-        let (tagged_addresses, meta) = Default::default();
-        Self { id: node_id(address), node: address, address, datacenter, tagged_addresses, meta, indexes: NODE_INDEXES }
     }
 }
 
@@ -214,14 +179,14 @@ impl<'a> ServiceJson<'a> {
 
 impl<'a> FlatServiceJson<'a> {
     pub fn new(instance: &'a ListedInstance, datacenter: &'a str) -> Self {
-        let service = ServiceJson::new(instance);
+        let (node, service) = (ShownNode::of_instance(instance), ServiceJson::new(instance));
         Self {
-            id: node_id(service.address),
-            node: service.address,
-            address: service.address,
+            id: node.id(),
+            node: node.name,
+            address: node.address,
             datacenter,
-            tagged_addresses: EmptyJson {},
-            node_meta: EmptyJson {},
+            tagged_addresses: node.tagged_addresses(),
+            node_meta: node.meta(),
             service_kind: "",
             service_id: service.id,
             service_name: service.service,
@@ -238,20 +203,7 @@ impl<'a> FlatServiceJson<'a> {
 }
 
 impl<'a> CheckJson<'a> {
-    /// No agent runs at a node, so this check always passes.
-    pub fn of_node(address: &'a str) -> Self {
-        Self {
-            node: address,
-            id: NODE_CHECK.into(),
-            name: "Serf Health Status",
-            status: status_word(Health::Passing),
-            output: "Agent alive and reachable",
-            indexes: NODE_INDEXES,
-            ..Self::default()
-        }
-    }
-
-    /// The checks of an instance by id, without that of its node.
+    /// The checks of an instance by id, without those of its node.
     pub fn all_of(instance: &'a ListedInstance) -> Vec<Self> {
         let (document, id) = (&instance.document, instance.shown_id());
         let mut checks = Vec::new();
@@ -262,7 +214,8 @@ impl<'a> CheckJson<'a> {
             let id = format!("{NATIVE_CHECK_PREFIX}{}:{}", instance.name.service, instance.name.id);
             checks.push(Self { name: "Health in Quorate", output, ..Self::blank(instance, id.into(), health) });
         }
-        if overall_health(instance) == Health::Maintenance {
+        let is_of_host = document.maintenance.is_none() && host_health(instance) == Health::Maintenance;
+        if overall_health(instance) == Health::Maintenance && !is_of_host {
             let reason = document.maintenance.as_ref().map_or(&document.health_note, |maintenance| &maintenance.note);
             checks.push(Self {
                 name: "Service Maintenance Mode",
@@ -281,15 +234,23 @@ impl<'a> CheckJson<'a> {
             "" => format!("service:{}:{position}", instance.shown_id()).into(),
             id => id.into(),
         };
+        Self::blank(instance, id, check.status).with_texts(check)
+    }
+
+    fn with_texts(self, check: &'a Check) -> Self {
         let kinds = [(&check.http, "http"), (&check.tcp, "tcp"), (&check.grpc, "grpc")];
-        let kind = kinds.into_iter().find(|(target, _)| target.is_some()).map_or("ttl", |(_, kind)| kind);
-        let blank = Self::blank(instance, id, check.status);
-        Self { name: &check.name, notes: &check.notes, output: &check.note, kind, ..blank }
+        let kind = match check.result_of.as_deref() {
+            Some(Check::EXTERNAL) => "",
+            Some(kind) => kind,
+            None if check.ttl_ms.is_some() => "ttl",
+            None => kinds.into_iter().find(|(target, _)| target.is_some()).map_or("script", |(_, kind)| kind),
+        };
+        Self { name: &check.name, notes: &check.notes, output: &check.note, kind, ..self }
     }
 
     fn blank(instance: &'a ListedInstance, id: Cow<'a, str>, health: Health) -> Self {
         Self {
-            node: &instance.document.address,
+            node: ShownNode::of_instance(instance).name,
             id,
             status: status_word(health),
             service_id: instance.shown_id(),
@@ -311,8 +272,12 @@ fn native_result(instance: &ListedInstance) -> Option<(Health, &str)> {
     }
     let reported = &document.reported;
     let shown = document.checks.iter().map(|check| check.status).fold(reported.health, Health::max);
-    if overall.0 > shown && overall.0 != Health::Maintenance {
+    if overall.0 > shown.max(host_health(instance)) && overall.0 != Health::Maintenance {
         return Some(overall);
     }
     (reported.health != Health::Passing).then_some((reported.health, reported.note.as_str()))
+}
+
+fn host_health(instance: &ListedInstance) -> Health {
+    instance.document.on_host.as_ref().map_or(Health::Passing, |host| host.health().0)
 }

@@ -15,7 +15,7 @@ const TEXT: &str = "text/plain; charset=utf-8";
 /// The time since the last contact of a member that has heard of no leader. Clients then ask for a fresher answer.
 const NO_CONTACT_MS: u64 = 24 * 3_600 * 1_000;
 
-pub(crate) struct ConsulReply {
+pub struct ConsulReply {
     status: StatusCode,
     content_type: Option<&'static str>,
     body: Bytes,
@@ -56,16 +56,17 @@ impl ConsulReply {
         self.body.len()
     }
 
-    pub fn with_index(self, index: Revision) -> Self {
+    pub(crate) fn with_index(self, index: Revision) -> Self {
         Self { index: Some(index), ..self }
     }
 
+    #[must_use]
     pub fn with_status(self, status: StatusCode) -> Self {
         Self { status, ..self }
     }
 
     /// The response with the headers of a read, if it has an index.
-    pub fn into_response(self, request: &ConsulRequest) -> Response<Body> {
+    pub(crate) fn into_response(self, request: &ConsulRequest) -> Response<Body> {
         let Some(index) = self.index else { return self.into_plain_response() };
         let (has_leader, silence_ms) = if request.fresh.is_linearizable {
             (true, 0)

@@ -1,6 +1,7 @@
 //! A request as its handler gets it, with the parameters that all routes share.
 
-use std::net::IpAddr;
+pub(crate) mod host;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,11 +31,14 @@ pub(crate) struct ConsulRequest {
     pub wait: Option<WaitWish>,
     door: Arc<DoorParts>,
     rest: String,
-    query: QueryPairs,
+    pub query: QueryPairs,
+    /// The path in the table of routes.
+    pub route: &'static str,
+    named_host: Option<String>,
 }
 
 /// The decoded names and values of a query, in order. There is no `Debug`, because a token is a secret.
-pub(crate) struct QueryPairs(Vec<(String, String)>);
+pub struct QueryPairs(Vec<(String, String)>);
 
 /// The deadline of a read or a write that begins now.
 pub(crate) fn deadline() -> Instant {
@@ -42,7 +46,7 @@ pub(crate) fn deadline() -> Instant {
 }
 
 impl QueryPairs {
-    /// Stops after one parameter too many. [`ConsulRequest::new`] refuses such a query.
+    /// Stops after one parameter too many. A member refuses such a query.
     pub fn parse(query: Option<&str>) -> Self {
         let pairs = form_urlencoded::parse(query.unwrap_or_default().as_bytes());
         Self(pairs.into_owned().take(PARAMETERS_MAX + 1).collect())
@@ -55,6 +59,21 @@ impl QueryPairs {
     /// An empty value counts as none.
     pub fn filled(&self, name: &str) -> Option<&str> {
         self.first(name).filter(|value| !value.is_empty())
+    }
+
+    pub fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
+        self.0.iter().filter(move |(known, _)| known == name).map(|(_, value)| value.as_str())
+    }
+
+    /// A name without a value is true. The values are those that Go reads as booleans.
+    pub fn flag(&self, name: &str) -> Answered<bool> {
+        match self.first(name) {
+            None | Some("0" | "f" | "F" | "false" | "False" | "FALSE") => Ok(false),
+            Some("" | "1" | "t" | "T" | "true" | "True" | "TRUE") => Ok(true),
+            Some(other) => {
+                Err(ConsulError::invalid(format!("Invalid value for ?{name}: {other:?}; use true or false")))
+            }
+        }
     }
 
     pub fn is_blocking(&self) -> bool {
@@ -71,7 +90,7 @@ impl QueryPairs {
     }
 
     /// Refuses a request for a namespace, a partition or a peer. Ignoring them would mix the data of several tenants.
-    fn check_tenancy(&self, head: &Parts) -> Answered<()> {
+    pub fn check_tenancy(&self, head: &Parts) -> Answered<()> {
         for (name, header) in TENANCIES {
             let in_header = || head.headers.get(header?).map(|value| value.to_str().unwrap_or("?"));
             if let Some(value) = self.filled(name).or_else(in_header).filter(|value| !matches!(*value, "" | "default"))
@@ -82,6 +101,18 @@ impl QueryPairs {
             }
         }
         Ok(())
+    }
+}
+
+impl ConsulSettings {
+    pub(crate) fn check_datacenter(&self, name: &str) -> Answered<()> {
+        let own = &self.datacenter;
+        if name.is_empty() || name.eq_ignore_ascii_case(own) {
+            return Ok(());
+        }
+        Err(ConsulError::failed(format!(
+            "No path to datacenter {name:?}: this cluster is {own:?}; see consul-datacenter"
+        )))
     }
 }
 
@@ -101,16 +132,14 @@ impl ConsulRequest {
             )));
         }
         query.check_tenancy(head)?;
-        let own = &door.settings.datacenter;
-        if let Some(other) = query.filled("dc").filter(|name| route.has_datacenter() && !name.eq_ignore_ascii_case(own))
-        {
-            return Err(ConsulError::failed(format!(
-                "No path to datacenter {other:?}: this cluster is {own:?}; see consul-datacenter"
-            )));
+        if route.has_datacenter() {
+            door.settings.check_datacenter(query.first("dc").unwrap_or_default())?;
         }
+        let named_host = head.headers.get(host::HOST_HEADER).filter(|name| !name.is_empty());
+        let named_host = named_host.map(|name| String::from_utf8_lossy(name.as_bytes()).into_owned());
         let wait = if route.kind == RouteKind::Read { WaitWish::of(&query)? } else { None };
         let (call, fresh) = (call.until(deadline()), query.freshness()?);
-        Ok(Self { call, body, fresh, wait, door: Arc::clone(door), rest, query })
+        Ok(Self { call, body, fresh, wait, door: Arc::clone(door), rest, query, route: route.path, named_host })
     }
 
     /// The decoded path behind the route. It may be empty.
@@ -127,19 +156,8 @@ impl ConsulRequest {
         self.query.first(name)
     }
 
-    pub fn params<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
-        self.query.0.iter().filter(move |(known, _)| known == name).map(|(_, value)| value.as_str())
-    }
-
-    /// A name without a value is true. The values are those that Go reads as booleans.
     pub fn flag(&self, name: &str) -> Answered<bool> {
-        match self.param(name) {
-            None | Some("0" | "f" | "F" | "false" | "False" | "FALSE") => Ok(false),
-            Some("" | "1" | "t" | "T" | "true" | "True" | "TRUE") => Ok(true),
-            Some(other) => {
-                Err(ConsulError::invalid(format!("Invalid value for ?{name}: {other:?}; use true or false")))
-            }
-        }
+        self.query.flag(name)
     }
 
     pub fn number(&self, name: &str) -> Answered<Option<u64>> {
@@ -150,10 +168,6 @@ impl ConsulRequest {
     /// The body: see [`lenient`].
     pub fn json<T: DeserializeOwned>(&self) -> Answered<T> {
         lenient::decode(&self.body)
-    }
-
-    pub fn caller(&self) -> Option<IpAddr> {
-        Some(self.call.meter()?.address()?.ip())
     }
 
     pub fn settings(&self) -> &ConsulSettings {

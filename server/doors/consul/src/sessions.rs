@@ -7,11 +7,14 @@
 
 use std::time::Duration;
 
-use quorate_member::holds::{SessionBehavior, SessionId, SessionListing, SessionRecord, StoredSession, sessions_scope};
+use quorate_member::discovery::DiscoveryError;
+use quorate_member::holds::{
+    SessionBehavior, SessionChecks, SessionId, SessionListing, SessionRecord, StoredSession, sessions_scope,
+};
 use quorate_member::{Call, Freshness};
-use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
+use crate::listed::NODE_CHECK;
 use crate::{Answered, ConsulError, ConsulReply, ConsulRequest, GoDuration, Indexed};
 
 /// These three are Consul's.
@@ -20,8 +23,6 @@ const TTL_MAX: Duration = Duration::from_hours(24);
 const LOCK_DELAY_DEFAULT: Duration = Duration::from_secs(15);
 /// A lock delay of fewer nanoseconds than this means seconds.
 const SECONDS_BELOW: u64 = 1_000;
-/// The check that Consul gives each node.
-const NODE_CHECK: &str = "serfHealth";
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -34,7 +35,15 @@ struct SessionBody {
     /// The older name of `node_checks`.
     checks: Option<Vec<String>>,
     node_checks: Option<Vec<String>>,
-    service_checks: Vec<IgnoredAny>,
+    service_checks: Vec<ServiceCheckJson>,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct ServiceCheckJson {
+    #[serde(rename = "ID")]
+    id: String,
+    namespace: String,
 }
 
 #[derive(Serialize)]
@@ -54,9 +63,8 @@ struct ShownSession<'a> {
     behavior: SessionBehavior,
     #[serde(rename = "TTL")]
     ttl: &'a str,
-    node_checks: &'static [&'static str],
-    /// Always `null`.
-    service_checks: (),
+    node_checks: Vec<&'a str>,
+    service_checks: Option<Vec<ServiceCheckJson>>,
     create_index: i64,
     modify_index: i64,
 }
@@ -82,18 +90,21 @@ impl SessionBody {
         }
     }
 
-    fn has_node_check(&self) -> Answered<bool> {
+    /// Whether the session depends on `serfHealth`, and its other checks.
+    fn named_checks(&self) -> (bool, SessionChecks) {
         let named = || self.checks.iter().chain(&self.node_checks).flatten();
-        if !self.service_checks.is_empty() || named().any(|check| check != NODE_CHECK) {
-            return Err(ConsulError::invalid(format!(
-                "A session cannot depend on checks other than {NODE_CHECK}; give it a TTL instead, and renew it"
-            )));
-        }
-        Ok(named().next().is_some() || (self.checks.is_none() && self.node_checks.is_none()))
+        // As in Consul, the older field drops the default only if it is an empty list.
+        let has_default = self.node_checks.is_none() && !self.checks.as_ref().is_some_and(Vec::is_empty);
+        let others = SessionChecks {
+            node: named().filter(|check| *check != NODE_CHECK).cloned().collect(),
+            service: self.service_checks.iter().map(|check| check.id.clone()).collect(),
+            ..SessionChecks::default()
+        };
+        (named().any(|check| check == NODE_CHECK) || has_default, others)
     }
 
     fn into_record(self, default_node: String) -> Answered<SessionRecord> {
-        let (behavior, has_node_check) = (self.behavior()?, self.has_node_check()?);
+        let (behavior, (has_node_check, checks)) = (self.behavior()?, self.named_checks());
         let delay = self.lock_delay.map_or(LOCK_DELAY_DEFAULT, |delay| delay.duration);
         let ns = u64::try_from(delay.as_nanos()).unwrap_or(u64::MAX);
         let lock_delay_ns = if ns < SECONDS_BELOW { ns * 1_000_000_000 } else { ns };
@@ -106,12 +117,14 @@ impl SessionBody {
                 return Err(ConsulError::invalid(format!("{field} has {bytes} bytes; a session allows at most {max}")));
             }
         }
-        Ok(SessionRecord { name: self.name, node, behavior, lock_delay_ns, ttl, has_node_check, creator: None })
+        Ok(SessionRecord { name: self.name, node, behavior, lock_delay_ns, ttl, has_node_check, checks, creator: None })
     }
 }
 
 impl<'a> ShownSession<'a> {
     fn of(StoredSession { id, record, meta }: &'a StoredSession) -> Self {
+        let SessionChecks { node, service, .. } = &record.checks;
+        let service_check = |id: &String| ServiceCheckJson { id: id.clone(), namespace: String::new() };
         Self {
             id: *id,
             name: &record.name,
@@ -119,8 +132,13 @@ impl<'a> ShownSession<'a> {
             lock_delay: record.lock_delay_ns,
             behavior: record.behavior,
             ttl: &record.ttl,
-            node_checks: if record.has_node_check { &[NODE_CHECK] } else { &[] },
-            service_checks: (),
+            node_checks: record
+                .has_node_check
+                .then_some(NODE_CHECK)
+                .into_iter()
+                .chain(node.iter().map(String::as_str))
+                .collect(),
+            service_checks: (!service.is_empty()).then(|| service.iter().map(service_check).collect()),
             create_index: meta.create_revision.get(),
             modify_index: meta.mod_revision.get(),
         }
@@ -131,7 +149,13 @@ pub(crate) async fn create(request: &ConsulRequest) -> Answered {
     let body: SessionBody = request.json()?;
     let lifetime = body.lifetime()?;
     // `agent/self` gives the caller the same name.
-    let record = body.into_record(request.caller().map(|address| address.to_string()).unwrap_or_default())?;
+    let mut record = body.into_record(request.own_node().await?.shown().name.to_owned())?;
+    match request.call.services().bind_session(&mut record).await {
+        // A check is missing or critical. Clients try again after 500.
+        Err(DiscoveryError::Invalid(reason)) => return Err(ConsulError::failed(reason)),
+        // It only reads, so nothing has happened.
+        bound => bound.map_err(|error| ConsulError::from(error).repeatable())?,
+    }
     let id = request.call.holding_sessions().create(record, lifetime).await?;
     Ok(ConsulReply::json(&CreatedSession { id }))
 }

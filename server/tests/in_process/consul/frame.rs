@@ -73,8 +73,8 @@ async fn each_refusal_has_its_cause_and_none_looks_empty() {
         ("GET", "snapshot", 501, "quorate snapshot"),
         ("GET", "operator/raft/configuration", 501, "quorate member"),
         ("GET", "coordinate/nodes", 501, "distances"),
-        ("GET", "agent/members", 501, "gossip"),
-        ("PUT", "catalog/register", 501, "agent/service/register"),
+        ("PUT", "agent/join/a", 501, "gossip"),
+        ("PUT", "catalog/register", 400, "Must provide node"),
         ("GET", "catalog/services/web", 501, "/v1/catalog/services/web is not supported"),
         ("GET", "kvs/a", 501, "not supported"),
         ("GET", "", 501, "not supported"),
@@ -123,6 +123,19 @@ async fn the_door_answers_500_until_its_state_version_is_in_force() {
     for answer in <[HttpAnswer; 3]>::from(answers) {
         answer.is(500, "needs state version 6");
     }
+    // Until the upgrade is finished, the routes of the earlier release work without hosts.
+    run(&server, Command::SetStateVersion(quorate_state::versions::HOLDS)).await;
+    agent.put("agent/service/register", r#"{"Name":"web","Address":"10.0.0.7","Port":80}"#).await.is(200, "");
+    for path in ["agent/services", "agent/health/service/name/web", "catalog/nodes", "health/node/10.0.0.7"] {
+        agent.get(path).await.is(200, "10.0.0.7");
+    }
+    agent.get("agent/self").await.is(200, "127.0.0.1");
+    agent.put("session/create", "").await.is(200, "ID");
+    let (node, portless) = (r#"{"Node":"h","Address":"10.0.0.7"}"#, r#"{"Name":"web"}"#);
+    let writes = [("catalog/register", node), ("agent/service/register", portless), ("agent/maintenance?enable=1", "")];
+    for answer in futures::future::join_all(writes.map(|(path, body)| agent.put(path, body))).await {
+        answer.is(500, "state version 7");
+    }
     run(&server, Command::SetStateVersion(STATE_VERSION)).await;
     assert!(agent.put("kv/a?cas=0", "1").await.is_true());
     server.stop().await;
@@ -139,7 +152,7 @@ async fn with_tls_the_door_speaks_http2_and_a_certificate_names_the_user() {
     let config = Config { listen: any(), peer_listen: any(), consul_listen: Some(any()), ..Config::default() };
     let server = Server::start(Config { data_dir, client_tls, disk_reserve_bytes: 1 << 20, ..config }).await.unwrap();
     let address = server.consul_address().unwrap();
-    let status = async |user: &str| {
+    let status_at = async |address: SocketAddr, mount: &str, user: &str| {
         authority
             .sign(&quorate_tests::certificates::wanted(user, &["127.0.0.1"]))
             .write(&tls(user).dir, &authority.certificate());
@@ -147,16 +160,20 @@ async fn with_tls_the_door_speaks_http2_and_a_certificate_names_the_user() {
         let client =
             Tls::open(PortKind::Clients, Some(&tls(user))).unwrap().channel(&endpoint, Duration::from_secs(20));
         let request =
-            http::Request::put(format!("http://{address}/v1/kv/a")).body(tonic::body::Body::new("1".to_owned()));
+            http::Request::put(format!("http://{address}{mount}/v1/kv/a")).body(tonic::body::Body::new("1".to_owned()));
         let answer = client.oneshot(request.unwrap()).await.unwrap();
         assert_eq!(answer.version(), http::Version::HTTP_2);
+        assert_eq!(answer.headers().contains_key("quorate-door"), !mount.is_empty());
         answer.status()
     };
+    let status = async |user: &str| status_at(address, "", user).await;
     until("the state version", || async { Some(status("guest").await).filter(|status| *status == 200).ok_or(()) })
         .await;
     assert!(!Web::new(&address.to_string()).send("GET /v1/kv/a", "").await.is_ok_and(|plain| plain.status == 200));
 
+    assert_eq!(status_at(server.client_address(), "/consul", "root").await, 200);
     use_access_control(&server).await;
+    assert_eq!(status_at(server.client_address(), "/consul", "root").await, 403, "an agent lends no rights");
     assert_eq!([status("guest").await, status("root").await], [403, 200]);
     server.stop().await;
 }

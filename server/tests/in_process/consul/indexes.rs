@@ -59,6 +59,7 @@ const QUERIES: &[(&str, Related)] = &[
     ("health/state/critical", Related::Services("")),
     ("catalog/nodes", Related::Services("")),
     ("catalog/node/10.0.0.1", Related::Services("")),
+    ("health/node/127.0.0.1", Related::Services("")),
     ("session/info/{ID}", Related::Session),
     ("session/list", Related::Everything),
 ];
@@ -102,7 +103,12 @@ impl Related {
 
 impl Seen {
     fn is_empty(&self) -> bool {
-        ["null", "[]", "{}"].contains(&self.answer.to_string().as_str())
+        // The members are in the lists of a catalog without instances.
+        let is_of_member = |element: &Value| element["Node"].as_str().is_some_and(|node| node.starts_with('m'));
+        let has_only_own_node = self.answer[0]["CheckID"] == "serfHealth" && self.answer[1].is_null();
+        ["null", r#"{"consul":[]}"#].contains(&self.answer.to_string().as_str())
+            || self.answer.as_array().is_some_and(|list| list.iter().all(is_of_member))
+            || has_only_own_node
     }
 
     /// A wrong index that forgets deletes.

@@ -1,6 +1,7 @@
 //! The door for clients of Consul, and a client of it for all tests in this folder.
 
 mod frame;
+mod hosts;
 mod indexes;
 mod keys;
 mod rights;
@@ -65,12 +66,17 @@ impl TestAgent {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let serve_on = vec![server.tasks.own_runtime(Task::ClientRuntime, "q-read").unwrap()];
         let threads = PortThreads { accept_on: Handle::current(), serve_on };
-        let port = ConsulDoor::open(&server.member, listener, settings, &config.http, threads).unwrap();
+        let port =
+            ConsulDoor::new(&server.member, settings, &config.http).open(&server.member, listener, threads).unwrap();
         Self { web: Web::new(&port.address().to_string()), port: Arc::new(port), member: Arc::clone(&server.member) }
     }
 
     pub fn as_user(&self, token: &str) -> Self {
         self.with_header("x-consul-token", token)
+    }
+
+    pub fn on_host(&self, name: &str) -> Self {
+        self.with_header("quorate-host", name)
     }
 
     pub fn with_header(&self, name: &str, value: &str) -> Self {

@@ -22,6 +22,7 @@ enum Needs {
     User,
     Read,
     Write,
+    Host,
 }
 
 /// The request, its body, the weakest caller that may send it, and a text that only such a caller gets. `ID` is a session
@@ -31,6 +32,11 @@ const ROUTES: &[(&str, &str, Needs, &str)] = &[
     ("GET status/leader", "", Needs::Nothing, "m1"),
     ("GET status/peers", "", Needs::Nothing, "m1"),
     ("GET agent/self", "", Needs::User, "dc1"),
+    ("GET agent/members", "", Needs::User, "m1"),
+    ("GET agent/members", "", Needs::Host, "dead"),
+    ("GET catalog/services", "", Needs::Host, "consul"),
+    ("GET health/service/consul", "", Needs::Host, "m1"),
+    ("GET health/state/critical", "", Needs::Host, "dead"),
     ("GET agent/host", "", Needs::User, "{"),
     ("GET catalog/datacenters", "", Needs::User, "dc1"),
     ("PUT session/create", "", Needs::User, "ID"),
@@ -69,6 +75,15 @@ const ROUTES: &[(&str, &str, Needs, &str)] = &[
     ("PUT agent/check/fail/service:web-1", "", Needs::Write, ""),
     ("PUT agent/check/update/service:web-1", r#"{"Status":"passing"}"#, Needs::Write, ""),
     ("PUT agent/service/maintenance/web-1?enable=true", "", Needs::Write, ""),
+    ("PUT agent/maintenance?enable=true", "", Needs::Host, ""),
+    ("PUT catalog/register", r#"{"Node":"h","Address":"10.0.0.8"}"#, Needs::Host, "true"),
+    ("PUT catalog/register", r#"{"Node":"h","Address":"10.0.0.8","Check":{"Name":"disk"}}"#, Needs::Host, "true"),
+    ("PUT catalog/register", r#"{"Node":"h","SkipNodeUpdate":true,"Service":{"Service":"web"}}"#, Needs::Write, "true"),
+    ("PUT catalog/register", r#"{"Node":"h","SkipNodeUpdate":true,"Service":{"Service":"web"}}"#, Needs::Write, "true"),
+    ("PUT catalog/deregister", r#"{"Node":"h","CheckID":"disk"}"#, Needs::Host, "true"),
+    ("PUT catalog/deregister", r#"{"Node":"h","ServiceID":"web"}"#, Needs::Write, "true"),
+    ("PUT catalog/deregister", r#"{"Node":"h"}"#, Needs::Host, "true"),
+    ("PUT agent/force-leave/dead", "", Needs::Host, ""),
     ("PUT agent/check/deregister/more", "", Needs::Write, ""),
     ("PUT agent/service/deregister/web-1", "", Needs::Write, ""),
     ("PUT session/destroy/{ID}", "", Needs::Write, "true"),
@@ -114,23 +129,31 @@ fn the_table_of_rights_has_each_route() {
 #[tokio::test(flavor = "multi_thread")]
 async fn each_route_needs_its_right_and_no_more() {
     let server = TestServer::single().await;
-    let agent = TestAgent::at(&server);
+    let agent = TestAgent::at(&server).on_host("10.0.0.7");
     let session = agent.put_json("session/create", &json!({"Name": "holder", "Node": "n1"})).await.json();
     let session = session["ID"].as_str().unwrap();
     assert!(agent.put(&format!("kv/app/lock?acquire={session}"), "secret").await.is_true());
     let check = json!({"TTL": "1h", "Status": "passing"});
     let instance = json!({"Name": "web", "ID": "web-1", "Address": "10.0.0.7", "Port": 80, "Check": check});
     agent.put_json("agent/service/register", &instance).await.is(200, "");
+    let dead = r#"{"address":"10.0.0.9","agent":{"failed_ms":99999999999999}}"#;
+    assert!(agent.put("kv/services/@hosts/dead", dead).await.is_true());
     secure(&server).await;
+    let of_host = [Right::Keys { span: Span::Subtree(Path::new("/services").unwrap()), access: Access::ReadWrite }];
     // These rights are on the neighbours of the keys, and on the cluster's records. Reading those would show sessions.
     let range = |start: &'static str, end: &'static str| Span::Range { start: start.into(), end: Some(end.into()) };
-    let others = [(range("/app0", "/services/web/"), Access::ReadWrite), (range("q", "r"), Access::Write)]
-        .map(|(span, access)| Right::Keys { span, access });
+    let others = [
+        (range("/app0", "/services/"), Access::ReadWrite),
+        (range("/services/d", "/services/web/"), Access::ReadWrite),
+        (range("q", "r"), Access::Write),
+    ]
+    .map(|(span, access)| Right::Keys { span, access });
     let callers = [
         (Needs::Nothing, agent.clone()),
         (Needs::User, agent.as_user(&add_role(&server, "user", &others).await.1)),
         (Needs::Read, agent.as_user(&add_role(&server, "reader", &rights(Access::Read)).await.1)),
         (Needs::Write, agent.as_user(&add_role(&server, "writer", &rights(Access::ReadWrite)).await.1)),
+        (Needs::Host, agent.as_user(&add_role(&server, "host", &of_host).await.1)),
     ];
     let mut wrong = Vec::new();
     for (request, body, needs, shown) in ROUTES {

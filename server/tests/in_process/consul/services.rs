@@ -254,7 +254,7 @@ async fn an_id_moves_to_another_name_but_not_away_from_a_working_host() {
     let left = agent.begin_wait("health/service/web", agent.get("health/service/web").await.index()).await;
     register(&agent, service("Shop", "web-8080", json!({"Address": "fd00::8"}))).await;
     assert_eq!(left.answer().await.json(), json!([]));
-    assert_eq!(agent.get("catalog/services").await.json(), json!({"Shop": []}));
+    assert_eq!(agent.get("catalog/services").await.json(), json!({"Shop": [], "consul": []}));
     agent.put("agent/check/warn/service:web-8080", "").await.is(200, "");
     assert_eq!(statuses(&agent, "shop").await, "service:web-8080=warning");
     server.stop().await;
@@ -265,7 +265,6 @@ const WRONG_SERVICES: &[(&str, &str)] = &[
     (r#"{"Name":""}"#, "Missing service name"),
     (r#"{"Name":"a b"}"#, "\"a b\""),
     (r#"{"Name":"a..b"}"#, "DNS"),
-    (r#"{"Port":0}"#, "set Port"),
     (r#"{"Port":65536}"#, "Port: "),
     (r#"{"Tags":"a"}"#, "Tags: "),
     (r#"{"Weights":{"Passing":-1}}"#, "Weights: Passing: "),

@@ -14,25 +14,28 @@ fn filtered(path: &str, filter: &str) -> String {
     format!("{path}?filter={}", encoded.concat())
 }
 
-fn keys(object: &Value) -> String {
+pub fn keys(object: &Value) -> String {
     object.as_object().unwrap().keys().cloned().collect::<Vec<_>>().join(" ")
 }
 
 /// Three instances of `web` on two nodes, and one of `db`.
 async fn register_shop(agent: &TestAgent) {
+    let (agent, other) = (&agent.on_host("10.0.0.7"), &agent.on_host("Host.example"));
     let weights = json!({"Passing": 5, "Warning": 0});
     let first = json!({"Tags": ["V2", "Ü"], "Meta": {"env": "prod"}, "Weights": weights, "Check": ttl("passing")});
     register(agent, service("web", "a", first)).await;
     register(agent, service("web", "b", json!({"Tags": ["v2"], "Port": 81, "Check": ttl("warning")}))).await;
-    register(agent, service("web", "c", json!({"Address": "Host.example", "Check": ttl("critical")}))).await;
-    register(agent, service("db", "d", json!({"Address": "Host.example", "Meta": {"a.b": "c"}}))).await;
+    register(other, service("web", "c", json!({"Address": "Host.example", "Check": ttl("critical")}))).await;
+    register(other, service("db", "d", json!({"Address": "Host.example", "Meta": {"a.b": "c"}}))).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_lists_have_the_fields_that_clients_read() {
     let server = TestServer::single().await;
     let agent = TestAgent::at(&server);
-    for (path, empty) in [("catalog/services", "{}"), ("catalog/nodes", "[]"), ("catalog/node/a", "null")] {
+    for (path, empty) in
+        [("catalog/services", r#"{"consul":[]}"#), ("catalog/service/a", "[]"), ("catalog/node/a", "null")]
+    {
         let answer = agent.get(path).await;
         assert!(answer.text() == empty && answer.index() > 0, "{answer:?}");
     }
@@ -60,7 +63,7 @@ async fn the_lists_have_the_fields_that_clients_read() {
         "ServiceWeights": {"Passing": 5, "Warning": 0}, "ServiceEnableTagOverride": false,
         "CreateIndex": at, "ModifyIndex": at});
     assert_eq!(agent.get("catalog/service/web").await.json()[0], flat);
-    assert_eq!(agent.get("catalog/services").await.json(), json!({"db": [], "web": ["V2", "v2", "Ü"]}));
+    assert_eq!(agent.get("catalog/services").await.json(), json!({"consul": [], "db": [], "web": ["V2", "v2", "Ü"]}));
     assert_eq!(agent.get("catalog/nodes").await.json()[0], node);
     for name in ["10.0.0.7", id] {
         let found = agent.get(&format!("catalog/node/{name}")).await.json();
@@ -92,10 +95,10 @@ async fn parameters_and_filters_select_from_each_list() {
         (filtered(web, r#"Node.Node matches "^Host""#) + "&passing", id, ""),
         ("catalog/service/WEB?tag=v2".to_owned(), "/ServiceID", "a b"),
         (filtered("catalog/service/web", "ServicePort == 81"), "/ServiceID", "b"),
-        ("catalog/nodes".to_owned(), "/Node", "10.0.0.7 Host.example"),
+        ("catalog/nodes".to_owned(), "/Node", "10.0.0.7 Host.example m1"),
         (filtered("catalog/nodes", "Address contains example"), "/Node", "Host.example"),
-        ("health/state/any".to_owned(), check, "serfHealth service:a service:b serfHealth service:c"),
-        ("health/state/passing".to_owned(), check, "serfHealth service:a serfHealth"),
+        ("health/state/any".to_owned(), check, "serfHealth service:a service:b serfHealth service:c serfHealth"),
+        ("health/state/passing".to_owned(), check, "serfHealth service:a serfHealth serfHealth"),
         ("health/state/unknown".to_owned(), check, ""),
         (filtered("health/state/any", "V2 in ServiceTags"), check, "service:a"),
         ("health/node/host.EXAMPLE".to_owned(), check, "serfHealth service:c"),
@@ -108,10 +111,10 @@ async fn parameters_and_filters_select_from_each_list() {
         (filtered("catalog/services", r#"ServiceMeta["a.b"] == c"#), "", "db"),
         ("catalog/services?node-meta=rack:1".to_owned(), "", ""),
         (filtered("catalog/node/Host.example", "Service == db"), "/Services", "d"),
-        (filtered("agent/services", "Tags is empty"), "", "c d"),
+        (filtered("agent/services", "V2 not in Tags"), "", "b"),
         (filtered("agent/checks", "ServiceID == b"), "", "service:b"),
     ] {
-        assert_eq!(keys(agent.get(&path).await.json().pointer(pointer).unwrap()), wanted, "{path}");
+        assert_eq!(keys(agent.on_host("10.0.0.7").get(&path).await.json().pointer(pointer).unwrap()), wanted, "{path}");
     }
     let tags = agent.get(&filtered("catalog/services", "ServiceID == b")).await.json();
     assert_eq!(tags, json!({"web": ["v2"]}));
@@ -165,7 +168,7 @@ async fn a_query_at_any_member_waits_for_a_change_of_its_service() {
     let (first, names) = (reader.begin_wait(paths[0], index).await, reader.begin_wait("catalog/services", index).await);
     register(&writer, definition).await;
     assert_eq!(column(&first.answer().await.json(), "/Service/ID"), "w");
-    assert_eq!(keys(&names.answer().await.json()), "web web2");
+    assert_eq!(keys(&names.answer().await.json()), "consul web web2");
     cluster.stop().await;
 }
 
@@ -205,7 +208,7 @@ async fn an_instance_of_another_api_is_listed_but_the_agent_does_not_own_it() {
     for (key, document) in [("db/a", r#"{"address":"10.0.0.1:5432","health":"warning"}"#), ("db/broken", "{")] {
         assert!(agent.put(&format!("kv/services/{key}"), document).await.is_true());
     }
-    assert_eq!(agent.get("catalog/services").await.json(), json!({"db": [], "web": ["urlprefix-/"]}));
+    assert_eq!(agent.get("catalog/services").await.json(), json!({"consul": [], "db": [], "web": ["urlprefix-/"]}));
     let entry = &agent.get("health/service/web?passing").await.json()[0];
     assert_eq!((&entry["Service"]["ID"], &entry["Service"]["Meta"]), (&json!("a"), &json!({"zone": "eu-1"})));
     assert_eq!(entry["Checks"][1]["ServiceTags"], json!(["urlprefix-/"]));

@@ -115,8 +115,8 @@ async fn a_session_is_shown_as_it_was_created_or_refused_with_the_cause() {
         (json!({"TTL": "25h"}), 500, "Invalid Session TTL"),
         (json!({"TTL": "soon"}), 400, "no duration"),
         (json!({"Behavior": "DELETE"}), 500, "Invalid Behavior setting 'DELETE'"),
-        (json!({"Checks": ["serfHealth", "service:web"]}), 400, "give it a TTL"),
-        (json!({"ServiceChecks": [{"ID": "service:web"}]}), 400, "give it a TTL"),
+        (json!({"Checks": ["serfHealth", "service:web"]}), 500, "Missing check 'service:web'"),
+        (json!({"ServiceChecks": [{"ID": "service:web"}]}), 500, "Missing check 'service:web'"),
         (json!({"Name": "n".repeat(513)}), 400, "Name has 513 bytes"),
     ] {
         agent.put_json("session/create", &body).await.is(status, cause);
@@ -256,7 +256,8 @@ async fn a_create_whose_answer_is_lost_with_the_leader_makes_one_session() {
     assert_eq!(agent.get("session/list").await.json(), json!([]));
     cluster.net.cut(leader, follower);
     let creator = agent.clone();
-    let creating = tokio::spawn(async move { creator.session_with(json!({"TTL": "1h"})).await });
+    // With a check, the follower would first need a read barrier.
+    let creating = tokio::spawn(async move { creator.session_with(json!({"TTL": "1h", "Checks": []})).await });
     let granted = async |server, fresh| lease_count(server, fresh, 7_200_000).await;
     let at_leader = &cluster[leader];
     until("the grant", || async { if granted(at_leader, Freshness::LOCAL).await == 1 { Ok(()) } else { Err(()) } })

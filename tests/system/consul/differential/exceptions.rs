@@ -6,17 +6,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_tests::consul::NODE;
 use serde_json::{Value as Json, json};
 
 use super::compare::Difference;
-use super::step::{Step, operations};
+use super::step::{HOSTS, Step, operations};
+use super::target::is_of_host;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Exception {
     IdsAreUnique,
-    NodeIsAddress,
-    NoServiceConsul,
+    OnlyHolder,
+    SameInstance,
+    NodeWithoutRecord,
+    DefaultAddress,
+    ServiceConsul,
     DefaultWeight,
     ServicesAreNoKeys,
     RefusedRoutes,
@@ -45,9 +48,12 @@ pub enum Exception {
 impl Exception {
     /// Each exception, with the words that begin its entry in the document.
     pub const LISTED: &[(Self, &str)] = &[
-        (Self::IdsAreUnique, "Ids of instances and checks are unique in the cluster"),
-        (Self::NodeIsAddress, "A node is only an address"),
-        (Self::NoServiceConsul, "There is no service `consul`"),
+        (Self::IdsAreUnique, "A registration does not push out a working instance"),
+        (Self::OnlyHolder, "An id that the caller's host lacks reaches the one instance with that id"),
+        (Self::SameInstance, "An equal id, address and port are one instance"),
+        (Self::NodeWithoutRecord, "A node has only the fields that were registered"),
+        (Self::DefaultAddress, "An instance without `Address` gets that of its host"),
+        (Self::ServiceConsul, "The service `consul` lists the members"),
         (Self::DefaultWeight, "The default weight is 100"),
         (Self::ServicesAreNoKeys, "The keys below `services/` are the instances"),
         (Self::RefusedRoutes, "Routes get 501"),
@@ -63,7 +69,7 @@ impl Exception {
         (Self::TagsAreASet, "Empty and repeated tags are dropped"),
         (Self::OnlyGivenAddresses, "`TaggedAddresses` has only the registered entries"),
         (Self::RawIsText, "`?raw` is always `text/plain`"),
-        (Self::SessionNode, "The `Node` of a session is only a label"),
+        (Self::SessionNode, "The `Node` of a session need not exist"),
         (Self::WrongInput, "Wrong input gets 400"),
         (Self::UnknownIds, "An unknown instance or check gets 404"),
         (Self::LessStrict, "Requests may be less exact"),
@@ -98,8 +104,8 @@ pub struct History {
     overwritten: BTreeSet<String>,
     /// The keys that the last write has changed several times.
     repeated: BTreeSet<String>,
-    /// The last registration of each instance.
-    registrations: BTreeMap<String, Json>,
+    /// The last registration of each instance, by its host and id.
+    registrations: BTreeMap<[String; 2], Json>,
 }
 
 impl History {
@@ -119,7 +125,7 @@ impl History {
             "agent/service/register" => {
                 let body: Json = serde_json::from_str(&step.body).unwrap();
                 let id = ["ID", "Name", "name"].iter().find_map(|name| body[name].as_str()).unwrap().to_owned();
-                self.registrations.insert(id, body);
+                self.registrations.insert([HOSTS[step.host].to_owned(), id], body);
             }
             _ => {}
         }
@@ -162,7 +168,6 @@ impl History {
         }
         match (difference.parent["Key"].as_str(), difference.step.route().split('/').next()?) {
             (Some(key), _) => self.excuse_key(key, difference),
-            (None, "session") => (difference.field() == "Node").then_some(Exception::SessionNode),
             (None, "agent" | "catalog" | "health") => {
                 excuse_node(difference).or_else(|| self.excuse_service(difference))
             }
@@ -184,7 +189,8 @@ impl History {
     fn excuse_service(&self, difference: &Difference) -> Option<Exception> {
         let Difference { parent, expected, got, .. } = difference;
         if parent["CheckID"].is_string() {
-            let registered = parent["ServiceID"].as_str().and_then(|id| self.registrations.get(id));
+            let registered =
+                self.registrations.get(&["Node", "ServiceID"].map(|name| parent[name].as_str().unwrap().to_owned()));
             let field =
                 [("ServiceTags", "Tags"), ("ServiceName", "Name")].into_iter().find(|it| it.0 == difference.field());
             if field.zip(registered).is_some_and(|((_, name), registered)| Some(&registered[name]) == *got) {
@@ -197,6 +203,7 @@ impl History {
                 let is_added = |name: &String| ["lan_ipv4", "wan_ipv4"].contains(&name.as_str());
                 (*expected)?.as_object()?.keys().all(is_added).then_some(Exception::OnlyGivenAddresses)
             }
+            "Address" | "ServiceAddress" if difference.is("", "~.invalid") => Some(Exception::DefaultAddress),
             "Passing" | "Warning" if (*expected, *got) == (Some(&json!(1)), Some(&json!(100))) => {
                 Some(Exception::DefaultWeight)
             }
@@ -221,20 +228,15 @@ fn excuse_index(difference: &Difference) -> Option<Exception> {
 }
 
 fn excuse_node(difference: &Difference) -> Option<Exception> {
-    let Difference { step, parent, pointer, expected, got, .. } = difference;
-    let is_node = parent["Node"] == NODE && parent["Address"].is_string();
+    let Difference { parent, expected, got, .. } = difference;
+    let is_node = parent["Node"].is_string() && parent["Address"].is_string();
     let is_of_node = match difference.field() {
-        "Node" if expected.is_some_and(|name| name == NODE) => got.is_some_and(Json::is_string),
-        "ID" | "Address" if is_node => got.is_some_and(Json::is_string),
-        // Consul's node stays without instances.
-        "body" => step.route().contains("/node") && is_empty(*got) && !(*expected)?.to_string().contains('~'),
+        "ID" | "Address" if is_node && (is_of_host(parent) || is_empty(*expected)) => got.is_some_and(Json::is_string),
         "lan" | "lan_ipv4" | "wan" | "wan_ipv4" => parent["lan"].is_string(),
         "consul-network-segment" => true,
         _ => false,
     };
-    let is_only_serf = |checks: &Json| checks.as_array().is_some_and(|all| all.len() == 1 && all[0]["ServiceID"] == "");
-    let has_no_node = pointer == "/body" && is_empty(*got) && expected.is_some_and(is_only_serf);
-    (is_of_node || has_no_node).then_some(Exception::NodeIsAddress)
+    is_of_node.then_some(Exception::NodeWithoutRecord)
 }
 
 /// Whether the field says nothing in both answers, or is one that only Consul's agent needs.
@@ -250,6 +252,8 @@ fn is_without_content(difference: &Difference) -> bool {
         | "ServiceConnect"
         | "ServiceKind"
         | "Meta"
+        | "NodeMeta"
+        | "ServiceMeta"
         | "TaggedAddresses"
         | "ServiceTaggedAddresses" => true,
         _ => pointer.contains("/Definition/"),

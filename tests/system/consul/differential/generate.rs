@@ -3,7 +3,7 @@
 //! Invariants:
 //! - A sequence depends only on its seed.
 //! - No timer changes an answer: each TTL is long, and a lock delay is none or the longest one.
-//! - The steps keep clear of `Exception::Maintenance`, after which the servers would have different states.
+//! - The steps keep clear of `Exception::Maintenance` and `OnlyHolder`, after which the states would differ.
 //! - A read follows each write, and most reads repeat an earlier one. So their indexes can be related.
 
 use rand::rngs::StdRng;
@@ -11,7 +11,7 @@ use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value as Json, json};
 
-use super::step::Step;
+use super::step::{HOSTS, Step};
 
 /// The writes of a sequence. Two reads follow each.
 const WRITES: usize = 40;
@@ -57,18 +57,29 @@ const CHECK_FILTERS: [&str; 4] = ["Status+==+passing", "Status+!=+critical", "Ou
 
 struct Dice(StdRng);
 
-/// The seeds take turns: keys, keys with many locks, and services.
+/// The seeds take turns: keys, keys with many locks, and services. Half of the last kind have three hosts with equal ids.
 pub fn sequence(seed: u64) -> Vec<Step> {
     let mut dice = Dice(StdRng::seed_from_u64(seed));
     let (mut lines, mut reads) = (Vec::new(), Vec::new());
     let has_services = seed % 3 == 2;
-    if has_services {
+    let has_hosts = seed % 6 == 5;
+    if has_hosts {
+        for (host, instance) in HOSTS.iter().flat_map(|host| INSTANCES[1..].iter().map(move |it| (host, it))) {
+            lines.push(sent_from(host, dice.registration_of(*instance).lines().last().unwrap()));
+        }
+    } else if has_services {
         lines.extend([dice.registration(), dice.registration()]);
     } else {
         lines.extend([dice.new_session(0), dice.new_session(1)]);
     }
     for _ in 0..WRITES {
-        if has_services {
+        let host = if has_hosts { dice.pick(&HOSTS) } else { HOSTS[0] };
+        if has_hosts {
+            // The last host keeps its instances, so that each id stays shared.
+            let write = Some(dice.service_write()).filter(|it| host != HOSTS[2] || !it.contains("service/deregister"));
+            lines.extend(write.map(|write| sent_from(host, &write)));
+            lines.extend([sent_from(host, "GET agent/checks"), "GET health/state/any".to_owned()]);
+        } else if has_services {
             lines.extend([dice.service_write(), "GET agent/checks".to_owned()]);
         } else {
             let is_about_locks = dice.0.random_ratio(1 + 3 * u32::from(seed % 3 == 1), 7);
@@ -76,13 +87,17 @@ pub fn sequence(seed: u64) -> Vec<Step> {
             lines.extend([write, "GET kv/~/?recurse".to_owned()]);
         }
         if reads.is_empty() || dice.one_in(2) {
-            reads.push(if has_services { dice.service_read() } else { dice.key_read() });
+            reads.push(if has_services { sent_from(host, &dice.service_read()) } else { dice.key_read() });
             lines.extend(reads.last().cloned());
         } else {
             lines.extend(reads.choose(&mut dice.0).cloned());
         }
     }
     lines.iter().flat_map(|text| text.lines()).map(Step::parse).collect()
+}
+
+fn sent_from(host: &str, lines: &str) -> String {
+    lines.lines().map(|line| format!("AT {host} {line}")).collect::<Vec<_>>().join("\n")
 }
 
 impl Dice {
@@ -195,12 +210,16 @@ impl Dice {
     }
 
     fn registration(&mut self) -> String {
-        let (id, name) = self.pick(&INSTANCES);
+        let instance = self.pick(&INSTANCES);
+        self.registration_of(instance)
+    }
+
+    fn registration_of(&mut self, (id, name): (&str, &str)) -> String {
         let mut body = json!({
             "Name": name,
             "ID": (id != name).then_some(id),
-            "Address": "~.invalid",
-            "Port": self.pick(&[80, 80, 65_535]),
+            "Address": "<node>.~.invalid",
+            "Port": self.pick(&[80, 80, 0, 65_535]),
             "Tags": self.pick(&TAGS),
             "Meta": self.pick(&[None, Some("prod"), Some("test")]).map(|env| json!({"env": env, "zone": "east"})),
             "Weights": {"Passing": self.pick(&[1, 1, 30]), "Warning": self.pick(&[0, 1, 1])},

@@ -24,7 +24,7 @@ use pair::{Pair, Tally};
 use quorate_tests::cluster::Cluster;
 use quorate_tests::consul::Reference;
 use quorate_tests::turn;
-use step::Step;
+use step::{HOSTS, Step};
 use target::Received;
 
 use crate::documents::root;
@@ -37,9 +37,16 @@ const MISMATCHES_MAX: usize = 3;
 /// The sequences that run at the same time. Each of them mostly waits for the disk.
 const WORKERS: usize = 4;
 
-/// Consul would otherwise keep a new output of a check from its catalog for five minutes.
-const FLAGS: [&str; 4] =
-    ["-hcl", r#"check_update_interval="0s""#, "-hcl", "limits{kv_max_value_size=16384 txn_max_req_len=16384}"];
+/// Consul would otherwise keep a new output of a check from its catalog for five minutes. With the short timeouts of
+/// `-dev`, a node would fail on a busy machine.
+const FLAGS: [&str; 6] = [
+    "-hcl",
+    r#"check_update_interval="0s""#,
+    "-hcl",
+    "limits{kv_max_value_size=16384 txn_max_req_len=16384}",
+    "-hcl",
+    r#"gossip_lan{probe_interval="60s" probe_timeout="30s"}"#,
+];
 /// Both servers get a low limit. Consul hangs up on a large body, and the client may then miss the answer.
 const LIMIT: [&str; 2] = ["--value-bytes-max", "16384"];
 
@@ -109,7 +116,8 @@ const FALSIFICATIONS: [Falsification; 10] = [
 async fn three_members_answer_as_consul_does() {
     turn::half();
     let (reference, cluster) = tokio::join!(Reference::start_with(&FLAGS), Cluster::start_with_consul(3, &LIMIT));
-    let pair = Pair::new(reference.address(), &[0, 1, 2].map(|i| cluster.consul(i)));
+    let (second, third) = tokio::join!(reference.add_node(HOSTS[1], &FLAGS), reference.add_node(HOSTS[2], &FLAGS));
+    let pair = Pair::new([&reference, &second, &third].map(Reference::address), &[0, 1, 2].map(|i| cluster.consul(i)));
     let seeds = seeds(SEEDS, SEEDS);
     let mut stories = sequences(&pair, seeds.clone()).await;
     stories.extend(scenarios(&pair).await);

@@ -9,21 +9,20 @@ use std::fmt::Write as _;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use parking_lot::Mutex;
-use quorate_tests::consul::NODE;
 use quorate_tests::web::Web;
 use serde_json::Value as Json;
 
 use super::compare::Comparison;
 use super::exceptions::Exception;
-use super::step::{Manner, Step, operations};
+use super::step::{HOSTS, Manner, Step, operations};
 use super::target::{Received, Target};
 
 /// A story shows the answers of at most this many steps.
 const REPORTS_MAX: usize = 6;
 
 pub struct Pair {
-    reference: Web,
-    members: Vec<Web>,
+    reference: Vec<Vec<Web>>,
+    members: Vec<Vec<Web>>,
     runs: AtomicU32,
     pub tally: Mutex<Tally>,
 }
@@ -45,9 +44,11 @@ pub struct Mismatch {
 }
 
 impl Pair {
-    pub fn new(reference: &str, members: &[&str]) -> Self {
-        let members = members.iter().map(|address| Web::new(address)).collect();
-        Self { reference: Web::new(reference), members, runs: AtomicU32::new(0), tally: Mutex::default() }
+    pub fn new(agents: [&str; HOSTS.len()], members: &[&str]) -> Self {
+        let from =
+            |host: &&str| members.iter().map(|address| Web::new(address).with_header("Quorate-Host", host)).collect();
+        let (reference, members) = (agents.map(|agent| vec![Web::new(agent)]).into(), HOSTS.iter().map(from).collect());
+        Self { reference, members, runs: AtomicU32::new(0), tally: Mutex::default() }
     }
 
     pub async fn run(&self, steps: &[Step]) -> Result<(), Mismatch> {
@@ -57,8 +58,8 @@ impl Pair {
     /// The same with a change of each answer from Quorate, to test the comparison.
     pub async fn run_falsified(&self, steps: &[Step], falsify: fn(&mut Received)) -> Result<(), Mismatch> {
         let base = format!("run{:06}", self.runs.fetch_add(1, Ordering::Relaxed));
-        let mut reference = Target::new(std::slice::from_ref(&self.reference), &base, NODE);
-        let mut quorate = Target::new(&self.members, &base, &format!("{base}.invalid"));
+        let mut reference = Target::new(&self.reference, &base);
+        let mut quorate = Target::new(&self.members, &base);
         let (mut comparison, mut reports, mut first) = (Comparison::default(), Vec::new(), None);
         let mut left = steps.iter().enumerate();
         while let Some((at, step)) = left.next() {

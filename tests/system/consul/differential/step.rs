@@ -1,21 +1,29 @@
-//! A step is one request, written as a line of text: `PUT kv/~/a?flags=1 the body`.
+//! A step is one request, written as a line of text: `PUT kv/~/a?flags=1 the body`. `AT h2` before the line
+//! sends it from another host than the first.
 //!
 //! Each server gets its own values for these placeholders:
 //!
 //! | placeholder | value |
 //! |---|---|
 //! | `~` | the base of the run, which begins each key, name and id |
-//! | `<node>` | the node of the instances whose address is `~.invalid` |
+//! | `<node>` | the name of the step's host |
 //! | `<s0>` | the session that `session/create?slot=0` has created last |
 //! | `<index:a>`, `<older:a>` | the `ModifyIndex` of the key `~/a`; a lower number |
 //! | `<3:x>` | `x,x,x` |
 
+use quorate_tests::consul::NODE;
+
 use super::exceptions::Exception;
+
+/// Each has an agent of Consul. Quorate gets the name in a header.
+pub const HOSTS: [&str; 3] = [NODE, "h2", "h3"];
 
 #[derive(Clone, Debug)]
 pub struct Step {
     /// The whole line.
     pub text: String,
+    /// A position in [`HOSTS`].
+    pub host: usize,
     pub manner: Manner,
     pub verb: String,
     /// The path after `/v1/`, with its query.
@@ -36,7 +44,8 @@ pub enum Manner {
 
 impl Step {
     pub fn parse(text: &str) -> Self {
-        let mut rest = text;
+        let (host, mut rest) = text.strip_prefix("AT ").and_then(|rest| rest.split_once(' ')).unwrap_or((NODE, text));
+        let host = HOSTS.iter().position(|known| *known == host).expect(text);
         let mut word = || {
             let (word, after) = rest.split_once(' ').unwrap_or((rest, ""));
             rest = after;
@@ -50,8 +59,8 @@ impl Step {
             _ => Manner::Once,
         };
         let verb = if manner == Manner::Once { first } else { word() };
-        let path = word();
-        Self { text: text.to_owned(), manner, verb, path, body: rest.to_owned() }
+        let path = word().replace("<node>", HOSTS[host]);
+        Self { text: text.to_owned(), host, manner, verb, path, body: rest.replace("<node>", HOSTS[host]) }
     }
 
     /// The fixed part of the path: `kv`, `txn`, `health/service`, `agent/check/pass`.

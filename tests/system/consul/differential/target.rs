@@ -13,18 +13,17 @@ use quorate_tests::wait::until;
 use quorate_tests::web::Web;
 use serde_json::{Value as Json, json};
 
-use super::step::{Manner, Step};
+use super::step::{HOSTS, Manner, Step};
 
 const UNKNOWN_SESSION: &str = "00000000-0000-0000-0000-000000000001";
 /// Stands for the index of a missing key.
 const SOME_INDEX: u64 = 7;
 
 pub struct Target {
-    /// The requests go to the members in turn.
-    members: Vec<Web>,
+    /// The servers of each host. Its requests go to them in turn.
+    members: Vec<Vec<Web>>,
     requests: usize,
     base: String,
-    node: String,
     sessions: Vec<String>,
     slots: BTreeMap<String, String>,
     /// The last `CreateIndex` and `ModifyIndex` of each key, session, instance and check.
@@ -44,16 +43,16 @@ pub struct Received {
 }
 
 impl Target {
-    pub fn new(members: &[Web], base: &str, node: &str) -> Self {
+    pub fn new(members: &[Vec<Web>], base: &str) -> Self {
         let (sessions, slots, indexes, reads) = Default::default();
-        let (members, base, node) = (members.to_vec(), base.to_owned(), node.to_owned());
-        Self { members, requests: 0, base, node, sessions, slots, indexes, reads }
+        let (members, base) = (members.to_vec(), base.to_owned());
+        Self { members, requests: 0, base, sessions, slots, indexes, reads }
     }
 
     /// `next` is the step that must end a blocking query.
     pub async fn take(&mut self, step: &Step, next: Option<&Step>) -> Received {
         let (line, body) = self.request(step).await;
-        let web = self.member();
+        let web = self.member(step.host);
         let received = match &step.manner {
             Manner::Once | Manner::Differs(..) => send(&web, &line, &body).await,
             Manner::Until(wanted) => {
@@ -84,7 +83,7 @@ impl Target {
             }
             last
         };
-        let ((write, body), other) = (self.request(change).await, self.member());
+        let ((write, body), other) = (self.request(change).await, self.member(change.host));
         let writing = async {
             // This query times out without a change. The other one has very likely arrived by then.
             let joint = if line.contains('?') { '&' } else { '?' };
@@ -97,18 +96,20 @@ impl Target {
 
     /// Removes the instances and sessions of this run, so that the lists of later runs stay short.
     pub async fn clean_up(&mut self) {
-        let web = self.member();
-        let instances = web.ok("GET /v1/agent/services", "").await;
-        let instances = instances.as_object().unwrap().keys().filter(|id| id.starts_with(&self.base));
-        let paths = instances.map(|id| format!("agent/service/deregister/{}", encoded(id)));
-        for path in paths.chain(self.sessions.iter().map(|id| format!("session/destroy/{id}"))) {
-            assert_eq!(web.text(&format!("PUT /v1/{path}"), "").await.0, 200, "{path}");
+        for host in 0..HOSTS.len() {
+            let (web, sessions) = (self.member(host), std::mem::take(&mut self.sessions));
+            let instances = web.ok("GET /v1/agent/services", "").await;
+            let instances = instances.as_object().unwrap().keys().filter(|id| id.starts_with(&self.base));
+            let paths = instances.map(|id| format!("agent/service/deregister/{}", encoded(id)));
+            for path in paths.chain(sessions.iter().map(|id| format!("session/destroy/{id}"))) {
+                assert_eq!(web.text(&format!("PUT /v1/{path}"), "").await.0, 200, "{path}");
+            }
         }
     }
 
-    fn member(&mut self) -> Web {
+    fn member(&mut self, host: usize) -> Web {
         self.requests += 1;
-        self.members[self.requests % self.members.len()].clone()
+        self.members[host][self.requests % self.members[host].len()].clone()
     }
 
     async fn request(&self, step: &Step) -> (String, String) {
@@ -123,7 +124,6 @@ impl Target {
             out += &match name.split_once(':') {
                 Some((count, text)) if count.parse::<usize>().is_ok() => vec![text; count.parse().unwrap()].join(","),
                 Some((which, key)) => (self.index_of(key).await - u64::from(which == "older")).to_string(),
-                None if name == "node" => self.node.clone(),
                 None => self.slots.get(name).map_or(UNKNOWN_SESSION, String::as_str).to_owned(),
             };
             out += rest;
@@ -132,7 +132,7 @@ impl Target {
     }
 
     async fn index_of(&self, key: &str) -> u64 {
-        let read = send(&self.members[0], &format!("GET /v1/kv/{}/{}", self.base, encoded(key)), "").await;
+        let read = send(&self.members[0][0], &format!("GET /v1/kv/{}/{}", self.base, encoded(key)), "").await;
         read.index.filter(|_| read.status == 200).unwrap_or(SOME_INDEX)
     }
 
@@ -149,7 +149,7 @@ impl Target {
         let index = received.index.filter(|_| is_read).map(|index| self.relate_header(step, index, &body));
         // The results of a transaction may show a state that the key never has.
         let mut indexes = self.indexes.clone();
-        relate_fields(&mut body, &self.indexes, &mut indexes);
+        relate_fields(&mut body, "", &self.indexes, &mut indexes);
         if step.route() != "txn" {
             self.indexes = indexes;
         }
@@ -195,6 +195,13 @@ fn tidy(route: &str, body: &mut Json) {
         let key = |element: &Json| element.get(field).unwrap_or(element).to_string();
         list.as_array_mut().into_iter().for_each(|list| list.sort_by_key(key));
     };
+    // Quorate takes the address of these nodes from an instance, which may belong to another run.
+    let nodes = match (route, &mut *body) {
+        ("catalog/nodes", Json::Array(nodes)) => nodes.iter_mut().collect(),
+        ("catalog/node" | "catalog/node-services", one) => Vec::from_iter(one.get_mut("Node")),
+        _ => Vec::new(),
+    };
+    nodes.into_iter().filter(|node| is_of_host(node)).for_each(|node| node["Address"] = "any".into());
     match route {
         "agent/services" | "agent/checks" | "health/state" | "health/node" | "catalog/nodes" => keep_own(body),
         "catalog/node" | "catalog/node-services" => body.get_mut("Services").into_iter().for_each(keep_own),
@@ -225,31 +232,37 @@ fn tidy(route: &str, body: &mut Json) {
     }
 }
 
+pub fn is_of_host(element: &Json) -> bool {
+    HOSTS.iter().any(|host| element["Node"] == *host)
+}
+
 fn keep_own(list: &mut Json) {
     let is_of_node = |element: &Json| {
         element["Node"] == quorate_tests::consul::NODE && (element["ServiceID"] == "" || element["Address"].is_string())
     };
     match list {
         Json::Array(elements) => elements.retain(|element| element.to_string().contains('~') || is_of_node(element)),
-        Json::Object(fields) => fields.retain(|name, _| name.contains('~')),
+        Json::Object(fields) => fields.retain(|name, field| name.contains('~') || field["Notes"] == "~"),
         _ => {}
     }
 }
 
-fn relate_fields(value: &mut Json, before: &BTreeMap<String, u64>, after: &mut BTreeMap<String, u64>) {
+fn relate_fields(value: &mut Json, node: &str, before: &BTreeMap<String, u64>, after: &mut BTreeMap<String, u64>) {
     match value {
-        Json::Array(elements) => elements.iter_mut().for_each(|element| relate_fields(element, before, after)),
+        Json::Array(elements) => elements.iter_mut().for_each(|element| relate_fields(element, node, before, after)),
         Json::Object(fields) => {
+            let own = fields.get("Node").and_then(|it| it.get("Node").unwrap_or(it).as_str());
+            let node = own.unwrap_or(node).to_owned();
             let names = ["Key", "CheckID", "ServiceID", "ID"];
             let thing = names.iter().find_map(|name| Some(format!("{name} {}", fields.get(*name)?)));
             for (name, field) in fields {
                 match (name.as_str(), field.as_u64()) {
                     ("CreateIndex" | "ModifyIndex", Some(index)) => {
-                        let label = format!("{thing:?} {name}");
+                        let label = format!("{node} {thing:?} {name}");
                         *field = relation(before.get(&label).copied(), index).into();
                         after.extend((index > 0).then_some((label, index)));
                     }
-                    _ => relate_fields(field, before, after),
+                    _ => relate_fields(field, &node, before, after),
                 }
             }
         }

@@ -8,50 +8,54 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use quorate_member::discovery::{ConsulOrigin, Document, TaggedAddress};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::check_definition::CheckDefinition;
 use crate::listed::ZONE;
 use crate::{Answered, ConsulError};
 
-#[derive(Deserialize, Default)]
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct ServiceDefinition {
-    id: String,
-    name: String,
-    address: String,
-    port: u16,
-    tags: Vec<String>,
-    meta: BTreeMap<String, String>,
-    weights: WeightsDefinition,
-    tagged_addresses: BTreeMap<String, AddressDefinition>,
-    enable_tag_override: bool,
-    check: Option<CheckDefinition>,
-    checks: Vec<CheckDefinition>,
-    kind: String,
-    connect: Value,
-    proxy: Value,
-    namespace: String,
-    partition: String,
+pub struct ServiceDefinition {
+    pub id: String,
+    pub name: String,
+    /// `catalog/register` has the name here.
+    pub service: Value,
+    /// Only an agent reads it.
+    pub token: String,
+    pub address: String,
+    pub port: u16,
+    pub tags: Vec<String>,
+    pub meta: BTreeMap<String, String>,
+    pub weights: WeightsDefinition,
+    pub tagged_addresses: BTreeMap<String, AddressDefinition>,
+    pub enable_tag_override: bool,
+    pub check: Option<CheckDefinition>,
+    pub checks: Vec<CheckDefinition>,
+    pub kind: String,
+    pub connect: Value,
+    pub proxy: Value,
+    pub namespace: String,
+    pub partition: String,
 }
 
-#[derive(Deserialize, Default)]
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-struct WeightsDefinition {
-    passing: u16,
-    warning: u16,
+pub struct WeightsDefinition {
+    pub passing: u16,
+    pub warning: u16,
 }
 
-#[derive(Deserialize, Default)]
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-struct AddressDefinition {
-    address: String,
-    port: u16,
+pub struct AddressDefinition {
+    pub address: String,
+    pub port: u16,
 }
 
 /// Whether a value has anything but the zero values of Go.
-pub(super) fn is_set(value: &Value) -> bool {
+pub fn is_set(value: &Value) -> bool {
     match value {
         Value::Null => false,
         Value::Bool(flag) => *flag,
@@ -63,7 +67,7 @@ pub(super) fn is_set(value: &Value) -> bool {
 }
 
 /// Refuses a namespace or a partition. Ignoring them would mix the instances of several tenants.
-pub(super) fn refuse_tenant(namespace: &str, partition: &str) -> Answered<()> {
+pub(crate) fn refuse_tenant(namespace: &str, partition: &str) -> Answered<()> {
     let mut fields = [("Namespace", namespace), ("Partition", partition)].into_iter();
     fields.find(|(_, value)| !matches!(*value, "" | "default")).map_or(Ok(()), |(field, value)| {
         Err(ConsulError::invalid(format!(
@@ -72,51 +76,59 @@ pub(super) fn refuse_tenant(namespace: &str, partition: &str) -> Answered<()> {
     })
 }
 
-pub(super) fn without_brackets(host: &str) -> &str {
+pub(crate) fn without_brackets(host: &str) -> &str {
     host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)
 }
 
 impl ServiceDefinition {
+    /// Takes out the checks, and gives the service and each check their default id and name.
+    pub fn take_checks(&mut self) -> Vec<CheckDefinition> {
+        if self.id.is_empty() {
+            self.id.clone_from(&self.name);
+        }
+        let first = self.check.take().filter(|check| !check.is_blank());
+        let mut checks: Vec<_> = first.into_iter().chain(self.checks.drain(..)).collect();
+        let (id, is_single) = (&self.id, checks.len() == 1);
+        for (check, position) in checks.iter_mut().zip(1..) {
+            if !check.check_id.is_empty() {
+                check.id.clone_from(&check.check_id);
+            } else if check.id.is_empty() {
+                check.id = if is_single { format!("service:{id}") } else { format!("service:{id}:{position}") };
+            }
+            if check.name.is_empty() {
+                check.name = format!("Service '{}' check", self.name);
+            }
+            check.service_id.clone_from(id);
+        }
+        checks
+    }
+
     /// Discovery checks the names and the bounds of the document.
-    pub fn into_document(self, caller: Option<IpAddr>) -> Answered<Document> {
+    pub fn into_document(mut self, default_address: Option<&str>) -> Answered<Document> {
         if self.name.is_empty() {
             return Err(ConsulError::invalid("Missing service name"));
         }
         self.refuse_mesh()?;
         refuse_tenant(&self.namespace, &self.partition)?;
-        if self.port == 0 {
-            let reason = "Missing service port: each instance in Quorate has one; set Port to 1 to 65535";
-            return Err(ConsulError::invalid(reason));
-        }
-        let mut document = Document::new(self.own_address(caller)?, self.port);
-        let id = if self.id.is_empty() { self.name.clone() } else { self.id };
-        let checks: Vec<_> = self.check.filter(|check| !check.is_blank()).into_iter().chain(self.checks).collect();
-        let is_single = checks.len() == 1;
-        for (check, position) in checks.into_iter().zip(1..) {
-            let default_id = if is_single { format!("service:{id}") } else { format!("service:{id}:{position}") };
-            document.checks.push(check.into_check_of(&self.name, default_id, &document.address)?);
+        let mut document = Document::new(self.own_address(default_address)?, self.port);
+        for check in self.take_checks() {
+            document.checks.push(check.member_check(&document.address)?);
         }
         let mut seen = BTreeSet::new();
         document.tags = self.tags.iter().filter(|tag| !tag.is_empty() && seen.insert(*tag)).cloned().collect();
         document.zone = self.meta.get(ZONE).cloned().unwrap_or_default();
         document.metadata = self.meta;
-        let warning_weight = match self.weights {
-            WeightsDefinition { passing: 0, warning: 0 } => document.weight,
-            WeightsDefinition { warning, .. } => warning,
-        };
-        if self.weights.passing > 0 {
-            document.weight = self.weights.passing;
-        }
         let tagged = self.tagged_addresses.into_iter();
         document.consul = Some(ConsulOrigin {
             name: self.name,
-            id,
+            id: self.id,
             tagged_addresses: tagged
                 .map(|(tag, at)| (tag, TaggedAddress { address: at.address, port: at.port }))
                 .collect(),
-            warning_weight,
+            warning_weight: 0,
             enable_tag_override: self.enable_tag_override,
         });
+        document.set_consul_weights(self.weights.passing, self.weights.warning);
         Ok(document)
     }
 
@@ -137,11 +149,11 @@ impl ServiceDefinition {
         Err(ConsulError::invalid(format!("Invalid service: Quorate has no service mesh; leave out {field}")))
     }
 
-    fn own_address(&self, caller: Option<IpAddr>) -> Answered<String> {
+    fn own_address(&self, default: Option<&str>) -> Answered<String> {
         let address = without_brackets(self.address.trim());
         let advice = if address.is_empty() {
-            match caller {
-                Some(caller) => return Ok(caller.to_canonical().to_string()),
+            match default {
+                Some(default) => return Ok(default.to_owned()),
                 None => "the address of the caller is not known; set Address",
             }
         } else if address.parse::<IpAddr>().is_ok_and(|address| address.is_unspecified()) {

@@ -1,21 +1,29 @@
-//! The routes `agent/…` that read. As in Consul, they have no index and never wait.
+//! The routes `agent/…` that show the instances of the caller's host. As in Consul, they have no index and never wait.
+//!
+//! Invariants:
+//! - Members and agents write these answers with the same code.
 
 use std::collections::BTreeMap;
 
 use http::StatusCode;
 use quorate_member::discovery::{Health, ListedInstance};
 use serde::Serialize;
-use serde_json::json;
 
 use super::unknown_service;
 use crate::listed::{
-    CheckJson, EmptyJson, ListNarrowing, ServiceJson, agent_node, answer_with, name_in_path, node_id, overall_health,
-    schemas, status_word,
+    CheckJson, ListNarrowing, ReadCatalog, ServiceJson, ShownNode, overall_health, schemas, status_word,
 };
+use crate::request::QueryPairs;
 use crate::{Answered, ConsulError, ConsulReply, ConsulRequest};
 
-/// The version of Consul whose API this door follows. Clients choose their requests by it.
-const VERSION: &str = "1.15.0";
+/// A request to one of these routes.
+pub(crate) enum AgentRead {
+    Services(ListNarrowing),
+    Checks(ListNarrowing),
+    Service { id: String },
+    HealthById { id: String, as_text: bool },
+    HealthByName { name: String, as_text: bool },
+}
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
@@ -28,83 +36,84 @@ struct AgentHealthJson<'a> {
 impl<'a> AgentHealthJson<'a> {
     fn new(instance: &'a ListedInstance) -> Self {
         let aggregated_status = aggregated_word(overall_health(instance));
-        Self { aggregated_status, service: ServiceJson::of_agent(instance), checks: CheckJson::all_of(instance) }
+        let checks = ShownNode::of_instance(instance).own_checks().chain(CheckJson::all_of(instance)).collect();
+        Self { aggregated_status, service: ServiceJson::of_agent(instance), checks }
     }
 }
 
-/// The agent has the caller's address, because Vault takes that address for its own.
-pub(crate) async fn own(request: &ConsulRequest) -> Answered {
-    request.call.refuse_stranger().await?;
-    let address = agent_node(request);
-    let (datacenter, id) = (&request.settings().datacenter, node_id(&address));
-    Ok(ConsulReply::json(&json!({
-        "Config": {"Datacenter": datacenter, "NodeName": address, "NodeID": id, "Server": true, "Version": VERSION},
-        "Member": {"Name": address, "Addr": address, "Tags": {}, "Status": 1},
-        "Meta": {},
-    })))
-}
-
-/// go-micro asks this route only to learn whether the agent answers.
-pub(crate) async fn host(request: &ConsulRequest) -> Answered {
-    request.call.refuse_stranger().await?;
-    Ok(ConsulReply::json(&EmptyJson {}))
-}
-
-pub(crate) async fn services(request: &ConsulRequest) -> Answered {
-    let narrowing = ListNarrowing::new(request, &schemas::SERVICE)?;
-    let write = move |instances: &[&ListedInstance], _: &str| {
-        let services = of_this_door(instances).map(|instance| (instance.shown_id(), ServiceJson::of_agent(instance)));
-        ConsulReply::json(&services.filter(|(_, service)| narrowing.keeps(service)).collect::<BTreeMap<_, _>>())
-    };
-    answer_with(request, request.call.services().list_all(request.fresh).await?, write).await
-}
-
-pub(crate) async fn checks(request: &ConsulRequest) -> Answered {
-    let narrowing = ListNarrowing::new(request, &schemas::CHECK)?;
-    let write = move |instances: &[&ListedInstance], _: &str| {
-        let checks = of_this_door(instances).flat_map(CheckJson::all_of).filter(|check| narrowing.keeps(check));
-        ConsulReply::json(&checks.map(|check| (check.id.clone(), check)).collect::<BTreeMap<_, _>>())
-    };
-    answer_with(request, request.call.services().list_all(request.fresh).await?, write).await
-}
-
-pub(crate) async fn service(request: &ConsulRequest) -> Answered {
-    let id = name_in_path(request, "service ID")?;
-    if request.param("hash").is_some_and(|hash| !hash.is_empty()) {
-        // An answer at once would make the client ask in a tight loop.
-        return Err(ConsulError::unsupported("Quorate does not wait for a hash; use catalog/service/NAME with ?index"));
+pub(crate) async fn get(request: &ConsulRequest) -> Answered {
+    let read = AgentRead::of(request.route, request.rest(), &request.query)?;
+    let read = read.ok_or_else(|| ConsulError::unsupported(format!("{} is not supported", request.route)))?;
+    let host = request.host().await?;
+    let services = request.call.services().of_host(host.clone());
+    if let AgentRead::Service { id } | AgentRead::HealthById { id, .. } = &read {
+        return read.answer(services.find_consul(id, request.fresh).await?.as_deref().as_slice(), None);
     }
-    let found = request.call.services().find_consul(id, request.fresh).await?;
-    let instance = found.ok_or_else(|| unknown_service(id).behind(&format!("unknown service ID: {id}")))?;
-    Ok(ConsulReply::json(&ServiceJson::of_agent(&instance)))
+    let mut catalog = ReadCatalog::of(services.list_own(request.fresh).await?);
+    if matches!(read, AgentRead::Checks(_)) {
+        catalog.hosts.extend(request.visible_host(host.as_ref()).await?);
+    }
+    let written = catalog.write(request, move |shown| {
+        read.answer(&shown.instances, shown.hosts.first().map(|host| ShownNode::of_host(host)))
+    });
+    written.await
 }
 
-pub(crate) async fn health_by_id(request: &ConsulRequest) -> Answered {
-    let id = name_in_path(request, "service ID")?;
-    let found = request.call.services().find_consul(id, request.fresh).await?;
-    let instance = found.ok_or_else(|| unknown_service(id).behind(&format!("ServiceId {id} not found")))?;
-    Ok(health_reply(Some(overall_health(&instance)), wants_text(request), &AgentHealthJson::new(&instance)))
-}
+impl AgentRead {
+    /// `None`: this is another route.
+    pub fn of(route: &str, rest: &str, query: &QueryPairs) -> Answered<Option<Self>> {
+        let named = |what: &str| match rest {
+            "" => Err(ConsulError::invalid(format!("Missing service {what}"))),
+            name => Ok(name.to_owned()),
+        };
+        let as_text = query.first("format") == Some("text");
+        Ok(Some(match route {
+            "agent/services" => Self::Services(ListNarrowing::new(query, &schemas::SERVICE)?),
+            "agent/checks" => Self::Checks(ListNarrowing::new(query, &schemas::CHECK)?),
+            // An answer at once would make the client ask in a tight loop.
+            "agent/service/" if query.filled("hash").is_some() => {
+                let reason = "Quorate does not wait for a hash; use catalog/service/NAME with ?index";
+                return Err(ConsulError::unsupported(reason));
+            }
+            "agent/service/" => Self::Service { id: named("ID")? },
+            "agent/health/service/id/" => Self::HealthById { id: named("ID")?, as_text },
+            "agent/health/service/name/" => Self::HealthByName { name: named("name")?, as_text },
+            _ => return Ok(None),
+        }))
+    }
 
-pub(crate) async fn health_by_name(request: &ConsulRequest) -> Answered {
-    let (name, as_text) = (name_in_path(request, "service name")?, wants_text(request));
-    let unknown = format!("ServiceName {name} Not Found: critical");
-    let write = move |instances: &[&ListedInstance], _: &str| {
-        let entries: Vec<_> = of_this_door(instances).map(AgentHealthJson::new).collect();
-        if as_text && entries.is_empty() {
-            return ConsulReply::raw(unknown.clone().into()).with_status(StatusCode::NOT_FOUND);
-        }
-        health_reply(of_this_door(instances).map(overall_health).max(), as_text, &entries)
-    };
-    answer_with(request, request.call.services().list_service(name, request.fresh).await?, write).await
-}
-
-fn of_this_door<'a>(instances: &[&'a ListedInstance]) -> impl Iterator<Item = &'a ListedInstance> {
-    instances.iter().copied().filter(|instance| instance.document.consul.is_some())
-}
-
-fn wants_text(request: &ConsulRequest) -> bool {
-    request.param("format") == Some("text")
+    pub fn answer<'a>(&self, instances: &[&'a ListedInstance], node: Option<ShownNode<'a>>) -> Answered {
+        let all = || instances.iter().copied();
+        let with_id = |id: &str, words: &str| {
+            all().find(|instance| instance.shown_id() == id).ok_or_else(|| unknown_service(id).behind(words))
+        };
+        Ok(match self {
+            Self::Services(narrowing) => {
+                let services = all().map(|instance| (instance.shown_id(), ServiceJson::of_agent(instance)));
+                ConsulReply::json(&services.filter(|(_, service)| narrowing.keeps(service)).collect::<BTreeMap<_, _>>())
+            }
+            Self::Checks(narrowing) => {
+                let checks = node.into_iter().flat_map(ShownNode::own_checks).chain(all().flat_map(CheckJson::all_of));
+                let kept = checks.filter(|check| narrowing.keeps(check));
+                ConsulReply::json(&kept.map(|check| (check.id.clone(), check)).collect::<BTreeMap<_, _>>())
+            }
+            Self::Service { id } => {
+                ConsulReply::json(&ServiceJson::of_agent(with_id(id, &format!("unknown service ID: {id}"))?))
+            }
+            Self::HealthById { id, as_text } => {
+                let instance = with_id(id, &format!("ServiceId {id} not found"))?;
+                health_reply(Some(overall_health(instance)), *as_text, &AgentHealthJson::new(instance))
+            }
+            Self::HealthByName { name, as_text } => {
+                let named = || all().filter(|instance| instance.shown_name().eq_ignore_ascii_case(name));
+                let entries: Vec<_> = named().map(AgentHealthJson::new).collect();
+                if *as_text && entries.is_empty() {
+                    return Err(ConsulError::not_found(format!("ServiceName {name} Not Found: critical")));
+                }
+                health_reply(named().map(overall_health).max(), *as_text, &entries)
+            }
+        })
+    }
 }
 
 fn aggregated_word(health: Health) -> &'static str {

@@ -3,15 +3,22 @@
 //! Invariants:
 //! - A wrong parameter is refused before the query waits.
 //! - A query for one service watches only that service.
+//! - Hosts are read after the instances, and the answer has the earlier index. So a waiting client misses no change.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_base::runtime::tasks::Work;
-use quorate_member::discovery::{ListedInstance, ServiceListing, listing_scope};
+use quorate_member::discovery::{ListedHost, ListedInstance, ListedService, ServiceListing, listing_scope};
+use quorate_member::{Call, Freshness};
+use quorate_proto::Revision;
 use serde::Serialize;
 
+use super::members::{MEMBERS_SERVICE, may_see_members, member_instances};
+use super::node::ShownNode;
 use crate::filter::{Expression, Schema};
+use crate::request::QueryPairs;
+use crate::request::host::OwnNode;
 use crate::{Answered, ConsulError, ConsulReply, ConsulRequest, Indexed};
 
 /// A longer list is written on another thread, so that it does not delay the other connections of this one.
@@ -22,37 +29,74 @@ pub(crate) struct ListNarrowing {
     filter: Option<Expression>,
     /// In lower case.
     tags: BTreeSet<String>,
-    /// Nodes have no metadata, so `node-meta` matches nothing.
-    wants_node_meta: bool,
+    node_meta: Vec<(String, String)>,
+}
+
+/// The part of the catalog that a route reads.
+#[derive(Clone, Copy)]
+pub(crate) enum CatalogPart<'a> {
+    Service(&'a str),
+    AllServices,
+    /// By its name or its id.
+    Node(&'a str),
+    AllNodes,
+}
+
+/// The result of a read.
+#[derive(Default)]
+pub(crate) struct ReadCatalog {
+    pub services: Vec<Arc<ListedService>>,
+    pub hosts: Vec<Arc<ListedHost>>,
+    pub members: Vec<ListedInstance>,
+    /// `None`: the answer has none.
+    pub index: Option<Revision>,
+    /// The only node that is shown, and the caller's. That exists without instances, or consul-template would fail.
+    pub only_node: Option<(String, OwnNode)>,
+}
+
+/// The result of a read, as an answer needs it.
+pub(crate) struct ShownCatalog<'a> {
+    /// By node and id, as in Consul.
+    pub instances: Vec<&'a ListedInstance>,
+    pub hosts: Vec<&'a ListedHost>,
+    pub datacenter: &'a str,
+    own: Option<ShownNode<'a>>,
 }
 
 impl ListNarrowing {
     /// `schema` describes the elements that `?filter` tests.
-    pub fn new(request: &ConsulRequest, schema: &'static Schema) -> Answered<Self> {
-        let filter = request.param("filter").filter(|text| !text.trim().is_empty());
+    pub fn new(query: &QueryPairs, schema: &'static Schema) -> Answered<Self> {
+        let filter = query.first("filter").filter(|text| !text.trim().is_empty());
+        let pairs = query.all("node-meta").filter(|pair| !pair.is_empty());
+        let pairs = pairs.map(|pair| pair.split_once(':').unwrap_or((pair, "")));
         Ok(Self {
             filter: filter.map(|text| Expression::parse(text, schema)).transpose().map_err(ConsulError::invalid)?,
-            tags: request.params("tag").map(str::to_lowercase).collect(),
-            wants_node_meta: request.params("node-meta").any(|pair| !pair.is_empty()),
+            tags: query.all("tag").map(str::to_lowercase).collect(),
+            node_meta: pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
         })
     }
 
-    /// Whether [`Self::keeps`] is true for all elements.
+    /// Whether [`Self::keeps`] and [`Self::keeps_node`] are true for all elements.
     pub fn keeps_all(&self) -> bool {
-        self.filter.is_none() && !self.wants_node_meta
+        self.filter.is_none() && self.node_meta.is_empty()
     }
 
     pub fn keeps(&self, element: &impl Serialize) -> bool {
         let matches = |filter: &Expression| serde_json::to_value(element).is_ok_and(|element| filter.matches(&element));
-        !self.wants_node_meta && self.filter.as_ref().is_none_or(matches)
+        self.filter.as_ref().is_none_or(matches)
     }
 
-    /// Whether the instance has each `?tag`, in any case.
-    pub fn has_tags(&self, instance: &ListedInstance) -> bool {
+    pub fn keeps_node(&self, node: ShownNode<'_>) -> bool {
+        self.node_meta.iter().all(|(key, value)| node.meta().get(key) == Some(value))
+    }
+
+    /// Whether the instance has each `?tag`, in any case, and its node each `?node-meta`.
+    pub fn keeps_instance(&self, instance: &ListedInstance) -> bool {
         let is_same = |tag: &String, wanted: &String| {
             tag.eq_ignore_ascii_case(wanted) || !tag.is_ascii() && tag.to_lowercase() == *wanted
         };
         self.tags.iter().all(|wanted| instance.document.tags.iter().any(|tag| is_same(tag, wanted)))
+            && self.keeps_node(ShownNode::of_instance(instance))
     }
 }
 
@@ -61,50 +105,93 @@ pub(crate) fn name_in_path<'a>(request: &'a ConsulRequest, what: &str) -> Answer
     Some(request.rest()).filter(|name| !name.is_empty()).ok_or_else(|| ConsulError::invalid(format!("Missing {what}")))
 }
 
-/// The node that `agent/self` names: the address of the caller.
-pub(crate) fn agent_node(request: &ConsulRequest) -> String {
-    request.caller().map(|caller| caller.to_canonical().to_string()).unwrap_or_default()
-}
+impl ReadCatalog {
+    pub fn of(listing: ServiceListing) -> Self {
+        Self { services: listing.services, ..Self::default() }
+    }
 
-/// A blocking read of one service, or of all.
-pub(crate) async fn read_listing(request: &ConsulRequest, service: Option<&str>) -> Answered<ServiceListing> {
-    let read = request.blocking(listing_scope(service), |call, fresh| async move {
-        let listing = match service {
-            Some(name) => call.services().list_service(name, fresh).await?,
-            None => call.services().list_all(fresh).await?,
+    /// A blocking read.
+    pub async fn read(request: &ConsulRequest, part: CatalogPart<'_>) -> Answered<Self> {
+        let only_node = match part {
+            CatalogPart::Node(name) => Some((name.to_owned(), request.own_node().await?)),
+            _ => None,
         };
-        Ok(Indexed { index: listing.index, revision: listing.revision, value: listing })
-    });
-    Ok(read.await?.value)
+        let service = if let CatalogPart::Service(name) = part { Some(name) } else { None };
+        let read = request.blocking(listing_scope(service), |call: Call, fresh| async move {
+            let listing = match service {
+                Some(name) => call.services().list_service(name, fresh).await?,
+                None => call.services().list_all(fresh).await?,
+            };
+            Ok(Indexed { index: listing.index, revision: listing.revision, value: (listing, call) })
+        });
+        // The call of the last read has a new deadline, and the caller's current rights.
+        let (listing, call) = read.await?.value;
+        let mut catalog = Self { index: Some(listing.index), only_node, ..Self::of(listing) };
+        if matches!(part, CatalogPart::Node(_) | CatalogPart::AllNodes) {
+            catalog.hosts = call.services().list_hosts(None, Freshness::LOCAL).await?.hosts;
+        }
+        if service.is_none_or(|name| name.eq_ignore_ascii_case(MEMBERS_SERVICE)) && may_see_members(&call).await? {
+            catalog.members = member_instances(call.member());
+        }
+        Ok(catalog)
+    }
+
+    fn instances(&self) -> impl Iterator<Item = &ListedInstance> {
+        self.services.iter().flat_map(|service| service.instances()).map(|instance| &**instance).chain(&self.members)
+    }
+
+    fn shown<'a>(&'a self, datacenter: &'a str) -> ShownCatalog<'a> {
+        let is_shown = |node: ShownNode<'_>| self.only_node.as_ref().is_none_or(|(name, _)| node.is_called(name));
+        let mut instances: Vec<_> = self.instances().filter(|it| is_shown(ShownNode::of_instance(it))).collect();
+        instances.sort_by_cached_key(|&instance| (ShownNode::of_instance(instance).name, instance.shown_id()));
+        let hosts = self.hosts.iter().map(|host| &**host).filter(|host| is_shown(ShownNode::of_host(host))).collect();
+        let own = self.only_node.as_ref().map(|(_, own)| own.shown()).filter(|own| is_shown(*own));
+        ShownCatalog { instances, hosts, datacenter, own }
+    }
+
+    pub fn indexed(&self, reply: ConsulReply) -> ConsulReply {
+        match self.index {
+            Some(index) => reply.with_index(index),
+            None => reply,
+        }
+    }
+
+    /// Lets `write` make the answer, and adds the index.
+    pub async fn write(
+        self,
+        request: &ConsulRequest,
+        write: impl Fn(&ShownCatalog<'_>) -> Answered + Send + Sync + 'static,
+    ) -> Answered {
+        let is_short = self.instances().nth(INLINE_INSTANCES_MAX).is_none() && self.hosts.len() <= INLINE_INSTANCES_MAX;
+        let datacenter = request.settings().datacenter.clone();
+        let write = Arc::new(move || write(&self.shown(&datacenter)).map(|reply| self.indexed(reply)));
+        request.call.make_answer(|| written(request, is_short, Arc::clone(&write)), ConsulReply::body_bytes).await
+    }
 }
 
-/// Lets `write` make the answer from the instances, by node and id as in Consul, and from the name of the datacenter.
-pub(crate) async fn answer_with(
-    request: &ConsulRequest,
-    listing: ServiceListing,
-    write: impl Fn(&[&ListedInstance], &str) -> ConsulReply + Send + Sync + 'static,
-) -> Answered {
-    let is_short = listing.instances().nth(INLINE_INSTANCES_MAX).is_none();
-    let datacenter = request.settings().datacenter.clone();
-    let write = Arc::new(move || {
-        let mut instances: Vec<_> = listing.instances().map(|instance| &**instance).collect();
-        instances.sort_by_key(|&instance| (&instance.document.address, instance.shown_id()));
-        write(&instances, &datacenter)
-    });
-    request.call.make_answer(|| written(request, is_short, Arc::clone(&write)), ConsulReply::body_bytes).await
+impl<'a> ShownCatalog<'a> {
+    /// Each node once, by name. The record of a host counts before the copies in its instances.
+    pub fn nodes(&self) -> impl Iterator<Item = ShownNode<'a>> + use<'a> {
+        let hosts = self.hosts.iter().copied().map(ShownNode::of_host);
+        let mut nodes = BTreeMap::new();
+        for node in hosts.chain(self.instances.iter().copied().map(ShownNode::of_instance)).chain(self.own) {
+            nodes.entry(node.name.to_ascii_lowercase()).or_insert(node);
+        }
+        nodes.into_values()
+    }
 }
 
 async fn written(
     request: &ConsulRequest,
     is_short: bool,
-    write: Arc<impl Fn() -> ConsulReply + Send + Sync + 'static>,
+    write: Arc<impl Fn() -> Answered + Send + Sync + 'static>,
 ) -> Answered {
     if is_short {
-        return Ok(write());
+        return write();
     }
     match request.call.member().tasks().blocking(Work::Read, move || write()).await {
-        Ok(reply) => Ok(reply),
+        Ok(reply) => reply,
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        Err(_) => Err(ConsulError::failed("the member is stopping; ask another one")),
+        Err(_) => Err(ConsulError::unavailable("the member is stopping; ask another one")),
     }
 }

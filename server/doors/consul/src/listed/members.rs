@@ -1,0 +1,34 @@
+//! The members of the cluster as the instances of the service `consul`.
+//!
+//! Invariants:
+//! - They follow from the membership, and are not stored. So they always pass, and a change of them raises no index.
+
+use quorate_member::discovery::{ConsulOrigin, Document, HostName, ListedInstance, OnHost, ServiceName};
+use quorate_member::{Call, Freshness, Member, Needs, Weight};
+
+use crate::Answered;
+use crate::agent::definition::without_brackets;
+
+pub(crate) const MEMBERS_SERVICE: &str = "consul";
+
+/// Each member is on a node of its own name, and has the address of its client port.
+pub(crate) fn member_instances(member: &Member) -> Vec<ListedInstance> {
+    let instances = member.members().into_iter().filter_map(|record| {
+        let (address, port) = record.client_address.rsplit_once(':')?;
+        let mut document = Document::new(without_brackets(address).to_owned(), port.parse().ok()?);
+        let (name, id) = (MEMBERS_SERVICE.to_owned(), MEMBERS_SERVICE.to_owned());
+        document.consul = Some(ConsulOrigin { name, id, warning_weight: document.weight, ..ConsulOrigin::default() });
+        document.on_host = HostName::new(record.name).ok().map(|name| OnHost::new(name, None));
+        ListedInstance::unstored(document)
+    });
+    instances.collect()
+}
+
+/// Clients ask for each service of a list. So a list must not name this one to a caller who would then get 403.
+pub(super) async fn may_see_members(call: &Call) -> Answered<bool> {
+    if !call.member().has_access_control() {
+        return Ok(true);
+    }
+    let (sender, needs) = (call.sender(), Needs::Keys(ServiceName::new(MEMBERS_SERVICE.to_owned())?.instances()));
+    Ok(call.read(Freshness::LOCAL, Needs::Login, Weight::Light, move |view| Ok(sender.has(view, &needs)?)).await?)
+}
