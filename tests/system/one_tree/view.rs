@@ -91,7 +91,8 @@ impl View {
 async fn health(clients: &Clients) -> Result<BTreeMap<String, Vec<Json>>, String> {
     let states = |checks: &Json, of_host: bool| -> Vec<Json> {
         let chosen = checks.as_array().unwrap().iter().filter(|check| (check["CheckID"] == NODE_CHECK) == of_host);
-        chosen.map(|check| check["Status"].clone()).collect()
+        // A host without a record has `serfHealth`, which always passes.
+        chosen.filter(|check| check["CheckID"] != "serfHealth").map(|check| check["Status"].clone()).collect()
     };
     let (name, mut health) = (clients.name.as_str(), BTreeMap::new());
     let of_host = states(&clients.consul.ok(&format!("GET /v1/health/node/{name}"), "").await, true);
