@@ -160,6 +160,10 @@ async fn sequences(pair: &Pair, seeds: Range<u64>) -> Vec<String> {
     let asked = format!("{seeds:?}");
     let runs = futures::stream::iter(seeds).map(|seed| async move {
         let found = pair.run(&generate::sequence(seed)).await.err()?;
+        // Without its first registrations, a sequence of several hosts would differ in `OnlyHolder`.
+        if found.steps.iter().any(|step| step.host > 0) {
+            return Some(format!("QUORATE_SEED={seed} repeats this sequence:\n{}", found.story()));
+        }
         let shortest = shorten(found, |found| &found.steps, async |steps: &[Step]| pair.run(steps).await).await;
         Some(format!("QUORATE_SEED={seed} repeats this sequence, which is shortened here:\n{}", shortest.story()))
     });

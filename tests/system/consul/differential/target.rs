@@ -145,6 +145,10 @@ impl Target {
         let is_json = received.headers["Content-Type"] == "application/json";
         let mut body = if is_json { serde_json::from_str(&text).expect(&text) } else { Json::String(text) };
         tidy(&step.route(), &mut body);
+        if let Some(entries) = body.as_array_mut().filter(|_| step.param("passing").is_some()) {
+            // Consul puts its last entry in the place of one that it leaves out.
+            entries.sort_by_key(|entry| (entry["Node"]["Node"].to_string(), entry["Service"]["ID"].to_string()));
+        }
         let is_read = matches!(received.status, 200 | 404) && step.verb == "GET";
         let index = received.index.filter(|_| is_read).map(|index| self.relate_header(step, index, &body));
         // The results of a transaction may show a state that the key never has.
