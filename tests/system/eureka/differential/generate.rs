@@ -89,6 +89,8 @@ impl Instance {
     fn read(&self, rng: &Rng) -> String {
         let paths = ["apps", "apps/delta", "apps/APP", "apps/APP/ID", "instances/ID", "vips/~v", "vips/~a", "svips/~v"];
         let path = rng.choose(&paths).replace("APP", self.app).replace("ID", self.id);
-        format!("GET {path}{} {}", rng.choose(&["", "/"]), rng.choose(&["application/json", "application/xml"]))
+        let (end, accept) = (*rng.choose(&["", "/"]), *rng.choose(&["json", "xml"]));
+        let differs_in_xml = path.ends_with(self.id) && self.status == Some("OUT_OF_SERVICE");
+        format!("GET {path}{end} application/{}", if differs_in_xml { "json" } else { accept })
     }
 }
