@@ -9,7 +9,7 @@ BIN = $(CARGO_TARGET_DIR)/debug/quorate
 RELEASE = $(CARGO_TARGET_DIR)/optimised/release/quorate
 
 .DEFAULT_GOAL := help
-.PHONY: help setup build demo example check test test-slow sdk test-sdk bench-sdk test-console screenshots bench-console flaws foreign differential one-tree fuzz simulate soak pauses busy verify fix restart release release-tuned package bench clean
+.PHONY: help setup build demo example check test test-slow sdk test-sdk bench-sdk test-console screenshots bench-console flaws foreign differential one-tree fuzz simulate soak pauses busy fleet verify fix restart release release-tuned package bench clean
 .PHONY: ci released audit build-conformance stage-setup stage-build stage-units stage-simulation stage-in-process stage-system stage-faults
 .PHONY: stage-sdk-lint stage-sdk-tests stage-conformance stage-applications stage-console-lint stage-console-tests
 # Prerequisites run in their order, also with -j.
@@ -38,6 +38,7 @@ help:
 	@echo "make soak HOURS=8  real members under load and faults, checked minute by minute (MINUTES=5 for less)"
 	@echo "make pauses MINUTES=60  pause the leader every second under clients that repeat calls; fails on a double write or stale read"
 	@echo "make busy MINUTES=10  512 sessions write without a pause, and then neighbours disturb short locks and sessions"
+	@echo "make fleet   three agents lose a host, and their cluster for a minute; prints times and memory; needs root"
 	@echo "make verify  format, lints, documentation, tidiness: changes nothing"
 	@echo "make fix     format the code, and apply the corrections that clippy suggests"
 	@echo "make restart measure restarts of one and of three members with a million keys"
@@ -45,7 +46,7 @@ help:
 	@echo "make release build the optimised binary, $(RELEASE)"
 	@echo "make release-tuned  the same with less CPU for each request; it takes twice as long, and needs llvm-profdata"
 	@echo "make package build a Debian package and a tarball in $(CARGO_TARGET_DIR)/package"
-	@echo "make bench   compare with etcd, ZooKeeper and Consul (AGAINST=consul, QUICK=1, WORKS=put-64,get-64, PEER=/path/to/etcd, OUT=DIR)"
+	@echo "make bench   compare with etcd, ZooKeeper, Consul and Eureka (AGAINST=consul, QUICK=1, WORKS=put-64,get-64, PEER=/path/to/etcd, OUT=DIR)"
 	@echo "             SECURED=1 compares Quorate with TLS and users with Quorate without them"
 	@echo "             EARLIER=/path/to/quorate compares with that program; ROUNDS=3 and SUBJECTS=quorate-same-client shorten a run"
 
@@ -206,7 +207,7 @@ foreign:
 
 SEEDS ?= 1000
 differential: build foreign
-	QUORATE_SEEDS=$(SEEDS) $(CARGO) test --locked --workspace --test system -- --include-ignored --nocapture as_etcd_does as_zookeeper_does as_consul_does
+	QUORATE_SEEDS=$(SEEDS) $(CARGO) test --locked --workspace --test system -- --include-ignored --nocapture as_etcd_does as_zookeeper_does as_consul_does as_eureka_does
 
 one-tree: build
 	QUORATE_SEEDS=$(SEEDS) $(TEST) --test system -- --nocapture one_tree::random
@@ -240,6 +241,9 @@ pauses: build foreign
 
 busy: build
 	QUORATE_MINUTES=$(MINUTES) $(TEST) --test faults -- --ignored --nocapture busy::
+
+fleet: build
+	QUORATE_MINUTES=1 $(TEST) --test faults -- --ignored --nocapture fleet::
 
 verify: setup
 	@scripts/announce-build

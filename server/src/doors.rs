@@ -10,6 +10,7 @@ use quorate_base::config::Config;
 use quorate_base::runtime::tasks::Task;
 use quorate_door_consul::{ConsulDoor, ConsulSettings};
 use quorate_door_dns::Sockets;
+use quorate_door_eureka::EurekaDoor;
 use quorate_door_grpc::GrpcDoor;
 use quorate_door_zookeeper::{SaslUsers, ZooKeeperDoor, ZooKeeperSettings};
 use quorate_member::{MemberOwner, Port, PortThreads};
@@ -30,6 +31,7 @@ pub(crate) struct BoundDoors {
     dns: Option<Sockets>,
     zookeeper: Option<(TcpListener, ZooKeeperSettings)>,
     consul: Option<TcpListener>,
+    eureka: Option<TcpListener>,
 }
 
 pub(crate) struct Doors {
@@ -38,6 +40,7 @@ pub(crate) struct Doors {
     pub dns: Option<Port>,
     pub zookeeper: Option<Port>,
     pub consul: Option<Port>,
+    pub eureka: Option<Port>,
 }
 
 /// Reads `zookeeper-sasl-file`. Without this setting, there are no users.
@@ -65,6 +68,7 @@ impl BoundDoors {
             metrics: config.metrics_listen.as_deref().map(&listen).transpose()?,
             zookeeper: config.zookeeper_listen.as_deref().map(zookeeper).transpose()?,
             consul: config.consul_listen.as_deref().map(&listen).transpose()?,
+            eureka: config.eureka_listen.as_deref().map(&listen).transpose()?,
         })
     }
 }
@@ -95,17 +99,23 @@ impl Doors {
         }
         let settings =
             ConsulSettings { datacenter: config.consul_datacenter.clone(), kv_root: config.consul_kv_root.clone() };
-        let open_consul = |listener| ConsulDoor::open(member, listener, settings, &config.http, threads.clone());
+        let consul_door = ConsulDoor::new(member, settings, &config.http);
+        let open_consul = |listener| consul_door.open(member, listener, threads.clone());
         let consul = bound.consul.map(open_consul).transpose()?;
         if let Some(consul) = &consul {
             tracing::info!(address = %consul.address(), datacenter = %config.consul_datacenter, "serving clients of Consul");
         }
+        let open_eureka = |listener| EurekaDoor::open(member, listener, &config.http, threads.clone());
+        let eureka = bound.eureka.map(open_eureka).transpose()?;
+        if let Some(eureka) = &eureka {
+            tracing::info!(address = %eureka.address(), "serving clients of Eureka");
+        }
         let console = config.console.then_some(&CONSOLE);
-        let clients = GrpcDoor::open(member, bound.clients, &config.http, console, threads)?;
+        let clients = GrpcDoor::open(member, bound.clients, &config.http, console, consul_door.mounted(), threads)?;
         if let Some(warning) = member.tls().without_users().filter(|_| !member.has_access_control()) {
             tracing::warn!("{warning}");
         }
-        Ok(Self { clients, metrics, dns, zookeeper, consul })
+        Ok(Self { clients, metrics, dns, zookeeper, consul, eureka })
     }
 
     /// Answers the requests in flight. DNS goes on until the member has stopped.
@@ -113,7 +123,7 @@ impl Doors {
         if let Some(metrics) = &self.metrics {
             metrics.close(Instant::now() + DRAIN_TIMEOUT);
         }
-        let ports = [&self.clients].into_iter().chain(&self.zookeeper).chain(&self.consul);
+        let ports = [&self.clients].into_iter().chain(&self.zookeeper).chain(&self.consul).chain(&self.eureka);
         join_all(ports.map(|port| port.drain(DRAIN_TIMEOUT))).await;
     }
 }

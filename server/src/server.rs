@@ -44,6 +44,8 @@ use crate::doors::{BoundDoors, Doors, sasl_users};
 
 /// A part that has failed reports its reason within this time.
 const REASON_TIMEOUT: Duration = Duration::from_secs(1);
+/// Connections that may wait to be accepted. After a restart, all clients connect at once. Linux allows this by default.
+const LISTEN_QUEUE: i32 = 4096;
 
 /// A running member. Stop it with [`Server::stop`]: dropping it ends requests without an answer.
 pub struct Server {
@@ -187,6 +189,11 @@ impl Server {
         self.doors.consul.as_ref().map(Port::address)
     }
 
+    /// The address at which this member serves clients of Eureka, if `eureka-listen` is set.
+    pub fn eureka_address(&self) -> Option<SocketAddr> {
+        self.doors.eureka.as_ref().map(Port::address)
+    }
+
     /// Consensus, for programs that embed a member and want to look inside.
     pub fn consensus(&self) -> &Arc<Consensus> {
         &self.consensus
@@ -315,7 +322,9 @@ struct Ports {
 impl Ports {
     fn bind(config: &Config, sasl_users: SaslUsers) -> Result<Self, StartError> {
         let listen = |address: &str| {
-            TcpListener::bind(&resolve(address)?[..]).map_err(|error| StartError::listen(address, error))
+            TcpListener::bind(&resolve(address)?[..])
+                .and_then(|port| socket2::SockRef::from(&port).listen(LISTEN_QUEUE).map(|()| port))
+                .map_err(|error| StartError::listen(address, error))
         };
         Ok(Self { doors: BoundDoors::bind(config, sasl_users, listen)?, peers: listen(&config.peer_listen)? })
     }

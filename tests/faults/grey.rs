@@ -6,8 +6,9 @@ use std::time::Instant;
 use quorate::{Client, ClientBuilder, MemberId};
 use quorate_tests::address::free;
 use quorate_tests::chaos::Forwarder;
-use quorate_tests::cluster::{CALM_ELECTIONS, Cluster};
+use quorate_tests::cluster::{CALM_ELECTIONS, Cluster, Place};
 use quorate_tests::copy::copy_dir;
+use quorate_tests::eureka;
 use quorate_tests::netns::Network;
 use quorate_tests::tmpfs::Tmpfs;
 use quorate_tests::wait::{PATIENCE, until};
@@ -44,6 +45,19 @@ async fn until_readyz(cluster: &Cluster, i: usize, code: u16, words: &str) {
     .await;
 }
 
+/// A stalled member lacks a new instance. With 404 or an empty list, Eureka's clients would stay there and believe it.
+async fn assert_eureka_clients_move_on(cluster: &Cluster, stalled: usize, sound: usize) {
+    let [stalled, sound] = [stalled, sound].map(|i| eureka::client(cluster.eureka(i)));
+    until("a registration", || async {
+        let status = eureka::register(&sound, &eureka::instance("web", "web-1")).await;
+        if status == 204 { Ok(()) } else { Err(status) }
+    })
+    .await;
+    let lines = ["PUT /eureka/apps/WEB/web-1", "GET /eureka/apps/WEB", "GET /eureka/apps", "GET /eureka/apps/delta"];
+    let answers = futures::future::join_all(lines.map(|line| stalled.text(line, ""))).await;
+    assert!(answers.iter().all(|(status, _)| *status == 503), "{answers:?}");
+}
+
 /// The leader's heartbeats need no disk. So it kept leading, and nothing was written again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: mounts file systems, which needs root"]
@@ -51,6 +65,7 @@ async fn a_leader_whose_disk_hangs_gives_way_and_recovers() {
     let disks = [2_048; 3].map(Tmpfs::freezable);
     let mut cluster = Cluster::prepare(3, &[]);
     cluster.places.iter_mut().zip(&disks).for_each(|(place, disk)| place.data = disk.data());
+    cluster.places.iter_mut().for_each(Place::open_eureka_port);
     let cluster = cluster.started().await;
     let [leader, follower, _] = roles(&cluster).await;
     // This client begins at the leader, and must find its way to another member.
@@ -71,6 +86,7 @@ async fn a_leader_whose_disk_hangs_gives_way_and_recovers() {
         if [0, id].contains(&now) { Err(now.to_string()) } else { Ok(()) }
     })
     .await;
+    assert_eureka_clients_move_on(&cluster, leader, follower).await;
     drop(frozen);
     until_readyz(&cluster, leader, 200, "ok").await;
     cluster.assert_same_digests().await;

@@ -13,6 +13,7 @@ mod cluster;
 mod cut;
 mod disks;
 mod dropped;
+mod fleet;
 mod grey;
 mod histories;
 mod killed;

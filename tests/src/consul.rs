@@ -15,12 +15,12 @@ use crate::process::Process;
 use crate::wait::{PATIENCE, until};
 use crate::web::Web;
 
-/// The name of Consul's only node.
+/// The name of the node that is Consul's server.
 pub const NODE: &str = "n1";
 
 const SETTINGS: &str = "disable_update_check=true ports{grpc=-1 serf_wan=-1 dns=-1} connect{enabled=false}";
 
-/// A running Consul agent that is its own server. Its data is in memory.
+/// A running Consul agent. Its data is in memory.
 pub struct Reference {
     // The process ends before its directory is removed.
     _process: Process,
@@ -38,19 +38,31 @@ impl Reference {
     pub async fn start_with(flags: &[&str]) -> Self {
         install().await;
         crate::turn::for_members(1);
+        Self::launch(NODE, flags).await
+    }
+
+    /// Starts the agent of another node, as a client of this server.
+    pub async fn add_node(&self, name: &str, flags: &[&str]) -> Self {
+        let (server, _) = self.address.rsplit_once(':').expect("a port");
+        Self::launch(name, &[&["-server=false", "-join", server], flags].concat()).await
+    }
+
+    async fn launch(node: &str, flags: &[&str]) -> Self {
         let dir = tempfile::tempdir().expect("make a directory");
         let ip = loopback();
         let (host, address) = (ip.to_string(), at(ip, 8500));
-        let agent = ["agent", "-dev", "-log-level", "warn", "-node", NODE, "-bind", &host, "-client", &host];
-        let arguments: Vec<String> =
+        let agent = ["agent", "-dev", "-log-level", "warn", "-node", node, "-bind", &host, "-client", &host];
+        let mut arguments: Vec<String> =
             [&agent[..], &["-hcl", SETTINGS], flags].concat().into_iter().map(str::to_owned).collect();
+        // Only a server runs without a directory.
+        arguments.extend((node != NODE).then(|| format!("-data-dir={}", dir.path().join("data").display())));
         let mut process = Process::start_program(&program(), &arguments, &dir.path().join("consul.log"));
         let web = Web::new(&address);
         // A session needs the check `serfHealth`, which the leader registers after its election.
         until("Consul to register its node", || {
             assert_eq!(process.ended(), None, "Consul has ended:\n{}", process.output());
             async {
-                let said = web.send(&format!("GET /v1/health/node/{NODE}"), "").await?.rest().await?;
+                let said = web.send(&format!("GET /v1/health/node/{node}"), "").await?.rest().await?;
                 if said.contains("serfHealth") { Ok(()) } else { Err(said) }
             }
         })

@@ -10,12 +10,14 @@ pub use quorate_chaos as chaos;
 pub use quorate_checkers as checkers;
 
 pub mod address;
+pub mod agent;
 pub mod certificates;
 pub mod cluster;
 pub mod consul;
 pub mod copy;
 pub mod deposed;
 pub mod etcd;
+pub mod eureka;
 pub mod findings;
 pub mod foreign;
 pub mod load;

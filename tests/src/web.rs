@@ -44,6 +44,14 @@ impl Web {
         Self { address, headers: Vec::new(), client: Client::builder(TokioExecutor::new()).build_http() }
     }
 
+    /// A client whose connections come from another address of this machine.
+    #[must_use]
+    pub fn with_source(&self, source: std::net::IpAddr) -> Self {
+        let mut connector = HttpConnector::new();
+        connector.set_local_address(Some(source));
+        Self { client: Client::builder(TokioExecutor::new()).build(connector), ..self.clone() }
+    }
+
     #[must_use]
     pub fn with_header(&self, name: &str, value: &str) -> Self {
         let mut other = self.clone();

@@ -159,9 +159,12 @@ macro_rules! pages {
 
 pages! {
     the_readme_works: "README.md",
+    the_page_agent_works: "docs/agent.md",
     the_page_concepts_works: "docs/concepts.md",
     the_page_discovery_works: "docs/discovery.md",
+    the_page_eureka_works: "docs/eureka.md",
     the_page_files_works: "docs/files.md",
+    the_page_hosts_works: "docs/hosts.md",
     the_page_http_works: "docs/http.md",
     the_page_install_works: "docs/install.md",
     the_page_locks_works: "docs/locks.md",

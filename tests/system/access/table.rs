@@ -120,6 +120,13 @@ const DISCOVERY: &[Rpc] = &[
     rpc("Services", Login, ""),
     rpc("ReportHealth", Write, "service: 'orders' id: 'one' health: CRITICAL"),
     rpc("SetMaintenance", Write, "service: 'orders' id: 'one' on: true"),
+    rpc("Hosts", Login, ""),
+    rpc("DescribeHost", Login, "name: 'h'"),
+    // Of these callers, only root may write below `/services/@hosts`.
+    rpc("SetHostMaintenance", Root, "name: 'h' on: true"),
+    rpc("RemoveHost", Root, "name: 'h'"),
+    rpc("SetHostAlias", Root, "address: '10.0.0.7' name: 'other'"),
+    rpc("ConfigureHosts", Root, "proxies: '10.0.9.0/24'"),
 ];
 
 const CLUSTER: &[Rpc] = &[

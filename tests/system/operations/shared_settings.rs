@@ -78,3 +78,20 @@ async fn a_member_with_another_root_keeps_its_doors_closed_until_all_have_it() {
     }
     until_alarms(&cluster, 0).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_without_a_consul_port_do_not_serve_agents_from_another_root() {
+    let mut cluster = Cluster::prepare(3, &[]);
+    for i in 0..3 {
+        start(&mut cluster, i, if i == 0 { "--consul-kv-root /consul" } else { "" });
+    }
+    cluster.wait_for_voters(3).await;
+    for (endpoint, wanted) in cluster.endpoints().iter().zip(["true", "serves no agents", "serves no agents"]) {
+        until(wanted, || async {
+            let (_, text) = Web::new(endpoint).text("PUT /consul/v1/kv/a", "").await;
+            if text.contains(wanted) { Ok(()) } else { Err(text) }
+        })
+        .await;
+    }
+    assert!(!cluster.status(1).await.unwrap().alarms.concat().contains("the same value"));
+}

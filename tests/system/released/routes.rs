@@ -41,6 +41,10 @@ async fn http_routes_stay() {
         let body = if route == "POST /v3/lock/lock" { r#"{"name": "YQ=="}"# } else { "" };
         let status = web.send(&request.join("/"), body).await.expect(&route).status;
         lines.insert(format!("{port} {route}: {status}"));
+        if route == "POST /v1/discovery/configure-hosts" {
+            // The later campaign has no name, so it needs all keys below `/`.
+            client.ok("DELETE /v1/keys/services/@hosts", "").await;
+        }
     }
     // A route that was not implemented may begin to work.
     keeps_all_lines("routes.txt", &lines, |line| line.ends_with(": 501"));

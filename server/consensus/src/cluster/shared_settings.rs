@@ -6,6 +6,7 @@
 //! Invariants:
 //! - A door opens only after a majority of the voters has answered, and only while all its settings win.
 //! - A member that is away counts with its last answer. A member without the door, or with an older program, does not count.
+//! - Without `consul-listen`, a member still serves Consul's API to agents. Its defaults then yield to each other value.
 
 use std::time::Duration;
 
@@ -37,6 +38,8 @@ pub struct OwnSetting {
     /// `None`: a difference is only an alarm.
     door: Option<SharedDoor>,
     standing: Standing,
+    /// It is not told to others, and a difference closes its door without an alarm.
+    yields: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -59,7 +62,7 @@ pub struct SharedSettings {
 impl OwnSetting {
     pub fn all_of(config: &Config) -> Vec<Self> {
         let root = |root: Option<&Path>| root.map_or_else(|| "/".to_owned(), ToString::to_string);
-        let setting = |name, value, door| Self { name, value, door, standing: Standing::Uncompared };
+        let setting = |name, value, door| Self { name, value, door, standing: Standing::Uncompared, yields: false };
         let mut all = vec![
             setting("history-age-min-s", config.history_age_min.as_secs().to_string(), None),
             setting("quota-bytes", config.quota_bytes.unwrap_or(0).to_string(), None),
@@ -68,9 +71,12 @@ impl OwnSetting {
             all.push(setting("zookeeper-root", root(config.zookeeper_root.as_ref()), Some(SharedDoor::ZooKeeper)));
             all.push(setting(ZOOKEEPER_REQUEST, config.zookeeper_request_bytes_max.to_string(), None));
         }
-        if config.consul_listen.is_some() {
-            all.push(setting("consul-kv-root", root(config.consul_kv_root.as_ref()), Some(SharedDoor::Consul)));
-            all.push(setting("consul-datacenter", config.consul_datacenter.clone(), Some(SharedDoor::Consul)));
+        for (name, value, default) in [
+            ("consul-kv-root", root(config.consul_kv_root.as_ref()), "/"),
+            ("consul-datacenter", config.consul_datacenter.clone(), "dc1"),
+        ] {
+            let yields = config.consul_listen.is_none() && value == default;
+            all.push(Self { yields, ..setting(name, value, Some(SharedDoor::Consul)) });
         }
         all
     }
@@ -87,7 +93,8 @@ impl OwnSetting {
     fn standing_among(&self, others: &[(&str, &SharedSetting)]) -> Standing {
         let (own, others) = (self.told(), others.iter().filter(|(_, other)| other.name == self.name));
         let rank = |value: &str| {
-            let equal = others.clone().map(|(_, other)| *other).chain([&own]).filter(|setting| setting.value == value);
+            let all = others.clone().map(|(_, other)| *other).chain((!self.yields).then_some(&own));
+            let equal = all.filter(|setting| setting.value == value);
             (equal.clone().filter(|setting| setting.in_use).count(), equal.count())
         };
         let rival =
@@ -95,6 +102,7 @@ impl OwnSetting {
         let Some((member, SharedSetting { name, value, .. })) = rival else { return Standing::Wins };
         let effect = match self.door {
             Some(SharedDoor::ZooKeeper) => ", so the ZooKeeper port of this member stays closed",
+            Some(SharedDoor::Consul) if self.yields => ", so this member serves no agents",
             Some(SharedDoor::Consul) => ", so the Consul port of this member stays closed",
             None if matches!(self.standing, Standing::Uncompared | Standing::Wins) => return Standing::Doubted,
             None if self.name == REVOKED => {
@@ -124,13 +132,13 @@ impl SharedSettings {
     }
 
     pub fn alarms(&self) -> Vec<String> {
-        self.own.borrow().iter().filter_map(OwnSetting::alarm).collect()
+        self.own.borrow().iter().filter(|it| !it.yields).filter_map(OwnSetting::alarm).collect()
     }
 
     /// The names and values of the settings that belong to this member's doors.
     pub fn of_doors(&self) -> Vec<(String, String)> {
         let own = self.own.borrow();
-        let of_doors = own.iter().filter(|it| it.door.is_some() || it.name == ZOOKEEPER_REQUEST);
+        let of_doors = own.iter().filter(|it| it.door.is_some() && !it.yields || it.name == ZOOKEEPER_REQUEST);
         of_doors.map(|it| (it.name.to_owned(), it.value.clone())).collect()
     }
 
@@ -166,14 +174,15 @@ impl SharedSettings {
             let is_new = !own.iter().any(|setting| setting.name == REVOKED && setting.value == value);
             if is_new {
                 own.retain(|setting| setting.name != REVOKED);
-                own.push(OwnSetting { name: REVOKED, value, door: None, standing: Standing::Uncompared });
+                let standing = Standing::Uncompared;
+                own.push(OwnSetting { name: REVOKED, value, door: None, standing, yields: false });
             }
             is_new
         });
     }
 
     pub(crate) fn told(&self) -> Vec<SharedSetting> {
-        self.own.borrow().iter().map(OwnSetting::told).collect()
+        self.own.borrow().iter().filter(|it| !it.yields).map(OwnSetting::told).collect()
     }
 
     pub(crate) fn has_begun(&self) -> latest::Receiver<bool> {
@@ -206,7 +215,7 @@ mod tests {
 
     #[test]
     fn the_value_in_use_wins_and_then_the_most_common_one() {
-        // Each letter is the value of a member, this one first. A capital is in use.
+        // Each letter is the value of a member, this one first. A capital is in use. A first `y` yields.
         let wins = |members: &str| {
             let told = |letter: char| SharedSetting {
                 name: "root".to_owned(),
@@ -215,14 +224,14 @@ mod tests {
             };
             let all: Vec<_> = members.chars().map(told).collect();
             let standing = if all[0].in_use { Standing::Wins } else { Standing::Uncompared };
-            let own =
-                OwnSetting { name: "root", value: all[0].value.clone(), door: Some(SharedDoor::Consul), standing };
+            let (door, yields) = (Some(SharedDoor::Consul), members.starts_with(['y', 'Y']));
+            let own = OwnSetting { name: "root", value: all[0].value.clone(), door, standing, yields };
             own.standing_among(&all[1..].iter().map(|other| ("n", other)).collect::<Vec<_>>()) == Standing::Wins
         };
-        for members in ["a", "aa", "aab", "aAb", "Abb", "AAB", "AaB"] {
+        for members in ["a", "aa", "aab", "aAb", "Abb", "AAB", "AaB", "y", "yYb"] {
             assert!(wins(members), "{members}");
         }
-        for members in ["ab", "abb", "abc", "aaB", "AB", "ABB", "ABb"] {
+        for members in ["ab", "abb", "abc", "aaB", "AB", "ABB", "ABb", "Yb", "yyb"] {
             assert!(!wins(members), "{members}");
         }
     }

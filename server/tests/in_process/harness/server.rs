@@ -22,6 +22,7 @@ use quorate_consensus::start::assemble::{Assembled, Assembly};
 use quorate_consensus::store::read_cache::Caches;
 use quorate_consensus::store::snapshotter::SnapshotRules;
 use quorate_consensus::{ApplySink, Committed, Consensus};
+use quorate_door_consul::{ConsulDoor, ConsulSettings};
 use quorate_door_grpc::GrpcDoor;
 use quorate_member::access::Meters;
 use quorate_member::leader::{LeaderJobs, Lessor, Listeners};
@@ -352,7 +353,8 @@ impl Parts {
         let listener = until("the client port is free", async || std::net::TcpListener::bind(&config.listen)).await;
         let serve_on = (0..config.door_threads).map(|_| tasks.own_runtime(Task::ClientRuntime, "q-read").unwrap());
         let threads = PortThreads { accept_on: Handle::current(), serve_on: serve_on.collect() };
-        let client_port = GrpcDoor::open(owner.member(), listener, &config.http, None, threads).unwrap();
+        let consul = ConsulDoor::new(owner.member(), ConsulSettings::default(), &config.http).mounted();
+        let client_port = GrpcDoor::open(owner.member(), listener, &config.http, None, consul, threads).unwrap();
         Serving { member: owner.member().clone(), owner, client_port, discovery }
     }
 }

@@ -239,7 +239,7 @@ impl Clients {
         assert_eq!(self.sharers[2].line("a free slot").await, "entered");
         join_all(self.sharers[1..].iter_mut().map(|sharer| sharer.expect("leave", "left"))).await;
         join_all(self.contenders.into_iter().chain(self.sharers).chain([self.keeper]).map(Program::finish)).await;
-        assert_eq!(run(&self.balancer, "catalog services").await, "");
+        assert_eq!(run(&self.balancer, "catalog services").await, "consul");
     }
 }
 
