@@ -95,7 +95,9 @@ async fn tools_cope_with_the_keys_of_hosts() {
         ("service list", 0, "SERVICE INSTANCES HEALTHY web 1 1"),
         ("service list @hosts", 2, "@hosts"),
         ("service configure @hosts --dns-ttl 1s", 2, "@hosts"),
-        ("export /services --to saved.json", 0, "alive"),
+        ("export /services --to plain.json", 0, "left out 4 keys"),
+        ("export /services --to saved.json --include-leased", 0, "5 keys"),
+        ("mv /services/@hosts /away", 4, "cannot move"),
         ("cp /services /copy", 0, ""),
         ("diff /services /copy --exit-code", 0, ""),
     ];
@@ -103,9 +105,7 @@ async fn tools_cope_with_the_keys_of_hosts() {
     let examined = shell(&cluster, cluster.dir(), "quorate doctor").await;
     assert!(!examined.1.contains("@hosts"), "{examined:?}");
 
-    // A move drops the lease of the agent's key. Such a key must not keep a dead host alive.
-    assert_commands(&cluster, &[("mv /services/@hosts /away", 0, ""), ("mv /away /services/@hosts", 0, "")]).await;
-    await_health(&client, "h", Some(AgentState::Failed), Health::Critical).await;
+    // An import drops the lease of the agent's key. Such a key must not keep a dead host alive.
     let again = "quorate host remove h && quorate import file saved.json --to /services --yes";
     assert_ends(&shell(&cluster, cluster.dir(), again).await, 0, "");
     await_health(&client, "h", Some(AgentState::Failed), Health::Critical).await;
