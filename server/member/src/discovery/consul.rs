@@ -223,7 +223,7 @@ impl Services {
         let is_new = |id: &&str| on_same_host.is_none_or(|old| !old.has(ConsulId::Check(id)));
         let check_ids: Vec<String> = document.check_ids().filter(is_new).map(str::to_owned).collect();
         for id in &check_ids {
-            self.check_free(id, document.host(), own).await?;
+            self.check_free(id, &document, own).await?;
             self.claim(ConsulId::Check(id), &mut document, own, plan).await?;
         }
         if let Some(id) = document.consul.as_ref().filter(|_| on_same_host.is_none()).map(|origin| origin.id.clone()) {
@@ -244,15 +244,11 @@ impl Services {
     }
 
     /// Refuses the id of a check if another instance of the host has it.
-    async fn check_free(
-        &self,
-        check_id: &str,
-        host: Option<&HostName>,
-        own: &ReadInstance,
-    ) -> Result<(), DiscoveryError> {
+    async fn check_free(&self, check_id: &str, document: &Document, own: &ReadInstance) -> Result<(), DiscoveryError> {
         let id = ConsulId::Check(check_id);
-        let mut holders = self.read_catalog(|contents| contents.holders(host, id).to_vec()).await?;
-        let own_id = own.found.document().and_then(|document| document.consul.as_ref()).map(|origin| &origin.id);
+        let mut holders = self.read_catalog(|contents| contents.holders(document.host(), id).to_vec()).await?;
+        // A concurrent registration of this instance may have taken another key. The claim then starts a new attempt.
+        let own_id = document.consul.as_ref().map(|origin| &origin.id);
         holders.retain(|holder| holder.name != own.name && own_id.is_none_or(|own_id| holder.shown_id() != own_id));
         if holders.is_empty() {
             return Ok(());
