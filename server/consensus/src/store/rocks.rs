@@ -10,6 +10,7 @@
 //! The options were measured. Other options brought nothing.
 
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
@@ -250,7 +251,8 @@ impl Read for RocksStore {
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         // The cache of records keeps the result. Keeping its block too would evict another block at each miss.
-        let value = self.db.get_pinned_opt(key, &read_options(false)).map_err(io)?;
+        static OPTIONS: LazyLock<ReadOptions> = LazyLock::new(|| read_options(false));
+        let value = self.db.get_pinned_opt(key, &OPTIONS).map_err(io)?;
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
     }
 
