@@ -22,7 +22,7 @@ use quorate_state::versions;
 use super::catalog::{ConsulId, ListedInstance, is_reached};
 use super::check::Check;
 use super::claims::ClaimingTxn;
-use super::document::{Document, Health, Maintenance, Reported, note};
+use super::document::{Document, Health, Maintenance, Reported, WEIGHT_DEFAULT, note};
 use super::error::DiscoveryError;
 use super::hosts::{HostName, OnHost};
 use super::names::InstanceName;
@@ -87,6 +87,7 @@ impl Services {
         by: RegisteredBy,
         plan: &mut ClaimingTxn,
     ) -> Result<bool, DiscoveryError> {
+        self.drop_unstated_weights(&mut asked).await?;
         let origin = checked_origin(&asked)?;
         let Some(placed) = Box::pin(self.place(&asked, origin, by)).await? else { return Ok(false) };
         for replaced in [&placed.at].into_iter().chain(&placed.elsewhere) {
@@ -110,6 +111,20 @@ impl Services {
         };
         Box::pin(self.plan_replacement(Replacement { old, at: &placed.at, earlier, document }, plan)).await?;
         Ok(true)
+    }
+
+    /// The weights 1 and 1 mean none, unless the service uses weights. There they are those of a canary.
+    async fn drop_unstated_weights(&self, asked: &mut Document) -> Result<(), DiscoveryError> {
+        if asked.has_default_weights_of_consul() {
+            let service = checked_origin(asked)?.instance_name()?.service;
+            let has_weight = |instance: &Arc<ListedInstance>| instance.document.weight != WEIGHT_DEFAULT;
+            let read =
+                self.read_catalog(|all| all.services.get(&service).is_some_and(|it| it.instances().any(has_weight)));
+            if !read.await? {
+                asked.set_consul_weights(0, 0);
+            }
+        }
+        Ok(())
     }
 
     /// Removes an instance, and ends its maintenance.

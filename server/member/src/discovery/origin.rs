@@ -100,13 +100,17 @@ fn with_hash(id: &str, hashed: &str) -> String {
 }
 
 impl Document {
-    /// Takes the weights of a registration. Consul's own tools send 1 and 1 if the user has stated none.
+    /// Takes the weights of a registration. 0 and 0 mean none.
     pub fn set_consul_weights(&mut self, passing: u16, warning: u16) {
-        let is_unstated = matches!((passing, warning), (0, 0) | (1, 1));
-        self.weight = if is_unstated || passing == 0 { WEIGHT_DEFAULT } else { passing };
+        self.weight = if passing == 0 { WEIGHT_DEFAULT } else { passing };
         if let Some(origin) = &mut self.consul {
-            origin.warning_weight = if is_unstated { WEIGHT_DEFAULT } else { warning };
+            origin.warning_weight = if (passing, warning) == (0, 0) { WEIGHT_DEFAULT } else { warning };
         }
+    }
+
+    /// Consul's own tools send 1 and 1 if the user has stated no weights.
+    pub(super) fn has_default_weights_of_consul(&self) -> bool {
+        self.weight == 1 && self.consul.as_ref().is_some_and(|origin| origin.warning_weight == 1)
     }
 
     pub(super) fn drop_misplaced_origin(&mut self, name: &InstanceName) {

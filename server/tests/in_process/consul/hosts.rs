@@ -138,6 +138,25 @@ async fn the_catalog_takes_nodes_instances_and_results_and_all_lists_show_them()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_weight_1_is_a_canary_only_in_a_service_with_weights() {
+    let server = TestServer::single().await;
+    let agent = TestAgent::at(&server);
+    let weights = |passing: u16| json!({"Weights": {"Passing": passing, "Warning": 1}});
+    // The weight 1 of the first instance in `old` is that of an earlier release.
+    let old = json!({"Weights": {"Passing": 1, "Warning": 0}});
+    for (name, first, wanted) in [("plain", json!({}), "100 100"), ("split", weights(9), "9 1"), ("old", old, "1 1")] {
+        register(&agent, service(name, &format!("{name}-a"), first)).await;
+        register(&agent, service(name, &format!("{name}-b"), weights(1))).await;
+        let listed = agent.get(&format!("catalog/service/{name}")).await.json();
+        assert_eq!(
+            format!("{} {}", listed[0]["ServiceWeights"]["Passing"], listed[1]["ServiceWeights"]["Passing"]),
+            wanted
+        );
+    }
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_write_of_the_catalog_names_its_cause_and_changes_nothing() {
     let server = TestServer::single().await;
     let agent = TestAgent::at(&server);
