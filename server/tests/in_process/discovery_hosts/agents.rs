@@ -91,6 +91,27 @@ async fn a_failed_agent_or_check_ends_only_its_own_sessions_and_instances() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_check_that_fails_only_for_a_moment_ends_its_sessions() {
+    let server = TestServer::single().await;
+    join(&server, "a").await;
+    // After the end of the first session, the job follows the changes.
+    let first = session(&server, "a", &["disk"]).await.unwrap();
+    services(&server).remove_catalog_check(&host("a"), "disk").await.unwrap();
+    until_gone(&server, &first).await;
+    for (instance, check) in [("web", "http"), ("", "disk")].repeat(5) {
+        let report = async |health| {
+            services(&server).register_in_catalog(entry("a", None, &[(instance, check, health)])).await.unwrap();
+        };
+        report(Health::Passing).await;
+        let key = session(&server, "a", &[check]).await.unwrap();
+        report(Health::Critical).await;
+        report(Health::Passing).await;
+        until_gone(&server, &key).await;
+    }
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_mass_failure_keeps_instances_but_no_sessions_also_under_a_new_leader() {
     let mut cluster = TestCluster::with(Options::sockets(3)).await;
     let [leader, follower, restarted] = cluster.roles().await;

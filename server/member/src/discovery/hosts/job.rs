@@ -2,14 +2,14 @@
 //! services, ends sessions, and removes hosts that failed long ago.
 //!
 //! Invariants:
-//! - The job keeps nothing that the store does not have. So a new leader goes on where the old one stopped.
+//! - A new leader goes on where the old one stopped. It only misses a check that has failed and passed again in between.
 //! - Each write of a key compares what was read. The write that wins such a race starts the next round.
 //! - While no host changes, it writes nothing. Without hosts it does not load the catalog.
 //!
 //! Example: the lease of an agent ends. The first round ends its sessions, and marks the record. The second copies the
 //! record into the instances, where the protection counts them. The third makes them critical, or keeps them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +30,7 @@ use crate::discovery::names::{ROOT, span_of_prefix};
 use crate::discovery::report::put_document;
 use crate::discovery::{DiscoveryError, ListedHost, ListedInstance, Services};
 use crate::holds::job::while_leading;
-use crate::holds::{StoredSession, sessions_scope};
+use crate::holds::{SessionChecks, StoredSession, sessions_scope};
 use crate::watch::{MatchedRevision, OnContactLoss, Scope, WatchNotice, WatchSpec};
 use crate::{Freshness, StoreView, Weight, scan};
 
@@ -52,6 +52,8 @@ struct HostWatch {
     has_hosts: bool,
     /// The sessions that depend on a host.
     sessions: BTreeMap<Key, (HostName, StoredSession)>,
+    /// The sessions whose check has failed. It may pass again before the next round.
+    failed: BTreeSet<Key>,
     /// The revision of the last change.
     changed: Revision,
 }
@@ -129,7 +131,10 @@ impl HostWatch {
                 for change in items.iter().flat_map(MatchedRevision::matching) {
                     match &change.kind {
                         ChangeKind::Put { meta, value } => self.put(&change.key, value, *meta),
-                        ChangeKind::Delete { .. } => drop(self.sessions.remove(&change.key)),
+                        ChangeKind::Delete { .. } => {
+                            self.sessions.remove(&change.key);
+                            self.failed.remove(&change.key);
+                        }
                     }
                 }
                 self.changed = items.last().map_or(self.changed, |last| last.item.revision);
@@ -146,6 +151,14 @@ impl HostWatch {
         {
             self.sessions.insert(key.clone(), (host, session));
         }
+        if !self.sessions.is_empty()
+            && let Some((host, ids)) = sessions::failing_checks(key, value)
+        {
+            let names_one =
+                |checks: &SessionChecks| checks.node.iter().chain(&checks.service).any(|id| ids.contains(id));
+            let failed = self.sessions.iter().filter(|(_, (own, it))| *own == host && names_one(&it.record.checks));
+            self.failed.extend(failed.map(|(key, _)| key.clone()));
+        }
         // A copy may have outlasted the last record.
         let has_copy = || {
             std::str::from_utf8(value).is_ok_and(|text| text.contains(r#""on_host":"#) && text.contains(r#""record":"#))
@@ -160,11 +173,11 @@ async fn round(discovery: &Services, known: &HostWatch, done: Revision) -> Resul
     reader.call.wait_until_fresh(Freshness { min_revision: known.changed.get(), ..Freshness::LOCAL }).await?;
     let read = reader.read_catalog(|contents| {
         let hosts = &contents.hosts;
-        let failed = known
-            .sessions
-            .values()
-            .filter(|(host, session)| sessions::has_failed(&session.record.checks, hosts.get(host).map(Arc::as_ref)));
-        let leases: Vec<_> = failed.map(|(_, session)| session.id.lease()).collect();
+        let failed = known.sessions.iter().filter(|(key, (host, session))| {
+            known.failed.contains(*key)
+                || sessions::has_failed(&session.record.checks, hosts.get(host).map(Arc::as_ref))
+        });
+        let leases: Vec<_> = failed.map(|(_, (_, session))| session.id.lease()).collect();
         (leases, hosts.all().filter(|host| host.changed > done).cloned().collect::<Vec<_>>())
     });
     let (leases, hosts) = read.await?;

@@ -4,11 +4,12 @@
 //! - One rule refuses a new session and ends an old one. So a check that fails during the creation ends the session too.
 //! - No protection keeps a session: a silent check has failed.
 
-use quorate_proto::LeaseId;
+use quorate_proto::{Key, LeaseId};
 use quorate_state::versions;
 
-use super::{AliveKey, HostName, HostRecord};
-use crate::discovery::{Check, DiscoveryError, Health, ListedHost, Services};
+use super::{AliveKey, HostKey, HostName, HostRecord};
+use crate::discovery::names::instance_of;
+use crate::discovery::{Check, DiscoveryError, Document, Health, ListedHost, Services};
 use crate::holds::{SessionChecks, SessionRecord};
 use crate::{Freshness, Needs};
 
@@ -50,6 +51,22 @@ pub(super) fn has_failed(checks: &SessionChecks, host: Option<&ListedHost>) -> b
         || failed_check(checks, host.and_then(|host| host.record.as_ref()), host).is_some()
 }
 
+/// The host of a record or of an instance, and the ids of the failing checks in this value.
+pub(super) fn failing_checks(key: &Key, value: &[u8]) -> Option<(HostName, Vec<String>)> {
+    let (host, checks) = if let Some(HostKey::Record(host)) = HostKey::parse(key) {
+        (host, HostRecord::read(value).ok()?.checks)
+    } else {
+        let document = instance_of(key).and_then(|_| Document::read(value).ok())?;
+        (document.on_host?.name, document.checks)
+    };
+    let ids: Vec<String> = checks.into_iter().filter(is_failing).map(|check| check.id).collect();
+    (!ids.is_empty()).then_some((host, ids))
+}
+
+fn is_failing(check: &Check) -> bool {
+    check.status == Health::Critical || check.silent
+}
+
 /// The texts are Consul's. Its older clients name the checks of instances among those of the node.
 fn failed_check(checks: &SessionChecks, record: Option<&HostRecord>, host: Option<&ListedHost>) -> Option<String> {
     checks.node.iter().chain(&checks.service).find_map(|id| {
@@ -57,8 +74,7 @@ fn failed_check(checks: &SessionChecks, record: Option<&HostRecord>, host: Optio
         let mut all = record.into_iter().flat_map(|record| &record.checks).chain(of_instances);
         match all.find(|check| check.id == *id) {
             None => Some(format!("Missing check '{id}' registration")),
-            Some(Check { status: Health::Critical, .. } | Check { silent: true, .. }) => Some(critical(id)),
-            Some(_) => None,
+            Some(check) => is_failing(check).then(|| critical(id)),
         }
     })
 }
