@@ -9,6 +9,7 @@
 //! - After 500, a repetition is safe.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::{Response, StatusCode};
 use quorate_door_consul::local::{
@@ -18,7 +19,7 @@ use quorate_member::discovery::Health;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::MutexGuard;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::AgentCore;
 use crate::definitions::{HOST, OwnEntry, id_of};
@@ -26,6 +27,8 @@ use crate::upstream::{Relayed, SenderLogin};
 
 /// The size of the largest instance in the cluster. The agent keeps each definition in memory.
 const DEFINITION_BYTES_MAX: usize = 256 << 10;
+/// A report waits for the cluster for a quarter of its TTL, but at most this long. The agent notices an outage earlier.
+const REPORT_WAIT_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Deserialize, Default)]
 #[serde(default)]
@@ -99,18 +102,27 @@ impl AgentCore {
 
     /// A report that only renews the TTL seldom reaches the cluster.
     pub(crate) async fn report(&self, caller: &SenderLogin, check_id: &str, status: Health, output: &str) -> Relayed {
-        let (id, has_ttl) = self.owner_of(check_id)?;
-        if !has_ttl {
+        let (id, ttl) = self.owner_of(check_id)?;
+        if ttl.is_zero() {
             return Err(ConsulError::invalid(format!("CheckID {check_id:?} does not have associated TTL")));
         }
+        // A program sends its next report only after this answer, so a slow cluster must not hold it for long.
+        let answer_by = Instant::now() + (ttl / 4).min(REPORT_WAIT_MAX);
         let is_renewal = self.contents.lock().record.results.get(check_id).is_some_and(|last| last.status == status);
         if !(is_renewal && self.is_accepted(caller, &id)) {
-            if is_renewal && self.contents.lock().trusts(&id, caller) {
-                // The TTL must not end while the cluster is slow.
-                self.edit(|contents| contents.set_result(check_id, status, output));
+            let is_trusted = self.contents.lock().trusts(&id, caller);
+            if is_trusted {
+                self.edit(|contents| contents.renew(check_id));
             }
-            let _turn = self.take_turn().await?;
-            let tested = self.test(caller, &id).await?;
+            let test = async {
+                let _turn = self.take_turn().await?;
+                self.test(caller, &id).await
+            };
+            let tested = tokio::select! {
+                biased;
+                tested = test => tested?,
+                () = sleep_until(answer_by), if is_trusted => Response::default(),
+            };
             // A rate limit or a full disk must not end a TTL.
             let is_allowed = match tested.status() {
                 StatusCode::OK => true,
@@ -125,7 +137,8 @@ impl AgentCore {
             }
         }
         if self.edit(|contents| contents.set_result(check_id, status, output)) {
-            self.flush_for_caller().await;
+            // After a timeout, the agent sends the result later.
+            let _ = timeout_at(answer_by, self.flush_for_caller()).await;
         }
         Ok(Response::default())
     }
@@ -164,11 +177,11 @@ impl AgentCore {
         self.contents.lock().record.entries.get(id).cloned()
     }
 
-    /// The entry of a check, and whether the check has a TTL.
-    fn owner_of(&self, check_id: &str) -> Answered<(String, bool)> {
+    /// The entry of a check, and its TTL. Zero: it has none.
+    fn owner_of(&self, check_id: &str) -> Answered<(String, Duration)> {
         let contents = self.contents.lock();
         let running = contents.running.get(check_id).ok_or_else(|| unknown_check(check_id))?;
-        Ok((running.entry.clone(), running.check.has_ttl()))
+        Ok((running.entry.clone(), running.check.definition.ttl.duration))
     }
 
     /// Whether the cluster has lately let this caller write the entry.
@@ -188,7 +201,11 @@ impl AgentCore {
         // If this fails, the next request fails too.
         drop(self.adopt_tags(id).await);
         let entry = self.entry(id).ok_or_else(|| unknown_service(id))?;
-        self.offer(caller, id, Some(&entry)).await
+        let tested = self.offer(caller, id, Some(&entry)).await?;
+        if tested.status() == StatusCode::FORBIDDEN && entry.login == *caller {
+            self.contents.lock().refused.insert(id.to_owned());
+        }
+        Ok(tested)
     }
 
     /// Replaces or removes an entry. The caller of this function has the turn.
@@ -219,7 +236,11 @@ impl AgentCore {
         }
         match self.send_entry(id, entry, caller).await {
             Ok(response) if response.status().is_success() => {
-                self.contents.lock().accepted.insert(id.to_owned(), (caller.clone(), Instant::now()));
+                let mut contents = self.contents.lock();
+                contents.accepted.insert(id.to_owned(), (caller.clone(), Instant::now()));
+                if entry.is_some_and(|entry| entry.login == *caller) {
+                    contents.refused.remove(id);
+                }
             }
             Ok(refusal) => {
                 if refusal.status() == StatusCode::FORBIDDEN {

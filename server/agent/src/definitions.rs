@@ -139,8 +139,13 @@ impl AgentCore {
             if check.script().is_some() && !(check.is_from_file && self.settings.script_checks) {
                 return Err(check.invalid("Scripts are disabled; a script needs a service file and --script-checks"));
             }
-            if entries.iter().any(|(other_id, other)| other_id != id && other.check(check.id()).is_some()) {
-                return Err(check.invalid("another check of this host has the ID; choose another"));
+            if let Some((other, _)) =
+                entries.iter().find(|(other_id, other)| *other_id != id && other.check(check.id()).is_some())
+            {
+                let owner = if other == HOST { "the node".to_owned() } else { format!("the instance {other:?}") };
+                return Err(
+                    check.invalid(&format!("another check of this host has the ID, at {owner}; choose another"))
+                );
             }
             check.plan()?;
             // The cluster cuts long texts.

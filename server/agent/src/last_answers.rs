@@ -85,7 +85,8 @@ impl LastAnswers {
         // The end of the wait, unless the caller lacks the last answer.
         let waits_until = || {
             let (known, end) = request.wait?;
-            (index_of(&self.copy(&name)?)? <= known && end > Instant::now()).then_some(end)
+            let last = index_of(&self.table.lock().answers.get(&name)?.0)?;
+            (last <= known && end > Instant::now()).then_some(end)
         };
         let fresh = async {
             loop {

@@ -13,7 +13,7 @@ use http::StatusCode;
 use quorate_door_consul::local::{ConsulError, LocalRoute, QueryPairs, status_word};
 use quorate_member::discovery::{Check, Health};
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
 use crate::AgentCore;
 use crate::definitions::{HOST, OwnEntry};
@@ -23,9 +23,6 @@ use crate::upstream::{Relayed, RelayedRequest, SenderLogin, text_of, whole};
 
 /// After an outage or a refusal, the repair comes within this time. It spreads the repairs of a fleet.
 const REPAIR_SOON: Duration = Duration::from_secs(30);
-/// The attempts of a change whose outcome stays unknown.
-const ATTEMPTS_MAX: usize = 3;
-const ATTEMPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// An answer of `agent/services` or `agent/checks`.
 type JsonById = BTreeMap<String, Value>;
@@ -162,9 +159,16 @@ impl AgentCore {
         let entry = self.entry(id);
         let login = entry.as_ref().map_or(&SenderLogin::Agent, |entry| &entry.login);
         let mut answer = self.send_entry(id, entry.as_ref(), login).await;
-        let is_denied = answer.as_ref().is_ok_and(|response| response.status() == StatusCode::FORBIDDEN);
-        if is_denied && *login == SenderLogin::Agent && self.link.default_token().is_some() {
-            answer = self.send_entry(id, entry.as_ref(), &SenderLogin::Anonymous).await;
+        let is_refusal = |answer: &Relayed| answer.as_ref().is_ok_and(|it| it.status() == StatusCode::FORBIDDEN);
+        let is_denied = is_refusal(&answer);
+        // The program that reports may have the right, although its service file has no valid token.
+        let reporter = self.contents.lock().accepted.get(id).map(|(caller, _)| caller.clone());
+        let has_default = *login == SenderLogin::Agent && self.link.default_token().is_some();
+        let others = has_default.then_some(SenderLogin::Anonymous).into_iter().chain(reporter.filter(|it| it != login));
+        for other in others.collect::<Vec<_>>() {
+            if is_refusal(&answer) {
+                answer = self.send_entry(id, entry.as_ref(), &other).await;
+            }
         }
         let response = answer.map_err(|error| error.to_string())?;
         if response.status().is_success() {
@@ -206,21 +210,10 @@ impl AgentCore {
         let was_unsent = self.contents.lock().unsent.remove(id);
         let flight = EntryInFlight { core: self, id, is_settled: false };
         let request = self.request_for(id, entry, login.clone());
-        let send = async {
-            // The door answers 424 if a change of the leader has hidden the outcome.
-            for _ in 0..ATTEMPTS_MAX {
-                let response = self.link.send(&request).await?;
-                if response.status() != StatusCode::FAILED_DEPENDENCY {
-                    return Ok(response);
-                }
-                sleep(ATTEMPT_PAUSE).await;
-            }
-            Err(ConsulError::failed("No cluster leader: the cluster does not confirm the change; try again"))
-        };
         let response = tokio::select! {
             biased;
             () = self.link.outage() => Err(ConsulError::failed("No cluster leader: no member serves this agent")),
-            answer = send => answer,
+            answer = self.link.send(&request) => answer,
         }?;
         flight.end(response.status().is_success() || !was_unsent);
         Ok(response)

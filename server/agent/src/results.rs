@@ -32,6 +32,8 @@ pub(crate) struct HostContents {
     pub unsent: BTreeSet<String>,
     /// For each entry, the caller whose change the cluster has last accepted, and when.
     pub accepted: BTreeMap<String, (SenderLogin, Instant)>,
+    /// The entries whose own credentials the cluster has refused, until it accepts them again.
+    pub refused: BTreeSet<String>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -79,6 +81,13 @@ impl HostContents {
         is_news
     }
 
+    /// Begins the TTL of a check again, with its last result.
+    pub fn renew(&mut self, id: &str) {
+        if let Some(last) = self.record.results.get(id).cloned() {
+            self.set_result(id, last.status, &last.output);
+        }
+    }
+
     /// The checks of an entry, with the chosen output of each.
     pub fn results_of(&self, entry: &OwnEntry, output: fn(&LatestResult) -> &String) -> Vec<Check> {
         let with_result = |blank: Check| match self.record.results.get(&blank.id) {
@@ -91,7 +100,7 @@ impl HostContents {
     /// Whether a caller may see and change an entry while the cluster cannot decide that.
     pub fn trusts(&self, id: &str, caller: &SenderLogin) -> bool {
         self.record.is_open
-            || self.record.entries.get(id).is_some_and(|entry| entry.login == *caller)
+            || self.record.entries.get(id).is_some_and(|entry| entry.login == *caller && !self.refused.contains(id))
             || self.accepted.get(id).is_some_and(|(accepted, _)| accepted == caller)
     }
 }

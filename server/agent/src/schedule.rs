@@ -107,7 +107,7 @@ impl AgentCore {
     /// Starts new and changed checks, and stops those without a definition.
     pub(crate) fn follow_definitions(self: &Arc<Self>, contents: &mut HostContents) {
         let mut before = std::mem::take(&mut contents.running);
-        let HostContents { record, running, accepted, .. } = contents;
+        let HostContents { record, running, accepted, refused, .. } = contents;
         for (id, entry) in &record.entries {
             for check in &entry.checks {
                 let kept = before.remove(check.id()).filter(|known| known.entry == *id && *known.check == *check);
@@ -118,6 +118,7 @@ impl AgentCore {
         record.results.retain(|id, _| running.contains_key(id));
         record.maintenance.retain(|id, _| record.entries.contains_key(id));
         accepted.retain(|id, _| record.entries.contains_key(id));
+        refused.retain(|id| record.entries.contains_key(id));
         contents.end_ttls(Instant::now());
     }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::{self, HeaderValue};
 use http::request::Parts;
-use http::{Method, Request, Response};
+use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Collected, Full};
 use parking_lot::Mutex;
 use quorate::{Client, ConnectionState, Happened, Reason};
@@ -166,15 +166,19 @@ impl MemberLink {
                 Err(refusal) => return Ok(whole(refusal.into_response()).await),
             };
             let error = match self.client.forward(attempt, is_own, within, unserved).await {
+                // A change of the leader has hidden the outcome.
+                Ok(response) if response.status() == StatusCode::FAILED_DEPENDENCY && request.is_repeatable => {
+                    text_of(&response)
+                }
                 Ok(response) => return Ok(for_caller(response)),
-                Err(error) => error,
+                Err(error) if error.happened() != Happened::No && !request.is_repeatable => {
+                    return Err(ConsulError::unknown_outcome(error));
+                }
+                Err(error) if error.reason() == Some(Reason::TooLarge) => {
+                    return Err(ConsulError::failed(error.to_string()));
+                }
+                Err(error) => error.to_string(),
             };
-            if error.happened() != Happened::No && !request.is_repeatable {
-                return Err(ConsulError::unknown_outcome(error));
-            }
-            if error.reason() == Some(Reason::TooLarge) {
-                return Err(ConsulError::failed(error.to_string()));
-            }
             if request.wait.is_some() && began.elapsed() > RETRY_PATIENCE {
                 // A member has served the query in between.
                 first_failure = None;

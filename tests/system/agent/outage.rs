@@ -71,3 +71,18 @@ async fn an_outage_gives_last_answers_or_errors_and_loses_nothing() {
     assert!(listed(&web, "old").await.is_empty());
     until_status(&web, "GET /v1/kv/a", 200).await;
 }
+
+#[tokio::test]
+async fn a_cluster_that_hangs_ends_no_ttl() {
+    let mut cluster = Cluster::start(1).await;
+    let mut agent = Agent::new("h1", &cluster.endpoints());
+    let web = agent.web();
+    agent.start().await;
+    expect(&web, REGISTER, &with_ttl("api", "6s"), 200).await;
+    cluster.process(0).pause();
+    expect(&web, "PUT /v1/agent/check/warn/service:api", "", 200).await;
+    agent.wait_for_log("Warning").await;
+    let log = agent.process().output();
+    assert!(!log.split("Warning").next().unwrap().contains("Critical"), "{log}");
+    cluster.kill(0);
+}

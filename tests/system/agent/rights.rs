@@ -3,6 +3,7 @@
 use quorate::{Access, Client, Grant, KeySet, NewApiToken};
 use quorate_tests::agent::Agent;
 use quorate_tests::cluster::Cluster;
+use quorate_tests::wait::until;
 
 use super::{REGISTER, door, expect, listed, until_listed, until_status, with_ttl};
 
@@ -87,14 +88,33 @@ async fn an_agent_lends_no_rights_also_in_an_outage() {
     agent.wait_for_log("the agent is ready").await;
     until_listed(&api, "api", &["h1/api:80 warning"]).await;
 
-    // An instance whose token has ended leaves the catalog when it fails.
+    // The results of an instance whose token has ended travel with the token of their report.
     let root = Client::builder().endpoints(cluster.endpoints()).user("root", "a long password").build().unwrap();
     let other = root.auth().token_create("api", None, "").await.unwrap().token;
     root.auth().token_revoke(tokens[0].id).await.unwrap();
     until_status(&api, "PUT /v1/agent/check/pass/service:api", 403).await;
     expect(&agent.web().with_header("x-consul-token", &other), "PUT /v1/agent/check/fail/service:api", "", 200).await;
-    until_listed(&agent.web(), "api", &[]).await;
+    until_listed(&agent.web(), "api", &["h1/api:80 critical"]).await;
     assert!(!tokens.iter().any(|token| agent.process().output().contains(&token.token)));
     assert!(agent.process().stop().success());
     assert!(listed(&door(&cluster).with_header("x-consul-token", &tokens[1].token), "web").await.is_empty());
+}
+
+#[tokio::test]
+async fn the_reports_of_a_revoked_token_keep_no_instance_in_the_catalog() {
+    let cluster = Cluster::start(1).await;
+    let (agent, tokens) = secure(&cluster).await;
+    let mut agent = agent.with(&["--repair-interval=1s"]);
+    agent.start().await;
+    let root = Client::builder().endpoints(cluster.endpoints()).user("root", "a long password").build().unwrap();
+    root.get("/logs-in").await.unwrap();
+    let api = agent.web().with_header("x-consul-token", &tokens[0].token);
+    expect(&api, REGISTER, &with_ttl("api", "6s"), 200).await;
+    root.auth().token_revoke(tokens[0].id).await.unwrap();
+    until("the TTL ends despite the reports", || async {
+        api.text("PUT /v1/agent/check/pass/service:api", "").await;
+        let found = listed(&agent.web(), "api").await;
+        if found.is_empty() { Ok(()) } else { Err(found) }
+    })
+    .await;
 }

@@ -4,13 +4,14 @@
 //! Invariants:
 //! - A value that is given twice replaces the first. Blocks are merged, and checks are added.
 //! - A field that asks for something which Quorate lacks stays in the body, so that the registration refuses it.
+//! - An unknown key in a definition is refused, as in Consul. A misspelled `check` would leave an instance always healthy.
 
 use quorate_base::text::LineFault;
 use quorate_door_consul::local::GoDuration;
 use serde_json::{Map, Value};
 
 use super::syntax::{FileNode, FileValue, whole_number};
-use FieldShape::{Block, Checks, Duration, Flag, Named, Number, Text, Texts, Unsupported};
+use FieldShape::{Block, Checks, Duration, Flag, Named, Number, Text, Texts, Unsupported, Unused};
 
 /// The longest part of a key that a message shows.
 const SHOWN_LETTERS_MAX: usize = 64;
@@ -27,6 +28,8 @@ pub(super) enum FieldShape {
     Named(&'static FieldShape),
     Checks,
     Unsupported,
+    /// Consul knows the field, and nothing breaks without it.
+    Unused,
 }
 
 /// The names that have each shape, separated by blanks.
@@ -44,6 +47,7 @@ pub(super) const SERVICE: &FileFields = &[
     ("enable_tag_override", Flag),
     ("check checks", Checks),
     ("connect proxy", Unsupported),
+    ("locality socket_path", Unused),
 ];
 
 pub(super) const CHECK: &FileFields = &[
@@ -55,11 +59,12 @@ pub(super) const CHECK: &FileFields = &[
     ("success_before_passing failures_before_warning failures_before_critical", Number(u32::MAX as u64)),
     ("tls_skip_verify grpc_use_tls tcp_use_tls disable_redirects", Flag),
     ("script docker_container_id os_service alias_node alias_service udp h2ping", Unsupported),
+    ("output_max_size shell h2ping_use_tls", Unused),
 ];
 
 #[derive(Default)]
 pub(super) struct FileShaper {
-    /// The line and the name of each unknown key.
+    /// The line and the name of each key that is not used.
     pub ignored: Vec<(usize, String)>,
 }
 
@@ -142,7 +147,12 @@ impl FileShaper {
         match names.find(|(name, _)| is_name(key, name)) {
             _ if node.is_null() => {}
             Some((name, shape)) => self.add(object, name, node, shape)?,
-            None => self.ignore(key, node),
+            None => {
+                return Err(LineFault::new(
+                    node.line,
+                    format!("the key {} is unknown; correct or remove it", shown(key)),
+                ));
+            }
         }
         Ok(())
     }
@@ -193,6 +203,10 @@ impl FileShaper {
                 checks.into()
             }
             Unsupported => as_written(node),
+            Unused => {
+                self.ignore(key, node);
+                return Ok(());
+            }
         };
         object.insert(key.to_owned(), value);
         Ok(())

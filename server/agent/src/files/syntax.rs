@@ -52,7 +52,7 @@ pub(super) fn parse(text: &str, is_named_json: bool) -> Result<Vec<(String, File
     parser.is_json = parser.eat('{')?;
     // An empty file may be half written. Accepting it would remove its services.
     if is_named_json && !parser.is_json {
-        return Err(parser.expected("`{` at the beginning of a JSON file"));
+        return Err(parser.expected("`{` at the beginning of a JSON file, which has at least `{}`"));
     }
     let fields = parser.fields(parser.is_json.then_some(parser.line), 0)?;
     if parser.peek()?.is_some() {

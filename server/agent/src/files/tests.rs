@@ -24,7 +24,7 @@ service {
     EOF
   }
   checks = [{ ttl = "5s" }, {}]
-  prot = 1
+  locality { zone = "a" }
 }
 service { name = "😀" connect { sidecar_service {} } }
 check = { name = "disk" args = "df" }
@@ -38,7 +38,7 @@ const JSON: &str = r#"{ // The shop.
     "checks": [{"ttl": "5s", "timeout": ""}, {
       "http": "http:\/\/localhost/#a", "interval": "1s", "tls_skip_verify": true, "header": {"Accept": ["a"]},
       "body": "{\n  \"a\": \"\\n\" # b\n}\n"
-    }], "prot": 1,
+    }], "locality": {},
   }, {"name": "\ud83d\ude00", "connect": [{"sidecar_service": {}}]}],
   "checks": [{"name": "disk", "args": ["df"]}]
 }"#;
@@ -73,13 +73,13 @@ fn both_formats_give_the_same_bodies_in_each_encoding() {
             "body": "{\n  \"a\": \"\\n\" # b\n}\n",
         }],
     }, {"name": "😀", "connect": {"sidecar_service": {}}}]);
-    for (name, text, typo, second) in [("a.hcl", HCL, 21, 23), ("a.json", JSON, 9, 10), ("a.hcl", JSON, 9, 10)] {
+    for (name, text, unused, second) in [("a.hcl", HCL, 21, 23), ("a.json", JSON, 9, 10), ("a.hcl", JSON, 9, 10)] {
         for bytes in as_editors_save(text) {
             let files = parsed(name, &bytes).unwrap();
             assert_eq!(bodies(&files.services), services);
             assert_eq!(bodies(&files.checks), json!([{"name": "disk", "args": ["df"]}]));
             assert_eq!(json!([files.node_name, files.node_meta]), json!(["h1", {"rack": "7"}]));
-            assert_eq!(files.ignored, [format!("{name}:2: datacenter"), format!("{name}:{typo}: prot")]);
+            assert_eq!(files.ignored, [format!("{name}:2: datacenter"), format!("{name}:{unused}: locality")]);
             assert_eq!(files.services[1].fault("no").to_string(), format!("{name}:{second}: no"));
         }
     }
@@ -96,6 +96,8 @@ fn a_mistake_is_named_with_its_line_and_without_its_value() {
         ("service {\ntoken = “secret” }", 2, "use plain double quotes"),
         ("service {\ntoken = \"secret\n}", 2, "no closing `\"`"),
         ("service {\ntoken \"secret\"\ncheck {} }", 2, "`key = value`"),
+        ("service {\nchek { ttl = \"1s\" } }", 2, "the key chek is unknown"),
+        ("service { check {\nhtp = \"secret\" } }", 2, "the key htp is unknown"),
         ("service {\nport: 1 }", 2, "`key = value`"),
         ("service {\n\nport = 65536 }", 3, "port must be a whole number from 0 to 65535"),
         ("service { check {\ninterval = 10 } }", 2, "interval must be a duration with its unit"),

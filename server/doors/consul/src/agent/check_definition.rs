@@ -164,7 +164,7 @@ impl CheckDefinition {
     fn refuse_kind(&self) -> Result<(), String> {
         let own_test = "Quorate does not make this kind of check";
         let fields = [
-            ("Script", &self.script, "a program needs Args and an agent"),
+            ("Script", &self.script, "a program must be a list in Args, in a service file of an agent"),
             ("DockerContainerID", &self.docker_container_id, own_test),
             ("OSService", &self.os_service, own_test),
             ("AliasNode", &self.alias_node, own_test),
