@@ -367,7 +367,7 @@ pub const SETTINGS: &[Setting] = &[
         "guests",
         "API@CIDR=USER,...",
         "",
-        "With access control, callers of this API from this network that send no credentials have the roles of this user, as in zookeeper@10.1.0.0/16=billing. The APIs are native, etcd, zookeeper and consul. Use it for programs that cannot log in.",
+        "With access control, callers of this API from this network that send no credentials have the roles of this user, as in zookeeper@10.1.0.0/16=billing. The APIs are native, etcd, zookeeper, consul and eureka. Use it for programs that cannot log in.",
     ),
     text("console", "MODE", "on", "off: the client port does not serve the web console at /ui."),
     text(

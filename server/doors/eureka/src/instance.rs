@@ -85,7 +85,7 @@ fn origin_of(ListedInstance { document, .. }: &ListedInstance) -> Cow<'_, Eureka
     Cow::Owned(EurekaOrigin {
         host_name: document.address.clone(),
         secure_port_enabled: is_secure,
-        plain_port_enabled: !is_secure && document.port > 0,
+        plain_port_enabled: !is_secure,
         ..EurekaOrigin::default()
     })
 }

@@ -110,10 +110,14 @@ impl ListSelection {
     fn rows<'j>(&self, view: &'j JournalView) -> Vec<ListRow<'j>> {
         let (is_delta, mut rows) = (*self == Self::Delta, Vec::new());
         // All clients add an unknown instance that is `MODIFIED`, but some ignore a known one that is `ADDED`.
-        let action = if is_delta { "MODIFIED" } else { "ADDED" };
+        let action = |entry: &JournalEntry| {
+            let instance = &entry.instance;
+            let is_changed = || instance.meta.version > 1 || EurekaStatus::of(&instance.document) != EurekaStatus::Up;
+            if is_delta && is_changed() { "MODIFIED" } else { "ADDED" }
+        };
         for service in view.services() {
             let removed = service.removed.iter().filter(|_| is_delta).map(|entry| (entry, "DELETED"));
-            let listed = service.listed.iter().filter(|entry| self.has(entry)).map(|entry| (entry, action));
+            let listed = service.listed.iter().filter(|entry| self.has(entry)).map(|entry| (entry, action(entry)));
             let mut start = if rows.is_empty() { RowStart::List } else { RowStart::Application };
             for (entry, action) in removed.chain(listed) {
                 rows.push(ListRow { entry, action, start });

@@ -25,8 +25,15 @@ const PORT_DEFAULT: u16 = 7_001;
 
 /// `app` is the application in the path.
 pub(crate) fn read(app: &str, body: &[u8]) -> Result<Document, String> {
-    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body).trim_ascii();
-    let root = if body.starts_with(b"<") { parse_xml(body)? } else { parse_json(body).map_err(|it| it.to_string())? };
+    // UTF-16 has a zero byte beside each letter of ASCII.
+    let body = std::str::from_utf8(body).ok().filter(|text| !text.contains('\0'));
+    let body = body.ok_or("the body is no text in UTF-8; send it in this encoding, and without compression")?;
+    let body = body.trim_start_matches('\u{feff}').trim_ascii();
+    let root = if body.starts_with('<') {
+        parse_xml(body)?
+    } else {
+        parse_json(body.as_bytes()).map_err(|it| it.to_string())?
+    };
     let instance = root.get("instance").filter(|value| value.is_object()).ok_or("the body has no object `instance`")?;
     let mut origin = origin(instance)?;
     if !origin.app.eq_ignore_ascii_case(app) {
@@ -98,7 +105,8 @@ fn metadata(object: &Value) -> Result<BTreeMap<String, String>, String> {
     match &object["metadata"] {
         entries @ Value::Object(fields) => {
             let names = fields.iter().filter(|(name, value)| *name != "@class" && !value.is_null());
-            names.map(|(name, _)| Ok((name.clone(), text(entries, name)?.unwrap_or_default()))).collect()
+            let value = |name| text(entries, name).map_err(|reason| format!("metadata: {reason}"));
+            names.map(|(name, _)| Ok((name.clone(), value(name)?.unwrap_or_default()))).collect()
         }
         // PHP writes an empty map as a list, and XML as a text.
         Value::Array(items) if items.is_empty() => Ok(BTreeMap::new()),
@@ -128,8 +136,7 @@ fn number<T: FromStr>(object: &Value, field: &str) -> Result<Option<T>, String> 
 }
 
 /// The tree that the same registration has in JSON.
-fn parse_xml(body: &[u8]) -> Result<Value, String> {
-    let text = std::str::from_utf8(body).map_err(|_| "the body is not UTF-8")?;
+fn parse_xml(text: &str) -> Result<Value, String> {
     if text.matches('<').count() > XML_TAGS_MAX || text.matches('=').count() > XML_ATTRIBUTES_MAX {
         return Err(format!("the body has more than {XML_TAGS_MAX} tags, or more than {XML_ATTRIBUTES_MAX} times '='"));
     }

@@ -241,6 +241,9 @@ impl Document {
             return (Health::Maintenance, &maintenance.note);
         }
         let mut worst = (self.reported.health, self.reported.note.as_str());
+        if worst.0 < Health::Critical && self.eureka.as_ref().is_some_and(|origin| origin.is_taken_out()) {
+            worst = (Health::Critical, "an override in Eureka's API takes it out of service");
+        }
         for check in &self.checks {
             if check.status > worst.0 {
                 worst = (check.status, &check.note);

@@ -5,6 +5,7 @@
 //! - Each write may be repeated without harm, and compares that the document is as it was read.
 //! - These writes neither replace nor remove an instance of another API. They only switch its maintenance.
 //! - An override is no maintenance: it ends with its instance, so the next deployment serves again.
+//! - An instance that has expired has not ended while a protection lists it. A change stores it again, with a new lease.
 
 mod origin;
 
@@ -73,7 +74,9 @@ impl Services {
             if old.is_some_and(|old| (1..old.dirty_ms).contains(&origin.dirty_ms)) {
                 return Ok(());
             }
-            let overridden_status = old.and_then(|old| old.overridden_status).or(origin.overridden_status);
+            let expired = self.expired(&name, &found).await?.map(|(_, origin)| origin);
+            let earlier = old.or(expired.as_ref()).and_then(|old| old.overridden_status);
+            let overridden_status = earlier.or(origin.overridden_status);
             // No override sends callers to an instance which says that it cannot serve.
             let can_serve = matches!(origin.own_status, EurekaStatus::Up | EurekaStatus::OutOfService);
             let status = overridden_status.filter(|_| can_serve).unwrap_or(origin.own_status);
@@ -116,8 +119,10 @@ impl Services {
     pub async fn cancel_eureka(&self, name: &EurekaName) -> Result<(), DiscoveryError> {
         for _ in 0..ATTEMPTS_MAX {
             let found = self.find_current(name).await?;
-            name.own(&found)?.ok_or_else(|| name.unknown())?;
-            if self.remove(&name.native, vec![unchanged_since(&name.native, revision_of(&found))]).await?.1 {
+            if name.own(&found)?.is_none() {
+                // The members learn only from the delete of a key that an instance is gone.
+                self.change_eureka(name, |_, _| {}).await?;
+            } else if self.remove(&name.native, vec![unchanged_since(&name.native, revision_of(&found))]).await?.1 {
                 return Ok(());
             }
         }
@@ -157,14 +162,35 @@ impl Services {
     ) -> Result<(), DiscoveryError> {
         for _ in 0..ATTEMPTS_MAX {
             let found = self.find_current(name).await?;
-            let (old, origin) = name.own(&found)?.ok_or_else(|| name.unknown())?;
-            let mut document = old.clone();
-            change(&mut document, origin);
-            if self.store_eureka(&name.native, &found, document, Owner::Keep).await? {
+            let (mut document, origin, owner) = if let Some((old, origin)) = name.own(&found)? {
+                (old.clone(), origin.clone(), Owner::Keep)
+            } else {
+                let (last, origin) = self.expired(name, &found).await?.ok_or_else(|| name.unknown())?;
+                let owner = Owner::Ttl { lease: new_lease_id(), ttl_ms: origin.lease_ms() };
+                (last, origin, owner)
+            };
+            change(&mut document, &origin);
+            if self.store_eureka(&name.native, &found, document, owner).await? {
                 return Ok(());
             }
         }
         Err(name.contended())
+    }
+
+    /// The last document of an instance that is not stored, if a protection lists it.
+    async fn expired(
+        &self,
+        name: &EurekaName,
+        found: &Found,
+    ) -> Result<Option<(Document, EurekaOrigin)>, DiscoveryError> {
+        if found.stored.is_some() {
+            return Ok(None);
+        }
+        let changed = self.read_catalog(|contents| contents.instance_changed).await?;
+        let protection = self.protection(&name.native.service, changed).await;
+        let listed = protection.iter().flat_map(|it| it.listed.iter()).find(|listed| listed.name == name.native);
+        let own = listed.and_then(|listed| Some((listed.document.clone(), *listed.document.eureka.clone()?)));
+        Ok(own.filter(|(_, origin)| origin.id == name.id))
     }
 
     async fn find_current(&self, name: &EurekaName) -> Result<Found, DiscoveryError> {

@@ -75,6 +75,18 @@ async fn deltas_from_any_member_reproduce_the_full_list() {
     cluster.stop().await;
 }
 
+/// Node's client puts a known instance that is `MODIFIED` in the place of the first one of its application.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_instance_is_added_until_it_changes() {
+    let server = TestServer::single().await;
+    let registry = TestRegistry::at(&server);
+    for (build, action) in [("1", "ADDED"), ("1", "ADDED"), ("2", "MODIFIED")] {
+        registry.register("web", "a", json!({"metadata": {"build": build}})).await;
+        assert_eq!(instances(&registry.get("apps/delta").await)["WEB/a"]["actionType"], action);
+    }
+    server.stop().await;
+}
+
 /// Fetches a list with and without gzip.
 async fn fetch_twice(registry: &TestRegistry, line: &str) -> String {
     let zipped = registry.with_header("accept-encoding", "deflate, gzip").send(line, "").await;

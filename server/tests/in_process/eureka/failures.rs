@@ -42,6 +42,29 @@ async fn one_instance_expires_but_a_whole_service_is_protected() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_instance_that_a_protection_lists_takes_writes_and_keeps_its_override() {
+    let server = TestServer::single().await;
+    let (registry, ids) = (TestRegistry::at(&server), ["a", "b", "c", "d", "e", "f", "g"]);
+    assert_eq!(registry.summary("apps").await, "");
+    for id in ids {
+        registry.register("web", id, json!({})).await;
+    }
+    assert_eq!(registry.status("PUT apps/WEB/c/status?value=OUT_OF_SERVICE").await, 200);
+    for id in ids {
+        let lease_id = LeaseId::wire(lease_of(&server, "web", id));
+        server.lease().revoke(v1::RevokeRequest { id: None, lease_id }).await.unwrap();
+    }
+    until_summary(&registry, "apps", "OUT_OF_SERVICE_1_UP_6_ WEB/a WEB/b WEB/c WEB/d WEB/e WEB/f WEB/g").await;
+    assert_eq!(registry.status("DELETE apps/WEB/a").await, 200);
+    assert_eq!(registry.status("PUT apps/WEB/b/status?value=DOWN").await, 200);
+    registry.register("web", "c", json!({})).await;
+    until_summary(&registry, "apps", "DOWN_1_OUT_OF_SERVICE_1_UP_4_ WEB/b WEB/c WEB/d WEB/e WEB/f WEB/g").await;
+    assert_eq!(registry.status("DELETE apps/WEB/a").await, 404);
+    assert!(lease_of(&server, "web", "b").is_some());
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn without_a_quorum_lists_stay_and_nothing_is_called_unknown() {
     let cluster = TestCluster::start().await;
     let [leader, follower, other] = cluster.roles().await;

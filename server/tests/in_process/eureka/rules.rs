@@ -59,6 +59,7 @@ async fn a_bad_request_names_its_cause_and_changes_nothing() {
         (json!({"port": {"$": 65_536}}), 400, "port"),
         (json!({"leaseInfo": {"durationInSecs": 1_u64 << 31}}), 400, "durationInSecs"),
         (json!({"metadata": {"long": "x".repeat(5_000)}}), 400, "long"),
+        (json!({"metadata": {"deep": {"a": 1}}}), 400, "metadata: deep"),
         (json!({"instanceId": "native"}), 409, "registered by another"),
     ] {
         registry.try_register("web", "a", fields).await.is(status, cause);
@@ -73,6 +74,9 @@ async fn a_bad_request_names_its_cause_and_changes_nothing() {
         ("POST peerreplication/batch", 501, "peer"),
     ] {
         registry.send(line, "").await.is(status, cause);
+    }
+    for body in [&b"\x1f\x8b\x08\0"[..], b"<\0i\0>\0", b"{\"\xe4\":1}"] {
+        registry.send("POST apps/web", body).await.is(400, "no text in UTF-8");
     }
     for line in ["PUT apps/web/native", "PUT apps/web/A", "DELETE apps/web/b", "GET apps/a%20b", "GET apps/db"] {
         let answer = registry.send(line, "").await;
@@ -141,6 +145,7 @@ async fn all_doors_show_the_same_health() {
         ("PUT", "OUT_OF_SERVICE", "OUT_OF_SERVICE"),
         ("POST", "DOWN", "DOWN"),
         ("POST", "UP", "OUT_OF_SERVICE"),
+        ("pass", "", "OUT_OF_SERVICE"),
         ("DELETE", "", "UP"),
         ("DELETE", "DOWN", "UP"),
         ("PUT", "UP", "UP"),
@@ -159,6 +164,7 @@ async fn all_doors_show_the_same_health() {
         match verb {
             "POST" | "deploy" => registry.register("web", "a", json!({"status": value})).await,
             "report" => _ = services(&server).report(&name, critical).await.unwrap(),
+            "pass" => _ = services(&server).report(&name, Reported::default()).await.unwrap(),
             "maintain" => _ = services(&server).set_maintenance(&name, Some(Maintenance::default())).await.unwrap(),
             _ => assert_eq!(registry.status(&format!("{verb} apps/web/a/status?value={value}")).await, 200),
         }
@@ -176,6 +182,8 @@ async fn all_doors_show_the_same_health() {
             has_status(&server, &doors, app, status).await;
         }
     }
+    agent.put_json("agent/service/register", &json!({"Name": "db", "ID": "no-port"})).await.is(200, "");
+    assert_eq!(registry.summary("vips/db").await, "UP_1_ DB/a");
     let shown = &registry.get("apps/API/a").await["instance"];
     assert_eq!(
         json!([shown["hostName"], shown["port"]["$"], shown["metadata"]]),

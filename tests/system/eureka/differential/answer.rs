@@ -17,7 +17,7 @@ type Excuse = fn(&str, [&str; 2]) -> bool;
 /// The differences that any step may show, with the words that begin their entries in the manual.
 pub const EXCEPTIONS: [(&str, Excuse); 4] = [
     ("`versions__delta` is no counter", |path, values| path.ends_with("/versions__delta") && are_alike(values)),
-    ("`actionType` tells only removals apart", |path, values| {
+    ("`actionType` may differ", |path, values| {
         path.ends_with("/actionType") && values.iter().all(|it| ["ADDED", "MODIFIED"].contains(&it.trim_matches('"')))
     }),
     ("The times of a lease are those of writes", |path, values| {

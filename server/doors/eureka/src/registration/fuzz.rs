@@ -16,8 +16,9 @@ fn written(format: TreeFormat, entries: &BTreeMap<String, String>) -> BTreeMap<S
     }
     tree.close("metadata");
     tree.json("}");
-    let bytes = tree.finish().into_bytes();
-    metadata(&if format == TreeFormat::Xml { parse_xml(&bytes).unwrap() } else { parse_json(&bytes).unwrap() }).unwrap()
+    let text = tree.finish();
+    let read = if format == TreeFormat::Xml { parse_xml(&text).unwrap() } else { parse_json(text.as_bytes()).unwrap() };
+    metadata(&read).unwrap()
 }
 
 #[test]

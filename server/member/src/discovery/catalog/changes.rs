@@ -165,7 +165,7 @@ impl JournalWriter {
     ) -> JournalService {
         let (tick, mut listed) = (self.tick, Vec::new());
         let still_recent = |entry: &JournalEntry| entry.recent_until.filter(|until| tick < *until);
-        for instance in source.into_iter().flat_map(|source| source.instances()) {
+        for instance in source.into_iter().flat_map(|source| source.instances()).filter(|it| has_port(it)) {
             listed.push(match old.and_then(|old| old.entry(&instance.name.id)) {
                 Some(known) if Arc::ptr_eq(&known.instance, instance) || known.instance == *instance => JournalEntry {
                     instance: Arc::clone(instance),
@@ -175,11 +175,18 @@ impl JournalWriter {
                 _ => self.changed(instance),
             });
         }
-        let is_gone = |instance: &ListedInstance| source.is_none_or(|source| source.get(&instance.name.id).is_none());
+        let is_gone =
+            |instance: &ListedInstance| source.and_then(|it| it.get(&instance.name.id)).is_none_or(|it| !has_port(it));
         let earlier = old.into_iter().flat_map(|old| &old.removed);
         let earlier = earlier.filter(|entry| still_recent(entry).is_some() && is_gone(&entry.instance));
         let mut removed: BTreeMap<_, _> = earlier.map(|entry| (&entry.instance.name.id, entry.clone())).collect();
-        for instance in old.into_iter().flat_map(|old| &old.listed).map(|entry| &entry.instance).chain(left) {
+        for instance in old
+            .into_iter()
+            .flat_map(|old| &old.listed)
+            .map(|entry| &entry.instance)
+            .chain(left)
+            .filter(|it| has_port(it))
+        {
             if self.room > 0 && is_gone(instance) && removed.insert(&instance.name.id, self.changed(instance)).is_none()
             {
                 self.room -= 1;
@@ -203,6 +210,11 @@ impl JournalKeeper {
             }
         }
     }
+}
+
+/// Clients of Eureka's API would call the port 0.
+fn has_port(instance: &ListedInstance) -> bool {
+    instance.document.port > 0
 }
 
 fn instance_in(contents: &CatalogContents, name: &InstanceName) -> Option<Arc<ListedInstance>> {

@@ -134,6 +134,11 @@ impl EurekaOrigin {
         !native_name(&self.app, &self.id).is_ok_and(|own| own == *name)
     }
 
+    /// Whether an override keeps callers away, whatever the instance reports through another API.
+    pub(in crate::discovery) fn is_taken_out(&self) -> bool {
+        self.overridden_status.is_some_and(|status| status != EurekaStatus::Up)
+    }
+
     /// Eureka's server waits twice the duration. Clients whose duration has no room for lost heartbeats rely on that.
     pub(super) fn lease_ms(&self) -> u64 {
         let [duration, interval] =
