@@ -4,6 +4,7 @@
 //! Invariants:
 //! - It touches only keys below [`Neighbour::HOME`], and records nothing.
 //! - It never backs off, and repeats a call that fails.
+//! - It yields before each repetition. On a runtime that shuts down, calls fail at once, and the task would never end.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use std::sync::Arc;
 use etcd_client::{Client, ConnectOptions, DeleteOptions, Error, GetOptions, Txn, TxnOp};
 use futures::{StreamExt as _, TryStreamExt as _};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, yield_now};
 
 /// A transaction may have 128 operations.
 const KEYS_PER_TXN: usize = 100;
@@ -71,6 +72,7 @@ impl Neighbour {
     async fn keep_calling(self: Arc<Self>, noise: Noise, caller: usize, count: watch::Sender<usize>) {
         let mut open = VecDeque::new();
         for endpoint in self.endpoints.iter().cycle().skip(caller) {
+            yield_now().await;
             if open.is_empty() || noise == Noise::Connects {
                 let options = ConnectOptions::new().with_user(&self.user.0, &self.user.1);
                 let Ok(client) = Client::connect([endpoint], Some(options)).await else { continue };
@@ -102,7 +104,9 @@ impl Neighbour {
                 let firsts = futures::stream::iter((0..self.deleted_keys).step_by(KEYS_PER_TXN));
                 firsts.map(Ok).try_for_each_concurrent(self.callers, create).await?;
                 // A long delete outlasts the member's deadline. The repetition then ends after it.
-                while kv.delete(&*prefix, Some(DeleteOptions::new().with_prefix())).await.is_err() {}
+                while kv.delete(&*prefix, Some(DeleteOptions::new().with_prefix())).await.is_err() {
+                    yield_now().await;
+                }
             }
             Noise::Connects => {}
         }
