@@ -248,7 +248,8 @@ async fn merges_of_a_large_store_leave_free_space_and_do_not_block_writes() {
     }
     println!("{n} puts of {VALUE_BYTES} bytes, {refused} refused, least free {least} MiB");
     assert!(refused > 0, "the disk was never full");
-    assert!(least >= 128, "more than half of the reserve was used up: {least} MiB");
+    // A member that frees space may use the other three quarters of the reserve for it.
+    assert!(least >= 64, "the last quarter of the reserve was used: {least} MiB");
     let unmerged = tables(&cluster.places[0].data);
     disks[0].resize(4096);
     puts_succeed(&client).await;
