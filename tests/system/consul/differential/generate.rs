@@ -4,6 +4,7 @@
 //! - A sequence depends only on its seed.
 //! - No timer changes an answer: each TTL is long, and a lock delay is none or the longest one.
 //! - The steps keep clear of `Exception::Maintenance` and `OnlyHolder`, after which the states would differ.
+//! - No condition in a transaction depends on `Exception::LockIndexStays`.
 //! - A read follows each write, and most reads repeat an earlier one. So their indexes can be related.
 
 use rand::rngs::StdRng;
@@ -166,11 +167,13 @@ impl Dice {
 
     fn txn(&mut self, verbs: &[&str]) -> String {
         let count = self.pick(&[1, 1, 2, 2, 3, 5]);
-        let operations: Vec<String> = (0..count).map(|_| self.operation(verbs)).collect();
+        let mut written = Vec::new();
+        let operations: Vec<String> = (0..count).map(|_| self.operation(verbs, &mut written)).collect();
         format!("PUT txn [{}]", operations.join(","))
     }
 
-    fn operation(&mut self, verbs: &[&str]) -> String {
+    /// `written` has the keys that earlier operations of the transaction may have set.
+    fn operation(&mut self, verbs: &[&str], written: &mut Vec<&'static str>) -> String {
         let verb = self.pick(verbs);
         let key = if verb.ends_with("tree") { self.pick(&PREFIXES) } else { self.pick(&KEYS) };
         let mut fields = format!(r#""Verb":"{verb}","Key":"~/{key}""#);
@@ -178,7 +181,13 @@ impl Dice {
             fields = format!(r#"{fields},"Value":"{}","Flags":{}"#, self.pick(&VALUES).1, self.pick(&FLAGS));
         }
         if ["cas", "check-index", "delete-cas"].contains(&verb) {
-            fields = format!(r#"{fields},"Index":{}"#, self.index(key));
+            let index = self.index(key);
+            // After an equal value for a locked key, only Quorate still has the old index.
+            let index = if written.contains(&key) { index.replace("<index:", "<older:") } else { index };
+            fields = format!(r#"{fields},"Index":{index}"#);
+        }
+        if ["set", "cas"].contains(&verb) {
+            written.push(key);
         }
         if ["lock", "unlock", "check-session"].contains(&verb) {
             fields = format!(r#"{fields},"Session":"{}""#, self.session());
