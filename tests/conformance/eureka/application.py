@@ -56,7 +56,11 @@ async def main() -> None:
     for line in sys.stdin:
         _, verb, service = line.split()
         print(await answer(client, verb, service), file=answers, flush=True)
-    await client.stop()
+    # The library shares an asyncio lock with its thread, whose release does not wake this loop.
+    stopped = asyncio.create_task(client.stop())
+    while not stopped.done():
+        await asyncio.wait([stopped], timeout=0.1)
+    await stopped
 
 
 asyncio.run(main())
