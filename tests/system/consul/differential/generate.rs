@@ -56,11 +56,12 @@ const SERVICE_FILTERS: [&str; 9] = [
 ];
 const CHECK_FILTERS: [&str; 4] = ["Status+==+passing", "Status+!=+critical", "Output+contains+o", "Notes+!=+\"\""];
 
-struct Dice(StdRng);
+/// The second field has the keys that the sequence may have locked.
+struct Dice(StdRng, Vec<&'static str>);
 
 /// The seeds take turns: keys, keys with many locks, and services. Half of the last kind have three hosts with equal ids.
 pub fn sequence(seed: u64) -> Vec<Step> {
-    let mut dice = Dice(StdRng::seed_from_u64(seed));
+    let mut dice = Dice(StdRng::seed_from_u64(seed), Vec::new());
     let (mut lines, mut reads) = (Vec::new(), Vec::new());
     let has_services = seed % 3 == 2;
     let has_hosts = seed % 6 == 5;
@@ -153,7 +154,10 @@ impl Dice {
     fn lock_write(&mut self) -> String {
         let (key, session) = (self.pick(&["a", "a", "a", "b", "a/"]), self.session());
         match self.below(18) {
-            0..6 => self.put(key, &format!("acquire={session}")),
+            0..6 => {
+                self.1.push(key);
+                self.put(key, &format!("acquire={session}"))
+            }
             6..8 => self.put(key, &format!("release={session}")),
             8..10 => format!("PUT session/destroy/{session}"),
             10 => format!("PUT session/renew/{session}"),
@@ -172,7 +176,7 @@ impl Dice {
         format!("PUT txn [{}]", operations.join(","))
     }
 
-    /// `written` has the keys that earlier operations of the transaction may have set.
+    /// `written` has the locked keys that earlier operations of the transaction may have set.
     fn operation(&mut self, verbs: &[&str], written: &mut Vec<&'static str>) -> String {
         let verb = self.pick(verbs);
         let key = if verb.ends_with("tree") { self.pick(&PREFIXES) } else { self.pick(&KEYS) };
@@ -186,7 +190,9 @@ impl Dice {
             let index = if written.contains(&key) { index.replace("<index:", "<older:") } else { index };
             fields = format!(r#"{fields},"Index":{index}"#);
         }
-        if ["set", "cas"].contains(&verb) {
+        if verb == "lock" {
+            self.1.push(key);
+        } else if ["set", "cas"].contains(&verb) && self.1.contains(&key) {
             written.push(key);
         }
         if ["lock", "unlock", "check-session"].contains(&verb) {
