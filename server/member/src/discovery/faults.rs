@@ -35,7 +35,7 @@ pub fn fault(key: &Key, value: &[u8]) -> Option<String> {
 pub struct LoggedFaults(BTreeMap<Key, String>);
 
 impl LoggedFaults {
-    /// Logs the fault of a document that was put, if it has one. `None`: the key was deleted.
+    /// Logs the fault of a document that was put, if it has one. `None`: it is known to have none, or the key was deleted.
     pub fn check(&mut self, key: &Key, value: Option<&[u8]>) {
         let Some(fault) = value.and_then(|value| fault(key, value)) else {
             self.0.remove(key);

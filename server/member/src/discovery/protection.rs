@@ -1,7 +1,7 @@
 //! Protection against mass loss. If most instances of a service expire or fall silent at once, the cluster has probably
 //! lost contact with them, and they still run. So they stay in the list for some time.
 //!
-//! A service is protected if, within [`WINDOW`], at least [`LOST_MIN`] of its instances were lost, and these are more
+//! A service is protected if, within `WINDOW`, at least `LOST_MIN` of its instances were lost, and these are more
 //! than `protect_share` of all. Instances that are back do not count, and neither do those that were deregistered. The
 //! protection ends when enough instances exist again, or after `protect_for_s` with a quorum.
 //!
@@ -11,7 +11,9 @@
 //! Invariants:
 //! - The document of an expired instance is read from history. If it is compacted, the instance is not listed.
 //! - Live instances take no memory here: the store counts them by directory.
+//! - A change makes the task read only its own service, because a fleet can lose instances of all services at once.
 
+mod losses;
 mod record;
 mod silence;
 
@@ -27,7 +29,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::document::Document;
 use super::names::{
-    InstanceName, PROTECTED_PREFIX, ROOT, ServiceKey, ServiceName, instance_of, parse_key, protected_of, span_of_prefix,
+    InstanceName, PROTECTED_PREFIX, ROOT, ServiceKey, ServiceName, instance_of, parse_key, protected_of, service_above,
+    span_of_prefix,
 };
 use super::resolve::settings;
 use super::settings::ServiceSettings;
@@ -35,12 +38,9 @@ use super::{DiscoveryError, ListedInstance, Services, instance};
 use crate::member::contact::Outages;
 use crate::watch::{MatchedRevision, OnContactLoss, Scope, WatchNotice, WatchSession, WatchSpec};
 use crate::{StoreView, Weight, scan};
+use losses::{LastDocument, Losses, Lost, is_mass_expiry};
 use silence::Silence;
 
-/// Losses within this time count as one event. A check adds its period, because the checks of a service take turns.
-const WINDOW: Duration = Duration::from_secs(30);
-/// Fewer expiries are normal.
-const LOST_MIN: usize = 3;
 /// The expired instances that are kept for one service.
 const LOST_MAX: usize = 10_000;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -130,33 +130,6 @@ impl Services {
     }
 }
 
-#[derive(Debug, Clone)]
-struct Lost {
-    /// The revision of the expiry. `None`: the instance is silent, and still in the store.
-    revision: Option<Revision>,
-    /// The loss counts until [`WINDOW`] after this time.
-    at: Instant,
-    /// Read as soon as the service is protected.
-    document: Option<LastDocument>,
-}
-
-#[derive(Debug, Clone)]
-struct LastDocument {
-    wire: Arc<v1::Instance>,
-    /// `None`: the instance is malformed.
-    listed: Option<Arc<ListedInstance>>,
-}
-
-/// The instances of one service that were lost recently.
-#[derive(Debug, Default)]
-struct Losses {
-    lost: BTreeMap<String, Lost>,
-    /// The service is protected until this time.
-    until: Option<Instant>,
-    /// The first expiry of the protection, also after that instance is back. It names the record.
-    since: Option<Revision>,
-}
-
 /// Watches services. Never completes.
 pub async fn run(discovery: Services) -> Result<(), std::convert::Infallible> {
     tokio::join!(track(&discovery), record::run(&discovery));
@@ -165,7 +138,8 @@ pub async fn run(discovery: Services) -> Result<(), std::convert::Infallible> {
 
 async fn track(discovery: &Services) {
     let outages = Outages::of(&discovery.call.member);
-    let mut tracker = Tracker { discovery, losses: BTreeMap::new(), silent: BTreeSet::new(), outages };
+    let (losses, silent, changed) = Default::default();
+    let mut tracker = Tracker { discovery, losses, silent, changed, outages };
     loop {
         let Some(mut session) = tracker.open().await else {
             sleep(RETRY_PAUSE).await;
@@ -203,6 +177,8 @@ struct Tracker<'a> {
     losses: BTreeMap<ServiceName, Losses>,
     /// All silent instances. A further write of their documents is no new loss.
     silent: BTreeSet<InstanceName>,
+    /// The services whose keys or losses have changed since their last look.
+    changed: BTreeSet<ServiceName>,
     outages: Outages,
 }
 
@@ -235,6 +211,7 @@ impl Tracker<'_> {
                 self.silent.insert(name);
             }
         }
+        self.changed.extend(self.losses.keys().cloned());
         self.look(now).await;
         self.saw(revision);
         let mut session = self.discovery.call.session(OnContactLoss::Wait).internal();
@@ -277,8 +254,7 @@ impl Tracker<'_> {
 
     /// The next time at which a protection or a window ends.
     fn due(&self) -> Option<Instant> {
-        let of = |losses: &Losses| losses.until.or_else(|| losses.lost.values().map(|lost| lost.at + WINDOW).min());
-        self.losses.values().filter_map(of).min()
+        self.losses.values().filter_map(Losses::due).min()
     }
 
     async fn take(&mut self, items: Vec<MatchedRevision>) {
@@ -293,7 +269,13 @@ impl Tracker<'_> {
                 {
                     losses.until = Some(now);
                 }
-                let Some(ServiceKey::Instance(service, id)) = parse_key(&change.key) else { continue };
+                let key = parse_key(&change.key);
+                // A key at any depth can be a child of the directory.
+                self.changed.extend(match &key {
+                    Some(ServiceKey::Settings(service)) => Some(service.clone()),
+                    _ => service_above(&change.key),
+                });
+                let Some(ServiceKey::Instance(service, id)) = key else { continue };
                 let name = InstanceName { service, id: id.to_owned() };
                 match &change.kind {
                     ChangeKind::Delete { lease_ended: true } => {
@@ -305,33 +287,35 @@ impl Tracker<'_> {
                 }
             }
         }
-        if !self.losses.is_empty() {
-            self.look(now).await;
-        }
+        self.look(now).await;
         self.saw(newest);
     }
 
-    /// Decides again which services are protected.
+    /// Decides again whether the services that have changed, or are due, are protected.
     async fn look(&mut self, now: Instant) {
-        let services: Vec<ServiceName> = self.losses.keys().cloned().collect();
-        for service in services {
+        let mut services = std::mem::take(&mut self.changed);
+        services.retain(|service| self.losses.contains_key(service));
+        let due = self.losses.iter().filter(|(_, losses)| losses.due().is_some_and(|due| due <= now));
+        services.extend(due.map(|(service, _)| service.clone()));
+        for service in &services {
             let reader = service.clone();
             let read =
                 self.discovery.call.member.read_unchecked(Weight::Light, move |view| counted(view, &reader)).await;
-            let Ok((stored, settings)) = read else { continue };
-            let Some(losses) = self.losses.get_mut(&service) else { continue };
+            let Some(losses) = self.losses.get_mut(service) else { continue };
             // The length of an outage is added only at its end.
-            if losses.until.is_some_and(|until| until <= now) && self.outages.is_on() {
+            let waits = losses.until.is_some_and(|until| until <= now) && self.outages.is_on();
+            let Some((stored, settings)) = read.ok().filter(|_| !waits) else {
+                self.changed.insert(service.clone());
                 continue;
-            }
+            };
             if !losses.update(stored, settings, now) {
-                self.losses.remove(&service);
+                self.losses.remove(service);
             } else if losses.until.is_some() {
                 losses.since = losses.first_expiry();
-                self.read_documents(&service).await;
+                self.read_documents(service).await;
             }
         }
-        self.publish();
+        self.publish(services);
     }
 
     /// Reads the missing documents of the expired instances.
@@ -348,7 +332,11 @@ impl Tracker<'_> {
             let read = unread.iter().map(|(id, revision)| Ok((before(view, &reader, id, *revision)?, id.clone())));
             read.collect::<Result<Vec<_>, ReadError>>()
         });
-        for (document, id) in read.await.unwrap_or_default() {
+        let Ok(documents) = read.await else {
+            self.changed.insert(service.clone());
+            return;
+        };
+        for (document, id) in documents {
             match document {
                 Some(document) => {
                     if let Some(lost) = losses.lost.get_mut(&id) {
@@ -361,62 +349,19 @@ impl Tracker<'_> {
         }
     }
 
-    fn publish(&self) {
-        let protection = |losses: &Losses| {
-            let documents = losses.lost.iter().filter_map(|(id, lost)| Some((id, lost.document.as_ref()?)));
-            let listed = documents.clone().filter_map(|(_, last)| last.listed.clone()).collect();
-            let expired = Arc::new(documents.map(|(id, last)| (id.clone(), Arc::clone(&last.wire))).collect());
-            Protection { expired, listed, since: losses.since, silent: Arc::new(losses.silent().cloned().collect()) }
-        };
-        let protected = self.losses.iter().filter(|(_, losses)| losses.until.is_some());
-        let new: BTreeMap<_, _> = protected.map(|(service, losses)| (service.clone(), protection(losses))).collect();
-        self.discovery.shared().protections.protected.send_if_modified(|old| {
-            let is_changed = **old != new;
-            if is_changed {
-                *old = Arc::new(new);
+    fn publish(&self, services: BTreeSet<ServiceName>) {
+        let protections = &self.discovery.shared().protections;
+        let mut all = protections.all();
+        // The published map shares `all`, so the first difference makes a copy.
+        for service in services {
+            match self.losses.get(&service).and_then(Losses::protection) {
+                new if new.as_ref() == all.get(&service) => {}
+                Some(new) => drop(Arc::make_mut(&mut all).insert(service, new)),
+                None => drop(Arc::make_mut(&mut all).remove(&service)),
             }
-            is_changed
-        });
-    }
-}
-
-impl Losses {
-    fn silent(&self) -> impl Iterator<Item = &String> {
-        self.lost.iter().filter(|(_, lost)| lost.revision.is_none()).map(|(id, _)| id)
-    }
-
-    fn first_expiry(&self) -> Option<Revision> {
-        self.since.or_else(|| self.lost.values().filter_map(|lost| lost.revision).min())
-    }
-
-    /// No instance could come back for this long.
-    fn excuse(&mut self, outage: Duration) {
-        self.until = self.until.map(|until| until + outage);
-    }
-
-    /// Decides whether the service is protected. False: these losses can be forgotten.
-    fn update(&mut self, stored: u64, settings: ServiceSettings, now: Instant) -> bool {
-        if self.until.is_some_and(|until| until <= now) {
-            return false;
         }
-        if self.until.is_none() {
-            self.lost.retain(|_, lost| lost.at + WINDOW > now);
-        }
-        let alive = stored.saturating_sub(self.silent().count() as u64);
-        let is_protected = is_mass_expiry(self.lost.len(), alive, settings.protect_share);
-        match (is_protected, self.until) {
-            (true, None) => self.until = Some(now + Duration::from_secs(settings.protect_for_s)),
-            (false, Some(_)) => return false,
-            _ => {}
-        }
-        !self.lost.is_empty()
+        protections.protected.send_if_modified(|old| !Arc::ptr_eq(&std::mem::replace(old, Arc::clone(&all)), &all));
     }
-}
-
-fn is_mass_expiry(lost: usize, alive: u64, share: f64) -> bool {
-    #[expect(clippy::cast_precision_loss, reason = "counts far below 2^52")]
-    let (expired, all) = (lost as f64, lost as f64 + alive as f64);
-    lost >= LOST_MIN && expired > share * all
 }
 
 fn counted(view: &StoreView<'_>, service: &ServiceName) -> Result<(u64, ServiceSettings), ReadError> {
@@ -442,39 +387,4 @@ fn before(
         let listed = readable.map(|(name, document)| Arc::new(ListedInstance::new(name, document, kv.meta, None)));
         Some(LastDocument { wire, listed })
     }))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_service_that_loses_a_few_or_the_smaller_part_is_not_protected() {
-        assert!(!is_mass_expiry(1, 1, 0.5), "one of two");
-        assert!(!is_mass_expiry(2, 0, 0.5), "both of two");
-        assert!(is_mass_expiry(3, 0, 0.5) && is_mass_expiry(3, 1, 0.5), "three of three, three of four");
-        assert!(!is_mass_expiry(5, 5, 0.5) && is_mass_expiry(6, 5, 0.5), "more than half");
-        assert!(!is_mass_expiry(100, 0, 1.0), "a share of 1 is never exceeded");
-    }
-
-    #[test]
-    fn old_expiries_count_only_while_the_service_is_protected() {
-        let settings = ServiceSettings { protect_for_s: 60, ..ServiceSettings::default() };
-        let began = Instant::now();
-        let lost = |count: usize, at| {
-            (0..count).map(move |id| (format!("{id}"), Lost { revision: Some(Revision(5)), at, document: None }))
-        };
-        let mut slow = Losses { lost: lost(2, began).collect(), ..Losses::default() };
-        slow.lost.insert("late".to_owned(), Lost { revision: Some(Revision(9)), at: began + WINDOW, document: None });
-        assert!(slow.update(0, settings, began + WINDOW) && slow.until.is_none(), "never three at once");
-        assert_eq!(slow.lost.len(), 1);
-        let mut quick = Losses { lost: lost(3, began).collect(), ..Losses::default() };
-        assert!(quick.update(1, settings, began) && quick.until.is_some());
-        assert!(quick.update(1, settings, began + Duration::from_secs(59)), "they are kept while it lasts");
-        quick.lost.pop_first();
-        assert!(!quick.update(2, settings, began + Duration::from_secs(59)), "enough are back");
-        let mut over = Losses { lost: lost(3, began).collect(), ..Losses::default() };
-        assert!(over.update(1, settings, began));
-        assert!(!over.update(1, settings, began + Duration::from_mins(1)), "its time is over");
-    }
 }

@@ -49,12 +49,14 @@ pub fn object(bytes: &[u8]) -> Result<Map<String, Value>, String> {
 /// `faults`.
 pub fn normalize(mut object: Map<String, Value>, fields: &Fields, faults: &mut Vec<String>) -> Map<String, Value> {
     for (name, form) in fields {
-        let similar = || object.keys().find(|key| is_similar(key, name)).cloned();
-        let spelled = if object.contains_key(*name) { Some((*name).to_owned()) } else { similar() };
-        let Some(value) = spelled.and_then(|spelled| object.remove(&spelled)) else { continue };
+        let found = object.remove_entry(*name).or_else(|| {
+            let spelled = object.keys().find(|key| is_similar(key, name))?.clone();
+            Some(((*name).to_owned(), object.remove(&spelled)?))
+        });
+        let Some((exact, value)) = found else { continue };
         match form.read(name, value, faults) {
             Value::Null => {}
-            value => drop(object.insert((*name).to_owned(), value)),
+            value => drop(object.insert(exact, value)),
         }
     }
     object
@@ -62,11 +64,10 @@ pub fn normalize(mut object: Map<String, Value>, fields: &Fields, faults: &mut V
 
 /// Whether two names differ only in case, spaces, `_` and `-`.
 fn is_similar(left: &str, right: &str) -> bool {
-    let letters = |name: &str| {
-        let name = name.trim().chars().filter(|char| !matches!(char, '_' | '-' | ' ')).collect::<String>();
-        name.to_ascii_lowercase()
-    };
-    letters(left) == letters(right)
+    fn letters(name: &str) -> impl Iterator<Item = u8> {
+        name.trim().bytes().filter(|byte| !matches!(byte, b'_' | b'-' | b' ')).map(|byte| byte.to_ascii_lowercase())
+    }
+    letters(left).eq(letters(right))
 }
 
 /// Decodes UTF-16 with a byte order mark, and UTF-8.

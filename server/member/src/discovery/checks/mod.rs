@@ -112,12 +112,10 @@ struct InstanceChecks {
 }
 
 impl InstanceChecks {
-    fn read(document: &[u8]) -> Self {
-        let document = Document::read(document).map(|document| {
-            let in_maintenance = document.is_in_maintenance();
-            Self { checks: document.checks, in_maintenance }
-        });
-        document.unwrap_or_default()
+    /// `None`: the document has a fault.
+    fn read(document: &[u8]) -> Option<Self> {
+        let document = Document::read(document).ok()?;
+        Some(Self { in_maintenance: document.is_in_maintenance(), checks: document.checks })
     }
 }
 
@@ -134,13 +132,13 @@ fn load(view: &StoreView<'_>) -> Result<CheckedInstances, ReadError> {
     let (checked, faulty) = (Vec::new(), Vec::new());
     let mut loaded = CheckedInstances { checked, faulty, members: BTreeSet::new(), revision: view.revision() };
     scan(view, span_of_prefix(&format!("{ROOT}/")), None, |kv| {
-        if let Some(name) = instance_of(&kv.key) {
-            let checked = InstanceChecks::read(&kv.value);
+        if let Some(name) = instance_of(&kv.key)
+            && let Some(checked) = InstanceChecks::read(&kv.value)
+        {
             if checked.checks.iter().any(|check| check.result_of.is_none()) {
                 loaded.checked.push((name, checked));
             }
-        }
-        if fault(&kv.key, &kv.value).is_some() {
+        } else if fault(&kv.key, &kv.value).is_some() {
             loaded.faulty.push((kv.key, kv.value));
         }
         true
@@ -243,9 +241,11 @@ impl Checker {
                 ChangeKind::Put { value, .. } => Some(&value[..]),
                 ChangeKind::Delete { .. } => None,
             };
-            self.faults.check(&change.key, document);
-            if let Some(name) = instance_of(&change.key) {
-                self.set(&name, document.map(InstanceChecks::read).unwrap_or_default());
+            let name = instance_of(&change.key);
+            let checked = name.as_ref().and(document).and_then(InstanceChecks::read);
+            self.faults.check(&change.key, document.filter(|_| checked.is_none()));
+            if let Some(name) = name {
+                self.set(&name, checked.unwrap_or_default());
             }
         }
     }
