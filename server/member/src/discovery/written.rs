@@ -48,10 +48,12 @@ pub fn object(bytes: &[u8]) -> Result<Map<String, Value>, String> {
 /// Gives the known fields their exact names and types. Values without a clear meaning are dropped and named in
 /// `faults`.
 pub fn normalize(mut object: Map<String, Value>, fields: &Fields, faults: &mut Vec<String>) -> Map<String, Value> {
+    let others: Vec<String> =
+        object.keys().filter(|key| fields.iter().all(|(name, _)| *name != key.as_str())).cloned().collect();
     for (name, form) in fields {
         let found = object.remove_entry(*name).or_else(|| {
-            let spelled = object.keys().find(|key| is_similar(key, name))?.clone();
-            Some(((*name).to_owned(), object.remove(&spelled)?))
+            let spelled = others.iter().find(|key| is_similar(key, name))?;
+            Some(((*name).to_owned(), object.remove(spelled)?))
         });
         let Some((exact, value)) = found else { continue };
         match form.read(name, value, faults) {
