@@ -162,7 +162,8 @@ impl Run<'_> {
 
     /// When the client gives up the attempt, and the deadline that it tells the member.
     fn attempt_deadlines(&self) -> (Instant, Instant) {
-        let part = self.deadline.min(Instant::now() + self.after.mul_f64(ATTEMPT_PART));
+        let within = self.after.mul_f64(ATTEMPT_PART).max(self.shared.endpoints.patience());
+        let part = self.deadline.min(Instant::now() + within);
         match self.safety {
             // Without an id, a call is not repeated after silence, so the first attempt gets all the time.
             Safety::Once => (self.deadline, self.deadline),

@@ -60,6 +60,8 @@ pub(crate) struct Config {
     pub(crate) connect_timeout: Duration,
     pub(crate) keep_alive_interval: Duration,
     pub(crate) keep_alive_timeout: Duration,
+    /// See [`ClientBuilder::spread`].
+    pub(crate) spread: Duration,
     pub(crate) batching: bool,
     pub(crate) shutdown_wait: Duration,
     /// `None`: all connections are plain text.
@@ -82,6 +84,7 @@ impl Default for ClientBuilder {
                 connect_timeout: Duration::from_secs(1),
                 keep_alive_interval: Duration::from_secs(1),
                 keep_alive_timeout: Duration::from_secs(2),
+                spread: Duration::ZERO,
                 batching: true,
                 shutdown_wait: Duration::from_secs(5),
                 tls: None,
@@ -177,6 +180,15 @@ impl ClientBuilder {
     pub fn probe(mut self, interval: Duration, timeout: Duration) -> Self {
         self.config.keep_alive_interval = interval.clamp(DEADLINE_MIN, DEADLINE_MAX);
         self.config.keep_alive_timeout = timeout.clamp(DEADLINE_MIN, DEADLINE_MAX);
+        self
+    }
+
+    /// For a client that is one of thousands. The longer an outage lasts, the longer its streams and its probe pause, up
+    /// to `within`. So the clients return over this time, and not at once. An attempt also waits longer for its answer.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn spread(mut self, within: Duration) -> Self {
+        self.config.spread = within;
         self
     }
 

@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use tonic::transport::Channel;
 
 use crate::batch_stream::BatchStream;
+use crate::call::ATTEMPT_PART;
 use crate::config::Config;
 use crate::error::{Error, Reason, Result};
 use crate::login::{Login, MemberChannel};
@@ -232,6 +233,21 @@ impl Endpoints {
         }
     }
 
+    /// The shortest pause of a stream or the probe after this many failures in a row. Each endpoint gets an attempt
+    /// between two pauses, so a member that stays down costs no further one.
+    pub(crate) fn spread_after(&self, failures: u32) -> Duration {
+        if !usize::try_from(failures).is_ok_and(|failures| failures.is_multiple_of(self.all.len())) {
+            return Duration::ZERO;
+        }
+        (self.outage.age() / 2).min(self.config.spread).mul_f64(rand::random_range(0.5..1.0))
+    }
+
+    /// How long a client of a fleet waits for a member, which may be busy with the others. A new connection would add to
+    /// that load. Zero for all other clients.
+    pub(crate) fn patience(&self) -> Duration {
+        self.config.spread.mul_f64(ATTEMPT_PART)
+    }
+
     /// Whether no endpoint is left that could serve the call: after its last attempt, each had a TLS fault. Only people
     /// can correct these, so a call does not wait. The error must have been reported to `failed`.
     pub(crate) fn is_final(&self, error: &Error) -> bool {
@@ -314,6 +330,24 @@ mod tests {
         assert!(!replaces(&endpoints.pick(), Reason::Deadline), "the new one may still be connecting");
         tokio::time::advance(RECONNECT_AGE).await;
         assert!(replaces(&endpoints.pick(), Reason::Deadline));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_client_of_a_fleet_pauses_longer_as_an_outage_lasts_and_only_after_it_has_tried_each_endpoint() {
+        let seconds = Duration::from_secs;
+        let builder = || crate::Client::builder().endpoints(["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"]);
+        let clients = [builder(), builder().spread(seconds(10))].map(|builder| builder.build().unwrap());
+        let [usual, of_fleet] = clients.each_ref().map(|client| &client.state().endpoints);
+        for endpoints in [usual, of_fleet] {
+            endpoints.outage.suspect(&Error::refused(Reason::NoQuorum, crate::Happened::No, "", ""));
+        }
+        for (passed, longest) in [(0, 0), (4, 2), (6, 5), (600, 10)] {
+            tokio::time::advance(seconds(passed)).await;
+            assert!((seconds(longest) / 2..=seconds(longest)).contains(&of_fleet.spread_after(6)), "{passed}");
+            assert_eq!([of_fleet.spread_after(4), of_fleet.spread_after(5), usual.spread_after(6)], [seconds(0); 3]);
+        }
+        of_fleet.outage.end();
+        assert_eq!(of_fleet.spread_after(6), seconds(0));
     }
 
     fn choice(count: usize) -> Choice {

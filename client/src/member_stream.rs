@@ -163,7 +163,7 @@ impl<T> MemberStream<T> {
         self.close();
         let pause = backoff(self.failures, self.pause_max);
         self.failures = self.failures.saturating_add(1);
-        pause
+        pause.max(endpoints.spread_after(self.failures))
     }
 
     pub(crate) fn close(&mut self) {

@@ -75,8 +75,14 @@ impl Client {
 pub(crate) struct Outage {
     client: OnceLock<Weak<ClientState>>,
     state: watch::Sender<ConnectionState>,
-    /// The probe, and the latest failure.
-    probe: Mutex<Option<(TaskGuard, Error)>>,
+    probe: Mutex<Option<RunningProbe>>,
+}
+
+struct RunningProbe {
+    _task: TaskGuard,
+    began: Instant,
+    /// The latest failure.
+    cause: Error,
 }
 
 impl Outage {
@@ -88,17 +94,22 @@ impl Outage {
     pub(crate) fn suspect(&self, error: &Error) {
         let Some(client) = self.client.get().and_then(Weak::upgrade).filter(|_| error.is_outage()) else { return };
         let mut running = self.probe.lock();
-        if let Some((_, cause)) = &mut *running {
+        if let Some(RunningProbe { cause, .. }) = &mut *running {
             cause.clone_from(error);
             return;
         }
         let task = tasks::spawn_until_closed(&client, Task::OutageProbe, probe(Arc::downgrade(&client)));
-        *running = Some((task, error.clone()));
+        *running = Some(RunningProbe { _task: task, began: Instant::now(), cause: error.clone() });
+    }
+
+    /// The time since the first failure. Zero once a quorum has answered.
+    pub(crate) fn age(&self) -> Duration {
+        self.probe.lock().as_ref().map_or(Duration::ZERO, |probe| probe.began.elapsed())
     }
 
     /// Turns the suspicion into an outage, unless a quorum has answered since.
     fn confirm(&self) {
-        if let Some((_, cause)) = &*self.probe.lock()
+        if let Some(RunningProbe { cause, .. }) = &*self.probe.lock()
             && self.change_to(ConnectionState::Interrupted)
         {
             tracing::warn!("the Quorate cluster is unreachable: {cause}");
@@ -128,7 +139,7 @@ impl Outage {
         loop {
             // The sender is a field of `self`, so this cannot fail.
             drop(state.wait_for(|state| *state == ConnectionState::Interrupted).await);
-            if let Some((_, cause)) = &*self.probe.lock() {
+            if let Some(RunningProbe { cause, .. }) = &*self.probe.lock() {
                 return cause.clone().with_outcome(Happened::No, None);
             }
         }
@@ -141,13 +152,13 @@ impl Outage {
 
 /// Repeats a linearizable read. [`Outage::end`] ends this task.
 async fn probe(client: Weak<ClientState>) {
-    let began = Instant::now();
-    // One failure may be that of a single silent member, or follow a pause of this process.
-    let mut has_failed = false;
+    let mut failures = 0_u32;
     sleep(PROBE_AFTER).await;
     loop {
-        let Some(endpoint) = client.upgrade().map(|client| client.endpoints.pick()) else { return };
-        let until = Instant::now() + OPEN_WITHIN;
+        let Some(shared) = client.upgrade() else { return };
+        let within = shared.endpoints.patience().min(shared.endpoints.outage.age() / 2).max(OPEN_WITHIN);
+        let (endpoint, until) = (shared.endpoints.pick(), Instant::now() + within);
+        drop(shared);
         let answer = timeout_at(until, v1::MemberListRequest::default().send(endpoint.clone(), until, false)).await;
         let answer = answer.unwrap_or_else(|_| Err(Error::unreachable(&endpoint.address, TIMED_OUT, Happened::No)));
         let Some(shared) = client.upgrade() else { return };
@@ -159,11 +170,14 @@ async fn probe(client: Weak<ClientState>) {
         if !error.is_outage() && !is_confirmed {
             return outage.end();
         }
-        if std::mem::replace(&mut has_failed, true) && began.elapsed() >= INTERRUPTED_AFTER {
+        failures = failures.saturating_add(1);
+        // One failure may be that of a single silent member, or follow a pause of this process.
+        if failures > 1 && outage.age() >= INTERRUPTED_AFTER {
             outage.confirm();
         }
+        let spread = if is_confirmed { shared.endpoints.spread_after(failures) } else { Duration::ZERO };
         drop(shared);
-        sleep(PROBE_PAUSE.mul_f64(rand::random_range(0.5..1.5))).await;
+        sleep(PROBE_PAUSE.mul_f64(rand::random_range(0.5..1.5)).max(spread)).await;
     }
 }
 

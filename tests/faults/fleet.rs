@@ -42,7 +42,7 @@ struct Fleet {
 async fn a_fleet_outlives_a_dead_host_and_a_stopped_cluster() {
     turn::half();
     let full = std::env::var("QUORATE_MINUTES").ok().map(|minutes| Duration::from_mins(minutes.parse().unwrap()));
-    let mut fleet = Fleet::start(if full.is_some() { &[] } else { &["--lease-ttl", "8s"] }).await;
+    let mut fleet = Fleet::start(if full.is_some() { &[] } else { &["--lease-ttl", "12s"] }).await;
     fleet.wait_for(&ALL, "web", &ALL).await;
     fleet.wait_for(&ALL, "db", &ALL).await;
     for host in ALL {
@@ -52,7 +52,7 @@ async fn a_fleet_outlives_a_dead_host_and_a_stopped_cluster() {
     let left_dns = fleet.lose_last_host().await;
     assert!(full.is_none() || left_dns < Duration::from_secs(20));
     // Also the short outage is longer than the lease.
-    fleet.stop_cluster(full.unwrap_or(Duration::from_secs(10))).await;
+    fleet.stop_cluster(full.unwrap_or(Duration::from_secs(13))).await;
     let agent = fleet.agents[0].process();
     let status = std::fs::read_to_string(format!("/proc/{}/status", agent.id())).unwrap();
     let own = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap_or_default().trim();

@@ -1,4 +1,5 @@
-//! The work `fleet`: thousands of agents join, stay idle, report changes, and come back after a restart of the cluster.
+//! The work `fleet`: thousands of agents join, stay idle, report changes, and come back after a restart of the cluster
+//! and after the end of all leases.
 //!
 //! Invariants:
 //! - A simulated agent is the code of `quorate agent` in this process, with its own client. It has no ports and no disk.
@@ -33,7 +34,9 @@ pub const FLEET: &str = "fleet";
 pub const FLEET_IDLE: &str = "fleet, idle";
 const CHANGE: &str = "fleet, one change";
 const RESTART: &str = "fleet, restart";
+const EXPIRY: &str = "fleet, all leases ended";
 const PROCESS: &str = "fleet, real agent";
+const EXPIRY_PATIENCE: Duration = Duration::from_mins(10);
 const SUBJECT: Subject = Subject::QuorateNative;
 
 struct Fleet {
@@ -73,7 +76,8 @@ pub async fn run(paths: &Paths, plan: &Plan, figures: &mut Figures) -> Result<()
         with_timeout(HttpClient::new(address).get(&health_query(0, service))).await?;
     }
     figures.add(PROCESS, Metric::AgentMemory, SUBJECT, mb(proc::peak_resident_bytes(process.id())?));
-    Box::pin(fleet.restart(figures)).await
+    Box::pin(fleet.restart(figures)).await?;
+    Box::pin(fleet.end_leases(figures)).await
 }
 
 /// The checks have a TTL. A probe whose result stays the same would send nothing to the cluster either.
@@ -97,12 +101,12 @@ fn health_query(group: usize, service: usize) -> String {
 }
 
 async fn join(cluster: &Cluster, host: usize, file: &Path, plan: &Plan) -> Result<Agent> {
-    let client = Agent::tune(Client::builder().endpoints(cluster.endpoints())).build();
     let settings = AgentSettings {
         files: vec![file.to_owned()],
         repair_interval: plan.repair_interval,
         ..AgentSettings::new(format!("host-{host}"), format!("127.1.{}.{}", host / 256, host % 256))
     };
+    let client = Agent::tune(Client::builder().endpoints(cluster.endpoints()), settings.lease_ttl).build();
     let agent = Box::pin(Agent::start(client.map_err(call("making a client"))?, settings)).await.map_err(Failure)?;
     agent.ready().await;
     Ok(agent)
@@ -205,6 +209,28 @@ impl Fleet {
         figures.add(RESTART, Metric::PeakMemory, SUBJECT, mb(self.cluster.peak_resident_bytes()?));
         self.add_writes(RESTART, position, figures).await?;
         self.until_healthy().await
+    }
+
+    /// All hosts fail at once, as after a long cut between the fleet and its cluster.
+    async fn end_leases(&self, figures: &mut Figures) -> Result<()> {
+        progress(EXPIRY);
+        let (position, leases) =
+            (self.position().await?, self.observer.leases().await.map_err(call("listing leases"))?);
+        let (all, begun) = (leases.len(), Instant::now());
+        let revoked = stream::iter(leases).map(|lease| self.observer.lease_revoke(lease)).buffer_unordered(all);
+        revoked.try_collect::<Vec<_>>().await.map_err(call("revoking a lease"))?;
+        let mut back = 0;
+        while back < all {
+            if begun.elapsed() > EXPIRY_PATIENCE {
+                return wrong(format!("only {back} of {all} leases are back after {EXPIRY_PATIENCE:?}"));
+            }
+            sleep(Duration::from_secs(1)).await;
+            // An overloaded member may not answer.
+            back = self.observer.leases().await.map_or(back, |leases| leases.len());
+        }
+        self.until_healthy().await?;
+        figures.add(EXPIRY, Metric::AllHealthy, SUBJECT, begun.elapsed().as_secs_f64());
+        self.add_writes(EXPIRY, position, figures).await
     }
 }
 

@@ -159,7 +159,7 @@ async fn start(args: AgentArgs, connection: &Connection) -> Result<Agent, Failur
         lease_ttl: args.lease_ttl,
         repair_interval: args.repair_interval,
     };
-    let builder = || Agent::tune(connection.builder());
+    let builder = || Agent::tune(connection.builder(), args.lease_ttl);
     let mut agent = Agent::start(builder().build()?, settings).await.map_err(Failure::Failed)?;
     if let Some(sockets) = sockets {
         let served = agent.serve_dns(sockets, builder(), &args.dns_domain);

@@ -54,9 +54,11 @@ use results::HostContents;
 pub use settings::AgentSettings;
 use upstream::MemberLink;
 
-/// A quiet connection gets a ping after this time. With the default of clients, a fleet would send five times as many.
+/// A quiet connection gets a ping after this time. With the default of clients, a fleet would send three times as many.
 const PING_INTERVAL: Duration = Duration::from_secs(3);
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
+/// After a long outage, the agents of a fleet return over this time.
+const SPREAD_MAX: Duration = Duration::from_secs(10);
 
 /// A running agent. Dropping it ends its tasks as a crash does: the host fails when its lease ends.
 pub struct Agent {
@@ -92,8 +94,9 @@ struct AgentSignals {
 
 impl Agent {
     /// The settings of a client that is one of thousands.
-    pub fn tune(builder: ClientBuilder) -> ClientBuilder {
-        builder.probe(PING_INTERVAL, PING_TIMEOUT)
+    pub fn tune(builder: ClientBuilder, lease_ttl: Duration) -> ClientBuilder {
+        // A new leader gives each lease its whole time. The last third is for members that do not answer.
+        builder.probe(PING_INTERVAL, PING_TIMEOUT).spread(SPREAD_MAX.min(lease_ttl / 3 * 2))
     }
 
     /// Reads the files, and starts the checks. It does not wait for the cluster. `client` has the agent's own credentials.

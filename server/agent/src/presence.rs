@@ -15,7 +15,7 @@ use quorate_member::discovery::HostRecord;
 use quorate_state::versions;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::AgentCore;
 use crate::upstream::{RelayedRequest, SenderLogin, text_of};
@@ -23,6 +23,10 @@ use crate::upstream::{RelayedRequest, SenderLogin, text_of};
 /// The pause after a failure grows by the first, up to the second. It is far shorter than a lease.
 const PAUSE_STEP: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(3);
+/// Slow attempts to join mean that a fleet overloads the cluster. So from the second failure on, the pause is a random time
+/// up to this multiple of the attempt, and at most [`OVERLOAD_PAUSE_MAX`].
+const OVERLOAD_FACTOR: u32 = 16;
+const OVERLOAD_PAUSE_MAX: Duration = Duration::from_secs(90);
 /// A request waits this long for an agent that is joining, and a stopping agent for the cluster.
 const PATIENCE: Duration = Duration::from_secs(10);
 
@@ -79,20 +83,9 @@ impl From<quorate::Error> for JoinFailure {
 
 impl AgentCore {
     pub(crate) async fn keep_present(self: Arc<Self>) {
-        let (mut failures, mut repaired_lease) = (0, None);
+        let mut repaired_lease = None;
         loop {
-            let guard = match Box::pin(self.join()).await {
-                Ok(guard) => guard,
-                Err(JoinFailure::Temporary(reason)) => {
-                    self.pause_after(&reason, &mut failures).await;
-                    continue;
-                }
-                Err(JoinFailure::Barred(reason)) => {
-                    self.standing.send_replace(HostStanding::Barred(reason.clone()));
-                    self.pause_after(&reason, &mut failures).await;
-                    continue;
-                }
-            };
+            let guard = Box::pin(self.until_joined(repaired_lease)).await;
             let mut lease = RenewedLease(None);
             let guard = &*lease.0.insert(guard);
             self.standing.send_replace(HostStanding::Repairing);
@@ -102,8 +95,28 @@ impl AgentCore {
                 never = Box::pin(self.keep_repaired(repaired_lease != Some(guard.id()))) => match never {},
             }
             let was_ready = self.standing.send_replace(HostStanding::Joining) == HostStanding::Ready;
-            (failures, repaired_lease) = (0, was_ready.then(|| guard.id()));
+            repaired_lease = was_ready.then(|| guard.id());
             self.wake.lease_lost.notify_waiters();
+        }
+    }
+
+    async fn until_joined(&self, last_lease: Option<LeaseId>) -> LeaseGuard {
+        let (mut failures, mut has_failed) = (0, false);
+        loop {
+            // The client repeats a call quickly, which a whole fleet must not do through an outage.
+            self.link.until(ConnectionState::Connected).await;
+            let began = Instant::now();
+            let reason = match self.join(last_lease).await {
+                Ok(guard) => return guard,
+                Err(JoinFailure::Temporary(reason)) => reason,
+                Err(JoinFailure::Barred(reason)) => {
+                    self.standing.send_replace(HostStanding::Barred(reason.clone()));
+                    reason
+                }
+            };
+            let slow = if std::mem::replace(&mut has_failed, true) { began.elapsed() } else { Duration::ZERO };
+            let overload = (slow * OVERLOAD_FACTOR).min(OVERLOAD_PAUSE_MAX).mul_f64(rand::random_range(0.0..1.0));
+            tokio::join!(self.pause_after(&reason, &mut failures), sleep(overload));
         }
     }
 
@@ -123,10 +136,16 @@ impl AgentCore {
         AgentMark { version: env!("CARGO_PKG_VERSION").to_owned(), holder, boot: boot.trim().to_owned() }
     }
 
-    async fn join(&self) -> Result<LeaseGuard, JoinFailure> {
-        let (client, key, own) = (&self.link.client, self.name.alive_key(), self.mark());
-        // The client repeats a call quickly, which a whole fleet must not do through an outage.
-        self.link.until(ConnectionState::Connected).await;
+    async fn join(&self, last_lease: Option<LeaseId>) -> Result<LeaseGuard, JoinFailure> {
+        let client = &self.link.client;
+        // The lease ends with `alive`, so one renewal shows that the name is still the agent's.
+        if let Some(lease) = last_lease {
+            match client.lease_attend(lease).await {
+                Err(error) if error.reason() == Some(Reason::LeaseNotFound) => {}
+                resumed => return Ok(resumed?),
+            }
+        }
+        let (key, own) = (self.name.alive_key(), self.mark());
         if let Some(alive) = client.get(&key).await?.kv {
             let found = AgentMark::of(&alive);
             let Some(lease) = alive.lease.filter(|_| found.holder == own.holder) else {

@@ -21,8 +21,10 @@ use crate::presence::HostStanding;
 use crate::results::NODE_MAINTENANCE;
 use crate::upstream::{Relayed, RelayedRequest, SenderLogin, text_of, whole};
 
-/// After an outage or a refusal, the repair comes within this time. It spreads the repairs of a fleet.
-const REPAIR_SOON: Duration = Duration::from_secs(30);
+/// The repair comes within this time after a refusal.
+const AFTER_REFUSAL: Duration = Duration::from_secs(30);
+/// The same after an outage. It spreads the repairs of a fleet, and lets the renewals of leases come first.
+const AFTER_OUTAGE: Duration = Duration::from_mins(2);
 
 /// An answer of `agent/services` or `agent/checks`.
 type JsonById = BTreeMap<String, Value>;
@@ -65,8 +67,8 @@ impl AgentCore {
     /// Runs while the agent holds its lease.
     pub(crate) async fn keep_repaired(&self, repairs_at_once: bool) -> Infallible {
         let interval = self.settings.repair_interval;
-        let soon = || Instant::now() + REPAIR_SOON.min(interval).mul_f64(rand::random_range(0.1..1.0));
-        let mut next = if repairs_at_once { Instant::now() } else { soon() };
+        let within = |time: Duration| Instant::now() + time.min(interval).mul_f64(rand::random_range(0.1..1.0));
+        let mut next = if repairs_at_once { Instant::now() } else { within(AFTER_OUTAGE) };
         let (mut connection, mut failures) = (self.link.client.connection_states(), 0);
         loop {
             let is_due = next <= Instant::now();
@@ -84,8 +86,8 @@ impl AgentCore {
             tokio::select! {
                 () = self.wake.unsent.notified() => {}
                 () = sleep_until(next) => {}
-                () = self.wake.refused.notified() => next = next.min(soon()),
-                Ok(()) = connection.changed() => if !self.link.has_outage() { next = next.min(soon()); },
+                () = self.wake.refused.notified() => next = next.min(within(AFTER_REFUSAL)),
+                Ok(()) = connection.changed() => if !self.link.has_outage() { next = next.min(within(AFTER_OUTAGE)); },
             }
         }
     }

@@ -4,6 +4,7 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use quorate_tests::agent::Agent;
 use quorate_tests::cluster::Cluster;
+use quorate_tests::wait::until;
 use serde_json::Value as Json;
 
 use super::{REGISTER, WEB_FILE, door, expect, listed, until_listed, until_status, with_ttl};
@@ -77,4 +78,25 @@ async fn a_second_agent_of_one_name_waits_and_changes_nothing() {
     assert!(second.web().ok("GET /v1/agent/checks", "").await["_node_maintenance"].is_object());
     expect(&second.web(), "PUT /v1/agent/maintenance?enable=false", "", 200).await;
     until_listed(&door, "web", &["H1/web:81 passing"]).await;
+}
+
+#[tokio::test]
+async fn an_agent_whose_lease_has_ended_takes_a_new_one_each_time() {
+    let cluster = Cluster::start(1).await;
+    let mut agent = Agent::new("h1", &cluster.endpoints()).with(&["--lease-ttl=3s"]);
+    let (door, client) = (door(&cluster), cluster.client().await);
+    agent.write("web.hcl", WEB_FILE);
+    agent.start().await;
+    let mut ended = None;
+    for _ in 0..3 {
+        let lease = until("a new lease", || async {
+            let lease = client.get(ALIVE).await.unwrap().kv.and_then(|alive| alive.lease);
+            lease.filter(|lease| Some(*lease) != ended).ok_or(lease)
+        })
+        .await;
+        until_listed(&door, "web", &["h1/web:80 passing"]).await;
+        // On a busy machine, the lease may have expired already.
+        drop(client.lease_revoke(lease).await);
+        ended = Some(lease);
+    }
 }
