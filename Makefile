@@ -9,7 +9,7 @@ BIN = $(CARGO_TARGET_DIR)/debug/quorate
 RELEASE = $(CARGO_TARGET_DIR)/optimised/release/quorate
 
 .DEFAULT_GOAL := help
-.PHONY: help setup build demo example check test test-slow sdk test-sdk bench-sdk test-console screenshots bench-console flaws foreign differential one-tree fuzz simulate soak pauses busy fleet verify fix restart release release-tuned package bench clean
+.PHONY: help setup build demo example check test test-slow sdk test-sdk bench-sdk test-console screenshots bench-console flaws foreign differential one-tree fuzz simulate soak pauses busy fleet buckets watchers verify fix restart release release-tuned package bench clean
 .PHONY: ci released audit build-conformance stage-setup stage-build stage-units stage-simulation stage-in-process stage-system stage-faults
 .PHONY: stage-sdk-lint stage-sdk-tests stage-conformance stage-applications stage-console-lint stage-console-tests
 # Prerequisites run in their order, also with -j.
@@ -39,6 +39,8 @@ help:
 	@echo "make pauses MINUTES=60  pause the leader every second under clients that repeat calls; fails on a double write or stale read"
 	@echo "make busy MINUTES=10  512 sessions write without a pause, and then neighbours disturb short locks and sessions"
 	@echo "make fleet   three agents lose a host, and their cluster for a minute; prints times and memory; needs root"
+	@echo "make buckets back up stores of 100 MB and 1 GB to an S3 server, and disturb uploads; needs root"
+	@echo "make watchers  compare 100 000 watchers at two observers with the same at the voters"
 	@echo "make verify  format, lints, documentation, tidiness: changes nothing"
 	@echo "make fix     format the code, and apply the corrections that clippy suggests"
 	@echo "make restart measure restarts of one and of three members with a million keys"
@@ -244,6 +246,12 @@ busy: build
 
 fleet: build
 	QUORATE_MINUTES=1 $(TEST) --test faults -- --ignored --nocapture fleet::
+
+buckets: build
+	QUORATE_MEGABYTES=100,1000 $(TEST) --test system -- --ignored --nocapture buckets::
+
+watchers: build release
+	QUORATE_BINARY=$(abspath $(RELEASE)) QUORATE_WATCHERS=100000 $(TEST) --test faults -- --nocapture observers::each_watcher
 
 verify: setup
 	@scripts/announce-build

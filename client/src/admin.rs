@@ -3,6 +3,7 @@
 //! Invariants:
 //! - A call that names an endpoint is sent only to that endpoint.
 
+use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -78,6 +79,8 @@ pub struct Status {
     pub alarms: Vec<String>,
     /// The member has no vote, or not yet.
     pub learner: bool,
+    /// The member is a learner that gets a vote only from [`Client::member_promote`].
+    pub observer: bool,
     /// The member's wall clock, in milliseconds since the Unix epoch. Older members do not report it.
     pub now_unix_ms: Option<i64>,
     /// The number of watches that are so far behind that they read stored history.
@@ -110,6 +113,7 @@ impl From<v1::StatusResponse> for Status {
     fn from(status: v1::StatusResponse) -> Self {
         Self {
             header: status.header.into(),
+            observer: status.member.as_ref().is_some_and(|member| member.observer),
             member: status.member.unwrap_or_default().into(),
             leader: MemberId::new(status.leader_id),
             applied_index: status.applied_index,
@@ -226,6 +230,13 @@ impl Client {
     pub async fn measure_disk(&self, address: impl AsRef<str>) -> Result<Duration> {
         let endpoint = self.endpoint(address.as_ref())?;
         Ok(Duration::from_micros(self.once(&endpoint, v1::MeasureDiskRequest {}).await?.sync_us))
+    }
+
+    /// What the member at this address lacks for production: the name of each open item, and advice. It needs the right
+    /// `cluster`, but no quorum.
+    pub async fn checklist_of(&self, address: impl AsRef<str>) -> Result<BTreeMap<String, String>> {
+        let endpoint = self.endpoint(address.as_ref())?;
+        Ok(self.once(&endpoint, v1::ChecklistRequest {}).await?.gaps.into_iter().collect())
     }
 
     /// Makes the member at this address read its settings again. It needs the right `cluster`, but no quorum.

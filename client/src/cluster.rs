@@ -117,6 +117,20 @@ impl Client {
         Ok(Members::of(answer.header, answer.members, answer.leader_id))
     }
 
+    /// The ids of the observers, as one member knows them. An observer is a learner that gets a vote only from
+    /// [`Client::member_promote`].
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
+    /// let has_standby = !client.observers().await?.is_empty();
+    /// # Ok(()) }
+    /// ```
+    pub async fn observers(&self) -> Result<Vec<MemberId>> {
+        let read = v1::ReadOptions { serializable: true, min_revision: 0 };
+        let answer = self.run(v1::MemberListRequest { read: Some(read) }, CallOptions::default()).await?;
+        Ok(answer.members.iter().filter(|it| it.observer).filter_map(|it| MemberId::new(it.id)).collect())
+    }
+
     /// Adds a member as a learner. `state_version_max` is the newest state version that its program supports; the
     /// cluster refuses a member that is too old. A new member that starts with `--join` makes this call itself.
     ///
@@ -132,6 +146,7 @@ impl Client {
             peer_address: member.peer_address,
             client_address: member.client_address,
             learner: true,
+            observer: false,
         };
         let request = v1::MemberAddRequest { member: Some(member), state_version_max };
         let answer = self.run(request, patient()).await?;

@@ -444,6 +444,7 @@ impl v1::admin_server::Admin for Script {
     missing! {
         overview, OverviewRequest => OverviewResponse;
         digest, DigestRequest => DigestResponse;
+        checklist, ChecklistRequest => ChecklistResponse;
         measure_disk, MeasureDiskRequest => MeasureDiskResponse;
         top, TopRequest => TopResponse;
         sizes, SizesRequest => SizesResponse;

@@ -117,3 +117,28 @@ tests:
         eval_time: 130m
         exp_samples:
           - {labels: '{alertname="QuorateBackupOld"}', value: 1}
+  - name: the uploads stop, and an observer hides no missing voter
+    interval: 1m
+    input_series:
+      - {series: 'up{job="q",instance="n1"}', values: 1+0x200}
+      - {series: 'quorate_info{job="q",instance="n1",cluster_id="a"}', values: 1+0x200}
+      - {series: 'quorate_has_leader{job="q",instance="n1"}', values: 1+0x200}
+      - {series: 'quorate_voters{job="q",instance="n1"}', values: 1+0x110 2+0x90}
+      - {series: 'quorate_observer_lag_entries{job="q",instance="n1"}', values: 5+0x110 2000+0x90}
+      - {series: 'quorate_upload_interval_seconds{job="q",instance="n1"}', values: 3600+0x200}
+      - {series: 'quorate_upload_timestamp_seconds{job="q",instance="n1"}', values: 1+0x200}
+      - {series: 'up{job="q",instance="far"}', values: 1+0x200}
+      - {series: 'quorate_info{job="q",instance="far",cluster_id="a",member_id="f"}', values: 1+0x200}
+      - {series: 'quorate_is_observer{job="q",instance="far"}', values: 1+0x200}
+      - {series: 'quorate_peer_round_trip_seconds_bucket{job="q",instance="n1",To="f",le="0.2"}', values: 0+0x200}
+      - {series: 'quorate_peer_round_trip_seconds_bucket{job="q",instance="n1",To="f",le="+Inf"}', values: 0+9x200}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 110m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 140m
+        exp_samples:
+          - {labels: '{alertname="QuorateMemberMissing"}', value: 1}
+          - {labels: '{alertname="QuorateObserverBehind"}', value: 1}
+          - {labels: '{alertname="QuorateUploadOld"}', value: 1}

@@ -8,7 +8,7 @@ groups:
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} does not answer. Start it, or replace it."}
       - alert: QuorateMemberMissing
-        expr: count by (job) (up) < max by (job) (quorate_voters)
+        expr: count by (job) (up unless on (job, instance) max_over_time(quorate_is_observer[1h]) == 1) < max by (job) (quorate_voters)
         for: 2m
         labels: {severity: warning}
         annotations: {summary: "A member with a vote is no target of Prometheus. Start it, or remove it from the cluster."}
@@ -57,10 +57,14 @@ groups:
         labels: {severity: warning}
         annotations: {summary: "The disk of {{ $labels.instance }} delays writes. Use an SSD that no other program keeps busy."}
       - alert: QuorateSlowNetwork
-        expr: histogram_quantile(0.99, sum by (le, job, instance, To) (rate(quorate_peer_round_trip_seconds_bucket[5m]))) > 0.15
+        expr: histogram_quantile(0.99, sum by (le, job, instance, To) (rate(quorate_peer_round_trip_seconds_bucket[5m]))) > 0.15 unless on (job, To) label_replace(quorate_info and on (job, instance) quorate_is_observer == 1, "To", "$1", "member_id", "(.+)")
         for: 10m
         labels: {severity: warning}
         annotations: {summary: "Heartbeats to the member {{ $labels.To }} are slow. Check the network."}
+      - alert: QuorateObserverBehind
+        expr: min_over_time(quorate_observer_lag_entries[5m]) > 1000
+        labels: {severity: warning}
+        annotations: {summary: "An observer lacks many writes, which a failover would lose. Check its link and its disk."}
       - alert: QuorateSpaceLow
         expr: quorate_disk_free_bytes < 2 * quorate_disk_reserve_bytes + quorate_store_bytes or quorate_store_bytes > 0.8 * quorate_store_max_bytes
         for: 10m
@@ -94,3 +98,8 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} has not finished its first backup. Check its backup-dir."}
+      - alert: QuorateUploadOld
+        expr: time() - max by (job) (quorate_upload_timestamp_seconds) > max by (job) (quorate_upload_interval_seconds > 0) + 3600
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "The bucket has no backup, or the next one is more than an hour late. Check backup-url at the leader."}

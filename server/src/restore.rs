@@ -1,5 +1,5 @@
 //! Two ways to begin a new cluster from existing data: from a snapshot archive, and from one member's data after the
-//! loss of a majority. Both work on a data directory that no process uses.
+//! loss of a majority. Both work on a data directory that no process uses. `raised.rs` begins an empty cluster like that.
 //!
 //! Invariants:
 //! - The new cluster has its own id, and a revision from the clock. History is compacted and leases get their full
@@ -8,6 +8,7 @@
 //! - An interrupted restore leaves no directory from which a member would start.
 
 mod forced;
+pub(crate) mod raised;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -110,27 +111,36 @@ pub struct RestoreOptions {
     pub revision_above: Option<Revision>,
 }
 
-/// Unpacks a snapshot archive into an empty data directory, as a new cluster of one member. The data directory may be
-/// the root of a file system. So the new content is made in a subdirectory and moved when it is complete.
+/// Unpacks a snapshot archive into an empty data directory, as a new cluster of one member.
 pub fn restore(
     archive: &Path,
     data_dir: &Path,
     first_member: Node,
     options: RestoreOptions,
 ) -> Result<Restored, RestoreError> {
+    fill(data_dir, |made| {
+        // The whole archive is checked before anything is created.
+        archive::verify(File::open(archive)?)?;
+        restore_into(archive, made, first_member, options)
+    })
+}
+
+/// Gives an empty data directory its content. It may be the root of a file system. So `write` gets a subdirectory, whose
+/// content is moved when it is complete.
+fn fill(
+    data_dir: &Path,
+    write: impl FnOnce(&Path) -> Result<Restored, RestoreError>,
+) -> Result<Restored, RestoreError> {
     if data_dir.exists() && entries(data_dir)?.iter().any(|name| name != RESTORING && !is_system_entry(name)) {
         return Err(RestoreError::NotEmpty(data_dir.to_owned()));
     }
-    // The whole archive is checked before anything is created.
-    archive::verify(File::open(archive)?)?;
     let made = data_dir.join(RESTORING);
     if made.exists() {
         // An earlier restore was interrupted.
         fs::remove_dir_all(&made)?;
     }
     // The next restore would remove the rest too, but a member would refuse to start beside it.
-    let restored =
-        restore_into(archive, &made, first_member, options).inspect_err(|_| drop(fs::remove_dir_all(&made)))?;
+    let restored = write(&made).inspect_err(|_| drop(fs::remove_dir_all(&made)))?;
     // A member refuses to start from parts without this file, so it moves last.
     let parts = entries(&made)?.into_iter().filter(|name| name != FORMAT_FILE);
     for name in parts.chain([FORMAT_FILE.to_owned()]) {
@@ -182,19 +192,18 @@ pub fn force_new_cluster(config: &Config, revision_above: Option<Revision>) -> R
     drop(machine);
     // The next start corrects the addresses if they have changed.
     let known = meta_of(&store)?.last_membership.membership().get_node(&dir.identity().member.get()).cloned();
-    let configured = || Node {
-        name: config.name.clone(),
-        peer_address: config.peer_listen.clone(),
-        client_address: config.listen.clone(),
-    };
+    let node = Node { observer: false, ..known.unwrap_or_else(|| configured_node(config)) };
     // A clock that is behind is no reason to refuse: this data is not used twice, and is newer than any backup of it.
     let options = RestoreOptions { now_ms: now_ms(), until: None, revision_above };
-    let restored = begin_cluster(&dir, &store, &log, known.unwrap_or_else(configured), options, None)?;
-    Mark::Restored.clear(dir.path())?;
-    Mark::Outdated.clear(dir.path())?;
+    let restored = begin_cluster(&dir, &store, &log, node, options, None)?;
+    [Mark::Restored, Mark::Outdated, Mark::Replaced].into_iter().try_for_each(|mark| mark.clear(dir.path()))?;
     // This comes last, so that the same command finishes an interrupted attempt.
     dir.set(Mark::Forced)?;
     Ok(restored)
+}
+
+fn configured_node(config: &Config) -> Node {
+    Node { client_address: config.listen.clone(), ..Node::awaited(config.name.clone(), config.peer_listen.clone()) }
 }
 
 /// Opens the directory of a member that has belonged to a cluster.

@@ -11,7 +11,7 @@ use std::net::{SocketAddr, TcpListener, ToSocketAddrs as _};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_base::config::{Backups, Config, Start};
+use quorate_base::config::{Config, Start};
 use quorate_base::error::ConsensusError;
 use quorate_base::net::addresses::{Addresses, UnknownAddress};
 use quorate_base::runtime::latest;
@@ -41,6 +41,7 @@ use tokio::runtime::Handle;
 use tokio::time::timeout;
 
 use crate::doors::{BoundDoors, Doors, sasl_users};
+use crate::restore::raised;
 
 /// A part that has failed reports its reason within this time.
 const REASON_TIMEOUT: Duration = Duration::from_secs(1);
@@ -73,8 +74,11 @@ impl Server {
     /// Like [`Server::start`], but a member that has data also returns when it finds no quorum. It then answers the
     /// calls that need none: status, probes, metrics and serializable reads.
     pub async fn open(config: Config) -> Result<Self, StartError> {
+        check_new_member(&config)?;
+        let may_found = Box::pin(raised::prepare(&config)).await.map_err(StartError::Failed)?;
         loop {
-            if let Some(server) = Box::pin(Self::open_once(config.clone())).await? {
+            if let Some(server) = Box::pin(Self::open_once(config.clone(), may_found)).await? {
+                raised::warn_if_lower(&config, &server.consensus);
                 return Ok(server);
             }
         }
@@ -88,7 +92,7 @@ impl Server {
     }
 
     /// `None`: the member has set its restored data aside, and must be opened again.
-    async fn open_once(config: Config) -> Result<Option<Self>, StartError> {
+    async fn open_once(config: Config, may_found: bool) -> Result<Option<Self>, StartError> {
         let tls = MemberTls::open(&config)?;
         let sasl_users = sasl_users(&config)?;
         let tasks = Tasks::default();
@@ -106,7 +110,7 @@ impl Server {
         tls.check_hosts(&addresses.client, &addresses.peer);
         tasks.spawn_until_stopped(Task::Certificates, runtime.handle(), tls.clone().watch());
         let assembly = assembly(&config, &tls, &data_dir, ports.peers, addresses, sink, (&tasks, &runtime))?;
-        let Assembled { consensus, local, bootstrap, .. } = assembly.start().await?;
+        let Assembled { consensus, local, bootstrap, .. } = Assembly { may_found, ..assembly }.start().await?;
         consensus.audit_claims(Arc::downgrade(&meters));
         let consensus = Arc::new(consensus);
         hub.begin(Revision(consensus.applied_now().revision));
@@ -244,7 +248,7 @@ struct Reloadable {
     disk: Arc<DiskSpace>,
     history: Arc<HistoryGuard>,
     shared: Arc<SharedSettings>,
-    backups: Arc<latest::Sender<Option<Backups>>>,
+    config: Arc<latest::Sender<Config>>,
 }
 
 impl Reloadable {
@@ -260,15 +264,15 @@ impl Reloadable {
             disk: Arc::clone(consensus.disk()),
             history: Arc::clone(owner.history_guard()),
             shared: Arc::clone(consensus.shared_settings()),
-            backups: Arc::default(),
+            config: Arc::new(latest::Sender::new(config.clone())),
         };
         parts.apply(config);
-        let (tasks, name) = (owner.member().tasks(), || config.name.clone());
-        owner.start_jobs(name(), parts.backups.subscribe(), raft);
+        let tasks = owner.member().tasks();
+        owner.start_jobs(&parts.config.subscribe(), raft);
         owner.start_compactor(config.auto_compaction, raft);
         // Encoding a message of traces takes milliseconds, which must not delay a heartbeat.
         let own = tasks.own_runtime(Task::Traces, "q-traces")?;
-        tasks.spawn_until_stopped(Task::Traces, &own, meters.requests().tracer().export(name()));
+        tasks.spawn_until_stopped(Task::Traces, &own, meters.requests().tracer().export(config.name.clone()));
         Ok(parts)
     }
 
@@ -277,12 +281,11 @@ impl Reloadable {
         self.disk.set_quota(config.quota_bytes);
         self.history.set_age_min(config.history_age_min);
         self.shared.reload(config);
-        self.backups.send_replace(config.backups.clone());
+        self.config.send_replace(config.clone());
     }
 }
 
 fn open_data_dir(config: &Config) -> Result<Arc<DataDir>, StartError> {
-    check_new_member(config)?;
     let data_dir = DataDir::open(&config.data_dir, &config.name)?;
     check_version(config, data_dir.state_version())?;
     Ok(Arc::new(data_dir))
@@ -292,7 +295,11 @@ fn open_data_dir(config: &Config) -> Result<Arc<DataDir>, StartError> {
 /// not created yet.
 fn check_new_member(config: &Config) -> Result<(), StartError> {
     if !DataDir::has_cluster(&config.data_dir) {
-        if config.start == Start::Single && !config.may_found {
+        if config.observer && !matches!(config.start, Start::Join(_)) {
+            let advice = "an observer joins a running cluster; name one of its members with --join, and no --cluster";
+            return Err(BootstrapError::Refused(advice.to_owned()).into());
+        }
+        if config.start == Start::Single && !config.may_found_now() {
             return Err(BootstrapError::Refused(format!("{}: {MAY_NOT_FOUND}", config.data_dir.display())).into());
         }
         let (clients, peers) = (resolve(&config.listen)?, resolve(&config.peer_listen)?);
@@ -367,6 +374,7 @@ fn assembly(
         client_address: addresses.client,
         start: config.start.clone(),
         may_found: config.may_found,
+        observer: config.observer,
         timing: config.timing,
         tls: tls.clone(),
         tasks: tasks.clone(),

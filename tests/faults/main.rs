@@ -22,6 +22,7 @@ mod locks;
 mod many;
 mod members;
 mod moved;
+mod observers;
 mod paused;
 mod pods;
 mod refused;

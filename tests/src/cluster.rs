@@ -228,15 +228,42 @@ impl Cluster {
 
     /// Starts a new member that joins through member `through`, and returns its index.
     pub fn join(&mut self, through: usize) -> usize {
-        let i = self.places.len();
-        let place = Place::new(i, &self.dir);
-        let mut arguments = place.arguments();
-        arguments.extend(["--join".to_owned(), self.places[through].client.clone()]);
-        arguments.extend(self.extra.iter().cloned());
-        self.places.push(place);
-        self.processes.push(None);
-        self.run_with(i, &arguments);
+        let i = self.add_place();
+        self.run_joining(i, through, &[]);
         i
+    }
+
+    /// The same for an observer. Waits until it serves.
+    pub async fn observe(&mut self, through: usize) -> usize {
+        let i = self.add_place();
+        self.run_joining(i, through, &["--observer"]);
+        self.wait_for_observer(i).await;
+        i
+    }
+
+    /// Prepares one more member, and returns its index.
+    pub fn add_place(&mut self) -> usize {
+        self.places.push(Place::new(self.places.len(), &self.dir));
+        self.processes.push(None);
+        self.places.len() - 1
+    }
+
+    /// Starts member `i` with `--join` in the place of `--cluster`, and with more flags.
+    pub fn run_joining(&mut self, i: usize, through: usize, more: &[&str]) {
+        let mut arguments = self.places[i].arguments();
+        arguments.extend(["--join".to_owned(), self.places[through].client.clone()]);
+        arguments.extend(self.extra.iter().cloned().chain(more.iter().map(|flag| (*flag).to_owned())));
+        self.run_with(i, &arguments);
+    }
+
+    /// Waits until member `i` knows that it is an observer, and hears a leader.
+    pub async fn wait_for_observer(&self, i: usize) {
+        until("an observer with a leader", || async {
+            let status = self.status(i).await?;
+            let is_ready = status.leader_id != 0 && status.member.as_ref().is_some_and(|member| member.observer);
+            if is_ready { Ok(()) } else { Err(format!("{status:?}")) }
+        })
+        .await;
     }
 
     /// Starts member `i` with an empty directory as a new member that joins through member `through`. Its old entry

@@ -10,9 +10,9 @@ use tempfile::TempDir;
 use tokio::process::Command;
 
 use crate::address::{at, loopback};
-use crate::foreign::{installed, output, root, text};
+use crate::foreign::installed;
 use crate::process::Process;
-use crate::wait::{PATIENCE, until};
+use crate::wait::until;
 use crate::web::Web;
 
 /// The name of the node that is Consul's server.
@@ -78,9 +78,7 @@ impl Reference {
 
 /// Installs Consul, unless it is there.
 pub async fn install() {
-    let mut command = Command::new(root().join("scripts/foreign-clients"));
-    let output = output(command.arg(installed()).arg("consul"), 5 * PATIENCE).await;
-    assert!(output.status.success(), "scripts/foreign-clients failed:\n{}", text(&output));
+    crate::foreign::install_only("consul").await;
 }
 
 /// The installed `consul` program.

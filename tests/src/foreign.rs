@@ -38,6 +38,13 @@ pub async fn install() {
     DONE.get_or_init(run).await;
 }
 
+/// Installs one part of the script, such as `consul`, unless it is there.
+pub async fn install_only(part: &str) {
+    let mut command = Command::new(root().join("scripts/foreign-clients"));
+    let output = output(command.arg(installed()).arg(part), 2 * PATIENCE).await;
+    assert!(output.status.success(), "scripts/foreign-clients failed:\n{}", text(&output));
+}
+
 /// The program that `TEST_<NAME>` names, such as `TEST_ETCD`, or else that of the system's package. The `PATH` comes
 /// last: a user of etcd may have another version there, and the tests compare exact output.
 pub fn program(name: &str) -> PathBuf {

@@ -9,10 +9,9 @@ use quorate_zookeeper_wire::{Client, ClientError, ConnectRequest};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::process::Command;
 
 use crate::address::free;
-use crate::foreign::{installed, output, root, text};
+use crate::foreign::installed;
 use crate::process::Process;
 use crate::wait::{PATIENCE, until};
 
@@ -85,9 +84,7 @@ impl Reference {
 
 /// Installs Java and the jars of ZooKeeper and Curator, unless they are there.
 pub async fn install() {
-    let mut command = Command::new(root().join("scripts/foreign-clients"));
-    let output = output(command.arg(installed()).arg("zookeeper"), 5 * PATIENCE).await;
-    assert!(output.status.success(), "scripts/foreign-clients failed:\n{}", text(&output));
+    crate::foreign::install_only("zookeeper").await;
 }
 
 /// The installed jars, for `java -cp`.

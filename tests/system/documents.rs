@@ -32,8 +32,10 @@ const FAILURES: &[(&str, &str)] = &[
     ("## Full disks", "quorate put /what/is/not/needed/any-more x"),
     // A cluster knows users some seconds after its start. Readers are slower than this test.
     ("### 2. Users and tokens", "until quorate role add x 2> /dev/null; do sleep 0.1; done; quorate role delete x"),
-    ("## The majority is lost", "{ kill -KILL $(jobs -p); wait $(jobs -p) || true; } 2> /dev/null"),
+    ("## The majority is lost", KILL_ALL),
+    ("### The region is lost", KILL_ALL),
 ];
+const KILL_ALL: &str = "{ kill -KILL $(jobs -p); wait $(jobs -p) || true; } 2> /dev/null";
 /// Ends the script at the first failing command, and prints the command.
 const JUDGE: &str = r#"
 set -E
@@ -169,6 +171,7 @@ pages! {
     the_page_install_works: "docs/install.md",
     the_page_locks_works: "docs/locks.md",
     the_page_monitoring_works: "docs/monitoring.md",
+    the_page_observers_works: "docs/observers.md",
     the_page_operations_works: "docs/operations.md",
     the_page_security_works: "docs/security.md",
     the_page_settings_works: "docs/settings.md",

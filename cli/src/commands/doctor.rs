@@ -6,6 +6,7 @@
 
 mod consul_keys;
 mod findings;
+mod production;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -27,13 +28,20 @@ right `cluster`.
 
 Examples:
   quorate doctor
-  quorate doctor --quiet          for cron: prints nothing while all is well";
+  quorate doctor --quiet          for cron: prints nothing while all is well
+  quorate doctor --production --skip no_standby    also the checklist for production, without one of its items";
 
 #[derive(Debug, Args)]
 pub struct DoctorArgs {
     /// Print only problems
     #[arg(long, short)]
     pub quiet: bool,
+    /// Also check the list in docs/production.md; needs the right `cluster`
+    #[arg(long)]
+    pub production: bool,
+    /// Leave out the items of that list with these names
+    #[arg(long, value_name = "KIND,...", value_delimiter = ',', requires = "production")]
+    pub skip: Vec<String>,
     /// A disk is slow if it needs this long to write and sync one page
     #[arg(long, value_name = "DURATION", default_value = "25ms", value_parser = input::duration)]
     pub slow_disk: Duration,
@@ -50,7 +58,10 @@ pub async fn run(args: DoctorArgs, connection: &Connection, output: Output) -> R
     for row in &rows {
         members.push(Examined { name: row.label(), answer: examine(&client, row, args.quiet).await });
     }
-    let findings = findings::of(&members, args.slow_disk, args.clock_difference);
+    let mut findings = findings::of(&members, args.slow_disk, args.clock_difference);
+    if args.production {
+        findings.extend(production::gaps(&client, &rows, &args.skip).await);
+    }
     if output.is_json() {
         let findings: Vec<_> = findings.iter().map(findings::Finding::json).collect();
         output.json(&json!({"members": members.len(), "findings": findings}))?;

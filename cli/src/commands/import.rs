@@ -114,6 +114,7 @@ async fn from_etcd(args: EtcdArgs, connection: &Connection, output: Output) -> R
     let accounts = accounts::copy(&etcd, &ours, &args.target).await.map_err(midway)?;
     let (revision, keys, digest) = (theirs.revision, all.content.keys, format!("{:016x}", all.content.digest()));
     let (deleted, expired, leases) = (plan.deleted(), all.expired, leases.count());
+    let revision_above = (ours.summary().await.map_err(midway)?.revision < revision).then_some(revision);
     let lines = [
         if dry_run {
             format!("dry run: {keys} keys of etcd's revision {revision}, with the digest {digest}; nothing was changed")
@@ -126,14 +127,17 @@ async fn from_etcd(args: EtcdArgs, connection: &Connection, output: Output) -> R
     let document = json!({
         "etcd_revision": revision, "keys": keys, "digest": digest, "written": written, "deleted": deleted,
         "expired": expired, "leases": leases, "users": accounts.users, "roles": accounts.roles,
-        "users_without_password": accounts.new_users, "accounts_changed": accounts.changed,
+        "users_without_password": accounts.new_users, "accounts_changed": accounts.changed, "revision_above": revision_above,
     });
     plan.report(lines.join("\n"), document, output)?;
     if !accounts.changed.is_empty() {
         note(&format!("these exist on both sides, and get etcd's rights: {}", accounts.changed.join(", ")));
     }
     if !dry_run {
-        advise(&accounts, ours.summary().await?.revision < revision);
+        advise(&accounts);
+    }
+    if let Some(theirs) = revision_above {
+        SourceKind::Etcd.warn_of_lower_revision(theirs);
     }
     Ok(())
 }
@@ -175,19 +179,13 @@ async fn copy<'a>(
     Ok((written, plan))
 }
 
-fn advise(accounts: &accounts::Copied, is_revision_lower: bool) {
+fn advise(accounts: &accounts::Copied) {
     if !accounts.new_users.is_empty() {
         let users = accounts.new_users.join(", ");
         note(&format!("these users have no password yet; set one with `quorate user password NAME`: {users}"));
     }
     if !accounts.only_here.is_empty() {
         note(&format!("etcd does not have these, and they stay: {}", accounts.only_here.join(", ")));
-    }
-    if is_revision_lower {
-        note(
-            "the revision here is lower than etcd's; if programs keep revisions or fencing tokens, raise it after the \
-             last import with `quorate snapshot save` and `restore`",
-        );
     }
 }
 

@@ -19,7 +19,7 @@ With access control, it needs a member's certificate, or `quorate member add` fi
 Examples:
   quorate member list
   quorate member add 10.0.0.4:2380 let a new member join from this peer address
-  quorate member promote n4        give a vote to a learner that has caught up
+  quorate member promote n4        give a vote to an observer
   quorate member remove n1
   quorate member transfer n2       make n2 the leader
   quorate member transfer          make any other member the leader";
@@ -32,7 +32,7 @@ pub enum MemberCommand {
     /// Let a new member join from a peer address; with access control, a member without a certificate needs this
     #[command(after_help = "Examples:\n  quorate member add 10.0.0.4:2380")]
     Add(AddArgs),
-    /// Give a vote to a learner that has caught up
+    /// Give a vote to an observer or a learner that has caught up
     #[command(after_help = "Examples:\n  quorate member promote n4")]
     Promote(OneMember),
     /// Remove a member; refused if the remaining members would have no reachable quorum
@@ -66,19 +66,19 @@ pub struct TransferArgs {
 
 pub async fn run(command: MemberCommand, client: &Client, output: Output) -> Result<(), Failure> {
     match command {
-        MemberCommand::List => print(&client.members().await?, output),
+        MemberCommand::List => print(&client.members().await?, client, output).await,
         MemberCommand::Add(AddArgs { peer_address }) => {
             let (name, client_address) = (String::new(), String::new());
             let announced = Member { id: None, name, peer_address, client_address, learner: true };
-            print(&client.member_add(announced, 0).await?, output)
+            print(&client.member_add(announced, 0).await?, client, output).await
         }
         MemberCommand::Promote(args) => {
             let id = resolve(&args.member, client).await?;
-            print(&client.member_promote(id).await?, output)
+            print(&client.member_promote(id).await?, client, output).await
         }
         MemberCommand::Remove(args) => {
             let id = resolve(&args.member, client).await?;
-            print(&client.member_remove(id).await?, output)
+            print(&client.member_remove(id).await?, client, output).await
         }
         MemberCommand::Transfer(args) => transfer(args, client, output).await,
     }
@@ -115,7 +115,10 @@ fn find(text: &str, members: &[Member]) -> Result<MemberId, Failure> {
     })
 }
 
-fn print(found: &Members, output: Output) -> Result<(), Failure> {
+async fn print(found: &Members, client: &Client, output: Output) -> Result<(), Failure> {
+    let has_learner = found.members.iter().any(|member| member.learner && !member.client_address.is_empty());
+    // A change has happened by now. So a failure of this call must not fail the command.
+    let observers = if has_learner { client.observers().await.unwrap_or_default() } else { Vec::new() };
     let mut members: Vec<&Member> = found.members.iter().collect();
     members.sort_by(|a, b| a.name.cmp(&b.name));
     // The answer to a change has no leader.
@@ -123,6 +126,7 @@ fn print(found: &Members, output: Output) -> Result<(), Failure> {
     let role = |member: &Member| match (member.learner, leads(member)) {
         // The member has not been started yet.
         (true, _) if member.client_address.is_empty() => "awaited",
+        (true, _) if member.id.is_some_and(|id| observers.contains(&id)) => "observer",
         (true, _) => "learner",
         (false, true) => "leader",
         (false, false) => "voter",

@@ -67,8 +67,6 @@ pub fn run(cli: Cli) -> Result<(), Failure> {
         Command::Completions(args) => completions::run(&args),
         Command::Cert(verb) => cert::run(verb, output),
         Command::Recover(args) => recover::run(&args, output),
-        Command::Snapshot(SnapshotCommand::Restore(args)) => snapshot::restore(&args, output),
-        Command::Snapshot(SnapshotCommand::Verify(args)) => snapshot::verify(&args, output),
         Command::Demo(args) => block_on(demo::run(args, output)),
         Command::At => at::run(&global.target, output),
         Command::Chaos(args) => block_on(chaos::run(*args, &global.connection()?, output)),
@@ -112,7 +110,7 @@ pub fn run(cli: Cli) -> Result<(), Failure> {
         Command::Host(verb) => request(global, output, async |client| host::run(verb, client, output).await),
         Command::Member(verb) => request(global, output, async |client| member::run(verb, client, output).await),
         Command::Upgrade(verb) => request(global, output, async |client| upgrade::run(verb, client, output).await),
-        Command::Snapshot(SnapshotCommand::Save(args)) => run_save(args, global, output),
+        Command::Snapshot(verb) => run_snapshot(verb, global, output),
         Command::Compact(args) => request(global, output, async |client| compact::run(args, client, output).await),
         Command::Top(args) => request(global, output, async |client| top::run(args, client, output).await),
         Command::Auth(verb) => run_auth(verb, global, output),
@@ -122,8 +120,15 @@ pub fn run(cli: Cli) -> Result<(), Failure> {
     }
 }
 
-fn run_save(args: snapshot::SaveArgs, global: &Global, output: Output) -> Result<(), Failure> {
-    request(global, output, async |client| snapshot::save(args, client, output).await)
+fn run_snapshot(verb: SnapshotCommand, global: &Global, output: Output) -> Result<(), Failure> {
+    match verb {
+        SnapshotCommand::Save(args) => {
+            request(global, output, async |client| snapshot::save(args, client, output).await)
+        }
+        SnapshotCommand::List(args) => snapshot::list(&args, output),
+        SnapshotCommand::Verify(args) => snapshot::verify(&args, output),
+        SnapshotCommand::Restore(args) => snapshot::restore(&args, output),
+    }
 }
 
 fn run_watch_command(args: watch::WatchArgs, global: &Global, output: Output) -> Result<(), Failure> {

@@ -14,7 +14,6 @@ use std::path::PathBuf;
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, FromArgMatches};
-use quorate::Revision;
 use quorate_consensus::data_dir::DataDir;
 use quorate_server::Server;
 use quorate_server::config::{Config, ConfigError, SETTINGS, Setting, Settings, Source};
@@ -22,7 +21,7 @@ use quorate_server::restore::{Force, Forced, force_once, started_without_force};
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::commands::snapshot::{clock_warning, revision_floor};
+use crate::commands::snapshot::clock_warning;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::prompt;
@@ -44,6 +43,7 @@ Examples:
       --cluster n1=127.0.0.1:12380,n2=127.0.0.1:22380,n3=127.0.0.1:32380
   quorate serve --name n4 --data-dir d4 --listen 127.0.0.1:42379 --peer-listen 127.0.0.1:42380 \\
       --join 127.0.0.1:12379
+  quorate serve --name standby … --join 127.0.0.1:12379 --observer   a member that never votes
   quorate serve --tls-dir certs/n1                with TLS on both ports; `quorate cert` makes the certificates
   quorate serve --zookeeper-listen 127.0.0.1:2181   also serve clients of ZooKeeper
   quorate serve --consul-listen 127.0.0.1:8500      also serve clients of Consul
@@ -74,9 +74,6 @@ struct OwnArgs {
     /// Like --force-new-cluster --yes, but only at the member with this id. For members that share their settings
     #[arg(long, value_name = "ID", env = "QUORATE_FORCE_MEMBER", hide_env_values = true)]
     force_member: Option<String>,
-    /// The forced cluster begins above this revision, if the clock gives a lower one
-    #[arg(long, value_name = "REVISION", value_parser = revision_floor)]
-    revision_above: Option<Revision>,
 }
 
 impl FromArgMatches for ServeArgs {
@@ -99,12 +96,9 @@ impl FromArgMatches for ServeArgs {
 impl Args for ServeArgs {
     fn augment_args(command: clap::Command) -> clap::Command {
         let flags = SETTINGS.iter().map(|setting| {
-            Arg::new(setting.name)
-                .long(setting.name)
-                .value_name(setting.value)
-                .action(ArgAction::Set)
-                .help(help_of(setting))
-                .help_heading("Settings")
+            let flag = Arg::new(setting.name).long(setting.name).value_name(setting.value).action(ArgAction::Set);
+            let flag = if setting.name == "observer" { flag.num_args(0..=1).default_missing_value("on") } else { flag };
+            flag.help(help_of(setting)).help_heading("Settings")
         });
         OwnArgs::augment_args(command.args(flags))
     }
@@ -240,16 +234,13 @@ fn force(args: &OwnArgs, config: &Config) -> Result<Option<Force>, Failure> {
         u64::from_str_radix(id, 16).map_err(|_| Failure::Usage(usage()))
     });
     let named = named.transpose()?;
-    if args.revision_above.is_some() && !args.force_new_cluster && named.is_none() {
-        return Err(Failure::Usage("--revision-above needs --force-new-cluster or --force-member".to_owned()));
-    }
     let is_confirmed = args.force_new_cluster && !args.yes;
     if is_confirmed {
         confirm_new_cluster(config)?;
     }
     let is_named = |id: u64| DataDir::identity_in(&config.data_dir).is_some_and(|own| own.member.get() == id);
     let is_asked = named.map_or(args.force_new_cluster, is_named);
-    Ok(is_asked.then_some(Force { is_confirmed, revision_above: args.revision_above }))
+    Ok(is_asked.then_some(Force { is_confirmed, revision_above: config.revision_above }))
 }
 
 async fn force_new_cluster(config: &Config, force: Force) -> Result<(), Failure> {
@@ -274,7 +265,7 @@ async fn force_new_cluster(config: &Config, force: Force) -> Result<(), Failure>
 fn confirm_new_cluster(config: &Config) -> Result<(), Failure> {
     let question = format!(
         "This member becomes a new cluster of one, with the data in {}.\n\
-         Writes that this member never received are lost. No other member of the old cluster may ever start again.\n\
+         Writes that this member never received are lost. The other members of the old cluster end when they reach it.\n\
          Type the name of this member ({}) to continue: ",
         config.data_dir.display(),
         config.name

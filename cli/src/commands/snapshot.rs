@@ -1,15 +1,18 @@
 //! `quorate snapshot`: saves the state of a running cluster, checks such a file, and restores it into a new one.
 //!
 //! Invariants:
-//! - A regular file gets its final name only when the archive is complete.
+//! - A regular file or an object gets its final name only when the archive is complete.
+
+mod source;
 
 use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use futures::StreamExt;
-use prost_types::Timestamp;
 use quorate::{Client, Revision, Snapshot};
+use quorate_base::config::quantity::{revision_floor, unix_ms};
+use quorate_base::config::{BucketUrl, Recipients};
 use quorate_base::net::addresses::is_usable;
 use quorate_server::restore::{Point, RestoreOptions, Restored, now_ms};
 use serde_json::json;
@@ -19,24 +22,33 @@ use crate::failure::Failure;
 use crate::output::{Output, byte_count, note};
 use crate::output_file::{self, OutputFile};
 use crate::progress::Progress;
+use source::{AccessArgs, Archive, SourceArgs, bucket_url};
 
 pub const EXAMPLES: &str = "\
+A URL such as s3://BUCKET/NAME can stand for a file. The server, the region and the keys come from AWS_ENDPOINT_URL, \
+AWS_REGION, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or from --credentials.
+
 Examples:
   quorate snapshot save backup.quorate
   quorate snapshot save - | gzip > backup.quorate.gz
   quorate snapshot verify backup.quorate
-  quorate snapshot restore backup.quorate --data-dir d1";
+  quorate snapshot restore backup.quorate --data-dir d1
+  quorate snapshot list s3://backups/quorate
+  quorate snapshot restore s3://backups/quorate --identity identity.txt --data-dir d1    the newest scheduled backup";
 
 #[derive(Debug, Subcommand)]
 pub enum SnapshotCommand {
     /// Save the state of a running cluster to a file, including all writes acknowledged before
     #[command(after_help = "Examples:\n  quorate snapshot save backup.quorate")]
     Save(SaveArgs),
+    /// List the scheduled backups in a bucket; needs no running cluster
+    #[command(after_help = "Examples:\n  quorate snapshot list s3://backups/quorate")]
+    List(ListArgs),
     /// Check that a snapshot file is complete and undamaged; needs no running cluster
     #[command(
         after_help = "Examples:\n  quorate snapshot verify backup.quorate\n  zcat backup.gz | quorate snapshot verify -"
     )]
-    Verify(VerifyArgs),
+    Verify(SourceArgs),
     /// Create a data directory from a snapshot file; needs no running cluster
     #[command(after_help = RESTORE_EXAMPLES)]
     Restore(RestoreArgs),
@@ -56,8 +68,13 @@ Examples:
 
 #[derive(Debug, Args)]
 pub struct SaveArgs {
-    /// File to write; - for stdout
+    /// File to write, or the URL of an object in S3; - for stdout
     pub file: PathBuf,
+    /// Encrypt the snapshot for these public keys of age
+    #[arg(long, env = "QUORATE_BACKUP_RECIPIENTS", value_name = "KEY,...", hide_env_values = true)]
+    pub recipients: Option<String>,
+    #[command(flatten)]
+    pub access: AccessArgs,
     /// Replace the file if it exists
     #[arg(long)]
     pub overwrite: bool,
@@ -67,15 +84,18 @@ pub struct SaveArgs {
 }
 
 #[derive(Debug, Args)]
-pub struct VerifyArgs {
-    /// File from `quorate snapshot save`; - for stdin
-    pub file: PathBuf,
+pub struct ListArgs {
+    /// The backup-url of the members
+    #[arg(env = "QUORATE_BACKUP_URL", hide_env_values = true)]
+    pub url: String,
+    #[command(flatten)]
+    pub access: AccessArgs,
 }
 
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
-    /// File from `quorate snapshot save`; - for stdin
-    pub file: PathBuf,
+    #[command(flatten)]
+    pub source: SourceArgs,
     /// Data directory to create; must be empty or not exist
     #[arg(long, env = "QUORATE_DATA_DIR", hide_env_values = true)]
     pub data_dir: PathBuf,
@@ -101,13 +121,6 @@ pub struct RestoreArgs {
     pub revision_above: Option<Revision>,
 }
 
-/// Parses `--revision-above`. Half of all revisions stay for the new cluster.
-pub fn revision_floor(text: &str) -> Result<Revision, String> {
-    const FLOOR_MAX: i64 = 1 << 62;
-    let floor = text.trim().parse().ok().filter(|floor| (0..=FLOOR_MAX).contains(floor));
-    floor.map(Revision).ok_or_else(|| format!("write a number from 0 to {FLOOR_MAX}"))
-}
-
 /// The warning for a new cluster whose revision comes from a clock that is behind.
 pub fn clock_warning(restored: &Restored) -> Option<String> {
     Some(format!(
@@ -115,15 +128,6 @@ pub fn clock_warning(restored: &Restored) -> Option<String> {
          {}, set the clock or add --revision-above, and do this again",
         restored.clock_behind_ms?, restored.revision
     ))
-}
-
-/// Parses a time. Without a zone, the user and the program might mean different hours.
-fn unix_ms(text: &str) -> Result<i64, String> {
-    let text = text.trim().to_ascii_uppercase().replace(" UTC", "Z");
-    let has_zone = text.get("2027-01-31T".len()..).is_some_and(|time| time.contains(['Z', '+', '-']));
-    let time = text.parse::<Timestamp>().ok().filter(|_| has_zone);
-    let time = time.ok_or("write a date, a time with seconds and a zone, such as 2027-01-31T12:00:00Z")?;
-    Ok(time.seconds.saturating_mul(1_000).saturating_add(i64::from(time.nanos / 1_000_000)))
 }
 
 pub async fn save(args: SaveArgs, client: &Client, output: Output) -> Result<(), Failure> {
@@ -134,32 +138,58 @@ pub async fn save(args: SaveArgs, client: &Client, output: Output) -> Result<(),
             "a terminal cannot show a snapshot; name a file, or pipe it into a program".to_owned(),
         ));
     }
-    let mut file = OutputFile::open(&args.file, args.overwrite)?;
-    // A snapshot may take long to begin. The call before it fails early, and needs no right to keys.
-    let snapshot = if args.serializable {
-        client.members_serializable().await?;
-        client.snapshot_serializable().await?
+    let recipients = args.recipients.as_deref().unwrap_or_default().parse::<Recipients>();
+    let recipients = recipients.map_err(|reason| Failure::Usage(format!("--recipients: {reason}")))?;
+    let failure = |error| output_file::write_failure(&args.file, &error);
+    let (revision, bytes) = if let Some(url) = bucket_url(&args.file)? {
+        if url.path.is_empty() || args.file.to_string_lossy().ends_with('/') {
+            return Err(Failure::Usage("name the object, as in s3://BUCKET/PREFIX/backup.qsnap".to_owned()));
+        }
+        let bucket = args.access.open(&url)?;
+        if !args.overwrite && bucket.size(&url.path).map_err(failure)?.is_some() {
+            return Err(Failure::Failed(format!("{url} exists; --overwrite replaces it")));
+        }
+        let snapshot = begin(&args, client).await?;
+        let mut upload = bucket.upload(&url.path, snapshot.total_bytes()).map_err(failure)?;
+        let received = receive(snapshot, &mut upload, &recipients, &args.file).await?;
+        upload.finish().map(|()| received).map_err(failure)?
     } else {
-        client.members().await?;
-        client.snapshot().await?
+        let mut file = OutputFile::open(&args.file, args.overwrite)?;
+        let received = receive(begin(&args, client).await?, &mut file, &recipients, &args.file).await?;
+        file.finish().map(|()| received)?
     };
-    let revision = snapshot.revision().get();
-    let bytes = receive(snapshot, &mut file, &args.file).await?;
-    file.finish()?;
     output.either(
         || format!("{}: {} at revision {revision}", args.file.display(), byte_count(bytes)),
         || json!({"file": args.file.display().to_string(), "bytes": bytes, "revision": revision}),
     )
 }
 
-/// Writes the snapshot to the file. Returns its size in bytes.
-async fn receive(mut snapshot: Snapshot, file: &mut OutputFile, name: &Path) -> Result<u64, Failure> {
+/// A snapshot may take long to begin. The call before it fails early, and needs no right to keys.
+async fn begin(args: &SaveArgs, client: &Client) -> Result<Snapshot, Failure> {
+    if args.serializable {
+        client.members_serializable().await?;
+        Ok(client.snapshot_serializable().await?)
+    } else {
+        client.members().await?;
+        Ok(client.snapshot().await?)
+    }
+}
+
+/// Writes the snapshot to the file. Returns its revision, and its size in bytes.
+async fn receive(
+    mut snapshot: Snapshot,
+    file: impl Write,
+    recipients: &Recipients,
+    name: &Path,
+) -> Result<(i64, u64), Failure> {
+    let failure = |error| output_file::write_failure(name, &error);
+    let (mut file, revision) = (recipients.seal(file).map_err(failure)?, snapshot.revision().get());
     let mut progress = Progress::new();
     let total_bytes = snapshot.total_bytes();
     let mut bytes = 0;
     while let Some(part) = snapshot.next().await {
         let part = part?;
-        file.write_all(&part).map_err(|error| output_file::write_failure(name, &error))?;
+        file.write_all(&part).map_err(failure)?;
         bytes += part.len() as u64;
         progress.show(|| {
             let percent =
@@ -167,13 +197,39 @@ async fn receive(mut snapshot: Snapshot, file: &mut OutputFile, name: &Path) -> 
             format!("{} of {}{percent}", byte_count(bytes), byte_count(total_bytes))
         });
     }
-    Ok(bytes)
+    file.finish().map_err(failure)?;
+    Ok((revision, bytes))
 }
 
-pub fn verify(args: &VerifyArgs, output: Output) -> Result<(), Failure> {
-    let name = args.file.display();
-    let input = output_file::read(&args.file).map_err(|error| Failure::io(&format!("cannot read {name}"), &error))?;
-    let contents = quorate_consensus::archive::verify_with_store(input)
+pub fn list(args: &ListArgs, output: Output) -> Result<(), Failure> {
+    let url: BucketUrl = args.url.trim().parse().map_err(Failure::Usage)?;
+    let backups = args.access.open(&url)?.backups(&url.path);
+    let mut backups = backups.map_err(|error| Failure::io(&format!("cannot list {url}"), &error))?;
+    backups.sort_by_key(|backup| backup.time);
+    let described = backups.into_iter().map(|backup| {
+        let (time, cluster) =
+            (prost_types::Timestamp::from(backup.time).to_string(), format!("{:016x}", backup.cluster_id));
+        (BucketUrl { path: backup.path.clone(), ..url.clone() }.to_string(), time, cluster, backup)
+    });
+    if output.is_json() {
+        let backups = described.map(|(url, time, cluster, backup)| {
+            json!({
+                "url": url, "time": time, "cluster_id": cluster, "revision": backup.revision.get(), "bytes": backup.bytes,
+                "state_version": backup.state_version, "encrypted": backup.is_encrypted,
+            })
+        });
+        return output.json(&json!({"backups": backups.collect::<Vec<_>>()}));
+    }
+    let rows = described.map(|(url, time, cluster, backup)| {
+        vec![time, cluster, backup.revision.to_string(), byte_count(backup.bytes), url]
+    });
+    output.table(&["TIME", "CLUSTER", "REVISION", "SIZE", "URL"], &rows.collect::<Vec<_>>())
+}
+
+pub fn verify(args: &SourceArgs, output: Output) -> Result<(), Failure> {
+    let archive = Archive::find(args)?;
+    let name = archive.name();
+    let contents = quorate_consensus::archive::verify_with_store(archive.read()?)
         .map_err(|error| Failure::Failed(format!("{name}: {error}")))?;
     let bytes: u64 = contents.files.iter().map(|(_, bytes)| bytes).sum();
     let cluster_id = contents.noted("cluster");
@@ -187,7 +243,7 @@ pub fn verify(args: &VerifyArgs, output: Output) -> Result<(), Failure> {
         || format!("{name} is intact: {origin}, {}{needs}", byte_count(bytes)),
         || {
             json!({
-                "file": name.to_string(), "bytes": bytes, "cluster_id": cluster_id, "revision": revision,
+                "file": name, "bytes": bytes, "cluster_id": cluster_id, "revision": revision,
                 "state_version": noted.as_ref().map(|noted| noted.version),
             })
         },
@@ -199,10 +255,14 @@ pub fn restore(args: &RestoreArgs, output: Output) -> Result<(), Failure> {
         name: args.name.clone(),
         client_address: args.listen.clone(),
         peer_address: args.peer_listen.clone(),
+        observer: false,
     };
-    let failure = |error: String| Failure::Failed(format!("cannot restore {}: {error}", args.file.display()));
-    let copy = copy_of_stream(args).map_err(|error| failure(error.to_string()))?;
-    let file = copy.as_ref().map_or(args.file.as_path(), |copy| copy.path());
+    let archive = Archive::find(&args.source)?;
+    let failure = |error: String| Failure::Failed(format!("cannot restore {}: {error}", archive.name()));
+    let input = (!archive.is_plain_file().map_err(|error| failure(error.to_string()))?).then(|| archive.read());
+    let copy = input.transpose()?.map(|input| copy_beside(&args.data_dir, input)).transpose();
+    let copy = copy.map_err(|error| failure(error.to_string()))?;
+    let file = copy.as_ref().map_or(args.source.file.as_path(), |copy| copy.path());
     let until = args.revision.map(|revision| Point::Revision(Revision(revision))).or(args.time.map(Point::Time));
     let options = RestoreOptions { now_ms: now_ms(), until, revision_above: args.revision_above };
     let restored = quorate_server::restore::restore(file, &args.data_dir, first_member, options);
@@ -286,14 +346,11 @@ fn serve_command(RestoreArgs { data_dir, name, listen, peer_listen, .. }: &Resto
     )
 }
 
-/// Copies stdin or a pipe to a file, because a restore reads the archive twice: first it checks everything.
-fn copy_of_stream(args: &RestoreArgs) -> std::io::Result<Option<NamedTempFile>> {
-    if args.file.as_os_str() != "-" && std::fs::metadata(&args.file)?.is_file() {
-        return Ok(None);
-    }
+/// Copies a stream to a file, because a restore reads the archive twice: first it checks everything.
+fn copy_beside(data_dir: &Path, mut input: impl std::io::Read) -> std::io::Result<NamedTempFile> {
     // The restore needs space and the right to write in this directory anyway. The hidden name counts as no content.
-    let beside = args.data_dir.ancestors().find(|directory| directory.is_dir());
+    let beside = data_dir.ancestors().find(|directory| directory.is_dir());
     let mut copy = tempfile::Builder::new().prefix(".quorate-").tempfile_in(beside.unwrap_or(Path::new(".")))?;
-    std::io::copy(&mut output_file::read(&args.file)?, &mut copy)?;
-    Ok(Some(copy))
+    std::io::copy(&mut input, &mut copy)?;
+    Ok(copy)
 }

@@ -192,6 +192,7 @@ impl Row {
 
     fn role(status: &Status) -> &'static str {
         match (status.learner, status.leader.is_some() && status.leader == status.member.id) {
+            (true, _) if status.observer => "observer",
             (true, _) => "learner",
             (false, true) => "leader",
             (false, false) => "follower",

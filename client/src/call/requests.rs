@@ -203,6 +203,7 @@ calls! {
     discovery.configure_hosts, ConfigureHostsRequest => ConfigureHostsResponse, Same;
     admin.status, StatusRequest => StatusResponse, Read;
     admin.digest, DigestRequest => DigestResponse, Read;
+    admin.checklist, ChecklistRequest => ChecklistResponse, Read;
     admin.measure_disk, MeasureDiskRequest => MeasureDiskResponse, Read;
     admin.top, TopRequest => TopResponse, Read;
     admin.sizes, SizesRequest => SizesResponse, Read;

@@ -108,6 +108,8 @@ pub struct MemberRecord {
     pub client_address: String,
     /// The member has no vote, or its vote is not in force yet.
     pub learner: bool,
+    /// The member is a learner that does not ask for a vote.
+    pub observer: bool,
 }
 
 /// What this member currently knows about consensus.
@@ -124,4 +126,6 @@ pub struct ConsensusStatus {
     pub members: Vec<MemberRecord>,
     /// Bytes of the log on disk.
     pub log_bytes: u64,
+    /// At the leader: the committed entries that the slowest observer has not confirmed.
+    pub observer_lag: u64,
 }

@@ -54,12 +54,14 @@ pub struct Node {
     pub peer_address: String,
     /// `host:port` for clients. Empty for a name that no member has claimed yet.
     pub client_address: String,
+    /// The member is a learner that does not ask for a vote. A voter never has this flag.
+    pub observer: bool,
 }
 
 impl Node {
     /// A name in `--cluster` whose member was absent when the cluster began. The membership has it as a learner.
     pub fn awaited(name: String, peer_address: String) -> Self {
-        Self { name, peer_address, client_address: String::new() }
+        Self { name, peer_address, ..Self::default() }
     }
 
     /// Whether the name still waits for a member to claim it.

@@ -15,7 +15,7 @@ import { Traffic } from "./cluster/traffic.js";
  * @typedef {import('./cluster/traffic.js').Report & { version: string, applied_index: number, committed_index: number,
  *   store_bytes: number, log_bytes: number, disk_free_bytes: number, disk_reserve_bytes: number, quota_bytes: number,
  *   watches: number, alarms: string[] }} Report
- * @typedef {{ id: string, name: string, client_address: string, learner: boolean }} Member
+ * @typedef {{ id: string, name: string, client_address: string, learner: boolean, observer?: boolean }} Member
  * @typedef {{ member: Member, report?: Report, error: string }} Entry
  * @typedef {{ leader_id: string | null, members: Entry[] }} Overview
  * @typedef {import('../lib/widgets.js').Tone} Tone
@@ -194,6 +194,7 @@ function name(member) {
 function role({ member, report, error }, leaderId) {
   if (!report) return [badge("bad", "Unreachable"), h("div", { class: "detail" }, userText(error, { max: 160 }))];
   if (member.id === leaderId) return badge("info", icon("crown"), "Leader");
+  if (member.observer) return badge("neutral", "Observer");
   return badge("neutral", member.learner ? "Learner" : "Follower");
 }
 

@@ -34,6 +34,7 @@ pub use call::run::{RunResult, write_around_reads};
 pub use call::scan::scan;
 pub use call::watches::Watches;
 pub use call::write::{UNEXPECTED, Written, new_lease_id, unexpected};
+pub use member::backups::bucket::{Bucket, StoredBackup};
 pub use member::contact::watch_contact;
 pub use member::operations::Reloaded;
 pub use member::owner::{MemberOwner, MemberParts};

@@ -3,7 +3,8 @@
 //!
 //! Invariants:
 //! - The flag acts once. It acts again only after a start without it, or if an operator confirms it at a terminal.
-//! - It never acts while this member and those that answer are a majority.
+//! - It never acts while this member and those that answer are a majority. Members that have removed an observer do not count
+//!   for it, so that operators can rehearse with one.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -72,6 +73,8 @@ async fn running_majority(config: &Config, dir: &DataDir) -> Result<Option<Vec<S
     let answers = join_all(others.iter().map(|(_, node)| links.hello(&node.peer_address))).await;
     let of_cluster = answers.into_iter().flatten().filter(|answer| ClusterId::new(answer.cluster_id) == own.cluster);
     let running = of_cluster.filter(|answer| others.iter().any(|(id, _)| **id == answer.member_id));
+    let is_observer = membership.get_node(&own.member.get()).is_some_and(|node| node.observer);
+    let running = running.filter(|answer| !is_observer || answer.members.contains(&own.member.get()));
     let names: Vec<String> = running.map(|answer| answer.name).collect();
     let present = names.len() + usize::from(voters.contains(&own.member.get()));
     Ok((!names.is_empty() && present > voters.len() / 2).then_some(names))

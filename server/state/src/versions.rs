@@ -75,6 +75,9 @@ pub const ATTRIBUTES: u32 = 7;
 /// The first version whose members all know hosts, checks that are only a result, and port 0. Apply sees none of them.
 pub const HOSTS: u32 = 7;
 
+/// The first version whose members can all read a membership with observers. Apply does not look into it.
+pub const OBSERVERS: u32 = 7;
+
 /// The first release that knows a version of this program.
 pub fn first_release(version: u32) -> &'static str {
     RELEASES[version.clamp(FIRST, STATE_VERSION) as usize - 1]

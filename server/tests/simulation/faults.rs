@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quorate_consensus::{Leadership, MemberRecord};
+use quorate_consensus::Leadership;
 use quorate_state::versions::STATE_VERSION;
 use quorate_tests::chaos::Rng;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::member::{Process, member_id, node};
+use crate::member::{Process, learner, member_id};
 use crate::net::NetworkQuality;
 use crate::world::World;
 
@@ -316,15 +316,7 @@ impl Faults {
         let id = self.next_id;
         world.add_machine(id);
         world.start(id).await;
-        let about = node(id);
-        let member = MemberRecord {
-            id: member_id(id),
-            name: about.name,
-            peer_address: about.peer_address,
-            client_address: about.client_address,
-            learner: true,
-        };
-        let added = consensus.add_learner(member, STATE_VERSION, Instant::now() + CHANGE_PATIENCE).await;
+        let added = consensus.add_learner(learner(id), STATE_VERSION, Instant::now() + CHANGE_PATIENCE).await;
         world.environment.trace.note(format!("learner {id}: {added:?}"));
         world.client_context.known.lock().push(id);
         if added.is_ok() {

@@ -171,7 +171,12 @@ pub fn member_id(id: u64) -> MemberId {
 }
 
 pub fn node(id: u64) -> Node {
-    Node { name: format!("m{id}"), peer_address: format!("m{id}:1"), client_address: format!("m{id}:2") }
+    Node { client_address: format!("m{id}:2"), ..Node::awaited(format!("m{id}"), format!("m{id}:1")) }
+}
+
+pub fn learner(id: u64) -> quorate_consensus::MemberRecord {
+    let Node { name, peer_address, client_address, observer } = node(id);
+    quorate_consensus::MemberRecord { id: member_id(id), name, peer_address, client_address, learner: true, observer }
 }
 
 impl Machine {

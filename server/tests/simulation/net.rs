@@ -373,7 +373,9 @@ impl RaftNetworkFactory<TypeConfig> for Links {
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &Node) -> Link {
         let link = self.new_client(target, node).await;
-        Link { heartbeats: Some(Heartbeats::start(link.clone(), Timing::default().heartbeat, &self.tasks)), ..link }
+        // No scenario promotes an observer.
+        let (interval, is_observer) = (Timing::default().heartbeat, node.observer);
+        Link { heartbeats: Some(Heartbeats::start(link.clone(), interval, move || is_observer, &self.tasks)), ..link }
     }
 }
 

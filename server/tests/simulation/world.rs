@@ -14,14 +14,15 @@ use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use parking_lot::Mutex;
 use quorate_base::runtime::{chance, latest};
-use quorate_consensus::Leadership;
 use quorate_consensus::store::read_cache::Caches;
 use quorate_consensus::store::snapshotter::SnapshotRules;
+use quorate_consensus::{Leadership, MemberRecord};
 use quorate_proto::Revision;
 use quorate_state::accounts::ROOT;
 use quorate_state::command::{Principal, RangeQuery, Span};
 use quorate_state::flaw::Flaw;
 use quorate_state::store::Store as _;
+use quorate_state::versions::STATE_VERSION;
 use quorate_state::view::View;
 use quorate_tests::chaos::Rng;
 use quorate_tests::checkers::history::{Digest, History, Kv, LeaseEvent, Snapshot};
@@ -37,7 +38,7 @@ use crate::faults::{Faults, leads};
 use crate::guests::{self, Administrator, Current, Guest};
 use crate::holders::Holder;
 use crate::lockers::{self, Api, Locker};
-use crate::member::{Environment, Machine, Process, member_id, node};
+use crate::member::{Environment, Machine, Process, learner, member_id, node};
 use crate::net::Net;
 use crate::recorder::{Recorder, log_of};
 use crate::trace::{Keep, Trace};
@@ -55,6 +56,9 @@ const AGREEMENT: Duration = Duration::from_mins(1);
 
 /// Every lease ends within this time after its last renewal.
 const LEASES_END: Duration = Duration::from_secs(15);
+
+/// The id of the observer, in runs that have one.
+pub const OBSERVER: u64 = 9;
 
 /// The parameters of a run.
 #[derive(Debug, Clone, Copy)]
@@ -317,7 +321,25 @@ impl World {
         Client::new(id, self.client_context.clone(), self.rng.named(("client", id)))
     }
 
+    /// Adds the member [`OBSERVER`]. Clients and faults treat it like the others.
+    pub async fn add_observer(&mut self) {
+        self.settle().await;
+        let consensus = Arc::clone(&self.running[&1].consensus);
+        if !self.plan.secured {
+            guests::raise_state_version(&consensus).await;
+        }
+        self.add_machine(OBSERVER);
+        self.start(OBSERVER).await;
+        let observer = MemberRecord { observer: true, ..learner(OBSERVER) };
+        consensus.add_learner(observer, STATE_VERSION, Instant::now() + AGREEMENT).await.unwrap();
+        self.client_context.known.lock().push(OBSERVER);
+    }
+
     async fn run_randomly(&mut self) -> Watches {
+        // Half of the seeds have one, with and without access control.
+        if matches!(self.plan.seed % 4, 0 | 3) {
+            self.add_observer().await;
+        }
         self.under_load(async |world| {
             if world.plan.faults {
                 Faults::new(world.rng.named("faults")).happen(world, Instant::now() + world.plan.time).await;
@@ -425,6 +447,9 @@ impl World {
             }
             sleep(Duration::from_millis(50)).await;
         };
+        if members.iter().any(|member| member.id.get() == OBSERVER && !(member.observer && member.learner)) {
+            self.failures.lock().push("the observer has lost its role".to_owned());
+        }
         let ids: Vec<u64> = members.iter().map(|member| member.id.get()).collect();
         self.environment.trace.note(format!("members at the end: {ids:?}"));
         if let Some(id) = ids.iter().find(|id| self.removed.contains(id)) {

@@ -150,6 +150,7 @@ const ADMIN: &[Rpc] = &[
     rpc("Snapshot", Snapshot, ""),
     rpc("Overview", Login, ""),
     rpc("MeasureDisk", Cluster, ""),
+    rpc("Checklist", Cluster, ""),
     rpc("Top", Cluster, "window_ms: 1"),
     rpc("Sizes", Read, "prefix: '/orders/'"),
     rpc("Reload", Cluster, ""),

@@ -90,3 +90,35 @@ fn write_certificate_of_three_days(dir: &Path, address: &str) {
     certificate.not_after = (std::time::SystemTime::now() + std::time::Duration::from_hours(72)).into();
     authority.sign(&certificate).write(dir, &authority.certificate());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_checklist_for_production_names_each_open_item_and_its_page_explains_them() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("settings.toml");
+    std::fs::write(&file, format!("backup-dir = '{}'", dir.path().display())).unwrap();
+    let cluster = Cluster::start_with(3, &["--config", file.to_str().unwrap()]).await;
+    let open = async || {
+        let ran = quorate(&cluster, "doctor --production --skip few-files --slow-disk 1m -o json").await;
+        let found: serde_json::Value = serde_json::from_str(&ran.out).unwrap();
+        let kinds = found["findings"].as_array().unwrap().iter().map(|finding| finding["kind"].as_str().unwrap());
+        (ran.code, kinds.collect::<Vec<_>>().join(" "))
+    };
+    let all = "shared_machine no_standby may_begin_empty no_access_control no_audit_log no_bucket no_monitoring no_quota no_tls \
+               plain_backups";
+    assert_eq!(open().await, (1, all.to_owned()));
+    let page = std::fs::read_to_string(quorate_tests::foreign::root().join("docs/production.md")).unwrap();
+    for kind in all.split(' ').chain(["few_voters", "few_files", "no_upload", "unfinished_upgrade"]) {
+        assert!(page.contains(&format!("`{kind}`")), "{kind}");
+    }
+
+    std::fs::write(&file, "quota-bytes = '1GiB'\ncluster-state = 'existing'\naudit-log = 'stderr'").unwrap();
+    quorate(&cluster, "reload").await.ok();
+    for member in 0..3 {
+        super::web(&cluster, member).metric("quorate_info").await;
+    }
+    // The audit log needs a restart.
+    let left = "shared_machine no_standby no_access_control no_audit_log no_bucket no_tls";
+    assert_eq!(open().await, (1, left.to_owned()));
+    let skip = format!("doctor --production --slow-disk 1m --skip few_files,{}", left.replace(' ', ","));
+    quorate(&cluster, &skip).await.assert(0, "no problem was found");
+}

@@ -1,6 +1,7 @@
 //! What operators use, with real members: HTTP, metrics, traces, the doctor, backups, the import and the packages.
 
 mod backups;
+mod buckets;
 mod console;
 mod doctor;
 mod etcdctl;
@@ -10,6 +11,8 @@ mod install;
 mod joining;
 mod json_api;
 mod monitoring;
+mod new_clusters;
+mod observers;
 mod probes;
 mod secured;
 mod shared_settings;

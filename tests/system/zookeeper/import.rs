@@ -175,10 +175,9 @@ async fn start_zookeeper(dir: &Path) -> Reference {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: runs ZooKeeper"]
-async fn the_guide_leads_from_zookeeper_to_a_restored_cluster() {
+async fn the_guide_leads_from_zookeeper_to_a_cluster_with_higher_revisions() {
     let cluster = Cluster::start_with_zookeeper(1, &[]).await;
     let zookeeper = start_zookeeper(cluster.dir()).await;
-    let mut restored = Cluster::prepare(1, &[]);
     let (from, dir) = (zookeeper.address(), cluster.dir());
     let mut theirs = Session::open(from).await;
     fill(&mut theirs).await;
@@ -189,36 +188,29 @@ async fn the_guide_leads_from_zookeeper_to_a_restored_cluster() {
     assert_ends(&import(&cluster, &format!("--from {from}")).await, 10, "cannot read /app/config");
 
     std::fs::write(dir.join("super.password"), "secret\n").unwrap();
-    let host = restored.places[0].client.split_once(':').unwrap().0.to_owned();
-    let run = async |(command, shown): &(String, Vec<String>), zxid: &str| {
-        let command = command.replace("zk1:2181,zk2:2181,zk3:2181", from).replace("10.0.0.1", &host);
-        let (code, said) = shell(&cluster, dir, &command.replace("4294970375", zxid)).await;
-        assert!(code == 0 && begins_as_shown(&said, shown), "{command}: {said}");
+    let run = async |(command, shown): &(String, Vec<String>), cluster: &Cluster| {
+        let (code, said) = shell(cluster, dir, &command.replace("zk1:2181,zk2:2181,zk3:2181", from)).await;
+        assert!(code == 0 && begins_as_shown(&said, shown) && said.contains("this pass took"), "{command}: {said}");
         said
     };
-    let [first, last, save, restore] = &guide("ZooKeeper")[..] else { panic!("the guide has other commands") };
-    run(first, "").await;
+    let [first, last] = &guide("ZooKeeper")[..] else { panic!("the guide has other commands") };
+    run(first, &cluster).await;
     let mut trial = Session::open(cluster.zookeeper(0)).await;
     assert_eq!(trial.assert_same(&mut theirs, "/").await, 1_380);
     assert_eq!(trial.append("/app/queue").await.0, "/app/queue/0000000002");
 
     theirs.all([delete("/app/ttl"), set("/app/config", None), Request::CloseSession]).await;
-    let said = run(last, "").await;
+    let said = run(last, &cluster).await;
     assert!(said.contains("written: 2, deleted: 2, left out because they are ephemeral: 0"), "{said}");
     let zxid = said.split_once("--revision-above ").unwrap().1.split_once('`').unwrap().0;
     let with_tls = format!("{} --from-ca ca.crt", last.0.replace("zk1:2181,zk2:2181,zk3:2181", from));
     assert_ends(&shell(&cluster, dir, &with_tls).await, 5, "--from-cert");
     let with_tls = format!("{with_tls} --from-cert member.crt --from-key member.key -o json");
     assert_eq!(counts(&shell(&cluster, dir, &with_tls).await), json!([1_379, 0, 0, 0]));
-    run(save, zxid).await;
-    run(restore, zxid).await;
 
-    restored.places[0].data = dir.join("new/n1");
-    "n1".clone_into(&mut restored.places[0].name);
-    restored.places[0].open_zookeeper_port();
-    restored.run_all().await;
-    restored.wait_for_zookeeper().await;
-    let (mut ours, mut theirs) = (Session::open(restored.zookeeper(0)).await, Session::open(from).await);
+    let raised = Cluster::start_with_zookeeper(1, &["--revision-above", zxid]).await;
+    assert!(!run(first, &raised).await.contains("--revision-above"));
+    let (mut ours, mut theirs) = (Session::open(raised.zookeeper(0)).await, Session::open(from).await);
     assert_eq!(ours.assert_same(&mut theirs, "/").await, 1_379);
     for parent in ["", "/app/queue", "/app/many", "/app/container"] {
         let (ours, theirs) = (ours.append(parent).await, theirs.append(parent).await);

@@ -53,7 +53,7 @@ impl From<Status> for Facts {
         Self {
             cluster_id: status.header.cluster_id,
             has_leader: status.leader.is_some(),
-            is_learner: status.learner,
+            is_learner: status.learner && !status.observer,
             voters: status.voters,
             recent_leader_changes: status.recent_leader_changes,
             version: status.version,
@@ -72,14 +72,18 @@ impl From<Status> for Facts {
 #[derive(Debug)]
 pub struct Finding {
     /// A name for scripts.
-    kind: &'static str,
+    pub kind: String,
     /// `None`: it concerns the whole cluster.
-    member: Option<String>,
-    problem: String,
-    advice: &'static str,
+    pub member: Option<String>,
+    pub problem: String,
+    pub advice: &'static str,
 }
 
 impl Finding {
+    pub fn of_cluster(kind: &str, problem: String, advice: &'static str) -> Self {
+        Self { kind: kind.to_owned(), member: None, problem, advice }
+    }
+
     pub fn json(&self) -> Json {
         json!({"kind": self.kind, "member": self.member, "problem": self.problem, "advice": self.advice})
     }
@@ -114,8 +118,9 @@ pub fn of(members: &[Examined], slow_disk: Duration, clock_difference: Duration)
         same_cluster.map(|(_, facts)| facts.applied_index).max().unwrap_or(0)
     };
     for Examined { name, answer } in members {
-        let mut found =
-            |kind, problem, advice| findings.push(Finding { kind, member: Some(name.clone()), problem, advice });
+        let mut found = |kind: &'static str, problem, advice| {
+            findings.push(Finding { member: Some(name.clone()), ..Finding::of_cluster(kind, problem, advice) });
+        };
         match answer {
             Ok(facts) => {
                 disk(facts, slow_disk, &mut found);
@@ -143,14 +148,14 @@ fn quorum(members: &[Examined], answers: &[(&str, &Facts)]) -> Option<Finding> {
                   `quorate serve --help` for --force-new-cluster.";
     // Without any answer, the cause may be a wrong endpoint.
     let is_lost = !answers.is_empty() && answers.iter().all(|(_, facts)| !facts.has_leader);
-    is_lost.then_some(Finding { kind: "no_quorum", member: None, problem, advice })
+    is_lost.then_some(Finding::of_cluster("no_quorum", problem, advice))
 }
 
 fn clusters(answers: &[(&str, &Facts)]) -> Option<Finding> {
     let problem = different_clusters(answers.iter().map(|(name, facts)| (*name, facts.cluster_id)))?;
     let advice = "Each cluster has its own data and grants its own locks. Correct the endpoints. If these members should be \
                   one cluster, save a snapshot of each, and stop all but the right one.";
-    Some(Finding { kind: "several_clusters", member: None, problem, advice })
+    Some(Finding::of_cluster("several_clusters", problem, advice))
 }
 
 fn voters(answers: &[(&str, &Facts)]) -> Option<Finding> {
@@ -158,14 +163,14 @@ fn voters(answers: &[(&str, &Facts)]) -> Option<Finding> {
     let voters = answers.iter().map(|(_, facts)| facts).max_by_key(|facts| facts.applied_index)?.voters;
     let problem = format!("{voters} members vote, which survives no more failures than {}", voters.checked_sub(1)?);
     let advice = "Add or remove a member, so that the number is odd.";
-    voters.is_multiple_of(2).then_some(Finding { kind: "even_voters", member: None, problem, advice })
+    voters.is_multiple_of(2).then_some(Finding::of_cluster("even_voters", problem, advice))
 }
 
 fn elections(answers: &[(&str, &Facts)]) -> Option<Finding> {
     let changes = answers.iter().map(|(_, facts)| facts.recent_leader_changes).max()?;
     let problem = format!("a new leader was elected {changes} times in the last ten minutes");
     let advice = "Writes wait during each election. Check the disks and the network, or raise the election timeouts.";
-    (changes >= LEADER_CHANGES).then_some(Finding { kind: "frequent_elections", member: None, problem, advice })
+    (changes >= LEADER_CHANGES).then_some(Finding::of_cluster("frequent_elections", problem, advice))
 }
 
 fn versions(answers: &[(&str, &Facts)]) -> Option<Finding> {
@@ -177,7 +182,7 @@ fn versions(answers: &[(&str, &Facts)]) -> Option<Finding> {
         by_version.iter().map(|(version, names)| format!("{version} ({})", names.join(", "))).collect();
     let problem = format!("the members run different versions: {}", groups.join(", "));
     let advice = "Restart the other members with the new program, and then run `quorate upgrade finish`. New features wait until then.";
-    (groups.len() > 1).then_some(Finding { kind: "mixed_versions", member: None, problem, advice })
+    (groups.len() > 1).then_some(Finding::of_cluster("mixed_versions", problem, advice))
 }
 
 /// Reports only a difference that the round trips cannot explain.
@@ -189,7 +194,7 @@ fn clocks(answers: &[(&str, &Facts)], allowed: Duration) -> Option<Finding> {
     let problem = format!("the clock of {ahead} is {difference:.1?} ahead of that of {behind}");
     let advice =
         "Run NTP on both. Locks and leases are safe, but tokens, certificates and the times of keys use this clock.";
-    (difference > allowed).then_some(Finding { kind: "clocks_differ", member: None, problem, advice })
+    (difference > allowed).then_some(Finding::of_cluster("clocks_differ", problem, advice))
 }
 
 fn disk(facts: &Facts, slow: Duration, found: &mut impl FnMut(&'static str, String, &'static str)) {

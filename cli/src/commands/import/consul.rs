@@ -103,13 +103,19 @@ pub async fn run(mut args: ConsulArgs, connection: &Connection, output: Output) 
     ));
     lines.extend(args.services.then(|| format!("instances copied: {copied}, left out: {}", left_out.len())));
     lines.extend(args.services.then(|| format!("hosts copied: {}", instances.hosts.count())));
+    // The copy is complete, so a failure of this call must not fail the command.
+    let revision = client.status().await.map_or(plan.revision, |status| status.header.revision);
+    let revision_above = (revision.get() < source.index).then_some(source.index);
     let document = json!({
         "keys": source.keys.len(), "root": target.directory, "digest": digest, "written": written, "deleted": deleted,
         "unlocked": source.unlocked, "ephemeral": source.ephemeral, "instances": copied, "instances_left_out": left_out,
-        "hosts": instances.hosts.count(),
+        "hosts": instances.hosts.count(), "revision_above": revision_above,
     });
     plan.report(lines.join("\n"), document, output)?;
     instances.advise();
+    if let Some(index) = revision_above {
+        SourceKind::Consul.warn_of_lower_revision(index);
+    }
     Ok(())
 }
 

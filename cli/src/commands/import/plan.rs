@@ -13,6 +13,7 @@
 //! - A dry run and a real run make the same plan, and refuse it before the first write.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
 
 use bytes::Bytes;
 use quorate::{Client, Key, Revision};
@@ -24,7 +25,7 @@ use super::present::{PresentKey, PresentKeys};
 use super::target::{SERVICES, Target, TargetArgs, is_within};
 use crate::commands::diff::subtree::counted;
 use crate::failure::Failure;
-use crate::output::{Output, printable};
+use crate::output::{Output, note, printable};
 use crate::render::with_bytes;
 
 /// A real run prints this many keys of each kind.
@@ -32,6 +33,7 @@ const LINES_MAX: usize = 20;
 
 pub struct Plan<'a> {
     args: &'a TargetArgs,
+    began: Instant,
     /// The plan knows nothing of later changes.
     pub revision: Revision,
     /// The keys that both sides have, with their owners here.
@@ -61,7 +63,8 @@ impl<'a> Plan<'a> {
         let (args, foreign) = (target.args, foreign_directories(target, &present, &source_has));
         let (common, occupied) = (BTreeMap::new(), BTreeMap::new());
         let (spared, restricted, changes) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
-        let mut plan = Self { args, revision: present.revision, common, occupied, spared, restricted, changes };
+        let (began, revision) = (target.began, present.revision);
+        let mut plan = Self { args, began, revision, common, occupied, spared, restricted, changes };
         // In this order, a key comes after the keys below it.
         for PresentKey { key, owner, restricted, .. } in present.keys.into_iter().rev() {
             let is_record = is_of_cluster(&key);
@@ -175,7 +178,9 @@ impl<'a> Plan<'a> {
 
     /// Prints the summary of an import, and then the keys that it deletes, replaces and spares.
     pub fn report(&self, summary: String, mut document: Json, output: Output) -> Result<(), Failure> {
+        let took = self.began.elapsed();
         if output.is_json() {
+            document["took_ms"] = u64::try_from(took.as_millis()).unwrap_or(u64::MAX).into();
             let entry = |key: &Bytes, fields: Json| with_bytes([("key", &key[..])], fields);
             document["dry_run"] = self.args.dry_run.into();
             document["changes"] = self.changes.iter().map(|(key, it)| entry(key, json!({"change": it}))).collect();
@@ -187,7 +192,16 @@ impl<'a> Plan<'a> {
             lines.extend(self.shortened(self.keys_with(change).map(|key| format!("{sign} {}", printable(key)))));
         }
         lines.extend(self.shortened(self.spared.iter().map(|(key, why)| format!("= {} stays: {why}", printable(key)))));
-        output.line(&lines.join("\n"))
+        output.line(&lines.join("\n"))?;
+        if !self.args.dry_run {
+            let prediction = if self.args.may_replace() {
+                "expect as much for the last one, while the programs are stopped"
+            } else {
+                "repeat it with --overwrite to learn how long the last one will stop the programs"
+            };
+            note(&format!("this pass took {took:.1?}; {prediction}"));
+        }
+        Ok(())
     }
 
     fn keys_with(&self, change: KeyChange) -> impl Iterator<Item = &Bytes> {
@@ -226,7 +240,13 @@ mod tests {
         let args = TargetArgs { to: None, merge: false, overwrite: true, include_leased: false, dry_run: false };
         let roots = [("consul-kv-root", "/"), ("zookeeper-root", "/doors/zk")];
         let settings = roots.map(|(name, root)| (name.to_owned(), root.to_owned())).into();
-        let target = Target { args: &args, kind: SourceKind::Etcd, directory: directory.to_owned(), settings };
+        let target = Target {
+            args: &args,
+            kind: SourceKind::Etcd,
+            directory: directory.to_owned(),
+            settings,
+            began: Instant::now(),
+        };
         let present = |key: &str| PresentKey {
             restricted: false,
             key: key.to_owned().into(),

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Instant;
 
 use quorate::{Client, Path};
 
@@ -50,6 +51,7 @@ pub struct Target<'a> {
     pub directory: String,
     /// The settings of the members' ports, by name.
     pub settings: BTreeMap<String, String>,
+    pub began: Instant,
 }
 
 /// Keeps a `/` at the end, which is a part of the prefix for etcd's keys.
@@ -87,7 +89,7 @@ impl TargetArgs {
 impl<'a> Target<'a> {
     /// Asks the members for the roots of their ports.
     pub async fn find(args: &'a TargetArgs, kind: SourceKind, client: &Client) -> Result<Self, Failure> {
-        let settings = client.door_settings().await?;
+        let (began, settings) = (Instant::now(), client.door_settings().await?);
         let root = kind.root_setting().and_then(|name| settings.get(name)).map(String::as_str);
         let to = args.to.as_deref().map(input::without_slash);
         match (kind.root_setting(), to, root) {
@@ -102,7 +104,7 @@ impl<'a> Target<'a> {
             _ => {}
         }
         let directory = to.or(root).unwrap_or("/").to_owned();
-        Ok(Self { args, kind, directory, settings })
+        Ok(Self { args, kind, directory, settings, began })
     }
 
     /// The roots of the members' ports.
@@ -124,6 +126,15 @@ impl<'a> Target<'a> {
 }
 
 impl SourceKind {
+    /// Warns that tokens would go back. `theirs` is the revision, the zxid or the index of the source.
+    pub fn warn_of_lower_revision(self, theirs: i64) {
+        note(&format!(
+            "the revision here is lower than that of {self}. If programs keep such numbers, as fencing tokens or as Kafka \
+             does, begin a new cluster with `quorate serve --revision-above {theirs}`, and import into that one. A restore \
+             of a snapshot raises the revision too"
+        ));
+    }
+
     fn root_setting(self) -> Option<&'static str> {
         match self {
             Self::Etcd => None,

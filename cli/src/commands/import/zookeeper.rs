@@ -160,9 +160,6 @@ fn advise(tree: &Tree, revision_above: Option<i64>) {
         note(&format!("{nodes} ACL entries have the scheme {}; {needs}", printable(scheme.as_bytes())));
     }
     if let Some(zxid) = revision_above {
-        note(&format!(
-            "the revision here is lower than ZooKeeper's zxid; if programs keep zxids, as Kafka does, raise it after the \
-             last import with `quorate snapshot save` and `quorate snapshot restore --revision-above {zxid}`"
-        ));
+        SourceKind::ZooKeeper.warn_of_lower_revision(zxid);
     }
 }

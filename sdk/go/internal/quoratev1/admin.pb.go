@@ -1114,6 +1114,87 @@ func (x *MeasureDiskResponse) GetSyncUs() uint64 {
 	return 0
 }
 
+type ChecklistRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChecklistRequest) Reset() {
+	*x = ChecklistRequest{}
+	mi := &file_quorate_v1_admin_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChecklistRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChecklistRequest) ProtoMessage() {}
+
+func (x *ChecklistRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_admin_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChecklistRequest.ProtoReflect.Descriptor instead.
+func (*ChecklistRequest) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{13}
+}
+
+type ChecklistResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// For each open item, such as `no_tls`: what is missing, and what to do.
+	Gaps          map[string]string `protobuf:"bytes,1,rep,name=gaps,proto3" json:"gaps,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChecklistResponse) Reset() {
+	*x = ChecklistResponse{}
+	mi := &file_quorate_v1_admin_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChecklistResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChecklistResponse) ProtoMessage() {}
+
+func (x *ChecklistResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_admin_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChecklistResponse.ProtoReflect.Descriptor instead.
+func (*ChecklistResponse) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *ChecklistResponse) GetGaps() map[string]string {
+	if x != nil {
+		return x.Gaps
+	}
+	return nil
+}
+
 type ReloadRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -1122,7 +1203,7 @@ type ReloadRequest struct {
 
 func (x *ReloadRequest) Reset() {
 	*x = ReloadRequest{}
-	mi := &file_quorate_v1_admin_proto_msgTypes[13]
+	mi := &file_quorate_v1_admin_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1134,7 +1215,7 @@ func (x *ReloadRequest) String() string {
 func (*ReloadRequest) ProtoMessage() {}
 
 func (x *ReloadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_admin_proto_msgTypes[13]
+	mi := &file_quorate_v1_admin_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1147,7 +1228,7 @@ func (x *ReloadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReloadRequest.ProtoReflect.Descriptor instead.
 func (*ReloadRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{13}
+	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{15}
 }
 
 // The names of the settings whose values have changed.
@@ -1163,7 +1244,7 @@ type ReloadResponse struct {
 
 func (x *ReloadResponse) Reset() {
 	*x = ReloadResponse{}
-	mi := &file_quorate_v1_admin_proto_msgTypes[14]
+	mi := &file_quorate_v1_admin_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1175,7 +1256,7 @@ func (x *ReloadResponse) String() string {
 func (*ReloadResponse) ProtoMessage() {}
 
 func (x *ReloadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_admin_proto_msgTypes[14]
+	mi := &file_quorate_v1_admin_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1188,7 +1269,7 @@ func (x *ReloadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReloadResponse.ProtoReflect.Descriptor instead.
 func (*ReloadResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{14}
+	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ReloadResponse) GetApplied() []string {
@@ -1215,7 +1296,7 @@ type DigestRequest struct {
 
 func (x *DigestRequest) Reset() {
 	*x = DigestRequest{}
-	mi := &file_quorate_v1_admin_proto_msgTypes[15]
+	mi := &file_quorate_v1_admin_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1227,7 +1308,7 @@ func (x *DigestRequest) String() string {
 func (*DigestRequest) ProtoMessage() {}
 
 func (x *DigestRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_admin_proto_msgTypes[15]
+	mi := &file_quorate_v1_admin_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1240,7 +1321,7 @@ func (x *DigestRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DigestRequest.ProtoReflect.Descriptor instead.
 func (*DigestRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{15}
+	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DigestRequest) GetLogIndex() uint64 {
@@ -1261,7 +1342,7 @@ type DigestResponse struct {
 
 func (x *DigestResponse) Reset() {
 	*x = DigestResponse{}
-	mi := &file_quorate_v1_admin_proto_msgTypes[16]
+	mi := &file_quorate_v1_admin_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1273,7 +1354,7 @@ func (x *DigestResponse) String() string {
 func (*DigestResponse) ProtoMessage() {}
 
 func (x *DigestResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_admin_proto_msgTypes[16]
+	mi := &file_quorate_v1_admin_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1286,7 +1367,7 @@ func (x *DigestResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DigestResponse.ProtoReflect.Descriptor instead.
 func (*DigestResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{16}
+	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *DigestResponse) GetHeader() *Header {
@@ -1320,7 +1401,7 @@ type SnapshotRequest struct {
 
 func (x *SnapshotRequest) Reset() {
 	*x = SnapshotRequest{}
-	mi := &file_quorate_v1_admin_proto_msgTypes[17]
+	mi := &file_quorate_v1_admin_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1332,7 +1413,7 @@ func (x *SnapshotRequest) String() string {
 func (*SnapshotRequest) ProtoMessage() {}
 
 func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_admin_proto_msgTypes[17]
+	mi := &file_quorate_v1_admin_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1345,7 +1426,7 @@ func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{17}
+	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *SnapshotRequest) GetSerializable() bool {
@@ -1369,7 +1450,7 @@ type SnapshotChunk struct {
 
 func (x *SnapshotChunk) Reset() {
 	*x = SnapshotChunk{}
-	mi := &file_quorate_v1_admin_proto_msgTypes[18]
+	mi := &file_quorate_v1_admin_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1381,7 +1462,7 @@ func (x *SnapshotChunk) String() string {
 func (*SnapshotChunk) ProtoMessage() {}
 
 func (x *SnapshotChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_admin_proto_msgTypes[18]
+	mi := &file_quorate_v1_admin_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1394,7 +1475,7 @@ func (x *SnapshotChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotChunk.ProtoReflect.Descriptor instead.
 func (*SnapshotChunk) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{18}
+	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *SnapshotChunk) GetData() []byte {
@@ -1431,7 +1512,7 @@ type OverviewResponse_Entry struct {
 
 func (x *OverviewResponse_Entry) Reset() {
 	*x = OverviewResponse_Entry{}
-	mi := &file_quorate_v1_admin_proto_msgTypes[20]
+	mi := &file_quorate_v1_admin_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1443,7 +1524,7 @@ func (x *OverviewResponse_Entry) String() string {
 func (*OverviewResponse_Entry) ProtoMessage() {}
 
 func (x *OverviewResponse_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_admin_proto_msgTypes[20]
+	mi := &file_quorate_v1_admin_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1492,7 +1573,7 @@ type SizesResponse_Subtree struct {
 
 func (x *SizesResponse_Subtree) Reset() {
 	*x = SizesResponse_Subtree{}
-	mi := &file_quorate_v1_admin_proto_msgTypes[21]
+	mi := &file_quorate_v1_admin_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1504,7 +1585,7 @@ func (x *SizesResponse_Subtree) String() string {
 func (*SizesResponse_Subtree) ProtoMessage() {}
 
 func (x *SizesResponse_Subtree) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_admin_proto_msgTypes[21]
+	mi := &file_quorate_v1_admin_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1652,7 +1733,13 @@ const file_quorate_v1_admin_proto_rawDesc = "" +
 	"\fstored_bytes\x18\x03 \x01(\x04R\vstoredBytes\"\x14\n" +
 	"\x12MeasureDiskRequest\".\n" +
 	"\x13MeasureDiskResponse\x12\x17\n" +
-	"\async_us\x18\x01 \x01(\x04R\x06syncUs\"\x0f\n" +
+	"\async_us\x18\x01 \x01(\x04R\x06syncUs\"\x12\n" +
+	"\x10ChecklistRequest\"\x89\x01\n" +
+	"\x11ChecklistResponse\x12;\n" +
+	"\x04gaps\x18\x01 \x03(\v2'.quorate.v1.ChecklistResponse.GapsEntryR\x04gaps\x1a7\n" +
+	"\tGapsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x0f\n" +
 	"\rReloadRequest\"M\n" +
 	"\x0eReloadResponse\x12\x18\n" +
 	"\aapplied\x18\x01 \x03(\tR\aapplied\x12!\n" +
@@ -1669,13 +1756,14 @@ const file_quorate_v1_admin_proto_rawDesc = "" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x1f\n" +
 	"\vtotal_bytes\x18\x02 \x01(\x04R\n" +
 	"totalBytes\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x03R\brevision2\x9d\x04\n" +
+	"\brevision\x18\x03 \x01(\x03R\brevision2\xe7\x04\n" +
 	"\x05Admin\x12?\n" +
 	"\x06Status\x12\x19.quorate.v1.StatusRequest\x1a\x1a.quorate.v1.StatusResponse\x12E\n" +
 	"\bOverview\x12\x1b.quorate.v1.OverviewRequest\x1a\x1c.quorate.v1.OverviewResponse\x12?\n" +
 	"\x06Digest\x12\x19.quorate.v1.DigestRequest\x1a\x1a.quorate.v1.DigestResponse\x12D\n" +
 	"\bSnapshot\x12\x1b.quorate.v1.SnapshotRequest\x1a\x19.quorate.v1.SnapshotChunk0\x01\x12N\n" +
-	"\vMeasureDisk\x12\x1e.quorate.v1.MeasureDiskRequest\x1a\x1f.quorate.v1.MeasureDiskResponse\x12?\n" +
+	"\vMeasureDisk\x12\x1e.quorate.v1.MeasureDiskRequest\x1a\x1f.quorate.v1.MeasureDiskResponse\x12H\n" +
+	"\tChecklist\x12\x1c.quorate.v1.ChecklistRequest\x1a\x1d.quorate.v1.ChecklistResponse\x12?\n" +
 	"\x06Reload\x12\x19.quorate.v1.ReloadRequest\x1a\x1a.quorate.v1.ReloadResponse\x126\n" +
 	"\x03Top\x12\x16.quorate.v1.TopRequest\x1a\x17.quorate.v1.TopResponse\x12<\n" +
 	"\x05Sizes\x12\x18.quorate.v1.SizesRequest\x1a\x19.quorate.v1.SizesResponseB:\n" +
@@ -1694,7 +1782,7 @@ func file_quorate_v1_admin_proto_rawDescGZIP() []byte {
 	return file_quorate_v1_admin_proto_rawDescData
 }
 
-var file_quorate_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
+var file_quorate_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
 var file_quorate_v1_admin_proto_goTypes = []any{
 	(*StatusRequest)(nil),          // 0: quorate.v1.StatusRequest
 	(*StatusResponse)(nil),         // 1: quorate.v1.StatusResponse
@@ -1709,53 +1797,59 @@ var file_quorate_v1_admin_proto_goTypes = []any{
 	(*SizesResponse)(nil),          // 10: quorate.v1.SizesResponse
 	(*MeasureDiskRequest)(nil),     // 11: quorate.v1.MeasureDiskRequest
 	(*MeasureDiskResponse)(nil),    // 12: quorate.v1.MeasureDiskResponse
-	(*ReloadRequest)(nil),          // 13: quorate.v1.ReloadRequest
-	(*ReloadResponse)(nil),         // 14: quorate.v1.ReloadResponse
-	(*DigestRequest)(nil),          // 15: quorate.v1.DigestRequest
-	(*DigestResponse)(nil),         // 16: quorate.v1.DigestResponse
-	(*SnapshotRequest)(nil),        // 17: quorate.v1.SnapshotRequest
-	(*SnapshotChunk)(nil),          // 18: quorate.v1.SnapshotChunk
-	nil,                            // 19: quorate.v1.StatusResponse.DoorSettingsEntry
-	(*OverviewResponse_Entry)(nil), // 20: quorate.v1.OverviewResponse.Entry
-	(*SizesResponse_Subtree)(nil),  // 21: quorate.v1.SizesResponse.Subtree
-	(*Header)(nil),                 // 22: quorate.v1.Header
-	(*Member)(nil),                 // 23: quorate.v1.Member
+	(*ChecklistRequest)(nil),       // 13: quorate.v1.ChecklistRequest
+	(*ChecklistResponse)(nil),      // 14: quorate.v1.ChecklistResponse
+	(*ReloadRequest)(nil),          // 15: quorate.v1.ReloadRequest
+	(*ReloadResponse)(nil),         // 16: quorate.v1.ReloadResponse
+	(*DigestRequest)(nil),          // 17: quorate.v1.DigestRequest
+	(*DigestResponse)(nil),         // 18: quorate.v1.DigestResponse
+	(*SnapshotRequest)(nil),        // 19: quorate.v1.SnapshotRequest
+	(*SnapshotChunk)(nil),          // 20: quorate.v1.SnapshotChunk
+	nil,                            // 21: quorate.v1.StatusResponse.DoorSettingsEntry
+	(*OverviewResponse_Entry)(nil), // 22: quorate.v1.OverviewResponse.Entry
+	(*SizesResponse_Subtree)(nil),  // 23: quorate.v1.SizesResponse.Subtree
+	nil,                            // 24: quorate.v1.ChecklistResponse.GapsEntry
+	(*Header)(nil),                 // 25: quorate.v1.Header
+	(*Member)(nil),                 // 26: quorate.v1.Member
 }
 var file_quorate_v1_admin_proto_depIdxs = []int32{
-	22, // 0: quorate.v1.StatusResponse.header:type_name -> quorate.v1.Header
-	23, // 1: quorate.v1.StatusResponse.member:type_name -> quorate.v1.Member
-	19, // 2: quorate.v1.StatusResponse.door_settings:type_name -> quorate.v1.StatusResponse.DoorSettingsEntry
-	22, // 3: quorate.v1.OverviewResponse.header:type_name -> quorate.v1.Header
-	20, // 4: quorate.v1.OverviewResponse.members:type_name -> quorate.v1.OverviewResponse.Entry
+	25, // 0: quorate.v1.StatusResponse.header:type_name -> quorate.v1.Header
+	26, // 1: quorate.v1.StatusResponse.member:type_name -> quorate.v1.Member
+	21, // 2: quorate.v1.StatusResponse.door_settings:type_name -> quorate.v1.StatusResponse.DoorSettingsEntry
+	25, // 3: quorate.v1.OverviewResponse.header:type_name -> quorate.v1.Header
+	22, // 4: quorate.v1.OverviewResponse.members:type_name -> quorate.v1.OverviewResponse.Entry
 	5,  // 5: quorate.v1.MemberReport.reads:type_name -> quorate.v1.Latencies
 	5,  // 6: quorate.v1.MemberReport.writes:type_name -> quorate.v1.Latencies
 	8,  // 7: quorate.v1.TopResponse.callers:type_name -> quorate.v1.LoadRow
 	8,  // 8: quorate.v1.TopResponse.subtrees:type_name -> quorate.v1.LoadRow
-	21, // 9: quorate.v1.SizesResponse.subtrees:type_name -> quorate.v1.SizesResponse.Subtree
-	22, // 10: quorate.v1.DigestResponse.header:type_name -> quorate.v1.Header
-	23, // 11: quorate.v1.OverviewResponse.Entry.member:type_name -> quorate.v1.Member
-	4,  // 12: quorate.v1.OverviewResponse.Entry.report:type_name -> quorate.v1.MemberReport
-	0,  // 13: quorate.v1.Admin.Status:input_type -> quorate.v1.StatusRequest
-	2,  // 14: quorate.v1.Admin.Overview:input_type -> quorate.v1.OverviewRequest
-	15, // 15: quorate.v1.Admin.Digest:input_type -> quorate.v1.DigestRequest
-	17, // 16: quorate.v1.Admin.Snapshot:input_type -> quorate.v1.SnapshotRequest
-	11, // 17: quorate.v1.Admin.MeasureDisk:input_type -> quorate.v1.MeasureDiskRequest
-	13, // 18: quorate.v1.Admin.Reload:input_type -> quorate.v1.ReloadRequest
-	6,  // 19: quorate.v1.Admin.Top:input_type -> quorate.v1.TopRequest
-	9,  // 20: quorate.v1.Admin.Sizes:input_type -> quorate.v1.SizesRequest
-	1,  // 21: quorate.v1.Admin.Status:output_type -> quorate.v1.StatusResponse
-	3,  // 22: quorate.v1.Admin.Overview:output_type -> quorate.v1.OverviewResponse
-	16, // 23: quorate.v1.Admin.Digest:output_type -> quorate.v1.DigestResponse
-	18, // 24: quorate.v1.Admin.Snapshot:output_type -> quorate.v1.SnapshotChunk
-	12, // 25: quorate.v1.Admin.MeasureDisk:output_type -> quorate.v1.MeasureDiskResponse
-	14, // 26: quorate.v1.Admin.Reload:output_type -> quorate.v1.ReloadResponse
-	7,  // 27: quorate.v1.Admin.Top:output_type -> quorate.v1.TopResponse
-	10, // 28: quorate.v1.Admin.Sizes:output_type -> quorate.v1.SizesResponse
-	21, // [21:29] is the sub-list for method output_type
-	13, // [13:21] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	23, // 9: quorate.v1.SizesResponse.subtrees:type_name -> quorate.v1.SizesResponse.Subtree
+	24, // 10: quorate.v1.ChecklistResponse.gaps:type_name -> quorate.v1.ChecklistResponse.GapsEntry
+	25, // 11: quorate.v1.DigestResponse.header:type_name -> quorate.v1.Header
+	26, // 12: quorate.v1.OverviewResponse.Entry.member:type_name -> quorate.v1.Member
+	4,  // 13: quorate.v1.OverviewResponse.Entry.report:type_name -> quorate.v1.MemberReport
+	0,  // 14: quorate.v1.Admin.Status:input_type -> quorate.v1.StatusRequest
+	2,  // 15: quorate.v1.Admin.Overview:input_type -> quorate.v1.OverviewRequest
+	17, // 16: quorate.v1.Admin.Digest:input_type -> quorate.v1.DigestRequest
+	19, // 17: quorate.v1.Admin.Snapshot:input_type -> quorate.v1.SnapshotRequest
+	11, // 18: quorate.v1.Admin.MeasureDisk:input_type -> quorate.v1.MeasureDiskRequest
+	13, // 19: quorate.v1.Admin.Checklist:input_type -> quorate.v1.ChecklistRequest
+	15, // 20: quorate.v1.Admin.Reload:input_type -> quorate.v1.ReloadRequest
+	6,  // 21: quorate.v1.Admin.Top:input_type -> quorate.v1.TopRequest
+	9,  // 22: quorate.v1.Admin.Sizes:input_type -> quorate.v1.SizesRequest
+	1,  // 23: quorate.v1.Admin.Status:output_type -> quorate.v1.StatusResponse
+	3,  // 24: quorate.v1.Admin.Overview:output_type -> quorate.v1.OverviewResponse
+	18, // 25: quorate.v1.Admin.Digest:output_type -> quorate.v1.DigestResponse
+	20, // 26: quorate.v1.Admin.Snapshot:output_type -> quorate.v1.SnapshotChunk
+	12, // 27: quorate.v1.Admin.MeasureDisk:output_type -> quorate.v1.MeasureDiskResponse
+	14, // 28: quorate.v1.Admin.Checklist:output_type -> quorate.v1.ChecklistResponse
+	16, // 29: quorate.v1.Admin.Reload:output_type -> quorate.v1.ReloadResponse
+	7,  // 30: quorate.v1.Admin.Top:output_type -> quorate.v1.TopResponse
+	10, // 31: quorate.v1.Admin.Sizes:output_type -> quorate.v1.SizesResponse
+	23, // [23:32] is the sub-list for method output_type
+	14, // [14:23] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_quorate_v1_admin_proto_init() }
@@ -1765,7 +1859,7 @@ func file_quorate_v1_admin_proto_init() {
 	}
 	file_quorate_v1_cluster_proto_init()
 	file_quorate_v1_common_proto_init()
-	file_quorate_v1_admin_proto_msgTypes[20].OneofWrappers = []any{}
+	file_quorate_v1_admin_proto_msgTypes[22].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		TypeRegistry: &types,
@@ -1774,7 +1868,7 @@ func file_quorate_v1_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quorate_v1_admin_proto_rawDesc), len(file_quorate_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   22,
+			NumMessages:   25,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -25,6 +25,7 @@ const (
 	Admin_Digest_FullMethodName      = "/quorate.v1.Admin/Digest"
 	Admin_Snapshot_FullMethodName    = "/quorate.v1.Admin/Snapshot"
 	Admin_MeasureDisk_FullMethodName = "/quorate.v1.Admin/MeasureDisk"
+	Admin_Checklist_FullMethodName   = "/quorate.v1.Admin/Checklist"
 	Admin_Reload_FullMethodName      = "/quorate.v1.Admin/Reload"
 	Admin_Top_FullMethodName         = "/quorate.v1.Admin/Top"
 	Admin_Sizes_FullMethodName       = "/quorate.v1.Admin/Sizes"
@@ -44,6 +45,8 @@ type AdminClient interface {
 	Snapshot(ctx context.Context, in *SnapshotRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[SnapshotChunk], error)
 	// Measures how long the disk of this member needs to write and sync. Works without a quorum.
 	MeasureDisk(ctx context.Context, in *MeasureDiskRequest, opts ...grpc.CallOption) (*MeasureDiskResponse, error)
+	// Names what this member lacks for production. Works without a quorum. Needs the right `cluster`.
+	Checklist(ctx context.Context, in *ChecklistRequest, opts ...grpc.CallOption) (*ChecklistResponse, error)
 	// Reads the settings of this member again, and applies those that can change while it runs. Works without a quorum.
 	Reload(ctx context.Context, in *ReloadRequest, opts ...grpc.CallOption) (*ReloadResponse, error)
 	// Counts the load at all members for a short time, by caller and by subtree. Works without a quorum. Needs the right
@@ -121,6 +124,16 @@ func (c *adminClient) MeasureDisk(ctx context.Context, in *MeasureDiskRequest, o
 	return out, nil
 }
 
+func (c *adminClient) Checklist(ctx context.Context, in *ChecklistRequest, opts ...grpc.CallOption) (*ChecklistResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ChecklistResponse)
+	err := c.cc.Invoke(ctx, Admin_Checklist_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *adminClient) Reload(ctx context.Context, in *ReloadRequest, opts ...grpc.CallOption) (*ReloadResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ReloadResponse)
@@ -165,6 +178,8 @@ type AdminServer interface {
 	Snapshot(*SnapshotRequest, grpc.ServerStreamingServer[SnapshotChunk]) error
 	// Measures how long the disk of this member needs to write and sync. Works without a quorum.
 	MeasureDisk(context.Context, *MeasureDiskRequest) (*MeasureDiskResponse, error)
+	// Names what this member lacks for production. Works without a quorum. Needs the right `cluster`.
+	Checklist(context.Context, *ChecklistRequest) (*ChecklistResponse, error)
 	// Reads the settings of this member again, and applies those that can change while it runs. Works without a quorum.
 	Reload(context.Context, *ReloadRequest) (*ReloadResponse, error)
 	// Counts the load at all members for a short time, by caller and by subtree. Works without a quorum. Needs the right
@@ -197,6 +212,9 @@ func (UnimplementedAdminServer) Snapshot(*SnapshotRequest, grpc.ServerStreamingS
 }
 func (UnimplementedAdminServer) MeasureDisk(context.Context, *MeasureDiskRequest) (*MeasureDiskResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method MeasureDisk not implemented")
+}
+func (UnimplementedAdminServer) Checklist(context.Context, *ChecklistRequest) (*ChecklistResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Checklist not implemented")
 }
 func (UnimplementedAdminServer) Reload(context.Context, *ReloadRequest) (*ReloadResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Reload not implemented")
@@ -311,6 +329,24 @@ func _Admin_MeasureDisk_Handler(srv interface{}, ctx context.Context, dec func(i
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Admin_Checklist_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ChecklistRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).Checklist(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_Checklist_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).Checklist(ctx, req.(*ChecklistRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Admin_Reload_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ReloadRequest)
 	if err := dec(in); err != nil {
@@ -387,6 +423,10 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "MeasureDisk",
 			Handler:    _Admin_MeasureDisk_Handler,
+		},
+		{
+			MethodName: "Checklist",
+			Handler:    _Admin_Checklist_Handler,
 		},
 		{
 			MethodName: "Reload",

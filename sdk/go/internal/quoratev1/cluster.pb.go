@@ -31,7 +31,9 @@ type Member struct {
 	// For clients.
 	ClientAddress string `protobuf:"bytes,4,opt,name=client_address,json=clientAddress,proto3" json:"client_address,omitempty"`
 	// The member has no vote, or a change of its vote is not complete.
-	Learner       bool `protobuf:"varint,5,opt,name=learner,proto3" json:"learner,omitempty"`
+	Learner bool `protobuf:"varint,5,opt,name=learner,proto3" json:"learner,omitempty"`
+	// A learner that gets a vote only from `MemberPromote`. A new member may ask for this, from state version 7 on.
+	Observer      bool `protobuf:"varint,6,opt,name=observer,proto3" json:"observer,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -97,6 +99,13 @@ func (x *Member) GetClientAddress() string {
 func (x *Member) GetLearner() bool {
 	if x != nil {
 		return x.Learner
+	}
+	return false
+}
+
+func (x *Member) GetObserver() bool {
+	if x != nil {
+		return x.Observer
 	}
 	return false
 }
@@ -765,13 +774,14 @@ var File_quorate_v1_cluster_proto protoreflect.FileDescriptor
 const file_quorate_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"\x18quorate/v1/cluster.proto\x12\n" +
-	"quorate.v1\x1a\x17quorate/v1/common.proto\"\x90\x01\n" +
+	"quorate.v1\x1a\x17quorate/v1/common.proto\"\xac\x01\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12!\n" +
 	"\fpeer_address\x18\x03 \x01(\tR\vpeerAddress\x12%\n" +
 	"\x0eclient_address\x18\x04 \x01(\tR\rclientAddress\x12\x18\n" +
-	"\alearner\x18\x05 \x01(\bR\alearner\"@\n" +
+	"\alearner\x18\x05 \x01(\bR\alearner\x12\x1a\n" +
+	"\bobserver\x18\x06 \x01(\bR\bobserver\"@\n" +
 	"\x11MemberListRequest\x12+\n" +
 	"\x04read\x18\x01 \x01(\v2\x17.quorate.v1.ReadOptionsR\x04read\"\x8b\x01\n" +
 	"\x12MemberListResponse\x12*\n" +

@@ -7,6 +7,7 @@
 //! - A [`Config`] is valid: every value is within its limits, and no two values contradict each other.
 //! - A value that nobody should need to change is a constant where it is used.
 
+mod backups;
 mod file;
 mod guests;
 mod home;
@@ -22,13 +23,14 @@ use ipnet::IpNet;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use hickory_proto::rr::Name;
 
+pub use backups::{Backups, BucketAccess, BucketUrl, Recipients, Sealed, Uploads};
 pub use guests::Guests;
 pub use home::with_home;
-pub use operations::{Backups, HttpAccess, LogFormat, Traces};
+pub use operations::{HttpAccess, LogFormat, Traces};
 pub use table::{RELOADABLE, SETTINGS, Setting};
 
 /// Networks that health checks may connect to.
@@ -45,6 +47,7 @@ impl Networks {
 
 /// A valid configuration of a member.
 #[derive(Debug, Clone)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a setting")]
 pub struct Config {
     /// The name of this member, unique in its cluster.
     pub name: String,
@@ -62,6 +65,12 @@ pub struct Config {
     pub start: Start,
     /// Whether a member with an empty data directory may begin a new cluster: `cluster-state` is `new`.
     pub may_found: bool,
+    /// Before this time, in ms since 1970, an empty member may begin a new cluster although `may_found` is false.
+    pub found_before_ms: Option<i64>,
+    /// A new or forced cluster begins above this revision.
+    pub revision_above: Option<quorate_proto::Revision>,
+    /// An empty member joins as an observer.
+    pub observer: bool,
     /// This member keeps its cluster at this state version or below.
     pub state_version_max: u32,
     /// Above this state version, a running cluster waits for `quorate upgrade finish`. It follows from `upgrade`.
@@ -140,8 +149,12 @@ pub struct Config {
     pub slow_request: Option<Duration>,
     /// Where traces go. `None`: there are no traces.
     pub traces: Option<Traces>,
-    /// Scheduled backups. `None`: there are none.
+    /// Scheduled backups to a directory. `None`: there are none.
     pub backups: Option<Backups>,
+    /// Scheduled backups to a bucket. `None`: there are none.
+    pub uploads: Option<Uploads>,
+    /// Scheduled backups of both kinds are encrypted for these keys.
+    pub backup_recipients: Recipients,
     /// Which requests the JSON APIs accept.
     pub http: HttpAccess,
     /// The client port serves the web console, and accepts requests from its pages.
@@ -368,6 +381,14 @@ impl Source {
             Self::Environment => format!("QUORATE_{}", name.to_ascii_uppercase().replace('-', "_")),
             Self::Flag => format!("--{name}"),
         }
+    }
+}
+
+impl Config {
+    /// Whether an empty member that starts now may begin a new cluster.
+    pub fn may_found_now(&self) -> bool {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        self.may_found || self.found_before_ms.is_some_and(|before_ms| now.as_millis().cast_signed() < before_ms.into())
     }
 }
 

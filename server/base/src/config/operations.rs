@@ -1,7 +1,4 @@
-//! The settings for the log, traces, backups, upgrades and the JSON APIs.
-
-use std::path::PathBuf;
-use std::time::Duration;
+//! The settings for the log, traces, upgrades and the JSON APIs.
 
 use http::Uri;
 use quorate_state::versions::{FIRST, STATE_VERSION, UNASKED_MAX};
@@ -24,17 +21,6 @@ pub struct Traces {
     pub url: Uri,
     /// The share of the requests that are traced, from 0 to 100.
     pub percent: f64,
-}
-
-/// Snapshots that a member saves on a schedule.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Backups {
-    /// The directory of the files.
-    pub dir: PathBuf,
-    /// The time between two backups.
-    pub interval: Duration,
-    /// This many of the newest backups stay.
-    pub keep: usize,
 }
 
 /// Protects the JSON APIs from web pages that a browser with access to the member has opened.
@@ -76,12 +62,6 @@ pub(super) fn traces(settings: &Settings) -> Result<Option<Traces>, ConfigError>
     let url = format!("http://{rest}{path}").parse().ok().filter(|_| scheme.eq_ignore_ascii_case("http"));
     let advice = "write the address of a collector for OTLP over plain HTTP, such as http://127.0.0.1:4318";
     Ok(Some(Traces { url: url.ok_or_else(|| settings.refuse("trace-url", advice))?, percent }))
-}
-
-pub(super) fn backups(settings: &Settings) -> Result<Option<Backups>, ConfigError> {
-    let (interval, keep) = (Duration::from_secs(settings.number("backup-interval-s")?), settings.size("backup-keep")?);
-    let dir = PathBuf::from(settings.text("backup-dir"));
-    Ok((!dir.as_os_str().is_empty()).then_some(Backups { dir, interval, keep }))
 }
 
 pub(super) fn state_version_max(settings: &Settings) -> Result<u32, ConfigError> {

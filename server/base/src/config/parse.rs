@@ -13,7 +13,7 @@ use quorate_proto::Path;
 use super::table::{SETTINGS, Setting};
 use super::{
     AuditTarget, AutoCompaction, Config, ConfigError, Limits, PortTls, Settings, Source, Start, Timing, UsageLimits,
-    log_filter, operations, quantity,
+    backups, log_filter, operations, quantity,
 };
 use super::{Guests, Networks};
 
@@ -25,15 +25,15 @@ const ROOT_BYTES_MAX: usize = 1_024;
 
 /// Checks all values and fills in the defaults.
 pub fn resolve(settings: &Settings) -> Result<Config, ConfigError> {
-    let name = settings.text("name");
-    if name.is_empty() || name.len() > 64 || !name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b)) {
-        return Err(settings.refuse("name", "a name has 1 to 64 letters, digits, '-', '_' or '.'"));
-    }
+    let name = name(settings)?;
     let [client_tls, peer_tls] = tls(settings)?;
     let (dns_domain, other_dns_domains) = dns_domains(settings)?;
     Ok(Config {
         start: start(settings, &name)?,
         may_found: may_found(settings)?,
+        found_before_ms: settings.optional("found-before", quantity::unix_ms)?,
+        revision_above: settings.optional("revision-above", quantity::revision_floor)?,
+        observer: operations::switch(settings, "observer")?,
         state_version_max: operations::state_version_max(settings)?,
         state_version_unasked_max: operations::upgrade(settings)?,
         name,
@@ -79,10 +79,20 @@ pub fn resolve(settings: &Settings) -> Result<Config, ConfigError> {
         quota_bytes: Some(settings.number("quota-bytes")?).filter(|bytes| *bytes > 0),
         slow_request: Some(settings.number("slow-request-ms")?).filter(|ms| *ms > 0).map(Duration::from_millis),
         traces: operations::traces(settings)?,
-        backups: operations::backups(settings)?,
+        backups: backups::to_directory(settings)?,
+        uploads: backups::to_bucket(settings)?,
+        backup_recipients: settings.secret("backup-recipients", str::parse)?.unwrap_or_default(),
         http: operations::http_access(settings),
         console: operations::switch(settings, "console")?,
     })
+}
+
+fn name(settings: &Settings) -> Result<String, ConfigError> {
+    let name = settings.text("name");
+    if name.is_empty() || name.len() > 64 || !name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b)) {
+        return Err(settings.refuse("name", "a name has 1 to 64 letters, digits, '-', '_' or '.'"));
+    }
+    Ok(name)
 }
 
 fn auto_compaction(settings: &Settings) -> Result<AutoCompaction, ConfigError> {
@@ -394,7 +404,21 @@ impl Settings {
     }
 
     fn optional_address(&self, name: &str) -> Result<Option<String>, ConfigError> {
-        if self.text(name).is_empty() { Ok(None) } else { self.address(name).map(Some) }
+        self.optional(name, parse_address)
+    }
+
+    /// `None`: the value is empty.
+    fn optional<T>(&self, name: &str, parse: fn(&str) -> Result<T, String>) -> Result<Option<T>, ConfigError> {
+        let text = self.text(name);
+        (!text.is_empty()).then(|| parse(&text)).transpose().map_err(|reason| self.refuse(name, &reason))
+    }
+
+    /// The same for a value that may have a secret by mistake. The error does not repeat the value.
+    pub(super) fn secret<T>(&self, name: &str, parse: fn(&str) -> Result<T, String>) -> Result<Option<T>, ConfigError> {
+        self.optional(name, parse).map_err(|error| match error {
+            ConfigError::Value { origin, reason, .. } => ConfigError::Value { origin, value: "…".to_owned(), reason },
+            other => other,
+        })
     }
 
     pub(super) fn number(&self, name: &str) -> Result<u64, ConfigError> {

@@ -1,7 +1,10 @@
-//! Numbers with units, as people write durations and sizes: `5s`, `1h30m`, `64 MiB`.
+//! Numbers with units, as people write durations and sizes: `5s`, `1h30m`, `64 MiB`. Also times and revisions.
 //!
 //! Invariants:
 //! - A number without a unit has the unit of its setting.
+
+use prost_types::Timestamp;
+use quorate_proto::Revision;
 
 /// Units in milliseconds.
 const DURATIONS: &[(&str, u64)] = &[("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
@@ -52,6 +55,24 @@ fn times(number: &str, factor: u64) -> Option<u64> {
     let scale = 10_u64.checked_pow(u32::try_from(fraction.len()).ok()?)?;
     let digits: u64 = format!("{whole}{fraction}").parse().ok()?;
     Some(digits.checked_mul(factor)? / scale)
+}
+
+/// Parses a time. Without a zone, the user and the program might mean different hours.
+pub fn unix_ms(text: &str) -> Result<i64, String> {
+    let text = text.trim().to_ascii_uppercase().replace(" UTC", "Z");
+    let has_zone = text.get("2027-01-31T".len()..).is_some_and(|time| time.contains(['Z', '+', '-']));
+    let time = Some(text).filter(|text| has_zone && text.is_ascii()).and_then(|text| text.parse::<Timestamp>().ok());
+    let time = time.ok_or("write a date, a time with seconds and a zone, such as 2027-01-31T12:00:00Z")?;
+    Ok(time.seconds.saturating_mul(1_000).saturating_add(i64::from(time.nanos / 1_000_000)))
+}
+
+/// Parses `--revision-above`. ZooKeeper shows its zxids in hexadecimal. Half of all revisions stay for the new cluster.
+pub fn revision_floor(text: &str) -> Result<Revision, String> {
+    const FLOOR_MAX: i64 = 1 << 62;
+    let text = text.trim().to_ascii_lowercase();
+    let floor = text.strip_prefix("0x").map_or_else(|| text.parse(), |digits| i64::from_str_radix(digits, 16));
+    let floor = floor.ok().filter(|floor| (0..=FLOOR_MAX).contains(floor));
+    floor.map(Revision).ok_or_else(|| format!("write a number from 0 to {FLOOR_MAX}"))
 }
 
 #[cfg(test)]

@@ -49,7 +49,7 @@ pub fn leaves_reserve(socket: &impl AsFd, caller: Caller) -> bool {
     u64::try_from(socket.as_fd().as_raw_fd()).is_ok_and(|number| number < (limit() - kept(limit(), caller)) / 8 * 7)
 }
 
-fn limit() -> u64 {
+pub fn limit() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 

@@ -59,7 +59,7 @@ table! {
     Barrier,        "q-barrier",      EndsMember;
     /// Keeps the stream of heartbeats to one follower.
     Heartbeats,     "q-heartbeat",    EndsMember;
-    /// Greets the other members: measures round trips, and compares clocks and settings.
+    /// Greets the other members: measures round trips, compares clocks and settings, and notices a forced cluster.
     Distance,       "q-distance",     EndsMember;
     /// Brings the time of the store back from the future.
     StoreTime,      "q-store-time",   EndsMember;
@@ -155,7 +155,7 @@ table! {
     SessionKey,     "q-session-key",  Logged;
     /// Sends traces to a collector.
     Traces,         "q-traces",       Logged;
-    /// Saves snapshots on a schedule, on blocking threads.
+    /// Saves snapshots on a schedule, on blocking threads. One task serves the directory, and one the bucket.
     Backups,        "q-backups",      EndsMember;
 }
 

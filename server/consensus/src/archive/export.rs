@@ -20,6 +20,7 @@ const CACHE_BYTES: usize = 1 << 20;
 
 pub struct Export {
     pub revision: Revision,
+    pub state_version: u32,
     pub packer: Packer,
     _checkpoint: TempDir,
 }
@@ -39,6 +40,6 @@ impl Consensus {
             (view.revision(), view.state_version())
         };
         let note = archive::note(cluster_id, revision, state_version);
-        Ok(Export { revision, packer: Packer::new(&path, &note)?, _checkpoint: directory })
+        Ok(Export { revision, state_version, packer: Packer::new(&path, &note)?, _checkpoint: directory })
     }
 }

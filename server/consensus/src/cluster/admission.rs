@@ -50,21 +50,22 @@ impl Consensus {
         deadline: Instant,
     ) -> Result<(MemberId, Vec<MemberRecord>), ConsensusError> {
         let id = chance::id(|random| MemberId::new(announced_id(random, &peer_address)));
-        let entry =
-            MemberRecord { id, name: String::new(), peer_address, client_address: String::new(), learner: true };
+        let (name, client_address) = (String::new(), String::new());
+        let entry = MemberRecord { id, name, peer_address, client_address, learner: true, observer: false };
         Ok((id, self.add_learner(entry, STATE_VERSION, deadline).await?))
     }
 
     /// Answers `Peer.Claim`: adds the caller as a learner, or records its new addresses.
     pub(crate) async fn admit(&self, links: &Links, asked: ClaimRequest, remote: &Remote) -> Result<(), Status> {
-        let ClaimRequest { member_id, name, peer_address, client_address, state_version_max, joins } = asked;
+        let ClaimRequest { member_id, name, peer_address, client_address, state_version_max, joins, observer } = asked;
         let id = MemberId::new(member_id).ok_or_else(|| Status::invalid_argument("the member id is 0"))?;
         if [&name, &peer_address, &client_address].iter().any(|text| text.len() > TEXT_BYTES_MAX) {
             return Err(Status::invalid_argument(format!("a name or an address has more than {TEXT_BYTES_MAX} bytes")));
         }
         let verb = if self.has_member(id) { "move" } else { "add" };
-        let detail = format!("{verb} the member {name} ({id}) with the peer address {peer_address}");
-        let asked = MemberRecord { id, name, peer_address, client_address, learner: true };
+        let role = if observer { "observer" } else { "member" };
+        let detail = format!("{verb} the {role} {name} ({id}) with the peer address {peer_address}");
+        let asked = MemberRecord { id, name, peer_address, client_address, learner: true, observer };
         let deadline = Instant::now() + ATTEMPT;
         let added = async {
             let is_trusted = remote.certificate.is_some() || self.is_open(deadline).await?;

@@ -4,6 +4,7 @@
 //! Invariants:
 //! - The cluster id is durable before Raft sends or receives anything in that cluster.
 //! - An empty member refuses to enter a cluster that does not know its id. It may have voted there under an old id.
+//! - An observer never asks for a vote, with or without its setting.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use quorate_base::runtime::tasks::{Task, Tasks};
 use quorate_proto::v1::admin_client::AdminClient;
 use quorate_proto::v1::cluster_client::ClusterClient;
 use quorate_proto::{ClusterId, MemberId, v1};
+use quorate_state::versions::OBSERVERS;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
@@ -59,6 +61,8 @@ pub struct Bootstrap {
     pub peer_address: String,
     /// How an empty member begins.
     pub start: Start,
+    /// An empty member joins as an observer.
+    pub observer: bool,
     /// This member's part in choosing the founder.
     pub acceptor: Arc<Acceptor>,
 }
@@ -102,6 +106,7 @@ impl Bootstrap {
         }
         let (tasks, runtime) = (&self.consensus.parts.tasks, &self.consensus.parts.runtime);
         if returns {
+            self.refuse_if_replaced().await?;
             tasks.spawn_until_stopped(Task::ComeBack, runtime, self.clone().come_back());
         }
         if let Start::Cluster(listed) = &self.start
@@ -111,7 +116,7 @@ impl Bootstrap {
             let check = async move { bootstrap.check_cluster_of(&listed).await };
             tasks.spawn_until_stopped(Task::Strangers, runtime, check);
         }
-        if !matches!(self.start, Start::Single) && !self.is_founder() {
+        if !matches!(self.start, Start::Single) && !self.is_founder() && !self.observer {
             tasks.spawn_until_stopped(Task::Join, runtime, self.clone().ask_for_vote());
         }
         if self.acceptor.is_open() { self.complete().await } else { Ok(()) }
@@ -126,6 +131,7 @@ impl Bootstrap {
             name: self.local().name.clone(),
             peer_address: self.peer_address.clone(),
             client_address: self.local().client_address.clone(),
+            observer: false,
         }
     }
 
@@ -158,8 +164,9 @@ impl Bootstrap {
         node: Node,
     ) -> Result<(ClusterClient<Channel>, v1::MemberAddRequest), BootstrapError> {
         let channel = self.client_port(address)?;
-        let Node { name, peer_address, client_address } = node;
-        let member = v1::Member { id: self.local().id.get(), name, peer_address, client_address, learner: true };
+        let Node { name, peer_address, client_address, observer } = node;
+        let member =
+            v1::Member { id: self.local().id.get(), name, peer_address, client_address, learner: true, observer };
         let state_version_max = self.local().versions.max;
         let request = v1::MemberAddRequest { member: Some(member), state_version_max };
         Ok((ClusterClient::new(channel), request))
@@ -173,10 +180,10 @@ impl Bootstrap {
     }
 
     /// Joins through the peer port of the member behind this client port.
-    async fn join_by_peer_port(&self, client_port: Channel) -> Result<ClusterId, Status> {
+    async fn join_by_peer_port(&self, client_port: Channel, own: Node) -> Result<ClusterId, Status> {
         let status = AdminClient::new(client_port).status(v1::StatusRequest {}).await?.into_inner();
         let address = status.member.map(|member| member.peer_address).unwrap_or_default();
-        self.claim(&address, self.own_node(), true).await
+        self.claim(&address, own, true).await
     }
 
     /// Whether `--join` names a peer port. A member with a certificate needs that if the client port demands certificates
@@ -195,9 +202,13 @@ impl Bootstrap {
 
     /// Asks the member at this client address to add this one to its cluster.
     async fn join(&self, address: &str) -> Result<(), BootstrapError> {
+        let own = || Node { observer: self.observer, ..self.own_node() };
+        if self.observer {
+            self.check_knows_observers(address).await?;
+        }
         loop {
             // A kept connection would not say each time why it failed.
-            let (mut client, request) = self.request_to_add(address, self.own_node())?;
+            let (mut client, request) = self.request_to_add(address, own())?;
             let added = match client.member_add(request).await {
                 Ok(answer) => {
                     let header = answer.into_inner().header.unwrap_or_default();
@@ -206,13 +217,13 @@ impl Bootstrap {
                     };
                     Ok(cluster)
                 }
-                Err(status) if needs_user(&status) => self.join_by_peer_port(self.client_port(address)?).await,
-                Err(_) if self.is_peer_port(address).await => self.claim(address, self.own_node(), true).await,
+                Err(status) if needs_user(&status) => self.join_by_peer_port(self.client_port(address)?, own()).await,
+                Err(_) if self.is_peer_port(address).await => self.claim(address, own(), true).await,
                 Err(status) => Err(status),
             };
             let status = match added {
                 Ok(cluster) => {
-                    tracing::info!(%cluster, "added to the cluster as a learner");
+                    tracing::info!(%cluster, observer = self.observer, "added to the cluster as a learner");
                     return self.belong(cluster);
                 }
                 Err(status) => status,
@@ -225,8 +236,32 @@ impl Bootstrap {
         }
     }
 
+    /// An older program would ignore the role, and add an ordinary learner.
+    async fn check_knows_observers(&self, address: &str) -> Result<(), BootstrapError> {
+        let newest = loop {
+            match AdminClient::new(self.client_port(address)?).status(v1::StatusRequest {}).await {
+                Ok(status) => break status.into_inner().newest_state_version,
+                Err(status) => match self.links.hello(address).await {
+                    Ok(hello) if self.links.tls.peers.is_required() => break hello.state_version_max,
+                    _ if !is_passing(status.code()) => return refused(format!("{address}: {}", reason(&status))),
+                    _ => tracing::info!(address, reason = reason(&status), "waiting to be added to the cluster"),
+                },
+            }
+            tokio::time::sleep(PAUSE).await;
+        };
+        if newest >= OBSERVERS {
+            return Ok(());
+        }
+        refused(format!(
+            "the member at {address} knows no observers; upgrade all members, and run `quorate upgrade finish`"
+        ))
+    }
+
     /// Asks for a vote until this member has one. It gets one when it has caught up.
     async fn ask_for_vote(self) -> Result<(), BootstrapError> {
+        if self.known().await.is_none_or(|(own, _)| own.observer) {
+            return Ok(());
+        }
         let id = self.local().id;
         let has_vote = || self.local().metrics().is_some_and(|metrics| is_voter(&metrics, id.get()));
         while !has_vote() {

@@ -63,7 +63,7 @@ impl Bootstrap {
 
     /// The record that the cluster should have. An address that the settings do not name stays as it is.
     pub(super) fn own_node_or(&self, known: &Node) -> Node {
-        let mut own = self.own_node();
+        let mut own = Node { observer: known.observer, ..self.own_node() };
         for (address, known) in
             [(&mut own.peer_address, &known.peer_address), (&mut own.client_address, &known.client_address)]
         {
@@ -99,8 +99,8 @@ impl Bootstrap {
 
     /// Changes the record through the leader, which has found this member.
     pub(super) async fn record(&self, own: Node) -> Result<(), ConsensusError> {
-        let Node { name, peer_address, client_address } = own;
-        let member = MemberRecord { id: self.local().id, name, peer_address, client_address, learner: false };
+        let Node { name, peer_address, client_address, observer } = own;
+        let member = MemberRecord { id: self.local().id, name, peer_address, client_address, learner: false, observer };
         let state_version_max = self.local().versions.max;
         self.consensus.add_learner(member, state_version_max, Instant::now() + ATTEMPT).await.map(drop)
     }

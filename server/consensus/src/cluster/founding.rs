@@ -68,6 +68,11 @@ impl Starting {
     }
 }
 
+/// Whether a member has refused a `hello` because it is starting.
+pub fn is_starting(refusal: &Status) -> bool {
+    Starting::of(refusal).is_some()
+}
+
 /// Identifies one attempt to choose a founder. A higher ballot replaces a lower one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Ballot {

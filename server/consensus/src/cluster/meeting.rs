@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
 use crate::cluster::bootstrap::{ATTEMPT, Bootstrap, BootstrapError, derive_cluster, refused};
-use crate::cluster::founding::{Starting, choose, read_pledge};
+use crate::cluster::founding::{choose, is_starting, read_pledge};
 use crate::cluster::membership::MembershipLock;
 use crate::data_dir::DataDirError;
 use crate::peers::links::{answer_max, answered, reason};
@@ -46,7 +46,8 @@ const VOTE_PATIENCE: Duration = Duration::from_secs(10);
 /// Why an empty member begins no cluster.
 pub const MAY_NOT_FOUND: &str = "this member is empty and cluster-state is existing, so it begins no cluster; bring \
     back a member that has the data, or restore a snapshot. For a new, empty cluster, set cluster-state to new (the \
-    Debian units set it in /etc/quorate/*.env)";
+    Debian units set it in /etc/quorate/*.env), or found-before to a later time. With revision-above, only the \
+    listed member whose name sorts first begins";
 
 /// A listed member that belongs to no running cluster yet.
 struct EmptyMember {
@@ -153,7 +154,7 @@ impl Bootstrap {
                 Ok(answer) => self.classify(name, address, answer, &mut seen)?,
                 Err(status) if status.code() == Code::InvalidArgument => return refused(status.message().to_owned()),
                 Err(status) => {
-                    seen.is_any_starting |= Starting::of(&status).is_some();
+                    seen.is_any_starting |= is_starting(&status);
                     seen.missing.push(format!("{name} at {address}: {}", reason(&status)));
                 }
             }
@@ -200,7 +201,7 @@ impl Bootstrap {
     /// With `joins`, the cluster need not await its name.
     pub(crate) async fn claim(&self, address: &str, own: Node, joins: bool) -> Result<ClusterId, Status> {
         let mut peer = self.links.connect(address)?;
-        let Node { name, peer_address, client_address } = own;
+        let Node { name, peer_address, client_address, observer } = own;
         let request = ClaimRequest {
             member_id: self.local().id.get(),
             name,
@@ -208,6 +209,7 @@ impl Bootstrap {
             client_address,
             state_version_max: self.local().versions.max,
             joins,
+            observer,
         };
         let cluster = ClusterId::new(answered(ATTEMPT, peer.claim(request)).await?.cluster_id);
         cluster.ok_or_else(|| Status::unavailable("it does not say which cluster it belongs to"))
@@ -237,7 +239,8 @@ impl Bootstrap {
         let patience = Instant::now() + VOTE_PATIENCE;
         let mut applied = self.consensus.applied();
         loop {
-            let members = self.consensus.status().members;
+            let mut members = self.consensus.status().members;
+            members.retain(|member| !member.observer);
             let votes = members.iter().filter(|member| !member.learner).count();
             let has_vote = members.iter().any(|member| !member.learner && member.id == self.local().id);
             if votes > members.len() / 2 && (has_vote || Instant::now() >= patience) {
@@ -314,8 +317,7 @@ impl Bootstrap {
         }
         let cluster = ClusterId::new(answer.cluster_id);
         if !answer.initialised {
-            let node =
-                Node { name: answer.name, peer_address: address.to_owned(), client_address: answer.client_address };
+            let node = Node { client_address: answer.client_address, ..Node::awaited(answer.name, address.to_owned()) };
             let newcomer = EmptyMember { node, cluster, founds_by_majority: answer.founds_by_majority };
             if seen.newcomers.insert(id, newcomer).is_some() {
                 return refused(format!("{name:?} answers at two of the addresses of --cluster; correct it"));

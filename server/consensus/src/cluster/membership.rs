@@ -6,6 +6,7 @@
 //!   change is finished before the next one begins.
 //! - The leader finishes a change even if its caller is gone.
 //! - A learner gets a vote only once it has caught up. A removal never takes away the reachable quorum.
+//! - A member becomes an observer only when it is added. Only its vote ends that role, in the same log entry.
 //! - A leader does not remove itself. It first hands over leadership.
 //! - A change of one voter takes one log entry, but a leader of release 0.3.0 writes two. After the first entry, an error
 //!   says that the change may have happened.
@@ -27,6 +28,7 @@ use quorate_proto::MemberId;
 use quorate_proto::peer::MembershipChange;
 use quorate_proto::peer::membership_change::Kind as ChangeKind;
 use quorate_state::flaw::Flaw;
+use quorate_state::versions::OBSERVERS;
 use tokio::sync::{Mutex, Notify, oneshot};
 use tokio::time::Instant;
 
@@ -66,9 +68,12 @@ impl Consensus {
         state_version_max: u32,
         deadline: Instant,
     ) -> Result<Vec<MemberRecord>, ConsensusError> {
-        let MemberRecord { id, name, peer_address, client_address, .. } = member;
+        let MemberRecord { id, name, peer_address, client_address, observer, .. } = member;
+        if observer {
+            self.check_state_version(OBSERVERS, deadline).await?;
+        }
         let (kind, id) = (ChangeKind::AddLearner.into(), id.get());
-        let change = MembershipChange { kind, id, name, peer_address, client_address, state_version_max };
+        let change = MembershipChange { kind, id, name, peer_address, client_address, state_version_max, observer };
         self.change(change, deadline).await
     }
 
@@ -158,9 +163,11 @@ impl Consensus {
         tracing::info!(?change, "changing the membership");
         match change.kind() {
             ChangeKind::AddLearner => {
-                let MembershipChange { name, peer_address, client_address, state_version_max, .. } = change;
+                let MembershipChange { name, peer_address, client_address, state_version_max, observer, .. } = change;
                 self.check_version(&name, state_version_max, *proposed)?;
-                self.add(id, Node { name, peer_address, client_address }, &metrics).await
+                let known = metrics.membership_config.membership().get_node(&id.get());
+                let observer = known.map_or(observer, |known| known.observer);
+                self.add(id, Node { name, peer_address, client_address, observer }, &metrics).await
             }
             ChangeKind::Promote => self.give_vote(id, deadline).await,
             ChangeKind::Remove => {
@@ -325,21 +332,21 @@ impl Consensus {
 
     async fn give_vote(&self, id: MemberId, deadline: Instant) -> Result<u64, ConsensusError> {
         let mut watched = self.raft().metrics();
-        loop {
+        let node = loop {
             let metrics = watched.borrow_and_update().clone();
             if !metrics.state.is_leader() {
                 return Err(no_quorum("this member does not lead any more"));
             }
-            if metrics.membership_config.membership().get_node(&id.get()).is_none() {
+            let Some(node) = metrics.membership_config.membership().get_node(&id.get()) else {
                 return Err(refused(format!("there is no member {id}; it joins with `serve --join`")));
-            }
+            };
             if is_voter(&metrics, id.get()) {
                 return already_done(&metrics);
             }
             let matched = matched(&metrics, id.get());
             let last = metrics.last_log_index.unwrap_or(0);
             if matched.is_some_and(|matched| matched + LAG_ENTRIES_MAX >= last) {
-                break;
+                break node.clone();
             }
             if !matches!(tokio::time::timeout_at(deadline, watched.changed()).await, Ok(Ok(()))) {
                 return Err(refused(format!(
@@ -347,9 +354,14 @@ impl Consensus {
                     matched.unwrap_or(0)
                 )));
             }
-        }
+        };
         self.check_working(&[id.get()], 1).await.map_err(|why| refused(format!("{why}; ask again later")))?;
-        self.change_voters(ChangeMembers::AddVoterIds(BTreeSet::from([id.get()])), true).await
+        let mut change = ChangeMembers::AddVoterIds(BTreeSet::from([id.get()]));
+        if node.observer {
+            let role = ChangeMembers::SetNodes(BTreeMap::from([(id.get(), Node { observer: false, ..node })]));
+            change = ChangeMembers::Batch(vec![role, change]);
+        }
+        self.change_voters(change, true).await
     }
 
     /// `was_there`: the member was in the membership before an interrupted change was finished.

@@ -16,10 +16,11 @@ use quorate_state::store::Store as _;
 use quorate_state::view::View;
 use tokio::time::Instant;
 
+use crate::cluster::membership::matched;
 use crate::cluster::shared_settings::SharedSettings;
 use crate::handle::Consensus;
 use crate::peers::contact::Contacts;
-use crate::types::Membership;
+use crate::types::{Membership, RaftMetrics};
 use crate::{ConsensusStatus, Leadership, MemberRecord};
 
 /// After this many election timeouts without contact, no leader is reported.
@@ -38,6 +39,7 @@ impl Consensus {
             last_log_index: now.last_log_index.unwrap_or(0),
             members: members(now.membership_config.membership(), self.parts.applied.positions.lock().1.membership()),
             log_bytes: self.parts.log.live_bytes(),
+            observer_lag: observer_lag(&now),
         }
     }
 
@@ -99,6 +101,14 @@ impl Consensus {
         self.parts.applied.positions.lock().1.membership().get_node(&id.get()).is_some()
     }
 
+    /// Completes at once, unless this member is an observer. It then waits until the role ends.
+    pub async fn while_observing(&self) {
+        let id = self.id().get();
+        let mut metrics = self.parts.raft.server_metrics();
+        // An error means that Raft has ended.
+        let _ = metrics.wait_for(|now| !is_observer(now.membership_config.membership(), id)).await;
+    }
+
     /// The restore with which this cluster began, if any. It reads the store.
     pub fn restore_note(&self) -> Option<RestoreNote> {
         let store = self.store();
@@ -120,6 +130,16 @@ impl Consensus {
     }
 }
 
+pub(crate) fn is_observer(membership: &Membership, id: u64) -> bool {
+    membership.get_node(&id).is_some_and(|node| node.observer)
+}
+
+fn observer_lag(now: &RaftMetrics) -> u64 {
+    let observers = now.membership_config.nodes().filter(|(_, node)| node.observer && now.state.is_leader());
+    let slowest = observers.map(|(id, _)| matched(now, *id).unwrap_or(0)).min();
+    now.local_committed.zip(slowest).map_or(0, |(committed, slowest)| committed.index.saturating_sub(slowest))
+}
+
 /// The members of the newest membership, committed or not. A voter is a member with a vote in every membership in
 /// force.
 fn members(newest: &Membership, applied: &Membership) -> Vec<MemberRecord> {
@@ -131,6 +151,7 @@ fn members(newest: &Membership, applied: &Membership) -> Vec<MemberRecord> {
             peer_address: node.peer_address.clone(),
             client_address: node.client_address.clone(),
             learner: !sets().all(|set| set.contains(id)),
+            observer: node.observer,
         })
     };
     newest.nodes().filter_map(member).collect()

@@ -23,6 +23,8 @@ pub enum Mark {
     Forced,
     /// The log lacks entries that this member has acknowledged.
     Outdated,
+    /// A member of this cluster was forced into a new one.
+    Replaced,
 }
 
 impl Mark {
@@ -31,6 +33,7 @@ impl Mark {
             Self::Restored => "restored",
             Self::Forced => "forced",
             Self::Outdated => "outdated",
+            Self::Replaced => "replaced",
         }
     }
 
@@ -56,6 +59,9 @@ impl DataDir {
 
     /// Outdated data may begin a new cluster, but must not vote in its old one.
     pub(crate) fn refuse_outdated(&self) -> Result<(), DataDirError> {
+        if self.has(Mark::Replaced) {
+            return Err(DataDirError::Replaced { path: self.path.clone() });
+        }
         if self.has(Mark::Outdated) { Err(DataDirError::Outdated { path: self.path.clone() }) } else { Ok(()) }
     }
 

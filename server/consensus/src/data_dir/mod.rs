@@ -99,6 +99,12 @@ pub enum DataDirError {
     Newer { path: PathBuf, found: u32 },
     #[error("{}: {needs}", path.display())]
     NeedsRelease { path: PathBuf, needs: NeedsRelease },
+    #[error(
+        "{} belongs to a cluster that was replaced, because one of its members was forced into a new one. It may have \
+         writes that the new cluster lacks. Move it aside, and let this member join the new cluster",
+        path.display()
+    )]
+    Replaced { path: PathBuf },
     /// A file is missing or has wrong content.
     #[error("{}: {what}; {REJOIN_ADVICE}", path.display())]
     Damaged { path: PathBuf, what: String },

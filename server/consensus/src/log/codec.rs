@@ -80,9 +80,14 @@ pub fn read_vote(reader: &mut Reader<'_>) -> Result<Vote, DecodeError> {
     Ok(vote)
 }
 
-/// Writes the voter sets, then all members.
+/// Writes the voter sets, then all members. Observers are one more set, behind an empty one, which no older program accepts.
 fn put_membership<'a>(writer: &'a mut Writer, membership: &Membership) -> &'a mut Writer {
-    writer.list(membership.get_joint_config(), |writer, voters| writer.list(voters, |writer, id| writer.fixed(*id)));
+    let observers: BTreeSet<u64> = membership.nodes().filter(|(_, node)| node.observer).map(|(id, _)| *id).collect();
+    let mut sets = membership.get_joint_config().clone();
+    if !observers.is_empty() {
+        sets.extend([BTreeSet::new(), observers]);
+    }
+    writer.list(&sets, |writer, set| writer.list(set, |writer, id| writer.fixed(*id)));
     writer.list(membership.nodes().collect::<Vec<_>>(), |writer, (id, node)| {
         writer
             .fixed(*id)
@@ -93,11 +98,13 @@ fn put_membership<'a>(writer: &'a mut Writer, membership: &Membership) -> &'a mu
 }
 
 fn read_membership(reader: &mut Reader<'_>) -> Result<Membership, DecodeError> {
-    let configs = reader.list(|reader| Ok(BTreeSet::from_iter(reader.list(Reader::fixed)?)))?;
+    let mut configs = reader.list(|reader| Ok(BTreeSet::from_iter(reader.list(Reader::fixed)?)))?;
+    let has_observers = matches!(&configs[..], [_, .., empty, _] if empty.is_empty());
+    let observers = if has_observers { configs.split_off(configs.len() - 2).pop() } else { None }.unwrap_or_default();
     let nodes = reader.list(|reader| {
         let id = reader.fixed()?;
-        let node = Node { name: reader.string()?, peer_address: reader.string()?, client_address: reader.string()? };
-        Ok((id, node))
+        let (name, peer_address, client_address) = (reader.string()?, reader.string()?, reader.string()?);
+        Ok((id, Node { name, peer_address, client_address, observer: observers.contains(&id) }))
     })?;
     if configs.is_empty() && nodes.is_empty() {
         return Ok(Membership::default());
@@ -189,6 +196,7 @@ mod tests {
             name: name.to_owned(),
             peer_address: format!("{name}:1"),
             client_address: format!("{name}:2"),
+            observer: false,
         };
         let voters = vec![BTreeSet::from([1, 2])];
         Membership::new(voters, BTreeMap::from([(1, node("a")), (2, node("b")), (3, node("c"))])).unwrap()
@@ -228,6 +236,16 @@ mod tests {
         for entry in [batch, blank, change] {
             assert_eq!(decode_entry(encode_entry(&entry)), Ok(entry));
         }
+    }
+
+    #[test]
+    fn golden_observers() {
+        let mut nodes: BTreeMap<_, _> = membership().nodes().map(|(id, node)| (*id, node.clone())).collect();
+        nodes.get_mut(&3).unwrap().observer = true;
+        let observed = Membership::new(vec![BTreeSet::from([1, 2])], nodes).unwrap();
+        let (voters, members) = MEMBERSHIP[2..].split_at(34);
+        assert_eq!(hex(&encode_membership(&observed)), format!("0103{voters}00010000000000000003{members}"));
+        assert_eq!(decode_membership(encode_membership(&observed)), Ok(observed));
     }
 
     #[test]

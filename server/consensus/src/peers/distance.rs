@@ -4,17 +4,18 @@
 //! votes. So an election does not have to connect first, which takes several round trips.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::try_join_all;
 use quorate_base::runtime::wall_clock::Offset;
 use quorate_proto::MemberId;
 use quorate_proto::peer::{HelloRequest, HelloResponse, SharedSetting};
 use tokio::time::{Instant, timeout};
 use tonic::{Response, Status};
 
+use crate::cluster::replaced;
+use crate::data_dir::{DataDir, DataDirError};
 use crate::peers::links::{Links, Purpose};
 use crate::{Consensus, MemberRecord};
 
@@ -31,8 +32,8 @@ struct Greeting {
     settings: Vec<SharedSetting>,
 }
 
-/// Works until the member stops.
-pub(crate) async fn measure(consensus: Consensus, links: Arc<Links>) -> Result<(), Infallible> {
+/// Works until the member stops, or until a forced cluster has replaced this one.
+pub(crate) async fn measure(consensus: Consensus, links: Arc<Links>, dir: Arc<DataDir>) -> Result<(), DataDirError> {
     let mut known = BTreeMap::<MemberId, Greeting>::new();
     let mut begun = consensus.shared_settings().has_begun();
     loop {
@@ -42,8 +43,8 @@ pub(crate) async fn measure(consensus: Consensus, links: Arc<Links>) -> Result<(
         }
         let members = consensus.status().members;
         let others = members.iter().filter(|member| member.id != consensus.id());
-        let answers =
-            join_all(others.map(|member| ask(&consensus, &links, member, !known.contains_key(&member.id)))).await;
+        let answers = others.map(|member| ask(&consensus, &links, &dir, member, !known.contains_key(&member.id)));
+        let answers = try_join_all(answers).await?;
         known.extend(answers.into_iter().flatten());
         known.retain(|id, _| members.iter().any(|member| member.id == *id));
         consensus.compare_clocks(&members, |id| known.get(&id)?.clock);
@@ -64,9 +65,10 @@ pub(crate) async fn measure(consensus: Consensus, links: Arc<Links>) -> Result<(
 async fn ask(
     consensus: &Consensus,
     links: &Links,
+    dir: &DataDir,
     member: &MemberRecord,
     is_first: bool,
-) -> Option<(MemberId, Greeting)> {
+) -> Result<Option<(MemberId, Greeting)>, DataDirError> {
     let clock = &consensus.parts.tasks.clock;
     let (id, sent, sent_ms) = (member.id.get(), Instant::now(), clock.monotonic_ms());
     // The error makes `Links` drop a connection to the wrong member.
@@ -80,18 +82,24 @@ async fn ask(
     });
     let answer = timeout(PATIENCE, answer).await.ok().and_then(Result::ok);
     consensus.contacts().note_round_trip(id, answer.is_some().then(|| sent.elapsed()));
-    // A member keeps its id when it is forced into a new cluster.
-    let answer = answer.filter(|answer| answer.cluster_id == cluster_id)?;
+    answer.iter().try_for_each(|answer| replaced::check(dir, member.id, answer))?;
+    let Some(answer) = answer.filter(|answer| answer.cluster_id == cluster_id) else { return Ok(None) };
     if is_first {
         consensus.parts.ages.lock().add(&answer.revision_ages);
     }
     let clock = answer.now_unix_ms.map(|shown_ms| clock.offset_of(shown_ms, sent_ms));
-    Some((member.id, Greeting { clock, settings: answer.settings }))
+    Ok(Some((member.id, Greeting { clock, settings: answer.settings })))
 }
 
 impl Consensus {
     /// An alarm for each member that is too far away. A pre-vote and a vote must fit into the shortest election timeout.
+    /// An observer takes no part in them.
     pub fn distance_alarms(&self) -> Vec<String> {
+        let mut members = self.status().members;
+        members.retain(|member| !member.observer);
+        if members.iter().all(|member| member.id != self.id()) {
+            return Vec::new();
+        }
         let timeout_ms = u128::from(self.raft().config().election_timeout_min);
         let alarm = |member: MemberRecord| {
             let ms = self.contacts().round_trip(member.id.get())?.as_millis();
@@ -105,6 +113,6 @@ impl Consensus {
                 )
             })
         };
-        self.status().members.into_iter().filter_map(alarm).collect()
+        members.into_iter().filter_map(alarm).collect()
     }
 }

@@ -10,6 +10,7 @@
 //! Invariants:
 //! - Each answer reaches openraft once at most. So a follower that stops answering stops renewing the lease.
 //! - A conflict reaches openraft only with a heartbeat for the same entry, because openraft takes it for a lost log.
+//! - An observer gets one heartbeat in each interval at most, because its answer proves nothing for a read barrier.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -41,11 +42,17 @@ pub struct Heartbeats {
 }
 
 impl Heartbeats {
-    /// `network` must send the requests of a stream without waiting for earlier answers.
-    pub fn start(network: impl RaftNetworkV2<TypeConfig>, interval: Duration, tasks: &Tasks) -> Self {
+    /// `network` must send the requests of a stream without waiting for earlier answers. `is_observer` is asked for each
+    /// heartbeat, because the follower may get a vote.
+    pub fn start(
+        network: impl RaftNetworkV2<TypeConfig>,
+        interval: Duration,
+        is_observer: impl Fn() -> bool + Clone + Send + 'static,
+        tasks: &Tasks,
+    ) -> Self {
         let (newest, wanted) = latest::channel(None);
         let unread = Arc::default();
-        let task = keep_stream(network, wanted, Arc::clone(&unread), interval);
+        let task = keep_stream(network, wanted, Arc::clone(&unread), interval, is_observer);
         tasks.spawn_until_stopped(Task::Heartbeats, &Handle::current(), task);
         Self { newest, unread }
     }
@@ -66,10 +73,21 @@ async fn keep_stream(
     mut wanted: latest::Receiver<Option<Heartbeat>>,
     unread: Arc<Mutex<Option<HeartbeatAnswer>>>,
     interval: Duration,
+    is_observer: impl Fn() -> bool + Clone + Send + 'static,
 ) -> Result<(), Infallible> {
     while wanted.changed().await.is_ok() {
         let first = wanted.borrow_and_update().clone();
-        let input = futures::stream::iter([first]).chain(wanted.clone().into_changes());
+        let is_observer = is_observer.clone();
+        let later = futures::stream::unfold(wanted.clone().into_changes().boxed(), move |mut changes| {
+            let pauses = is_observer();
+            async move {
+                if pauses {
+                    tokio::time::sleep(interval).await;
+                }
+                Some((changes.next().await?, changes))
+            }
+        });
+        let input = futures::stream::iter([first]).chain(later);
         let mut was_accepted = false;
         let opened =
             network.stream_append(input.filter_map(std::future::ready).boxed(), RPCOption::new(interval)).await;

@@ -42,6 +42,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status, Streaming};
 
+use crate::cluster::status::is_observer;
 use crate::peers::commit_notice::CommitNotices;
 use crate::peers::contact::Contacts;
 use crate::peers::heartbeats::Heartbeats;
@@ -119,7 +120,12 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &Node) -> PeerNetwork {
         let network = || self.network(target, node, Purpose::Heartbeat);
-        let heartbeats = Heartbeats::start(network(), self.links.timing.heartbeat, &self.tasks);
+        let local = self.links.local.clone();
+        let is_observer = move || {
+            let metrics = local.raft().map(openraft::Raft::server_metrics);
+            metrics.is_some_and(|metrics| is_observer(metrics.borrow().membership_config.membership(), target))
+        };
+        let heartbeats = Heartbeats::start(network(), self.links.timing.heartbeat, is_observer, &self.tasks);
         PeerNetwork { heartbeats: Some(heartbeats), ..network() }
     }
 

@@ -47,6 +47,8 @@ pub struct Assembly {
     pub start: Start,
     /// Whether an empty member may take part in founding a cluster.
     pub may_found: bool,
+    /// Whether an empty member joins as an observer.
+    pub observer: bool,
     pub timing: Timing,
     pub tls: MemberTls,
     pub tasks: Tasks,
@@ -124,17 +126,13 @@ impl Assembly {
         tasks.spawn_until_stopped(Task::StateVersion, &runtime, consensus.clone().raise_unasked(local.versions));
         tasks.spawn_until_stopped(Task::StateVersion, &runtime, self.data_dir.clone().note_versions(consensus.clone()));
         tasks.spawn(Task::RevisionAges, &runtime, self.data_dir.clone().keep_ages(consensus.clone()));
-        tasks.spawn_until_stopped(Task::Distance, &runtime, distance::measure(consensus.clone(), links.clone()));
+        let greetings = distance::measure(consensus.clone(), links.clone(), self.data_dir.clone());
+        tasks.spawn_until_stopped(Task::Distance, &runtime, greetings);
         tasks.spawn_until_stopped(Task::CommitNote, &runtime, consensus.clone().note_commits());
         consensus.run();
-        let bootstrap = Bootstrap {
-            consensus: consensus.clone(),
-            links,
-            data_dir: self.data_dir,
-            peer_address: self.peer_address,
-            start: self.start,
-            acceptor,
-        };
+        let Self { data_dir, peer_address, start, observer, .. } = self;
+        let bootstrap =
+            Bootstrap { consensus: consensus.clone(), links, data_dir, peer_address, start, observer, acceptor };
         Ok(Assembled { consensus, local, bootstrap, comparison, verdicts: verdicts_seen })
     }
 }

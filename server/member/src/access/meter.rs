@@ -111,6 +111,10 @@ pub struct Meter {
 }
 
 impl Meters {
+    pub(crate) fn has_audit_log(&self) -> bool {
+        self.audit.is_some()
+    }
+
     /// Opens the audit log.
     pub fn open(config: &Config, metrics: Arc<Metrics>) -> io::Result<Arc<Self>> {
         Ok(Arc::new(Self {

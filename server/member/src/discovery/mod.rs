@@ -20,7 +20,7 @@
 
 mod catalog;
 mod check;
-mod checks;
+pub(crate) mod checks;
 mod claims;
 mod consul;
 mod dns_role;

@@ -1,6 +1,7 @@
 //! What all doors of a member share. Nothing here reads or writes a key: that takes a [`Call`].
 
-mod backups;
+pub(crate) mod backups;
+mod checklist;
 mod closing;
 pub(crate) mod contact;
 pub(crate) mod operations;

@@ -1,11 +1,14 @@
 //! What operators ask of one member: the state of its disk and its backups, and a reload of its settings.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write as _};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use quorate_base::config::Config;
+use quorate_base::runtime::latest;
 
 use super::Member;
 use crate::call::compact::HistoryGuard;
@@ -29,8 +32,12 @@ pub struct Operations {
     reload: OnceLock<Reload>,
     pub history: Arc<HistoryGuard>,
     pub has_dns: AtomicBool,
-    /// Why the last scheduled backup has failed.
-    pub backup_failure: Mutex<Option<String>>,
+    /// The settings as they were last read.
+    pub config: OnceLock<latest::Receiver<Config>>,
+    /// The problems of scheduled backups, by the setting that names their target.
+    pub backup_alarms: Mutex<BTreeMap<&'static str, String>>,
+    /// When the metrics were last fetched.
+    pub scraped: Mutex<Option<Instant>>,
 }
 
 impl Operations {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use quorate_base::config::{AutoCompaction, Backups, Limits, Networks};
+use quorate_base::config::{AutoCompaction, Config, Limits, Networks};
 use quorate_base::runtime::latest;
 use quorate_base::runtime::tasks::{Task, Tasks};
 use quorate_base::tls::MemberTls;
@@ -14,7 +14,7 @@ use quorate_proto::Revision;
 use quorate_state::command::Principal;
 use tokio::runtime::Handle;
 
-use super::backups;
+use super::backups::{self, Directory, Series};
 use super::operations::Operations;
 use crate::access::Meters;
 use crate::access::authenticator::Authenticator;
@@ -82,11 +82,13 @@ impl MemberOwner {
         self.0.authenticator.use_key(key, session_ttl);
     }
 
-    /// Starts to store the public key of sessions, and to save backups whenever `backups` has a schedule.
-    pub fn start_jobs(&self, name: String, backups: latest::Receiver<Option<Backups>>, on: &Handle) {
+    /// Starts to store the public key of sessions, and to save backups whenever `config` has a schedule.
+    pub fn start_jobs(&self, config: &latest::Receiver<Config>, on: &Handle) {
         let tasks = &self.0.tasks;
+        self.0.operations.config.get_or_init(|| config.clone());
         tasks.spawn_until_stopped(Task::SessionKey, on, Arc::clone(&self.0.authenticator).announce_key());
-        tasks.spawn_until_stopped(Task::Backups, on, backups::run(Arc::clone(&self.0), name, backups));
+        tasks.spawn_until_stopped(Task::Backups, on, backups::run::<Directory>(Arc::clone(&self.0), config.clone()));
+        tasks.spawn_until_stopped(Task::Backups, on, backups::run::<Series>(Arc::clone(&self.0), config.clone()));
     }
 
     pub fn history_guard(&self) -> &Arc<HistoryGuard> {

@@ -28,6 +28,8 @@ pub struct MemberStatus {
     /// Writes that wait for a batch here.
     pub queued_writes: u64,
     pub log_bytes: u64,
+    /// At the leader: the committed entries that the slowest observer has not confirmed.
+    pub observer_lag: u64,
     pub store_bytes: u64,
     pub quota_bytes: Option<u64>,
     /// 0 if it is unknown.
@@ -74,6 +76,7 @@ impl Member {
             last_log_term: self.consensus.last_log_id().map_or(0, |id| id.leader_id.term),
             queued_writes: self.consensus.queued_writes(),
             log_bytes: raft.log_bytes,
+            observer_lag: raft.observer_lag,
             store_bytes: store.bytes(),
             quota_bytes: disk.quota_bytes(),
             disk_free_bytes: free_bytes_at(store.path()).unwrap_or(0),
@@ -94,7 +97,7 @@ impl Member {
         let mut alarms = Vec::from_iter((*self.contact_lost().borrow()).then_some(Alarm::NoLeader));
         alarms.extend(self.consensus.diverged().map(Alarm::Diverged));
         alarms.extend(disk.is_short().then(|| Alarm::ShortOfSpace { is_over_quota: disk.is_over_quota() }));
-        let mut warnings = Vec::from_iter(self.operations.backup_failure.lock().clone());
+        let mut warnings = self.operations.backup_alarms.lock().values().cloned().collect::<Vec<_>>();
         warnings.extend(self.consensus.distance_alarms());
         warnings.extend(self.consensus.clock_alarms());
         warnings.extend(self.shared_settings().alarms());
@@ -135,6 +138,10 @@ impl MemberStatus {
 
     pub fn is_voter(&self) -> bool {
         self.own().is_some_and(|own| !own.learner)
+    }
+
+    pub fn is_observer(&self) -> bool {
+        self.own().is_some_and(|own| own.observer)
     }
 
     pub fn voters(&self) -> u64 {

@@ -40,7 +40,7 @@ pub fn member_id(id: u64) -> MemberId {
 }
 
 pub fn node(id: u64) -> Node {
-    Node { name: format!("m{id}"), peer_address: format!("m{id}:1"), client_address: format!("m{id}:2") }
+    Node { client_address: format!("m{id}:2"), ..Node::awaited(format!("m{id}"), format!("m{id}:1")) }
 }
 
 #[derive(Default)]

@@ -312,6 +312,7 @@ impl Parts {
             client_address: config.listen,
             start: config.start,
             may_found: config.may_found,
+            observer: config.observer,
             timing: config.timing,
             tls: MemberTls::default(),
             tasks: self.tasks.clone(),

@@ -28,6 +28,8 @@ pub struct SourceKeys {
     pub unlocked: usize,
     /// The number of keys that are left out, because the end of their session would delete them.
     pub ephemeral: usize,
+    /// The highest `ModifyIndex`.
+    pub index: i64,
     sessions: BTreeSet<SessionId>,
 }
 
@@ -43,6 +45,9 @@ struct SourceEntry {
     value: Option<String>,
     #[serde(alias = "Session")]
     session: Option<String>,
+    /// An export has none.
+    #[serde(rename = "ModifyIndex", default)]
+    index: i64,
 }
 
 #[derive(Deserialize)]
@@ -84,9 +89,10 @@ impl SourceKeys {
             ));
         }
         let ids = entries.iter().filter_map(|entry| SessionId::parse(entry.holder()?)).collect();
+        let index = entries.iter().map(|entry| entry.index).max().unwrap_or(0);
         entries.retain(|entry| entry.holder().is_none_or(|id| deletes.get(id) != Some(&true)));
         let (ending, source) = (count - entries.len(), Self::of_entries(entries, root)?);
-        Ok(Self { ephemeral: source.ephemeral + ending, sessions: ids, ..source })
+        Ok(Self { ephemeral: source.ephemeral + ending, index, sessions: ids, ..source })
     }
 
     /// Of two entries with one key, the later one counts, as in `consul kv import`.

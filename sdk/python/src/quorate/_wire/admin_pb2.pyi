@@ -8,6 +8,23 @@ from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Map
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
+class ChecklistRequest(_message.Message):
+    __slots__ = []
+    def __init__(self) -> None: ...
+
+class ChecklistResponse(_message.Message):
+    __slots__ = ["gaps"]
+    class GapsEntry(_message.Message):
+        __slots__ = ["key", "value"]
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    GAPS_FIELD_NUMBER: _ClassVar[int]
+    gaps: _containers.ScalarMap[str, str]
+    def __init__(self, gaps: _Optional[_Mapping[str, str]] = ...) -> None: ...
+
 class DigestRequest(_message.Message):
     __slots__ = ["log_index"]
     LOG_INDEX_FIELD_NUMBER: _ClassVar[int]

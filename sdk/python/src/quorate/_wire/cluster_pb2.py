@@ -14,7 +14,7 @@ _sym_db = _symbol_database.Default()
 from quorate._wire import common_pb2 as quorate_dot___wire_dot_common__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1bquorate/_wire/cluster.proto\x12\rquorate._wire\x1a\x1aquorate/_wire/common.proto\"a\n\x06Member\x12\n\n\x02id\x18\x01 \x01(\x06\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x14\n\x0cpeer_address\x18\x03 \x01(\t\x12\x16\n\x0e\x63lient_address\x18\x04 \x01(\t\x12\x0f\n\x07learner\x18\x05 \x01(\x08\"=\n\x11MemberListRequest\x12(\n\x04read\x18\x01 \x01(\x0b\x32\x1a.quorate._wire.ReadOptions\"v\n\x12MemberListResponse\x12%\n\x06header\x18\x01 \x01(\x0b\x32\x15.quorate._wire.Header\x12&\n\x07members\x18\x02 \x03(\x0b\x32\x15.quorate._wire.Member\x12\x11\n\tleader_id\x18\x03 \x01(\x06\"T\n\x10MemberAddRequest\x12%\n\x06member\x18\x01 \x01(\x0b\x32\x15.quorate._wire.Member\x12\x19\n\x11state_version_max\x18\x02 \x01(\r\"b\n\x11MemberAddResponse\x12%\n\x06header\x18\x01 \x01(\x0b\x32\x15.quorate._wire.Header\x12&\n\x07members\x18\x02 \x03(\x0b\x32\x15.quorate._wire.Member\"\"\n\x14MemberPromoteRequest\x12\n\n\x02id\x18\x01 \x01(\x06\"f\n\x15MemberPromoteResponse\x12%\n\x06header\x18\x01 \x01(\x0b\x32\x15.quorate._wire.Header\x12&\n\x07members\x18\x02 \x03(\x0b\x32\x15.quorate._wire.Member\"!\n\x13MemberRemoveRequest\x12\n\n\x02id\x18\x01 \x01(\x06\"e\n\x14MemberRemoveResponse\x12%\n\x06header\x18\x01 \x01(\x0b\x32\x15.quorate._wire.Header\x12&\n\x07members\x18\x02 \x03(\x0b\x32\x15.quorate._wire.Member\"#\n\x15TransferLeaderRequest\x12\n\n\x02to\x18\x01 \x01(\x06\"R\n\x16TransferLeaderResponse\x12%\n\x06header\x18\x01 \x01(\x0b\x32\x15.quorate._wire.Header\x12\x11\n\tleader_id\x18\x02 \x01(\x06\"\x16\n\x14\x46inishUpgradeRequest\"\xfd\x01\n\x15\x46inishUpgradeResponse\x12%\n\x06header\x18\x01 \x01(\x0b\x32\x15.quorate._wire.Header\x12\x1e\n\x16previous_state_version\x18\x02 \x01(\r\x12\x15\n\rstate_version\x18\x03 \x01(\r\x12\x43\n\x0cheld_back_by\x18\x04 \x03(\x0b\x32-.quorate._wire.FinishUpgradeResponse.Obstacle\x1a\x41\n\x08Obstacle\x12%\n\x06member\x18\x01 \x01(\x0b\x32\x15.quorate._wire.Member\x12\x0e\n\x06reason\x18\x02 \x01(\t2\x9c\x04\n\x07\x43luster\x12Q\n\nMemberList\x12 .quorate._wire.MemberListRequest\x1a!.quorate._wire.MemberListResponse\x12N\n\tMemberAdd\x12\x1f.quorate._wire.MemberAddRequest\x1a .quorate._wire.MemberAddResponse\x12Z\n\rMemberPromote\x12#.quorate._wire.MemberPromoteRequest\x1a$.quorate._wire.MemberPromoteResponse\x12W\n\x0cMemberRemove\x12\".quorate._wire.MemberRemoveRequest\x1a#.quorate._wire.MemberRemoveResponse\x12]\n\x0eTransferLeader\x12$.quorate._wire.TransferLeaderRequest\x1a%.quorate._wire.TransferLeaderResponse\x12Z\n\rFinishUpgrade\x12#.quorate._wire.FinishUpgradeRequest\x1a$.quorate._wire.FinishUpgradeResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1bquorate/_wire/cluster.proto\x12\rquorate._wire\x1a\x1aquorate/_wire/common.proto\"s\n\x06Member\x12\n\n\x02id\x18\x01 \x01(\x06\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x14\n\x0cpeer_address\x18\x03 \x01(\t\x12\x16\n\x0e\x63lient_address\x18\x04 \x01(\t\x12\x0f\n\x07learner\x18\x05 \x01(\x08\x12\x10\n\x08observer\x18\x06 \x01(\x08\"=\n\x11MemberListRequest\x12(\n\x04read\x18\x01 \x01(\x0b\x32\x1a.quorate._wire.ReadOptions\"v\n\x12MemberListResponse\x12%\n\x06header\x18\x01 \x01(\x0b\x32\x15.quorate._wire.Header\x12&\n\x07members\x18\x02 \x03(\x0b\x32\x15.quorate._wire.Member\x12\x11\n\tleader_id\x18\x03 \x01(\x06\"T\n\x10MemberAddRequest\x12%\n\x06member\x18\x01 \x01(\x0b\x32\x15.quorate._wire.Member\x12\x19\n\x11state_version_max\x18\x02 \x01(\r\"b\n\x11MemberAddResponse\x12%\n\x06header\x18\x01 \x01(\x0b\x32\x15.quorate._wire.Header\x12&\n\x07members\x18\x02 \x03(\x0b\x32\x15.quorate._wire.Member\"\"\n\x14MemberPromoteRequest\x12\n\n\x02id\x18\x01 \x01(\x06\"f\n\x15MemberPromoteResponse\x12%\n\x06header\x18\x01 \x01(\x0b\x32\x15.quorate._wire.Header\x12&\n\x07members\x18\x02 \x03(\x0b\x32\x15.quorate._wire.Member\"!\n\x13MemberRemoveRequest\x12\n\n\x02id\x18\x01 \x01(\x06\"e\n\x14MemberRemoveResponse\x12%\n\x06header\x18\x01 \x01(\x0b\x32\x15.quorate._wire.Header\x12&\n\x07members\x18\x02 \x03(\x0b\x32\x15.quorate._wire.Member\"#\n\x15TransferLeaderRequest\x12\n\n\x02to\x18\x01 \x01(\x06\"R\n\x16TransferLeaderResponse\x12%\n\x06header\x18\x01 \x01(\x0b\x32\x15.quorate._wire.Header\x12\x11\n\tleader_id\x18\x02 \x01(\x06\"\x16\n\x14\x46inishUpgradeRequest\"\xfd\x01\n\x15\x46inishUpgradeResponse\x12%\n\x06header\x18\x01 \x01(\x0b\x32\x15.quorate._wire.Header\x12\x1e\n\x16previous_state_version\x18\x02 \x01(\r\x12\x15\n\rstate_version\x18\x03 \x01(\r\x12\x43\n\x0cheld_back_by\x18\x04 \x03(\x0b\x32-.quorate._wire.FinishUpgradeResponse.Obstacle\x1a\x41\n\x08Obstacle\x12%\n\x06member\x18\x01 \x01(\x0b\x32\x15.quorate._wire.Member\x12\x0e\n\x06reason\x18\x02 \x01(\t2\x9c\x04\n\x07\x43luster\x12Q\n\nMemberList\x12 .quorate._wire.MemberListRequest\x1a!.quorate._wire.MemberListResponse\x12N\n\tMemberAdd\x12\x1f.quorate._wire.MemberAddRequest\x1a .quorate._wire.MemberAddResponse\x12Z\n\rMemberPromote\x12#.quorate._wire.MemberPromoteRequest\x1a$.quorate._wire.MemberPromoteResponse\x12W\n\x0cMemberRemove\x12\".quorate._wire.MemberRemoveRequest\x1a#.quorate._wire.MemberRemoveResponse\x12]\n\x0eTransferLeader\x12$.quorate._wire.TransferLeaderRequest\x1a%.quorate._wire.TransferLeaderResponse\x12Z\n\rFinishUpgrade\x12#.quorate._wire.FinishUpgradeRequest\x1a$.quorate._wire.FinishUpgradeResponseb\x06proto3')
 
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, globals())
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'quorate._wire.cluster_pb2', globals())
@@ -22,33 +22,33 @@ if _descriptor._USE_C_DESCRIPTORS == False:
 
   DESCRIPTOR._options = None
   _MEMBER._serialized_start=74
-  _MEMBER._serialized_end=171
-  _MEMBERLISTREQUEST._serialized_start=173
-  _MEMBERLISTREQUEST._serialized_end=234
-  _MEMBERLISTRESPONSE._serialized_start=236
-  _MEMBERLISTRESPONSE._serialized_end=354
-  _MEMBERADDREQUEST._serialized_start=356
-  _MEMBERADDREQUEST._serialized_end=440
-  _MEMBERADDRESPONSE._serialized_start=442
-  _MEMBERADDRESPONSE._serialized_end=540
-  _MEMBERPROMOTEREQUEST._serialized_start=542
-  _MEMBERPROMOTEREQUEST._serialized_end=576
-  _MEMBERPROMOTERESPONSE._serialized_start=578
-  _MEMBERPROMOTERESPONSE._serialized_end=680
-  _MEMBERREMOVEREQUEST._serialized_start=682
-  _MEMBERREMOVEREQUEST._serialized_end=715
-  _MEMBERREMOVERESPONSE._serialized_start=717
-  _MEMBERREMOVERESPONSE._serialized_end=818
-  _TRANSFERLEADERREQUEST._serialized_start=820
-  _TRANSFERLEADERREQUEST._serialized_end=855
-  _TRANSFERLEADERRESPONSE._serialized_start=857
-  _TRANSFERLEADERRESPONSE._serialized_end=939
-  _FINISHUPGRADEREQUEST._serialized_start=941
-  _FINISHUPGRADEREQUEST._serialized_end=963
-  _FINISHUPGRADERESPONSE._serialized_start=966
-  _FINISHUPGRADERESPONSE._serialized_end=1219
-  _FINISHUPGRADERESPONSE_OBSTACLE._serialized_start=1154
-  _FINISHUPGRADERESPONSE_OBSTACLE._serialized_end=1219
-  _CLUSTER._serialized_start=1222
-  _CLUSTER._serialized_end=1762
+  _MEMBER._serialized_end=189
+  _MEMBERLISTREQUEST._serialized_start=191
+  _MEMBERLISTREQUEST._serialized_end=252
+  _MEMBERLISTRESPONSE._serialized_start=254
+  _MEMBERLISTRESPONSE._serialized_end=372
+  _MEMBERADDREQUEST._serialized_start=374
+  _MEMBERADDREQUEST._serialized_end=458
+  _MEMBERADDRESPONSE._serialized_start=460
+  _MEMBERADDRESPONSE._serialized_end=558
+  _MEMBERPROMOTEREQUEST._serialized_start=560
+  _MEMBERPROMOTEREQUEST._serialized_end=594
+  _MEMBERPROMOTERESPONSE._serialized_start=596
+  _MEMBERPROMOTERESPONSE._serialized_end=698
+  _MEMBERREMOVEREQUEST._serialized_start=700
+  _MEMBERREMOVEREQUEST._serialized_end=733
+  _MEMBERREMOVERESPONSE._serialized_start=735
+  _MEMBERREMOVERESPONSE._serialized_end=836
+  _TRANSFERLEADERREQUEST._serialized_start=838
+  _TRANSFERLEADERREQUEST._serialized_end=873
+  _TRANSFERLEADERRESPONSE._serialized_start=875
+  _TRANSFERLEADERRESPONSE._serialized_end=957
+  _FINISHUPGRADEREQUEST._serialized_start=959
+  _FINISHUPGRADEREQUEST._serialized_end=981
+  _FINISHUPGRADERESPONSE._serialized_start=984
+  _FINISHUPGRADERESPONSE._serialized_end=1237
+  _FINISHUPGRADERESPONSE_OBSTACLE._serialized_start=1172
+  _FINISHUPGRADERESPONSE_OBSTACLE._serialized_end=1237
+  _CLUSTER._serialized_start=1240
+  _CLUSTER._serialized_end=1780
 # @@protoc_insertion_point(module_scope)

@@ -31,18 +31,20 @@ class FinishUpgradeResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., previous_state_version: _Optional[int] = ..., state_version: _Optional[int] = ..., held_back_by: _Optional[_Iterable[_Union[FinishUpgradeResponse.Obstacle, _Mapping]]] = ...) -> None: ...
 
 class Member(_message.Message):
-    __slots__ = ["client_address", "id", "learner", "name", "peer_address"]
+    __slots__ = ["client_address", "id", "learner", "name", "observer", "peer_address"]
     CLIENT_ADDRESS_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     LEARNER_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
+    OBSERVER_FIELD_NUMBER: _ClassVar[int]
     PEER_ADDRESS_FIELD_NUMBER: _ClassVar[int]
     client_address: str
     id: int
     learner: bool
     name: str
+    observer: bool
     peer_address: str
-    def __init__(self, id: _Optional[int] = ..., name: _Optional[str] = ..., peer_address: _Optional[str] = ..., client_address: _Optional[str] = ..., learner: bool = ...) -> None: ...
+    def __init__(self, id: _Optional[int] = ..., name: _Optional[str] = ..., peer_address: _Optional[str] = ..., client_address: _Optional[str] = ..., learner: bool = ..., observer: bool = ...) -> None: ...
 
 class MemberAddRequest(_message.Message):
     __slots__ = ["member", "state_version_max"]

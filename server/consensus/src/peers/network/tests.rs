@@ -63,7 +63,7 @@ async fn test(manner: Manner) -> Test {
     let links = Arc::new(Links::new(Arc::new(local), Timing::default(), MemberTls::default()));
     let contacts = Arc::<Contacts>::default();
     let factory = NetworkFactory { links, contacts: contacts.clone(), tasks: Tasks::default() };
-    let node = Node { name: "two".into(), peer_address: address, client_address: String::new() };
+    let node = Node { name: "two".into(), peer_address: address, ..Node::default() };
     let network = factory.network(2, &node, Purpose::Append);
     Test { network, manner, streams, callers, contacts }
 }

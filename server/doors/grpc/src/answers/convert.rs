@@ -111,5 +111,6 @@ pub fn member(member: MemberRecord) -> v1::Member {
         peer_address: member.peer_address,
         client_address: member.client_address,
         learner: member.learner,
+        observer: member.observer,
     }
 }

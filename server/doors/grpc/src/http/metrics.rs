@@ -55,6 +55,7 @@ static SCRAPES: Semaphore = Semaphore::const_new(2);
 
 pub async fn serve(call: &Call) -> Response<Body> {
     let (_turn, measured) = (SCRAPES.acquire().await, Arc::clone(call.member()));
+    measured.note_scrape();
     let content = content(call).await;
     // Counting the open files and asking the disk can take long.
     match call.member().tasks().blocking(Work::Look, move || page(&measured, content)).await {
@@ -118,6 +119,12 @@ fn consensus(status: &MemberStatus) -> Vec<Reading> {
         ("quorate_has_leader", "1 if this member hears a leader with a quorum.", status.leader.is_some().into()),
         ("quorate_is_leader", "1 if this member leads.", (status.leader == Some(own)).into()),
         ("quorate_is_learner", "1 if this member has no vote.", (!status.is_voter()).into()),
+        ("quorate_is_observer", "1 if this member is an observer.", status.is_observer().into()),
+        (
+            "quorate_observer_lag_entries",
+            "At the leader: committed log entries that the slowest observer has not confirmed.",
+            count(status.observer_lag),
+        ),
         ("quorate_voters", "Members with a vote.", count(status.voters())),
         ("quorate_term", "The Raft term.", count(status.term)),
         ("quorate_log_committed_entries_total", "The last committed log index.", count(status.committed_index)),

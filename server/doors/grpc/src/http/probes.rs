@@ -55,7 +55,10 @@ impl ProbeCheck {
                 fails_if(!member.has_leader(), "etcdserver: no leader")?;
                 call.clone().until(Instant::now() + PATIENCE).barrier().await.map_err(|error| error.to_string())
             }
-            Self::NonLearner => fails_if(!member.status().is_voter(), "not supported for learner"),
+            Self::NonLearner => {
+                let status = member.status();
+                fails_if(!status.is_voter() && !status.is_observer(), "not supported for learner")
+            }
             Self::Certificate => fails_if(member.tls().has_expired(), "the certificate of the client port has expired"),
         }
     }

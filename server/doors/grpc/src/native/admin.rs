@@ -108,6 +108,11 @@ async fn measure_disk(call: Call, _: v1::MeasureDiskRequest) -> Result<v1::Measu
     Ok(v1::MeasureDiskResponse { sync_us: u64::try_from(took.as_micros()).unwrap_or(u64::MAX) })
 }
 
+async fn checklist(call: Call, _: v1::ChecklistRequest) -> Result<v1::ChecklistResponse> {
+    let gaps = call.checklist().await?.into_iter().map(|(name, advice)| (name.to_owned(), advice.to_owned()));
+    Ok(v1::ChecklistResponse { gaps: gaps.collect() })
+}
+
 async fn reload(call: Call, _: v1::ReloadRequest) -> Result<v1::ReloadResponse> {
     let refused = |reason| Refusal::precondition(format!("the settings stay as they are: {reason}"));
     let Reloaded { applied, need_restart } = call.reload().await?.map_err(refused)?;
@@ -144,6 +149,10 @@ impl Admin for AdminService {
 
     async fn measure_disk(&self, request: Request<v1::MeasureDiskRequest>) -> Reply<v1::MeasureDiskResponse> {
         unary(request, measure_disk).await
+    }
+
+    async fn checklist(&self, request: Request<v1::ChecklistRequest>) -> Reply<v1::ChecklistResponse> {
+        unary(request, checklist).await
     }
 
     async fn top(&self, request: Request<v1::TopRequest>) -> Reply<v1::TopResponse> {

@@ -48,6 +48,7 @@ fn new_member(member: v1::Member) -> Result<Option<MemberRecord>> {
         peer_address: member.peer_address,
         client_address: member.client_address,
         learner: true,
+        observer: member.observer,
     }))
 }
 

@@ -18,7 +18,7 @@ mod jobs;
 pub(super) mod networks;
 pub(super) mod probe;
 mod tracked;
-mod trust;
+pub(crate) mod trust;
 mod witnesses;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -81,6 +81,8 @@ pub async fn run(discovery: Services) -> Result<(), Infallible> {
 }
 
 async fn follow(discovery: &Services, wanted: &latest::Sender<bool>) {
+    // An observer may be far from the instances, or cut off from them.
+    discovery.call.member.consensus.while_observing().await;
     let prober = Arc::new(Prober::new(discovery.shared().networks.clone()));
     witnesses::serve(&discovery.call.member, Arc::clone(&prober));
     let lanes = Arc::new(JobLanes::new(prober));

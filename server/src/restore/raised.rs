@@ -1,0 +1,90 @@
+//! A new cluster that begins above `revision-above`. It starts like one that was restored from an empty store: the listed
+//! member whose name sorts first makes that store, and the others follow it.
+//!
+//! Invariants:
+//! - That member begins only if a majority of the listed members is empty, and no listed member answers for a cluster. So
+//!   the setting may stay, also when the member loses its disk.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use quorate_base::config::{Config, Start};
+use quorate_base::runtime::chance;
+use quorate_base::tls::MemberTls;
+use quorate_consensus::Consensus;
+use quorate_consensus::cluster::founding::is_starting;
+use quorate_consensus::data_dir::{DataDir, Mark};
+use quorate_consensus::log::disk::RocksLogDisk;
+use quorate_consensus::peers::links::{Links, LocalMember};
+use quorate_consensus::store::rocks::RocksStore;
+use quorate_consensus::store::state_dir::StateDir;
+use quorate_proto::MemberId;
+use quorate_state::apply::{Entry, LogPosition, Machine, Payload};
+use rocksdb::Cache;
+
+use super::{CACHE_BYTES, RestoreError, RestoreOptions, Restored, begin_cluster, configured_node, fill, now_ms};
+
+/// Pause between two rounds of questions.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// Makes the store if this member is to begin such a cluster. Returns whether the member may begin one in the usual way.
+pub(crate) async fn prepare(config: &Config) -> Result<bool, String> {
+    let may_found = config.may_found_now();
+    let Some(floor) = config.revision_above.filter(|_| may_found && !DataDir::has_cluster(&config.data_dir)) else {
+        return Ok(may_found);
+    };
+    let failed = |error: RestoreError| format!("cannot begin a cluster above revision {floor}: {error}");
+    let begins = match &config.start {
+        Start::Single => true,
+        Start::Join(_) => false,
+        Start::Cluster(listed) if listed.iter().any(|(name, _)| *name < config.name) => false,
+        Start::Cluster(listed) => are_most_empty(config, listed).await.map_err(failed)?,
+    };
+    if begins {
+        let new = fill(&config.data_dir, |made| make_store(config, made)).map_err(failed)?;
+        tracing::info!(revision = %new.revision, "the new cluster begins above revision-above");
+    }
+    Ok(false)
+}
+
+/// The setting does nothing in a cluster that exists, which an operator may not expect.
+pub(crate) fn warn_if_lower(config: &Config, consensus: &Consensus) {
+    if config.revision_above.is_some_and(|floor| consensus.restore_note().is_none_or(|note| note.to <= floor)) {
+        tracing::warn!("revision-above has no effect, because the cluster exists; a restore raises its revision");
+    }
+}
+
+/// Waits until a majority of the listed members is empty, or until one of them belongs to a cluster.
+async fn are_most_empty(config: &Config, listed: &[(String, String)]) -> Result<bool, RestoreError> {
+    let local = LocalMember::new(chance::id(MemberId::new), config.name.clone(), String::new(), None);
+    let links = Links::new(Arc::new(local), config.timing, MemberTls::open(config)?);
+    tracing::info!("waiting for the other members of --cluster");
+    loop {
+        let others = listed.iter().filter(|(name, _)| *name != config.name);
+        let answers = join_all(others.map(|(_, address)| links.hello(address))).await;
+        if answers.iter().flatten().any(|answer| answer.cluster_id != 0) {
+            return Ok(false);
+        }
+        let may_have_data = answers.iter().any(|answer| answer.as_ref().is_err_and(is_starting));
+        if !may_have_data && answers.iter().flatten().count() + 1 > listed.len() / 2 {
+            return Ok(true);
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+fn make_store(config: &Config, data_dir: &Path) -> Result<Restored, RestoreError> {
+    let dir = DataDir::open(data_dir, &config.name)?;
+    let state = StateDir::open(dir.state())?;
+    let store = RocksStore::open(&state.path(), &Cache::new_lru_cache(CACHE_BYTES))?;
+    // A cluster begins with its membership, and the first entry of its first leader.
+    let blank = |at| Entry { position: LogPosition { term: at, index: at }, payload: Payload::Blank };
+    Machine::open(&store)?.apply(&[blank(0), blank(1)])?;
+    let options = RestoreOptions { now_ms: now_ms(), until: None, revision_above: config.revision_above };
+    let log = RocksLogDisk::open(&dir.log())?;
+    let restored = begin_cluster(&dir, &store, &log, configured_node(config), options, None)?;
+    dir.set(Mark::Restored)?;
+    Ok(restored)
+}

@@ -1,0 +1,129 @@
+//! The role of an observer: how a member gets it, keeps it and loses it. `faults/observers.rs` has the faults.
+
+use quorate_tests::cluster::Cluster;
+use quorate_tests::process::{binary, released};
+use quorate_tests::wait::until;
+use quorate_tests::zookeeper::word;
+use serde_json::Value as Json;
+
+use super::{quorate, run, web};
+
+/// The roles in `member list` and in `status`.
+async fn roles(cluster: &Cluster) -> [String; 2] {
+    let of = async |command: &str| {
+        let found: Json = serde_json::from_str(&quorate(cluster, &format!("{command} -o json")).await.ok()).unwrap();
+        let roles = found["members"].as_array().unwrap().iter().map(|member| member["role"].as_str().unwrap());
+        roles.collect::<Vec<_>>().join(" ")
+    };
+    [of("member list").await, of("status").await]
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_observer_serves_and_gets_a_vote_only_from_an_operator() {
+    let mut cluster = Cluster::start_with(1, &["--check-networks", "127.0.0.0/8"]).await;
+    let observer = cluster.add_place();
+    cluster.places[observer].open_zookeeper_port();
+    cluster.run_joining(observer, 0, &["--observer"]);
+    cluster.wait_for_observer(observer).await;
+    let near = web(&cluster, observer);
+    near.ok("PUT /v1/keys/a", "1").await;
+    assert_eq!(near.ok("GET /v1/keys/a", "").await["kv"]["value"], "1");
+    assert_eq!(near.text("GET /readyz", "").await, (200, "ok\n".to_owned()));
+    assert_eq!(near.metric("quorate_is_observer").await, Some(1.0));
+    let mode = async || word(cluster.zookeeper(observer), "srvr").await?.find("Mode: observer").ok_or(String::new());
+    until("the mode of ZooKeeper's port", mode).await;
+    quorate(&cluster, "doctor --slow-disk 1m").await.assert(0, "2 of 2 members answer");
+    quorate(&cluster, "member transfer n2").await.assert(1, "has no vote");
+
+    // Neither a start without the flag nor a new address ends the role.
+    cluster.stop(observer);
+    cluster.places[observer].client = quorate_tests::address::free().to_string();
+    cluster.run_joining(observer, 0, &[]);
+    until("the new address", || async {
+        let list = quorate(&cluster, "member list").await.ok();
+        if list.contains(&cluster.places[observer].client) { Ok(()) } else { Err(list) }
+    })
+    .await;
+    assert_eq!(roles(&cluster).await, ["leader observer"; 2]);
+
+    // The voter writes without the observer, and reports how far that is behind.
+    let (leader, lag) = (web(&cluster, 0), "quorate_observer_lag_entries");
+    cluster.process(observer).pause();
+    for _ in 0..5 {
+        leader.ok("PUT /v1/keys/a", "2").await;
+    }
+    assert!(leader.metric(lag).await >= Some(5.0));
+    cluster.process(observer).resume();
+    until("the end of the lag", || async { leader.metric(lag).await.filter(|lag| *lag < 1.0).ok_or(()) }).await;
+
+    // Each member that makes health checks has a key.
+    let client = cluster.client().await;
+    let checkers = async |count: usize| {
+        let found = client.prefix("quorate.checkers/").page().await.unwrap().kvs;
+        if found.len() == count { Ok(()) } else { Err(found) }
+    };
+    let instance =
+        format!(r#"{{"address": "127.0.0.1", "port": 1, "checks": [{{"tcp": "{}"}}]}}"#, cluster.places[0].client);
+    leader.ok("PUT /v1/keys/services/web/w1", instance).await;
+    until("the voter's checks", || checkers(1)).await;
+    web(&cluster, observer).ok("PUT /v1/keys/a", "3").await;
+    checkers(1).await.unwrap();
+
+    quorate(&cluster, "member promote n2").await.ok();
+    cluster.wait_for_voters(2).await;
+    until("the checks of both", || checkers(2)).await;
+    // The flag stays in its unit.
+    cluster.stop(observer);
+    cluster.run_joining(observer, 0, &["--observer"]);
+    cluster.run_all().await;
+    assert!(roles(&cluster).await.iter().all(|roles| !roles.contains("observer")));
+    cluster.assert_same_digests().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_removed_observer_can_be_forced_beside_its_running_cluster() {
+    let mut cluster = Cluster::start(1).await;
+    quorate(&cluster, "put /kept yes").await.ok();
+    let observer = cluster.observe(0).await;
+    cluster.stop(observer);
+    quorate(&cluster, "member remove n2").await.ok();
+    cluster.run_joining(observer, 0, &["--observer", "--force-new-cluster", "--yes"]);
+    cluster.wait_for_state_version(1).await;
+    // A start asks all members that it knows.
+    cluster.stop(0);
+    cluster.run_with(0, &cluster.places[0].arguments());
+    cluster.wait_for_state_version(1).await;
+    let mut ids = Vec::new();
+    for member in [0, observer] {
+        ids.push(web(&cluster, member).ok("GET /v1/keys/kept", "").await["header"]["cluster_id"].take());
+    }
+    assert_ne!(ids[0], ids[1]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_observer_needs_a_cluster_that_knows_the_role() {
+    let mut cluster = Cluster::prepare(1, &["--state-version-max", "6"]);
+    let alone = format!("serve --observer --data-dir {}/alone --check", cluster.dir().display());
+    run(binary(), &alone).await.assert(1, "--join");
+    cluster.run_all().await;
+    let observer = cluster.add_place();
+    cluster.run_joining(observer, 0, &["--observer"]);
+    let refusal = cluster.ended(observer).await;
+    assert!(refusal.contains("needs state version 7"), "{refusal}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: needs the released programs"]
+async fn no_released_program_takes_an_observer_for_a_voter() {
+    let dir = tempfile::tempdir().unwrap();
+    for program in released(dir.path()) {
+        let mut cluster = Cluster::prepare(1, &[]);
+        cluster.places[0].program = program;
+        cluster.run_all().await;
+        let observer = cluster.add_place();
+        cluster.run_joining(observer, 0, &["--observer"]);
+        let refusal = cluster.ended(observer).await;
+        assert!(refusal.contains("knows no observers"), "{refusal}");
+        assert_eq!(cluster.client().await.members().await.unwrap().members.len(), 1);
+    }
+}
