@@ -1,25 +1,36 @@
-# Three members. Programs in the namespace connect to quorate:2379. deploy/Dockerfile says how to build the image, and
-# docs/install.md how to start the cluster for the first time, and how to scale, repair and secure it.
+# Three members. Programs in the namespace connect to quorate:2379. deploy/Dockerfile says how to build the image; name it
+# below. docs/kubernetes.md says how to start the cluster for the first time, and how to scale, repair and secure it.
 #
-# The settings are not in the pod template, because a change of the template restarts all pods. A pod reads them when it
-# starts.
+# scripts/manifest makes this file from deploy/helm.
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: "quorate"
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app: "quorate"}
+---
+# A pod reads these settings when it starts. A change of the first ones restarts no pod.
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: quorate
+  name: "quorate"
 data:
   QUORATE_CLUSTER: quorate-0=quorate-0.quorate-members:2380,quorate-1=quorate-1.quorate-members:2380,quorate-2=quorate-2.quorate-members:2380
   # Pods that have lost their volumes must not begin an empty cluster.
   QUORATE_CLUSTER_STATE: existing
   QUORATE_DATA_DIR: /var/lib/quorate/data
-  QUORATE_LOG_FORMAT: json
+  QUORATE_LOG_FORMAT: "json"
+  QUORATE_METRICS_LISTEN: "0.0.0.0:2381"
 ---
 apiVersion: v1
 kind: Service
 metadata:
-  name: quorate
+  name: "quorate"
 spec:
-  selector: {app: quorate}
+  selector: {app: "quorate"}
   ports:
     - {name: client, port: 2379}
 ---
@@ -31,87 +42,90 @@ metadata:
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
-  selector: {app: quorate}
+  selector: {app: "quorate"}
   ports:
     - {name: client, port: 2379}
     - {name: peer, port: 2380}
 ---
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: quorate
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels: {app: quorate}
----
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: quorate
+  name: "quorate"
 spec:
   serviceName: quorate-members
   replicas: 3
   # One member alone never becomes ready, so they must start together.
   podManagementPolicy: Parallel
   selector:
-    matchLabels: {app: quorate}
+    matchLabels: {app: "quorate"}
   template:
     metadata:
-      labels: {app: quorate}
-      annotations: {prometheus.io/scrape: "true", prometheus.io/port: "2379"}
+      labels: {app: "quorate"}
+      annotations:
+        checksum/settings: 9ff478973e25399c
+        prometheus.io/port: "2381"
+        prometheus.io/scrape: "true"
     spec:
       enableServiceLinks: false
       automountServiceAccountToken: false
       securityContext:
-        runAsNonRoot: true
         fsGroup: 379
         fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+        runAsNonRoot: true
+        seccompProfile:
+          type: RuntimeDefault
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
-            - weight: 100
-              podAffinityTerm:
-                topologyKey: kubernetes.io/hostname
+            - podAffinityTerm:
                 labelSelector:
-                  matchLabels: {app: quorate}
+                  matchLabels:
+                    app: quorate
+                topologyKey: kubernetes.io/hostname
+              weight: 100
       containers:
         - name: quorate
-          image: quorate # Push the image to your own registry, and name it here.
+          image: "quorate"
           imagePullPolicy: IfNotPresent
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
           env:
             - name: QUORATE_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
           envFrom:
-            - configMapRef: {name: quorate}
-            # Exists only for the first start and for a forced cluster. Its values win.
+            - configMapRef: {name: "quorate"}
+            # Exists only for a first start by hand, and for a forced cluster. Its values win.
             - configMapRef: {name: quorate-once, optional: true}
           ports:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
+            - {name: metrics, containerPort: 2381}
           # An empty member answers only once it has entered its cluster. It may wait a day for that.
           startupProbe:
-            httpGet: {path: /livez, port: client}
+            httpGet: {path: /livez, port: metrics}
             periodSeconds: 2
             failureThreshold: 43200
           # /livez needs no quorum. Otherwise the loss of one would restart the remaining members.
           livenessProbe:
-            httpGet: {path: /livez, port: client}
+            httpGet: {path: /livez, port: metrics}
             timeoutSeconds: 5
           readinessProbe:
-            httpGet: {path: /readyz, port: client}
+            httpGet: {path: /readyz, port: metrics}
             periodSeconds: 5
             timeoutSeconds: 5
           resources:
-            requests: {cpu: 250m, memory: 512Mi}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
+            requests:
+              cpu: 250m
+              memory: 512Mi
           volumeMounts:
             - {name: data, mountPath: /var/lib/quorate}
+            # `quorate snapshot verify` unpacks there.
+            - {name: tmp, mountPath: /tmp}
+      volumes:
+        - {name: tmp, emptyDir: {}}
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -17,6 +17,7 @@ mod fleet;
 mod grey;
 mod histories;
 mod killed;
+mod kubernetes;
 mod leader_end;
 mod locks;
 mod many;
