@@ -22,8 +22,11 @@
 {{- $_ := set $settings "tls-dir" "/run/secrets/quorate/tls" }}
 {{- end }}
 {{- with .Values.backups }}
-{{- if .url }}
-{{- $settings = merge $settings (dict "backup-url" .url "backup-interval-s" .interval "backup-keep" .keep) }}
+{{- with .url }}
+{{- $_ := set $settings "backup-url" . }}
+{{- end }}
+{{- if or .url (hasKey $.Values.settings "backup-dir") }}
+{{- $settings = merge $settings (dict "backup-interval-s" .interval "backup-keep" .keep) }}
 {{- end }}
 {{- with .recipients }}
 {{- $_ := set $settings "backup-recipients" . }}
@@ -35,7 +38,8 @@
 {{- if or (has $name $owned) (and (hasKey $settings $name) (ne $name "log-format")) }}
 {{- fail (printf "settings.%s: the chart sets this itself; see its other values" $name) }}
 {{- end }}
-{{- $_ := set $settings $name $value }}
+{{- /* YAML reads on and off as booleans. `audit-log: false` would name a file. */}}
+{{- $_ := set $settings $name (kindIs "bool" $value | ternary (empty $value | ternary "off" "on") $value) }}
 {{- end }}
 {{- range $name, $value := $settings }}
 {{- /* Helm reads numbers as floats, and would print a large one with an exponent. */}}

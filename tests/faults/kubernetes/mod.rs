@@ -126,10 +126,12 @@ async fn check_values(plane: &ControlPlane) {
         .await;
     let apply = "kubectl apply --dry-run=server --validate=strict --filename -";
     plane.run(&format!("set -o pipefail; helm template other deploy/helm --set '{all}' | {apply}")).await;
-    let large = plane
-        .run("echo 'settings: {quota-bytes: 4000000000}' | helm template q deploy/helm --set image=q --values -")
-        .await;
-    assert!(large.contains("QUORATE_QUOTA_BYTES: \"4000000000\"") && !large.contains("FOUND_BEFORE"), "{large}");
+    let values =
+        "{settings: {quota-bytes: 4000000000, audit-log: off, console: on, backup-dir: /b}, backups: {keep: 100}}";
+    let made = plane.run(&format!("echo '{values}' | helm template q deploy/helm --set image=q --values -")).await;
+    for line in [r#"QUOTA_BYTES: "4000000000""#, r#"AUDIT_LOG: "off""#, r#"CONSOLE: "on""#, r#"BACKUP_KEEP: "100""#] {
+        assert!(made.contains(line) && !made.contains("FOUND_BEFORE"), "{line}: {made}");
+    }
     let wrong = [
         "image=",
         "replicas=2",
