@@ -244,7 +244,7 @@ fn force(args: &OwnArgs, config: &Config) -> Result<Option<Force>, Failure> {
 }
 
 async fn force_new_cluster(config: &Config, force: Force) -> Result<(), Failure> {
-    const AGAIN: &str = "Remove the flag. It acts again after one start without it.";
+    const AGAIN: &str = "Remove the flag. It acts again after one start without it, or at a terminal without --yes.";
     let forced = force_once(config, force).await;
     match forced.map_err(|error| Failure::Failed(format!("cannot start a new cluster: {error}")))? {
         Forced::Now(new) => {
@@ -253,7 +253,9 @@ async fn force_new_cluster(config: &Config, force: Force) -> Result<(), Failure>
                 tracing::warn!("{warning}");
             }
         }
-        Forced::Before => tracing::warn!("no new cluster is forced, because the flag acts only once. {AGAIN}"),
+        Forced::Before => tracing::warn!(
+            "no new cluster is forced, because the flag acts only once, and the last start had it too. {AGAIN}"
+        ),
         Forced::Needless(names) => {
             let answering = names.join(",");
             tracing::warn!(answering, "no new cluster is forced, because the majority is not lost. {AGAIN}");

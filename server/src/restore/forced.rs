@@ -3,14 +3,15 @@
 //!
 //! Invariants:
 //! - The flag acts once. It acts again only after a start without it, or if an operator confirms it at a terminal.
-//! - It never acts while this member and those that answer are a majority. Members that have removed an observer do not count
-//!   for it, so that operators can rehearse with one.
+//! - It never acts while this member and those that answer are a majority, unless they have removed this observer. It then
+//!   gets a new id, so that a member which has missed the removal does not take it for a successor, and end.
 
 use std::path::Path;
 use std::sync::Arc;
 
 use futures::future::join_all;
 use quorate_base::config::Config;
+use quorate_base::runtime::chance;
 use quorate_base::tls::MemberTls;
 use quorate_consensus::data_dir::{DataDir, DataDirError, Mark};
 use quorate_consensus::log::disk::{LogDisk as _, RocksLogDisk};
@@ -19,7 +20,7 @@ use quorate_consensus::store::rocks::RocksStore;
 use quorate_consensus::store::snapshot::meta_of;
 use quorate_consensus::store::state_dir::StateDir;
 use quorate_consensus::types::{EntryPayload, Membership};
-use quorate_proto::{ClusterId, Revision};
+use quorate_proto::{ClusterId, MemberId, Revision};
 use rocksdb::Cache;
 
 use super::{CACHE_BYTES, REPLAY_BYTES, RestoreError, Restored, force_new_cluster, open_member};
@@ -49,10 +50,14 @@ pub async fn force_once(config: &Config, force: Force) -> Result<Forced, Restore
     if dir.has(Mark::Forced) && !force.is_confirmed {
         return Ok(Forced::Before);
     }
-    if let Some(names) = running_majority(config, &dir).await? {
-        // Otherwise the flag would act when all members restart together.
-        dir.set(Mark::Forced)?;
-        return Ok(Forced::Needless(names));
+    match running_majority(config, &dir).await? {
+        Majority::Answers(names) => {
+            // Otherwise the flag would act when all members restart together.
+            dir.set(Mark::Forced)?;
+            return Ok(Forced::Needless(names));
+        }
+        Majority::HasRemovedThis => dir.begin_cluster_as(chance::id(MemberId::new)).map(drop)?,
+        Majority::Lost => {}
     }
     drop(dir);
     force_new_cluster(config, force.revision_above).map(Forced::Now)
@@ -63,8 +68,15 @@ pub fn started_without_force(data_dir: &Path) -> Result<(), DataDirError> {
     Mark::Forced.clear(data_dir)
 }
 
-/// The names of the other voters that answer, if there are any, and if they are a majority together with this member.
-async fn running_majority(config: &Config, dir: &DataDir) -> Result<Option<Vec<String>>, RestoreError> {
+enum Majority {
+    /// The other voters with these names answer, and are a majority together with this member.
+    Answers(Vec<String>),
+    /// Operators rehearse with an observer that they have removed.
+    HasRemovedThis,
+    Lost,
+}
+
+async fn running_majority(config: &Config, dir: &DataDir) -> Result<Majority, RestoreError> {
     let (own, membership) = (dir.identity(), newest_membership(dir)?);
     let local = LocalMember::new(own.member, own.name, String::new(), own.cluster);
     let links = Links::new(Arc::new(local), config.timing, MemberTls::open(config)?);
@@ -74,10 +86,14 @@ async fn running_majority(config: &Config, dir: &DataDir) -> Result<Option<Vec<S
     let of_cluster = answers.into_iter().flatten().filter(|answer| ClusterId::new(answer.cluster_id) == own.cluster);
     let running = of_cluster.filter(|answer| others.iter().any(|(id, _)| **id == answer.member_id));
     let is_observer = membership.get_node(&own.member.get()).is_some_and(|node| node.observer);
-    let running = running.filter(|answer| !is_observer || answer.members.contains(&own.member.get()));
-    let names: Vec<String> = running.map(|answer| answer.name).collect();
+    let running: Vec<_> = running.collect();
+    let without = running.iter().filter(|answer| answer.initialised && !answer.members.contains(&own.member.get()));
+    if is_observer && without.count() > voters.len() / 2 {
+        return Ok(Majority::HasRemovedThis);
+    }
+    let names: Vec<String> = running.into_iter().map(|answer| answer.name).collect();
     let present = names.len() + usize::from(voters.contains(&own.member.get()));
-    Ok((!names.is_empty() && present > voters.len() / 2).then_some(names))
+    Ok(if !names.is_empty() && present > voters.len() / 2 { Majority::Answers(names) } else { Majority::Lost })
 }
 
 /// The last membership in the log, or else that of the store. No entry is applied.

@@ -20,7 +20,7 @@ use quorate_consensus::log::disk::RocksLogDisk;
 use quorate_consensus::peers::links::{Links, LocalMember};
 use quorate_consensus::store::rocks::RocksStore;
 use quorate_consensus::store::state_dir::StateDir;
-use quorate_proto::MemberId;
+use quorate_proto::{MemberId, Revision};
 use quorate_state::apply::{Entry, LogPosition, Machine, Payload};
 use rocksdb::Cache;
 
@@ -51,8 +51,11 @@ pub(crate) async fn prepare(config: &Config) -> Result<bool, String> {
 
 /// The setting does nothing in a cluster that exists, which an operator may not expect.
 pub(crate) fn warn_if_lower(config: &Config, consensus: &Consensus) {
-    if config.revision_above.is_some_and(|floor| consensus.restore_note().is_none_or(|note| note.to <= floor)) {
-        tracing::warn!("revision-above has no effect, because the cluster exists; a restore raises its revision");
+    let began_at = consensus.restore_note().map_or(Revision::ZERO, |note| note.to);
+    if let Some(floor) = config.revision_above.filter(|floor| began_at <= *floor) {
+        tracing::warn!(
+            "revision-above has no effect: it is {floor}, but the cluster has begun at {began_at}; a restore raises its revision"
+        );
     }
 }
 

@@ -84,20 +84,44 @@ async fn an_observer_serves_and_gets_a_vote_only_from_an_operator() {
 async fn a_removed_observer_can_be_forced_beside_its_running_cluster() {
     let mut cluster = Cluster::start(1).await;
     quorate(&cluster, "put /kept yes").await.ok();
-    let observer = cluster.observe(0).await;
+    let (observer, standby) = (cluster.observe(0).await, cluster.observe(0).await);
+    // The standby misses the removal, and greets the forced member at its next start.
     cluster.stop(observer);
+    cluster.stop(standby);
     quorate(&cluster, "member remove n2").await.ok();
     cluster.run_joining(observer, 0, &["--observer", "--force-new-cluster", "--yes"]);
     cluster.wait_for_state_version(1).await;
-    // A start asks all members that it knows.
-    cluster.stop(0);
-    cluster.run_with(0, &cluster.places[0].arguments());
+    cluster.run_joining(standby, 0, &["--observer"]);
     cluster.wait_for_state_version(1).await;
     let mut ids = Vec::new();
-    for member in [0, observer] {
+    for member in [0, observer, standby] {
         ids.push(web(&cluster, member).ok("GET /v1/keys/kept", "").await["header"]["cluster_id"].take());
     }
+    assert_eq!(ids[0], ids[2]);
     assert_ne!(ids[0], ids[1]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_change_of_voters_counts_on_a_member_that_has_just_ended() {
+    for voters in [1, 3] {
+        let mut cluster = Cluster::start(voters).await;
+        let (leader, observer) = (cluster.wait_for_leader().await, cluster.observe(0).await);
+        let (client, next) = (quorate::Client::connect([&cluster.places[leader].client]).await.unwrap(), |step| {
+            (leader + step) % voters
+        });
+        let members = client.members().await.unwrap().members;
+        let id = |member: usize| members.iter().find(|it| it.name == format!("n{}", member + 1)).unwrap().id.unwrap();
+        let changed = if voters == 1 {
+            cluster.kill(observer);
+            client.member_promote(id(observer)).await
+        } else {
+            cluster.kill(next(1));
+            client.member_remove(id(next(2))).await
+        };
+        let refusal = changed.unwrap_err().to_string();
+        assert!(refusal.contains("does not answer"), "{refusal}");
+        client.put("/a", "1").await.unwrap();
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

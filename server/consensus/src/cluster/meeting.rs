@@ -44,10 +44,10 @@ const TURN: Duration = Duration::from_secs(1);
 const VOTE_PATIENCE: Duration = Duration::from_secs(10);
 
 /// Why an empty member begins no cluster.
-pub const MAY_NOT_FOUND: &str = "this member is empty and cluster-state is existing, so it begins no cluster; bring \
-    back a member that has the data, or restore a snapshot. For a new, empty cluster, set cluster-state to new (the \
-    Debian units set it in /etc/quorate/*.env), or found-before to a later time. With revision-above, only the \
-    listed member whose name sorts first begins";
+pub const MAY_NOT_FOUND: &str = "this member is empty, and begins no cluster. If its cluster-state is existing, bring \
+    back a member that has the data, or restore a snapshot; for a new, empty cluster, set cluster-state to new (the \
+    Debian units set it in /etc/quorate/*.env), or found-before to a later time. If it has revision-above, start the \
+    listed member whose name sorts first, with the same setting";
 
 /// A listed member that belongs to no running cluster yet.
 struct EmptyMember {

@@ -403,8 +403,8 @@ impl Consensus {
         }
     }
 
-    /// Checks that `needed` of these members answer and have not stalled. The error names the others. This waits a
-    /// moment, because a new leader has no answers yet, and longer for a member that may only have one slow write.
+    /// Checks that `needed` of these members answer and have not stalled. The error names the others. An earlier answer
+    /// does not count, because the member may have ended since. This waits longer for one that may only have one slow write.
     pub(crate) async fn check_working(&self, members: &[u64], needed: usize) -> Result<(), String> {
         let (recent, began, mut watched) = (self.election_timeout(), Instant::now(), self.raft().metrics());
         loop {
@@ -412,7 +412,7 @@ impl Consensus {
             let is_unfit = |id: &u64| self.contacts().progress.is_unfit(*id, recent);
             let fault = |id: &u64| {
                 let name = &metrics.membership_config.membership().get_node(id)?.name;
-                let silence = (!is_reachable(&metrics, *id, recent)).then_some("does not answer");
+                let silence = (!is_reachable(&metrics, *id, began.elapsed())).then_some("does not answer");
                 Some(format!("member {id:016x} ({name}) {}", is_unfit(id).then_some("has stalled").or(silence)?))
             };
             let faults: Vec<String> = members.iter().filter_map(fault).collect();

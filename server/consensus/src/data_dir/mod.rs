@@ -219,9 +219,14 @@ impl DataDir {
     /// Gives the member a new cluster id, whatever cluster it belonged to. Only for `restore` and
     /// `--force-new-cluster`. The change is durable when this returns.
     pub fn begin_cluster(&self) -> Result<ClusterId, DataDirError> {
+        self.begin_cluster_as(self.identity().member)
+    }
+
+    /// The same, with another id for the member.
+    pub fn begin_cluster_as(&self, member: MemberId) -> Result<ClusterId, DataDirError> {
         let cluster = chance::id(|number| ClusterId::new(number >> 1));
         let mut identity = self.identity.lock();
-        let next = StoredIdentity { cluster: Some(cluster), ..identity.clone() };
+        let next = StoredIdentity { member, cluster: Some(cluster), ..identity.clone() };
         self.replace_identity(&mut identity, next)?;
         Ok(cluster)
     }
