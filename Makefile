@@ -247,8 +247,8 @@ busy: build
 fleet: build
 	QUORATE_MINUTES=1 $(TEST) --test faults -- --ignored --nocapture fleet::
 
-buckets: build
-	QUORATE_MEGABYTES=100,1000 $(TEST) --test system -- --ignored --nocapture buckets::
+buckets: build release
+	QUORATE_BINARY=$(abspath $(RELEASE)) QUORATE_MEGABYTES=100,1000 $(TEST) --test system -- --ignored --nocapture buckets::
 
 watchers: build release
 	QUORATE_BINARY=$(abspath $(RELEASE)) QUORATE_WATCHERS=100000 $(TEST) --test faults -- --nocapture observers::each_watcher

@@ -90,6 +90,11 @@ impl Process {
         kill_process(self.pid(), Signal::TERM).expect("signal the process");
     }
 
+    /// Sends SIGINT.
+    pub fn interrupt(&self) {
+        kill_process(self.pid(), Signal::INT).expect("signal the process");
+    }
+
     /// Sends SIGHUP.
     pub fn hang_up(&self) {
         kill_process(self.pid(), Signal::HUP).expect("signal the process");

@@ -60,7 +60,7 @@ pub async fn run(args: DoctorArgs, connection: &Connection, output: Output) -> R
     }
     let mut findings = findings::of(&members, args.slow_disk, args.clock_difference);
     if args.production {
-        findings.extend(production::gaps(&client, &rows, &args.skip).await);
+        findings.extend(production::gaps(&client, &rows, &args.skip, !output.is_json()).await);
     }
     if output.is_json() {
         let findings: Vec<_> = findings.iter().map(findings::Finding::json).collect();

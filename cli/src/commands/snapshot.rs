@@ -7,6 +7,7 @@ mod source;
 
 use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use clap::{Args, Subcommand};
 use futures::StreamExt;
@@ -14,15 +15,19 @@ use quorate::{Client, Revision, Snapshot};
 use quorate_base::config::quantity::{revision_floor, unix_ms};
 use quorate_base::config::{BucketUrl, Recipients};
 use quorate_base::net::addresses::is_usable;
+use quorate_member::Bucket;
 use quorate_server::restore::{Point, RestoreOptions, Restored, now_ms};
 use serde_json::json;
 use tempfile::NamedTempFile;
 
+use super::{block_on, until_interrupted};
 use crate::failure::Failure;
 use crate::output::{Output, byte_count, note};
 use crate::output_file::{self, OutputFile};
 use crate::progress::Progress;
 use source::{AccessArgs, Archive, SourceArgs, bucket_url};
+
+const RECIPIENTS: &str = "QUORATE_BACKUP_RECIPIENTS";
 
 pub const EXAMPLES: &str = "\
 A URL such as s3://BUCKET/NAME can stand for a file. The server, the region and the keys come from AWS_ENDPOINT_URL, \
@@ -71,7 +76,7 @@ pub struct SaveArgs {
     /// File to write, or the URL of an object in S3; - for stdout
     pub file: PathBuf,
     /// Encrypt the snapshot for these public keys of age
-    #[arg(long, env = "QUORATE_BACKUP_RECIPIENTS", value_name = "KEY,...", hide_env_values = true)]
+    #[arg(long, env = RECIPIENTS, value_name = "KEY,...", hide_env_values = true)]
     pub recipients: Option<String>,
     #[command(flatten)]
     pub access: AccessArgs,
@@ -140,28 +145,51 @@ pub async fn save(args: SaveArgs, client: &Client, output: Output) -> Result<(),
     }
     let recipients = args.recipients.as_deref().unwrap_or_default().parse::<Recipients>();
     let recipients = recipients.map_err(|reason| Failure::Usage(format!("--recipients: {reason}")))?;
-    let failure = |error| output_file::write_failure(&args.file, &error);
+    // An empty variable of the members' settings means no encryption. An empty flag is a script's mistake.
+    if recipients.is_empty() && args.recipients.is_some() && args.recipients != std::env::var(RECIPIENTS).ok() {
+        return Err(Failure::Usage("--recipients is empty; name a key, or leave the flag out".to_owned()));
+    }
     let (revision, bytes) = if let Some(url) = bucket_url(&args.file)? {
-        if url.path.is_empty() || args.file.to_string_lossy().ends_with('/') {
-            return Err(Failure::Usage("name the object, as in s3://BUCKET/PREFIX/backup.qsnap".to_owned()));
-        }
-        let bucket = args.access.open(&url)?;
-        if !args.overwrite && bucket.size(&url.path).map_err(failure)?.is_some() {
-            return Err(Failure::Failed(format!("{url} exists; --overwrite replaces it")));
-        }
-        let snapshot = begin(&args, client).await?;
-        let mut upload = bucket.upload(&url.path, snapshot.total_bytes()).map_err(failure)?;
-        let received = receive(snapshot, &mut upload, &recipients, &args.file).await?;
-        upload.finish().map(|()| received).map_err(failure)?
+        // The calls of a bucket block this thread, so another one waits for Ctrl-C.
+        let waiting = Arc::new(std::thread::spawn(|| block_on(until_interrupted(std::future::pending()))));
+        let goes_on = move || !waiting.is_finished();
+        let saved = upload(&args, (&url, args.access.open(&url, goes_on.clone())?), &recipients, client).await;
+        saved.map_err(|failure| if goes_on() { failure } else { Failure::Interrupted })?
     } else {
         let mut file = OutputFile::open(&args.file, args.overwrite)?;
         let received = receive(begin(&args, client).await?, &mut file, &recipients, &args.file).await?;
         file.finish().map(|()| received)?
     };
+    let (file, encrypted) = (args.file.display().to_string(), !recipients.is_empty());
     output.either(
-        || format!("{}: {} at revision {revision}", args.file.display(), byte_count(bytes)),
-        || json!({"file": args.file.display().to_string(), "bytes": bytes, "revision": revision}),
+        || {
+            format!(
+                "{file}: {} at revision {revision}{}",
+                byte_count(bytes),
+                if encrypted { ", encrypted" } else { "" }
+            )
+        },
+        || json!({"file": file, "bytes": bytes, "revision": revision, "encrypted": encrypted}),
     )
+}
+
+async fn upload(
+    args: &SaveArgs,
+    (url, bucket): (&BucketUrl, Bucket),
+    recipients: &Recipients,
+    client: &Client,
+) -> Result<(i64, u64), Failure> {
+    let failure = |error| output_file::write_failure(&args.file, &error);
+    if url.path.is_empty() || args.file.to_string_lossy().ends_with('/') {
+        return Err(Failure::Usage("name the object, as in s3://BUCKET/PREFIX/backup.qsnap".to_owned()));
+    }
+    if !args.overwrite && bucket.size(&url.path).map_err(failure)?.is_some() {
+        return Err(Failure::Failed(format!("{url} exists; --overwrite replaces it")));
+    }
+    let snapshot = begin(args, client).await?;
+    let mut upload = bucket.upload(&url.path, snapshot.total_bytes()).map_err(failure)?;
+    let received = receive(snapshot, &mut upload, recipients, &args.file).await?;
+    upload.finish().map(|()| received).map_err(failure)
 }
 
 /// A snapshot may take long to begin. The call before it fails early, and needs no right to keys.
@@ -203,9 +231,12 @@ async fn receive(
 
 pub fn list(args: &ListArgs, output: Output) -> Result<(), Failure> {
     let url: BucketUrl = args.url.trim().parse().map_err(Failure::Usage)?;
-    let backups = args.access.open(&url)?.backups(&url.path);
+    let backups = args.access.open(&url, || true)?.backups(&url.path);
     let mut backups = backups.map_err(|error| Failure::io(&format!("cannot list {url}"), &error))?;
     backups.sort_by_key(|backup| backup.time);
+    if backups.is_empty() && !output.is_json() {
+        note(&format!("there are no scheduled backups below {url}"));
+    }
     let described = backups.into_iter().map(|backup| {
         let (time, cluster) =
             (prost_types::Timestamp::from(backup.time).to_string(), format!("{:016x}", backup.cluster_id));

@@ -100,8 +100,9 @@ async fn the_checklist_for_production_names_each_open_item_and_its_page_explains
     let open = async || {
         let ran = quorate(&cluster, "doctor --production --skip few-files --slow-disk 1m -o json").await;
         let found: serde_json::Value = serde_json::from_str(&ran.out).unwrap();
-        let kinds = found["findings"].as_array().unwrap().iter().map(|finding| finding["kind"].as_str().unwrap());
-        (ran.code, kinds.collect::<Vec<_>>().join(" "))
+        let of_one =
+            found["findings"].as_array().unwrap().iter().filter(|it| it["member"] != "n2" && it["member"] != "n3");
+        (ran.code, of_one.map(|finding| finding["kind"].as_str().unwrap()).collect::<Vec<_>>().join(" "))
     };
     let all = "shared_machine no_standby may_begin_empty no_access_control no_audit_log no_bucket no_monitoring no_quota no_tls \
                plain_backups";

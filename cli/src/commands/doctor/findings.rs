@@ -30,6 +30,7 @@ pub struct Facts {
     pub cluster_id: u64,
     pub has_leader: bool,
     pub is_learner: bool,
+    pub is_observer: bool,
     /// 0: the member does not say.
     pub voters: u64,
     pub recent_leader_changes: u64,
@@ -54,6 +55,7 @@ impl From<Status> for Facts {
             cluster_id: status.header.cluster_id,
             has_leader: status.leader.is_some(),
             is_learner: status.learner && !status.observer,
+            is_observer: status.observer,
             voters: status.voters,
             recent_leader_changes: status.recent_leader_changes,
             version: status.version,
@@ -143,8 +145,11 @@ pub fn all_well(members: &[Examined]) -> String {
 }
 
 fn quorum(members: &[Examined], answers: &[(&str, &Facts)]) -> Option<Finding> {
-    let problem = format!("there is no quorum, so writes fail; {} of {} members answer", answers.len(), members.len());
-    let advice = "Bring a majority of the members back, and check their peer ports. If they are lost for good, see \
+    let observers = answers.iter().filter(|(_, facts)| facts.is_observer).count();
+    let idle = if observers == 0 { String::new() } else { format!(", {observers} of them without a vote") };
+    let problem =
+        format!("there is no quorum, so writes fail; {} of {} members answer{idle}", answers.len(), members.len());
+    let advice = "Bring a majority of the voters back, and check their peer ports. If they are lost for good, see \
                   `quorate serve --help` for --force-new-cluster.";
     // Without any answer, the cause may be a wrong endpoint.
     let is_lost = !answers.is_empty() && answers.iter().all(|(_, facts)| !facts.has_leader);

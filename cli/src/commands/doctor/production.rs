@@ -11,8 +11,8 @@ use super::findings::Finding;
 use crate::commands::status::Row;
 use crate::commands::upgrade;
 
-/// The open items, except those in `skipped`. Each text ends with the name of its item.
-pub async fn gaps(client: &Client, rows: &[Row], skipped: &[String]) -> Vec<Finding> {
+/// The open items, except those in `skipped`. For people, members with the same item share a line, which ends with its name.
+pub async fn gaps(client: &Client, rows: &[Row], skipped: &[String], for_people: bool) -> Vec<Finding> {
     let statuses: Vec<&Status> = rows.iter().filter_map(|row| row.status.as_ref().ok()).collect();
     let of_cluster = of_cluster(&statuses, rows.len()).into_iter().map(|(kind, text)| (kind, text.to_owned()));
     let unfinished = upgrade::reminder(rows).map(|text| ("unfinished_upgrade", text));
@@ -26,10 +26,12 @@ pub async fn gaps(client: &Client, rows: &[Row], skipped: &[String]) -> Vec<Find
         }
     }
     for ((kind, problem), members) in members_by_gap {
-        findings.push(Finding { kind, member: Some(members.join(", ")), problem, advice: "" });
+        let members = if for_people { vec![members.join(", ")] } else { members };
+        let of = |member| Finding { member: Some(member), ..Finding::of_cluster(&kind, problem.clone(), "") };
+        findings.extend(members.into_iter().map(of));
     }
     findings.retain(|finding| skipped.iter().all(|kind| kind.trim().replace('-', "_") != finding.kind));
-    for finding in &mut findings {
+    for finding in findings.iter_mut().filter(|_| for_people) {
         finding.problem = format!("{} [{}]", finding.problem, finding.kind);
     }
     findings

@@ -55,9 +55,9 @@ pub fn bucket_url(name: &Path) -> Result<Option<BucketUrl>, Failure> {
 }
 
 impl AccessArgs {
-    pub fn open(&self, url: &BucketUrl) -> Result<Bucket, Failure> {
+    pub fn open(&self, url: &BucketUrl, goes_on: impl Fn() -> bool + Send + Sync + 'static) -> Result<Bucket, Failure> {
         let access = self.credentials.as_deref().unwrap_or_default().into();
-        let bucket = Bucket::open(&url.bucket, &access, || true);
+        let bucket = Bucket::open(&url.bucket, &access, goes_on);
         bucket.map_err(|error| Failure::Usage(format!("{url}: {error}").replace("backup-credentials", "--credentials")))
     }
 }
@@ -68,14 +68,18 @@ impl<'a> Archive<'a> {
             return Err(Failure::Usage("only one file can come from stdin".to_owned()));
         }
         let Some(mut url) = bucket_url(&args.file)? else { return Ok(Self { args, object: None }) };
-        let bucket = args.access.open(&url)?;
+        let bucket = args.access.open(&url, || true)?;
         let failure = |error| Failure::io(&format!("cannot read {}", args.file.display()), &error);
         // Some servers answer for a prefix as for an empty object. The error of a list says more than that of a size.
         let size = if url.path.is_empty() { Ok(None) } else { bucket.size(&url.path) };
         if let Ok(Some(bytes @ 1..)) = size {
             return Ok(Self { args, object: Some((bucket, url, bytes)) });
         }
-        let backups = bucket.backups(&url.path).map_err(failure)?;
+        let mut backups = bucket.backups(&url.path).map_err(failure)?;
+        // Deeper ones belong to another backup-url.
+        backups.retain(|backup| {
+            backup.path.strip_prefix(&url.path).unwrap_or_default().trim_start_matches('/').matches('/').count() < 2
+        });
         let Some(newest) = backups.last() else {
             size.map_err(failure)?;
             return Err(Failure::NotFound(format!("{url} is no object, and has no scheduled backups below it")));
@@ -124,12 +128,26 @@ impl<'a> Archive<'a> {
         }
         let decryptor = Decryptor::new_buffered(BufReader::new(input));
         match decryptor.and_then(|decryptor| decryptor.decrypt(identities.iter().map(|key| key.as_ref() as _))) {
-            Ok(plain) => Ok(Box::new(plain)),
+            Ok(plain) => Ok(Box::new(Decrypted(plain))),
             Err(DecryptError::NoMatchingKeys) => Err(Failure::Failed(format!(
                 "{name} is encrypted for other keys; name an identity that was in backup-recipients when it was saved"
             ))),
             Err(error) => Err(Failure::Failed(format!("{name} cannot be decrypted ({error}); use another copy"))),
         }
+    }
+}
+
+/// The key has fitted. So an error of the decryption means damage.
+struct Decrypted<R>(R);
+
+impl<R: Read> Read for Decrypted<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0.read(buffer).map_err(|error| match error.kind() {
+            io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => {
+                io::Error::other("the encrypted file is damaged or incomplete; use another backup")
+            }
+            _ => error,
+        })
     }
 }
 

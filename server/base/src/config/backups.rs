@@ -3,6 +3,7 @@
 //! Invariants:
 //! - A member knows only public keys. No error repeats a value, because it may be a secret in the wrong place.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -139,6 +140,13 @@ impl Recipients {
     /// Whether nothing is encrypted.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// The last letters of each key, sorted. A whole key can have 2 000.
+    pub fn endings(&self) -> String {
+        let endings = self.0.iter().map(|key| format!("…{}", key.get(key.len().saturating_sub(8)..).unwrap_or(key)));
+        let endings: BTreeSet<String> = endings.collect();
+        if endings.is_empty() { "empty".to_owned() } else { Vec::from_iter(endings).join(",") }
     }
 
     /// Encrypts all that is written to `output`, so that each recipient can read it.

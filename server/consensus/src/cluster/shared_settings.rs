@@ -67,6 +67,12 @@ impl OwnSetting {
             setting("history-age-min-s", config.history_age_min.as_secs().to_string(), None),
             setting("quota-bytes", config.quota_bytes.unwrap_or(0).to_string(), None),
         ];
+        // Each leader applies its own values to the backups of all.
+        if let Some(uploads) = &config.uploads {
+            let keep = if uploads.keep == usize::MAX { "all".to_owned() } else { uploads.keep.to_string() };
+            all.push(setting("backup-keep", keep, None));
+            all.push(setting("backup-recipients", config.backup_recipients.endings(), None));
+        }
         if config.zookeeper_listen.is_some() {
             all.push(setting("zookeeper-root", root(config.zookeeper_root.as_ref()), Some(SharedDoor::ZooKeeper)));
             all.push(setting(ZOOKEEPER_REQUEST, config.zookeeper_request_bytes_max.to_string(), None));

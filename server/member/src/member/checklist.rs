@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use quorate_base::config::Config;
+use quorate_base::config::{Config, Start};
 use quorate_base::error::RequestError;
 use quorate_base::net::open_files;
 
@@ -67,8 +67,9 @@ impl Member {
         [
             (
                 "may_begin_empty",
-                config.may_found_now(),
-                "without its disk, the member could begin an empty cluster; start it with cluster-state = existing",
+                config.may_found_now() && !matches!(config.start, Start::Join(_)),
+                "without its disk, the member could begin an empty cluster; start it with cluster-state = existing, and \
+                 without a future found-before",
             ),
             ("no_bucket", !uploads, "no backup leaves the machines; set backup-url"),
             (

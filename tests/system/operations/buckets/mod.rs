@@ -9,7 +9,7 @@ use quorate_tests::address::free;
 use quorate_tests::chaos::Forwarder;
 use quorate_tests::cluster::Cluster;
 use quorate_tests::load::{Load, progress};
-use quorate_tests::process::binary;
+use quorate_tests::process::{Process, binary};
 use quorate_tests::tmpfs::Tmpfs;
 use quorate_tests::turn;
 use quorate_tests::wait::until;
@@ -61,7 +61,7 @@ async fn fill(cluster: &Cluster, keys: std::ops::Range<usize>) {
 #[ignore = "slow: runs an S3 server in a network namespace, which needs root"]
 async fn the_bucket_and_the_identity_are_enough_for_a_restore() {
     turn::half();
-    let (s3, local) = (S3::start(None).await, tempfile::tempdir().unwrap());
+    let (mut s3, local) = (S3::start(None).await, tempfile::tempdir().unwrap());
     let flags = [s3.flags("2s"), vec![format!("--backup-dir={}", local.path().display())]].concat();
     let mut cluster = start(3, &flags).await;
     // More than one part.
@@ -75,6 +75,8 @@ async fn the_bucket_and_the_identity_are_enough_for_a_restore() {
     assert!(web(&cluster, 0).metric("quorate_upload_timestamp_seconds").await > Some(1e9));
     let gaps = quorate(&cluster, "doctor --production").await.out;
     assert!(["no_bucket", "no_upload", "plain_backups"].iter().all(|gap| !gaps.contains(gap)), "{gaps}");
+    assert_reports_other_settings(&s3, &mut cluster).await;
+    assert_save_is_careful(&mut s3, &cluster).await;
     (0..3).for_each(|member| cluster.kill(member));
     drop(cluster);
 
@@ -94,7 +96,7 @@ async fn the_bucket_and_the_identity_are_enough_for_a_restore() {
     run(binary(), &format!("snapshot verify {copy}.plain")).await.assert(0, "revision 11");
     let whole = std::fs::read(&copy).unwrap();
     std::fs::write(&copy, &whole[..whole.len() - 1]).unwrap();
-    assert_eq!(s3.verify(&copy).await.code, 1);
+    s3.verify(&copy).await.assert(1, "damaged or incomplete");
 
     let mut restored = Cluster::prepare(3, &s3.flags("1s").iter().map(String::as_str).collect::<Vec<_>>());
     let target = format!("--name n1 --data-dir {}", restored.places[0].data.display());
@@ -109,9 +111,37 @@ async fn the_bucket_and_the_identity_are_enough_for_a_restore() {
     assert_eq!(s3.backups().await[..lost.len()], lost);
     s3.verify(&own).await.ok();
     s3.verify(URL).await.assert(2, "several clusters");
-    s3.verify("s3://backups/none").await.assert(3, "no scheduled backups");
+    for elsewhere in ["s3://backups/none", "s3://backups"] {
+        s3.verify(elsewhere).await.assert(3, "no scheduled backups");
+    }
     s3.verify("s3://missing/a").await.assert(1, "NoSuchBucket");
     assert_asks_for_keys_only_if_told(&s3).await;
+}
+
+async fn assert_reports_other_settings(s3: &S3, cluster: &mut Cluster) {
+    cluster.stop(2);
+    let other = |flag: String| flag.replace("keep=2", "keep=all").replace(&s3.recipient, "");
+    let arguments: Vec<_> =
+        cluster.arguments(2).into_iter().filter(|it| !it.contains("backup-dir")).map(other).collect();
+    // It must save nothing in plain, if it should lead.
+    let arguments: Vec<_> = arguments.into_iter().map(|flag| flag.replace(URL, "s3://missing/a")).collect();
+    cluster.run_with(2, &arguments);
+    until_alarm(cluster, "backup-keep is all here, but 2").await;
+    until_alarm(cluster, "backup-recipients is empty here, but …").await;
+}
+
+async fn assert_save_is_careful(s3: &mut S3, cluster: &Cluster) {
+    let (url, endpoint) = ("s3://backups/interrupted.qsnap", &cluster.places[0].client);
+    let save = format!("snapshot save {url} --endpoints {endpoint} --credentials {}", s3.file("credentials"));
+    run(binary(), &format!("{save} --recipients=")).await.assert(2, "--recipients is empty");
+    s3.link.slow_down();
+    let arguments: Vec<String> = save.split(' ').map(str::to_owned).collect();
+    let mut saving = Process::start_program(&binary(), &arguments, s3.file("save.log").as_ref());
+    until("the upload", || async { s3.curl("", "?uploads=").await.ok().find("interrupted.qsnap").ok_or(()) }).await;
+    saving.interrupt();
+    assert_eq!(saving.wait().code(), Some(130), "{}", saving.output());
+    s3.link.heal().await.unwrap();
+    s3.verify(url).await.assert(3, "is no object");
 }
 
 /// The metadata service here is a port of this test.

@@ -91,7 +91,7 @@ fn read_file(file: &Path, profile: &str) -> Result<AwsValues, String> {
 /// Reads lines of variables, or one profile of a file of AWS's programs.
 fn parse(text: &str, profile: &str) -> Result<AwsValues, String> {
     let (mut values, mut counts) = (AwsValues::new(), true);
-    for (index, line) in text.lines().map(str::trim).enumerate() {
+    for (index, line) in text.lines().map(|line| line.split(" #").next().unwrap_or(line).trim()).enumerate() {
         if let Some(section) = line.strip_prefix('[').and_then(|line| line.strip_suffix(']')) {
             counts = section.trim().trim_start_matches("profile ") == profile;
         } else if counts && !line.is_empty() && !line.starts_with(['#', ';']) {
@@ -100,7 +100,7 @@ fn parse(text: &str, profile: &str) -> Result<AwsValues, String> {
             values.extend(entry(name, value));
         }
     }
-    Ok(values)
+    if values.is_empty() { Err(format!("it has no values for the profile {profile:?}")) } else { Ok(values) }
 }
 
 /// `None`: the value is empty. A secret of Kubernetes often ends with a line feed.
@@ -122,7 +122,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let access = BucketAccess::File(file.path().to_owned());
         for text in [
-            "AWS_ACCESS_KEY_ID=id\nAWS_SECRET_ACCESS_KEY=a=b\n",
+            "AWS_ACCESS_KEY_ID=id # for tests\nAWS_SECRET_ACCESS_KEY=a=b\n",
             "\u{feff}# keys\r\nexport AWS_ACCESS_KEY_ID=\"id\"\r\nexport AWS_SECRET_ACCESS_KEY='a=b'",
             "[default]\naws_access_key_id = id\naws_secret_access_key = a=b\n[other]\naws_access_key_id = other",
         ] {
@@ -130,6 +130,7 @@ mod tests {
             let values = of(&access, &[("AWS_ACCESS_KEY_ID", "old"), ("AWS_SESSION_TOKEN", "old")]).unwrap();
             assert_eq!(values.into_values().collect::<Vec<_>>(), ["id", "a=b"], "{text}");
         }
+        assert!(of(&access, &[("AWS_PROFILE", "third")]).unwrap_err().ends_with("the profile \"third\""));
         std::fs::write(file.path(), "\nhunter2").unwrap();
         assert!(of(&access, &[]).unwrap_err().ends_with("line 2: write NAME=VALUE"));
     }
