@@ -24,7 +24,7 @@ listed!(Tool, TOOLS:
 pub const OUTSIDE: [&str; 3] = [
     // These change no key.
     "get ls tree stat history diff watch exec render wait* status doctor top at completions manual \
-     import snapshot snapshot-save snapshot-verify",
+     import snapshot snapshot-save snapshot-list snapshot-verify",
     // These are clients, as `Tool::Traffic` is.
     "put txn lease* lock elect service* host* agent",
     // These manage members, accounts and history.
