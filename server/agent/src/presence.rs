@@ -100,13 +100,13 @@ impl AgentCore {
         }
     }
 
-    async fn until_joined(&self, mut last_lease: Option<LeaseId>) -> LeaseGuard {
+    async fn until_joined(&self, last_lease: Option<LeaseId>) -> LeaseGuard {
         let (mut failures, mut has_failed) = (0, false);
         loop {
             // The client repeats a call quickly, which a whole fleet must not do through an outage.
             self.link.until(ConnectionState::Connected).await;
             let began = Instant::now();
-            let reason = match self.join(&mut last_lease).await {
+            let reason = match self.join(last_lease).await {
                 Ok(guard) => return guard,
                 Err(JoinFailure::Temporary(reason)) => reason,
                 Err(JoinFailure::Barred(reason)) => {
@@ -114,9 +114,7 @@ impl AgentCore {
                     reason
                 }
             };
-            // A long pause would cost a lease that can still be resumed.
-            let may_wait = std::mem::replace(&mut has_failed, true) && last_lease.is_none();
-            let slow = if may_wait { began.elapsed() } else { Duration::ZERO };
+            let slow = if std::mem::replace(&mut has_failed, true) { began.elapsed() } else { Duration::ZERO };
             let overload = (slow * OVERLOAD_FACTOR).min(OVERLOAD_PAUSE_MAX).mul_f64(rand::random_range(0.0..1.0));
             tokio::join!(self.pause_after(&reason, &mut failures), sleep(overload));
         }
@@ -138,13 +136,12 @@ impl AgentCore {
         AgentMark { version: env!("CARGO_PKG_VERSION").to_owned(), holder, boot: boot.trim().to_owned() }
     }
 
-    /// Forgets `last_lease` once it has ended.
-    async fn join(&self, last_lease: &mut Option<LeaseId>) -> Result<LeaseGuard, JoinFailure> {
+    async fn join(&self, last_lease: Option<LeaseId>) -> Result<LeaseGuard, JoinFailure> {
         let client = &self.link.client;
         // The lease ends with `alive`, so one renewal shows that the name is still the agent's.
-        if let Some(lease) = *last_lease {
+        if let Some(lease) = last_lease {
             match client.lease_attend(lease).await {
-                Err(error) if error.reason() == Some(Reason::LeaseNotFound) => *last_lease = None,
+                Err(error) if error.reason() == Some(Reason::LeaseNotFound) => {}
                 resumed => return Ok(resumed?),
             }
         }
