@@ -7,6 +7,7 @@ use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
+use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::client::legacy::Client;
@@ -14,19 +15,22 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use parking_lot::Mutex;
 use serde_json::Value as Json;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::address;
 use crate::wait::PATIENCE;
 
-/// A client of one server. It keeps its connections open.
+/// A client of one server. It keeps its connections open, but a connection returns to the pool only some time after its
+/// answer. So even requests in sequence may open several: see [`Web::on_one_connection`].
 #[derive(Clone)]
 pub struct Web {
     address: String,
     headers: Vec<(String, String)>,
     client: Client<HttpConnector, Full<Bytes>>,
+    /// Takes the place of `client`.
+    connection: Option<Arc<tokio::sync::Mutex<SendRequest<Full<Bytes>>>>>,
 }
 
 /// An answer whose body may still be arriving.
@@ -41,7 +45,16 @@ impl Web {
     /// `address` is `host:port`, with or without `http://`.
     pub fn new(address: &str) -> Self {
         let address = address.trim_start_matches("http://").to_owned();
-        Self { address, headers: Vec::new(), client: Client::builder(TokioExecutor::new()).build_http() }
+        let client = Client::builder(TokioExecutor::new()).build_http();
+        Self { address, headers: Vec::new(), client, connection: None }
+    }
+
+    /// A client whose requests, and those of its clones, all use one new connection.
+    pub async fn on_one_connection(&self) -> Self {
+        let socket = TcpStream::connect(&self.address).await.expect("a connection");
+        let (sender, connection) = handshake(TokioIo::new(socket)).await.expect("a handshake");
+        tokio::spawn(connection);
+        Self { connection: Some(Arc::new(sender.into())), ..self.clone() }
     }
 
     /// A client whose connections come from another address of this machine.
@@ -66,10 +79,21 @@ impl Web {
         for (name, value) in &self.headers {
             request = request.header(name, value);
         }
-        let answer = self.client.request(request.body(Full::new(body.into())).expect("a valid request"));
+        let answer = self.exchange(request.body(Full::new(body.into())).expect("a valid request"));
         let answer = timeout(PATIENCE, answer).await.expect("an answer in time");
-        let (head, body) = answer.map_err(|error| format!("{error:?}"))?.into_parts();
+        let (head, body) = answer?.into_parts();
         Ok(Reply { status: head.status.as_u16(), headers: head.headers, body, unread: Vec::new() })
+    }
+
+    async fn exchange(&self, mut request: Request<Full<Bytes>>) -> Result<Response<Incoming>, String> {
+        let Some(connection) = &self.connection else {
+            return self.client.request(request).await.map_err(|error| format!("{error:?}"));
+        };
+        request.headers_mut().insert(http::header::HOST, self.address.parse().expect("a host"));
+        *request.uri_mut() = request.uri().path_and_query().expect("a path").clone().into();
+        let mut connection = connection.lock().await;
+        connection.ready().await.map_err(|error| format!("{error:?}"))?;
+        connection.send_request(request).await.map_err(|error| format!("{error:?}"))
     }
 
     /// The status and the body of the answer.

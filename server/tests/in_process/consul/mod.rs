@@ -83,6 +83,10 @@ impl TestAgent {
         Self { web: self.web.with_header(name, value), ..self.clone() }
     }
 
+    pub async fn on_one_connection(&self) -> Self {
+        Self { web: self.web.on_one_connection().await, ..self.clone() }
+    }
+
     pub fn address(&self) -> SocketAddr {
         self.port.address()
     }

@@ -193,7 +193,8 @@ async fn credentials_count_in_each_place_and_reach_no_log() {
     agent.as_user("wrong").get("status/leader").await.is(200, "m1");
     agent.with_header("origin", "https://other.example").get(&format!("kv/a?token={token}")).await.is(403, "origin");
 
-    // All these requests use one connection.
+    // A connection remembers its login.
+    let agent = agent.on_one_connection().await;
     let with_password = |credentials| agent.with_header("authorization", &basic(credentials));
     for _ in 0..3 {
         with_password("root:root").get("kv/a?raw").await.is(200, "1");
@@ -254,7 +255,7 @@ async fn a_waiting_query_ends_with_its_right_and_counts_as_a_watch() {
 async fn a_rate_limit_refuses_no_renewal_of_a_session() {
     let connection_limits = UsageLimits { requests: Some(2), ..UsageLimits::default() };
     let server = TestServer::single_with(Config { connection_limits, ..test_config() }).await;
-    let agent = TestAgent::at(&server);
+    let agent = TestAgent::at(&server).on_one_connection().await;
     let session = agent.put("session/create", r#"{"TTL":"1h"}"#).await.json();
     until("the limit", || async { Some(agent.get("acl/list").await.status).filter(|status| *status == 429).ok_or(()) })
         .await;

@@ -81,7 +81,8 @@ async fn each_caller_sees_and_changes_only_its_services() {
 async fn a_rate_limit_refuses_only_heartbeats_that_renew_nothing() {
     let connection_limits = UsageLimits { requests: Some(2), ..UsageLimits::default() };
     let server = TestServer::single_with(Config { connection_limits, ..test_config() }).await;
-    let registry = TestRegistry::at(&server);
+    let mut registry = TestRegistry::at(&server);
+    registry.web = registry.web.on_one_connection().await;
     registry.register("web", "a", json!({})).await;
     let mut answered = 0;
     while registry.status("PUT apps/web/unknown").await != 429 {
