@@ -58,6 +58,10 @@ pub struct Node {
     pub observer: bool,
 }
 
+pub fn is_observer(membership: &Membership, id: u64) -> bool {
+    membership.get_node(&id).is_some_and(|node| node.observer)
+}
+
 impl Node {
     /// A name in `--cluster` whose member was absent when the cluster began. The membership has it as a learner.
     pub fn awaited(name: String, peer_address: String) -> Self {

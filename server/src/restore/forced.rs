@@ -19,7 +19,7 @@ use quorate_consensus::peers::links::{Links, LocalMember};
 use quorate_consensus::store::rocks::RocksStore;
 use quorate_consensus::store::snapshot::meta_of;
 use quorate_consensus::store::state_dir::StateDir;
-use quorate_consensus::types::{EntryPayload, Membership};
+use quorate_consensus::types::{EntryPayload, Membership, is_observer};
 use quorate_proto::{ClusterId, MemberId, Revision};
 use rocksdb::Cache;
 
@@ -85,10 +85,9 @@ async fn running_majority(config: &Config, dir: &DataDir) -> Result<Majority, Re
     let answers = join_all(others.iter().map(|(_, node)| links.hello(&node.peer_address))).await;
     let of_cluster = answers.into_iter().flatten().filter(|answer| ClusterId::new(answer.cluster_id) == own.cluster);
     let running = of_cluster.filter(|answer| others.iter().any(|(id, _)| **id == answer.member_id));
-    let is_observer = membership.get_node(&own.member.get()).is_some_and(|node| node.observer);
     let running: Vec<_> = running.collect();
     let without = running.iter().filter(|answer| answer.initialised && !answer.members.contains(&own.member.get()));
-    if is_observer && without.count() > voters.len() / 2 {
+    if is_observer(&membership, own.member.get()) && without.count() > voters.len() / 2 {
         return Ok(Majority::HasRemovedThis);
     }
     let names: Vec<String> = running.into_iter().map(|answer| answer.name).collect();

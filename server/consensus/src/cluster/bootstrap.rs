@@ -202,26 +202,8 @@ impl Bootstrap {
 
     /// Asks the member at this client address to add this one to its cluster.
     async fn join(&self, address: &str) -> Result<(), BootstrapError> {
-        let own = || Node { observer: self.observer, ..self.own_node() };
-        if self.observer {
-            self.check_knows_observers(address).await?;
-        }
         loop {
-            // A kept connection would not say each time why it failed.
-            let (mut client, request) = self.request_to_add(address, own())?;
-            let added = match client.member_add(request).await {
-                Ok(answer) => {
-                    let header = answer.into_inner().header.unwrap_or_default();
-                    let Some(cluster) = ClusterId::new(header.cluster_id) else {
-                        return refused(format!("{address} does not say which cluster it belongs to"));
-                    };
-                    Ok(cluster)
-                }
-                Err(status) if needs_user(&status) => self.join_by_peer_port(self.client_port(address)?, own()).await,
-                Err(_) if self.is_peer_port(address).await => self.claim(address, own(), true).await,
-                Err(status) => Err(status),
-            };
-            let status = match added {
+            let status = match self.ask_to_be_added(address).await? {
                 Ok(cluster) => {
                     tracing::info!(%cluster, observer = self.observer, "added to the cluster as a learner");
                     return self.belong(cluster);
@@ -236,25 +218,46 @@ impl Bootstrap {
         }
     }
 
-    /// An older program would ignore the role, and add an ordinary learner.
-    async fn check_knows_observers(&self, address: &str) -> Result<(), BootstrapError> {
-        let newest = loop {
-            match AdminClient::new(self.client_port(address)?).status(v1::StatusRequest {}).await {
-                Ok(status) => break status.into_inner().newest_state_version,
-                Err(status) => match self.links.hello(address).await {
-                    Ok(hello) if self.links.tls.peers.is_required() => break hello.state_version_max,
-                    _ if !is_passing(status.code()) => return refused(format!("{address}: {}", reason(&status))),
-                    _ => tracing::info!(address, reason = reason(&status), "waiting to be added to the cluster"),
-                },
+    /// One attempt to join. The inner error is the answer of the other member.
+    async fn ask_to_be_added(&self, address: &str) -> Result<Result<ClusterId, Status>, BootstrapError> {
+        // An older program would ignore the role, and add an ordinary learner.
+        if self.observer {
+            match self.newest_state_version(self.client_port(address)?, address).await {
+                Ok(OBSERVERS..) => {}
+                Ok(_) => {
+                    return refused(format!(
+                        "the member at {address} knows no observers; upgrade all members, and run `quorate upgrade finish`"
+                    ));
+                }
+                Err(status) => return Ok(Err(status)),
             }
-            tokio::time::sleep(PAUSE).await;
-        };
-        if newest >= OBSERVERS {
-            return Ok(());
         }
-        refused(format!(
-            "the member at {address} knows no observers; upgrade all members, and run `quorate upgrade finish`"
-        ))
+        let own = || Node { observer: self.observer, ..self.own_node() };
+        // A kept connection would not say each time why it failed.
+        let (mut client, request) = self.request_to_add(address, own())?;
+        Ok(match client.member_add(request).await {
+            Ok(answer) => {
+                let header = answer.into_inner().header.unwrap_or_default();
+                let Some(cluster) = ClusterId::new(header.cluster_id) else {
+                    return refused(format!("{address} does not say which cluster it belongs to"));
+                };
+                Ok(cluster)
+            }
+            Err(status) if needs_user(&status) => self.join_by_peer_port(self.client_port(address)?, own()).await,
+            Err(_) if self.is_peer_port(address).await => self.claim(address, own(), true).await,
+            Err(status) => Err(status),
+        })
+    }
+
+    /// Asks the member at `address`, which may be its peer port: see [`Self::is_peer_port`].
+    async fn newest_state_version(&self, client_port: Channel, address: &str) -> Result<u32, Status> {
+        match AdminClient::new(client_port).status(v1::StatusRequest {}).await {
+            Ok(answer) => Ok(answer.into_inner().newest_state_version),
+            Err(status) if self.links.tls.peers.is_required() => {
+                self.links.hello(address).await.map(|hello| hello.state_version_max).map_err(|_| status)
+            }
+            Err(status) => Err(status),
+        }
     }
 
     /// Asks for a vote until this member has one. It gets one when it has caught up.

@@ -14,5 +14,5 @@ pub(crate) mod replaced;
 pub mod shared_settings;
 pub mod stall;
 pub mod state_version;
-pub(crate) mod status;
+mod status;
 mod transfer;

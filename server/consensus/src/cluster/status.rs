@@ -20,7 +20,7 @@ use crate::cluster::membership::matched;
 use crate::cluster::shared_settings::SharedSettings;
 use crate::handle::Consensus;
 use crate::peers::contact::Contacts;
-use crate::types::{Membership, RaftMetrics};
+use crate::types::{Membership, RaftMetrics, is_observer};
 use crate::{ConsensusStatus, Leadership, MemberRecord};
 
 /// After this many election timeouts without contact, no leader is reported.
@@ -128,10 +128,6 @@ impl Consensus {
     pub fn is_initialised(&self) -> bool {
         self.parts.log.is_initialised()
     }
-}
-
-pub(crate) fn is_observer(membership: &Membership, id: u64) -> bool {
-    membership.get_node(&id).is_some_and(|node| node.observer)
 }
 
 fn observer_lag(now: &RaftMetrics) -> u64 {

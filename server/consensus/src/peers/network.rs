@@ -42,7 +42,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use crate::cluster::status::is_observer;
 use crate::peers::commit_notice::CommitNotices;
 use crate::peers::contact::Contacts;
 use crate::peers::heartbeats::Heartbeats;
@@ -50,7 +49,7 @@ use crate::peers::links::{Links, Purpose, note_damage};
 use crate::peers::{rpc_codec as codec, snapshot_send};
 use crate::propose::rounds;
 use crate::store::snapshotter::PurgeMark;
-use crate::types::{Node, Snapshot, SnapshotDir, TypeConfig, Vote};
+use crate::types::{Node, Snapshot, SnapshotDir, TypeConfig, Vote, is_observer};
 
 type RpcError = RPCError<TypeConfig>;
 type AppendAnswer = Result<AppendResult<TypeConfig>, RpcError>;
