@@ -15,6 +15,7 @@ use std::path::PathBuf;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, FromArgMatches};
 use quorate_consensus::data_dir::DataDir;
+use quorate_member::Bucket;
 use quorate_server::Server;
 use quorate_server::config::{Config, ConfigError, SETTINGS, Setting, Settings, Source};
 use quorate_server::restore::{Force, Forced, force_once, started_without_force};
@@ -23,7 +24,7 @@ use serde_json::json;
 
 use crate::commands::snapshot::clock_warning;
 use crate::failure::Failure;
-use crate::output::Output;
+use crate::output::{Output, note};
 use crate::prompt;
 use crate::signals::Signals;
 use reload::Reloader;
@@ -97,7 +98,7 @@ impl Args for ServeArgs {
     fn augment_args(command: clap::Command) -> clap::Command {
         let flags = SETTINGS.iter().map(|setting| {
             let flag = Arg::new(setting.name).long(setting.name).value_name(setting.value).action(ArgAction::Set);
-            let flag = if setting.name == "observer" { flag.num_args(0..=1).default_missing_value("on") } else { flag };
+            let flag = if setting.is_switch() { flag.num_args(0..=1).default_missing_value("on") } else { flag };
             flag.help(help_of(setting)).help_heading("Settings")
         });
         OwnArgs::augment_args(command.args(flags))
@@ -166,6 +167,12 @@ pub fn run(args: ServeArgs, output: Output) -> Result<(), Failure> {
 fn check(settings: &Settings, config: &Config, output: Output) -> Result<(), Failure> {
     log::parse(&config.log)?;
     Server::check(config).map_err(|error| Failure::Failed(error.to_string()))?;
+    // This is no failure: the member starts without the keys, and they may be in variables that only it has.
+    if let Some(uploads) = &config.uploads
+        && let Err(error) = Bucket::open(&uploads.url.bucket, &uploads.access, || true)
+    {
+        note(&format!("no backup could go to {}: {error}", uploads.url));
+    }
     let rows = settings.effective().map(|(name, value, source)| {
         let value = match name {
             "cache-bytes" if value.is_empty() => config.cache_bytes.to_string(),
@@ -360,6 +367,14 @@ mod tests {
     fn flags_and_variables_reach_the_configuration() {
         let config = configured(&["--name", "n7"], &[("QUORATE_PEER_LISTEN", "127.0.0.1:9"), ("HOME", "/x")]).unwrap();
         assert_eq!((config.name.as_str(), config.peer_listen.as_str()), ("n7", "127.0.0.1:9"));
+    }
+
+    #[test]
+    fn a_switch_needs_no_value() {
+        for (flags, is_on) in [("--audit-reads", true), ("--audit-reads on", true), ("--audit-reads off", false)] {
+            let flags: Vec<_> = flags.split(' ').chain(["--audit-log", "stderr"]).collect();
+            assert_eq!(configured(&flags, &[]).unwrap().audit_reads, is_on, "{flags:?}");
+        }
     }
 
     #[test]

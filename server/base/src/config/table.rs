@@ -19,6 +19,11 @@ pub struct Setting {
 }
 
 impl Setting {
+    /// Whether the flag without a value means `on`.
+    pub fn is_switch(&self) -> bool {
+        self.value == "MODE" && self.default == "off"
+    }
+
     /// Whether an empty value has a meaning: no address, or no network.
     pub(super) fn may_be_empty(&self) -> bool {
         self.default.is_empty() || self.name == "check-networks"
@@ -421,7 +426,7 @@ pub const SETTINGS: &[Setting] = &[
         "off",
         "Where each write and each refusal is recorded; stderr: there, off: nowhere. A line of JSON says who sent it, from where, and which keys it names, but no values.",
     ),
-    text("audit-reads", "MODE", "off", "on: reads are recorded in the audit log too."),
+    text("audit-reads", "MODE", "off", "on, or the flag alone: reads are recorded in the audit log too."),
     text(
         "log",
         "FILTER",

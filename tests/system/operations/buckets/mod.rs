@@ -151,6 +151,12 @@ async fn assert_asks_for_keys_only_if_told(s3: &S3) {
         format!("AWS_METADATA_ENDPOINT=http://{} AWS_ENDPOINT_URL=http://{}", metadata.address(), s3.link.address());
     let list = format!("{addresses} {} snapshot list {URL}", binary().display());
     run("env", &list).await.assert(2, "no keys for the bucket");
+    for (credentials, warns) in [(s3.file("missing"), true), (s3.file("credentials"), false), ("machine".into(), false)]
+    {
+        let flags = format!("--backup-url {URL} --backup-credentials {credentials} --data-dir {}", s3.file("data"));
+        let checked = run("env", &format!("{addresses} {} serve --check {flags}", binary().display())).await;
+        assert_eq!((checked.code, checked.err.contains(&credentials)), (0, warns), "{}", checked.err);
+    }
     assert!(metadata.called().now_or_never().is_none());
     assert_eq!(run("env", &format!("{list} --credentials machine")).await.code, 1);
     assert!(metadata.called().now_or_never().is_some());
