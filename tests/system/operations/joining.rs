@@ -10,6 +10,7 @@ use quorate_tests::wait::until;
 use rcgen::ExtendedKeyUsagePurpose;
 use serde_json::Value as Json;
 
+use super::secured::until_logged;
 use super::{quorate, run};
 
 /// Enables access control. Gives the flags with which `root` logs in.
@@ -145,6 +146,31 @@ async fn a_member_joins_although_its_client_port_has_a_certificate_for_servers_o
             if ran.code == 0 { Ok(()) } else { Err(ran) }
         })
         .await;
+    }
+}
+
+/// The peer port opens before the databases, and refuses greetings until then.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_join_at_a_peer_port_waits_for_its_start_and_needs_tls() {
+    for has_tls in [true, false] {
+        let mut cluster = Cluster::prepare(3, &[]);
+        let certificates = cluster.dir().join("tls");
+        let hosts: Vec<_> = cluster.places.iter().map(|place| place.peer.split_once(':').unwrap().0).collect();
+        Authority::new("CA").write_member(&certificates, &hosts);
+        let tls = if has_tls { format!("--tls-dir {}", certificates.display()) } else { String::new() };
+        for (member, role) in [(1, ""), (2, "--observer")] {
+            let flags = format!("{tls} {role} --join {}", cluster.places[0].peer);
+            start(&mut cluster, member, &flags);
+            until_logged(cluster.process(member), "waiting to be added to the cluster").await;
+        }
+        start(&mut cluster, 0, &tls);
+        for member in [1, 2] {
+            if has_tls {
+                until_logged(cluster.process(member), "added to the cluster as a learner").await;
+            } else {
+                assert!(cluster.ended(member).await.contains("name its client port in --join"));
+            }
+        }
     }
 }
 

@@ -16,7 +16,7 @@ fn host(address: &str) -> &str {
     address.split_once(':').unwrap().0
 }
 
-async fn until_logged(process: &Process, text: &str) {
+pub(super) async fn until_logged(process: &Process, text: &str) {
     until(text, || async {
         let log = process.output();
         if log.contains(text) { Ok(()) } else { Err(log) }

@@ -16,6 +16,7 @@ use quorate_base::error::ConsensusError;
 use quorate_base::net::addresses::is_same;
 use quorate_base::runtime::latest;
 use quorate_base::runtime::tasks::{Task, Tasks};
+use quorate_proto::peer::HelloResponse;
 use quorate_proto::v1::admin_client::AdminClient;
 use quorate_proto::v1::cluster_client::ClusterClient;
 use quorate_proto::{ClusterId, MemberId, v1};
@@ -186,10 +187,23 @@ impl Bootstrap {
         self.claim(&address, own, true).await
     }
 
-    /// Whether `--join` names a peer port. A member with a certificate needs that if the client port demands certificates
-    /// of another CA.
-    async fn is_peer_port(&self, address: &str) -> bool {
-        self.links.tls.peers.is_required() && self.links.hello(address).await.is_ok()
+    /// Greets `address` as a peer port, after it has failed as a client port with `refusal`. A member with a certificate
+    /// must join there if the client port demands certificates of another CA.
+    async fn greet_peer_port(&self, address: &str, refusal: Status) -> Result<HelloResponse, Status> {
+        let may_join_there = self.links.tls.peers.is_required();
+        if !may_join_there && refusal.code() != Code::Unimplemented {
+            return Err(refusal);
+        }
+        match self.links.hello(address).await {
+            Ok(hello) if may_join_there => Ok(hello),
+            Ok(_) => Err(Status::invalid_argument("this is its peer port; name its client port in --join")),
+            Err(_) if refusal.code() != Code::Unimplemented => Err(refusal),
+            Err(status) if status.code() == Code::Unimplemented => {
+                Err(Status::invalid_argument("it is no member of Quorate; check the address in --join"))
+            }
+            // The member may be starting.
+            Err(status) => Err(status),
+        }
     }
 
     /// Whether another member lists this one at another peer address, as after a wrong `MemberUpdate`. No leader can tell
@@ -244,19 +258,18 @@ impl Bootstrap {
                 Ok(cluster)
             }
             Err(status) if needs_user(&status) => self.join_by_peer_port(self.client_port(address)?, own()).await,
-            Err(_) if self.is_peer_port(address).await => self.claim(address, own(), true).await,
-            Err(status) => Err(status),
+            Err(status) => match self.greet_peer_port(address, status).await {
+                Ok(_) => self.claim(address, own(), true).await,
+                Err(status) => Err(status),
+            },
         })
     }
 
-    /// Asks the member at `address`, which may be its peer port: see [`Self::is_peer_port`].
+    /// Asks the member at `address`, which may be its peer port.
     async fn newest_state_version(&self, client_port: Channel, address: &str) -> Result<u32, Status> {
         match AdminClient::new(client_port).status(v1::StatusRequest {}).await {
             Ok(answer) => Ok(answer.into_inner().newest_state_version),
-            Err(status) if self.links.tls.peers.is_required() => {
-                self.links.hello(address).await.map(|hello| hello.state_version_max).map_err(|_| status)
-            }
-            Err(status) => Err(status),
+            Err(status) => Ok(self.greet_peer_port(address, status).await?.state_version_max),
         }
     }
 
