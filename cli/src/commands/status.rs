@@ -18,7 +18,7 @@ use crate::output::{Output, byte_count, note};
 
 pub const EXAMPLES: &str = "\
 Finds all members through --endpoints, and asks each of them. Needs no quorum. Exit code 5 if no member answers, or no \
-member knows a leader. Exit code 1 if the members belong to different clusters. The digest is a checksum of all writes so \
+member knows a leader; members notice its loss after a few seconds. Exit code 1 if the members belong to different clusters. The digest is a checksum of all writes so \
 far: members with the same applied index must have the same digest. With access control, it needs the right `cluster`.
 
 Examples:

@@ -82,7 +82,9 @@ impl<'a> Archive<'a> {
         });
         let Some(newest) = backups.last() else {
             size.map_err(failure)?;
-            return Err(Failure::NotFound(format!("{url} is no object, and has no scheduled backups below it")));
+            return Err(Failure::NotFound(format!(
+                "{url} is no object, and is not the backup-url of a scheduled backup"
+            )));
         };
         if backups.iter().any(|backup| backup.cluster_id != newest.cluster_id) {
             return Err(Failure::Usage(format!(
