@@ -58,7 +58,7 @@ pub struct Node {
     pub observer: bool,
 }
 
-pub fn is_observer(membership: &Membership, id: u64) -> bool {
+pub(crate) fn is_observer(membership: &Membership, id: u64) -> bool {
     membership.get_node(&id).is_some_and(|node| node.observer)
 }
 

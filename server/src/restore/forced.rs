@@ -3,8 +3,9 @@
 //!
 //! Invariants:
 //! - The flag acts once. It acts again only after a start without it, or if an operator confirms it at a terminal.
-//! - It never acts while this member and those that answer are a majority, unless they have removed this observer. It then
-//!   gets a new id, so that a member which has missed the removal does not take it for a successor, and end.
+//! - It never acts while this member and those that answer are a majority.
+//! - The exception is an observer that knows of its removal, with which operators rehearse. It gets a new id, so that a
+//!   member which has missed the removal does not take it for a successor, and end. This needs no answer of any member.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use quorate_consensus::peers::links::{Links, LocalMember};
 use quorate_consensus::store::rocks::RocksStore;
 use quorate_consensus::store::snapshot::meta_of;
 use quorate_consensus::store::state_dir::StateDir;
-use quorate_consensus::types::{EntryPayload, Membership, is_observer};
+use quorate_consensus::types::{EntryPayload, Membership};
 use quorate_proto::{ClusterId, MemberId, Revision};
 use rocksdb::Cache;
 
@@ -46,18 +47,18 @@ pub enum Forced {
 
 /// Begins a new cluster from the data of one member, unless that would split a cluster.
 pub async fn force_once(config: &Config, force: Force) -> Result<Forced, RestoreError> {
-    let dir = open_member(config)?;
+    let is_rehearsal = config.observer && DataDir::identity_in(&config.data_dir).is_some_and(|own| own.removed);
+    let dir = if is_rehearsal { DataDir::open_removed(&config.data_dir, &config.name)? } else { open_member(config)? };
     if dir.has(Mark::Forced) && !force.is_confirmed {
         return Ok(Forced::Before);
     }
-    match running_majority(config, &dir).await? {
-        Majority::Answers(names) => {
-            // Otherwise the flag would act when all members restart together.
-            dir.set(Mark::Forced)?;
-            return Ok(Forced::Needless(names));
-        }
-        Majority::HasRemovedThis => dir.begin_cluster_as(chance::id(MemberId::new)).map(drop)?,
-        Majority::Lost => {}
+    if is_rehearsal {
+        dir.begin_cluster_as(chance::id(MemberId::new))?;
+        tracing::warn!("this observer was removed, so it takes a new id, and its old cluster goes on");
+    } else if let Some(names) = running_majority(config, &dir).await? {
+        // Otherwise the flag would act when all members restart together.
+        dir.set(Mark::Forced)?;
+        return Ok(Forced::Needless(names));
     }
     drop(dir);
     force_new_cluster(config, force.revision_above).map(Forced::Now)
@@ -68,15 +69,8 @@ pub fn started_without_force(data_dir: &Path) -> Result<(), DataDirError> {
     Mark::Forced.clear(data_dir)
 }
 
-enum Majority {
-    /// The other voters with these names answer, and are a majority together with this member.
-    Answers(Vec<String>),
-    /// Operators rehearse with an observer that they have removed.
-    HasRemovedThis,
-    Lost,
-}
-
-async fn running_majority(config: &Config, dir: &DataDir) -> Result<Majority, RestoreError> {
+/// The names of the other voters that answer, if they are a majority together with this member.
+async fn running_majority(config: &Config, dir: &DataDir) -> Result<Option<Vec<String>>, RestoreError> {
     let (own, membership) = (dir.identity(), newest_membership(dir)?);
     let local = LocalMember::new(own.member, own.name, String::new(), own.cluster);
     let links = Links::new(Arc::new(local), config.timing, MemberTls::open(config)?);
@@ -85,14 +79,9 @@ async fn running_majority(config: &Config, dir: &DataDir) -> Result<Majority, Re
     let answers = join_all(others.iter().map(|(_, node)| links.hello(&node.peer_address))).await;
     let of_cluster = answers.into_iter().flatten().filter(|answer| ClusterId::new(answer.cluster_id) == own.cluster);
     let running = of_cluster.filter(|answer| others.iter().any(|(id, _)| **id == answer.member_id));
-    let running: Vec<_> = running.collect();
-    let without = running.iter().filter(|answer| answer.initialised && !answer.members.contains(&own.member.get()));
-    if is_observer(&membership, own.member.get()) && without.count() > voters.len() / 2 {
-        return Ok(Majority::HasRemovedThis);
-    }
-    let names: Vec<String> = running.into_iter().map(|answer| answer.name).collect();
+    let names: Vec<String> = running.map(|answer| answer.name).collect();
     let present = names.len() + usize::from(voters.contains(&own.member.get()));
-    Ok(if !names.is_empty() && present > voters.len() / 2 { Majority::Answers(names) } else { Majority::Lost })
+    Ok((!names.is_empty() && present > voters.len() / 2).then_some(names))
 }
 
 /// The last membership in the log, or else that of the store. No entry is applied.

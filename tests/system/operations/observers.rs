@@ -86,11 +86,16 @@ async fn a_removed_observer_can_be_forced_beside_its_running_cluster() {
     quorate(&cluster, "put /kept yes").await.ok();
     let (observer, standby) = (cluster.observe(0).await, cluster.observe(0).await);
     // The standby misses the removal, and greets the forced member at its next start.
-    cluster.stop(observer);
     cluster.stop(standby);
     quorate(&cluster, "member remove n2").await.ok();
+    assert!(cluster.ended(observer).await.contains("was removed"));
+    // No member can tell the observer anything now.
+    cluster.stop(0);
+    cluster.run_joining(observer, 0, &["--force-new-cluster", "--yes"]);
+    assert!(cluster.ended(observer).await.contains("its directory aside"), "a removed voter cannot be forced");
     cluster.run_joining(observer, 0, &["--observer", "--force-new-cluster", "--yes"]);
     cluster.wait_for_state_version(1).await;
+    cluster.run(0);
     cluster.run_joining(standby, 0, &["--observer"]);
     cluster.wait_for_state_version(1).await;
     let mut ids = Vec::new();

@@ -158,6 +158,15 @@ pub enum DataDirError {
 impl DataDir {
     /// Locks the directory for the member called `name`. An empty or missing directory is set up with a new id.
     pub fn open(path: &Path, name: &str) -> Result<Self, DataDirError> {
+        Self::lock(path, name, false)
+    }
+
+    /// The same for a member that was removed. It may run again only after [`Self::begin_cluster_as`].
+    pub fn open_removed(path: &Path, name: &str) -> Result<Self, DataDirError> {
+        Self::lock(path, name, true)
+    }
+
+    fn lock(path: &Path, name: &str, may_be_removed: bool) -> Result<Self, DataDirError> {
         if name.is_empty() || name.chars().count() > 64 || name.contains(['\n', '\r']) {
             return Err(DataDirError::Name { name: name.to_owned() });
         }
@@ -182,7 +191,7 @@ impl DataDir {
                 asked: name.to_owned(),
             });
         }
-        if identity.removed {
+        if identity.removed && !may_be_removed {
             return Err(DataDirError::Removed { path: path.to_owned(), id: identity.member });
         }
         check_parts(path, &identity)?;
@@ -226,7 +235,7 @@ impl DataDir {
     pub fn begin_cluster_as(&self, member: MemberId) -> Result<ClusterId, DataDirError> {
         let cluster = chance::id(|number| ClusterId::new(number >> 1));
         let mut identity = self.identity.lock();
-        let next = StoredIdentity { member, cluster: Some(cluster), ..identity.clone() };
+        let next = StoredIdentity { member, cluster: Some(cluster), removed: false, ..identity.clone() };
         self.replace_identity(&mut identity, next)?;
         Ok(cluster)
     }
