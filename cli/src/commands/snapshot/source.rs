@@ -82,9 +82,7 @@ impl<'a> Archive<'a> {
         });
         let Some(newest) = backups.last() else {
             size.map_err(failure)?;
-            return Err(Failure::NotFound(format!(
-                "{url} is no object, and is not the backup-url of a scheduled backup"
-            )));
+            return Err(Failure::NotFound(format!("{url} is no object, and has no scheduled backups of its own")));
         };
         if backups.iter().any(|backup| backup.cluster_id != newest.cluster_id) {
             return Err(Failure::Usage(format!(
