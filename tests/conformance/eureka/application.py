@@ -4,6 +4,7 @@ import asyncio
 import os
 import sys
 import threading
+from contextlib import nullcontext
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from socketserver import TCPServer
 
@@ -51,16 +52,14 @@ async def main() -> None:
         renewal_interval_in_secs=1,
         duration_in_secs=int(LEASE_SECONDS),
     )
+    # With this lock, the library can hang for good when it changes its server: docs/eureka-compatibility.md.
+    vars(client)["_EurekaClient__net_lock"] = nullcontext()
     await client.start()
     print("ready", file=answers, flush=True)
     for line in sys.stdin:
         _, verb, service = line.split()
         print(await answer(client, verb, service), file=answers, flush=True)
-    # The library shares an asyncio lock with its thread, whose release does not wake this loop.
-    stopped = asyncio.create_task(client.stop())
-    while not stopped.done():
-        await asyncio.wait([stopped], timeout=0.1)
-    await stopped
+    await client.stop()
 
 
 asyncio.run(main())

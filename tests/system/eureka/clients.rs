@@ -1,4 +1,4 @@
-//! Unmodified clients: Spring Cloud Netflix beside Spring Cloud Consul, py-eureka-client, and Prometheus.
+//! Real clients: Spring Cloud Netflix beside Spring Cloud Consul, py-eureka-client, and Prometheus.
 //! tests/conformance/eureka has their programs.
 //!
 //! Invariants:
