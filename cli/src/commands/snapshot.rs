@@ -17,14 +17,18 @@ use quorate_base::config::{BucketUrl, Recipients};
 use quorate_base::net::addresses::is_usable;
 use quorate_member::Bucket;
 use quorate_server::restore::{Point, RestoreOptions, Restored, now_ms};
+use rustix::process::Signal;
 use serde_json::json;
 use tempfile::NamedTempFile;
+use tokio::sync::SetOnce;
 
-use super::{block_on, until_interrupted};
+use super::block_on;
+use super::hold::ended_by;
 use crate::failure::Failure;
 use crate::output::{Output, byte_count, note};
 use crate::output_file::{self, OutputFile};
 use crate::progress::Progress;
+use crate::signals::Signals;
 use source::{AccessArgs, Archive, SourceArgs, bucket_url};
 
 const RECIPIENTS: &str = "QUORATE_BACKUP_RECIPIENTS";
@@ -150,11 +154,20 @@ pub async fn save(args: SaveArgs, client: &Client, output: Output) -> Result<(),
         return Err(Failure::Usage("--recipients is empty; name a key, or leave the flag out".to_owned()));
     }
     let (revision, bytes) = if let Some(url) = bucket_url(&args.file)? {
-        // The calls of a bucket block this thread, so another one waits for Ctrl-C.
-        let waiting = Arc::new(std::thread::spawn(|| block_on(until_interrupted(std::future::pending()))));
-        let goes_on = move || !waiting.is_finished();
-        let saved = upload(&args, (&url, args.access.open(&url, goes_on.clone())?), &recipients, client).await;
-        saved.map_err(|failure| if goes_on() { failure } else { Failure::Interrupted })?
+        // The calls of a bucket block this thread, so another one waits for the signals.
+        let signal = Arc::new(SetOnce::new());
+        let (arrived, watched) = (Arc::clone(&signal), Arc::clone(&signal));
+        std::thread::spawn(move || {
+            block_on(async { Ok(arrived.set(Signals::listen(&[Signal::INT, Signal::TERM])?.next().await)) })
+        });
+        let bucket = args.access.open(&url, move || !watched.initialized())?;
+        tokio::select! {
+            biased;
+            signal = signal.wait() => Err(ended_by(*signal)),
+            saved = upload(&args, (&url, bucket), &recipients, client) => {
+                saved.map_err(|failure| signal.get().copied().map_or(failure, ended_by))
+            }
+        }?
     } else {
         let mut file = OutputFile::open(&args.file, args.overwrite)?;
         let received = receive(begin(&args, client).await?, &mut file, &recipients, &args.file).await?;

@@ -131,17 +131,20 @@ async fn assert_reports_other_settings(s3: &S3, cluster: &mut Cluster) {
 }
 
 async fn assert_save_is_careful(s3: &mut S3, cluster: &Cluster) {
-    let (url, endpoint) = ("s3://backups/interrupted.qsnap", &cluster.places[0].client);
-    let save = format!("snapshot save {url} --endpoints {endpoint} --credentials {}", s3.file("credentials"));
-    run(binary(), &format!("{save} --recipients=")).await.assert(2, "--recipients is empty");
-    s3.link.slow_down();
-    let arguments: Vec<String> = save.split(' ').map(str::to_owned).collect();
-    let mut saving = Process::start_program(&binary(), &arguments, s3.file("save.log").as_ref());
-    until("the upload", || async { s3.curl("", "?uploads=").await.ok().find("interrupted.qsnap").ok_or(()) }).await;
-    saving.interrupt();
-    assert_eq!(saving.wait().code(), Some(130), "{}", saving.output());
-    s3.link.heal().await.unwrap();
-    s3.verify(url).await.assert(3, "is no object");
+    let flags = format!("--endpoints {} --credentials {}", cluster.places[0].client, s3.file("credentials"));
+    run(binary(), &format!("snapshot save {URL}/a {flags} --recipients=")).await.assert(2, "--recipients is empty");
+    for (end, code) in [(Process::interrupt as fn(&Process), 130), (Process::terminate, 143)] {
+        let name = format!("ended-{code}.qsnap");
+        let url = format!("s3://backups/{name}");
+        s3.link.slow_down();
+        let arguments: Vec<String> = format!("snapshot save {url} {flags}").split(' ').map(str::to_owned).collect();
+        let mut saving = Process::start_program(&binary(), &arguments, s3.file("save.log").as_ref());
+        until("the upload", || async { s3.curl("", "?uploads=").await.ok().find(&name).ok_or(()) }).await;
+        end(&saving);
+        assert_eq!(saving.wait().code(), Some(code), "{}", saving.output());
+        s3.link.heal().await.unwrap();
+        s3.verify(&url).await.assert(3, "is no object");
+    }
 }
 
 /// The metadata service here is a port of this test.
