@@ -38,8 +38,19 @@
 {{- if or (has $name $owned) (and (hasKey $settings $name) (ne $name "log-format")) }}
 {{- fail (printf "settings.%s: the chart sets this itself; see its other values" $name) }}
 {{- end }}
-{{- /* YAML reads on and off as booleans. `audit-log: false` would name a file. */}}
-{{- $_ := set $settings $name (kindIs "bool" $value | ternary (empty $value | ternary "off" "on") $value) }}
+{{- /* YAML reads on and off as booleans. For `audit-log`, the words false and on would name a file. */}}
+{{- $on := eq $name "audit-log" | ternary "stderr" "on" }}
+{{- $_ := set $settings $name (kindIs "bool" $value | ternary (empty $value | ternary "off" $on) $value) }}
+{{- end }}
+{{- with get $settings "backup-dir" }}
+{{- $dir := printf "%s/" (clean .) }}
+{{- $isKept := hasPrefix "/var/lib/quorate/" $dir }}
+{{- range $.Values.extraVolumeMounts }}
+{{- $isKept = or $isKept (hasPrefix (printf "%s/" (clean .mountPath)) $dir) }}
+{{- end }}
+{{- if not $isKept }}
+{{- fail (printf "settings.backup-dir: %s is in no lasting volume; mount one there with extraVolumeMounts, or set backups.url" .) }}
+{{- end }}
 {{- end }}
 {{- range $name, $value := $settings }}
 {{- /* Helm reads numbers as floats, and would print a large one with an exponent. */}}

@@ -126,8 +126,10 @@ async fn check_values(plane: &ControlPlane) {
         .await;
     let apply = "kubectl apply --dry-run=server --validate=strict --filename -";
     plane.run(&format!("set -o pipefail; helm template other deploy/helm --set '{all}' | {apply}")).await;
-    let values =
-        "{settings: {quota-bytes: 4000000000, audit-log: off, console: on, backup-dir: /b}, backups: {keep: 100}}";
+    let made = plane.run("helm template q deploy/helm --set image=q,settings.audit-log=true").await;
+    assert!(made.contains(r#"AUDIT_LOG: "stderr""#), "{made}");
+    let values = "{settings: {quota-bytes: 4000000000, audit-log: off, console: on, backup-dir: /b/c}, \
+                  backups: {keep: 100}, extraVolumeMounts: [{name: b, mountPath: /b/}]}";
     let made = plane.run(&format!("echo '{values}' | helm template q deploy/helm --set image=q --values -")).await;
     for line in [r#"QUOTA_BYTES: "4000000000""#, r#"AUDIT_LOG: "off""#, r#"CONSOLE: "on""#, r#"BACKUP_KEEP: "100""#] {
         assert!(made.contains(line) && !made.contains("FOUND_BEFORE"), "{line}: {made}");
@@ -138,6 +140,7 @@ async fn check_values(plane: &ControlPlane) {
         "replica=3",
         "ports.etcd=true",
         "settings.cluster-state=new",
+        "settings.backup-dir=/var/lib/quorate-backups",
         "backups.recipients={AGE-SECRET}",
     ];
     for value in wrong {
