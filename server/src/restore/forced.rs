@@ -4,8 +4,9 @@
 //! Invariants:
 //! - The flag acts once. It acts again only after a start without it, or if an operator confirms it at a terminal.
 //! - It never acts while this member and those that answer are a majority.
-//! - The exception is an observer that knows of its removal, with which operators rehearse. It gets a new id, so that a
-//!   member which has missed the removal does not take it for a successor, and end. This needs no answer of any member.
+//! - The exception is a rehearsal: a member knows of its removal, and starts with `--observer`. The setting decides,
+//!   because the removal may have deleted the stored role. The member gets a new id, so that one which has missed the
+//!   removal does not take it for a successor, and end. This needs no answer of any member.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -5,6 +5,7 @@ use std::path::Path;
 use quorate_state::versions::STATE_VERSION;
 use quorate_tests::certificates::{Authority, wanted};
 use quorate_tests::cluster::Cluster;
+use quorate_tests::etcd::Etcd;
 use quorate_tests::process::binary;
 use quorate_tests::wait::until;
 use rcgen::ExtendedKeyUsagePurpose;
@@ -184,5 +185,15 @@ async fn only_operators_see_the_digest() {
         let shown: Json =
             serde_json::from_str(&quorate(&cluster, &format!("{flags} status -o json")).await.ok()).unwrap();
         assert_eq!(shown["members"][0]["digest"].as_str().map(str::len), length, "{shown}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_join_at_etcd_is_refused_with_the_cause() {
+    let (mut cluster, etcd) = (Cluster::prepare(2, &[]), Etcd::start().await);
+    for (member, role) in [(0, ""), (1, "--observer")] {
+        start(&mut cluster, member, &format!("{role} --join {}", etcd.endpoint().trim_start_matches("http://")));
+        let refusal = cluster.ended(member).await;
+        assert!(refusal.contains("it is no member of Quorate"), "{refusal}");
     }
 }

@@ -88,11 +88,13 @@ async fn a_removed_observer_can_be_forced_beside_its_running_cluster() {
     // The standby misses the removal, and greets the forced member at its next start.
     cluster.stop(standby);
     quorate(&cluster, "member remove n2").await.ok();
-    assert!(cluster.ended(observer).await.contains("was removed"));
+    let earlier = cluster.ended(observer).await;
+    assert!(earlier.contains("was removed"), "{earlier}");
     // No member can tell the observer anything now.
     cluster.stop(0);
     cluster.run_joining(observer, 0, &["--force-new-cluster", "--yes"]);
-    assert!(cluster.ended(observer).await.contains("its directory aside"), "a removed voter cannot be forced");
+    let without_flag = cluster.ended(observer).await.split_off(earlier.len());
+    assert!(without_flag.contains("was removed from its cluster; to bring it back"), "{without_flag}");
     cluster.run_joining(observer, 0, &["--observer", "--force-new-cluster", "--yes"]);
     cluster.wait_for_state_version(1).await;
     cluster.run(0);

@@ -16,8 +16,8 @@
 //!
 //! Invariants:
 //! - One process uses the directory at a time. It takes the lock before it reads or writes anything else.
-//! - A member id is created once, fsynced before any other member learns it, and never changes. A cluster id never
-//!   changes once it is set. So an empty directory always gets a new id.
+//! - A member id is fsynced before any other member learns it, and an empty directory always gets a new one. Once set,
+//!   the ids of member and cluster change only through [`DataDir::begin_cluster_as`].
 //! - `identity` and `FORMAT` are replaced as a whole: written to another file, fsynced, renamed, and the directory
 //!   fsynced.
 //! - Content that this version does not understand is refused and left untouched.
