@@ -22,11 +22,9 @@ const ROUNDS: usize = 6;
 #[derive(Debug, Clone, Copy)]
 enum Related {
     Key(&'static str),
-    /// Keys with this prefix.
+    /// Keys with this prefix. While the prefix is no directory, the one above it remembers its deletes. Then each key
+    /// that is created or deleted counts too.
     Prefix(&'static str),
-    /// The same, and each key that is created or deleted. The prefix is no directory, so the one above it remembers its
-    /// deletes.
-    PrefixAndNames(&'static str),
     /// The instances and records of the services with this prefix.
     Services(&'static str),
     /// The record of the session in the query.
@@ -42,14 +40,14 @@ const QUERIES: &[(&str, Related)] = &[
     ("kv/d/", Related::Key("/d/")),
     ("kv/a/?recurse", Related::Prefix("/a/")),
     ("kv/a/b/?recurse", Related::Prefix("/a/b/")),
-    ("kv/a?recurse", Related::PrefixAndNames("/a")),
-    ("kv/d/?recurse", Related::PrefixAndNames("/d/")),
+    ("kv/a?recurse", Related::Prefix("/a")),
+    ("kv/d/?recurse", Related::Prefix("/d/")),
     ("kv/?recurse", Related::Prefix("/")),
     ("kv/a/?keys", Related::Prefix("/a/")),
     ("kv/a/?keys&separator=/", Related::Prefix("/a/")),
     ("kv/?keys&separator=/", Related::Prefix("/")),
-    ("kv/d/?keys&separator=/", Related::PrefixAndNames("/d/")),
-    ("kv/a?keys&separator=b", Related::PrefixAndNames("/a")),
+    ("kv/d/?keys&separator=/", Related::Prefix("/d/")),
+    ("kv/a?keys&separator=b", Related::Prefix("/a")),
     ("health/service/web", Related::Services("web/")),
     ("health/service/web?passing", Related::Services("web/")),
     ("health/checks/db", Related::Services("db/")),
@@ -81,14 +79,15 @@ struct Coverage {
 }
 
 impl Related {
-    fn includes(self, change: &Change, session: &str) -> bool {
+    fn includes(self, change: &Change, all_keys: &Seen, session: &str) -> bool {
         let key = change.key.to_string();
         let is_overwrite =
             matches!(&change.kind, ChangeKind::Put { meta, .. } if meta.create_revision < meta.mod_revision);
         match self {
             Self::Key(wanted) => key == wanted,
-            Self::Prefix(prefix) => key.starts_with(prefix),
-            Self::PrefixAndNames(prefix) => key.starts_with(prefix) || (key.starts_with('/') && !is_overwrite),
+            Self::Prefix(prefix) => {
+                key.starts_with(prefix) || (key.starts_with('/') && !is_overwrite && !all_keys.has_directory(prefix))
+            }
             Self::Services(prefix) => {
                 key == "quorate.protections"
                     || ["/services/", "quorate.maintenance/"]
@@ -109,6 +108,12 @@ impl Seen {
         ["null", r#"{"consul":[]}"#].contains(&self.answer.to_string().as_str())
             || self.answer.as_array().is_some_and(|list| list.iter().all(is_of_member))
             || has_only_own_node
+    }
+
+    /// Only paths make a directory. A folder such as `a/e/` is no path, and neither is `a//b`.
+    fn has_directory(&self, prefix: &str) -> bool {
+        let mut keys = self.answer.as_array().into_iter().flatten().filter_map(|entry| entry["Key"].as_str());
+        prefix.ends_with('/') && keys.any(|key| key.starts_with(&prefix[1..]) && !key.split('/').any(str::is_empty))
     }
 
     /// A wrong index that forgets deletes.
@@ -184,8 +189,10 @@ async fn check(seed: u64, coverage: &mut Coverage) {
             history.write(kind, revision).await;
             let (new_revision, changed, later) = observe(&history, Some(revision)).await;
             coverage.effective_writes.extend((!changed.is_empty()).then_some(kind));
+            let all_keys = &earlier[QUERIES.iter().position(|(query, _)| *query == "kv/?recurse").unwrap()];
             for (&(query, related), (before, after)) in QUERIES.iter().zip(earlier.iter().zip(&later)) {
-                let is_related = changed.iter().any(|change| related.includes(change, &history.watched_session));
+                let is_related =
+                    changed.iter().any(|change| related.includes(change, all_keys, &history.watched_session));
                 if let Some(rule) = broken_rule(before, after, is_related) {
                     panic!("{query} breaks the rule that {rule}:\n{before:?}\n{after:?}\n{changed:?}\nafter {history}");
                 }
