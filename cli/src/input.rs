@@ -6,7 +6,7 @@
 
 use std::any::TypeId;
 use std::ffi::{OsStr, OsString};
-use std::io::Read;
+use std::fs::File;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,9 +15,13 @@ use bytes::Bytes;
 use clap::builder::{OsStringValueParser, PathBufValueParser, TypedValueParser};
 use clap::{Arg, Command};
 use quorate::{Key, LeaseId, Path};
+use quorate_base::files::read_at_most;
 use quorate_server::config::with_home;
 
 use crate::failure::Failure;
+
+/// The highest value of the setting `request-bytes-max`.
+const INPUT_BYTES_MAX: usize = 64 << 20;
 
 /// Parses a key. It may hold any bytes that a shell can pass.
 pub fn key_parser() -> impl TypedValueParser<Value = Key> {
@@ -123,17 +127,18 @@ impl Value {
     }
 
     pub fn read(self) -> Result<Bytes, Failure> {
-        match self {
-            Self::Given(bytes) => Ok(bytes),
-            Self::File(name) => std::fs::read(with_home(name.as_ref()))
-                .map(Bytes::from)
-                .map_err(|error| Failure::io(&format!("cannot read {}", name.display()), &error)),
-            Self::Stdin => {
-                let mut bytes = Vec::new();
-                std::io::stdin().read_to_end(&mut bytes).map_err(|error| Failure::io("cannot read stdin", &error))?;
-                Ok(bytes.into())
+        let (name, read) = match self {
+            Self::Given(bytes) => return Ok(bytes),
+            Self::File(name) => {
+                let read = File::open(with_home(name.as_ref())).and_then(|file| read_at_most(file, INPUT_BYTES_MAX));
+                (name, read)
             }
-        }
+            Self::Stdin => ("stdin".into(), read_at_most(std::io::stdin(), INPUT_BYTES_MAX)),
+        };
+        let name = name.display();
+        let bytes = read.map_err(|error| Failure::io(&format!("cannot read {name}"), &error))?;
+        let too_large = || Failure::Failed(format!("{name} has more than 64 MiB, which no member accepts; split it"));
+        bytes.map(Bytes::from).ok_or_else(too_large)
     }
 }
 
@@ -175,6 +180,15 @@ mod tests {
         assert_eq!(parse("-"), Value::Stdin);
         assert_eq!(parse("@a/b"), Value::File("a/b".into()));
         assert_eq!(parse("@@x"), Value::Given("@x".into()));
+    }
+
+    #[test]
+    fn an_endless_file_is_refused() {
+        let failure = Value::File("/dev/zero".into()).read().unwrap_err();
+        assert!(
+            failure.exit_code() == 1 && failure.to_string().contains("/dev/zero has more than 64 MiB"),
+            "{failure}"
+        );
     }
 
     #[test]

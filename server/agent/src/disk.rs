@@ -6,12 +6,13 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, TryLockError};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::files;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
@@ -43,7 +44,7 @@ pub(crate) struct AgentDisk(Option<Arc<Mutex<LockedDirectory>>>);
 
 struct LockedDirectory {
     path: PathBuf,
-    handle: File,
+    _lock: File,
 }
 
 impl AgentDisk {
@@ -64,18 +65,13 @@ impl AgentDisk {
             Err(error) if error.kind() == io::ErrorKind::NotFound => AgentRecord::default(),
             Err(error) => return Err(failed(error)),
         };
-        Ok((Self(Some(Arc::new(Mutex::new(LockedDirectory { path: path.to_owned(), handle })))), record))
+        Ok((Self(Some(Arc::new(Mutex::new(LockedDirectory { path: path.to_owned(), _lock: handle })))), record))
     }
 }
 
 impl LockedDirectory {
     fn write(&self, bytes: &[u8]) -> io::Result<()> {
-        let new = self.path.join(FILE).with_extension("new");
-        let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        fs::rename(new, self.path.join(FILE))?;
-        self.handle.sync_all()
+        files::write_with_mode(&self.path.join(FILE), bytes, 0o600)
     }
 }
 

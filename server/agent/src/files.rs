@@ -11,10 +11,11 @@ mod syntax;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::fs::File;
-use std::io::{self, Read as _};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use quorate_base::files::read_at_most;
 use quorate_base::text::{self, LineFault};
 use serde_json::Value;
 
@@ -106,11 +107,8 @@ fn load(path: &Path) -> io::Result<Vec<u8>> {
     if !path.metadata()?.is_file() {
         return Err(io::Error::other("it is not a regular file"));
     }
-    let mut bytes = Vec::new();
-    if File::open(path)?.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)? > FILE_BYTES_MAX {
-        return Err(io::Error::other(format!("the file has more than {FILE_BYTES_MAX} bytes; split it")));
-    }
-    Ok(bytes)
+    read_at_most(File::open(path)?, FILE_BYTES_MAX)?
+        .ok_or_else(|| io::Error::other(format!("the file has more than {FILE_BYTES_MAX} bytes; split it")))
 }
 
 impl ServiceFiles {

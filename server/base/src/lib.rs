@@ -8,12 +8,13 @@
 //! | `net`, `tls` | addresses, sockets and the limit of open files; certificates and TLS of all ports |
 //! | `inbound` | bounds a gRPC request before it is decoded |
 //! | `telemetry` | metrics, traces, and the queue of a log |
-//! | `text` | the encodings of text files |
+//! | `files`, `text` | bounded reads and durable changes of small files; the encodings of text files |
 #![deny(clippy::disallowed_macros)]
 
 #[warn(missing_docs)]
 pub mod config;
 pub mod error;
+pub mod files;
 pub mod inbound;
 pub mod net;
 pub mod runtime;

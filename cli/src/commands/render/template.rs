@@ -8,7 +8,6 @@
 
 use std::collections::HashMap;
 use std::error::Error as _;
-use std::io::Read as _;
 use std::path::Path;
 
 use minijinja::syntax::SyntaxConfig;
@@ -17,14 +16,14 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::functions::{self, MissingKey};
 use super::reads::Read;
+use crate::commands::export::formats::folder::read_at_most;
 use crate::commands::export::formats::text::decode;
 use crate::commands::follow::Reading;
 use crate::failure::Failure;
 use crate::output::printable;
-use crate::output_file;
 
 /// Limits of the template file and of its result, far above those of real configuration files.
-const TEMPLATE_BYTES_MAX: u64 = 1 << 20;
+const TEMPLATE_BYTES_MAX: usize = 1 << 20;
 const RESULT_BYTES_MAX: usize = 16 << 20;
 /// A step is an instruction or 64 bytes of data, so this also bounds memory: endless output ends near 860 MB.
 const STEPS_MAX: u64 = 5_000_000;
@@ -41,11 +40,9 @@ pub struct Template {
 impl Template {
     pub fn read(path: &Path) -> Result<Self, Failure> {
         let name = path.display().to_string();
-        let mut bytes = Vec::new();
-        let read = output_file::read(path).and_then(|file| file.take(TEMPLATE_BYTES_MAX + 1).read_to_end(&mut bytes));
-        if read.map_err(|error| Failure::io(&format!("cannot read {name}"), &error))? as u64 > TEMPLATE_BYTES_MAX {
-            return Err(Failure::Usage(format!("{name} is too large: a template has at most 1 MiB")));
-        }
+        let bytes = read_at_most(path, TEMPLATE_BYTES_MAX)
+            .map_err(|error| Failure::io(&format!("cannot read {name}"), &error))?
+            .ok_or_else(|| Failure::Usage(format!("{name} is too large: a template has at most 1 MiB")))?;
         let source = decode(&bytes).map_err(|fault| Failure::Usage(format!("{name}, {fault}")))?;
         let invalid = |error: Error| Failure::Usage(describe(&name, &error));
         let mut environment = Environment::new();

@@ -7,10 +7,10 @@
 use std::fs;
 use std::path::Path;
 
+use quorate_base::files::{remove_if_exists, sync_parent};
 use quorate_base::runtime::chance;
 
 use super::{DIRECTORIES, DataDir, DataDirError, FORMAT_FILE, IDENTITY, io_error, replace, version_note};
-use crate::store::state_dir::{remove_if_exists, sync_parent};
 
 /// The subdirectory into which the parts move. It gets a name of its own when it has all of them.
 const SETTING_ASIDE: &str = "set-aside.new";

@@ -34,11 +34,12 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
+use quorate_base::files::{create_dir_durably, read_if_exists, remove_if_exists, write_atomically};
 use quorate_base::runtime::chance;
 use quorate_proto::{ClusterId, MemberId};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::store::state_dir::{REJOIN_ADVICE, create_dir_durably, read_if_exists, remove_if_exists, write_atomically};
+use crate::store::state_dir::REJOIN_ADVICE;
 pub use marks::Mark;
 pub use version_note::{NeedsRelease, VersionNote};
 

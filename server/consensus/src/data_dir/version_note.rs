@@ -10,6 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::{fmt, io};
 
+use quorate_base::files::read_if_exists;
 use quorate_base::runtime::tasks::Work;
 use quorate_state::apply::Payload;
 use quorate_state::command::Command;
@@ -21,7 +22,6 @@ use crate::apply::thread::state_entry;
 use crate::archive::noted;
 use crate::log::codec::decode_entry;
 use crate::log::disk::LogOp;
-use crate::store::state_dir::read_if_exists;
 
 pub(super) const FILE: &str = "state-version";
 /// The highest state version of the releases that read no note.

@@ -21,9 +21,8 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
+use quorate_base::files::{read_if_exists, write_atomically};
 use xxhash_rust::xxh3::xxh3_64;
-
-use crate::store::state_dir::{read_if_exists, write_atomically};
 
 const FILE: &str = "SYNCED";
 

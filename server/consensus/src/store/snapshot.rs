@@ -16,6 +16,7 @@ use std::{fs, io};
 
 use openraft::RaftSnapshotBuilder;
 use parking_lot::Mutex;
+use quorate_base::files::{sync_parent, write_atomically};
 use quorate_base::runtime::tasks::{Tasks, Work};
 use quorate_state::flaw::Flaw;
 use quorate_state::store::Store;
@@ -24,7 +25,7 @@ use rocksdb::Cache;
 
 use crate::log::codec;
 use crate::store::rocks::RocksStore;
-use crate::store::state_dir::{CurrentStore, sync_parent, write_atomically};
+use crate::store::state_dir::CurrentStore;
 use crate::types::{Snapshot, SnapshotDir, SnapshotMeta, StoredMembership, TypeConfig, log_id};
 
 pub struct Snapshots {

@@ -8,12 +8,12 @@
 //! Layout: `CURRENT` has the number of the epoch as text, and `epoch-<number>/` has its store.
 
 use std::fs::{self, File};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::RwLock;
+use quorate_base::files::{read_if_exists, write_atomically};
 use quorate_state::apply::Machine;
 use quorate_state::range_counts::RangeCounts;
 use quorate_state::read_cache::ReadCache;
@@ -145,68 +145,6 @@ fn decode_pointer(bytes: &[u8]) -> Option<u64> {
     ((1..u64::MAX).contains(&epoch) && encode_pointer(epoch).as_bytes() == bytes).then_some(epoch)
 }
 
-/// Reads a small file. `None`: it does not exist.
-pub fn read_if_exists(path: &Path) -> io::Result<Option<Vec<u8>>> {
-    match fs::read(path) {
-        Ok(bytes) => Ok(Some(bytes)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error),
-    }
-}
-
-/// Replaces a small file as a whole. It is durable when this returns.
-pub fn write_atomically(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    write_with_mode(path, bytes, 0o666)
-}
-
-/// Like [`write_atomically`], with these permissions less the umask.
-pub fn write_with_mode(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
-    let new = path.with_extension("new");
-    // A file that a crash has left would keep its permissions.
-    remove_if_exists(&new)?;
-    let mut file = File::options().write(true).create_new(true).mode(mode).open(&new)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(&new, path)?;
-    sync_parent(path)
-}
-
-pub fn remove_if_exists(file: &Path) -> io::Result<()> {
-    match fs::remove_file(file) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        done => done,
-    }
-}
-
-/// Creates a directory and its missing parents. All of them are durable when this returns.
-pub fn create_dir_durably(path: &Path) -> io::Result<()> {
-    create_levels(&std::path::absolute(path)?, sync_parent)
-}
-
-/// Each level is synced before the next one is created. So after a crash, only the last existing level may not be
-/// synced.
-fn create_levels(path: &Path, mut sync: impl FnMut(&Path) -> io::Result<()>) -> io::Result<()> {
-    let missing: Vec<&Path> = path.ancestors().take_while(|level| !level.exists()).collect();
-    let last = path.ancestors().nth(missing.len()).unwrap_or(path).canonicalize()?;
-    match sync(&last) {
-        // Another user owns this directory, and has created it.
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
-        done => done?,
-    }
-    for level in missing.into_iter().rev() {
-        match fs::create_dir(level) {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
-            _ => sync(level)?,
-        }
-    }
-    Ok(())
-}
-
-/// Makes a created or renamed entry of a directory durable.
-pub fn sync_parent(path: &Path) -> io::Result<()> {
-    path.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
-}
-
 /// The bytes that are free for this user on the disk of `path`.
 pub fn free_bytes_at(path: &Path) -> io::Result<u64> {
     let disk = rustix::fs::statvfs(path)?;
@@ -271,30 +209,6 @@ impl CurrentStore {
 mod fuzz;
 #[cfg(test)]
 mod tests {
-    /// Only the last level used to be synced. After a power failure, a member that had voted could find itself empty.
-    #[test]
-    fn each_new_level_of_a_path_is_synced_before_the_next_is_made() {
-        let temp = tempfile::tempdir().unwrap();
-        let root = temp.path().canonicalize().unwrap();
-        let path = root.join("a/b/c");
-        let mut synced = Vec::new();
-        create_levels(&path, |level| {
-            assert!(level.exists() && !level.join("b").exists() && !level.join("c").exists());
-            synced.push(level.to_owned());
-            Ok(())
-        })
-        .unwrap();
-        assert_eq!(synced, [root.clone(), root.join("a"), root.join("a/b"), path.clone()]);
-        // An interrupted start may have left the last level unsynced.
-        synced.clear();
-        create_levels(&path, |level| {
-            synced.push(level.to_owned());
-            Ok(())
-        })
-        .unwrap();
-        assert_eq!(synced, [path]);
-    }
-
     use super::*;
 
     #[test]

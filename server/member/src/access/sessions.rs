@@ -21,8 +21,8 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use quorate_base::files::{read_if_exists, remove_if_exists, write_with_mode};
 use quorate_base::runtime::chance;
-use quorate_consensus::store::state_dir::{read_if_exists, remove_if_exists, write_with_mode};
 use quorate_proto::MemberId;
 use quorate_state::accounts::ROOT;
 use quorate_state::command::Principal;

@@ -6,7 +6,7 @@
 //! - Reading never leaves the folder, also not through a link.
 
 use std::fs::{self, File, Permissions};
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
@@ -164,9 +164,7 @@ pub fn read_at_most(path: &Path, bytes_max: usize) -> io::Result<Option<Vec<u8>>
     if path != "-" && path.metadata()?.len() > bytes_max as u64 {
         return Ok(None);
     }
-    let mut bytes = Vec::new();
-    crate::output_file::read(path)?.take(bytes_max as u64 + 1).read_to_end(&mut bytes)?;
-    Ok((bytes.len() <= bytes_max).then_some(bytes))
+    quorate_base::files::read_at_most(crate::output_file::read(path)?, bytes_max)
 }
 
 fn cannot_read(path: &Path, error: &io::Error) -> Failure {

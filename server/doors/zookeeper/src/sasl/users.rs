@@ -15,8 +15,9 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::File;
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
+
+use quorate_base::files::read_at_most;
 
 /// Room for ten thousand users.
 const FILE_BYTES_MAX: usize = 1 << 20;
@@ -61,17 +62,16 @@ struct Tokens<'t> {
 impl SaslUsers {
     /// Reads lines of `name=password`, or a JAAS file.
     pub fn read(path: &Path) -> Result<Self, SaslFileError> {
-        let mut bytes = Vec::new();
-        let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes));
-        let users = read.map_err(|error| error.to_string()).and_then(|_| Self::parse(&bytes));
+        let users = match File::open(path).and_then(|file| read_at_most(file, FILE_BYTES_MAX)) {
+            Ok(Some(bytes)) => Self::parse(&bytes),
+            Ok(None) => Err("the file is larger than 1 MiB; is it the right one?".to_owned()),
+            Err(error) => Err(error.to_string()),
+        };
         let users = users.map_err(|reason| SaslFileError { path: path.to_owned(), reason })?;
         Ok(Self { path: Some(path.to_owned()), ..users })
     }
 
     pub(super) fn parse(bytes: &[u8]) -> Result<Self, String> {
-        if bytes.len() > FILE_BYTES_MAX {
-            return Err("the file is larger than 1 MiB; is it the right one?".to_owned());
-        }
         let text = str::from_utf8(bytes).map_err(|_| "the file is not UTF-8; save it in that encoding")?;
         let text = text.trim_start_matches('\u{feff}');
         let mut users = Self::default();
@@ -265,10 +265,15 @@ mod tests {
             ("Server {\n\n/* secret", "line 3 begins"),
             ("Client { user_a=\"secret\"; };", "section Server"),
             ("# secret", "no user"),
-            (&"#".repeat(FILE_BYTES_MAX + 1), "1 MiB"),
         ] {
             let error = SaslUsers::parse(text.as_bytes()).unwrap_err();
             assert!(error.contains(expected) && !error.contains("secret"), "{expected}: {error}");
         }
+    }
+
+    #[test]
+    fn an_endless_file_is_refused() {
+        let refusal = SaslUsers::read("/dev/zero".as_ref()).err().unwrap().to_string();
+        assert!(refusal.contains("1 MiB"), "{refusal}");
     }
 }

@@ -5,18 +5,18 @@
 //! - No error repeats a line of the file.
 
 use std::collections::BTreeMap;
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use object_store::RetryConfig;
 use object_store::aws::{AmazonS3, AmazonS3Builder};
 use quorate_base::config::BucketAccess;
+use quorate_base::files::read_at_most;
 use quorate_base::text;
 
 use super::http::BucketHttp;
 
 /// A file with a hundred profiles is smaller.
-const FILE_BYTES_MAX: u64 = 1 << 20;
+const FILE_BYTES_MAX: usize = 1 << 20;
 /// A request that fails at once is sent again this often. The schedule repeats a whole backup.
 const RETRIES: usize = 3;
 const KEYS: [&str; 2] = ["access_key_id", "secret_access_key"];
@@ -79,11 +79,10 @@ fn values(access: &BucketAccess, variables: impl Iterator<Item = (String, String
 }
 
 fn read_file(file: &Path, profile: &str) -> Result<AwsValues, String> {
-    let mut bytes = Vec::new();
-    let read = std::fs::File::open(file).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
-    if read.map_err(|error| error.to_string())? as u64 > FILE_BYTES_MAX {
-        return Err("the file has more than 1 MiB; name the file with the keys".to_owned());
-    }
+    let bytes = std::fs::File::open(file)
+        .and_then(|file| read_at_most(file, FILE_BYTES_MAX))
+        .map_err(|error| error.to_string())?
+        .ok_or("the file has more than 1 MiB; name the file with the keys")?;
     let text = text::decode(&bytes).map_err(|fault| format!("line {}: {}", fault.line, fault.cause))?;
     parse(&text::with_line_feeds(text), profile)
 }

@@ -12,8 +12,9 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use quorate_base::config::{Config, Recipients};
+use quorate_base::files::sync_parent;
 use quorate_consensus::archive::{self, ArchiveOrigin};
-use quorate_consensus::store::state_dir::{free_bytes_at, sync_parent};
+use quorate_consensus::store::state_dir::free_bytes_at;
 
 use super::{
     BackupPlan, BackupTarget, ENCRYPTED_EXTENSION, EXTENSION, Failure, OwnBackup, name_ending, read_cluster,
