@@ -14,9 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use quorate_base::config::Config;
+use quorate_base::runtime::wall_clock::unix_ms;
 use quorate_base::tls::pem::Unusable;
 use quorate_consensus::apply::thread::state_entry;
 use quorate_consensus::archive::{self, ArchiveError};
@@ -103,7 +103,7 @@ pub struct Restored {
 /// How a snapshot is restored.
 #[derive(Debug, Clone, Copy)]
 pub struct RestoreOptions {
-    /// The clock, from which the new revision comes: [`now_ms`].
+    /// The clock, from which the new revision comes: [`unix_ms`].
     pub now_ms: i64,
     /// Changes after this point are undone.
     pub until: Option<Point>,
@@ -194,7 +194,7 @@ pub fn force_new_cluster(config: &Config, revision_above: Option<Revision>) -> R
     let known = meta_of(&store)?.last_membership.membership().get_node(&dir.identity().member.get()).cloned();
     let node = Node { observer: false, ..known.unwrap_or_else(|| configured_node(config)) };
     // A clock that is behind is no reason to refuse: this data is not used twice, and is newer than any backup of it.
-    let options = RestoreOptions { now_ms: now_ms(), until: None, revision_above };
+    let options = RestoreOptions { now_ms: unix_ms(), until: None, revision_above };
     let restored = begin_cluster(&dir, &store, &log, node, options, None)?;
     [Mark::Restored, Mark::Outdated, Mark::Replaced].into_iter().try_for_each(|mark| mark.clear(dir.path()))?;
     // This comes last, so that the same command finishes an interrupted attempt.
@@ -212,12 +212,6 @@ fn open_member(config: &Config) -> Result<DataDir, RestoreError> {
         return Err(RestoreError::Nothing(config.data_dir.clone()));
     }
     Ok(DataDir::open(&config.data_dir, &config.name)?)
-}
-
-/// The clock of this machine, in ms since 1970.
-pub fn now_ms() -> i64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_millis());
-    i64::try_from(now).unwrap_or(i64::MAX)
 }
 
 /// Applies the entries of the log that are not applied yet.

@@ -13,9 +13,10 @@ use std::fs::Permissions;
 use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use quorate_base::runtime::wall_clock::since_1970;
 use quorate_base::tls::certificates::{Facts, SUPPORTED, day, name_for};
 use quorate_base::tls::folder::verify_new;
 use quorate_base::tls::pem::{PemFile, Unusable, encode};
@@ -137,7 +138,7 @@ fn hosts_of(certificate: PathBuf) -> Vec<String> {
 }
 
 fn make_ca(args: &CaArgs, output: Output) -> Result<(), Failure> {
-    let ends = now_s().saturating_add(args.expires.as_secs());
+    let ends = since_1970().as_secs().saturating_add(args.expires.as_secs());
     let mut wanted = wanted("Quorate CA", Vec::new(), ends)?;
     wanted.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     wanted.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -160,7 +161,7 @@ fn sign(
     output: Output,
 ) -> Result<(), Failure> {
     let authority = Authority::open(&args.dir)?;
-    let ends = now_s().saturating_add(expires.as_secs()).min(authority.ends);
+    let ends = since_1970().as_secs().saturating_add(expires.as_secs()).min(authority.ends);
     let mut wanted = wanted(name, hosts.to_vec(), ends)?;
     wanted.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     wanted.extended_key_usages = usages;
@@ -246,7 +247,7 @@ impl Authority {
             unusable(key_file.unusable(format!("does not fit {certificates}; copy both from the same place again")))
         })?;
         let ends = u64::try_from(ends).unwrap_or(0);
-        if ends <= now_s() {
+        if ends <= since_1970().as_secs() {
             let reason = format!("expired on {}; make a new CA with `quorate cert ca --overwrite`", shown(ends));
             return Err(unusable(file.unusable(reason)));
         }
@@ -262,7 +263,7 @@ fn wanted(name: &str, hosts: Vec<String>, ends: u64) -> Result<CertificateParams
     let mut wanted = CertificateParams::new(hosts).map_err(failed)?;
     wanted.distinguished_name = DistinguishedName::new();
     wanted.distinguished_name.push(DnType::CommonName, name);
-    wanted.not_before = time(now_s().saturating_sub(CLOCK_DIFFERENCE.as_secs()));
+    wanted.not_before = time(since_1970().as_secs().saturating_sub(CLOCK_DIFFERENCE.as_secs()));
     wanted.not_after = time(ends);
     wanted.use_authority_key_identifier_extension = true;
     Ok(wanted)
@@ -271,10 +272,6 @@ fn wanted(name: &str, hosts: Vec<String>, ends: u64) -> Result<CertificateParams
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]
 fn failed(error: rcgen::Error) -> Failure {
     Failure::Failed(format!("cannot make the certificate: {error}"))
-}
-
-fn now_s() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs())
 }
 
 fn shown(time: u64) -> String {

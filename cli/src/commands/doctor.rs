@@ -8,10 +8,11 @@ mod consul_keys;
 mod findings;
 mod production;
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use clap::Args;
 use quorate::Client;
+use quorate_base::runtime::wall_clock::unix_ms;
 use serde_json::json;
 
 use super::status::{self, Row};
@@ -107,15 +108,11 @@ async fn examine(client: &Client, row: &Row, quiet: bool) -> Answer {
         Err(error) => (None, Some(error.to_string())),
     };
     // The connection is open now, so the round trip is short and says much about the member's clock.
-    let sent_ms = now_ms();
+    let sent_ms = unix_ms();
     let status = client.status_of(&row.endpoint).await.map_err(|error| error.to_string())?;
-    let clock_ahead_ms = status.now_unix_ms.map(|clock| (clock - now_ms(), clock - sent_ms));
+    let clock_ahead_ms = status.now_unix_ms.map(|clock| (clock - unix_ms(), clock - sent_ms));
     // A watch that has just reconnected reads history for a moment.
     let slow_watches = first.slow_watches.min(status.slow_watches);
     // All members gave their first status at the same time, so only these can be compared.
     Ok(Facts { slow_watches, sync, disk_error, clock_ahead_ms, ..Facts::from(first.clone()) })
-}
-
-fn now_ms() -> i64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| i64::try_from(now.as_millis()).unwrap_or(i64::MAX))
 }

@@ -5,9 +5,10 @@
 //!   than before.
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use clap::Args;
+use quorate_base::runtime::wall_clock::since_1970;
 use quorate_member::access::sessions::recover_root;
 use serde_json::json;
 
@@ -32,7 +33,7 @@ pub struct RecoverArgs {
 }
 
 pub fn run(args: &RecoverArgs, output: Output) -> Result<(), Failure> {
-    let ends = (SystemTime::now() + VALID_FOR).duration_since(UNIX_EPOCH).unwrap_or_default();
+    let ends = since_1970() + VALID_FOR;
     let ends_ms = i64::try_from(ends.as_millis()).unwrap_or(i64::MAX);
     let token = token(&args.data_dir, ends_ms)?;
     output.either(|| token.clone(), || json!({"token": token, "expires_ms": ends_ms}))

@@ -15,8 +15,9 @@ use quorate::{Client, Revision, Snapshot};
 use quorate_base::config::quantity::{revision_floor, unix_ms};
 use quorate_base::config::{BucketUrl, Recipients};
 use quorate_base::net::addresses::is_usable;
+use quorate_base::runtime::wall_clock;
 use quorate_member::Bucket;
-use quorate_server::restore::{Point, RestoreOptions, Restored, now_ms};
+use quorate_server::restore::{Point, RestoreOptions, Restored};
 use rustix::process::Signal;
 use serde_json::json;
 use tempfile::NamedTempFile;
@@ -308,7 +309,7 @@ pub fn restore(args: &RestoreArgs, output: Output) -> Result<(), Failure> {
     let copy = copy.map_err(|error| failure(error.to_string()))?;
     let file = copy.as_ref().map_or(args.source.file.as_path(), |copy| copy.path());
     let until = args.revision.map(|revision| Point::Revision(Revision(revision))).or(args.time.map(Point::Time));
-    let options = RestoreOptions { now_ms: now_ms(), until, revision_above: args.revision_above };
+    let options = RestoreOptions { now_ms: wall_clock::unix_ms(), until, revision_above: args.revision_above };
     let restored = quorate_server::restore::restore(file, &args.data_dir, first_member, options);
     let restored = restored.map_err(|error| failure(error.to_string()))?;
     if !output.is_json() {

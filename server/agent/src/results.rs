@@ -5,8 +5,8 @@
 //! - A change that the cluster must learn puts its entry into `unsent`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{SystemTime, UNIX_EPOCH};
 
+use quorate_base::runtime::wall_clock;
 use quorate_door_consul::local::{Answered, ConsulError, LocalRoute, QueryPairs, answer_locally};
 use quorate_member::discovery::{Check, Health, Maintenance};
 use serde::{Deserialize, Serialize};
@@ -47,8 +47,7 @@ pub(crate) struct LatestResult {
 }
 
 pub(crate) fn unix_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+    wall_clock::unix_ms().cast_unsigned()
 }
 
 impl LatestResult {

@@ -12,6 +12,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use quorate_base::config::{Config, Start};
 use quorate_base::runtime::chance;
+use quorate_base::runtime::wall_clock::unix_ms;
 use quorate_base::tls::MemberTls;
 use quorate_consensus::Consensus;
 use quorate_consensus::cluster::founding::is_starting;
@@ -24,7 +25,7 @@ use quorate_proto::{MemberId, Revision};
 use quorate_state::apply::{Entry, LogPosition, Machine, Payload};
 use rocksdb::Cache;
 
-use super::{CACHE_BYTES, RestoreError, RestoreOptions, Restored, begin_cluster, configured_node, fill, now_ms};
+use super::{CACHE_BYTES, RestoreError, RestoreOptions, Restored, begin_cluster, configured_node, fill};
 
 /// Pause between two rounds of questions.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -85,7 +86,7 @@ fn make_store(config: &Config, data_dir: &Path) -> Result<Restored, RestoreError
     // A cluster begins with its membership, and the first entry of its first leader.
     let blank = |at| Entry { position: LogPosition { term: at, index: at }, payload: Payload::Blank };
     Machine::open(&store)?.apply(&[blank(0), blank(1)])?;
-    let options = RestoreOptions { now_ms: now_ms(), until: None, revision_above: config.revision_above };
+    let options = RestoreOptions { now_ms: unix_ms(), until: None, revision_above: config.revision_above };
     let log = RocksLogDisk::open(&dir.log())?;
     let restored = begin_cluster(&dir, &store, &log, configured_node(config), options, None)?;
     dir.set(Mark::Restored)?;

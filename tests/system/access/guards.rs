@@ -1,7 +1,6 @@
 //! The guards around the checks of rights: write ids, the log, lists of leases, names and sessions.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
+use quorate_base::runtime::wall_clock::unix_ms;
 use quorate_proto::v1::ErrorDetail;
 use quorate_proto::v1::error_detail::Happened;
 use quorate_tests::cluster::Cluster;
@@ -102,10 +101,6 @@ async fn new_names_have_no_control_characters() {
     }
 }
 
-fn now_ms() -> i64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis().try_into().unwrap()
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn use_prolongs_a_login_of_etcds_api() {
     let secured = Secured::secure(Cluster::start_with(1, &["--session-ttl", "4s"]).await).await;
@@ -121,7 +116,7 @@ async fn use_prolongs_a_login_of_etcds_api() {
     let (session, ends_ms) = (text(&native, "token"), number(&native, "expires_ms"));
     until("the end of a later native session, although it is in use", || async {
         get(&used).await.unwrap();
-        let is_over = get(&session).await.is_err() && now_ms() > ends_ms;
+        let is_over = get(&session).await.is_err() && unix_ms() > ends_ms;
         if is_over { Ok(()) } else { Err("it is valid") }
     })
     .await;

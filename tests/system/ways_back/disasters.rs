@@ -5,10 +5,11 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use quorate::Revision;
+use quorate_base::runtime::wall_clock::unix_ms;
 use quorate_consensus::types::Node;
 use quorate_server::Server;
 use quorate_server::config::Config;
-use quorate_server::restore::{RestoreOptions, now_ms, restore};
+use quorate_server::restore::{RestoreOptions, restore};
 use quorate_tests::cluster::{Cluster, Place};
 use quorate_tests::foreign;
 use quorate_tests::wait::{PATIENCE, until};
@@ -191,7 +192,7 @@ async fn a_restore_refuses_a_clock_that_is_behind_the_snapshot() {
     rehearsal.ok(0, &["put", "/kept", "yes"]);
     let (file, data) = (rehearsal.save(0, "backup.qsnap", &[]), rehearsal.cluster.dir().join("restored"));
     let node = || Node { name: "n1".to_owned(), ..Node::default() };
-    let an_hour_ago = RestoreOptions { now_ms: now_ms() - 3_600_000, until: None, revision_above: None };
+    let an_hour_ago = RestoreOptions { now_ms: unix_ms() - 3_600_000, until: None, revision_above: None };
     let refusal = restore(&file, &data, node(), an_hour_ago).unwrap_err().to_string();
     assert!(refusal.contains("clock") && refusal.contains("--revision-above"), "{refusal}");
     let above = RestoreOptions { revision_above: Some(Revision(1 << 52)), ..an_hour_ago };

@@ -23,10 +23,11 @@ use ipnet::IpNet;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use hickory_proto::rr::Name;
 
+use crate::runtime::wall_clock;
 pub use backups::{Backups, BucketAccess, BucketUrl, Recipients, Sealed, Uploads};
 pub use guests::Guests;
 pub use home::with_home;
@@ -387,8 +388,7 @@ impl Source {
 impl Config {
     /// Whether an empty member that starts now may begin a new cluster.
     pub fn may_found_now(&self) -> bool {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        self.may_found || self.found_before_ms.is_some_and(|before_ms| now.as_millis().cast_signed() < before_ms.into())
+        self.may_found || self.found_before_ms.is_some_and(|before_ms| wall_clock::unix_ms() < before_ms)
     }
 }
 

@@ -4,10 +4,20 @@
 //! set. So a jump of this machine's clock is overruled at once, and not only after the next comparison.
 
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 /// Clocks that differ by more than this contradict each other. NTP keeps them within milliseconds.
 pub const TOLERANCE_MS: i64 = 5_000;
+
+/// The clock of this machine, which no majority corrects. A time before 1970 counts as zero.
+pub fn since_1970() -> Duration {
+    UNIX_EPOCH.elapsed().unwrap_or_default()
+}
+
+/// [`since_1970`] in ms.
+pub fn unix_ms() -> i64 {
+    i64::try_from(since_1970().as_millis()).unwrap_or(i64::MAX)
+}
 
 #[derive(Debug)]
 pub struct WallClock {
@@ -41,8 +51,7 @@ impl WallClock {
 
     /// The clock of this machine, in ms since 1970.
     pub fn machine_ms(&self) -> i64 {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_millis());
-        i64::try_from(now).unwrap_or(i64::MAX).saturating_add(self.error_ms.load(Ordering::Relaxed))
+        unix_ms().saturating_add(self.error_ms.load(Ordering::Relaxed))
     }
 
     pub fn monotonic_ms(&self) -> i64 {

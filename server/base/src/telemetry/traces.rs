@@ -9,7 +9,7 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
@@ -28,6 +28,7 @@ use tonic::Code;
 use super::Step;
 use crate::config::Traces;
 use crate::runtime::chance;
+use crate::runtime::wall_clock::since_1970;
 
 /// Traces that wait for the next message to the collector. They take about 1 MiB.
 const QUEUE_MAX: usize = 2_048;
@@ -135,7 +136,7 @@ fn parse_traceparent(header: &[u8]) -> Option<(TraceId, bool)> {
 
 /// An `ExportTraceServiceRequest`.
 fn message(member: &str, traces: &[Trace]) -> Json {
-    let (now, since_epoch) = (Instant::now(), SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
+    let (now, since_epoch) = (Instant::now(), since_1970());
     let unix_ns = |at: Instant| since_epoch.saturating_sub(now - at).as_nanos().to_string();
     let text = |key: &str, value: &str| json!({"key": key, "value": {"stringValue": value}});
     let mut spans = Vec::new();

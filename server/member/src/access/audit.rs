@@ -11,11 +11,11 @@ mod describe;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use quorate_base::config::AuditTarget;
 use quorate_base::error::shorten::shortened;
 use quorate_base::error::{Happened, RequestError};
+use quorate_base::runtime::wall_clock::since_1970;
 use quorate_base::telemetry::log_queue::{AppendedFile, LogQueue, stderr};
 use quorate_state::command::{Command, Principal};
 use quorate_state::outcome::{Done, Rejection};
@@ -237,7 +237,7 @@ fn line(origin: Origin<'_>, event: &Event) -> Vec<u8> {
 
 /// The time in UTC, as in `2027-01-31T12:00:00.007Z`.
 fn now() -> String {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let now = since_1970();
     let time = i64::try_from(now.as_secs()).ok().and_then(|seconds| ASN1Time::from_timestamp(seconds).ok());
     let Some(time) = time.map(|time| time.to_datetime()) else { return String::new() };
     let (year, month, day) = (time.year(), u8::from(time.month()), time.day());
