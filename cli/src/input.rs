@@ -15,6 +15,7 @@ use bytes::Bytes;
 use clap::builder::{OsStringValueParser, PathBufValueParser, TypedValueParser};
 use clap::{Arg, Command};
 use quorate::{Key, LeaseId, Path};
+use quorate_base::config::quantity;
 use quorate_base::files::read_at_most;
 use quorate_server::config::with_home;
 
@@ -73,26 +74,12 @@ pub fn directory(text: &str) -> Result<String, String> {
 
 /// Parses `250ms`, `1.5s`, `10m`, `7d`, or a sum such as `1h30m`.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let is_in_number = |c: char| c.is_ascii_digit() || c == '.';
-    let (mut seconds, mut rest) = (0.0, text);
-    loop {
-        let (number, after) = rest.split_at(rest.find(|c| !is_in_number(c)).unwrap_or(rest.len()));
-        let (unit, after) = after.split_at(after.find(is_in_number).unwrap_or(after.len()));
-        let unit_s: f64 = match unit {
-            "ms" => 1e-3,
-            "s" => 1.0,
-            "m" => 60.0,
-            "h" => 3_600.0,
-            "d" => 86_400.0,
-            "" if !number.is_empty() => return Err(format!("{number} has no unit; write {text}s or {text}ms")),
-            _ => return Err("a duration is a number and a unit (ms, s, m, h, d), as in 1.5s or 1h30m".to_owned()),
-        };
-        seconds += number.parse::<f64>().map_err(|_| format!("{number:?} is not a number"))? * unit_s;
-        rest = after;
-        if rest.is_empty() {
-            return Duration::try_from_secs_f64(seconds).map_err(|error| error.to_string());
+    quantity::duration(text).ok_or_else(|| match quantity::duration(&format!("{text}s")) {
+        Some(_) if text.ends_with(|c: char| c.is_ascii_digit()) => {
+            format!("{text} has no unit; write {text}s or {text}ms")
         }
-    }
+        _ => "a duration is a number and a unit (ms, s, m, h, d), as in 1.5s or 1h30m".to_owned(),
+    })
 }
 
 /// Parses a lease id, which is hexadecimal as in all output.
@@ -154,8 +141,12 @@ mod tests {
         assert_eq!(duration("1d"), Ok(Duration::from_hours(24)));
         assert_eq!(duration("1h30m"), Ok(Duration::from_mins(90)));
         assert_eq!(duration("1m1s500ms"), Ok(Duration::from_millis(61_500)));
+        assert_eq!(duration("1 H 5m"), Ok(Duration::from_mins(65)));
+        assert_eq!(duration("0.001ms"), Ok(Duration::from_micros(1)));
+        assert_eq!(duration("0.30000000000000004s"), Ok(Duration::from_millis(300)));
+        assert_eq!(duration("1m.5s"), Ok(Duration::from_millis(60_500)));
         assert!(duration("5").unwrap_err().contains("5s or 5ms"));
-        for wrong in ["", "s", "5 s", "5w", "-5s", "1.2.3s", "1h30", "1h-5m", "1h 5m", "99999999999999999999999d"] {
+        for wrong in ["", "s", "5w", "-5s", "1.2.3s", "1h30", "1h-5m", "99999999999999999999999d"] {
             assert!(duration(wrong).is_err(), "{wrong:?}");
         }
     }

@@ -3,11 +3,20 @@
 //! Invariants:
 //! - A number without a unit has the unit of its setting.
 
+use std::time::Duration;
+
 use prost_types::Timestamp;
 use quorate_proto::Revision;
 
-/// Units in milliseconds.
-const DURATIONS: &[(&str, u64)] = &[("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
+const SECOND_NS: u64 = 1_000_000_000;
+/// Units in nanoseconds.
+const DURATIONS: &[(&str, u64)] = &[
+    ("ms", SECOND_NS / 1_000),
+    ("s", SECOND_NS),
+    ("m", 60 * SECOND_NS),
+    ("h", 3_600 * SECOND_NS),
+    ("d", 86_400 * SECOND_NS),
+];
 const BYTES: &[(&str, u64)] = &[
     ("b", 1),
     ("kb", 1_000),
@@ -26,35 +35,54 @@ const BYTES: &[(&str, u64)] = &[
 
 /// Parses a number. `unit` is what the help text writes for the value: `MS`, `SECONDS`, `BYTES` or something else.
 pub fn parse(text: &str, unit: &str) -> Option<u64> {
-    let text: String = text.chars().filter(|c| !c.is_whitespace() && *c != '_').collect();
+    let text = compact(text);
     if let Ok(number) = text.parse() {
         return Some(number);
     }
-    let (units, divisor) = match unit {
-        _ if text.is_empty() => return None,
-        "MS" => (DURATIONS, 1),
-        "SECONDS" => (DURATIONS, 1_000),
-        "BYTES" => (BYTES, 1),
+    let total = match unit {
+        "MS" => duration(&text)?.as_millis(),
+        "SECONDS" => Some(duration(&text)?.as_millis()).filter(|ms| ms % 1_000 == 0)? / 1_000,
+        "BYTES" => sum(&text, BYTES)?,
         _ => return None,
     };
-    let text = text.to_ascii_lowercase();
-    let (mut rest, mut total) = (text.as_str(), 0_u64);
-    while !rest.is_empty() {
-        let (number, after) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit() && c != '.')?);
-        let (name, after) = after.split_at(after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len()));
+    total.try_into().ok()
+}
+
+/// Parses `250ms`, `1.5s`, or a sum such as `1h30m`. Each number needs a unit.
+pub fn duration(text: &str) -> Option<Duration> {
+    let total_ns = sum(&compact(text), DURATIONS)?;
+    (total_ns <= Duration::MAX.as_nanos()).then(|| Duration::from_nanos_u128(total_ns))
+}
+
+fn compact(text: &str) -> String {
+    text.replace(|c: char| c.is_whitespace() || c == '_', "").to_ascii_lowercase()
+}
+
+/// Adds one or more numbers, each with its unit.
+fn sum(text: &str, units: &[(&str, u64)]) -> Option<u128> {
+    let (mut rest, mut total) = (text, 0_u128);
+    loop {
+        let (number, after) = rest.split_at(rest.find(|c| !is_in_number(c))?);
+        let (name, after) = after.split_at(after.find(is_in_number).unwrap_or(after.len()));
         let (_, factor) = units.iter().find(|(unit, _)| *unit == name)?;
         total = total.checked_add(times(number, *factor)?)?;
         rest = after;
+        if rest.is_empty() {
+            return Some(total);
+        }
     }
-    (total % divisor == 0).then_some(total / divisor)
+}
+
+fn is_in_number(letter: char) -> bool {
+    letter.is_ascii_digit() || letter == '.'
 }
 
 /// Multiplies a number, which may have a fraction.
-fn times(number: &str, factor: u64) -> Option<u64> {
+fn times(number: &str, factor: u64) -> Option<u128> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    let scale = 10_u64.checked_pow(u32::try_from(fraction.len()).ok()?)?;
-    let digits: u64 = format!("{whole}{fraction}").parse().ok()?;
-    Some(digits.checked_mul(factor)? / scale)
+    let scale = 10_u128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
+    let digits: u128 = format!("{whole}{fraction}").parse().ok()?;
+    Some(digits.checked_mul(factor.into())? / scale)
 }
 
 /// Parses a time. Without a zone, the user and the program might mean different hours.
