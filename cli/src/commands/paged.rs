@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
 use quorate::{Client, Delete, Error, Fence, InspectedKey, Key, Range, Reason, Revision};
+use quorate_state::key::FLAGS_LABEL;
 
 use super::diff::apply::refusal;
 use super::diff::changes::Change;
@@ -124,7 +125,7 @@ impl Transfer<'_> {
                     survey.left_out.add_owned(&key, NEVER_COPIED);
                     continue;
                 }
-                survey.has_flags |= key.details.iter().any(|(name, _)| name == "Consul flags");
+                survey.has_flags |= key.details.iter().any(|(name, _)| name == FLAGS_LABEL);
                 survey.has_unknown_attributes |= has_unknown_attributes(&key);
                 if key.attributes_hidden {
                     survey.hidden = Some(key.kv.key.clone());

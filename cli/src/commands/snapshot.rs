@@ -280,10 +280,10 @@ pub fn verify(args: &SourceArgs, output: Output) -> Result<(), Failure> {
     let cluster_id = contents.noted("cluster");
     let revision = contents.noted("revision").and_then(|revision| revision.parse::<i64>().ok());
     let noted = quorate_consensus::data_dir::VersionNote::find(&contents.note);
-    let (origin, needs) = noted.as_ref().map_or((contents.note.clone(), String::new()), |noted| {
-        let needs = format!(", state version {} (release {} or later)", noted.version, noted.release);
-        (contents.note.replace(&format!(" {noted}"), ""), needs)
-    });
+    let origin = cluster_id.zip(revision).map(|(cluster, revision)| format!("cluster {cluster} revision {revision}"));
+    let origin = origin.as_ref().unwrap_or(&contents.note);
+    let needs = noted.as_ref().map(|it| format!(", state version {} (release {} or later)", it.version, it.release));
+    let needs = needs.unwrap_or_default();
     output.either(
         || format!("{name} is intact: {origin}, {}{needs}", byte_count(bytes)),
         || {

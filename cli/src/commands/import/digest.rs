@@ -2,6 +2,8 @@
 
 use xxhash_rust::xxh3::Xxh3;
 
+use crate::failure::Failure;
+
 /// The count and the digest of keys, in the order in which they are added.
 #[derive(Default)]
 pub struct Content {
@@ -22,5 +24,20 @@ impl Content {
 
     pub fn digest(&self) -> u64 {
         self.hash.digest()
+    }
+
+    /// Fails unless the copy in this cluster has the same keys. `source` names the other system.
+    pub fn check_copy(&self, copy: &Self, source: &str) -> Result<(), Failure> {
+        if (copy.keys, copy.digest()) == (self.keys, self.digest()) {
+            return Ok(());
+        }
+        Err(Failure::Failed(format!(
+            "the copy differs: {source} has {} keys with the digest {:016x}, and this cluster {} with {:016x}; stop all \
+             writers of this cluster",
+            self.keys,
+            self.digest(),
+            copy.keys,
+            copy.digest()
+        )))
     }
 }

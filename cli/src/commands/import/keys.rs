@@ -155,17 +155,7 @@ impl<'s> EtcdKeys<'s> {
             }
             progress.show(|| format!("checked {} of {} keys", found.keys, wanted.keys));
         }
-        if (found.keys, found.digest()) == (wanted.keys, wanted.digest()) {
-            return Ok(());
-        }
-        Err(Failure::Failed(format!(
-            "the copy differs: etcd has {} keys with the digest {:016x}, and this cluster {} with {:016x}; stop all \
-             writers of this cluster",
-            wanted.keys,
-            wanted.digest(),
-            found.keys,
-            found.digest()
-        )))
+        wanted.check_copy(&found, "etcd")
     }
 }
 

@@ -17,7 +17,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use quorate::{Client, Key, Revision};
-use quorate_state::key::is_of_cluster;
+use quorate_state::key::{is_of_cluster, sequence};
 use serde_json::{Value as Json, json};
 
 use super::batches;
@@ -93,7 +93,7 @@ impl<'a> Plan<'a> {
         let mut child = &key[..];
         while let Some(end) = child.iter().rposition(|byte| *byte == b'/') {
             let next = self.occupied.entry(key.slice(..end.max(1))).or_default();
-            *next = sequence_number(child).map_or(0, |number| number + 1).max(*next);
+            *next = sequence::after(child).and_then(|after| u32::try_from(after).ok()).unwrap_or(0).max(*next);
             child = &child[..end];
         }
     }
@@ -214,11 +214,6 @@ impl<'a> Plan<'a> {
         shown.extend((more > 0).then(|| format!("… and {more} more")));
         shown
     }
-}
-
-/// Ten digits at the end of a name. Without a zero first, they are more likely a time or an id.
-fn sequence_number(name: &[u8]) -> Option<u32> {
-    str::from_utf8(name.last_chunk::<10>().filter(|digits| digits[0] == b'0')?).ok()?.parse().ok()
 }
 
 /// The directories inside the target that belong to others: the roots of ports, and that of the services. Programs of

@@ -20,6 +20,9 @@ use crate::outcome::{Fault, KeyValue, Meta, Rejection};
 use crate::store::Read;
 use crate::view::{ReadError, View};
 
+/// The label of the flags among the details of a key. Released tools look for these words, so they must stay.
+pub const FLAGS_LABEL: &str = "Consul flags";
+
 /// The ids of this scheme have the hash of a password.
 const DIGEST: &str = "digest";
 
@@ -80,7 +83,7 @@ impl Attributes {
             ("ACL", (!access.is_open()).then(entries)),
             ("kind", kind),
             ("data", is_null.then(|| "null".to_owned())),
-            ("Consul flags", (*flags > 0).then(|| flags.to_string())),
+            (FLAGS_LABEL, (*flags > 0).then(|| flags.to_string())),
             ("next sequence number", (*sequence > 0).then(|| sequence.to_string())),
         ];
         all.into_iter().filter_map(|(name, text)| Some((name, text?))).collect()

@@ -19,8 +19,8 @@ mod edit;
 pub(crate) mod flags;
 pub(crate) mod owner;
 pub(crate) mod past;
-pub(crate) mod sequence;
+pub mod sequence;
 
-pub use attributes::Attributes;
+pub use attributes::{Attributes, FLAGS_LABEL};
 pub use edit::{EDITS_MAX, KeyEdit};
 pub use owner::{KeyOwner, is_contender, is_of_cluster};

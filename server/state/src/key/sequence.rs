@@ -16,7 +16,7 @@ use crate::{history, tree};
 
 /// The number after that of a name such as `item-0000000007`. The ten digits must begin with 0: a time in seconds is no
 /// sequence number, and would bring the counter close to its end.
-pub(crate) fn after(name: &[u8]) -> Option<u64> {
+pub fn after(name: &[u8]) -> Option<u64> {
     let digits = name.last_chunk::<10>().filter(|digits| digits[0] == b'0' && digits.iter().all(u8::is_ascii_digit))?;
     Some(digits.iter().fold(0, |number, digit| number * 10 + u64::from(digit - b'0')) + 1)
 }

@@ -74,21 +74,11 @@ pub async fn read_keys(client: &Client, root: &str) -> Result<ExistingKeys, Fail
 
 /// Fails unless this cluster has the keys of the source.
 pub async fn check(client: &Client, root: &str, source: &SourceKeys) -> Result<(), Failure> {
-    let (mut found, wanted) = (Content::default(), source.content());
+    let mut found = Content::default();
     for (key, it) in read_keys(client, root).await?.iter().filter(|(key, _)| source.keys.contains_key(*key)) {
         found.add(key.as_bytes(), &it.value, it.record.flags);
     }
-    if (found.keys, found.digest()) == (wanted.keys, wanted.digest()) {
-        return Ok(());
-    }
-    Err(Failure::Failed(format!(
-        "the copy differs: Consul has {} keys with the digest {:016x}, and this cluster {} with {:016x}; stop all \
-         writers of this cluster",
-        wanted.keys,
-        wanted.digest(),
-        found.keys,
-        found.digest()
-    )))
+    source.content().check_copy(&found, "Consul")
 }
 
 /// The keys to write, in order. With `frees_keys`, an equal key that is held is among them, so that it becomes free.
