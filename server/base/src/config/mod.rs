@@ -28,6 +28,7 @@ use std::time::Duration;
 use hickory_proto::rr::Name;
 
 use crate::runtime::wall_clock;
+
 pub use backups::{Backups, BucketAccess, BucketUrl, Recipients, Sealed, Uploads};
 pub use guests::Guests;
 pub use home::with_home;

@@ -337,10 +337,11 @@ fn usage_limits(settings: &Settings, name: &str) -> Result<UsageLimits, ConfigEr
 }
 
 fn audit_log(settings: &Settings) -> AuditTarget {
-    match settings.text("audit-log").as_str() {
-        "off" | "" => AuditTarget::Off,
-        "stderr" => AuditTarget::Stderr,
-        file => AuditTarget::File(file.into()),
+    let given = settings.text("audit-log");
+    match given.to_ascii_lowercase().as_str() {
+        "off" | "false" | "" => AuditTarget::Off,
+        "stderr" | "on" | "true" => AuditTarget::Stderr,
+        _ => AuditTarget::File(given.into()),
     }
 }
 

@@ -424,7 +424,7 @@ pub const SETTINGS: &[Setting] = &[
         "audit-log",
         "FILE",
         "off",
-        "Where each write and each refusal is recorded; stderr: there, off: nowhere. A line of JSON says who sent it, from where, and which keys it names, but no values.",
+        "Where each write and each refusal is recorded; stderr or on: to stderr, off: nowhere. A line of JSON says who sent it, from where, and which keys it names, but no values.",
     ),
     text("audit-reads", "MODE", "off", "on, or the flag alone: reads are recorded in the audit log too."),
     text(

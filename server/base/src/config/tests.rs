@@ -204,6 +204,9 @@ fn ordinary_programs_do_not_reach_the_default_limits() {
 fn the_audit_log_goes_to_a_file_or_to_stderr() {
     let target = |given| with(&[("audit-log", given)]).unwrap().audit_log;
     assert_eq!((target("off"), target("stderr")), (AuditTarget::Off, AuditTarget::Stderr));
+    assert_eq!((target("false"), target("Off")), (AuditTarget::Off, AuditTarget::Off));
+    assert_eq!((target("true"), target("on")), (AuditTarget::Stderr, AuditTarget::Stderr));
+    assert_eq!(target("./on"), AuditTarget::File("./on".into()));
     assert_eq!(target("/var/log/audit.log"), AuditTarget::File("/var/log/audit.log".into()));
     assert!(with(&[("audit-log", "stderr"), ("audit-reads", "on")]).unwrap().audit_reads);
     assert!(refused(&[("audit-reads", "on")]).contains("name its file with audit-log"));
