@@ -6,11 +6,12 @@
 CARGO ?= cargo
 export CARGO_TARGET_DIR ?= $(CURDIR)/target
 BIN = $(CARGO_TARGET_DIR)/debug/quorate
+TRIAL = $(CARGO_TARGET_DIR)/debug/examples/trial
 RELEASE = $(CARGO_TARGET_DIR)/optimised/release/quorate
 
 .DEFAULT_GOAL := help
 .PHONY: help setup build demo example check test test-slow sdk test-sdk bench-sdk test-console screenshots bench-console flaws foreign differential one-tree fuzz simulate soak pauses busy fleet buckets watchers verify fix restart release release-tuned package bench clean
-.PHONY: ci released audit build-conformance stage-setup stage-build stage-units stage-simulation stage-in-process stage-system stage-faults
+.PHONY: ci released audit build-trial build-conformance stage-setup stage-build stage-units stage-simulation stage-in-process stage-system stage-faults
 .PHONY: stage-sdk-lint stage-sdk-tests stage-conformance stage-applications stage-console-lint stage-console-tests
 # Prerequisites run in their order, also with -j.
 .NOTPARALLEL:
@@ -58,6 +59,9 @@ setup:
 build: setup
 	@scripts/announce-build
 	$(CARGO) build --locked --workspace --bin quorate
+
+build-trial: build
+	$(CARGO) build --locked --workspace --example trial
 
 demo: build
 	$(BIN) demo
@@ -176,9 +180,8 @@ stage-conformance:
 stage-applications:
 	$(MAKE) -C sdk/applications SDK=$(SDK) QUORATE_BIN=$(abspath $(BIN)) APPLICATIONS="$(APPLICATIONS)"
 
-bench-sdk: build
-	$(CARGO) build --locked --workspace --example put_overhead
-	$(CARGO_TARGET_DIR)/debug/examples/put_overhead
+bench-sdk: build-trial
+	$(TRIAL) put-overhead
 	@$(call each_library,bench)
 
 CONSOLE = scripts/setup console && $(MAKE) -C tests/console OUT=$(abspath $(CARGO_TARGET_DIR))/console QUORATE_BIN=$(abspath $(BIN))
@@ -198,10 +201,9 @@ screenshots: build
 bench-console: build
 	@$(CONSOLE) bench
 
-restart: build
-	$(CARGO) build --locked --workspace --examples
-	$(CARGO_TARGET_DIR)/debug/examples/restart 1
-	$(CARGO_TARGET_DIR)/debug/examples/restart 3
+restart: build-trial
+	$(TRIAL) restart 1
+	$(TRIAL) restart 3
 
 # Installs the programs and clients of the slow tests into the target folder.
 foreign:
@@ -233,13 +235,11 @@ flaws: setup
 # These three run for hours, and not in CI: docs/reliability.md.
 HOURS ?= 1
 MINUTES ?= $(shell expr $(HOURS) \* 60)
-soak: build
-	$(CARGO) build --locked --workspace --examples
-	$(CARGO_TARGET_DIR)/debug/examples/soak $(MINUTES)
+soak: build-trial
+	$(TRIAL) soak $(MINUTES)
 
-pauses: build foreign
-	$(CARGO) build --locked --workspace --examples
-	$(CARGO_TARGET_DIR)/debug/examples/pauses $(MINUTES)
+pauses: build-trial foreign
+	$(TRIAL) pauses $(MINUTES)
 
 busy: build
 	QUORATE_MINUTES=$(MINUTES) $(TEST) --test faults -- --ignored --nocapture busy::

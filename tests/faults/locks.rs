@@ -1,7 +1,7 @@
 //! Locks during faults of clusters and clients: there are never two holders, tokens increase, and no fenced write is
 //! lost.
 //!
-//! The contenders are separate processes (`tests/examples/contender.rs`) that record what they see. They are paused for
+//! The contenders are separate processes (`tests/examples/trial/contender.rs`) that record what they see. They are paused for
 //! longer than their leases live, while leaders are killed or cut off.
 //!
 //! Invariants:
@@ -42,7 +42,7 @@ impl Contenders {
     fn start(endpoints: &str, dir: &Path) -> Self {
         let start = |nth: usize| {
             let record = dir.join(format!("contender{nth}"));
-            let process = Command::new(example("contender")).arg(endpoints).arg(&record).spawn().unwrap();
+            let process = Command::new(example("trial")).args(["contender", endpoints]).arg(&record).spawn().unwrap();
             (process, record)
         };
         Self { processes: (0..CONTENDERS).map(start).collect() }

@@ -21,16 +21,25 @@ pub fn root() -> PathBuf {
     package.parent().expect("the workspace").to_path_buf()
 }
 
-/// The directory of the installed clients, in the target directory.
-pub fn installed() -> PathBuf {
+/// The target directory of this program.
+pub fn target() -> PathBuf {
     let test = std::env::current_exe().expect("the path of this program");
     let target = test.ancestors().find(|dir| dir.join("debug").is_dir() || dir.join("release").is_dir());
-    target.expect("tests are built into a target directory").join("foreign-clients")
+    target.expect("tests are built into a target directory").to_owned()
 }
 
-/// Installs the clients. The script takes seconds even if all are there, so it runs once for a test program.
+/// The directory of the installed clients.
+pub fn installed() -> PathBuf {
+    target().join("foreign-clients")
+}
+
+/// Installs the clients. The script takes seconds even if all are there, so it runs once for a test program. The Makefile
+/// runs it once for all programs, and sets `TEST_FOREIGN_INSTALLED`.
 pub async fn install() {
     static DONE: OnceCell<()> = OnceCell::const_new();
+    if std::env::var_os("TEST_FOREIGN_INSTALLED").is_some() {
+        return;
+    }
     let run = async || {
         let output = output(Command::new(root().join("scripts/foreign-clients")).arg(installed()), PATIENCE).await;
         assert!(output.status.success(), "scripts/foreign-clients failed:\n{}", text(&output));

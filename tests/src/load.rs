@@ -38,7 +38,7 @@ pub struct Report {
 impl Load {
     /// Starts `writers` tasks. Each puts one value after the other below `/load`.
     pub fn start(client: &Client, writers: usize) -> Self {
-        assert!(crate::turn::is_alone(), "a test with load begins with `turn::alone()`");
+        assert!(crate::turn::allows_load(), "a test with load begins with `turn::half()` or `turn::alone()`");
         let (stop, stopping) = watch::channel(false);
         let writers = (0..writers).map(|i| tokio::spawn(write(client.clone(), i, stopping.clone()))).collect();
         Self { stop, writers }

@@ -10,11 +10,14 @@ use std::net::Ipv4Addr;
 use std::process::Command;
 use std::sync::atomic::{AtomicU8, Ordering};
 
+use crate::address::Claim;
+
 /// A switch with a namespace for each member. This process is connected to it, too.
 pub struct Network {
     switch: String,
     namespaces: Vec<String>,
     prefix: String,
+    _subnet: Claim,
 }
 
 impl Network {
@@ -22,11 +25,12 @@ impl Network {
     pub fn new(members: usize) -> Self {
         static NEXT: AtomicU8 = AtomicU8::new(0);
         let (pid, n) = (std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
-        let [_, _, high, low] = pid.to_be_bytes();
         let name = format!("q{:x}.{n}", pid & 0xff_ffff);
-        // Each process uses its own networks in 10.64.0.0/10.
-        let prefix = format!("10.{}.{}", 64 + ((high.wrapping_add(n)) & 0x3f), low);
-        let mut network = Self { switch: name, namespaces: Vec::new(), prefix };
+        // Each network has one of the subnets /24 of 10.64.0.0/10.
+        let subnet = Claim::one_of("subnet", 1 << 14);
+        let [_, _, high, low] = subnet.number.to_be_bytes();
+        let prefix = format!("10.{}.{low}", 64 + high);
+        let mut network = Self { switch: name, namespaces: Vec::new(), prefix, _subnet: subnet };
         network.build(members).expect("this test makes network namespaces, which takes root");
         network
     }

@@ -316,6 +316,7 @@ fn the_makefile_runs_every_test_program() {
     report("stages that scripts/ci does not run", &left_out.map(str::to_owned).collect::<Vec<_>>());
     let programs =
         rust_files().into_iter().filter(|path| is_test(path) && is_crate_root(path) && path.ends_with("main.rs"));
+    let programs = programs.filter(|path| !shown(path).contains("/examples/"));
     let names: Vec<String> =
         programs.map(|path| shown(&path).trim_end_matches("/main.rs").rsplit('/').next().unwrap().to_owned()).collect();
     assert!(names.len() >= 5, "{names:?}");

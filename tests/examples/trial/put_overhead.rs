@@ -1,11 +1,9 @@
 //! Compares a put through the Rust library with one through the bare stub, at one member.
 //!
-//! `target/debug/examples/put_overhead [puts]` after a build of the workspace.
+//! `target/debug/examples/trial put-overhead [puts]` after a build of the workspace.
 //!
 //! Invariants:
 //! - Both clients take turns, so that a busy machine slows them alike.
-
-#![allow(clippy::expect_used, reason = "it measures, and ends when something is wrong")]
 
 use std::time::{Duration, Instant};
 
@@ -17,8 +15,8 @@ const KEY: &str = "/bench";
 const VALUE: &[u8] = &[7; 256];
 
 #[tokio::main]
-async fn main() {
-    let puts = std::env::args().nth(1).map_or(2_000, |puts| puts.parse::<usize>().expect("a number")).max(1);
+pub async fn run() {
+    let puts = std::env::args().nth(2).map_or(2_000, |puts| puts.parse::<usize>().expect("a number")).max(1);
     let cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     let mut stub = KvClient::connect(format!("http://{}", cluster.places[0].client)).await.expect("a connection");

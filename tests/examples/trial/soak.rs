@@ -8,8 +8,6 @@
 //! - The soak test itself keeps only the history of one minute, and one row for each minute.
 //! - It fails after a violation, and if a member's resources grow without bound: see `Bound`.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
-
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -67,8 +65,8 @@ const BOUNDS: [Bound; 3] = [
 ];
 
 #[tokio::main]
-async fn main() {
-    let minutes: usize = std::env::args().nth(1).map_or(60, |minutes| minutes.parse().expect("minutes, a number"));
+pub async fn run() {
+    let minutes: usize = std::env::args().nth(2).map_or(60, |minutes| minutes.parse().expect("minutes, a number"));
     let rng = Rng::from_environment();
     let (collector, backups) = (Collector::start().await, tempfile::tempdir().unwrap());
     let backup_dir = backups.path().to_str().unwrap();

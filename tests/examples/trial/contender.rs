@@ -5,8 +5,6 @@
 //! Invariants:
 //! - A grant is recorded after the response, and a check is recorded with a moment before it.
 
-#![expect(clippy::unwrap_used, reason = "a part of a test, which fails by panicking")]
-
 use std::fs::File;
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -27,8 +25,8 @@ fn now() -> u64 {
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() {
-    let mut arguments = std::env::args().skip(1);
+pub async fn run() {
+    let mut arguments = std::env::args().skip(2);
     let (endpoints, record) = (arguments.next().unwrap(), PathBuf::from(arguments.next().unwrap()));
     let stop = record.with_extension("stop");
     let mut record = File::create(record).unwrap();

@@ -1,20 +1,18 @@
 //! Measures restarts with many keys, after a clean stop and after a kill under load: the memory, and the time until
 //! each member answers a linearizable read.
 //!
-//! `make restart`, or `target/debug/examples/restart [members] [keys] [bytes of a value]` after a build of the
+//! `make restart`, or `target/debug/examples/trial restart [members] [keys] [bytes of a value]` after a build of the
 //! workspace.
 //!
 //! Invariants:
 //! - Numbers are printed. Only correctness is asserted.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "it measures, and ends when something is wrong")]
-
 use quorate_tests::cluster::Cluster;
 use quorate_tests::restart::{fill, memory, restart};
 
 #[tokio::main]
-async fn main() {
-    let mut arguments = std::env::args().skip(1).map(|argument| argument.parse::<u64>().expect("a number"));
+pub async fn run() {
+    let mut arguments = std::env::args().skip(2).map(|argument| argument.parse::<u64>().expect("a number"));
     let members = usize::try_from(arguments.next().unwrap_or(1)).expect("a small number");
     let keys = arguments.next().unwrap_or(1_000_000);
     let value_bytes = usize::try_from(arguments.next().unwrap_or(256)).expect("a small number");

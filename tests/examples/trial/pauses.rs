@@ -6,8 +6,6 @@
 //! Invariants:
 //! - The run continues after a violation and fails at the end, which shows how frequent each violation is.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "it is a test, which fails by panicking")]
-
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -21,8 +19,8 @@ use quorate_tests::{deposed, foreign, pauses, process};
 const TRIAL: Duration = Duration::from_secs(27);
 
 #[tokio::main]
-async fn main() -> ExitCode {
-    let minutes: u64 = std::env::args().nth(1).map_or(60, |minutes| minutes.parse().expect("minutes, a number"));
+pub async fn run() -> ExitCode {
+    let minutes: u64 = std::env::args().nth(2).map_or(60, |minutes| minutes.parse().expect("minutes, a number"));
     let rng = Rng::from_environment();
     foreign::install().await;
     println!("members run {}", process::binary().display());

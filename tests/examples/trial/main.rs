@@ -1,0 +1,46 @@
+//! The long trials, and the programs that tests start. The first argument names one. They share a program, because each
+//! would compile the generic code of the clients again.
+
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests fail by panicking")]
+
+mod contender;
+mod pauses;
+mod put_overhead;
+mod restart;
+mod soak;
+
+use std::process::{Command, ExitCode};
+
+use quorate_tests::turn;
+
+fn main() -> ExitCode {
+    let name = std::env::args().nth(1).unwrap_or_default();
+    if name == "in-turn" {
+        return in_turn();
+    }
+    turn::unscheduled();
+    match name.as_str() {
+        "contender" => contender::run(),
+        "pauses" => return pauses::run(),
+        "put-overhead" => put_overhead::run(),
+        "restart" => restart::run(),
+        "soak" => soak::run(),
+        _ => {
+            eprintln!("usage: trial contender|in-turn|pauses|put-overhead|restart|soak [ARGUMENT...]");
+            return ExitCode::from(2);
+        }
+    }
+    ExitCode::SUCCESS
+}
+
+/// Runs a command with the turn of [`turn::half`], for tests in other languages. The command must not take a turn itself.
+fn in_turn() -> ExitCode {
+    let mut words = std::env::args_os().skip(2);
+    let mut command = Command::new(words.next().expect("a command"));
+    turn::half();
+    if command.args(words).status().expect("start the command").success() {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    }
+}
