@@ -1,6 +1,7 @@
 //! Rolling restarts, upgrades and changes to TLS: one member after the other is stopped and started again. No request
 //! fails that its client may repeat. The clients use keys, leases, watches, locks and elections.
 
+mod fleet;
 mod sessions;
 
 use std::path::Path;
@@ -48,13 +49,13 @@ async fn a_rolling_restart_fails_no_retryable_request() {
     end(run, &cluster).await;
 }
 
-/// Each release is upgraded on trial, and returns. It is then upgraded for good.
+/// Each release is upgraded on trial, and returns. It is then upgraded for good, unless it has the newest state version.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: needs the programs of released versions"]
 async fn an_upgrade_from_a_released_program_and_the_way_back_fail_no_retryable_request() {
     turn::alone();
     let programs = tempfile::tempdir().unwrap();
-    for program in released(programs.path()) {
+    for program in released(programs.path(), ..) {
         println!("the release {}", program.display());
         let version = state_version_max(&program).await;
         let mut cluster = Cluster::prepare(3, &[]);
@@ -68,20 +69,18 @@ async fn an_upgrade_from_a_released_program_and_the_way_back_fail_no_retryable_r
         upgrade_on_trial(&run, &mut cluster, &sessions, version).await;
         is_restored_by(&program, &cluster).await;
         for member in 0..3 {
-            let fault = run.load.recorder().fault(format!("{member} is killed and returns to the release"));
-            cluster.kill(member);
-            use_program(&mut cluster.places[member], &program, version);
-            cluster.run(member);
-            run.healed(fault, &cluster).await;
+            go_back(&run, &mut cluster, member, &program, version).await;
             sessions.assert_alive(&cluster).await;
         }
         assert_eq!(cluster.status(0).await.unwrap().state_version, version);
         if version < HOLDS {
             upgrade_for_good(&run, &mut cluster, version).await;
-        } else {
+        } else if version < STATE_VERSION {
             upgrade_until_held_back(&run, &mut cluster).await;
         }
-        finish(&run, &mut cluster, &program, version).await;
+        if version < STATE_VERSION {
+            finish(&run, &mut cluster, &program, version).await;
+        }
         sessions.assert_alive(&cluster).await;
         sessions.close(&cluster).await;
         end(run, &cluster).await;
@@ -299,6 +298,14 @@ async fn upgrade(run: &Run, cluster: &mut Cluster, member: usize, flags: &[Strin
     use_program(&mut cluster.places[member], &binary(), STATE_VERSION);
     let arguments = [&cluster.arguments(member), flags].concat();
     restart_with(run, cluster, member, &arguments).await;
+}
+
+async fn go_back(run: &Run, cluster: &mut Cluster, member: usize, released: &Path, version: u32) {
+    let fault = run.load.recorder().fault(format!("{member} is killed and returns to the release"));
+    cluster.kill(member);
+    use_program(&mut cluster.places[member], released, version);
+    cluster.run(member);
+    run.healed(fault, cluster).await;
 }
 
 /// Transfers leadership to this member. Then the mixed cluster works for a while.

@@ -14,6 +14,8 @@ use crate::wait::until;
 use crate::web::Web;
 
 pub struct Agent {
+    /// The program of its next start.
+    pub program: PathBuf,
     // The process ends before its directory is removed.
     process: Option<Process>,
     address: String,
@@ -29,7 +31,15 @@ impl Agent {
         let dir = tempfile::tempdir().expect("make a directory");
         std::fs::create_dir(dir.path().join("config")).expect("make a directory");
         let flags = vec![format!("--name={name}"), format!("--endpoints={}", endpoints.join(","))];
-        Self { process: None, address: loopback().to_string(), namespace: None, flags, starts: 0, dir }
+        Self {
+            program: binary(),
+            process: None,
+            address: loopback().to_string(),
+            namespace: None,
+            flags,
+            starts: 0,
+            dir,
+        }
     }
 
     /// The agent listens at `address` in a network namespace.
@@ -69,10 +79,10 @@ impl Agent {
         let (arguments, log) = ([&own[..], &self.flags].concat(), self.path(&format!("agent-{}.log", self.starts)));
         self.process = Some(match &self.namespace {
             Some(namespace) => {
-                let enter = ["netns", "exec", namespace, &binary().to_string_lossy()].map(str::to_owned);
+                let enter = ["netns", "exec", namespace, &self.program.to_string_lossy()].map(str::to_owned);
                 Process::start_program(Path::new("ip"), &[&enter[..], &arguments].concat(), &log)
             }
-            None => Process::start_program(&binary(), &arguments, &log),
+            None => Process::start_program(&self.program, &arguments, &log),
         });
     }
 

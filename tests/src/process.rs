@@ -4,6 +4,7 @@
 //! - Dropping the handle kills the process.
 
 use std::fs::{File, Permissions};
+use std::ops::RangeBounds;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -210,11 +211,11 @@ pub fn binary() -> PathBuf {
     found.expect("the quorate binary is missing: build the whole workspace (`make test`)")
 }
 
-/// The programs of released versions. `TEST_RELEASED` names a folder with `<commit>/quorate` or `<commit>/quorate.xz`.
-/// Packed programs are unpacked into `directory`.
+/// The programs of the releases whose highest state version is in this range. `TEST_RELEASED` names a folder with
+/// `<commit>/quorate` or `<commit>/quorate.xz`. Packed programs are unpacked into `directory`.
 ///
 /// A test that calls this has `released_program` in its name. The Makefile skips those tests if the variable is not set.
-pub fn released(directory: &Path) -> Vec<PathBuf> {
+pub fn released(directory: &Path, state_versions: impl RangeBounds<u32>) -> Vec<PathBuf> {
     let folder = std::env::var_os("TEST_RELEASED")
         .expect("set TEST_RELEASED to a folder with the released programs, as <commit>/quorate or <commit>/quorate.xz");
     let folder = crate::foreign::root().join(folder);
@@ -231,7 +232,12 @@ pub fn released(directory: &Path) -> Vec<PathBuf> {
         std::fs::set_permissions(&program, Permissions::from_mode(0o755)).expect("make it a program");
         program
     };
-    releases().iter().filter_map(|release| release.file_name()).map(ToOwned::to_owned).map(program).collect()
+    releases_at(state_versions)
+        .iter()
+        .filter_map(|release| release.file_name())
+        .map(ToOwned::to_owned)
+        .map(program)
+        .collect()
 }
 
 /// The folder of each release in `tests/released`, which is named by its commit.
@@ -241,6 +247,20 @@ pub fn releases() -> Vec<PathBuf> {
     releases.sort();
     assert!(!releases.is_empty(), "tests/released has no release");
     releases
+}
+
+/// The folders of the releases whose highest state version is in this range.
+pub fn releases_at(state_versions: impl RangeBounds<u32>) -> Vec<PathBuf> {
+    let mut releases = releases();
+    releases.retain(|release| state_versions.contains(&state_version(release)));
+    assert!(!releases.is_empty(), "no release has such a state version");
+    releases
+}
+
+/// The highest state version of the release in this folder.
+pub fn state_version(release: &Path) -> u32 {
+    let text = std::fs::read_to_string(release.join("state-version")).expect("read the state version");
+    text.trim().parse().expect("a state version")
 }
 
 /// The path of an example that was built with this test.

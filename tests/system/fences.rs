@@ -35,7 +35,7 @@ async fn only_the_holder_writes() {
 #[ignore = "slow: needs the programs of released versions"]
 async fn only_the_holder_writes_at_a_released_program() {
     let programs = tempfile::tempdir().unwrap();
-    for program in released(programs.path()) {
+    for program in released(programs.path(), ..) {
         let mut cluster = Cluster::prepare(1, &[]);
         cluster.places[0].program = program;
         cluster.run_all().await;

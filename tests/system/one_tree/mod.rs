@@ -11,6 +11,7 @@ mod view;
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use quorate_state::versions::HOLDS;
 use quorate_tests::cluster::Cluster;
 use quorate_tests::process::{binary, released};
 use quorate_zookeeper_wire::{ANY_VERSION, Acl, Create, Mode, Request, permission};
@@ -146,7 +147,7 @@ async fn tools_respect_hosts_and_the_instances_of_eureka() {
 #[ignore = "slow: needs the programs of released versions"]
 async fn the_checks_find_the_faults_of_a_released_program() {
     let dir = tempfile::tempdir().unwrap();
-    let program = released(dir.path()).into_iter().find(|path| path.to_string_lossy().contains("1be330b")).unwrap();
+    let program = released(dir.path(), HOLDS..=HOLDS).remove(0);
     let cluster = start(prepare(&program)).await;
     for (steps, promise) in known_faults() {
         let broken = run(&cluster, &cluster, &steps).await.expect_err(promise);

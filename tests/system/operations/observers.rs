@@ -1,5 +1,6 @@
 //! The role of an observer: how a member gets it, keeps it and loses it. `faults/observers.rs` has the faults.
 
+use quorate_state::versions::OBSERVERS;
 use quorate_tests::cluster::Cluster;
 use quorate_tests::process::{binary, released};
 use quorate_tests::wait::until;
@@ -147,7 +148,7 @@ async fn an_observer_needs_a_cluster_that_knows_the_role() {
 #[ignore = "slow: needs the released programs"]
 async fn no_released_program_takes_an_observer_for_a_voter() {
     let dir = tempfile::tempdir().unwrap();
-    for program in released(dir.path()) {
+    for program in released(dir.path(), ..OBSERVERS) {
         let mut cluster = Cluster::prepare(1, &[]);
         cluster.places[0].program = program;
         cluster.run_all().await;

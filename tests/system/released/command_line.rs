@@ -204,6 +204,11 @@ const SESSION: &[&str] = &[
     "auth enable --dry-run -o table",
     "at -o table",
     "serve --check -o table",
+    "service register web c --host web-7 --address 10.0.0.7 --port 80 --permanent",
+    "host list -o table",
+    "host show missing",
+    "host maintenance on missing",
+    "host remove missing",
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use quorate::{Client, LeaseId, Revision};
-use quorate_state::versions::{HOLDS, NODES};
+use quorate_state::versions::{HOLDS, HOSTS, NODES};
 use quorate_tests::cluster::{Cluster, Place};
-use quorate_tests::process::{binary, releases, without_settings};
+use quorate_tests::process::{binary, releases, releases_at, state_version, without_settings};
 use quorate_tests::wait::{PATIENCE, until};
 use quorate_tests::web::Web;
-use quorate_tests::zookeeper;
+use quorate_tests::{eureka, zookeeper};
 use quorate_zookeeper_wire::{ClientError, Create, ErrorCode, Mode, Request, Response, Stat};
 use serde_json::{Value, json};
 
@@ -22,17 +22,6 @@ const QUESTIONS: [(&str, [&str; 2]); 3] =
 
 /// The first state version with accounts.
 const ACCOUNTS: u32 = 3;
-
-fn state_version(release: &Path) -> u32 {
-    std::fs::read_to_string(release.join("state-version")).unwrap().trim().parse().unwrap()
-}
-
-/// The releases that know this state version.
-fn releases_since(version: u32) -> Vec<PathBuf> {
-    let releases: Vec<_> = releases().into_iter().filter(|release| state_version(release) >= version).collect();
-    assert!(!releases.is_empty(), "no release has the state version {version}");
-    releases
-}
 
 /// Unpacks the data of a release into a directory, and returns the folder in it.
 fn unpack(release: &Path, directory: &Path) -> PathBuf {
@@ -229,7 +218,7 @@ async fn a_released_snapshot_is_restored() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_released_member_keeps_its_accounts_locks_and_services() {
-    for release in &releases_since(ACCOUNTS) {
+    for release in &releases_at(ACCOUNTS..) {
         let mut cluster = Cluster::prepare(1, &[]);
         let data = unpack(release, cluster.dir()).join("secured");
         std::fs::rename(data.join("n1"), &cluster.places[0].data).unwrap();
@@ -261,7 +250,7 @@ async fn a_released_member_keeps_its_accounts_locks_and_services() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_released_member_keeps_the_data_of_zookeepers_and_consuls_clients() {
-    for release in releases_since(HOLDS) {
+    for release in releases_at(HOLDS..) {
         let mut cluster = Cluster::prepare(1, &[]);
         let data = unpack(&release, cluster.dir());
         std::fs::rename(data.join("doors/n1"), &cluster.places[0].data).unwrap();
@@ -316,4 +305,44 @@ async fn nodes_are_as_released(cluster: &Cluster, released: &Value) {
     }
     let created = call(Request::Create(Create::new("/zk/queue/n-", None, Mode::Sequential))).await;
     assert!(matches!(&created, Ok(Response::Created { path, .. }) if path == "/zk/queue/n-0000000003"), "{created:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_released_member_keeps_its_hosts_and_the_instances_of_eureka() {
+    for release in releases_at(HOSTS..) {
+        let mut cluster = Cluster::prepare(1, &[]);
+        let data = unpack(&release, cluster.dir());
+        std::fs::rename(data.join("fleet/n1"), &cluster.places[0].data).unwrap();
+        cluster.places[0].name = "quorate".to_owned();
+        cluster.places[0].open_consul_port();
+        cluster.places[0].open_eureka_port();
+        cluster.run_all().await;
+        let (consul, eureka) = (Web::new(cluster.consul(0)), eureka::client(cluster.eureka(0)));
+        let released = std::fs::read_to_string(data.join("expect.fleet")).unwrap();
+        let released: Vec<Value> = released.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+        assert_eq!(fleet(&consul, &eureka).await, released);
+
+        // The maintenance and the override are records that can end.
+        cluster.client().await.set_host_maintenance("host-b", false, "").await.unwrap();
+        assert_eq!(eureka.text("DELETE /eureka/apps/SHOP/s1/status?value=UP", "").await.0, 200);
+        until("an instance without maintenance, and one without an override", || async {
+            let now = fleet(&consul, &eureka).await;
+            if now[1][4] == released[0][4] && now[2][1] == "UP" { Ok(()) } else { Err(now) }
+        })
+        .await;
+    }
+}
+
+/// The lines of `expect.fleet`: each instance of `web` with its host and its checks, and the instance of Eureka.
+async fn fleet(consul: &Web, eureka: &Web) -> Vec<Value> {
+    let of_host = |entry: &Value| {
+        let (host, instance, checks) = (&entry["Node"], &entry["Service"], entry["Checks"].as_array().unwrap());
+        let mut checks: Vec<_> = checks.iter().map(|it| [&it["CheckID"], &it["Status"]].map(Value::as_str)).collect();
+        checks.sort_unstable();
+        json!([host["Node"], host["Meta"]["rack"], instance["ID"], instance["Port"], checks])
+    };
+    let entries = consul.ok("GET /v1/health/service/web", "").await;
+    let shop = &eureka.ok("GET /eureka/apps/SHOP/s1", "").await["instance"];
+    let shop = json!([shop["app"], shop["status"], shop["vipAddress"], shop["port"], shop["metadata"]["zone"]]);
+    entries.as_array().unwrap().iter().map(of_host).chain([shop]).collect()
 }
