@@ -58,7 +58,9 @@ lacks = $(CARGO) tree --locked -p quorate --edges normal --prefix none --format 
 	&& ! grep -E '$(1)' $(OUT)/tree
 
 # `cargo clippy` would check all dependencies again. As a wrapper, clippy uses those of the build.
+# It looks for its settings in the parent folders, so the empty file hides those of a clone around OUT.
 verify: source
+	touch $(SOURCE)/clippy.toml
 	rustfmt --edition 2024 --check greeter/src/main.rs greeter/src/bin/*.rs
 	for program in greeter tonic_tls; do RUSTC_WORKSPACE_WRAPPER=clippy-driver \
 		$(CARGO) rustc $(GREETER) --bin $$program -- -W clippy::pedantic -D warnings || exit; done
