@@ -6,6 +6,7 @@
 //! | `config`, `error` | the settings; why a request failed, and whether its write has happened |
 //! | `runtime` | tasks, deadlines, randomness and channels, in a form that a simulation can repeat |
 //! | `net`, `tls` | addresses, sockets and the limit of open files; certificates and TLS of all ports |
+//! | `opaque` | a box that keeps the build of async code short |
 //! | `inbound` | bounds a gRPC request before it is decoded |
 //! | `telemetry` | metrics, traces, and the queue of a log |
 //! | `files`, `text` | bounded reads and durable changes of small files; the encodings of text files |
@@ -17,6 +18,7 @@ pub mod error;
 pub mod files;
 pub mod inbound;
 pub mod net;
+pub mod opaque;
 pub mod runtime;
 pub mod telemetry;
 pub mod text;

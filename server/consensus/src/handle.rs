@@ -13,6 +13,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quorate_base::error::{ConsensusError, Happened};
+use quorate_base::opaque::Opaque;
 use quorate_base::runtime::latest;
 use quorate_base::runtime::tasks::Tasks;
 use quorate_proto::{LeaseId, MemberId, Revision};
@@ -49,7 +50,7 @@ type CheckWitness = Box<dyn Fn(bytes::Bytes) -> BoxFuture<'static, Option<bytes:
 /// The consensus of one member. Cheap to clone.
 #[derive(Clone)]
 pub struct Consensus {
-    pub(super) parts: Arc<Parts>,
+    pub(super) parts: Arc<Opaque<Parts>>,
 }
 
 pub(super) struct Parts {

@@ -19,6 +19,7 @@ use openraft::{Config, RaftNetworkFactory, SnapshotPolicy};
 use parking_lot::Mutex;
 use quorate_base::config::Timing;
 use quorate_base::error::ConsensusError;
+use quorate_base::opaque::Opaque;
 use quorate_base::runtime::latest;
 use quorate_base::runtime::tasks::{Task, Tasks};
 use quorate_proto::MemberId;
@@ -150,7 +151,7 @@ impl Consensus {
             tasks,
             runtime,
         };
-        let this = Self { parts: Arc::new(parts) };
+        let this = Self { parts: Arc::new(Opaque::new(parts)) };
         this.start_upkeep(params.snapshot_rules);
         Ok(this)
     }
@@ -158,7 +159,7 @@ impl Consensus {
     /// Starts the tasks that take snapshots, purge old history, watch and free the disk, finish changes of the
     /// membership, and notice stalls.
     fn start_upkeep(&self, rules: SnapshotRules) {
-        let Parts { raft, log, applied, snapshots, disk, tasks, runtime, .. } = &*self.parts;
+        let Parts { raft, log, applied, snapshots, disk, tasks, runtime, .. } = &**self.parts;
         let store = &applied.store;
         disk.share_among(Databases { state: store.clone(), log: log.clone() });
         let snapshotter = Snapshotter { raft: raft.clone(), log: log.clone(), rules, disk: disk.clone() };

@@ -6,8 +6,9 @@ use std::task::{Context, Poll, ready};
 use quorate_base::error::LimitReached;
 
 use crate::access::meter::OpenWatches;
+use crate::member::MemberFields;
 use crate::watch::{ConsensusHistory, OnContactLoss, WatchNotice, WatchOver, WatchSession, WatchSpec};
-use crate::{Call, Member, Needs};
+use crate::{Call, Needs};
 
 /// A door names each watch by a tag of its choice.
 pub struct Watches {
@@ -28,7 +29,7 @@ impl Call {
 
     /// Watches that are not counted.
     pub(crate) fn session(&self, on_contact_loss: OnContactLoss) -> WatchSession {
-        let Member { consensus, hub, tasks, wake_batchers, .. } = &*self.member;
+        let MemberFields { consensus, hub, tasks, wake_batchers, .. } = &**self.member;
         let history = Arc::new(ConsensusHistory { consensus: Arc::clone(consensus), who: self.who.clone() });
         let session = WatchSession::new(Arc::clone(hub), history, on_contact_loss, tasks.clone());
         session.until(self.end_of_credentials()).woken_by(wake_batchers.here(tasks))

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use quorate_base::config::Limits;
 use quorate_base::error::ConsensusError;
+use quorate_base::opaque::Opaque;
 use quorate_base::runtime::latest;
 use quorate_base::runtime::tasks::Tasks;
 use quorate_base::tls::MemberTls;
@@ -40,7 +41,9 @@ pub struct Identity {
     pub member_id: MemberId,
 }
 
-pub struct Member {
+pub struct Member(Opaque<MemberFields>);
+
+pub struct MemberFields {
     pub(crate) consensus: Arc<Consensus>,
     pub(crate) hub: Arc<Hub>,
     pub(crate) identity: Identity,
@@ -60,6 +63,14 @@ pub struct Member {
     pub(crate) newest_answered: AtomicI64,
     pub(crate) wake_batchers: WakeBatchers,
     closing: latest::Sender<bool>,
+}
+
+impl std::ops::Deref for Member {
+    type Target = MemberFields;
+
+    fn deref(&self) -> &MemberFields {
+        &self.0
+    }
 }
 
 impl Member {

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use quorate_base::config::{AutoCompaction, Config, Limits, Networks};
+use quorate_base::opaque::Opaque;
 use quorate_base::runtime::latest;
 use quorate_base::runtime::tasks::{Task, Tasks};
 use quorate_base::tls::MemberTls;
@@ -16,6 +17,7 @@ use tokio::runtime::Handle;
 
 use super::backups::{self, Directory, Series};
 use super::operations::Operations;
+use super::{Member, MemberFields};
 use crate::access::Meters;
 use crate::access::authenticator::Authenticator;
 use crate::access::sessions::SessionKey;
@@ -26,7 +28,7 @@ use crate::locks::FollowedQueues;
 use crate::port::seats::Seats;
 use crate::watch::Hub;
 use crate::watch::wake_batcher::WakeBatchers;
-use crate::{Call, Connection, HistoryGuard, Identity, Member, Reloaded, holds};
+use crate::{Call, Connection, HistoryGuard, Identity, Reloaded, holds};
 
 /// The running parts that a member is made of.
 pub struct MemberParts {
@@ -49,7 +51,7 @@ impl MemberOwner {
     pub fn new(parts: MemberParts) -> Self {
         let MemberParts { consensus, hub, identity, limits, election_timeout, tls, tasks, meters, check_networks } =
             parts;
-        let member = Arc::new(Member {
+        let member = Arc::new(Member(Opaque::new(MemberFields {
             authenticator: Arc::new(Authenticator::new(Arc::clone(&consensus), tasks.clone())),
             consensus,
             hub,
@@ -67,7 +69,7 @@ impl MemberOwner {
             newest_answered: AtomicI64::new(Revision::ZERO.get()),
             wake_batchers: WakeBatchers::default(),
             closing: latest::Sender::new(false),
-        });
+        })));
         member.answer_reports();
         Self(member)
     }
