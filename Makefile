@@ -11,7 +11,7 @@ RELEASE = $(CARGO_TARGET_DIR)/optimised/release/quorate
 
 .DEFAULT_GOAL := help
 .PHONY: help setup build demo example check test test-slow sdk test-sdk bench-sdk test-console screenshots bench-console flaws foreign differential one-tree fuzz simulate soak pauses busy fleet buckets watchers verify fix restart release release-tuned package bench clean
-.PHONY: ci released audit build-trial build-conformance stage-setup stage-build stage-units stage-simulation stage-in-process stage-system stage-faults
+.PHONY: ci released audit build-trial build-conformance stage-setup stage-build stage-units stage-simulation stage-alone stage-members
 .PHONY: stage-sdk-lint stage-sdk-tests stage-conformance stage-applications stage-console-lint stage-console-tests
 # Prerequisites run in their order, also with -j.
 .NOTPARALLEL:
@@ -22,7 +22,7 @@ help:
 	@echo "make check   the quick tests: units, rules, members in one process, a few simulated runs"
 	@echo "make test    the same, and the tests with real processes; needs only cargo and Debian's packages"
 	@echo "make test-slow  all other tests: planted bugs, full disks, partitions, packages, other languages; needs root and micromamba"
-	@echo "make ci      verify, test and test-slow in one pass, with the time of each stage"
+	@echo "make ci      verify, test and test-slow in one pass, with the wall time and the CPU time of each stage"
 	@echo "make released  build the programs of released versions in $(CARGO_TARGET_DIR)/released; name it in TEST_RELEASED"
 	@echo "make audit   check the licences and advisories of the dependencies"
 	@echo "make sdk     build the crates, the wheel, the npm tarball and the jars in $(CARGO_TARGET_DIR)/sdk/*/dist"
@@ -75,8 +75,8 @@ example: build
 # The three tiers of tests: tests/README.md. `test` runs every test without `#[ignore = "slow: …"]`, and `test-slow` every
 # test with it. So each test is in exactly one of the two. `check` is the quick part of `test`.
 TEST = $(CARGO) test --locked --workspace --no-fail-fast
-# Tests with members mostly wait, so six run at once. Their turns (tests/src/turn.rs) keep them from overloading the machine.
-SIX = --test-threads 6
+# Tests with members mostly wait. So the tests of these programs run together, as far as their turns allow.
+TOGETHER = scripts/run-tests
 # proptest cannot call `commit_seed` of the crate `chaos`, so it gets the commit's hash here.
 export PROPTEST_RNG_SEED ?= $(shell printf %d 0x0$$(git rev-parse HEAD 2>/dev/null | cut -c1-8))
 
@@ -85,24 +85,27 @@ export PROPTEST_RNG_SEED ?= $(shell printf %d 0x0$$(git rev-parse HEAD 2>/dev/nu
 override TEST_RELEASED := $(abspath $(TEST_RELEASED))
 export TEST_RELEASED
 RUNNABLE = $(if $(TEST_RELEASED),,--skip released_program)
+# `make foreign` must have run.
+WITH_MEMBERS = TEST_FOREIGN_INSTALLED=1 $(TOGETHER) "faults system in_process" $(RUNNABLE)
 NOT_RUN = $(if $(TEST_RELEASED),,@echo "warning: NOT RUN without TEST_RELEASED: the tests named *released_program*; see make released" >&2)
 
 check: setup
 	@scripts/announce-build
 	$(TEST) --lib --bins --test rules --test simulation
-	$(TEST) --test in_process -- $(SIX)
+	$(TOGETHER) in_process
 
 # `--no-run` also builds the examples, which some tests start.
 test: check
 	@scripts/setup tests
 	$(TEST) --no-run
-	$(TEST) --test system --test faults -- $(SIX)
+	$(TOGETHER) "faults system"
 	$(TEST) --doc
 
 test-slow: foreign test-sdk test-console
 	@scripts/announce-build
 	$(TEST) --no-run
-	$(TEST) --tests -- --ignored $(SIX) $(RUNNABLE)
+	$(TEST) --lib --bins --test rules --test simulation -- --ignored
+	$(WITH_MEMBERS) --ignored
 	$(NOT_RUN)
 
 released: setup
@@ -130,14 +133,11 @@ stage-units:
 stage-simulation:
 	$(TEST) --test rules --test simulation -- --include-ignored
 
-stage-in-process:
-	$(TEST) --test in_process -- --include-ignored $(SIX)
+stage-alone:
+	TEST_GROUPS=alone $(WITH_MEMBERS) --include-ignored
 
-stage-system:
-	$(TEST) --test system -- --include-ignored $(SIX) $(RUNNABLE)
-
-stage-faults:
-	$(TEST) --test faults -- --include-ignored $(SIX) $(RUNNABLE)
+stage-members:
+	TEST_GROUPS="half light" $(WITH_MEMBERS) --include-ignored
 
 # Each library has a Makefile with the same targets: sdk/README.md.
 LANGUAGES ?= python go typescript java

@@ -35,7 +35,7 @@ fn ask(mut client: TcpStream) -> Option<TcpStream> {
 /// clients moved to the next member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_refuses_clients_before_it_runs_out_of_files() {
-    turn::alone();
+    turn::half();
     raise_limit();
     // Frequent snapshots need new files.
     let mut cluster = Cluster::prepare(3, &["--snapshot-log-bytes", "1048576"]);

@@ -11,7 +11,7 @@ use quorate_tests::wait::{PATIENCE, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_keeps_all_acknowledged_writes_when_all_members_are_killed() {
-    turn::alone();
+    turn::half();
     let mut cluster = Cluster::start(3).await;
     // The last write of each writer waits for this deadline.
     let before =
@@ -32,7 +32,7 @@ async fn a_cluster_keeps_all_acknowledged_writes_when_all_members_are_killed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_single_member_keeps_all_acknowledged_writes_when_it_is_killed() {
-    turn::alone();
+    turn::half();
     let mut cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     let load = Load::start(&client, 4);
@@ -103,7 +103,7 @@ async fn a_member_logs_each_new_leader_and_the_loss_of_the_majority_once() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_misses_and_repeats_no_event_when_its_member_is_killed() {
-    turn::alone();
+    turn::half();
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     let mut watch = client.watch("/load").subtree().start().await.unwrap();
@@ -134,7 +134,7 @@ async fn a_watch_misses_and_repeats_no_event_when_its_member_is_killed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_paused_leader_is_replaced_and_continues_as_a_follower() {
-    turn::alone();
+    turn::half();
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     let load = Load::start(&client, 4);

@@ -12,7 +12,7 @@ use crate::histories::{Run, pass, start};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: makes network namespaces, which needs root"]
 async fn partitions_break_no_guarantee() {
-    turn::alone();
+    turn::half();
     let network = Network::new(3);
     let mut cluster = Cluster::prepare(3, &[]);
     cluster.move_into(&network);

@@ -124,7 +124,7 @@ async fn on_small_disks(disks: &[Tmpfs]) -> Cluster {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: mounts small disks, which needs root"]
 async fn members_refuse_puts_before_their_disks_are_full_and_recover_on_larger_disks() {
-    turn::alone();
+    turn::half();
     let disks = Tmpfs::mount_many(3, 512);
     let mut cluster = on_small_disks(&disks).await;
     let client = cluster.client().await;
@@ -283,7 +283,7 @@ async fn keeps_up(cluster: &Cluster, member: usize, leader: usize) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: mounts small disks, which needs root"]
 async fn a_full_disk_stops_only_its_own_member() {
-    turn::alone();
+    turn::half();
     let disks = Tmpfs::mount_many(3, 2048);
     // The reserve is small, so the disk is full before the members refuse puts.
     let mut cluster = Cluster::prepare(3, &["--disk-reserve-bytes", "1048576"]);

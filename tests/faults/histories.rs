@@ -83,7 +83,7 @@ impl Run {
 /// A lease that ended while the keys are read would look like a change without an operation.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_run_is_read_after_all_leases_have_ended() {
-    turn::alone();
+    turn::half();
     let cluster = Cluster::start(1).await;
     let run = start(&cluster, Duration::from_secs(3)).await;
     // Longer than any lease of the run itself.

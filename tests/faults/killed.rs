@@ -9,7 +9,7 @@ use crate::histories::{pass, start};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_members_break_no_guarantee() {
-    turn::alone();
+    turn::half();
     let mut cluster = Cluster::start(3).await;
     let run = start(&cluster, Duration::from_secs(3)).await;
     while run.has_time() {

@@ -154,7 +154,7 @@ fn joined(cluster: &Cluster) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_has_one_holder_while_clients_are_paused_and_leaders_killed() {
-    turn::alone();
+    turn::half();
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     let contenders = Contenders::start(&joined(&cluster), cluster.dir());
@@ -175,7 +175,7 @@ async fn a_lock_has_one_holder_while_clients_are_paused_and_leaders_killed() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: makes network namespaces, which needs root"]
 async fn a_lock_has_one_holder_while_leaders_are_cut_off() {
-    turn::alone();
+    turn::half();
     let network = Network::new(3);
     let mut cluster = Cluster::prepare(3, &[]);
     cluster.move_into(&network);

@@ -39,13 +39,13 @@ async fn restarts(size: usize) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: writes many keys"]
 async fn a_single_member_restarts_with_many_keys() {
-    turn::alone();
+    turn::half();
     restarts(1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: writes many keys"]
 async fn a_cluster_of_three_restarts_with_many_keys() {
-    turn::alone();
+    turn::half();
     restarts(3).await;
 }

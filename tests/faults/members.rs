@@ -67,7 +67,7 @@ async fn a_removed_member_ends_and_causes_no_election() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_joins_and_a_leader_is_removed_under_load() {
-    turn::alone();
+    turn::half();
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     let load = Load::start(&client, 4);

@@ -12,9 +12,12 @@ use quorate_tests::turn;
 
 use crate::histories::{pass, start};
 
+/// The watchers share these connections.
+const CONNECTIONS: usize = 120;
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_observer_breaks_no_guarantee() {
-    turn::alone();
+    turn::half();
     let mut cluster = Cluster::start(3).await;
     let observer = cluster.observe(0).await;
     let run = start(&cluster, Duration::from_secs(3)).await;
@@ -42,7 +45,7 @@ async fn an_observer_breaks_no_guarantee() {
 /// With one voter down, a quorum that counted the two observers would be lost. The simulation has the exact times.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_go_on_while_the_observers_are_paused() {
-    turn::alone();
+    turn::half();
     let mut cluster = Cluster::start_with(3, &CALM_ELECTIONS).await;
     let observers = [cluster.observe(0).await, cluster.observe(0).await];
     let leader = cluster.wait_for_leader().await;
@@ -65,8 +68,7 @@ async fn writes_go_on_while_the_observers_are_paused() {
 /// `QUORATE_WATCHERS` names the number of watchers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_watcher_gets_each_change_at_the_voters_and_at_the_observers() {
-    const CONNECTIONS: usize = 120;
-    turn::alone();
+    turn::half();
     let watchers = std::env::var("QUORATE_WATCHERS").map_or(600, |count| count.parse().unwrap());
     let mut cluster = Cluster::start_with(3, &CALM_ELECTIONS).await;
     let observers = [cluster.observe(0).await, cluster.observe(0).await];

@@ -91,7 +91,7 @@ async fn doctor_names_a_member_that_is_too_far_for_the_timeouts() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: makes network namespaces, which needs root"]
 async fn distances_break_no_guarantee() {
-    turn::alone();
+    turn::half();
     let pods = Pods::new().await;
     let mut cluster = pods.cluster(&[]);
     cluster.run_all().await;
@@ -122,7 +122,7 @@ async fn distances_break_no_guarantee() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: makes network namespaces, which needs root"]
 async fn swapped_addresses_with_stale_or_slow_dns_break_no_guarantee() {
-    turn::alone();
+    turn::half();
     let mut pods = Pods::new().await;
     let (mut cluster, _certificates) = secured(&pods).await;
     let run = start(&cluster, Duration::from_secs(3)).await;
@@ -156,7 +156,7 @@ async fn a_cluster_begins_although_dns_is_slow() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: makes network namespaces, which needs root"]
 async fn starts_in_every_order_with_and_without_disks_break_no_guarantee() {
-    turn::alone();
+    turn::half();
     let pods = Pods::new().await;
     let mut cluster = pods.cluster(&[]);
     cluster.run_all().await;
@@ -192,7 +192,7 @@ async fn starts_in_every_order_with_and_without_disks_break_no_guarantee() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: makes network namespaces, which needs root"]
 async fn a_client_of_a_service_leaves_a_pod_that_is_cut_off() {
-    turn::alone();
+    turn::half();
     let ttl = Duration::from_secs(6);
     let pods = Pods::new().await;
     let mut cluster = pods.cluster(&[]);

@@ -11,7 +11,7 @@ use quorate_tests::{deposed, foreign, pauses, turn};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: needs Go"]
 async fn a_paused_leader_causes_no_second_write_and_no_stale_read() {
-    turn::alone();
+    turn::half();
     foreign::install().await;
     let mut cluster = Cluster::start(3).await;
     let rng = Rng::from_environment();

@@ -40,7 +40,7 @@ const ACCOUNTS: u32 = 3;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_restart_fails_no_retryable_request() {
-    turn::alone();
+    turn::half();
     let mut cluster = Cluster::start(3).await;
     let run = start(&cluster, PATIENCE).await;
     for member in (0..3).chain(0..3) {
@@ -53,7 +53,7 @@ async fn a_rolling_restart_fails_no_retryable_request() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: needs the programs of released versions"]
 async fn an_upgrade_from_a_released_program_and_the_way_back_fail_no_retryable_request() {
-    turn::alone();
+    turn::half();
     let programs = tempfile::tempdir().unwrap();
     for program in released(programs.path(), ..) {
         println!("the release {}", program.display());
@@ -165,7 +165,7 @@ async fn finish(run: &Run, cluster: &mut Cluster, released: &Path, version: u32)
 /// First the members accept TLS too, while programs write without it. Then they need TLS, while a program writes with it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_change_to_tls_fails_no_retryable_request() {
-    turn::alone();
+    turn::half();
     let mut cluster = Cluster::start(3).await;
     let members: Vec<String> = cluster.places.iter().map(|place| place.client.clone()).collect();
     let hosts: Vec<&str> = members.iter().filter_map(|address| Some(address.split_once(':')?.0)).collect();

@@ -159,7 +159,7 @@ fn read(fact: &ElectionFact) -> Option<(u64, i64)> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_checkers_reject_every_changed_history() {
-    turn::alone();
+    turn::half();
     let cluster = Cluster::start(1).await;
     let run = start(&cluster, Duration::from_secs(3)).await;
     run.go_on(1_000).await;

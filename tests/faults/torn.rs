@@ -17,7 +17,7 @@ fn newest(data: &Path) -> PathBuf {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unfinished_record_at_the_end_of_the_log_is_ignored() {
-    turn::alone();
+    turn::half();
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     let load = Load::start(&client, 4);
@@ -38,7 +38,7 @@ async fn an_unfinished_record_at_the_end_of_the_log_is_ignored() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_whose_log_lost_synced_entries_stops_and_can_be_replaced() {
-    turn::alone();
+    turn::half();
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     let load = Load::start(&client, 4);

@@ -23,7 +23,7 @@ fn said(output: &Output) -> String {
 
 #[test]
 fn a_run_on_a_cluster_of_its_own_writes_a_report_and_a_history_that_can_be_checked_again() {
-    turn::alone();
+    turn::half();
     let (temp_dir, kept) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (report, history) = (kept.path().join("report.html"), kept.path().join("history.jsonl"));
     let files = [report.to_str().unwrap(), history.to_str().unwrap()];
@@ -59,7 +59,7 @@ fn tampered(line: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_user_cluster_gets_faults_only_with_consent() {
-    turn::alone();
+    turn::half();
     let temp_dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(3).await;
     let endpoints = cluster.places.iter().map(|place| place.client.clone()).collect::<Vec<_>>().join(",");

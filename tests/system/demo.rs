@@ -53,7 +53,7 @@ fn the_demo_checks_its_claims_and_cleans_up() {
 
 #[test]
 fn ctrl_c_stops_the_members_and_removes_the_directory() {
-    turn::alone();
+    turn::half();
     let temp_dir = tempfile::tempdir().unwrap();
     let mut child = demo(temp_dir.path(), &["--writes", "1000000"]);
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
@@ -123,7 +123,7 @@ async fn the_lock_changes_hands_after_a_forced_release(client: &Client) {
 
 #[tokio::test]
 async fn a_kept_cluster_has_a_scene_that_survives_its_user() {
-    turn::alone();
+    turn::half();
     let temp_dir = tempfile::tempdir().unwrap();
     let mut kept = KeptDemo(demo(temp_dir.path(), &["--keep", "--writes", "1"]));
     let mut stdout = BufReader::new(kept.0.stdout.take().unwrap()).lines();

@@ -32,7 +32,7 @@ fn count(cluster: &Cluster, prefix: &str) -> u64 {
 
 #[tokio::test]
 async fn more_keys_than_a_transaction_may_change_are_copied_moved_and_deleted() {
-    turn::alone();
+    turn::half();
     let cluster = Cluster::start(1).await;
     fill(&cluster, "/big", MANY).await;
     let all = u64::from(MANY) + 1;
@@ -53,7 +53,7 @@ async fn more_keys_than_a_transaction_may_change_are_copied_moved_and_deleted() 
 
 #[tokio::test]
 async fn interrupted_copies_and_moves_go_on_where_they_were() {
-    turn::alone();
+    turn::half();
     let cluster = Cluster::start(1).await;
     fill(&cluster, "/a", 300).await;
     // This is the state after an interrupted copy.

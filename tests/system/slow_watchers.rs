@@ -102,7 +102,7 @@ async fn put(channel: &Channel, number: usize) -> Result<(), tonic::Status> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watchers_that_do_not_read_need_little_memory_and_miss_nothing() {
-    turn::alone();
+    turn::half();
     // The block cache is small, so that it does not hide the memory of the watches.
     let mut cluster = Cluster::start_with(1, &["--cache-bytes", "16777216"]).await;
     let writer = channel(&cluster).await;

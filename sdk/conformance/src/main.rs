@@ -85,6 +85,7 @@ async fn run_until_signal(arguments: &Arguments) -> Outcome {
 }
 
 async fn run_all(runs: &[Run], jobs: usize) -> Outcome {
+    quorate_tests::turn::half();
     let began = Instant::now();
     let shared = Cluster::start_with(3, &CALM_ELECTIONS).await;
     let (heavy, light): (Vec<&Run>, Vec<&Run>) = runs.iter().partition(|run| run.case.name == cases::HEAVY);

@@ -35,7 +35,7 @@ async fn pod_ids(plane: &ControlPlane) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs the servers of Kubernetes and makes network namespaces, which needs root"]
 async fn the_chart_leads_through_upgrades_and_lost_volumes() {
-    turn::alone();
+    turn::half();
     let (plane, network) = (ControlPlane::start().await, Arc::new(Network::new(AGENT_SLOT + 1)));
     let kubelet = Kubelet { api: plane.api.clone(), dir: plane.dir(), network: Arc::clone(&network) };
     tokio::select! {

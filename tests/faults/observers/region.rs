@@ -130,7 +130,7 @@ async fn token(client: &Client, name: &str) -> quorate::Token {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: makes network namespaces, which needs root"]
 async fn the_standby_replaces_a_lost_region_whose_voters_then_stay_down() {
-    turn::alone();
+    turn::half();
     let mut regions = Regions::start(Duration::from_millis(100)).await;
     let (everywhere, voters) = (regions.cluster.client().await, regions.cluster.endpoints());
     let near = Client::builder().endpoints(&voters[..3]).deadline(Duration::from_secs(2)).connect().await.unwrap();

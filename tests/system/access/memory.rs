@@ -111,7 +111,7 @@ async fn send(wire: &Wire, method: &MethodDescriptor, message: Vec<u8>, token: O
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_message_of_any_rpc_takes_much_memory() {
-    turn::alone();
+    turn::half();
     let mut secured = Secured::start(&[]).await;
     let peers = Wire::new(Endpoint::new(format!("http://{}", secured.cluster.places[0].peer)).unwrap().connect_lazy());
     cap(secured.cluster.process(0));
@@ -150,7 +150,7 @@ async fn no_message_of_any_rpc_takes_much_memory() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_json_request_takes_much_memory() {
-    turn::alone();
+    turn::half();
     let mut secured = Secured::start(&[]).await;
     cap(secured.cluster.process(0));
     let stranger = Web::new(&secured.cluster.places[0].client);

@@ -33,7 +33,7 @@ while [ -e "$here/working" ]; do sleep 0.1; done
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: needs Go"]
 async fn the_go_example_is_safe() {
-    turn::alone();
+    turn::half();
     foreign::install().await;
     let example = Example::new("etcd-clients.md", "concurrency.NewMutex", "main.go", "./backup").await;
     for file in ["go.mod", "go.sum"] {

@@ -25,7 +25,7 @@ use std::time::Instant;
 use exceptions::{EXCEPTIONS, OF_ETCD_ITSELF};
 use pair::Pair;
 use quorate_server::Ephemeral;
-use quorate_tests::cluster::Cluster;
+use quorate_tests::cluster::{CALM_ELECTIONS, Cluster};
 use quorate_tests::etcd::Etcd;
 use quorate_tests::turn;
 use scenarios::SCENARIOS;
@@ -140,9 +140,9 @@ async fn empty_servers_have_equal_responses() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_answers_as_etcd_does_through_any_member() {
-    turn::alone();
+    turn::half();
     let etcd = Etcd::start().await;
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::start_with(3, &CALM_ELECTIONS).await;
     let right = Target::connect("cluster", &cluster.endpoints()).await;
     let mut pair = Pair::new(target("etcd", &etcd).await, right, EXCEPTIONS);
     let seeds = seeds(40, SEEDS);

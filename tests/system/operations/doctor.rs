@@ -74,7 +74,7 @@ async fn status_and_doctor_fail_for_members_of_two_clusters() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_doctor_names_an_even_number_of_voters_and_frequent_elections() {
-    turn::alone();
+    turn::half();
     let cluster = Cluster::start(2).await;
     until_doctor_says(&cluster, 1, "cluster: 2 members vote, which survives no more failures than 1").await;
     until("many elections", || async {

@@ -15,7 +15,7 @@ const INSTALL_PATIENCE: Duration = Duration::from_mins(20);
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: boots a Debian system, which needs root"]
 async fn the_packages_and_the_dockerfile_work_in_a_fresh_debian_root() {
-    turn::alone();
+    turn::half();
     assert!(rustix::process::geteuid().is_root(), "this test makes a Debian root and boots it, which takes root");
     foreign::install().await;
     let dir = tempfile::tempdir().unwrap();

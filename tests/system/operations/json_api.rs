@@ -227,7 +227,7 @@ async fn a_write_with_an_unknown_outcome_has_a_status_that_no_client_repeats() {
 /// gets must be a success, and each write has an id.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_restart_under_load_fails_no_repeatable_request() {
-    turn::alone();
+    turn::half();
     let mut cluster = Cluster::start(3).await;
     let members = [0, 1, 2].map(|member| web(&cluster, member));
     let (is_over, done) = (AtomicBool::new(false), AtomicU64::new(0));

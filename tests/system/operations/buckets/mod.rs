@@ -168,7 +168,7 @@ async fn assert_asks_for_keys_only_if_told(s3: &S3) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: runs an S3 server in a network namespace, which needs root"]
 async fn a_failed_upload_raises_the_alarm_and_costs_no_write_and_no_backup() {
-    turn::alone();
+    turn::half();
     let disk = Tmpfs::mount(256).unwrap();
     std::fs::create_dir_all(disk.data()).unwrap();
     let mut s3 = S3::start(Some(&disk.data())).await;
@@ -241,7 +241,7 @@ async fn in_an_upload(s3: &S3) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: runs an S3 server in a network namespace, which needs root"]
 async fn the_memory_of_a_backup_does_not_grow_with_the_store() {
-    turn::alone();
+    turn::half();
     let sizes = std::env::var("QUORATE_MEGABYTES").unwrap_or_else(|_| "150".to_owned());
     let (s3, mut cluster, mut filled) = (S3::start(None).await, Cluster::start(1).await, 0);
     for megabytes in sizes.split(',').map(|size| size.parse::<usize>().unwrap()) {
