@@ -23,6 +23,7 @@ use quorate_state::command::{Command, Txn};
 use quorate_state::outcome::TxnDone;
 use quorate_state::store::Pinned;
 use quorate_state::view::{ReadError, View};
+use tokio::sync::oneshot;
 use tokio::task::JoinError;
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
@@ -232,17 +233,22 @@ impl Call {
         let _step = self.step("read from the store");
         let done = match weight {
             Weight::Light => read(),
-            Weight::Heavy => match self.in_turn(read).await {
-                Ok(done) => done,
-                Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-                Err(_) => return Err(ConsensusError::ShuttingDown { happened: Happened::No }.into()),
-            },
+            Weight::Heavy => {
+                let (answer, mut answered) = oneshot::channel();
+                if let Err(error) = self.in_turn(Box::new(move || drop(answer.send(read())))).await
+                    && error.is_panic()
+                {
+                    std::panic::resume_unwind(error.into_panic());
+                }
+                answered.try_recv().map_err(|_| ConsensusError::ShuttingDown { happened: Happened::No })?
+            }
         };
         Ok(done?)
     }
 
-    /// Runs a long read on a blocking thread, as soon as the party of this call may have one.
-    async fn in_turn<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Result<T, JoinError> {
+    /// Runs a long read on a blocking thread, as soon as the party of this call may have one. It is not generic,
+    /// because the compiler would create four kinds of task for each read of each door.
+    async fn in_turn(&self, read: Box<dyn FnOnce() + Send>) -> Result<(), JoinError> {
         let Some(meter) = self.meter() else { return self.member.tasks.blocking(Work::Read, read).await };
         let (member, party) = (Arc::clone(&self.member), meter.party());
         if let Some(turn) = member.meters.long_reads.try_take(party, 1) {
