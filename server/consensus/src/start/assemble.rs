@@ -8,6 +8,7 @@
 use std::io;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use quorate_base::config::{Start, Timing};
 use quorate_base::runtime::latest;
 use quorate_base::runtime::tasks::{Task, Tasks};
@@ -78,7 +79,15 @@ pub struct Assembled {
 
 impl Assembly {
     /// Starts all parts. Clients may be served before or after [`Bootstrap::run`] returns.
-    pub async fn start(self) -> Result<Assembled, ConsensusStartError> {
+    ///
+    /// The compiler puts an async function into the crate that polls it. The box keeps Raft and its tasks in this crate, which
+    /// development builds optimise.
+    #[inline(never)]
+    pub fn start(self) -> BoxFuture<'static, Result<Assembled, ConsensusStartError>> {
+        Box::pin(self.assemble())
+    }
+
+    async fn assemble(self) -> Result<Assembled, ConsensusStartError> {
         self.data_dir.refuse_outdated()?;
         let (tasks, runtime, identity) = (self.tasks.clone(), self.runtime.clone(), self.data_dir.identity());
         let mut local = LocalMember::new(identity.member, identity.name, self.client_address, identity.cluster);
