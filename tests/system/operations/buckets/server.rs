@@ -26,6 +26,8 @@ pub struct S3 {
     pub recipient: String,
     _process: Process,
     network: Network,
+    /// The server has sockets with fixed names in `/tmp`, so only one may run.
+    _only: std::fs::File,
 }
 
 pub fn age(program: &str) -> PathBuf {
@@ -36,6 +38,8 @@ impl S3 {
     /// `disk` is the directory for the objects. `None`: a temporary one.
     pub async fn start(disk: Option<&Path>) -> Self {
         foreign::install_only("s3").await;
+        let only = std::fs::File::create(foreign::installed().join("seaweedfs.lock")).unwrap();
+        only.lock().unwrap();
         let (dir, network) = (tempfile::tempdir().unwrap(), Network::new(1));
         let (at, host) = (dir.path().display(), network.address(0));
         let user =
@@ -56,7 +60,7 @@ impl S3 {
         let link = Forwarder::direct(free().into(), server).await.unwrap();
         run(age("age-keygen"), &format!("-o {at}/identity")).await.ok();
         let recipient = run(age("age-keygen"), &format!("-y {at}/identity")).await.ok().trim().to_owned();
-        let this = Self { link, dir, recipient, _process: process, network };
+        let this = Self { link, dir, recipient, _process: process, network, _only: only };
         this.write_credentials(SECRET);
         until("the bucket", || async { Some(this.curl("-X PUT", "").await).filter(|ran| ran.code == 0).ok_or(()) })
             .await;
