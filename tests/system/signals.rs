@@ -8,10 +8,12 @@
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
+use std::str::FromStr;
 
 use quorate_tests::cluster::Cluster;
+use quorate_tests::process::without_settings;
 use quorate_tests::wait::until;
-use rustix::process::{Pid, Signal, getpgid, kill_process, test_kill_process};
+use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use tempfile::TempDir;
 
 use crate::support::{busy, json, quorate, run, signal, start};
@@ -123,10 +125,15 @@ fn children(process: Pid) -> Vec<Pid> {
     ids.split_whitespace().map(|id| Pid::from_raw(id.parse().unwrap()).unwrap()).collect()
 }
 
-/// The letter that `ps` shows, or `None` if the process has ended.
-fn state(process: Pid) -> Option<char> {
+/// A field after the name: state, parent, group. `None` if the process has ended.
+fn stat<T: FromStr>(process: Pid, field: usize) -> Option<T> {
     let stat = std::fs::read_to_string(format!("/proc/{}/stat", process.as_raw_pid())).ok()?;
-    stat.rsplit(") ").next()?.chars().next()
+    stat.rsplit(") ").next()?.split(' ').nth(field)?.parse().ok()
+}
+
+/// The letter that `ps` shows.
+fn state(process: Pid) -> Option<char> {
+    stat(process, 0)
 }
 
 /// A shell waits in `vfork` until its child has called `exec`. If the child stops before that, the shell cannot run
@@ -311,6 +318,24 @@ async fn the_lock_is_held_until_the_last_process_has_ended() {
     kill_process(Pid::from_raw(rest.parse().unwrap()).unwrap(), Signal::KILL).unwrap();
 }
 
+/// In a new PID namespace, the session and the process group have the id 0.
+#[tokio::test]
+#[ignore = "slow: needs root"]
+async fn commands_end_and_get_signals_in_a_container_without_a_session() {
+    let cluster = Cluster::start(1).await;
+    let script = r#"
+        cut -d ' ' -f 5,6 /proc/self/stat
+        "$0" lock jobs --ttl 1h -- true; echo $?
+        "$0" lock jobs --ttl 1h --try -- sh -c 'kill -TERM $PPID; exec sleep 60'; echo $?
+        "$0" exec /app/ --allow-empty -- sh -c 'sleep 60 & exit 3'; echo $?
+    "#;
+    let mut command = without_settings(Command::new("unshare"));
+    command.args(["--pid", "--fork", "--mount-proc", "sh", "-c", script, env!("CARGO_BIN_EXE_quorate")]);
+    let output = command.env("QUORATE_ENDPOINTS", &cluster.places[0].client).output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "0 0\n0\n143\n3\n", "{output:?}");
+    free(&cluster, "jobs");
+}
+
 /// An interactive shell in a new terminal.
 struct Terminal {
     script: Child,
@@ -375,8 +400,8 @@ async fn in_a_terminal_ctrl_c_comes_once_and_ctrl_z_keeps_the_lock() {
     let front = Pid::from_raw(front).unwrap();
     let holder = children(front)[0];
     until("the holder to leave the job", || async {
-        let group = getpgid(Some(holder));
-        if group == Ok(holder) { Ok(()) } else { Err(group) }
+        let group = stat(holder, 2);
+        if group == Some(holder.as_raw_pid()) { Ok(()) } else { Err(group) }
     })
     .await;
     terminal.type_in("\x03");

@@ -14,14 +14,15 @@ use std::process::{Child, Command, ExitStatus};
 use std::time::Duration;
 
 use rustix::process::{
-    Pid, Signal, WaitOptions, getpgid, getpgrp, getpid, getppid, getsid, kill_process, set_child_subreaper,
-    set_parent_process_death_signal, setpgid,
+    Pid, Signal, WaitOptions, getpid, getppid, kill_process, set_child_subreaper, set_parent_process_death_signal,
+    setpgid,
 };
 use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithOrigin;
 use signal_hook::low_level::siginfo::Cause;
 
-use super::{HARMLESS, processes, result_of};
+use super::processes::{self, Process};
+use super::{HARMLESS, result_of};
 use crate::failure::Failure;
 use crate::signals;
 
@@ -65,7 +66,7 @@ pub fn was_killed() -> bool {
 
 /// Joins the process group of the front, which is the shell's job.
 pub fn join_job() {
-    if let Some(job) = front_pid().and_then(|front| getpgid(Some(front)).ok()) {
+    if let Some(job) = front_pid().and_then(Process::of).and_then(|front| Pid::from_raw(front.group)) {
         let _ = setpgid(None, Some(job));
     }
 }
@@ -110,8 +111,8 @@ fn forward(signal: Signal, is_from_terminal: bool, holder: &Child) {
 
 /// Whether the parent is a shell that has made this process a job, and so can continue it.
 fn is_job_of_shell() -> bool {
-    let parent = getppid();
-    parent.is_some() && getsid(parent) == getsid(None) && getpgid(parent) != Ok(getpgrp())
+    let both = getppid().and_then(Process::of).zip(Process::of(getpid()));
+    both.is_some_and(|(parent, this)| parent.session == this.session && parent.group != this.group)
 }
 
 /// Kills the command after its holder was killed. Returns false if there was no process left.

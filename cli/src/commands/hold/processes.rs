@@ -10,9 +10,7 @@ use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
 use rustix::io::Errno;
-use rustix::process::{
-    Pid, Signal, WaitOptions, getpid, getsid, kill_process, kill_process_group, set_child_subreaper, wait,
-};
+use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, kill_process_group, set_child_subreaper, wait};
 use tokio::signal::unix::{Signal as Incoming, SignalKind, signal};
 use tokio::time::{Instant, timeout};
 
@@ -67,7 +65,7 @@ impl Processes {
         if self.grouped {
             let _ = kill_process_group(self.main, signal);
         }
-        let session = getsid(None).map_or(0, Pid::as_raw_pid);
+        let session = Process::of(getpid()).map_or(0, |this| this.session);
         for process in self.all() {
             if !self.grouped || process.group != self.main.as_raw_pid() {
                 // In a session without a shell, the kernel ignores SIGTSTP.
@@ -142,8 +140,18 @@ pub struct Process {
     /// The name of the program. The kernel keeps only its first 15 bytes.
     pub name: String,
     parent: i32,
-    group: i32,
-    session: i32,
+    /// The group and the session are 0 if their leader is outside this PID namespace, or if no process has begun one.
+    pub group: i32,
+    pub session: i32,
+}
+
+impl Process {
+    /// `None` if the process has ended.
+    pub fn of(id: Pid) -> Option<Self> {
+        // The name of a process may be any bytes.
+        let stat = std::fs::read(format!("/proc/{}/stat", id.as_raw_pid())).ok()?;
+        parse(&String::from_utf8_lossy(&stat))
+    }
 }
 
 /// All processes that descend from `root`.
@@ -155,9 +163,9 @@ pub fn below(root: Pid) -> Vec<Process> {
 fn below_except(root: Pid, spared: &[Pid]) -> Vec<Process> {
     let mut children: HashMap<i32, Vec<Process>> = HashMap::new();
     for entry in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
-        // Some entries are not processes, and a process may end at any time. Its name may be any bytes.
-        let stat = std::fs::read(entry.path().join("stat")).unwrap_or_default();
-        if let Some(process) = parse(&String::from_utf8_lossy(&stat)).filter(|each| !spared.contains(&each.id)) {
+        // Some entries are not processes.
+        let id = entry.file_name().to_str().and_then(|name| Pid::from_raw(name.parse().ok()?));
+        if let Some(process) = id.filter(|id| !spared.contains(id)).and_then(Process::of) {
             children.entry(process.parent).or_default().push(process);
         }
     }
