@@ -54,8 +54,17 @@ pub fn duration(text: &str) -> Option<Duration> {
     (total_ns <= Duration::MAX.as_nanos()).then(|| Duration::from_nanos_u128(total_ns))
 }
 
+/// Removes `_` and blanks. A blank within a number stays, unless it groups thousands: `1 5s` is not 15 s.
 fn compact(text: &str) -> String {
-    text.replace(|c: char| c.is_whitespace() || c == '_', "").to_ascii_lowercase()
+    let mut joined = String::new();
+    for word in text.split_whitespace() {
+        let digits = word.bytes().take_while(u8::is_ascii_digit).count();
+        if joined.ends_with(is_in_number) && word.starts_with(is_in_number) && digits != 3 {
+            joined.push(' ');
+        }
+        joined.push_str(word);
+    }
+    joined.replace('_', "").to_ascii_lowercase()
 }
 
 /// Adds one or more numbers, each with its unit.
@@ -112,6 +121,8 @@ mod tests {
         for (text, unit, number) in [
             ("75", "MS", 75),
             ("1_000", "MS", 1_000),
+            ("1 000 000 ms", "MS", 1_000_000),
+            ("1h 5m", "SECONDS", 3_900),
             ("100ms", "MS", 100),
             ("0.1 s", "MS", 100),
             ("24h", "SECONDS", 86_400),
@@ -129,6 +140,9 @@ mod tests {
             ("", "MS"),
             ("s", "MS"),
             ("5w", "MS"),
+            ("1 5s", "MS"),
+            ("1 .5s", "MS"),
+            ("1 30", "SECONDS"),
             ("1h30", "SECONDS"),
             ("500ms", "SECONDS"),
             ("1.2.3s", "MS"),
