@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { after, before, describe, test } from "node:test";
 
-import { assertAccessible, assertFits, eventually, PASSWORD, startCluster, visit } from "./harness.js";
+import { assertAccessible, assertFits, eventually, PASSWORD, reopen, startCluster, visit } from "./harness.js";
 
 /** @typedef {import("playwright-core").Page} Page */
 
@@ -113,7 +113,7 @@ describe("the views", () => {
       await page.getByLabel("Id begins with").fill("i-4");
       await row(page, "i-4000").waitFor();
       await page.getByRole("button", { name: "Not passing" }).click();
-      await page.reload();
+      await reopen(page);
       await row(page, "i-4999").waitFor();
       assert.deepEqual(await shown(), ["i-4999"]);
       await page.getByRole("link", { name: /^big / }).click();
@@ -126,8 +126,8 @@ describe("the views", () => {
   test("Locks shows holder and queue, and releases only the hold of its question", async () => {
     const name = `jobs/../%2F#?${HOSTILE}`;
     const first = await acquire({ name, owner: "first" });
-    const second = acquire({ name, owner: "second", acquire_id: "2" });
-    cluster.background(["elect", "scheduler", HOSTILE]);
+    cluster.background(["lock", name, "--owner", "second", "--ttl", "10m"]);
+    cluster.background(["elect", "scheduler", HOSTILE, "--ttl", "10m"]);
     await visit(cluster, "/ui/locks", async (page) => {
       await row(page, "scheduler").filter({ hasText: "Election" }).getByText(HOSTILE_SHOWN).waitFor();
       await row(page, "first").getByText("next: second").waitFor();
@@ -136,7 +136,7 @@ describe("the views", () => {
         .waitFor();
       await assertAccessible(page);
       await row(page, "first").getByRole("link").click();
-      await page.reload();
+      await reopen(page);
       await page.getByRole("table", { name: "Queue" }).getByText("second").waitFor();
 
       const release = page.getByRole("button", { name: /^Release/ });
@@ -149,7 +149,6 @@ describe("the views", () => {
 
       await release.click();
       await cluster.call("lease/revoke", { lease_id: first.lease_id });
-      await second;
       await page.getByText("No client waits.").waitFor();
       await answer(page, "Force release");
       await page.getByText("That hold had already ended.").waitFor();
