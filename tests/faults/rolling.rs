@@ -15,8 +15,6 @@ use quorate::{Client, MemberId, Reason, Tls};
 use quorate_consensus::archive;
 use quorate_consensus::store::read_cache::Caches;
 use quorate_consensus::store::rocks::RocksStore;
-use quorate_proto::peer::HelloRequest;
-use quorate_proto::peer::peer_client::PeerClient;
 use quorate_state::store::Store as _;
 use quorate_state::versions::{HOLDS, NODES, STATE_VERSION, UNASKED_MAX};
 use quorate_state::view::View;
@@ -24,7 +22,7 @@ use quorate_tests::certificates::Authority;
 use quorate_tests::chaos::{REPLAYED, RunResult};
 use quorate_tests::checkers::history::Outcome;
 use quorate_tests::cluster::{Cluster, Place};
-use quorate_tests::process::{binary, released, without_settings};
+use quorate_tests::process::{binary, released, releases, state_version, without_settings};
 use quorate_tests::wait::until;
 use quorate_tests::web::Web;
 use quorate_tests::{turn, zookeeper};
@@ -55,9 +53,9 @@ async fn a_rolling_restart_fails_no_retryable_request() {
 async fn an_upgrade_from_a_released_program_and_the_way_back_fail_no_retryable_request() {
     turn::half();
     let programs = tempfile::tempdir().unwrap();
-    for program in released(programs.path(), ..) {
+    for (release, program) in releases().iter().zip(released(programs.path(), ..)) {
         println!("the release {}", program.display());
-        let version = state_version_max(&program).await;
+        let version = state_version(release);
         let mut cluster = Cluster::prepare(3, &[]);
         for place in &mut cluster.places {
             use_program(place, &program, version);
@@ -209,15 +207,6 @@ async fn a_rolling_change_to_tls_fails_no_retryable_request() {
     assert_eq!(client(&members).get("/written").await.unwrap().into_value().unwrap(), written.to_string().as_bytes());
     let plain = Client::builder().endpoints(&members).deadline(Duration::from_secs(5)).build().unwrap();
     assert!(plain.get("/written").await.is_err(), "a member still answers without TLS");
-}
-
-/// The highest state version that a program knows. A member tells it to the other members.
-async fn state_version_max(program: &Path) -> u32 {
-    let mut alone = Cluster::prepare(1, &[]);
-    program.clone_into(&mut alone.places[0].program);
-    alone.run_all().await;
-    let mut peer = PeerClient::connect(format!("http://{}", alone.places[0].peer)).await.unwrap();
-    peer.hello(HelloRequest::default()).await.unwrap().into_inner().state_version_max
 }
 
 /// Gives a member this program from its next start on, with the ports that its state version has.

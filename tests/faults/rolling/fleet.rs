@@ -7,12 +7,12 @@
 use quorate_state::versions::OBSERVERS;
 use quorate_tests::agent::Agent;
 use quorate_tests::cluster::Cluster;
-use quorate_tests::process::{binary, released};
+use quorate_tests::process::{binary, released, releases_at, state_version};
 use quorate_tests::turn;
 use quorate_tests::wait::until;
 use quorate_tests::web::Web;
 
-use super::{PATIENCE, assert_same_scrubs, end, go_back, state_version_max, upgrade, use_program};
+use super::{PATIENCE, assert_same_scrubs, end, go_back, upgrade, use_program};
 use crate::histories::start;
 
 const OBSERVER: usize = 3;
@@ -25,8 +25,8 @@ const REPORTS: [(&str, &str); 2] = [("warn", "warning"), ("pass", "passing")];
 async fn a_host_and_an_observer_outlast_an_upgrade_from_a_released_program_and_the_way_back() {
     turn::half();
     let programs = tempfile::tempdir().unwrap();
-    for program in released(programs.path(), OBSERVERS..) {
-        let version = state_version_max(&program).await;
+    for (release, program) in releases_at(OBSERVERS..).iter().zip(released(programs.path(), OBSERVERS..)) {
+        let version = state_version(release);
         let mut cluster = Cluster::prepare(3, &[]);
         cluster.places.iter_mut().for_each(|place| use_program(place, &program, version));
         cluster.run_all().await;
