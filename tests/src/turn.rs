@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use crate::foreign;
 
-/// The numbers of turns. `scripts/run-tests` and the Makefile start as many tests.
+/// The numbers of turns. `scripts/run-tests` reads these two lines, and starts as many tests.
 const LIGHT_TURNS: usize = 4;
 const HALF_TURNS: usize = 2;
 /// More members count as load.
