@@ -15,6 +15,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use quorate_base::files::read_named_text;
 use toml::Value;
 
 use crate::failure::Failure;
@@ -40,7 +41,7 @@ impl Clusters {
     /// Reads the file of the user. Without a file, there are no clusters.
     pub fn read() -> Result<Self, Failure> {
         let file = path()?;
-        match std::fs::read_to_string(&file) {
+        match read_named_text(&file) {
             Ok(text) => Self::parse(&text, file),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Self { file, all: BTreeMap::new() }),
             Err(error) => Err(Failure::io(&format!("cannot read {}", file.display()), &error)),

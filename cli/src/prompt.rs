@@ -4,9 +4,10 @@
 //! - A password keeps every byte but the end of its line, and the byte order mark that some editors put before it.
 //! - At most one line of stdin is taken for each password. The rest belongs to others, such as the value of `put`.
 
-use std::io::{self, BufRead as _, IsTerminal as _, Stdin};
+use std::io::{self, BufRead as _, IsTerminal as _, Read as _, Stdin};
 use std::path::Path;
 
+use quorate_base::files::{NAMED_BYTES_MAX, read_named_text};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 
 use crate::failure::Failure;
@@ -55,7 +56,7 @@ pub fn confirm(question: &str, no_terminal: &str, is_yes: impl FnOnce(&str) -> b
 /// Reads the first line of a file.
 pub fn from_file(path: &Path) -> Result<String, Failure> {
     let cannot = |error: &io::Error| Failure::io(&format!("cannot read {}", path.display()), error);
-    let text = std::fs::read_to_string(path).map_err(|error| cannot(&error))?;
+    let text = read_named_text(path).map_err(|error| cannot(&error))?;
     match text.trim_start_matches(BYTE_ORDER_MARK).lines().next().filter(|line| !line.is_empty()) {
         Some(password) => Ok(password.to_owned()),
         None => Err(Failure::Usage(format!("{} has no password in its first line", path.display()))),
@@ -64,7 +65,9 @@ pub fn from_file(path: &Path) -> Result<String, Failure> {
 
 fn read_line(stdin: &Stdin) -> io::Result<String> {
     let mut line = String::new();
-    stdin.lock().read_line(&mut line)?;
+    if stdin.lock().take(NAMED_BYTES_MAX as u64 + 1).read_line(&mut line)? > NAMED_BYTES_MAX {
+        return Err(io::Error::other("the line has more than 16 MiB; check what stdin is"));
+    }
     Ok(line.trim_start_matches(BYTE_ORDER_MARK).trim_end_matches(['\r', '\n']).to_owned())
 }
 

@@ -95,6 +95,7 @@ mod load;
 mod lock;
 mod login;
 mod member_stream;
+mod named_file;
 mod outage;
 mod received;
 mod recipes;

@@ -211,7 +211,7 @@ impl Pem {
         match self {
             Self::Text(text) => Ok(text.clone()),
             Self::File(path) => {
-                let read = std::fs::read(path).map(Into::into);
+                let read = crate::named_file::read(path).map(Into::into);
                 read.map_err(|error| Error::invalid(format!("cannot read {}: {error}", path.display())))
             }
         }

@@ -158,6 +158,23 @@ fn a_value_from_a_file_that_is_not_there_is_named() {
 }
 
 #[test]
+fn an_endless_file_of_settings_or_secrets_is_refused() {
+    for arguments in [
+        "serve --check --config /dev/zero",
+        "get /a --ca /dev/zero",
+        "get /a --cert /dev/zero --key /dev/zero",
+        "get /a --token-file /dev/zero",
+        "get /a --user u --password-file /dev/zero",
+        "user add u",
+    ] {
+        let mut command = command();
+        command.args(arguments.split(' ')).env("QUORATE_ENDPOINTS", "127.0.0.1:1");
+        let output = command.stdin(std::fs::File::open("/dev/zero").unwrap()).output().unwrap();
+        assert!(!output.status.success() && stderr(&output).contains("more than 16 MiB"), "{arguments}: {output:?}");
+    }
+}
+
+#[test]
 fn a_silent_cluster_is_unavailable() {
     let nobody = ["--endpoints", "127.0.0.1:1", "--timeout", "300ms"];
     for verb in [&["get", "/a"][..], &["put", "/a", "x"], &["ls"], &["status"], &["member", "list"]] {

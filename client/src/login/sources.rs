@@ -74,7 +74,8 @@ fn first_line(file: PathBuf) -> impl Fn() -> io::Result<String> + Send + Sync + 
             return Ok(line.clone());
         }
         let failed = |cause: &str| io::Error::other(format!("{}: {cause}", file.display()));
-        let text = std::fs::read_to_string(&file).map_err(|error| failed(&error.to_string()))?;
+        let text = crate::named_file::read(&file).and_then(|bytes| io::read_to_string(bytes.as_slice()));
+        let text = text.map_err(|error| failed(&error.to_string()))?;
         let line = text.trim_start_matches('\u{feff}').lines().next().filter(|line| !line.is_empty());
         let line = line.ok_or_else(|| failed("its first line is empty"))?.to_owned();
         if std::fs::metadata(&file).is_ok_and(|metadata| !metadata.is_file()) {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quorate::Client;
 use quorate_base::config::{HttpAccess, Networks};
+use quorate_base::files::read_named_text;
 use quorate_member::discovery::HostName;
 use tokio::net::{UdpSocket, lookup_host};
 
@@ -93,7 +94,7 @@ async fn address_towards(endpoint: &str) -> Option<IpAddr> {
 }
 
 fn read_token(file: &Path) -> Result<String, String> {
-    let text = std::fs::read_to_string(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
+    let text = read_named_text(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
     let token = text.trim_start_matches('\u{feff}').lines().next().unwrap_or_default().trim();
     if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err(format!("{} has no token in its first line", file.display()));

@@ -8,11 +8,25 @@ use std::io::{self, Read, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
+/// The limit for settings, certificates and secrets.
+pub const NAMED_BYTES_MAX: usize = 16 << 20;
+
 /// Reads to the end. `None`: the input is longer, and may be endless.
 pub fn read_at_most(input: impl Read, bytes_max: usize) -> io::Result<Option<Vec<u8>>> {
     let mut bytes = Vec::new();
     input.take(bytes_max as u64 + 1).read_to_end(&mut bytes)?;
     Ok((bytes.len() <= bytes_max).then_some(bytes))
+}
+
+/// Reads a file of settings or secrets that a user has named. It may be a device or a dump by mistake.
+pub fn read_named(path: &Path) -> io::Result<Vec<u8>> {
+    let too_large = || io::Error::new(io::ErrorKind::FileTooLarge, "it has more than 16 MiB; check its name");
+    read_at_most(File::open(path)?, NAMED_BYTES_MAX)?.ok_or_else(too_large)
+}
+
+/// Like [`read_named`], for UTF-8.
+pub fn read_named_text(path: &Path) -> io::Result<String> {
+    io::read_to_string(read_named(path)?.as_slice())
 }
 
 /// Reads a small file. `None`: it does not exist.

@@ -9,10 +9,11 @@ use std::path::Path;
 use toml::Value;
 
 use super::{ConfigError, Settings, Source, table};
+use crate::files::read_named;
 
 /// Reads all values of the file.
 pub fn read(settings: &mut Settings, path: &Path) -> Result<(), ConfigError> {
-    let bytes = std::fs::read(super::with_home(path)).map_err(|error| refused(path, error.to_string()))?;
+    let bytes = read_named(&super::with_home(path)).map_err(|error| refused(path, error.to_string()))?;
     read_bytes(settings, &bytes, path)
 }
 

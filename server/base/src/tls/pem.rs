@@ -33,7 +33,7 @@ pub struct PemFile {
 
 impl PemFile {
     pub fn read(path: PathBuf) -> Self {
-        let content = std::fs::read(&path).map_err(|error| error.kind());
+        let content = crate::files::read_named(&path).map_err(|error| error.kind());
         Self { path, content }
     }
 
