@@ -12,9 +12,11 @@ use std::str::FromStr;
 
 use quorate_tests::cluster::Cluster;
 use quorate_tests::process::without_settings;
-use quorate_tests::wait::until;
+use quorate_tests::wait::{PATIENCE, until};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use tempfile::TempDir;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::timeout;
 
 use crate::support::{busy, json, quorate, run, signal, start};
 
@@ -334,6 +336,52 @@ async fn commands_end_and_get_signals_in_a_container_without_a_session() {
     let output = command.env("QUORATE_ENDPOINTS", &cluster.places[0].client).output().unwrap();
     assert_eq!(String::from_utf8_lossy(&output.stdout), "0 0\n0\n143\n3\n", "{output:?}");
     free(&cluster, "jobs");
+}
+
+/// Starts `command`, and returns when it has connected to a member that never answers.
+async fn start_unanswered(mut command: Command) -> (Child, TcpStream) {
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    command.env("QUORATE_ENDPOINTS", silent.local_addr().unwrap().to_string()).env("QUORATE_TIMEOUT", "5m");
+    let child = command.stdin(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+    (child, timeout(PATIENCE, silent.accept()).await.unwrap().unwrap().0)
+}
+
+async fn exit_code(mut child: Child) -> Option<i32> {
+    let id = Pid::from_child(&child);
+    until("the end", || async { state(id).filter(|state| *state == 'Z').ok_or(()) }).await;
+    child.wait().unwrap().code()
+}
+
+const WAITING: [&str; 7] =
+    ["lock a", "elect a b", "elect a --who", "elect a --observe", "wait key /a", "watch /a", "get /a"];
+
+#[tokio::test]
+async fn ctrl_c_ends_a_verb_that_no_member_answers() {
+    for verb in WAITING {
+        let mut command = crate::support::command();
+        command.args(verb.split(' '));
+        let (child, _connection) = start_unanswered(command).await;
+        signal(&child, Signal::INT);
+        assert_eq!(exit_code(child).await, Some(130), "{verb}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "slow: needs root"]
+async fn the_first_process_of_a_container_ends_at_sigterm_and_collects_orphans() {
+    for verb in WAITING.into_iter().chain(["lock a -- true"]) {
+        let mut command = without_settings(Command::new("unshare"));
+        command.args(["--pid", "--kill-child", "--mount-proc", env!("CARGO_BIN_EXE_quorate")]).args(verb.split(' '));
+        let (container, _connection) = start_unanswered(command).await;
+        let first = children(Pid::from_child(&container))[0];
+        if verb.ends_with("true") {
+            let enter = ["--pid", "--target", &first.as_raw_pid().to_string(), "sh", "-c", "sleep 0.1 &"];
+            assert!(Command::new("nsenter").args(enter).status().unwrap().success());
+            until("only the holder", || async { Some(children(first)).filter(|all| all.len() == 1).ok_or(()) }).await;
+        }
+        kill_process(first, Signal::TERM).unwrap();
+        assert_eq!(exit_code(container).await, Some(143), "{verb}");
+    }
 }
 
 /// An interactive shell in a new terminal.

@@ -65,23 +65,20 @@ pub struct ElectArgs {
 
 pub async fn run(args: ElectArgs, connection: &Connection, output: Output) -> Result<(), Failure> {
     let client = connection.client()?;
-    let mut signals = Signals::listen(&signals::ending())?;
-    if args.who {
-        let leader = client.election(&args.name).leader().await?;
-        let leader = leader.ok_or_else(|| Failure::NotFound(format!("nobody leads {}", args.name)))?;
-        return print(Some(&leader), output);
-    }
-    if args.observe {
-        return tokio::select! {
-            biased;
-            signal = signals.next() => Err(hold::ended_by(signal)),
-            ended = observe(&args, &client, output) => ended,
-        };
-    }
+    // A signal must end this process while it waits for stdin.
     let value = match args.value.clone() {
         Some(value) => value.read()?,
         None => Bytes::new(),
     };
+    let mut signals = Signals::listen(&signals::ending())?;
+    if args.who {
+        let leader = hold::until_signal(&mut signals, client.election(&args.name).leader()).await?;
+        let leader = leader.ok_or_else(|| Failure::NotFound(format!("nobody leads {}", args.name)))?;
+        return print(Some(&leader), output);
+    }
+    if args.observe {
+        return hold::until_signal(&mut signals, observe(&args, &client, output)).await;
+    }
     lead(&args, value, &client, connection, output, &mut signals).await
 }
 
@@ -103,7 +100,7 @@ async fn lead(
     output: Output,
     signals: &mut Signals,
 ) -> Result<(), Failure> {
-    let session = client.lease(args.ttl).grant().await?;
+    let session = hold::until_signal(signals, client.lease(args.ttl).grant()).await?;
     let mut election = client.election(&args.name).session(&session);
     if let Some(limit) = args.wait {
         election = election.wait(limit);

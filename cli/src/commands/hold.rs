@@ -70,6 +70,18 @@ pub fn ended_by(signal: Signal) -> Failure {
     if signal == Signal::INT { Failure::Interrupted } else { Failure::Command(code_of_signal(signal.as_raw())) }
 }
 
+/// Runs `work` until a signal comes. Once `signals` listens, each wait for a member needs this.
+pub async fn until_signal<T>(
+    signals: &mut Signals,
+    work: impl IntoFuture<Output = Result<T, impl Into<Failure>>>,
+) -> Result<T, Failure> {
+    tokio::select! {
+        biased;
+        signal = signals.next() => Err(ended_by(signal)),
+        done = work => done.map_err(Into::into),
+    }
+}
+
 /// Waits for a lock or a leadership. A signal ends the session, and with it the position in the queue. After a while the
 /// user sees the text of `holder`, which says who has the hold.
 pub async fn acquire<T>(

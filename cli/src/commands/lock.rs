@@ -112,7 +112,7 @@ async fn hold_lock(
     output: Output,
 ) -> Result<(), Failure> {
     let mut signals = Signals::listen(&signals::ending())?;
-    let session = client.lease(args.ttl).grant().await?;
+    let session = hold::until_signal(&mut signals, client.lease(args.ttl).grant()).await?;
     let acquire = lock(name, args, client).session(&session).acquire();
     let holder = async { if output.is_json() { None } else { waiting_text(name, client).await } };
     let (guard, session) = hold::acquire(acquire, session, &mut signals, holder).await?;

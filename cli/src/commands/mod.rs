@@ -50,6 +50,7 @@ pub mod wait;
 pub mod watch;
 
 use quorate::Client;
+use rustix::process::{Signal, getpid};
 
 use self::service::ServiceCommand;
 use self::snapshot::SnapshotCommand;
@@ -57,6 +58,7 @@ use crate::args::{Cli, Command, Global};
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::output::{Output, note};
+use crate::signals::Signals;
 
 pub fn run(cli: Cli) -> Result<(), Failure> {
     let (output, global) = (Output::new(cli.global.output), &cli.global);
@@ -211,9 +213,7 @@ async fn naming_silent_members<T>(verb: impl Future<Output = T>, connection: &Co
 }
 
 async fn until_interrupted(verb: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
-    tokio::select! {
-        biased;
-        _ = tokio::signal::ctrl_c() => Err(Failure::Interrupted),
-        result = verb => result,
-    }
+    // The first process of a container gets only the signals that it handles.
+    let ending: &[Signal] = if getpid().is_init() { &[Signal::INT, Signal::TERM] } else { &[Signal::INT] };
+    hold::until_signal(&mut Signals::listen(ending)?, verb).await
 }

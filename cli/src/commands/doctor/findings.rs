@@ -186,7 +186,7 @@ fn versions(answers: &[(&str, &Facts)]) -> Option<Finding> {
     let groups: Vec<String> =
         by_version.iter().map(|(version, names)| format!("{version} ({})", names.join(", "))).collect();
     let problem = format!("the members run different versions: {}", groups.join(", "));
-    let advice = "Restart the other members with the new program, and then run `quorate upgrade finish`. New features wait until then.";
+    let advice = "Restart the other members with the new program, and then run `quorate upgrade finish`. New features may wait until then.";
     (groups.len() > 1).then_some(Finding::of_cluster("mixed_versions", problem, advice))
 }
 

@@ -9,13 +9,13 @@
 //! - A signal that the terminal sends to its whole foreground is not forwarded, because the command has already received it.
 
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::process::CommandExt as _;
-use std::process::{Child, Command, ExitStatus};
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
+use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
 use rustix::process::{
     Pid, Signal, WaitOptions, getpid, getppid, kill_process, set_child_subreaper, set_parent_process_death_signal,
-    setpgid,
+    setpgid, wait,
 };
 use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithOrigin;
@@ -80,29 +80,33 @@ fn front_pid() -> Option<Pid> {
 /// Starts the holder, and forwards signals to it until it has ended.
 fn run_holder() -> std::io::Result<ExitStatus> {
     // The holder must start before this process handles signals, so that it inherits the ignored ones unchanged.
-    let mut holder = Command::new("/proc/self/exe")
+    let holder = Command::new("/proc/self/exe")
         .arg0(format!("{HOLDER}{}", std::process::id()))
         .args(std::env::args_os().skip(1))
-        .spawn()?;
+        .spawn()
+        .map(|holder| Pid::from_child(&holder))?;
     let forwarded = [&signals::ending(), HARMLESS, &[Signal::CHILD]].concat();
     let mut arriving = SignalsInfo::<WithOrigin>::new(forwarded.iter().map(|signal| signal.as_raw()))?;
     loop {
-        if let Some(status) = holder.try_wait()? {
-            return Ok(status);
+        // The first process of a container inherits all its orphans.
+        while let Some((id, status)) = wait(WaitOptions::NOHANG)? {
+            if id == holder {
+                return Ok(ExitStatus::from_raw(status.as_raw()));
+            }
         }
         for origin in arriving.wait() {
             if let Some(signal) = Signal::from_named_raw(origin.signal).filter(|signal| *signal != Signal::CHILD) {
-                forward(signal, matches!(origin.cause, Cause::Kernel), &holder);
+                forward(signal, matches!(origin.cause, Cause::Kernel), holder);
             }
         }
     }
 }
 
-fn forward(signal: Signal, is_from_terminal: bool, holder: &Child) {
+fn forward(signal: Signal, is_from_terminal: bool, holder: Pid) {
     // A terminal sends these two only to some processes of the command.
     if !is_from_terminal || matches!(signal, Signal::HUP | Signal::CONT) {
         // This fails if the holder has ended.
-        let _ = kill_process(Pid::from_child(holder), signal);
+        let _ = kill_process(holder, signal);
     }
     if signal == Signal::TSTP && is_job_of_shell() {
         let _ = kill_process(getpid(), Signal::STOP);
@@ -119,7 +123,7 @@ fn is_job_of_shell() -> bool {
 fn kill_command() -> bool {
     let mut found = false;
     for _ in 0..VANISH_WITHIN.as_millis() / LOOK_EVERY.as_millis() {
-        if rustix::process::wait(WaitOptions::NOHANG).is_err() {
+        if wait(WaitOptions::NOHANG).is_err() {
             break;
         }
         found = true;
