@@ -339,8 +339,8 @@ fn usage_limits(settings: &Settings, name: &str) -> Result<UsageLimits, ConfigEr
 fn audit_log(settings: &Settings) -> AuditTarget {
     let given = settings.text("audit-log");
     match given.to_ascii_lowercase().as_str() {
-        "off" | "false" | "" => AuditTarget::Off,
-        "stderr" | "on" | "true" => AuditTarget::Stderr,
+        "off" | "false" | "no" | "0" | "" => AuditTarget::Off,
+        "stderr" | "on" | "true" | "yes" | "1" => AuditTarget::Stderr,
         _ => AuditTarget::File(given.into()),
     }
 }

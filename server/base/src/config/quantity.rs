@@ -54,12 +54,12 @@ pub fn duration(text: &str) -> Option<Duration> {
     (total_ns <= Duration::MAX.as_nanos()).then(|| Duration::from_nanos_u128(total_ns))
 }
 
-/// Removes `_` and blanks. A blank within a number stays, unless it groups thousands: `1 5s` is not 15 s.
+/// Removes `_` and blanks. A blank stays within a unit, and within a number unless it groups thousands: `1 5s` is not 15 s.
 fn compact(text: &str) -> String {
     let mut joined = String::new();
     for word in text.split_whitespace() {
         let digits = word.bytes().take_while(u8::is_ascii_digit).count();
-        if joined.ends_with(is_in_number) && word.starts_with(is_in_number) && digits != 3 {
+        if !joined.is_empty() && joined.ends_with(is_in_number) == word.starts_with(is_in_number) && digits != 3 {
             joined.push(' ');
         }
         joined.push_str(word);
@@ -142,6 +142,7 @@ mod tests {
             ("5w", "MS"),
             ("1 5s", "MS"),
             ("1 .5s", "MS"),
+            ("1m s", "MS"),
             ("1 30", "SECONDS"),
             ("1h30", "SECONDS"),
             ("500ms", "SECONDS"),

@@ -206,6 +206,8 @@ fn the_audit_log_goes_to_a_file_or_to_stderr() {
     assert_eq!((target("off"), target("stderr")), (AuditTarget::Off, AuditTarget::Stderr));
     assert_eq!((target("false"), target("Off")), (AuditTarget::Off, AuditTarget::Off));
     assert_eq!((target("true"), target("on")), (AuditTarget::Stderr, AuditTarget::Stderr));
+    assert_eq!((target("no"), target("0")), (AuditTarget::Off, AuditTarget::Off));
+    assert_eq!((target("yes"), target("1")), (AuditTarget::Stderr, AuditTarget::Stderr));
     assert_eq!(target("./on"), AuditTarget::File("./on".into()));
     assert_eq!(target("/var/log/audit.log"), AuditTarget::File("/var/log/audit.log".into()));
     assert!(with(&[("audit-log", "stderr"), ("audit-reads", "on")]).unwrap().audit_reads);
