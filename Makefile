@@ -47,7 +47,7 @@ help:
 	@echo "make restart measure restarts of one and of three members with a million keys"
 	@echo "make build   only build; the binary is $(BIN)"
 	@echo "make release build the optimised binary, $(RELEASE)"
-	@echo "make release-tuned  the same with less CPU for each request; it takes several times as long, and needs llvm-profdata"
+	@echo "make release-tuned  the same with less CPU for each request; it builds twice, and needs llvm-profdata"
 	@echo "make package build a Debian package and a tarball in $(CARGO_TARGET_DIR)/package"
 	@echo "make bench   compare with etcd, ZooKeeper, Consul and Eureka (AGAINST=consul, QUICK=1, WORKS=put-64,get-64, PEER=/path/to/etcd, OUT=DIR)"
 	@echo "             SECURED=1 compares Quorate with TLS and users with Quorate without them"
