@@ -165,7 +165,8 @@ async fn the_list_shows_all_locks_and_elections() {
     let names: Vec<String> = (0..1001).map(|number| format!("many/{number:04}")).collect();
     let contenders = names.iter().map(|name| client.put(format!("{name}/{:x}", lease.get()), "").lease(lease));
     try_join_all(contenders.map(IntoFuture::into_future)).await.unwrap();
-    let many = json(&cluster, &["lock", "--list", "many/"]);
+    // The member reads each lock on another thread, which takes long on a busy machine.
+    let many = json(&cluster, &["lock", "--list", "many/", "--timeout", &format!("{}s", PATIENCE.as_secs())]);
     assert!(many["locks"].as_array().unwrap().iter().map(|lock| lock["name"].as_str().unwrap()).eq(&names));
 
     assert_eq!(run(&cluster, &["lock"]).0, 2);
