@@ -17,6 +17,9 @@ CODE := '../../server/console/**/*.{js,css,html}' '**/*.js'
 STRIP_ADDRESSES := const file = process.argv[1]; \
 	const keep = (name, value) => (["funding", "resolved", "deprecated"].includes(name) ? undefined : value); \
 	fs.writeFileSync(file, JSON.stringify(JSON.parse(fs.readFileSync(file), keep), null, 2) + "\n")
+# Chromium aborts its requests when an address of the machine changes, as it does in the tests of partitions.
+# So these tests get a network of their own. Without root, neither is possible.
+OWN_NETWORK = $(shell unshare --net ip link set lo up 2>/dev/null && echo "unshare --net sh -c 'ip link set lo up && exec \"\$$@\"' sh")
 
 .PHONY: verify format test screenshots bench tools
 .NOTPARALLEL:
@@ -37,7 +40,7 @@ format: tools
 	node -e '$(STRIP_ADDRESSES)' package-lock.json
 
 test: tools
-	node --test-reporter=spec $(if $(ONLY),--test-name-pattern='$(ONLY)') run.js $(FILES)
+	$(OWN_NETWORK) node --test-reporter=spec $(if $(ONLY),--test-name-pattern='$(ONLY)') run.js $(FILES)
 
 screenshots: tools
 	node screenshots.js $(PICTURES)
