@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { readFile } from "node:fs/promises";
 import { after, before, describe, it } from "node:test";
 
-import { assertAccessible, assertFits, eventually, reopen, startCluster, visit } from "./harness.js";
+import { assertAccessible, assertFits, eventually, startCluster, visit } from "./harness.js";
 
 /** @typedef {import("playwright-core").Page} Page */
 
@@ -207,7 +207,7 @@ describe("keys", () => {
 
       await button(page, "List").click();
       await page.getByRole("link").filter({ hasText: "\\xff\\x00k" }).click();
-      await reopen(page);
+      await page.reload();
       await shownValue(page).getByText("00 ff 10").waitFor();
       await button(page, "Edit").click();
       await editor(page).fill("00 f");

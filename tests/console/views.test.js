@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { after, before, describe, test } from "node:test";
 
-import { assertAccessible, assertFits, eventually, PASSWORD, reopen, startCluster, visit } from "./harness.js";
+import { assertAccessible, assertFits, eventually, PASSWORD, startCluster, visit } from "./harness.js";
 
 /** @typedef {import("playwright-core").Page} Page */
 
@@ -113,7 +113,7 @@ describe("the views", () => {
       await page.getByLabel("Id begins with").fill("i-4");
       await row(page, "i-4000").waitFor();
       await page.getByRole("button", { name: "Not passing" }).click();
-      await reopen(page);
+      await page.reload();
       await row(page, "i-4999").waitFor();
       assert.deepEqual(await shown(), ["i-4999"]);
       await page.getByRole("link", { name: /^big / }).click();
@@ -136,7 +136,7 @@ describe("the views", () => {
         .waitFor();
       await assertAccessible(page);
       await row(page, "first").getByRole("link").click();
-      await reopen(page);
+      await page.reload();
       await page.getByRole("table", { name: "Queue" }).getByText("second").waitFor();
 
       const release = page.getByRole("button", { name: /^Release/ });

@@ -71,14 +71,6 @@ export async function visit(member, path, story, options = {}) {
 }
 
 /**
- * Loads the page's address anew. Right after a click, only the page itself is sure to know that address.
- * @param {Page} page
- */
-export async function reopen(page) {
-  await page.goto(await page.evaluate(() => location.href));
-}
-
-/**
  * Fails if axe-core finds a serious or critical problem of accessibility.
  * @param {Page} page
  */
