@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use crate::address::{at, loopback};
 use crate::foreign::{install, installed};
 use crate::process::Process;
-use crate::wait::until;
+use crate::wait::{START_PATIENCE, until_within};
 use crate::web::Web;
 use crate::zookeeper::QUICK_JVM;
 
@@ -43,7 +43,7 @@ impl Reference {
         let mut process = Process::start_program(Path::new("java"), &arguments, &dir.path().join("eureka.log"));
         let address = at(ip, 8761);
         let web = client(&address);
-        until("Eureka to serve", || {
+        until_within(START_PATIENCE, "Eureka to serve", || {
             assert_eq!(process.ended(), None, "Eureka has ended");
             async {
                 let status = web.send("GET /eureka/apps", "").await?.status;

@@ -11,15 +11,25 @@ use tokio::time::Instant;
 
 /// How long a test waits for a state. It is long because machines are shared, and a slow run is not a failure.
 pub const PATIENCE: Duration = Duration::from_mins(1);
+/// The same for the start of another program, which only computes. Spring needs more than a minute on a busy machine.
+pub const START_PATIENCE: Duration = Duration::from_mins(5);
 
 /// Calls `look` until it returns `Ok`. After [`PATIENCE`] it panics with the last error.
-pub async fn until<T, E: Debug, F: Future<Output = Result<T, E>>>(what: &str, mut look: impl FnMut() -> F) -> T {
-    let deadline = Instant::now() + PATIENCE;
+pub async fn until<T, E: Debug, F: Future<Output = Result<T, E>>>(what: &str, look: impl FnMut() -> F) -> T {
+    until_within(PATIENCE, what, look).await
+}
+
+pub async fn until_within<T, E: Debug, F: Future<Output = Result<T, E>>>(
+    patience: Duration,
+    what: &str,
+    mut look: impl FnMut() -> F,
+) -> T {
+    let deadline = Instant::now() + patience;
     loop {
         match look().await {
             Ok(found) => return found,
             Err(seen) => {
-                assert!(Instant::now() < deadline, "{what}: not after {PATIENCE:?}; last state {seen:?}");
+                assert!(Instant::now() < deadline, "{what}: not after {patience:?}; last state {seen:?}");
             }
         }
         tokio::time::sleep(Duration::from_millis(20)).await;

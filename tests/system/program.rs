@@ -6,10 +6,11 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::time::Duration;
 
 use futures::FutureExt as _;
 use quorate_tests::process::tail;
-use quorate_tests::wait::PATIENCE;
+use quorate_tests::wait::{PATIENCE, START_PATIENCE};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 
@@ -18,6 +19,8 @@ pub struct Program {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
     stderr: PathBuf,
+    /// For the next line.
+    patience: Duration,
 }
 
 impl Program {
@@ -27,7 +30,7 @@ impl Program {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(File::create(&stderr).unwrap());
         let mut child = command.kill_on_drop(true).spawn().unwrap_or_else(|error| panic!("start {name}: {error}"));
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        Self { name: name.to_owned(), child, lines, stderr }
+        Self { name: name.to_owned(), child, lines, stderr, patience: START_PATIENCE }
     }
 
     pub async fn send(&mut self, line: &str) {
@@ -42,7 +45,7 @@ impl Program {
 
     /// The same for a program that may end instead.
     pub async fn line_or_end(&mut self, awaited: &str) -> Option<String> {
-        let next = tokio::time::timeout(PATIENCE, self.lines.next_line()).await;
+        let next = tokio::time::timeout(std::mem::replace(&mut self.patience, PATIENCE), self.lines.next_line()).await;
         next.unwrap_or_else(|elapsed| panic!("{} hangs at `{awaited}`: {elapsed}", self.name)).unwrap()
     }
 
