@@ -8,7 +8,9 @@
 //! Invariants:
 //! - A lease is never due before its time to live has passed since it was granted, last renewed (as received), or taken
 //!   over from another leader.
-//! - A lease that is being renewed is not due. A lease that is due is not renewed any more.
+//! - A keep-alive moves the deadline when it is received, and holds nothing afterwards. So a lease also ends if its
+//!   client does not read the answer.
+//! - A lease that is due is not renewed any more.
 //! - A lease that nobody renews ends, even if each leader leads only for a short time. A leader checkpoints the
 //!   remaining time of leases that it took over, and the next leader starts from there.
 
@@ -30,7 +32,7 @@ const CHECKPOINT_PAUSE_MAX: Duration = Duration::from_mins(5);
 /// The clocks of all leases.
 pub struct Clocks {
     leases: HashMap<LeaseId, Clock>,
-    /// The leases that can come due: those that are neither being renewed nor ended.
+    /// The leases that can come due: those whose end is not proposed.
     deadlines: BTreeSet<(Instant, LeaseId)>,
     /// When to look whether a lease needs a checkpoint.
     checkpoints: BTreeSet<(Instant, LeaseId)>,
@@ -54,7 +56,6 @@ struct Clock {
     ttl: Duration,
     deadline: Instant,
     expiring: bool,
-    renewing: u32,
     /// The log contains, or may contain, a checkpoint that the next leader would use.
     checkpointed: bool,
     /// A checkpoint is being proposed.
@@ -74,7 +75,6 @@ struct Clock {
 pub struct Renewal {
     lease: LeaseId,
     generation: u64,
-    received: Instant,
 }
 
 /// The result of a renewal.
@@ -133,7 +133,6 @@ impl Clocks {
             ttl,
             deadline: at + left,
             expiring: false,
-            renewing: 0,
             checkpointed: remaining_ms.is_some(),
             checkpointing: false,
             checkpointed_at: at,
@@ -174,27 +173,27 @@ impl Clocks {
         Some((millis(clock.ttl), millis(left)))
     }
 
-    /// Call it when a keep-alive is received. The lease does not come due until [`Clocks::end_renewal`].
+    /// Call it when a keep-alive is received. The holder has done its part, even if no answer follows.
     pub fn begin_renewal(&mut self, lease: LeaseId, received: Instant) -> Option<Renewal> {
+        let received = self.lease_time(received);
         let may_be_renewed = |clock: &&mut Clock| !clock.expiring || Flaw::RenewsEnded.is_planted();
         let clock = self.leases.get_mut(&lease).filter(may_be_renewed)?;
-        clock.renewing += 1;
         self.deadlines.remove(&(clock.deadline, lease));
-        Some(Renewal { lease, generation: clock.generation, received })
-    }
-
-    /// Renews the lease, and says whether a checkpoint delays the answer. Call it after a quorum has confirmed the leader
-    /// since the receipt.
-    pub fn renew(&mut self, renewal: Renewal) -> Renewed {
-        let received = self.lease_time(renewal.received);
-        let Some(clock) = self.current(renewal) else { return Renewed::Gone };
-        if clock.expiring && !Flaw::RenewsEnded.is_planted() {
-            return Renewed::Gone;
-        }
-        // The holder has done its part, also if the log does not take the entry that clears the checkpoint in time.
         clock.deadline = clock.deadline.max(received + clock.ttl);
         clock.checkpointed_at = clock.checkpointed_at.max(received);
         clock.taken_over = None;
+        if !clock.expiring && !Flaw::Immortal.is_planted() {
+            self.deadlines.insert((clock.deadline, lease));
+        }
+        Some(Renewal { lease, generation: clock.generation })
+    }
+
+    /// Whether the renewal may be answered. Call it after a quorum has confirmed the leader since the receipt.
+    pub fn renew(&mut self, renewal: Renewal) -> Renewed {
+        let clock = self.leases.get(&renewal.lease).filter(|clock| clock.generation == renewal.generation);
+        let Some(clock) = clock.filter(|clock| !clock.expiring || Flaw::RenewsEnded.is_planted()) else {
+            return Renewed::Gone;
+        };
         if clock.checkpointing {
             return Renewed::CheckpointPending;
         }
@@ -207,18 +206,6 @@ impl Clocks {
 
     pub fn take_to_clear(&mut self) -> BTreeSet<LeaseId> {
         std::mem::take(&mut self.to_clear)
-    }
-
-    /// Call it when the renewal is answered or given up. Returns whether this lease is now the next one to come due.
-    pub fn end_renewal(&mut self, renewal: Renewal) -> bool {
-        let Some(clock) = self.current(renewal) else { return false };
-        clock.renewing -= 1;
-        if clock.renewing > 0 || clock.expiring || Flaw::Immortal.is_planted() {
-            return false;
-        }
-        let entry = (clock.deadline, renewal.lease);
-        self.deadlines.insert(entry);
-        self.deadlines.first() == Some(&entry)
     }
 
     /// No renewal could succeed for this long. All leases get that much longer.
@@ -267,8 +254,8 @@ impl Clocks {
         {
             let Some(clock) = self.leases.get_mut(&lease) else { continue };
             let is_due = clock.checkpoint_due().is_some_and(|due| due <= at);
-            // The lease may be about to be renewed, or to end.
-            let is_unsettled = clock.renewing > 0 || clock.expiring || clock.deadline <= at;
+            // The lease may be about to end.
+            let is_unsettled = clock.expiring || clock.deadline <= at;
             if is_due && !is_unsettled {
                 clock.checkpointing = true;
                 clock.checkpointed_at = at;
@@ -289,10 +276,6 @@ impl Clocks {
                 clock.checkpointed |= may_be_stored;
             }
         }
-    }
-
-    fn current(&mut self, renewal: Renewal) -> Option<&mut Clock> {
-        self.leases.get_mut(&renewal.lease).filter(|clock| clock.generation == renewal.generation)
     }
 
     fn lease_time(&self, now: Instant) -> Instant {
@@ -349,27 +332,26 @@ mod tests {
     }
 
     #[test]
-    fn a_renewal_counts_from_receipt_and_holds_the_lease_meanwhile() {
+    fn a_renewal_counts_from_receipt() {
         let zero = Instant::now();
         let mut clocks = Clocks::default();
         clocks.start(lease(1), 10_000, zero);
         let renewal = clocks.begin_renewal(lease(1), zero + 9 * S).unwrap();
         assert!(clocks.take_due(zero + 12 * S, 10).is_empty(), "received in time, so not due while the quorum answers");
         assert_eq!(clocks.renew(renewal), Renewed::Done { ttl_ms: 10_000 });
-        assert!(clocks.end_renewal(renewal));
         assert_eq!(clocks.next_due(), Some(zero + 19 * S));
         assert_eq!(clocks.take_due(zero + 19 * S, 10), [lease(1)]);
     }
 
+    /// A stream whose client reads nothing is not polled. Its renewals never ended, and neither did their leases.
     #[test]
-    fn a_renewal_that_fails_lets_the_lease_end() {
+    fn a_renewal_that_is_never_answered_lets_the_lease_end() {
         let zero = Instant::now();
         let mut clocks = Clocks::default();
         clocks.start(lease(1), 10_000, zero);
         let renewal = clocks.begin_renewal(lease(1), zero + 9 * S).unwrap();
-        assert!(clocks.take_due(zero + 12 * S, 10).is_empty());
-        clocks.end_renewal(renewal);
-        assert_eq!(clocks.take_due(zero + 12 * S, 10), [lease(1)]);
+        assert_eq!(clocks.take_due(zero + 19 * S, 10), [lease(1)]);
+        assert_eq!(clocks.renew(renewal), Renewed::Gone);
     }
 
     #[test]
@@ -394,7 +376,6 @@ mod tests {
         assert_eq!(clocks.take_to_clear(), [lease(1)].into());
         clocks.checkpointed(lease(1), false);
         assert_eq!(clocks.renew(renewal), Renewed::Done { ttl_ms: 100_000 });
-        clocks.end_renewal(renewal);
         assert!(clocks.take_due(zero + 20 * S, 10).is_empty());
         assert_eq!(clocks.take_due(zero + 101 * S, 10), [lease(1)]);
     }
@@ -408,7 +389,6 @@ mod tests {
         assert!(clocks.take_checkpoints(zero + 49 * S, 10).is_empty());
         let renewal = clocks.begin_renewal(lease(1), zero + 33 * S).unwrap();
         assert_eq!(clocks.renew(renewal), Renewed::Done { ttl_ms: 100_000 });
-        clocks.end_renewal(renewal);
         assert!(clocks.take_checkpoints(zero + 60 * S, 10).is_empty(), "it was renewed");
         assert_eq!(clocks.take_checkpoints(zero + 83 * S, 10), [(lease(1), 50_000)]);
         let renewal = clocks.begin_renewal(lease(1), zero + 84 * S).unwrap();
@@ -425,7 +405,6 @@ mod tests {
         clocks.take_over(lease(2), 10_000, None, zero);
         let renewal = clocks.begin_renewal(lease(2), zero).unwrap();
         assert_eq!(clocks.renew(renewal), Renewed::Done { ttl_ms: 10_000 });
-        clocks.end_renewal(renewal);
         let mut checkpointed = Vec::new();
         for at in (0..10_000).step_by(250) {
             let due = clocks.take_checkpoints(zero + Duration::from_millis(at), 10);
@@ -456,6 +435,5 @@ mod tests {
         clocks.start(lease(1), 50_000, zero);
         assert!(clocks.take_due(zero + 10 * S, 10).is_empty());
         assert_eq!(clocks.renew(renewal), Renewed::Gone);
-        assert!(!clocks.end_renewal(renewal));
     }
 }

@@ -23,7 +23,7 @@ use quorate_state::view::LeaseRecord;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
-use super::clocks::{CHECKPOINT_TTL_MIN, Clocks, Renewal, Renewed};
+use super::clocks::{CHECKPOINT_TTL_MIN, Clocks, Renewed};
 use super::quorum::Quorum;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -179,14 +179,13 @@ impl Lessor {
         let term = self.leading(deadline).await?;
         let quorum = self.quorum()?;
         let renewal = self.in_term(term).ok_or_else(not_leading)?.begin_renewal(lease, received);
-        let guard = renewal.map(|renewal| RenewalGuard { lessor: self, term, renewal });
         if !Flaw::DeposedKeepAlive.is_planted() {
             quorum.confirm(term, deadline).await?;
         }
-        let Some(guard) = guard else { return self.unknown(term, lease) };
+        let Some(renewal) = renewal else { return self.unknown(term, lease) };
         loop {
             let mut settled = self.settled.subscribe();
-            let renewed = self.in_term(term).ok_or_else(not_leading)?.renew(guard.renewal);
+            let renewed = self.in_term(term).ok_or_else(not_leading)?.renew(renewal);
             match renewed {
                 Renewed::Done { ttl_ms } => return Ok(ttl_ms),
                 Renewed::Gone => return Ok(0),
@@ -212,22 +211,6 @@ impl Lessor {
         self.quorum()?.confirm(term, deadline).await?;
         let clocks = self.in_term(term).ok_or_else(not_leading)?;
         Ok(clocks.remaining(lease, Instant::now()).unwrap_or((0, 0)))
-    }
-}
-
-/// Ends a renewal, also when its caller is dropped.
-struct RenewalGuard<'a> {
-    lessor: &'a Lessor,
-    term: u64,
-    renewal: Renewal,
-}
-
-impl Drop for RenewalGuard<'_> {
-    fn drop(&mut self) {
-        let Some(mut clocks) = self.lessor.in_term(self.term) else { return };
-        if clocks.end_renewal(self.renewal) {
-            self.lessor.sooner.notify_one();
-        }
     }
 }
 
