@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use futures::{StreamExt as _, stream};
 use quorate_base::net::open_files::Caller;
 use quorate_base::tls::Tls;
 use quorate_member::{Accepted, Call, Door, Freshness, Needs, Port, PortRules, PortThreads, Weight};
@@ -16,12 +17,15 @@ use quorate_proto::{Key, v1};
 use quorate_server::config::Config;
 use quorate_state::accounts::{Access, AccountChange, Right};
 use quorate_state::command::{Command, Owner, Principal, Put, RangeQuery, Span, Txn, TxnOp};
+use quorate_state::store::Store as _;
+use quorate_state::view::View;
 use quorate_tests::wait::PATIENCE;
 use quorate_tests::web::Web;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout};
+use tonic::transport::Endpoint;
 
 use crate::authentication::{change, run, secure};
 use crate::consul::TestAgent;
@@ -129,6 +133,40 @@ async fn large_answers_wait_until_earlier_ones_have_left_but_small_ones_and_othe
     });
     assert_eq!((txn.status, health.status, resolved.instances.len()), (200, 200, 80));
     assert_eq!(waited.unwrap().into_inner().kvs.len(), 2);
+    server.stop().await;
+}
+
+/// They kept their share for ever, so each large list from their address got 429.
+#[tokio::test(flavor = "multi_thread")]
+async fn clients_that_stop_reading_lose_their_answers_to_one_that_reads() {
+    let server = TestServer::single().await;
+    for n in 0..12 {
+        run(&server, Command::Put(put(&format!("/big/{n}"), 1 << 20))).await;
+    }
+    let agent = TestAgent::at(&server);
+    let (consul, mut unread) = (Web::new(&agent.address().to_string()), Vec::new());
+    // The fifth waits for the room of an earlier one.
+    for _ in 0..5 {
+        unread.push(consul.send("GET /v1/kv/big?recurse", "").await.unwrap());
+    }
+    assert_eq!(agent.get("kv/big/2?recurse").await.status, 200);
+    drop(unread);
+    server.stop().await;
+}
+
+/// The stream was not polled, so its renewals stayed in progress, and kept their leases alive.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_leases_of_a_client_that_reads_no_renewal_end() {
+    let server = TestServer::single().await;
+    let endpoint = Endpoint::new(format!("http://{}", server.client_port.address())).unwrap();
+    let mut leases = pb::lease_client::LeaseClient::new(endpoint.initial_stream_window_size(1_024).connect_lazy());
+    let grant = async |id| leases.clone().lease_grant(pb::LeaseGrantRequest { id, ttl: 3 }).await.unwrap();
+    join_all((1..=100).map(grant)).await;
+    let burst = stream::iter((1..=100).cycle().take(20_000).map(|id| pb::LeaseKeepAliveRequest { id }));
+    let unread = leases.lease_keep_alive(burst.chain(stream::pending())).await.unwrap();
+    let count = || View::new(server.consensus.store().snapshot()).unwrap().counts().leases;
+    until_true("the leases end", || count() == 0).await;
+    drop(unread);
     server.stop().await;
 }
 

@@ -133,6 +133,16 @@ impl Ledger {
 }
 
 impl Portion {
+    /// Whether a call waits that this portion holds up.
+    pub fn is_wanted(&self) -> bool {
+        let ledger = self.budget.0.lock();
+        let is_held_up = |party: &Party| *party == self.party || ledger.shares.free() == 0;
+        ledger
+            .lines
+            .iter()
+            .any(|(party, line)| is_held_up(party) && line.calls.iter().any(|(_, grant)| !grant.is_closed()))
+    }
+
     /// The holder has come closer to giving this portion back.
     pub fn note_progress(&self) {
         self.budget.0.lock().lines.entry(self.party).and_modify(|line| line.progress += 1);

@@ -5,21 +5,25 @@
 //! Invariants:
 //! - A small answer never waits.
 //! - A call that waits holds neither an answer nor a view of the store.
+//! - An answer that its client does not read is dropped, and gives its room back. Its call ends with an error.
 
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
+use parking_lot::Mutex;
 use quorate_base::error::{LimitReached, RequestError};
 use quorate_state::view::ReadError;
+use tokio::time::{Instant, sleep};
 use tonic::Status;
 use tonic::body::Body;
 
 use crate::access::Meter;
 use crate::access::budget::Portion;
+use crate::port::UNREAD_MAX;
 use crate::{Call, Freshness, Needs, StoreView, Weight};
 
 /// The buffers of a connection take this much anyway.
@@ -28,6 +32,10 @@ const SMALL_BYTES: usize = 64 << 10;
 const COUNTED_BYTES_MAX: usize = 16 << 20;
 /// A call is refused if no large answer of its party makes progress in this time.
 const STALL_MAX: Duration = Duration::from_secs(10);
+/// An unread answer holds up other calls for this long at most. They get its room before their usual deadline.
+const HOLD_UP_MAX: Duration = Duration::from_secs(5);
+/// The pause between two looks at an answer that has not left.
+const PAUSE: Duration = Duration::from_secs(1);
 
 /// The room of one answer in the budget. Cheap to clone.
 #[derive(Clone)]
@@ -36,10 +44,15 @@ pub struct AnswerRoom {
 }
 
 /// Passes an answer on in small parts. The HTTP library would take all of it at once, and hide when it has left.
-struct PacedBody {
+/// It is empty once the answer was dropped unread.
+struct PacedBody(Arc<Mutex<Option<UnsentAnswer>>>);
+
+struct UnsentAnswer {
     body: Body,
-    unsent: Bytes,
+    rest_of_frame: Bytes,
     room: AnswerRoom,
+    /// Since when it waits for its client. `None` while it waits for `body`.
+    unread_since: Option<Instant>,
 }
 
 impl Call {
@@ -131,9 +144,29 @@ impl Meter {
 }
 
 impl AnswerRoom {
-    /// Keeps the room until the last byte of `body` has left, or its client has gone.
+    /// Keeps the room until the last byte of `body` has left, or its client has gone or stopped reading.
     pub fn until_sent(self, body: Body) -> Body {
-        Body::new(PacedBody { body, unsent: Bytes::new(), room: self })
+        let unsent = UnsentAnswer { body, rest_of_frame: Bytes::new(), room: self, unread_since: Some(Instant::now()) };
+        let unsent = Arc::new(Mutex::new(Some(unsent)));
+        // The body is not polled while its client does not read. This task ends within a pause after the body.
+        tokio::spawn(drop_if_unread(Arc::downgrade(&unsent)));
+        Body::new(PacedBody(unsent))
+    }
+}
+
+async fn drop_if_unread(unsent: Weak<Mutex<Option<UnsentAnswer>>>) {
+    let mut wanted_since = None;
+    loop {
+        sleep(PAUSE).await;
+        let Some(unsent) = unsent.upgrade() else { return };
+        let is_given_up = |unsent: &mut UnsentAnswer| {
+            wanted_since = unsent.room.portion.is_wanted().then(|| wanted_since.unwrap_or_else(Instant::now));
+            let Some(unread) = unsent.unread_since.map(|since| since.elapsed()) else { return false };
+            unread >= UNREAD_MAX || wanted_since.is_some_and(|since| since.elapsed().min(unread) >= HOLD_UP_MAX)
+        };
+        if unsent.lock().take_if(is_given_up).is_some() {
+            return tracing::warn!("a large answer is dropped, because its client does not read it");
+        }
     }
 }
 
@@ -141,25 +174,77 @@ impl http_body::Body for PacedBody {
     type Data = Bytes;
     type Error = Status;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        if self.unsent.is_empty() {
-            match ready!(Pin::new(&mut self.body).poll_frame(cx)?).map(Frame::into_data) {
-                Some(Ok(data)) => self.unsent = data,
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let mut unsent = self.0.lock();
+        let Some(UnsentAnswer { body, rest_of_frame, room, unread_since }) = &mut *unsent else {
+            return Poll::Ready(Some(Err(Status::cancelled("the client did not read this answer in time"))));
+        };
+        *unread_since = None;
+        if rest_of_frame.is_empty() {
+            match ready!(Pin::new(body).poll_frame(cx)?).map(Frame::into_data) {
+                Some(Ok(data)) => *rest_of_frame = data,
                 Some(Err(trailers)) => return Poll::Ready(Some(Ok(trailers))),
                 None => return Poll::Ready(None),
             }
         }
-        self.room.portion.note_progress();
-        let length = self.unsent.len().min(SMALL_BYTES);
-        Poll::Ready(Some(Ok(Frame::data(self.unsent.split_to(length)))))
+        *unread_since = Some(Instant::now());
+        room.portion.note_progress();
+        // A copy, because a slice in the buffer of the connection would keep the whole answer in memory.
+        let part = rest_of_frame.split_to(rest_of_frame.len().min(SMALL_BYTES));
+        Poll::Ready(Some(Ok(Frame::data(Bytes::copy_from_slice(&part)))))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.unsent.is_empty() && self.body.is_end_stream()
+        self.0.lock().as_ref().is_some_and(|unsent| unsent.rest_of_frame.is_empty() && unsent.body.is_end_stream())
     }
 
     fn size_hint(&self) -> SizeHint {
-        let rest = self.body.size_hint().exact();
-        rest.map(|rest| SizeHint::with_exact(rest + self.unsent.len() as u64)).unwrap_or_default()
+        let bytes = |unsent: &UnsentAnswer| Some(unsent.body.size_hint().exact()? + unsent.rest_of_frame.len() as u64);
+        self.0.lock().as_ref().and_then(bytes).map(SizeHint::with_exact).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::{BodyExt as _, Full};
+    use quorate_consensus::shares::Party;
+
+    use super::*;
+    use crate::access::budget::Budget;
+
+    /// It fills the share of its party, and has a hundred parts.
+    fn answer(budget: &Budget) -> Body {
+        let room = AnswerRoom { portion: Arc::new(budget.try_take(Party(1), 10).unwrap()) };
+        room.until_sent(Body::new(Full::new(Bytes::from(vec![7; 100 * SMALL_BYTES]))))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_unread_answer_is_dropped_soon_if_another_call_waits_and_otherwise_after_a_minute() {
+        let budget = Budget::new(10);
+        let (mut unread, began) = (answer(&budget), Instant::now());
+        drop(budget.take(Party(1), 1).await);
+        assert_eq!(began.elapsed(), HOLD_UP_MAX + PAUSE);
+        assert!(unread.frame().await.unwrap().is_err());
+
+        let _unread = answer(&budget);
+        sleep(UNREAD_MAX.saturating_sub(PAUSE)).await;
+        assert!(budget.is_used_by(Party(1)));
+        sleep(2 * PAUSE).await;
+        assert!(!budget.is_used_by(Party(1)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_reader_gets_its_whole_answer_although_another_call_waits() {
+        let budget = Budget::new(10);
+        let mut slow = answer(&budget);
+        let read = async move {
+            let mut parts = 0;
+            while let Some(part) = slow.frame().await {
+                parts += usize::from(part.unwrap().is_data());
+                sleep(HOLD_UP_MAX.saturating_sub(PAUSE)).await;
+            }
+            parts
+        };
+        assert_eq!(tokio::join!(read, budget.take(Party(1), 1)).0, 100);
     }
 }

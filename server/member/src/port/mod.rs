@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! - When connections run short, the address with the most is refused first: see `seats.rs`.
+//! - A connection whose client takes no byte for `UNREAD_MAX` is closed, whatever its door.
 //! - Draining accepts no more connections, and ends within its timeout.
 
 pub mod http;
@@ -34,6 +35,8 @@ use socket::MeteredSocket;
 
 /// Not all protocols have pings that would find a client whose machine is gone.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
+/// A client may leave what it was sent unread for this long. That outlasts a pause for garbage collection.
+pub(crate) const UNREAD_MAX: Duration = Duration::from_mins(1);
 /// A busy client runtime has this long to close a connection.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -243,6 +246,8 @@ impl<D: Door> Accept<D> {
         stream.set_nodelay(true)?;
         let keep_alive = TcpKeepalive::new().with_time(KEEP_ALIVE_INTERVAL * 3).with_interval(KEEP_ALIVE_INTERVAL);
         SockRef::from(&stream).set_tcp_keepalive(&keep_alive)?;
+        #[cfg(target_os = "linux")]
+        SockRef::from(&stream).set_tcp_user_timeout(Some(UNREAD_MAX))?;
         let stream = stream.into_std()?;
         let entered = runtime.enter();
         let stream = TcpStream::from_std(stream)?;
