@@ -103,6 +103,7 @@ struct SnapshotFiles {
     path: PathBuf,
     files: Vec<SnapshotFile>,
     retired: AtomicBool,
+    refused: AtomicBool,
 }
 
 impl Drop for SnapshotFiles {
@@ -142,7 +143,12 @@ impl SnapshotDir {
             files.push(SnapshotFile { name, bytes: item.metadata()?.len() });
         }
         files.sort();
-        Ok(Self(Arc::new(SnapshotFiles { path, files, retired: AtomicBool::new(false) })))
+        Ok(Self(Arc::new(SnapshotFiles {
+            path,
+            files,
+            retired: AtomicBool::new(false),
+            refused: AtomicBool::new(false),
+        })))
     }
 
     pub fn path(&self) -> &std::path::Path {
@@ -156,6 +162,15 @@ impl SnapshotDir {
 
     pub fn bytes(&self) -> u64 {
         self.0.files.iter().map(|file| file.bytes).sum()
+    }
+
+    /// Notes that the files are damaged or unreadable, so that the snapshot is replaced.
+    pub fn refuse(&self) {
+        self.0.refused.store(true, Ordering::Release);
+    }
+
+    pub fn is_refused(&self) -> bool {
+        self.0.refused.load(Ordering::Acquire)
     }
 
     /// Deletes the files once no clone is left.

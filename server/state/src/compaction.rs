@@ -13,7 +13,7 @@ use crate::codec::{keys, records};
 use crate::flaw::Flaw;
 use crate::key::past;
 use crate::outcome::Fault;
-use crate::store::{Cursor, Read, Store, WriteBatch};
+use crate::store::{Cursor, KeyRange, Read, Store, WriteBatch};
 use crate::{versions, view};
 
 /// Changes that are purged in one step.
@@ -77,9 +77,9 @@ pub(crate) fn needed_records<R: Read>(
     head: &records::Head,
     revision: Revision,
 ) -> Result<Option<(Revision, u64)>, Fault> {
-    let mut cursor = read.cursor(false);
+    let mut cursor = read.cursor(KeyRange::table(keys::table::RECORD), false);
     cursor.seek_for_prev(&keys::record(revision, u64::MAX));
-    let Some((key, _)) = cursor.entry().filter(|(key, _)| key.first() == Some(&keys::table::RECORD)) else {
+    let Some((key, _)) = cursor.entry() else {
         cursor.status()?;
         return Ok(None);
     };
@@ -114,16 +114,16 @@ struct Step {
 impl Step {
     /// Purges changes up to the mark. Returns true if there are more.
     fn walk<S: Store>(&mut self, store: &S, mark: Revision) -> Result<bool, Fault> {
-        let mut cursor = store.cursor(false);
+        let mut cursor = store.cursor(KeyRange::table(keys::table::RECORD), false);
         let from = self.purged.revision.next();
         cursor.seek_for_prev(&keys::record(from, u64::MAX));
-        if cursor.entry().is_none_or(|(key, _)| key.first() != Some(&keys::table::RECORD)) {
+        if cursor.entry().is_none() {
             cursor.status()?;
             cursor.seek(&keys::record(from, 0));
         }
         let mut end = End::Records;
         while let Some((key, value)) = cursor.entry() {
-            if key.first() != Some(&keys::table::RECORD) || end != End::Records {
+            if end != End::Records {
                 break;
             }
             let (first, _) = keys::split_record(key)?;

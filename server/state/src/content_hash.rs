@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::codec::{keys, records};
 use crate::outcome::{Fault, Meta};
-use crate::store::{Cursor, Read};
+use crate::store::{Cursor, KeyRange, Read};
 
 /// Hashes the versions at or below `revision` that are readable with the compaction mark `compacted`.
 pub(crate) fn of<R: Read>(read: &R, revision: Revision, compacted: Revision) -> Result<u64, Fault> {
@@ -30,14 +30,11 @@ pub(crate) fn visit_readable<R: Read>(
     mut go_on: impl FnMut(usize) -> bool,
     mut visit: impl FnMut(&[u8], Revision, Option<&(Meta, Bytes)>),
 ) -> Result<bool, Fault> {
-    let mut cursor = read.cursor(false);
+    let mut cursor = read.cursor(KeyRange::table(keys::table::HISTORY), false);
     cursor.seek(&[keys::table::HISTORY]);
     // The key whose version at the mark was visited. Its older versions may be purged.
     let mut settled: Option<Bytes> = None;
     while let Some((stored_key, stored)) = cursor.entry() {
-        if stored_key.first() != Some(&keys::table::HISTORY) {
-            break;
-        }
         if !go_on(stored_key.len() + stored.len()) {
             return Ok(false);
         }

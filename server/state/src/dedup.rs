@@ -40,7 +40,7 @@ use crate::flaw::Flaw;
 use crate::outcome::{
     AccessError, DeleteDone, Done, Fault, Outcome, PutDone, RangeDone, Rejection, TxnDone, TxnResult,
 };
-use crate::store::{Cursor, Read};
+use crate::store::{Cursor, KeyRange, Read};
 
 /// The window covers this many log entries.
 const WINDOW_INDEXES: u64 = 100_000;
@@ -215,12 +215,9 @@ impl Window {
             return Ok(window);
         }
         let start = keys::record(head.window_revision, head.forgotten_index.saturating_add(1));
-        let mut cursor = read.cursor(false);
+        let mut cursor = read.cursor(KeyRange::new(start, vec![keys::table::RECORD + 1]), false);
         cursor.seek_for_prev(&keys::record(Revision(i64::MAX), u64::MAX));
         while let Some((key, value)) = cursor.entry() {
-            if key.first() != Some(&keys::table::RECORD) || key < start.as_slice() {
-                break;
-            }
             let (first_revision, index) = keys::split_record(key)?;
             window.take_older(index, first_revision, value)?;
             cursor.prev();

@@ -49,6 +49,12 @@ flaws! {
     InvitesRepeats,
     /// A leader that makes no progress keeps leading.
     StalledLeaderStays,
+    /// A member that is far behind in applying counts as fit, and a successor is chosen by its log alone.
+    BacklogIsFit,
+    /// A leader whose disk alone is short keeps leading.
+    ShortLeaderStays,
+    /// A member installs a snapshot without verifying its blocks.
+    InstallsDamage,
     /// Linearizable reads read the local state without a read barrier.
     NoBarrier,
     /// The leader answers read barriers without asking a quorum whether it still leads.

@@ -17,7 +17,7 @@ use crate::command::{RangeQuery, Refine, Span};
 use crate::outcome::{Fault, KeyValue, Meta, RangeDone};
 use crate::refine;
 use crate::scan::{self, Wanted};
-use crate::store::{Cursor, Read};
+use crate::store::{Cursor, KeyRange, Read};
 
 /// Higher than every revision: reads the newest versions, and those that the current transaction has written.
 pub(crate) const NEWEST: Revision = Revision(i64::MAX);
@@ -50,15 +50,12 @@ pub(crate) fn newest<R: Read>(read: &R, key: &Key) -> Result<Option<KeyValue>, F
 
 /// The version of a key at a past revision.
 pub(crate) fn at<R: Read>(read: &R, key: &Key, revision: Revision) -> Result<Option<KeyValue>, Fault> {
-    let mut cursor = read.cursor(true);
+    let mut cursor = read.cursor(KeyRange::prefix(&keys::history_from(key.as_bytes())), true);
     cursor.seek(&keys::history(key.as_bytes(), revision));
-    let Some((found, stored)) = cursor.entry() else {
+    let Some((_, stored)) = cursor.entry() else {
         cursor.status()?;
         return Ok(None);
     };
-    if !found.starts_with(&keys::history_from(key.as_bytes())) {
-        return Ok(None);
-    }
     let version = records::copy_version(stored)?;
     Ok(version.map(|(meta, value)| KeyValue { key: key.clone(), value, meta }))
 }

@@ -16,7 +16,7 @@ use quorate_proto::{Key, Revision};
 use crate::codec::keys;
 use crate::codec::records::DirectoryRecord;
 use crate::history::Bounds;
-use crate::store::{Cursor, Read};
+use crate::store::{Cursor, KeyRange, Read};
 use crate::view::{ReadError, View};
 use crate::{scan, tree};
 
@@ -82,9 +82,9 @@ impl<R: Read> View<R> {
         mut visit: impl FnMut(&[u8], &[u8]) -> Result<Onward, ReadError>,
     ) -> Result<(), ReadError> {
         let first = stored_key(prefix);
-        let mut cursor = self.read.cursor(true);
+        let mut cursor = self.read.cursor(KeyRange::prefix(&first), true);
         cursor.seek(&first);
-        while let Some(([_, key @ ..], value)) = cursor.entry().filter(|(stored, _)| stored.starts_with(&first)) {
+        while let Some(([_, key @ ..], value)) = cursor.entry() {
             let onward = match except.filter(|except| key.starts_with(except)) {
                 Some(except) => Onward::past(except),
                 None => visit(key, value)?,

@@ -18,7 +18,7 @@ use crate::codec::{keys, records};
 use crate::command::RangeQuery;
 use crate::history::{self, Bounds, NEWEST};
 use crate::outcome::{Fault, KeyValue, Meta};
-use crate::store::{Cursor, Read};
+use crate::store::{Cursor, KeyRange, Read};
 use crate::view;
 
 /// A key has a long history if more old versions than this lie behind the one that is read.
@@ -64,8 +64,8 @@ pub(crate) fn scan<R: Read>(
     }
     let mut rest = bounds.clone();
     if !wanted.descending {
-        let scan = HistoryScan::new(read, revision, wanted.values, &mut visit);
-        match scan.ascend(bounds, LONG_HISTORIES_MAX)? {
+        let scan = HistoryScan::new(read, bounds, revision, wanted.values, &mut visit);
+        match scan.ascend(LONG_HISTORIES_MAX)? {
             Some(next) => rest.0 = next,
             None => return Ok(()),
         }
@@ -73,8 +73,8 @@ pub(crate) fn scan<R: Read>(
     if fetch(read, &rest, revision, wanted, &mut visit)? {
         return Ok(());
     }
-    let scan = HistoryScan::new(read, revision, wanted.values, visit);
-    if wanted.descending { scan.descend(&rest) } else { scan.ascend(&rest, usize::MAX).map(drop) }
+    let scan = HistoryScan::new(read, &rest, revision, wanted.values, visit);
+    if wanted.descending { scan.descend() } else { scan.ascend(usize::MAX).map(drop) }
 }
 
 /// Visits the same keys, but finds them in `c`. Returns false, and visits nothing, if a scan of `h` is faster or
@@ -100,19 +100,13 @@ pub(crate) fn scan_current<R: Read>(
 ) -> Result<(), Fault> {
     let first = keys::current(start);
     let end = end.as_ref().map_or_else(|| vec![keys::table::CURRENT + 1], |end| keys::current(end));
-    let mut cursor = read.cursor(true);
+    let mut cursor = read.cursor(KeyRange::new(first.clone(), end.clone()), true);
     if descending {
         cursor.seek_for_prev(&end);
-        if cursor.entry().is_some_and(|(key, _)| key == end) {
-            cursor.prev();
-        }
     } else {
         cursor.seek(&first);
     }
     while let Some((stored_key, stored)) = cursor.entry() {
-        if stored_key < &first[..] || stored_key >= &end[..] {
-            return Ok(());
-        }
         if !visit(&stored_key[1..], records::read_current(stored)?)? {
             return Ok(());
         }
@@ -152,10 +146,10 @@ pub(crate) fn visit_created_and_deleted<R: Read>(
     mut visit: impl FnMut(Revision, &[u8], i64),
 ) -> Result<bool, Fault> {
     let mut next = from.next();
-    let mut cursor = read.cursor(true);
+    let mut cursor = read.cursor(KeyRange::table(keys::table::RECORD), true);
     cursor.seek_for_prev(&keys::record(next, u64::MAX));
     while next <= to {
-        let Some((key, value)) = cursor.entry().filter(|(key, _)| key.first() == Some(&keys::table::RECORD)) else {
+        let Some((key, value)) = cursor.entry() else {
             cursor.status()?;
             cov_mark::hit!(change_records_are_purged);
             return Ok(false);
@@ -262,6 +256,7 @@ impl<R: Read> Fetch<'_, R> {
 
 struct HistoryScan<C, V> {
     cursor: C,
+    range: KeyRange,
     revision: Revision,
     with_values: bool,
     /// Keys with a long history so far.
@@ -273,20 +268,32 @@ struct HistoryScan<C, V> {
 }
 
 impl<C: Cursor, V: FnMut(KeyValue) -> Result<bool, Fault>> HistoryScan<C, V> {
-    fn new<'r, R: Read<Cursor<'r> = C>>(read: &'r R, revision: Revision, with_values: bool, visit: V) -> Self {
+    fn new<'r, R: Read<Cursor<'r> = C>>(
+        read: &'r R,
+        (start, end): &Bounds,
+        revision: Revision,
+        with_values: bool,
+        visit: V,
+    ) -> Self {
         let (key, prefix) = (Vec::new(), Vec::new());
-        let cursor = read.cursor(true);
-        Self { cursor, revision, with_values, long_histories: 0, key, prefix, visit }
+        let end = end.as_ref().map_or_else(|| vec![keys::table::HISTORY + 1], |end| keys::history_from(end));
+        let range = KeyRange::new(keys::history_from(start), end);
+        Self {
+            cursor: read.cursor(range.clone(), true),
+            range,
+            revision,
+            with_values,
+            long_histories: 0,
+            key,
+            prefix,
+            visit,
+        }
     }
 
     /// Stops after `long_histories_max` keys with a long history, and returns the key at which to continue.
-    fn ascend(mut self, (start, end): &Bounds, long_histories_max: usize) -> Result<Option<Bytes>, Fault> {
-        let end = end_in_history(end.as_ref());
-        self.cursor.seek(&keys::history_from(start));
+    fn ascend(mut self, long_histories_max: usize) -> Result<Option<Bytes>, Fault> {
+        self.cursor.seek(&self.range.start);
         while let Some((stored_key, _)) = self.cursor.entry() {
-            if stored_key >= &end[..] {
-                return Ok(None);
-            }
             let found = keys::split_history_into(&mut self.key, stored_key)?;
             if found > self.revision {
                 self.advance(&keys::history(&self.key, self.revision));
@@ -307,13 +314,9 @@ impl<C: Cursor, V: FnMut(KeyValue) -> Result<bool, Fault>> HistoryScan<C, V> {
         Ok(None)
     }
 
-    fn descend(mut self, (start, end): &Bounds) -> Result<(), Fault> {
-        let first = keys::history_from(start);
-        self.cursor.seek_for_prev(&end_in_history(end.as_ref()));
+    fn descend(mut self) -> Result<(), Fault> {
+        self.cursor.seek_for_prev(&self.range.end);
         while let Some((stored_key, _)) = self.cursor.entry() {
-            if stored_key < &first[..] {
-                return Ok(());
-            }
             // This is the oldest version of the previous key. A forward seek finds the version at the revision.
             keys::split_history_into(&mut self.key, stored_key)?;
             self.prefix.clear();
@@ -353,8 +356,4 @@ impl<C: Cursor, V: FnMut(KeyValue) -> Result<bool, Fault>> HistoryScan<C, V> {
         }
         self.cursor.seek(target);
     }
-}
-
-fn end_in_history(end: Option<&Bytes>) -> Vec<u8> {
-    end.map_or_else(|| vec![keys::table::HISTORY + 1], |end| keys::history_from(end))
 }

@@ -24,7 +24,7 @@ use crate::compaction::needed_records;
 use crate::content_hash::visit_readable;
 use crate::digest::{DigestMark, Hash, marks};
 use crate::outcome::{Fault, Meta};
-use crate::store::{Cursor, Read, Store, WriteBatch};
+use crate::store::{Cursor, KeyRange, Read, Store, WriteBatch};
 use crate::versions;
 use crate::view::{LeaseRecord, View};
 
@@ -140,9 +140,9 @@ impl<R: Read, F: FnMut(usize) -> bool> Walk<'_, R, F> {
         entry: impl Fn(&mut Hash, &[u8], &[u8]) -> Result<(), Fault>,
     ) -> Result<bool, Fault> {
         let (table, mut entries) = (from[0], 0);
-        let mut cursor = self.read.cursor(false);
+        let mut cursor = self.read.cursor(KeyRange::table(table), false);
         cursor.seek(from);
-        while let Some((key, value)) = cursor.entry().filter(|(key, _)| key.first() == Some(&table)) {
+        while let Some((key, value)) = cursor.entry() {
             if !(self.go_on)(key.len() + value.len()) {
                 return Ok(false);
             }

@@ -22,7 +22,7 @@ use crate::history::{self, NEWEST};
 use crate::nodes::ClaimRecord;
 use crate::outcome::{Change, ChangeKind, Fault, KeyValue, Meta, RangeDone, Rejection, RevisionChanges, TxnDone};
 use crate::read_cache::{ReadCache, StoreAnswer};
-use crate::store::{Cursor, Read, StoreError, visit_prefix};
+use crate::store::{Cursor, KeyRange, Read, StoreError, visit_prefix};
 
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ReadError {
@@ -339,16 +339,13 @@ impl<R: Read> View<R> {
         }
         let mut chunk = HistoryChunk { revisions: Vec::new(), next: from };
         let mut budget = Budget { bytes: bytes_max.max(1), changes: SCANNED_CHANGES_MAX };
-        let mut cursor = self.read.cursor(true);
+        let mut cursor = self.read.cursor(KeyRange::table(keys::table::RECORD), true);
         cursor.seek_for_prev(&keys::record(from, u64::MAX));
-        if cursor.entry().is_none_or(|(key, _)| key.first() != Some(&keys::table::RECORD)) {
+        if cursor.entry().is_none() {
             cursor.status()?;
             cursor.seek(&keys::record(from, 0));
         }
         while let Some((key, value)) = cursor.entry() {
-            if key.first() != Some(&keys::table::RECORD) {
-                break;
-            }
             let (first, _) = keys::split_record(key)?;
             let record = records::ChangeRecord::decode(value)?;
             for (entries, revision) in record.revisions.iter().zip(first.0..).map(|(e, r)| (e, Revision(r))) {

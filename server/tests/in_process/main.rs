@@ -37,6 +37,7 @@ mod etcd_watch;
 mod eureka;
 mod fences;
 mod history_age;
+mod ill_members;
 mod interrupted;
 mod leader_end;
 mod leases;

@@ -123,9 +123,16 @@ async fn the_quota_refuses_no_health_maintenance_or_release() {
 
     // They may take half of the disk reserve.
     let half = leader.consensus.disk().reserve_bytes() / 2;
-    leader.consensus.disk().pretend(Some(half));
+    let leave = |bytes| cluster.members.values().for_each(|server| server.consensus.disk().pretend(Some(bytes)));
+    leave(half);
     agent.put("agent/check/warn/service:web", "").await.is(200, "");
-    leader.consensus.disk().pretend(Some(half - 1));
-    agent.put("agent/check/fail/service:web", "").await.is(500, "disk");
+    leave(half - 1);
+    // The reports of the followers take a moment.
+    until("results to be refused", || async {
+        let answers =
+            [agent.put("agent/check/fail/service:web", "").await, agent.put("agent/check/warn/service:web", "").await];
+        answers.iter().any(|answer| answer.status == 500 && answer.text().contains("disk")).then_some(()).ok_or(())
+    })
+    .await;
     cluster.stop().await;
 }

@@ -46,6 +46,8 @@ use quorate_state::flaw::Flaw;
 use quorate_tests::chaos::rng::commit_seed;
 #[cfg(debug_assertions)]
 use quorate_tests::checkers::zookeeper::{EVENT_FIRST, FENCED, IN_ORDER, REPLY_FIRST};
+#[cfg(debug_assertions)]
+use scenarios::ill::{self, Illness, Operation, Role};
 use scenarios::{STUCK, Scenario};
 use trace::Keep;
 #[cfg(debug_assertions)]
@@ -204,6 +206,17 @@ fn a_leader_that_receives_nothing_is_silent_until_the_others_have_elected() {
     assert_scenarios_pass(Some(Scenario::Grey), &[405], Keep::Tail);
 }
 
+/// Each illness at each role, with changing operations. `make simulate SCENARIO=ill` runs all combinations.
+#[test]
+#[ignore = "slow: simulates many runs"]
+fn one_ill_member_harms_no_sound_one() {
+    assert_scenarios_pass(
+        Some(Scenario::Ill),
+        &(0..scenarios::ill::CASES_OF_ONE_ROUND).collect::<Vec<_>>(),
+        Keep::Tail,
+    );
+}
+
 fn assert_scenarios_pass(only: Option<Scenario>, seeds: &[u64], keep: Keep) {
     let mut wrong = Vec::new();
     for scenario in Scenario::ALL.into_iter().filter(|scenario| only.is_none_or(|only| only == *scenario)) {
@@ -219,11 +232,13 @@ enum By {
     Start(u64),
     Seed(u64),
     Scenario(Scenario),
+    /// A case of the scenario `ill`.
+    Ill(Illness, Role, Operation),
 }
 
 /// The planted bugs, and a run that finds each. docs/simulation.md describes them. One bug is found by two scenarios.
 #[cfg(debug_assertions)]
-const FOUND: [(Bug, By); 48] = [
+const FOUND: [(Bug, By); 51] = [
     (Bug::ForgottenSync, By::Seed(1)),
     (Bug::LostEvent, By::Start(1)),
     (Bug::NoRequestId, By::Start(1)),
@@ -238,6 +253,9 @@ const FOUND: [(Bug, By); 48] = [
     (Bug::Inside(Flaw::UnknownIsNo), By::Scenario(Scenario::Unheard)),
     (Bug::Inside(Flaw::InvitesRepeats), By::Scenario(Scenario::Repeated)),
     (Bug::Inside(Flaw::StalledLeaderStays), By::Scenario(Scenario::Grey)),
+    (Bug::Inside(Flaw::BacklogIsFit), By::Ill(Illness::SlowReads, Role::Leader, Operation::Nothing)),
+    (Bug::Inside(Flaw::ShortLeaderStays), By::Ill(Illness::ShortDisk, Role::Leader, Operation::Nothing)),
+    (Bug::Inside(Flaw::InstallsDamage), By::Ill(Illness::DamagedSnapshot, Role::Leader, Operation::Join)),
     (Bug::Inside(Flaw::NoBarrier), By::Start(1)),
     (Bug::Inside(Flaw::TrustsStaleLeader), By::Start(1)),
     (Bug::Inside(Flaw::JoinsRound), By::Scenario(Scenario::Joined)),
@@ -278,7 +296,9 @@ const FOUND: [(Bug, By); 48] = [
 #[cfg(debug_assertions)]
 fn rule_of(bug: Bug) -> &'static str {
     match bug {
-        Bug::Inside(Flaw::StalledLeaderStays) => scenarios::grey::NO_WRITE,
+        Bug::Inside(Flaw::StalledLeaderStays | Flaw::BacklogIsFit) => scenarios::grey::NO_WRITE,
+        Bug::Inside(Flaw::ShortLeaderStays) => ill::STILL_LEADS,
+        Bug::Inside(Flaw::InstallsDamage) => ill::TRAVELLED,
         Bug::Inside(Flaw::RunUnordered) => IN_ORDER,
         Bug::Inside(Flaw::ReplyBeforeEvent) => EVENT_FIRST,
         Bug::Inside(Flaw::EventBeforeWatchReply) => REPLY_FIRST,
@@ -289,9 +309,8 @@ fn rule_of(bug: Bug) -> &'static str {
 
 /// The planted bugs that stop a member before a checker sees them, each with a part of the panic's message.
 #[cfg(debug_assertions)]
-const PANICS: [(Bug, &str); 6] = [
+const PANICS: [(Bug, &str); 5] = [
     (Bug::Inside(Flaw::VoteNotSaved), "does not follow"),
-    (Bug::Inside(Flaw::PurgesBeforeFlush), "the snapshot has None"),
     (Bug::Inside(Flaw::KeyOutlivesLease), "which does not exist"),
     (Bug::Inside(Flaw::ReusesRevision), "would change twice"),
     (Bug::Inside(Flaw::CompactsTooMuch), "has no version at its revision"),
@@ -310,6 +329,9 @@ fn finds(bug: Bug, by: By) -> Option<String> {
         By::Start(seed) => run(Plan { bug: Some(bug), ..start_of(seed) }),
         By::Seed(seed) => run(Plan { bug: Some(bug), ..plan(seed) }),
         By::Scenario(scenario) => scenarios::run(scenario, 1, Keep::Tail, Some(bug)),
+        By::Ill(illness, role, operation) => {
+            scenarios::run(Scenario::Ill, ill::seed_of((illness, role, operation)), Keep::Tail, Some(bug))
+        }
     };
     match std::panic::catch_unwind(go) {
         Ok(report) => {
@@ -350,7 +372,7 @@ fn every_planted_bug_is_found() {
             let runs = match seeds_max {
                 Some(last) => {
                     let seeds = (1..=last).map(By::Start).chain((1..=last).map(By::Seed));
-                    let scenario = Some(*by).filter(|by| matches!(by, By::Scenario(_)));
+                    let scenario = Some(*by).filter(|by| matches!(by, By::Scenario(_) | By::Ill(..)));
                     scenario.into_iter().chain(seeds).chain(Scenario::ALL.map(By::Scenario)).collect()
                 }
                 None => vec![*by],

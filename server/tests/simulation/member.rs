@@ -70,6 +70,8 @@ pub struct Conditions {
     pub hangs_until: Mutex<BTreeMap<Work, Instant>>,
     /// Each write to the store takes this much longer.
     pub apply_ms: AtomicU64,
+    /// The free disk space of each process that starts from now on. `None`: endless.
+    pub free_bytes: Mutex<Option<u64>>,
     /// The wall clock is ahead by this.
     pub skew_ms: AtomicI64,
 }
@@ -189,6 +191,7 @@ impl Machine {
             slowness: AtomicU64::new(1),
             hangs_until: Mutex::default(),
             apply_ms: AtomicU64::new(0),
+            free_bytes: Mutex::default(),
             skew_ms: AtomicI64::new(0),
         };
         let path = environment.dir.join(format!("{id}-0"));
@@ -232,6 +235,7 @@ impl Machine {
         })
         .await
         .unwrap();
+        consensus.disk().pretend(*self.conditions.free_bytes.lock());
         let process = process_id.number;
         net.listen(self.id, Endpoint { process, consensus: consensus.clone(), routes: None, zookeeper: None });
         let consensus = Arc::new(consensus);

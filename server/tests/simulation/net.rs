@@ -509,6 +509,10 @@ impl RaftNetworkV2<TypeConfig> for Link {
             state.received += 1;
             state.received
         };
+        self.contacts.catch_ups.begin(self.to, &snapshot);
+        if snapshot.snapshot.is_refused() {
+            return Err(lost("the snapshot is being replaced".to_owned()));
+        }
         let ask = move |target: Consensus| {
             let snapshot = snapshot.clone();
             async move {
@@ -521,13 +525,18 @@ impl RaftNetworkV2<TypeConfig> for Link {
                     std::fs::copy(snapshot.snapshot.path().join(&file.name), path.join(&file.name)).unwrap();
                 }
                 let received = Snapshot { meta: snapshot.meta, snapshot: SnapshotDir::open(path).unwrap() };
+                if target.verify_received(&received).await.is_err() {
+                    snapshot.snapshot.refuse();
+                    return None;
+                }
                 Some(target.raft().install_full_snapshot(vote, received).await)
             }
         };
         let what = message("snapshot");
         let done = self.net.call(self.from, self.to, SNAPSHOT_PATIENCE, what, ask).await;
         let done = done.map_err(|error| lost(format!("{error:?}")))?;
-        done.ok_or_else(|| lost("the message was doubled".to_owned()))?.map_err(|error| lost(error.to_string()))
+        done.ok_or_else(|| lost("the message was doubled, or the snapshot is damaged".to_owned()))?
+            .map_err(|error| lost(error.to_string()))
     }
 }
 
@@ -597,7 +606,7 @@ impl Peers for SimPeers {
         self.forward(leader, deadline, what, ask).boxed()
     }
 
-    fn free_bytes(&self, _member: MemberId) -> Option<u64> {
-        None
+    fn free_bytes(&self, member: MemberId) -> Option<u64> {
+        self.net.endpoint(member.get()).map(|endpoint| endpoint.consensus.disk().free_bytes())
     }
 }

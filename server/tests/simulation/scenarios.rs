@@ -1,9 +1,9 @@
 //! Scenarios: a fixed list of faults instead of random ones. Everything else is as in other runs. Only the delays of
 //! the network and the disks depend on the seed. The exceptions are `pipelined` and `zookeeper`, which have random
-//! clients of ZooKeeper's protocol, and `grey`, which has random faults.
+//! clients of ZooKeeper's protocol, and `grey`, which has random faults. In `ill`, the seed selects a case of a table.
 //!
 //! Invariants:
-//! - The checkers judge the recorded history. A history shows no liveness, so `grey` and `outage` check that themselves.
+//! - The checkers judge the recorded history. A history shows no liveness, so `grey`, `ill` and `outage` check that themselves.
 //! - Each step waits for the state that the next one needs. Only steps that are about time wait for time to pass.
 //! - A scenario that does not reach its end has failed, but found no bug.
 
@@ -16,6 +16,7 @@ mod edge;
 mod evicted;
 mod expiring;
 pub mod grey;
+pub mod ill;
 mod joined;
 mod late;
 mod misdated;
@@ -68,6 +69,7 @@ pub enum Scenario {
     Expiring,
     Edge,
     Grey,
+    Ill,
     Joined,
     Credited,
     Repeated,
@@ -82,7 +84,7 @@ impl Scenario {
         Self::ALL.into_iter().find(|scenario| format!("{scenario:?}").eq_ignore_ascii_case(name))
     }
 
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 21] = [
         Self::Unheard,
         Self::Discarded,
         Self::Overtaken,
@@ -96,6 +98,7 @@ impl Scenario {
         Self::Expiring,
         Self::Edge,
         Self::Grey,
+        Self::Ill,
         Self::Joined,
         Self::Credited,
         Self::Repeated,
@@ -137,6 +140,7 @@ impl Scenario {
             Self::Expiring => expiring::run(world).await,
             Self::Edge => edge::run(world, &mut watches).await,
             Self::Grey => watches = world.under_load(grey::run).await,
+            Self::Ill => ill::run(world).await,
             Self::Joined => joined::run(world).await,
             Self::Credited => credited::run(world).await,
             Self::Repeated => repeated::run(world).await,

@@ -498,7 +498,8 @@ impl World {
         self.client_context.recorder.with(|history| {
             history.start = Some(Snapshot { revision: 1, keys: Vec::new() });
             // The members write the keys of locks and elections. Writes of guests are facts about rights.
-            let paths = [lockers::DIRECTORY, candidates::DIRECTORY, guests::DIRECTORY];
+            let paths =
+                [lockers::DIRECTORY, candidates::DIRECTORY, guests::DIRECTORY, crate::scenarios::ill::DIRECTORY];
             history.unrecorded.extend(paths.map(|path| checkers::history::Span::Subtree(path.into())));
             history.log = Some(log_of(&revisions, end.revision));
             history.end = Some(end);

@@ -21,7 +21,7 @@ async fn until_answer(web: &Web, line: &str, status: u16, text: &str) {
 async fn a_member_without_a_quorum_is_alive_but_not_ready() {
     let mut cluster = Cluster::start(3).await;
     let web = web(&cluster, 0);
-    let all = "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]non_learner ok\n[+]certificate ok\nok\n";
+    let all = "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]non_learner ok\n[+]certificate ok\n[+]fitness ok\nok\n";
     until_answer(&web, "GET /readyz?verbose", 200, all).await;
     until_answer(&web, "GET /health", 200, r#"{"health":"true","reason":""}"#).await;
     assert_eq!(web.ok("GET /version", "").await["etcdserver"], "3.6.0");

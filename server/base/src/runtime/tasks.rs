@@ -71,13 +71,15 @@ table! {
     LeaderStream,   "q-forward",      EndsMember;
     /// Notices that the leader's process has ended.
     LeaderEnd,      "q-leader-end",   EndsMember;
-    /// Notices that this member makes no progress, and lets it give way.
-    StallWatch,     "q-stall",        EndsMember;
+    /// Notices that this member is unfit, and lets it give way.
+    FitnessWatch,   "q-fitness",      EndsMember;
     /// Follows Raft's metrics: leadership, membership, fatal errors.
     RaftObserver,   "q-observer",     EndsMember;
     /// Tells Raft to take a snapshot and to purge the log, by the size of the log.
     Snapshotter,    "q-snapshot",     EndsMember;
-    /// Installs a received snapshot.
+    /// Replaces a snapshot that another member has refused as damaged.
+    SnapshotRepair, "q-snap-repair",  EndsMember;
+    /// Verifies and installs a received snapshot.
     SnapshotInstall, "q-install",     Logged;
     /// Serves other members.
     PeerPort,       "q-peer",         EndsMember;

@@ -4,6 +4,7 @@
 //! - The directory of the checkpoint is removed when the export is dropped. After a crash, the next start removes it.
 
 use std::error::Error;
+use std::sync::{Arc, Weak};
 
 use quorate_proto::Revision;
 use quorate_state::store::Store as _;
@@ -11,7 +12,7 @@ use quorate_state::view::View;
 use tempfile::TempDir;
 
 use crate::Consensus;
-use crate::archive::{self, Packer};
+use crate::archive::{self, ArchiveError, Packer};
 use crate::store::rocks::RocksStore;
 use crate::store::state_dir::EXPORT_PREFIX;
 
@@ -22,7 +23,19 @@ pub struct Export {
     pub revision: Revision,
     pub state_version: u32,
     pub packer: Packer,
+    store: Weak<RocksStore>,
     _checkpoint: TempDir,
+}
+
+impl Export {
+    /// Verifies all blocks, as long as `goes_on` returns true. Damage is that of the member's store. It blocks its thread.
+    pub fn verify(&self, goes_on: impl FnMut() -> bool) -> Result<(), ArchiveError> {
+        self.packer.check_store(goes_on).inspect_err(|error| {
+            if let (ArchiveError::DamagedStore { what }, Some(store)) = (error, self.store.upgrade()) {
+                store.note_damage(what.clone());
+            }
+        })
+    }
 }
 
 impl Consensus {
@@ -40,6 +53,7 @@ impl Consensus {
             (view.revision(), view.state_version())
         };
         let note = archive::note(cluster_id, revision, state_version);
-        Ok(Export { revision, state_version, packer: Packer::new(&path, &note)?, _checkpoint: directory })
+        let packer = Packer::new(&path, &note)?;
+        Ok(Export { revision, state_version, packer, store: Arc::downgrade(&store), _checkpoint: directory })
     }
 }

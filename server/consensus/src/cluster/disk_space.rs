@@ -4,8 +4,8 @@
 //! - Data that is still in memory, and will be written, counts as written.
 //! - Only the proposer checks disk space. Committed entries are always applied.
 //! - Databases merge tables only if that leaves the reserve free.
-//! - Growing writes are refused while this member is below the reserve, or while too few voters for a quorum are above
-//!   it. They are also refused while the leader's store is larger than its quota. The refusal ends by itself.
+//! - Growing writes are refused while too few voters for a quorum are above the reserve. The leader counts like any voter.
+//!   They are also refused while the leader's store is larger than its quota. The refusal ends by itself.
 //! - Vital writes ignore the quota, and may use half of the reserve. Deletes and compaction keep the other half.
 
 use std::collections::HashMap;
@@ -121,12 +121,21 @@ impl DiskSpace {
 
     /// Whether free space is below the reserve, or the store is above its quota.
     pub fn is_short(&self) -> bool {
-        self.free_bytes() < self.reserve_bytes || self.is_over_quota()
+        self.is_below_reserve() || self.is_over_quota()
     }
 
-    /// Whether space is short, or free space is below 1.25 × the reserve. The member then starts to free disk space.
+    pub(crate) fn is_below_reserve(&self) -> bool {
+        self.free_bytes() < self.reserve_bytes
+    }
+
+    /// Whether this is at least 1.25 × the reserve.
+    pub(crate) fn is_ample(&self, free_bytes: u64) -> bool {
+        free_bytes >= self.reserve_bytes.saturating_add(self.reserve_bytes / 4)
+    }
+
+    /// Whether space is short, or not ample. The member then starts to free disk space.
     pub fn is_nearly_short(&self) -> bool {
-        self.free_bytes() < self.reserve_bytes.saturating_add(self.reserve_bytes / 4) || self.is_over_quota()
+        !self.is_ample(self.free_bytes()) || self.is_over_quota()
     }
 
     /// How much of the log to keep: `wished`, or less and less towards the reserve.
@@ -155,27 +164,34 @@ impl DiskSpace {
         self.free_bytes()
     }
 
-    /// The member whose lack of space forbids growth, if any. This is the own member, or a voter without which no
-    /// majority has space. A voter without a report counts as short too, but only if another one is known to be short.
+    /// The member whose lack of space forbids growth, if any. This is the own member above its quota, or a voter without
+    /// which no majority has space.
+    ///
+    /// A voter without a report counts as short too, but only if another one is known to be short.
     pub fn short_member(&self, own: MemberId, membership: &Membership, peers: &dyn Peers) -> Option<MemberId> {
-        if self.is_short() {
+        if self.is_over_quota() {
             return Some(own);
         }
-        Self::voter_below(self.reserve_bytes, own, membership, peers)
+        self.voter_below(self.reserve_bytes, own, membership, peers)
     }
 
-    /// Whether this member and a quorum have space for a write that reports health or releases a lock.
+    /// Whether a quorum has space for a write that reports health or releases a lock.
     pub fn takes_vital(&self, own: MemberId, membership: &Membership, peers: &dyn Peers) -> bool {
-        let bytes_min = self.reserve_bytes / 2;
-        self.free_bytes() >= bytes_min && Self::voter_below(bytes_min, own, membership, peers).is_none()
+        self.voter_below(self.reserve_bytes / 2, own, membership, peers).is_none()
     }
 
-    fn voter_below(bytes_min: u64, own: MemberId, membership: &Membership, peers: &dyn Peers) -> Option<MemberId> {
+    fn voter_below(
+        &self,
+        bytes_min: u64,
+        own: MemberId,
+        membership: &Membership,
+        peers: &dyn Peers,
+    ) -> Option<MemberId> {
         membership.get_joint_config().iter().find_map(|voters| {
             let (mut fit, mut short) = (0, None);
             for id in voters {
                 let free = if *id == own.get() {
-                    Some(u64::MAX)
+                    Some(self.free_bytes())
                 } else {
                     MemberId::new(*id).and_then(|id| peers.free_bytes(id))
                 };

@@ -5,7 +5,8 @@
 //! - One change runs at a time, because two at once could leave the cluster in a joint configuration. An interrupted
 //!   change is finished before the next one begins.
 //! - The leader finishes a change even if its caller is gone.
-//! - A learner gets a vote only once it has caught up. A removal never takes away the reachable quorum.
+//! - A learner gets a vote only once it has caught up, and is as fit as the leader. A removal never takes away the reachable
+//!   quorum, and never makes it rely on a member that is less fit than the removed one.
 //! - A member becomes an observer only when it is added. Only its vote ends that role, in the same log entry.
 //! - A leader does not remove itself. It first hands over leadership.
 //! - A change of one voter takes one log entry, but a leader of release 0.3.0 writes two. After the first entry, an error
@@ -95,7 +96,7 @@ impl Consensus {
         self.change(change_of(ChangeKind::Remove, Some(id)), deadline).await
     }
 
-    /// Hands leadership to `to`, or to the most caught-up voter. Gives the new leader.
+    /// Hands leadership to `to`, or to the best successor. Gives the new leader.
     pub async fn transfer_leader(&self, to: Option<MemberId>, deadline: Instant) -> Result<MemberId, ConsensusError> {
         let leader = self.change_at_leader(change_of(ChangeKind::Transfer, to), deadline).await?;
         MemberId::new(leader).ok_or_else(|| no_quorum("the new leader is not known"))
@@ -172,7 +173,7 @@ impl Consensus {
             ChangeKind::Promote => self.give_vote(id, deadline).await,
             ChangeKind::Remove => {
                 let was_there = before.membership().get_node(&id.get()).is_some();
-                self.take_out(id, was_there, &metrics).await
+                self.take_out(id, was_there, &metrics, deadline).await
             }
             ChangeKind::Transfer => Err(no_quorum("a transfer is no change of members")),
         }
@@ -355,7 +356,8 @@ impl Consensus {
                 )));
             }
         };
-        self.check_working(&[id.get()], 1).await.map_err(|why| refused(format!("{why}; ask again later")))?;
+        let reliable = self.check_reliable((&[id.get()], 1), self.id().get(), deadline).await;
+        reliable.map_err(|why| refused(format!("{why}; ask again later")))?;
         let mut change = ChangeMembers::AddVoterIds(BTreeSet::from([id.get()]));
         if node.observer {
             let role = ChangeMembers::SetNodes(BTreeMap::from([(id.get(), Node { observer: false, ..node })]));
@@ -365,7 +367,13 @@ impl Consensus {
     }
 
     /// `was_there`: the member was in the membership before an interrupted change was finished.
-    async fn take_out(&self, id: MemberId, was_there: bool, metrics: &RaftMetrics) -> Result<u64, ConsensusError> {
+    async fn take_out(
+        &self,
+        id: MemberId,
+        was_there: bool,
+        metrics: &RaftMetrics,
+        deadline: Instant,
+    ) -> Result<u64, ConsensusError> {
         if metrics.membership_config.membership().get_node(&id.get()).is_none() {
             if was_there || self.raft().extension::<Departed>().0.lock().contains(&id.get()) {
                 return already_done(metrics);
@@ -380,7 +388,7 @@ impl Consensus {
         if left.is_empty() {
             return Err(refused(format!("member {id} is the only voter; a cluster without one cannot be")));
         }
-        self.check_working(&left, left.len() / 2 + 1).await.map_err(|why| {
+        self.check_reliable((&left, left.len() / 2 + 1), id.get(), deadline).await.map_err(|why| {
             let advice = "bring that back, or remove it first";
             refused(format!("without member {id} there is no quorum that can be reached ({why}); {advice}"))
         })?;
@@ -400,34 +408,6 @@ impl Consensus {
             no_quorum("leadership was handed over, so that another leader can remove this member")
         } else {
             refused(format!("member {} leads, and no other took over in time; ask again", self.id()))
-        }
-    }
-
-    /// Checks that `needed` of these members answer and have not stalled. The error names the others. An earlier answer
-    /// does not count, because the member may have ended since. This waits longer for one that may only have one slow write.
-    pub(crate) async fn check_working(&self, members: &[u64], needed: usize) -> Result<(), String> {
-        let (recent, began, mut watched) = (self.election_timeout(), Instant::now(), self.raft().metrics());
-        loop {
-            let metrics = watched.borrow_and_update().clone();
-            let is_unfit = |id: &u64| self.contacts().progress.is_unfit(*id, recent);
-            let fault = |id: &u64| {
-                let name = &metrics.membership_config.membership().get_node(id)?.name;
-                let silence = (!is_reachable(&metrics, *id, began.elapsed())).then_some("does not answer");
-                Some(format!("member {id:016x} ({name}) {}", is_unfit(id).then_some("has stalled").or(silence)?))
-            };
-            let faults: Vec<String> = members.iter().filter_map(fault).collect();
-            // A member that no longer leads cannot tell. Its next step fails, and the caller asks the new leader.
-            if members.len() - faults.len() >= needed || !metrics.state.is_leader() {
-                return Ok(());
-            }
-            let until = began + recent * if members.iter().any(is_unfit) { 6 } else { 2 };
-            if Instant::now() >= until {
-                return Err(faults.join(", "));
-            }
-            // Every answer of a member changes the metrics. They end when this member stops, and so no longer leads.
-            if matches!(tokio::time::timeout_at(until, watched.changed()).await, Ok(Err(_))) {
-                return Ok(());
-            }
         }
     }
 }

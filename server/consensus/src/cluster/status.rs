@@ -16,6 +16,7 @@ use quorate_state::store::Store as _;
 use quorate_state::view::View;
 use tokio::time::Instant;
 
+use crate::cluster::fitness::Fitness;
 use crate::cluster::membership::matched;
 use crate::cluster::shared_settings::SharedSettings;
 use crate::handle::Consensus;
@@ -85,15 +86,25 @@ impl Consensus {
         Duration::from_millis(self.parts.raft.config().election_timeout_max)
     }
 
-    /// An alarm if this member has stalled, and one if it hears a leader that it cannot call.
-    pub fn progress_alarms(&self) -> impl Iterator<Item = String> {
-        let one_way = self.one_way_failure().map(|failure| format!("this member hears the leader, but {failure}"));
-        self.condition().stall.map(|stall| stall.to_string()).into_iter().chain(one_way)
+    /// Why this member is unfit, and which members cannot catch up with this leader. A short disk has its own alarm.
+    pub fn fitness_alarms(&self) -> Vec<String> {
+        let mut alarms = Vec::from_iter(self.unfitness().filter(|_| self.condition().fitness != Fitness::ShortDisk));
+        // A worse illness must not hide it.
+        alarms.extend(self.one_way_failure());
+        alarms.dedup();
+        alarms.extend(self.contacts().catch_ups.outrun().into_iter().map(|member| {
+            format!(
+                "member {member:016x} needs one snapshot after the other, because the log cannot keep the writes of a \
+                 transfer; give this leader more disk, or that member a faster link"
+            )
+        }));
+        alarms
     }
 
     pub(crate) fn one_way_failure(&self) -> Option<String> {
         let follows = matches!(*self.parts.leadership.borrow(), Leadership::Following { leader: Some(_) });
-        self.parts.peers.lasting_failure().filter(|_| follows && self.hears_leader())
+        let failure = self.parts.peers.lasting_failure().filter(|_| follows && self.hears_leader())?;
+        Some(format!("this member hears the leader, but {failure}"))
     }
 
     /// Whether a member belongs to the cluster, as far as this member has applied its log.

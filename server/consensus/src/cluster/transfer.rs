@@ -1,15 +1,19 @@
 //! Hands leadership to another member.
 //!
 //! Invariants:
-//! - A leader hands over only to a voter that answers. On request, it does so only if that voter keeps up.
+//! - A leader hands over only to a voter that answers, and prefers the fittest. On request, it does so only if that voter
+//!   keeps up, and is as fit as the leader.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_base::error::{ConsensusError, Happened};
 use quorate_proto::MemberId;
+use quorate_state::flaw::Flaw;
 use tokio::time::Instant;
 
+use crate::cluster::fitness::Fitness;
 use crate::cluster::membership::{is_reachable, is_voter, matched, refused};
 use crate::errors::{failed, no_quorum};
 use crate::types::RaftMetrics;
@@ -21,11 +25,13 @@ const PAUSE: Duration = Duration::from_millis(20);
 const STOP_PATIENCE: Duration = Duration::from_secs(2);
 /// A transfer is tried in this many terms. Each failed attempt costs the cluster an election.
 const TERMS_MAX: usize = 2;
-/// A successor has this many election timeouts to get the entries that it lacks.
+/// A member that is silent for this many election timeouts does not answer.
+const SILENT_TIMEOUTS: u32 = 2;
+/// A member that answers has this many to catch up, or to finish one slow write.
 const CATCH_UP_TIMEOUTS: u32 = 10;
 
 impl Consensus {
-    /// Hands leadership to the most caught-up voter that answers, within `patience`. Gives up at once if there is none.
+    /// Hands leadership to the best successor, within `patience`. Gives up at once if there is none.
     /// True when this member does not lead any more.
     pub async fn hand_over(&self, patience: Duration) -> bool {
         let until = Instant::now() + patience;
@@ -59,19 +65,22 @@ impl Consensus {
         }
     }
 
-    /// The voter with the longest log among those that have answered a heartbeat recently, without this member. A
-    /// fit one comes first. `None` if there is none, or if this member does not lead.
+    /// The fittest other voter among those that have answered a heartbeat recently. Among equals, it is the one that has
+    /// stored and applied the most. `None` if there is none, or if this member does not lead.
     pub fn best_successor(&self) -> Option<u64> {
         // A member that was silent for so long has missed several heartbeats.
         let recent = Duration::from_millis(self.parts.raft.config().election_timeout_min);
         let metrics = self.parts.raft.metrics();
         let now = metrics.borrow();
-        let replication = now.replication.as_ref()?;
         let others = now.membership_config.voter_ids().filter(|id| *id != self.parts.id.get());
-        let is_fit = |id: u64| self.contacts().progress.of_fit(id, recent).is_some();
-        others
-            .filter(|id| is_reachable(&now, *id, recent))
-            .max_by_key(|id| (is_fit(*id), replication.get(id).and_then(|matched| matched.as_ref().map(|at| at.index))))
+        let rank = |id: &u64| {
+            let (vitals, stored_next) = (self.vitals_of(*id), matched(&now, *id).map_or(0, |index| index + 1));
+            // A program that is too old to report is better only than a member that has stalled.
+            let fitness = vitals.as_ref().map_or(Fitness::Damaged, Fitness::of);
+            let applied = vitals.filter(|_| !Flaw::BacklogIsFit.is_planted()).map(|vitals| vitals.applied_next);
+            (Reverse(fitness), applied.unwrap_or_default().min(stored_next), stored_next)
+        };
+        others.filter(|id| is_reachable(&now, *id, recent)).max_by_key(rank)
     }
 
     /// Whether a member answers heartbeats. A new leader has no answers yet, so this waits a moment for one.
@@ -89,17 +98,50 @@ impl Consensus {
         tokio::time::timeout(recent, heard).await.is_ok()
     }
 
-    /// A leader writes nothing during a transfer. So its successor first gets the entries that exist `now`.
-    async fn check_successor(&self, to: u64, now: &RaftMetrics, deadline: Instant) -> Result<(), String> {
-        self.check_working(&[to], 1).await?;
-        let mut watched = self.raft().metrics();
-        let caught_up = watched.wait_for(|later| matched(later, to) >= now.last_log_index || !later.state.is_leader());
-        let until = deadline.min(Instant::now() + self.election_timeout() * CATCH_UP_TIMEOUTS);
-        let waited = tokio::time::timeout_at(until, caught_up).await;
-        waited.map(drop).map_err(|_| format!("member {to:016x} has not caught up, as `quorate status` shows"))
+    /// Checks that the cluster can rely on `needed` of these members instead of the member `replaced`. Each must answer
+    /// from now on, get the present entries, and be as fit as that one. The error names the others.
+    pub(crate) async fn check_reliable(
+        &self,
+        (members, needed): (&[u64], usize),
+        replaced: u64,
+        deadline: Instant,
+    ) -> Result<(), String> {
+        let (began, applied_next, mut watched) = (Instant::now(), self.applied_now().next_index, self.raft().metrics());
+        let last = watched.borrow().last_log_index;
+        // A missing link to this leader may be this leader's fault. A stall is never good enough.
+        let tolerated = self.fitness_of(replaced).unwrap_or(Fitness::Damaged).clamp(Fitness::OneWay, Fitness::Damaged);
+        loop {
+            let metrics = watched.borrow_and_update().clone();
+            let is_silent = |id: u64| !is_reachable(&metrics, id, began.elapsed());
+            let fault = |id: &u64| {
+                let lags = self.vitals_of(*id).is_some_and(|vitals| vitals.applied_next < applied_next);
+                let why = match self.fitness_of(*id) {
+                    Some(fitness) if fitness > tolerated => fitness.in_brief(),
+                    _ if is_silent(*id) => "does not answer",
+                    _ if matched(&metrics, *id) < last || (lags && tolerated < Fitness::Backlog) => "has not caught up",
+                    _ => return None,
+                };
+                let name = &metrics.membership_config.membership().get_node(id)?.name;
+                Some((*id, format!("member {id:016x} ({name}) {why}")))
+            };
+            let (ids, faults): (Vec<u64>, Vec<String>) = members.iter().filter_map(fault).unzip();
+            // A member that no longer leads cannot tell. Its next step fails, and the caller asks the new leader.
+            if members.len() - faults.len() >= needed || !metrics.state.is_leader() {
+                return Ok(());
+            }
+            let timeouts = if ids.into_iter().all(is_silent) { SILENT_TIMEOUTS } else { CATCH_UP_TIMEOUTS };
+            let until = deadline.min(began + self.election_timeout() * timeouts);
+            if Instant::now() >= until {
+                return Err(faults.join(", "));
+            }
+            // Every answer of a member changes the metrics. They end when this member stops, and so no longer leads.
+            if matches!(tokio::time::timeout_at(until, watched.changed()).await, Ok(Err(_))) {
+                return Ok(());
+            }
+        }
     }
 
-    /// Hands leadership to `to`, or to the most caught-up voter. Gives the new leader.
+    /// Hands leadership to `to`, or to the best successor. Gives the new leader.
     pub(crate) async fn transfer(
         &self,
         to: Option<MemberId>,
@@ -136,7 +178,8 @@ impl Consensus {
                             "member {to:016x} did not take over; check its disk and its link"
                         )));
                     }
-                    self.check_successor(to, &now, deadline)
+                    // A leader writes nothing during a transfer. So its successor first catches up.
+                    self.check_reliable((&[to], 1), now.id, deadline)
                         .await
                         .map_err(|why| refused(format!("{why}; nothing was changed")))?;
                 }

@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use tonic::Status;
 
 use crate::Consensus;
-use crate::cluster::stall::Stall;
+use crate::cluster::fitness::Fitness;
 use crate::data_dir::{DataDir, DataDirError, Mark};
 use crate::peers::contact::AppendsFrom;
 use crate::peers::links::note_damage;
@@ -75,7 +75,7 @@ impl AppendReader {
             self.check_acknowledged(&request)?;
         }
         // Entries would pile up in memory for as long as the disk hangs. The leader sends them again.
-        self.is_dropping |= !request.entries.is_empty() && self.consensus.condition().stall == Some(Stall::Disk);
+        self.is_dropping |= !request.entries.is_empty() && self.consensus.condition().fitness == Fitness::HungDisk;
         Ok((!self.is_dropping).then_some(request))
     }
 

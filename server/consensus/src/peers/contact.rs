@@ -19,6 +19,7 @@ use quorate_proto::MemberId;
 use tokio::time::Instant;
 
 use crate::peers::progress::Progress;
+use crate::store::snapshotter::CatchUps;
 use crate::types::Membership;
 
 /// A follower with less frequent read barriers counts as having no readers.
@@ -29,6 +30,7 @@ const ROUND_TRIPS: usize = 4;
 #[derive(Default)]
 pub struct Contacts {
     pub progress: Progress,
+    pub catch_ups: CatchUps,
     heard: Mutex<HashMap<MemberId, Heard>>,
     /// By follower: the sending time of the newest request that it accepted.
     answered: latest::Sender<HashMap<u64, Instant>>,

@@ -96,8 +96,8 @@ impl LeaderEndDetector {
             }
             let_go = Some(suspect.vote);
             self.verdicts.send_modify(|verdicts| verdicts.let_go += 1);
-            let is_stalled = self.contacts.progress.condition.borrow().stall.is_some();
-            if !is_stalled {
+            let defers = self.contacts.progress.condition.borrow().defers;
+            if !defers {
                 self.campaign(&suspect).await;
             }
         }

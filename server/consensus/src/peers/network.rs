@@ -222,6 +222,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        self.contacts.catch_ups.begin(self.target, &snapshot);
         let target = (self.target, self.address.as_str());
         let sent = snapshot_send::send(&self.links, target, vote, snapshot, option.hard_ttl());
         tokio::select! {

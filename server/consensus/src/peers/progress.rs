@@ -1,5 +1,5 @@
 //! The progress of this member, and what the others have reported of theirs. Heartbeats and the answers to appends carry
-//! these vitals. `cluster/stall.rs` judges them.
+//! these vitals. `cluster/fitness.rs` judges them.
 //!
 //! Invariants:
 //! - Vitals decide only who leads or votes, and how long a member waits. No promise about data depends on them.
@@ -15,7 +15,7 @@ use quorate_base::runtime::latest;
 use quorate_proto::peer::Vitals;
 use tokio::time::Instant;
 
-use crate::cluster::stall::Condition;
+use crate::cluster::fitness::Condition;
 use crate::propose::rounds;
 use crate::types::Membership;
 
@@ -24,6 +24,8 @@ use crate::types::Membership;
 const BACKLOG_ENTRIES_MAX: u64 = 2 * rounds::WEIGHT_MAX as u64;
 /// It also waits while they lack what it had applied this many looks ago, which is 2 s. One entry can take seconds.
 const BACKLOG_LOOKS_MAX: usize = 16;
+/// It also waits while they lack this many bytes, which a restart must apply. It is three times the bytes in flight.
+const BACKLOG_BYTES_MAX: u64 = 24 << 20;
 
 #[derive(Default)]
 pub struct Progress {
@@ -58,11 +60,10 @@ impl Progress {
         self.own.lock().map(|own| own.vitals).unwrap_or_default()
     }
 
-    pub(crate) fn note_own(&self, applied_next: u64, is_unfit: bool, misses_leader: bool) {
-        let vitals =
-            Vitals { applied_next, arrived_bytes: self.arrived_bytes.load(Ordering::Relaxed), is_unfit, misses_leader };
+    pub(crate) fn note_own(&self, vitals: Vitals) {
+        let vitals = Vitals { arrived_bytes: self.arrived_bytes.load(Ordering::Relaxed), ..vitals };
         let mut earlier = self.applied_earlier.lock();
-        earlier[0] = applied_next;
+        earlier[0] = vitals.applied_next;
         earlier.rotate_left(1);
         let mut own = self.own.lock();
         *own = Some(DatedVitals::after(*own, vitals));
@@ -84,20 +85,19 @@ impl Progress {
         self.others.borrow().get(&member)?.arrival
     }
 
-    /// The vitals of a member, if it is fit and has said so within this time.
-    pub(crate) fn of_fit(&self, member: u64, recent: Duration) -> Option<Vitals> {
-        let reported = *self.others.borrow().get(&member)?;
-        (reported.at.elapsed() < recent && !reported.vitals.is_unfit).then_some(reported.vitals)
+    /// The vitals of another member, if it has sent them within this time.
+    pub(crate) fn report(&self, member: u64, recent: Duration) -> Option<Vitals> {
+        self.others.borrow().get(&member).filter(|last| last.at.elapsed() < recent).map(|last| last.vitals)
     }
 
-    /// Whether the last report of a member says that it waits for its disk, or has stalled.
-    pub(crate) fn is_unfit(&self, member: u64, recent: Duration) -> bool {
-        self.others.borrow().get(&member).is_some_and(|last| last.vitals.is_unfit && last.at.elapsed() < recent)
+    /// The same, unless the member waits for its disk or has stalled.
+    pub(crate) fn of_working(&self, member: u64, recent: Duration) -> Option<Vitals> {
+        self.report(member, recent).filter(|vitals| !vitals.is_unfit)
     }
 
-    /// Whether most voters are fit, but their calls do not reach the leader.
+    /// Whether most voters work, but their calls do not reach the leader.
     pub(crate) fn most_miss_leader(&self, membership: &Membership, recent: Duration) -> bool {
-        is_majority(membership, |voter| self.of_fit(voter, recent).is_some_and(|vitals| vitals.misses_leader))
+        is_majority(membership, |voter| self.of_working(voter, recent).is_some_and(|vitals| vitals.misses_leader))
     }
 
     /// The highest `applied_next` that was reported within this time.
@@ -107,31 +107,39 @@ impl Progress {
         recent.map(|reported| reported.vitals.applied_next).max().unwrap_or_default()
     }
 
-    /// Whether the fit members are a quorum without this one.
+    /// Whether the working members are a quorum without this one.
     pub(crate) fn others_can_lead(&self, membership: &Membership, recent: Duration) -> bool {
-        is_majority(membership, |voter| self.of_fit(voter, recent).is_some())
+        is_majority(membership, |voter| self.of_working(voter, recent).is_some())
     }
 
-    /// Whether the members that report, fit or not, are a quorum without this one.
+    /// Whether the members that report, working or not, are a quorum without this one.
     pub(crate) fn most_answer(&self, membership: &Membership, recent: Duration) -> bool {
-        is_majority(membership, |voter| self.others.borrow().get(&voter).is_some_and(|last| last.at.elapsed() < recent))
+        is_majority(membership, |voter| self.report(voter, recent).is_some())
     }
 
     /// Whether most voters work, but apply more slowly than this leader. A minority never holds the leader back.
-    pub(crate) fn has_backlog(&self, membership: &Membership, applied_next: u64, recent: Duration) -> bool {
+    /// `bytes_from` gives the bytes of the log from an index on.
+    pub(crate) fn has_backlog(
+        &self,
+        membership: &Membership,
+        applied_next: u64,
+        bytes_from: impl Fn(u64) -> u64,
+        recent: Duration,
+    ) -> bool {
         let due = applied_next.saturating_sub(BACKLOG_ENTRIES_MAX).max(self.applied_earlier.lock()[0]);
-        let lags = |vitals: Vitals| vitals.applied_next < due;
-        is_majority(membership, |voter| self.of_fit(voter, recent).is_some_and(lags))
+        let bytes_max = bytes_from(applied_next) + BACKLOG_BYTES_MAX;
+        let lags = |vitals: Vitals| vitals.applied_next < due || bytes_from(vitals.applied_next) > bytes_max;
+        is_majority(membership, |voter| self.of_working(voter, recent).is_some_and(lags))
     }
 
-    /// Completes when this member has stalled, and the others have gone on without it.
+    /// Completes when the others have gone on without this member.
     pub(crate) async fn left_behind(&self) {
         // This never fails: the sender lives as long as `self`.
         let _ = self.condition.subscribe().wait_for(|now| now.is_left_behind).await;
     }
 }
 
-fn is_majority(membership: &Membership, counts: impl Fn(u64) -> bool) -> bool {
+pub(crate) fn is_majority(membership: &Membership, counts: impl Fn(u64) -> bool) -> bool {
     let is_most = |voters: &BTreeSet<u64>| voters.iter().filter(|voter| counts(**voter)).count() > voters.len() / 2;
     let sets = membership.get_joint_config();
     !sets.is_empty() && sets.iter().all(is_most)
@@ -145,15 +153,27 @@ mod tests {
     fn a_few_entries_are_a_backlog_once_most_members_have_lacked_them_for_seconds() {
         let (progress, membership) = (Progress::default(), Membership::new_with_defaults(vec![[1, 2, 3].into()], []));
         let report = |member, applied_next| progress.note(member, Vitals { applied_next, ..Vitals::default() });
-        let has_backlog = || progress.has_backlog(&membership, 12, Duration::MAX);
+        let has_backlog = || progress.has_backlog(&membership, 12, |_| 0, Duration::MAX);
         report(2, 10);
         report(3, 10);
         for _ in 0..BACKLOG_LOOKS_MAX {
             assert!(!has_backlog());
-            progress.note_own(12, false, false);
+            progress.note_own(Vitals { applied_next: 12, ..Vitals::default() });
         }
         assert!(has_backlog());
         report(3, 12);
         assert!(!has_backlog());
+    }
+
+    #[test]
+    fn a_few_large_entries_are_a_backlog_at_once() {
+        let (progress, membership) = (Progress::default(), Membership::new_with_defaults(vec![[1, 2, 3].into()], []));
+        for member in [2, 3] {
+            progress.note(member, Vitals { applied_next: 10, ..Vitals::default() });
+        }
+        let has_backlog = |entry_mib: u64| {
+            progress.has_backlog(&membership, 12, |from| ((20 - from) * entry_mib) << 20, Duration::MAX)
+        };
+        assert_eq!([12, 13].map(has_backlog), [false, true]);
     }
 }

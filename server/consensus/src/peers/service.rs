@@ -32,7 +32,6 @@ use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::Consensus;
-use crate::apply::applier::Raft;
 use crate::cluster::founding::{Acceptor, Starting};
 use crate::data_dir::{DataDir, Mark};
 use crate::leader_call::server;
@@ -42,7 +41,7 @@ use crate::peers::contact::Contacts;
 use crate::peers::links::{
     BULK_PING_TIMEOUTS, CONNECTION_WINDOW_BYTES, Links, LocalMember, MESSAGE_BYTES_MAX, WINDOW_BYTES,
 };
-use crate::peers::snapshot_send::{Received, SnapshotReceiver, invalid};
+use crate::peers::snapshot_send::{DAMAGED, Received, SnapshotReceiver, invalid};
 use crate::peers::{appends, rpc_codec as codec};
 use crate::types::TypeConfig;
 
@@ -127,19 +126,23 @@ impl PeerService {
         Ok((from, self.consensus()?, request.into_inner()))
     }
 
-    /// Installs a received snapshot. A task of its own keeps the permit to the end, even if the caller disappears.
-    async fn install(&self, raft: Raft, received: Received) -> Result<SnapshotResponse<TypeConfig>, String> {
+    /// Verifies and installs a received snapshot. A task of its own keeps the permit to the end, even if the caller
+    /// disappears.
+    async fn install(&self, consensus: Consensus, received: Received) -> Result<SnapshotResponse<TypeConfig>, Status> {
         let (answer, answered) = oneshot::channel();
         let install = async move {
             let Received { vote, snapshot, permit } = received;
-            let response = raft.install_full_snapshot(vote, snapshot).await;
+            let response = match consensus.verify_received(&snapshot).await {
+                Ok(()) => consensus.raft().install_full_snapshot(vote, snapshot).await.map_err(failed),
+                Err(damage) => Err(Status::new(DAMAGED, damage)),
+            };
             drop(permit);
             // If the sender is gone, it offers the snapshot again.
-            let _ = answer.send(response.map_err(|fatal| fatal.to_string()));
+            let _ = answer.send(response);
             Ok::<(), Infallible>(())
         };
         self.tasks.spawn(Task::SnapshotInstall, &Handle::current(), install);
-        answered.await.map_err(|_| "the member stops".to_owned())?
+        answered.await.map_err(|_| failed("the member stops"))?
     }
 
     fn until_stopped<S>(&self, stream: S) -> impl Stream<Item = S::Item> + Send + 'static
@@ -251,8 +254,7 @@ impl Peer for PeerService {
         let (from, consensus, frames) = self.take(request)?;
         let received = self.receiver.receive(from, frames).await?;
         tracing::info!(%from, meta = %received.snapshot.meta, "a snapshot has arrived");
-        let response = self.install(consensus.raft().clone(), received).await;
-        let response = response.map_err(Status::unavailable)?;
+        let response = self.install(consensus.clone(), received).await?;
         Ok(Response::new(Frame { body: encode_vote(&response.vote), vitals: None }))
     }
 

@@ -7,6 +7,7 @@
 //! - Received files go to a directory of their own, named after the offer. It becomes a snapshot only after every file
 //!   is complete, has the right checksum, and is synced.
 //! - After a broken connection, the next offer of the same snapshot continues where the files end.
+//! - A snapshot that the receiver finds damaged, or that the sender cannot read, is not sent again: see `store/verify.rs`.
 //! - The sender gives up on a receiver that hangs, and tries again later.
 //! - One snapshot is received at a time, until it is installed. The files of other offers are then deleted.
 
@@ -24,7 +25,7 @@ use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _, AsyncWriteExt as _, BufWri
 use tokio::sync::{Mutex, OwnedMutexGuard, mpsc};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Status;
+use tonic::{Code, Status};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use crate::log::codec::decode_vote;
@@ -38,6 +39,8 @@ const CHUNK_BYTES: usize = 256 * 1024;
 const INCOMING: &str = "incoming-";
 /// Time for the receiver to answer an offer, or to take the next part. A member whose disk hangs still answers pings.
 const PART_MAX: Duration = Duration::from_mins(1);
+/// The receiver refuses a snapshot with this code if its blocks are damaged.
+pub(super) const DAMAGED: Code = Code::Aborted;
 
 /// Sends a snapshot. When this returns, the receiver has installed it, or refused it because of the vote that it gives
 /// back. After the last part, the receiver has `install_max` to install the snapshot.
@@ -48,6 +51,9 @@ pub async fn send(
     snapshot: Snapshot,
     install_max: Duration,
 ) -> Result<Vote, String> {
+    if snapshot.snapshot.is_refused() {
+        return Err("the snapshot is damaged, and is being replaced".to_owned());
+    }
     let files = snapshot.snapshot.files().to_vec();
     let offer = SnapshotOffer { vote, meta: snapshot.meta.clone(), files };
     let offered = Frame { body: encode_offer(&offer), vitals: None };
@@ -61,8 +67,13 @@ pub async fn send(
     let bytes = snapshot.snapshot.bytes();
     tracing::info!(member = format!("{:016x}", target.0), bytes, have = have.iter().sum::<u64>(), "sending a snapshot");
     let (frames, queue) = mpsc::channel(1);
-    let answer = links.call(target, Purpose::Snapshot, ReceiverStream::new(queue), async |mut peer, request| {
-        peer.snapshot_send(request).await
+    let sent = snapshot.snapshot.clone();
+    let answer = links.call(target, Purpose::Snapshot, ReceiverStream::new(queue), async move |mut peer, request| {
+        let answer = peer.snapshot_send(request).await;
+        if answer.as_ref().is_err_and(|refusal| refusal.code() == DAMAGED) {
+            sent.refuse();
+        }
+        answer
     });
     let mut answer = std::pin::pin!(answer);
     let answer = tokio::select! {
@@ -101,6 +112,7 @@ async fn send_frames(
     };
     let unreadable = |error: io::Error| {
         tracing::error!(path = %snapshot.path().display(), %error, "cannot read a snapshot");
+        snapshot.refuse();
         format!("cannot read the snapshot: {error}")
     };
     send(offered).await?;

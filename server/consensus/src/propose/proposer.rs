@@ -39,6 +39,7 @@ use crate::bounded_queue::{QueueReceiver, QueueSender, bounded_queue};
 use crate::cluster::disk_space::DiskSpace;
 use crate::errors::{LEFT_BEHIND, failed, no_quorum, unconfirmed};
 use crate::leader_call::{EncodedCommand, Peers};
+use crate::log::LogReader;
 use crate::peers::contact::Contacts;
 use crate::propose::rounds::Rounds;
 use crate::types::{EncodedBatch, TypeConfig};
@@ -103,6 +104,7 @@ pub struct ProposerContext {
     pub leadership: latest::Receiver<Leadership>,
     /// Says which state version is in force.
     pub applied: latest::Receiver<AppliedMark>,
+    pub log: LogReader,
     pub disk: Arc<DiskSpace>,
     pub peers: Arc<dyn Peers>,
     pub contacts: Arc<Contacts>,
@@ -115,7 +117,8 @@ impl ProposerContext {
         let (mut reports, metrics) = (progress.others.subscribe(), self.raft.server_metrics());
         let has_backlog = || {
             let applied_next = self.applied.borrow().next_index;
-            progress.has_backlog(metrics.borrow().membership_config.membership(), applied_next, recent)
+            let bytes_from = |index: u64| self.log.bytes_after(index.checked_sub(1));
+            progress.has_backlog(metrics.borrow().membership_config.membership(), applied_next, bytes_from, recent)
         };
         while has_backlog() {
             // Without new reports, the old ones stop counting.

@@ -104,8 +104,7 @@ impl Consensus {
         tasks.spawn_thread(Task::LogWriter, &runtime, writer.run())?;
 
         let build = runtime.spawn(Raft::build(id.get(), config, params.network, log_store, state_machine));
-        let done = build.await.map_err(|error| ConsensusStartError::Raft(error.to_string()))?;
-        let raft = done.map_err(|error| ConsensusStartError::Raft(error.to_string()))?;
+        let raft = build.await.map_err(raft_error)?.map_err(raft_error)?;
 
         let (leadership, leadership_seen) = latest::channel(Leadership::Following { leader: None });
         let (removed, removed_seen) = latest::channel(false);
@@ -115,6 +114,7 @@ impl Consensus {
             raft: raft.clone(),
             leadership: leadership_seen.clone(),
             applied: applied.mark.subscribe(),
+            log: log.clone(),
             disk: params.disk.clone(),
             peers: params.peers.clone(),
             contacts: params.contacts.clone(),
@@ -157,12 +157,13 @@ impl Consensus {
     }
 
     /// Starts the tasks that take snapshots, purge old history, watch and free the disk, finish changes of the
-    /// membership, and notice stalls.
+    /// membership, and judge this member's fitness.
     fn start_upkeep(&self, rules: SnapshotRules) {
-        let Parts { raft, log, applied, snapshots, disk, tasks, runtime, .. } = &**self.parts;
+        let Parts { raft, log, applied, snapshots, disk, contacts, tasks, runtime, .. } = &**self.parts;
         let store = &applied.store;
         disk.share_among(Databases { state: store.clone(), log: log.clone() });
-        let snapshotter = Snapshotter { raft: raft.clone(), log: log.clone(), rules, disk: disk.clone() };
+        let snapshotter =
+            Snapshotter { raft: raft.clone(), log: log.clone(), rules, disk: disk.clone(), contacts: contacts.clone() };
         let reclaimer =
             Reclaimer { disk: disk.clone(), store: store.clone(), snapshots: snapshots.clone(), log: log.clone() };
         tasks.spawn(Task::Snapshotter, runtime, snapshotter.run(tasks.clone()));
@@ -170,7 +171,8 @@ impl Consensus {
         tasks.spawn(Task::DiskWatch, runtime, disk.clone().watch(tasks.clone()));
         tasks.spawn(Task::Purger, runtime, purge(store.clone(), disk.clone(), tasks.clone()));
         tasks.spawn_until_stopped(Task::MembershipWatch, runtime, self.clone().watch_membership());
-        tasks.spawn_until_stopped(Task::StallWatch, runtime, self.clone().watch_for_stalls());
+        tasks.spawn_until_stopped(Task::FitnessWatch, runtime, self.clone().watch_fitness());
+        tasks.spawn_until_stopped(Task::SnapshotRepair, runtime, self.clone().replace_refused_snapshots());
         tasks.spawn_until_stopped(Task::RevisionAges, runtime, self.clone().note_ages());
         tasks.spawn_until_stopped(Task::StoreTime, runtime, self.clone().correct_store_time());
     }
@@ -225,6 +227,10 @@ impl Consensus {
             tracing::warn!(%error, "openraft did not end cleanly");
         }
     }
+}
+
+fn raft_error(error: impl std::fmt::Display) -> ConsensusStartError {
+    ConsensusStartError::Raft(error.to_string())
 }
 
 fn config(timing: &Timing) -> Config {

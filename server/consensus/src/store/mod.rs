@@ -9,3 +9,4 @@ pub mod rocks;
 pub mod snapshot;
 pub mod snapshotter;
 pub mod state_dir;
+mod verify;

@@ -4,20 +4,21 @@
 //! - There is one column family and no write-ahead log. So each flush is a prefix of history, and the Raft log has the
 //!   rest.
 //! - After a failed write, the store accepts no other until it is opened again.
+//! - The store remembers the first block with a wrong checksum, whichever read has met it.
 //! - It merges no tables until it is told how much disk space that may take.
 //! - A replaced store keeps its files until its last user is gone, then deletes them.
 //!
 //! The options were measured. Other options brought nothing.
 
 use std::path::{Path, PathBuf};
-use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{LazyLock, OnceLock};
 
 use bytes::Bytes;
 use quorate_base::config::memory::WRITE_BUFFER_BYTES;
 use quorate_base::net::open_files;
 use quorate_state::flaw::Flaw;
-use quorate_state::store::{Cursor, Read, Store, StoreError, Write, WriteBatch};
+use quorate_state::store::{Cursor, KeyRange, Read, Store, StoreError, Write, WriteBatch};
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
     BlockBasedOptions, Cache, CompactOptions, DB, DBCompressionType, DBRawIterator, FlushOptions, Options, ReadOptions,
@@ -44,6 +45,7 @@ pub struct RocksStore {
     db: DB,
     merges: MergeControl,
     failed: AtomicBool,
+    damage: Damage,
     // After `db`, so that the database is closed before its files are deleted.
     dir: StoreDir,
 }
@@ -53,9 +55,13 @@ struct StoreDir {
     retired: AtomicBool,
 }
 
-pub struct RocksSnapshot<'a>(rocksdb::Snapshot<'a>);
+/// The first damage that was found.
+#[derive(Default)]
+struct Damage(OnceLock<String>);
 
-pub struct RocksCursor<'a>(DBRawIterator<'a>);
+pub struct RocksSnapshot<'a>(rocksdb::Snapshot<'a>, &'a Damage);
+
+pub struct RocksCursor<'a>(DBRawIterator<'a>, &'a Damage);
 
 impl RocksStore {
     /// Opens or creates the store in `path`. Stores may share a cache.
@@ -74,7 +80,16 @@ impl RocksStore {
 
     fn of(db: DB, merges: MergeControl, path: &Path) -> Self {
         let dir = StoreDir { path: path.to_owned(), retired: AtomicBool::new(false) };
-        Self { db, merges, failed: AtomicBool::new(false), dir }
+        Self { db, merges, failed: AtomicBool::new(false), damage: Damage::default(), dir }
+    }
+
+    pub fn damage(&self) -> Option<&str> {
+        self.damage.0.get().map(String::as_str)
+    }
+
+    /// For damage that was found in a checkpoint, which shares the tables of this store.
+    pub(crate) fn note_damage(&self, what: String) {
+        self.damage.0.get_or_init(|| what);
     }
 
     /// Lets the database merge its tables as long as a merge needs at most `room` bytes. Gives the bytes that one may
@@ -146,7 +161,7 @@ impl RocksStore {
             }
             cursor.next();
         }
-        cursor.status().map(|()| true).map_err(io)
+        cursor.status().map(|()| true).map_err(|error| self.damage.of_read(error))
     }
 
     /// Rewrites a slice without its deleted data. Takes a while, during which reads and writes go on.
@@ -238,12 +253,29 @@ fn read_options(fill_cache: bool) -> ReadOptions {
     options
 }
 
+fn cursor_options(range: KeyRange, fill_cache: bool) -> ReadOptions {
+    let mut options = read_options(fill_cache);
+    options.set_iterate_lower_bound(range.start);
+    options.set_iterate_upper_bound(range.end);
+    options
+}
+
 fn io(error: rocksdb::Error) -> StoreError {
     StoreError::Io(error.into_string())
 }
 
-fn gathered(values: Vec<Result<Option<Vec<u8>>, rocksdb::Error>>) -> Result<Vec<Option<Bytes>>, StoreError> {
-    values.into_iter().map(|value| value.map(|value| value.map(Bytes::from)).map_err(io)).collect()
+impl Damage {
+    /// Only a wrong checksum counts. A record that cannot be decoded may be alike at all members, and would end them all.
+    fn of_read(&self, error: rocksdb::Error) -> StoreError {
+        if error.kind() == rocksdb::ErrorKind::Corruption {
+            self.0.get_or_init(|| error.to_string());
+        }
+        io(error)
+    }
+
+    fn gathered(&self, values: Vec<Result<Option<Vec<u8>>, rocksdb::Error>>) -> Result<Vec<Option<Bytes>>, StoreError> {
+        values.into_iter().map(|value| Ok(value.map_err(|error| self.of_read(error))?.map(Bytes::from))).collect()
+    }
 }
 
 impl Read for RocksStore {
@@ -252,16 +284,16 @@ impl Read for RocksStore {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         // The cache of records keeps the result. Keeping its block too would evict another block at each miss.
         static OPTIONS: LazyLock<ReadOptions> = LazyLock::new(|| read_options(false));
-        let value = self.db.get_pinned_opt(key, &OPTIONS).map_err(io)?;
+        let value = self.db.get_pinned_opt(key, &OPTIONS).map_err(|error| self.damage.of_read(error))?;
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
     }
 
     fn multi_get(&self, keys: &[Vec<u8>]) -> Result<Vec<Option<Bytes>>, StoreError> {
-        gathered(self.db.multi_get(keys))
+        self.damage.gathered(self.db.multi_get(keys))
     }
 
-    fn cursor(&self, fill_cache: bool) -> RocksCursor<'_> {
-        RocksCursor(self.db.raw_iterator_opt(read_options(fill_cache)))
+    fn cursor(&self, range: KeyRange, fill_cache: bool) -> RocksCursor<'_> {
+        RocksCursor(self.db.raw_iterator_opt(cursor_options(range, fill_cache)), &self.damage)
     }
 }
 
@@ -269,7 +301,7 @@ impl Store for RocksStore {
     type Snapshot<'a> = RocksSnapshot<'a>;
 
     fn snapshot(&self) -> RocksSnapshot<'_> {
-        RocksSnapshot(self.db.snapshot())
+        RocksSnapshot(self.db.snapshot(), &self.damage)
     }
 
     fn write(&self, batch: WriteBatch) -> Result<(), StoreError> {
@@ -301,16 +333,16 @@ impl Read for RocksSnapshot<'_> {
         Self: 'b;
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let value = self.0.get_pinned(key).map_err(io)?;
+        let value = self.0.get_pinned(key).map_err(|error| self.1.of_read(error))?;
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
     }
 
     fn multi_get(&self, keys: &[Vec<u8>]) -> Result<Vec<Option<Bytes>>, StoreError> {
-        gathered(self.0.multi_get(keys))
+        self.1.gathered(self.0.multi_get(keys))
     }
 
-    fn cursor(&self, fill_cache: bool) -> RocksCursor<'_> {
-        RocksCursor(self.0.raw_iterator_opt(read_options(fill_cache)))
+    fn cursor(&self, range: KeyRange, fill_cache: bool) -> RocksCursor<'_> {
+        RocksCursor(self.0.raw_iterator_opt(cursor_options(range, fill_cache)), self.1)
     }
 }
 
@@ -336,164 +368,9 @@ impl Cursor for RocksCursor<'_> {
     }
 
     fn status(&self) -> Result<(), StoreError> {
-        self.0.status().map_err(io)
+        self.0.status().map_err(|error| self.1.of_read(error))
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn cache() -> Cache {
-        Cache::new_lru_cache(8 << 20)
-    }
-
-    fn put(store: &RocksStore, key: &str, value: &str) {
-        let mut batch = WriteBatch::default();
-        batch.put(key.as_bytes(), value.as_bytes().to_vec());
-        store.write(batch).unwrap();
-    }
-
-    fn get(read: &impl Read, key: &str) -> Option<String> {
-        read.get(key.as_bytes()).unwrap().map(|value| String::from_utf8(value.into()).unwrap())
-    }
-
-    #[test]
-    fn reads_writes_cursors_and_snapshots() {
-        let dir = tempfile::tempdir().unwrap();
-        let store = RocksStore::open(&dir.path().join("s"), &cache()).unwrap();
-        for key in ["a", "b", "c", "d"] {
-            put(&store, key, "1");
-        }
-        let snapshot = store.snapshot();
-        let mut batch = WriteBatch::default();
-        batch.put(*b"a", &b"2"[..]);
-        batch.delete(*b"b");
-        batch.delete_range(*b"c", *b"d");
-        batch.put(*b"a", &b"3"[..]);
-        store.write(batch).unwrap();
-
-        assert_eq!(get(&store, "a").as_deref(), Some("3"));
-        assert_eq!((get(&store, "b"), get(&store, "c")), (None, None));
-        assert_eq!(get(&snapshot, "c").as_deref(), Some("1"));
-        let many = snapshot.multi_get(&[b"b".to_vec(), b"x".to_vec()]).unwrap();
-        assert_eq!(many, [Some(Bytes::from_static(b"1")), None]);
-
-        let mut cursor = store.cursor(true);
-        assert!(cursor.entry().is_none());
-        cursor.seek(b"b");
-        assert_eq!(cursor.entry(), Some((&b"d"[..], &b"1"[..])));
-        cursor.next();
-        assert!(cursor.entry().is_none());
-        cursor.status().unwrap();
-        let mut cursor = snapshot.cursor(false);
-        cursor.seek_for_prev(b"bb");
-        assert_eq!(cursor.entry(), Some((&b"b"[..], &b"1"[..])));
-        cursor.prev();
-        assert_eq!(cursor.entry(), Some((&b"a"[..], &b"1"[..])));
-    }
-
-    #[test]
-    fn a_single_record_takes_no_room_in_the_cache_of_blocks() {
-        let (dir, cache) = (tempfile::tempdir().unwrap(), cache());
-        let store = RocksStore::open(&dir.path().join("s"), &cache).unwrap();
-        put(&store, "a", &"x".repeat(100_000));
-        store.flush(true).unwrap();
-        assert!(get(&store, "a").is_some());
-        assert!(cache.get_usage() < 100_000);
-        store.cursor(true).seek(b"a");
-        assert!(cache.get_usage() >= 100_000);
-    }
-
-    #[test]
-    fn a_checkpoint_has_all_earlier_writes_and_can_be_read() {
-        let dir = tempfile::tempdir().unwrap();
-        let copy = dir.path().join("copy");
-        let store = RocksStore::open(&dir.path().join("s"), &cache()).unwrap();
-        put(&store, "a", "1");
-        store.checkpoint(&copy).unwrap();
-        put(&store, "a", "2");
-        let seen = RocksStore::open_read_only(&copy, &cache()).unwrap();
-        assert_eq!(get(&seen, "a").as_deref(), Some("1"));
-        let files = || std::fs::read_dir(&copy).unwrap().count();
-        let before = files();
-        drop(seen);
-        assert_eq!(files(), before, "looking leaves no trace");
-    }
-
-    #[test]
-    fn rewriting_frees_the_disk_of_deleted_data() {
-        let dir = tempfile::tempdir().unwrap();
-        let store = RocksStore::open(&dir.path().join("s"), &cache()).unwrap();
-        let noise = |n: u64| -> Vec<u8> {
-            (0..128).flat_map(|i| xxhash_rust::xxh3::xxh3_64(&(n << 8 | i).to_be_bytes()).to_be_bytes()).collect()
-        };
-        for n in 0..8_000_u64 {
-            let mut batch = WriteBatch::default();
-            batch.put(n.to_be_bytes(), noise(n));
-            store.write(batch).unwrap();
-        }
-        store.flush(true).unwrap();
-        assert_eq!(store.slices_with_deletions().unwrap(), [], "nothing was deleted");
-        let before = store.bytes();
-        assert!(before > 8 << 20, "{before}");
-        for n in (0..8_000_u64).filter(|n| n % 10 > 0) {
-            let mut batch = WriteBatch::default();
-            batch.delete(n.to_be_bytes());
-            store.write(batch).unwrap();
-        }
-        assert!(store.unflushed_bytes() > 0);
-        store.flush(true).unwrap();
-        for slice in store.slices_with_deletions().unwrap() {
-            assert!(slice.bytes > before / 2, "{} of {before}", slice.bytes);
-            assert!(store.fits(&slice, before / 5).unwrap(), "little of it is alive");
-            assert!(!store.fits(&slice, before / 20).unwrap());
-            assert!(store.still_has(&slice).unwrap());
-            store.rewrite(&slice);
-            assert!(!store.still_has(&slice).unwrap());
-        }
-        assert!(store.bytes() < before / 4, "{} of {before}", store.bytes());
-        assert_eq!(store.slices_with_deletions().unwrap(), [], "none is left");
-        assert_eq!(store.get(&7_990_u64.to_be_bytes()).unwrap().unwrap(), noise(7_990));
-        assert_eq!(store.get(&7_991_u64.to_be_bytes()).unwrap(), None);
-    }
-
-    /// By the number of deletions alone, it seemed that half of the store would go.
-    #[test]
-    fn deletions_of_small_entries_beside_large_ones_promise_little() {
-        let dir = tempfile::tempdir().unwrap();
-        let store = RocksStore::open(&dir.path().join("s"), &cache()).unwrap();
-        for n in 0..500_u64 {
-            let mut batch = WriteBatch::default();
-            batch.put([b"large".as_slice(), &n.to_be_bytes()].concat(), vec![7; 8 << 10]);
-            batch.put([b"small".as_slice(), &n.to_be_bytes()].concat(), vec![7; 8]);
-            store.write(batch).unwrap();
-        }
-        store.flush(true).unwrap();
-        let mut batch = WriteBatch::default();
-        (0..500_u64).for_each(|n| batch.delete([b"small".as_slice(), &n.to_be_bytes()].concat()));
-        store.write(batch).unwrap();
-        store.flush(true).unwrap();
-        let slices = store.slices_with_deletions().unwrap();
-        assert_eq!(slices.len(), 1);
-        assert!(!store.fits(&slices[0], 500 * (8 << 10)).unwrap());
-        assert!(store.fits(&slices[0], 500 * (8 << 10) + (64 << 10)).unwrap());
-    }
-
-    #[test]
-    fn flushed_writes_survive_and_a_retired_store_removes_its_files() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("s");
-        {
-            let store = RocksStore::open(&path, &cache()).unwrap();
-            put(&store, "a", "1");
-            store.flush(true).unwrap();
-        }
-        let store = RocksStore::open(&path, &cache()).unwrap();
-        assert_eq!(get(&store, "a").as_deref(), Some("1"));
-        store.retire();
-        assert!(path.exists());
-        drop(store);
-        assert!(!path.exists());
-    }
-}
+mod tests;

@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - The calls that repair a member need no quorum, so their right is checked without a read barrier.
-//! - A snapshot is packed as fast as its client reads, with a few chunks ahead.
+//! - A snapshot is packed as fast as its client reads, with a few chunks ahead. It ends when its client stops reading,
+//!   because it holds a thread and the disk space of its checkpoint.
 //! - The store is checked before its first byte is sent. Empty chunks tell the client meanwhile that the member works.
 
 use std::error::Error;
@@ -18,11 +19,14 @@ use quorate_consensus::cluster::state_version::Upgraded;
 use quorate_proto::{MemberId, v1};
 use quorate_state::accounts::Right;
 use tokio::sync::mpsc;
+use tokio::sync::mpsc::error::SendTimeoutError;
 
 use crate::{Call, Freshness, Member, MemberRecord, Needs, Reloaded};
 
 /// Chunks packed ahead of the client.
 const CHUNKS_AHEAD: usize = 4;
+/// A client may pause this long. It may be repeating an upload of what it has read.
+const UNREAD_MAX: Duration = Duration::from_mins(5);
 
 type PackedChunk = Result<v1::SnapshotChunk, SnapshotError>;
 
@@ -66,9 +70,9 @@ impl Call {
     pub async fn snapshot(&self, fresh: Freshness) -> Result<mpsc::Receiver<PackedChunk>, RequestError> {
         self.wait_until_fresh(fresh).await?;
         self.check(Needs::Right(Right::Snapshot)).await?;
-        let ((sender, chunks), member) = (mpsc::channel(CHUNKS_AHEAD), Arc::clone(&self.member));
+        let ((output, mut packed), member) = (mpsc::channel(1), Arc::clone(&self.member));
         tokio::task::spawn_blocking(move || {
-            let Err(error) = pack(&member, &sender) else { return };
+            let Err(error) = pack(&member, &output) else { return };
             let failure = if matches!(error.downcast_ref(), Some(ArchiveError::DamagedStore { .. })) {
                 tracing::error!(%error, "a snapshot has failed");
                 SnapshotError::DamagedStore(error.to_string())
@@ -76,7 +80,21 @@ impl Call {
                 SnapshotError::Failed(error.to_string())
             };
             // An error means that the client has gone.
-            let _ = sender.blocking_send(Err(failure));
+            let _ = output.blocking_send(Err(failure));
+        });
+        let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
+        tokio::spawn(async move {
+            while let Some(chunk) = packed.recv().await {
+                match sender.send_timeout(chunk, UNREAD_MAX).await {
+                    Ok(()) => {}
+                    Err(SendTimeoutError::Closed(_)) => return,
+                    Err(SendTimeoutError::Timeout(_)) => {
+                        drop(packed);
+                        let _ = sender.send(Err(SnapshotError::Failed("its client has stopped reading".into()))).await;
+                        return;
+                    }
+                }
+            }
         });
         Ok(chunks)
     }
@@ -121,7 +139,7 @@ fn pack(member: &Member, sender: &mpsc::Sender<PackedChunk>) -> Result<(), Box<d
         let chunk = v1::SnapshotChunk { data, total_bytes: std::mem::take(&mut total_bytes), revision };
         sender.blocking_send(Ok(chunk)).is_ok()
     };
-    export.packer.check_store(|| send(Bytes::new()))?;
+    export.verify(|| send(Bytes::new()))?;
     while let Some(data) = export.packer.next_chunk()? {
         if !send(data) {
             break;

@@ -196,7 +196,7 @@ impl Call {
     /// call. `None`: the lease has ended, or is about to end.
     pub async fn renew_session(&self, lease: LeaseId) -> Result<Option<u64>, RequestError> {
         let GuardedRenewal { ttl_ms, applied_index, .. } = self.renew_comparing(lease, Vec::new()).await?;
-        // An older leader names no index. A member that has stalled refuses the barrier, so that the session moves.
+        // An older leader names no index. A member that is left behind refuses the barrier, so that the session moves.
         if applied_index.is_none() || self.member.consensus.condition().is_left_behind {
             self.barrier().await?;
         }

@@ -4,7 +4,8 @@
 //! - A backup gets its name only when it is complete and durable. So the newest `backup-keep` complete ones always stay.
 //! - Only backups of this cluster are deleted. So a member that has started empty keeps those of the cluster that it replaces.
 //! - The newest backup of an earlier state version stays too, because only it lets the previous release come back.
-//! - A member that is behind the existing backups saves none, because the new ones would replace better ones.
+//! - A member that stands aside, or is behind the existing backups, saves none, because the new ones would replace
+//!   better ones.
 //! - The schedule follows from the newest backup. So restarts and elections neither delay nor repeat one.
 
 pub(crate) mod bucket;
@@ -164,6 +165,7 @@ impl BackupRound {
         if let Some(saved) = revision.filter(|saved| saved.get() > self.member.consensus.applied_now().revision) {
             return Err(format!("this member has not caught up with revision {saved} of its earlier backups").into());
         }
+        self.member.stands_aside().map_or(Ok(()), Err)?;
         let saved = target.save()?;
         target.note_newest(SystemTime::now());
         tracing::info!(file = saved, "saved a backup");
@@ -188,7 +190,7 @@ impl Member {
     /// A checked copy of the store.
     fn export_for_backup(&self) -> Result<Export, Failure> {
         let export = self.consensus.export(self.identity.cluster_id)?;
-        export.packer.check_store(|| !self.tasks.is_stopping())?;
+        export.verify(|| !self.tasks.is_stopping())?;
         Ok(export)
     }
 

@@ -66,8 +66,8 @@ pub fn watch_contact(consensus: Arc<Consensus>, hub: Arc<Hub>, election_timeout:
             // A member that has just handed over leadership has not heard of its successor yet. Its own quorum counts.
             heard = consensus.leader_contact().map_or(heard, |contact| contact.max(heard));
             let lost = heard.elapsed() > TIMEOUTS * election_timeout;
-            // An empty member waits for its cluster, and logs that elsewhere.
-            if hub.set_contact_lost(lost) && consensus.is_initialised() {
+            // An empty member waits for its cluster, and an unfit one has a leader. Both log that elsewhere.
+            if hub.set_contact_lost(lost) && consensus.is_initialised() && !consensus.condition().is_left_behind {
                 log_quorum(lost);
             }
             let before = logged;

@@ -87,14 +87,16 @@ impl Member {
         }
     }
 
-    /// Why this member makes no progress, if it has stalled.
-    pub fn stall(&self) -> Option<String> {
-        self.consensus.condition().stall.map(|stall| stall.to_string())
+    /// Why clients should use other members: this one has stalled, or another one is fitter.
+    pub fn stands_aside(&self) -> Option<String> {
+        self.consensus.unfitness().filter(|_| self.consensus.condition().stands_aside)
     }
 
     fn alarms(&self) -> Vec<Alarm> {
         let disk = self.consensus.disk();
-        let mut alarms = Vec::from_iter((*self.contact_lost().borrow()).then_some(Alarm::NoLeader));
+        // A member that is left behind has a leader, and an alarm of its own.
+        let has_no_leader = *self.contact_lost().borrow() && !self.consensus.condition().is_left_behind;
+        let mut alarms = Vec::from_iter(has_no_leader.then_some(Alarm::NoLeader));
         alarms.extend(self.consensus.diverged().map(Alarm::Diverged));
         alarms.extend(disk.is_short().then(|| Alarm::ShortOfSpace { is_over_quota: disk.is_over_quota() }));
         let mut warnings = self.operations.backup_alarms.lock().values().cloned().collect::<Vec<_>>();
@@ -102,7 +104,7 @@ impl Member {
         warnings.extend(self.consensus.clock_alarms());
         warnings.extend(self.shared_settings().alarms());
         warnings.extend(self.tls.alarms());
-        warnings.extend(self.consensus.progress_alarms());
+        warnings.extend(self.consensus.fitness_alarms());
         warnings.extend(self.seats.alarm());
         warnings.extend(self.node_alarms());
         warnings.extend(self.discovery.stray_reports.alarm());
@@ -169,9 +171,11 @@ impl fmt::Display for Alarm {
             Self::Diverged(log_index) => {
                 write!(f, "digests differ at log index {log_index} without a majority; writes are refused")
             }
-            Self::ShortOfSpace { is_over_quota } => {
-                let cause = if *is_over_quota { "the store is larger than quota-bytes" } else { "disk space is short" };
-                write!(f, "{cause}; writes that grow the store are refused")
+            Self::ShortOfSpace { is_over_quota: true } => {
+                f.write_str("the store is larger than quota-bytes; writes that grow the store are refused")
+            }
+            Self::ShortOfSpace { is_over_quota: false } => {
+                f.write_str("disk space is short; writes that grow the store are refused unless a quorum has space")
             }
             Self::Failed(text) | Self::Warning(text) => f.write_str(text),
         }

@@ -38,7 +38,7 @@ use crate::flaw::Flaw;
 use crate::key::KeyEdit;
 use crate::nodes::{self, Create, LeaseClaim, Step};
 use crate::outcome::AccessError;
-use crate::store::{Cursor, Read};
+use crate::store::{Cursor, KeyRange, Read};
 use crate::{history, holds, scan, versions};
 
 /// Checks commands and reads of one principal.
@@ -129,9 +129,9 @@ impl<R: Read> Check<'_, R> {
     pub(super) fn lease(&self, lease: LeaseId, access: Access) -> Result<(), Stop> {
         let Some(store) = self.store else { return Ok(()) };
         let prefix = keys::attached(lease, b"");
-        let mut cursor = store.cursor(true);
+        let mut cursor = store.cursor(KeyRange::prefix(&prefix), true);
         cursor.seek(&prefix);
-        while let Some((stored, _)) = cursor.entry().filter(|(stored, _)| stored.starts_with(&prefix)) {
+        while let Some((stored, _)) = cursor.entry() {
             let key = &stored[prefix.len()..];
             let reach = match access {
                 Access::Read => self.rights.reach(access, key),

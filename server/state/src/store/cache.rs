@@ -23,7 +23,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_proto::{Key, LeaseId};
 
-use super::{Cursor, Read, RecordCache, StoreError, WriteBatch, visit_prefix};
+use super::{Cursor, KeyRange, Read, RecordCache, StoreError, WriteBatch, visit_prefix};
 use crate::codec::keys::{self, table};
 use crate::outcome::Fault;
 
@@ -83,10 +83,9 @@ impl StoreCache {
         self.lease_ids.take_if(|ids| ids.len() > LEASE_IDS_MAX);
     }
 
-    /// Notes that a cursor searched from `start` on, and found this entry first or reached the end of the table.
-    fn learn(&mut self, start: &[u8], found: Option<(&[u8], &[u8])>) {
-        let table_end = [start[0] + 1];
-        let end = found.map_or(&table_end[..], |(key, _)| key);
+    /// Notes that a cursor searched from `start` up to `end`, and found this entry first, or none.
+    fn learn(&mut self, start: &[u8], end: &[u8], found: Option<(&[u8], &[u8])>) {
+        let end = found.map_or(end, |(key, _)| key);
         let last = self.empty_ranges.range::<[u8], _>((Bound::Unbounded, Bound::Excluded(end))).next_back();
         // Where no key was deleted lately, a cursor is fast and the range is not worth keeping.
         if last.is_none_or(|(_, last_end)| &last_end[..] < start) {
@@ -180,9 +179,9 @@ impl<S: Read> Read for CachedStore<'_, S> {
         self.store.multi_get(keys)
     }
 
-    fn cursor(&self, fill_cache: bool) -> CachedCursor<'_, S> {
+    fn cursor(&self, range: KeyRange, fill_cache: bool) -> CachedCursor<'_, S> {
         let Self { store, cache } = self;
-        CachedCursor { store, cache, fill_cache, cursor: None, position: CursorPosition::Store }
+        CachedCursor { store, cache, range, fill_cache, cursor: None, position: CursorPosition::Store }
     }
 }
 
@@ -191,6 +190,7 @@ impl<S: Read> Read for CachedStore<'_, S> {
 pub(crate) struct CachedCursor<'a, S: Read + 'a> {
     store: &'a S,
     cache: &'a RefCell<StoreCache>,
+    range: KeyRange,
     fill_cache: bool,
     /// Opened when it is first needed, which is the most expensive part of a short scan.
     cursor: Option<S::Cursor<'a>>,
@@ -202,22 +202,23 @@ enum CursorPosition {
     Store,
     /// At a key with its value, both from the cache.
     Known(Vec<u8>, Bytes),
-    TableEnd,
+    End,
 }
 
 impl<'a, S: Read> CachedCursor<'a, S> {
     /// The cursor of the store, which has the position from now on.
     fn of_store(&mut self) -> &mut S::Cursor<'a> {
         self.position = CursorPosition::Store;
-        self.cursor.get_or_insert_with(|| self.store.cursor(self.fill_cache))
+        self.cursor.get_or_insert_with(|| self.store.cursor(self.range.clone(), self.fill_cache))
     }
 
     /// Moves to the first key from `start` on. `step` moves the store's cursor there.
     fn advance(&mut self, start: &[u8], step: impl FnOnce(&mut S::Cursor<'a>)) {
         let cache = self.cache;
         let first = cache.borrow().range_around(start).map_or_else(|| start.to_vec(), |(_, end)| end.clone());
-        if first[0] != start[0] {
-            self.position = CursorPosition::TableEnd;
+        let end = self.range.end.as_slice().min(&[start[0] + 1]).to_vec();
+        if first >= end {
+            self.position = CursorPosition::End;
             return;
         }
         if let Some(Some(value)) = cache.borrow().get(&first) {
@@ -232,14 +233,14 @@ impl<'a, S: Read> CachedCursor<'a, S> {
             cursor.seek(&first);
         }
         if cursor.status().is_ok() {
-            cache.borrow_mut().learn(&first, cursor.entry().filter(|(key, _)| key[0] == start[0]));
+            cache.borrow_mut().learn(&first, &end, cursor.entry().filter(|(key, _)| key[0] == start[0]));
         }
     }
 }
 
 impl<S: Read> Cursor for CachedCursor<'_, S> {
     fn seek(&mut self, key: &[u8]) {
-        if has_ranges(key) {
+        if has_ranges(key) && key >= &self.range.start[..] {
             self.advance(key, |cursor| cursor.seek(key));
         } else {
             self.of_store().seek(key);
@@ -273,7 +274,7 @@ impl<S: Read> Cursor for CachedCursor<'_, S> {
         match &self.position {
             CursorPosition::Store => self.cursor.as_ref()?.entry(),
             CursorPosition::Known(key, value) => Some((key, value)),
-            CursorPosition::TableEnd => None,
+            CursorPosition::End => None,
         }
     }
 

@@ -6,7 +6,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
 
-use super::{Cursor, Read, Store, StoreError, Write, WriteBatch};
+use super::{Cursor, KeyRange, Read, Store, StoreError, Write, WriteBatch};
 
 type Map = BTreeMap<Vec<u8>, Bytes>;
 
@@ -44,8 +44,8 @@ impl Read for MemoryStore {
         Ok(self.map.read().unwrap_or_else(PoisonError::into_inner).get(key).cloned())
     }
 
-    fn cursor(&self, _fill_cache: bool) -> MemoryCursor {
-        MemoryCursor { map: self.map(), here: None }
+    fn cursor(&self, range: KeyRange, _fill_cache: bool) -> MemoryCursor {
+        MemoryCursor { map: self.map(), range, here: None }
     }
 }
 
@@ -82,6 +82,7 @@ impl Store for MemoryStore {
 #[derive(Debug)]
 pub struct MemoryCursor {
     map: Arc<Map>,
+    range: KeyRange,
     here: Option<(Vec<u8>, Bytes)>,
 }
 
@@ -93,23 +94,22 @@ impl MemoryCursor {
 
 impl Cursor for MemoryCursor {
     fn seek(&mut self, key: &[u8]) {
-        self.here = Self::owned(self.map.range::<[u8], _>((Bound::Included(key), Bound::Unbounded)).next());
+        self.here = Self::owned(self.range.first_in(&self.map, Bound::Included(key)));
     }
 
     fn seek_for_prev(&mut self, key: &[u8]) {
-        self.here = Self::owned(self.map.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back());
+        self.here = Self::owned(self.range.last_in(&self.map, Bound::Included(key)));
     }
 
     fn next(&mut self) {
         if let Some((key, _)) = self.here.take() {
-            self.here = Self::owned(self.map.range::<[u8], _>((Bound::Excluded(&key[..]), Bound::Unbounded)).next());
+            self.here = Self::owned(self.range.first_in(&self.map, Bound::Excluded(&key[..])));
         }
     }
 
     fn prev(&mut self) {
         if let Some((key, _)) = self.here.take() {
-            self.here =
-                Self::owned(self.map.range::<[u8], _>((Bound::Unbounded, Bound::Excluded(&key[..]))).next_back());
+            self.here = Self::owned(self.range.last_in(&self.map, Bound::Excluded(&key[..])));
         }
     }
 

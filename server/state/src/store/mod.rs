@@ -3,18 +3,21 @@
 //! Invariants:
 //! - A [`WriteBatch`] is written completely or not at all. After a crash, the store has all batches up to some point.
 //! - A snapshot never changes.
+//! - A cursor knows its range. So a read never pays for the keys that others have deleted beside that range.
 //! - After a failed write, the store refuses everything until it is opened again.
 
 mod cache;
 mod memory;
 mod overlay;
 mod pinned;
+mod range;
 mod records;
 
 pub(crate) use cache::{CachedStore, StoreCache};
 pub use memory::{MemoryCursor, MemoryStore};
 pub(crate) use overlay::Overlay;
 pub use pinned::{Pinned, PinnedCursor};
+pub use range::KeyRange;
 pub(crate) use records::RecordCache;
 
 use std::ops::Deref;
@@ -37,8 +40,8 @@ pub trait Read {
         keys.iter().map(|key| self.get(key)).collect()
     }
 
-    /// A cursor without a position. Long background scans set `fill_cache` to false.
-    fn cursor(&self, fill_cache: bool) -> Self::Cursor<'_>;
+    /// A cursor without a position, which sees only the keys of `range`. Long background scans set `fill_cache` to false.
+    fn cursor(&self, range: KeyRange, fill_cache: bool) -> Self::Cursor<'_>;
 
     /// Remembered counts of keys. Without them, keys are counted each time.
     fn counts(&self) -> Option<&RangeCounts> {
@@ -79,9 +82,9 @@ pub(crate) fn visit_prefix<R: Read>(
     prefix: &[u8],
     mut visit: impl FnMut(&[u8], &[u8]) -> Result<bool, Fault>,
 ) -> Result<(), Fault> {
-    let mut cursor = read.cursor(true);
+    let mut cursor = read.cursor(KeyRange::prefix(prefix), true);
     cursor.seek(start);
-    while let Some((key, value)) = cursor.entry().filter(|(key, _)| key.starts_with(prefix)) {
+    while let Some((key, value)) = cursor.entry() {
         if !visit(key, value)? {
             return Ok(());
         }
@@ -104,8 +107,8 @@ impl<P: Deref<Target: Read>> Read for P {
         (**self).multi_get(keys)
     }
 
-    fn cursor(&self, fill_cache: bool) -> Self::Cursor<'_> {
-        (**self).cursor(fill_cache)
+    fn cursor(&self, range: KeyRange, fill_cache: bool) -> Self::Cursor<'_> {
+        (**self).cursor(range, fill_cache)
     }
 
     fn counts(&self) -> Option<&RangeCounts> {

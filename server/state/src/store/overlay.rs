@@ -11,7 +11,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Cursor, Read, StoreError, WriteBatch};
+use super::{Cursor, KeyRange, Read, StoreError, WriteBatch};
 
 /// The new value, or `None` for a delete.
 type Pending = Option<Bytes>;
@@ -103,9 +103,10 @@ impl<R: Read> Read for Overlay<'_, R> {
         }
     }
 
-    fn cursor(&self, fill_cache: bool) -> OverlayCursor<'_, R> {
+    fn cursor(&self, range: KeyRange, fill_cache: bool) -> OverlayCursor<'_, R> {
         OverlayCursor {
-            base: self.base.cursor(fill_cache),
+            base: self.base.cursor(range.clone(), fill_cache),
+            range,
             writes: &self.writes,
             pending: None,
             here: Here::Nowhere,
@@ -126,6 +127,7 @@ enum Here {
 /// Merges the entries of the base with the pending writes.
 pub(crate) struct OverlayCursor<'a, R: Read + 'a> {
     base: R::Cursor<'a>,
+    range: KeyRange,
     writes: &'a Writes,
     pending: Option<(&'a [u8], &'a Option<Bytes>)>,
     here: Here,
@@ -134,11 +136,11 @@ pub(crate) struct OverlayCursor<'a, R: Read + 'a> {
 
 impl<'a, R: Read> OverlayCursor<'a, R> {
     fn pending_from(&self, key: Bound<&[u8]>) -> Option<(&'a [u8], &'a Option<Bytes>)> {
-        self.writes.range::<[u8], _>((key, Bound::Unbounded)).next().map(|(key, value)| (&key[..], value))
+        self.range.first_in(self.writes, key).map(|(key, value)| (&key[..], value))
     }
 
     fn pending_until(&self, key: Bound<&[u8]>) -> Option<(&'a [u8], &'a Option<Bytes>)> {
-        self.writes.range::<[u8], _>((Bound::Unbounded, key)).next_back().map(|(key, value)| (&key[..], value))
+        self.range.last_in(self.writes, key).map(|(key, value)| (&key[..], value))
     }
 
     /// Chooses the nearer one of the two sides. Skips deleted keys.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Cursor, Read, RecordCache, Store, StoreError};
+use super::{Cursor, KeyRange, Read, RecordCache, Store, StoreError};
 use crate::range_counts::RangeCounts;
 use crate::read_cache::ReadCache;
 
@@ -57,9 +57,9 @@ impl<'s, S: Store> Read for Pinned<'s, S> {
         }
     }
 
-    fn cursor(&self, fill_cache: bool) -> Self::Cursor<'_> {
+    fn cursor(&self, range: KeyRange, fill_cache: bool) -> Self::Cursor<'_> {
         PinnedCursor(match &self.0 {
-            Source::Now { snapshot, .. } => Some(snapshot.cursor(fill_cache)),
+            Source::Now { snapshot, .. } => Some(snapshot.cursor(range, fill_cache)),
             Source::Cached { .. } => None,
         })
     }
@@ -121,7 +121,7 @@ mod tests {
         let kept = Pinned::cached(&store, &ReadCache::new(&machine, 0));
         let head = kept.get(crate::codec::keys::HEAD).unwrap();
         assert!(head.is_some());
-        let mut cursor = kept.cursor(true);
+        let mut cursor = kept.cursor(KeyRange::prefix(b""), true);
         cursor.seek(b"");
         assert!(cursor.entry().is_none() && matches!(cursor.status(), Err(StoreError::NotCached)));
         machine.apply(&[blank(2)]).unwrap();
@@ -129,7 +129,7 @@ mod tests {
         assert!(matches!(kept.multi_get(&[]), Err(StoreError::NotCached)));
         let counts = RangeCounts::default();
         let now = Pinned::now(&store, &counts);
-        let mut cursor = now.cursor(true);
+        let mut cursor = now.cursor(KeyRange::prefix(b""), true);
         cursor.seek(b"");
         assert!(cursor.entry().is_some());
     }

@@ -233,7 +233,7 @@ mod tests {
 
     use super::*;
     use crate::codec::records::tombstone;
-    use crate::store::{MemoryCursor, MemoryStore, Store};
+    use crate::store::{KeyRange, MemoryCursor, MemoryStore, Store};
 
     fn put(key: impl Into<Vec<u8>>, value: impl Into<Bytes>) -> WriteBatch {
         let mut batch = WriteBatch::default();
@@ -288,8 +288,8 @@ mod tests {
             self.1.write(put(key, "new")).and(old)
         }
 
-        fn cursor(&self, fill_cache: bool) -> MemoryCursor {
-            self.1.cursor(fill_cache)
+        fn cursor(&self, range: KeyRange, fill_cache: bool) -> MemoryCursor {
+            self.1.cursor(range, fill_cache)
         }
     }
 

@@ -22,11 +22,11 @@ use crate::range_counts::RangeCounts;
 use crate::read_cache::ReadCache;
 use crate::restore::{RebaseOptions, rebase};
 use crate::scan::{self, Wanted};
-use crate::store::{Cursor, MemoryStore, Pinned, Read, Store};
+use crate::store::{Cursor, KeyRange, MemoryStore, Pinned, Read, Store};
 use crate::view::{Child, Directory, ListQuery, ReadError, View};
 
 pub fn dump<R: Read>(read: &R) -> Vec<(Vec<u8>, Vec<u8>)> {
-    let mut cursor = read.cursor(false);
+    let mut cursor = read.cursor(KeyRange::prefix(b""), false);
     cursor.seek(b"");
     let mut entries = Vec::new();
     while let Some((key, value)) = cursor.entry() {

@@ -4,7 +4,7 @@ use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
 
-use crate::store::{MemoryCursor, MemoryStore, Read, Store, StoreError, WriteBatch};
+use crate::store::{KeyRange, MemoryCursor, MemoryStore, Read, Store, StoreError, WriteBatch};
 
 #[derive(Debug, Default)]
 pub struct CrashStore {
@@ -61,8 +61,8 @@ impl Read for CrashStore {
         self.store.get(key)
     }
 
-    fn cursor(&self, fill_cache: bool) -> MemoryCursor {
-        self.store.cursor(fill_cache)
+    fn cursor(&self, range: KeyRange, fill_cache: bool) -> MemoryCursor {
+        self.store.cursor(range, fill_cache)
     }
 }
 

@@ -10,7 +10,7 @@ use quorate_state::command::*;
 use quorate_state::nodes::{Claim, Create, LeaseClaim, LeaseSecret, Nodes, Step};
 use quorate_state::range_counts::RangeCounts;
 use quorate_state::read_cache::ReadCache;
-use quorate_state::store::{Cursor, MemoryCursor, MemoryStore, Pinned, Read, Store, StoreError, WriteBatch};
+use quorate_state::store::{Cursor, KeyRange, MemoryCursor, MemoryStore, Pinned, Read, Store, StoreError, WriteBatch};
 use quorate_state::view::View;
 
 #[derive(Default)]
@@ -30,9 +30,9 @@ impl Read for Counting {
         self.store.get(key)
     }
 
-    fn cursor(&self, fill_cache: bool) -> MemoryCursor {
+    fn cursor(&self, range: KeyRange, fill_cache: bool) -> MemoryCursor {
         self.cursors.fetch_add(1, Ordering::Relaxed);
-        self.store.cursor(fill_cache)
+        self.store.cursor(range, fill_cache)
     }
 }
 
@@ -276,8 +276,8 @@ impl Read for Stepping {
         self.store.get(key)
     }
 
-    fn cursor(&self, fill_cache: bool) -> SteppingCursor<'_> {
-        SteppingCursor(self.store.cursor(fill_cache), &self.steps)
+    fn cursor(&self, range: KeyRange, fill_cache: bool) -> SteppingCursor<'_> {
+        SteppingCursor(self.store.cursor(range, fill_cache), &self.steps)
     }
 
     fn counts(&self) -> Option<&RangeCounts> {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use quorate_base::runtime::tasks::Work;
 use quorate_consensus::Consensus;
+use quorate_consensus::cluster::fitness::Fitness;
 use quorate_proto::{Key, LeaseId};
 use quorate_state::command::{Command, Delete, Envelope, Principal, Span};
 use quorate_tests::chaos::Rng;
@@ -30,7 +31,7 @@ const LONG_DELETE: Duration = Duration::from_secs(6);
 const DAY_MS: i64 = 86_400_000;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum GreyFault {
+pub enum GreyFault {
     HungDisk,
     HungApply,
     SlowDisk,
@@ -90,7 +91,7 @@ pub async fn run(world: &mut World) {
         world.failures.lock().extend(writes.err().into_iter().chain(renewals.err()));
         world.environment.net.heal();
         mend(world);
-        let is_sound = || world.running.values().all(|process| process.consensus.condition().stall.is_none());
+        let is_sound = || world.running.values().all(|process| process.consensus.condition().fitness == Fitness::Fit);
         until(world, "all alarms have ended", is_sound).await;
         world.settle().await;
     }
@@ -98,7 +99,7 @@ pub async fn run(world: &mut World) {
 }
 
 impl GreyFault {
-    fn begin(self, world: &World, id: u64, end: Instant, rng: &Rng) {
+    pub(super) fn begin(self, world: &World, id: u64, end: Instant, rng: &Rng) {
         world.environment.trace.note(format!("grey fault at {id}: {self:?}"));
         let (net, conditions) = (&world.environment.net, &world.machines[&id].conditions);
         let links = between(&[id], &world.running.keys().copied().collect::<Vec<_>>()).into_iter();
@@ -165,7 +166,7 @@ fn idle_write(bytes: usize) -> Command {
     Command::Delete(Delete::new(Span::Key(Key::new(vec![b'x'; bytes]).unwrap())))
 }
 
-async fn submit(at: &Consensus, command: Command, patience: Duration) -> bool {
+pub(super) async fn submit(at: &Consensus, command: Command, patience: Duration) -> bool {
     let envelope = Envelope { request: None, principal: Principal::Cluster, command };
     at.submit(envelope, Instant::now() + patience).await.is_ok()
 }
@@ -208,7 +209,7 @@ fn a_leader_that_loses_large_packets_gives_way_although_a_follower_lags() {
         let (net, at) = (&world.environment.net, |id: u64| &*world.running[&id].consensus);
         net.lose_large(between(&[leader], &others[..1]));
         assert!(submit(at(leader), idle_write(2 * PACKET_BYTES), PAUSE_MAX).await);
-        until(world, "the follower has stalled", || at(others[0]).condition().stall.is_some()).await;
+        until(world, "the follower has stalled", || at(others[0]).condition().fitness.is_stall()).await;
         net.lose_large(between(&[leader], &others));
         assert!(!submit(at(leader), idle_write(2 * PACKET_BYTES), PROBE).await);
         assert_eq!(probe_writes(at(others[1]), PAUSE_MAX, Instant::now() + PAUSE_MAX + 4 * PROBE).await, Ok(()));

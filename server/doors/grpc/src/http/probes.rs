@@ -7,6 +7,7 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use http::request::Parts;
 use http::{Response, StatusCode};
 use quorate_member::{Call, Freshness, Needs, Weight};
@@ -27,6 +28,7 @@ enum ProbeCheck {
     LinearizableRead,
     NonLearner,
     Certificate,
+    Fitness,
 }
 
 const LIVE: &[(&str, ProbeCheck)] = &[("serializable_read", ProbeCheck::SerializableRead)];
@@ -36,6 +38,7 @@ const READY: &[(&str, ProbeCheck)] = &[
     ("linearizable_read", ProbeCheck::LinearizableRead),
     ("non_learner", ProbeCheck::NonLearner),
     ("certificate", ProbeCheck::Certificate),
+    ("fitness", ProbeCheck::Fitness),
 ];
 
 impl ProbeCheck {
@@ -51,7 +54,6 @@ impl ProbeCheck {
                 member.tasks().failed().borrow().clone().map_or(Ok(()), Err)
             }
             Self::LinearizableRead => {
-                member.stall().map_or(Ok(()), Err)?;
                 fails_if(!member.has_leader(), "etcdserver: no leader")?;
                 call.clone().until(Instant::now() + PATIENCE).barrier().await.map_err(|error| error.to_string())
             }
@@ -60,6 +62,7 @@ impl ProbeCheck {
                 fails_if(!status.is_voter() && !status.is_observer(), "not supported for learner")
             }
             Self::Certificate => fails_if(member.tls().has_expired(), "the certificate of the client port has expired"),
+            Self::Fitness => member.stands_aside().map_or(Ok(()), Err),
         }
     }
 }
@@ -99,8 +102,16 @@ pub async fn health(call: &Call, head: &Parts) -> Response<Body> {
         (Some((name, _)), _) => Some(format!("ALARM {name}")),
         (None, false) if !call.member().has_leader() => Some("RAFT NO LEADER".to_owned()),
         (None, is_local) => {
-            let check = if is_local { ProbeCheck::SerializableRead } else { ProbeCheck::LinearizableRead };
-            check.run(call).await.err().map(|error| format!("RANGE ERROR:{error}"))
+            let checks: &[_] = match (is_local, status.is_short_of_space()) {
+                (true, _) => &[ProbeCheck::SerializableRead],
+                // The caller has excluded that alarm.
+                (false, true) => &[ProbeCheck::LinearizableRead],
+                (false, false) => &[ProbeCheck::Fitness, ProbeCheck::LinearizableRead],
+            };
+            try_join_all(checks.iter().map(|check| check.run(call)))
+                .await
+                .err()
+                .map(|error| format!("RANGE ERROR:{error}"))
         }
     };
     match reason {

@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! - When the member dies, the key ends with its lease. When the member stops in order, it deletes the key.
+//! - A member that stands aside has no key. It may still renew a lease, but it could not write a result.
 //! - A cluster without checks has no such key and no traffic for it.
 
 use std::time::Duration;
@@ -21,21 +22,27 @@ const TTL: Duration = Duration::from_secs(4);
 const RENEWED_EVERY: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Keeps the key while `wanted` is true, until the member stops.
+/// Keeps the key while `wanted` is true and this member does not stand aside, until the member stops.
 pub async fn run(discovery: &Services, mut wanted: latest::Receiver<bool>) {
     let key = checker(discovery.call.member.identity.member_id);
     let mut closing = discovery.call.member.until_closing();
+    let mut conditions = discovery.call.member.consensus.conditions();
     loop {
+        // The senders live longer than this future.
+        let is_due = async {
+            let _ = wanted.wait_for(|wanted| *wanted).await;
+            let _ = conditions.wait_for(|now| !now.stands_aside).await;
+        };
         tokio::select! {
             biased;
             () = &mut closing => return,
-            // The sender lives longer than this future.
-            _ = wanted.wait_for(|wanted| *wanted) => {}
+            () = is_due => {}
         }
         let is_over = tokio::select! {
             biased;
             () = &mut closing => true,
             _ = wanted.wait_for(|wanted| !*wanted) => false,
+            _ = conditions.wait_for(|now| now.stands_aside) => false,
             never = keep(discovery, &key) => match never {},
         };
         // If this fails, the key ends with its lease.

@@ -42,7 +42,7 @@ impl Cached {
         let mut last: Option<Vec<u8>> = None;
         for (start, end) in &self.cache.borrow().empty_ranges {
             assert!(start < end && last.is_none_or(|last| last < *start), "{start:?} to {end:?}");
-            let mut cursor = self.store.cursor(true);
+            let mut cursor = self.store.cursor(KeyRange::prefix(b""), true);
             cursor.seek(start);
             assert!(cursor.entry().is_none_or(|(key, _)| key >= &end[..]), "{start:?} to {end:?} is not empty");
             last = Some(end.clone());
@@ -102,15 +102,18 @@ proptest! {
             (
                 prop::collection::vec((any_key(), any_value()), 0..8),
                 prop::collection::vec((any::<u8>(), any_key()), 0..8),
+                prop::option::of((any_key(), any_key())),
             ),
             0..12,
         ),
     ) {
         let cached = Cached::new();
-        for (writes, moves) in rounds {
+        for (writes, moves, bounds) in rounds {
             cached.write(writes);
             let read = cached.read();
-            prop_assert_eq!(walk(read.cursor(true), &moves), walk(cached.store.cursor(true), &moves));
+            let range = bounds.map_or_else(|| KeyRange::prefix(b""), |(start, end)| KeyRange::new(start, end));
+            let without = walk(cached.store.cursor(range.clone(), true), &moves);
+            prop_assert_eq!(walk(read.cursor(range, true), &moves), without);
             for (_, key) in &moves {
                 prop_assert_eq!(read.get(key).unwrap(), cached.store.get(key).unwrap(), "{:?}", key);
             }
@@ -141,12 +144,12 @@ fn one_range_is_left_where_keys_come_and_go() {
     cached.write([b"cabove", b"czzzzz"].map(|key| (key.to_vec(), Some(Vec::new()))));
     let first = || {
         let read = cached.read();
-        let mut cursor = read.cursor(true);
+        let mut cursor = read.cursor(KeyRange::prefix(b"clock/"), true);
         cursor.seek(b"clock/");
         cursor.entry().map(|(key, _)| key.to_vec())
     };
     for n in 0..1000 {
-        assert_eq!(first(), Some(b"czzzzz".to_vec()), "the queue is empty");
+        assert_eq!(first(), None, "the queue is empty");
         // In no order.
         let key = contender((n * 7919) % 1000);
         cached.write([(key.clone(), Some(Vec::new()))]);

@@ -28,6 +28,7 @@ proptest! {
         writes in prop::collection::vec((0u8..16, any::<bool>()), 0..10),
         moves in prop::collection::vec((any::<u8>(), 0u8..16), 0..20),
         undone in prop::collection::vec((0u8..16, any::<bool>()), 0..6),
+        (start, end) in (0u8..8, 6u8..17),
     ) {
         let store = MemoryStore::new();
         let mut batch = WriteBatch::default();
@@ -44,9 +45,10 @@ proptest! {
             if put { overlay.put(vec![key], vec![key, 2]) } else { overlay.delete(vec![key]) }
         }
         overlay.rollback();
-        let seen = walk(overlay.cursor(true), &moves);
+        let range = KeyRange::new(vec![start], vec![end]);
+        let seen = walk(overlay.cursor(range.clone(), true), &moves);
         let written = store.clone();
         written.write(overlay.into_batch()).unwrap();
-        prop_assert_eq!(seen, walk(written.cursor(true), &moves));
+        prop_assert_eq!(seen, walk(written.cursor(range, true), &moves));
     }
 }
