@@ -173,7 +173,7 @@ impl Consensus {
             ChangeKind::Promote => self.give_vote(id, deadline).await,
             ChangeKind::Remove => {
                 let was_there = before.membership().get_node(&id.get()).is_some();
-                self.take_out(id, was_there, &metrics, deadline).await
+                self.take_out(id, was_there, &metrics).await
             }
             ChangeKind::Transfer => Err(no_quorum("a transfer is no change of members")),
         }
@@ -356,7 +356,7 @@ impl Consensus {
                 )));
             }
         };
-        let reliable = self.check_reliable((&[id.get()], 1), self.id().get(), deadline).await;
+        let reliable = self.check_reliable((&[id.get()], 1), self.id().get(), Some(deadline)).await;
         reliable.map_err(|why| refused(format!("{why}; ask again later")))?;
         let mut change = ChangeMembers::AddVoterIds(BTreeSet::from([id.get()]));
         if node.observer {
@@ -367,13 +367,7 @@ impl Consensus {
     }
 
     /// `was_there`: the member was in the membership before an interrupted change was finished.
-    async fn take_out(
-        &self,
-        id: MemberId,
-        was_there: bool,
-        metrics: &RaftMetrics,
-        deadline: Instant,
-    ) -> Result<u64, ConsensusError> {
+    async fn take_out(&self, id: MemberId, was_there: bool, metrics: &RaftMetrics) -> Result<u64, ConsensusError> {
         if metrics.membership_config.membership().get_node(&id.get()).is_none() {
             if was_there || self.raft().extension::<Departed>().0.lock().contains(&id.get()) {
                 return already_done(metrics);
@@ -388,7 +382,8 @@ impl Consensus {
         if left.is_empty() {
             return Err(refused(format!("member {id} is the only voter; a cluster without one cannot be")));
         }
-        self.check_reliable((&left, left.len() / 2 + 1), id.get(), deadline).await.map_err(|why| {
+        // A short deadline of the caller is no reason to say that a quorum is missing.
+        self.check_reliable((&left, left.len() / 2 + 1), id.get(), None).await.map_err(|why| {
             let advice = "bring that back, or remove it first";
             refused(format!("without member {id} there is no quorum that can be reached ({why}); {advice}"))
         })?;

@@ -104,7 +104,7 @@ impl Consensus {
         &self,
         (members, needed): (&[u64], usize),
         replaced: u64,
-        deadline: Instant,
+        deadline: Option<Instant>,
     ) -> Result<(), String> {
         let (began, applied_next, mut watched) = (Instant::now(), self.applied_now().next_index, self.raft().metrics());
         let last = watched.borrow().last_log_index;
@@ -130,7 +130,8 @@ impl Consensus {
                 return Ok(());
             }
             let timeouts = if ids.into_iter().all(is_silent) { SILENT_TIMEOUTS } else { CATCH_UP_TIMEOUTS };
-            let until = deadline.min(began + self.election_timeout() * timeouts);
+            let until = began + self.election_timeout() * timeouts;
+            let until = deadline.map_or(until, |deadline| deadline.min(until));
             if Instant::now() >= until {
                 return Err(faults.join(", "));
             }
@@ -179,7 +180,7 @@ impl Consensus {
                         )));
                     }
                     // A leader writes nothing during a transfer. So its successor first catches up.
-                    self.check_reliable((&[to], 1), now.id, deadline)
+                    self.check_reliable((&[to], 1), now.id, Some(deadline))
                         .await
                         .map_err(|why| refused(format!("{why}; nothing was changed")))?;
                 }
