@@ -4,6 +4,7 @@ use std::path::Path;
 
 use quorate_consensus::cluster::fitness::Fitness;
 use quorate_proto::v1::Health;
+use quorate_state::store::Store as _;
 use quorate_tests::wait::until;
 use quorate_tests::web::Web;
 
@@ -70,7 +71,8 @@ async fn the_others_take_over_the_health_checks_of_a_follower_that_hangs() {
     until_true("it makes checks again", || leader.local(&key).is_some()).await;
 }
 
-/// Puts a value at `/a` between two others, so that no other read touches its block.
+/// Puts a value at `/a` between two others, so that no other read touches its block. A merge would, but it spares the
+/// table while an older view of the store exists.
 async fn put_precious(server: &TestServer) -> String {
     let value = "precious".repeat(10_000);
     for (key, value) in [("/0", "x".repeat(8_000)), ("/a", value.clone()), ("/b", "x".repeat(8_000))] {
@@ -105,7 +107,8 @@ async fn a_flipped_bit_at_the_leader_reaches_no_new_member() {
         let mut cluster = TestCluster::with(Options::sockets(3)).await;
         cluster.keep_leader().await;
         let [leader, follower, _] = cluster.roles().await;
-        let (value, consensus) = (put_precious(&cluster[leader]).await, cluster[leader].consensus.clone());
+        let (consensus, store) = (cluster[leader].consensus.clone(), cluster[leader].consensus.store());
+        let (_older_view, value) = (store.snapshot(), put_precious(&cluster[leader]).await);
         let index = consensus.status().applied_index;
         consensus.raft().trigger().snapshot().await.unwrap();
         until_true("a snapshot", || consensus.raft().metrics().borrow().snapshot.is_some()).await;
@@ -132,7 +135,8 @@ async fn a_member_whose_read_meets_a_damaged_block_hands_over_and_ends() {
     let cluster = TestCluster::with(Options::sockets(3)).await;
     cluster.keep_leader().await;
     let [leader, follower, _] = cluster.roles().await.map(|number| &cluster[number]);
-    let (value, store) = (put_precious(leader).await, leader.consensus.store());
+    let store = leader.consensus.store();
+    let (_older_view, value) = (store.snapshot(), put_precious(leader).await);
     store.flush(true).unwrap();
     damage(store.path(), &value[..80], false);
 

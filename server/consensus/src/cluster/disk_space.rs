@@ -74,7 +74,8 @@ impl DiskSpace {
         space
     }
 
-    /// For tests: the disk has endless space until [`DiskSpace::pretend`].
+    /// For tests: the disk has endless space until [`DiskSpace::pretend`]. Its databases merge no tables, because a
+    /// simulation cannot order the threads that do so.
     pub fn pretended(reserve_bytes: u64) -> Self {
         Self::of(None, reserve_bytes)
     }
@@ -229,7 +230,7 @@ impl DiskSpace {
 
     fn allot(&self, free: u64) -> io::Result<()> {
         let room = free.saturating_sub(self.reserve_bytes);
-        self.databases.get().map_or(Ok(()), |databases| databases.merge_within(room))
+        self.databases.get().filter(|_| self.path.is_some()).map_or(Ok(()), |databases| databases.merge_within(room))
     }
 }
 
