@@ -263,14 +263,15 @@ impl Operation {
                 world.start(NEW).await;
                 let add = async || at.add_learner(learner(NEW), STATE_VERSION, soon()).await.is_ok();
                 let promote = async || at.promote(member_id(NEW), soon()).await.is_ok();
-                if !((add().await || add().await) && (promote().await || promote().await)) {
+                if !(try_twice(add).await && try_twice(promote).await) {
                     stuck(world, "the new member gets no vote");
                 }
             }
             Self::RemoveSound | Self::RemoveIll => {
                 let id = if self == Self::RemoveIll { ill } else { sound[1] };
                 let remove = async || at.remove(member_id(id), soon()).await.is_ok();
-                if remove().await || (id == ill && remove().await) {
+                let is_removed = if id == ill { try_twice(remove).await } else { remove().await };
+                if is_removed {
                     world.crash(id);
                     world.machines.remove(&id);
                     world.removed.push(id);
@@ -293,12 +294,21 @@ impl Operation {
             }
             Self::RaiseStateVersion => {
                 let raise = async || submit(&at, Command::SetStateVersion(STATE_VERSION), PATIENCE).await;
-                if !(raise().await || raise().await) {
+                if !try_twice(raise).await {
                     stuck(world, "the state version is not raised");
                 }
             }
         }
     }
+}
+
+/// The first attempt may end with a change of the leader. The second one leaves time for the election.
+async fn try_twice(attempt: impl AsyncFn() -> bool) -> bool {
+    if attempt().await {
+        return true;
+    }
+    sleep(PROBE_PAUSE).await;
+    attempt().await
 }
 
 /// Writes and renews at the sound members in turn, without waiting for earlier calls. Returns the complaints.
