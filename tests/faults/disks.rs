@@ -137,18 +137,18 @@ async fn members_refuse_puts_before_their_disks_are_full_and_recover_on_larger_d
     for (disk, free) in disks.iter().zip(free_mib(&cluster).await) {
         disk.resize(u32::try_from(DISK_MIB - free + 128).unwrap());
     }
-    let refused = || async {
-        match client.put("/more", "x").await {
-            Err(error) if error.reason() == Some(Reason::DiskSpace) => Ok(error),
-            other => Err(format!("{other:?}")),
+    // Puts are refused repeatedly, but everything else works. The leader hears of the smaller disks a little later. Until
+    // then, the reports lie around the reserve, and it may accept a put after it has refused one.
+    until("twenty refusals in a row", || async {
+        for _ in 0..20 {
+            match client.put("/more", "x").await {
+                Err(error) if error.reason() == Some(Reason::DiskSpace) => assert_eq!(error.happened(), Happened::No),
+                other => return Err(format!("{other:?}")),
+            }
         }
-    };
-    until("puts to be refused", refused).await;
-    // Puts are refused repeatedly, but everything else works.
-    for _ in 0..20 {
-        let error = refused().await.expect("puts are refused");
-        assert_eq!(error.happened(), Happened::No, "{error}");
-    }
+        Ok(())
+    })
+    .await;
     let more = client.delete("/more").await.unwrap().deleted;
     assert!(more <= 1);
     assert_complete(&client, "/fill/", &acknowledged).await;
