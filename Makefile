@@ -10,7 +10,7 @@ TRIAL = $(CARGO_TARGET_DIR)/debug/examples/trial
 RELEASE = $(CARGO_TARGET_DIR)/optimised/release/quorate
 
 .DEFAULT_GOAL := help
-.PHONY: help setup build demo example check test test-slow sdk test-sdk bench-sdk test-console screenshots bench-console flaws foreign differential one-tree fuzz simulate soak pauses busy fleet buckets watchers verify fix restart release release-tuned package bench clean
+.PHONY: help setup build demo example check test test-slow sdk test-sdk bench-sdk test-console screenshots bench-console flaws foreign differential one-tree fuzz simulate soak pauses busy fleet buckets watchers memory verify fix restart release release-tuned package bench clean
 .PHONY: ci released audit build-trial build-conformance stage-setup stage-build stage-units stage-simulation stage-alone stage-members
 .PHONY: stage-sdk-lint stage-sdk-tests stage-conformance stage-applications stage-console-lint stage-console-tests
 # Prerequisites run in their order, also with -j.
@@ -42,6 +42,7 @@ help:
 	@echo "make fleet   three agents lose a host, and their cluster for a minute; prints times and memory; needs root"
 	@echo "make buckets back up stores of 100 MB and 1 GB to an S3 server, and disturb uploads; needs root"
 	@echo "make watchers  compare 100 000 watchers at two observers with the same at the voters"
+	@echo "make memory  the memory of a member under 1 000 watchers that do not read, and 100 large lists at each door"
 	@echo "make verify  format, lints, documentation, tidiness: changes nothing"
 	@echo "make fix     format the code, and apply the corrections that clippy suggests"
 	@echo "make restart measure restarts of one and of three members with a million keys"
@@ -252,6 +253,9 @@ buckets: build release
 
 watchers: build release
 	QUORATE_BINARY=$(abspath $(RELEASE)) QUORATE_WATCHERS=100000 $(TEST) --test faults -- --nocapture observers::each_watcher
+
+memory: build release
+	QUORATE_BINARY=$(abspath $(RELEASE)) QUORATE_WATCHERS=1000 $(TEST) --test system -- --ignored --nocapture memory::
 
 verify: setup
 	@scripts/announce-build

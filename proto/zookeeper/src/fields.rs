@@ -148,6 +148,8 @@ impl Writer<'_> {
     }
 
     pub(crate) fn strings(&mut self, texts: &[String]) -> &mut Self {
+        // A buffer that grows in steps would need twice the memory of a long list.
+        self.0.reserve(size_of::<i32>() + texts.iter().map(|text| size_of::<i32>() + text.len()).sum::<usize>());
         self.list(texts, |out, text| {
             out.string(text);
         })

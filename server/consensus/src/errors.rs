@@ -14,8 +14,7 @@ pub(super) fn unconfirmed(reason: impl Into<String>) -> ConsensusError {
     ConsensusError::NoQuorum { reason: reason.into(), happened: Happened::Unknown }
 }
 
-pub(super) const LEFT_BEHIND: &str =
-    "this member has stalled or is far behind, and the others go on without it; use another member";
+pub(super) const LEFT_BEHIND: &str = "this member has stalled, and the others go on without it; use another member";
 
 /// This member failed while it worked on the call.
 pub(super) fn failed(reason: impl Into<String>) -> ConsensusError {

@@ -123,6 +123,10 @@ flaws! {
     ResumeWithoutClaim,
     /// The failed probe of one member decides alone. Probes need real sockets, so a test outside the simulation finds it.
     ProbeDecidesAlone,
+    /// A cursor of the store passes deleted keys beyond its range. A test outside the simulation counts them.
+    CursorWithoutBounds,
+    /// An answer that its client does not read keeps its room. A test outside the simulation finds it.
+    KeepsUnread,
 }
 
 #[cfg(debug_assertions)]

@@ -1,5 +1,6 @@
 //! One member of three is ill, over real sockets. The scenario `ill` of the simulation combines illnesses and operations.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use quorate_consensus::cluster::fitness::Fitness;
@@ -8,6 +9,7 @@ use quorate_state::store::Store as _;
 use quorate_tests::wait::until;
 use quorate_tests::web::Web;
 
+use crate::consul::TestAgent;
 use crate::discovery_checks::{HealthEndpoint, check, register};
 use crate::discovery_support::watch_all;
 use crate::harness::{Options, TestCluster, TestServer, soon, until_equal, until_true};
@@ -33,6 +35,16 @@ async fn a_leader_whose_disk_alone_is_short_gives_way_but_serves_if_all_are_shor
     short.consensus.disk().pretend(Some(0));
     until_readyz(short, 503, "disk-reserve-bytes").await;
     until_true("another leader", || sound.consensus.status().leader.is_some_and(|leader| leader != short.id())).await;
+    for server in [short, sound, third] {
+        let agent = TestAgent::at(server);
+        until("Consul's list to leave the short member out", || async {
+            let passing = agent.get("health/service/consul?passing").await.json();
+            let ports = passing.as_array().unwrap().iter().map(|it| it["Service"]["Port"].as_u64().unwrap());
+            let wanted = [sound, third].map(|fit| fit.client_port.address().port().into());
+            if ports.collect::<BTreeSet<_>>() == wanted.into() { Ok(()) } else { Err(passing) }
+        })
+        .await;
+    }
     until("a put", || short.put("/a", "1", soon())).await;
     let transfer = sound.consensus.transfer_leader(Some(short.id()), soon());
     let refusals = tokio::join!(transfer, sound.consensus.remove(third.id(), soon()));

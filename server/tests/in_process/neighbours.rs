@@ -95,7 +95,7 @@ async fn long_reads_of_one_address_leave_threads_for_another() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn large_answers_wait_until_earlier_ones_have_left_but_small_ones_and_other_addresses_do_not() {
-    let server = TestServer::single().await;
+    let server = TestServer::single_with(Config { cache_bytes: 256 << 20, ..test_config() }).await;
     for n in 0..16 {
         run(&server, Command::Put(put(&format!("/big/{n}"), 1 << 20))).await;
     }
@@ -145,8 +145,8 @@ async fn clients_that_stop_reading_lose_their_answers_to_one_that_reads() {
     }
     let agent = TestAgent::at(&server);
     let (consul, mut unread) = (Web::new(&agent.address().to_string()), Vec::new());
-    // The fifth waits for the room of an earlier one.
-    for _ in 0..5 {
+    // The third waits for the room of an earlier one.
+    for _ in 0..3 {
         unread.push(consul.send("GET /v1/kv/big?recurse", "").await.unwrap());
     }
     assert_eq!(agent.get("kv/big/2?recurse").await.status, 200);

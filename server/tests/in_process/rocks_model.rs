@@ -7,6 +7,7 @@ use quorate_proto::{Key, LeaseId, Revision};
 use quorate_state::apply::{Entry, LogPosition, Machine, Payload};
 use quorate_state::command::{Batch, Command, Delete, LeaseEnd, Owner, Put, RangeQuery, Span};
 use quorate_state::compaction::{Purge, purge_step};
+use quorate_state::flaw::Flaw;
 use quorate_state::store::{Cursor as _, KeyRange, Read as _, Store as _};
 use quorate_state::testing::{check_history, histories};
 use quorate_state::view::{ListQuery, View};
@@ -88,6 +89,9 @@ fn no_read_or_write_passes_the_keys_that_neighbours_have_deleted() {
         }
     }
     assert_eq!(apply(vec![Command::Delete(Delete::new(Span::below(b"/m"))), revoke(vec![own])]), 0);
-    let without_bounds = passed_marks(|| store.cursor(KeyRange::prefix(b""), true).seek(b"c/m0"));
-    assert!(without_bounds >= DELETED, "the counter counts: {without_bounds}");
+    let seek = || passed_marks(|| store.cursor(KeyRange::prefix(b"c/m0"), true).seek(b"c/m0"));
+    assert_eq!(seek(), 0);
+    Flaw::put_in(Some(Flaw::CursorWithoutBounds));
+    let passed = seek();
+    assert!(passed >= DELETED, "the planted bug is found: {passed}");
 }

@@ -108,8 +108,9 @@ pub enum Bug {
 impl Bug {
     pub fn all() -> Vec<Self> {
         let outside = [Self::ForgottenSync, Self::LostEvent, Self::NoRequestId];
-        // The simulation makes no probes.
-        let inside = Flaw::ALL.into_iter().filter(|flaw| *flaw != Flaw::ProbeDecidesAlone);
+        // The simulation makes no probes, and measures neither reads nor memory.
+        let of_other_tests = [Flaw::ProbeDecidesAlone, Flaw::CursorWithoutBounds, Flaw::KeepsUnread];
+        let inside = Flaw::ALL.into_iter().filter(|flaw| !of_other_tests.contains(flaw));
         outside.into_iter().chain(inside.map(Self::Inside)).collect()
     }
 

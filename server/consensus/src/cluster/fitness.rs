@@ -74,7 +74,7 @@ pub struct Condition {
 
 /// What this member and its work look like at one moment.
 #[derive(Clone, Copy, Default)]
-#[expect(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent facts")]
 struct Look {
     /// The number of the log's write in progress.
     log_write: Option<u64>,

@@ -88,10 +88,10 @@ impl Consensus {
 
     /// Why this member is unfit, and which members cannot catch up with this leader. A short disk has its own alarm.
     pub fn fitness_alarms(&self) -> Vec<String> {
-        let mut alarms = Vec::from_iter(self.unfitness().filter(|_| self.condition().fitness != Fitness::ShortDisk));
+        let has_other_alarm = matches!(self.condition().fitness, Fitness::ShortDisk | Fitness::OneWay);
+        let mut alarms = Vec::from_iter(self.unfitness().filter(|_| !has_other_alarm));
         // A worse illness must not hide it.
         alarms.extend(self.one_way_failure());
-        alarms.dedup();
         alarms.extend(self.contacts().catch_ups.outrun().into_iter().map(|member| {
             format!(
                 "member {member:016x} needs one snapshot after the other, because the log cannot keep the writes of a \

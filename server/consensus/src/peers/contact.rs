@@ -38,6 +38,8 @@ pub struct Contacts {
     barriers: Mutex<HashMap<u64, Instant>>,
     /// By member: the newest round trips since it last failed to answer.
     round_trips: Mutex<HashMap<u64, VecDeque<Duration>>>,
+    /// By member: at its last greeting, it stood aside or did not answer.
+    pub(super) avoided: Mutex<HashMap<u64, bool>>,
 }
 
 #[derive(Default)]

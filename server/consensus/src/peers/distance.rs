@@ -1,4 +1,5 @@
-//! Greets the other members once a second. The answers give their distances, clocks and settings, and the ages of revisions.
+//! Greets the other members once a second. The answers give their distances, clocks, settings and fitness, and the ages
+//! of revisions.
 //!
 //! Every member measures, because members that are too far apart have no leader. The calls use the connections of
 //! votes. So an election does not have to connect first, which takes several round trips.
@@ -82,6 +83,7 @@ async fn ask(
     });
     let answer = timeout(PATIENCE, answer).await.ok().and_then(Result::ok);
     consensus.contacts().note_round_trip(id, answer.is_some().then(|| sent.elapsed()));
+    consensus.contacts().avoided.lock().insert(id, answer.as_ref().is_none_or(|answer| answer.stands_aside));
     answer.iter().try_for_each(|answer| replaced::check(dir, member.id, answer))?;
     let Some(answer) = answer.filter(|answer| answer.cluster_id == cluster_id) else { return Ok(None) };
     if is_first {
@@ -92,6 +94,14 @@ async fn ask(
 }
 
 impl Consensus {
+    /// Whether clients should avoid a member: it stands aside, or it does not answer this one.
+    pub fn is_avoided(&self, id: MemberId) -> bool {
+        if id == self.id() {
+            return self.condition().stands_aside;
+        }
+        self.contacts().avoided.lock().get(&id.get()) == Some(&true)
+    }
+
     /// An alarm for each member that is too far away. A pre-vote and a vote must fit into the shortest election timeout.
     /// An observer takes no part in them.
     pub fn distance_alarms(&self) -> Vec<String> {

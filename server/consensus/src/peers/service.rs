@@ -126,7 +126,7 @@ impl PeerService {
         Ok((from, self.consensus()?, request.into_inner()))
     }
 
-    /// Verifies and installs a received snapshot. A task of its own keeps the permit to the end, even if the caller
+    /// Verifies and installs a received snapshot. A separate task keeps the permit to the end, even if the caller
     /// disappears.
     async fn install(&self, consensus: Consensus, received: Received) -> Result<SnapshotResponse<TypeConfig>, Status> {
         let (answer, answered) = oneshot::channel();
@@ -192,6 +192,7 @@ impl Peer for PeerService {
             awaited: nodes().filter(|(_, node)| node.is_awaited()).map(|(_, node)| node.name.clone()).collect(),
             settings: consensus.map(|consensus| consensus.shared_settings().told()).unwrap_or_default(),
             restored_from: if asker.cluster_id == cluster { None } else { self.restored_from() },
+            stands_aside: consensus.is_some_and(|consensus| consensus.condition().stands_aside),
             now_unix_ms: Some(self.tasks.clock.machine_ms()),
             revision_ages: ages.map(|consensus| consensus.ages().list()).unwrap_or_default(),
         }))

@@ -255,8 +255,10 @@ fn read_options(fill_cache: bool) -> ReadOptions {
 
 fn cursor_options(range: KeyRange, fill_cache: bool) -> ReadOptions {
     let mut options = read_options(fill_cache);
-    options.set_iterate_lower_bound(range.start);
-    options.set_iterate_upper_bound(range.end);
+    if !Flaw::CursorWithoutBounds.is_planted() {
+        options.set_iterate_lower_bound(range.start);
+        options.set_iterate_upper_bound(range.end);
+    }
     options
 }
 

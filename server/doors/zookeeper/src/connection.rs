@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use quorate_base::error::RequestError;
 use quorate_base::runtime::due;
-use quorate_member::{Call, NodeWatchEnd, Position, RunResult};
+use quorate_member::{AnswerRoom, Call, NodeWatchEnd, Position, RunResult};
 use quorate_state::command::Command;
 use quorate_state::flaw::Flaw;
 use quorate_state::nodes::LeaseClaim;
@@ -62,6 +62,8 @@ pub(crate) struct SessionConnection<'s, 'd, S> {
     watches: SessionWatches<'d>,
     /// The request or the bad frame that has ended a run.
     held: Option<Result<PendingRequest<'d>, Hangup>>,
+    /// The room of a large reply that is not sent yet.
+    reply_room: Option<AnswerRoom>,
     /// The newest revision in a reply.
     zxid: i64,
     /// When the present request began, or when its client last got a sign of life.
@@ -111,6 +113,7 @@ impl<'s, 'd, S: Stream> SessionConnection<'s, 'd, S> {
             logins,
             session,
             held: None,
+            reply_room: None,
             zxid: 0,
             waiting_since: now,
             login_until: now + LOGIN_TIMEOUT,
@@ -129,8 +132,9 @@ impl<'s, 'd, S: Stream> SessionConnection<'s, 'd, S> {
                 Some(asked) => self.handle(asked).await?,
                 None => self.wait(closing.as_mut()).await?,
             }
-            if self.socket.is_full() {
+            if self.socket.is_full() || self.reply_room.is_some() {
                 self.flush().await?;
+                self.reply_room = None;
             }
             // A long pipeline of reads never waits for anything, and must let other connections run.
             tokio::task::coop::consume_budget().await;

@@ -59,23 +59,27 @@ struct NodeLookup<'a, 'v> {
     bytes_left: Cell<usize>,
 }
 
+/// Whether these queries read a single node.
+pub(crate) fn is_light(queries: &[(Option<NodeTarget>, Query)]) -> bool {
+    matches!(queries, [(_, query)] if !matches!(query, Query::Children { .. } | Query::Descendants))
+}
+
 impl NodeReader {
     /// Answers each query. A query without a target names a path that no node can have. `placed` is the node of a
-    /// single query that needs no children.
+    /// single query that needs no children. Also returns the bytes of the answers.
     pub async fn read(
         self: &Arc<Self>,
         call: &Call,
         queries: Vec<(Option<NodeTarget>, Query)>,
         placed: Option<PlacedNode>,
-    ) -> Result<(Vec<NodeAnswer>, Position), RequestError> {
-        let is_light = queries.len() == 1 && !matches!(queries[0].1, Query::Children { .. } | Query::Descendants);
+    ) -> Result<(Vec<NodeAnswer>, Position, usize), RequestError> {
         let needs = queries.iter().filter_map(|(target, query)| {
             let key = &target.as_ref().filter(|target| target.built_in.is_none())?.key;
             Some(if *query == Query::Presence { Needs::NodeOrWay(key.clone()) } else { Needs::Node(key.to_bytes()) })
         });
         let (needs, reader, sender) = (needs.collect(), Arc::clone(self), call.sender());
         let member = Arc::clone(call.member());
-        let weight = if is_light { Weight::Light } else { Weight::Heavy };
+        let weight = if is_light(&queries) { Weight::Light } else { Weight::Heavy };
         let place = placed.as_ref().map(|placed| Position { log_index: placed.log_index, revision: placed.revision });
         let read = call.read_nodes(needs, weight, move |view, who, verdicts| {
             let (passes_acls, bytes_left) = (view.passes_access_lists(who)?, Cell::new(REPLY_BYTES_MAX));
@@ -104,8 +108,7 @@ impl NodeReader {
             Ok((found, REPLY_BYTES_MAX - lookup.bytes_left.get()))
         });
         let ((found, bytes), at) = read.await?;
-        call.count_read(bytes);
-        Ok((found, place.unwrap_or(at)))
+        Ok((found, place.unwrap_or(at), bytes))
     }
 
     /// The paths of a session's ephemeral nodes that begin with a text.
@@ -195,7 +198,7 @@ impl NodeLookup<'_, '_> {
     fn names(&self, key: &Key) -> Result<Option<Vec<String>>, ReadError> {
         let names = self.view.node_children(key, self.bytes_left.get())?;
         self.spend(names.as_ref().map_or(usize::MAX, |names| names.iter().map(|name| name.len() + 4).sum()));
-        Ok(names.map(|names| names.iter().map(|name| String::from_utf8_lossy(name).into_owned()).collect()))
+        Ok(names.map(|names| names.into_iter().map(|name| String::from_utf8_lossy(&name).into_owned()).collect()))
     }
 
     fn descendants(&self, target: &NodeTarget, is_root: bool) -> Result<u64, ReadError> {

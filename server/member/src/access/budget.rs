@@ -1,4 +1,4 @@
-//! A resource of this member for which parties wait in turns: threads for long reads, or bytes of answers.
+//! A resource of this member for which parties wait in turns: threads for long reads, or bytes of answers and events.
 //!
 //! Invariants:
 //! - A party waits only while [`Shares`] has no room for it. Its calls are served in order.
@@ -14,6 +14,9 @@ use parking_lot::Mutex;
 use quorate_consensus::shares::{Party, Shares};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
+
+/// An answer or a message of this size needs no room. The buffers of a connection take this much anyway.
+pub(crate) const SMALL_BYTES: usize = 64 << 10;
 
 /// Cheap to clone. The default has no bound.
 #[derive(Clone)]
@@ -107,9 +110,20 @@ impl Budget {
         self.0.lock().shares.held(party) > 0
     }
 
+    /// Whether a call of any party waits.
+    pub fn is_wanted(&self) -> bool {
+        self.0.lock().lines.values().any(PartyLine::waits)
+    }
+
     fn portion(&self, ledger: &mut Ledger, party: Party, amount: usize) -> Portion {
         ledger.shares.take(party, amount);
         Portion { budget: self.clone(), party, amount }
+    }
+}
+
+impl PartyLine {
+    fn waits(&self) -> bool {
+        self.calls.iter().any(|(_, grant)| !grant.is_closed())
     }
 }
 
@@ -137,10 +151,7 @@ impl Portion {
     pub fn is_wanted(&self) -> bool {
         let ledger = self.budget.0.lock();
         let is_held_up = |party: &Party| *party == self.party || ledger.shares.free() == 0;
-        ledger
-            .lines
-            .iter()
-            .any(|(party, line)| is_held_up(party) && line.calls.iter().any(|(_, grant)| !grant.is_closed()))
+        ledger.lines.iter().any(|(party, line)| is_held_up(party) && line.waits())
     }
 
     /// The holder has come closer to giving this portion back.

@@ -40,10 +40,12 @@ pub(crate) use step::OpenStep;
 pub(crate) use watches::OpenWatches;
 pub(crate) use write::PendingWrite;
 
-/// The bytes of large answers that one party may have in progress.
+/// One party may have a quarter of `memory-bytes` in large answers, up to this many bytes. It has the same for events.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 /// The long reads of one party that run at a time, for each client runtime. That is half of its blocking threads.
 const LONG_READS_MAX: usize = 4;
+/// Each further one needs this much of `memory-bytes`, because a read holds its answer before it knows its size.
+const LONG_READ_BYTES: usize = 32 << 20;
 
 /// What the calls of one member share. The default has no limits and no audit log.
 #[derive(Default)]
@@ -57,6 +59,7 @@ pub struct Meters {
     pub(crate) requests: Requests,
     pub(crate) recordings: Recordings,
     pub(crate) answer_bytes: Budget,
+    pub(crate) event_bytes: Budget,
     pub(crate) long_reads: Budget,
 }
 
@@ -117,6 +120,8 @@ impl Meters {
 
     /// Opens the audit log.
     pub fn open(config: &Config, metrics: Arc<Metrics>) -> io::Result<Arc<Self>> {
+        let share = ANSWER_BYTES_MAX.min(config.memory_bytes() / 4);
+        let long_reads = (LONG_READS_MAX * config.door_threads).min(config.memory_bytes() / LONG_READ_BYTES);
         Ok(Arc::new(Self {
             connection_limits: config.connection_limits,
             users: Users::new(config.user_limits),
@@ -126,8 +131,9 @@ impl Meters {
             guests: config.guests.clone(),
             requests: Requests::new(metrics),
             recordings: Recordings::default(),
-            answer_bytes: Budget::new(ANSWER_BYTES_MAX),
-            long_reads: Budget::new(LONG_READS_MAX * config.door_threads.max(1)),
+            answer_bytes: Budget::new(share),
+            event_bytes: Budget::new(share),
+            long_reads: Budget::new(long_reads.max(LONG_READS_MAX)),
         }))
     }
 

@@ -5,7 +5,8 @@
 //! Invariants:
 //! - A small answer never waits.
 //! - A call that waits holds neither an answer nor a view of the store.
-//! - An answer that its client does not read is dropped, and gives its room back. Its call ends with an error.
+//! - An answer that its client does not read is dropped, and gives its room back. Its call ends with an error. The same
+//!   holds for a stream of watches, but only while another one waits for room.
 
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
@@ -16,26 +17,31 @@ use bytes::Bytes;
 use http_body::{Frame, SizeHint};
 use parking_lot::Mutex;
 use quorate_base::error::{LimitReached, RequestError};
+use quorate_base::runtime::latest;
+use quorate_state::flaw::Flaw;
 use quorate_state::view::ReadError;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 use tonic::body::Body;
 
 use crate::access::Meter;
-use crate::access::budget::Portion;
+use crate::access::budget::{Portion, SMALL_BYTES};
 use crate::port::UNREAD_MAX;
+use crate::watch::StreamRoom;
 use crate::{Call, Freshness, Needs, StoreView, Weight};
 
-/// The buffers of a connection take this much anyway.
-const SMALL_BYTES: usize = 64 << 10;
-/// An answer counts with at most a quarter of a share, so that one huge answer does not stop all others.
+/// An answer counts with less than the smallest share, so that one huge answer does not stop all others.
 const COUNTED_BYTES_MAX: usize = 16 << 20;
 /// A call is refused if no large answer of its party makes progress in this time.
 const STALL_MAX: Duration = Duration::from_secs(10);
 /// An unread answer holds up other calls for this long at most. They get its room before their usual deadline.
 const HOLD_UP_MAX: Duration = Duration::from_secs(5);
-/// The pause between two looks at an answer that has not left.
-const PAUSE: Duration = Duration::from_secs(1);
+/// The same for a stream of watches. Its client resumes, and so loses nothing.
+const STREAM_HOLD_UP_MAX: Duration = Duration::from_secs(1);
+/// The looks at an answer that has not left, within one of these two times.
+const LOOKS: u32 = 5;
+/// The parts of a large message of a stream. A few of them stay in the buffers of each stream that is not read.
+const STREAM_PART_BYTES: usize = 16 << 10;
 
 /// The room of one answer in the budget. Cheap to clone.
 #[derive(Clone)]
@@ -50,9 +56,14 @@ struct PacedBody(Arc<Mutex<Option<UnsentAnswer>>>);
 struct UnsentAnswer {
     body: Body,
     rest_of_frame: Bytes,
-    room: AnswerRoom,
+    room: Room,
     /// Since when it waits for its client. `None` while it waits for `body`.
     unread_since: Option<Instant>,
+}
+
+enum Room {
+    Answer(Arc<Portion>),
+    Stream(StreamRoom),
 }
 
 impl Call {
@@ -146,23 +157,53 @@ impl Meter {
 impl AnswerRoom {
     /// Keeps the room until the last byte of `body` has left, or its client has gone or stopped reading.
     pub fn until_sent(self, body: Body) -> Body {
-        let unsent = UnsentAnswer { body, rest_of_frame: Bytes::new(), room: self, unread_since: Some(Instant::now()) };
-        let unsent = Arc::new(Mutex::new(Some(unsent)));
-        // The body is not polled while its client does not read. This task ends within a pause after the body.
-        tokio::spawn(drop_if_unread(Arc::downgrade(&unsent)));
-        Body::new(PacedBody(unsent))
+        PacedBody::around(body, Room::Answer(self.portion))
     }
 }
 
-async fn drop_if_unread(unsent: Weak<Mutex<Option<UnsentAnswer>>>) {
+impl StreamRoom {
+    /// Drops the stream `body` if its client does not read while other streams wait for room.
+    pub fn while_read(self, body: Body) -> Body {
+        PacedBody::around(body, Room::Stream(self))
+    }
+}
+
+impl PacedBody {
+    fn around(body: Body, room: Room) -> Body {
+        let claims = match &room {
+            Room::Answer(_) => None,
+            Room::Stream(room) => Some(room.claims()),
+        };
+        let unsent = UnsentAnswer { body, rest_of_frame: Bytes::new(), room, unread_since: Some(Instant::now()) };
+        let unsent = Arc::new(Mutex::new(Some(unsent)));
+        // The body is not polled while its client does not read. This task ends within a look after the body.
+        tokio::spawn(drop_if_unread(Arc::downgrade(&unsent), claims));
+        Body::new(Self(unsent))
+    }
+}
+
+/// Only a stream has `claims`. It needs no look while it has none.
+async fn drop_if_unread(unsent: Weak<Mutex<Option<UnsentAnswer>>>, mut claims: Option<latest::Receiver<usize>>) {
+    let (hold_up_max, unread_max) =
+        if claims.is_some() { (STREAM_HOLD_UP_MAX, Duration::MAX) } else { (HOLD_UP_MAX, UNREAD_MAX) };
     let mut wanted_since = None;
     loop {
-        sleep(PAUSE).await;
+        if let Some(claims) = &mut claims
+            && claims.wait_for(|count| *count > 0).await.is_err()
+        {
+            return;
+        }
+        sleep(hold_up_max / LOOKS).await;
         let Some(unsent) = unsent.upgrade() else { return };
         let is_given_up = |unsent: &mut UnsentAnswer| {
-            wanted_since = unsent.room.portion.is_wanted().then(|| wanted_since.unwrap_or_else(Instant::now));
+            let is_wanted = match &unsent.room {
+                Room::Answer(portion) => portion.is_wanted(),
+                Room::Stream(room) => room.is_wanted(),
+            };
+            wanted_since = is_wanted.then(|| wanted_since.unwrap_or_else(Instant::now));
             let Some(unread) = unsent.unread_since.map(|since| since.elapsed()) else { return false };
-            unread >= UNREAD_MAX || wanted_since.is_some_and(|since| since.elapsed().min(unread) >= HOLD_UP_MAX)
+            let holds_up = wanted_since.is_some_and(|since| since.elapsed().min(unread) >= hold_up_max);
+            (unread >= unread_max || holds_up) && !Flaw::KeepsUnread.is_planted()
         };
         if unsent.lock().take_if(is_given_up).is_some() {
             return tracing::warn!("a large answer is dropped, because its client does not read it");
@@ -180,7 +221,8 @@ impl http_body::Body for PacedBody {
             return Poll::Ready(Some(Err(Status::cancelled("the client did not read this answer in time"))));
         };
         *unread_since = None;
-        if rest_of_frame.is_empty() {
+        let is_new = rest_of_frame.is_empty();
+        if is_new {
             match ready!(Pin::new(body).poll_frame(cx)?).map(Frame::into_data) {
                 Some(Ok(data)) => *rest_of_frame = data,
                 Some(Err(trailers)) => return Poll::Ready(Some(Ok(trailers))),
@@ -188,9 +230,18 @@ impl http_body::Body for PacedBody {
             }
         }
         *unread_since = Some(Instant::now());
-        room.portion.note_progress();
+        let part_bytes = match room {
+            Room::Answer(portion) => {
+                portion.note_progress();
+                SMALL_BYTES
+            }
+            Room::Stream(_) if is_new && rest_of_frame.len() <= SMALL_BYTES => {
+                return Poll::Ready(Some(Ok(Frame::data(std::mem::take(rest_of_frame)))));
+            }
+            Room::Stream(_) => STREAM_PART_BYTES,
+        };
         // A copy, because a slice in the buffer of the connection would keep the whole answer in memory.
-        let part = rest_of_frame.split_to(rest_of_frame.len().min(SMALL_BYTES));
+        let part = rest_of_frame.split_to(rest_of_frame.len().min(part_bytes));
         Poll::Ready(Some(Ok(Frame::data(Bytes::copy_from_slice(&part)))))
     }
 
@@ -212,6 +263,8 @@ mod tests {
     use super::*;
     use crate::access::budget::Budget;
 
+    const PAUSE: Duration = Duration::from_secs(1);
+
     /// It fills the share of its party, and has a hundred parts.
     fn answer(budget: &Budget) -> Body {
         let room = AnswerRoom { portion: Arc::new(budget.try_take(Party(1), 10).unwrap()) };
@@ -231,6 +284,11 @@ mod tests {
         assert!(budget.is_used_by(Party(1)));
         sleep(2 * PAUSE).await;
         assert!(!budget.is_used_by(Party(1)));
+
+        Flaw::put_in(Some(Flaw::KeepsUnread));
+        let _unread = answer(&budget);
+        let waited = tokio::time::timeout(2 * UNREAD_MAX, budget.take(Party(1), 1)).await;
+        assert!(waited.is_err(), "the planted bug is found");
     }
 
     #[tokio::test(start_paused = true)]

@@ -26,7 +26,7 @@ use crate::{Call, Freshness, Member, MemberRecord, Needs, Reloaded};
 /// Chunks packed ahead of the client.
 const CHUNKS_AHEAD: usize = 4;
 /// A client may pause this long. It may be repeating an upload of what it has read.
-const UNREAD_MAX: Duration = Duration::from_mins(5);
+const PAUSE_MAX: Duration = Duration::from_mins(5);
 
 type PackedChunk = Result<v1::SnapshotChunk, SnapshotError>;
 
@@ -85,7 +85,7 @@ impl Call {
         let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
         tokio::spawn(async move {
             while let Some(chunk) = packed.recv().await {
-                match sender.send_timeout(chunk, UNREAD_MAX).await {
+                match sender.send_timeout(chunk, PAUSE_MAX).await {
                     Ok(()) => {}
                     Err(SendTimeoutError::Closed(_)) => return,
                     Err(SendTimeoutError::Timeout(_)) => {

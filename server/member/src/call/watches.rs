@@ -7,7 +7,7 @@ use quorate_base::error::LimitReached;
 
 use crate::access::meter::OpenWatches;
 use crate::member::MemberFields;
-use crate::watch::{ConsensusHistory, OnContactLoss, WatchNotice, WatchOver, WatchSession, WatchSpec};
+use crate::watch::{ConsensusHistory, OnContactLoss, StreamRoom, WatchNotice, WatchOver, WatchSession, WatchSpec};
 use crate::{Call, Needs};
 
 /// A door names each watch by a tag of its choice.
@@ -20,9 +20,10 @@ pub struct Watches {
 impl Call {
     /// Call it on the runtime that serves the stream.
     pub fn watches(&self, on_contact_loss: OnContactLoss) -> Watches {
+        let room = self.meter().map(|meter| StreamRoom::new(self.member.meters.event_bytes.clone(), meter.party()));
         Watches {
             call: self.clone(),
-            session: self.session(on_contact_loss),
+            session: self.session(on_contact_loss).within(room.unwrap_or_default()),
             counted: OpenWatches::new(self.meter.clone()),
         }
     }
@@ -46,6 +47,11 @@ impl Watches {
         Ok(())
     }
 
+    /// The memory for the large messages of this stream.
+    pub fn room(&self) -> StreamRoom {
+        self.session.room().clone()
+    }
+
     /// False: there is no such watch.
     pub fn cancel(&mut self, tag: u64) -> bool {
         self.session.cancel(tag)
@@ -61,6 +67,7 @@ impl Watches {
         self.session.ask_session_mark();
     }
 
+    /// Call it only when the earlier notices are sent, because it gives their room back.
     pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<WatchNotice> {
         let notice = ready!(self.session.poll_next(cx));
         if let WatchNotice::Ended { over, .. } = &notice {

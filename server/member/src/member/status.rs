@@ -92,9 +92,19 @@ impl Member {
         self.consensus.unfitness().filter(|_| self.consensus.condition().stands_aside)
     }
 
+    /// Why this member makes no progress.
+    pub fn stall(&self) -> Option<String> {
+        self.consensus.unfitness().filter(|_| self.consensus.condition().fitness.is_stall())
+    }
+
+    /// Whether clients should avoid a member. Without a leader, the silence of others may be this member's fault.
+    pub fn is_avoided(&self, id: MemberId) -> bool {
+        self.consensus.is_avoided(id) && (id == self.identity.member_id || self.has_leader())
+    }
+
     fn alarms(&self) -> Vec<Alarm> {
         let disk = self.consensus.disk();
-        // A member that is left behind has a leader, and an alarm of its own.
+        // A member that is left behind has a leader, and another alarm.
         let has_no_leader = *self.contact_lost().borrow() && !self.consensus.condition().is_left_behind;
         let mut alarms = Vec::from_iter(has_no_leader.then_some(Alarm::NoLeader));
         alarms.extend(self.consensus.diverged().map(Alarm::Diverged));

@@ -24,7 +24,7 @@ use super::notice::MatchedRevision;
 use super::watcher::Watcher;
 use super::window::Published;
 
-/// The size of a chunk. Each slow reader may have one in memory.
+/// The size of a chunk. It has whole revisions, so it may be larger.
 const CHUNK_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Debug)]

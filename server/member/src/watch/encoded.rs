@@ -1,7 +1,7 @@
 //! The events of a revision as one API encodes them. The first stream that sends them encodes them for all others.
 //!
 //! In most streams the ids of watches begin with the same number. So not only the events but whole messages are equal,
-//! and streams share them without a copy, even in the buffers of slow connections.
+//! and streams share them without a copy.
 //!
 //! Invariants:
 //! - All changes of the revision are included, in order, without previous values.
@@ -42,6 +42,11 @@ impl Encoded {
     /// The whole message, if its header has this tag and revision.
     pub fn message(&self, tag: u64, revision: Revision) -> Option<&Bytes> {
         (self.tag == tag && self.revision == revision).then_some(&self.message)
+    }
+
+    /// All encoded events, without a copy.
+    pub fn events(&self) -> Bytes {
+        self.message.slice(self.bounds.first().copied().unwrap_or_default()..)
     }
 
     /// One encoded event.

@@ -190,6 +190,15 @@ impl Hub {
         Some(newest)
     }
 
+    /// The watch gives its changes from the revision `from` on back, and is no longer live.
+    pub(super) fn leave(&self, watcher: &Watcher, from: Revision) {
+        let mut state = self.state.lock();
+        state.index.remove(watcher);
+        let mut queue = watcher.queue();
+        queue.fall_behind(from);
+        queue.next = from;
+    }
+
     /// Takes pending revisions of the watch, up to about `bytes_max`. The rights of its client were checked at `checked`.
     pub(super) fn take(&self, watcher: &Watcher, bytes_max: usize, checked: AuthStatus) -> Taken {
         let mut state = self.state.lock();

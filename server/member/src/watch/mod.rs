@@ -7,7 +7,7 @@
 //! Invariants:
 //! - A watch gets every matching change once, in the order of revisions, and never a part of a transaction.
 //! - The memory for a slow reader is bounded. Its queue has positions in the window, not events. When the window has
-//!   moved on, the watch reads history again.
+//!   moved on, the watch reads history again. The large messages of all streams share a budget, in `room.rs`.
 //!
 //! Example: the window has revisions 40 to 90, and a watch resumes at 10. The first chunk of history covers 10 to 55,
 //! where it reached its bound of bytes. Revision 56 is in the window, so the watch goes live there. If the window began
@@ -21,6 +21,7 @@ mod interest;
 pub(crate) mod nodes;
 mod notice;
 mod ranges;
+mod room;
 mod session;
 pub mod wake_batcher;
 mod watcher;
@@ -31,6 +32,7 @@ pub use encoded::{Encoded, Wire};
 pub use hub::Hub;
 pub use interest::{Interest, Scope};
 pub use notice::{MatchedRevision, OnContactLoss, WatchNotice, WatchOver, WatchSpec};
+pub use room::{Claim, Need, StreamRoom};
 pub(crate) use session::WatchSession;
 pub use window::Published;
 

@@ -14,7 +14,7 @@ use quorate_state::view::ReadError;
 use tokio::time::Instant;
 
 use super::interest::{Interest, Scope, is_recreation};
-use super::window::Published;
+use super::window::{Published, change_bytes};
 
 #[derive(Debug, Clone)]
 pub struct WatchSpec {
@@ -51,6 +51,12 @@ pub struct MatchedRevision {
 impl MatchedRevision {
     pub fn matching(&self) -> impl Iterator<Item = &Change> {
         self.changes.iter().filter_map(|at| self.item.changes.get(*at as usize))
+    }
+
+    /// The approximate size of its events.
+    pub(super) fn bytes(&self) -> usize {
+        let previous = self.previous.iter().flatten().map(|kv| kv.key.as_bytes().len() + kv.value.len());
+        self.matching().map(change_bytes).chain(previous).sum()
     }
 
     /// The same revision as a watch with this interest sees it: without puts, a key that was created again is deleted.

@@ -3,12 +3,13 @@
 //! Invariants:
 //! - The task that polls a session is woken when there is a new notice. Live watches enter the mailbox, which the
 //!   session checks once more after it has registered the task.
-//! - The memory of a session is bounded: one chunk of history for each of [`READS_MAX`] watches, and one message of
-//!   live events. It reads no more before its notices are taken.
+//! - The memory of a session is bounded: one chunk of history for each of `READS_MAX` watches, and one message of
+//!   live events. It reads no more before its notices are taken. Large events also need room in a budget.
 //! - A mark comes after all events up to its revision. It is never before the first revision to deliver. Otherwise a
 //!   client that resumes after the mark would get changes that it did not ask for.
 
 mod ends;
+mod reads;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::pin::Pin;
@@ -16,22 +17,21 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures::stream::{SelectAll, Stream, StreamExt as _};
-use quorate_base::error::{ConsensusError, RequestError};
 use quorate_base::runtime::latest;
-use quorate_base::runtime::tasks::{Tasks, Work};
+use quorate_base::runtime::tasks::Tasks;
 use quorate_proto::Revision;
 use quorate_state::accounts::AuthStatus;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use super::catch_up::{History, fill_previous, read};
+use super::catch_up::History;
 use super::hub::{Hub, Taken};
-use super::notice::{MatchedRevision, OnContactLoss, WatchNotice, WatchOver, WatchSpec};
+use super::notice::{OnContactLoss, WatchNotice, WatchOver, WatchSpec};
+use super::room::{Admission, Claim, StreamRoom};
 use super::watcher::{Mailbox, Watcher};
 use crate::watch::wake_batcher::WakeBatcher;
+use reads::{FinishedRead, ReadResult};
 
-/// The watches of a session that read history at the same time.
-const READS_MAX: usize = 4;
 /// The changes that are taken from the window at once. A stream that is behind has one such message in memory.
 const TAKE_BYTES_MAX: usize = 32 << 10;
 /// The marks of the whole session that may be requested at once.
@@ -44,6 +44,8 @@ enum Phase {
     /// Waits until it may read history from this revision.
     Queued(Revision),
     Reading,
+    /// Waits for room for its next events.
+    Waiting,
     Live,
     /// Live, while a job reads the previous values for changes from this revision on.
     Fetching(Revision),
@@ -59,6 +61,8 @@ struct Watch {
     covered: Revision,
     /// The state of access control at which the client had the right to this watch.
     checked: AuthStatus,
+    /// The room that it has waited for.
+    granted: Option<Claim>,
 }
 
 impl Watch {
@@ -68,21 +72,6 @@ impl Watch {
     }
 }
 
-struct FinishedRead {
-    tag: u64,
-    watcher_id: u64,
-    result: ReadResult,
-}
-
-enum ReadResult {
-    /// The store has reached `min_revision`.
-    Reached(Result<(), ConsensusError>),
-    /// A chunk of history, and the revision after it.
-    History(Result<(Vec<MatchedRevision>, Revision), RequestError>),
-    /// Live changes with their previous values.
-    Previous(Result<Vec<MatchedRevision>, RequestError>),
-}
-
 pub struct WatchSession {
     hub: Arc<Hub>,
     history: Arc<dyn History>,
@@ -90,6 +79,9 @@ pub struct WatchSession {
     mailbox: Arc<Mailbox>,
     watches: BTreeMap<u64, Watch>,
     outbox: VecDeque<WatchNotice>,
+    room: StreamRoom,
+    /// The room of the notices in the outbox, and of those that the stream is sending.
+    claims: Vec<Claim>,
     queued: VecDeque<u64>,
     reading: usize,
     jobs: JoinSet<Result<FinishedRead, JoinError>>,
@@ -119,6 +111,8 @@ impl WatchSession {
             mailbox: Arc::default(),
             watches: BTreeMap::new(),
             outbox: VecDeque::new(),
+            room: StreamRoom::default(),
+            claims: Vec::new(),
             queued: VecDeque::new(),
             reading: 0,
             jobs: JoinSet::new(),
@@ -152,6 +146,17 @@ impl WatchSession {
         self
     }
 
+    /// Large events wait for this room.
+    #[must_use]
+    pub fn within(mut self, room: StreamRoom) -> Self {
+        self.room = room;
+        self
+    }
+
+    pub fn room(&self) -> &StreamRoom {
+        &self.room
+    }
+
     pub fn contains(&self, tag: u64) -> bool {
         self.watches.contains_key(&tag)
     }
@@ -173,7 +178,7 @@ impl WatchSession {
         assert!(!self.watches.contains_key(&tag), "the tag of a new watch is free");
         let watcher = self.hub.open(tag, spec.interest.clone(), &self.mailbox, self.is_internal);
         let (phase, covered, checked) = (Phase::Opening, Revision::ZERO, AuthStatus::default());
-        let watch = Watch { watcher, phase, mark_wanted: false, due: None, covered, checked, spec };
+        let watch = Watch { watcher, phase, mark_wanted: false, due: None, covered, checked, granted: None, spec };
         let (id, min_revision) = (watch.watcher.id(), watch.spec.min_revision);
         self.watches.insert(tag, watch);
         if self.is_cut_off() {
@@ -230,6 +235,7 @@ impl WatchSession {
             if let Some(notice) = self.outbox.pop_front() {
                 return Poll::Ready(notice);
             }
+            self.claims.clear();
             self.read_queued();
             if self.deliver_session_marks() {
                 continue;
@@ -324,7 +330,8 @@ impl WatchSession {
                     watch.phase = Phase::Fetching(first.item.revision);
                     self.fetch(tag, items);
                 } else {
-                    self.deliver(tag, items);
+                    let admission = self.room.admit_live(items, watch.granted.take());
+                    self.deliver(tag, admission);
                 }
                 if again {
                     self.mailbox.put(tag);
@@ -333,75 +340,15 @@ impl WatchSession {
         }
     }
 
-    fn fetch(&mut self, tag: u64, mut items: Vec<MatchedRevision>) {
-        let Some(watch) = self.watches.get(&tag) else { return };
-        let (watcher_id, history) = (watch.watcher.id(), Arc::clone(&self.history));
-        self.work(move || {
-            let fetched = fill_previous(&*history, &mut items).map(|()| items).map_err(RequestError::from);
-            FinishedRead { tag, watcher_id, result: ReadResult::Previous(fetched) }
-        });
-    }
-
-    /// Starts to read history for the next watches, up to the bound.
-    fn read_queued(&mut self) {
-        while self.reading < READS_MAX {
-            let Some(tag) = self.queued.pop_front() else { return };
-            let Some(watch) = self.watches.get_mut(&tag) else { continue };
-            let Phase::Queued(from) = watch.phase else { continue };
-            watch.phase = Phase::Reading;
-            self.reading += 1;
-            let (watcher, history) = (Arc::clone(&watch.watcher), Arc::clone(&self.history));
-            let previous_values = watch.spec.previous_values;
-            self.work(move || {
-                let read = read(&*history, &watcher, from, previous_values);
-                FinishedRead { tag, watcher_id: watcher.id(), result: ReadResult::History(read) }
-            });
-        }
-    }
-
-    /// Runs a read that blocks.
-    fn work(&mut self, job: impl FnOnce() -> FinishedRead + Send + 'static) {
-        let tasks = self.tasks.clone();
-        self.jobs.spawn(async move { tasks.blocking(Work::Read, job).await });
-    }
-
-    fn finished(&mut self, done: FinishedRead) {
-        if matches!(done.result, ReadResult::History(_)) {
-            self.reading -= 1;
-        }
-        let tag = done.tag;
-        // The watch may have ended, and another one may have its tag.
-        let current = self.watches.get_mut(&tag).filter(|watch| watch.watcher.id() == done.watcher_id);
-        let Some(watch) = current else { return };
-        match done.result {
-            ReadResult::Reached(Ok(())) => self.start(tag),
-            ReadResult::Reached(Err(error)) => self.end(tag, WatchOver::Unavailable(error.to_string())),
-            ReadResult::Previous(Ok(items)) => {
-                watch.phase = Phase::Live;
-                self.deliver(tag, items);
-                self.mailbox.put(tag);
+    fn deliver(&mut self, tag: u64, admission: Admission) {
+        let items = match admission {
+            Admission::Later(from, need) => return self.wait_for_room(tag, from, need),
+            Admission::Now(items, _) if items.is_empty() => return,
+            Admission::Now(items, claim) => {
+                self.claims.extend(claim);
+                items
             }
-            ReadResult::History(Ok((items, next))) => {
-                watch.covered = Revision(next.get() - 1);
-                if self.hub.join(&watch.watcher, Some(next)).is_some() {
-                    watch.phase = Phase::Live;
-                    self.mailbox.put(tag);
-                } else {
-                    watch.phase = Phase::Queued(next);
-                    self.queued.push_back(tag);
-                }
-                self.deliver(tag, items);
-            }
-            ReadResult::History(Err(error)) | ReadResult::Previous(Err(error)) => {
-                self.end(tag, WatchOver::from(error));
-            }
-        }
-    }
-
-    fn deliver(&mut self, tag: u64, items: Vec<MatchedRevision>) {
-        if items.is_empty() {
-            return;
-        }
+        };
         if quorate_state::flaw::Flaw::EarlyMark.happens(50) {
             self.outbox.push_back(WatchNotice::Mark { tag, revision: self.hub.revision() });
         }

@@ -10,6 +10,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quorate_base::error::{ConsensusError, Happened, RequestError};
 use quorate_base::runtime::tasks::Tasks;
+use quorate_consensus::shares::Party;
 use quorate_proto::{Key, Revision};
 use quorate_state::accounts::AuthStatus;
 use quorate_state::outcome::{AccessError, Change, ChangeKind, Changes, KeyValue, Meta, Rejection, RevisionChanges};
@@ -20,8 +21,10 @@ use super::catch_up::{Chunk, History};
 use super::hub::Hub;
 use super::interest::{Interest, Scope};
 use super::notice::{MatchedRevision, OnContactLoss, WatchNotice, WatchOver, WatchSpec};
+use super::room::StreamRoom;
 use super::session::WatchSession;
 use super::watcher::{Mailbox, PENDING_MAX, Watcher};
+use crate::access::budget::{Budget, SMALL_BYTES};
 
 fn meta(revision: i64) -> Meta {
     let revision = Revision(revision);
@@ -670,5 +673,56 @@ async fn a_watch_without_puts_gets_a_key_that_was_created_again_as_a_delete() {
         let seen: Vec<_> = items.iter().flat_map(MatchedRevision::matching).cloned().collect();
         let (kind, key) = (ChangeKind::Delete { lease_ended: false }, Key::new("/k/1").unwrap());
         assert_eq!((items[0].item.revision.get(), seen), (13, vec![Change { kind, key, previous: Revision(12) }]));
+    }
+}
+
+/// Each slow watcher kept its values, so a hundred of them tripled the memory of a member.
+#[tokio::test]
+async fn a_watch_without_room_keeps_only_its_position_and_misses_nothing() {
+    for case in 0..16 {
+        let [has_window, is_late, previous_values, is_txn] = [1, 2, 4, 8].map(|bit| case & bit != 0);
+        let (world, budget) = (World::new(if has_window { 1 << 20 } else { 1 }, 2), Budget::new(1));
+        let taken = budget.try_take(Party(2), 2).unwrap();
+        let mut session = world.session().within(StreamRoom::new(budget.clone(), Party(1)));
+        let publish = || {
+            for revision in 11..=15 {
+                world.publish(puts(revision, 1 + u32::from(is_txn), &"v".repeat(SMALL_BYTES)));
+            }
+        };
+        is_late.then(publish);
+        session.create(1, WatchSpec { previous_values, ..spec(all(), 11) });
+        created(&mut session).await;
+        (!is_late).then(publish);
+        while !budget.is_wanted() {
+            quiet(&mut session);
+            tokio::task::yield_now().await;
+        }
+        session.ask_marks();
+        quiet(&mut session);
+        drop(taken);
+        let mut seen = Vec::new();
+        while seen.len() < 5 {
+            seen.extend(events(&mut session).await);
+            assert!(budget.try_take(Party(1), 1).is_none(), "{case}: events have room until they are sent");
+        }
+        assert_eq!(seen, [11, 12, 13, 14, 15], "{case}");
+        assert!(matches!(next(&mut session).await, WatchNotice::Mark { revision: Revision(15), .. }), "{case}");
+        assert!(budget.try_take(Party(1), 1).is_some(), "{case}");
+    }
+}
+
+#[tokio::test]
+async fn a_new_large_value_counts_once_and_small_ones_never_wait() {
+    let (world, budget) = (World::new(1 << 20, 100), Budget::new(1));
+    let mut sessions = [1, 1, 2].map(|party| world.session().within(StreamRoom::new(budget.clone(), Party(party))));
+    for (session, key) in sessions.iter_mut().zip(["/large", "/large", "/small"]) {
+        session.create(1, spec(Scope::Key(Key::new(key).unwrap()), 0));
+        created(session).await;
+    }
+    world.publish(put(11, "/large", &"v".repeat(SMALL_BYTES), 0));
+    world.put("/small", 0);
+    for (session, revision) in sessions.iter_mut().zip([11, 11, 12]) {
+        assert_eq!(events(session).await, [revision]);
+        assert!(budget.try_take(Party(3), 1).is_none());
     }
 }

@@ -7,14 +7,16 @@
 //! - It grows to that bound only while it has a revision that a watch wants.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
+use parking_lot::Mutex;
 use quorate_proto::{Key, Revision};
 use quorate_state::command::Span;
 use quorate_state::outcome::{Change, ChangeKind, RevisionChanges};
 
 use super::encoded::{Encoded, WIRES, Wire};
 use super::interest::Scope;
+use crate::access::budget::Portion;
 
 /// The memory of a revision without its changes: the struct, the counters of its [`Arc`], and its entry in the window.
 const REVISION_BYTES: usize = size_of::<Published>() + 4 * size_of::<usize>();
@@ -37,6 +39,8 @@ pub struct Published {
     by_key: Vec<u32>,
     /// By [`Wire`]. Boxed, because most revisions are never encoded.
     encoded: [OnceLock<Box<Encoded>>; WIRES],
+    /// The room of its message, while streams share that.
+    pub(super) room: Mutex<Weak<Portion>>,
 }
 
 impl Published {
@@ -48,6 +52,7 @@ impl Published {
             bytes,
             by_key: Vec::new(),
             encoded: Default::default(),
+            room: Mutex::default(),
         }
     }
 
@@ -92,7 +97,7 @@ impl Published {
     }
 }
 
-fn change_bytes(change: &Change) -> usize {
+pub(super) fn change_bytes(change: &Change) -> usize {
     let value = match &change.kind {
         ChangeKind::Put { value, .. } => value.len(),
         ChangeKind::Delete { .. } => 0,

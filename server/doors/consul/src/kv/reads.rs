@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_member::{StoreView, scan};
-use quorate_proto::{Key, Revision};
+use quorate_proto::Key;
 use quorate_state::command::{RangeQuery, Span};
 use quorate_state::holds::{flags_key, flags_span};
 use quorate_state::outcome::KeyValue;
@@ -21,7 +21,7 @@ use crate::{Answered, ConsulError, Indexed};
 
 /// The keys and bytes that are read in one step, together with their flags records.
 const STEP_KEYS: usize = 1_024;
-const STEP_BYTES: usize = 4 << 20;
+const STEP_BYTES: usize = 1 << 20;
 
 /// JSON, or `None` for a 404.
 type ListingJson = Answered<Option<Vec<u8>>>;
@@ -43,14 +43,12 @@ pub(super) fn record_at(view: &StoreView<'_>, record_key: Option<Key>) -> Result
 
 pub(super) fn entries(view: &StoreView<'_>, prefix: &KeyPrefix) -> Result<Indexed<ListingJson>, ReadError> {
     let mut index = view.names_revision(prefix.start.as_bytes(), prefix.except())?;
-    let (mut entries, mut size) = (Vec::new(), AnswerSize::default());
+    let mut list = JsonList::default();
     visit_entries(view, prefix, |_, entry| {
         index = index.max(entry.modified);
-        let fits = size.add(entry.json_bytes());
-        entries.push(entry);
-        fits
+        list.add(&entry, entry.json_bytes())
     })?;
-    Ok(listing(view, index, &size, Some(entries).filter(|entries| !entries.is_empty())))
+    Ok(Indexed { value: list.end(), index, revision: view.revision() })
 }
 
 /// Each name is cut after the first separator behind the prefix. An empty separator cuts nothing.
@@ -61,23 +59,40 @@ pub(super) fn names(
 ) -> Result<Indexed<ListingJson>, ReadError> {
     let (start, except) = (prefix.start.as_bytes(), prefix.except());
     let index = if separator == b"/" { view.home_revision(start)? } else { view.names_revision(start, except)? };
-    let (mut names, mut size) = (Vec::new(), AnswerSize::default());
+    let mut list = JsonList::default();
     view.visit_names(start, separator, except, |key| {
-        names.extend(prefix.root.name(key).map(str::to_owned));
-        size.add(key.len() + size_of::<String>())
+        prefix.root.name(key).is_none_or(|name| list.add(&name, key.len() + size_of::<String>()))
     })?;
-    Ok(listing(view, index, &size, Some(names).filter(|names| !names.is_empty() || prefix.is_root())))
+    let value = list.end().map(|json| json.or_else(|| prefix.is_root().then(|| b"[]".to_vec())));
+    Ok(Indexed { value, index, revision: view.revision() })
 }
 
-/// The JSON is made here, because a listing is read on a blocking thread.
-fn listing(
-    view: &StoreView<'_>,
-    index: Revision,
-    size: &AnswerSize,
-    list: Option<impl Serialize>,
-) -> Indexed<ListingJson> {
-    let json = |list| serde_json::to_vec(&list).map_err(|error| ConsulError::failed(error.to_string()));
-    Indexed { value: size.check().and_then(|()| list.map(json).transpose()), index, revision: view.revision() }
+/// The JSON is written while a listing is read. That runs on a blocking thread, and keeps no second copy of the values.
+#[derive(Default)]
+struct JsonList {
+    json: Vec<u8>,
+    size: AnswerSize,
+    failure: Option<serde_json::Error>,
+}
+
+impl JsonList {
+    /// Returns whether more may follow.
+    fn add(&mut self, item: &impl Serialize, bytes: usize) -> bool {
+        self.json.push(if self.json.is_empty() { b'[' } else { b',' });
+        self.failure = serde_json::to_writer(&mut self.json, item).err();
+        self.size.add(bytes) && self.failure.is_none()
+    }
+
+    fn end(mut self) -> ListingJson {
+        self.size.check()?;
+        if let Some(error) = self.failure {
+            return Err(ConsulError::failed(error.to_string()));
+        }
+        Ok((!self.json.is_empty()).then(|| {
+            self.json.push(b']');
+            self.json
+        }))
+    }
 }
 
 /// Visits the entries with a prefix in order, until `visit` returns false.

@@ -1,9 +1,9 @@
 //! The members of the cluster as the instances of the service `consul`.
 //!
 //! Invariants:
-//! - They follow from the membership, and are not stored. So they always pass, and a change of them raises no index.
+//! - They follow from the membership and its fitness, and are not stored. So a change of them raises no index.
 
-use quorate_member::discovery::{ConsulOrigin, Document, HostName, ListedInstance, OnHost, ServiceName};
+use quorate_member::discovery::{ConsulOrigin, Document, Health, HostName, ListedInstance, OnHost, ServiceName};
 use quorate_member::{Call, Freshness, Member, Needs, Weight};
 
 use crate::Answered;
@@ -18,6 +18,10 @@ pub(crate) fn member_instances(member: &Member) -> Vec<ListedInstance> {
         let mut document = Document::new(without_brackets(address).to_owned(), port.parse().ok()?);
         let (name, id) = (MEMBERS_SERVICE.to_owned(), MEMBERS_SERVICE.to_owned());
         document.consul = Some(ConsulOrigin { name, id, warning_weight: document.weight, ..ConsulOrigin::default() });
+        if member.is_avoided(record.id) {
+            document.reported.health = Health::Critical;
+            "this member is unfit or does not answer; see quorate status".clone_into(&mut document.reported.note);
+        }
         document.on_host = HostName::new(record.name).ok().map(|name| OnHost::new(name, None));
         ListedInstance::unstored(document)
     });

@@ -7,7 +7,6 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use futures::future::try_join_all;
 use http::request::Parts;
 use http::{Response, StatusCode};
 use quorate_member::{Call, Freshness, Needs, Weight};
@@ -54,6 +53,7 @@ impl ProbeCheck {
                 member.tasks().failed().borrow().clone().map_or(Ok(()), Err)
             }
             Self::LinearizableRead => {
+                member.stall().map_or(Ok(()), Err)?;
                 fails_if(!member.has_leader(), "etcdserver: no leader")?;
                 call.clone().until(Instant::now() + PATIENCE).barrier().await.map_err(|error| error.to_string())
             }
@@ -102,16 +102,8 @@ pub async fn health(call: &Call, head: &Parts) -> Response<Body> {
         (Some((name, _)), _) => Some(format!("ALARM {name}")),
         (None, false) if !call.member().has_leader() => Some("RAFT NO LEADER".to_owned()),
         (None, is_local) => {
-            let checks: &[_] = match (is_local, status.is_short_of_space()) {
-                (true, _) => &[ProbeCheck::SerializableRead],
-                // The caller has excluded that alarm.
-                (false, true) => &[ProbeCheck::LinearizableRead],
-                (false, false) => &[ProbeCheck::Fitness, ProbeCheck::LinearizableRead],
-            };
-            try_join_all(checks.iter().map(|check| check.run(call)))
-                .await
-                .err()
-                .map(|error| format!("RANGE ERROR:{error}"))
+            let check = if is_local { ProbeCheck::SerializableRead } else { ProbeCheck::LinearizableRead };
+            check.run(call).await.err().map(|error| format!("RANGE ERROR:{error}"))
         }
     };
     match reason {

@@ -16,8 +16,8 @@ use tonic::Request;
 
 use super::{nodes, reads, unary, whole_keys};
 use crate::Reply;
-use crate::answers::convert;
 use crate::answers::errors::{Refusal, Result, unexpected_outcome};
+use crate::answers::{convert, sizes};
 use crate::requests::{validate, validate_txn};
 
 pub struct KvService;
@@ -56,6 +56,7 @@ pub async fn txn(call: Call, mut request: v1::TxnRequest) -> Result<v1::TxnRespo
     }
     let fence = validate::fence(request.fence.take())?;
     let txn = validate_txn::txn(request, call.member().limits())?;
+    sizes::make_room(&call, &txn).await?;
     let written = match fence {
         None => call.write(id, Command::Txn(txn.clone())).await?,
         Some(fence) => write_fenced(&call, id, fence, TxnOp::Txn(txn.clone())).await?,

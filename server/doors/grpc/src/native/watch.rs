@@ -44,9 +44,11 @@ impl WatchApi for NativeWatches {
 
     fn open(call: &Call, _: &MetadataMap) -> Result<OpenedStream<Self>, Status> {
         let closing = call.member().until_closing();
+        let session = call.watches(OnContactLoss::End);
+        let snapshots = SnapshotWatches::new(call.clone(), session.room());
         Ok(OpenedStream {
-            api: Self { member: Arc::clone(call.member()), snapshots: SnapshotWatches::new(call.clone()) },
-            session: call.watches(OnContactLoss::End),
+            api: Self { member: Arc::clone(call.member()), snapshots },
+            session,
             over: Box::pin(async move {
                 closing.await;
                 Refusal::shutting_down().into()

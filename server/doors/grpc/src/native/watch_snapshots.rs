@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - All pages of a state have one revision. If that is compacted meanwhile, the state begins again.
-//! - A stream reads one page at a time, and only while its client takes messages.
+//! - A stream reads one page at a time, and only while its client takes messages. A large page needs room.
 //! - A watch is either in the session or reads its state, never both.
 
 use std::collections::HashMap;
@@ -12,7 +12,7 @@ use std::task::{Context, Poll, ready};
 use futures::stream::{self, AbortHandle, BoxStream, SelectAll, StreamExt as _};
 use quorate_base::error::RequestError;
 use quorate_base::runtime::due;
-use quorate_member::watch::{Scope, WatchSpec};
+use quorate_member::watch::{Claim, Scope, StreamRoom, WatchSpec};
 use quorate_member::{Call, Freshness, Weight};
 use quorate_proto::Revision;
 use quorate_state::command::{RangeQuery, Span, Txn, TxnOp};
@@ -20,6 +20,7 @@ use quorate_state::outcome::{KeyValue, Rejection, TxnResult};
 use tokio::sync::Semaphore;
 use tonic::Code;
 
+use crate::answers::sizes;
 use crate::requests::limits::PAGE_DEFAULT;
 
 /// With two values of the largest size, a page stays below the 4 MiB that gRPC's clients accept by default.
@@ -31,6 +32,7 @@ pub struct StatePage {
     pub kvs: Vec<KeyValue>,
     pub is_first: bool,
     pub is_last: bool,
+    claim: Option<Claim>,
 }
 
 /// A watch with `snapshot`.
@@ -49,11 +51,15 @@ pub struct SnapshotWatches {
     pages: SelectAll<BoxStream<'static, (u64, Result<StatePage, RequestError>)>>,
     turn: Arc<Semaphore>,
     reading: usize,
+    room: StreamRoom,
+    /// The room of the page that the stream is sending.
+    claim: Option<Claim>,
 }
 
 impl SnapshotWatches {
-    pub fn new(call: Call) -> Self {
-        Self { call, watches: HashMap::new(), pages: SelectAll::new(), turn: Arc::new(Semaphore::new(1)), reading: 0 }
+    pub fn new(call: Call, room: StreamRoom) -> Self {
+        let turn = Arc::new(Semaphore::new(1));
+        Self { call, watches: HashMap::new(), pages: SelectAll::new(), turn, reading: 0, room, claim: None }
     }
 
     pub fn insert(&mut self, tag: u64, spec: WatchSpec) {
@@ -83,9 +89,9 @@ impl SnapshotWatches {
         self.stop_reading(tag);
         let Some(watch) = self.watches.get_mut(&tag) else { return false };
         let (call, turn, scope) = (self.call.clone(), Arc::clone(&self.turn), watch.spec.interest.scope.clone());
-        let pages = stream::try_unfold(StateReader { call, turn, scope, rest: Rest::All }, |mut reader| async move {
-            Ok(reader.next().await?.map(|page| (page, reader)))
-        });
+        let reader = StateReader { call, turn, room: self.room.clone(), scope, rest: Rest::All };
+        let pages =
+            stream::try_unfold(reader, |mut reader| async move { Ok(reader.next().await?.map(|page| (page, reader))) });
         let (pages, abort) = stream::abortable(pages.map(move |page| (tag, page)));
         self.pages.push(pages.boxed());
         watch.reading = Some(abort);
@@ -93,9 +99,12 @@ impl SnapshotWatches {
         true
     }
 
-    /// The next page of any watch. After an error or the last page, that watch no longer reads.
+    /// The next page of any watch. After an error or the last page, that watch no longer reads. The page before must
+    /// be sent.
     pub fn poll_page(&mut self, cx: &mut Context<'_>) -> Poll<(u64, Result<StatePage, RequestError>)> {
-        let Some((tag, page)) = ready!(self.pages.poll_next_unpin(cx)) else { return Poll::Pending };
+        self.claim = None;
+        let Some((tag, mut page)) = ready!(self.pages.poll_next_unpin(cx)) else { return Poll::Pending };
+        self.claim = page.as_mut().ok().and_then(|page| page.claim.take());
         if page.as_ref().map_or(true, |page| page.is_last) {
             self.stop_reading(tag);
         }
@@ -120,6 +129,7 @@ enum Rest {
 struct StateReader {
     call: Call,
     turn: Arc<Semaphore>,
+    room: StreamRoom,
     scope: Scope,
     rest: Rest,
 }
@@ -144,7 +154,6 @@ impl StateReader {
         // The whole state counts as one request. A refusal of a later page would make the client begin again for ever.
         let counted = at.is_none().then(|| self.call.request(None, 0)).transpose()?;
         counted.inspect(|request| request.end(Code::Ok, ""));
-        let call = self.call.clone().until(due::default()).with_current_rights().await?;
         let end = match spans.last() {
             Some(Span::Range { end, .. }) => end.clone(),
             _ => None,
@@ -153,7 +162,17 @@ impl StateReader {
         let (limit, bytes_max) = (Some(PAGE_DEFAULT), Some(PAGE_BYTES_MAX));
         let range = |span| TxnOp::Range(RangeQuery { revision: at, limit, bytes_max, ..RangeQuery::all(span) });
         let txn = Txn { then: spans.into_iter().map(range).collect(), ..Txn::default() };
-        let (done, newest) = call.read_txn(Freshness::LOCAL, txn, weight).await?;
+        let mut granted = None;
+        let (done, newest, claim) = loop {
+            let call = self.call.clone().until(due::default()).with_current_rights().await?;
+            let (done, newest) = call.read_txn(Freshness::LOCAL, txn.clone(), weight).await?;
+            let need = match self.room.try_take(sizes::of_txn(&done), granted) {
+                Ok(claim) => break (done, newest, claim),
+                Err(need) => need,
+            };
+            drop(done);
+            granted = Some(self.room.clone().wait_for(need).await);
+        };
         let (revision, mut kvs, mut more) = (at.unwrap_or(newest), Vec::new(), false);
         for result in done.results {
             if let TxnResult::Range(range) = result {
@@ -167,6 +186,6 @@ impl StateReader {
         // Both spans of the subtree `/` have the key `/`.
         kvs.dedup_by(|one, other| one.key == other.key);
         kvs.retain(|kv| self.scope.holds(&kv.key));
-        Ok(StatePage { revision, kvs, is_first: at.is_none(), is_last: matches!(self.rest, Rest::None) })
+        Ok(StatePage { revision, kvs, is_first: at.is_none(), is_last: matches!(self.rest, Rest::None), claim })
     }
 }

@@ -28,7 +28,7 @@ const SHARED_CHANGES_MAX: usize = 1_024;
 /// gRPC's prefix of each message: a flag for compression, and the length.
 const PREFIX_BYTES: usize = 5;
 
-/// Encoded messages that wait to be sent.
+/// Encoded messages that wait to be sent. The head of a large message may come apart from its events.
 pub type Frames = VecDeque<Bytes>;
 
 /// The tag byte before each element of a repeated message field.
@@ -70,7 +70,7 @@ struct Packing<'a, D> {
 }
 
 impl<D: WatchApi> Packing<'_, D> {
-    /// Adds the message that all streams share, if this stream would write the same one. No message may be open.
+    /// Adds a whole revision without a copy, if it can. No message may be open.
     fn add_whole(&mut self, picked: &MatchedRevision) -> bool {
         if picked.changes.len() != picked.item.changes.len() || Flaw::TornTransaction.is_planted() {
             return false;
@@ -78,8 +78,15 @@ impl<D: WatchApi> Packing<'_, D> {
         let Some(encoded) = self.shared(picked) else { return false };
         let revision = self.api.header_revision(self.tag, picked.item.revision);
         let fits = |message: &&Bytes| message.len() <= self.bytes_max || picked.changes.len() == 1;
-        let Some(message) = encoded.message(self.tag, revision).filter(fits) else { return false };
-        self.frames.push_back(message.clone());
+        if let Some(message) = encoded.message(self.tag, revision).filter(fits) {
+            self.frames.push_back(message.clone());
+        } else if picked.changes.len() == 1 && picked.item.bytes >= MESSAGE_BYTES_MAX {
+            // The budget of events counts a large value once, so no stream may copy it.
+            let (head, events) = (self.api.head(self.tag, revision, false), encoded.events());
+            self.frames.extend([begun(&head, events.len(), 0).freeze(), events]);
+        } else {
+            return false;
+        }
         true
     }
 
@@ -149,12 +156,18 @@ fn encode<D: WatchApi>(api: &D, tag: u64, item: &Published) -> Encoded {
 }
 
 fn with_events(head: &impl Message, events: &[u8]) -> Bytes {
-    let bytes = head.encoded_len() + events.len();
-    let mut message = BytesMut::with_capacity(PREFIX_BYTES + bytes);
-    message.extend_from_slice(&prefix(bytes));
-    put(head, &mut message);
+    let mut message = begun(head, events.len(), events.len());
     message.extend_from_slice(events);
     message.freeze()
+}
+
+/// A message up to its events, which have `event_bytes`. The buffer can take `spare_bytes` more.
+fn begun(head: &impl Message, event_bytes: usize, spare_bytes: usize) -> BytesMut {
+    let head_bytes = head.encoded_len();
+    let mut message = BytesMut::with_capacity(PREFIX_BYTES + head_bytes + spare_bytes);
+    message.extend_from_slice(&prefix(head_bytes + event_bytes));
+    put(head, &mut message);
+    message
 }
 
 fn prefix(bytes: usize) -> [u8; PREFIX_BYTES] {

@@ -136,7 +136,8 @@ fn answer<D: WatchApi>(request: http::Request<Body>) -> Result<http::Response<Bo
             request.map_err(relabel_too_large)
         }
     });
-    let mut response = http::Response::new(Body::new(WatchStream::new(opened, requests.boxed())));
+    let room = opened.session.room();
+    let mut response = http::Response::new(room.while_read(Body::new(WatchStream::new(opened, requests.boxed()))));
     response.headers_mut().insert(http::header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     Ok(response)
 }

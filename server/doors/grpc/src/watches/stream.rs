@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - The body is polled only while its connection has room. So a client that does not read costs what h2 buffers for
-//!   this stream, one more message, and what the session holds.
+//!   this stream, one more message, and what the session holds. Large messages count in a budget until then.
 //! - Requests and notices take turns, so that neither of them fills the other's queue.
 
 use std::convert::Infallible;

@@ -6,6 +6,7 @@
 //! 3. Send the events up to the state that was read. They match only older watches.
 //! 4. Reply, and set the watches. Later events are still in the queue.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_base::error::RequestError;
@@ -21,7 +22,7 @@ use tonic::Code;
 use super::{STALL_MAX, SessionConnection, Ticket};
 use crate::hangup::{Hangup, end};
 use crate::paths::{NodeTarget, is_within};
-use crate::reads::{NodeAnswer, Query};
+use crate::reads::{NodeAnswer, Query, is_light};
 use crate::socket::Stream;
 use crate::watches::{CHILD, DATA, Kinds, PERSISTENT, RECURSIVE, kinds_of};
 
@@ -89,7 +90,7 @@ impl<'d, S: Stream> SessionConnection<'_, 'd, S> {
         if let Some(Err(reached)) = watched.as_ref().map(|target| self.watches.announce(target, watch)) {
             return self.reply_refusal(ticket, call, reached.into());
         }
-        let (mut found, at) = self.reader.read(call, vec![(target, query)], placed).await?;
+        let (mut found, at) = self.read_nodes(call, vec![(target, query)], placed).await?;
         let found = found.pop().unwrap_or(Ok(Err(ErrorCode::NoNode)));
         self.catch_up(at).await?;
         if let Some(target) = &watched {
@@ -112,12 +113,32 @@ impl<'d, S: Stream> SessionConnection<'_, 'd, S> {
         Ok(())
     }
 
+    /// A large list waits for room in the budget of answers, and keeps that until it is sent.
+    async fn read_nodes(
+        &mut self,
+        call: &Call,
+        queries: Vec<(Option<NodeTarget>, Query)>,
+        placed: Option<PlacedNode>,
+    ) -> Result<(Vec<NodeAnswer>, Position), Hangup> {
+        if placed.is_some() || is_light(&queries) {
+            let (found, at, bytes) = self.reader.read(call, queries, placed).await?;
+            call.count_read(bytes);
+            return Ok((found, at));
+        }
+        let reader = Arc::clone(&self.reader);
+        let made = call.make_answer(|| reader.read(call, queries.clone(), None), |(.., bytes)| *bytes);
+        // Boxed, so that the future of each request does not grow.
+        let (found, at, _) = Box::pin(self.alive_during(made)).await??;
+        self.reply_room = call.meter().and_then(|meter| meter.take_answer_room());
+        Ok((found, at))
+    }
+
     async fn read_many(&mut self, ticket: &Ticket<'d>, call: &Call, items: &[ReadItem]) -> Result<(), Hangup> {
         let queries = items.iter().map(|item| match item {
             ReadItem::GetData { path } => (self.door.root.target(path), Query::Data),
             ReadItem::GetChildren { path } => (self.door.root.target(path), Query::Children { with_stat: false }),
         });
-        let (found, at) = self.reader.read(call, queries.collect(), None).await?;
+        let (found, at) = self.read_nodes(call, queries.collect(), None).await?;
         self.catch_up(at).await?;
         end_with_first_refusal(call, &found);
         let results = found.into_iter().map(|found| match found.unwrap_or(Err(ErrorCode::NoAuth)) {
@@ -148,7 +169,7 @@ impl<'d, S: Stream> SessionConnection<'_, 'd, S> {
             announced.inspect_err(|reached| call.end(Code::ResourceExhausted, &reached.to_string()))?;
         }
         let queries = listed.iter().map(|(target, ..)| (target.clone(), Query::Watch)).collect();
-        let (found, at) = self.reader.read(call, queries, None).await?;
+        let (found, at) = self.read_nodes(call, queries, None).await?;
         self.catch_up(at).await?;
         end_with_first_refusal(call, &found);
         let mut settled = Vec::new();

@@ -188,4 +188,7 @@ fn a_stream_that_is_behind_also_shares_a_large_value() {
     let behind = packed(&mut Native::default(), 1, items.iter().map(whole).collect(), true);
     assert_eq!(behind.len(), 3);
     assert_eq!(behind[1].as_ptr(), live[0].as_ptr());
+    let other_id = packed(&mut Native::default(), 2, vec![whole(&items[1])], true);
+    assert_eq!(other_id[1].as_ptr_range().end, live[0].as_ptr_range().end, "only its head differs");
+    assert_eq!(decoded(&other_id.concat().into()), v1::WatchResponse { watch_id: 2, ..decoded(&live[0]) });
 }
