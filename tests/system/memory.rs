@@ -62,6 +62,10 @@ async fn list(cluster: &Cluster, door: &str) -> usize {
     };
     match door {
         "Consul" => http(cluster.consul(0), "GET /v1/kv/big?recurse", "").await,
+        "Consul's transactions" => {
+            let ops = r#"[{"KV":{"Verb":"set","Key":"a"}},{"KV":{"Verb":"get-tree","Key":"big/"}}]"#;
+            http(cluster.consul(0), "PUT /v1/txn", ops).await
+        }
         "JSON" => {
             http(&cluster.places[0].client, "POST /v3/kv/range", r#"{"key":"L2JpZy8=","range_end":"L2JpZzA="}"#).await
         }
@@ -100,7 +104,9 @@ async fn many_large_lists_at_each_door_need_little_memory() {
     let names = (0..2_500).map(|n| (format!("/names/{n:04000}"), Vec::new()));
     let puts = stream::iter(values.chain(names)).map(|(key, value)| client.put(key, value).into_future());
     puts.buffer_unordered(64).try_collect::<Vec<_>>().await.unwrap();
-    for door in ["Consul", "JSON", "etcd", "etcd's transactions", "native transactions", "ZooKeeper"] {
+    for door in
+        ["Consul", "JSON", "etcd", "etcd's transactions", "native transactions", "ZooKeeper", "Consul's transactions"]
+    {
         let began = Instant::now();
         let sizes = join_all((0..clients() / 10).map(|_| list(&cluster, door))).await;
         assert!(sizes.iter().all(|bytes| *bytes >= 10_000_000), "{door}: {sizes:?}");

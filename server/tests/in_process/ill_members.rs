@@ -32,6 +32,9 @@ async fn a_leader_whose_disk_alone_is_short_gives_way_but_serves_if_all_are_shor
     let cluster = TestCluster::with(Options::sockets(3)).await;
     cluster.keep_leader().await;
     let [short, sound, third] = cluster.roles().await.map(|number| &cluster[number]);
+    // Otherwise the next leader counts a member as short until its first report, and refuses puts meanwhile.
+    let knows = |one: &TestServer, other: &TestServer| one.consensus.free_bytes_of(other.id()).is_some();
+    until_true("the followers to know each other's space", || knows(sound, third) && knows(third, sound)).await;
     short.consensus.disk().pretend(Some(0));
     until_readyz(short, 503, "disk-reserve-bytes").await;
     until_true("another leader", || sound.consensus.status().leader.is_some_and(|leader| leader != short.id())).await;

@@ -149,7 +149,7 @@ async fn clients_that_stop_reading_lose_their_answers_to_one_that_reads() {
     for _ in 0..3 {
         unread.push(consul.send("GET /v1/kv/big?recurse", "").await.unwrap());
     }
-    assert_eq!(agent.get("kv/big/2?recurse").await.status, 200);
+    assert_eq!(agent.get("kv/big/1?recurse").await.json().as_array().unwrap().len(), 3);
     drop(unread);
     server.stop().await;
 }

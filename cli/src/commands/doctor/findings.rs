@@ -210,12 +210,12 @@ fn disk(facts: &Facts, slow: Duration, found: &mut impl FnMut(&'static str, Stri
     if let Some(error) = &facts.disk_error {
         found("slow_disk", format!("the disk could not be measured ({error})"), "Check the disk and the kernel's log.");
     }
-    let advice = "Delete keys and run `quorate compact --keep 1`, or give the member more space. History counts \
-                  too, and history-age-min-s keeps it.";
+    let advice = "Give the member more space. Writes go on while most voters have enough. Otherwise, or at the quota, \
+                  delete keys and run `quorate compact --keep 1`. History counts too, and history-age-min-s keeps it.";
     // The store needs about its own size to merge its files.
     if facts.disk_free_bytes < facts.disk_reserve_bytes.saturating_mul(2).saturating_add(facts.store_bytes) {
         let (free, reserve) = (byte_count(facts.disk_free_bytes), byte_count(facts.disk_reserve_bytes));
-        found("little_space", format!("only {free} of the disk are free; writes are refused below {reserve}"), advice);
+        found("little_space", format!("only {free} of the disk are free; the member is unfit below {reserve}"), advice);
     }
     if let Some(quota) = facts.quota_bytes.filter(|quota| facts.store_bytes >= quota / 100 * QUOTA_PERCENT) {
         let (store, quota) = (byte_count(facts.store_bytes), byte_count(quota));
@@ -278,7 +278,7 @@ mod tests {
         assert_eq!(after(|n2| n2.version = "0.1.0".to_owned()), [versions]);
         let slow = "n2: the disk needs 80.0ms to write and sync one page";
         assert_eq!(after(|n2| n2.sync = Some(Duration::from_millis(80))), [slow]);
-        let full = "n2: only 400.0 MiB of the disk are free; writes are refused below 256.0 MiB";
+        let full = "n2: only 400.0 MiB of the disk are free; the member is unfit below 256.0 MiB";
         assert_eq!(after(|n2| n2.disk_free_bytes = 400 << 20), [full]);
         let quota = "n2: the store has 900.0 MiB, and quota-bytes allows 1.0 GiB";
         assert_eq!(after(|n2| (n2.store_bytes, n2.quota_bytes) = (900 << 20, Some(1 << 30))), [quota]);

@@ -28,7 +28,7 @@ use crate::types::Membership;
 /// How often free space is measured, which costs little. Less than the reserve must be written in this time.
 const INTERVAL: Duration = Duration::from_millis(100);
 
-/// A member reports its free space ten times a second. A report counts for this time.
+/// A member reports its free space to the leader ten times a second, and to all others once. A report counts for this time.
 const SAID: Duration = Duration::from_secs(5);
 
 /// The databases that share the disk.

@@ -384,7 +384,7 @@ impl Consensus {
         }
         // A short deadline of the caller is no reason to say that a quorum is missing.
         self.check_reliable((&left, left.len() / 2 + 1), id.get(), None).await.map_err(|why| {
-            let advice = "bring that back, or remove it first";
+            let advice = "repair that one, or remove it first";
             refused(format!("without member {id} there is no quorum that can be reached ({why}); {advice}"))
         })?;
         if id == self.id() {

@@ -30,8 +30,8 @@ const LOSS_KEPT: Duration = Duration::from_secs(30);
 pub struct LeaderStream {
     small: Arc<CallLane>,
     large: Arc<CallLane>,
-    pub(super) links: Arc<Links>,
-    pub(super) disks: DiskReports,
+    pub(crate) links: Arc<Links>,
+    pub(crate) disks: DiskReports,
 }
 
 impl LeaderStream {

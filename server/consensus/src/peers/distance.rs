@@ -1,5 +1,5 @@
-//! Greets the other members once a second. The answers give their distances, clocks, settings and fitness, and the ages
-//! of revisions.
+//! Greets the other members once a second. The answers give their distances, clocks, settings, fitness and free
+//! space, and the ages of revisions.
 //!
 //! Every member measures, because members that are too far apart have no leader. The calls use the connections of
 //! votes. So an election does not have to connect first, which takes several round trips.
@@ -17,7 +17,8 @@ use tonic::{Response, Status};
 
 use crate::cluster::replaced;
 use crate::data_dir::{DataDir, DataDirError};
-use crate::peers::links::{Links, Purpose};
+use crate::leader_call::stream::LeaderStream;
+use crate::peers::links::Purpose;
 use crate::{Consensus, MemberRecord};
 
 const PAUSE: Duration = Duration::from_secs(1);
@@ -34,17 +35,21 @@ struct Greeting {
 }
 
 /// Works until the member stops, or until a forced cluster has replaced this one.
-pub(crate) async fn measure(consensus: Consensus, links: Arc<Links>, dir: Arc<DataDir>) -> Result<(), DataDirError> {
+pub(crate) async fn measure(
+    consensus: Consensus,
+    stream: Arc<LeaderStream>,
+    dir: Arc<DataDir>,
+) -> Result<(), DataDirError> {
     let mut known = BTreeMap::<MemberId, Greeting>::new();
     let mut begun = consensus.shared_settings().has_begun();
     loop {
         let has_begun = *begun.borrow_and_update();
-        if let Some(revoked) = links.tls.revocations() {
+        if let Some(revoked) = stream.links.tls.revocations() {
             consensus.shared_settings().declare_revoked(revoked);
         }
         let members = consensus.status().members;
         let others = members.iter().filter(|member| member.id != consensus.id());
-        let answers = others.map(|member| ask(&consensus, &links, &dir, member, !known.contains_key(&member.id)));
+        let answers = others.map(|member| ask(&consensus, &stream, &dir, member, !known.contains_key(&member.id)));
         let answers = try_join_all(answers).await?;
         known.extend(answers.into_iter().flatten());
         known.retain(|id, _| members.iter().any(|member| member.id == *id));
@@ -65,7 +70,7 @@ pub(crate) async fn measure(consensus: Consensus, links: Arc<Links>, dir: Arc<Da
 
 async fn ask(
     consensus: &Consensus,
-    links: &Links,
+    LeaderStream { links, disks, .. }: &LeaderStream,
     dir: &DataDir,
     member: &MemberRecord,
     is_first: bool,
@@ -88,6 +93,9 @@ async fn ask(
     let Some(answer) = answer.filter(|answer| answer.cluster_id == cluster_id) else { return Ok(None) };
     if is_first {
         consensus.parts.ages.lock().add(&answer.revision_ages);
+    }
+    if let Some(free_bytes) = answer.free_bytes {
+        disks.record(member.id, free_bytes);
     }
     let clock = answer.now_unix_ms.map(|shown_ms| clock.offset_of(shown_ms, sent_ms));
     Ok(Some((member.id, Greeting { clock, settings: answer.settings })))

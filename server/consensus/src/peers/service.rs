@@ -193,6 +193,7 @@ impl Peer for PeerService {
             settings: consensus.map(|consensus| consensus.shared_settings().told()).unwrap_or_default(),
             restored_from: if asker.cluster_id == cluster { None } else { self.restored_from() },
             stands_aside: consensus.is_some_and(|consensus| consensus.condition().stands_aside),
+            free_bytes: consensus.map(|consensus| consensus.disk().free_bytes()),
             now_unix_ms: Some(self.tasks.clock.machine_ms()),
             revision_ages: ages.map(|consensus| consensus.ages().list()).unwrap_or_default(),
         }))

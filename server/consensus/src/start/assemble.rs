@@ -125,7 +125,7 @@ impl Assembly {
         consensus.shared_settings().declare(self.shared_settings);
         service.open(consensus.clone());
         let (raft, contacts) = (consensus.raft().clone(), consensus.contacts().clone());
-        tasks.spawn(Task::LeaderStream, &runtime, leader_stream.run(raft.clone(), disk, tasks.clone()));
+        tasks.spawn(Task::LeaderStream, &runtime, leader_stream.clone().run(raft.clone(), disk, tasks.clone()));
         let leader_end = LeaderEndDetector { id: identity.member, raft, contacts, timing: self.timing, ends, verdicts };
         tasks.spawn_until_stopped(Task::LeaderEnd, &runtime, leader_end.run());
         let removal = stop_when_removed(consensus.clone(), local.clone(), self.data_dir.clone(), tasks.clone());
@@ -135,7 +135,7 @@ impl Assembly {
         tasks.spawn_until_stopped(Task::StateVersion, &runtime, consensus.clone().raise_unasked(local.versions));
         tasks.spawn_until_stopped(Task::StateVersion, &runtime, self.data_dir.clone().note_versions(consensus.clone()));
         tasks.spawn(Task::RevisionAges, &runtime, self.data_dir.clone().keep_ages(consensus.clone()));
-        let greetings = distance::measure(consensus.clone(), links.clone(), self.data_dir.clone());
+        let greetings = distance::measure(consensus.clone(), leader_stream, self.data_dir.clone());
         tasks.spawn_until_stopped(Task::Distance, &runtime, greetings);
         tasks.spawn_until_stopped(Task::CommitNote, &runtime, consensus.clone().note_commits());
         consensus.run();

@@ -43,7 +43,7 @@ pub(crate) async fn get(request: &ConsulRequest) -> Answered {
     } else {
         return get_one(request, root).await;
     };
-    Ok(found.value.map_or_else(ConsulReply::not_found, ConsulReply::json_bytes).with_index(found.index))
+    Ok(found.value.map_or_else(ConsulReply::not_found, ConsulReply::json_parts).with_index(found.index))
 }
 
 async fn get_one(request: &ConsulRequest, root: KvRoot) -> Answered {
@@ -66,7 +66,11 @@ async fn get_one(request: &ConsulRequest, root: KvRoot) -> Answered {
 }
 
 /// Lists names if there is a separator, which may be empty, and else entries. The result is JSON, or `None` for a 404.
-async fn list(request: &ConsulRequest, root: KvRoot, separator: Option<Bytes>) -> Answered<Indexed<Option<Vec<u8>>>> {
+async fn list(
+    request: &ConsulRequest,
+    root: KvRoot,
+    separator: Option<Bytes>,
+) -> Answered<Indexed<Option<Vec<Bytes>>>> {
     let prefix = root.prefix(request.rest())?;
     let read = |call: Call, fresh| {
         let (needs, prefix, separator) = (prefix.reading(), prefix.clone(), separator.clone());
@@ -76,7 +80,7 @@ async fn list(request: &ConsulRequest, root: KvRoot, separator: Option<Bytes>) -
         };
         async move {
             let read = call.read_answer(fresh, needs, Weight::Heavy, listed, |found| {
-                found.value.iter().flatten().map(Vec::len).sum()
+                found.value.iter().flatten().flatten().map(Bytes::len).sum()
             });
             let Indexed { value, index, revision } = read.await?;
             Ok(Indexed { value: value?, index, revision })

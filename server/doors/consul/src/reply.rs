@@ -1,9 +1,12 @@
 //! The answer of a handler, and its headers.
 
+use std::convert::Infallible;
+
 use bytes::Bytes;
 use http::header::{self, HeaderName, HeaderValue};
 use http::{Response, StatusCode};
-use http_body_util::Full;
+use http_body_util::{Full, StreamBody};
+use hyper::body::Frame;
 use quorate_proto::Revision;
 use serde::Serialize;
 use tonic::body::Body;
@@ -19,6 +22,8 @@ pub struct ConsulReply {
     status: StatusCode,
     content_type: Option<&'static str>,
     body: Bytes,
+    /// The further parts of a large body.
+    rest: Vec<Bytes>,
     index: Option<Revision>,
 }
 
@@ -35,6 +40,12 @@ impl ConsulReply {
         Self { content_type: Some(JSON), body: json.into(), ..Self::empty() }
     }
 
+    pub(crate) fn json_parts(parts: Vec<Bytes>) -> Self {
+        let mut parts = parts.into_iter();
+        let first = Self::json_bytes(parts.next().unwrap_or_default());
+        Self { rest: parts.collect(), ..first }
+    }
+
     pub fn boolean(value: bool) -> Self {
         Self::json_bytes(if value { "true" } else { "false" })
     }
@@ -45,7 +56,7 @@ impl ConsulReply {
     }
 
     pub fn empty() -> Self {
-        Self { status: StatusCode::OK, content_type: None, body: Bytes::new(), index: None }
+        Self { status: StatusCode::OK, content_type: None, body: Bytes::new(), rest: Vec::new(), index: None }
     }
 
     pub fn not_found() -> Self {
@@ -53,7 +64,7 @@ impl ConsulReply {
     }
 
     pub fn body_bytes(&self) -> usize {
-        self.body.len()
+        self.body.len() + self.rest.iter().map(Bytes::len).sum::<usize>()
     }
 
     pub(crate) fn with_index(self, index: Revision) -> Self {
@@ -88,7 +99,14 @@ impl ConsulReply {
     }
 
     pub fn into_plain_response(self) -> Response<Body> {
-        let mut response = Response::new(Body::new(Full::new(self.body)));
+        let (mut response, bytes) = (Response::new(Body::empty()), self.body_bytes());
+        if self.rest.is_empty() {
+            *response.body_mut() = Body::new(Full::new(self.body));
+        } else {
+            let parts = std::iter::once(self.body).chain(self.rest).map(|part| Ok::<_, Infallible>(Frame::data(part)));
+            *response.body_mut() = Body::new(StreamBody::new(futures::stream::iter(parts)));
+            response.headers_mut().insert(header::CONTENT_LENGTH, bytes.into());
+        }
         *response.status_mut() = self.status;
         if let Some(content_type) = self.content_type {
             response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));

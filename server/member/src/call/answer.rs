@@ -8,6 +8,7 @@
 //! - An answer that its client does not read is dropped, and gives its room back. Its call ends with an error. The same
 //!   holds for a stream of watches, but only while another one waits for room.
 
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
@@ -47,6 +48,8 @@ const STREAM_PART_BYTES: usize = 16 << 10;
 #[derive(Clone)]
 pub struct AnswerRoom {
     portion: Arc<Portion>,
+    /// The address of its client, for the log.
+    from: Option<SocketAddr>,
 }
 
 /// Passes an answer on in small parts. The HTTP library would take all of it at once, and hide when it has left.
@@ -56,13 +59,13 @@ struct PacedBody(Arc<Mutex<Option<UnsentAnswer>>>);
 struct UnsentAnswer {
     body: Body,
     rest_of_frame: Bytes,
-    room: Room,
+    room: HeldRoom,
     /// Since when it waits for its client. `None` while it waits for `body`.
     unread_since: Option<Instant>,
 }
 
-enum Room {
-    Answer(Arc<Portion>),
+enum HeldRoom {
+    Answer(AnswerRoom),
     Stream(StreamRoom),
 }
 
@@ -150,29 +153,29 @@ impl Call {
 impl Meter {
     /// `None`: the call has no large answer.
     pub fn take_answer_room(&self) -> Option<AnswerRoom> {
-        self.answer_room.lock().take().map(|portion| AnswerRoom { portion: Arc::new(portion) })
+        self.answer_room.lock().take().map(|portion| AnswerRoom { portion: Arc::new(portion), from: self.address() })
     }
 }
 
 impl AnswerRoom {
     /// Keeps the room until the last byte of `body` has left, or its client has gone or stopped reading.
     pub fn until_sent(self, body: Body) -> Body {
-        PacedBody::around(body, Room::Answer(self.portion))
+        PacedBody::around(body, HeldRoom::Answer(self))
     }
 }
 
 impl StreamRoom {
     /// Drops the stream `body` if its client does not read while other streams wait for room.
     pub fn while_read(self, body: Body) -> Body {
-        PacedBody::around(body, Room::Stream(self))
+        PacedBody::around(body, HeldRoom::Stream(self))
     }
 }
 
 impl PacedBody {
-    fn around(body: Body, room: Room) -> Body {
+    fn around(body: Body, room: HeldRoom) -> Body {
         let claims = match &room {
-            Room::Answer(_) => None,
-            Room::Stream(room) => Some(room.claims()),
+            HeldRoom::Answer(_) => None,
+            HeldRoom::Stream(room) => Some(room.claims()),
         };
         let unsent = UnsentAnswer { body, rest_of_frame: Bytes::new(), room, unread_since: Some(Instant::now()) };
         let unsent = Arc::new(Mutex::new(Some(unsent)));
@@ -197,17 +200,21 @@ async fn drop_if_unread(unsent: Weak<Mutex<Option<UnsentAnswer>>>, mut claims: O
         let Some(unsent) = unsent.upgrade() else { return };
         let is_given_up = |unsent: &mut UnsentAnswer| {
             let is_wanted = match &unsent.room {
-                Room::Answer(portion) => portion.is_wanted(),
-                Room::Stream(room) => room.is_wanted(),
+                HeldRoom::Answer(room) => room.portion.is_wanted(),
+                HeldRoom::Stream(room) => room.is_wanted(),
             };
             wanted_since = is_wanted.then(|| wanted_since.unwrap_or_else(Instant::now));
             let Some(unread) = unsent.unread_since.map(|since| since.elapsed()) else { return false };
             let holds_up = wanted_since.is_some_and(|since| since.elapsed().min(unread) >= hold_up_max);
             (unread >= unread_max || holds_up) && !Flaw::KeepsUnread.is_planted()
         };
-        if unsent.lock().take_if(is_given_up).is_some() {
-            return tracing::warn!("a large answer is dropped, because its client does not read it");
-        }
+        let Some(dropped) = unsent.lock().take_if(is_given_up) else { continue };
+        let (what, from) = match dropped.room {
+            HeldRoom::Answer(room) => ("a large answer", room.from),
+            HeldRoom::Stream(room) => ("a stream of watches", room.from),
+        };
+        let from = from.map(tracing::field::display);
+        return tracing::warn!(from, "{what} is dropped, because its client does not read it");
     }
 }
 
@@ -231,14 +238,14 @@ impl http_body::Body for PacedBody {
         }
         *unread_since = Some(Instant::now());
         let part_bytes = match room {
-            Room::Answer(portion) => {
-                portion.note_progress();
+            HeldRoom::Answer(room) => {
+                room.portion.note_progress();
                 SMALL_BYTES
             }
-            Room::Stream(_) if is_new && rest_of_frame.len() <= SMALL_BYTES => {
+            HeldRoom::Stream(_) if is_new && rest_of_frame.len() <= SMALL_BYTES => {
                 return Poll::Ready(Some(Ok(Frame::data(std::mem::take(rest_of_frame)))));
             }
-            Room::Stream(_) => STREAM_PART_BYTES,
+            HeldRoom::Stream(_) => STREAM_PART_BYTES,
         };
         // A copy, because a slice in the buffer of the connection would keep the whole answer in memory.
         let part = rest_of_frame.split_to(rest_of_frame.len().min(part_bytes));
@@ -267,7 +274,7 @@ mod tests {
 
     /// It fills the share of its party, and has a hundred parts.
     fn answer(budget: &Budget) -> Body {
-        let room = AnswerRoom { portion: Arc::new(budget.try_take(Party(1), 10).unwrap()) };
+        let room = AnswerRoom { portion: Arc::new(budget.try_take(Party(1), 10).unwrap()), from: None };
         room.until_sent(Body::new(Full::new(Bytes::from(vec![7; 100 * SMALL_BYTES]))))
     }
 

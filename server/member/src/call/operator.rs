@@ -70,7 +70,7 @@ impl Call {
     pub async fn snapshot(&self, fresh: Freshness) -> Result<mpsc::Receiver<PackedChunk>, RequestError> {
         self.wait_until_fresh(fresh).await?;
         self.check(Needs::Right(Right::Snapshot)).await?;
-        let ((output, mut packed), member) = (mpsc::channel(1), Arc::clone(&self.member));
+        let ((output, packed), member) = (mpsc::channel(1), Arc::clone(&self.member));
         tokio::task::spawn_blocking(move || {
             let Err(error) = pack(&member, &output) else { return };
             let failure = if matches!(error.downcast_ref(), Some(ArchiveError::DamagedStore { .. })) {
@@ -83,20 +83,23 @@ impl Call {
             let _ = output.blocking_send(Err(failure));
         });
         let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
-        tokio::spawn(async move {
-            while let Some(chunk) = packed.recv().await {
-                match sender.send_timeout(chunk, PAUSE_MAX).await {
-                    Ok(()) => {}
-                    Err(SendTimeoutError::Closed(_)) => return,
-                    Err(SendTimeoutError::Timeout(_)) => {
-                        drop(packed);
-                        let _ = sender.send(Err(SnapshotError::Failed("its client has stopped reading".into()))).await;
-                        return;
-                    }
-                }
-            }
-        });
+        tokio::spawn(pass_on(packed, sender));
         Ok(chunks)
+    }
+}
+
+/// Ends the packing, and so frees the checkpoint, if the client stops reading.
+async fn pass_on(mut packed: mpsc::Receiver<PackedChunk>, client: mpsc::Sender<PackedChunk>) {
+    while let Some(chunk) = packed.recv().await {
+        match client.send_timeout(chunk, PAUSE_MAX).await {
+            Ok(()) => {}
+            Err(SendTimeoutError::Closed(_)) => return,
+            Err(SendTimeoutError::Timeout(_)) => {
+                drop(packed);
+                let _ = client.send(Err(SnapshotError::Failed("its client has stopped reading".into()))).await;
+                return;
+            }
+        }
     }
 }
 
@@ -146,4 +149,20 @@ fn pack(member: &Member, sender: &mpsc::Sender<PackedChunk>) -> Result<(), Box<d
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_unread_snapshot_ends_with_an_error() {
+        let ((output, packed), (client, mut chunks)) = (mpsc::channel(1), mpsc::channel(1));
+        let began = tokio::time::Instant::now();
+        tokio::spawn(pass_on(packed, client));
+        while output.send(Ok(v1::SnapshotChunk::default())).await.is_ok() {}
+        assert_eq!(began.elapsed(), PAUSE_MAX);
+        assert!(matches!(chunks.recv().await, Some(Ok(_))));
+        assert!(matches!(chunks.recv().await, Some(Err(SnapshotError::Failed(_)))));
+    }
 }

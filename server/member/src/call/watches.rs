@@ -20,7 +20,8 @@ pub struct Watches {
 impl Call {
     /// Call it on the runtime that serves the stream.
     pub fn watches(&self, on_contact_loss: OnContactLoss) -> Watches {
-        let room = self.meter().map(|meter| StreamRoom::new(self.member.meters.event_bytes.clone(), meter.party()));
+        let budget = self.member.meters.event_bytes.clone();
+        let room = self.meter().map(|meter| StreamRoom::new(budget, meter.party(), meter.address()));
         Watches {
             call: self.clone(),
             session: self.session(on_contact_loss).within(room.unwrap_or_default()),

@@ -27,6 +27,8 @@ use super::window::Published;
 /// The size of a chunk. It has whole revisions, so it may be larger.
 const CHUNK_BYTES_MAX: usize = 256 << 10;
 
+pub type PreviousSink<'a> = &'a mut dyn FnMut(Option<KeyValue>);
+
 #[derive(Debug)]
 pub struct Chunk {
     /// All changes of matching keys, whatever their kind. Revisions are complete.
@@ -43,8 +45,9 @@ pub trait History: Send + Sync + 'static {
     /// Changes from the revision `from` on, up to about `bytes_max`.
     fn chunk(&self, from: Revision, interest: &Interest, bytes_max: usize) -> Result<Chunk, RequestError>;
     /// The values of keys before their change at the revision `changed`. Each key comes with the revision of its old
-    /// value. `None`: that revision is compacted.
-    fn previous(&self, wanted: &[(Key, Revision)], changed: Revision) -> Result<Vec<Option<KeyValue>>, ReadError>;
+    /// value. `found` gets them in order, and `None` where that revision is compacted.
+    fn previous(&self, wanted: &[(Key, Revision)], changed: Revision, found: PreviousSink<'_>)
+    -> Result<(), ReadError>;
     /// Waits until the store has reached the revision.
     fn reached(&self, revision: Revision, deadline: Instant) -> BoxFuture<'static, Result<(), ConsensusError>>;
 }
@@ -91,11 +94,16 @@ impl History for ConsensusHistory {
         Ok(Chunk { revisions: chunk.revisions, next: chunk.next })
     }
 
-    fn previous(&self, wanted: &[(Key, Revision)], changed: Revision) -> Result<Vec<Option<KeyValue>>, ReadError> {
+    fn previous(
+        &self,
+        wanted: &[(Key, Revision)],
+        changed: Revision,
+        found: PreviousSink<'_>,
+    ) -> Result<(), ReadError> {
         let store = self.consensus.store();
         let view = View::new(store.snapshot())?;
         let of = |revision: Revision| if Flaw::WrongPrevious.is_planted() { changed } else { revision };
-        wanted.iter().map(|(key, revision)| view.previous(key, of(*revision), changed)).collect()
+        wanted.iter().try_for_each(|(key, revision)| view.previous(key, of(*revision), changed).map(&mut *found))
     }
 
     fn reached(&self, revision: Revision, deadline: Instant) -> BoxFuture<'static, Result<(), ConsensusError>> {
@@ -109,7 +117,6 @@ pub fn read(
     history: &dyn History,
     watcher: &Watcher,
     from: Revision,
-    previous_values: bool,
 ) -> Result<(Vec<MatchedRevision>, Revision), RequestError> {
     let Chunk { revisions, next } = history.chunk(from, watcher.interest(), CHUNK_BYTES_MAX)?;
     let mut items = Vec::with_capacity(revisions.len());
@@ -122,23 +129,27 @@ pub fn read(
             items.push(MatchedRevision { item, changes, previous: Vec::new() }.seen_with(watcher.interest()));
         }
     }
-    if previous_values {
-        fill_previous(history, &mut items)?;
-    }
     Ok((items, next))
 }
 
-/// Reads the value before each change.
-pub fn fill_previous(history: &dyn History, items: &mut [MatchedRevision]) -> Result<(), ReadError> {
+/// Reads the value before each change, and returns the bytes of these values. Beyond `bytes_max`, it only counts them.
+pub fn fill_previous(
+    history: &dyn History,
+    items: &mut [MatchedRevision],
+    bytes_max: usize,
+) -> Result<usize, ReadError> {
+    let mut bytes = 0;
     for matched in items {
         let wanted: Vec<(Key, Revision)> =
             matched.matching().map(|change| (change.key.clone(), change.previous)).collect();
-        let created = |(_, previous): &&(Key, Revision)| previous.get() == 0;
-        if wanted.iter().filter(created).count() == wanted.len() {
+        if wanted.iter().all(|(_, previous)| previous.get() == 0) {
             matched.previous = vec![None; wanted.len()];
-        } else {
-            matched.previous = history.previous(&wanted, matched.item.revision)?;
+            continue;
         }
+        history.previous(&wanted, matched.item.revision, &mut |found| {
+            bytes += found.as_ref().map_or(0, |kv| kv.value.len());
+            matched.previous.extend((bytes <= bytes_max).then_some(found));
+        })?;
     }
-    Ok(())
+    Ok(bytes)
 }

@@ -32,7 +32,7 @@ pub use encoded::{Encoded, Wire};
 pub use hub::Hub;
 pub use interest::{Interest, Scope};
 pub use notice::{MatchedRevision, OnContactLoss, WatchNotice, WatchOver, WatchSpec};
-pub use room::{Claim, Need, StreamRoom};
+pub use room::{Need, RoomClaim, StreamRoom};
 pub(crate) use session::WatchSession;
 pub use window::Published;
 

@@ -27,7 +27,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use super::catch_up::History;
 use super::hub::{Hub, Taken};
 use super::notice::{OnContactLoss, WatchNotice, WatchOver, WatchSpec};
-use super::room::{Admission, Claim, StreamRoom};
+use super::room::{Delivery, RoomClaim, StreamRoom};
 use super::watcher::{Mailbox, Watcher};
 use crate::watch::wake_batcher::WakeBatcher;
 use reads::{FinishedRead, ReadResult};
@@ -62,7 +62,7 @@ struct Watch {
     /// The state of access control at which the client had the right to this watch.
     checked: AuthStatus,
     /// The room that it has waited for.
-    granted: Option<Claim>,
+    granted: Option<RoomClaim>,
 }
 
 impl Watch {
@@ -81,7 +81,7 @@ pub struct WatchSession {
     outbox: VecDeque<WatchNotice>,
     room: StreamRoom,
     /// The room of the notices in the outbox, and of those that the stream is sending.
-    claims: Vec<Claim>,
+    claims: Vec<RoomClaim>,
     queued: VecDeque<u64>,
     reading: usize,
     jobs: JoinSet<Result<FinishedRead, JoinError>>,
@@ -330,8 +330,8 @@ impl WatchSession {
                     watch.phase = Phase::Fetching(first.item.revision);
                     self.fetch(tag, items);
                 } else {
-                    let admission = self.room.admit_live(items, watch.granted.take());
-                    self.deliver(tag, admission);
+                    let delivery = self.room.admit_live(items, watch.granted.take());
+                    self.deliver(tag, delivery);
                 }
                 if again {
                     self.mailbox.put(tag);
@@ -340,11 +340,11 @@ impl WatchSession {
         }
     }
 
-    fn deliver(&mut self, tag: u64, admission: Admission) {
-        let items = match admission {
-            Admission::Later(from, need) => return self.wait_for_room(tag, from, need),
-            Admission::Now(items, _) if items.is_empty() => return,
-            Admission::Now(items, claim) => {
+    fn deliver(&mut self, tag: u64, delivery: Delivery) {
+        let items = match delivery {
+            Delivery::Later(from, need) => return self.wait_for_room(tag, from, need),
+            Delivery::Now(items, _) if items.is_empty() => return,
+            Delivery::Now(items, claim) => {
                 self.claims.extend(claim);
                 items
             }

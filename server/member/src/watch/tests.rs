@@ -17,7 +17,7 @@ use quorate_state::outcome::{AccessError, Change, ChangeKind, Changes, KeyValue,
 use quorate_state::view::ReadError;
 use tokio::time::{Instant, timeout};
 
-use super::catch_up::{Chunk, History};
+use super::catch_up::{Chunk, History, PreviousSink};
 use super::hub::Hub;
 use super::interest::{Interest, Scope};
 use super::notice::{MatchedRevision, OnContactLoss, WatchNotice, WatchOver, WatchSpec};
@@ -101,15 +101,19 @@ impl History for MemoryHistory {
         Ok(Chunk { revisions: wanted.collect(), next })
     }
 
-    fn previous(&self, wanted: &[(Key, Revision)], _changed: Revision) -> Result<Vec<Option<KeyValue>>, ReadError> {
-        let found = wanted.iter().map(|(key, revision)| {
-            (revision.get() > 0).then(|| KeyValue {
-                key: key.clone(),
-                value: format!("before {revision}").into(),
-                meta: meta(revision.get()),
-            })
-        });
-        Ok(found.collect())
+    /// The previous values below `/large` have 1 MiB.
+    fn previous(
+        &self,
+        wanted: &[(Key, Revision)],
+        _changed: Revision,
+        found: PreviousSink<'_>,
+    ) -> Result<(), ReadError> {
+        for (key, revision) in wanted {
+            let is_large = key.as_bytes().starts_with(b"/large");
+            let value = if is_large { "v".repeat(1 << 20) } else { format!("before {revision}") }.into();
+            found((revision.get() > 0).then(|| KeyValue { key: key.clone(), value, meta: meta(revision.get()) }));
+        }
+        Ok(())
     }
 
     fn reached(&self, revision: Revision, _deadline: Instant) -> BoxFuture<'static, Result<(), ConsensusError>> {
@@ -683,7 +687,7 @@ async fn a_watch_without_room_keeps_only_its_position_and_misses_nothing() {
         let [has_window, is_late, previous_values, is_txn] = [1, 2, 4, 8].map(|bit| case & bit != 0);
         let (world, budget) = (World::new(if has_window { 1 << 20 } else { 1 }, 2), Budget::new(1));
         let taken = budget.try_take(Party(2), 2).unwrap();
-        let mut session = world.session().within(StreamRoom::new(budget.clone(), Party(1)));
+        let mut session = world.session().within(StreamRoom::new(budget.clone(), Party(1), None));
         let publish = || {
             for revision in 11..=15 {
                 world.publish(puts(revision, 1 + u32::from(is_txn), &"v".repeat(SMALL_BYTES)));
@@ -714,7 +718,8 @@ async fn a_watch_without_room_keeps_only_its_position_and_misses_nothing() {
 #[tokio::test]
 async fn a_new_large_value_counts_once_and_small_ones_never_wait() {
     let (world, budget) = (World::new(1 << 20, 100), Budget::new(1));
-    let mut sessions = [1, 1, 2].map(|party| world.session().within(StreamRoom::new(budget.clone(), Party(party))));
+    let mut sessions =
+        [1, 1, 2].map(|party| world.session().within(StreamRoom::new(budget.clone(), Party(party), None)));
     for (session, key) in sessions.iter_mut().zip(["/large", "/large", "/small"]) {
         session.create(1, spec(Scope::Key(Key::new(key).unwrap()), 0));
         created(session).await;
@@ -725,4 +730,23 @@ async fn a_new_large_value_counts_once_and_small_ones_never_wait() {
         assert_eq!(events(session).await, [revision]);
         assert!(budget.try_take(Party(3), 1).is_none());
     }
+}
+
+/// Each watch read all previous values of a large delete, and asked for room only then.
+#[tokio::test]
+async fn many_previous_values_are_only_counted_until_they_have_room() {
+    let world = World::new(1 << 20, 100);
+    let changes = (0..5).map(|n| change(11, &format!("/large/{n}"), "", 10)).collect();
+    let revision = RevisionChanges { revision: Revision(11), changes };
+    let item = Arc::new(super::Published::new(revision.clone()));
+    let mut items = [MatchedRevision { item, changes: (0..5).collect(), previous: Vec::new() }];
+    let bytes = super::catch_up::fill_previous(&*world.history, &mut items, 2 << 20).unwrap();
+    assert_eq!((bytes, items[0].previous.len()), (5 << 20, 2));
+
+    world.publish(revision);
+    let mut session = world.session();
+    session.create(1, WatchSpec { previous_values: true, ..spec(all(), 11) });
+    created(&mut session).await;
+    let WatchNotice::Events { items, .. } = next(&mut session).await else { panic!("these are no events") };
+    assert_eq!(items[0].previous.iter().flatten().count(), 5);
 }

@@ -47,6 +47,11 @@ impl Consensus {
         self.vitals_of(member).as_ref().map(Fitness::of)
     }
 
+    /// The free disk space that another member has reported recently.
+    pub fn free_bytes_of(&self, member: MemberId) -> Option<u64> {
+        self.parts.peers.free_bytes(member)
+    }
+
     /// Why this member is unfit, with the details that only it knows.
     pub fn unfitness(&self) -> Option<String> {
         match self.condition().fitness {
@@ -117,7 +122,7 @@ impl Consensus {
     fn does_better(&self, voter: u64, own: Fitness) -> bool {
         // Disks mostly fill together. A member that is only a little less full would soon hand over again.
         let has_room = || {
-            let free_bytes = MemberId::new(voter).and_then(|voter| self.parts.peers.free_bytes(voter));
+            let free_bytes = MemberId::new(voter).and_then(|voter| self.free_bytes_of(voter));
             free_bytes.is_some_and(|free| self.disk().is_ample(free)) && !Flaw::ShortLeaderStays.is_planted()
         };
         self.fitness_of(voter).is_some_and(|other| other < own && !other.is_stall())

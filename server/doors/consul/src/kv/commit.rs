@@ -98,6 +98,12 @@ pub(crate) async fn commit(
     let (operations, root) = (Arc::<[_]>::from(operations), KvRoot::of(request.door()));
     let call = request.call.clone();
     let call = if operations.iter().any(KeyOperation::adds_data) { call } else { call.vital() };
+    if queue.is_some() && reads_tree(&operations) {
+        // A writer waits for room only here, before it can have the turn of its key.
+        let (root, planned) = (root.clone(), Arc::clone(&operations));
+        let measure = move |view: &StoreView<'_>| Ok(KeyPlan::of(view, &root, &planned)?.size.bytes());
+        Box::pin(call.read_answer(fresh, needs(&operations), Weight::Heavy, measure, |bytes| *bytes)).await?;
+    }
     let end = Instant::now() + RACE_PATIENCE;
     let mut is_turn = false;
     while Instant::now() < end {
@@ -131,9 +137,8 @@ async fn attempt(
     root: &KvRoot,
     operations: &Arc<[KeyOperation]>,
 ) -> Answered<Option<KeyDecision>> {
-    let reads_tree = operations.iter().any(|operation| matches!(operation, KeyOperation::GetTree(_)));
-    let weight = if reads_tree || operations.len() > LIGHT_OPERATIONS_MAX { Weight::Heavy } else { Weight::Light };
-    let needs = Needs::All(operations.iter().flat_map(KeyOperation::rights).map(Needs::Right).collect());
+    let is_heavy = reads_tree(operations) || operations.len() > LIGHT_OPERATIONS_MAX;
+    let (weight, needs) = (if is_heavy { Weight::Heavy } else { Weight::Light }, needs(operations));
     let is_write = operations.iter().any(|operation| operation.written_key().is_some());
     let (root, operations) = (root.clone(), Arc::clone(operations));
     let planner = move |view: &StoreView<'_>| KeyPlan::of(view, &root, &operations);
@@ -156,6 +161,14 @@ async fn attempt(
     };
     let results = plan.results.into_iter().map(|result| with_revision(result, revision)).collect();
     Ok(Some(KeyDecision { results, refusals: plan.refusals, revision }))
+}
+
+fn reads_tree(operations: &[KeyOperation]) -> bool {
+    operations.iter().any(|operation| matches!(operation, KeyOperation::GetTree(_)))
+}
+
+fn needs(operations: &[KeyOperation]) -> Needs {
+    Needs::All(operations.iter().flat_map(KeyOperation::rights).map(Needs::Right).collect())
 }
 
 fn with_revision(PlannedResult { mut entry, exists }: PlannedResult, written: Revision) -> KeyEntry {

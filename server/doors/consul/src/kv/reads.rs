@@ -23,8 +23,11 @@ use crate::{Answered, ConsulError, Indexed};
 const STEP_KEYS: usize = 1_024;
 const STEP_BYTES: usize = 1 << 20;
 
-/// JSON, or `None` for a 404.
-type ListingJson = Answered<Option<Vec<u8>>>;
+/// The JSON of a listing has parts of about this size. One buffer that grows in steps would need twice the memory.
+const PART_BYTES: usize = 256 << 10;
+
+/// The parts of the JSON, or `None` for a 404.
+type ListingJson = Answered<Option<Vec<Bytes>>>;
 
 pub(super) fn one(view: &StoreView<'_>, root: &KvRoot, key: &Key) -> Result<Indexed<Option<KeyEntry>>, ReadError> {
     let revision = view.revision();
@@ -63,13 +66,15 @@ pub(super) fn names(
     view.visit_names(start, separator, except, |key| {
         prefix.root.name(key).is_none_or(|name| list.add(&name, key.len() + size_of::<String>()))
     })?;
-    let value = list.end().map(|json| json.or_else(|| prefix.is_root().then(|| b"[]".to_vec())));
+    let value = list.end().map(|json| json.or_else(|| prefix.is_root().then(|| vec![Bytes::from_static(b"[]")])));
     Ok(Indexed { value, index, revision: view.revision() })
 }
 
 /// The JSON is written while a listing is read. That runs on a blocking thread, and keeps no second copy of the values.
 #[derive(Default)]
 struct JsonList {
+    parts: Vec<Bytes>,
+    /// The last part. It is empty only before the first item.
     json: Vec<u8>,
     size: AnswerSize,
     failure: Option<serde_json::Error>,
@@ -78,7 +83,11 @@ struct JsonList {
 impl JsonList {
     /// Returns whether more may follow.
     fn add(&mut self, item: &impl Serialize, bytes: usize) -> bool {
-        self.json.push(if self.json.is_empty() { b'[' } else { b',' });
+        let before = if self.json.is_empty() { b'[' } else { b',' };
+        if before == b',' && self.json.len() + bytes > PART_BYTES {
+            self.parts.push(std::mem::replace(&mut self.json, Vec::with_capacity(PART_BYTES.max(bytes))).into());
+        }
+        self.json.push(before);
         self.failure = serde_json::to_writer(&mut self.json, item).err();
         self.size.add(bytes) && self.failure.is_none()
     }
@@ -90,7 +99,8 @@ impl JsonList {
         }
         Ok((!self.json.is_empty()).then(|| {
             self.json.push(b']');
-            self.json
+            self.parts.push(self.json.into());
+            self.parts
         }))
     }
 }

@@ -12,7 +12,7 @@ use std::task::{Context, Poll, ready};
 use futures::stream::{self, AbortHandle, BoxStream, SelectAll, StreamExt as _};
 use quorate_base::error::RequestError;
 use quorate_base::runtime::due;
-use quorate_member::watch::{Claim, Scope, StreamRoom, WatchSpec};
+use quorate_member::watch::{RoomClaim, Scope, StreamRoom, WatchSpec};
 use quorate_member::{Call, Freshness, Weight};
 use quorate_proto::Revision;
 use quorate_state::command::{RangeQuery, Span, Txn, TxnOp};
@@ -32,7 +32,7 @@ pub struct StatePage {
     pub kvs: Vec<KeyValue>,
     pub is_first: bool,
     pub is_last: bool,
-    claim: Option<Claim>,
+    claim: Option<RoomClaim>,
 }
 
 /// A watch with `snapshot`.
@@ -53,7 +53,7 @@ pub struct SnapshotWatches {
     reading: usize,
     room: StreamRoom,
     /// The room of the page that the stream is sending.
-    claim: Option<Claim>,
+    claim: Option<RoomClaim>,
 }
 
 impl SnapshotWatches {

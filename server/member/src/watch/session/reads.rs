@@ -10,9 +10,9 @@ use quorate_base::runtime::tasks::Work;
 use quorate_proto::Revision;
 
 use super::{Phase, WatchSession};
-use crate::watch::catch_up::{fill_previous, read};
+use crate::watch::catch_up::read;
 use crate::watch::notice::{MatchedRevision, WatchOver};
-use crate::watch::room::{Admission, Claim, Need};
+use crate::watch::room::{Delivery, Need, RoomClaim};
 
 /// The watches of a session that read history at the same time.
 const READS_MAX: usize = 4;
@@ -27,20 +27,20 @@ pub(super) enum ReadResult {
     /// The store has reached `min_revision`.
     Reached(Result<(), ConsensusError>),
     /// A chunk of history, and the revision after it.
-    History(Result<(Admission, Revision), RequestError>),
+    History(Result<(Delivery, Revision), RequestError>),
     /// Live changes with their previous values.
-    Previous(Result<Admission, RequestError>),
+    Previous(Result<Delivery, RequestError>),
     /// There is room for the events from this revision on.
-    Room(Claim, Revision),
+    Room(RoomClaim, Revision),
 }
 
 impl WatchSession {
-    pub(super) fn fetch(&mut self, tag: u64, mut items: Vec<MatchedRevision>) {
+    pub(super) fn fetch(&mut self, tag: u64, items: Vec<MatchedRevision>) {
         let Some(watch) = self.watches.get_mut(&tag) else { return };
         let (watcher_id, granted) = (watch.watcher.id(), watch.granted.take());
         let (history, room) = (Arc::clone(&self.history), self.room.clone());
         self.work(move || {
-            let fetched = fill_previous(&*history, &mut items).map(|()| room.admit(items, granted));
+            let fetched = room.admit_with_previous(&*history, items, granted);
             FinishedRead { tag, watcher_id, result: ReadResult::Previous(fetched.map_err(RequestError::from)) }
         });
     }
@@ -56,8 +56,12 @@ impl WatchSession {
             let (watcher, history, room) = (Arc::clone(&watch.watcher), Arc::clone(&self.history), self.room.clone());
             let (previous_values, granted) = (watch.spec.previous_values, watch.granted.take());
             self.work(move || {
-                let read = read(&*history, &watcher, from, previous_values);
-                let read = read.map(|(items, next)| (room.admit(items, granted), next));
+                let read = read(&*history, &watcher, from).and_then(|(items, next)| {
+                    if previous_values {
+                        return Ok((room.admit_with_previous(&*history, items, granted)?, next));
+                    }
+                    Ok((room.admit(items, granted), next))
+                });
                 FinishedRead { tag, watcher_id: watcher.id(), result: ReadResult::History(read) }
             });
         }
@@ -90,16 +94,16 @@ impl WatchSession {
         match done.result {
             ReadResult::Reached(Ok(())) => self.start(tag),
             ReadResult::Reached(Err(error)) => self.end(tag, WatchOver::Unavailable(error.to_string())),
-            ReadResult::Previous(Ok(admission)) => {
+            ReadResult::Previous(Ok(delivery)) => {
                 watch.phase = Phase::Live;
-                self.deliver(tag, admission);
+                self.deliver(tag, delivery);
                 self.mailbox.put(tag);
             }
-            ReadResult::History(Ok((Admission::Later(from, need), _))) => self.wait_for_room(tag, from, need),
-            ReadResult::History(Ok((admission, next))) => {
+            ReadResult::History(Ok((Delivery::Later(from, need), _))) => self.wait_for_room(tag, from, need),
+            ReadResult::History(Ok((delivery, next))) => {
                 watch.covered = Revision(next.get() - 1);
                 self.go_on(tag, next);
-                self.deliver(tag, admission);
+                self.deliver(tag, delivery);
             }
             ReadResult::Room(claim, from) => {
                 watch.granted = Some(claim);
