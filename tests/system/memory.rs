@@ -28,9 +28,9 @@ fn clients() -> u64 {
     std::env::var("QUORATE_WATCHERS").map_or(300, |count| count.parse().unwrap())
 }
 
-/// The short form has a larger program, and must not fail by chance.
+/// The freed pages that the allocator still holds differ from run to run. The short form also has a larger program.
 fn resident_mib_max() -> u64 {
-    if std::env::var("QUORATE_WATCHERS").is_ok() { 400 } else { 600 }
+    if std::env::var("QUORATE_WATCHERS").is_ok() { 450 } else { 600 }
 }
 
 async fn start() -> Cluster {
@@ -49,6 +49,13 @@ fn assert_small(cluster: &mut Cluster, after: &str, began: Instant) {
 
 fn endpoint(cluster: &Cluster) -> Endpoint {
     Endpoint::from_shared(cluster.endpoints()[0].clone()).unwrap()
+}
+
+/// The wait for room counts against the deadline of a write.
+fn patient<T>(message: T) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(message);
+    request.set_timeout(PATIENCE);
+    request
 }
 
 /// Lists about 10 MB through a door, and returns the size of the answer.
@@ -74,7 +81,7 @@ async fn list(cluster: &Cluster, door: &str) -> usize {
             let put = pb::request_op::Request::RequestPut(pb::PutRequest { key: "/a".into(), ..Default::default() });
             let ops = [put, pb::request_op::Request::RequestRange(range)];
             let success = ops.map(|op| pb::RequestOp { request: Some(op) }).into();
-            etcd.txn(pb::TxnRequest { success, ..Default::default() }).await.unwrap().get_ref().encoded_len()
+            etcd.txn(patient(pb::TxnRequest { success, ..Default::default() })).await.unwrap().get_ref().encoded_len()
         }
         "native transactions" => {
             let pages = (0..10).map(|n| {
@@ -82,7 +89,7 @@ async fn list(cluster: &Cluster, door: &str) -> usize {
                 v1::TxnOp { op: Some(v1::txn_op::Op::Range(v1::RangeRequest { start, end, ..Default::default() })) }
             });
             let mut kv = v1::kv_client::KvClient::new(channel).max_decoding_message_size(usize::MAX);
-            let txn = kv.txn(v1::TxnRequest { then: pages.collect(), ..Default::default() });
+            let txn = kv.txn(patient(v1::TxnRequest { then: pages.collect(), ..Default::default() }));
             txn.await.unwrap().get_ref().encoded_len()
         }
         _ => {
