@@ -128,6 +128,11 @@ fn pause_max(case: Case) -> Duration {
     match case {
         // The new process does not know of the faulty link. It has the longest log, so it may lead and fail once more.
         (Illness::Grey(GreyFault::LosesLarge), Role::Leader, Operation::KillIll) => 2 * PAUSE_MAX,
+        // These illnesses show after 4 s. A restart just then delays the handover by an election.
+        (Illness::Grey(GreyFault::LosesLarge), Role::Leader, Operation::RestartSound)
+        | (Illness::SlowReads, Role::Leader, Operation::RestartSound | Operation::KillIll) => {
+            PAUSE_MAX + Duration::from_secs(1)
+        }
         _ => PAUSE_MAX,
     }
 }
@@ -263,14 +268,14 @@ impl Operation {
                 world.start(NEW).await;
                 let add = async || at.add_learner(learner(NEW), STATE_VERSION, soon()).await.is_ok();
                 let promote = async || at.promote(member_id(NEW), soon()).await.is_ok();
-                if !(try_twice(add).await && try_twice(promote).await) {
+                if !(keep_trying(add).await && keep_trying(promote).await) {
                     stuck(world, "the new member gets no vote");
                 }
             }
             Self::RemoveSound | Self::RemoveIll => {
                 let id = if self == Self::RemoveIll { ill } else { sound[1] };
                 let remove = async || at.remove(member_id(id), soon()).await.is_ok();
-                let is_removed = if id == ill { try_twice(remove).await } else { remove().await };
+                let is_removed = if id == ill { keep_trying(remove).await } else { remove().await };
                 if is_removed {
                     world.crash(id);
                     world.machines.remove(&id);
@@ -294,7 +299,7 @@ impl Operation {
             }
             Self::RaiseStateVersion => {
                 let raise = async || submit(&at, Command::SetStateVersion(STATE_VERSION), PATIENCE).await;
-                if !try_twice(raise).await {
+                if !keep_trying(raise).await {
                     stuck(world, "the state version is not raised");
                 }
             }
@@ -302,13 +307,17 @@ impl Operation {
     }
 }
 
-/// The first attempt may end with a change of the leader. The second one leaves time for the election.
-async fn try_twice(attempt: impl AsyncFn() -> bool) -> bool {
-    if attempt().await {
-        return true;
+/// Attempts at an ill leader fail until it has given way. So this repeats them for `PATIENCE`, as a client does.
+async fn keep_trying(attempt: impl AsyncFn() -> bool) -> bool {
+    let end = Instant::now() + PATIENCE;
+    loop {
+        let is_last = Instant::now() >= end;
+        let is_done = attempt().await;
+        if is_done || is_last {
+            return is_done;
+        }
+        sleep(PROBE_PAUSE).await;
     }
-    sleep(PROBE_PAUSE).await;
-    attempt().await
 }
 
 /// Writes and renews at the sound members in turn, without waiting for earlier calls. Returns the complaints.
