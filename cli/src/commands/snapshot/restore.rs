@@ -1,0 +1,171 @@
+//! `quorate snapshot restore`: creates the data directory of a new cluster from an archive.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use quorate::Revision;
+use quorate_base::config::quantity::{revision_floor, unix_ms};
+use quorate_base::net::addresses::is_usable;
+use quorate_base::runtime::wall_clock;
+use quorate_server::restore::{Point, RestoreOptions, Restored};
+use serde_json::json;
+use tempfile::NamedTempFile;
+
+use super::source::{Archive, SourceArgs};
+use crate::failure::Failure;
+use crate::output::{Output, note};
+
+pub const EXAMPLES: &str = "\
+The new cluster has a new identity. Its revisions continue at the microseconds since 1970, so that no client sees a \
+token or revision twice; the clock of this machine must be right. The history before is compacted. Leases get their full \
+time to live, so locks that were released after the snapshot are held again. Start the member with its usual settings. \
+The other members of its --cluster then follow it, whether they are empty or restored too. Or let them join:
+
+Examples:
+  quorate snapshot restore backup.quorate --data-dir d1 --name n1
+  quorate serve --name n1 --data-dir d1
+  quorate serve --name n2 --data-dir d2 --listen … --peer-listen … --join 127.0.0.1:2379
+  quorate snapshot restore backup.quorate --data-dir d1 --time 2027-01-31T12:00:00Z    undo later changes";
+
+#[derive(Debug, Args)]
+pub struct RestoreArgs {
+    #[command(flatten)]
+    pub source: SourceArgs,
+    /// Data directory to create; must be empty or not exist
+    #[arg(long, env = "QUORATE_DATA_DIR", hide_env_values = true)]
+    pub data_dir: PathBuf,
+    /// Name of the member
+    #[arg(long, env = "QUORATE_NAME", default_value = "quorate", hide_env_values = true)]
+    pub name: String,
+    /// Address at which the member will serve clients
+    #[arg(long, env = "QUORATE_LISTEN", value_name = "HOST:PORT", default_value = "127.0.0.1:2379")]
+    #[arg(hide_env_values = true)]
+    pub listen: String,
+    /// Address at which the member will serve other members
+    #[arg(long, env = "QUORATE_PEER_LISTEN", value_name = "HOST:PORT", default_value = "127.0.0.1:2380")]
+    #[arg(hide_env_values = true)]
+    pub peer_listen: String,
+    /// Give the keys the values that they had at this revision
+    #[arg(long, value_name = "REVISION")]
+    pub revision: Option<i64>,
+    /// The same for the last put up to this time, such as 2027-01-31T12:00:00Z or "2027-01-31 13:00:00+01:00"
+    #[arg(long, value_name = "TIME", value_parser = unix_ms, conflicts_with = "revision")]
+    pub time: Option<i64>,
+    /// Begin above this revision, if the clock gives a lower one: the highest token that a client can have seen
+    #[arg(long, value_name = "REVISION", value_parser = revision_floor)]
+    pub revision_above: Option<Revision>,
+}
+
+/// The warning for a new cluster whose revision comes from a clock that is behind.
+pub fn clock_warning(restored: &Restored) -> Option<String> {
+    Some(format!(
+        "the clock of this machine is {} ms behind the last write of the data; if a client can have seen a revision above \
+         {}, set the clock or add --revision-above, and do this again",
+        restored.clock_behind_ms?, restored.revision
+    ))
+}
+
+pub fn restore(args: &RestoreArgs, output: Output) -> Result<(), Failure> {
+    let first_member = quorate_consensus::types::Node {
+        name: args.name.clone(),
+        client_address: args.listen.clone(),
+        peer_address: args.peer_listen.clone(),
+        observer: false,
+    };
+    let archive = Archive::find(&args.source)?;
+    let failure = |error: String| Failure::Failed(format!("cannot restore {}: {error}", archive.name()));
+    let input = (!archive.is_plain_file().map_err(|error| failure(error.to_string()))?).then(|| archive.read());
+    let copy = input.transpose()?.map(|input| copy_beside(&args.data_dir, input)).transpose();
+    let copy = copy.map_err(|error| failure(error.to_string()))?;
+    let file = copy.as_ref().map_or(args.source.file.as_path(), |copy| copy.path());
+    let until = args.revision.map(|revision| Point::Revision(Revision(revision))).or(args.time.map(Point::Time));
+    let options = RestoreOptions { now_ms: wall_clock::unix_ms(), until, revision_above: args.revision_above };
+    let restored = quorate_server::restore::restore(file, &args.data_dir, first_member, options);
+    let restored = restored.map_err(|error| failure(error.to_string()))?;
+    if !output.is_json() {
+        explain(&restored);
+    }
+    let (data_dir, command) = (args.data_dir.display(), serve_command(args, restored.has_access_control));
+    output.either(
+        || format!("{data_dir} restored; start the member with its usual settings, or with: {command}"),
+        || {
+            let mut document = json!({
+                "data_dir": data_dir.to_string(), "name": args.name, "revision": restored.revision.get(),
+                "leases": restored.leases, "clock_behind_ms": restored.clock_behind_ms,
+            });
+            if let Some(rewound) = restored.rewound {
+                document["stopped_at_revision"] = rewound.revision.get().into();
+                document["keys_of_ended_leases"] = rewound.keys_of_ended_leases.into();
+                document["keys_of_unknown_attributes"] = rewound.keys_of_unknown_attributes.into();
+                document["keys_protected_later"] = rewound.keys_protected_later.into();
+            }
+            document
+        },
+    )
+}
+
+/// Says what an operator must know before the restored cluster serves.
+fn explain(restored: &Restored) {
+    note(&format!("the new cluster begins at revision {}", restored.revision));
+    if let Some(warning) = clock_warning(restored) {
+        note(&warning);
+    }
+    if let Some(rewound) = restored.rewound {
+        note(&format!("the keys have their values of revision {}", rewound.revision));
+        if rewound.has_no_later_put {
+            note("the snapshot has no put after this time; if it was saved earlier, a newer one has more");
+        }
+        if rewound.keys_of_unknown_attributes > 0 {
+            note(&format!(
+                "deleted keys that are back without their ACL, if they had one: {}. History from before state version 7 \
+                 has no ACLs; set them again before clients reach the ZooKeeper port",
+                rewound.keys_of_unknown_attributes
+            ));
+        }
+        if rewound.keys_protected_later > 0 {
+            note(&format!(
+                "keys that have lost an ACL which they got after that revision: {}; set these ACLs again before clients \
+                 reach the ZooKeeper port",
+                rewound.keys_protected_later
+            ));
+        }
+        if rewound.keys_of_ended_leases > 0 {
+            note(&format!("keys that are left out because their lease has ended: {}", rewound.keys_of_ended_leases));
+        }
+    }
+    if restored.leases > 0 {
+        note(
+            "the leases of the snapshot live again, and their locks are held with the old tokens, even if they were \
+             released later; only a resource that checks tokens refuses such a holder",
+        );
+    }
+    if restored.has_access_control {
+        note(
+            "access control is enabled, but a snapshot has no settings: without tls-dir, the member serves without TLS",
+        );
+    }
+}
+
+/// The command that starts the restored member. Without `--advertise`, the member list would keep `0.0.0.0`.
+fn serve_command(RestoreArgs { data_dir, name, listen, peer_listen, .. }: &RestoreArgs, needs_tls: bool) -> String {
+    let announced = |flag: &str, address: &str| match address.rsplit_once(':') {
+        Some((_, port)) if !is_usable(address) => format!(" --{flag} HOST:{port}"),
+        _ => String::new(),
+    };
+    format!(
+        "quorate serve --name {name} --data-dir {} --listen {listen} --peer-listen {peer_listen}{}{}{}",
+        data_dir.display(),
+        announced("advertise", listen),
+        announced("peer-advertise", peer_listen),
+        if needs_tls { " --tls-dir DIR" } else { "" }
+    )
+}
+
+/// Copies a stream to a file, because a restore reads the archive twice: first it checks everything.
+fn copy_beside(data_dir: &Path, mut input: impl std::io::Read) -> std::io::Result<NamedTempFile> {
+    // The restore needs space and the right to write in this directory anyway. The hidden name counts as no content.
+    let beside = data_dir.ancestors().find(|directory| directory.is_dir());
+    let mut copy = tempfile::Builder::new().prefix(".quorate-").tempfile_in(beside.unwrap_or(Path::new(".")))?;
+    std::io::copy(&mut input, &mut copy)?;
+    Ok(copy)
+}
