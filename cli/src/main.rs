@@ -18,6 +18,7 @@ mod output;
 mod output_file;
 mod progress;
 mod prompt;
+mod provenance;
 mod render;
 mod signals;
 mod stderr;
