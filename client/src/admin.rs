@@ -97,6 +97,10 @@ pub struct Status {
     pub newest_state_version: u32,
     /// A client has compacted history at this member within the last hour, and `history-age-min-s` is not set.
     pub compacted_by_client: bool,
+    /// The time of the last write that the member has applied. Older members do not report it.
+    pub last_write_unix_ms: Option<i64>,
+    /// An observer has all writes that were acknowledged more than this long ago. Voters and older members do not report it.
+    pub data_age_ms: Option<u64>,
 }
 
 /// The names of the settings whose values have changed; made by [`Client::reload`].
@@ -141,6 +145,8 @@ impl From<v1::StatusResponse> for Status {
             recent_leader_changes: status.recent_leader_changes,
             newest_state_version: status.newest_state_version,
             compacted_by_client: status.compacted_by_client,
+            last_write_unix_ms: Some(status.last_write_unix_ms).filter(|at| *at != 0),
+            data_age_ms: status.data_age_ms,
         }
     }
 }
@@ -237,6 +243,14 @@ impl Client {
     pub async fn checklist_of(&self, address: impl AsRef<str>) -> Result<BTreeMap<String, String>> {
         let endpoint = self.endpoint(address.as_ref())?;
         Ok(self.once(&endpoint, v1::ChecklistRequest {}).await?.gaps.into_iter().collect())
+    }
+
+    /// The members that know a leader, and answer one member within half a second. The caller need not reach them itself.
+    /// With access control, it needs a login.
+    pub async fn members_in_contact(&self) -> Result<Vec<MemberId>> {
+        let all = self.run(v1::OverviewRequest {}, CallOptions::default()).await?.members;
+        let in_contact = all.into_iter().filter(|it| it.report.as_ref().is_some_and(|report| report.leader_id != 0));
+        Ok(in_contact.filter_map(|it| MemberId::new(it.member?.id)).collect())
     }
 
     /// Makes the member at this address read its settings again. It needs the right `cluster`, but no quorum.

@@ -3,6 +3,8 @@
 //! Invariants:
 //! - A member that does not answer has a row too, which says so.
 
+mod standby;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,11 +17,13 @@ use serde_json::{Value as Json, json};
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::output::{Output, byte_count, note};
+use standby::Standby;
 
 pub const EXAMPLES: &str = "\
 Finds all members through --endpoints, and asks each of them. Needs no quorum. Exit code 5 if no member answers, or no \
 member knows a leader; members notice its loss after a few seconds. Exit code 1 if the members belong to different clusters. The digest is a checksum of all writes so \
 far: members with the same applied index must have the same digest. With access control, it needs the right `cluster`.
+A line for each observer says whether it is fit for a failover, and how old its data is.
 
 Examples:
   quorate status
@@ -37,6 +41,8 @@ pub struct StatusArgs {
 pub struct Row {
     pub endpoint: String,
     name: Option<String>,
+    /// Set only for a member that does not answer.
+    is_listed_as_observer: bool,
     pub status: Result<Status, Failure>,
 }
 
@@ -45,6 +51,7 @@ pub async fn run(args: StatusArgs, connection: &Connection, output: Output) -> R
     let client = connection.client()?;
     let mut rows = of_members(&client, &connection, args.only_endpoints).await;
     join_all(rows.iter_mut().map(|row| row.ask_for_digest(&client))).await;
+    mark_silent_observers(&client, &mut rows).await;
     let printed = if output.is_json() { print_json(&rows, output) } else { print_table(&rows, output) };
     printed?;
     if !output.is_json() {
@@ -80,7 +87,7 @@ pub async fn of_members(client: &Client, connection: &Connection, only_endpoints
 }
 
 /// A single member answers at once or not at all, so this wait is shorter than that for a quorum.
-const PATIENCE: Duration = Duration::from_secs(3);
+pub const PATIENCE: Duration = Duration::from_secs(3);
 
 /// A verb that takes this long asks the members for their status, with the same time limit. So the user learns after a
 /// second why nothing happens.
@@ -121,25 +128,37 @@ async fn ask(client: &Client, endpoints: Vec<(Option<String>, String)>) -> Vec<R
         } else {
             client.status_of(&endpoint).await.map_err(Failure::from)
         };
-        Row { endpoint, name, status }
+        Row { endpoint, name, is_listed_as_observer: false, status }
     }))
     .await
 }
 
-/// Finds members that have not been asked yet. Also adds names to the rows without an answer.
+/// Finds members that have not been asked yet. Also adds the names, which silent members and new ones do not tell.
 async fn other_members(client: &Client, asked: &mut [Row]) -> Vec<(Option<String>, String)> {
     let Ok(found) = client.members_serializable().await else { return Vec::new() };
-    for row in asked.iter_mut().filter(|row| row.status.is_err()) {
+    for row in asked.iter_mut() {
         let member = found.members.iter().find(|member| member.client_address == row.endpoint);
         row.name = member.map(|member| member.name.clone());
     }
-    let known: BTreeSet<_> = asked.iter().filter_map(|row| row.status.as_ref().ok()).map(|s| s.member.id).collect();
+    let known: BTreeSet<_> = asked.iter().filter_map(|row| row.status.as_ref().ok()).map(|s| s.header.member).collect();
     let endpoints: BTreeSet<&String> = asked.iter().map(|row| &row.endpoint).collect();
     let unknown = |member: &Member| !known.contains(&member.id) && !endpoints.contains(&member.client_address);
     // A member that has never started may have no name.
     let label =
         |member: &Member| if member.name.is_empty() { member.peer_address.clone() } else { member.name.clone() };
     found.members.into_iter().filter(unknown).map(|member| (Some(label(&member)), member.client_address)).collect()
+}
+
+async fn mark_silent_observers(client: &Client, rows: &mut [Row]) {
+    let is_silent = |row: &Row| row.status.is_err() && row.name.is_some();
+    if rows.iter().any(is_silent)
+        && let Ok((found, observers)) = tokio::try_join!(client.members_serializable(), client.observers())
+    {
+        let observers = found.members.iter().filter(|member| member.id.is_some_and(|id| observers.contains(&id)));
+        for row in rows.iter_mut().filter(|row| is_silent(row)) {
+            row.is_listed_as_observer = observers.clone().any(|member| member.client_address == row.endpoint);
+        }
+    }
 }
 
 /// Fails if no member answers, or if none knows a leader.
@@ -184,14 +203,17 @@ impl Row {
 
     fn order(&self) -> (String, String) {
         let name = match &self.status {
-            Ok(status) => status.member.name.clone(),
-            Err(_) => self.name.clone().unwrap_or_default(),
+            Ok(status) if status.member.id.is_some() => status.member.name.clone(),
+            _ => self.name.clone().unwrap_or_default(),
         };
         (name, self.endpoint.clone())
     }
 
     fn role(status: &Status) -> &'static str {
-        match (status.learner, status.leader.is_some() && status.leader == status.member.id) {
+        match (
+            status.learner || status.member.id.is_none(),
+            status.leader.is_some() && status.leader == status.member.id,
+        ) {
             (true, _) if status.observer => "observer",
             (true, _) => "learner",
             (false, true) => "leader",
@@ -206,7 +228,7 @@ impl Row {
             return vec![name, "?".to_owned(), self.endpoint.clone(), why.to_owned()];
         };
         vec![
-            status.member.name.clone(),
+            self.label(),
             status.member.id.map_or_else(|| "-".to_owned(), |id| id.to_string()),
             self.endpoint.clone(),
             Self::role(status).to_owned(),
@@ -239,7 +261,7 @@ impl Row {
             "state_version": status.state_version, "keys": status.keys, "leases": status.leases,
             "watches": status.watches, "alarms": status.alarms, "learner": status.learner,
             "cluster_id": format!("{:016x}", status.header.cluster_id),
-            "newest_state_version": status.newest_state_version,
+            "newest_state_version": status.newest_state_version, "last_write_unix_ms": status.last_write_unix_ms,
         })
     }
 }
@@ -261,6 +283,8 @@ fn print_table(rows: &[Row], output: Output) -> Result<(), Failure> {
     ];
     let cells: Vec<Vec<String>> = rows.iter().map(Row::cells).collect();
     output.table(&headers, &cells)?;
+    let mut standbys = rows.iter().filter_map(|row| Some((row.label(), Standby::of(row, rows)?)));
+    standbys.try_for_each(|(name, standby)| output.line(&format!("{name}: {standby}")))?;
     let answers = rows.iter().filter_map(|row| row.status.as_ref().ok());
     let mut alarms = answers.flat_map(|status| status.alarms.iter().map(move |alarm| (&status.member.name, alarm)));
     alarms.try_for_each(|(name, alarm)| output.line(&format!("{name}: {alarm}")))
@@ -268,6 +292,11 @@ fn print_table(rows: &[Row], output: Output) -> Result<(), Failure> {
 
 fn print_json(rows: &[Row], output: Output) -> Result<(), Failure> {
     let cluster = rows.iter().find_map(|row| row.status.as_ref().ok()).map(|s| format!("{:016x}", s.header.cluster_id));
-    let members: Vec<Json> = rows.iter().map(Row::json).collect();
+    let mut members: Vec<Json> = rows.iter().map(Row::json).collect();
+    for (member, row) in members.iter_mut().zip(rows) {
+        if let Some(standby) = Standby::of(row, rows) {
+            member["standby"] = standby.json();
+        }
+    }
     output.json(&json!({"cluster_id": cluster, "members": members}))
 }

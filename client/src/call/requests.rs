@@ -202,6 +202,7 @@ calls! {
     discovery.set_host_alias, SetHostAliasRequest => SetHostAliasResponse, Same;
     discovery.configure_hosts, ConfigureHostsRequest => ConfigureHostsResponse, Same;
     admin.status, StatusRequest => StatusResponse, Read;
+    admin.overview, OverviewRequest => OverviewResponse, Read;
     admin.digest, DigestRequest => DigestResponse, Read;
     admin.checklist, ChecklistRequest => ChecklistResponse, Read;
     admin.measure_disk, MeasureDiskRequest => MeasureDiskResponse, Read;

@@ -61,7 +61,8 @@ func (*StatusRequest) Descriptor() ([]byte, []int) {
 type StatusResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Header *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Member *Member                `protobuf:"bytes,2,opt,name=member,proto3" json:"member,omitempty"`
+	// Missing during the first copy, until the member has received the log entry that lists it.
+	Member *Member `protobuf:"bytes,2,opt,name=member,proto3" json:"member,omitempty"`
 	// 0 if no leader is known.
 	LeaderId uint64 `protobuf:"fixed64,3,opt,name=leader_id,json=leaderId,proto3" json:"leader_id,omitempty"`
 	// The last log index that the member has applied.
@@ -114,7 +115,12 @@ type StatusResponse struct {
 	CompactedByClient bool `protobuf:"varint,35,opt,name=compacted_by_client,json=compactedByClient,proto3" json:"compacted_by_client,omitempty"`
 	// The settings of this member's ZooKeeper and Consul ports that all members must have alike, by name, such as
 	// `zookeeper-root`. A member without such a port has none of its settings here.
-	DoorSettings  map[string]string `protobuf:"bytes,40,rep,name=door_settings,json=doorSettings,proto3" json:"door_settings,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	DoorSettings map[string]string `protobuf:"bytes,40,rep,name=door_settings,json=doorSettings,proto3" json:"door_settings,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The time of the last write that this member has applied. 0 if it is unknown.
+	LastWriteUnixMs int64 `protobuf:"varint,41,opt,name=last_write_unix_ms,json=lastWriteUnixMs,proto3" json:"last_write_unix_ms,omitempty"`
+	// At an observer: it has all writes that were acknowledged more than this long ago. The age stays low in an idle
+	// cluster, and grows without a quorum. Missing if it is unknown.
+	DataAgeMs     *uint64 `protobuf:"varint,42,opt,name=data_age_ms,json=dataAgeMs,proto3,oneof" json:"data_age_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -357,6 +363,20 @@ func (x *StatusResponse) GetDoorSettings() map[string]string {
 		return x.DoorSettings
 	}
 	return nil
+}
+
+func (x *StatusResponse) GetLastWriteUnixMs() int64 {
+	if x != nil {
+		return x.LastWriteUnixMs
+	}
+	return 0
+}
+
+func (x *StatusResponse) GetDataAgeMs() uint64 {
+	if x != nil && x.DataAgeMs != nil {
+		return *x.DataAgeMs
+	}
+	return 0
 }
 
 type OverviewRequest struct {
@@ -1628,7 +1648,7 @@ const file_quorate_v1_admin_proto_rawDesc = "" +
 	"\n" +
 	"\x16quorate/v1/admin.proto\x12\n" +
 	"quorate.v1\x1a\x18quorate/v1/cluster.proto\x1a\x17quorate/v1/common.proto\"\x0f\n" +
-	"\rStatusRequest\"\x91\t\n" +
+	"\rStatusRequest\"\xf3\t\n" +
 	"\x0eStatusResponse\x12*\n" +
 	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12*\n" +
 	"\x06member\x18\x02 \x01(\v2\x12.quorate.v1.MemberR\x06member\x12\x1b\n" +
@@ -1662,10 +1682,13 @@ const file_quorate_v1_admin_proto_rawDesc = "" +
 	"\tapi_level\x18\x1d \x01(\rR\bapiLevel\x120\n" +
 	"\x14newest_state_version\x18\x1e \x01(\rR\x12newestStateVersion\x12.\n" +
 	"\x13compacted_by_client\x18# \x01(\bR\x11compactedByClient\x12Q\n" +
-	"\rdoor_settings\x18( \x03(\v2,.quorate.v1.StatusResponse.DoorSettingsEntryR\fdoorSettings\x1a?\n" +
+	"\rdoor_settings\x18( \x03(\v2,.quorate.v1.StatusResponse.DoorSettingsEntryR\fdoorSettings\x12+\n" +
+	"\x12last_write_unix_ms\x18) \x01(\x03R\x0flastWriteUnixMs\x12#\n" +
+	"\vdata_age_ms\x18* \x01(\x04H\x00R\tdataAgeMs\x88\x01\x01\x1a?\n" +
 	"\x11DoorSettingsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x11\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x0e\n" +
+	"\f_data_age_ms\"\x11\n" +
 	"\x0fOverviewRequest\"\xa7\x02\n" +
 	"\x10OverviewResponse\x12*\n" +
 	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12\x1b\n" +
@@ -1859,6 +1882,7 @@ func file_quorate_v1_admin_proto_init() {
 	}
 	file_quorate_v1_cluster_proto_init()
 	file_quorate_v1_common_proto_init()
+	file_quorate_v1_admin_proto_msgTypes[1].OneofWrappers = []any{}
 	file_quorate_v1_admin_proto_msgTypes[22].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

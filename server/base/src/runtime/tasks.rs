@@ -149,6 +149,8 @@ table! {
     Scrubber,       "q-scrub",        EndsMember;
     /// Raises the state version while this member leads.
     StateVersion,   "q-version",      EndsMember;
+    /// At an observer: proves how old its data is, and saves that.
+    DataAge,        "q-data-age",     Logged;
     /// Compares digests with the other members.
     DigestCompare,  "q-digest",       EndsMember;
     /// Loads changed certificates, and warns before they expire.

@@ -135,6 +135,7 @@ impl Assembly {
         tasks.spawn_until_stopped(Task::StateVersion, &runtime, consensus.clone().raise_unasked(local.versions));
         tasks.spawn_until_stopped(Task::StateVersion, &runtime, self.data_dir.clone().note_versions(consensus.clone()));
         tasks.spawn(Task::RevisionAges, &runtime, self.data_dir.clone().keep_ages(consensus.clone()));
+        tasks.spawn(Task::DataAge, &runtime, self.data_dir.clone().keep_data_age(consensus.clone()));
         let greetings = distance::measure(consensus.clone(), leader_stream, self.data_dir.clone());
         tasks.spawn_until_stopped(Task::Distance, &runtime, greetings);
         tasks.spawn_until_stopped(Task::CommitNote, &runtime, consensus.clone().note_commits());

@@ -30,6 +30,10 @@ pub struct MemberStatus {
     pub log_bytes: u64,
     /// At the leader: the committed entries that the slowest observer has not confirmed.
     pub observer_lag: u64,
+    /// 0 before the first write.
+    pub last_write_unix_ms: i64,
+    /// This member has all writes that are older. Only an observer keeps it low in an idle cluster.
+    pub data_age_ms: Option<u64>,
     pub store_bytes: u64,
     pub quota_bytes: Option<u64>,
     /// 0 if it is unknown.
@@ -77,6 +81,8 @@ impl Member {
             queued_writes: self.consensus.queued_writes(),
             log_bytes: raft.log_bytes,
             observer_lag: raft.observer_lag,
+            last_write_unix_ms: self.consensus.applied_now().stamp_ms,
+            data_age_ms: self.consensus.data_age_ms(),
             store_bytes: store.bytes(),
             quota_bytes: disk.quota_bytes(),
             disk_free_bytes: free_bytes_at(store.path()).unwrap_or(0),

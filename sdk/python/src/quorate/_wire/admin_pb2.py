@@ -15,7 +15,7 @@ from quorate._wire import cluster_pb2 as quorate_dot___wire_dot_cluster__pb2
 from quorate._wire import common_pb2 as quorate_dot___wire_dot_common__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19quorate/_wire/admin.proto\x12\rquorate._wire\x1a\x1bquorate/_wire/cluster.proto\x1a\x1aquorate/_wire/common.proto\"\x0f\n\rStatusRequest\"\x9f\x06\n\x0eStatusResponse\x12%\n\x06header\x18\x01 \x01(\x0b\x32\x15.quorate._wire.Header\x12%\n\x06member\x18\x02 \x01(\x0b\x32\x15.quorate._wire.Member\x12\x11\n\tleader_id\x18\x03 \x01(\x06\x12\x15\n\rapplied_index\x18\x04 \x01(\x04\x12\x17\n\x0f\x63ommitted_index\x18\x05 \x01(\x04\x12\x16\n\x0elast_log_index\x18\x06 \x01(\x04\x12\x18\n\x10\x63ompact_revision\x18\x07 \x01(\x03\x12\x0e\n\x06\x64igest\x18\x08 \x01(\x04\x12\x14\n\x0c\x64igest_index\x18\t \x01(\x04\x12\x13\n\x0bstore_bytes\x18\n \x01(\x04\x12\x11\n\tlog_bytes\x18\x0b \x01(\x04\x12\x17\n\x0f\x64isk_free_bytes\x18\x0c \x01(\x04\x12\x0f\n\x07version\x18\r \x01(\t\x12\x15\n\rstate_version\x18\x0e \x01(\r\x12\x0c\n\x04keys\x18\x0f \x01(\x04\x12\x0e\n\x06leases\x18\x10 \x01(\x04\x12\x0f\n\x07watches\x18\x11 \x01(\x04\x12\x0e\n\x06\x61larms\x18\x12 \x03(\t\x12\x0f\n\x07learner\x18\x13 \x01(\x08\x12\x13\n\x0bnow_unix_ms\x18\x14 \x01(\x03\x12\x14\n\x0cslow_watches\x18\x15 \x01(\x04\x12\x1a\n\x12\x64isk_reserve_bytes\x18\x16 \x01(\x04\x12\x13\n\x0bquota_bytes\x18\x17 \x01(\x04\x12\x0e\n\x06voters\x18\x1b \x01(\x04\x12\x1d\n\x15recent_leader_changes\x18\x1c \x01(\x04\x12\x15\n\rlast_log_term\x18\x18 \x01(\x04\x12\x11\n\tapi_level\x18\x1d \x01(\r\x12\x1c\n\x14newest_state_version\x18\x1e \x01(\r\x12\x1b\n\x13\x63ompacted_by_client\x18# \x01(\x08\x12\x46\n\rdoor_settings\x18( \x03(\x0b\x32/.quorate._wire.StatusResponse.DoorSettingsEntry\x1a\x33\n\x11\x44oorSettingsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x11\n\x0fOverviewRequest\"\x80\x02\n\x10OverviewResponse\x12%\n\x06header\x18\x01 \x01(\x0b\x32\x15.quorate._wire.Header\x12\x11\n\tleader_id\x18\x02 \x01(\x06\x12\x36\n\x07members\x18\x03 \x03(\x0b\x32%.quorate._wire.OverviewResponse.Entry\x1az\n\x05\x45ntry\x12%\n\x06member\x18\x01 \x01(\x0b\x32\x15.quorate._wire.Member\x12\x30\n\x06report\x18\x02 \x01(\x0b\x32\x1b.quorate._wire.MemberReportH\x00\x88\x01\x01\x12\r\n\x05\x65rror\x18\x03 \x01(\tB\t\n\x07_report\"\xef\x02\n\x0cMemberReport\x12\x0f\n\x07version\x18\x01 \x01(\t\x12\x11\n\tleader_id\x18\x02 \x01(\x06\x12\x10\n\x08revision\x18\x03 \x01(\x03\x12\x15\n\rapplied_index\x18\x04 \x01(\x04\x12\x17\n\x0f\x63ommitted_index\x18\x05 \x01(\x04\x12\x13\n\x0bstore_bytes\x18\x06 \x01(\x04\x12\x11\n\tlog_bytes\x18\x07 \x01(\x04\x12\x17\n\x0f\x64isk_free_bytes\x18\x08 \x01(\x04\x12\x1a\n\x12\x64isk_reserve_bytes\x18\t \x01(\x04\x12\x13\n\x0bquota_bytes\x18\n \x01(\x04\x12\x0f\n\x07watches\x18\x0b \x01(\x04\x12\x0e\n\x06\x61larms\x18\x0c \x03(\t\x12\x13\n\x0bnow_unix_ms\x18\r \x01(\x03\x12\'\n\x05reads\x18\x0e \x01(\x0b\x32\x18.quorate._wire.Latencies\x12(\n\x06writes\x18\x0f \x01(\x0b\x32\x18.quorate._wire.Latencies\".\n\tLatencies\x12\x11\n\tbounds_us\x18\x01 \x03(\x04\x12\x0e\n\x06\x63ounts\x18\x02 \x03(\x04\">\n\nTopRequest\x12\x0e\n\x06prefix\x18\x01 \x01(\x0c\x12\r\n\x05\x64\x65pth\x18\x02 \x01(\r\x12\x11\n\twindow_ms\x18\x03 \x01(\r\"\x84\x01\n\x0bTopResponse\x12\x11\n\twindow_ms\x18\x01 \x01(\r\x12\'\n\x07\x63\x61llers\x18\x02 \x03(\x0b\x32\x16.quorate._wire.LoadRow\x12(\n\x08subtrees\x18\x03 \x03(\x0b\x32\x16.quorate._wire.LoadRow\x12\x0f\n\x07missing\x18\x04 \x03(\t\"\x8c\x01\n\x07LoadRow\x12\x0c\n\x04name\x18\x01 \x01(\x0c\x12\x10\n\x08requests\x18\x02 \x01(\x04\x12\x16\n\x0ereceived_bytes\x18\x03 \x01(\x04\x12\x12\n\nsent_bytes\x18\x04 \x01(\x04\x12\x0f\n\x07watches\x18\x05 \x01(\x04\x12\x13\n\x0b\x63onnections\x18\x06 \x01(\x04\x12\x0f\n\x07\x61\x64\x64ress\x18\x07 \x01(\t\"=\n\x0cSizesRequest\x12\x0e\n\x06prefix\x18\x01 \x01(\x0c\x12\r\n\x05\x64\x65pth\x18\x02 \x01(\r\x12\x0e\n\x06\x63ursor\x18\x03 \x01(\x0c\"\xbd\x01\n\rSizesResponse\x12\x36\n\x08subtrees\x18\x01 \x03(\x0b\x32$.quorate._wire.SizesResponse.Subtree\x12\x0c\n\x04keys\x18\x02 \x01(\x04\x12\x14\n\x0cstored_bytes\x18\x03 \x01(\x04\x12\x13\n\x0bnext_cursor\x18\x04 \x01(\x0c\x1a;\n\x07Subtree\x12\x0c\n\x04name\x18\x01 \x01(\x0c\x12\x0c\n\x04keys\x18\x02 \x01(\x04\x12\x14\n\x0cstored_bytes\x18\x03 \x01(\x04\"\x14\n\x12MeasureDiskRequest\"&\n\x13MeasureDiskResponse\x12\x0f\n\x07sync_us\x18\x01 \x01(\x04\"\x12\n\x10\x43hecklistRequest\"z\n\x11\x43hecklistResponse\x12\x38\n\x04gaps\x18\x01 \x03(\x0b\x32*.quorate._wire.ChecklistResponse.GapsEntry\x1a+\n\tGapsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x0f\n\rReloadRequest\"7\n\x0eReloadResponse\x12\x0f\n\x07\x61pplied\x18\x01 \x03(\t\x12\x14\n\x0cneed_restart\x18\x02 \x03(\t\"\"\n\rDigestRequest\x12\x11\n\tlog_index\x18\x01 \x01(\x04\"Z\n\x0e\x44igestResponse\x12%\n\x06header\x18\x01 \x01(\x0b\x32\x15.quorate._wire.Header\x12\x11\n\tlog_index\x18\x02 \x01(\x04\x12\x0e\n\x06\x64igest\x18\x03 \x01(\x04\"\'\n\x0fSnapshotRequest\x12\x14\n\x0cserializable\x18\x01 \x01(\x08\"D\n\rSnapshotChunk\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\x12\x13\n\x0btotal_bytes\x18\x02 \x01(\x04\x12\x10\n\x08revision\x18\x03 \x01(\x03\x32\x9d\x05\n\x05\x41\x64min\x12\x45\n\x06Status\x12\x1c.quorate._wire.StatusRequest\x1a\x1d.quorate._wire.StatusResponse\x12K\n\x08Overview\x12\x1e.quorate._wire.OverviewRequest\x1a\x1f.quorate._wire.OverviewResponse\x12\x45\n\x06\x44igest\x12\x1c.quorate._wire.DigestRequest\x1a\x1d.quorate._wire.DigestResponse\x12J\n\x08Snapshot\x12\x1e.quorate._wire.SnapshotRequest\x1a\x1c.quorate._wire.SnapshotChunk0\x01\x12T\n\x0bMeasureDisk\x12!.quorate._wire.MeasureDiskRequest\x1a\".quorate._wire.MeasureDiskResponse\x12N\n\tChecklist\x12\x1f.quorate._wire.ChecklistRequest\x1a .quorate._wire.ChecklistResponse\x12\x45\n\x06Reload\x12\x1c.quorate._wire.ReloadRequest\x1a\x1d.quorate._wire.ReloadResponse\x12<\n\x03Top\x12\x19.quorate._wire.TopRequest\x1a\x1a.quorate._wire.TopResponse\x12\x42\n\x05Sizes\x12\x1b.quorate._wire.SizesRequest\x1a\x1c.quorate._wire.SizesResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19quorate/_wire/admin.proto\x12\rquorate._wire\x1a\x1bquorate/_wire/cluster.proto\x1a\x1aquorate/_wire/common.proto\"\x0f\n\rStatusRequest\"\xe5\x06\n\x0eStatusResponse\x12%\n\x06header\x18\x01 \x01(\x0b\x32\x15.quorate._wire.Header\x12%\n\x06member\x18\x02 \x01(\x0b\x32\x15.quorate._wire.Member\x12\x11\n\tleader_id\x18\x03 \x01(\x06\x12\x15\n\rapplied_index\x18\x04 \x01(\x04\x12\x17\n\x0f\x63ommitted_index\x18\x05 \x01(\x04\x12\x16\n\x0elast_log_index\x18\x06 \x01(\x04\x12\x18\n\x10\x63ompact_revision\x18\x07 \x01(\x03\x12\x0e\n\x06\x64igest\x18\x08 \x01(\x04\x12\x14\n\x0c\x64igest_index\x18\t \x01(\x04\x12\x13\n\x0bstore_bytes\x18\n \x01(\x04\x12\x11\n\tlog_bytes\x18\x0b \x01(\x04\x12\x17\n\x0f\x64isk_free_bytes\x18\x0c \x01(\x04\x12\x0f\n\x07version\x18\r \x01(\t\x12\x15\n\rstate_version\x18\x0e \x01(\r\x12\x0c\n\x04keys\x18\x0f \x01(\x04\x12\x0e\n\x06leases\x18\x10 \x01(\x04\x12\x0f\n\x07watches\x18\x11 \x01(\x04\x12\x0e\n\x06\x61larms\x18\x12 \x03(\t\x12\x0f\n\x07learner\x18\x13 \x01(\x08\x12\x13\n\x0bnow_unix_ms\x18\x14 \x01(\x03\x12\x14\n\x0cslow_watches\x18\x15 \x01(\x04\x12\x1a\n\x12\x64isk_reserve_bytes\x18\x16 \x01(\x04\x12\x13\n\x0bquota_bytes\x18\x17 \x01(\x04\x12\x0e\n\x06voters\x18\x1b \x01(\x04\x12\x1d\n\x15recent_leader_changes\x18\x1c \x01(\x04\x12\x15\n\rlast_log_term\x18\x18 \x01(\x04\x12\x11\n\tapi_level\x18\x1d \x01(\r\x12\x1c\n\x14newest_state_version\x18\x1e \x01(\r\x12\x1b\n\x13\x63ompacted_by_client\x18# \x01(\x08\x12\x46\n\rdoor_settings\x18( \x03(\x0b\x32/.quorate._wire.StatusResponse.DoorSettingsEntry\x12\x1a\n\x12last_write_unix_ms\x18) \x01(\x03\x12\x18\n\x0b\x64\x61ta_age_ms\x18* \x01(\x04H\x00\x88\x01\x01\x1a\x33\n\x11\x44oorSettingsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x42\x0e\n\x0c_data_age_ms\"\x11\n\x0fOverviewRequest\"\x80\x02\n\x10OverviewResponse\x12%\n\x06header\x18\x01 \x01(\x0b\x32\x15.quorate._wire.Header\x12\x11\n\tleader_id\x18\x02 \x01(\x06\x12\x36\n\x07members\x18\x03 \x03(\x0b\x32%.quorate._wire.OverviewResponse.Entry\x1az\n\x05\x45ntry\x12%\n\x06member\x18\x01 \x01(\x0b\x32\x15.quorate._wire.Member\x12\x30\n\x06report\x18\x02 \x01(\x0b\x32\x1b.quorate._wire.MemberReportH\x00\x88\x01\x01\x12\r\n\x05\x65rror\x18\x03 \x01(\tB\t\n\x07_report\"\xef\x02\n\x0cMemberReport\x12\x0f\n\x07version\x18\x01 \x01(\t\x12\x11\n\tleader_id\x18\x02 \x01(\x06\x12\x10\n\x08revision\x18\x03 \x01(\x03\x12\x15\n\rapplied_index\x18\x04 \x01(\x04\x12\x17\n\x0f\x63ommitted_index\x18\x05 \x01(\x04\x12\x13\n\x0bstore_bytes\x18\x06 \x01(\x04\x12\x11\n\tlog_bytes\x18\x07 \x01(\x04\x12\x17\n\x0f\x64isk_free_bytes\x18\x08 \x01(\x04\x12\x1a\n\x12\x64isk_reserve_bytes\x18\t \x01(\x04\x12\x13\n\x0bquota_bytes\x18\n \x01(\x04\x12\x0f\n\x07watches\x18\x0b \x01(\x04\x12\x0e\n\x06\x61larms\x18\x0c \x03(\t\x12\x13\n\x0bnow_unix_ms\x18\r \x01(\x03\x12\'\n\x05reads\x18\x0e \x01(\x0b\x32\x18.quorate._wire.Latencies\x12(\n\x06writes\x18\x0f \x01(\x0b\x32\x18.quorate._wire.Latencies\".\n\tLatencies\x12\x11\n\tbounds_us\x18\x01 \x03(\x04\x12\x0e\n\x06\x63ounts\x18\x02 \x03(\x04\">\n\nTopRequest\x12\x0e\n\x06prefix\x18\x01 \x01(\x0c\x12\r\n\x05\x64\x65pth\x18\x02 \x01(\r\x12\x11\n\twindow_ms\x18\x03 \x01(\r\"\x84\x01\n\x0bTopResponse\x12\x11\n\twindow_ms\x18\x01 \x01(\r\x12\'\n\x07\x63\x61llers\x18\x02 \x03(\x0b\x32\x16.quorate._wire.LoadRow\x12(\n\x08subtrees\x18\x03 \x03(\x0b\x32\x16.quorate._wire.LoadRow\x12\x0f\n\x07missing\x18\x04 \x03(\t\"\x8c\x01\n\x07LoadRow\x12\x0c\n\x04name\x18\x01 \x01(\x0c\x12\x10\n\x08requests\x18\x02 \x01(\x04\x12\x16\n\x0ereceived_bytes\x18\x03 \x01(\x04\x12\x12\n\nsent_bytes\x18\x04 \x01(\x04\x12\x0f\n\x07watches\x18\x05 \x01(\x04\x12\x13\n\x0b\x63onnections\x18\x06 \x01(\x04\x12\x0f\n\x07\x61\x64\x64ress\x18\x07 \x01(\t\"=\n\x0cSizesRequest\x12\x0e\n\x06prefix\x18\x01 \x01(\x0c\x12\r\n\x05\x64\x65pth\x18\x02 \x01(\r\x12\x0e\n\x06\x63ursor\x18\x03 \x01(\x0c\"\xbd\x01\n\rSizesResponse\x12\x36\n\x08subtrees\x18\x01 \x03(\x0b\x32$.quorate._wire.SizesResponse.Subtree\x12\x0c\n\x04keys\x18\x02 \x01(\x04\x12\x14\n\x0cstored_bytes\x18\x03 \x01(\x04\x12\x13\n\x0bnext_cursor\x18\x04 \x01(\x0c\x1a;\n\x07Subtree\x12\x0c\n\x04name\x18\x01 \x01(\x0c\x12\x0c\n\x04keys\x18\x02 \x01(\x04\x12\x14\n\x0cstored_bytes\x18\x03 \x01(\x04\"\x14\n\x12MeasureDiskRequest\"&\n\x13MeasureDiskResponse\x12\x0f\n\x07sync_us\x18\x01 \x01(\x04\"\x12\n\x10\x43hecklistRequest\"z\n\x11\x43hecklistResponse\x12\x38\n\x04gaps\x18\x01 \x03(\x0b\x32*.quorate._wire.ChecklistResponse.GapsEntry\x1a+\n\tGapsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x0f\n\rReloadRequest\"7\n\x0eReloadResponse\x12\x0f\n\x07\x61pplied\x18\x01 \x03(\t\x12\x14\n\x0cneed_restart\x18\x02 \x03(\t\"\"\n\rDigestRequest\x12\x11\n\tlog_index\x18\x01 \x01(\x04\"Z\n\x0e\x44igestResponse\x12%\n\x06header\x18\x01 \x01(\x0b\x32\x15.quorate._wire.Header\x12\x11\n\tlog_index\x18\x02 \x01(\x04\x12\x0e\n\x06\x64igest\x18\x03 \x01(\x04\"\'\n\x0fSnapshotRequest\x12\x14\n\x0cserializable\x18\x01 \x01(\x08\"D\n\rSnapshotChunk\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\x12\x13\n\x0btotal_bytes\x18\x02 \x01(\x04\x12\x10\n\x08revision\x18\x03 \x01(\x03\x32\x9d\x05\n\x05\x41\x64min\x12\x45\n\x06Status\x12\x1c.quorate._wire.StatusRequest\x1a\x1d.quorate._wire.StatusResponse\x12K\n\x08Overview\x12\x1e.quorate._wire.OverviewRequest\x1a\x1f.quorate._wire.OverviewResponse\x12\x45\n\x06\x44igest\x12\x1c.quorate._wire.DigestRequest\x1a\x1d.quorate._wire.DigestResponse\x12J\n\x08Snapshot\x12\x1e.quorate._wire.SnapshotRequest\x1a\x1c.quorate._wire.SnapshotChunk0\x01\x12T\n\x0bMeasureDisk\x12!.quorate._wire.MeasureDiskRequest\x1a\".quorate._wire.MeasureDiskResponse\x12N\n\tChecklist\x12\x1f.quorate._wire.ChecklistRequest\x1a .quorate._wire.ChecklistResponse\x12\x45\n\x06Reload\x12\x1c.quorate._wire.ReloadRequest\x1a\x1d.quorate._wire.ReloadResponse\x12<\n\x03Top\x12\x19.quorate._wire.TopRequest\x1a\x1a.quorate._wire.TopResponse\x12\x42\n\x05Sizes\x12\x1b.quorate._wire.SizesRequest\x1a\x1c.quorate._wire.SizesResponseb\x06proto3')
 
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, globals())
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'quorate._wire.admin_pb2', globals())
@@ -29,53 +29,53 @@ if _descriptor._USE_C_DESCRIPTORS == False:
   _STATUSREQUEST._serialized_start=101
   _STATUSREQUEST._serialized_end=116
   _STATUSRESPONSE._serialized_start=119
-  _STATUSRESPONSE._serialized_end=918
-  _STATUSRESPONSE_DOORSETTINGSENTRY._serialized_start=867
-  _STATUSRESPONSE_DOORSETTINGSENTRY._serialized_end=918
-  _OVERVIEWREQUEST._serialized_start=920
-  _OVERVIEWREQUEST._serialized_end=937
-  _OVERVIEWRESPONSE._serialized_start=940
-  _OVERVIEWRESPONSE._serialized_end=1196
-  _OVERVIEWRESPONSE_ENTRY._serialized_start=1074
-  _OVERVIEWRESPONSE_ENTRY._serialized_end=1196
-  _MEMBERREPORT._serialized_start=1199
-  _MEMBERREPORT._serialized_end=1566
-  _LATENCIES._serialized_start=1568
-  _LATENCIES._serialized_end=1614
-  _TOPREQUEST._serialized_start=1616
-  _TOPREQUEST._serialized_end=1678
-  _TOPRESPONSE._serialized_start=1681
-  _TOPRESPONSE._serialized_end=1813
-  _LOADROW._serialized_start=1816
-  _LOADROW._serialized_end=1956
-  _SIZESREQUEST._serialized_start=1958
-  _SIZESREQUEST._serialized_end=2019
-  _SIZESRESPONSE._serialized_start=2022
-  _SIZESRESPONSE._serialized_end=2211
-  _SIZESRESPONSE_SUBTREE._serialized_start=2152
-  _SIZESRESPONSE_SUBTREE._serialized_end=2211
-  _MEASUREDISKREQUEST._serialized_start=2213
-  _MEASUREDISKREQUEST._serialized_end=2233
-  _MEASUREDISKRESPONSE._serialized_start=2235
-  _MEASUREDISKRESPONSE._serialized_end=2273
-  _CHECKLISTREQUEST._serialized_start=2275
-  _CHECKLISTREQUEST._serialized_end=2293
-  _CHECKLISTRESPONSE._serialized_start=2295
-  _CHECKLISTRESPONSE._serialized_end=2417
-  _CHECKLISTRESPONSE_GAPSENTRY._serialized_start=2374
-  _CHECKLISTRESPONSE_GAPSENTRY._serialized_end=2417
-  _RELOADREQUEST._serialized_start=2419
-  _RELOADREQUEST._serialized_end=2434
-  _RELOADRESPONSE._serialized_start=2436
-  _RELOADRESPONSE._serialized_end=2491
-  _DIGESTREQUEST._serialized_start=2493
-  _DIGESTREQUEST._serialized_end=2527
-  _DIGESTRESPONSE._serialized_start=2529
-  _DIGESTRESPONSE._serialized_end=2619
-  _SNAPSHOTREQUEST._serialized_start=2621
-  _SNAPSHOTREQUEST._serialized_end=2660
-  _SNAPSHOTCHUNK._serialized_start=2662
-  _SNAPSHOTCHUNK._serialized_end=2730
-  _ADMIN._serialized_start=2733
-  _ADMIN._serialized_end=3402
+  _STATUSRESPONSE._serialized_end=988
+  _STATUSRESPONSE_DOORSETTINGSENTRY._serialized_start=921
+  _STATUSRESPONSE_DOORSETTINGSENTRY._serialized_end=972
+  _OVERVIEWREQUEST._serialized_start=990
+  _OVERVIEWREQUEST._serialized_end=1007
+  _OVERVIEWRESPONSE._serialized_start=1010
+  _OVERVIEWRESPONSE._serialized_end=1266
+  _OVERVIEWRESPONSE_ENTRY._serialized_start=1144
+  _OVERVIEWRESPONSE_ENTRY._serialized_end=1266
+  _MEMBERREPORT._serialized_start=1269
+  _MEMBERREPORT._serialized_end=1636
+  _LATENCIES._serialized_start=1638
+  _LATENCIES._serialized_end=1684
+  _TOPREQUEST._serialized_start=1686
+  _TOPREQUEST._serialized_end=1748
+  _TOPRESPONSE._serialized_start=1751
+  _TOPRESPONSE._serialized_end=1883
+  _LOADROW._serialized_start=1886
+  _LOADROW._serialized_end=2026
+  _SIZESREQUEST._serialized_start=2028
+  _SIZESREQUEST._serialized_end=2089
+  _SIZESRESPONSE._serialized_start=2092
+  _SIZESRESPONSE._serialized_end=2281
+  _SIZESRESPONSE_SUBTREE._serialized_start=2222
+  _SIZESRESPONSE_SUBTREE._serialized_end=2281
+  _MEASUREDISKREQUEST._serialized_start=2283
+  _MEASUREDISKREQUEST._serialized_end=2303
+  _MEASUREDISKRESPONSE._serialized_start=2305
+  _MEASUREDISKRESPONSE._serialized_end=2343
+  _CHECKLISTREQUEST._serialized_start=2345
+  _CHECKLISTREQUEST._serialized_end=2363
+  _CHECKLISTRESPONSE._serialized_start=2365
+  _CHECKLISTRESPONSE._serialized_end=2487
+  _CHECKLISTRESPONSE_GAPSENTRY._serialized_start=2444
+  _CHECKLISTRESPONSE_GAPSENTRY._serialized_end=2487
+  _RELOADREQUEST._serialized_start=2489
+  _RELOADREQUEST._serialized_end=2504
+  _RELOADRESPONSE._serialized_start=2506
+  _RELOADRESPONSE._serialized_end=2561
+  _DIGESTREQUEST._serialized_start=2563
+  _DIGESTREQUEST._serialized_end=2597
+  _DIGESTRESPONSE._serialized_start=2599
+  _DIGESTRESPONSE._serialized_end=2689
+  _SNAPSHOTREQUEST._serialized_start=2691
+  _SNAPSHOTREQUEST._serialized_end=2730
+  _SNAPSHOTCHUNK._serialized_start=2732
+  _SNAPSHOTCHUNK._serialized_end=2800
+  _ADMIN._serialized_start=2803
+  _ADMIN._serialized_end=3472
 # @@protoc_insertion_point(module_scope)

@@ -198,7 +198,7 @@ class StatusRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class StatusResponse(_message.Message):
-    __slots__ = ["alarms", "api_level", "applied_index", "committed_index", "compact_revision", "compacted_by_client", "digest", "digest_index", "disk_free_bytes", "disk_reserve_bytes", "door_settings", "header", "keys", "last_log_index", "last_log_term", "leader_id", "learner", "leases", "log_bytes", "member", "newest_state_version", "now_unix_ms", "quota_bytes", "recent_leader_changes", "slow_watches", "state_version", "store_bytes", "version", "voters", "watches"]
+    __slots__ = ["alarms", "api_level", "applied_index", "committed_index", "compact_revision", "compacted_by_client", "data_age_ms", "digest", "digest_index", "disk_free_bytes", "disk_reserve_bytes", "door_settings", "header", "keys", "last_log_index", "last_log_term", "last_write_unix_ms", "leader_id", "learner", "leases", "log_bytes", "member", "newest_state_version", "now_unix_ms", "quota_bytes", "recent_leader_changes", "slow_watches", "state_version", "store_bytes", "version", "voters", "watches"]
     class DoorSettingsEntry(_message.Message):
         __slots__ = ["key", "value"]
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -212,6 +212,7 @@ class StatusResponse(_message.Message):
     COMMITTED_INDEX_FIELD_NUMBER: _ClassVar[int]
     COMPACTED_BY_CLIENT_FIELD_NUMBER: _ClassVar[int]
     COMPACT_REVISION_FIELD_NUMBER: _ClassVar[int]
+    DATA_AGE_MS_FIELD_NUMBER: _ClassVar[int]
     DIGEST_FIELD_NUMBER: _ClassVar[int]
     DIGEST_INDEX_FIELD_NUMBER: _ClassVar[int]
     DISK_FREE_BYTES_FIELD_NUMBER: _ClassVar[int]
@@ -221,6 +222,7 @@ class StatusResponse(_message.Message):
     KEYS_FIELD_NUMBER: _ClassVar[int]
     LAST_LOG_INDEX_FIELD_NUMBER: _ClassVar[int]
     LAST_LOG_TERM_FIELD_NUMBER: _ClassVar[int]
+    LAST_WRITE_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
     LEADER_ID_FIELD_NUMBER: _ClassVar[int]
     LEARNER_FIELD_NUMBER: _ClassVar[int]
     LEASES_FIELD_NUMBER: _ClassVar[int]
@@ -242,6 +244,7 @@ class StatusResponse(_message.Message):
     committed_index: int
     compact_revision: int
     compacted_by_client: bool
+    data_age_ms: int
     digest: int
     digest_index: int
     disk_free_bytes: int
@@ -251,6 +254,7 @@ class StatusResponse(_message.Message):
     keys: int
     last_log_index: int
     last_log_term: int
+    last_write_unix_ms: int
     leader_id: int
     learner: bool
     leases: int
@@ -266,7 +270,7 @@ class StatusResponse(_message.Message):
     version: str
     voters: int
     watches: int
-    def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., member: _Optional[_Union[_cluster_pb2.Member, _Mapping]] = ..., leader_id: _Optional[int] = ..., applied_index: _Optional[int] = ..., committed_index: _Optional[int] = ..., last_log_index: _Optional[int] = ..., compact_revision: _Optional[int] = ..., digest: _Optional[int] = ..., digest_index: _Optional[int] = ..., store_bytes: _Optional[int] = ..., log_bytes: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., version: _Optional[str] = ..., state_version: _Optional[int] = ..., keys: _Optional[int] = ..., leases: _Optional[int] = ..., watches: _Optional[int] = ..., alarms: _Optional[_Iterable[str]] = ..., learner: bool = ..., now_unix_ms: _Optional[int] = ..., slow_watches: _Optional[int] = ..., disk_reserve_bytes: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., voters: _Optional[int] = ..., recent_leader_changes: _Optional[int] = ..., last_log_term: _Optional[int] = ..., api_level: _Optional[int] = ..., newest_state_version: _Optional[int] = ..., compacted_by_client: bool = ..., door_settings: _Optional[_Mapping[str, str]] = ...) -> None: ...
+    def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., member: _Optional[_Union[_cluster_pb2.Member, _Mapping]] = ..., leader_id: _Optional[int] = ..., applied_index: _Optional[int] = ..., committed_index: _Optional[int] = ..., last_log_index: _Optional[int] = ..., compact_revision: _Optional[int] = ..., digest: _Optional[int] = ..., digest_index: _Optional[int] = ..., store_bytes: _Optional[int] = ..., log_bytes: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., version: _Optional[str] = ..., state_version: _Optional[int] = ..., keys: _Optional[int] = ..., leases: _Optional[int] = ..., watches: _Optional[int] = ..., alarms: _Optional[_Iterable[str]] = ..., learner: bool = ..., now_unix_ms: _Optional[int] = ..., slow_watches: _Optional[int] = ..., disk_reserve_bytes: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., voters: _Optional[int] = ..., recent_leader_changes: _Optional[int] = ..., last_log_term: _Optional[int] = ..., api_level: _Optional[int] = ..., newest_state_version: _Optional[int] = ..., compacted_by_client: bool = ..., door_settings: _Optional[_Mapping[str, str]] = ..., last_write_unix_ms: _Optional[int] = ..., data_age_ms: _Optional[int] = ...) -> None: ...
 
 class TopRequest(_message.Message):
     __slots__ = ["depth", "prefix", "window_ms"]

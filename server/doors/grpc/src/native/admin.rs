@@ -64,6 +64,8 @@ async fn status(call: Call, _: v1::StatusRequest) -> Result<v1::StatusResponse> 
         api_level: API_LEVEL,
         newest_state_version: STATE_VERSION,
         compacted_by_client: call.member().is_compacted_by_client(),
+        last_write_unix_ms: status.last_write_unix_ms,
+        data_age_ms: status.data_age_ms.filter(|_| status.is_observer()),
         door_settings: call.member().shared_settings().of_doors().into_iter().collect(),
     })
 }
