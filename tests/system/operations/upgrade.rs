@@ -110,3 +110,13 @@ async fn scheduled_backups_keep_the_newest_one_from_before_the_rise() {
         until_backups_are(&[(2, 3), (revision, STATE_VERSION)]).await;
     }
 }
+
+/// The member used to wait for the version for longer than an attempt lasts. The client repeated it, and gave up with code 6.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_command_that_needs_the_next_state_version_names_that_cause() {
+    let cluster = held_cluster(1).await;
+    let register = "service register web w1 --address 127.0.0.1 --port 1 --host h1";
+    for command in [register, &format!("{register} --ttl 3s"), &format!("{register} --permanent"), "host remove h1"] {
+        quorate(&cluster, command).await.assert(1, "`quorate upgrade finish`");
+    }
+}

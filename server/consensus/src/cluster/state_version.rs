@@ -174,7 +174,9 @@ impl Consensus {
         if needed > FIRST && needed > self.applied_now().state_version {
             // This member may lag behind. Boxed, because few commands need this.
             Box::pin(self.read_barrier(deadline)).await?;
-            let deadline = deadline.min(Instant::now() + RAISE_PATIENCE);
+            // The refusal must also reach a distant caller in time, or its outcome would be unknown.
+            let now = Instant::now();
+            let deadline = now + RAISE_PATIENCE.min(deadline.saturating_duration_since(now) * 3 / 4);
             let raised =
                 self.wait_applied(deadline, "the state version to rise", |mark| mark.state_version >= needed).await;
             if raised.is_err() {

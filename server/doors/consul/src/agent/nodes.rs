@@ -69,7 +69,7 @@ pub(crate) async fn host(request: &ConsulRequest) -> Answered {
 /// The members of the cluster, and the hosts that have an agent.
 pub(crate) async fn members(request: &ConsulRequest) -> Answered {
     let is_wan = request.query.filled("wan").is_some();
-    let mut catalog = ReadCatalog { members: member_instances(request.call.member()), ..ReadCatalog::default() };
+    let mut catalog = ReadCatalog { members: member_instances(request.call.member(), true), ..ReadCatalog::default() };
     if !is_wan {
         catalog.hosts = request.call.services().list_hosts(None, Freshness::LOCAL).await?.hosts;
     }

@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! - They follow from the membership and its fitness, and are not stored. So a change of them raises no index.
+//! - The service has no observers, because clients must not find a standby before a failover.
 
 use quorate_member::discovery::{ConsulOrigin, Document, Health, HostName, ListedInstance, OnHost, ServiceName};
 use quorate_member::{Call, Freshness, Member, Needs, Weight};
@@ -12,8 +13,9 @@ use crate::agent::definition::without_brackets;
 pub(crate) const MEMBERS_SERVICE: &str = "consul";
 
 /// Each member is on a node of its own name, and has the address of its client port.
-pub(crate) fn member_instances(member: &Member) -> Vec<ListedInstance> {
-    let instances = member.members().into_iter().filter_map(|record| {
+pub(crate) fn member_instances(member: &Member, with_observers: bool) -> Vec<ListedInstance> {
+    let records = member.members().into_iter().filter(|record| with_observers || !record.observer);
+    let instances = records.filter_map(|record| {
         let (address, port) = record.client_address.rsplit_once(':')?;
         let mut document = Document::new(without_brackets(address).to_owned(), port.parse().ok()?);
         let (name, id) = (MEMBERS_SERVICE.to_owned(), MEMBERS_SERVICE.to_owned());

@@ -131,7 +131,7 @@ impl ReadCatalog {
             catalog.hosts = call.services().list_hosts(None, Freshness::LOCAL).await?.hosts;
         }
         if service.is_none_or(|name| name.eq_ignore_ascii_case(MEMBERS_SERVICE)) && may_see_members(&call).await? {
-            catalog.members = member_instances(call.member());
+            catalog.members = member_instances(call.member(), false);
         }
         Ok(catalog)
     }
