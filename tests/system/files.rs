@@ -111,7 +111,7 @@ async fn an_import_shows_its_changes_and_writes_one_revision(user: &User) {
     let import = format!("import file {} --to /app", user.file("app.yml", "port: 010\ndb:\n  tls: no\n"));
     let diff = "+ /app/db/tls = no\n- /app/old = x\n~ /app/port\n    - 1\n    + 010\n";
     let shown = user.expect(0, &format!("{import} --prune --dry-run"));
-    assert_eq!(shown, format!("{diff}dry run: 1 added, 1 changed, 1 deleted\n"));
+    assert!(shown.starts_with(&format!("{diff}dry run: 1 added, 1 changed, 1 deleted\nquorate: source: ")), "{shown}");
     assert!(user.expect(2, &import).contains("--yes"));
     let done = user.json(&format!("{import} --yes"));
     assert_eq!(

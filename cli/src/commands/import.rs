@@ -16,6 +16,7 @@ mod digest;
 mod file;
 mod keys;
 mod leases;
+mod loss;
 mod plan;
 mod prefix;
 mod present;
@@ -30,6 +31,7 @@ use serde_json::json;
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::output::{Output, note};
+use crate::provenance::Provenance;
 use access::{SourceLoginArgs, SourceTlsArgs};
 use keys::EtcdKeys;
 use leases::Leases;
@@ -53,7 +55,7 @@ Repeat the import with --overwrite or --merge until you switch: it then writes o
 before the last run. Keys get new revisions. etcd does not reveal passwords, so users arrive without one.
 The path in --to stands before each key and permission, like a namespace of etcd's clients. End it with / if etcd has \
 keys that do not begin with /.
-Exit code 4 if the directory has keys and both flags are missing, or if a key to replace is in use.
+Exit code 4 if the directory has keys and both flags are missing, if a key to replace is in use, or if an empty etcd would delete keys.
 
 Examples:
   quorate import etcd --from 10.0.0.5:2379
@@ -107,8 +109,9 @@ async fn from_etcd(args: EtcdArgs, connection: &Connection, output: Output) -> R
     leases.read_all().await?;
     let mut all = EtcdKeys::read(&etcd, &ours, theirs, KeyPrefix::new(args.target.to.as_deref()), &leases).await?;
     let midway = |failure| args.target.failed_midway(failure);
+    let provenance = etcd.provenance(theirs, args.tls.settings().is_some()).await;
     let (written, plan) = tokio::select! {
-        copied = copy(&target, &mut all, &leases, &client) => copied?,
+        copied = copy(&target, provenance, &mut all, &leases, &client) => copied?,
         failure = leases.keep_alive(), if !dry_run => return Err(midway(failure)),
     };
     let accounts = accounts::copy(&etcd, &ours, &args.target).await.map_err(midway)?;
@@ -155,6 +158,7 @@ async fn check(etcd: &Side, ours: &Side) -> Result<(), Failure> {
 /// Returns the number of written keys, and the plan.
 async fn copy<'a>(
     target: &Target<'a>,
+    provenance: Provenance,
     keys: &mut EtcdKeys<'_>,
     leases: &Leases<'_>,
     client: &Client,
@@ -168,8 +172,10 @@ async fn copy<'a>(
     for key in present.keys.iter_mut().filter(|key| key.lease.is_some_and(|lease| leases.has(lease.get()))) {
         key.owner = None;
     }
-    let mut plan = Plan::new(target, present, |key| keys.has(key))?;
+    let mut plan = Plan::new(target, provenance, present, |key| keys.has(key))?;
     let written = keys.compare(&mut plan).await?;
+    plan.refuse_empty_source(keys.content.keys == 0)?;
+    plan.refuse_newer(plan.undone_keys())?;
     if !args.dry_run {
         let midway = |failure| args.failed_midway(failure);
         leases.grant_all().await.map_err(midway)?;

@@ -3,6 +3,8 @@
 //! Invariants:
 //! - The user names a member by its name or its id. A name that two members share is refused.
 
+mod remove;
+
 use clap::{Args, Subcommand};
 use quorate::{Client, Member, MemberId, Members};
 use serde_json::{Value as Json, json};
@@ -35,9 +37,9 @@ pub enum MemberCommand {
     /// Give a vote to an observer or a learner that has caught up
     #[command(after_help = "Examples:\n  quorate member promote n4")]
     Promote(OneMember),
-    /// Remove a member; refused if the remaining members would have no reachable quorum
-    #[command(after_help = "Examples:\n  quorate member remove n1")]
-    Remove(OneMember),
+    /// Remove a member; refused for a working voter while another voter is down
+    #[command(after_help = remove::EXAMPLES)]
+    Remove(remove::RemoveArgs),
     /// Transfer leadership to another member
     #[command(after_help = "Examples:\n  quorate member transfer n2\n  quorate member transfer")]
     Transfer(TransferArgs),
@@ -76,10 +78,7 @@ pub async fn run(command: MemberCommand, client: &Client, output: Output) -> Res
             let id = resolve(&args.member, client).await?;
             print(&client.member_promote(id).await?, client, output).await
         }
-        MemberCommand::Remove(args) => {
-            let id = resolve(&args.member, client).await?;
-            print(&client.member_remove(id).await?, client, output).await
-        }
+        MemberCommand::Remove(args) => remove::run(&args, client, output).await,
         MemberCommand::Transfer(args) => transfer(args, client, output).await,
     }
 }

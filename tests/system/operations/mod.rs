@@ -10,6 +10,7 @@ mod import;
 mod install;
 mod joining;
 mod json_api;
+mod losses;
 mod monitoring;
 mod new_clusters;
 mod observers;

@@ -43,7 +43,8 @@ Repeat the import with --overwrite or --merge until you switch: it then writes o
 before the last run.
 Without --from-token and --from-token-file, the token is CONSUL_HTTP_TOKEN, or in the file CONSUL_HTTP_TOKEN_FILE.
 Limit: 1 GiB of JSON. The command needs about three times that size in memory.
-Exit code 2 if the file has a fault, 4 if the directory has keys and both flags are missing, or if a key to replace is in use.
+Exit code 2 if the file has a fault, 4 if the directory has keys and both flags are missing, or if a key to replace is in use. \
+--overwrite also refuses a file that is older than the keys to replace or delete.
 
 Examples:
   quorate import consul --from http://10.0.0.5:8500
@@ -171,13 +172,14 @@ async fn import<'a>(
     let present = PresentKeys::read(target, client).await?;
     let here = copy::read_keys(client, root).await?;
     source.refuse_own_sessions(&here)?;
-    let mut plan =
-        Plan::new(target, present, |key| Key::new(key.to_vec()).is_ok_and(|key| source.keys.contains_key(&key)))?;
+    let mut plan = Plan::new(target, source.provenance.clone(), present, |key| {
+        Key::new(key.to_vec()).is_ok_and(|key| source.keys.contains_key(&key))
+    })?;
     if source.keys.is_empty() {
-        if plan.deleted() > 0 {
+        if plan.deleted() > 0 && !args.accept_loss {
             return Err(Failure::Usage(format!(
                 "the source has no keys, so --overwrite would delete {} at {}. Check the source and its token; \
-                 `quorate delete --recursive` empties a directory",
+                 if it is rightly empty, add --accept-loss",
                 counted(plan.deleted(), "key"),
                 printable(root.as_bytes())
             )));
@@ -190,6 +192,7 @@ async fn import<'a>(
     for (key, _) in &writes {
         plan.note_write(key.as_bytes());
     }
+    plan.refuse_newer(plan.undone_keys())?;
     let count = writes.len();
     if let Some(instances) = instances {
         writes.extend(instances.changed(client, args.may_replace(), &mut plan).await?);

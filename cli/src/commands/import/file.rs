@@ -3,14 +3,17 @@
 //! Invariants:
 //! - The whole file is read before the first write, so a fault in it changes nothing.
 //! - Keys are deleted only with `--prune`, and never because a file is empty.
+//! - An older file gets a note, not a refusal. Putting one back is a purpose of this command, which asks first.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
 use clap::builder::NonEmptyStringValueParser;
 use quorate::Client;
 
+use super::loss::described;
 use crate::commands::diff::apply::{ApplyArgs, on_thread};
 use crate::commands::diff::changes::Changes;
 use crate::commands::diff::owners::LeftOut;
@@ -19,7 +22,11 @@ use crate::commands::diff::wanted::Wanted;
 use crate::commands::export::formats::{BYTES_MAX, FileFormat, Values, folder, split_entry};
 use crate::failure::Failure;
 use crate::output::{Output, byte_count, note, printable};
+use crate::provenance::Provenance;
 use crate::{candidates, input};
+
+/// File systems round the time of a file down by up to this much.
+const FILE_TIME_STEP_MS: i64 = 2_000;
 
 pub const EXAMPLES: &str = "\
 Shows the changes and asks. Up to 10000 changes get one revision; otherwise the command says so first.
@@ -60,6 +67,7 @@ pub struct FileArgs {
 
 pub async fn run(args: FileArgs, client: &Client, output: Output) -> Result<(), Failure> {
     let FileArgs { file, to, format, separator, profile, prune, apply } = args;
+    let provenance = provenance_of(&file);
     let wanted =
         on_thread(move || read(&file, format, separator.as_deref(), &profile).and_then(with_attributes)).await?;
     if prune && wanted.is_empty() {
@@ -73,7 +81,26 @@ pub async fn run(args: FileArgs, client: &Client, output: Output) -> Result<(), 
     let now = Subtree::read(&to, None, client).await?;
     let mut changes = Changes::between(&now, wanted);
     changes.0.retain(|change| prune || change.after.is_some());
+    if prune {
+        provenance.announce();
+    }
+    let undone = changes.0.iter().filter_map(|change| change.before.as_ref());
+    let undone =
+        undone.filter(|it| it.owner.is_none() || apply.include_leased).map(|it| (&it.kv.key, it.kv.modified_unix_ms));
+    let newer = undone
+        .filter(|(_, at_ms)| provenance.last_write_ms.is_some_and(|file_ms| *at_ms - FILE_TIME_STEP_MS > file_ms));
+    described(newer).inspect(|keys| note(&format!("this cluster is newer than the file in {keys}")));
     apply.run(changes, &now, LeftOut::default(), client, output).await
+}
+
+/// The time of a pipe or a folder says nothing about its content.
+pub fn provenance_of(file: &Path) -> Provenance {
+    if file == "-" {
+        return Provenance { source: "stdin".to_owned(), ..Provenance::default() };
+    }
+    let modified = file.metadata().ok().filter(std::fs::Metadata::is_file).and_then(|it| it.modified().ok());
+    let last_write_ms = modified.and_then(|at| at.duration_since(UNIX_EPOCH).ok()?.as_millis().try_into().ok());
+    Provenance { source: file.display().to_string(), last_write_ms, ..Provenance::default() }
 }
 
 fn with_attributes(values: Values) -> Result<BTreeMap<Bytes, Wanted>, Failure> {

@@ -21,18 +21,23 @@ use quorate_state::key::{is_of_cluster, sequence};
 use serde_json::{Value as Json, json};
 
 use super::batches;
+use super::loss::WrittenKey;
 use super::present::{PresentKey, PresentKeys};
 use super::target::{SERVICES, Target, TargetArgs, is_within};
 use crate::commands::diff::subtree::counted;
 use crate::failure::Failure;
 use crate::output::{Output, note, printable};
+use crate::provenance::Provenance;
 use crate::render::with_bytes;
 
 /// A real run prints this many keys of each kind.
 const LINES_MAX: usize = 20;
 
 pub struct Plan<'a> {
-    args: &'a TargetArgs,
+    pub args: &'a TargetArgs,
+    pub provenance: Provenance,
+    /// The keys of the target, with the times of their last writes.
+    written_ms: Vec<(Bytes, i64)>,
     began: Instant,
     /// The plan knows nothing of later changes.
     pub revision: Revision,
@@ -58,13 +63,23 @@ enum KeyChange {
 }
 
 impl<'a> Plan<'a> {
-    /// Chooses the keys to delete. Fails if the target has keys, and no flag says what happens to them.
-    pub fn new(target: &Target<'a>, present: PresentKeys, source_has: impl Fn(&[u8]) -> bool) -> Result<Self, Failure> {
+    /// Announces the source, and chooses the keys to delete. Fails if the target has keys, and no flag says what happens to them.
+    pub fn new(
+        target: &Target<'a>,
+        provenance: Provenance,
+        present: PresentKeys,
+        source_has: impl Fn(&[u8]) -> bool,
+    ) -> Result<Self, Failure> {
+        if target.args.may_replace() {
+            provenance.announce();
+        }
+        let written_ms = present.keys.iter().map(|it| (it.key.clone(), it.modified_ms)).collect();
         let (args, foreign) = (target.args, foreign_directories(target, &present, &source_has));
         let (common, occupied) = (BTreeMap::new(), BTreeMap::new());
         let (spared, restricted, changes) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
         let (began, revision) = (target.began, present.revision);
-        let mut plan = Self { args, began, revision, common, occupied, spared, restricted, changes };
+        let mut plan =
+            Self { args, provenance, written_ms, began, revision, common, occupied, spared, restricted, changes };
         // In this order, a key comes after the keys below it.
         for PresentKey { key, owner, restricted, .. } in present.keys.into_iter().rev() {
             let is_record = is_of_cluster(&key);
@@ -151,6 +166,15 @@ impl<'a> Plan<'a> {
         self.keys_with(KeyChange::Changed).filter(|key| self.restricted.contains(*key))
     }
 
+    /// The keys to delete, and the keys to replace that are noted so far.
+    pub fn undone_keys(&self) -> impl Iterator<Item = WrittenKey<'_>> + Clone {
+        self.written_ms.iter().filter(|(key, _)| self.changes.contains_key(key)).map(|(key, at_ms)| (key, *at_ms))
+    }
+
+    pub fn common_keys(&self) -> impl Iterator<Item = WrittenKey<'_>> + Clone {
+        self.written_ms.iter().filter(|(key, _)| self.common.contains_key(key)).map(|(key, at_ms)| (key, *at_ms))
+    }
+
     pub fn deleted(&self) -> usize {
         self.keys_with(KeyChange::Deleted).count()
     }
@@ -182,6 +206,7 @@ impl<'a> Plan<'a> {
         if output.is_json() {
             document["took_ms"] = u64::try_from(took.as_millis()).unwrap_or(u64::MAX).into();
             let entry = |key: &Bytes, fields: Json| with_bytes([("key", &key[..])], fields);
+            document["provenance"] = self.provenance.json();
             document["dry_run"] = self.args.dry_run.into();
             document["changes"] = self.changes.iter().map(|(key, it)| entry(key, json!({"change": it}))).collect();
             document["spared"] = self.spared.iter().map(|(key, it)| entry(key, json!({"reason": it}))).collect();
@@ -232,7 +257,14 @@ mod tests {
 
     /// The keys that `--overwrite` deletes, and those that it spares. A key that ends with `!` has an owner.
     fn planned(directory: &str, here: &str, source: &str) -> [String; 2] {
-        let args = TargetArgs { to: None, merge: false, overwrite: true, include_leased: false, dry_run: false };
+        let args = TargetArgs {
+            to: None,
+            merge: false,
+            overwrite: true,
+            include_leased: false,
+            accept_loss: false,
+            dry_run: false,
+        };
         let roots = [("consul-kv-root", "/"), ("zookeeper-root", "/doors/zk")];
         let settings = roots.map(|(name, root)| (name.to_owned(), root.to_owned())).into();
         let target = Target {
@@ -244,12 +276,15 @@ mod tests {
         };
         let present = |key: &str| PresentKey {
             restricted: false,
+            modified_ms: 0,
             key: key.to_owned().into(),
             lease: None,
             owner: key.ends_with('!').then(String::new),
         };
         let present = PresentKeys { revision: Revision(1), keys: here.split(' ').map(present).collect() };
-        let plan = Plan::new(&target, present, |key| source.split(' ').any(|it| it.as_bytes() == key)).unwrap();
+        let plan =
+            Plan::new(&target, Provenance::default(), present, |key| source.split(' ').any(|it| it.as_bytes() == key))
+                .unwrap();
         let text = |keys: Vec<&Bytes>| keys.into_iter().map(|key| printable(key)).collect::<Vec<_>>().join(" ");
         [text(plan.changes.keys().collect()), text(plan.spared.keys().collect())]
     }

@@ -23,6 +23,7 @@ pub struct PresentKey {
     pub owner: Option<String>,
     /// It has an ACL other than the open one.
     pub restricted: bool,
+    pub modified_ms: i64,
 }
 
 impl PresentKeys {
@@ -69,6 +70,7 @@ impl PresentKeys {
 
 impl From<InspectedKey> for PresentKey {
     fn from(InspectedKey { kv, owner, restricted, .. }: InspectedKey) -> Self {
-        Self { key: kv.key, lease: kv.lease, owner: owner.map(|owner| owner.description), restricted }
+        let owner = owner.map(|owner| owner.description);
+        Self { key: kv.key, lease: kv.lease, owner, restricted, modified_ms: kv.modified_unix_ms }
     }
 }

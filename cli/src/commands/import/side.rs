@@ -20,6 +20,7 @@ use tonic::{Code, Request, Response, Status};
 
 use super::access::NO_ANSWER;
 use crate::failure::Failure;
+use crate::provenance::Provenance;
 
 /// As the key and as the end of a range, this means all keys.
 pub const ALL: Bytes = Bytes::from_static(b"\0");
@@ -177,6 +178,20 @@ impl Side {
             }
             None => format!("{side}: {cause}"),
         })
+    }
+
+    /// For etcd, once it has shown its keys. It keeps no times.
+    pub async fn provenance(&self, summary: Summary, has_tls: bool) -> Provenance {
+        let status = self.ask(pb::AuthStatusRequest {}, async |it| self.auth().auth_status(it).await).await;
+        // etcd 3.4 lacks that call. With access control, it shows keys only for a token or a certificate.
+        let has_token = self.token.borrow().0.is_some();
+        Provenance {
+            source: format!("etcd at {}", self.address),
+            cluster: Some(format!("{:016x}", summary.cluster_id)),
+            revision: Some(summary.revision),
+            last_write_ms: None,
+            has_access_control: status.ok().map(|it| it.enabled).or((has_token || !has_tls).then_some(has_token)),
+        }
     }
 
     pub async fn summary(&self) -> Result<Summary, Failure> {

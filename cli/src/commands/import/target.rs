@@ -32,6 +32,9 @@ pub struct TargetArgs {
     /// Also replace or delete keys that are in use. Their holders lose their locks
     #[arg(long, requires = "existing_keys")]
     pub include_leased: bool,
+    /// Overwrite although the source is empty, or older than keys of this cluster
+    #[arg(long, requires = "existing_keys")]
+    pub accept_loss: bool,
     /// Make all checks and name the keys to replace and to delete, but change nothing
     #[arg(long)]
     pub dry_run: bool,

@@ -22,6 +22,7 @@ use quorate_zookeeper_wire::REQUEST_BYTES_MAX;
 use serde_json::json;
 
 use super::access::{SourceLoginArgs, SourceTlsArgs};
+use super::loss::described;
 use super::plan::Plan;
 use super::present::PresentKeys;
 use super::target::{SourceKind, Target, TargetArgs};
@@ -30,6 +31,7 @@ use crate::commands::diff::subtree::counted;
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::output::{Output, note, printable};
+use crate::provenance::Provenance;
 use connect_string::ConnectString;
 use copy::{CopyCounts, TargetDirectory};
 use source::{Ensemble, Source};
@@ -41,7 +43,8 @@ nodes become persistent, and all nodes get new zxids.
 Repeat the import with --overwrite or --merge until you switch: it then writes only the differences. Stop the clients of ZooKeeper \
 before the last run.
 Memory: about 200 bytes and the path for each node, and for each key that the directory has. Data is not kept.
-Exit code 4 if the directory has keys and both flags are missing, if a key to replace is in use, or if ZooKeeper has changed during the import.
+Exit code 4 if the directory has keys and both flags are missing, if a key to replace is in use, or if ZooKeeper has changed during the import. \
+--overwrite also refuses a ZooKeeper that is empty, or older than the keys to replace.
 
 Examples:
   quorate import zookeeper --from zk1:2181,zk2:2181,zk3:2181
@@ -120,9 +123,22 @@ async fn import<'a>(
     }
     tree.fill(source).await?;
     let present = source.stay_alive(PresentKeys::read(&target, client)).await?;
-    let mut plan =
-        Plan::new(&target, present, |key| str::from_utf8(key).is_ok_and(|key| tree.find_key(key).is_some()))?;
+    let provenance = Provenance {
+        source: format!("{} of ZooKeeper at {}", tree.chroot, source.server()),
+        // An ensemble has no id.
+        cluster: None,
+        revision: Some(source.last_zxid()),
+        last_write_ms: tree.last_write_ms,
+        has_access_control: Some(tree.schemes.keys().any(|scheme| scheme != "world")),
+    };
+    let mut plan = Plan::new(&target, provenance, present, |key| {
+        str::from_utf8(key).is_ok_and(|key| tree.find_key(key).is_some())
+    })?;
     plan.refuse_keys_in_use(|_| true)?;
+    plan.refuse_empty_source(tree.entries.len() == 1 && tree.entries[0].data_bytes == 0)?;
+    // A copy has the time of its node. So a newer key differs, and would be replaced.
+    plan.refuse_newer(plan.common_keys())?;
+    described(plan.undone_keys()).inspect(|keys| note(&format!("the import deletes {keys}")));
     directory.check_sizes(&tree)?;
     let bytes_max = target.settings.get("zookeeper-request-bytes-max").and_then(|bytes| bytes.parse().ok());
     let gaps = gaps::find(source, &tree, bytes_max.unwrap_or(REQUEST_BYTES_MAX)).await?;

@@ -19,6 +19,7 @@ use tokio::time::timeout;
 use super::super::access::{ConnectFault, NO_ANSWER, Server, is_of_settings};
 use crate::failure::Failure;
 use crate::output::byte_count;
+use crate::provenance::Provenance;
 use crate::render::short_value;
 
 const DEFAULT_PORT: u16 = 8500;
@@ -95,6 +96,18 @@ impl Agent {
                 Err(error) => Err(self.not_consul(&format!("the answer to /v1/{path} is not Consul's: {error}"))),
             },
             status => Err(self.not_consul(&format!("the answer to /v1/{path} is {status}"))),
+        }
+    }
+
+    /// Consul keeps no times. A token that may not read the agent leaves more facts unknown.
+    pub async fn provenance(&self, index: i64) -> Provenance {
+        let own: serde_json::Value = self.get("agent/self").await.unwrap_or_default();
+        Provenance {
+            source: format!("Consul at {}", self.server),
+            cluster: own["Config"]["Datacenter"].as_str().map(str::to_owned),
+            revision: Some(index).filter(|index| *index > 0),
+            last_write_ms: None,
+            has_access_control: own["Stats"]["consul"]["acl"].as_str().map(|acl| acl == "enabled"),
         }
     }
 

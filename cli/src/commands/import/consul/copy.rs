@@ -32,16 +32,19 @@ pub struct ExistingKey {
     has_lease: bool,
 }
 
-/// Older members ignore flags and hosts. A new cluster needs a moment to reach its state version.
+/// Older members ignore flags and hosts. Only a new cluster gets a moment to reach its state version.
 pub async fn wait_for_state_version(client: &Client, has_hosts: bool, patience: Duration) -> Result<(), Failure> {
     let needed = if has_hosts { versions::HOSTS } else { versions::HOLDS };
-    let start = Instant::now();
+    let (start, mut is_current) = (Instant::now(), false);
     loop {
         let in_force = client.status().await?.state_version;
         if in_force >= needed {
             return Ok(());
         }
-        if start.elapsed() >= patience {
+        // The member may lag behind a rise. A linearizable read ends that.
+        if !std::mem::replace(&mut is_current, true) {
+            drop(client.auth().status().await);
+        } else if in_force > versions::FIRST || start.elapsed() >= patience {
             return Err(Failure::Unavailable(format!(
                 "the import needs state version {needed}, but the cluster is at {in_force}; upgrade all members, and then \
                  run `quorate upgrade finish`"

@@ -12,6 +12,7 @@ use serde::Deserialize;
 
 use super::super::batches::FlaggedValue;
 use super::super::digest::Content;
+use super::super::file::provenance_of;
 use super::agent::{Agent, JSON_BYTES_MAX, too_large};
 use super::copy::{ExistingKeys, INSTANCES};
 use crate::commands::diff::subtree::counted;
@@ -19,6 +20,7 @@ use crate::commands::export::formats::{folder, text};
 use crate::failure::Failure;
 use crate::input::prefix_below;
 use crate::output::note;
+use crate::provenance::Provenance;
 use crate::render::short_value;
 
 #[derive(Default)]
@@ -30,6 +32,7 @@ pub struct SourceKeys {
     pub ephemeral: usize,
     /// The highest `ModifyIndex`.
     pub index: i64,
+    pub provenance: Provenance,
     sessions: BTreeSet<SessionId>,
 }
 
@@ -73,7 +76,7 @@ impl SourceKeys {
             Failure::Usage(format!("{name} is not the output of `consul kv export`, a list of keys in JSON: {cause}"))
         })?;
         drop(text);
-        Self::of_entries(entries.unwrap_or_default(), root)
+        Ok(Self { provenance: provenance_of(file), ..Self::of_entries(entries.unwrap_or_default(), root)? })
     }
 
     pub async fn of_agent(agent: &Agent, root: &str) -> Result<Self, Failure> {
@@ -92,7 +95,8 @@ impl SourceKeys {
         let index = entries.iter().map(|entry| entry.index).max().unwrap_or(0);
         entries.retain(|entry| entry.holder().is_none_or(|id| deletes.get(id) != Some(&true)));
         let (ending, source) = (count - entries.len(), Self::of_entries(entries, root)?);
-        Ok(Self { ephemeral: source.ephemeral + ending, index, sessions: ids, ..source })
+        let provenance = agent.provenance(index).await;
+        Ok(Self { ephemeral: source.ephemeral + ending, index, provenance, sessions: ids, ..source })
     }
 
     /// Of two entries with one key, the later one counts, as in `consul kv import`.

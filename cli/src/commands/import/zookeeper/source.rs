@@ -60,6 +60,10 @@ impl Source {
         self.session.session().session_id
     }
 
+    pub fn server(&self) -> &Server {
+        &self.ensemble.servers[self.server]
+    }
+
     pub fn last_zxid(&self) -> i64 {
         self.session.last_zxid()
     }

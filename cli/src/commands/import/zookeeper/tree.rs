@@ -28,6 +28,8 @@ pub struct Tree {
     pub entries: Vec<Entry>,
     /// The number of nodes that are left out.
     pub ephemeral: u64,
+    /// The newest `mtime`, also of ephemeral nodes. A delete leaves no time.
+    pub last_write_ms: Option<i64>,
     /// The number of ACL entries with each scheme.
     pub schemes: BTreeMap<String, u64>,
     /// The number of nodes with a digest that is not SHA-1, and one of them.
@@ -99,7 +101,15 @@ impl Tree {
     /// Both arguments are a path or `/`.
     pub fn new(chroot: &str, directory: &str) -> Self {
         let (chroot, prefix) = (chroot.to_owned(), directory.trim_end_matches('/').to_owned());
-        Self { chroot, prefix, entries: Vec::new(), ephemeral: 0, schemes: BTreeMap::new(), other_hashes: None }
+        Self {
+            chroot,
+            prefix,
+            entries: Vec::new(),
+            ephemeral: 0,
+            last_write_ms: None,
+            schemes: BTreeMap::new(),
+            other_hashes: None,
+        }
     }
 
     /// The key of the topmost node.
@@ -152,6 +162,7 @@ impl Tree {
     }
 
     fn add(&mut self, Visited { path, stat, acl }: Visited) -> Result<(), Failure> {
+        self.last_write_ms = self.last_write_ms.max(Some(stat.mtime).filter(|at_ms| *at_ms > 0));
         if is_ephemeral(&stat) {
             self.ephemeral += 1;
             return Ok(());

@@ -1,0 +1,58 @@
+//! Stops an import with `--overwrite` whose source is empty, or older than the keys that it would undo.
+//!
+//! Invariants:
+//! - Only keys that the import changes count, so a repetition is never refused.
+//! - A trial writes to the copy, and the last import must delete the trial's keys. So a running source may delete newer keys.
+
+use bytes::Bytes;
+use quorate_base::runtime::wall_clock::unix_ms;
+
+use super::plan::Plan;
+use crate::commands::diff::subtree::counted;
+use crate::failure::Failure;
+use crate::output::{note, printable};
+use crate::provenance::time_with_age;
+
+/// Clocks differ, and the programs of a trial may stop a few minutes after those of the source.
+const NEWER_MS_MIN: i64 = 300_000;
+
+/// A key of this cluster with the time of its last write.
+pub type WrittenKey<'k> = (&'k Bytes, i64);
+
+/// Such as "3 keys; the newest is /a, written here at …". `None` without keys.
+pub fn described<'k>(keys: impl Iterator<Item = WrittenKey<'k>> + Clone) -> Option<String> {
+    let (newest, at_ms) = keys.clone().max_by_key(|(_, at_ms)| *at_ms)?;
+    let (count, time) = (counted(keys.count(), "key"), time_with_age(at_ms, unix_ms()));
+    Some(format!("{count}; the newest is {}, written here at {time}", printable(newest)))
+}
+
+impl Plan<'_> {
+    pub fn refuse_empty_source(&self, is_empty: bool) -> Result<(), Failure> {
+        if !is_empty || self.deleted() == 0 || self.args.accept_loss {
+            return Ok(());
+        }
+        Err(Failure::Precondition(format!(
+            "the source has no keys, so --overwrite would delete {}; nothing was changed. Check the source and its \
+             credentials. If it is rightly empty, add --accept-loss",
+            counted(self.deleted(), "key")
+        )))
+    }
+
+    /// `undone` has keys that the import changes. Without a time of the source, only the operator can judge them.
+    pub fn refuse_newer<'k>(&self, undone: impl Iterator<Item = WrittenKey<'k>> + Clone) -> Result<(), Failure> {
+        if !self.args.overwrite {
+            return Ok(());
+        }
+        let since_ms = self.provenance.last_write_ms.map_or(i64::MIN, |at_ms| at_ms.saturating_add(NEWER_MS_MIN));
+        let Some(keys) = described(undone.filter(|(_, at_ms)| *at_ms > since_ms)) else { return Ok(()) };
+        if self.args.accept_loss || self.provenance.last_write_ms.is_none() {
+            note(&format!("the import replaces or deletes {keys}"));
+            return Ok(());
+        }
+        Err(Failure::Precondition(format!(
+            "this cluster is newer than the source in {keys}. Nothing was changed. If programs have switched to this \
+             cluster, import into another directory with --to, and compare with `quorate diff`. If these are the writes \
+             of a trial, add --accept-loss"
+        )))
+    }
+}
