@@ -9,6 +9,7 @@
 mod doors;
 #[warn(missing_docs)]
 mod ephemeral;
+mod lost_cluster;
 pub mod restore;
 #[warn(missing_docs)]
 mod server;

@@ -35,6 +35,7 @@ pub use call::scan::scan;
 pub use call::watches::Watches;
 pub use call::write::{UNEXPECTED, Written, new_lease_id, unexpected};
 pub use member::backups::bucket::{Bucket, StoredBackup};
+pub use member::backups::directory::{newer_backup_beside, newer_backup_in};
 pub use member::contact::watch_contact;
 pub use member::operations::Reloaded;
 pub use member::owner::{MemberOwner, MemberParts};

@@ -4,7 +4,9 @@
 //! - Only this file decrypts. No member calls it.
 //! - A prefix stands for its newest backup only if all its backups are of one cluster. Otherwise the newest could be that
 //!   of an empty cluster.
+//! - A URL that names both an object and a prefix with backups is refused. Otherwise one old object would hide all of them.
 
+use std::cell::OnceCell;
 use std::fs::File;
 use std::io::{self, BufReader, Cursor, Read};
 use std::path::{Path, PathBuf};
@@ -13,7 +15,7 @@ use age::{DecryptError, Decryptor, Identity, IdentityFile};
 use clap::Args;
 use quorate_base::config::BucketUrl;
 use quorate_base::text;
-use quorate_member::Bucket;
+use quorate_member::{Bucket, newer_backup_beside};
 
 use crate::commands::export::formats::folder::read_at_most;
 use crate::failure::Failure;
@@ -36,6 +38,9 @@ pub struct AccessArgs {
 pub struct SourceArgs {
     /// File or URL of a snapshot; - for stdin. The backup-url of a cluster stands for its newest backup
     pub file: PathBuf,
+    /// Read the object at this URL, even if scheduled backups are below it. A URL that ends with / means these backups
+    #[arg(long)]
+    object: bool,
     /// File with the secret key of an encrypted snapshot, from age-keygen; - for stdin. May be repeated
     #[arg(long, value_name = "FILE")]
     identity: Vec<PathBuf>,
@@ -47,11 +52,18 @@ pub struct Archive<'a> {
     args: &'a SourceArgs,
     /// The bucket, the object and its size. `None`: the archive is a file.
     object: Option<(Bucket, BucketUrl, u64)>,
+    /// They may come from stdin, which can be read only once.
+    identities: OnceCell<Vec<Box<dyn Identity + Send + Sync>>>,
 }
 
 /// `None`: the name is that of a file.
 pub fn bucket_url(name: &Path) -> Result<Option<BucketUrl>, Failure> {
     name.to_str().filter(|name| BucketUrl::is_meant(name)).map(str::parse).transpose().map_err(Failure::Usage)
+}
+
+/// Whether the URL, as the user wrote it, cannot mean an object.
+pub fn is_prefix(written: &Path, url: &BucketUrl) -> bool {
+    url.path.is_empty() || written.to_string_lossy().ends_with('/')
 }
 
 impl AccessArgs {
@@ -67,22 +79,28 @@ impl<'a> Archive<'a> {
         if std::iter::once(&args.file).chain(&args.identity).filter(|name| name.as_os_str() == "-").count() > 1 {
             return Err(Failure::Usage("only one file can come from stdin".to_owned()));
         }
-        let Some(mut url) = bucket_url(&args.file)? else { return Ok(Self { args, object: None }) };
+        let Some(mut url) = bucket_url(&args.file)? else { return Ok(Self::new(args, None)) };
         let bucket = args.access.open(&url, || true)?;
         let failure = |error| Failure::io(&format!("cannot read {}", args.file.display()), &error);
-        // Some servers answer for a prefix as for an empty object. The error of a list says more than that of a size.
-        let size = if url.path.is_empty() { Ok(None) } else { bucket.size(&url.path) };
-        if let Ok(Some(bytes @ 1..)) = size {
-            return Ok(Self { args, object: Some((bucket, url, bytes)) });
+        let is_prefix = is_prefix(&args.file, &url);
+        if is_prefix && args.object {
+            return Err(Failure::Usage("--object needs the name of an object, without / at its end".to_owned()));
         }
-        let mut backups = bucket.backups(&url.path).map_err(failure)?;
-        // Deeper ones belong to another backup-url.
-        backups.retain(|backup| {
-            backup.path.strip_prefix(&url.path).unwrap_or_default().trim_start_matches('/').matches('/').count() < 2
-        });
+        // Some servers answer for a prefix as for an empty object. The error of a list says more than that of a size.
+        let size = if is_prefix { Ok(None) } else { bucket.size(&url.path) };
+        if let Ok(Some(bytes @ 1..)) = size {
+            let archive = Self::new(args, Some((bucket, url, bytes)));
+            return archive.check_unambiguous().map(|()| archive);
+        }
+        if args.object {
+            size.map_err(failure)?;
+            return Err(Failure::NotFound(format!("{url} is no object")));
+        }
+        let backups = bucket.own_backups(&url.path).map_err(failure)?;
         let Some(newest) = backups.last() else {
             size.map_err(failure)?;
-            return Err(Failure::NotFound(format!("{url} is no object, and has no scheduled backups of its own")));
+            let no_object = if is_prefix { "" } else { " is no object, and" };
+            return Err(Failure::NotFound(format!("{url}{no_object} has no scheduled backups of its own")));
         };
         if backups.iter().any(|backup| backup.cluster_id != newest.cluster_id) {
             return Err(Failure::Usage(format!(
@@ -92,11 +110,56 @@ impl<'a> Archive<'a> {
         }
         url.path.clone_from(&newest.path);
         note(&format!("the newest backup is {url}"));
-        Ok(Self { args, object: Some((bucket, url, newest.bytes)) })
+        Ok(Self::new(args, Some((bucket, url, newest.bytes))))
+    }
+
+    fn new(args: &'a SourceArgs, object: Option<(Bucket, BucketUrl, u64)>) -> Self {
+        Self { args, object, identities: OnceCell::new() }
+    }
+
+    /// Refuses the URL of an object that is also the prefix of scheduled backups.
+    fn check_unambiguous(&self) -> Result<(), Failure> {
+        let Some((bucket, url, _)) = self.object.as_ref().filter(|_| !self.args.object) else { return Ok(()) };
+        let (mut prefix, mut backups) = (url.clone(), bucket.own_backups(&url.path));
+        // MinIO lists nothing directly below an object. It still lists the folder of the object's cluster.
+        if backups.as_ref().is_ok_and(Vec::is_empty)
+            && let Some(origin) = quorate_consensus::archive::origin(self.read()?)
+        {
+            prefix.path = format!("{}/{:016x}", url.path, origin.cluster_id);
+            backups = bucket.own_backups(&prefix.path);
+        }
+        let choice = format!("write {prefix}/ for the newest backup, or add --object for the object");
+        match backups {
+            Ok(backups) if backups.is_empty() => Ok(()),
+            Ok(_) => {
+                Err(Failure::Usage(format!("{url} is both an object and the prefix of scheduled backups; {choice}")))
+            }
+            // The right to read one object is enough for a restore.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                note(&format!(
+                    "taking the object {url}; these keys may not list the bucket, which can have newer backups"
+                ));
+                Ok(())
+            }
+            Err(error) => Err(Failure::Failed(format!(
+                "cannot tell whether scheduled backups are below {url} ({error}); {choice}"
+            ))),
+        }
     }
 
     pub fn name(&self) -> String {
         self.object.as_ref().map_or_else(|| self.args.file.display().to_string(), |(_, url, _)| url.to_string())
+    }
+
+    /// If the archive is a scheduled backup: the name of one beside it, of the same cluster and with a higher revision. `None`
+    /// also if the place cannot be listed.
+    pub fn newer(&self) -> Option<String> {
+        let Some((bucket, ..)) = &self.object else {
+            return newer_backup_beside(&self.args.file).map(|file| file.display().to_string());
+        };
+        // The URL as the user wrote it: a prefix has given its newest backup, even if another one has arrived since.
+        let url = bucket_url(&self.args.file).ok()??;
+        Some(BucketUrl { path: bucket.newer_backup_beside(&url.path)?.path, ..url }.to_string())
     }
 
     /// Whether the archive is a regular file without encryption.
@@ -120,7 +183,8 @@ impl<'a> Archive<'a> {
         if !is_encrypted {
             return Ok(Box::new(input));
         }
-        let (name, identities) = (self.name(), identities(&self.args.identity)?);
+        let unread = if self.identities.get().is_none() { identities(&self.args.identity)? } else { Vec::new() };
+        let (name, identities) = (self.name(), self.identities.get_or_init(|| unread));
         if identities.is_empty() {
             return Err(Failure::Usage(format!(
                 "{name} is encrypted; name the file with its secret key in --identity"

@@ -3,7 +3,7 @@
 //! Invariants:
 //! - A member knows only public keys. No error repeats a value, because it may be a secret in the wrong place.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ use std::time::Duration;
 use age::stream::StreamWriter;
 use age::{Encryptor, Recipient};
 
-use super::{ConfigError, Settings};
+use super::{Config, ConfigError, Settings, Source};
 
 /// Snapshots that a member saves on a schedule.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -85,10 +85,30 @@ pub(super) fn to_bucket(settings: &Settings) -> Result<Option<Uploads>, ConfigEr
     Ok(settings.secret("backup-url", str::parse)?.map(|url| Uploads { url, access, interval, keep }))
 }
 
+/// A missing secret leaves an empty variable. An empty flag stays the way to turn off a place that the file names.
+pub(super) fn blank(settings: &Settings) -> BTreeMap<&'static str, String> {
+    let suspects = settings.values.iter().filter(|(name, (source, _))| match **name {
+        "backup-recipients" => matches!(source, Source::Environment | Source::Flag),
+        "backup-url" | "backup-dir" => *source == Source::Environment,
+        _ => false,
+    });
+    let empty = suspects.filter(|(_, (_, value))| value.trim().is_empty());
+    empty.map(|(name, (source, _))| (*name, source.origin(name))).collect()
+}
+
 fn schedule(settings: &Settings) -> Result<(Duration, usize), ConfigError> {
     let keeps_all = settings.text("backup-keep").eq_ignore_ascii_case("all");
     let keep = if keeps_all { usize::MAX } else { settings.size("backup-keep")? };
     Ok((Duration::from_secs(settings.number("backup-interval-s")?), keep))
+}
+
+impl Config {
+    /// Fails if a backup would lack its encryption by mistake.
+    pub fn check_backup_recipients(&self) -> Result<(), String> {
+        self.blank_backup_settings.get("backup-recipients").map_or(Ok(()), |origin| {
+            Err(format!("{origin} is empty; name a public key, or remove it for backups without encryption"))
+        })
+    }
 }
 
 impl BucketUrl {
@@ -221,7 +241,6 @@ mod tests {
     use age::secrecy::ExposeSecret as _;
 
     use super::*;
-    use crate::config::{Config, Source};
 
     fn with(name: &str, value: &str) -> Result<Config, String> {
         let mut settings = Settings::default();

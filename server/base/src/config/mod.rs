@@ -157,6 +157,8 @@ pub struct Config {
     pub uploads: Option<Uploads>,
     /// Scheduled backups of both kinds are encrypted for these keys.
     pub backup_recipients: Recipients,
+    /// The settings of backups that are probably empty by mistake, each with the name of its variable or flag.
+    pub blank_backup_settings: BTreeMap<&'static str, String>,
     /// Which requests the JSON APIs accept.
     pub http: HttpAccess,
     /// The client port serves the web console, and accepts requests from its pages.

@@ -25,8 +25,7 @@ const ROOT_BYTES_MAX: usize = 1_024;
 
 /// Checks all values and fills in the defaults.
 pub fn resolve(settings: &Settings) -> Result<Config, ConfigError> {
-    let name = name(settings)?;
-    let [client_tls, peer_tls] = tls(settings)?;
+    let (name, [client_tls, peer_tls]) = (name(settings)?, tls(settings)?);
     let (dns_domain, other_dns_domains) = dns_domains(settings)?;
     Ok(Config {
         start: start(settings, &name)?,
@@ -82,6 +81,7 @@ pub fn resolve(settings: &Settings) -> Result<Config, ConfigError> {
         backups: backups::to_directory(settings)?,
         uploads: backups::to_bucket(settings)?,
         backup_recipients: settings.secret("backup-recipients", str::parse)?.unwrap_or_default(),
+        blank_backup_settings: backups::blank(settings),
         http: operations::http_access(settings),
         console: operations::switch(settings, "console")?,
     })

@@ -40,7 +40,7 @@ const RESTORED_FROM: &str = "quorate-restored-from";
 ///
 /// It says so by a refusal, because older programs take every answer without members for that of an empty member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Starting {
+pub enum Starting {
     /// It opens its databases.
     Opening,
     /// It was restored, and waits for its turn. Older programs do not tell the revision of their snapshot.
@@ -61,7 +61,8 @@ impl Starting {
         refusal
     }
 
-    pub(crate) fn of(refusal: &Status) -> Option<Self> {
+    /// `None`: the refusal has another reason.
+    pub fn of(refusal: &Status) -> Option<Self> {
         let kind = refusal.metadata().get(STARTING)?;
         let revision = refusal.metadata().get(RESTORED_FROM).and_then(|text| text.to_str().ok()?.parse().ok());
         Some(if kind.as_bytes() == b"restored" { Self::Restored(revision) } else { Self::Opening })

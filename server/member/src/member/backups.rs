@@ -7,11 +7,13 @@
 //! - A member that stands aside, or is behind the existing backups, saves none, because the new ones would replace
 //!   better ones.
 //! - The schedule follows from the newest backup. So restarts and elections neither delay nor repeat one.
+//! - A failed delete prevents no backup. Each look tries it again, so its alarm lasts as long as its cause.
 
 pub(crate) mod bucket;
 mod credentials;
-mod directory;
+pub(crate) mod directory;
 mod http;
+mod listing;
 mod series;
 
 use std::convert::Infallible;
@@ -35,6 +37,8 @@ pub(crate) use series::Series;
 
 /// A failed backup is tried again after this time, unless the interval is shorter. Each alarm is checked as often.
 const RETRY: Duration = Duration::from_mins(1);
+/// A look ends its deletes after this many failures. A bucket that forbids them may have thousands of old backups.
+const FAILED_DELETES_MAX: usize = 8;
 /// The time in the name of a backup. Each 0 stands for a digit.
 const TIME_PATTERN: &str = "0000-00-00T000000Z";
 const EXTENSION: &str = ".qsnap";
@@ -83,13 +87,15 @@ pub(crate) async fn run<T: BackupTarget>(
     loop {
         let config = settings.borrow_and_update().clone();
         let (mut pause, mut alarms, plan) = (Duration::MAX, Vec::new(), T::plan(&member, &config));
+        let blank = config.blank_backup_settings.get(T::SETTING).cloned();
         planned_since = plan.map(|_| planned_since.unwrap_or_else(SystemTime::now));
         if let Some((plan, since)) = plan.zip(planned_since) {
             let saves = !plan.is_shared || member.leads_with_all_writes().await;
             let round = BackupRound { member: Arc::clone(&member), plan, saves, since };
             let work = move || {
                 let mut alarms = Vec::new();
-                let target = T::open(&round.member, &config);
+                let checked = config.check_backup_recipients().map_err(Failure::from);
+                let target = checked.and_then(|()| T::open(&round.member, &config));
                 (target.and_then(|target| round.save_if_due(&target, &mut alarms)), alarms)
             };
             let done;
@@ -111,6 +117,11 @@ pub(crate) async fn run<T: BackupTarget>(
             if !alarms.is_empty() {
                 pause = pause.min(plan.retry());
             }
+        }
+        if let Some(variable) = blank {
+            let alarm = format!("{variable} is empty, so no backup goes there; give it a value, or remove it");
+            tracing::warn!("{alarm}");
+            alarms.push(alarm);
         }
         member.set_backup_alarm(T::SETTING, &alarms);
         if let Ok(Err(_)) = timeout(pause, settings.changed()).await {
@@ -140,16 +151,21 @@ impl BackupRound {
         let BackupPlan { interval, keep, is_shared } = self.plan;
         let (mut own, in_force) = (target.list(alarms)?, self.member.state_version());
         let revision = own.iter().map(|backup| backup.revision).max();
+        let mut old = take_surplus(keep, &mut own, in_force);
         if !is_shared {
-            // An operator may have lowered `keep` because the disk is full.
-            own = delete_all_but(keep, own, in_force, |name| target.delete(name))?;
+            // An operator may have lowered `keep` because the disk is full. The next attempt below reports a failure.
+            old.retain(|name| target.delete(name).is_err());
         }
         // A backup from the future, after the clock was set back, must not stop the backups.
         let newest = own.iter().rev().find_map(|backup| Some((backup.time, backup.time.elapsed().ok()?)));
         if let Some((time, age)) = newest {
             target.note_newest(time);
             if let Some(left) = interval.checked_sub(age) {
-                return Ok(left);
+                if self.saves {
+                    return delete_each(target, &old).map(|()| left);
+                }
+                // After an election, this member must take over the failed deletes and their alarm.
+                return Ok(if old.is_empty() { left } else { left.min(self.plan.retry()) });
             }
         }
         if !self.saves {
@@ -169,8 +185,8 @@ impl BackupRound {
         let saved = target.save()?;
         target.note_newest(SystemTime::now());
         tracing::info!(file = saved, "saved a backup");
-        delete_all_but(keep.saturating_sub(1), own, in_force, |name| target.delete(name))?;
-        Ok(interval)
+        old.extend(take_surplus(keep.saturating_sub(1), &mut own, in_force));
+        delete_each(target, &old).map(|()| interval)
     }
 }
 
@@ -214,23 +230,20 @@ impl Member {
     }
 }
 
-/// Deletes backups from the beginning of the list, except the newest one from before the state version in force. Returns
-/// the last `keep` backups.
-fn delete_all_but(
-    keep: usize,
-    mut backups: Vec<OwnBackup>,
-    in_force: u32,
-    mut delete: impl FnMut(&str) -> Result<(), Failure>,
-) -> Result<Vec<OwnBackup>, Failure> {
+/// Leaves the last `keep` backups in the list. Returns the names of the others, except that of the newest one from before the
+/// state version in force.
+fn take_surplus(keep: usize, backups: &mut Vec<OwnBackup>, in_force: u32) -> Vec<String> {
     // Only the first moments of a new cluster have the first version.
     let way_back =
         backups.iter().rposition(|old| old.state_version != Some(FIRST) && old.state_version < Some(in_force));
-    for (index, OwnBackup { name, .. }) in backups.drain(..backups.len().saturating_sub(keep)).enumerate() {
-        if Some(index) != way_back {
-            delete(&name)?;
-        }
-    }
-    Ok(backups)
+    let old = backups.drain(..backups.len().saturating_sub(keep)).enumerate();
+    old.filter(|(index, _)| Some(*index) != way_back).map(|(_, backup)| backup.name).collect()
+}
+
+/// Goes on after a failure, because a lock may protect single backups. Returns the first failure.
+fn delete_each(target: &impl BackupTarget, names: &[String]) -> Result<(), Failure> {
+    let failures = names.iter().filter_map(|name| target.delete(name).err());
+    failures.take(FAILED_DELETES_MAX).reduce(|first, _| first).map_or(Ok(()), Err)
 }
 
 /// The present time for a name, in the form of [`TIME_PATTERN`].
@@ -281,13 +294,8 @@ mod tests {
                 revision: Revision(1),
                 state_version,
             };
-            let mut left: Vec<usize> = (0..versions.len()).collect();
-            let delete = |name: &str| {
-                left.retain(|index| index.to_string() != name);
-                Ok(())
-            };
-            delete_all_but(1, versions.iter().enumerate().map(backup).collect(), 6, delete).unwrap();
-            left
+            let old = take_surplus(1, &mut versions.iter().enumerate().map(backup).collect(), 6);
+            (0..versions.len()).filter(|index| !old.contains(&index.to_string())).collect::<Vec<_>>()
         };
         assert_eq!(left(&[None, Some(3), Some(3), Some(6), Some(6)]), [2, 4]);
         assert_eq!(left(&[None, None, Some(6), Some(6)]), [1, 3], "older releases note no version");

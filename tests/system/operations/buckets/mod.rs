@@ -1,6 +1,8 @@
-//! Encrypted backups in a real S3 server. `make buckets` measures the memory with larger stores.
+//! Encrypted backups in real S3 servers. `make buckets` measures the memory with larger stores.
 
+mod mock;
 mod server;
+mod slips;
 
 use std::time::Instant;
 
@@ -18,8 +20,15 @@ use rand::Rng as _;
 use super::{quorate, run, web};
 use server::{S3, SECRET, URL, age};
 
+/// As `helm install` sets them.
+const FIRST_START: &str = "--cluster-state=existing --found-before=2999-01-01T00:00:00Z";
+
 async fn start(size: usize, flags: &[String]) -> Cluster {
     Cluster::start_with(size, &flags.iter().map(String::as_str).collect::<Vec<_>>()).await
+}
+
+fn prepare(size: usize, flags: &[String]) -> Cluster {
+    Cluster::prepare(size, &flags.iter().map(String::as_str).collect::<Vec<_>>())
 }
 
 async fn alarms(cluster: &Cluster) -> String {
@@ -28,6 +37,10 @@ async fn alarms(cluster: &Cluster) -> String {
         all.extend(cluster.status(member).await.map(|status| status.alarms).unwrap_or_default());
     }
     all
+}
+
+async fn until_logged(cluster: &mut Cluster, member: usize, text: &str) {
+    until(text, || std::future::ready(cluster.process(member).output().find(text).ok_or("it is not logged"))).await;
 }
 
 async fn until_alarm(cluster: &Cluster, text: &str) {
@@ -98,7 +111,7 @@ async fn the_bucket_and_the_identity_are_enough_for_a_restore() {
     std::fs::write(&copy, &whole[..whole.len() - 1]).unwrap();
     s3.verify(&copy).await.assert(1, "damaged or incomplete");
 
-    let mut restored = Cluster::prepare(3, &s3.flags("1s").iter().map(String::as_str).collect::<Vec<_>>());
+    let mut restored = prepare(3, &s3.flags("1s"));
     let target = format!("--name n1 --data-dir {}", restored.places[0].data.display());
     s3.snapshot(&format!("restore {URL} --identity {} {target}", s3.file("identity"))).await.assert(0, newest);
     restored.run_all().await;
@@ -116,6 +129,48 @@ async fn the_bucket_and_the_identity_are_enough_for_a_restore() {
     }
     s3.verify("s3://missing/a").await.assert(1, "NoSuchBucket");
     assert_asks_for_keys_only_if_told(&s3).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: runs an S3 server in a network namespace, which needs root"]
+async fn backups_and_a_restore_work_at_minio_with_object_lock() {
+    turn::half();
+    let s3 = S3::start_minio_with_lock().await;
+    let mut cluster = start(1, &s3.flags("2s")).await;
+    // More than one part.
+    fill(&cluster, 0..9).await;
+    quorate(&cluster, "put /kept yes").await.ok();
+    let complete = async || s3.backups().await.into_iter().find(|url| url.contains("Z-11-v")).ok_or(());
+    let first = until("a backup with all keys", complete).await;
+    until_renewed(&s3, &cluster, std::slice::from_ref(&first)).await;
+    let save = format!("save {URL} --endpoints {} --timeout 1m", cluster.places[0].client);
+    s3.snapshot(&save).await.assert(2, "would hide them");
+    cluster.kill(0);
+
+    // The member's delete has only hidden the first backup. Not even the owner of the bucket can remove it.
+    let name = first.trim_start_matches("s3://backups/");
+    let versions = s3.curl("", "?versions=").await.ok();
+    let version = versions.split_once(&format!("<Version><Key>{name}</Key>")).expect(&versions).1;
+    let id = version.split_once("<VersionId>").unwrap().1.split_once('<').unwrap().0;
+    s3.curl("--head", &format!("/{name}?versionId={id}")).await.assert(0, "COMPLIANCE");
+    s3.curl("-X DELETE", &format!("/{name}?versionId={id}")).await.assert(22, "400");
+
+    let mut restored = Cluster::prepare(1, &[]);
+    let target = restored.places[0].arguments().join(" ");
+    s3.snapshot(&format!("restore {URL}/ --identity {} {target}", s3.file("identity"))).await.ok();
+    restored.run_all().await;
+    assert_eq!(quorate(&restored, "get /kept").await.ok().trim(), "yes");
+
+    // MinIO lists no backups below an object with the name of their prefix.
+    let (newest, copy) = (s3.backups().await.pop().unwrap(), s3.file("copy"));
+    s3.curl(&format!("-o {copy}"), newest.trim_start_matches("s3://backups")).await.ok();
+    s3.curl(&format!("-T {copy}"), URL.trim_start_matches("s3://backups")).await.ok();
+    let (folder, _) = newest.rsplit_once('/').unwrap();
+    s3.verify(URL).await.assert(2, &format!("write {folder}/ for"));
+    s3.verify(&format!("{folder}/")).await.assert(0, "is intact");
+    let mut empty = prepare(1, &[s3.flags("1h"), FIRST_START.split(' ').map(str::to_owned).collect()].concat());
+    empty.run(0);
+    until_logged(&mut empty, 0, "an object has this name").await;
 }
 
 async fn assert_reports_other_settings(s3: &S3, cluster: &mut Cluster) {

@@ -15,7 +15,7 @@ use bytes::{Buf as _, Bytes};
 use futures::TryStreamExt as _;
 use object_store::aws::AmazonS3;
 use object_store::path::Path;
-use object_store::{GetOptions, MultipartUpload, ObjectStore as _, ObjectStoreExt as _};
+use object_store::{MultipartUpload, ObjectStore as _, ObjectStoreExt as _};
 use quorate_base::config::BucketAccess;
 use quorate_proto::Revision;
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -31,6 +31,8 @@ const PARTS_IN_FLIGHT: usize = 2;
 const LOOK: Duration = Duration::from_millis(100);
 /// An abort gets little time, because its server may hang, and a member that stops waits for it.
 const ABORT_PATIENCE: Duration = Duration::from_secs(3);
+/// A part of a download is requested again after each of these pauses, in seconds. No schedule repeats a restore.
+const DOWNLOAD_PAUSES_S: [u64; 5] = [1, 2, 4, 8, 16];
 /// The answer of a server may be a whole web page.
 const ERROR_CHARS_MAX: usize = 400;
 
@@ -95,6 +97,22 @@ impl Bucket {
         Ok(found)
     }
 
+    /// The same without deeper backups, which belong to another `backup-url`.
+    pub fn own_backups(&self, prefix: &str) -> io::Result<Vec<StoredBackup>> {
+        let mut found = self.backups(prefix)?;
+        found.retain(|backup| {
+            backup.path.strip_prefix(prefix).unwrap_or_default().trim_start_matches('/').matches('/').count() < 2
+        });
+        Ok(found)
+    }
+
+    /// If the object is a scheduled backup: the newest one of its cluster, if that has a higher revision and can be listed.
+    pub fn newer_backup_beside(&self, path: &str) -> Option<StoredBackup> {
+        let (own, (folder, _)) = (StoredBackup::named(path, 0)?, path.rsplit_once('/')?);
+        let mut all = self.own_backups(folder).ok()?.into_iter();
+        all.rfind(|other| other.cluster_id == own.cluster_id && other.revision > own.revision)
+    }
+
     /// The size of an object. `None`: it does not exist.
     pub fn size(&self, path: &str) -> io::Result<Option<u64>> {
         let (store, path) = (Arc::clone(&self.store), object_path(path)?);
@@ -144,7 +162,7 @@ impl Bucket {
     fn wait<T>(&self, answered: &Awaited<T>) -> io::Result<T> {
         loop {
             match answered.recv_timeout(LOOK) {
-                Ok(answer) => return answer.map_err(|error| io::Error::other(describe(&error.to_string()))),
+                Ok(answer) => return answer.map_err(|error| to_io(&error.to_string())),
                 Err(RecvTimeoutError::Timeout) if (self.goes_on)() => {}
                 Err(_) => return Err(io::Error::other("the request was given up")),
             }
@@ -162,7 +180,7 @@ impl Drop for Bucket {
 }
 
 impl StoredBackup {
-    fn named(path: &str, bytes: u64) -> Option<Self> {
+    pub(super) fn named(path: &str, bytes: u64) -> Option<Self> {
         let mut segments = path.rsplit('/');
         let (time, ending) = split_time(segments.next()?)?;
         let ((revision, state_version), cluster_id) = (read_ending(ending)?, read_cluster(segments.next()?)?);
@@ -239,23 +257,43 @@ impl Read for Download<'_> {
         if self.fetched.is_empty() && !self.left.is_empty() {
             let range = self.left.start..self.left.end.min(self.left.start + PART_BYTES as u64);
             let (store, path) = (Arc::clone(&self.bucket.store), self.path.clone());
-            let options = GetOptions { range: Some(range.into()), ..GetOptions::default() };
-            self.fetched = self.bucket.call(async move { store.get_opts(&path, options).await?.bytes().await })?;
+            self.fetched = self.bucket.call(async move { fetch(&store, &path, range).await })?;
             self.left.start += self.fetched.len() as u64;
         }
         (&mut self.fetched).reader().read(buffer)
     }
 }
 
+async fn fetch(store: &AmazonS3, path: &Path, range: std::ops::Range<u64>) -> object_store::Result<Bytes> {
+    for pause in DOWNLOAD_PAUSES_S {
+        match store.get_range(path, range.clone()).await {
+            // A missing object and a missing right have other variants.
+            Err(object_store::Error::Generic { .. }) => tokio::time::sleep(Duration::from_secs(pause)).await,
+            done => return done,
+        }
+    }
+    store.get_range(path, range).await
+}
+
 fn object_path(path: &str) -> io::Result<Path> {
     Path::parse(path).map_err(io::Error::other)
+}
+
+/// The library tells the status of a failed list only in its text.
+fn to_io(error: &str) -> io::Error {
+    let is_denied = error.contains("status code: 403");
+    io::Error::new(if is_denied { io::ErrorKind::PermissionDenied } else { io::ErrorKind::Other }, describe(error))
+}
+
+/// The text of the first XML element with this name.
+pub(super) fn element<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
+    Some(xml.split_once(&format!("<{name}>"))?.1.split_once(&format!("</{name}>"))?.0)
 }
 
 /// The code and the message of S3, if the error has them. The rest of such an answer names the access key, and alarms are
 /// public.
 fn describe(error: &str) -> String {
-    let element = |name: &str| Some(error.split_once(&format!("<{name}>"))?.1.split_once(&format!("</{name}>"))?.0);
-    let text = match (element("Code"), element("Message")) {
+    let text = match (element(error, "Code"), element(error, "Message")) {
         (Some(code), message) => format!("the server answers {code}: {}", message.unwrap_or_default()),
         (None, _) => error.rsplit("HTTP error: ").next().unwrap_or(error).replace("Generic S3 error: ", ""),
     };

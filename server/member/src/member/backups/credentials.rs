@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use object_store::RetryConfig;
-use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
 use quorate_base::config::BucketAccess;
 use quorate_base::files::read_at_most;
 use quorate_base::text;
@@ -17,11 +17,14 @@ use super::http::BucketHttp;
 
 /// A file with a hundred profiles is smaller.
 const FILE_BYTES_MAX: usize = 1 << 20;
-/// A request that fails at once is sent again this often. The schedule repeats a whole backup.
-const RETRIES: usize = 3;
+/// A request that fails at once is sent again this often, in about 1.5 s. The schedule repeats a whole backup.
+const RETRIES: usize = 6;
 const KEYS: [&str; 2] = ["access_key_id", "secret_access_key"];
 /// With these, the library exchanges a token at the address of STS, as in Kubernetes.
 const WEB_IDENTITY: [&str; 2] = ["web_identity_token_file", "role_arn"];
+/// The library reads only the first name of a pair. AWS's programs take the address from the second one.
+const FALLBACKS: [(&str, &str); 2] =
+    [("endpoint_url_sts", "endpoint_url"), ("metadata_endpoint", "ec2_metadata_service_endpoint")];
 
 /// By name, in lower case and without `aws_`.
 type AwsValues = BTreeMap<String, String>;
@@ -31,6 +34,10 @@ pub(super) fn client(bucket: &str, access: &BucketAccess) -> Result<AmazonS3, St
         std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
     let values = values(access, variables)?;
     let mut builder = AmazonS3Builder::new();
+    // Amazon demands a checksum for a bucket with Object Lock. The variable is that of its programs.
+    if !values.get("request_checksum_calculation").is_some_and(|when| when.eq_ignore_ascii_case("when_required")) {
+        builder = builder.with_checksum_algorithm(Checksum::SHA256);
+    }
     for (name, value) in &values {
         // The variables of AWS's own programs are unknown to the library.
         if let Ok(key) = format!("aws_{name}").parse() {
@@ -73,6 +80,11 @@ fn values(access: &BucketAccess, variables: impl Iterator<Item = (String, String
         let uri = endpoint.parse::<http::Uri>().ok();
         if !uri.is_some_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")) && !endpoint.contains('@')) {
             return Err(format!("AWS_{} is no URL such as https://s3.example:9000", name.to_ascii_uppercase()));
+        }
+    }
+    for (name, fallback) in FALLBACKS {
+        if let Some(value) = values.get(fallback).cloned() {
+            values.entry(name.to_owned()).or_insert(value);
         }
     }
     Ok(values)
@@ -132,6 +144,19 @@ mod tests {
         assert!(of(&access, &[("AWS_PROFILE", "third")]).unwrap_err().ends_with("the profile \"third\""));
         std::fs::write(file.path(), "\nhunter2").unwrap();
         assert!(of(&access, &[]).unwrap_err().ends_with("line 2: write NAME=VALUE"));
+    }
+
+    #[test]
+    fn the_common_endpoint_counts_for_a_role_unless_sts_has_its_own() {
+        let variables = [
+            ("AWS_ENDPOINT_URL", "http://all"),
+            ("AWS_EC2_METADATA_SERVICE_ENDPOINT", "http://machine"),
+            ("AWS_ENDPOINT_URL_STS", "http://sts"),
+        ];
+        let value = |count: usize, name: &str| of(&BucketAccess::Machine, &variables[..count]).unwrap()[name].clone();
+        assert_eq!(value(1, "endpoint_url_sts"), "http://all");
+        assert_eq!(value(2, "metadata_endpoint"), "http://machine");
+        assert_eq!(value(3, "endpoint_url_sts"), "http://sts");
     }
 
     #[test]

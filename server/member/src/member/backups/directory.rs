@@ -15,6 +15,7 @@ use quorate_base::config::{Config, Recipients};
 use quorate_base::files::sync_parent;
 use quorate_consensus::archive::{self, ArchiveOrigin};
 use quorate_consensus::store::state_dir::free_bytes_at;
+use quorate_proto::Revision;
 
 use super::{
     BackupPlan, BackupTarget, ENCRYPTED_EXTENSION, EXTENSION, Failure, OwnBackup, name_ending, read_cluster,
@@ -50,8 +51,7 @@ impl BackupTarget for Directory {
         for name in self.file_names().map_err(|error| self.in_dir(&error))? {
             let Some(ending) = ending_of(&name, &self.name) else { continue };
             let path = self.dir.join(&name);
-            let origin = origin_in_name(ending).or_else(|| File::open(&path).ok().and_then(archive::origin));
-            match (origin, path.metadata().and_then(|file| file.modified())) {
+            match (origin_of(&path, ending), path.metadata().and_then(|file| file.modified())) {
                 (Some(ArchiveOrigin { cluster_id, revision, state_version }), Ok(time))
                     if cluster_id == self.member.identity.cluster_id =>
                 {
@@ -132,6 +132,32 @@ impl Directory {
         sync_parent(&complete)?;
         Ok(complete.display().to_string())
     }
+}
+
+/// If the file is a scheduled backup: the newest one of its cluster in the same directory, if that has a higher revision. The
+/// backups of all members count.
+pub fn newer_backup_beside(file: &Path) -> Option<PathBuf> {
+    let file = file.canonicalize().ok()?;
+    let own = scheduled(&file)?;
+    newer_backup_in(file.parent()?, own.cluster_id, own.revision)
+}
+
+/// The newest scheduled backup of a cluster in this directory, if it is above `revision`.
+pub fn newer_backup_in(dir: &Path, cluster_id: u64, revision: Revision) -> Option<PathBuf> {
+    let newer = fs::read_dir(dir).ok()?.flatten().filter_map(|entry| {
+        let other = scheduled(&entry.path())?;
+        (other.cluster_id == cluster_id && other.revision > revision).then(|| (other.revision, entry.path()))
+    });
+    newer.max().map(|(_, path)| path)
+}
+
+fn scheduled(path: &Path) -> Option<ArchiveOrigin> {
+    let name = path.file_name()?.to_str().filter(|_| path.is_file())?;
+    origin_of(path, name.match_indices('-').find_map(|(at, _)| ending_of(name, &name[..at]))?)
+}
+
+fn origin_of(path: &Path, ending: &str) -> Option<ArchiveOrigin> {
+    origin_in_name(ending).or_else(|| File::open(path).ok().and_then(archive::origin))
 }
 
 /// What follows the time, if the file is a backup of this member.

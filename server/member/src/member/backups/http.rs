@@ -1,7 +1,7 @@
 //! The HTTP client of a bucket. The library's own would bring a second HTTP client and a second TLS provider.
 //!
 //! Invariants:
-//! - A request fails after [`SILENCE_MAX`] without progress, however long it takes in all. It is not repeated then.
+//! - A request fails after [`SILENCE_MAX`] without progress, however long it takes in all. Only a download repeats it then.
 //! - An answer has a bounded size, because objects are read in parts.
 
 use std::error::Error;
@@ -27,6 +27,7 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_util::io::{InspectReader, InspectWriter};
 
 use super::bucket::PART_BYTES;
+use super::listing::only_backups;
 use crate::discovery::checks::trust::client_config;
 
 const SILENCE_MAX: Duration = Duration::from_secs(20);
@@ -100,9 +101,11 @@ async fn exchange(
     };
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(socket)).await.map_err(|error| broken(error.into()))?;
+    let is_list = request.uri().query().is_some_and(|query| query.split('&').any(|pair| pair == "list-type=2"));
     let answer = async move {
         let (head, body) = sender.send_request(request).await?.into_parts();
         let body = Limited::new(body, 2 * PART_BYTES).collect().await?.to_bytes();
+        let body = if is_list { only_backups(&body) } else { body };
         Ok(HttpResponse::from_parts(head, body.into()))
     };
     let answer = async {

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - Retention reads only names, and only those below the id of this cluster.
-//! - An old backup is deleted only after a new one is complete.
+//! - An old backup is deleted only when `backup-keep` newer ones are complete.
 
 use std::sync::Arc;
 use std::time::SystemTime;
