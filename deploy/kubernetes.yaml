@@ -3,32 +3,101 @@
 #
 # scripts/manifest makes this file from deploy/helm.
 ---
+# A rollout waits only for pods with higher numbers, and ignores the disruption budget. This policy makes it wait for all.
+# It never refuses a person, a drain or the kubelet the deletion of a pod.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: quorate.default.rollout
+  labels:
+    app.kubernetes.io/instance: quorate
+    app.kubernetes.io/name: quorate
+  annotations:
+    argocd.argoproj.io/sync-wave: "-1"
+    helm.sh/resource-policy: keep
+spec:
+  paramKind: {apiVersion: apps/v1, kind: StatefulSet}
+  matchConstraints:
+    objectSelector:
+      matchLabels: {app: "quorate"}
+    resourceRules:
+      - {apiGroups: [""], apiVersions: [v1], resources: [pods], operations: [DELETE]}
+      - {apiGroups: [apps], apiVersions: [v1], resources: [statefulsets], operations: [UPDATE], resourceNames: ["quorate"]}
+  matchConditions:
+    # A rendered chart may be applied in any namespace. A StatefulSet of 0.4.0 has no annotation.
+    - name: guarded
+      expression: >-
+        has(params.metadata.annotations) && 'quorate/rollout-guard' in params.metadata.annotations
+        ? params.metadata.annotations['quorate/rollout-guard'] == 'quorate.default.rollout'
+        : request.namespace == 'default'
+  variables:
+    - {name: old, expression: dyn(oldObject)}
+    - {name: new, expression: dyn(object)}
+    - {name: ready, expression: "has(params.status.readyReplicas) ? params.status.readyReplicas : 0"}
+    - name: stopsMember
+      expression: >-
+        request.operation == 'DELETE'
+        && request.userInfo.username in ['system:serviceaccount:kube-system:statefulset-controller', 'system:kube-controller-manager']
+        && request.name.matches('^quorate-[0-9]+$')
+        && params.spec.replicas > 0 && !has(params.metadata.deletionTimestamp) && !has(variables.old.metadata.deletionTimestamp)
+        && has(variables.old.status.conditions) && variables.old.status.conditions.exists(it, it.type == 'Ready' && it.status == 'True')
+  validations:
+    - expression: "!variables.stopsMember || variables.ready >= params.spec.replicas"
+      message: the rollout waits until all members are ready. If a sick pod needs this update, delete that pod
+    - expression: "!variables.stopsMember || int(request.name.substring(8)) < params.spec.replicas"
+      message: this member still votes; run `quorate member remove` for it, or raise replicas again
+    - expression: >-
+        request.operation != 'UPDATE' || variables.new.spec.replicas == 0
+        || variables.new.spec.replicas >= variables.old.spec.replicas || variables.new.spec.replicas >= variables.ready
+      message: a member above these replicas still votes; first run `quorate member remove` for the pods with the highest numbers
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: quorate.default.rollout
+  labels:
+    app.kubernetes.io/instance: quorate
+    app.kubernetes.io/name: quorate
+  annotations:
+    argocd.argoproj.io/sync-wave: "-1"
+    helm.sh/resource-policy: keep
+spec:
+  policyName: quorate.default.rollout
+  paramRef: {name: "quorate", parameterNotFoundAction: Allow}
+  validationActions: [Deny]
+---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: "quorate"
+  labels:
+    app.kubernetes.io/instance: quorate
+    app.kubernetes.io/name: quorate
 spec:
   maxUnavailable: 1
   selector:
     matchLabels: {app: "quorate"}
 ---
-# A pod reads these settings when it starts. A change of the first ones restarts no pod.
+# A pod reads these settings when it starts. A change restarts no pod.
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: "quorate"
+  name: quorate-cluster
+  labels:
+    app.kubernetes.io/instance: quorate
+    app.kubernetes.io/name: quorate
 data:
   QUORATE_CLUSTER: quorate-0=quorate-0.quorate-members:2380,quorate-1=quorate-1.quorate-members:2380,quorate-2=quorate-2.quorate-members:2380
   # Pods that have lost their volumes must not begin an empty cluster.
   QUORATE_CLUSTER_STATE: existing
-  QUORATE_DATA_DIR: /var/lib/quorate/data
-  QUORATE_LOG_FORMAT: "json"
-  QUORATE_METRICS_LISTEN: "0.0.0.0:2381"
 ---
 apiVersion: v1
 kind: Service
 metadata:
   name: "quorate"
+  labels:
+    app.kubernetes.io/instance: quorate
+    app.kubernetes.io/name: quorate
 spec:
   selector: {app: "quorate"}
   ports:
@@ -39,6 +108,9 @@ apiVersion: v1
 kind: Service
 metadata:
   name: quorate-members
+  labels:
+    app.kubernetes.io/instance: quorate
+    app.kubernetes.io/name: quorate
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -51,18 +123,30 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: "quorate"
+  labels:
+    app: quorate
+    app.kubernetes.io/instance: quorate
+    app.kubernetes.io/name: quorate
+  annotations: {quorate/rollout-guard: "quorate.default.rollout"}
 spec:
   serviceName: quorate-members
   replicas: 3
   # One member alone never becomes ready, so they must start together.
   podManagementPolicy: Parallel
+  # With this, the controller looks again soon after a pod has become ready. Its back-off after refusals lasts up to 17 minutes.
+  minReadySeconds: 1
+  updateStrategy:
+    type: RollingUpdate
+    rollingUpdate: {partition: 0}
   selector:
     matchLabels: {app: "quorate"}
   template:
     metadata:
-      labels: {app: "quorate"}
+      labels:
+        app: quorate
+        app.kubernetes.io/instance: quorate
+        app.kubernetes.io/name: quorate
       annotations:
-        checksum/settings: 9ff478973e25399c
         prometheus.io/port: "2381"
         prometheus.io/scrape: "true"
     spec:
@@ -95,9 +179,14 @@ spec:
             - name: QUORATE_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
+            # Each pod keeps the settings with which it was created. So a bad one stops only the first pod of a rollout.
+            - {name: QUORATE_DATA_DIR, value: "/var/lib/quorate/data"}
+            - {name: QUORATE_LOG_FORMAT, value: "json"}
+            - {name: QUORATE_MEMORY_BYTES, value: "256MiB"}
+            - {name: QUORATE_METRICS_LISTEN, value: "0.0.0.0:2381"}
           envFrom:
-            - configMapRef: {name: "quorate"}
-            # Exists only for a first start by hand, and for a forced cluster. Its values win.
+            - configMapRef: {name: quorate-cluster}
+            # Exists only for a first start by hand, and for repairs. It wins over the other maps.
             - configMapRef: {name: quorate-once, optional: true}
           ports:
             - {name: client, containerPort: 2379}

@@ -5,6 +5,21 @@ image: ""
 imagePullPolicy: IfNotPresent
 imagePullSecrets: []
 
+# Objects have the name of the release, and RELEASE-quorate in a dependency. The name cannot change after the install.
+# Gives RELEASE-NAME.
+nameOverride: ""
+# Gives the whole name.
+fullnameOverride: ""
+
+# An admission policy makes a rollout wait while a pod is not ready. It needs Kubernetes 1.30, and rights on the whole cluster.
+rolloutGuard: true
+updateStrategy:
+  # OnDelete: a pod gets changes only when you delete it.
+  type: RollingUpdate
+  rollingUpdate:
+    # Pods with a lower number stay as they are.
+    partition: 0
+
 # An odd number. Remove a member from the cluster before you lower it.
 replicas: 3
 # Members that start within this time after `helm install` may begin the cluster.
@@ -19,6 +34,7 @@ storage:
   # The data directory in the volume. A restore goes into another one.
   directory: data
 
+# The budget for caches and write buffers is half of the requested memory, or a quarter of a limit. settings.memory-bytes wins.
 resources:
   requests: {cpu: 250m, memory: 512Mi}
 
@@ -63,7 +79,18 @@ monitoring:
 # Other settings of docs/settings.md, such as quota-bytes: 4GiB. A change restarts the members one by one.
 settings: {}
 
+# More variables of the members, in the forms of a container's env and envFrom.
+extraEnv: []
+extraEnvFrom: []
+
+# Labels of all objects. The label `app` belongs to the chart.
+commonLabels: {}
+service:
+  annotations: {}
+headlessService:
+  annotations: {}
 serviceAccountName: ""
+podLabels: {}
 podAnnotations: {}
 podSecurityContext:
   runAsNonRoot: true
@@ -74,7 +101,7 @@ podSecurityContext:
 extraVolumes: []
 extraVolumeMounts: []
 
-# `quorate agent` on each node. Pods reach that of their own node at RELEASE-agent, with the ports 8500 and 8600.
+# `quorate agent` on each node. Pods reach that of their own node at NAME-agent, with the ports 8500 and 8600.
 agent:
   enabled: false
   # Also serve at the address of the node. The pod security levels baseline and restricted forbid this.
@@ -83,10 +110,15 @@ agent:
   tokenSecret: ""
   # The same for DNS, and for requests without a token.
   defaultTokenSecret: ""
-  # Services of each node, in the form of Consul's service files.
+  # Services of each node, in the form of Consul's service files. A Secret holds them.
   services: []
   # More flags of `quorate agent`.
   flags: []
+  extraEnv: []
+  podLabels: {}
+  podAnnotations: {}
+  service:
+    annotations: {}
   resources:
     requests: {cpu: 20m, memory: 64Mi}
   nodeSelector: {}

@@ -1,23 +1,31 @@
 {{- if .Values.agent.enabled }}
 {{- $agent := .Values.agent }}
-{{- $name := printf "%s-agent" .Release.Name }}
+{{- $members := include "quorate.fullname" . }}
+{{- $domain := include "quorate.domain" . }}
+{{- $name := printf "%s-agent" $members }}
 {{- $endpoints := list }}
 {{- range until (int .Values.replicas) }}
-{{- $endpoints = append $endpoints (printf "%s-%d.%s:2379" $.Release.Name . (include "quorate.domain" $)) }}
+{{- $endpoints = append $endpoints (printf "%s-%d.%s:2379" $members . $domain) }}
 {{- end }}
 {{- $services := dict "services" $agent.services | toJson }}
 {{- $inNamespace := printf "%s.%s" $name .Release.Namespace }}
+# A service may have a token.
 apiVersion: v1
-kind: ConfigMap
+kind: Secret
 metadata:
-  name: {{ $name }}
+  name: {{ $name }}-services
+  labels: {{- include "quorate.labels" (list .) | nindent 4 }}
 data:
-  services.json: {{ quote $services }}
+  services.json: {{ b64enc $services }}
 ---
 apiVersion: v1
 kind: Service
 metadata:
   name: {{ $name }}
+  labels: {{- include "quorate.labels" (list .) | nindent 4 }}
+  {{- with (.Values.agent.service).annotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
 spec:
   selector: {app: {{ $name }}}
   # A registration belongs to one agent, so a pod must always reach the same one.
@@ -31,13 +39,15 @@ apiVersion: apps/v1
 kind: DaemonSet
 metadata:
   name: {{ $name }}
+  labels: {{- include "quorate.labels" (list .) | nindent 4 }}
 spec:
   selector:
     matchLabels: {app: {{ $name }}}
   template:
     metadata:
-      labels: {app: {{ $name }}}
-      annotations: {checksum/services: {{ $services | sha256sum | trunc 16 | quote }}}
+      labels: {{- include "quorate.labels" (list . (dict "app" $name) $agent.podLabels) | nindent 8 }}
+      {{- $own := dict "checksum/services" ($services | sha256sum | trunc 16) }}
+      annotations: {{- merge $own ($agent.podAnnotations | default dict) | toYaml | nindent 8 }}
     spec:
       {{- include "quorate.pod" . | nindent 6 }}
       {{- with include "quorate.placement" $agent | trim }}
@@ -72,6 +82,9 @@ spec:
           env:
             - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
             - {name: NODE_ADDRESS, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
+            {{- with $agent.extraEnv }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
           ports:
             - {name: consul, containerPort: 8500{{ if $agent.hostPorts }}, hostPort: 8500{{ end }}}
             - {name: dns, containerPort: 8600{{ if $agent.hostPorts }}, hostPort: 8600{{ end }}}
@@ -90,7 +103,7 @@ spec:
             {{- end }}
       volumes:
         - {name: data, emptyDir: {}}
-        - {name: services, configMap: {name: {{ $name }}}}
+        - {name: services, secret: {secretName: {{ $name }}-services}}
         {{- with .Values.tlsSecret }}
         # Only the CA. The key of the members would let a node join the cluster.
         - {name: tls, secret: {secretName: {{ quote . }}, items: [{key: ca.crt, path: ca.crt}]}}

@@ -1,29 +1,25 @@
-{{- $name := .Release.Name }}
+{{- $name := include "quorate.fullname" . }}
 {{- $domain := include "quorate.domain" . }}
 {{- $ports := include "quorate.ports" . | fromYaml }}
-{{- $members := list }}
-{{- range until (int .Values.replicas) }}
-{{- $members = append $members (printf "%s-%d=%s-%d.%s:2380" $name . $name . $domain) }}
-{{- end -}}
-# A pod reads these settings when it starts. A change of the first ones restarts no pod.
+{{- $strategy := (.Values.updateStrategy).type | default "RollingUpdate" }}
+{{- include "quorate.checkValues" . }}
+{{- include "quorate.checkUpgrade" . -}}
+# A pod reads these settings when it starts. A change restarts no pod.
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ quote $name }}
-data:
-  QUORATE_CLUSTER: {{ join "," $members }}
-  # Pods that have lost their volumes must not begin an empty cluster.
-  QUORATE_CLUSTER_STATE: existing
-  {{- with include "quorate.foundBefore" . }}
-  QUORATE_FOUND_BEFORE: {{ quote . }}
-  {{- end }}
-  QUORATE_DATA_DIR: /var/lib/quorate/{{ .Values.storage.directory }}
-  {{- include "quorate.settings" . | trim | nindent 2 }}
+  name: {{ $name }}-cluster
+  labels: {{- include "quorate.labels" (list .) | nindent 4 }}
+data: {{- include "quorate.cluster" . | nindent 2 }}
 ---
 apiVersion: v1
 kind: Service
 metadata:
   name: {{ quote $name }}
+  labels: {{- include "quorate.labels" (list .) | nindent 4 }}
+  {{- with (.Values.service).annotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
 spec:
   selector: {app: {{ quote $name }}}
   ports:
@@ -40,6 +36,10 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ $name }}-members
+  labels: {{- include "quorate.labels" (list .) | nindent 4 }}
+  {{- with (.Values.headlessService).annotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -52,6 +52,7 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: {{ quote $name }}
+  labels: {{- include "quorate.labels" (list .) | nindent 4 }}
 spec:
   maxUnavailable: 1
   selector:
@@ -61,20 +62,30 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ quote $name }}
+  labels: {{- include "quorate.labels" (list . (dict "app" $name)) | nindent 4 }}
+  annotations: {quorate/rollout-guard: {{ include "quorate.guard" . | default "off" | quote }}}
 spec:
   serviceName: {{ $name }}-members
   replicas: {{ .Values.replicas }}
   # One member alone never becomes ready, so they must start together.
   podManagementPolicy: Parallel
+  # With this, the controller looks again soon after a pod has become ready. Its back-off after refusals lasts up to 17 minutes.
+  minReadySeconds: 1
+  updateStrategy:
+    type: {{ $strategy }}
+    {{- if eq $strategy "OnDelete" }}
+    rollingUpdate: null
+    {{- else }}
+    rollingUpdate: {partition: {{ ((.Values.updateStrategy).rollingUpdate).partition | default 0 }}}
+    {{- end }}
   selector:
     matchLabels: {app: {{ quote $name }}}
   template:
     metadata:
-      labels: {app: {{ quote $name }}}
+      labels: {{- include "quorate.labels" (list . (dict "app" $name) .Values.podLabels) | nindent 8 }}
       annotations:
         {{- $own := dict "prometheus.io/scrape" "true" "prometheus.io/port" "2381" }}
-        {{- $_ := set $own "checksum/settings" (include "quorate.settings" . | sha256sum | trunc 16) }}
-        {{- merge (dict) .Values.podAnnotations $own | toYaml | nindent 8 }}
+        {{- merge (dict) (.Values.podAnnotations | default dict) $own | toYaml | nindent 8 }}
     spec:
       {{- include "quorate.pod" . | nindent 6 }}
       {{- with include "quorate.placement" .Values.placement | trim }}
@@ -106,12 +117,22 @@ spec:
             - {name: QUORATE_ENDPOINTS, value: "$(QUORATE_NAME).{{ $domain }}:2379"}
             - {name: QUORATE_CA, value: /run/secrets/quorate/tls/ca.crt}
             {{- end }}
+            # Each pod keeps the settings with which it was created. So a bad one stops only the first pod of a rollout.
+            {{- range $variable, $value := include "quorate.settings" . | fromYaml }}
+            - {name: {{ $variable }}, value: {{ replace "$" "$$" $value | quote }}}
+            {{- end }}
+            {{- with .Values.extraEnv }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
           envFrom:
-            - configMapRef: {name: {{ quote $name }}}
+            {{- with .Values.extraEnvFrom }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+            - configMapRef: {name: {{ $name }}-cluster}
             {{- with .Values.backups.credentialsSecret }}
             - secretRef: {name: {{ quote . }}}
             {{- end }}
-            # Exists only for a first start by hand, and for a forced cluster. Its values win.
+            # Exists only for a first start by hand, and for repairs. It wins over the other maps.
             - configMapRef: {name: {{ $name }}-once, optional: true}
           ports:
             - {name: client, containerPort: 2379}

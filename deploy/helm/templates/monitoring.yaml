@@ -1,12 +1,13 @@
-{{- $name := .Release.Name }}
+{{- $name := include "quorate.fullname" . }}
 {{- $monitoring := .Values.monitoring }}
+{{- $labels := merge (dict) ($monitoring.labels | default dict) (include "quorate.labels" (list .) | fromYaml) | toYaml }}
 {{- if $monitoring.podMonitor }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
   name: {{ quote $name }}
-  labels: {{- toYaml $monitoring.labels | nindent 4 }}
+  labels: {{- $labels | nindent 4 }}
 spec:
   selector:
     matchLabels: {app: {{ quote $name }}}
@@ -21,7 +22,7 @@ apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
   name: {{ quote $name }}
-  labels: {{- toYaml $monitoring.labels | nindent 4 }}
+  labels: {{- $labels | nindent 4 }}
 spec: {{- .Files.Get "files/alerts.yml" | nindent 2 }}
 {{- end }}
 {{- if $monitoring.dashboard }}
@@ -30,7 +31,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ $name }}-dashboard
-  labels: {grafana_dashboard: "1"}
+  labels: {{- include "quorate.labels" (list . (dict "grafana_dashboard" "1")) | nindent 4 }}
 data:
   quorate.json: {{ .Files.Get "files/dashboard.json" | quote }}
 {{- end }}

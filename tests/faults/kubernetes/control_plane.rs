@@ -2,25 +2,32 @@
 
 use std::path::PathBuf;
 use std::process::Output;
+use std::time::Instant;
 
 use quorate_tests::address::loopback;
 use quorate_tests::cluster::Cluster;
 use quorate_tests::foreign;
 use quorate_tests::process::{Process, binary, without_settings};
-use quorate_tests::wait::{PATIENCE, until};
+use quorate_tests::wait::{PATIENCE, START_PATIENCE, until_within};
 use quorate_tests::web::Web;
 use serde_json::json;
 use tokio::process::Command;
 
-use super::kubelet::NODE;
+use super::kubelet::{NAMESPACES, NODE};
 
-/// In a pod, `quorate` is the script that the kubelet has written for it.
-const KUBECTL_EXEC: &str = r#"
+/// In a pod, `quorate` is the script that the kubelet has written for it. The wait of `kubectl delete` goes by name,
+/// so on a busy machine it can wait for the successor of a pod.
+const KUBECTL: &str = r#"
 kubectl() {
+    if [[ "$*" == "delete pod"* && "$*" != *--wait=false* ]]; then
+        command kubectl "$@" --wait=false
+        while [ "$(command kubectl get "${@:2}" --ignore-not-found --output 'jsonpath={..deletionTimestamp}')" ]; do sleep 0.3; done
+        return
+    fi
     if [ "$1" != exec ]; then command kubectl "$@"; return; fi
     shift
     if [ "$1" = --stdin ]; then shift; fi
-    sh "pods/$1" "${@:4}"
+    sh "pods/$(command kubectl config view --minify --output 'jsonpath={..namespace}').$1" "${@:4}"
 }
 "#;
 
@@ -29,18 +36,21 @@ pub struct ControlPlane {
     pub api: Web,
     processes: Vec<Process>,
     store: Cluster,
+    began: Instant,
 }
 
 impl ControlPlane {
     pub async fn start() -> Self {
         foreign::install_only("kubernetes").await;
         let (store, host) = (Cluster::start_with(1, &["--watch-progress-s", "5"]).await, loopback());
-        let mut this = Self { api: Web::new(&format!("{host}:8001")), processes: Vec::new(), store };
+        let mut this =
+            Self { api: Web::new(&format!("{host}:8001")), processes: Vec::new(), store, began: Instant::now() };
+        let context = |namespace| json!({"cluster": "test", "user": "test", "namespace": namespace});
         let config = json!({
-            "apiVersion": "v1", "kind": "Config", "current-context": "test",
+            "apiVersion": "v1", "kind": "Config", "current-context": "old",
             "clusters": [{"name": "test", "cluster": {"server": format!("https://{host}:6443"), "insecure-skip-tls-verify": true}}],
             "users": [{"name": "test", "user": {"token": "admin"}}],
-            "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
+            "contexts": [{"name": "old", "context": context(NAMESPACES[0])}, {"name": "new", "context": context(NAMESPACES[1])}],
         });
         std::fs::write(this.dir().join("config"), config.to_string()).unwrap();
         std::os::unix::fs::symlink(foreign::root().join("deploy"), this.dir().join("deploy")).unwrap();
@@ -55,10 +65,10 @@ impl ControlPlane {
         this.spawn(&format!("client/bin/kubectl --kubeconfig {at}/config proxy --address {host} --accept-hosts .*"));
         let is_ready =
             async || this.api.send("GET /readyz", "").await.ok().filter(|reply| reply.status == 200).ok_or(());
-        until("the API server", is_ready).await;
+        until_within(START_PATIENCE, "the API server", is_ready).await;
         this.spawn(&format!(
             "server/bin/kube-controller-manager --kubeconfig {at}/config --leader-elect=false --secure-port 0 --controllers \
-             statefulset,daemonset,serviceaccount,disruption,garbagecollector,pvc-protection"
+             statefulset,daemonset,serviceaccount,disruption,garbagecollector,pvc-protection --use-service-account-credentials"
         ));
         let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": NODE}});
         this.run(&format!("kubectl create --filename - <<< '{node}'")).await;
@@ -78,17 +88,39 @@ impl ControlPlane {
 
     /// Runs commands as an operator does, until the first failure.
     pub async fn try_run(&self, script: &str) -> Output {
+        println!("{:.0?}: {script}", self.began.elapsed());
         let programs = ["helm", "client"].map(|name| foreign::installed().join(format!("kubernetes-{name}/bin")));
         let (own, usual) = (binary().parent().unwrap().to_owned(), std::env::var_os("PATH").unwrap());
         let path =
             std::env::join_paths(programs.into_iter().chain([own]).chain(std::env::split_paths(&usual))).unwrap();
-        let mut shell = Command::from(without_settings(std::process::Command::new("bash")));
-        shell.args(["-ec", &format!("{KUBECTL_EXEC}\n{script}")]).current_dir(self.dir()).env("PATH", path);
+        let mut shell = Command::from(without_settings(std::process::Command::new("timeout")));
+        // After this timeout, the output shows which command hangs.
+        shell.args(["--verbose", &START_PATIENCE.as_secs().to_string(), "bash"]);
+        shell
+            .args(["-o", "pipefail", "-ec", &format!("{KUBECTL}\n{script}")])
+            .current_dir(self.dir())
+            .env("PATH", path);
         shell.env("KUBECONFIG", self.dir().join("config")).env("HOME", self.dir());
-        foreign::output(&mut shell, 3 * PATIENCE).await
+        foreign::output(&mut shell, START_PATIENCE + PATIENCE).await
     }
 
-    /// The same for commands that must succeed. A pod that breaks the security level causes a warning.
+    /// The same for commands that must fail with this reason.
+    pub async fn refuses(&self, script: &str, reason: &str) {
+        let output = self.try_run(script).await;
+        let text = foreign::text(&output);
+        assert!(!output.status.success() && text.contains(reason), "{script}\nwanted: {reason}\n{text}");
+    }
+
+    /// Repeats commands until they succeed.
+    pub async fn until(&self, script: &str) {
+        let look = async || {
+            let output = self.try_run(&format!("{script} || {{ sleep 0.5; false; }}")).await;
+            if output.status.success() { Ok(()) } else { Err(foreign::text(&output)) }
+        };
+        until_within(3 * PATIENCE, script, look).await;
+    }
+
+    /// Runs commands that must succeed. A pod that breaks the security level causes a warning.
     pub async fn run(&self, script: &str) -> String {
         let output = self.try_run(script).await;
         let text = foreign::text(&output);

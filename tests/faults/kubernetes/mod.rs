@@ -2,28 +2,73 @@
 
 mod control_plane;
 mod kubelet;
+mod recoveries;
+mod rollouts;
+mod values;
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate::{Client, Tls};
 use quorate_tests::load::{Load, progress};
-use quorate_tests::netns::Network;
-use quorate_tests::wait::until;
+use quorate_tests::wait::{PATIENCE, until, until_within};
 use quorate_tests::web::Web;
 use quorate_tests::{foreign, turn};
 
 use control_plane::ControlPlane;
-use kubelet::{AGENT_SLOT, Kubelet, NODE};
+use kubelet::{AGENT_SLOT, Kubelet, MEMBERS, NAMESPACES, NODE};
 
 /// Enough for the first pods to start on a slow machine. It must be over before the volumes are lost.
-const WINDOW: Duration = Duration::from_secs(30);
+const WINDOW: Duration = Duration::from_secs(45);
+
+const UPGRADE: &str = "helm upgrade quorate deploy/helm --reset-then-reuse-values";
+/// Waits until the controller has acted on the last change.
+const OBSERVED: &str = "kubectl wait statefulset/quorate --timeout 3m --for jsonpath=.status.observedGeneration=\
+                        $(kubectl get statefulset quorate --output 'jsonpath={.metadata.generation}')";
+const ROLLOUT: &str = "kubectl rollout status statefulset/quorate";
+
+/// The first block in this language of a section of the manual.
+fn block(heading: &str, language: &str) -> String {
+    let page = std::fs::read_to_string(foreign::root().join("docs/kubernetes.md")).unwrap();
+    let section = page.split_once(&format!("# {heading}\n")).unwrap().1.split("\n##").next().unwrap();
+    section.split_once(&format!("```{language}\n")).unwrap().1.split_once("```").unwrap().0.to_owned()
+}
 
 /// The commands of a section of the manual.
 fn manual(heading: &str) -> String {
-    let page = std::fs::read_to_string(foreign::root().join("docs/kubernetes.md")).unwrap();
-    let section = page.split_once(&format!("# {heading}\n")).unwrap().1.split("\n##").next().unwrap();
-    section.split_once("```bash\n").unwrap().1.split_once("```").unwrap().0.to_owned()
+    block(heading, "bash")
+}
+
+async fn in_kubernetes(story: impl AsyncFnOnce(&ControlPlane, &Kubelet)) {
+    let plane = ControlPlane::start().await;
+    let kubelet = Kubelet::new(plane.api.clone(), plane.dir());
+    tokio::select! {
+        () = kubelet.run() => {}
+        () = Box::pin(story(&plane, &kubelet)) => {}
+    }
+}
+
+/// A client of the members from this slot on.
+async fn connect(plane: &ControlPlane, kubelet: &Kubelet, first: usize) -> Client {
+    let tls = Tls::new().ca_file(plane.dir().join("certs/ca.crt")).server_name("quorate");
+    let endpoints = (first..first + MEMBERS).map(|slot| format!("{}:2379", kubelet.network.address(slot)));
+    Client::builder().endpoints(endpoints).tls(tls).deadline(PATIENCE).connect().await.unwrap()
+}
+
+/// Waits until the controller has seen the last change in the first namespace, and counts this many ready pods.
+async fn until_ready(plane: &ControlPlane, count: u64) {
+    let request = format!("GET /apis/apps/v1/namespaces/{}/statefulsets/quorate", NAMESPACES[0]);
+    let look = async || {
+        let set = plane.api.ok(&request, "").await;
+        let status = &set["status"];
+        let is_seen = status["observedGeneration"] == set["metadata"]["generation"];
+        if is_seen && status["readyReplicas"].as_u64().unwrap_or(0) == count {
+            return Ok(());
+        }
+        // The API server needs much CPU for each look.
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        Err(status.to_string())
+    };
+    until_within(3 * PATIENCE, &format!("{count} ready pods"), look).await;
 }
 
 async fn pod_ids(plane: &ControlPlane) -> Vec<String> {
@@ -36,22 +81,14 @@ async fn pod_ids(plane: &ControlPlane) -> Vec<String> {
 #[ignore = "slow: runs the servers of Kubernetes and makes network namespaces, which needs root"]
 async fn the_chart_leads_through_upgrades_and_lost_volumes() {
     turn::half();
-    let (plane, network) = (ControlPlane::start().await, Arc::new(Network::new(AGENT_SLOT + 1)));
-    let kubelet = Kubelet { api: plane.api.clone(), dir: plane.dir(), network: Arc::clone(&network) };
-    tokio::select! {
-        () = kubelet.run() => {}
-        () = Box::pin(operate(&plane, &network)) => {}
-    }
+    in_kubernetes(operate).await;
 }
 
-async fn operate(plane: &ControlPlane, network: &Network) {
+async fn operate(plane: &ControlPlane, kubelet: &Kubelet) {
     let window = format!("helm install --set firstStartWindow={}s", WINDOW.as_secs());
     plane.run(&manual("Install").replace("helm install", &window)).await;
     let closed = Instant::now() + WINDOW;
-    let tls = Tls::new().ca_file(plane.dir().join("certs/ca.crt")).server_name("quorate");
-    let endpoints = (0..AGENT_SLOT).map(|slot| format!("{}:2379", network.address(slot)));
-    let client =
-        Client::builder().endpoints(endpoints).tls(tls).deadline(Duration::from_secs(30)).connect().await.unwrap();
+    let client = connect(plane, kubelet, 0).await;
 
     let load = Load::start(&client, 2);
     for (step, quota) in [("Upgrade", Some(4 << 30)), ("Rollback", None)] {
@@ -74,9 +111,9 @@ async fn operate(plane: &ControlPlane, network: &Network) {
     plane.run("kubectl exec quorate-0 -- quorate snapshot save - > backup.qsnap").await;
     tokio::time::sleep_until(closed.into()).await;
     plane.run("kubectl delete pvc --all --wait=false; kubectl delete pods --selector app=quorate").await;
-    for pod in 0..AGENT_SLOT {
+    for pod in 0..MEMBERS {
         let log = async || {
-            let log = std::fs::read_to_string(plane.dir().join(format!("pods/quorate-{pod}.log"))).unwrap();
+            let log = std::fs::read_to_string(plane.dir().join(format!("pods/quorate.quorate-{pod}.log"))).unwrap();
             let last = log.lines().last().unwrap_or_default().to_owned();
             if last.contains("begins no cluster") { Ok(()) } else { Err(last) }
         };
@@ -86,8 +123,8 @@ async fn operate(plane: &ControlPlane, network: &Network) {
     report.assert_exactly_once(&client).await;
 
     plane.run(&manual("The agent")).await;
-    let agent =
-        Web::new(&format!("{}:8500", network.address(AGENT_SLOT))).with_header("host", "quorate-agent.quorate:8500");
+    let agent = Web::new(&format!("{}:8500", kubelet.network.address(AGENT_SLOT)))
+        .with_header("host", "quorate-agent.quorate:8500");
     until("the service of the node", || async {
         let (_, found) = agent.text("GET /v1/catalog/service/node-exporter", "").await;
         if found.contains(NODE) { Ok(()) } else { Err(found) }
@@ -95,57 +132,16 @@ async fn operate(plane: &ControlPlane, network: &Network) {
     .await;
     reinstall(plane).await;
     report.assert_exactly_once(&client).await;
-    check_values(plane).await;
+    values::check(plane).await;
 }
 
 /// An install that finds old claims lets no pod begin a cluster.
 async fn reinstall(plane: &ControlPlane) {
-    let resized =
-        plane.try_run("helm upgrade quorate deploy/helm --reset-then-reuse-values --set storage.size=9Gi").await;
-    assert!(foreign::text(&resized).contains("Forbidden"), "{}", foreign::text(&resized));
-    plane.run("helm uninstall quorate --cascade foreground --wait").await;
+    plane.refuses(&format!("{UPGRADE} --set storage.size=9Gi"), "Forbidden").await;
+    plane.run("helm uninstall quorate; kubectl wait --for delete pods --all --timeout 3m").await;
     let values = "--set image=quorate,tlsSecret=quorate-tls,storage.directory=restored";
     let notes = plane
         .run(&format!("helm install quorate deploy/helm {values}; kubectl rollout status statefulset/quorate"))
         .await;
     assert!(notes.contains("Empty members begin no new cluster"), "{notes}");
-}
-
-async fn check_values(plane: &ControlPlane) {
-    plane
-        .run(&format!("{}/scripts/manifest 2> /dev/null | diff - deploy/kubernetes.yaml", foreign::root().display()))
-        .await;
-    let key = "age1example";
-    let all = format!(
-        "image=quorate,replicas=5,domain=a.svc,tlsSecret=t,ports.zookeeper=true,ports.consul=true,ports.eureka=true,ports.dns=true,\
-         backups.url=s3://b/p,backups.recipients={{{key}}},backups.credentialsSecret=s,backups.keep=all,placement.required=true,\
-         agent.enabled=true,agent.tokenSecret=t,agent.defaultTokenSecret=d,monitoring.dashboard=true,storage.class=fast"
-    );
-    plane
-        .run(&format!("helm lint --strict deploy/helm --set '{all},monitoring.rules=true,monitoring.podMonitor=true'"))
-        .await;
-    let apply = "kubectl apply --dry-run=server --validate=strict --filename -";
-    plane.run(&format!("set -o pipefail; helm template other deploy/helm --set '{all}' | {apply}")).await;
-    let made = plane.run("helm template q deploy/helm --set image=q,settings.audit-log=true").await;
-    assert!(made.contains(r#"AUDIT_LOG: "stderr""#), "{made}");
-    let values = "{settings: {quota-bytes: 4000000000, audit-log: off, console: on, backup-dir: /b/c}, \
-                  backups: {keep: 100}, extraVolumeMounts: [{name: b, mountPath: /b/}]}";
-    let made = plane.run(&format!("echo '{values}' | helm template q deploy/helm --set image=q --values -")).await;
-    for line in [r#"QUOTA_BYTES: "4000000000""#, r#"AUDIT_LOG: "off""#, r#"CONSOLE: "on""#, r#"BACKUP_KEEP: "100""#] {
-        assert!(made.contains(line) && !made.contains("FOUND_BEFORE"), "{line}: {made}");
-    }
-    let wrong = [
-        "image=",
-        "replicas=2",
-        "replica=3",
-        "ports.etcd=true",
-        "settings.cluster-state=new",
-        "settings.backup-dir=/var/lib/quorate-backups",
-        "backups.recipients={AGE-SECRET}",
-    ];
-    for value in wrong {
-        let refusal = plane.try_run(&format!("helm template q deploy/helm --set 'image=q,{value}'")).await;
-        let name = value.split_once('=').unwrap().0.rsplit('.').next().unwrap();
-        assert!(!refusal.status.success() && foreign::text(&refusal).contains(name), "{}", foreign::text(&refusal));
-    }
 }

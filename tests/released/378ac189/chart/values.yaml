@@ -1,0 +1,93 @@
+# docs/kubernetes.md explains the chart. values.schema.json refuses unknown values.
+
+# Required. The project publishes no image: build deploy/Dockerfile, and push it to your registry.
+image: ""
+imagePullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# An odd number. Remove a member from the cluster before you lower it.
+replicas: 3
+# Members that start within this time after `helm install` may begin the cluster.
+firstStartWindow: 1h
+# Follows the names of the members, as in prod.svc.cluster.local. Set it if clients in other namespaces need these names.
+domain: ""
+
+storage:
+  # Kubernetes refuses a later change of the size and of the class.
+  size: 8Gi
+  class: ""
+  # The data directory in the volume. A restore goes into another one.
+  directory: data
+
+resources:
+  requests: {cpu: 250m, memory: 512Mi}
+
+placement:
+  # Members avoid each other in this kind of domain. topology.kubernetes.io/zone spreads them over zones.
+  topologyKey: kubernetes.io/hostname
+  # true: a member waits rather than share a domain.
+  required: false
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
+
+# The name of a Secret with ca.crt, and member.crt and member.key or tls.crt and tls.key.
+tlsSecret: ""
+
+# The Service has these ports besides the client port 2379.
+ports:
+  zookeeper: false # 2181
+  consul: false # 8500
+  eureka: false # 8761
+  dns: false # 8600
+
+backups:
+  # Such as s3://bucket/prefix.
+  url: ""
+  # Public keys of age.
+  recipients: []
+  # The name of a Secret whose entries become variables, such as AWS_ACCESS_KEY_ID.
+  credentialsSecret: ""
+  interval: 1h
+  keep: 24
+
+monitoring:
+  # These two need the Prometheus Operator.
+  podMonitor: false
+  rules: false
+  # A ConfigMap for the sidecar of Grafana.
+  dashboard: false
+  # Labels by which Prometheus selects the first two.
+  labels: {}
+
+# Other settings of docs/settings.md, such as quota-bytes: 4GiB. A change restarts the members one by one.
+settings: {}
+
+serviceAccountName: ""
+podAnnotations: {}
+podSecurityContext:
+  runAsNonRoot: true
+  fsGroup: 379
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+# For files that settings name, such as zookeeper-sasl-file.
+extraVolumes: []
+extraVolumeMounts: []
+
+# `quorate agent` on each node. Pods reach that of their own node at RELEASE-agent, with the ports 8500 and 8600.
+agent:
+  enabled: false
+  # Also serve at the address of the node. The pod security levels baseline and restricted forbid this.
+  hostPorts: false
+  # The name of a Secret with the entry `token`, for access control.
+  tokenSecret: ""
+  # The same for DNS, and for requests without a token.
+  defaultTokenSecret: ""
+  # Services of each node, in the form of Consul's service files.
+  services: []
+  # More flags of `quorate agent`.
+  flags: []
+  resources:
+    requests: {cpu: 20m, memory: 64Mi}
+  nodeSelector: {}
+  tolerations: []
