@@ -5,10 +5,12 @@
 //! - The new cluster has its own id, and a revision from the clock. History is compacted and leases get their full
 //!   time. So no token, revision or cache of a client goes back.
 //! - The log continues after the last applied position, in a term that is not lower.
-//! - An interrupted restore leaves no directory from which a member would start.
+//! - An interrupted recovery leaves no directory from which a member would start.
 
 mod forced;
 pub(crate) mod raised;
+pub(crate) mod siblings;
+mod survey;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -16,10 +18,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use quorate_base::config::Config;
+use quorate_base::runtime::chance;
 use quorate_base::runtime::wall_clock::unix_ms;
 use quorate_base::tls::pem::Unusable;
 use quorate_consensus::apply::thread::state_entry;
 use quorate_consensus::archive::{self, ArchiveError};
+use quorate_consensus::cluster::replaced::Lineage;
 use quorate_consensus::data_dir::{DataDir, DataDirError, FORMAT_FILE, Mark, VersionNote, entries, is_system_entry};
 use quorate_consensus::log::codec;
 use quorate_consensus::log::disk::{LogDisk as _, LogOp, RocksLogDisk};
@@ -28,17 +32,19 @@ use quorate_consensus::store::snapshot::meta_of;
 use quorate_consensus::store::state_dir::StateDir;
 use quorate_consensus::types::{LogId, Membership, Node, SnapshotDir, Vote, log_id};
 use quorate_member::access::sessions::forget_key;
-use quorate_proto::{MemberId, Revision};
+use quorate_proto::{ClusterId, MemberId, Revision};
 use quorate_state::apply::{Entry, Machine};
 use quorate_state::outcome::Fault;
-use quorate_state::restore::{RebaseOptions, Rebased, RestoreNote, Rise, rebase};
+use quorate_state::restore::{RebaseOptions, Rebased, RestoreNote, Rise, note_origin, rebase};
 use quorate_state::rewind::{RewindError, rewind};
 use quorate_state::store::{Store as _, StoreError};
 use quorate_state::view::View;
 use rocksdb::Cache;
 
-pub use forced::{Force, Forced, force_once, started_without_force};
+pub use forced::{Force, ForcePlan, Forced, force_once, started_without_force};
+pub use quorate_state::restore::Summary;
 pub use quorate_state::rewind::{Point, Rewound};
+pub use survey::Survey;
 
 /// A log is replayed in steps of this many bytes.
 const REPLAY_BYTES: u64 = 8 << 20;
@@ -71,6 +77,14 @@ pub enum RestoreError {
     State(#[from] Fault),
     #[error(transparent)]
     Rewind(#[from] RewindError),
+    #[error(
+        "this member has never caught up with its cluster, so it may lack most keys and the users; force a member that has \
+         all data, or restore a backup"
+    )]
+    Incomplete,
+    /// Each text names better data, and the safe step.
+    #[error("{}. Nothing was changed; --accept-loss goes on with this data", .0.join(". Also, "))]
+    Loss(Vec<String>),
     /// The member has no data.
     #[error("{}: this member has no data; there is nothing to go on with", .0.display())]
     Nothing(PathBuf),
@@ -111,6 +125,14 @@ pub struct RestoreOptions {
     pub revision_above: Option<Revision>,
 }
 
+/// The content of a verified archive.
+pub struct SnapshotSurvey {
+    pub cluster: Option<u64>,
+    pub summary: Summary,
+    /// The member's directories of the same origin beside the new one.
+    pub siblings: Vec<(PathBuf, Summary)>,
+}
+
 /// Unpacks a snapshot archive into an empty data directory, as a new cluster of one member.
 pub fn restore(
     archive: &Path,
@@ -118,11 +140,40 @@ pub fn restore(
     first_member: Node,
     options: RestoreOptions,
 ) -> Result<Restored, RestoreError> {
-    fill(data_dir, |made| {
-        // The whole archive is checked before anything is created.
-        archive::verify(File::open(archive)?)?;
-        restore_into(archive, made, first_member, options)
+    restore_if(archive, data_dir, None, first_member, options, |_| Ok(()))
+}
+
+/// The same, unless `approve` refuses the content. A dry run names a `scratch` directory, which gets the result instead.
+pub fn restore_if(
+    archive: &Path,
+    data_dir: &Path,
+    scratch: Option<&Path>,
+    first_member: Node,
+    options: RestoreOptions,
+    approve: impl FnOnce(&SnapshotSurvey) -> Result<(), RestoreError>,
+) -> Result<Restored, RestoreError> {
+    check_empty(data_dir)?;
+    // The whole archive is checked before anything is created.
+    let contents = archive::verify(File::open(archive)?)?;
+    let cluster = contents.noted("cluster").and_then(|id| u64::from_str_radix(id, 16).ok());
+    fill(scratch.unwrap_or(data_dir), |made| {
+        let dir = DataDir::open(made, &first_member.name)?;
+        let store = unpack(archive, &dir)?;
+        let origin = Lineage::of(&store, cluster.unwrap_or_else(chance::draw))?.origin;
+        let siblings = siblings::surveys(data_dir, &first_member.name, |_| true).into_iter();
+        let siblings = siblings.filter(|(path, other)| other.lineage.origin == origin && !Mark::Restored.is_in(path));
+        let siblings = siblings.map(|(path, other)| (path, other.summary)).collect();
+        approve(&SnapshotSurvey { cluster, summary: Summary::of(&store, &[])?, siblings })?;
+        note_origin(&store, origin)?;
+        begin_restored(&dir, &store, first_member, options)
     })
+}
+
+fn check_empty(data_dir: &Path) -> Result<(), RestoreError> {
+    if data_dir.exists() && entries(data_dir)?.iter().any(|name| name != RESTORING && !is_system_entry(name)) {
+        return Err(RestoreError::NotEmpty(data_dir.to_owned()));
+    }
+    Ok(())
 }
 
 /// Gives an empty data directory its content. It may be the root of a file system. So `write` gets a subdirectory, whose
@@ -131,9 +182,7 @@ fn fill(
     data_dir: &Path,
     write: impl FnOnce(&Path) -> Result<Restored, RestoreError>,
 ) -> Result<Restored, RestoreError> {
-    if data_dir.exists() && entries(data_dir)?.iter().any(|name| name != RESTORING && !is_system_entry(name)) {
-        return Err(RestoreError::NotEmpty(data_dir.to_owned()));
-    }
+    check_empty(data_dir)?;
     let made = data_dir.join(RESTORING);
     if made.exists() {
         // An earlier restore was interrupted.
@@ -152,13 +201,7 @@ fn fill(
     Ok(restored)
 }
 
-fn restore_into(
-    archive: &Path,
-    data_dir: &Path,
-    first_member: Node,
-    options: RestoreOptions,
-) -> Result<Restored, RestoreError> {
-    let dir = DataDir::open(data_dir, &first_member.name)?;
+fn unpack(archive: &Path, dir: &DataDir) -> Result<RocksStore, RestoreError> {
     let unpacked = dir.snapshots().join("restore");
     fs::create_dir_all(&unpacked)?;
     archive::unpack(File::open(archive)?, &unpacked)?;
@@ -167,15 +210,23 @@ fn restore_into(
     state.stage(&SnapshotDir::open(unpacked.clone())?)?;
     state.advance()?;
     fs::remove_dir_all(&unpacked)?;
-    let store = RocksStore::open(&state.path(), &Cache::new_lru_cache(CACHE_BYTES))?;
+    Ok(RocksStore::open(&state.path(), &Cache::new_lru_cache(CACHE_BYTES))?)
+}
+
+fn begin_restored(
+    dir: &DataDir,
+    store: &RocksStore,
+    first_member: Node,
+    options: RestoreOptions,
+) -> Result<Restored, RestoreError> {
     let log = RocksLogDisk::open(&dir.log())?;
-    let rewound = options.until.map(|point| rewind(&store, point)).transpose()?;
-    let rise = Rise::of(&store, options.now_ms, Revision::ZERO)?;
+    let rewound = options.until.map(|point| rewind(store, point)).transpose()?;
+    let rise = Rise::of(store, options.now_ms, Revision::ZERO)?;
     let too_far = rise.clock_behind_ms.filter(|behind_ms| rise.is_blind || *behind_ms > CLOCK_SKEW_MS);
     if let (Some(behind_ms), None) = (too_far, options.revision_above) {
         return Err(RestoreError::Clock { behind_ms });
     }
-    let restored = begin_cluster(&dir, &store, &log, first_member, options, rewound)?;
+    let restored = begin_cluster(dir, store, &log, first_member, options, rewound)?;
     dir.set(Mark::Restored)?;
     Ok(restored)
 }
@@ -188,8 +239,19 @@ pub fn force_new_cluster(config: &Config, revision_above: Option<Revision>) -> R
     let store = RocksStore::open(&state.path(), &Cache::new_lru_cache(CACHE_BYTES))?;
     let log = RocksLogDisk::open(&dir.log())?;
     let mut machine = Machine::open(&store)?;
+    // The replay applies entries that may not be committed. So the member cannot return to its cluster from here on.
+    dir.set(Mark::Forcing)?;
     replay(&mut machine, &log)?;
     drop(machine);
+    // The origin must be on disk before the old cluster id is gone. A rehearsal replaces no cluster.
+    let own = dir.identity();
+    let origin = Lineage::of(&store, own.cluster.map_or(0, ClusterId::get))?.origin;
+    note_origin(&store, if own.removed { chance::draw() } else { origin })?;
+    store.flush(true)?;
+    if own.removed {
+        dir.begin_cluster_as(chance::id(MemberId::new))?;
+        tracing::warn!("this observer was removed, so it takes a new id, and its old cluster goes on");
+    }
     // The next start corrects the addresses if they have changed.
     let known = meta_of(&store)?.last_membership.membership().get_node(&dir.identity().member.get()).cloned();
     let node = Node { observer: false, ..known.unwrap_or_else(|| configured_node(config)) };
@@ -197,8 +259,8 @@ pub fn force_new_cluster(config: &Config, revision_above: Option<Revision>) -> R
     let options = RestoreOptions { now_ms: unix_ms(), until: None, revision_above };
     let restored = begin_cluster(&dir, &store, &log, node, options, None)?;
     [Mark::Restored, Mark::Outdated, Mark::Replaced].into_iter().try_for_each(|mark| mark.clear(dir.path()))?;
-    // This comes last, so that the same command finishes an interrupted attempt.
     dir.set(Mark::Forced)?;
+    Mark::Forcing.clear(dir.path())?;
     Ok(restored)
 }
 
@@ -211,7 +273,12 @@ fn open_member(config: &Config) -> Result<DataDir, RestoreError> {
     if !DataDir::has_cluster(&config.data_dir) {
         return Err(RestoreError::Nothing(config.data_dir.clone()));
     }
-    Ok(DataDir::open(&config.data_dir, &config.name)?)
+    let open = if is_rehearsal(config) { DataDir::open_removed } else { DataDir::open };
+    Ok(open(&config.data_dir, &config.name)?)
+}
+
+fn is_rehearsal(config: &Config) -> bool {
+    config.observer && DataDir::identity_in(&config.data_dir).is_some_and(|own| own.removed)
 }
 
 /// Applies the entries of the log that are not applied yet.

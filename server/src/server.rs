@@ -41,7 +41,7 @@ use tokio::runtime::Handle;
 use tokio::time::timeout;
 
 use crate::doors::{BoundDoors, Doors, sasl_users};
-use crate::restore::raised;
+use crate::restore::{raised, siblings};
 
 /// A part that has failed reports its reason within this time.
 const REASON_TIMEOUT: Duration = Duration::from_secs(1);
@@ -75,7 +75,10 @@ impl Server {
     /// calls that need none: status, probes, metrics and serializable reads.
     pub async fn open(config: Config) -> Result<Self, StartError> {
         check_new_member(&config)?;
-        let may_found = Box::pin(raised::prepare(&config)).await.map_err(StartError::Failed)?;
+        let is_allowed = Box::pin(crate::lost_cluster::allows_founding(&config)).await?;
+        // The time of `found-before` may have passed meanwhile.
+        check_new_member(&config)?;
+        let may_found = is_allowed && Box::pin(raised::prepare(&config)).await.map_err(StartError::Failed)?;
         loop {
             if let Some(server) = Box::pin(Self::open_once(config.clone(), may_found)).await? {
                 raised::warn_if_lower(&config, &server.consensus);
@@ -391,12 +394,22 @@ fn assembly(
 
 /// Waits until this member belongs to its cluster, and has applied the committed entries or has found no quorum.
 async fn enter_cluster(bootstrap: Bootstrap, consensus: &Consensus, hub: &Hub) -> Result<Data, StartError> {
-    // An empty store would answer that no key exists, and that access control is disabled.
-    let has_data = consensus.applied_now().next_index > 0;
+    // An unfinished first copy would answer that keys do not exist, and that access control is disabled.
+    let has_data = consensus.has_member(consensus.id());
+    let (dir, peer_address) = (Arc::clone(&bootstrap.data_dir), bootstrap.peer_address.clone());
+    if !has_data && dir.identity().cluster.is_some() {
+        tracing::info!("this member serves clients once it has its first copy of the data");
+    }
+    siblings::settle(&dir, consensus, &peer_address)?;
     if bootstrap.settle_restore().await? == Data::SetAside {
         return Ok(Data::SetAside);
     }
     bootstrap.run().await?;
+    let mut applied = consensus.applied();
+    while !consensus.has_member(consensus.id()) {
+        applied.changed().await.map_err(|_| BootstrapError::Stopped)?;
+    }
+    siblings::settle(&dir, consensus, &peer_address)?;
     let mut contact_lost = hub.contact_lost();
     tokio::select! {
         biased;

@@ -5,6 +5,7 @@
 //! - A flag wins over a `QUORATE_*` variable, the variable over the file, and the file over the default.
 
 mod console;
+mod force;
 pub(super) mod log;
 mod reload;
 mod systemd;
@@ -18,15 +19,14 @@ use quorate_consensus::data_dir::DataDir;
 use quorate_member::Bucket;
 use quorate_server::Server;
 use quorate_server::config::{Config, ConfigError, SETTINGS, Setting, Settings, Source};
-use quorate_server::restore::{Force, Forced, force_once, started_without_force};
+use quorate_server::restore::started_without_force;
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::commands::snapshot::clock_warning;
 use crate::failure::Failure;
 use crate::output::{Output, note};
-use crate::prompt;
 use crate::signals::Signals;
+use force::{ForceArgs, ForcedStart};
 use reload::Reloader;
 
 pub const EXAMPLES: &str = "\
@@ -48,7 +48,7 @@ Examples:
   quorate serve --tls-dir certs/n1                with TLS on both ports; `quorate cert` makes the certificates
   quorate serve --zookeeper-listen 127.0.0.1:2181   also serve clients of ZooKeeper
   quorate serve --consul-listen 127.0.0.1:8500      also serve clients of Consul
-  quorate serve --name n1 --data-dir d1 --force-new-cluster   after losing a majority";
+  quorate serve --name n1 --data-dir d1 --force-new-cluster   after losing a majority; try --dry-run first";
 
 #[derive(Debug, Clone)]
 pub struct ServeArgs {
@@ -66,15 +66,8 @@ struct OwnArgs {
     /// Check the settings and certificates, print each setting with its source, and do not start
     #[arg(long, conflicts_with = "force_new_cluster")]
     check: bool,
-    /// After the loss of a majority: continue as a cluster of one, with the data of this member. Asks first, and acts once
-    #[arg(long)]
-    force_new_cluster: bool,
-    /// Do not ask before --force-new-cluster
-    #[arg(long, requires = "force_new_cluster")]
-    yes: bool,
-    /// Like --force-new-cluster --yes, but only at the member with this id. For members that share their settings
-    #[arg(long, value_name = "ID", env = "QUORATE_FORCE_MEMBER", hide_env_values = true)]
-    force_member: Option<String>,
+    #[command(flatten)]
+    force: ForceArgs,
 }
 
 impl FromArgMatches for ServeArgs {
@@ -137,7 +130,7 @@ pub fn run(args: ServeArgs, output: Output) -> Result<(), Failure> {
     if args.own.check {
         return check(&settings, &config, output);
     }
-    let force = force(&args.own, &config)?;
+    let force = args.own.force.asked(&config)?;
     let data_dir = config.data_dir.clone();
     let (filter, repeats) = log::start(&config.log, config.log_format)?;
     let reloader = Reloader::new(args, &settings, filter);
@@ -172,6 +165,9 @@ fn check(settings: &Settings, config: &Config, output: Output) -> Result<(), Fai
         && let Err(error) = Bucket::open(&uploads.url.bucket, &uploads.access, || true)
     {
         note(&format!("no backup could go to {}: {error}", uploads.url));
+    }
+    if let Err(error) = config.check_backup_recipients() {
+        note(&format!("no backup could be saved: {error}"));
     }
     let rows = settings.effective().map(|(name, value, source)| {
         let value = match name {
@@ -234,61 +230,16 @@ fn is_set_by_kubernetes(name: &str) -> bool {
         || name.contains("_SERVICE_PORT")
 }
 
-/// Whether the flags ask this member for a new cluster. Asks the operator if they do not say yes.
-fn force(args: &OwnArgs, config: &Config) -> Result<Option<Force>, Failure> {
-    let named = args.force_member.as_deref().map(str::trim).filter(|id| !id.is_empty()).map(|id| {
-        let usage = || format!("--force-member: {id:?} is no member id; `quorate status` shows the ids");
-        u64::from_str_radix(id, 16).map_err(|_| Failure::Usage(usage()))
-    });
-    let named = named.transpose()?;
-    let is_confirmed = args.force_new_cluster && !args.yes;
-    if is_confirmed {
-        confirm_new_cluster(config)?;
-    }
-    let is_named = |id: u64| DataDir::identity_in(&config.data_dir).is_some_and(|own| own.member.get() == id);
-    let is_asked = named.map_or(args.force_new_cluster, is_named);
-    Ok(is_asked.then_some(Force { is_confirmed, revision_above: config.revision_above }))
-}
-
-async fn force_new_cluster(config: &Config, force: Force) -> Result<(), Failure> {
-    const AGAIN: &str = "Remove the flag. It acts again after one start without it, or at a terminal without --yes.";
-    let forced = force_once(config, force).await;
-    match forced.map_err(|error| Failure::Failed(format!("cannot start a new cluster: {error}")))? {
-        Forced::Now(new) => {
-            tracing::warn!(member = %new.member, revision = %new.revision, "this member is now a new cluster of one");
-            if let Some(warning) = clock_warning(&new) {
-                tracing::warn!("{warning}");
-            }
-        }
-        Forced::Before => tracing::warn!(
-            "no new cluster is forced, because the flag acts only once, and the last start had it too. {AGAIN}"
-        ),
-        Forced::Needless(names) => {
-            let answering = names.join(",");
-            tracing::warn!(answering, "no new cluster is forced, because the majority is not lost. {AGAIN}");
-        }
-    }
-    Ok(())
-}
-
-fn confirm_new_cluster(config: &Config) -> Result<(), Failure> {
-    let question = format!(
-        "This member becomes a new cluster of one, with the data in {}.\n\
-         Writes that this member never received are lost. The other members of the old cluster end when they reach it.\n\
-         Type the name of this member ({}) to continue: ",
-        config.data_dir.display(),
-        config.name
-    );
-    let no_terminal = "--force-new-cluster asks for confirmation, but there is no terminal; add --yes if you are sure";
-    prompt::confirm(&question, no_terminal, |answer| answer == config.name)
-}
-
 /// Runs until a signal stops the member, or until the member fails.
-async fn serve(config: Config, force: Option<Force>, reloader: Reloader, output: Output) -> Result<(), Failure> {
-    let mut signals = Signals::listen(&[Signal::TERM, Signal::INT, Signal::HUP, Signal::USR1, Signal::USR2])?;
+async fn serve(config: Config, force: Option<ForcedStart>, reloader: Reloader, output: Output) -> Result<(), Failure> {
+    // This comes first, so that Ctrl-C ends its question.
     if let Some(force) = force {
-        force_new_cluster(&config, force).await?;
+        force.run(&config, output).await?;
+        if force.is_dry_run {
+            return Ok(());
+        }
     }
+    let mut signals = Signals::listen(&[Signal::TERM, Signal::INT, Signal::HUP, Signal::USR1, Signal::USR2])?;
     let server = tokio::select! {
         biased;
         () = stop_signal(&mut signals, None) => return Ok(()),

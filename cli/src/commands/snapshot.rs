@@ -6,7 +6,7 @@
 mod restore;
 mod source;
 
-use std::io::{IsTerminal, Write};
+use std::io::{ErrorKind, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -26,8 +26,8 @@ use crate::output::{Output, byte_count, note};
 use crate::output_file::{self, OutputFile};
 use crate::progress::Progress;
 use crate::signals::Signals;
-pub use restore::{RestoreArgs, clock_warning, restore};
-use source::{AccessArgs, Archive, SourceArgs, bucket_url};
+pub use restore::{RestoreArgs, clock_warning, provenance, recovery_failure, restore};
+use source::{AccessArgs, Archive, SourceArgs, bucket_url, is_prefix};
 
 const RECIPIENTS: &str = "QUORATE_BACKUP_RECIPIENTS";
 
@@ -41,7 +41,7 @@ Examples:
   quorate snapshot verify backup.quorate
   quorate snapshot restore backup.quorate --data-dir d1
   quorate snapshot list s3://backups/quorate
-  quorate snapshot restore s3://backups/quorate --identity identity.txt --data-dir d1    the newest scheduled backup";
+  quorate snapshot restore s3://backups/quorate/ --identity identity.txt --data-dir d1    the newest scheduled backup";
 
 #[derive(Debug, Subcommand)]
 pub enum SnapshotCommand {
@@ -97,9 +97,12 @@ pub async fn save(args: SaveArgs, client: &Client, output: Output) -> Result<(),
     }
     let recipients = args.recipients.as_deref().unwrap_or_default().parse::<Recipients>();
     let recipients = recipients.map_err(|reason| Failure::Usage(format!("--recipients: {reason}")))?;
-    // An empty variable of the members' settings means no encryption. An empty flag is a script's mistake.
-    if recipients.is_empty() && args.recipients.is_some() && args.recipients != std::env::var(RECIPIENTS).ok() {
-        return Err(Failure::Usage("--recipients is empty; name a key, or leave the flag out".to_owned()));
+    // A missing secret leaves an empty value.
+    if recipients.is_empty() && args.recipients.is_some() {
+        let origin = if args.recipients == std::env::var(RECIPIENTS).ok() { RECIPIENTS } else { "--recipients" };
+        return Err(Failure::Usage(format!(
+            "{origin} is empty; name a public key, or remove it for a snapshot without encryption"
+        )));
     }
     let (revision, bytes) = if let Some(url) = bucket_url(&args.file)? {
         // The calls of a bucket block this thread, so another one waits for the signals.
@@ -141,8 +144,19 @@ async fn upload(
     client: &Client,
 ) -> Result<(i64, u64), Failure> {
     let failure = |error| output_file::write_failure(&args.file, &error);
-    if url.path.is_empty() || args.file.to_string_lossy().ends_with('/') {
+    if is_prefix(&args.file, url) {
         return Err(Failure::Usage("name the object, as in s3://BUCKET/PREFIX/backup.qsnap".to_owned()));
+    }
+    match bucket.backups(&url.path) {
+        Ok(backups) if !backups.is_empty() => {
+            return Err(Failure::Usage(format!(
+                "{url} is the prefix of scheduled backups, and an object of this name would hide them; name one below it, \
+                 as in {url}/manual.qsnap"
+            )));
+        }
+        // Keys that may only write are enough with --overwrite.
+        Err(error) if error.kind() != ErrorKind::PermissionDenied => return Err(failure(error)),
+        _ => {}
     }
     if !args.overwrite && bucket.size(&url.path).map_err(failure)?.is_some() {
         return Err(Failure::Failed(format!("{url} exists; --overwrite replaces it")));

@@ -4,28 +4,32 @@
 //! Invariants:
 //! - The flag acts once. It acts again only after a start without it, or if an operator confirms it at a terminal.
 //! - It never acts while this member and those that answer are a majority.
-//! - The exception is a rehearsal: a member knows of its removal, and starts with `--observer`. The setting decides,
+//! - It never acts on a member that has not caught up once. Such data may lack most keys, and access control.
+//! - It acts beside better data only if the operator accepts the loss.
+//! - An interrupted attempt is finished without these checks, because the member has left its cluster.
+//! - A rehearsal acts beside a majority: a member knows of its removal, and starts with `--observer`. The setting decides,
 //!   because the removal may have deleted the stored role. The member gets a new id, so that one which has missed the
 //!   removal does not take it for a successor, and end. This needs no answer of any member.
 
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
 use futures::future::join_all;
-use quorate_base::config::Config;
-use quorate_base::runtime::chance;
+use quorate_base::config::{BucketUrl, Config};
 use quorate_base::tls::MemberTls;
-use quorate_consensus::data_dir::{DataDir, DataDirError, Mark};
-use quorate_consensus::log::disk::{LogDisk as _, RocksLogDisk};
-use quorate_consensus::peers::links::{Links, LocalMember};
-use quorate_consensus::store::rocks::RocksStore;
-use quorate_consensus::store::snapshot::meta_of;
-use quorate_consensus::store::state_dir::StateDir;
-use quorate_consensus::types::{EntryPayload, Membership};
-use quorate_proto::{ClusterId, MemberId, Revision};
-use rocksdb::Cache;
+use quorate_consensus::cluster::founding::is_starting;
+use quorate_consensus::data_dir::{DataDirError, Mark};
+use quorate_consensus::peers::links::{DISTANT_ANSWER_MAX, Links, LocalMember, reason};
+use quorate_member::{Bucket, newer_backup_in};
+use quorate_proto::Revision;
+use quorate_proto::peer::HelloResponse;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, timeout_at};
 
-use super::{CACHE_BYTES, REPLAY_BYTES, RestoreError, Restored, force_new_cluster, open_member};
+use super::{RestoreError, Restored, Survey, force_new_cluster, is_rehearsal, open_member};
 
 /// A request for a new cluster from the data of one member.
 #[derive(Debug, Clone, Copy)]
@@ -46,23 +50,20 @@ pub enum Forced {
     Needless(Vec<String>),
 }
 
-/// Begins a new cluster from the data of one member, unless that would split a cluster.
+/// The data of a member, and the reasons against forcing it.
+pub struct ForcePlan {
+    pub survey: Survey,
+    /// The other voters that answer, if they are a majority together with this member.
+    pub majority: Option<Vec<String>>,
+    /// Each sign of better data, with its safe step. An operator who accepts the loss clears them.
+    pub objections: Vec<String>,
+    /// A rehearsal and an interrupted attempt have left the cluster already.
+    leaves_cluster: bool,
+}
+
+/// Begins a new cluster from the data of one member, unless that would split a cluster or lose better data.
 pub async fn force_once(config: &Config, force: Force) -> Result<Forced, RestoreError> {
-    let is_rehearsal = config.observer && DataDir::identity_in(&config.data_dir).is_some_and(|own| own.removed);
-    let dir = if is_rehearsal { DataDir::open_removed(&config.data_dir, &config.name)? } else { open_member(config)? };
-    if dir.has(Mark::Forced) && !force.is_confirmed {
-        return Ok(Forced::Before);
-    }
-    if is_rehearsal {
-        dir.begin_cluster_as(chance::id(MemberId::new))?;
-        tracing::warn!("this observer was removed, so it takes a new id, and its old cluster goes on");
-    } else if let Some(names) = running_majority(config, &dir).await? {
-        // Otherwise the flag would act when all members restart together.
-        dir.set(Mark::Forced)?;
-        return Ok(Forced::Needless(names));
-    }
-    drop(dir);
-    force_new_cluster(config, force.revision_above).map(Forced::Now)
+    ForcePlan::make(config, force).await?.map_or(Ok(Forced::Before), |plan| plan.carry_out(config, force))
 }
 
 /// Notes that the running member of this directory has started without the flag. The flag then acts again.
@@ -70,36 +71,141 @@ pub fn started_without_force(data_dir: &Path) -> Result<(), DataDirError> {
     Mark::Forced.clear(data_dir)
 }
 
-/// The names of the other voters that answer, if they are a majority together with this member.
-async fn running_majority(config: &Config, dir: &DataDir) -> Result<Option<Vec<String>>, RestoreError> {
-    let (own, membership) = (dir.identity(), newest_membership(dir)?);
-    let local = LocalMember::new(own.member, own.name, String::new(), own.cluster);
-    let links = Links::new(Arc::new(local), config.timing, MemberTls::open(config)?);
-    let voters: Vec<u64> = membership.voter_ids().collect();
-    let others: Vec<_> = membership.nodes().filter(|(id, _)| voters.contains(id) && **id != own.member.get()).collect();
-    let answers = join_all(others.iter().map(|(_, node)| links.hello(&node.peer_address))).await;
-    let of_cluster = answers.into_iter().flatten().filter(|answer| ClusterId::new(answer.cluster_id) == own.cluster);
-    let running = of_cluster.filter(|answer| others.iter().any(|(id, _)| **id == answer.member_id));
-    let names: Vec<String> = running.map(|answer| answer.name).collect();
-    let present = names.len() + usize::from(voters.contains(&own.member.get()));
-    Ok((!names.is_empty() && present > voters.len() / 2).then_some(names))
-}
+impl ForcePlan {
+    /// Reads the directory and asks the other members. It changes nothing. `None`: the flag has had its turn.
+    pub async fn make(config: &Config, force: Force) -> Result<Option<Self>, RestoreError> {
+        let path = &config.data_dir;
+        let is_interrupted = Mark::Forcing.is_in(path);
+        if Mark::Forced.is_in(path) && !force.is_confirmed && !is_interrupted {
+            return Ok(None);
+        }
+        let (survey, leaves_cluster) = (Survey::of(path, &config.name)?, !is_interrupted && !is_rehearsal(config));
+        if survey.identity.removed && leaves_cluster {
+            return Err(DataDirError::Removed { path: path.clone(), id: survey.identity.member }.into());
+        }
+        let mut plan = Self { survey, majority: None, objections: Vec::new(), leaves_cluster };
+        if leaves_cluster {
+            let marks = [
+                (
+                    Mark::Replaced,
+                    "a recovered cluster has replaced this one; let this member join it with an empty directory",
+                ),
+                (
+                    Mark::Outdated,
+                    "this is an older copy of the member's data; put the newest back, or choose another member",
+                ),
+            ];
+            plan.objections
+                .extend(marks.iter().filter(|(mark, _)| mark.is_in(path)).map(|(_, text)| (*text).to_owned()));
+            let (settings, cluster, revision) =
+                (config.clone(), plan.survey.lineage.cluster, plan.survey.summary.revision);
+            let backup = spawn_blocking(move || newer_backup(&settings, cluster, revision));
+            plan.ask_members(config).await?;
+            let backup = backup.await.map_err(io::Error::other)?;
+            plan.objections.extend(backup.map(|name| format!("the backup {name} is newer than this data; restore it")));
+        }
+        Ok(Some(plan))
+    }
 
-/// The last membership in the log, or else that of the store. No entry is applied.
-fn newest_membership(dir: &DataDir) -> Result<Membership, RestoreError> {
-    let state = StateDir::open(dir.state())?;
-    let applied = meta_of(&RocksStore::open(&state.path(), &Cache::new_lru_cache(CACHE_BYTES))?)?;
-    let log = RocksLogDisk::open(&dir.log())?;
-    let mut membership = applied.last_membership.membership().clone();
-    let mut next = applied.last_log_id.map_or(0, |id| id.index + 1);
-    let end = log.load()?.last.map_or(0, |id| id.index + 1);
-    while next < end {
-        for entry in log.read(next, end, REPLAY_BYTES)? {
-            next = entry.log_id.index + 1;
-            if let EntryPayload::Membership(newer) = entry.payload {
-                membership = newer;
+    /// Fails if the member must not be forced.
+    pub fn check(&self) -> Result<(), RestoreError> {
+        if self.leaves_cluster && self.survey.own.is_none() {
+            return Err(RestoreError::Incomplete);
+        }
+        if self.objections.is_empty() { Ok(()) } else { Err(RestoreError::Loss(self.objections.clone())) }
+    }
+
+    pub fn carry_out(self, config: &Config, force: Force) -> Result<Forced, RestoreError> {
+        if let Some(names) = self.majority {
+            // Otherwise the flag would act when all members restart together.
+            open_member(config)?.set(Mark::Forced)?;
+            return Ok(Forced::Needless(names));
+        }
+        self.check()?;
+        force_new_cluster(config, force.revision_above).map(Forced::Now)
+    }
+
+    async fn ask_members(&mut self, config: &Config) -> Result<(), RestoreError> {
+        let Survey { identity: own, membership, lineage, .. } = &self.survey;
+        let local = LocalMember::new(own.member, own.name.clone(), String::new(), own.cluster);
+        let links = Links::new(Arc::new(local), config.timing, MemberTls::open(config)?);
+        let (voters, mut running): (Vec<u64>, _) = (membership.voter_ids().collect(), Vec::new());
+        let others: Vec<_> = membership.nodes().filter(|(id, _)| **id != own.member.get()).collect();
+        let greetings = others.iter().map(|(_, node)| greet(&links, &node.peer_address));
+        for ((id, node), answer) in others.iter().zip(join_all(greetings).await) {
+            match answer {
+                Ok(Some(answer)) if lineage.is_replaced_by(**id, &answer) => self
+                    .objections
+                    .push(format!("{} runs a cluster that has replaced this one; join that cluster", answer.name)),
+                Ok(Some(answer)) if answer.cluster_id == lineage.cluster => {
+                    self.objections.extend(newer_log(&self.survey, &answer));
+                    running.extend((answer.member_id == **id && voters.contains(id)).then_some(answer.name));
+                }
+                Err(reason) => self.objections.push(format!(
+                    "{} runs, but cannot be asked ({reason}); check tls-dir of this member, and try again",
+                    node.name
+                )),
+                Ok(_) => {}
             }
         }
+        let present = running.len() + usize::from(voters.contains(&own.member.get()));
+        self.majority = (!running.is_empty() && present > voters.len() / 2).then_some(running);
+        Ok(())
     }
-    Ok(membership)
+}
+
+/// `None`: no member runs there. An error: one runs, but does not tell what it has.
+async fn greet(links: &Links, address: &str) -> Result<Option<HelloResponse>, String> {
+    let deadline = Instant::now() + DISTANT_ANSWER_MAX;
+    let failure = match links.hello_within(address, DISTANT_ANSWER_MAX).await {
+        Ok(answer) => return Ok(Some(answer)),
+        Err(failure) => failure,
+    };
+    // A member answers the preface of HTTP/2 whatever its TLS. A proxy in front of a dead one only closes the connection.
+    let first_byte = async {
+        let mut stream = TcpStream::connect(address).await?;
+        stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await?;
+        stream.read_u8().await
+    };
+    if is_starting(&failure) || matches!(timeout_at(deadline, first_byte).await, Ok(Ok(_))) {
+        // It may have opened its port just now.
+        return links.hello_within(address, DISTANT_ANSWER_MAX).await.map(Some).map_err(|failure| reason(&failure));
+    }
+    tracing::info!(address, reason = reason(&failure), "a member does not answer");
+    Ok(None)
+}
+
+/// Says so if another member of the cluster has a newer log, or may have one.
+fn newer_log(survey: &Survey, other: &HelloResponse) -> Option<String> {
+    let (name, (term, index)) = (&other.name, survey.log_end.map_or((0, 0), |id| (id.leader_id.term, id.index)));
+    let Some(end) = other.log_end else {
+        return Some(format!(
+            "{name} runs an older program, which does not tell its log; stop it if `quorate status` shows no LOG above \
+             {term}/{index} for it"
+        ));
+    };
+    ((end.term, end.index) > (term, index)).then(|| {
+        format!(
+            "{name} has a newer log ({}/{}, and this member {term}/{index}); force that member",
+            end.term, end.index
+        )
+    })
+}
+
+/// A scheduled backup of the cluster above `revision`. It blocks its thread.
+fn newer_backup(config: &Config, cluster: u64, revision: Revision) -> Option<String> {
+    if config.uploads.is_none() && config.backups.is_none() {
+        tracing::info!("no backup is compared with this data, because neither backup-url nor backup-dir is set");
+    }
+    let in_bucket = config.uploads.as_ref().and_then(|uploads| {
+        // The bucket may be in the lost region.
+        let deadline = Instant::now() + DISTANT_ANSWER_MAX;
+        let bucket = Bucket::open(&uploads.url.bucket, &uploads.access, move || Instant::now() < deadline);
+        let listed = bucket.map_err(io::Error::other).and_then(|bucket| bucket.own_backups(&uploads.url.path));
+        let listed = listed.inspect_err(|error| tracing::warn!(%error, "cannot look for a newer backup in the bucket"));
+        let newest =
+            listed.ok()?.into_iter().rfind(|backup| backup.cluster_id == cluster && backup.revision > revision)?;
+        Some(BucketUrl { path: newest.path, ..uploads.url.clone() }.to_string())
+    });
+    in_bucket.or_else(|| Some(newer_backup_in(&config.backups.as_ref()?.dir, cluster, revision)?.display().to_string()))
 }

@@ -74,7 +74,7 @@ pub struct Applied {
 #[derive(Debug)]
 pub struct Decided {
     batch: WriteBatch,
-    head: records::Head,
+    pub(crate) head: records::Head,
     accounts: Arc<Accounts>,
     applied: Vec<Applied>,
 }

@@ -15,7 +15,7 @@
 use bytes::Bytes;
 use quorate_proto::Revision;
 
-use crate::apply::{LogPosition, check_format};
+use crate::apply::{Entry, LogPosition, Machine, check_format};
 use crate::codec::{keys, records};
 use crate::digest::{self, Digest};
 use crate::outcome::Fault;
@@ -107,6 +107,24 @@ pub fn rebase<S: Store>(store: &S, options: &RebaseOptions) -> Result<Rebased, F
     Ok(Rebased { revision: head.revision, applied, leases })
 }
 
+/// The facts by which an operator judges a copy of the data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Summary {
+    pub revision: Revision,
+    /// In ms since 1970. `None`: nothing was written.
+    pub last_write_ms: Option<i64>,
+    pub has_access_control: bool,
+}
+
+impl Summary {
+    /// The store as it would be after these entries. The store is not changed.
+    pub fn of<S: Store>(store: &S, entries: &[Entry]) -> Result<Self, Fault> {
+        let head = Machine::open(store)?.decide(entries)?.head;
+        let last_write_ms = (head.stamp_ms > 0).then_some(head.stamp_ms);
+        Ok(Self { revision: head.revision, last_write_ms, has_access_control: head.auth.enabled })
+    }
+}
+
 /// The last restore of a store, or its last forced start. Apply does not read it, and older releases ignore it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RestoreNote {
@@ -125,7 +143,28 @@ impl RestoreNote {
     }
 }
 
+/// Notes the id of the founded cluster from which the data descends. Apply does not read it.
+pub fn note_origin<S: Store>(store: &S, cluster_id: u64) -> Result<(), Fault> {
+    let mut batch = WriteBatch::default();
+    batch.put(keys::RESTORED_ORIGIN, records::number(cluster_id));
+    Ok(store.write(batch)?)
+}
+
 impl<R: Read> View<R> {
+    /// See [`note_origin`]. `None`: the cluster was founded, or a release up to 0.4.0 has recovered it.
+    pub fn origin(&self) -> Result<Option<u64>, Fault> {
+        Ok(self.read.get(keys::RESTORED_ORIGIN)?.map(|bytes| records::read_number(&bytes)).transpose()?)
+    }
+
+    /// A lease that was granted below this revision comes from the cluster before a recovery. The recovery of an older
+    /// release does not count: its leases have been renewed since, and an upgrade must not end them.
+    pub fn leases_inherited_below(&self) -> Result<Revision, Fault> {
+        if self.origin()?.is_none() {
+            return Ok(Revision::ZERO);
+        }
+        Ok(self.restore_note()?.map_or(Revision::ZERO, |note| note.to))
+    }
+
     pub fn restore_note(&self) -> Result<Option<RestoreNote>, Fault> {
         let revision = |key: &[u8]| -> Result<_, Fault> {
             let number = self.read.get(key)?.map(|bytes| records::read_number(&bytes)).transpose()?;

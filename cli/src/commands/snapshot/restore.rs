@@ -7,18 +7,22 @@ use quorate::Revision;
 use quorate_base::config::quantity::{revision_floor, unix_ms};
 use quorate_base::net::addresses::is_usable;
 use quorate_base::runtime::wall_clock;
-use quorate_server::restore::{Point, RestoreOptions, Restored};
+use quorate_server::restore::{Point, RestoreError, RestoreOptions, Restored, SnapshotSurvey, Summary, restore_if};
 use serde_json::json;
-use tempfile::NamedTempFile;
+use tempfile::{NamedTempFile, TempDir};
 
 use super::source::{Archive, SourceArgs};
 use crate::failure::Failure;
 use crate::output::{Output, note};
+use crate::provenance::Provenance;
+
+/// A name with this prefix counts as no content of a data directory.
+const HIDDEN: &str = ".quorate-";
 
 pub const EXAMPLES: &str = "\
 The new cluster has a new identity. Its revisions continue at the microseconds since 1970, so that no client sees a \
-token or revision twice; the clock of this machine must be right. The history before is compacted. Leases get their full \
-time to live, so locks that were released after the snapshot are held again. Start the member with its usual settings. \
+token or revision twice; the clock of this machine must be right. The history before is compacted. Leases run out after their \
+full time to live, and keep their locks until then. Start the member with its usual settings. \
 The other members of its --cluster then follow it, whether they are empty or restored too. Or let them join:
 
 Examples:
@@ -54,6 +58,32 @@ pub struct RestoreArgs {
     /// Begin above this revision, if the clock gives a lower one: the highest token that a client can have seen
     #[arg(long, value_name = "REVISION", value_parser = revision_floor)]
     pub revision_above: Option<Revision>,
+    /// Restore although a newer backup lies beside this one, or although access control would be off afterwards
+    #[arg(long)]
+    pub accept_loss: bool,
+    /// Print what the snapshot has, or why the restore would refuse, and create no data directory
+    #[arg(long)]
+    pub dry_run: bool,
+}
+
+pub fn provenance(source: String, cluster: Option<u64>, summary: Summary) -> Provenance {
+    Provenance {
+        source,
+        cluster: cluster.map(|id| format!("{id:016x}")),
+        revision: Some(summary.revision.get()),
+        last_write_ms: summary.last_write_ms,
+        has_access_control: Some(summary.has_access_control),
+    }
+}
+
+/// A refusal that protects data has its own exit code.
+pub fn recovery_failure(what: &str, error: &RestoreError) -> Failure {
+    let text = format!("{what}: {error}");
+    if matches!(error, RestoreError::Loss(_) | RestoreError::Incomplete) {
+        Failure::Precondition(text)
+    } else {
+        Failure::Failed(text)
+    }
 }
 
 /// The warning for a new cluster whose revision comes from a clock that is behind.
@@ -80,18 +110,31 @@ pub fn restore(args: &RestoreArgs, output: Output) -> Result<(), Failure> {
     let file = copy.as_ref().map_or(args.source.file.as_path(), |copy| copy.path());
     let until = args.revision.map(|revision| Point::Revision(Revision(revision))).or(args.time.map(Point::Time));
     let options = RestoreOptions { now_ms: wall_clock::unix_ms(), until, revision_above: args.revision_above };
-    let restored = quorate_server::restore::restore(file, &args.data_dir, first_member, options);
-    let restored = restored.map_err(|error| failure(error.to_string()))?;
+    let scratch = args.dry_run.then(|| TempDir::with_prefix_in(HIDDEN, beside(&args.data_dir))).transpose();
+    let (scratch, mut source) = (scratch.map_err(|error| failure(error.to_string()))?, Provenance::default());
+    let restored =
+        restore_if(file, &args.data_dir, scratch.as_ref().map(TempDir::path), first_member, options, |found| {
+            source = provenance(archive.name(), found.cluster, found.summary);
+            source.announce();
+            check_loss(args, &archive, found)
+        });
+    let restored = restored.map_err(|error| recovery_failure(&format!("cannot restore {}", archive.name()), &error))?;
     if !output.is_json() {
         explain(&restored);
     }
     let (data_dir, command) = (args.data_dir.display(), serve_command(args, restored.has_access_control));
     output.either(
-        || format!("{data_dir} restored; start the member with its usual settings, or with: {command}"),
+        || {
+            if args.dry_run {
+                return format!("{data_dir} would be restored; nothing was changed");
+            }
+            format!("{data_dir} restored; start the member with its usual settings, or with: {command}")
+        },
         || {
             let mut document = json!({
                 "data_dir": data_dir.to_string(), "name": args.name, "revision": restored.revision.get(),
                 "leases": restored.leases, "clock_behind_ms": restored.clock_behind_ms,
+                "dry_run": args.dry_run, "provenance": source.json(),
             });
             if let Some(rewound) = restored.rewound {
                 document["stopped_at_revision"] = rewound.revision.get().into();
@@ -102,6 +145,29 @@ pub fn restore(args: &RestoreArgs, output: Output) -> Result<(), Failure> {
             document
         },
     )
+}
+
+/// Refuses a snapshot beside a better one. A newer directory only gets a note, because a restore is meant to go back.
+fn check_loss(args: &RestoreArgs, archive: &Archive<'_>, found: &SnapshotSurvey) -> Result<(), RestoreError> {
+    let newer = (args.revision.is_none() && args.time.is_none()).then(|| archive.newer()).flatten();
+    let mut objections =
+        Vec::from_iter(newer.map(|name| format!("{name} is a newer backup of this cluster; restore that")));
+    for (path, other) in &found.siblings {
+        let (path, revision) = (path.display(), other.revision);
+        if revision > found.summary.revision {
+            note(&format!("{path} has newer data, of revision {revision}; --force-new-cluster would go on with that"));
+        }
+        if other.has_access_control && !found.summary.has_access_control {
+            objections.push(format!("access control is on in {path}, but off in the snapshot; restore a later one"));
+        }
+    }
+    if !args.accept_loss && !objections.is_empty() {
+        return Err(RestoreError::Loss(objections));
+    }
+    for objection in objections {
+        note(&format!("--accept-loss overrides this: {objection}"));
+    }
+    Ok(())
 }
 
 /// Says what an operator must know before the restored cluster serves.
@@ -135,8 +201,8 @@ fn explain(restored: &Restored) {
     }
     if restored.leases > 0 {
         note(
-            "the leases of the snapshot live again, and their locks are held with the old tokens, even if they were \
-             released later; only a resource that checks tokens refuses such a holder",
+            "the leases of the snapshot cannot be renewed, except those of instances and hosts. Until they run out, their \
+             locks are held with the old tokens, even if they were released later",
         );
     }
     if restored.has_access_control {
@@ -163,9 +229,12 @@ fn serve_command(RestoreArgs { data_dir, name, listen, peer_listen, .. }: &Resto
 
 /// Copies a stream to a file, because a restore reads the archive twice: first it checks everything.
 fn copy_beside(data_dir: &Path, mut input: impl std::io::Read) -> std::io::Result<NamedTempFile> {
-    // The restore needs space and the right to write in this directory anyway. The hidden name counts as no content.
-    let beside = data_dir.ancestors().find(|directory| directory.is_dir());
-    let mut copy = tempfile::Builder::new().prefix(".quorate-").tempfile_in(beside.unwrap_or(Path::new(".")))?;
+    let mut copy = NamedTempFile::with_prefix_in(HIDDEN, beside(data_dir))?;
     std::io::copy(&mut input, &mut copy)?;
     Ok(copy)
+}
+
+/// The place for temporary files. The restore needs space and the right to write there anyway.
+fn beside(data_dir: &Path) -> &Path {
+    data_dir.ancestors().find(|directory| directory.is_dir()).unwrap_or(Path::new("."))
 }

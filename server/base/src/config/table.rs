@@ -65,6 +65,7 @@ pub const NOT_SETTINGS: &[&str] = &[
     "output",
     "config",
     "force-member",
+    "accept-loss",
     "color",
 ];
 
@@ -116,7 +117,7 @@ pub const SETTINGS: &[Setting] = &[
         "found-before",
         "TIME",
         "",
-        "An empty member that starts before this time may begin a cluster, although cluster-state is existing. Set it, as in 2027-01-31T12:00:00Z, if nothing changes the settings after the first start.",
+        "An empty member that starts before this time may begin a cluster, although cluster-state is existing, unless backup-url has backups. Set it, as in 2027-01-31T12:00:00Z, if nothing changes the settings after the first start.",
     ),
     text(
         "revision-above",
@@ -238,7 +239,7 @@ pub const SETTINGS: &[Setting] = &[
         "backup-recipients",
         "KEY,...",
         "",
-        "Public keys of age, for which scheduled backups are encrypted; empty: no encryption. age-keygen makes a key.",
+        "Public keys of age, for which scheduled backups are encrypted; not set: no encryption. An empty variable or flag stops the backups. age-keygen makes a key.",
     ),
     number("backup-interval-s", "SECONDS", "3600", (1, 31_536_000), "The time between two scheduled backups."),
     number(

@@ -28,6 +28,7 @@ use tonic::{Code, Status};
 use crate::cluster::bootstrap::{ATTEMPT, Bootstrap, BootstrapError, derive_cluster, refused};
 use crate::cluster::founding::{choose, is_starting, read_pledge};
 use crate::cluster::membership::MembershipLock;
+use crate::cluster::replaced;
 use crate::data_dir::DataDirError;
 use crate::peers::links::{answer_max, answered, reason};
 use crate::types::Node;
@@ -75,13 +76,27 @@ struct Replies {
     missing: Vec<String>,
 }
 
+impl Replies {
+    fn refuse_if_unknown(&self, own: MemberId) -> Result<(), BootstrapError> {
+        // A member that has just joined may still have a membership from before this name was awaited.
+        if let (Some((name, address)), None) = (&self.unknown_to, &self.awaited_at) {
+            return refused(format!(
+                "this member is empty (its id is {own}, new), but {name:?} at {address} belongs to a running \
+                 cluster that does not know it; if it is to replace a member that lost its directory, remove the \
+                 old one from the cluster, then start this one with --join instead of --cluster"
+            ));
+        }
+        Ok(())
+    }
+}
+
 impl Bootstrap {
     /// Asks all listed members repeatedly, until this one belongs to a cluster.
     pub(crate) async fn meet(&self, listed: &[(String, String)]) -> Result<(), BootstrapError> {
         let own = self.local().id;
         let by_older_rule = self.local().cluster().is_some() && !self.acceptor.is_open();
         let mut round = if by_older_rule { 0 } else { self.acceptor.begin()? };
-        let (mut logged, mut majority_since) = (String::new(), None);
+        let (mut logged, mut majority_since, mut chosen) = (String::new(), None, None);
         if self.is_founder() {
             // It was chosen before a restart, and the others may already wait for it.
             return self.begin_for_all().await;
@@ -91,14 +106,7 @@ impl Bootstrap {
             if let Some(cluster) = seen.known_by {
                 return self.belong(cluster);
             }
-            // A member that has just joined may still have a membership from before this name was awaited.
-            if let (Some((name, address)), None) = (&seen.unknown_to, &seen.awaited_at) {
-                return refused(format!(
-                    "this member is empty (its id is {own}, new), but {name:?} at {address} belongs to a running \
-                     cluster that does not know it; if it is to replace a member that lost its directory, remove the \
-                     old one from the cluster, then start this one with --join instead of --cluster"
-                ));
-            }
+            seen.refuse_if_unknown(own)?;
             let is_majority = seen.newcomers.len() + 1 > listed.len() / 2 && !seen.is_any_starting;
             majority_since = majority_since.filter(|_| is_majority).or(is_majority.then(Instant::now));
             let joins = seen.awaited_at.is_none() && !seen.running_at.is_empty();
@@ -120,11 +128,14 @@ impl Bootstrap {
                         Err(obstacle) => seen.missing.push(obstacle),
                     }
                 }
+            } else if let Some(founder) = chosen {
+                // The founder learns of the choice by its own proposal, which a further one of this member could outbid.
+                seen.missing.push(format!("member {founder} is to begin the cluster"));
             } else if majority_since.is_some_and(|since| self.is_due(&seen, since)) {
                 round = round.max(self.acceptor.begin()?);
                 match self.choose_founder(&mut seen, listed.len(), round).await {
                     Ok(founder) if founder == own => return self.begin_for_all().await,
-                    Ok(founder) => seen.missing.push(format!("member {founder} is to begin the cluster")),
+                    Ok(founder) => chosen = Some(founder),
                     Err(met) => round = met,
                 }
                 majority_since = Some(Instant::now());
@@ -346,6 +357,10 @@ impl Bootstrap {
             let mut strangers = Vec::new();
             for (_, address) in &others {
                 let answer = self.links.hello(address).await.ok();
+                // Of two survivors that were forced at the same time, neither has the other in its member list.
+                if let Some(answer) = answer.as_ref().filter(|_| self.consensus.status().members.len() == 1) {
+                    replaced::check(&self.consensus, &self.data_dir, self.local().id, answer)?;
+                }
                 let removed = answer.as_ref().is_some_and(|answer| answer.asker_removed);
                 match answer.and_then(|answer| ClusterId::new(answer.cluster_id)) {
                     Some(cluster) if Some(cluster) == own && removed => {

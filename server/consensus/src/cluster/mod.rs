@@ -11,7 +11,7 @@ pub mod fitness;
 pub mod founding;
 pub mod meeting;
 pub(crate) mod membership;
-pub(crate) mod replaced;
+pub mod replaced;
 pub mod shared_settings;
 pub mod state_version;
 mod status;

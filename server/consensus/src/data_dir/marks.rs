@@ -21,9 +21,11 @@ pub enum Mark {
     Restored,
     /// `--force-new-cluster` has had its turn, and the member has not started without the flag since.
     Forced,
+    /// `--force-new-cluster` has begun to change the directory, and has not finished.
+    Forcing,
     /// The log lacks entries that this member has acknowledged.
     Outdated,
-    /// A member of this cluster was forced into a new one.
+    /// A restored or forced cluster has taken the place of this one.
     Replaced,
 }
 
@@ -32,9 +34,19 @@ impl Mark {
         match self {
             Self::Restored => "restored",
             Self::Forced => "forced",
+            Self::Forcing => "forcing",
             Self::Outdated => "outdated",
             Self::Replaced => "replaced",
         }
+    }
+
+    pub fn is_in(self, path: &Path) -> bool {
+        path.join(self.file()).exists()
+    }
+
+    /// The change is durable when this returns.
+    pub fn set_in(self, path: &Path) -> Result<(), DataDirError> {
+        replace(path, self.file(), b"")
     }
 
     /// Removes the mark from a data directory that this process has locked. The change is durable when this returns.
@@ -49,16 +61,24 @@ impl Mark {
 
 impl DataDir {
     pub fn has(&self, mark: Mark) -> bool {
-        self.path.join(mark.file()).exists()
+        mark.is_in(&self.path)
     }
 
     /// The change is durable when this returns.
     pub fn set(&self, mark: Mark) -> Result<(), DataDirError> {
-        replace(&self.path, mark.file(), b"")
+        mark.set_in(&self.path)
+    }
+
+    /// Sets [`Mark::Replaced`]. Gives the error with which the member ends.
+    pub fn end_as_replaced(&self) -> DataDirError {
+        self.set(Mark::Replaced).err().unwrap_or_else(|| DataDirError::Replaced { path: self.path.clone() })
     }
 
     /// Outdated data may begin a new cluster, but must not vote in its old one.
     pub(crate) fn refuse_outdated(&self) -> Result<(), DataDirError> {
+        if self.has(Mark::Forcing) {
+            return Err(DataDirError::HalfForced { path: self.path.clone() });
+        }
         if self.has(Mark::Replaced) {
             return Err(DataDirError::Replaced { path: self.path.clone() });
         }

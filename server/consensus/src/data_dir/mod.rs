@@ -8,6 +8,8 @@
 //! founding    this member's answers to members that want to form a cluster; removed after the first start
 //! restored    marks data that comes from a snapshot, and has never been served
 //! forced      marks that `--force-new-cluster` has had its turn
+//! forcing     marks that it was interrupted
+//! replaced    marks data of a cluster that a recovered one has replaced
 //! outdated    marks an older copy of the data, which must not vote
 //! log/        Raft log and vote
 //! state/      the state machine
@@ -25,6 +27,7 @@
 //! - No message advises deleting a directory, because a member cannot know that it is not the last copy.
 
 mod ages;
+mod data_age;
 mod marks;
 mod version_note;
 
@@ -101,11 +104,14 @@ pub enum DataDirError {
     #[error("{}: {needs}", path.display())]
     NeedsRelease { path: PathBuf, needs: NeedsRelease },
     #[error(
-        "{} belongs to a cluster that was replaced, because one of its members was forced into a new one. It may have \
-         writes that the new cluster lacks. Move it aside, and let this member join the new cluster",
+        "{} belongs to a cluster that was replaced by a restore or by --force-new-cluster. It may have \
+         writes that the new cluster lacks. Start this member with its new directory, or move this one aside and \
+         let the member join the new cluster. If the recovery was a mistake, --force-new-cluster --accept-loss undoes it",
         path.display()
     )]
     Replaced { path: PathBuf },
+    #[error("{}: --force-new-cluster was interrupted; repeat that command to finish it", path.display())]
+    HalfForced { path: PathBuf },
     /// A file is missing or has wrong content.
     #[error("{}: {what}; {REJOIN_ADVICE}", path.display())]
     Damaged { path: PathBuf, what: String },
@@ -184,14 +190,7 @@ impl DataDir {
             Some(identity) => identity,
             None => mint(path, name)?,
         };
-        if identity.name != name {
-            return Err(DataDirError::OtherMember {
-                path: path.to_owned(),
-                found: identity.name,
-                id: identity.member,
-                asked: name.to_owned(),
-            });
-        }
+        check_name(path, &identity, name)?;
         if identity.removed && !may_be_removed {
             return Err(DataDirError::Removed { path: path.to_owned(), id: identity.member });
         }
@@ -207,6 +206,14 @@ impl DataDir {
     /// The identity in a directory, which need not be locked. `None` if it is missing or damaged.
     pub fn identity_in(path: &Path) -> Option<StoredIdentity> {
         read_identity(path).ok().flatten()
+    }
+
+    /// Checks the directory of the member called `name`. It takes no lock, and changes nothing.
+    pub fn inspect(path: &Path, name: &str) -> Result<Option<StoredIdentity>, DataDirError> {
+        version_note::read(path)?;
+        let Some(identity) = read_identity(path)? else { return Ok(None) };
+        check_name(path, &identity, name)?;
+        check_parts(path, &identity).map(|()| Some(identity))
     }
 
     pub fn identity(&self) -> StoredIdentity {
@@ -341,6 +348,14 @@ fn refuse_foreign(path: &Path) -> Result<(), DataDirError> {
 pub fn is_system_entry(name: &str) -> bool {
     let known = ["lost+found", "Thumbs.db", "desktop.ini", "System Volume Information", "aquota.user", "aquota.group"];
     name.starts_with(['.', '$', '@', '#', '~']) || known.iter().any(|known| known.eq_ignore_ascii_case(name))
+}
+
+fn check_name(path: &Path, identity: &StoredIdentity, name: &str) -> Result<(), DataDirError> {
+    if identity.name == name {
+        return Ok(());
+    }
+    let (found, id) = (identity.name.clone(), identity.member);
+    Err(DataDirError::OtherMember { path: path.to_owned(), found, id, asked: name.to_owned() })
 }
 
 fn take_lock(path: &Path) -> Result<File, DataDirError> {

@@ -113,7 +113,8 @@ pub struct RocksLogDisk {
     db: DB,
     merges: MergeControl,
     failed: AtomicBool,
-    synced: SyncedNote,
+    /// `None`: the log is read-only.
+    synced: Option<SyncedNote>,
     data_dir: Option<Arc<DataDir>>,
 }
 
@@ -126,12 +127,21 @@ impl RocksLogDisk {
 
     /// Opens or creates the log in `path`.
     pub fn open(path: &Path) -> io::Result<Self> {
+        Self::open_as(path, true)
+    }
+
+    /// Opens a log without changing its files.
+    pub fn open_read_only(path: &Path) -> io::Result<Self> {
+        Self::open_as(path, false)
+    }
+
+    fn open_as(path: &Path, writes: bool) -> io::Result<Self> {
         let noted = SyncedNote::read(path).map_err(|error| match error.kind() {
             io::ErrorKind::InvalidData => damaged(&error.to_string()),
             _ => error,
         })?;
         let mut options = Options::default();
-        options.create_if_missing(true);
+        options.create_if_missing(writes);
         let mut table = BlockBasedOptions::default();
         table.set_format_version(TABLE_FORMAT);
         options.set_block_based_table_factory(&table);
@@ -151,7 +161,7 @@ impl RocksLogDisk {
         options.set_manifest_preallocation_size(64 << 10);
         options.set_max_open_files(open_files::share(256, 16));
         // Tables are hardly ever read again, so writing them bypasses the page cache.
-        options.set_use_direct_io_for_flush_and_compaction(takes_direct_io(path));
+        options.set_use_direct_io_for_flush_and_compaction(writes && takes_direct_io(path));
         options.set_writable_file_max_buffer_size(PIECE_BYTES);
         let merges = MergeControl::set_up(&mut options);
         // Merges of notes write a few hundred bytes, for which there is always room.
@@ -161,9 +171,15 @@ impl RocksLogDisk {
             ColumnFamilyDescriptor::new(DEFAULT_COLUMN_FAMILY_NAME, options.clone()),
             ColumnFamilyDescriptor::new(NOTES, for_notes),
         ];
-        let db = DB::open_cf_descriptors(&options, path, families).map_err(|error| open_error(path, &error))?;
+        let db = if writes {
+            DB::open_cf_descriptors(&options, path, families)
+        } else {
+            DB::open_cf_descriptors_read_only(&options, path, families, false)
+        };
+        let db = db.map_err(|error| open_error(path, &error))?;
         Self::check_synced(&db, noted)?;
-        let disk = Self { db, merges, failed: AtomicBool::new(false), synced: SyncedNote::open(path)?, data_dir: None };
+        let synced = writes.then(|| SyncedNote::open(path)).transpose()?;
+        let disk = Self { db, merges, failed: AtomicBool::new(false), synced, data_dir: None };
         disk.check_layout()?;
         Ok(disk)
     }
@@ -287,7 +303,7 @@ impl LogDisk for RocksLogDisk {
         self.unless_failed(|| {
             self.data_dir.as_ref().map_or(Ok(()), |data_dir| data_dir.note_rise_in(ops))?;
             self.commit(batch, sync)?;
-            if sync { self.synced.set(self.db.latest_sequence_number()) } else { Ok(()) }
+            self.synced.as_ref().filter(|_| sync).map_or(Ok(()), |note| note.set(self.db.latest_sequence_number()))
         })?;
         for op in ops {
             if let LogOp::PurgeThrough(id) = op {

@@ -11,12 +11,11 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use quorate_base::runtime::wall_clock::Offset;
 use quorate_proto::MemberId;
-use quorate_proto::peer::{HelloRequest, HelloResponse, SharedSetting};
+use quorate_proto::peer::{HelloRequest, SharedSetting};
 use tokio::time::{Instant, timeout};
-use tonic::{Response, Status};
 
 use crate::cluster::replaced;
-use crate::data_dir::{DataDir, DataDirError};
+use crate::data_dir::{DataDir, DataDirError, Mark};
 use crate::leader_call::stream::LeaderStream;
 use crate::peers::links::Purpose;
 use crate::{Consensus, MemberRecord};
@@ -34,7 +33,7 @@ struct Greeting {
     settings: Vec<SharedSetting>,
 }
 
-/// Works until the member stops, or until a forced cluster has replaced this one.
+/// Works until the member stops, or until a recovered cluster has replaced this one.
 pub(crate) async fn measure(
     consensus: Consensus,
     stream: Arc<LeaderStream>,
@@ -43,6 +42,9 @@ pub(crate) async fn measure(
     let mut known = BTreeMap::<MemberId, Greeting>::new();
     let mut begun = consensus.shared_settings().has_begun();
     loop {
+        if dir.has(Mark::Replaced) {
+            return dir.refuse_outdated();
+        }
         let has_begun = *begun.borrow_and_update();
         if let Some(revoked) = stream.links.tls.revocations() {
             consensus.shared_settings().declare_revoked(revoked);
@@ -77,19 +79,21 @@ async fn ask(
 ) -> Result<Option<(MemberId, Greeting)>, DataDirError> {
     let clock = &consensus.parts.tasks.clock;
     let (id, sent, sent_ms) = (member.id.get(), Instant::now(), clock.monotonic_ms());
-    // The error makes `Links` drop a connection to the wrong member.
-    let check = move |answer: Response<HelloResponse>| {
-        if answer.get_ref().member_id == id { Ok(answer) } else { Err(Status::not_found("another member answers")) }
-    };
     let request = HelloRequest { wants_revision_ages: is_first, ..links.local.hello() };
     let cluster_id = request.cluster_id;
     let answer = links.call((id, &member.peer_address), Purpose::Heartbeat, request, async |mut peer, request| {
-        peer.hello(request).await.and_then(check)
+        peer.hello(request).await
     });
-    let answer = timeout(PATIENCE, answer).await.ok().and_then(Result::ok);
+    let mut answer = timeout(PATIENCE, answer).await.ok().and_then(Result::ok);
+    answer.iter().try_for_each(|answer| replaced::check(consensus, dir, member.id, answer))?;
+    if answer.as_ref().is_some_and(|answer| ![0, cluster_id].contains(&answer.cluster_id)) {
+        replaced::tell(consensus, links, &member.peer_address).await;
+    }
+    if answer.take_if(|answer| answer.member_id != id).is_some() {
+        links.forget(id, Purpose::Heartbeat);
+    }
     consensus.contacts().note_round_trip(id, answer.is_some().then(|| sent.elapsed()));
     consensus.contacts().avoided.lock().insert(id, answer.as_ref().is_none_or(|answer| answer.stands_aside));
-    answer.iter().try_for_each(|answer| replaced::check(dir, member.id, answer))?;
     let Some(answer) = answer.filter(|answer| answer.cluster_id == cluster_id) else { return Ok(None) };
     if is_first {
         consensus.parts.ages.lock().add(&answer.revision_ages);

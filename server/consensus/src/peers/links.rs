@@ -23,11 +23,13 @@ use quorate_proto::peer::peer_client::PeerClient;
 use quorate_proto::peer::{HelloRequest, HelloResponse};
 use quorate_proto::{ClusterId, MemberId};
 use quorate_state::versions::{STATE_VERSION, UNASKED_MAX};
+use tokio::time::{Instant, sleep};
 use tonic::metadata::MetadataMap;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Response, Status};
 
 use crate::apply::applier::Raft;
+use crate::cluster::founding::Starting;
 use crate::cluster::state_version::AllowedVersions;
 use crate::types::{Node, RaftMetrics, StoredMembership};
 
@@ -40,6 +42,10 @@ pub const REMOVED: &str = "quorate-removed";
 
 /// Time for a member to say which one it is.
 pub const ANSWER_MAX: Duration = Duration::from_secs(1);
+/// The same for a member in another region. A new connection with TLS takes four round trips, of up to a second each.
+pub const DISTANT_ANSWER_MAX: Duration = Duration::from_secs(5);
+/// Pause before a member that opens its databases is greeted again.
+const OPENING_PAUSE: Duration = Duration::from_millis(20);
 /// Time for DNS. A resolver asks its second server after 5 s.
 const LOOKUP_MAX: Duration = Duration::from_secs(10);
 /// Largest message between members. The largest command, with the data around it, is well below.
@@ -64,6 +70,8 @@ pub struct LocalMember {
     cluster: latest::Sender<Option<ClusterId>>,
     raft: OnceLock<Raft>,
     removed: latest::Sender<bool>,
+    /// When another cluster last called this address as that of its own member, and the id of that cluster.
+    pub(crate) foreign_call: Mutex<Option<(Instant, u64)>>,
 }
 
 /// The use of a connection.
@@ -102,6 +110,7 @@ impl LocalMember {
             cluster: latest::Sender::new(cluster),
             raft: OnceLock::new(),
             removed: latest::Sender::new(false),
+            foreign_call: Mutex::default(),
         }
     }
 
@@ -133,6 +142,7 @@ impl LocalMember {
             name: self.name.clone(),
             membership_index: self.membership_index(),
             wants_revision_ages: false,
+            lineage: None,
         }
     }
 
@@ -204,6 +214,9 @@ impl LocalMember {
             value.ok_or_else(|| Status::permission_denied(format!("{name} is missing; this port is for members only")))
         };
         let (cluster, from, to) = (mark(CLUSTER)?, mark(FROM)?, mark(TO)?);
+        if ClusterId::new(cluster) != self.cluster() {
+            *self.foreign_call.lock() = Some((Instant::now(), cluster));
+        }
         if to != self.id.get() {
             return Err(Status::permission_denied(format!(
                 "this is member {} ({:?}), not {to:016x}; the address of {to:016x} leads to the wrong process",
@@ -300,6 +313,20 @@ impl Links {
         answered(answer_max(address), peer.hello(self.local.hello())).await
     }
 
+    /// The same, whatever the timing of elections. It also waits for a member that opens its databases.
+    pub async fn hello_within(&self, address: &str, patience: Duration) -> Result<HelloResponse, Status> {
+        // The ping ends the wait for a process that hangs. The deadline includes the time for DNS.
+        let endpoint = endpoint(address)?.http2_keep_alive_interval(patience / 4).keep_alive_timeout(patience);
+        let (mut peer, began) = (PeerClient::new(self.tls.peers.channel(&endpoint, patience)), Instant::now());
+        loop {
+            let answer = answered(lookup_max(address) + patience, peer.hello(self.local.hello())).await;
+            if answer.as_ref().err().and_then(Starting::of) != Some(Starting::Opening) || began.elapsed() > patience {
+                return answer;
+            }
+            sleep(OPENING_PAUSE).await;
+        }
+    }
+
     pub(crate) async fn allowed_versions(&self, id: MemberId, address: &str) -> Result<AllowedVersions, String> {
         if id == self.local.id {
             return Ok(self.local.versions);
@@ -319,10 +346,8 @@ impl Links {
     }
 
     fn connect_with(&self, address: &str, ping_timeouts: u32) -> Result<Client, Status> {
-        let endpoint = Endpoint::from_shared(format!("http://{address}"))
-            .map_err(|_| Status::invalid_argument(format!("{address:?} is no peer address; write host:port")))?;
         // The pings find a dead peer, even on an idle connection.
-        let endpoint = endpoint
+        let endpoint = endpoint(address)?
             .http2_keep_alive_interval(self.timing.election_max)
             .keep_alive_timeout(self.timing.election_max * ping_timeouts)
             .keep_alive_while_idle(true)
@@ -337,7 +362,16 @@ impl Links {
 /// Time for the first answer on a new connection. A member that is down or hangs fails earlier, by the deadlines of the
 /// connection.
 pub fn answer_max(address: &str) -> Duration {
-    if address.parse::<SocketAddr>().is_ok() { ANSWER_MAX } else { LOOKUP_MAX + ANSWER_MAX }
+    lookup_max(address) + ANSWER_MAX
+}
+
+fn lookup_max(address: &str) -> Duration {
+    if address.parse::<SocketAddr>().is_ok() { Duration::ZERO } else { LOOKUP_MAX }
+}
+
+fn endpoint(address: &str) -> Result<Endpoint, Status> {
+    Endpoint::from_shared(format!("http://{address}"))
+        .map_err(|_| Status::invalid_argument(format!("{address:?} is no peer address; write host:port")))
 }
 
 /// The answer to a call, if it comes in time.

@@ -22,7 +22,7 @@ use quorate_base::tls::socket::{Remote, Socket};
 use quorate_proto::peer::peer_server::{Peer, PeerServer};
 use quorate_proto::peer::{
     ClaimRequest, ClaimResponse, DigestsRequest, DigestsResponse, ForwardRequest, ForwardResponse, FoundRequest,
-    FoundResponse, Frame, HelloRequest, HelloResponse,
+    FoundResponse, Frame, HelloRequest, HelloResponse, LogEnd,
 };
 use quorate_proto::{ClusterId, MemberId};
 use tokio::net::{TcpListener, TcpStream};
@@ -33,6 +33,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::Consensus;
 use crate::cluster::founding::{Acceptor, Starting};
+use crate::cluster::replaced;
 use crate::data_dir::{DataDir, Mark};
 use crate::leader_call::server;
 use crate::leader_call::stream::LeaderStream;
@@ -161,6 +162,8 @@ impl Peer for PeerService {
 
     async fn hello(&self, request: Request<HelloRequest>) -> Result<Response<HelloResponse>, Status> {
         if let Some(starting) = self.starting() {
+            // A greeting needs no metadata. The check only notes a cluster that lists this address.
+            let _ = self.local.check(request.metadata());
             return Err(starting.refusal());
         }
         let asker = request.into_inner();
@@ -173,6 +176,9 @@ impl Peer for PeerService {
         let members: Vec<u64> = nodes().map(|(id, _)| *id).collect();
         let cluster = local.cluster().map_or(0, ClusterId::get);
         let consensus = self.consensus.get();
+        if let Some((consensus, told)) = consensus.zip(asker.lineage) {
+            replaced::note_caller(consensus, &self.data_dir, told).map_err(failed)?;
+        }
         let ages = consensus.filter(|_| asker.wants_revision_ages && asker.cluster_id == cluster);
         Ok(Response::new(HelloResponse {
             member_id: local.id.get(),
@@ -192,6 +198,12 @@ impl Peer for PeerService {
             awaited: nodes().filter(|(_, node)| node.is_awaited()).map(|(_, node)| node.name.clone()).collect(),
             settings: consensus.map(|consensus| consensus.shared_settings().told()).unwrap_or_default(),
             restored_from: if asker.cluster_id == cluster { None } else { self.restored_from() },
+            lineage: consensus.filter(|_| asker.cluster_id != cluster).and_then(Consensus::told_lineage),
+            log_end: consensus.map(|consensus| {
+                consensus
+                    .last_log_id()
+                    .map_or_else(LogEnd::default, |last| LogEnd { term: last.leader_id.term, index: last.index })
+            }),
             stands_aside: consensus.is_some_and(|consensus| consensus.condition().stands_aside),
             free_bytes: consensus.map(|consensus| consensus.disk().free_bytes()),
             now_unix_ms: Some(self.tasks.clock.machine_ms()),

@@ -51,10 +51,8 @@ impl StateDir {
     /// Opens the directory. Creates the first epoch in a new one.
     pub fn open(root: PathBuf) -> io::Result<Self> {
         fs::create_dir_all(&root)?;
-        let epoch = read_if_exists(&root.join(CURRENT))?.map_or(Some(0), |bytes| decode_pointer(&bytes));
-        let Some(epoch) = epoch else { return Err(damaged(&root, "CURRENT is not the number of an epoch")) };
-        let mut dir = Self { root, epoch };
-        if epoch == 0 {
+        let mut dir = Self::read(root)?;
+        if dir.epoch == 0 {
             if dir.has_state()? {
                 return Err(damaged(&dir.root, "CURRENT is missing"));
             }
@@ -65,6 +63,13 @@ impl StateDir {
         }
         dir.remove_leftovers()?;
         Ok(dir)
+    }
+
+    /// Reads the pointer, and changes nothing.
+    pub fn read(root: PathBuf) -> io::Result<Self> {
+        let epoch = read_if_exists(&root.join(CURRENT))?.map_or(Some(0), |bytes| decode_pointer(&bytes));
+        let Some(epoch) = epoch else { return Err(damaged(&root, "CURRENT is not the number of an epoch")) };
+        Ok(Self { root, epoch })
     }
 
     /// The directory of the store in force.

@@ -8,6 +8,7 @@
 //! - A restored member begins only after each listed name before its own has answered that it is empty. So of two
 //!   restored members, the later one never begins, even if they cannot reach each other.
 //! - It does not begin while a listed member answers for another cluster.
+//! - It does not begin while a running cluster lists its address. That cluster would end, with its newer data.
 //! - It neither begins nor follows while a listed member answers for a snapshot of another revision.
 //! - Until it begins, it serves no client. To the other members it says that it is starting, so that they found no
 //!   cluster without it.
@@ -18,7 +19,7 @@ use futures::future::join_all;
 use quorate_base::config::Start;
 use quorate_proto::ClusterId;
 use quorate_proto::peer::HelloResponse;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use crate::Leadership;
@@ -31,6 +32,9 @@ use crate::types::Node;
 
 /// Pause between two rounds of questions.
 const PAUSE: Duration = Duration::from_millis(100);
+
+/// Members greet each other once a second, and a leader calls a silent member twice a second.
+const LISTENING_MIN: Duration = Duration::from_secs(2);
 
 /// What becomes of the data of this member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,7 +51,7 @@ impl Bootstrap {
             return Ok(Data::Kept);
         }
         match &self.start {
-            Start::Single => {}
+            Start::Single => self.hold_beside_running_cluster().await,
             Start::Join(address) => {
                 return refused(format!(
                     "{} was restored, and would be a second cluster beside that of {address}; to begin the restored \
@@ -67,10 +71,29 @@ impl Bootstrap {
         Ok(Data::Kept)
     }
 
+    /// Returns if no running cluster lists this member's address. Otherwise only a new start looks again, so that a short
+    /// outage of that cluster does not count as the operator's choice.
+    async fn hold_beside_running_cluster(&self) {
+        sleep(self.listening_time()).await;
+        let Some((_, cluster)) = *self.local().foreign_call.lock() else { return };
+        tracing::error!(
+            "this member was restored, and does not serve: {}. If the restore replaces that cluster, stop its members, and \
+             restart this one. Otherwise move this directory aside, and use --join",
+            listed_by(cluster)
+        );
+        std::future::pending::<()>().await;
+    }
+
+    /// A running cluster calls each of its addresses several times within this time.
+    fn listening_time(&self) -> Duration {
+        LISTENING_MIN.max(self.links.timing.election_max)
+    }
+
     /// Waits until this member may begin, or until another restored member has begun.
     async fn wait_for_turn(&self, listed: &[(String, String)]) -> Result<Data, BootstrapError> {
         let (own, mut logged) = (&self.local().name, String::new());
         let own_revision = self.consensus.restore_note().map(|note| note.from.get());
+        let (began, listening) = (Instant::now(), self.listening_time());
         loop {
             let answers = join_all(self.others(listed).map(|(_, address)| self.links.hello(address))).await;
             // Empty members that were started first may have founded a cluster. It must not replace the restored data.
@@ -85,11 +108,12 @@ impl Bootstrap {
             let obstacles = self.others(listed).zip(&answers).filter_map(|((name, address), answer)| {
                 Some(format!("{name} at {address}: {}", obstacle(answer, name < own, own_revision)?))
             });
-            let obstacles = obstacles.collect::<Vec<_>>().join("; ");
-            if obstacles.is_empty() {
+            let call = self.local().foreign_call.lock().filter(|(at, _)| at.elapsed() < listening);
+            let obstacles = obstacles.chain(call.map(|(_, cluster)| listed_by(cluster))).collect::<Vec<_>>().join("; ");
+            if obstacles.is_empty() && began.elapsed() >= listening {
                 return Ok(Data::Kept);
             }
-            if obstacles != logged {
+            if obstacles != logged && !obstacles.is_empty() {
                 tracing::warn!(obstacles, "this member was restored, and waits so that no second cluster begins");
                 logged = obstacles;
             }
@@ -135,6 +159,10 @@ fn obstacle(answer: &Result<HelloResponse, Status>, goes_first: bool, own_revisi
         )),
         Err(_) => None,
     }
+}
+
+fn listed_by(cluster: u64) -> String {
+    format!("a running member of cluster {cluster:016x} calls this peer address, and may have newer data")
 }
 
 /// Says so if two members were restored from different revisions.
