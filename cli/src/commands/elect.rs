@@ -100,13 +100,15 @@ async fn lead(
     output: Output,
     signals: &mut Signals,
 ) -> Result<(), Failure> {
-    let session = hold::until_signal(signals, client.lease(args.ttl).grant()).await?;
-    let mut election = client.election(&args.name).session(&session);
-    if let Some(limit) = args.wait {
-        election = election.wait(limit);
-    }
+    let campaign = async |session: &_, wait| {
+        let mut election = client.election(&args.name).session(session);
+        if let Some(limit) = wait {
+            election = election.wait(limit);
+        }
+        election.campaign(value.clone()).await
+    };
     let leader = async { if output.is_json() { None } else { waiting_text(args, client).await } };
-    let (leadership, session) = hold::acquire(election.campaign(value), session, signals, leader).await?;
+    let (leadership, session) = hold::acquire(client, (args.ttl, args.wait), campaign, signals, leader).await?;
     if args.command.is_empty()
         && let Err(failure) = print_leading(&leadership, args, output)
     {

@@ -16,7 +16,7 @@ use std::time::Duration;
 use clap::Args;
 use futures::future::OptionFuture;
 use nix::sys::signal::{SIGTTOU, SigSet, SigmaskHow};
-use quorate::{ErrorKind, LeaseGuard};
+use quorate::{Client, Error, ErrorKind, LeaseGuard, Lost};
 use rustix::process::{Signal, getpid, setpgid};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::{Instant, sleep_until};
@@ -84,30 +84,49 @@ pub async fn until_signal<T>(
 
 /// Waits for a lock or a leadership. A signal ends the session, and with it the position in the queue. After a while the
 /// user sees the text of `holder`, which says who has the hold.
+///
+/// `acquire` gets a new session, and what is left of `wait`.
 pub async fn acquire<T>(
-    acquire: impl Future<Output = quorate::Result<T>>,
-    session: LeaseGuard,
+    client: &Client,
+    (ttl, wait): (Duration, Option<Duration>),
+    acquire: impl AsyncFn(&LeaseGuard, Option<Duration>) -> quorate::Result<T>,
     signals: &mut Signals,
     holder: impl Future<Output = Option<String>>,
 ) -> Result<(T, LeaseGuard), Failure> {
-    let explanation = async {
+    let mut explanation = std::pin::pin!(async {
         tokio::time::sleep(EXPLAIN_WAIT_AFTER).await;
         if let Some(text) = holder.await {
             note(&text);
         }
         std::future::pending().await
-    };
-    let failure = tokio::select! {
-        biased;
-        signal = signals.next() => ended_by(signal),
-        never = explanation => never,
-        acquired = acquire => match acquired {
-            Ok(hold) => return Ok((hold, session)),
-            Err(error) => error.into(),
-        },
-    };
-    end(session).await;
-    Err(failure)
+    });
+    let mut waited = Duration::ZERO;
+    loop {
+        let (session, began) = (until_signal(signals, client.lease(ttl).grant()).await?, Instant::now());
+        let attempt = async {
+            let acquired = acquire(&session, wait.map(|wait| wait.saturating_sub(waited))).await;
+            // A lease that is refused, but has time left, is from before a recovery of the cluster.
+            if matches!(acquired, Err(Error::LeaseLost { reason: Lost::Gone, .. }))
+                && client.lease_time_to_live(session.id()).await.is_ok_and(|left| left.remaining > Some(Duration::ZERO))
+            {
+                return None;
+            }
+            Some(acquired)
+        };
+        let failure = tokio::select! {
+            biased;
+            signal = signals.next() => Some(ended_by(signal)),
+            never = &mut explanation => never,
+            acquired = attempt => match acquired {
+                Some(Ok(hold)) => return Ok((hold, session)),
+                Some(Err(error)) => Some(error.into()),
+                None => None,
+            },
+        };
+        end(session).await;
+        failure.map_or(Ok(()), Err)?;
+        waited += began.elapsed();
+    }
 }
 
 /// Revokes the lease of a hold.

@@ -112,10 +112,9 @@ async fn hold_lock(
     output: Output,
 ) -> Result<(), Failure> {
     let mut signals = Signals::listen(&signals::ending())?;
-    let session = hold::until_signal(&mut signals, client.lease(args.ttl).grant()).await?;
-    let acquire = lock(name, args, client).session(&session).acquire();
+    let acquire = async |session: &_, wait| lock(name, args, wait, client).session(session).acquire().await;
     let holder = async { if output.is_json() { None } else { waiting_text(name, client).await } };
-    let (guard, session) = hold::acquire(acquire, session, &mut signals, holder).await?;
+    let (guard, session) = hold::acquire(client, (args.ttl, args.wait), acquire, &mut signals, holder).await?;
     if args.command.is_empty()
         && let Err(failure) = print_held(&guard, output)
     {
@@ -143,7 +142,7 @@ async fn waiting_text(name: &Key, client: &Client) -> Option<String> {
     Some(format!("waiting for the lock {name}: held by {} since {since}", describe(holder)))
 }
 
-fn lock(name: &Key, args: &LockArgs, client: &Client) -> Lock {
+fn lock(name: &Key, args: &LockArgs, wait: Option<Duration>, client: &Client) -> Lock {
     let owner = args.owner.clone().unwrap_or_else(hold::default_owner);
     let mut lock = client.lock(name).owner(owner);
     if !args.command.is_empty() {
@@ -159,7 +158,7 @@ fn lock(name: &Key, args: &LockArgs, client: &Client) -> Lock {
     if args.r#try {
         lock = lock.wait(Duration::ZERO);
     }
-    if let Some(limit) = args.wait {
+    if let Some(limit) = wait {
         lock = lock.wait(limit);
     }
     lock

@@ -76,6 +76,7 @@ use instance::StoredInstance;
 pub use instance::at as instance_at;
 pub use instance::{Registration, maintenance, reported};
 use instance_cache::InstanceCache;
+pub(crate) use names::is_discovery_key;
 pub use names::{InstanceName, ServiceName};
 pub use origin::{ConsulOrigin, TaggedAddress};
 use parents::Parents;

@@ -53,6 +53,12 @@ pub enum ServiceKey<'a> {
     Instance(ServiceName, &'a str),
 }
 
+/// Whether a key belongs to a service, an instance or a host.
+pub(crate) fn is_discovery_key(key: &[u8]) -> bool {
+    let is_below_root = key.strip_prefix(ROOT.as_bytes()).is_some_and(|rest| rest.starts_with(b"/"));
+    is_below_root || [TTL_PREFIX, MAINTENANCE_PREFIX].iter().any(|prefix| key.starts_with(prefix.as_bytes()))
+}
+
 fn is_name(name: &str, upper: bool) -> bool {
     let fits = |byte: u8| {
         byte.is_ascii_lowercase()

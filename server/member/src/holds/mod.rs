@@ -31,6 +31,7 @@ use quorate_proto::Key;
 pub use creator::SessionCreator;
 pub(crate) use creator::may_use_sessions;
 pub use records::{FlagsRecord, KeyHolder, SessionBehavior, SessionChecks, SessionId, SessionRecord};
+pub(crate) use sessions::WITHOUT_TTL_MS;
 pub use sessions::{HoldingSessions, SessionListing, StoredSession, session, sessions_scope};
 
 use crate::watch::Scope;

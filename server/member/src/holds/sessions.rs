@@ -26,7 +26,7 @@ use crate::watch::Scope;
 use crate::{Call, Freshness, Needs, StoreView, Weight, scan};
 
 /// The lease of a session without a TTL: ten years, the longest lease.
-const WITHOUT_TTL_MS: u64 = 10 * 365 * 24 * 3_600_000;
+pub(crate) const WITHOUT_TTL_MS: u64 = 10 * 365 * 24 * 3_600_000;
 
 /// The sessions, for one call.
 #[derive(Clone)]

@@ -56,6 +56,8 @@ struct Clock {
     ttl: Duration,
     deadline: Instant,
     expiring: bool,
+    /// The lease keeps its deadline, but is not renewed.
+    runs_out: bool,
     /// The log contains, or may contain, a checkpoint that the next leader would use.
     checkpointed: bool,
     /// A checkpoint is being proposed.
@@ -133,6 +135,7 @@ impl Clocks {
             ttl,
             deadline: at + left,
             expiring: false,
+            runs_out: false,
             checkpointed: remaining_ms.is_some(),
             checkpointing: false,
             checkpointed_at: at,
@@ -154,9 +157,16 @@ impl Clocks {
         }
     }
 
-    /// Whether the end of the lease was proposed.
-    pub fn is_expiring(&self, lease: LeaseId) -> bool {
-        self.leases.get(&lease).is_some_and(|clock| clock.expiring)
+    /// Refuses the renewals of a lease from now on.
+    pub fn let_run_out(&mut self, lease: LeaseId) {
+        if let Some(clock) = self.leases.get_mut(&lease) {
+            clock.runs_out = true;
+        }
+    }
+
+    /// Whether the lease runs out, or its end was proposed.
+    pub fn is_ending(&self, lease: LeaseId) -> bool {
+        self.leases.get(&lease).is_some_and(|clock| clock.expiring || clock.runs_out)
     }
 
     /// A checkpoint was applied, or the entry that clears it was committed.
@@ -176,7 +186,7 @@ impl Clocks {
     /// Call it when a keep-alive is received. The holder has done its part, even if no answer follows.
     pub fn begin_renewal(&mut self, lease: LeaseId, received: Instant) -> Option<Renewal> {
         let received = self.lease_time(received);
-        let may_be_renewed = |clock: &&mut Clock| !clock.expiring || Flaw::RenewsEnded.is_planted();
+        let may_be_renewed = |clock: &&mut Clock| !(clock.expiring || clock.runs_out) || Flaw::RenewsEnded.is_planted();
         let clock = self.leases.get_mut(&lease).filter(may_be_renewed)?;
         self.deadlines.remove(&(clock.deadline, lease));
         clock.deadline = clock.deadline.max(received + clock.ttl);
@@ -329,6 +339,18 @@ mod tests {
         assert_eq!(clocks.take_due(zero + 5 * S, 10), [lease(2)]);
         assert!(clocks.begin_renewal(lease(2), zero + 5 * S).is_none(), "its end is proposed");
         assert_eq!(clocks.take_due(zero + 60 * S, 10), [lease(1)]);
+    }
+
+    #[test]
+    fn a_lease_that_runs_out_keeps_its_time_and_gets_no_more() {
+        let zero = Instant::now();
+        let mut clocks = Clocks::default();
+        clocks.take_over(lease(1), 10_000, None, zero);
+        clocks.let_run_out(lease(1));
+        assert!(clocks.begin_renewal(lease(1), zero + S).is_none());
+        assert_eq!(clocks.next_due(), Some(zero + 10 * S));
+        clocks.start(lease(1), 10_000, zero + 11 * S);
+        assert!(clocks.begin_renewal(lease(1), zero + 12 * S).is_some(), "its id was granted again");
     }
 
     #[test]

@@ -8,6 +8,7 @@
 //! - Once the end of a lease was proposed, keep-alives for it are refused.
 //! - A keep-alive never waits for apply.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -93,7 +94,7 @@ impl Lessor {
     }
 
     /// Starts the clocks of the leases that the store held at some moment after `begin_term`.
-    pub fn load(&self, term: u64, stored: &[(LeaseId, LeaseRecord)]) {
+    pub fn load(&self, term: u64, stored: &[(LeaseId, LeaseRecord)], running_out: &BTreeSet<LeaseId>) {
         let mut state = self.state.lock();
         if *self.role.borrow() != Role::Loading(term) {
             return;
@@ -102,6 +103,9 @@ impl Lessor {
         for (lease, record) in stored {
             let hasty = Flaw::HastyLeader.is_planted().then_some(record.ttl_ms / 2);
             state.clocks.take_over(*lease, record.ttl_ms, hasty.or(record.remaining_ms), now);
+        }
+        for lease in running_out {
+            state.clocks.let_run_out(*lease);
         }
         for change in std::mem::take(&mut state.changes_while_loading) {
             change_clock(&mut state.clocks, change, now);
@@ -203,7 +207,7 @@ impl Lessor {
         let clocks = self.in_term(term).ok_or_else(not_leading)?;
         // The lease was granted after the receipt, so the caller could not have counted on a longer time.
         let granted = clocks.remaining(lease, Instant::now());
-        Ok(granted.filter(|_| !clocks.is_expiring(lease)).map_or(0, |(_, remaining_ms)| remaining_ms))
+        Ok(granted.filter(|_| !clocks.is_ending(lease)).map_or(0, |(_, remaining_ms)| remaining_ms))
     }
 
     async fn remaining(&self, lease: LeaseId, deadline: Instant) -> Result<(u64, u64), ConsensusError> {

@@ -10,12 +10,14 @@ mod checkpoint;
 mod clocks;
 pub(crate) mod compactor;
 mod expiry;
+mod inherited;
 mod lessor;
 mod listeners;
 mod quorum;
 mod removal;
 mod scrub;
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::Arc;
 
@@ -78,7 +80,7 @@ impl LeaderJobs {
         let consensus = Arc::clone(&self.consensus);
         let stored = tasks.blocking(Work::Read, move || stored_leases(&consensus)).await;
         match stored {
-            Ok(Ok(stored)) => self.lessor.load(term, &stored),
+            Ok(Ok((stored, running_out))) => self.lessor.load(term, &stored, &running_out),
             Ok(Err(error)) => tracing::error!(%error, "leases cannot be read; none is kept alive or ended"),
             Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
             Err(_) => {}
@@ -107,9 +109,15 @@ impl LeaderJobs {
     }
 }
 
-fn stored_leases(consensus: &Consensus) -> Result<Vec<(LeaseId, LeaseRecord)>, ReadError> {
+/// All leases, and those among them that must not be renewed.
+type StoredLeases = (Vec<(LeaseId, LeaseRecord)>, BTreeSet<LeaseId>);
+
+fn stored_leases(consensus: &Consensus) -> Result<StoredLeases, ReadError> {
     let store = consensus.store();
-    Ok(View::new(store.snapshot())?.leases(None, usize::MAX)?)
+    let view = View::new(store.snapshot())?;
+    let mut leases = view.leases(None, usize::MAX)?;
+    let running_out = inherited::running_out(&view, &mut leases)?;
+    Ok((leases, running_out))
 }
 
 #[cfg(test)]

@@ -118,7 +118,7 @@ fn leading(leases: &[StoredLease]) -> (Arc<Lessor>, Arc<FakeQuorum>) {
     let quorum = Arc::new(FakeQuorum { lessor: Arc::clone(&lessor), ..FakeQuorum::default() });
     lessor.attach(&(Arc::clone(&quorum) as Arc<dyn Quorum>));
     lessor.begin_term(TERM);
-    lessor.load(TERM, leases);
+    lessor.load(TERM, leases, &[].into());
     let (running, with) = (Arc::clone(&lessor), Arc::clone(&quorum));
     tokio::spawn(async move { expiry::run(&running, &*with, TERM).await });
     (lessor, quorum)
@@ -372,7 +372,7 @@ async fn leases_granted_and_ended_while_the_store_is_read_are_not_missed() {
     let early = tokio::spawn(async move { asking.keep_alive(lease(2), soon()).await });
     sleep(Duration::from_millis(10)).await;
     assert!(!early.is_finished(), "the answer waits for the clocks");
-    lessor.load(TERM, &[stored(1, 1_000, None), stored(3, 90_000, None)]);
+    lessor.load(TERM, &[stored(1, 1_000, None), stored(3, 90_000, None)], &[].into());
     assert_eq!(early.await.unwrap().unwrap(), 2_000);
     assert_eq!(lessor.keep_alive(lease(1), soon()).await.unwrap(), 0);
     assert_eq!(lessor.keep_alive(lease(3), soon()).await.unwrap(), 90_000);

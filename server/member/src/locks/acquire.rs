@@ -212,7 +212,10 @@ impl Acquiring<'_> {
         }
         let (handle, key) = (self.handle.clone(), contender.key.clone());
         let leases = self.handle.call.member.read_unchecked(Weight::Light, move |view| {
-            let Some(kv) = view.get(&key, None)? else { return Ok(Vec::new()) };
+            let Some(kv) = view.get(&key, None)? else { return Ok(Some(Vec::new())) };
+            if kv.meta.create_revision < view.leases_inherited_below()? {
+                return Ok(None);
+            }
             let companion = handle.name.companion_of(handle.kind, &kv).map(|key| view.get(&key, None)).transpose()?;
             // Its name comes from a value that a client may have written itself: see `release::deletion`.
             let created = kv.meta.create_revision;
@@ -224,9 +227,13 @@ impl Acquiring<'_> {
                     leases.push((lease, Duration::from_millis(record.ttl_ms / 3)));
                 }
             }
-            Ok(leases)
+            Ok(Some(leases))
         });
-        Ok(leases.await?)
+        // Clients repeat the call after this error, and so get new leases.
+        leases.await?.ok_or_else(|| {
+            let reason = "the place in the queue is from before a recovery of the cluster".to_owned();
+            WaitError::Withdraw(ConsensusError::NoQuorum { reason, happened: Happened::No }.into())
+        })
     }
 
     /// Keeps the leases alive. Never completes.

@@ -305,7 +305,7 @@ async fn contenders_at_three_members_exclude_each_other_while_the_leader_stops()
 
 /// A restore and a forced new cluster both raise the revision, compact all history, and restart the leases.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_session_keeps_its_keys_in_a_restored_cluster() {
+async fn a_session_keeps_its_keys_in_a_restored_cluster_but_is_not_renewed() {
     let (dir, any) = (tempfile::tempdir().unwrap(), || "127.0.0.1:0".to_owned());
     let config = Config { listen: any(), peer_listen: any(), consul_listen: Some(any()), ..Config::default() };
     let config = Config { data_dir: dir.path().join("data"), disk_reserve_bytes: 1 << 20, ..config };
@@ -322,7 +322,7 @@ async fn a_session_keeps_its_keys_in_a_restored_cluster() {
     held[0]["ModifyIndex"] = force_new_cluster(&config, None).unwrap().revision.get().into();
     let server = Server::start(config).await.unwrap();
     let mut new = client(&server);
-    assert_eq!(new.ask("PUT", &format!("session/renew/{id}"), Value::Null).await.0, 200);
+    assert_eq!(new.ask("PUT", &format!("session/renew/{id}"), Value::Null).await.0, 404);
     assert_eq!(new.ask("GET", "kv/a", Value::Null).await.1, held);
     let command = Command::LeaseRevoke { leases: vec![lease_of(id)], cause: LeaseEnd::Expired };
     let envelope = Envelope { request: None, principal: Principal::Cluster, command };
