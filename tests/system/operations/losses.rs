@@ -75,7 +75,11 @@ async fn a_working_voter_is_not_removed_in_place_of_a_dead_one() {
     quorate(&cluster, &format!("member remove {first} --accept-loss --dry-run")).await.assert(0, "nothing was changed");
     quorate(&cluster, &format!("member remove {first} --accept-loss")).await.ok();
     cluster.kill((leader + 2) % 4);
-    assert_refused(&cluster, &format!("member remove {second} --accept-loss"), &["no quorum", &advice]).await;
+    for flag in ["--dry-run", ""] {
+        let refused = quorate(&cluster, &format!("member remove {second} --accept-loss {flag}")).await;
+        refused.assert(1, "no quorum");
+        refused.assert(1, &advice);
+    }
 
     // The right `cluster` is enough, and a dry run needs it too.
     let password = cluster.dir().join("password");

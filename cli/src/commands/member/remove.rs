@@ -18,7 +18,7 @@ use crate::render::id_text;
 
 pub const EXAMPLES: &str = "\
 First says what the member has. Exit code 4 if it is a working voter while another voter is down. No flag removes a voter \
-that the quorum needs.
+that the quorum needs (exit code 1).
 
 Examples:
   quorate member remove n1 --dry-run
@@ -113,7 +113,9 @@ fn judge(seen: &[SeenMember<'_>], id: MemberId, accept_loss: bool) -> Result<(),
         format!("Without {name} there is no quorum")
     };
     let down = down.join(", ");
-    Err(Failure::Precondition(format!(
+    // The refusal of the leader has exit code 1, on which scripts rely.
+    let refusal = if keeps_quorum { Failure::Precondition } else { Failure::Failed };
+    Err(refusal(format!(
         "{name} is a working voter, while another voter does not answer or has no leader; nothing was changed. First \
          repair or remove {down}. {rest}"
     )))
@@ -165,6 +167,6 @@ mod tests {
         for allowed in ["++", "+++", "-++", "--+++", "o++-", "+--"] {
             assert_eq!(codes(allowed), [0, 0], "{allowed}");
         }
-        assert_eq!(["++++-", "+++-", "++-", "+++--", "+"].map(codes), [[4, 0], [4, 0], [4, 4], [4, 4], [1, 1]]);
+        assert_eq!(["++++-", "+++-", "++-", "+++--", "+"].map(codes), [[4, 0], [4, 0], [1, 1], [1, 1], [1, 1]]);
     }
 }

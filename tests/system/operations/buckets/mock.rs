@@ -51,12 +51,12 @@ impl MockS3 {
         let address = free();
         let (listener, endpoint) = (TcpListener::bind(address).await.unwrap(), format!("http://{address}"));
         let (bucket, mut server) = (Arc::default(), JoinSet::new());
-        let served = Arc::clone(&bucket);
+        let shared = Arc::clone(&bucket);
         server.spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
-                let served = Arc::clone(&served);
-                let service = service_fn(move |request| receive(request, Arc::clone(&served)));
+                let shared = Arc::clone(&shared);
+                let service = service_fn(move |request| receive(request, Arc::clone(&shared)));
                 connections.spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service));
             }
         });
