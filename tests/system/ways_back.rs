@@ -2,6 +2,9 @@
 //! loss of a majority. A client's token, watch, reflector and lease from before never go backwards.
 
 mod disasters;
+mod guards;
+mod holders;
+mod model;
 mod rehearsal;
 
 use std::path::Path;

@@ -15,9 +15,8 @@ use quorate_tests::foreign;
 use quorate_tests::wait::{PATIENCE, until};
 use quorate_tests::web::Web;
 
-use super::rehearsal::{EXISTING, Rehearsal, advice_to_delete};
+use super::rehearsal::{EXISTING, FORCE, Rehearsal, advice_to_delete};
 
-const FORCE: [&str; 2] = ["--force-new-cluster", "--yes"];
 const ALL: [usize; 3] = [0, 1, 2];
 
 /// Keeps a member in the middle of opening its databases, because a file of them is a named pipe.

@@ -15,6 +15,7 @@ use serde_json::Value as Json;
 
 /// A member that waits for its cluster leaves its client port silent.
 const SILENCE: Duration = Duration::from_secs(1);
+pub const FORCE: [&str; 2] = ["--force-new-cluster", "--yes"];
 pub const EXISTING: [&str; 2] = ["--cluster-state", "existing"];
 
 pub struct Rehearsal {
