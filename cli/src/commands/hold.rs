@@ -85,7 +85,7 @@ pub async fn until_signal<T>(
 /// Waits for a lock or a leadership. A signal ends the session, and with it the position in the queue. After a while the
 /// user sees the text of `holder`, which says who has the hold.
 ///
-/// `acquire` gets a new session, and what is left of `wait`.
+/// `acquire` gets a new session, and the rest of the time `wait`.
 pub async fn acquire<T>(
     client: &Client,
     (ttl, wait): (Duration, Option<Duration>),

@@ -64,7 +64,7 @@ QUORATE_FOUND_BEFORE: {{ quote . }}
 {{- with .url }}
 {{- $_ := set $settings "backup-url" . }}
 {{- end }}
-{{- if or .url (hasKey $given "backup-dir") }}
+{{- if or .url (hasKey $given "backup-url") (hasKey $given "backup-dir") }}
 {{- $settings = merge $settings (dict "backup-interval-s" .interval "backup-keep" .keep) }}
 {{- end }}
 {{- with .recipients }}

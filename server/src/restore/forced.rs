@@ -16,7 +16,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures::future::join_all;
-use quorate_base::config::{BucketUrl, Config};
+use quorate_base::config::{BucketUrl, Config, Uploads};
 use quorate_base::tls::MemberTls;
 use quorate_consensus::cluster::founding::is_starting;
 use quorate_consensus::data_dir::{DataDirError, Mark};
@@ -29,7 +29,7 @@ use tokio::net::TcpStream;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
 
-use super::{RestoreError, Restored, Survey, force_new_cluster, is_rehearsal, open_member};
+use super::{RestoreError, Restored, Survey, force_new_cluster, is_rehearsal, open_member, siblings};
 
 /// A request for a new cluster from the data of one member.
 #[derive(Debug, Clone, Copy)]
@@ -101,8 +101,13 @@ impl ForcePlan {
                 (config.clone(), plan.survey.lineage.cluster, plan.survey.summary.revision);
             let backup = spawn_blocking(move || newer_backup(&settings, cluster, revision));
             plan.ask_members(config).await?;
-            let backup = backup.await.map_err(io::Error::other)?;
-            plan.objections.extend(backup.map(|name| format!("the backup {name} is newer than this data; restore it")));
+            plan.objections.extend(backup.await.map_err(io::Error::other)?);
+            let own = path.canonicalize().ok();
+            for (other, found) in siblings::surveys(path, &config.name, |id| id == cluster) {
+                if found.log_end > plan.survey.log_end && other.canonicalize().ok() != own {
+                    plan.objections.push(format!("{} has a newer log of this cluster; use it", other.display()));
+                }
+            }
         }
         Ok(Some(plan))
     }
@@ -192,20 +197,31 @@ fn newer_log(survey: &Survey, other: &HelloResponse) -> Option<String> {
     })
 }
 
-/// A scheduled backup of the cluster above `revision`. It blocks its thread.
+/// Says so if the cluster has a scheduled backup above `revision`, or if wrong keys hide it. It blocks its thread.
 fn newer_backup(config: &Config, cluster: u64, revision: Revision) -> Option<String> {
     if config.uploads.is_none() && config.backups.is_none() {
         tracing::info!("no backup is compared with this data, because neither backup-url nor backup-dir is set");
     }
-    let in_bucket = config.uploads.as_ref().and_then(|uploads| {
-        // The bucket may be in the lost region.
+    let is_newer = |name: String| format!("the backup {name} is newer than this data; restore it");
+    let in_bucket = config.uploads.as_ref().and_then(|Uploads { url, access, .. }| {
         let deadline = Instant::now() + DISTANT_ANSWER_MAX;
-        let bucket = Bucket::open(&uploads.url.bucket, &uploads.access, move || Instant::now() < deadline);
-        let listed = bucket.map_err(io::Error::other).and_then(|bucket| bucket.own_backups(&uploads.url.path));
-        let listed = listed.inspect_err(|error| tracing::warn!(%error, "cannot look for a newer backup in the bucket"));
-        let newest =
-            listed.ok()?.into_iter().rfind(|backup| backup.cluster_id == cluster && backup.revision > revision)?;
-        Some(BucketUrl { path: newest.path, ..uploads.url.clone() }.to_string())
+        let bucket = Bucket::open(&url.bucket, access, move || Instant::now() < deadline);
+        let bucket = bucket.map_err(|error| io::Error::new(io::ErrorKind::PermissionDenied, error));
+        match bucket.and_then(|bucket| bucket.own_backups(&url.path)) {
+            Ok(listed) => {
+                let newest = listed.into_iter().rfind(|it| it.cluster_id == cluster && it.revision > revision)?;
+                Some(is_newer(BucketUrl { path: newest.path, ..url.clone() }.to_string()))
+            }
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                Some(format!("{url} may have a newer backup, but cannot be listed ({error}); correct its keys"))
+            }
+            // The bucket may be in the lost region.
+            Err(error) => {
+                tracing::warn!(%error, "cannot look for a newer backup in the bucket");
+                None
+            }
+        }
     });
-    in_bucket.or_else(|| Some(newer_backup_in(&config.backups.as_ref()?.dir, cluster, revision)?.display().to_string()))
+    let in_dir = || newer_backup_in(&config.backups.as_ref()?.dir, cluster, revision);
+    in_bucket.or_else(|| Some(is_newer(in_dir()?.display().to_string())))
 }

@@ -35,7 +35,7 @@ async fn check_validity(plane: &ControlPlane) {
 
 async fn check_results(plane: &ControlPlane) {
     // The values, texts of the result, and a text that it must not have.
-    let cases: [(&str, &[&str], &str); 8] = [
+    let cases: [(&str, &[&str], &str); 9] = [
         (
             "settings: {quota-bytes: 4000000000, audit-log: off, console: on, backup-dir: /b/c}, backups: {keep: 100}, \
              extraVolumeMounts: [{name: b, mountPath: /b/}], extraVolumes: [{name: b, nfs: {server: s, path: /}}]",
@@ -44,6 +44,7 @@ async fn check_results(plane: &ControlPlane) {
         ),
         ("settings: {audit-log: true, quota-bytes: null}", &[r#"AUDIT_LOG, value: "stderr""#], "QUOTA"),
         ("backups: {url: s3://b/p}", &[r#"MEMORY_BYTES, value: "256MiB""#], "RECIPIENTS"),
+        ("settings: {backup-url: s3://b/p}, backups: {keep: 500}", &[r#"KEEP, value: "500""#], "RECIPIENTS"),
         ("resources: {requests: {memory: 1.5Gi}}, rolloutGuard: false", &["768MiB"], "AdmissionPolicy"),
         ("resources: {limits: {memory: 1Gi}}, nameOverride: x", &["q-x-0.q-x-members"], "MEMORY_BYTES"),
         ("agent: {enabled: true, services: [{name: a, token: hidden}]}", &["kind: Secret"], "hidden"),

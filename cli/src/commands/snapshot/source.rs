@@ -109,7 +109,7 @@ impl<'a> Archive<'a> {
             )));
         }
         url.path.clone_from(&newest.path);
-        note(&format!("the newest backup is {url}"));
+        note(&format!("the newest scheduled backup is {url}"));
         Ok(Self::new(args, Some((bucket, url, newest.bytes))))
     }
 

@@ -83,6 +83,30 @@ async fn a_restore_refuses_a_backup_beside_a_newer_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_stale_directory_is_not_forced_beside_a_newer_object_or_directory() {
+    let (s3, mut cluster, _) = with_one_backup("--backup-interval-s=1s").await;
+    cluster.stop(0);
+    let [beside, apart] = ["stale", "apart/stale"].map(|name| cluster.dir().join(name));
+    for copy in [&beside, &apart] {
+        quorate_tests::copy::copy_dir(&cluster.places[0].data, copy).unwrap();
+    }
+    cluster.run_all().await;
+    quorate(&cluster, "put /a 1").await.ok();
+    backup_at(&s3, 2).await;
+    cluster.stop(0);
+    for (dir, list_failure, code, text) in [
+        (&apart, None, 4, "is newer than this data"),
+        (&apart, Some(403), 4, "correct its keys"),
+        (&apart, Some(501), 0, "would become"),
+        (&beside, Some(501), 4, "has a newer log"),
+    ] {
+        s3.bucket.lock().list_failure = list_failure;
+        let flags = s3.flags(&format!("--name n1 --data-dir {} --force-new-cluster --dry-run", dir.display()));
+        run(binary(), &format!("serve {}", flags.join(" "))).await.assert(code, text);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_backup_is_found_and_read_among_foreign_names_at_a_busy_server() {
     let (s3, _cluster, backup) = with_one_backup("").await;
     for foreign in ["logs//a", "teams/a//b", "teams/a/../c", "teams/a/./d", "teams/a/e&#x1;", "teams/a/f\n"] {
