@@ -14,6 +14,7 @@ use quorate_door_eureka::EurekaDoor;
 use quorate_door_grpc::GrpcDoor;
 use quorate_door_zookeeper::{SaslUsers, ZooKeeperDoor, ZooKeeperSettings};
 use quorate_member::{MemberOwner, Port, PortThreads};
+use quorate_services::CheckNetworks;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
@@ -76,9 +77,12 @@ impl BoundDoors {
 impl Doors {
     pub fn open(bound: BoundDoors, owner: &MemberOwner, config: &Config, accept_on: &Handle) -> io::Result<Self> {
         let member = owner.member();
-        let discovery = owner.start_discovery()?;
+        let discovery = quorate_discovery::start(owner, CheckNetworks::new(config.check_networks.clone()))?;
         let domains = [&config.dns_domain].into_iter().chain(&config.other_dns_domains).cloned().collect();
-        let dns = bound.dns.map(|dns| dns.serve(member, domains, config.dns_udp_bytes_max, &discovery)).transpose()?;
+        let dns = bound
+            .dns
+            .map(|dns| quorate_door_dns::serve(dns, member, domains, config.dns_udp_bytes_max, &discovery))
+            .transpose()?;
         if let Some(dns) = &dns {
             owner.note_dns();
             tracing::info!(address = %dns.address(), domain = %config.dns_domain, "answering names of services");

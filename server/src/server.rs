@@ -138,7 +138,6 @@ impl Server {
             tls,
             tasks: tasks.clone(),
             meters: Arc::clone(&meters),
-            check_networks: config.check_networks.clone(),
         });
         owner.use_key(SessionKey::open(data_dir.path())?, config.session_ttl);
         let reloadable = Reloadable::start(&config, &owner, &consensus, &meters, runtime.handle())?;

@@ -12,7 +12,6 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 use quorate::{Client, InspectedKey, Key, Reason, Revision};
-use quorate_member::discovery;
 use serde_json::json;
 
 use self::draft::Draft;
@@ -150,7 +149,7 @@ impl Edit {
         })?;
         if revision.is_some() {
             note_if_hidden(&key.as_bytes().to_vec().into(), self.output);
-            if let Some(fault) = discovery::fault(key, value.as_bytes()) {
+            if let Some(fault) = quorate_services::fault(key, value.as_bytes()) {
                 note(&printable(fault.as_bytes()));
             }
         }

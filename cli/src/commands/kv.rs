@@ -9,7 +9,6 @@ use bytes::Bytes;
 use clap::Args;
 use futures::TryStreamExt as _;
 use quorate::{Client, Error, Key, LeaseId, Path, Put, Range, Revision};
-use quorate_member::discovery;
 use serde_json::{Value as Json, json};
 
 use super::diff::owners::{belongs_to, is_never_moved, note_keys, reason_json};
@@ -253,7 +252,7 @@ pub async fn put(args: PutArgs, client: &Client, output: Output) -> Result<(), F
     let written = call.await?;
     let revision = written.header.revision;
     note_if_hidden(&written.key, output);
-    if let Some(fault) = Key::new(written.key.clone()).ok().and_then(|key| discovery::fault(&key, &value)) {
+    if let Some(fault) = Key::new(written.key.clone()).ok().and_then(|key| quorate_services::fault(&key, &value)) {
         note(&printable(fault.as_bytes()));
     }
     output.either(

@@ -12,10 +12,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{Response, StatusCode};
-use quorate_door_consul::local::{
+use quorate_consul_wire::{
     Answered, CheckDefinition, ConsulError, ServiceDefinition, decode, parse_status, unknown_check, unknown_service,
 };
-use quorate_member::discovery::Health;
+use quorate_services::Health;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::MutexGuard;

@@ -11,8 +11,9 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use percent_encoding::percent_decode_str;
-use quorate_door_consul::local::{CheckDefinition, decode_value, is_set};
-use quorate_member::discovery::{Check, CheckNetworks, Health, HttpOptions, Networks, Outcome, Prober};
+use quorate_base::config::Networks;
+use quorate_consul_wire::{CheckDefinition, decode_value, is_set};
+use quorate_services::{Check, CheckNetworks, Health, HttpOptions, Outcome, Prober};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 

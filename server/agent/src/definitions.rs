@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_door_consul::local::{Answered, CheckDefinition, ConsulError, ServiceDefinition, decode_value, is_set};
-use quorate_member::discovery::{Check, Document, HostRecord};
+use quorate_consul_wire::{Answered, CheckDefinition, ConsulError, ServiceDefinition, decode_value, is_set};
+use quorate_services::{Check, Document, HostRecord};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

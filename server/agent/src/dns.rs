@@ -18,10 +18,10 @@ use std::time::Duration;
 use futures::future::{BoxFuture, FutureExt as _, Shared};
 use hickory_proto::rr::Name;
 use quorate::{Client, ConnectionState, Error, Health, Instances, LiveSet, Reason};
-pub use quorate_door_dns::Sockets;
-use quorate_door_dns::{LookupFailure, NameSource};
-use quorate_member::discovery::{FoundService, ServiceName, ServiceSettings};
+pub use quorate_dns_wire::Sockets;
+use quorate_dns_wire::{LookupFailure, NameSource};
 use quorate_proto::v1;
+use quorate_services::{FoundService, ServiceName, ServiceSettings};
 use tokio::time::{Instant, sleep, timeout};
 
 use copies::DnsCopies;

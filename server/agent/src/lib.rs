@@ -40,7 +40,7 @@ use bytes::Bytes;
 use http::{Request, Response};
 use parking_lot::Mutex;
 use quorate::{Client, ClientBuilder};
-use quorate_member::discovery::HostName;
+use quorate_services::HostName;
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::{ConnectionState, KeyValue, LeaseGuard, LeaseId, Reason};
-use quorate_door_consul::local::{Answered, ConsulError};
-use quorate_member::discovery::HostRecord;
+use quorate_consul_wire::{Answered, ConsulError};
+use quorate_services::HostRecord;
 use quorate_state::versions;
 use serde::{Deserialize, Serialize};
 use serde_json::json;

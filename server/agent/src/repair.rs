@@ -10,8 +10,8 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use http::StatusCode;
-use quorate_door_consul::local::{ConsulError, LocalRoute, QueryPairs, status_word};
-use quorate_member::discovery::{Check, Health};
+use quorate_consul_wire::{ConsulError, LocalRoute, QueryPairs, status_word};
+use quorate_services::{Check, Health};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep_until};
 

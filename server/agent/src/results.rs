@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_base::runtime::wall_clock;
-use quorate_door_consul::local::{Answered, ConsulError, LocalRoute, QueryPairs, answer_locally};
-use quorate_member::discovery::{Check, Health, Maintenance};
+use quorate_consul_wire::{Answered, ConsulError, LocalRoute, QueryPairs, answer_locally};
+use quorate_services::{Check, Health, Maintenance};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
-use quorate_door_consul::local::{ConsulError, ConsulReply, LocalRoute, QueryPairs, route_of};
-use quorate_member::discovery::Health;
+use quorate_consul_wire::{ConsulError, ConsulReply, LocalRoute, QueryPairs, route_of};
+use quorate_services::Health;
 use serde_json::{Map, Value};
 
 use crate::AgentCore;

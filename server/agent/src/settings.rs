@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate::Client;
 use quorate_base::config::{HttpAccess, Networks};
 use quorate_base::files::read_named_text;
-use quorate_member::discovery::HostName;
+use quorate_services::HostName;
 use tokio::net::{UdpSocket, lookup_host};
 
 use crate::files::{self, ServiceFiles};

@@ -7,7 +7,7 @@
 //! | `runtime` | tasks, deadlines, randomness and channels, in a form that a simulation can repeat |
 //! | `net`, `tls` | addresses, sockets and the limit of open files; certificates and TLS of all ports |
 //! | `opaque` | a box that keeps the build of async code short |
-//! | `inbound` | bounds a gRPC request before it is decoded |
+//! | `inbound` | bounds a request in gRPC or JSON before it is decoded |
 //! | `telemetry` | metrics, traces, and the queue of a log |
 //! | `files`, `text` | bounded reads and durable changes of small files; the encodings of text files |
 #![deny(clippy::disallowed_macros)]

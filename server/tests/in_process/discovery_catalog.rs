@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
-use quorate_member::discovery::{DiscoveryError, Document, Health, InstanceName, Maintenance};
 use quorate_member::{Freshness, Needs, Weight};
 use quorate_proto::{Key, Revision};
+use quorate_services::{DiscoveryError, Document, Health, InstanceName, Maintenance};
 use quorate_state::command::{Command, Delete, Owner, Principal, Put, Span};
 use quorate_tests::chaos::rng::commit_seed;
 use quorate_tests::wait::until;

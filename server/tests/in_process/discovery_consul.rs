@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::future::join_all;
+use quorate_discovery::{Services, WithServices as _};
 use quorate_member::Freshness;
-use quorate_member::discovery::{Check, ConsulOrigin, DiscoveryError, Document, Health, ListedInstance, Services};
 use quorate_proto::v1::health_check::Kind;
 use quorate_proto::{Key, Path, v1};
 use quorate_server::config::{AuditTarget, Config, UsageLimits};
+use quorate_services::{Check, ConsulOrigin, DiscoveryError, Document, Health, ListedInstance};
 use quorate_state::accounts::{Access, AccountChange, Right};
 use quorate_state::command::{Command, Owner, Principal, Put, Span};
 use quorate_state::versions;

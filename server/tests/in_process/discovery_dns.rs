@@ -33,7 +33,8 @@ fn serve_at(server: &TestServer, address: &str) -> SocketAddr {
     let sockets = (0..20).find_map(|_| Sockets::bind(address).ok()).unwrap();
     let address = sockets.address().unwrap();
     let domains = vec!["q.example.".parse().unwrap()];
-    let port = sockets.serve(&server.member, domains, 1_232, &tokio::runtime::Handle::current()).unwrap();
+    let port =
+        quorate_door_dns::serve(sockets, &server.member, domains, 1_232, &tokio::runtime::Handle::current()).unwrap();
     let tasks = server.tasks.clone();
     tokio::spawn(async move {
         tasks.stopped().await;

@@ -1,6 +1,7 @@
 //! Renewals, health reports and releases wait for no other command, and pass the quota.
 
 use futures::future::join_all;
+use quorate_discovery::WithServices as _;
 use quorate_proto::{Key, LeaseId};
 use quorate_state::accounts::ROOT;
 use quorate_state::command::{Command, Owner, Principal, Put};
@@ -115,7 +116,7 @@ async fn the_quota_refuses_no_health_maintenance_or_release() {
     until("the failure is written", has_failed).await;
     agent.put("agent/check/pass/service:web", "").await.is(200, "");
     agent.put("agent/service/maintenance/web?enable=true", "").await.is(200, "");
-    let name = quorate_member::discovery::InstanceName::new("web", "web").unwrap();
+    let name = quorate_services::InstanceName::new("web", "web").unwrap();
     follower.call_as(Principal::Nobody).services().set_maintenance(&name, None).await.unwrap();
     assert!(agent.put(&format!("kv/released?release={session}"), "").await.is_true());
     assert!(agent.put(&format!("session/destroy/{session}"), "").await.is_true());

@@ -28,6 +28,7 @@ use quorate_member::watch::Hub;
 use quorate_member::{Identity, MemberOwner, MemberParts};
 use quorate_proto::{MemberId, Revision};
 use quorate_server::config::{Limits, Networks, Timing};
+use quorate_services::CheckNetworks;
 use quorate_state::accounts::AuthStatus;
 use quorate_state::apply::Applied;
 use quorate_state::outcome::{Changes, LeaseChange};
@@ -266,7 +267,6 @@ impl Machine {
             tls: MemberTls::default(),
             tasks: tasks.clone(),
             meters: Arc::default(),
-            check_networks: Networks::default(),
         })
     }
 
@@ -277,7 +277,7 @@ impl Machine {
         let has_zookeeper = environment.zookeeper;
         tokio::spawn(async move {
             if consensus.caught_up().await.is_ok() && net.runs(process_id) {
-                owner.start_discovery().unwrap();
+                quorate_discovery::start(&owner, CheckNetworks::default()).unwrap();
                 let zookeeper =
                     has_zookeeper.then(|| Arc::new(ZooKeeperDoor::new(owner.member(), ZooKeeperSettings::default())));
                 let routes = (quorate_door_grpc::routes(owner.member()), owner);

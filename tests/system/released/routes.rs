@@ -82,7 +82,7 @@ async fn line(port: &str, web: &Web, route: &str, body: &'static str) -> String 
 fn consul_routes() -> impl Iterator<Item = String> {
     let route =
         |row: Vec<String>| format!("{} /v1/{}{}", row[0], row[1], if row[1].ends_with('/') { "{name}" } else { "" });
-    table("server/doors/consul/src/routes.rs", "route!(").into_iter().map(route).collect::<BTreeSet<_>>().into_iter()
+    table("server/wires/consul/src/routes.rs", "route!(").into_iter().map(route).collect::<BTreeSet<_>>().into_iter()
 }
 
 /// The strings of each row of a table in a source file. These APIs cannot list their routes.

@@ -11,7 +11,6 @@
 use std::collections::HashSet;
 
 use quorate::{Apply, Client, Error, Key, Revision};
-use quorate_member::discovery;
 use serde_json::{Value as Json, json};
 
 use super::changes::{Change, Changes};
@@ -287,7 +286,7 @@ fn check_keys(changes: &Changes) -> Result<(), Failure> {
         if after.attributes == WantedAttributes::Hidden && change.changes_attributes() {
             return Err(hidden_attributes(&change.key));
         }
-        if let Some(fault) = discovery::fault(&key, &after.value) {
+        if let Some(fault) = quorate_services::fault(&key, &after.value) {
             note(&printable(format!("{key}: {fault}").as_bytes()));
         }
     }

@@ -2,7 +2,6 @@
 
 use futures::TryStreamExt as _;
 use quorate::{Client, Key, KeyValue};
-use quorate_member::discovery;
 
 use crate::output::printable;
 
@@ -27,6 +26,6 @@ pub async fn advice(client: &Client) -> Option<String> {
 /// Whether a key has the settings of a service, an instance or a host. An empty key has nothing that an export could lose.
 fn is_of_discovery(kv: &KeyValue) -> bool {
     let depth = kv.key.get(INSTANCES.len()..).map_or(0, |below| below.split(|byte| *byte == b'/').count());
-    let is_readable = |key: Key| discovery::fault(&key, &kv.value).is_none();
+    let is_readable = |key: Key| quorate_services::fault(&key, &kv.value).is_none();
     kv.value.is_empty() || (depth <= 2 && Key::new(kv.key.clone()).is_ok_and(is_readable))
 }

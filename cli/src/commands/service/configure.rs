@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use clap::Args;
 use quorate::Client;
-use quorate_member::discovery::{HOSTS_DIRECTORY, ServiceSettings};
+use quorate_services::{HOSTS_DIRECTORY, ServiceSettings};
 use serde_json::{Map, Value as Json, json};
 
 use crate::failure::Failure;

@@ -1,6 +1,6 @@
 //! Damaged service files are read, or refused with a line and a cause.
 
-use quorate_door_consul::local::{CheckDefinition, ServiceDefinition, decode_value};
+use quorate_consul_wire::{CheckDefinition, ServiceDefinition, decode_value};
 use quorate_fuzzing::fuzz_in;
 use quorate_state::testing::fuzz::{MemoryLimit, inputs};
 

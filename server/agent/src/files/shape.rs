@@ -7,7 +7,7 @@
 //! - An unknown key in a definition is refused, as in Consul. A misspelled `check` would leave an instance always healthy.
 
 use quorate_base::text::LineFault;
-use quorate_door_consul::local::GoDuration;
+use quorate_consul_wire::GoDuration;
 use serde_json::{Map, Value};
 
 use super::syntax::{FileNode, FileValue, whole_number};

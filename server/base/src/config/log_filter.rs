@@ -10,10 +10,13 @@ const FORMS: &str = "write off, error, warn, info, debug or trace, or levels of 
                      info,quorate_server=debug";
 
 /// The crates that write to the log of a member.
-const CRATES: [&str; 18] = [
+const CRATES: [&str; 22] = [
     "quorate",
     "quorate_base",
     "quorate_consensus",
+    "quorate_consul_wire",
+    "quorate_discovery",
+    "quorate_dns_wire",
     "quorate_door_consul",
     "quorate_door_dns",
     "quorate_door_eureka",
@@ -21,6 +24,7 @@ const CRATES: [&str; 18] = [
     "quorate_door_zookeeper",
     "quorate_member",
     "quorate_server",
+    "quorate_services",
     "openraft",
     "tonic",
     "tower",
@@ -48,6 +52,14 @@ const ALIASES: [(&str, &[&str]); 13] = [
     ("::watch", &["quorate_member::watch"]),
 ];
 
+/// Released names of modules, and the crates that now have their code.
+const MOVED: [(&str, &str); 4] = [
+    ("quorate_door_consul", "quorate_consul_wire"),
+    ("quorate_door_dns", "quorate_dns_wire"),
+    ("quorate_member::discovery", "quorate_discovery"),
+    ("quorate_member::discovery", "quorate_services"),
+];
+
 /// The filter for `tracing`: each part about `quorate_server` also applies to the crates that a member is made of.
 pub fn with_all_crates(filter: &str) -> String {
     let mut parts = vec![filter.to_owned()];
@@ -58,6 +70,19 @@ pub fn with_all_crates(filter: &str) -> String {
         if below.is_empty() || !alias.is_empty() && below.starts_with("::") {
             parts.extend(modules.iter().map(|module| format!("{module}{below}{level}")));
         }
+    }
+    with_moved_code(&parts.join(","))
+}
+
+fn with_moved_code(filter: &str) -> String {
+    let given = || filter.split(',').map(|part| part.split_at(part.find('=').unwrap_or(part.len())));
+    let mut parts = vec![filter.to_owned()];
+    for (old, new) in MOVED.into_iter().filter(|(_, new)| given().all(|(path, _)| path != *new)) {
+        // As in `tracing`, the longest prefix decides.
+        let above = given().filter(|(path, _)| old.starts_with(path) && !new.starts_with(path));
+        parts.extend(above.max_by_key(|(path, _)| path.len()).map(|(_, level)| format!("{new}{level}")));
+        let below = filter.split(',').filter_map(|part| part.strip_prefix(old)?.strip_prefix("::"));
+        parts.extend(below.map(|rest| format!("{new}::{rest}")));
     }
     parts.join(",")
 }
@@ -135,7 +160,14 @@ mod tests {
             ("quorate_server::restore=debug", ""),
             ("info,quorate_server::leader=debug", ",quorate_member::leader=debug"),
             ("quorate_server::consensus::peers=off", ",quorate_consensus::peers=off"),
-            ("quorate_server", ",quorate_base,quorate_consensus,quorate_door,quorate_member"),
+            (
+                "quorate_server",
+                ",quorate_base,quorate_consensus,quorate_door,quorate_member,\
+                 quorate_consul_wire,quorate_dns_wire,quorate_discovery,quorate_services",
+            ),
+            ("quorate_member::discovery=debug,quorate_member=off", ",quorate_discovery=debug,quorate_services=debug"),
+            ("quorate_discovery=debug,quorate_member=off", ",quorate_services=off"),
+            ("quorate_door_dns::server=debug", ",quorate_dns_wire::server=debug"),
         ] {
             assert_eq!(with_all_crates(filter), format!("{filter}{added}"));
         }

@@ -10,6 +10,7 @@
 //! - A message that has begun ends the request if it stops arriving. A stream may be silent between two messages.
 
 pub mod descriptors;
+pub mod json;
 mod pace;
 mod peers;
 mod scan;

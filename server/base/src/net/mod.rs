@@ -4,3 +4,4 @@ pub mod addresses;
 pub mod goodbye;
 pub mod open_files;
 pub mod socket;
+pub mod web;

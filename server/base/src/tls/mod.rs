@@ -14,6 +14,7 @@ pub mod certificates;
 mod dial;
 mod exposure;
 pub mod folder;
+pub mod machine_trust;
 pub mod pem;
 pub mod plain;
 pub mod revocation;

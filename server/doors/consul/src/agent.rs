@@ -1,29 +1,45 @@
-//! The routes `agent/…` that register instances and change their checks. `reads` and `nodes` have the others.
+//! The routes `agent/…` that register and show instances, and change their checks. `nodes` has the others.
 //!
 //! Ids belong to the caller's host, and any member takes any request.
 //!
 //! Invariants:
-//! - These routes see only instances that were registered through this door.
+//! - The writes see only instances that were registered through this door.
 //! - An unknown id gives 404. Clients then register again.
 
-pub(crate) mod check_definition;
-pub(crate) mod definition;
 pub(crate) mod nodes;
-pub(crate) mod reads;
 
-use quorate_member::discovery::{DiscoveryError, Health};
+use quorate_consul_wire::{
+    AgentRead, CheckDefinition, ServiceDefinition, parse_status, unknown_check, unknown_service,
+};
+use quorate_discovery::WithServices as _;
+use quorate_services::{DiscoveryError, Health};
 use serde::Deserialize;
 
-use crate::listed::{MAINTENANCE_CHECK_PREFIX, NODE_MAINTENANCE_CHECK, name_in_path};
+use crate::listed::{MAINTENANCE_CHECK_PREFIX, NODE_MAINTENANCE_CHECK, ReadCatalog, name_in_path, node_of};
 use crate::{Answered, ConsulError, ConsulReply, ConsulRequest};
-use check_definition::{CheckDefinition, parse_status};
-use definition::ServiceDefinition;
 
 #[derive(Deserialize, Default)]
 #[serde(default)]
 struct CheckUpdate {
     status: String,
     output: String,
+}
+
+pub(crate) async fn show(request: &ConsulRequest) -> Answered {
+    let read = AgentRead::of(request.route, request.rest(), &request.query)?;
+    let read = read.ok_or_else(|| ConsulError::unsupported(format!("{} is not supported", request.route)))?;
+    let host = request.host().await?;
+    let services = request.call.services().of_host(host.clone());
+    if let AgentRead::Service { id } | AgentRead::HealthById { id, .. } = &read {
+        return read.answer(services.find_consul(id, request.fresh).await?.as_deref().as_slice(), None);
+    }
+    let mut catalog = ReadCatalog::of(services.list_own(request.fresh).await?);
+    if matches!(read, AgentRead::Checks(_)) {
+        catalog.hosts.extend(request.visible_host(host.as_ref()).await?);
+    }
+    let written = catalog
+        .write(request, move |shown| read.answer(&shown.instances, shown.hosts.first().map(|host| node_of(host))));
+    written.await
 }
 
 pub(crate) async fn register(request: &ConsulRequest) -> Answered {
@@ -109,16 +125,4 @@ fn reply_to(written: Result<(), DiscoveryError>, unknown: impl FnOnce() -> Consu
         Err(DiscoveryError::NotFound { .. }) => Err(unknown()),
         Err(error) => Err(error.into()),
     }
-}
-
-/// Clients look for the first words, which are those of newer versions of Consul.
-pub fn unknown_service(id: &str) -> ConsulError {
-    ConsulError::not_found(format!(
-        "Unknown service ID {id:?}. agent/services lists the IDs of your host. For another host, use \
-         catalog/deregister or `quorate service deregister`."
-    ))
-}
-
-pub fn unknown_check(id: &str) -> ConsulError {
-    ConsulError::not_found(format!("Unknown check ID {id:?}. Register it again, or look for its ID in agent/checks."))
 }

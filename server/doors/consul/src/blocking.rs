@@ -12,12 +12,13 @@ use std::pin::pin;
 use std::time::Duration;
 
 use quorate_base::runtime::chance;
+use quorate_consul_wire::QueryPairs;
 use quorate_member::watch::{OnContactLoss, Scope};
 use quorate_member::{Call, ChangeWait, Freshness};
 use quorate_proto::Revision;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::request::{QueryPairs, deadline};
+use crate::request::deadline;
 use crate::{Answered, ConsulError, ConsulRequest, GoDuration};
 
 /// These two are Consul's. Clients set their own timeouts a little above them.

@@ -4,7 +4,7 @@ pub(crate) mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_member::discovery::ListedInstance;
+use quorate_services::ListedInstance;
 use serde::Serialize;
 
 use crate::listed::{

@@ -3,40 +3,60 @@
 //! Invariants:
 //! - With access control, a request without credentials is refused before its body is read.
 //! - The query can have a token. It reaches neither the log nor the audit log.
-//! - A certificate does not count below [`MOUNT`]. It is the agent's, which must not lend its rights to its callers.
+//! - A certificate does not count below [`crate::MOUNT`]. It is the agent's, which must not lend its rights to its callers.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::header::{self, HeaderValue};
+use http::header::{self, HeaderName, HeaderValue};
 use http::request::Parts;
 use http::{Method, Request, Response};
 use hyper::body::Incoming;
-use quorate_member::port::http::{HttpCaller, HttpRefusal as _, bearer_token, guard_response, read_body};
+use quorate_base::error::RequestError;
+use quorate_consul_wire::routes::{self, RouteKind};
+use quorate_consul_wire::{ALLOWED_HEADERS, DOOR_HEADER, EXPOSED_HEADERS, QueryPairs};
+use quorate_member::access::LoginError;
+use quorate_member::port::http::{HttpCaller, HttpRefusal, bearer_token, guard_response, read_body};
 use quorate_member::{Accepted, Call, SharedDoor};
 use quorate_state::versions;
 use tonic::Code;
 use tonic::body::Body;
 
-use crate::request::QueryPairs;
-use crate::routes::{self, RouteKind};
+use crate::routes::handler_of;
 use crate::{Answered, ConsulError, ConsulReply, ConsulRequest, DoorParts};
 
 /// A request waits this long for the state version of the door. A new cluster raises it within a second.
 pub(crate) const VERSION_PATIENCE: Duration = Duration::from_secs(2);
-/// The client port serves this door below this path, for agents.
-pub const MOUNT: &str = "/consul";
-/// Answers below [`MOUNT`] have it, so that an agent can tell them from the 404 of an older member. The value is `served`,
-/// or `unavailable` if the agent may send the request to another member.
-pub const DOOR_HEADER: &str = "quorate-door";
-pub const ALLOWED_HEADERS: &str = "accept, authorization, content-type, traceparent, x-consul-token";
-pub const EXPOSED_HEADERS: &str = "x-consul-index, x-consul-knownleader, x-consul-lastcontact";
+/// The time since the last contact of a member that has heard of no leader. Clients then ask for a fresher answer.
+const NO_CONTACT_MS: u64 = 24 * 3_600 * 1_000;
 
 pub(crate) struct AgentConnection {
     door: Arc<DoorParts>,
     caller: HttpCaller,
     /// Each path begins with this.
     mount: &'static str,
+}
+
+/// The orphan rule forbids [`HttpRefusal`] for the error itself.
+struct CallerRefusal(ConsulError);
+
+impl From<RequestError> for CallerRefusal {
+    fn from(error: RequestError) -> Self {
+        Self(error.into())
+    }
+}
+
+impl HttpRefusal for CallerRefusal {
+    fn of_login(error: LoginError) -> Self {
+        Self(match error {
+            LoginError::Request(error) => ConsulError::from(error).repeatable(),
+            refused => ConsulError::denied(format!("Permission denied: {refused}")),
+        })
+    }
+
+    fn end(&self, call: &Call) {
+        call.end(self.0.code, &self.0.text);
+    }
 }
 
 impl AgentConnection {
@@ -76,7 +96,8 @@ impl AgentConnection {
         let query = QueryPairs::parse(head.uri.query());
         let method = self.door.methods.of(route, query.is_blocking());
         let in_header = || head.headers.get("x-consul-token").filter(|value| !value.is_empty()).map(bearer_token);
-        let call = self.caller.call::<ConsulError>(method, query.filled("token").or_else(in_header), head).await?;
+        let call = self.caller.call(method, query.filled("token").or_else(in_header), head).await;
+        let call = call.map_err(|CallerRefusal(error)| error)?;
         let answered = async {
             admit(&call, route.kind).await?;
             check_settings(&call, &head.method).await?;
@@ -84,8 +105,8 @@ impl AgentConnection {
             let bytes_max = call.member().limits().request_bytes_max / 3 * 4;
             let body = read_body::<ConsulError>(&call, Body::new(body), bytes_max).await?;
             let request = ConsulRequest::new(&self.door, call.clone(), &route, head, (rest, query), body)?;
-            let reply = (route.handler)(&request).await?;
-            let mut response = reply.into_response(&request);
+            let reply = handler_of(route)(&request).await?;
+            let mut response = response_of(reply, &request);
             if let Some(room) = call.meter().and_then(|meter| meter.take_answer_room()) {
                 response = response.map(|body| room.until_sent(body));
             }
@@ -94,7 +115,7 @@ impl AgentConnection {
         let answered = answered.await.map_err(|error| if route.is_repeatable() { error.repeatable() } else { error });
         match &answered {
             Ok(_) => call.end(Code::Ok, ""),
-            Err(error) => error.end(&call),
+            Err(error) => call.end(error.code, &error.text),
         }
         answered
     }
@@ -107,7 +128,7 @@ impl AgentConnection {
             call.end(Code::Ok, "");
             return Ok(ConsulReply::empty().into_plain_response());
         }
-        error.end(&call);
+        call.end(error.code, &error.text);
         Err(error)
     }
 }
@@ -136,4 +157,24 @@ async fn check_settings(call: &Call, method: &Method) -> Answered<()> {
         settings.refusal(SharedDoor::Consul).await
     };
     refusal.map_or(Ok(()), |reason| Err(ConsulError::unavailable(reason)))
+}
+
+/// The response with the headers of a read, if it has an index.
+fn response_of(reply: ConsulReply, request: &ConsulRequest) -> Response<Body> {
+    let Some(index) = reply.index else { return reply.into_plain_response() };
+    let (has_leader, silence_ms) = if request.fresh.is_linearizable {
+        (true, 0)
+    } else {
+        let member = request.call.member();
+        let silence_ms = member.leader_silence().and_then(|silence| u64::try_from(silence.as_millis()).ok());
+        (member.has_leader(), silence_ms.unwrap_or(NO_CONTACT_MS))
+    };
+    let mut response = reply.into_plain_response();
+    let headers = response.headers_mut();
+    headers
+        .insert(const { HeaderName::from_static("x-consul-index") }, index.max(request.door().index_min).get().into());
+    let has_leader = HeaderValue::from_static(if has_leader { "true" } else { "false" });
+    headers.insert(const { HeaderName::from_static("x-consul-knownleader") }, has_leader);
+    headers.insert(const { HeaderName::from_static("x-consul-lastcontact") }, silence_ms.into());
+    response
 }

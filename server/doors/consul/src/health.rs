@@ -1,6 +1,6 @@
 //! The routes `health/…`: the instances that the caller may read, from any API, and their checks.
 
-use quorate_member::discovery::{Health, ListedInstance};
+use quorate_services::{Health, ListedInstance};
 use serde::Serialize;
 
 use crate::listed::{

@@ -3,12 +3,10 @@
 //! | file | job |
 //! |---|---|
 //! | `connection`, `routes` | who sends a request, and which handler gets it |
-//! | `request`, `lenient`, `duration` | the query, the JSON body and the durations of a request |
-//! | `reply`, `error` | answers and refusals |
+//! | `request` | a request as its handler gets it. `quorate-consul-wire` has the parsers, answers and refusals |
 //! | `blocking` | queries that wait for a change |
 //! | `kv`, `txn`, `sessions` | keys and locks |
-//! | `agent`, `catalog`, `health`, `listed`, `filter` | services and their checks |
-//! | `local` | the parts that `quorate agent` shares |
+//! | `agent`, `catalog`, `health`, `listed` | services and their checks |
 //! | `status` | the leader and the voters |
 //!
 //! Invariants:
@@ -20,15 +18,9 @@ mod agent;
 mod blocking;
 mod catalog;
 mod connection;
-mod duration;
-mod error;
-mod filter;
 mod health;
 mod kv;
-mod lenient;
 mod listed;
-pub mod local;
-mod reply;
 mod request;
 mod routes;
 mod sessions;
@@ -44,15 +36,13 @@ use quorate_base::config::HttpAccess;
 use quorate_base::net::goodbye::say_goodbye;
 use quorate_base::net::open_files::Caller;
 use quorate_base::tls::socket::Socket;
+use quorate_consul_wire::{Answered, ConsulError, ConsulReply, GoDuration, MOUNT};
 use quorate_member::port::http::{MountedDoor, serve_requests};
 use quorate_member::{Accepted, Door, Member, Port, PortRules, PortThreads};
 use quorate_proto::{Path, Revision};
 
 use blocking::Indexed;
-use connection::{AgentConnection, MOUNT};
-use duration::GoDuration;
-use error::{Answered, ConsulError};
-use reply::ConsulReply;
+use connection::AgentConnection;
 use request::ConsulRequest;
 use routes::RouteMethods;
 

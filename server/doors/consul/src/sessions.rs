@@ -7,11 +7,12 @@
 
 use std::time::Duration;
 
-use quorate_member::discovery::DiscoveryError;
+use quorate_discovery::WithServices as _;
 use quorate_member::holds::{
     SessionBehavior, SessionChecks, SessionId, SessionListing, SessionRecord, StoredSession, sessions_scope,
 };
 use quorate_member::{Call, Freshness};
+use quorate_services::DiscoveryError;
 use serde::{Deserialize, Serialize};
 
 use crate::listed::NODE_CHECK;

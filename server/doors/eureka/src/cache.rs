@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_base::runtime::tasks::Work;
+use quorate_discovery::JournalView;
 use quorate_member::Member;
-use quorate_member::discovery::JournalView;
 use tokio::time::Instant;
 
 use crate::error::EurekaError;

@@ -10,8 +10,9 @@ use bytes::Bytes;
 use http::header::{self, HeaderValue};
 use http::request::Parts;
 use http::{Response, StatusCode};
+use quorate_discovery::{EurekaName, JournalView, OverrideChange, WithServices as _};
 use quorate_member::Call;
-use quorate_member::discovery::{EurekaName, EurekaStatus, JournalView, OverrideChange, ServiceName};
+use quorate_services::{EurekaStatus, ServiceName};
 use tokio::time::Instant;
 use tonic::body::Body;
 

@@ -5,7 +5,7 @@
 
 use std::borrow::Cow;
 
-use quorate_member::discovery::{EurekaOrigin, EurekaStatus, ListedInstance};
+use quorate_services::{EurekaOrigin, EurekaStatus, ListedInstance};
 
 use crate::tree::TreeWriter;
 

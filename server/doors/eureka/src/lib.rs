@@ -74,7 +74,7 @@ impl EurekaDoor {
         access: &HttpAccess,
         threads: PortThreads,
     ) -> io::Result<Port> {
-        member.keep_journal();
+        quorate_discovery::keep_journal(member);
         let parts =
             EurekaParts { access: access.clone(), routes: EurekaRoutes::register(member), cache: ListCache::default() };
         let tls = member.tls().clients.clone();

@@ -18,7 +18,8 @@ use bytes::Bytes;
 use flate2::write::DeflateEncoder;
 use flate2::{Compression, Crc};
 use http_body::{Frame, SizeHint};
-use quorate_member::discovery::{EurekaStatus, JournalEntry, JournalView, ServiceName};
+use quorate_discovery::{JournalEntry, JournalView};
+use quorate_services::{EurekaStatus, ServiceName};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::instance;

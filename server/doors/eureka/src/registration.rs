@@ -8,8 +8,8 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-use quorate_member::discovery::{Document, EurekaOrigin, EurekaStatus};
 use quorate_member::port::http::parse_json;
+use quorate_services::{Document, EurekaOrigin, EurekaStatus};
 use serde_json::{Map, Value};
 
 use crate::instance::TEXTS;

@@ -37,7 +37,7 @@ use crate::load::recording::Recordings;
 use crate::{KnownMethod, Login, Method};
 pub(crate) use load::first_keys;
 pub(crate) use step::OpenStep;
-pub(crate) use watches::OpenWatches;
+pub use watches::OpenWatches;
 pub(crate) use write::PendingWrite;
 
 /// One party may have a quarter of `memory-bytes` in large answers, up to this many bytes. It has the same for events.

@@ -5,6 +5,7 @@
 //! | `authenticator` | finds out who sends a request, and logs users in |
 //! | `passwords`, `sessions`, `api_tokens`, `recent` | check credentials, and remember the results |
 //! | `meter`, `limits`, `lease_counts` | count what each connection and each user uses, and refuse more |
+//! | `method` | says which of these rules apply to a method of a door |
 //! | `budget` | lets users wait in turns for threads, and for the memory of answers and events |
 //! | `refused_callers` | lists the callers that access control would refuse, before it is enabled |
 //! | `audit` | writes the audit log |
@@ -16,6 +17,7 @@ pub(crate) mod budget;
 pub mod lease_counts;
 pub mod limits;
 pub(crate) mod meter;
+pub(crate) mod method;
 mod passwords;
 mod recent;
 mod refused_callers;

@@ -27,7 +27,6 @@ use tonic::body::Body;
 
 use crate::access::Meter;
 use crate::access::budget::{Portion, SMALL_BYTES};
-use crate::port::UNREAD_MAX;
 use crate::watch::StreamRoom;
 use crate::{Call, Freshness, Needs, StoreView, Weight};
 
@@ -37,6 +36,8 @@ const COUNTED_BYTES_MAX: usize = 16 << 20;
 const STALL_MAX: Duration = Duration::from_secs(10);
 /// An unread answer holds up other calls for this long at most. They get its room before their usual deadline.
 const HOLD_UP_MAX: Duration = Duration::from_secs(5);
+/// A client may leave what it was sent unread for this long. That outlasts a pause for garbage collection.
+pub(crate) const UNREAD_MAX: Duration = Duration::from_mins(1);
 /// The same for a stream of watches. Its client resumes, and so loses nothing.
 const STREAM_HOLD_UP_MAX: Duration = Duration::from_secs(1);
 /// The looks at an answer that has not left, within one of these two times.

@@ -2,14 +2,15 @@
 //!
 //! | file | what a call does there |
 //! |---|---|
-//! | `method`, `connection` | begins: it is counted, and its sender is recognised |
+//! | `connection` | begins: it is counted, and its sender is recognised |
 //! | `needs` | states what it needs. All guards of a read follow from that |
 //! | `write`, `read`, `answer`, `watches`, `changes` | uses keys |
-//! | `run`, `nodes`, `position` | serves a session whose writes, reads and events keep their order |
+//! | `run`, `nodes` | serves a session whose writes, reads and events keep their order |
 //! | `rights`, `login` | checks rights, renews leases, and logs users in |
+//! | `load` | measures who causes load |
 //! | `operator` | changes members, saves snapshots, and reloads settings |
 //!
-//! Locks and services are built on these, in [`crate::locks`] and [`crate::discovery`].
+//! Locks are built on these, in [`crate::locks`]. Discovery also gets the abilities in `trusted`.
 //!
 //! Invariants:
 //! - A door gets a call only from a [`Connection`], or from another call. So each call of a door has a meter.
@@ -19,17 +20,17 @@ pub(crate) mod answer;
 pub(crate) mod changes;
 pub(crate) mod compact;
 pub(crate) mod connection;
+mod load;
 mod login;
-pub(crate) mod method;
 pub(crate) mod needs;
 pub(crate) mod nodes;
 pub(crate) mod operator;
-pub(crate) mod position;
 pub(crate) mod read;
 pub(crate) mod request_ids;
 mod rights;
 pub(crate) mod run;
 pub(crate) mod scan;
+pub(crate) mod trusted;
 pub(crate) mod watches;
 pub(crate) mod write;
 

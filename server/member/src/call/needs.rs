@@ -62,7 +62,7 @@ impl Call {
 }
 
 impl SenderRights {
-    pub(crate) const fn of_role(role: &'static str) -> Self {
+    pub const fn of_role(role: &'static str) -> Self {
         Self { who: Principal::Nobody, role: Some(role) }
     }
 

@@ -49,7 +49,7 @@ impl Member {
                 )
             })
         });
-        token.into_iter().chain(self.discovery.node_readers.alarm()).collect()
+        token.into_iter().chain(self.node_readers.alarm()).collect()
     }
 
     /// Waits until this member has applied the entry at this index, at most for ten seconds.

@@ -21,7 +21,16 @@ use quorate_state::accounts::Right;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::SendTimeoutError;
 
-use crate::{Call, Freshness, Member, MemberRecord, Needs, Reloaded};
+use crate::{Call, Freshness, Member, MemberRecord, Needs};
+
+/// The result of a reload: names of the settings whose values have changed.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Reloaded {
+    /// These have their new values.
+    pub applied: Vec<String>,
+    /// These keep their old values until the member restarts.
+    pub need_restart: Vec<String>,
+}
 
 /// Chunks packed ahead of the client.
 const CHUNKS_AHEAD: usize = 4;

@@ -70,14 +70,14 @@ impl From<Option<ReadOptions>> for Freshness {
 }
 
 /// A read of several steps. It is measured until it is dropped, and each step checks the rights in its own view.
-pub(crate) struct ReadSteps<'c> {
+pub struct ReadSteps<'c> {
     call: &'c Call,
     needs: Needs,
     _timed: Option<HistogramTimer>,
 }
 
 impl ReadSteps<'_> {
-    pub(crate) async fn read<T: Send + 'static>(
+    pub async fn read<T: Send + 'static>(
         &self,
         weight: Weight,
         read: impl Fn(&StoreView<'_>) -> Result<T, ReadError> + Send + 'static,
@@ -86,7 +86,7 @@ impl ReadSteps<'_> {
     }
 
     /// Checks the rights again. Call it after the answer has got data from outside the store.
-    pub(crate) async fn check(&self) -> Result<(), RequestError> {
+    pub async fn check(&self) -> Result<(), RequestError> {
         self.read(Weight::Light, |_| Ok(())).await
     }
 }

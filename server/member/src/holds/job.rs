@@ -42,7 +42,7 @@ pub(crate) async fn run(member: Arc<Member>) -> Result<(), Infallible> {
 }
 
 /// Starts a job whenever this member begins to lead, from a state version on. It completes when the member has stopped.
-pub(crate) async fn while_leading<F: Future<Output = Infallible>>(member: &Member, version: u32, job: impl Fn() -> F) {
+pub async fn while_leading<F: Future<Output = Infallible>>(member: &Member, version: u32, job: impl Fn() -> F) {
     if member.consensus.applied().wait_for(|mark| mark.state_version >= version).await.is_err() {
         return;
     }

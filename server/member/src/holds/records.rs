@@ -99,11 +99,11 @@ pub struct SessionChecks {
 }
 
 impl SessionChecks {
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
-    pub(crate) fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), String> {
         if encode(self).len() > CHECKS_BYTES_MAX {
             return Err(format!("the ids of the session's checks have more than {CHECKS_BYTES_MAX} bytes; name fewer"));
         }

@@ -10,12 +10,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_proto::LeaseId;
+use quorate_services::names::is_discovery_key;
 use quorate_state::holds::SESSIONS_PREFIX;
 use quorate_state::outcome::Fault;
 use quorate_state::store::Read;
 use quorate_state::view::{LeaseRecord, View};
 
-use crate::discovery::is_discovery_key;
 use crate::holds::WITHOUT_TTL_MS;
 
 /// The time left for a session without a TTL: the shortest TTL of Consul's API. Its lock delay follows.

@@ -31,8 +31,8 @@ pub struct Recording<'r> {
 
 pub struct LoadCounts {
     grouping: Grouping,
-    pub(super) callers: Tally,
-    pub(super) subtrees: Tally,
+    pub callers: Tally,
+    pub subtrees: Tally,
 }
 
 impl Recordings {
@@ -46,7 +46,7 @@ impl Recordings {
         }
     }
 
-    pub(super) fn begin(&self, grouping: Grouping) -> Result<Recording<'_>, LimitReached> {
+    pub fn begin(&self, grouping: Grouping) -> Result<Recording<'_>, LimitReached> {
         let mut open = self.open.write();
         if open.len() >= RECORDINGS_MAX {
             let reason = format!("{RECORDINGS_MAX} other callers are measuring the load of this member");

@@ -22,7 +22,7 @@ use crate::watch::Hub;
 const TIMEOUTS: u32 = 3;
 
 /// Measures the times without a leader, for deadlines against which they must not count.
-pub(crate) struct Outages {
+pub struct Outages {
     lost: latest::Receiver<bool>,
     /// An outage has lasted this long when it is noticed.
     unnoticed: Duration,

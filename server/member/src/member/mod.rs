@@ -4,13 +4,16 @@ pub(crate) mod backups;
 mod checklist;
 mod closing;
 pub(crate) mod contact;
+mod dns_role;
+mod node_readers;
 pub(crate) mod operations;
 mod overview;
 pub(crate) mod owner;
 pub(crate) mod status;
 
-use std::sync::Arc;
+use std::any::Any;
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use quorate_base::config::Limits;
@@ -27,7 +30,6 @@ use quorate_proto::{MemberId, Revision};
 use crate::access::Meters;
 use crate::access::authenticator::Authenticator;
 use crate::call::request_ids::RequestIds;
-use crate::discovery::Discovery;
 use crate::locks::FollowedQueues;
 use crate::port::seats::Seats;
 use crate::watch::Hub;
@@ -39,6 +41,11 @@ use operations::Operations;
 pub struct Identity {
     pub cluster_id: u64,
     pub member_id: MemberId,
+}
+
+/// The state of a crate above this one, which each call finds through its member.
+pub trait MemberExtension: Any + Send + Sync {
+    fn alarm(&self) -> Option<String>;
 }
 
 pub struct Member(Opaque<MemberFields>);
@@ -57,7 +64,8 @@ pub struct MemberFields {
     pub(crate) tasks: Tasks,
     pub(crate) operations: Operations,
     pub(crate) lock_queues: Arc<FollowedQueues>,
-    pub(crate) discovery: Discovery,
+    extension: OnceLock<Box<dyn MemberExtension>>,
+    pub(crate) node_readers: node_readers::InstanceReadAsNode,
     pub(crate) request_ids: RequestIds,
     /// The newest revision in any response of this member. A follower may still have to apply it.
     pub(crate) newest_answered: AtomicI64,
@@ -77,6 +85,10 @@ impl Member {
     /// Makes a method known. A door does this once, and keeps the result.
     pub fn register(&self, method: Method) -> KnownMethod {
         KnownMethod::new(method, &self.meters.requests)
+    }
+
+    pub fn extension<T: MemberExtension>(&self) -> Option<&T> {
+        (&**self.extension.get()? as &dyn Any).downcast_ref()
     }
 
     pub fn identity(&self) -> Identity {

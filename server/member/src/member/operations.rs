@@ -11,19 +11,11 @@ use quorate_base::config::Config;
 use quorate_base::runtime::latest;
 
 use super::Member;
+use crate::Reloaded;
 use crate::call::compact::HistoryGuard;
 
 /// Writes in a measurement of the disk. The median of this many ignores a short disturbance.
 const SYNCS: usize = 9;
-
-/// The result of a reload: names of the settings whose values have changed.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Reloaded {
-    /// These have their new values.
-    pub applied: Vec<String>,
-    /// These keep their old values until the member restarts.
-    pub need_restart: Vec<String>,
-}
 
 type Reload = Box<dyn Fn() -> Result<Reloaded, String> + Send + Sync>;
 

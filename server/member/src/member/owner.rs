@@ -1,11 +1,10 @@
 //! The handle of the program that runs a member. It starts, configures and ends the member. No door gets it.
 
-use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use quorate_base::config::{AutoCompaction, Config, Limits, Networks};
+use quorate_base::config::{AutoCompaction, Config, Limits};
 use quorate_base::opaque::Opaque;
 use quorate_base::runtime::latest;
 use quorate_base::runtime::tasks::{Task, Tasks};
@@ -16,19 +15,19 @@ use quorate_state::command::Principal;
 use tokio::runtime::Handle;
 
 use super::backups::{self, Directory, Series};
+use super::node_readers::InstanceReadAsNode;
 use super::operations::Operations;
 use super::{Member, MemberFields};
 use crate::access::Meters;
 use crate::access::authenticator::Authenticator;
 use crate::access::sessions::SessionKey;
 use crate::call::request_ids::RequestIds;
-use crate::discovery::Discovery;
 use crate::leader::compactor;
 use crate::locks::FollowedQueues;
 use crate::port::seats::Seats;
 use crate::watch::Hub;
 use crate::watch::wake_batcher::WakeBatchers;
-use crate::{Call, Connection, HistoryGuard, Identity, Reloaded, holds};
+use crate::{Call, Connection, HistoryGuard, Identity, MemberExtension, Reloaded, TrustToken, holds};
 
 /// The running parts that a member is made of.
 pub struct MemberParts {
@@ -40,8 +39,6 @@ pub struct MemberParts {
     pub tls: MemberTls,
     pub tasks: Tasks,
     pub meters: Arc<Meters>,
-    /// Health checks connect only to these.
-    pub check_networks: Networks,
 }
 
 #[derive(Clone)]
@@ -49,8 +46,7 @@ pub struct MemberOwner(Arc<Member>);
 
 impl MemberOwner {
     pub fn new(parts: MemberParts) -> Self {
-        let MemberParts { consensus, hub, identity, limits, election_timeout, tls, tasks, meters, check_networks } =
-            parts;
+        let MemberParts { consensus, hub, identity, limits, election_timeout, tls, tasks, meters } = parts;
         let member = Arc::new(Member(Opaque::new(MemberFields {
             authenticator: Arc::new(Authenticator::new(Arc::clone(&consensus), tasks.clone())),
             consensus,
@@ -64,7 +60,8 @@ impl MemberOwner {
             seats: Seats::default(),
             operations: Operations::default(),
             lock_queues: Arc::default(),
-            discovery: Discovery::new(check_networks),
+            extension: OnceLock::new(),
+            node_readers: InstanceReadAsNode::default(),
             request_ids: RequestIds::default(),
             newest_answered: AtomicI64::new(Revision::ZERO.get()),
             wake_batchers: WakeBatchers::default(),
@@ -102,12 +99,15 @@ impl MemberOwner {
         self.0.tasks.spawn_until_stopped(Task::Compactor, on, compactor::run(Arc::clone(&self.0), retention));
     }
 
-    /// Starts health checks and the other background work of discovery, on one thread. The job that finishes ended
-    /// sessions runs there too. Returns the runtime of that thread.
-    pub fn start_discovery(&self) -> io::Result<Handle> {
-        let runtime = self.0.own_call().services().start()?;
-        self.0.tasks.spawn_until_stopped(Task::EndedSessions, &runtime, holds::job::run(Arc::clone(&self.0)));
-        Ok(runtime)
+    /// Gives the member its extension, unless it has one. Returns a call for the jobs of the extension.
+    pub fn extend<T: MemberExtension>(&self, make: impl FnOnce(TrustToken) -> T) -> Call {
+        self.0.extension.get_or_init(|| Box::new(make(TrustToken(()))));
+        self.0.own_call()
+    }
+
+    /// Releases the keys of ended sessions whenever this member leads.
+    pub fn finish_ended_sessions(&self, on: &Handle) {
+        self.0.tasks.spawn_until_stopped(Task::EndedSessions, on, holds::job::run(Arc::clone(&self.0)));
     }
 
     /// Says that this member answers DNS queries. It then warns if access control refuses them all.

@@ -123,7 +123,7 @@ impl Member {
         warnings.extend(self.consensus.fitness_alarms());
         warnings.extend(self.seats.alarm());
         warnings.extend(self.node_alarms());
-        warnings.extend(self.discovery.stray_reports.alarm());
+        warnings.extend(self.extension.get().and_then(|extension| extension.alarm()));
         warnings.extend(self.meters.guests.users().find_map(|name| self.guest_alarm(name)));
         if self.has_access_control() {
             warnings.extend((!self.tls.peers.is_required()).then(|| OPEN_PEER_PORT.to_owned()));

@@ -28,6 +28,7 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::task::TaskTracker;
 
+use crate::call::answer::UNREAD_MAX;
 use crate::{Connection, Member};
 use overflow::Overflow;
 use seats::{ConnectionSource, Room, Seat, Seating, Seats};
@@ -35,8 +36,6 @@ use socket::MeteredSocket;
 
 /// Not all protocols have pings that would find a client whose machine is gone.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
-/// A client may leave what it was sent unread for this long. That outlasts a pause for garbage collection.
-pub(crate) const UNREAD_MAX: Duration = Duration::from_mins(1);
 /// A busy client runtime has this long to close a connection.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 

@@ -20,6 +20,7 @@ mod index;
 mod interest;
 pub(crate) mod nodes;
 mod notice;
+pub(crate) mod position;
 mod ranges;
 mod room;
 mod session;
@@ -33,7 +34,7 @@ pub use hub::Hub;
 pub use interest::{Interest, Scope};
 pub use notice::{MatchedRevision, OnContactLoss, WatchNotice, WatchOver, WatchSpec};
 pub use room::{Need, RoomClaim, StreamRoom};
-pub(crate) use session::WatchSession;
+pub use session::WatchSession;
 pub use window::Published;
 
 #[cfg(test)]

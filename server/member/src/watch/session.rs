@@ -101,7 +101,7 @@ pub struct WatchSession {
 }
 
 impl WatchSession {
-    pub fn new(hub: Arc<Hub>, history: Arc<dyn History>, on_contact_loss: OnContactLoss, tasks: Tasks) -> Self {
+    pub(crate) fn new(hub: Arc<Hub>, history: Arc<dyn History>, on_contact_loss: OnContactLoss, tasks: Tasks) -> Self {
         let contact_lost = hub.contact_lost();
         Self {
             member_changes: ends::member_changes(&hub),
@@ -130,7 +130,7 @@ impl WatchSession {
     ///
     /// # Panics If the session has watches.
     #[must_use]
-    pub fn woken_by(mut self, wake_batcher: Arc<WakeBatcher>) -> Self {
+    pub(crate) fn woken_by(mut self, wake_batcher: Arc<WakeBatcher>) -> Self {
         assert!(self.watches.is_empty(), "watches know the mailbox that they were created with");
         self.mailbox = Arc::new(Mailbox::woken_by(Some(wake_batcher)));
         self
@@ -140,6 +140,7 @@ impl WatchSession {
     ///
     /// # Panics If the session has watches.
     #[must_use]
+    #[must_use]
     pub fn internal(mut self) -> Self {
         assert!(self.watches.is_empty(), "watches were counted as they were created");
         self.is_internal = true;
@@ -148,7 +149,7 @@ impl WatchSession {
 
     /// Large events wait for this room.
     #[must_use]
-    pub fn within(mut self, room: StreamRoom) -> Self {
+    pub(crate) fn within(mut self, room: StreamRoom) -> Self {
         self.room = room;
         self
     }

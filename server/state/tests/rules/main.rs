@@ -4,6 +4,7 @@
 
 mod attributes;
 mod budget;
+mod floors;
 mod limits;
 mod properties;
 mod scripts;

@@ -22,7 +22,7 @@ const PHRASES: [&str; 9] = [
     "taken back",
 ];
 
-fn root() -> PathBuf {
+pub(crate) fn root() -> PathBuf {
     // Read at run time, because several checkouts may share a target directory.
     let package = std::env::var_os("CARGO_MANIFEST_DIR").expect("run by cargo");
     Path::new(&package).ancestors().nth(2).unwrap().to_path_buf()
@@ -40,7 +40,7 @@ fn walk(folder: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
-fn rust_files() -> Vec<PathBuf> {
+pub(crate) fn rust_files() -> Vec<PathBuf> {
     let mut found = Vec::new();
     for folder in CODE {
         walk(&root().join(folder), &mut found);
@@ -51,20 +51,20 @@ fn rust_files() -> Vec<PathBuf> {
     found
 }
 
-fn shown(path: &Path) -> String {
+pub(crate) fn shown(path: &Path) -> String {
     path.strip_prefix(root()).unwrap_or(path).display().to_string()
 }
 
 /// Whether a path is a test: a file in the folder `tests` of a crate, or the `tests.rs` of a module. The test harness
 /// in `tests/src` is ordinary code.
-fn is_test(path: &Path) -> bool {
+pub(crate) fn is_test(path: &Path) -> bool {
     let shown = shown(path);
     shown.ends_with("tests.rs")
         || shown.contains("/tests/") && !shown.starts_with("tests/src/")
         || shown.starts_with("tests/") && !shown.starts_with("tests/src/")
 }
 
-fn report(rule: &str, wrong: &[String]) {
+pub(crate) fn report(rule: &str, wrong: &[String]) {
     assert!(wrong.is_empty(), "{rule}:\n  {}", wrong.join("\n  "));
 }
 

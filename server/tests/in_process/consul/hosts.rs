@@ -2,8 +2,9 @@
 
 use std::net::IpAddr;
 
-use quorate_member::discovery::HostName;
+use quorate_discovery::WithServices as _;
 use quorate_proto::v1;
+use quorate_services::HostName;
 use quorate_state::command::Principal;
 use serde_json::json;
 

@@ -118,7 +118,7 @@ fn basic(credentials: &str) -> String {
 #[test]
 fn the_table_of_rights_has_each_route() {
     let folder = std::env::var("CARGO_MANIFEST_DIR").expect("run by cargo");
-    let source = std::fs::read_to_string(format!("{folder}/doors/consul/src/routes.rs")).unwrap();
+    let source = std::fs::read_to_string(format!("{folder}/wires/consul/src/routes.rs")).unwrap();
     let rows = source.lines().filter_map(|line| line.trim().strip_prefix("route!("));
     let routes: BTreeSet<_> = rows.map(|row| row.split('"').skip(1).step_by(2).collect::<Vec<_>>().join(" ")).collect();
     assert!(routes.len() > 30, "{routes:?}");

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use quorate_member::discovery::{DiscoveryError, Health, Maintenance};
 use quorate_member::holds::{SessionChecks, SessionRecord};
 use quorate_member::new_lease_id;
 use quorate_proto::{LeaseId, v1};
+use quorate_services::{DiscoveryError, Health, Maintenance};
 use quorate_state::command::{Command, LeaseEnd, Owner, Principal, Put};
 use quorate_tests::wait::until;
 

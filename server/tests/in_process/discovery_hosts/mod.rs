@@ -5,11 +5,10 @@ mod agents;
 use std::sync::Arc;
 
 use futures::future::join_all;
+use quorate_discovery::{CatalogEntry, Services, WithServices as _};
 use quorate_member::Freshness;
-use quorate_member::discovery::{
-    CatalogEntry, Check, DiscoveryError, Document, Health, HostName, HostRecord, ListedInstance, Maintenance, Services,
-};
 use quorate_proto::{Key, Path, v1};
+use quorate_services::{Check, DiscoveryError, Document, Health, HostName, HostRecord, ListedInstance, Maintenance};
 use quorate_state::accounts::{Access, AccountChange, Right};
 use quorate_state::command::{Command, Owner, Principal, Put, Span};
 use quorate_state::versions;

@@ -3,7 +3,7 @@
 use std::io::Read as _;
 
 use flate2::read::GzDecoder;
-use quorate_member::discovery::Maintenance;
+use quorate_services::Maintenance;
 use quorate_tests::chaos::rng::commit_seed;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};

@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_base::runtime::tasks::Task;
+use quorate_discovery::{EurekaName, Services, WithServices as _};
 use quorate_door_eureka::EurekaDoor;
-use quorate_member::discovery::{EurekaName, Services};
 use quorate_member::{Port, PortThreads};
 use quorate_proto::LeaseId;
 use quorate_server::config::Config;

@@ -1,7 +1,7 @@
 //! The shapes of answers, the rules for status and leases, and one registry for all doors.
 
-use quorate_member::discovery::{Health, Maintenance, Reported};
 use quorate_proto::v1;
+use quorate_services::{Health, Maintenance, Reported};
 
 use super::*;
 use crate::consul::TestAgent;

@@ -30,6 +30,7 @@ use quorate_member::watch::Hub;
 use quorate_member::{Call, Identity, Member, MemberOwner, MemberParts, Port, PortThreads};
 use quorate_proto::{Key, MemberId, Revision, v1};
 use quorate_server::config::Config;
+use quorate_services::CheckNetworks;
 use quorate_state::accounts::AuthStatus;
 use quorate_state::apply::Applied;
 use quorate_state::command::Principal;
@@ -347,10 +348,9 @@ impl Parts {
             tls: MemberTls::default(),
             tasks: tasks.clone(),
             meters,
-            check_networks: config.check_networks,
         });
         owner.start_compactor(config.auto_compaction, &Handle::current());
-        let discovery = owner.start_discovery().unwrap();
+        let discovery = quorate_discovery::start(&owner, CheckNetworks::new(config.check_networks)).unwrap();
         let listener = until("the client port is free", async || std::net::TcpListener::bind(&config.listen)).await;
         let serve_on = (0..config.door_threads).map(|_| tasks.own_runtime(Task::ClientRuntime, "q-read").unwrap());
         let threads = PortThreads { accept_on: Handle::current(), serve_on: serve_on.collect() };

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate::{Key, KeyValue};
-use quorate_member::discovery::{Check, Health, HostName, HostRecord, Maintenance, cut_note};
+use quorate_services::{Check, Health, HostName, HostRecord, Maintenance, cut_note};
 use serde::Deserialize;
 
 use super::agent::Agent;

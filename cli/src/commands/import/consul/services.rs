@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::TryStreamExt as _;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use quorate::{Client, Key, KeyValue};
-use quorate_member::discovery::{ConsulOrigin, Document, Health, HostName, OnHost, TaggedAddress};
+use quorate_services::{ConsulOrigin, Document, Health, HostName, OnHost, TaggedAddress};
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 

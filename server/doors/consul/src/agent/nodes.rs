@@ -4,15 +4,16 @@
 //! - `agent/self` and `agent/members` need no leader.
 //! - `force-leave` leaves a host alone while its agent counts as alive.
 
-use quorate_member::discovery::{HostName, Maintenance, cut_note};
+use quorate_discovery::WithServices as _;
 use quorate_member::{Freshness, Needs};
+use quorate_services::{HostName, Maintenance, cut_note};
 use quorate_state::accounts::{Access, Right};
 use quorate_state::command::Span;
 use quorate_state::versions;
 use serde_json::{Value, json};
 
 use super::maintenance_reason;
-use crate::listed::{EmptyJson, ReadCatalog, ShownNode, member_instances, name_in_path};
+use crate::listed::{EmptyJson, ReadCatalog, ShownNode, member_instances, name_in_path, node_of};
 use crate::{Answered, ConsulError, ConsulReply, ConsulRequest};
 
 /// The version of Consul whose API this door follows. Clients choose their requests by it.
@@ -82,7 +83,7 @@ pub(crate) async fn members(request: &ConsulRequest) -> Answered {
             }
             json
         });
-        let hosts = shown.hosts.iter().map(|host| ShownNode::of_host(host));
+        let hosts = shown.hosts.iter().map(|host| node_of(host));
         let agents = hosts.filter(|node| node.has_agent()).map(|node| member_json(node, None, shown.datacenter));
         Ok(ConsulReply::json(&members.chain(agents).collect::<Vec<_>>()))
     });
@@ -113,7 +114,7 @@ pub(crate) async fn force_leave(request: &ConsulRequest) -> Answered {
     let (services, name) = (request.call.services(), HostName::new(name_in_path(request, "node name")?)?);
     request.call.check(Needs::Right(Right::Keys { span: Span::Key(name.key()), access: Access::ReadWrite })).await?;
     let listing = services.list_hosts(Some(&name), Freshness::LINEARIZABLE).await?;
-    let Some(node) = listing.hosts.first().map(|host| ShownNode::of_host(host)).filter(|node| node.has_agent()) else {
+    let Some(node) = listing.hosts.first().map(|host| node_of(host)).filter(|node| node.has_agent()) else {
         return Err(ConsulError::failed(format!(
             "agent: No node found with name '{name}'. Use catalog/deregister for a host without an agent, and \
              `quorate member remove` for a member"

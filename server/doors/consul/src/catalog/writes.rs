@@ -6,12 +6,12 @@
 
 use std::collections::BTreeMap;
 
-use quorate_member::discovery::{CatalogEntry, Check, DiscoveryError, Document, HostName, HostRecord};
+use quorate_consul_wire::{CheckDefinition, ServiceDefinition, is_set, refuse_tenant, without_brackets};
+use quorate_discovery::{CatalogEntry, WithServices as _};
+use quorate_services::{Check, DiscoveryError, Document, HostName, HostRecord};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::agent::check_definition::CheckDefinition;
-use crate::agent::definition::{ServiceDefinition, is_set, refuse_tenant, without_brackets};
 use crate::listed::{MAINTENANCE_CHECK_PREFIX, NODE_MAINTENANCE_CHECK};
 use crate::{Answered, ConsulError, ConsulReply, ConsulRequest};
 

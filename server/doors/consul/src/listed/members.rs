@@ -4,11 +4,11 @@
 //! - They follow from the membership and its fitness, and are not stored. So a change of them raises no index.
 //! - The service has no observers, because clients must not find a standby before a failover.
 
-use quorate_member::discovery::{ConsulOrigin, Document, Health, HostName, ListedInstance, OnHost, ServiceName};
+use quorate_consul_wire::without_brackets;
 use quorate_member::{Call, Freshness, Member, Needs, Weight};
+use quorate_services::{ConsulOrigin, Document, Health, HostName, ListedInstance, OnHost, ServiceName};
 
 use crate::Answered;
-use crate::agent::definition::without_brackets;
 
 pub(crate) const MEMBERS_SERVICE: &str = "consul";
 

@@ -5,32 +5,22 @@
 //! - A query for one service watches only that service.
 //! - Hosts are read after the instances, and the answer has the earlier index. So a waiting client misses no change.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_base::runtime::tasks::Work;
-use quorate_member::discovery::{ListedHost, ListedInstance, ListedService, ServiceListing, listing_scope};
+use quorate_discovery::{ListedHost, ListedService, ServiceListing, WithServices as _, listing_scope};
 use quorate_member::{Call, Freshness};
 use quorate_proto::Revision;
-use serde::Serialize;
+use quorate_services::ListedInstance;
 
 use super::members::{MEMBERS_SERVICE, may_see_members, member_instances};
-use super::node::ShownNode;
-use crate::filter::{Expression, Schema};
-use crate::request::QueryPairs;
+use super::{ShownNode, node_of};
 use crate::request::host::OwnNode;
 use crate::{Answered, ConsulError, ConsulReply, ConsulRequest, Indexed};
 
 /// A longer list is written on another thread, so that it does not delay the other connections of this one.
 const INLINE_INSTANCES_MAX: usize = 128;
-
-/// The parameters that leave out parts of an answer.
-pub(crate) struct ListNarrowing {
-    filter: Option<Expression>,
-    /// In lower case.
-    tags: BTreeSet<String>,
-    node_meta: Vec<(String, String)>,
-}
 
 /// The part of the catalog that a route reads.
 #[derive(Clone, Copy)]
@@ -61,43 +51,6 @@ pub(crate) struct ShownCatalog<'a> {
     pub hosts: Vec<&'a ListedHost>,
     pub datacenter: &'a str,
     own: Option<ShownNode<'a>>,
-}
-
-impl ListNarrowing {
-    /// `schema` describes the elements that `?filter` tests.
-    pub fn new(query: &QueryPairs, schema: &'static Schema) -> Answered<Self> {
-        let filter = query.first("filter").filter(|text| !text.trim().is_empty());
-        let pairs = query.all("node-meta").filter(|pair| !pair.is_empty());
-        let pairs = pairs.map(|pair| pair.split_once(':').unwrap_or((pair, "")));
-        Ok(Self {
-            filter: filter.map(|text| Expression::parse(text, schema)).transpose().map_err(ConsulError::invalid)?,
-            tags: query.all("tag").map(str::to_lowercase).collect(),
-            node_meta: pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
-        })
-    }
-
-    /// Whether [`Self::keeps`] and [`Self::keeps_node`] are true for all elements.
-    pub fn keeps_all(&self) -> bool {
-        self.filter.is_none() && self.node_meta.is_empty()
-    }
-
-    pub fn keeps(&self, element: &impl Serialize) -> bool {
-        let matches = |filter: &Expression| serde_json::to_value(element).is_ok_and(|element| filter.matches(&element));
-        self.filter.as_ref().is_none_or(matches)
-    }
-
-    pub fn keeps_node(&self, node: ShownNode<'_>) -> bool {
-        self.node_meta.iter().all(|(key, value)| node.meta().get(key) == Some(value))
-    }
-
-    /// Whether the instance has each `?tag`, in any case, and its node each `?node-meta`.
-    pub fn keeps_instance(&self, instance: &ListedInstance) -> bool {
-        let is_same = |tag: &String, wanted: &String| {
-            tag.eq_ignore_ascii_case(wanted) || !tag.is_ascii() && tag.to_lowercase() == *wanted
-        };
-        self.tags.iter().all(|wanted| instance.document.tags.iter().any(|tag| is_same(tag, wanted)))
-            && self.keeps_node(ShownNode::of_instance(instance))
-    }
 }
 
 /// The path behind the route. `what` names it in the error.
@@ -144,7 +97,7 @@ impl ReadCatalog {
         let is_shown = |node: ShownNode<'_>| self.only_node.as_ref().is_none_or(|(name, _)| node.is_called(name));
         let mut instances: Vec<_> = self.instances().filter(|it| is_shown(ShownNode::of_instance(it))).collect();
         instances.sort_by_cached_key(|&instance| (ShownNode::of_instance(instance).name, instance.shown_id()));
-        let hosts = self.hosts.iter().map(|host| &**host).filter(|host| is_shown(ShownNode::of_host(host))).collect();
+        let hosts = self.hosts.iter().map(|host| &**host).filter(|host| is_shown(node_of(host))).collect();
         let own = self.only_node.as_ref().map(|(_, own)| own.shown()).filter(|own| is_shown(*own));
         ShownCatalog { instances, hosts, datacenter, own }
     }
@@ -172,7 +125,7 @@ impl ReadCatalog {
 impl<'a> ShownCatalog<'a> {
     /// Each node once, by name. The record of a host counts before the copies in its instances.
     pub fn nodes(&self) -> impl Iterator<Item = ShownNode<'a>> + use<'a> {
-        let hosts = self.hosts.iter().copied().map(ShownNode::of_host);
+        let hosts = self.hosts.iter().copied().map(node_of);
         let mut nodes = BTreeMap::new();
         for node in hosts.chain(self.instances.iter().copied().map(ShownNode::of_instance)).chain(self.own) {
             nodes.entry(node.name.to_ascii_lowercase()).or_insert(node);

@@ -6,13 +6,12 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use quorate_discovery::{ListedHost, Services, WithServices as _};
 use quorate_member::Freshness;
-use quorate_member::discovery::{HostName, ListedHost, Services};
+use quorate_services::HostName;
 
 use crate::listed::ShownNode;
 use crate::{Answered, ConsulRequest};
-
-pub const HOST_HEADER: &str = "quorate-host";
 
 /// The node that `agent/self` names.
 pub(crate) struct OwnNode {

@@ -7,13 +7,13 @@
 
 use quorate_base::error::shorten::{REFUSAL_BYTES_MAX, shortened};
 use quorate_base::error::{ConsensusError, Happened, LimitReached, RequestError};
-use quorate_member::discovery::DiscoveryError;
 use quorate_member::locks::LockError;
 use quorate_member::port::http::BodyError;
 use quorate_member::{SnapshotError, UNEXPECTED};
 use quorate_proto::v1::error_detail::{Action, Kind};
 use quorate_proto::v1::{BatchError, ErrorDetail};
 use quorate_proto::{KeyError, PathError};
+use quorate_services::DiscoveryError;
 use quorate_state::outcome::{AccessError, Done, Rejection};
 use quorate_state::view::ReadError;
 use tonic::{Code, Status};

@@ -7,10 +7,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_base::runtime::due;
-use quorate_member::discovery::{Filter, InstanceName, Watching, maintenance, reported};
+use quorate_discovery::{Filter, Watching, WithServices as _};
 use quorate_member::{Call, Member};
 use quorate_proto::v1::discovery_server::Discovery as Wire;
 use quorate_proto::{LeaseId, Revision, v1};
+use quorate_services::{InstanceName, maintenance, reported};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{hosts, register_stream, unary};

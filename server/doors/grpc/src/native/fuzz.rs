@@ -3,10 +3,11 @@
 
 use prost::Message;
 use quorate_base::config::Limits;
+use quorate_discovery::Filter;
 use quorate_fuzzing::{SmallStore, fuzz_requests};
-use quorate_member::discovery::{Filter, InstanceName, Registration, instance_at, maintenance, reported};
 use quorate_member::locks::{LockDocument, Name, QueueKind};
 use quorate_proto::{Key, LeaseId, Revision, v1};
+use quorate_services::{InstanceName, Registration, instance_at, maintenance, reported};
 use quorate_state::command::{Command, LeaseEnd, Put, RequestId};
 use quorate_state::outcome::Meta;
 

@@ -7,9 +7,10 @@
 use std::collections::BTreeMap;
 
 use prost::Message;
-use quorate_member::discovery::{Check, DiscoveryError, Health, HostListing, HostName, ListedHost, maintenance};
+use quorate_discovery::{HostListing, ListedHost, WithServices as _};
 use quorate_member::{Call, Freshness};
 use quorate_proto::v1;
+use quorate_services::{Check, DiscoveryError, Health, HostName, maintenance};
 
 use crate::answers::errors::{Refusal, Result};
 use crate::requests::validate;

@@ -11,10 +11,11 @@
 use futures::stream::Stream;
 use quorate_base::runtime::due;
 use quorate_base::runtime::tasks::Task;
+use quorate_discovery::WithServices as _;
 use quorate_member::Call;
-use quorate_member::discovery::Registration;
 use quorate_proto::v1::register_request::Message;
 use quorate_proto::{LeaseId, v1};
+use quorate_services::Registration;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;

@@ -12,7 +12,7 @@ use crate::access::limits::Resource;
 
 /// The open watches of one stream.
 #[derive(Default)]
-pub(crate) struct OpenWatches {
+pub struct OpenWatches {
     call: Option<Arc<Meter>>,
     count: u64,
 }

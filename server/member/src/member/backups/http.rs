@@ -18,6 +18,7 @@ use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
 use parking_lot::Mutex;
+use quorate_base::tls::machine_trust::client_config;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
@@ -28,7 +29,6 @@ use tokio_util::io::{InspectReader, InspectWriter};
 
 use super::bucket::PART_BYTES;
 use super::listing::only_backups;
-use crate::discovery::checks::trust::client_config;
 
 const SILENCE_MAX: Duration = Duration::from_secs(20);
 const AGENT: &str = concat!("quorate/", env!("CARGO_PKG_VERSION"));

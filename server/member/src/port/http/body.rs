@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - Bytes in memory count against the limit of their connection, and one message has at most `bytes_max` of them.
-//! - A message has at most [`VALUES_MAX`] values, because each one takes far more memory than its text.
+//! - A message has at most `VALUES_MAX` values, because each one takes far more memory than its text.
 //! - A large message needs credentials before it is read, and a message must keep arriving, as in gRPC.
 //! - The search for the end of an object looks at each byte once.
 
@@ -13,29 +13,12 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use futures::future::BoxFuture;
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
-use quorate_base::error::LimitReached;
+use quorate_base::inbound::json::{BodyError, Scanner, parse_json};
 use quorate_base::inbound::{Defect, Pace, SMALL_BYTES};
 use serde_json::Value as Json;
 use tonic::body::Body;
 
 use crate::access::Meter;
-
-/// Windows programs begin UTF-8 with these bytes.
-const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
-
-/// Enough for a transaction of 10 000 operations. An object with one small field takes about 600 bytes of memory.
-const VALUES_MAX: usize = 100_000;
-
-/// Why a body is refused. Nothing has happened.
-#[derive(Debug, thiserror::Error)]
-pub enum BodyError {
-    #[error("{0}")]
-    Invalid(String),
-    #[error("{0}")]
-    TooLarge(String),
-    #[error(transparent)]
-    Limited(#[from] LimitReached),
-}
 
 /// `E` is the error type of the door.
 pub struct BodyReader<E> {
@@ -121,56 +104,12 @@ impl<E: From<BodyError>> BodyReader<E> {
     }
 }
 
-/// An empty text is `null`. The parser refuses more than 128 levels of nesting.
-pub fn parse_json(bytes: &[u8]) -> Result<Json, BodyError> {
-    let bytes = bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes).trim_ascii();
-    if bytes.is_empty() {
-        return Ok(Json::Null);
-    }
-    let mut scanner = Scanner::default();
-    while scanner.end_of_object(bytes).is_some() {}
-    if scanner.values > VALUES_MAX {
-        return Err(BodyError::TooLarge(format!("the request has more than {VALUES_MAX} JSON values; split it")));
-    }
-    // The error names a position, and quotes nothing of the text.
-    serde_json::from_slice(bytes).map_err(|error| BodyError::Invalid(format!("the body is not JSON in UTF-8: {error}")))
-}
-
-/// Finds the brace that closes the first object of a text that grows.
-#[derive(Default)]
-struct Scanner {
-    seen: usize,
-    depth: usize,
-    /// About the number of values so far.
-    values: usize,
-    in_string: bool,
-    after_backslash: bool,
-}
-
-impl Scanner {
-    fn end_of_object(&mut self, text: &[u8]) -> Option<usize> {
-        while let Some(byte) = text.get(self.seen) {
-            self.seen += 1;
-            match byte {
-                _ if std::mem::take(&mut self.after_backslash) => {}
-                b'"' => self.in_string = !self.in_string,
-                _ if self.in_string => self.after_backslash = *byte == b'\\',
-                b',' | b'[' => self.values += 1,
-                b'{' => (self.depth, self.values) = (self.depth + 1, self.values + 1),
-                b'}' if self.depth <= 1 => return Some(self.seen),
-                b'}' => self.depth -= 1,
-                _ => {}
-            }
-        }
-        None
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use futures::StreamExt as _;
     use http_body::Frame;
     use http_body_util::StreamBody;
+    use quorate_base::inbound::json::VALUES_MAX;
     use serde_json::json;
 
     use super::*;

@@ -7,16 +7,6 @@ use quorate_proto::v1::LoginRequest;
 
 use crate::Connection;
 
-/// The token, with or without the scheme `Bearer` before it.
-pub fn bearer_token(header: &HeaderValue) -> &str {
-    // A token that is not text is wrong. It must not count as missing.
-    let token = header.to_str().unwrap_or("?");
-    match token.split_once(' ') {
-        Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => token.trim(),
-        _ => token,
-    }
-}
-
 /// The name ends at the first `:`, unless only a longer name is that of a user.
 pub fn basic_credentials(header: &HeaderValue, connection: &Connection) -> Option<LoginRequest> {
     let (_, encoded) =

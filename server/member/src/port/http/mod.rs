@@ -46,13 +46,15 @@ use tokio::time::{timeout, timeout_at};
 use tonic::body::Body;
 
 use crate::{Accepted, Member, MeteredSocket, PortHandle};
-pub use body::{BodyError, BodyReader, parse_json};
+pub use body::BodyReader;
 pub use caller::{HttpCaller, HttpRefusal, read_body, serve_requests};
-pub use credentials::{basic_credentials, bearer_token};
+pub use credentials::basic_credentials;
 pub use heads::{Exchange, HeadSocket};
 use heads::{ExchangeCount, HEAD_TIMEOUT};
 pub use mount::{MountedAnswers, MountedDoor};
-pub use web::{WebRefusal, WebRules, check_web, guard_response, host_of, is_fixed};
+pub use quorate_base::inbound::json::{BodyError, parse_json};
+pub use quorate_base::net::web::{WebRefusal, bearer_token, guard_response, host_of, is_fixed};
+pub use web::WebRules;
 
 /// hyper buffers at most this much for a stream whose client does not read.
 const SEND_BUFFER_BYTES_MAX: usize = 32 << 10;

@@ -1,0 +1,317 @@
+//! The leader's job for hosts. It notes failed agents, copies records into instances, applies the protection of their
+//! services, ends sessions, and removes hosts that failed long ago.
+//!
+//! Invariants:
+//! - A new leader goes on where the old one stopped. It only misses a check that has failed and passed again in between.
+//! - Each write of a key compares what was read. The write that wins such a race starts the next round.
+//! - While no host changes, it writes nothing. Without hosts it does not load the catalog.
+//!
+//! Example: the lease of an agent ends. The first round ends its sessions, and marks the record. The second copies the
+//! record into the instances, where the protection counts them. The third makes them critical, or keeps them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use quorate_base::error::RequestError;
+use quorate_member::holds::{SessionChecks, StoredSession, sessions_scope};
+use quorate_member::watch::{MatchedRevision, OnContactLoss, Scope, WatchNotice, WatchSpec};
+use quorate_member::while_leading;
+use quorate_member::{Freshness, StoreView, Weight, scan};
+use quorate_proto::{Key, Revision};
+use quorate_services::hosts::is_of_hosts;
+use quorate_services::names::{ROOT, span_of_prefix};
+use quorate_services::{DiscoveryError, HostName, HostRecord, ListedInstance};
+use quorate_state::command::{Command, LeaseEnd, Txn, TxnOp};
+use quorate_state::holds::SESSIONS_PREFIX;
+use quorate_state::outcome::{ChangeKind, Meta, Rejection};
+use quorate_state::versions;
+use quorate_state::view::ReadError;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::writes::{delete, unchanged};
+use super::{as_read, put_record, sessions};
+use crate::report::put_document;
+use crate::{ListedHost, Services};
+
+/// A failed host is removed after 72 hours, as in Consul.
+const FAILED_MAX_MS: u64 = 72 * 3_600_000;
+/// The time between two looks for such hosts.
+const SWEEP_EVERY: Duration = Duration::from_mins(10);
+/// The changes of this time share a round, because each round visits all hosts and sessions.
+const ROUND_PAUSE: Duration = Duration::from_millis(50);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const PATIENCE: Duration = Duration::from_secs(10);
+/// Keys and bytes of one command, so that other writes do not wait long for it.
+const STEP_KEYS: usize = 128;
+const STEP_BYTES: usize = 1 << 20;
+
+/// What the job knows from its watch.
+#[derive(Default)]
+struct HostWatch {
+    has_hosts: bool,
+    /// The sessions that depend on a host.
+    sessions: BTreeMap<Key, (HostName, StoredSession)>,
+    /// The sessions whose check has failed. It may pass again before the next round.
+    failed: BTreeSet<Key>,
+    /// The revision of the last change.
+    changed: Revision,
+}
+
+/// Independent writes that share commands.
+struct HostWrites<'a> {
+    discovery: &'a Services,
+    nested: Vec<TxnOp>,
+    bytes: usize,
+}
+
+/// Runs the job whenever this member leads.
+pub async fn run(discovery: Services) -> Result<(), Infallible> {
+    while_leading(discovery.call.member(), versions::HOSTS, || lead(&discovery)).await;
+    Ok(())
+}
+
+async fn lead(discovery: &Services) -> Infallible {
+    loop {
+        let Err(error) = Box::pin(follow(discovery)).await;
+        tracing::debug!(%error, "the watch of hosts ended and is started again");
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
+async fn follow(discovery: &Services) -> Result<Infallible, DiscoveryError> {
+    let mut protections = discovery.shared().protections.changes();
+    let mut known = discovery.call.read_unchecked(Weight::Heavy, HostWatch::load).await?;
+    let mut watches = discovery.call.session(OnContactLoss::Wait).internal();
+    let scope = Scope::AnyOf(vec![Scope::Subtree(ROOT.into()), sessions_scope(None)]);
+    watches.create(0, WatchSpec::new(scope, Some(known.changed.next())));
+    let (mut done, mut sweep) = (Revision::ZERO, Instant::now() + SWEEP_EVERY);
+    loop {
+        if known.has_hosts && known.changed > done {
+            match round(discovery, &known, done).await {
+                Ok(()) => done = known.changed,
+                Err(error) => {
+                    tracing::debug!(%error, "not all hosts are up to date; the leader tries again");
+                    sweep = Instant::now();
+                    sleep(RETRY_PAUSE).await;
+                }
+            }
+            sleep(ROUND_PAUSE).await;
+        }
+        tokio::select! {
+            biased;
+            () = sleep_until(sweep) => (done, sweep) = (Revision::ZERO, Instant::now() + SWEEP_EVERY),
+            // The sender lives in the discovery.
+            _ = protections.changed() => done = Revision::ZERO,
+            notice = watches.next() => known.take(notice)?,
+        }
+        while let Some(notice) = watches.next().now_or_never() {
+            known.take(notice)?;
+        }
+    }
+}
+
+impl HostWatch {
+    fn load(view: &StoreView<'_>) -> Result<Self, ReadError> {
+        let mut known = Self { changed: view.revision(), ..Self::default() };
+        scan(view, span_of_prefix(SESSIONS_PREFIX), None, |kv| {
+            known.put(&kv.key, &kv.value, kv.meta);
+            true
+        })?;
+        scan(view, span_of_prefix(&format!("{ROOT}/")), None, |kv| {
+            known.put(&kv.key, &kv.value, kv.meta);
+            !known.has_hosts
+        })?;
+        Ok(known)
+    }
+
+    fn take(&mut self, notice: WatchNotice) -> Result<(), DiscoveryError> {
+        match notice {
+            WatchNotice::Events { items, .. } => {
+                for change in items.iter().flat_map(MatchedRevision::matching) {
+                    match &change.kind {
+                        ChangeKind::Put { meta, value } => self.put(&change.key, value, *meta),
+                        ChangeKind::Delete { .. } => {
+                            self.sessions.remove(&change.key);
+                            self.failed.remove(&change.key);
+                        }
+                    }
+                }
+                self.changed = items.last().map_or(self.changed, |last| last.item.revision);
+                Ok(())
+            }
+            WatchNotice::Ended { over, .. } => Err(DiscoveryError::Unavailable(format!("{over:?}"))),
+            WatchNotice::Created { .. } | WatchNotice::Mark { .. } | WatchNotice::SessionMark { .. } => Ok(()),
+        }
+    }
+
+    fn put(&mut self, key: &Key, value: &[u8], meta: Meta) {
+        if let Some(session) = StoredSession::at(key, value, meta).filter(|it| !it.record.checks.is_empty())
+            && let Ok(host) = HostName::new(session.record.node.clone())
+        {
+            self.sessions.insert(key.clone(), (host, session));
+        }
+        if !self.sessions.is_empty()
+            && let Some((host, ids)) = sessions::failing_checks(key, value)
+        {
+            let names_one =
+                |checks: &SessionChecks| checks.node.iter().chain(&checks.service).any(|id| ids.contains(id));
+            let failed = self.sessions.iter().filter(|(_, (own, it))| *own == host && names_one(&it.record.checks));
+            self.failed.extend(failed.map(|(key, _)| key.clone()));
+        }
+        // A copy may have outlasted the last record.
+        let has_copy = || {
+            std::str::from_utf8(value).is_ok_and(|text| text.contains(r#""on_host":"#) && text.contains(r#""record":"#))
+        };
+        self.has_hosts = self.has_hosts || !self.sessions.is_empty() || is_of_hosts(key) || has_copy();
+    }
+}
+
+/// Attends to all sessions, and to the hosts that have changed after `done`.
+async fn round(discovery: &Services, known: &HostWatch, done: Revision) -> Result<(), DiscoveryError> {
+    let reader = discovery.within(PATIENCE);
+    reader.call.wait_until_fresh(Freshness { min_revision: known.changed.get(), ..Freshness::LOCAL }).await?;
+    let read = reader.read_catalog(|contents| {
+        let hosts = &contents.hosts;
+        let failed = known.sessions.iter().filter(|(key, (host, session))| {
+            known.failed.contains(*key)
+                || sessions::has_failed(&session.record.checks, hosts.get(host).map(Arc::as_ref))
+        });
+        let leases: Vec<_> = failed.map(|(_, (_, session))| session.id.lease()).collect();
+        (leases, hosts.all().filter(|host| host.changed > done).cloned().collect::<Vec<_>>())
+    });
+    let (leases, hosts) = read.await?;
+    for leases in leases.chunks(STEP_KEYS) {
+        let revoke = Command::LeaseRevoke { leases: leases.to_vec(), cause: LeaseEnd::Asked };
+        match discovery.within(PATIENCE).call.write_unbounded(revoke).await {
+            Ok(_) | Err(RequestError::Rejected(Rejection::LeaseNotFound { .. })) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    let instances = hosts.iter().flat_map(|host| host.instances());
+    if let Some(revision) = instances.filter(|it| is_lost(it)).map(|it| it.meta.mod_revision).max() {
+        discovery.within(PATIENCE).until_protections_at(revision).await?;
+    }
+    let mut writes = HostWrites::new(discovery);
+    for host in &hosts {
+        writes.attend(host).await?;
+    }
+    writes.flush().await
+}
+
+fn is_lost(instance: &ListedInstance) -> bool {
+    instance.document.on_host.as_ref().is_some_and(|on_host| on_host.loss.is_some())
+}
+
+impl<'a> HostWrites<'a> {
+    fn new(discovery: &'a Services) -> Self {
+        Self { discovery, nested: Vec::new(), bytes: 0 }
+    }
+
+    async fn attend(&mut self, host: &ListedHost) -> Result<(), DiscoveryError> {
+        // A copy or a move drops the lease. Such a key would keep a dead host alive, and bar its agent.
+        if host.alive.as_ref().is_some_and(|alive| alive.meta.lease.is_none()) {
+            return self.add(host, None, Ok(delete(host.name.alive_key()))).await;
+        }
+        let now_ms = u64::try_from(self.discovery.call.member().tasks().wall_ms()).unwrap_or(0);
+        if let Some(record) = &host.record {
+            let agent = record.agent_after(host.alive.as_ref(), now_ms);
+            if agent != record.agent {
+                let record = HostRecord { agent, ..record.clone() };
+                if record.has_failed() {
+                    tracing::info!(host = %host.name, "the agent of a host has failed");
+                }
+                return self.add(host, None, put_record(&host.name, &record)).await;
+            }
+            let is_old = agent.and_then(|it| it.failed_ms).is_some_and(|ms| now_ms.saturating_sub(ms) >= FAILED_MAX_MS);
+            let is_protected = |it: &Arc<ListedInstance>| self.is_protected(it);
+            if is_old && record.maintenance.is_none() && !host.instances().any(is_protected) {
+                if self.discovery.within(PATIENCE).remove_listed(host, &mut 0).await? {
+                    tracing::info!(host = %host.name, "removed a host whose agent failed 72 hours ago");
+                }
+                return Ok(());
+            }
+        }
+        self.copy(host).await?;
+        self.decide_losses(host).await
+    }
+
+    async fn copy(&mut self, host: &ListedHost) -> Result<(), DiscoveryError> {
+        for instance in host.instances() {
+            if !host.is_copied_in(instance) {
+                let mut document = instance.as_stored().clone();
+                document.copy_host(host.record.as_ref(), Some(&instance.document));
+                self.add(host, Some(instance), put_document(&instance.name, &document)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn decide_losses(&mut self, host: &ListedHost) -> Result<(), DiscoveryError> {
+        for instance in host.instances() {
+            let Some(loss) = instance.document.on_host.as_ref().and_then(|on_host| on_host.loss) else { continue };
+            let next = loss.next(self.is_protected(instance));
+            if next != Some(loss) && host.is_copied_in(instance) {
+                let mut document = instance.as_stored().clone();
+                if let Some(on_host) = &mut document.on_host {
+                    on_host.loss = next;
+                }
+                document.settle();
+                self.add(host, Some(instance), put_document(&instance.name, &document)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn is_protected(&self, ListedInstance { name, .. }: &ListedInstance) -> bool {
+        self.discovery.shared().protections.of(&name.service).is_some_and(|it| it.silent.contains(&name.id))
+    }
+
+    async fn add(
+        &mut self,
+        host: &ListedHost,
+        instance: Option<&ListedInstance>,
+        write: Result<TxnOp, DiscoveryError>,
+    ) -> Result<(), DiscoveryError> {
+        // One document at its bound must not hold up the others.
+        let Ok(write) = write else {
+            tracing::warn!(host = %host.name, "a host or its instance is too large for its state; shorten the metadata");
+            return Ok(());
+        };
+        if let TxnOp::Put(put) = &write {
+            self.bytes += put.value.as_ref().map_or(0, bytes::Bytes::len);
+        }
+        let mut compares = unchanged(host);
+        compares.extend(instance.map(|instance| as_read(instance.name.key(), Some(instance.meta))));
+        self.nested.push(TxnOp::Txn(Txn { compares, then: vec![write], otherwise: Vec::new() }));
+        if self.nested.len() >= STEP_KEYS || self.bytes >= STEP_BYTES { self.flush().await } else { Ok(()) }
+    }
+
+    async fn flush(&mut self) -> Result<(), DiscoveryError> {
+        if !self.nested.is_empty() {
+            self.bytes = 0;
+            let txn = Txn { then: std::mem::take(&mut self.nested), ..Txn::default() };
+            self.discovery.call.own().vital().write_if(txn).await?;
+        }
+        Ok(())
+    }
+}
+
+impl Services {
+    /// Copies a record that the caller has changed, so that its next read shows the effect. The job makes up for a failure.
+    pub(crate) async fn until_copied(&self, host: &HostName) {
+        let copy = async {
+            self.call.barrier().await?;
+            let mut writes = HostWrites::new(self);
+            if let Some(host) = self.read_catalog(|contents| contents.hosts.get(host).cloned()).await? {
+                writes.copy(&host).await?;
+            }
+            writes.flush().await
+        };
+        if let Err(error) = Box::pin(copy).await {
+            tracing::debug!(%error, %host, "the copies of a record are left to the leader");
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! What the store has of a protection with expired instances: a record for members that start later, and a revision for
+//! the indexes of Consul's API.
+//!
+//! Invariants:
+//! - A record names only the revision of the first expiry. The history from there has the instances.
+//! - A record ends only with its lease. So no single member ends the protection at the others.
+//! - Each member raises the index after its own protection has begun or ended. So its blocking queries see the change.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_member::{StoreView, Weight, new_lease_id, scan};
+use quorate_proto::{Key, Revision};
+use quorate_services::names::{PROTECTED_PREFIX, instance_of, protected_of, protections_key, span_of_prefix};
+use quorate_services::{DiscoveryError, ServiceName};
+use quorate_state::command::{Command, Compare, Owner, Put, Target, Txn, TxnOp};
+use quorate_state::outcome::ChangeKind;
+use quorate_state::view::ReadError;
+use tokio::time::{Instant, sleep};
+
+use super::{LOST_MAX, Losses, Lost, Protected, RETRY_PAUSE};
+use crate::Services;
+use crate::resolve::settings;
+
+const PATIENCE: Duration = Duration::from_secs(5);
+/// This much history is in memory at once.
+const CHUNK_BYTES: usize = 1 << 20;
+
+/// The revision of the first expiry, for each protected service that has one.
+type FirstExpiries = BTreeMap<ServiceName, Revision>;
+
+/// Records the protections of this member. Never completes.
+pub(super) async fn run(discovery: &Services) {
+    let (mut protected, mut recorded) = (discovery.shared().protections.changes(), FirstExpiries::new());
+    loop {
+        let wanted = first_expiries(&protected.borrow_and_update());
+        if wanted == recorded {
+            // The sender lives in the discovery.
+            let _ = protected.changed().await;
+        } else if let Err(error) = update(discovery, &mut recorded).await {
+            tracing::debug!(%error, "a protection was not recorded");
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+}
+
+fn first_expiries(protected: &Protected) -> FirstExpiries {
+    protected.iter().filter_map(|(service, protection)| Some((service.clone(), protection.since?))).collect()
+}
+
+async fn update(discovery: &Services, recorded: &mut FirstExpiries) -> Result<(), DiscoveryError> {
+    // A member that catches up passes through protections that have long ended.
+    discovery.within(PATIENCE).call.barrier().await?;
+    let wanted = first_expiries(&discovery.shared().protections.all());
+    for (service, since) in &wanted {
+        if recorded.get(service) != Some(since) {
+            create(&discovery.within(PATIENCE).vital(), service.clone(), *since).await?;
+        }
+    }
+    discovery.raise_indexes().await?;
+    *recorded = wanted;
+    Ok(())
+}
+
+async fn create(discovery: &Services, service: ServiceName, since: Revision) -> Result<(), DiscoveryError> {
+    let key = service.protected_key(since);
+    let read = discovery.call.read_unchecked(Weight::Light, move |view| settings(view, &service));
+    let ttl_ms = read.await?.protect_for_s.max(1) * 1_000;
+    let compares = vec![Compare::equal(key.clone(), Target::Exists(false))];
+    let then = vec![TxnOp::Put(Put::new(key, Bytes::new(), Owner::Ttl { lease: new_lease_id(), ttl_ms }))];
+    discovery.call.write_if(Txn { compares, then, otherwise: Vec::new() }).await?;
+    Ok(())
+}
+
+impl Services {
+    /// Raises the index of each service, after a change of expired instances. These have no key that would show it.
+    pub(crate) async fn raise_indexes(&self) -> Result<(), DiscoveryError> {
+        let call = self.call.own().until(Instant::now() + PATIENCE).vital();
+        call.write_unbounded(Command::Put(Put::new(protections_key(), Bytes::new(), Owner::None))).await?;
+        Ok(())
+    }
+}
+
+/// The expired instances of the recorded protections that are not back, as far as the history reaches.
+pub(super) fn load(view: &StoreView<'_>, now: Instant) -> Result<BTreeMap<ServiceName, Losses>, ReadError> {
+    let mut recorded = FirstExpiries::new();
+    // The newest record of a service comes last.
+    scan(view, span_of_prefix(PROTECTED_PREFIX), None, |kv| {
+        recorded.extend(protected_of(&kv.key));
+        true
+    })?;
+    let mut all = BTreeMap::<ServiceName, Losses>::new();
+    let Some(first) = recorded.values().copied().min() else { return Ok(all) };
+    for (service, since) in &recorded {
+        // The end of the record comes before this time.
+        let until = Some(now + Duration::from_secs(settings(view, service)?.protect_for_s));
+        all.insert(service.clone(), Losses { until, since: Some(*since), ..Losses::default() });
+    }
+    let is_wanted = |key: &Key| instance_of(key).is_some_and(|name| recorded.contains_key(&name.service));
+    let mut from = first.max(view.compact_revision().next());
+    while from <= view.revision() {
+        let chunk = view.changes(from, CHUNK_BYTES, is_wanted)?;
+        from = chunk.next;
+        for item in chunk.revisions {
+            let revision = Some(item.revision);
+            for change in item.changes {
+                let Some(name) = instance_of(&change.key) else { continue };
+                let Some(losses) = all.get_mut(&name.service).filter(|it| it.since <= revision) else { continue };
+                if matches!(change.kind, ChangeKind::Delete { lease_ended: true }) && losses.lost.len() < LOST_MAX {
+                    losses.lost.insert(name.id, Lost { revision, at: now, document: None });
+                } else {
+                    losses.lost.remove(&name.id);
+                }
+            }
+        }
+    }
+    Ok(all)
+}

@@ -1,0 +1,105 @@
+//! The networks that health checks may connect to. Without this limit, a client that may register instances could make
+//! the cluster connect to any address.
+//!
+//! Invariants:
+//! - The check connects to the very address that was compared, after the DNS lookup.
+
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use futures::future::join_all;
+use quorate_base::config::Networks;
+use tokio::net::{TcpStream, lookup_host};
+use tokio::time::timeout;
+
+use super::ProbeFailure;
+use crate::check::Check;
+
+/// A registration waits at most this long for DNS.
+const LOOKUP_MAX: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Default)]
+pub struct CheckNetworks(Networks);
+
+impl CheckNetworks {
+    pub fn new(networks: Networks) -> Self {
+        Self(networks)
+    }
+
+    /// The allowed addresses of a host. The error says why there are none.
+    pub async fn allowed(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>, ProbeFailure> {
+        let found = lookup_host((host, port)).await;
+        let found: Vec<SocketAddr> =
+            found.map_err(|error| ProbeFailure::silence(format!("{host} cannot be looked up: {error}")))?.collect();
+        let allowed: Vec<SocketAddr> = found.iter().copied().filter(|address| self.0.allow(address.ip())).collect();
+        if allowed.is_empty() {
+            let refused = found.first().map_or_else(|| host.to_owned(), |address| address.ip().to_string());
+            return Err(format!("{refused} is not within check-networks: it is not checked").into());
+        }
+        Ok(allowed)
+    }
+
+    /// Why some of these checks will never be made.
+    pub async fn refused(&self, checks: &[Check]) -> Vec<String> {
+        let looked = checks.iter().filter_map(Check::address).map(|(host, port)| async move {
+            let allowed = timeout(LOOKUP_MAX, self.allowed(&host, port)).await;
+            // After a timeout, the note of the first check tells it.
+            Some(allowed.ok()?.err()?.reason)
+        });
+        let mut refused: Vec<String> = join_all(looked).await.into_iter().flatten().collect();
+        refused.dedup();
+        refused
+    }
+
+    /// Connects to the first allowed address of a host that answers.
+    pub async fn connect(&self, host: &str, port: u16) -> Result<TcpStream, ProbeFailure> {
+        let allowed = self.allowed(host, port).await?;
+        let mut failed = ProbeFailure::silence(String::new());
+        for address in allowed {
+            match TcpStream::connect(address).await {
+                Ok(stream) => return Ok(stream),
+                Err(error) => {
+                    failed.is_silence &=
+                        !matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset);
+                    failed.reason = format!("connecting to {address}: {error}");
+                }
+            }
+        }
+        Err(failed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_is_listed_is_allowed_however_it_is_written() {
+        let networks = CheckNetworks(Networks(vec!["10.0.0.0/8".parse().unwrap(), "fc00::/7".parse().unwrap()]));
+        for allowed in ["10.1.2.3", "::ffff:10.1.2.3", "fd12::1"] {
+            assert!(networks.0.allow(allowed.parse().unwrap()), "{allowed}");
+        }
+        for refused in ["127.0.0.1", "::ffff:127.0.0.1", "::1", "169.254.169.254", "fe80::1", "8.8.8.8", "11.0.0.1"] {
+            assert!(!networks.0.allow(refused.parse().unwrap()), "{refused}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_name_is_looked_up_before_it_is_judged() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let refused = CheckNetworks(Networks(vec!["10.0.0.0/8".parse().unwrap()]))
+            .connect("localhost", port)
+            .await
+            .unwrap_err()
+            .reason;
+        assert!(refused.contains("check-networks"), "{refused}");
+        let check = |target: &str| Check { tcp: Some(target.to_owned()), ..Check::default() };
+        let checks = [check("10.1.2.3:1"), check("localhost:1"), Check { ttl_ms: Some(1), ..Check::default() }];
+        let networks = CheckNetworks(Networks(vec!["10.0.0.0/8".parse().unwrap()]));
+        assert_eq!(networks.refused(&checks).await, [refused], "what is allowed, and what only waits, is no reason");
+        let allowed = CheckNetworks(Networks(vec!["127.0.0.0/8".parse().unwrap()]));
+        assert!(allowed.connect("localhost", port).await.is_ok());
+    }
+}
