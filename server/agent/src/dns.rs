@@ -85,14 +85,10 @@ fn failure(error: &Error) -> LookupFailure {
 }
 
 fn found(set: &LiveSet) -> Option<FoundService> {
-    let present = set.instances.iter().filter(|instance| !instance.absent);
-    let mut instances: Vec<_> = present.map(v1::Instance::from).collect();
-    for warned in instances.iter_mut().filter(|instance| instance.health() == v1::Health::Warning) {
-        warned.weight = warned.warning_weight.unwrap_or(warned.weight);
-    }
     let mut settings = ServiceSettings::default();
     settings.dns_ttl_s = set.dns_ttl.and_then(|ttl| ttl.as_secs().try_into().ok()).unwrap_or(settings.dns_ttl_s);
-    (!instances.is_empty()).then_some(FoundService { instances, settings })
+    let found = FoundService::new(set.instances.iter().map(v1::Instance::from).collect(), settings);
+    (!found.instances.is_empty()).then_some(found)
 }
 
 impl AgentNames {

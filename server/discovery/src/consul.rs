@@ -30,7 +30,7 @@ use super::catalog::{ConsulId, is_reached};
 use super::claims::ClaimingTxn;
 use super::register::{Found, already_registered, removal};
 use super::report::{set_result, unchanged_since};
-use super::{ATTEMPTS_MAX, Services, maintenance, put};
+use super::{Services, maintenance, put, retry};
 pub use entries::CatalogEntry;
 use placement::RegisteredBy;
 
@@ -67,17 +67,15 @@ impl Services {
         asked.checks.iter_mut().try_for_each(prepare)?;
         let name = checked_origin(&asked)?.instance_name()?;
         self.require_version(versions::HOLDS).await?;
-        for _ in 0..ATTEMPTS_MAX {
+        let attempt = || async {
             let mut plan = self.begin_claiming().await?;
             let record = self.record_for(self.host.as_ref()).await?;
-            asked.on_host = self.host.clone().map(|host| OnHost::new(host, record));
-            if Box::pin(self.plan_registration(asked.clone(), replace_checks, RegisteredBy::Caller, &mut plan)).await?
-                && self.write_claiming(plan).await?
-            {
-                return Ok(());
-            }
-        }
-        Err(DiscoveryError::Contended { name: name.to_string() })
+            let asked = Document { on_host: self.host.clone().map(|host| OnHost::new(host, record)), ..asked.clone() };
+            Ok((Box::pin(self.plan_registration(asked, replace_checks, RegisteredBy::Caller, &mut plan)).await?
+                && self.write_claiming(plan).await?)
+                .then_some(()))
+        };
+        retry(&name, attempt).await
     }
 
     /// False: another write came between the reads.
@@ -131,14 +129,12 @@ impl Services {
     /// Removes an instance, and ends its maintenance.
     pub async fn deregister_consul(&self, id: &str) -> Result<(), DiscoveryError> {
         let id = ConsulId::Instance(id);
-        for _ in 0..ATTEMPTS_MAX {
-            let Some((old, mut plan)) = self.read_holder(id).await? else { continue };
+        let attempt = || async {
+            let Some((old, mut plan)) = self.read_holder(id).await? else { return Ok(None) };
             old.remove_in(&mut plan.txn)?;
-            if self.write_claiming(plan).await? {
-                return Ok(());
-            }
-        }
-        Err(id.contended())
+            Ok(self.write_claiming(plan).await?.then_some(()))
+        };
+        retry(id, attempt).await
     }
 
     /// Starts the maintenance of an instance. `None` ends it. As in Consul, a second start keeps the first reason.
@@ -169,40 +165,46 @@ impl Services {
         }
         self.require_version(versions::HOLDS).await?;
         let (id, reported) = (ConsulId::Check(check_id), Reported { health: status, note: note(output) });
-        for attempt in 0..ATTEMPTS_MAX {
-            // The report notices a stale answer. So the first look needs no read barrier.
-            let holder = match self.visible_holder(id, Freshness::linearizable_if(attempt > 0)).await {
-                Err(DiscoveryError::NotFound { .. }) if attempt == 0 => continue,
-                found => found?.0,
-            };
-            let name = &holder.name;
-            if self.host.as_ref().zip(holder.document.host()).is_some_and(|(own, its)| own != its) {
-                self.shared().stray_reports.count();
-            }
-            let report = |document: &mut Document| {
-                if !self.reaches(id, document) {
-                    return Err(id.unknown());
-                }
-                set_result(name, document, check_id, &reported)
-            };
-            match self.take_report(name, report).await {
-                Err(DiscoveryError::NotFound { .. } | DiscoveryError::Malformed { .. }) => {}
-                Err(error) if attempt == 0 && error.is_refusal() => {}
-                done => return done.map(drop),
-            }
+        // The report notices a stale answer. So the first look needs no read barrier.
+        match self.try_report(id, &reported, Freshness::LOCAL).await {
+            Ok(None) | Err(DiscoveryError::NotFound { .. }) => {}
+            Err(error) if error.is_refusal() => {}
+            done => return done.map(drop),
         }
-        Err(id.contended())
+        retry(id, || self.try_report(id, &reported, Freshness::LINEARIZABLE)).await
+    }
+
+    /// `None`: the instance has lost the check just now.
+    async fn try_report(
+        &self,
+        id: ConsulId<'_>,
+        reported: &Reported,
+        fresh: Freshness,
+    ) -> Result<Option<()>, DiscoveryError> {
+        let (holder, _) = self.visible_holder(id, fresh).await?;
+        if self.host.as_ref().zip(holder.document.host()).is_some_and(|(own, its)| own != its) {
+            self.shared().stray_reports.count();
+        }
+        let report = |document: &mut Document| {
+            if self.reaches(id, document) {
+                set_result(&holder.name, document, id.text(), reported)
+            } else {
+                Err(id.unknown())
+            }
+        };
+        match self.take_report(&holder.name, report).await {
+            Err(DiscoveryError::NotFound { .. } | DiscoveryError::Malformed { .. }) => Ok(None),
+            done => done.map(|_| Some(())),
+        }
     }
 
     /// Changes the instance that has an id.
     async fn edit(&self, id: ConsulId<'_>, change: impl Fn(&mut Document)) -> Result<(), DiscoveryError> {
-        for _ in 0..ATTEMPTS_MAX {
-            let Some((old, plan)) = self.read_holder(id).await? else { continue };
-            if self.write_edit(&old, plan, &change).await? {
-                return Ok(());
-            }
-        }
-        Err(id.contended())
+        let attempt = || async {
+            let Some((old, plan)) = self.read_holder(id).await? else { return Ok(None) };
+            Ok(self.write_edit(&old, plan, &change).await?.then_some(()))
+        };
+        retry(id, attempt).await
     }
 
     /// False: another write came first.

@@ -7,7 +7,6 @@
 //! - An override is no maintenance: it ends with its instance, so the next deployment serves again.
 //! - An instance that has expired has not ended while a protection lists it. A change stores it again, with a new lease.
 
-use quorate_base::error::RequestError;
 use quorate_member::{Freshness, Weight, new_lease_id};
 use quorate_proto::Revision;
 use quorate_services::origin::native_name;
@@ -18,7 +17,7 @@ use quorate_state::command::{Expect, Owner, Txn, TxnOp};
 
 use super::register::{Found, already_registered};
 use super::report::unchanged_since;
-use super::{ATTEMPTS_MAX, Services, changing, maintenance, put};
+use super::{Services, changing, maintenance, put, retry};
 
 /// An instance as a request names it.
 #[derive(Debug, Clone)]
@@ -50,10 +49,6 @@ impl EurekaName {
     fn unknown(&self) -> DiscoveryError {
         DiscoveryError::NotFound { name: self.native.to_string() }
     }
-
-    fn contended(&self) -> DiscoveryError {
-        DiscoveryError::Contended { name: self.native.to_string() }
-    }
 }
 
 impl Services {
@@ -63,13 +58,13 @@ impl Services {
         let origin = asked.eureka.as_deref().ok_or_else(|| DiscoveryError::invalid("the field eureka is missing"))?;
         let name = EurekaName::new(&origin.app, &origin.id)?;
         self.require_version(asked.state_version()).await?;
-        for _ in 0..ATTEMPTS_MAX {
+        let attempt = || async {
             let found = self.find_current(&name).await?;
             let old = name.own(&found)?;
             let granted_ms = self.renew_found(&found).await?;
             let old = old.map(|(_, old)| old).filter(|_| granted_ms > 0);
             if old.is_some_and(|old| (1..old.dirty_ms).contains(&origin.dirty_ms)) {
-                return Ok(());
+                return Ok(Some(()));
             }
             let expired = self.expired(&name, &found).await?.map(|(_, origin)| origin);
             let earlier = old.or(expired.as_ref()).and_then(|old| old.overridden_status);
@@ -81,11 +76,9 @@ impl Services {
             set_origin(&mut document, EurekaOrigin { status, overridden_status, ..origin.clone() });
             let ttl_ms = origin.lease_ms();
             let owner = if granted_ms == ttl_ms { Owner::Keep } else { Owner::Ttl { lease: new_lease_id(), ttl_ms } };
-            if self.store_eureka(&name.native, &found, document, owner).await? {
-                return Ok(());
-            }
-        }
-        Err(name.contended())
+            Ok(self.store_eureka(&name.native, &found, document, owner).await?.then_some(()))
+        };
+        retry(&name.native, attempt).await
     }
 
     /// A heartbeat. `NotFound` asks the client to register, also if it has changed its instance at a later `dirty_ms`.
@@ -112,16 +105,17 @@ impl Services {
     }
 
     pub async fn cancel_eureka(&self, name: &EurekaName) -> Result<(), DiscoveryError> {
-        for _ in 0..ATTEMPTS_MAX {
+        let attempt = || async {
             let found = self.find_current(name).await?;
             if name.own(&found)?.is_none() {
                 // The members learn only from the delete of a key that an instance is gone.
                 self.change_eureka(name, |_, _| {}).await?;
             } else if self.remove(&name.native, vec![unchanged_since(&name.native, revision_of(&found))]).await?.1 {
-                return Ok(());
+                return Ok(Some(()));
             }
-        }
-        Err(name.contended())
+            Ok(None)
+        };
+        retry(&name.native, attempt).await
     }
 
     /// Sets or ends an override. An instance of another API is in maintenance for each status but `Up`.
@@ -155,7 +149,7 @@ impl Services {
         name: &EurekaName,
         change: impl Fn(&mut Document, &EurekaOrigin),
     ) -> Result<(), DiscoveryError> {
-        for _ in 0..ATTEMPTS_MAX {
+        let attempt = || async {
             let found = self.find_current(name).await?;
             let (mut document, origin, owner) = if let Some((old, origin)) = name.own(&found)? {
                 (old.clone(), origin.clone(), Owner::Keep)
@@ -165,11 +159,9 @@ impl Services {
                 (last, origin, owner)
             };
             change(&mut document, &origin);
-            if self.store_eureka(&name.native, &found, document, owner).await? {
-                return Ok(());
-            }
-        }
-        Err(name.contended())
+            Ok(self.store_eureka(&name.native, &found, document, owner).await?.then_some(()))
+        };
+        retry(&name.native, attempt).await
     }
 
     /// The last document of an instance that is not stored, if a protection lists it.
@@ -181,9 +173,8 @@ impl Services {
         if found.stored.is_some() {
             return Ok(None);
         }
-        let changed = self.read_catalog(|contents| contents.instance_changed).await?;
-        let protection = self.protection(&name.native.service, changed).await;
-        let listed = protection.iter().flat_map(|it| it.listed.iter()).find(|listed| listed.name == name.native);
+        let protection = self.current_protections().await?.of(&name.native.service);
+        let listed = protection.as_ref().and_then(|protection| protection.expired.get(&name.native.id));
         let own = listed.and_then(|listed| Some((listed.document.clone(), *listed.document.eureka.clone()?)));
         Ok(own.filter(|(_, origin)| origin.id == name.id))
     }

@@ -8,77 +8,65 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
-use prost::Message as _;
-use quorate_proto::{Key, Revision, v1};
-use quorate_services::instance;
+use quorate_proto::Key;
+use quorate_services::listed::ParsedInstance;
+use quorate_services::{InstanceName, ListedInstance, ServiceName};
 use quorate_state::outcome::Meta;
 
-const BYTES_MAX: usize = 8 << 20;
+/// Enough for the largest answer.
+const BYTES_MAX: usize = 12 << 20;
 /// Larger instances are not remembered.
 const INSTANCE_BYTES_MAX: usize = 64 << 10;
-/// Approximate memory of an instance besides its key and its encoded fields.
-const OVERHEAD_BYTES: usize = 512;
 
 #[derive(Default)]
 pub struct InstanceCache(Mutex<Entries>);
 
 #[derive(Default)]
 struct Entries {
-    by_key: HashMap<Box<[u8]>, (Revision, Arc<v1::Instance>)>,
+    /// Each with its approximate memory.
+    by_key: HashMap<Box<[u8]>, (Arc<ListedInstance>, usize)>,
     bytes: usize,
 }
 
 impl InstanceCache {
-    /// The instance at a key, as [`instance::at`] reads it.
-    pub fn at(&self, key: &Key, value: &Bytes, meta: Meta) -> Option<v1::Instance> {
-        let known = self.0.lock().by_key.get(key.as_bytes()).cloned();
-        if let Some((_, instance)) = known.filter(|(revision, _)| *revision == meta.mod_revision) {
-            return Some(v1::Instance::clone(&instance));
+    pub fn parse(&self, (service, id): (&ServiceName, &str), key: &Key, value: &[u8], meta: Meta) -> ParsedInstance {
+        let known = self.0.lock().by_key.get(key.as_bytes()).map(|(known, _)| Arc::clone(known));
+        let known_at = known.as_ref().map(|known| known.meta.mod_revision);
+        if let Some(known) = known.filter(|_| known_at == Some(meta.mod_revision)) {
+            return Ok(known);
         }
-        let instance = instance::at(key, value, meta)?;
-        let bytes = bytes_of(key.as_bytes(), &instance);
-        if bytes <= INSTANCE_BYTES_MAX {
-            self.0.lock().insert(key, meta.mod_revision, Arc::new(instance.clone()), bytes);
-        }
-        Some(instance)
-    }
-}
-
-impl Entries {
-    fn insert(&mut self, key: &Key, revision: Revision, instance: Arc<v1::Instance>, bytes: usize) {
+        let instance =
+            ListedInstance::parse(InstanceName { service: service.clone(), id: id.to_owned() }, value, meta)?;
+        let bytes = size_of::<ListedInstance>() + 2 * (key.as_bytes().len() + value.len());
         // A read of a past revision must not replace the current instance.
-        if self.by_key.get(key.as_bytes()).is_some_and(|(known, _)| *known >= revision) {
-            return;
+        if bytes <= INSTANCE_BYTES_MAX && known_at < Some(meta.mod_revision) {
+            let mut entries = self.0.lock();
+            if entries.bytes + bytes > BYTES_MAX {
+                *entries = Entries::default();
+            }
+            let old = entries.by_key.insert(key.as_bytes().into(), (Arc::clone(&instance), bytes));
+            entries.bytes = entries.bytes + bytes - old.map_or(0, |(_, bytes)| bytes);
         }
-        if self.bytes + bytes > BYTES_MAX {
-            *self = Self::default();
-        }
-        self.bytes += bytes;
-        if let Some((_, old)) = self.by_key.insert(key.as_bytes().into(), (revision, instance)) {
-            self.bytes -= bytes_of(key.as_bytes(), &old);
-        }
+        Ok(instance)
     }
-}
-
-fn bytes_of(key: &[u8], instance: &v1::Instance) -> usize {
-    OVERHEAD_BYTES + key.len() + instance.encoded_len()
 }
 
 #[cfg(test)]
 mod tests {
+    use quorate_proto::Revision;
+
     use super::*;
 
     fn key(id: usize) -> Key {
         Key::new(format!("/services/orders/{id}")).unwrap()
     }
 
-    fn port(cache: &InstanceCache, key: &Key, document: &'static str, mod_revision: i64) -> u32 {
+    fn port(cache: &InstanceCache, key: &Key, document: &'static str, mod_revision: i64) -> u16 {
         let mod_revision = Revision(mod_revision);
         let create_revision = Revision(2);
         let meta = Meta { create_revision, mod_revision, version: 1, lease: None, created_ms: 0, modified_ms: 0 };
-        cache.at(key, &Bytes::from_static(document.as_bytes()), meta).unwrap().port
+        cache.parse((&ServiceName::new("orders").unwrap(), "a"), key, document.as_bytes(), meta).unwrap().document.port
     }
 
     const OLD: &str = r#"{"address":"10.0.0.1","port":80}"#;
@@ -97,14 +85,14 @@ mod tests {
     #[test]
     fn the_cache_is_bounded_and_counts_its_bytes() {
         let cache = InstanceCache::default();
-        for id in 0..2 * BYTES_MAX / OVERHEAD_BYTES {
+        for id in 0..2 * BYTES_MAX / size_of::<ListedInstance>() {
             port(&cache, &key(id), OLD, 5);
             port(&cache, &key(id), NEW, 6);
             let entries = cache.0.lock();
             assert!(entries.bytes <= BYTES_MAX && !entries.by_key.is_empty());
         }
         let entries = cache.0.lock();
-        let counted: usize = entries.by_key.iter().map(|(key, (_, instance))| bytes_of(key, instance)).sum();
+        let counted: usize = entries.by_key.values().map(|(_, bytes)| bytes).sum();
         assert_eq!(entries.bytes, counted);
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! | file | content |
 //! |---|---|
+//! | `follower.rs` | the one watch, which keeps protections, catalog, checks and hosts current |
 //! | `register.rs`, `report.rs`, `maintenance.rs`, `ttl_keys.rs` | writes |
 //! | `consul.rs`, `origin.rs`, `claims.rs` | writes by the ids of Consul's API, which are unique on a host |
 //! | `eureka.rs` | writes and heartbeats of Eureka's API |
@@ -23,6 +24,7 @@ mod checks;
 mod claims;
 mod consul;
 mod eureka;
+mod follower;
 mod hosts;
 mod instance_cache;
 mod maintenance;
@@ -38,10 +40,13 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::runtime::latest;
 use quorate_base::runtime::tasks::Task;
+use quorate_member::watch::Scope;
 use quorate_member::{Call, Member, MemberExtension, MemberOwner, Needs, StoreView, TrustToken, TrustedCall};
 use quorate_proto::Key;
 use quorate_services::instance::StoredInstance;
+use quorate_services::names::span_of_prefix;
 use quorate_services::{CheckNetworks, DiscoveryError, Document, HostName, InstanceName};
 use quorate_state::accounts::{Access, Right};
 use quorate_state::command::{Expect, Owner, Put, Span};
@@ -72,6 +77,9 @@ pub(crate) struct Discovery {
     parents: Parents,
     instances: Arc<InstanceCache>,
     catalog: Catalog,
+    checks: latest::Sender<checks::CheckTable>,
+    hosts: latest::Sender<hosts::job::HostWatch>,
+    follower: follower::FollowerProgress,
     networks: CheckNetworks,
     stray_reports: hosts::StrayReports,
     trust: TrustToken,
@@ -92,13 +100,24 @@ pub trait WithServices {
 
 /// Starts the background work on a thread of its own, and returns its runtime. Call it before a door opens.
 pub fn start(owner: &MemberOwner, networks: CheckNetworks) -> io::Result<Handle> {
-    let (protections, parents, instances, catalog, stray_reports) = Default::default();
-    let discovery = |trust| Discovery { protections, parents, instances, catalog, networks, stray_reports, trust };
+    let (protections, parents, instances, catalog, checks, hosts, follower, stray_reports) = Default::default();
+    let discovery = |trust| Discovery {
+        protections,
+        parents,
+        instances,
+        catalog,
+        checks,
+        hosts,
+        follower,
+        networks,
+        stray_reports,
+        trust,
+    };
     let (own, tasks) = (owner.extend(discovery).services(), owner.member().tasks());
     let runtime = tasks.own_runtime(Task::Discovery, "q-found")?;
-    tasks.spawn_until_stopped(Task::Protection, &runtime, protection::run(own.clone()));
+    tasks.spawn_until_stopped(Task::Protection, &runtime, protection::record::run(own.clone()));
     tasks.spawn_until_stopped(Task::Maintenance, &runtime, maintenance::run(own.clone()));
-    tasks.spawn_until_stopped(Task::Catalog, &runtime, catalog::run(own.clone()));
+    tasks.spawn_until_stopped(Task::Catalog, &runtime, follower::run(own.clone()));
     tasks.spawn_until_stopped(Task::Catalog, &runtime, own.clone().age_journal());
     tasks.spawn_until_stopped(Task::Hosts, &runtime, hosts::job::run(own.clone()));
     tasks.spawn(Task::Checker, &runtime, checks::run(own.vital()));
@@ -169,4 +188,22 @@ fn get(view: &StoreView<'_>, key: &Key) -> Result<Option<StoredInstance>, ReadEr
 fn put(key: Key, document: &Document, owner: Owner, expect: Expect) -> Result<Put, DiscoveryError> {
     let value = document.write().map_err(DiscoveryError::TooLarge)?;
     Ok(Put { expect, ..Put::new(key, value.into(), owner) })
+}
+
+fn prefixed(prefix: &str) -> Scope {
+    let (start, end) = span_of_prefix(prefix);
+    Scope::Range { start, end: Some(end) }
+}
+
+/// Repeats an attempt that reads, compares and writes. Its `None` says that another write came in between.
+async fn retry<T, F>(subject: impl ToString, attempt: impl Fn() -> F) -> Result<T, DiscoveryError>
+where
+    F: Future<Output = Result<Option<T>, DiscoveryError>>,
+{
+    for _ in 0..ATTEMPTS_MAX {
+        if let Some(done) = attempt().await? {
+            return Ok(done);
+        }
+    }
+    Err(DiscoveryError::Contended { name: subject.to_string() })
 }

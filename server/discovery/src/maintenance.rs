@@ -18,14 +18,13 @@ use quorate_services::maintenance::{MaintenanceValue, Record, Records};
 use quorate_services::names::{MAINTENANCE_PREFIX, maintenance_of, span_of_prefix};
 use quorate_services::{DiscoveryError, Health, HostName, InstanceName, Maintenance, ServiceName};
 use quorate_state::command::{Compare, Delete, Owner, Put, Span, Target, Txn, TxnOp};
-use quorate_state::outcome::{KeyValue, Meta};
+use quorate_state::outcome::Meta;
 use quorate_state::view::ReadError;
-use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use super::register::Found;
 use super::report::{put_document, unchanged_since};
-use super::{ATTEMPTS_MAX, Services};
+use super::{Services, retry};
 
 /// A record outlives its instance by this: 90 days, because a repair can take weeks.
 const AWAY_MAX_MS: u64 = 90 * 24 * 3_600_000;
@@ -105,7 +104,7 @@ impl Services {
         name: &InstanceName,
         maintenance: Option<Maintenance>,
     ) -> Result<(v1::Header, Option<Health>), DiscoveryError> {
-        for _ in 0..ATTEMPTS_MAX {
+        let attempt = || async {
             self.call.barrier().await?;
             let Found { stored, maintenance: record, revision, .. } = self.find(name, None).await?;
             let is_listed = || {
@@ -131,7 +130,7 @@ impl Services {
                 }
             }
             if then.is_empty() {
-                return Ok((self.call.header(revision), health));
+                return Ok(Some((self.call.header(revision), health)));
             }
             let at = stored.map_or(Revision::ZERO, |stored| stored.meta.mod_revision);
             let compares = vec![unchanged_since(name, at), unchanged(name, record.as_ref())];
@@ -143,10 +142,11 @@ impl Services {
                 {
                     tracing::debug!(%error, "blocking queries were not told of the maintenance of an expired instance");
                 }
-                return Ok((written.header, health));
+                return Ok(Some((written.header, health)));
             }
-        }
-        Err(DiscoveryError::Contended { name: name.to_string() })
+            Ok(None)
+        };
+        retry(name, attempt).await
     }
 
     /// Renews the records of the instances that are registered.

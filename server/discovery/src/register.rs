@@ -18,10 +18,9 @@ use quorate_state::command::{Command, Compare, Delete, Expect, Owner, Span, Targ
 use quorate_state::outcome::{Done, Meta, Rejection, TxnResult};
 use quorate_state::view::LeaseRecord;
 
-use super::maintenance;
 use super::report::RENEWAL_PAUSE;
 use super::ttl_keys::TtlKeys;
-use super::{ATTEMPTS_MAX, Services, changing, get, put};
+use super::{Services, changing, get, maintenance, put, retry};
 
 #[derive(Debug)]
 pub(super) struct Found {
@@ -63,25 +62,29 @@ impl Services {
     async fn write_registration(
         &self,
         asked: &Registration,
-        mut held: Option<LeaseId>,
+        held: Option<LeaseId>,
     ) -> Result<v1::RegisterResponse, DiscoveryError> {
         self.require_version(asked.document.state_version()).await?;
-        for _ in 0..ATTEMPTS_MAX {
-            let alive = self.keep_alive(held).await? > 0;
+        let attempt = || async {
+            let (mut held, mut alive) = (held, self.keep_alive(held).await? > 0);
             self.call.barrier().await?;
-            let found = self.find(&asked.name, held).await?;
+            let mut found = self.find(&asked.name, held).await?;
             let adopted = found.stored.as_ref().and_then(|stored| asked.adopted_lease(stored));
             if adopted.is_some() && adopted != held {
-                held = adopted;
-                continue;
+                (held, alive) = (adopted, self.keep_alive(adopted).await? > 0);
+                self.call.barrier().await?;
+                found = self.find(&asked.name, held).await?;
+                if found.stored.as_ref().is_some_and(|stored| stored.meta.lease != held) {
+                    return Ok(None);
+                }
             }
             let host = self.record_for(asked.document.host()).await?;
             let Some(PlannedWrite { owner, lease, document, renewed }) =
                 plan(asked, held, alive, &found, host.as_ref())?
             else {
-                let Some(stored) = &found.stored else { continue };
+                let Some(stored) = &found.stored else { return Ok(None) };
                 let ttl_ms = found.lease.map_or(0, |lease| lease.ttl_ms);
-                return Ok(v1::RegisterResponse { ttl_ms, ..self.registered(asked, stored, found.revision) });
+                return Ok(Some(v1::RegisterResponse { ttl_ms, ..self.registered(asked, stored, found.revision) }));
             };
             let old = found.stored.as_ref().map(|stored| stored.meta);
             let expect = old.map_or(Expect::Absent, |meta| Expect::ModRevision(meta.mod_revision));
@@ -99,13 +102,18 @@ impl Services {
                         StoredInstance { document: Ok(document), meta: new_meta(old.as_ref(), revision, lease) };
                     let granted = found.lease.filter(|_| lease == held).map(|lease| lease.ttl_ms);
                     let ttl_ms = granted.or(asked.ttl_ms).unwrap_or(0);
-                    return Ok(v1::RegisterResponse { ttl_ms, renewed, ..self.registered(asked, &stored, revision) });
+                    return Ok(Some(v1::RegisterResponse {
+                        ttl_ms,
+                        renewed,
+                        ..self.registered(asked, &stored, revision)
+                    }));
                 }
                 Err(RequestError::Rejected(rejection)) if is_race(&rejection) => {}
                 Err(error) => return Err(error.into()),
             }
-        }
-        Err(DiscoveryError::Contended { name: asked.name.to_string() })
+            Ok(None)
+        };
+        retry(&asked.name, attempt).await
     }
 
     /// A heartbeat renews the lease. A registration that was lost is made again.
@@ -134,7 +142,7 @@ impl Services {
         v1::RegisterResponse {
             header: Some(self.call.header(revision)),
             lease_id: LeaseId::wire(stored.meta.lease),
-            instance: Some(stored.to_wire(asked.name.service.as_str(), &asked.name.id)),
+            instance: Some(stored.to_wire(&asked.name)),
             ..v1::RegisterResponse::default()
         }
     }

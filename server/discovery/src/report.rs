@@ -12,7 +12,6 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use quorate_base::error::RequestError;
 use quorate_proto::{LeaseId, Revision, v1};
 use quorate_services::document::note;
 use quorate_services::{DiscoveryError, Document, Health, InstanceName, Reported};
@@ -21,7 +20,7 @@ use quorate_state::versions;
 use tokio::time::sleep;
 
 use super::register::Found;
-use super::{ATTEMPTS_MAX, Services, maintenance, put, ttl_keys};
+use super::{Services, maintenance, put, retry, ttl_keys};
 
 /// A request that has waited this long renews its leases. The shortest one lasts a second.
 pub(super) const RENEWAL_PAUSE: Duration = Duration::from_millis(250);
@@ -116,9 +115,7 @@ impl Services {
         compares: Vec<Compare>,
         change: impl Fn(&mut Document) -> Result<RenewedChecks, DiscoveryError>,
     ) -> Result<(v1::Header, Health), DiscoveryError> {
-        // The loop repeats a write that met another one. With compares it cannot know whether they failed instead.
-        let attempts = if compares.is_empty() { ATTEMPTS_MAX } else { 1 };
-        for _ in 0..attempts {
+        let attempt = || async {
             self.call.barrier().await?;
             let Found { stored, maintenance: record, ttl_keys, revision, .. } = self.find(name, None).await?;
             let mut stored = stored.ok_or_else(|| DiscoveryError::NotFound { name: name.to_string() })?;
@@ -142,17 +139,19 @@ impl Services {
                 puts.insert(0, put_document(name, &document)?);
             }
             if puts.is_empty() {
-                return Ok((self.call.header(revision), health));
+                return Ok(Some((self.call.header(revision), health)));
             }
             let as_read =
                 [unchanged_since(name, stored.meta.mod_revision), maintenance::unchanged(name, record.as_ref())];
             let unchanged = compares.iter().cloned().chain(as_read).collect();
             let txn = Txn { compares: unchanged, then: puts, otherwise: Vec::new() };
-            if let Some(written) = self.vital().call.write_if(txn).await? {
-                return Ok((written.header, health));
+            match self.vital().call.write_if(txn).await? {
+                // The caller's compares may have failed, and would fail again.
+                None if !compares.is_empty() => Err(DiscoveryError::Contended { name: name.to_string() }),
+                written => Ok(written.map(|written| (written.header, health))),
             }
-        }
-        Err(DiscoveryError::Contended { name: name.to_string() })
+        };
+        retry(name, attempt).await
     }
 }
 

@@ -4,37 +4,34 @@
 //! - An answer comes from one view of the store. Only the expired instances of a protected service do not.
 //! - An answer is complete, or is refused as too large.
 //! - A reader sees only services whose instances it may read. A cursor names no other one. The right is checked in the
-//!   view of the answer, and after the expired instances were added.
+//!   view of the answer, which is never older than its expired instances.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
-use quorate_member::ReadSteps;
-use quorate_member::{Freshness, Needs, SenderRights, StoreView, Weight, scan};
+use quorate_member::{Freshness, Needs, ReadSteps, SenderRights, StoreView, Weight, scan};
 use quorate_proto::{Revision, v1};
+use quorate_services::listed::{ParsedInstance, listed_natively};
 use quorate_services::maintenance::Records;
 use quorate_services::names::ROOT;
-use quorate_services::{DiscoveryError, ServiceName, ServiceSettings};
-use quorate_services::{FoundService, is_healthy};
+use quorate_services::{DiscoveryError, FoundService, ServiceName, ServiceSettings, is_healthy};
 use quorate_state::command::Span;
 use quorate_state::outcome::Fault;
 use quorate_state::view::{ListQuery, ReadError};
 
-use super::Services;
 use super::instance_cache::InstanceCache;
-use super::maintenance;
-use super::protection::Protection;
+use super::protection::{Protected, Protection};
+use super::{Services, maintenance};
 
 const INSTANCES_MAX: usize = 10_000;
 /// The bytes of one answer. gRPC clients accept 4 MiB.
 const ANSWER_BYTES_MAX: usize = 3 << 20;
 /// A page of services ends when it has counted this many instances.
 const COUNTED_MAX: u64 = 50_000;
-/// How long a read waits until the protection task has seen the newest expiries. The store has them already.
-pub(super) const EXPIRY_PATIENCE: Duration = Duration::from_secs(1);
+/// A read is made at most this often while the protection of its service changes.
+const READS_MAX: usize = 3;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Filter {
@@ -59,6 +56,7 @@ pub struct Resolved {
     /// The limit of the filter has left out instances.
     pub more: bool,
     pub(super) records: Records,
+    pub(super) protection: Option<Protection>,
 }
 
 #[derive(Debug)]
@@ -68,6 +66,13 @@ pub struct ServicePage {
     pub services: Vec<v1::services_response::Service>,
     /// The page ends after this name, and more services follow.
     pub more_after: Option<Bytes>,
+}
+
+/// What decides the list of a service, besides its documents.
+pub(super) struct ServiceFacts<'a> {
+    pub name: &'a ServiceName,
+    pub records: Option<&'a Records>,
+    pub protection: Option<&'a Protection>,
 }
 
 impl Filter {
@@ -123,23 +128,6 @@ impl Resolved {
     fn bytes(&self) -> usize {
         self.instances.iter().map(v1::Instance::encoded_len).sum()
     }
-
-    /// Adds the expired instances of a protected service.
-    pub(super) fn add_expired(&mut self, protection: &Protection, filter: &Filter) {
-        self.protected = true;
-        let expired = protection.expired.values().map(|instance| {
-            let mut instance = v1::Instance::clone(instance);
-            if let Some(record) = self.records.get(&instance.id) {
-                record.show(&mut instance);
-            }
-            instance
-        });
-        self.instances.extend(expired.filter(|instance| filter.wants(instance)));
-        // An instance that is registered again is listed as it is. An expired instance tells more than an absent one.
-        let rank = |instance: &v1::Instance| (instance.absent, instance.expired);
-        self.instances.sort_by(|left, right| left.id.cmp(&right.id).then(rank(left).cmp(&rank(right))));
-        self.instances.dedup_by(|later, earlier| later.id == earlier.id);
-    }
 }
 
 /// Whether a list may show a service.
@@ -166,74 +154,42 @@ impl Services {
     /// The instances that match the filter.
     pub async fn resolve(&self, filter: &Filter, fresh: Freshness) -> Result<Resolved, DiscoveryError> {
         let reading = self.reading(&filter.service, fresh).await?;
-        self.matching(&reading, filter).await
+        self.matching(&reading, filter, None).await
     }
 
     /// The same for instances that become the answer of the call. A large answer waits for room.
     pub async fn resolve_answer(&self, filter: &Filter, fresh: Freshness) -> Result<Resolved, DiscoveryError> {
         let reading = self.reading(&filter.service, fresh).await?;
-        self.call.make_answer(|| self.matching(&reading, filter), Resolved::bytes).await
+        self.call.make_answer(|| self.matching(&reading, filter, None), Resolved::bytes).await
     }
 
-    async fn matching(&self, reading: &ReadSteps<'_>, filter: &Filter) -> Result<Resolved, DiscoveryError> {
-        let (mut resolved, changed) = self.stored_instances(reading, filter, None).await?;
-        if let Some(protection) = self.protection(&filter.service, changed).await {
-            resolved.add_expired(&protection, filter);
-            reading.check().await?;
-        }
-        if let Some(limit) = filter.limit {
-            resolved.more = resolved.instances.len() > limit;
-            resolved.instances.truncate(limit);
-        }
-        Ok(resolved)
-    }
-
-    /// The matching instances in the store, and the revision at which an instance was last added or removed.
-    pub(super) async fn stored_instances(
+    pub(super) async fn matching(
         &self,
         reading: &ReadSteps<'_>,
         filter: &Filter,
         at: Option<Revision>,
-    ) -> Result<(Resolved, Revision), DiscoveryError> {
-        let (wanted, cache) = (filter.clone(), Arc::clone(&self.shared().instances));
-        let read = reading.read(Weight::Heavy, move |view| {
-            let changed = children_revision(view, &wanted.service)?;
-            let records = maintenance::records(view, &wanted.service, at)?;
-            let mut absent: BTreeSet<&str> = records.keys().map(String::as_str).collect();
-            let (mut instances, mut bytes) = (Vec::new(), 0);
-            each(view, &cache, (&wanted.service, &wanted.after), at, |mut instance| {
-                if let Some(record) = records.get(&instance.id) {
-                    absent.remove(&*instance.id);
-                    record.show(&mut instance);
-                }
-                if wanted.wants(&instance) {
-                    bytes += instance.encoded_len();
-                    instances.push(instance);
-                }
-                instances.len() <= wanted.limit.unwrap_or(INSTANCES_MAX).min(INSTANCES_MAX) && bytes <= ANSWER_BYTES_MAX
-            })?;
-            let fits = instances.len() <= INSTANCES_MAX && bytes <= ANSWER_BYTES_MAX;
-            let absent = absent.into_iter().filter_map(|id| Some(records.get(id)?.absent(&wanted.service, id)));
-            instances.extend(absent.filter(|instance| wanted.wants(instance)));
-            instances.sort_by(|left, right| left.id.cmp(&right.id));
-            let revision = at.unwrap_or(view.revision());
-            Ok((fits, Resolved { revision, instances, protected: false, more: false, records }, changed))
-        });
-        let (fits, resolved, changed) = read.await?;
-        if !fits {
-            return Err(DiscoveryError::TooLarge(format!(
-                "service {} has more than {INSTANCES_MAX} instances, or {ANSWER_BYTES_MAX} bytes of them, that match; \
-                 name tags or a zone",
-                filter.service
-            )));
+    ) -> Result<Resolved, DiscoveryError> {
+        let (mut protection, mut reads) = (self.shared().protections.of(&filter.service), 0);
+        loop {
+            let (wanted, cache) = (filter.clone(), Arc::clone(&self.shared().instances));
+            let read = reading.read(Weight::Heavy, move |view| {
+                // The directory ends with its last instance.
+                let directory = view.stat(wanted.service.directory().as_bytes())?.directory;
+                Ok((resolved(view, &cache, &wanted, protection.clone(), at)?, directory.map(|it| it.children_revision)))
+            });
+            let (Some(resolved), changed) = read.await? else {
+                return Err(DiscoveryError::TooLarge(format!(
+                    "service {} has more than {INSTANCES_MAX} instances, or {ANSWER_BYTES_MAX} bytes of them, that match; \
+                     name tags or a zone",
+                    filter.service
+                )));
+            };
+            protection = self.protection(&filter.service, changed.unwrap_or(resolved.revision)).await;
+            reads += 1;
+            if protection == resolved.protection || reads == READS_MAX {
+                return Ok(resolved);
+            }
         }
-        Ok((resolved, changed))
-    }
-
-    /// The protection of a service, with all expiries up to a revision taken into account.
-    pub(super) async fn protection(&self, service: &ServiceName, upto: Revision) -> Option<Protection> {
-        self.shared().protections.reached(upto, EXPIRY_PATIENCE).await;
-        self.shared().protections.of(service)
     }
 
     /// Reads a service for DNS from this member's store, without a barrier. `None`: there is no such service. Refused if
@@ -241,20 +197,13 @@ impl Services {
     pub async fn find_service(&self, service: &ServiceName) -> Result<Option<FoundService>, DiscoveryError> {
         let filter = Filter::all(service.clone());
         let reading = self.reading(service, Freshness::LOCAL).await?;
-        let (mut resolved, _) = self.stored_instances(&reading, &filter, None).await?;
-        if let Some(protection) = self.shared().protections.of(service) {
-            resolved.add_expired(&protection, &filter);
-        }
-        resolved.instances.retain(|instance| !instance.absent);
-        for warned in resolved.instances.iter_mut().filter(|instance| instance.health() == v1::Health::Warning) {
-            warned.weight = warned.warning_weight.unwrap_or(warned.weight);
-        }
-        let (reader, is_empty) = (service.clone(), resolved.instances.is_empty());
+        let instances = self.matching(&reading, &filter, None).await?.instances;
+        let (reader, is_empty) = (service.clone(), instances.iter().all(|instance| instance.absent));
         let read = reading.read(Weight::Light, move |view| {
             let is_known = !is_empty || view.get(&reader.key(), None)?.is_some();
             is_known.then(|| settings(view, &reader)).transpose()
         });
-        Ok(read.await?.map(|settings| FoundService { instances: resolved.instances, settings }))
+        Ok(read.await?.map(|settings| FoundService::new(instances, settings)))
     }
 
     /// A page of services that follow the name `after`.
@@ -265,9 +214,10 @@ impl Services {
         fresh: Freshness,
     ) -> Result<ServicePage, DiscoveryError> {
         let (reader, cache) = (self.call.sender(), Arc::clone(&self.shared().instances));
-        let read = self
-            .call
-            .read(fresh, listing(), Weight::Heavy, move |view| services(view, &reader, &cache, after.clone(), limit));
+        let reading = self.call.reading(fresh, listing()).await?;
+        let protected = self.shared().protections.all();
+        let read = reading
+            .read(Weight::Heavy, move |view| services(view, &reader, (&cache, &protected), after.clone(), limit));
         Ok(read.await?)
     }
 }
@@ -276,12 +226,12 @@ impl Services {
 fn services(
     view: &StoreView<'_>,
     reader: &SenderRights,
-    cache: &InstanceCache,
+    known: (&InstanceCache, &Protected),
     mut after: Option<Bytes>,
     limit: usize,
 ) -> Result<ServicePage, ReadError> {
     loop {
-        let mut page = some_services(view, reader, cache, after.as_ref(), limit)?;
+        let mut page = some_services(view, reader, known, after.as_ref(), limit)?;
         if page.more_after.is_none() {
             return Ok(page);
         }
@@ -298,7 +248,7 @@ fn services(
 fn some_services(
     view: &StoreView<'_>,
     reader: &SenderRights,
-    cache: &InstanceCache,
+    (cache, protected): (&InstanceCache, &Protected),
     after: Option<&Bytes>,
     limit: usize,
 ) -> Result<ServicePage, ReadError> {
@@ -311,22 +261,27 @@ fn some_services(
     let is_here =
         |name: &[u8]| after.is_none_or(|after| name > &after[..]) && last.as_ref().is_none_or(|last| name <= &last[..]);
     let mut names: BTreeSet<Bytes> = listed.children.into_iter().map(|child| child.name).collect();
-    names.extend(maintained.keys().map(|name| Bytes::from(name.to_string())).filter(|name| is_here(name)));
+    names.extend(
+        maintained
+            .keys()
+            .chain(protected.keys())
+            .map(|name| Bytes::from(name.to_string()))
+            .filter(|name| is_here(name)),
+    );
     for listed in names {
         let name = std::str::from_utf8(&listed).ok().and_then(|name| ServiceName::new(name).ok());
         let Some(name) = name else { continue };
         if !may_see(view, reader, &name)? {
             continue;
         }
-        let records = maintained.get(&name);
+        let known = ServiceFacts { name: &name, records: maintained.get(&name), protection: protected.get(&name) };
         let mut service = v1::services_response::Service {
             name: name.as_str().to_owned(),
             ..v1::services_response::Service::default()
         };
-        each(view, cache, (&name, ""), None, |instance| {
-            let in_maintenance = records.is_some_and(|records| records.contains_key(&instance.id));
-            service.instances += 1;
-            service.healthy += u64::from(is_healthy(&instance) && !in_maintenance);
+        known.each(view, cache, "", None, |instance| {
+            service.instances += u64::from(!instance.absent);
+            service.healthy += u64::from(is_healthy(&instance));
             service.unreadable += u64::from(!instance.malformed.is_empty());
             true
         })?;
@@ -341,23 +296,65 @@ fn some_services(
     Ok(page)
 }
 
-/// Visits the instances of a service in order of their ids, from an id on, until `visit` says false.
-fn each(
+/// `None`: the answer is too large.
+fn resolved(
     view: &StoreView<'_>,
     cache: &InstanceCache,
-    (service, from): (&ServiceName, &str),
+    filter: &Filter,
+    protection: Option<Protection>,
     at: Option<Revision>,
-    mut visit: impl FnMut(v1::Instance) -> bool,
-) -> Result<(), ReadError> {
-    let (start, end) = service.span();
-    scan(view, ([&start, from.as_bytes()].concat().into(), end), at, |kv| {
-        cache.at(&kv.key, &kv.value, kv.meta).is_none_or(&mut visit)
-    })
+) -> Result<Option<Resolved>, ReadError> {
+    let (records, limit) = (maintenance::records(view, &filter.service, at)?, filter.limit.unwrap_or(usize::MAX));
+    let (mut instances, mut bytes, mut fits) = (Vec::new(), 0, true);
+    let known = ServiceFacts { name: &filter.service, records: Some(&records), protection: protection.as_ref() };
+    known.each(view, cache, &filter.after, at, |instance| {
+        if filter.wants(&instance) {
+            bytes += instance.encoded_len();
+            instances.push(instance);
+            fits = instances.len() <= INSTANCES_MAX && bytes <= ANSWER_BYTES_MAX;
+        }
+        fits && instances.len() <= limit
+    })?;
+    let (revision, more, protected) = (at.unwrap_or(view.revision()), instances.len() > limit, protection.is_some());
+    instances.truncate(limit);
+    Ok(fits.then_some(Resolved { revision, instances, protected, more, records, protection }))
 }
 
-fn children_revision(view: &StoreView<'_>, service: &ServiceName) -> Result<Revision, ReadError> {
-    let directory = view.stat(service.directory().as_bytes())?.directory;
-    Ok(directory.map_or(Revision::ZERO, |directory| directory.children_revision))
+impl ServiceFacts<'_> {
+    pub fn show(&self, id: &str, stored: Option<&ParsedInstance>) -> Option<v1::Instance> {
+        let (expired, record) =
+            (self.protection.and_then(|it| it.expired.get(id)), self.records.and_then(|it| it.get(id)));
+        listed_natively((self.name, id), stored, expired, record)
+    }
+
+    /// Visits the listed instances in order of their ids, from an id on, until `visit` says false.
+    fn each(
+        &self,
+        view: &StoreView<'_>,
+        cache: &InstanceCache,
+        from: &str,
+        at: Option<Revision>,
+        mut visit: impl FnMut(v1::Instance) -> bool,
+    ) -> Result<(), ReadError> {
+        let expired = self.protection.into_iter().flat_map(|protection| protection.expired.keys());
+        let others: BTreeSet<&str> =
+            expired.chain(self.records.into_iter().flat_map(Records::keys)).map(String::as_str).collect();
+        let (mut others, mut goes_on) = (others.into_iter().filter(|id| *id >= from).peekable(), true);
+        let mut show = |id: &str, stored: Option<&ParsedInstance>| {
+            goes_on = goes_on && self.show(id, stored).is_none_or(&mut visit);
+            goes_on
+        };
+        let (start, end) = self.name.span();
+        scan(view, ([&start, from.as_bytes()].concat().into(), end), at, |kv| {
+            let Some(id) = self.name.id_in(&kv.key) else { return true };
+            while let Some(other) = others.next_if(|other| *other <= id).filter(|other| *other != id) {
+                show(other, None);
+            }
+            show(id, Some(&cache.parse((self.name, id), &kv.key, &kv.value, kv.meta)))
+        })?;
+        others.all(|other| show(other, None));
+        Ok(())
+    }
 }
 
 pub(super) fn settings(view: &StoreView<'_>, service: &ServiceName) -> Result<ServiceSettings, ReadError> {

@@ -8,27 +8,28 @@
 //! Invariants:
 //! - The watch ends with the right of its client to see the service.
 //! - An update includes all changes up to its revision. A watch that resumes after this revision misses nothing.
+//! - A watch that resumes during or after a protection begins with all instances, because no revision names the expired
+//!   ones that its client has.
 //! - When an expired instance is forgotten, it is not reported as removed if it is registered again.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use quorate_base::error::RequestError;
 use quorate_base::runtime::latest;
-use quorate_member::OpenWatches;
 use quorate_member::watch::{MatchedRevision, OnContactLoss, Scope, WatchNotice, WatchOver, WatchSession, WatchSpec};
-use quorate_member::{Freshness, Needs, Weight};
+use quorate_member::{Freshness, Needs, OpenWatches, Weight};
 use quorate_proto::{Key, Revision, v1};
+use quorate_services::listed::ParsedInstance;
 use quorate_services::maintenance::{Record, Records};
-use quorate_services::names::{ServiceKey, maintenance_of, parse_key};
-use quorate_services::{DiscoveryError, ServiceName};
+use quorate_services::names::{maintenance_of, protections_key};
+use quorate_services::{DiscoveryError, InstanceName};
 use quorate_state::command::Span;
-use quorate_state::outcome::{Change, ChangeKind, KeyValue, Rejection};
+use quorate_state::outcome::{ChangeKind, Meta, Rejection};
 use quorate_state::view::ReadError;
 
 use super::Services;
-use super::protection::Protection;
-use super::resolve::{Filter, Resolved, settings};
+use super::protection::{Protected, Protection};
+use super::resolve::{Filter, ServiceFacts, settings};
 
 const TAG: u64 = 1;
 
@@ -46,13 +47,6 @@ pub struct ServiceUpdate {
     pub dns_ttl_s: u32,
 }
 
-/// The state in which an instance was sent.
-#[derive(Debug, Clone, Copy)]
-struct Sent {
-    mod_revision: i64,
-    expired: bool,
-}
-
 /// A watch of a service.
 pub struct Watching {
     discovery: Services,
@@ -60,10 +54,11 @@ pub struct Watching {
     session: WatchSession,
     /// Counts this watch for its client.
     _counted: OpenWatches,
-    sent: BTreeMap<String, Sent>,
+    /// The instances that the client has. Those without a key are kept, so that none is sent twice.
+    sent: BTreeMap<String, Option<Box<v1::Instance>>>,
     records: Records,
     protection: Option<Protection>,
-    protections: latest::Receiver<Arc<BTreeMap<ServiceName, Protection>>>,
+    protections: latest::Receiver<Protected>,
     revision: Revision,
     dns_ttl_s: u32,
     /// The first update, until it is returned.
@@ -90,12 +85,11 @@ impl Services {
             dns_ttl_s: 0,
             first: None,
         };
-        let Some(after) = after else { return watching.start().await.map(|()| watching) };
-        let reading = self.reading(&watching.filter.service, Freshness::LOCAL).await?;
-        match self.stored_instances(&reading, &watching.filter, Some(after)).await {
-            Ok((resolved, _)) => watching.resume(resolved).await?,
-            Err(error) if is_compacted(&error) => watching.start().await?,
-            Err(error) => return Err(error),
+        match watching.start(after).await {
+            Err(DiscoveryError::Request(RequestError::Unreadable(ReadError::Compacted { .. }))) => {
+                watching.start(None).await?
+            }
+            started => started?,
         }
         Ok(watching)
     }
@@ -112,12 +106,7 @@ impl Watching {
                 biased;
                 notice = self.session.next() => notice,
                 // The sender lives in the discovery.
-                _ = self.protections.changed() => {
-                    if let Some(update) = self.protection_changed().await? {
-                        return Ok(update);
-                    }
-                    continue;
-                }
+                _ = self.protections.changed() => WatchNotice::Events { tag: TAG, items: Vec::new() },
             };
             match notice {
                 WatchNotice::Events { items, .. } => {
@@ -126,7 +115,7 @@ impl Watching {
                     }
                 }
                 WatchNotice::Ended { over: WatchOver::Compacted { .. }, .. } => {
-                    self.start().await?;
+                    self.start(None).await?;
                     return Ok(self.first.take().unwrap_or_default());
                 }
                 WatchNotice::Ended { over: WatchOver::Unavailable(reason), .. } => {
@@ -143,31 +132,21 @@ impl Watching {
         }
     }
 
-    /// Starts with all instances.
-    async fn start(&mut self) -> Result<(), DiscoveryError> {
+    /// Starts after a revision whose instances the client knows, or else with all instances.
+    async fn start(&mut self, after: Option<Revision>) -> Result<(), DiscoveryError> {
         let reading = self.discovery.reading(&self.filter.service, Freshness::LOCAL).await?;
-        let (mut resolved, changed) = self.discovery.stored_instances(&reading, &self.filter, None).await?;
-        self.protection = self.discovery.protection(&self.filter.service, changed).await;
-        if let Some(protection) = &self.protection {
-            resolved.add_expired(protection, &self.filter);
-            reading.check().await?;
-        }
-        self.sent = sent(&resolved);
-        self.records = std::mem::take(&mut resolved.records);
+        let raised =
+            reading.read(Weight::Light, |view| Ok(view.get(&protections_key(), None)?.map(|kv| kv.meta.mod_revision)));
+        let raised = raised.await?;
+        let after = after.filter(|_| raised <= after);
+        let resolved = self.discovery.matching(&reading, &self.filter, after).await?;
+        drop(reading);
+        self.sent = resolved.instances.iter().map(|instance| (instance.id.clone(), None)).collect();
+        (self.records, self.protection) = (resolved.records, resolved.protection);
         self.watch_after(resolved.revision).await?;
-        let changed = resolved.instances.into_iter().map(|instance| (instance.id.clone(), instance)).collect();
-        let update = ServiceUpdate { snapshot: true, changed, ..self.update() };
-        self.first = Some(update);
-        Ok(())
-    }
-
-    /// Starts after a revision whose instances the client knows.
-    async fn resume(&mut self, resolved: Resolved) -> Result<(), DiscoveryError> {
-        self.sent = sent(&resolved);
-        self.records = resolved.records;
-        self.watch_after(resolved.revision).await?;
-        let update = self.protection_changed().await?;
-        self.first = Some(update.unwrap_or_else(|| self.update()));
+        let snapshot = after.is_none() || resolved.protected;
+        let changed = resolved.instances.into_iter().filter(|_| snapshot).map(|it| (it.id.clone(), it)).collect();
+        self.first = Some(ServiceUpdate { snapshot, changed, ..self.update() });
         Ok(())
     }
 
@@ -202,175 +181,88 @@ impl Watching {
     }
 
     async fn events(&mut self, items: Vec<MatchedRevision>) -> Result<Option<ServiceUpdate>, DiscoveryError> {
-        let old_protection = self.protection.clone();
-        let (old_ttl_s, settings_key) = (self.dns_ttl_s, self.filter.service.key());
-        if items.iter().any(|matched| matched.matching().any(|change| change.key == settings_key)) {
+        let (before, service) = (self.update(), self.filter.service.clone());
+        // The documents that have changed, and the instances whose record or protection has.
+        let (mut documents, mut touched) = (BTreeMap::new(), BTreeSet::new());
+        let (mut has_settings, mut has_expiry) = (false, false);
+        for change in items.iter().flat_map(MatchedRevision::matching) {
+            let value = if let ChangeKind::Put { meta, value } = &change.kind { Some((value, *meta)) } else { None };
+            if let Some(id) = service.id_in(&change.key) {
+                has_expiry |= change.kind == ChangeKind::Delete { lease_ended: true };
+                documents.insert(id.to_owned(), value.map(|(value, meta)| self.parse(id, &change.key, value, meta)));
+            } else if let Some(InstanceName { id, .. }) = maintenance_of(&change.key) {
+                self.records.remove(&id);
+                self.records.extend(value.map(|(value, meta)| (id.clone(), Record::new(value, meta))));
+                touched.insert(id);
+            } else {
+                has_settings = true;
+            }
+        }
+        self.revision = items.last().map_or(self.revision, |last| last.item.revision);
+        if has_settings {
             self.read_settings().await?;
         }
-        let expired_at = items.iter().rev().find(|matched| matched.matching().any(is_expiry));
-        if let Some(revision) = expired_at.map(|matched| matched.item.revision) {
-            // The protection decides whether the expired instances stay in the list.
-            self.protection = self.discovery.protection(&self.filter.service, revision).await;
+        if has_expiry || items.is_empty() || self.protection.is_some() {
+            let now = self
+                .discovery
+                .protection(&service, if items.is_empty() { Revision::ZERO } else { self.revision })
+                .await;
+            if now != self.protection {
+                let [old, new] = [&self.protection, &now].map(|each| {
+                    each.iter()
+                        .flat_map(|it| it.expired.iter())
+                        .map(|(id, it)| (id, it.meta.mod_revision))
+                        .collect::<BTreeSet<_>>()
+                });
+                touched.extend(old.symmetric_difference(&new).map(|(id, _)| (*id).clone()));
+                self.protection = now;
+            }
+        }
+        if !touched.is_empty() {
+            touched.retain(|id| !documents.contains_key(id));
+            // This read also checks the right on what the protection shows, which the session does not.
+            documents.extend(self.documents(touched).await?);
         }
         let mut update = self.update();
-        // The records come first, because the health that is shown for a document depends on them.
-        let mut recorded: BTreeSet<String> =
-            items.iter().flat_map(MatchedRevision::matching).filter_map(|change| self.apply_record(change)).collect();
-        for matched in &items {
-            self.revision = matched.item.revision;
-            for change in matched.matching() {
-                if let Some(id) = self.apply_document(change, &mut update) {
-                    recorded.remove(id);
-                }
-            }
+        for (id, stored) in documents {
+            self.add(id, stored.as_ref(), &mut update);
         }
-        update.revision = self.revision;
-        // The remaining records have changed without the document of their instance.
-        for (id, kv) in self.documents(recorded).await? {
-            let now = kv.and_then(|kv| self.discovery.shared().instances.at(&kv.key, &kv.value, kv.meta));
-            let revision = now.as_ref().map_or(Revision::ZERO, |now| Revision(now.mod_revision));
-            self.add(&id, now, revision, &mut update);
-        }
-        let is_changed = old_protection != self.protection;
-        if is_changed {
-            self.add_protection(&mut update).await?;
-        }
-        let is_changed = is_changed || old_ttl_s != self.dns_ttl_s;
-        Ok((is_changed || !update.changed.is_empty() || !update.removed.is_empty()).then_some(update))
+        Ok((update != ServiceUpdate { revision: self.revision, ..before }).then_some(update))
     }
 
-    /// Applies the change of a maintenance record. Returns the id of its instance.
-    fn apply_record(&mut self, change: &Change) -> Option<String> {
-        let id = maintenance_of(&change.key)?.id;
-        match &change.kind {
-            ChangeKind::Put { meta, value } => drop(self.records.insert(id.clone(), Record::new(value, *meta))),
-            ChangeKind::Delete { .. } => drop(self.records.remove(&id)),
-        }
-        Some(id)
+    fn parse(&self, id: &str, key: &Key, value: &[u8], meta: Meta) -> ParsedInstance {
+        self.discovery.shared().instances.parse((&self.filter.service, id), key, value, meta)
     }
 
-    /// Applies the change of a document. Returns the id of its instance.
-    fn apply_document<'a>(&mut self, change: &'a Change, update: &mut ServiceUpdate) -> Option<&'a str> {
-        let Some(ServiceKey::Instance(_, id)) = parse_key(&change.key) else { return None };
-        let (now, mod_revision) = match &change.kind {
-            ChangeKind::Put { meta, value } => {
-                (self.discovery.shared().instances.at(&change.key, value, *meta), meta.mod_revision)
-            }
-            ChangeKind::Delete { .. } => (None, change.previous),
+    /// Adds the new state of an instance to the update.
+    fn add(&mut self, id: String, stored: Option<&ParsedInstance>, update: &mut ServiceUpdate) {
+        let known = ServiceFacts {
+            name: &self.filter.service,
+            records: Some(&self.records),
+            protection: self.protection.as_ref(),
         };
-        self.add(id, now, mod_revision, update);
-        Some(id)
-    }
-
-    /// Adds the new state of an instance to the update. `None`: it is not registered.
-    fn add(&mut self, id: &str, now: Option<v1::Instance>, mod_revision: Revision, update: &mut ServiceUpdate) {
-        let is_stored = now.is_some();
-        let now = match (now, self.records.get(id)) {
-            (Some(mut instance), Some(record)) => {
-                record.show(&mut instance);
-                Some(instance)
-            }
-            (None, _) => self.expired(id).or_else(|| self.absent(id)),
-            (now, None) => now,
-        };
-        let Some(instance) = now.filter(|instance| self.filter.wants(instance)) else {
-            update.changed.remove(id);
-            if self.sent.remove(id).is_some() {
-                update.removed.insert(id.to_owned());
-            }
-            return;
-        };
-        update.removed.remove(id);
-        let sent = Sent { mod_revision: mod_revision.get(), expired: instance.expired };
-        let before = self.sent.insert(id.to_owned(), sent);
-        // A change of the protection may have reported the expiry before this event.
-        if is_stored || !(instance.expired && before.is_some_and(|before| before.expired)) {
-            update.changed.insert(id.to_owned(), instance);
-        }
-    }
-
-    /// Reads the documents of these instances. `None`: it is not registered.
-    async fn documents(&self, ids: BTreeSet<String>) -> Result<Vec<(String, Option<KeyValue>)>, DiscoveryError> {
-        if ids.is_empty() {
-            return Ok(Vec::new());
-        }
-        let directory = self.filter.service.directory();
-        let reading = self.discovery.reading(&self.filter.service, Freshness::LOCAL).await?;
-        let read = reading.read(Weight::Heavy, move |view| {
-            let mut found = Vec::new();
-            for id in &ids {
-                let key = Key::new(format!("{directory}/{id}"));
-                found.push((id.clone(), key.map_or(Ok(None), |key| view.get(&key, None))?));
-            }
-            Ok(found)
-        });
-        Ok(read.await?)
-    }
-
-    fn expired(&self, id: &str) -> Option<v1::Instance> {
-        let mut instance = v1::Instance::clone(self.protection.as_ref()?.expired.get(id)?);
-        if let Some(record) = self.records.get(id) {
-            record.show(&mut instance);
-        }
-        Some(instance)
-    }
-
-    /// An instance in maintenance that is not registered.
-    fn absent(&self, id: &str) -> Option<v1::Instance> {
-        Some(self.records.get(id)?.absent(&self.filter.service, id))
-    }
-
-    /// The update after a change of the protection, if there is one.
-    async fn protection_changed(&mut self) -> Result<Option<ServiceUpdate>, DiscoveryError> {
-        let now = self.protections.borrow_and_update().get(&self.filter.service).cloned();
-        if now == self.protection {
-            return Ok(None);
-        }
-        self.protection = now;
-        let mut update = self.update();
-        self.add_protection(&mut update).await?;
-        Ok(Some(update))
-    }
-
-    /// Adds the instances that are newly listed as expired, and removes those that are not listed any more.
-    async fn add_protection(&mut self, update: &mut ServiceUpdate) -> Result<(), DiscoveryError> {
-        // The session does not check what a protection shows.
-        self.discovery.reading(&self.filter.service, Freshness::LOCAL).await?.check().await?;
-        let expired: Vec<String> = self.protection.iter().flat_map(|each| each.expired.keys().cloned()).collect();
-        for (id, instance) in expired.into_iter().filter_map(|id| self.expired(&id).map(|instance| (id, instance))) {
-            // The client may know the expiry already, or a newer registration of the same id.
-            let sent = self.sent.get(&id);
-            let known = sent.is_some_and(|sent| sent.expired || sent.mod_revision > instance.mod_revision);
-            if !known && self.filter.wants(&instance) {
-                update.removed.remove(&id);
+        if let Some(instance) = known.show(&id, stored).filter(|instance| self.filter.wants(instance)) {
+            let before = self.sent.insert(id.clone(), stored.is_none().then(|| Box::new(instance.clone())));
+            if before.flatten().as_deref() != Some(&instance) {
                 update.changed.insert(id, instance);
             }
+        } else if self.sent.remove(&id).is_some() {
+            update.removed.insert(id);
         }
-        for (id, instance) in update.changed.iter().filter(|(_, instance)| instance.expired) {
-            self.sent.insert(id.clone(), Sent { mod_revision: instance.mod_revision, expired: true });
-        }
-        // These were sent as expired, and are not listed any more.
-        let forgotten = self.sent.iter().filter(|(id, sent)| sent.expired && self.expired(id).is_none());
-        let forgotten = forgotten.map(|(id, _)| id.clone()).collect();
-        for (id, kv) in self.documents(forgotten).await? {
-            // An event reports an instance that is registered again.
-            if kv.is_none() {
-                self.add(&id, None, Revision::ZERO, update);
-            }
-        }
-        Ok(())
     }
-}
 
-fn sent(resolved: &Resolved) -> BTreeMap<String, Sent> {
-    let sent = |instance: &v1::Instance| Sent { mod_revision: instance.mod_revision, expired: instance.expired };
-    resolved.instances.iter().map(|instance| (instance.id.clone(), sent(instance))).collect()
-}
-
-fn is_expiry(change: &Change) -> bool {
-    change.kind == ChangeKind::Delete { lease_ended: true }
-}
-
-fn is_compacted(error: &DiscoveryError) -> bool {
-    matches!(error, DiscoveryError::Request(RequestError::Unreadable(ReadError::Compacted { .. })))
+    /// Reads the documents of these instances, except those that a later event brings. `None`: it is not registered.
+    async fn documents(&self, ids: BTreeSet<String>) -> Result<Vec<(String, Option<ParsedInstance>)>, DiscoveryError> {
+        let service = self.filter.service.clone();
+        let reading = self.discovery.reading(&service, Freshness::LOCAL).await?;
+        let read = reading.read(Weight::Heavy, move |view| {
+            let names = ids.iter().map(|id| InstanceName { service: service.clone(), id: id.clone() });
+            names.map(|name| Ok((view.get(&name.key(), None)?, name.id))).collect::<Result<Vec<_>, _>>()
+        });
+        let found = read
+            .await?
+            .into_iter()
+            .filter(|(kv, _)| kv.as_ref().is_none_or(|kv| kv.meta.mod_revision <= self.revision));
+        Ok(found.map(|(kv, id)| (id.clone(), kv.map(|kv| self.parse(&id, &kv.key, &kv.value, kv.meta)))).collect())
+    }
 }

@@ -4,18 +4,16 @@
 //! - A [`Registration`] is within all bounds.
 //! - Every document can be shown to clients. One that cannot be read is shown with the reason.
 
-use bytes::Bytes;
 use quorate_proto::v1;
-use quorate_proto::{Key, LeaseId, Revision};
+use quorate_proto::{LeaseId, Revision};
 use quorate_state::outcome::{KeyValue, Meta};
 
 use super::check::{Check, Kind};
 use super::document::{Document, Health, Maintenance, Reported, check_note};
 use super::error::DiscoveryError;
 use super::hosts::{HostName, OnHost};
-use super::listed::ListedInstance;
 use super::maintenance::Record;
-use super::names::{InstanceName, ServiceKey, check_id, parse_key};
+use super::names::{InstanceName, ServiceName};
 
 const TTL_MS: std::ops::RangeInclusive<u64> = 1_000..=86_400_000;
 const TTL_DEFAULT_MS: u64 = 15_000;
@@ -179,49 +177,44 @@ impl StoredInstance {
         self.document.as_ref().map_err(malformed)
     }
 
-    /// The instance as the API shows it. The id may be any text.
-    pub fn to_wire(&self, service: &str, id: &str) -> v1::Instance {
-        let blank = v1::Instance { service: service.to_owned(), id: id.to_owned(), ..v1::Instance::default() };
-        match (&check_id(id), &self.document) {
-            (Err(reason), _) | (Ok(()), Err(reason)) => v1::Instance { malformed: reason.clone(), ..blank },
-            (Ok(()), Ok(document)) => v1::Instance {
-                create_revision: self.meta.create_revision.get(),
-                mod_revision: self.meta.mod_revision.get(),
-                lease_id: LeaseId::wire(self.meta.lease),
-                address: document.address.clone(),
-                port: document.port.into(),
-                tags: document.tags.clone(),
-                metadata: document.metadata.clone().into_iter().collect(),
-                weight: document.weight.into(),
-                zone: document.zone.clone(),
-                health: v1::Health::from(document.health()).into(),
-                checks: document.checks.iter().map(Check::to_wire).collect(),
-                health_note: document.health_note.clone(),
-                warning_weight: document.consul.as_ref().map(|origin| origin.warning_weight.into()),
-                consul_id: document.consul.as_ref().map(|origin| origin.id.clone()).unwrap_or_default(),
-                host: document.host().map(HostName::to_string).unwrap_or_default(),
-                expired: document.on_host.as_ref().is_some_and(OnHost::is_kept),
-                ..blank
-            },
+    pub fn to_wire(&self, name: &InstanceName) -> v1::Instance {
+        match &self.document {
+            Ok(document) => to_wire(name, document, self.meta),
+            Err(reason) => malformed(&name.service, &name.id, reason),
         }
     }
 }
 
-impl ListedInstance {
-    /// The instance as the native API shows it.
-    pub fn to_wire(&self) -> v1::Instance {
-        let stored = StoredInstance { document: Ok(self.document.clone()), meta: self.meta };
-        stored.to_wire(self.name.service.as_str(), &self.name.id)
+pub(crate) fn to_wire(name: &InstanceName, document: &Document, meta: Meta) -> v1::Instance {
+    v1::Instance {
+        service: name.service.as_str().to_owned(),
+        id: name.id.clone(),
+        create_revision: meta.create_revision.get(),
+        mod_revision: meta.mod_revision.get(),
+        lease_id: LeaseId::wire(meta.lease),
+        address: document.address.clone(),
+        port: document.port.into(),
+        tags: document.tags.clone(),
+        metadata: document.metadata.clone().into_iter().collect(),
+        weight: document.weight.into(),
+        zone: document.zone.clone(),
+        health: v1::Health::from(document.health()).into(),
+        checks: document.checks.iter().map(Check::to_wire).collect(),
+        health_note: document.health_note.clone(),
+        warning_weight: document.consul.as_ref().map(|origin| origin.warning_weight.into()),
+        consul_id: document.consul.as_ref().map(|origin| origin.id.clone()).unwrap_or_default(),
+        host: document.host().map(HostName::to_string).unwrap_or_default(),
+        expired: document.on_host.as_ref().is_some_and(OnHost::is_kept),
+        ..v1::Instance::default()
     }
 }
 
-/// The instance at a key, as the API shows it. `None`: the key does not belong to an instance.
-pub fn at(key: &Key, value: &Bytes, meta: Meta) -> Option<v1::Instance> {
-    match parse_key(key)? {
-        ServiceKey::Instance(service, id) => {
-            Some(StoredInstance { document: Document::read(value), meta }.to_wire(service.as_str(), id))
-        }
-        ServiceKey::Settings(_) => None,
+pub(crate) fn malformed(service: &ServiceName, id: &str, reason: &str) -> v1::Instance {
+    v1::Instance {
+        service: service.to_string(),
+        id: id.to_owned(),
+        malformed: reason.to_owned(),
+        ..v1::Instance::default()
     }
 }
 

@@ -6,13 +6,14 @@
 //! | `document.rs`, `check.rs`, `settings.rs`, `maintenance.rs`, `hosts/` | the JSON documents at these keys |
 //! | `origin.rs`, `eureka.rs` | the fields that only Consul's or Eureka's API has |
 //! | `written.rs`, `faults.rs` | tolerant reading of JSON, and reports of documents that cannot be read |
-//! | `instance.rs`, `listed.rs` | instances in requests and in lists |
-//! | `probe.rs` | makes one health check |
+//! | `instance.rs`, `listed.rs` | instances in requests, and the rule for what is listed |
+//! | `probe.rs`, `check_state.rs` | makes one health check, and counts its results |
 //!
 //! This crate may use `quorate-base` and `quorate-state`.
 #![deny(clippy::disallowed_macros)]
 
 pub mod check;
+mod check_state;
 pub mod document;
 pub mod error;
 pub mod eureka;
@@ -28,12 +29,13 @@ pub mod settings;
 mod written;
 
 pub use check::Check;
+pub use check_state::CheckState;
 pub use document::{Document, Health, Maintenance, Reported, note as cut_note};
 pub use error::DiscoveryError;
 pub use eureka::{EurekaOrigin, EurekaStatus};
 pub use faults::fault;
 pub use hosts::{HOSTS_DIRECTORY, HostAgent, HostName, HostRecord, OnHost};
-pub use instance::{Registration, at as instance_at, maintenance, reported};
+pub use instance::{Registration, maintenance, reported};
 pub use listed::{DNS_ROLE, FoundService, ListedInstance, is_healthy};
 pub use names::{InstanceName, ServiceName};
 pub use origin::{ConsulOrigin, TaggedAddress};

@@ -1,10 +1,20 @@
-//! An instance as lists show it.
+//! The one rule for what is listed. Resolve, watches, DNS, and the APIs of Consul and Eureka all use [`listed`].
+//!
+//! Invariants:
+//! - The rule is pure. The host and the silence of checks are part of the document, so it needs no further read.
+
+use std::sync::Arc;
 
 use quorate_proto::{Revision, v1};
 use quorate_state::outcome::Meta;
 
+use crate::instance::{malformed, to_wire};
 use crate::maintenance::Record;
-use crate::{Document, InstanceName, ServiceSettings};
+use crate::names::check_id;
+use crate::{Document, Health, InstanceName, ServiceName, ServiceSettings};
+
+/// The value at the key of an instance. The error says why it cannot be read.
+pub type ParsedInstance = Result<Arc<ListedInstance>, String>;
 
 /// DNS has the rights of this role.
 pub const DNS_ROLE: &str = "dns";
@@ -15,8 +25,8 @@ pub struct ListedInstance {
     /// In maintenance also if only the maintenance record says so.
     pub document: Document,
     pub meta: Meta,
-    /// The stored document, if it differs.
-    stored: Option<Box<Document>>,
+    /// The stored instance, if it differs.
+    stored: Option<Arc<Self>>,
 }
 
 /// A service as DNS needs it.
@@ -27,16 +37,73 @@ pub struct FoundService {
     pub settings: ServiceSettings,
 }
 
-impl ListedInstance {
-    pub fn new(name: InstanceName, mut document: Document, meta: Meta, record: Option<&Record>) -> Self {
-        document.drop_misplaced_origin(&name);
-        let mut stored = None;
-        if let Some(record) = record.filter(|_| document.maintenance.is_none()) {
-            stored = Some(Box::new(document.clone()));
-            document.maintenance = Some(record.maintenance().clone());
-            document.settle();
+/// The stored instance, or else the expired one that a protection keeps. A maintenance record overrides its health.
+pub fn listed(
+    stored: Option<&Arc<ListedInstance>>,
+    expired: Option<&Arc<ListedInstance>>,
+    record: Option<&Record>,
+) -> Option<Arc<ListedInstance>> {
+    let plain = stored.or(expired).map(|instance| instance.stored.as_ref().unwrap_or(instance))?;
+    let shown = plain.document.maintenance.as_ref().filter(|_| plain.document.health() == Health::Maintenance);
+    let Some(record) = record.filter(|record| Some(record.maintenance()) != shown) else {
+        return Some(Arc::clone(plain));
+    };
+    let mut document = Document { maintenance: Some(record.maintenance().clone()), ..plain.document.clone() };
+    document.settle();
+    Some(Arc::new(ListedInstance {
+        name: plain.name.clone(),
+        document,
+        meta: plain.meta,
+        stored: Some(Arc::clone(plain)),
+    }))
+}
+
+/// The same for the native API. It also shows operators a malformed document, and a maintenance without an instance.
+pub fn listed_natively(
+    (service, id): (&ServiceName, &str),
+    stored: Option<&ParsedInstance>,
+    expired: Option<&Arc<ListedInstance>>,
+    record: Option<&Record>,
+) -> Option<v1::Instance> {
+    let stored = match stored.map(Result::as_ref).transpose() {
+        Ok(stored) => stored,
+        Err(reason) => return Some(malformed(service, id, reason)),
+    };
+    let Some(instance) = listed(stored, expired, record) else { return Some(record?.absent(service, id)) };
+    let mut shown = instance.to_wire();
+    shown.expired |= stored.is_none();
+    Some(shown)
+}
+
+impl FoundService {
+    pub fn new(mut instances: Vec<v1::Instance>, settings: ServiceSettings) -> Self {
+        instances.retain(|instance| !instance.absent);
+        for warned in instances.iter_mut().filter(|instance| instance.health() == v1::Health::Warning) {
+            warned.weight = warned.warning_weight.unwrap_or(warned.weight);
         }
-        Self { name, document, meta, stored }
+        Self { instances, settings }
+    }
+}
+
+impl ListedInstance {
+    pub fn new(name: InstanceName, mut document: Document, meta: Meta) -> Self {
+        document.drop_misplaced_origin(&name);
+        Self { name, document, meta, stored: None }
+    }
+
+    pub fn parse(name: InstanceName, value: &[u8], meta: Meta) -> ParsedInstance {
+        check_id(&name.id)?;
+        Ok(Arc::new(Self::new(name, Document::read(value)?, meta)))
+    }
+
+    /// The instance as the native API shows it.
+    pub fn to_wire(&self) -> v1::Instance {
+        to_wire(&self.name, &self.document, self.meta)
+    }
+
+    /// Whether only its record shows the maintenance.
+    pub fn is_overridden(&self) -> bool {
+        self.stored.is_some()
     }
 
     /// An instance of Consul's API that has no key. `None`: the document has no valid field `consul`.
@@ -44,12 +111,12 @@ impl ListedInstance {
         let name = document.consul.as_ref()?.instance_name().ok()?;
         let (create_revision, mod_revision) = (Revision::FIRST, Revision::FIRST);
         let meta = Meta { create_revision, mod_revision, version: 1, lease: None, created_ms: 0, modified_ms: 0 };
-        Some(Self::new(name, document, meta, None))
+        Some(Self::new(name, document, meta))
     }
 
     /// The document without the maintenance that only the record has.
     pub fn as_stored(&self) -> &Document {
-        self.stored.as_deref().unwrap_or(&self.document)
+        &self.stored.as_deref().unwrap_or(self).document
     }
 
     /// The name of its service, as a client of Consul's API has written it.

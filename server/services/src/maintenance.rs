@@ -51,14 +51,6 @@ impl Record {
         self.meta.mod_revision
     }
 
-    /// Shows an instance as being in maintenance.
-    pub fn show(&self, instance: &mut v1::Instance) {
-        if instance.malformed.is_empty() {
-            instance.set_health(v1::Health::Maintenance);
-            instance.health_note.clone_from(&self.maintenance.note);
-        }
-    }
-
     /// Represents an instance in maintenance that is not registered.
     pub fn absent(&self, service: &ServiceName, id: &str) -> v1::Instance {
         v1::Instance {

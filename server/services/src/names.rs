@@ -7,8 +7,8 @@
 //! | `quorate.ttl/<service>/<instance>/<check>` | exists while the reports for a TTL check are in time |
 //! | `quorate.maintenance/<service>/<instance>` | exists while the instance is in maintenance |
 //! | `quorate.checkers/<member>` | exists while the member makes health checks |
-//! | `quorate.protected/<service>/<revision>` | exists while a protection that began with this expiry may last |
-//! | `quorate.protections` | is written when a protection of expired instances begins or ends |
+//! | `quorate.protected/<service>/<revision>` | exists while a protection that began with this loss may last |
+//! | `quorate.protections` | is written when a protection begins or ends |
 //! | `quorate.claims/<number>` | is written whenever an id of Consul's API with this hash is taken |
 //!
 //! Invariants:
@@ -93,6 +93,12 @@ impl ServiceName {
         key(self.directory())
     }
 
+    /// The id in the key of one of its instances. It is not checked.
+    pub fn id_in<'k>(&self, key: &'k Key) -> Option<&'k str> {
+        let below = std::str::from_utf8(key.as_bytes()).ok()?.strip_prefix(ROOT)?.strip_prefix('/')?;
+        below.strip_prefix(&self.0)?.strip_prefix('/').filter(|id| !id.is_empty() && !id.contains('/'))
+    }
+
     /// The keys below the service, which a reader must be able to read.
     pub fn instances(&self) -> Span {
         Span::below(self.directory().as_bytes())
@@ -103,7 +109,7 @@ impl ServiceName {
         span_of_prefix(&format!("{ROOT}/{}/", self.0))
     }
 
-    /// The record of the protection whose first expiry has this revision.
+    /// The record of the protection whose first loss has this revision.
     pub fn protected_key(&self, since: Revision) -> Key {
         key(format!("{PROTECTED_PREFIX}{}/{:016x}", self.0, since.get()))
     }

@@ -123,7 +123,7 @@ table! {
     Contact,        "q-contact",      EndsMember;
     /// A thread with a runtime for the background work of discovery.
     Discovery,      "q-discovery",    EndsMember;
-    /// Notices that most instances of a service expire at once.
+    /// Stores the records of protected services.
     Protection,     "q-protect",      EndsMember;
     /// Renews the records of instances in maintenance.
     Maintenance,    "q-maintain",     EndsMember;
@@ -131,7 +131,7 @@ table! {
     Checker,        "q-checker",      EndsMember;
     /// Makes one health check for another member.
     Witness,        "q-witness",      Logged;
-    /// Keeps the parsed instances in memory, once a door has asked for them.
+    /// Follows the keys of discovery, and keeps the journal of instances.
     Catalog,        "q-catalog",      EndsMember;
     /// At the leader: notes failed hosts in their instances, and ends their sessions.
     Hosts,          "q-hosts",        EndsMember;

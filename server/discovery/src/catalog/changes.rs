@@ -19,12 +19,11 @@ use parking_lot::{Mutex, RwLock};
 use quorate_base::runtime::latest;
 use quorate_member::{Freshness, Member, Weight};
 use quorate_proto::Revision;
-use quorate_services::names::instance_of;
 use quorate_services::{DiscoveryError, InstanceName, ListedInstance, ServiceName};
-use quorate_state::outcome::Change;
 use tokio::time::sleep;
 
 use super::{Catalog, CatalogContents, ListedService, ServiceListing};
+use crate::follower::ParsedChange;
 use crate::protection::Protection;
 use crate::resolve::{listing, may_see};
 use crate::{Discovery, Services};
@@ -36,7 +35,7 @@ const RECENT_TICKS: u64 = 37;
 const REMOVED_MAX: usize = 10_000;
 
 #[derive(Default)]
-pub(super) struct JournalKeeper {
+pub struct JournalKeeper {
     is_on: latest::Sender<bool>,
     newest: RwLock<(Option<JournalSource>, Arc<Journal>)>,
     /// Held while the next journal is made. It has the current tick.
@@ -202,12 +201,12 @@ impl JournalWriter {
 
 impl JournalKeeper {
     /// Call it before the contents apply the change.
-    pub(super) fn note(&self, contents: &CatalogContents, change: &Change) {
+    pub fn note(&self, contents: &CatalogContents, change: &ParsedChange) {
         // A put removes an instance too, if its document cannot be read.
         if *self.is_on.borrow() {
             let mut removed = self.removed.lock();
             if removed.len() < REMOVED_MAX {
-                removed.extend(instance_of(&change.key).and_then(|name| instance_in(contents, &name)));
+                removed.extend(change.name.as_ref().and_then(|name| instance_in(contents, name)));
             }
         }
     }
@@ -277,10 +276,11 @@ impl Services {
     /// The caller has the turn.
     async fn advance_journal(&self, tick: u64) -> Result<Arc<Journal>, DiscoveryError> {
         let keeper = &self.shared().catalog.journal;
-        let (index, mut listing) =
-            self.read_catalog(|contents| (index_of(contents), ServiceListing::of_all(contents))).await?;
-        let source = JournalSource { index, protected: self.shared().protections.all() };
-        self.add_expired(&mut listing, None).await;
+        let read = self.read_catalog(|contents| {
+            let protected = self.shared().protections.all();
+            (ServiceListing::new(contents, &protected, None), JournalSource { index: index_of(contents), protected })
+        });
+        let (listing, source) = read.await?;
         let removed = std::mem::take(&mut *keeper.removed.lock());
         let old = Arc::clone(&keeper.newest.read().1);
         let new = Arc::new(old.next(&listing.services, &removed, tick));
@@ -320,7 +320,7 @@ mod tests {
         let (contents, mut services) = (CatalogContents::default(), Vec::new());
         for id in ids {
             let (name, meta) = (InstanceName::new("web", id.to_string()).unwrap(), new_meta(None, Revision(2), None));
-            let instance = ListedInstance::new(name, Document::new("h".to_owned(), 80), meta, None);
+            let instance = ListedInstance::new(name, Document::new("h".to_owned(), 80), meta);
             contents.add_expired(&mut services, &Arc::new(instance));
         }
         services

@@ -13,20 +13,19 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use quorate_member::{StoreView, scan};
-use quorate_proto::{Key, Revision};
-use quorate_services::ListedInstance;
+use quorate_proto::Revision;
 use quorate_services::document::note;
-use quorate_services::hosts::{HostKey, scoped_id};
+use quorate_services::hosts::scoped_id;
+use quorate_services::listed::listed;
 use quorate_services::maintenance::Record;
 use quorate_services::names::{
-    MAINTENANCE_PREFIX, PROTECTIONS_KEY, ROOT, instance_of, maintenance_of, protections_key, service_above,
-    span_of_prefix,
+    MAINTENANCE_PREFIX, PROTECTIONS_KEY, ROOT, maintenance_of, protections_key, service_above, span_of_prefix,
 };
-use quorate_services::{DiscoveryError, Document, HostName, InstanceName, ServiceName};
-use quorate_state::outcome::{Change, ChangeKind, Meta};
+use quorate_services::{DiscoveryError, Document, HostName, InstanceName, ListedInstance, ServiceName};
 use quorate_state::view::ReadError;
 
 use super::hosts::HostIndex;
+use crate::follower::ParsedChange;
 
 #[derive(Debug, Clone)]
 pub struct ListedService {
@@ -53,8 +52,6 @@ pub struct CatalogContents {
     pub index: Revision,
     /// A protection last began or ended here. No listing has a lower index.
     pub index_min: Revision,
-    /// The last change of an instance since the load. It may have begun or ended a protection.
-    pub instance_changed: Revision,
     pub services: BTreeMap<ServiceName, Arc<ListedService>>,
     pub hosts: HostIndex,
     records: HashMap<InstanceName, Record>,
@@ -123,10 +120,6 @@ impl<'a> ConsulId<'a> {
     pub fn unknown(self) -> DiscoveryError {
         DiscoveryError::NotFound { name: self.to_string() }
     }
-
-    pub fn contended(self) -> DiscoveryError {
-        DiscoveryError::Contended { name: self.to_string() }
-    }
 }
 
 impl fmt::Display for ConsulId<'_> {
@@ -157,8 +150,12 @@ impl IdHolders {
 }
 
 impl CatalogContents {
-    /// Reads one service, or all of them. `index` is the index of what was asked for.
-    pub fn load(view: &StoreView<'_>, only: Option<&ServiceName>) -> Result<Self, ReadError> {
+    /// Reads one service, or all of them. `index` is the index of what was asked for. `visit` gets each key too.
+    pub fn load(
+        view: &StoreView<'_>,
+        only: Option<&ServiceName>,
+        mut visit: impl FnMut(ParsedChange),
+    ) -> Result<Self, ReadError> {
         let below = only.map(|service| format!("{service}/")).unwrap_or_default();
         let prefix = format!("{ROOT}/{below}");
         let index = view.names_revision(prefix.as_bytes(), None)?;
@@ -170,13 +167,14 @@ impl CatalogContents {
         })?;
         let mut written: HashMap<ServiceName, Revision> = HashMap::new();
         scan(view, span_of_prefix(&prefix), None, |kv| {
-            let shown_record = contents.set_document(&kv.key, Some((&kv.value, kv.meta)));
-            let revision = kv.meta.mod_revision.max(shown_record);
+            let change = ParsedChange::loaded(kv);
+            let revision = change.revision.max(contents.set_document(&change));
             contents.index = contents.index.max(revision);
-            if let Some(service) = service_above(&kv.key) {
+            if let Some(service) = service_above(&change.key) {
                 let newest = written.entry(service).or_default();
                 *newest = revision.max(*newest);
             }
+            visit(change);
             true
         })?;
         for (name, service) in &mut contents.services {
@@ -186,33 +184,29 @@ impl CatalogContents {
         Ok(contents)
     }
 
-    /// Applies a change of a key below `/services/`, of a maintenance record, or of the key of protections.
-    pub fn apply(&mut self, revision: Revision, change: &Change) {
-        self.revision = revision;
+    /// No key of the catalog has changed up to this revision.
+    pub fn pass(&mut self, revision: Revision) {
+        self.revision = self.revision.max(revision);
+    }
+
+    pub fn apply(&mut self, change: &ParsedChange) {
+        self.revision = change.revision;
         if change.key.as_bytes() == PROTECTIONS_KEY.as_bytes() {
-            self.index_min = revision;
-            return;
+            self.index_min = change.revision;
         }
-        if instance_of(&change.key).is_some() {
-            self.instance_changed = revision;
-        }
-        let value = match &change.kind {
-            ChangeKind::Put { meta, value } => Some((&value[..], *meta)),
-            ChangeKind::Delete { .. } => None,
-        };
-        let service = if change.key.as_bytes().starts_with(MAINTENANCE_PREFIX.as_bytes()) {
-            let Some(name) = maintenance_of(&change.key) else { return };
-            if !self.set_record(&name, value.map(|(value, meta)| Record::new(value, meta))) {
-                return;
-            }
+        let service = if change.key.as_bytes().starts_with(ROOT.as_bytes()) {
+            self.set_document(change);
+            service_above(&change.key)
+        } else if let Some(name) = maintenance_of(&change.key)
+            && self.set_record(&name, change.value.as_ref().map(|(value, meta)| Record::new(value, *meta)))
+        {
             Some(name.service)
         } else {
-            self.set_document(&change.key, value);
-            service_above(&change.key)
+            return;
         };
-        self.index = revision;
+        self.index = change.revision;
         if let Some(service) = service.and_then(|service| self.services.get_mut(&service)) {
-            Arc::make_mut(service).index = revision;
+            Arc::make_mut(service).index = change.revision;
         }
     }
 
@@ -225,10 +219,8 @@ impl CatalogContents {
         }
         let service = Arc::make_mut(&mut services[at]);
         service.tags.take();
-        service.instances.entry(name.id.clone()).or_insert_with(|| match self.records.get(name) {
-            None => Arc::clone(expired),
-            record => Arc::new(ListedInstance::new(name.clone(), expired.document.clone(), expired.meta, record)),
-        });
+        let shown = listed(service.get(&name.id), Some(expired), self.records.get(name));
+        service.instances.extend(shown.map(|shown| (name.id.clone(), shown)));
     }
 
     /// The instances that have an id on a host, in order of their names. `None`: all that have no agent.
@@ -264,30 +256,21 @@ impl CatalogContents {
     }
 
     /// Returns the revision of the maintenance record if only that shows the maintenance, and zero otherwise.
-    fn set_document(&mut self, key: &Key, value: Option<(&[u8], Meta)>) -> Revision {
-        if let Some(key) = HostKey::parse(key) {
-            self.hosts.set_key(key, value, self.revision);
-        }
-        let Some(name) = instance_of(key) else { return Revision::ZERO };
-        let record = self.records.get(&name);
-        let instance = value.and_then(|(value, meta)| {
-            Some(ListedInstance::new(name.clone(), Document::read(value).ok()?, meta, record))
-        });
-        let shown =
-            record.filter(|_| instance.as_ref().is_some_and(|instance| instance.as_stored().maintenance.is_none()));
+    fn set_document(&mut self, change: &ParsedChange) -> Revision {
+        self.hosts.set_key(change, self.revision);
+        let Some(name) = &change.name else { return Revision::ZERO };
+        let record = self.records.get(name);
+        let instance = listed(change.instance.as_ref(), None, record);
+        let shown = record.filter(|_| instance.as_ref().is_some_and(|instance| instance.is_overridden()));
         let revision = shown.map_or(Revision::ZERO, Record::revision);
-        self.set(&name, instance);
+        self.set(name, instance);
         revision
     }
 
     /// Returns whether the record decides how an instance is shown.
     fn set_record(&mut self, name: &InstanceName, record: Option<Record>) -> bool {
         let old = self.services.get(&name.service).and_then(|service| service.instances.get(&name.id));
-        let new = old.and_then(|old| {
-            let stored = old.as_stored();
-            let decides = stored.maintenance.is_none();
-            decides.then(|| ListedInstance::new(name.clone(), stored.clone(), old.meta, record.as_ref()))
-        });
+        let new = listed(old, None, record.as_ref()).filter(|new| old.is_some_and(|old| !Arc::ptr_eq(old, new)));
         match record {
             Some(record) => drop(self.records.insert(name.clone(), record)),
             None => drop(self.records.remove(name)),
@@ -295,8 +278,7 @@ impl CatalogContents {
         new.map(|new| self.set(name, Some(new))).is_some()
     }
 
-    fn set(&mut self, name: &InstanceName, instance: Option<ListedInstance>) {
-        let instance = instance.map(Arc::new);
+    fn set(&mut self, name: &InstanceName, instance: Option<Arc<ListedInstance>>) {
         let service = self.services.entry(name.service.clone()).or_insert_with(|| ListedService::empty(&name.service));
         // This copies the map only while an answer still uses it.
         let service = Arc::make_mut(service);

@@ -17,6 +17,7 @@ use quorate_state::outcome::{Fault, Meta};
 use super::ServiceListing;
 use super::contents::{CatalogContents, ListedService};
 use crate::Services;
+use crate::follower::ParsedChange;
 use crate::hosts::owning;
 use crate::resolve::{listing, may_see};
 
@@ -106,22 +107,23 @@ impl HostIndex {
         own.map(|(address, (_, meta))| (address.clone(), *meta)).collect()
     }
 
-    pub(super) fn set_key(&mut self, key: HostKey, value: Option<(&[u8], Meta)>, revision: Revision) {
+    pub(super) fn set_key(&mut self, change: &ParsedChange, revision: Revision) {
+        let (Some(key), value) = (HostKey::parse(&change.key), change.value.as_ref()) else { return };
         let name = match key {
             HostKey::Alive(name) => {
-                let alive = value.map(|(value, meta)| AliveKey::new(value, meta));
+                let alive = value.map(|(value, meta)| AliveKey::new(value, *meta));
                 return self.change(&name, revision, |host| host.alive = alive);
             }
             HostKey::Record(name) => name,
         };
-        let (shown, mut record) = value.and_then(|(value, _)| HostRecord::read_named(value).ok()).unzip();
-        let meta = value.map(|(_, meta)| meta);
+        let (shown, mut record) = change.host.clone().unzip();
+        let meta = value.map(|(_, meta)| *meta);
         match record.take_if(|record| record.alias_of.is_some()).and_then(|alias| alias.alias_of).zip(meta) {
             Some(alias) => self.aliases.insert(name.clone(), alias),
             None => self.aliases.remove(&name),
         };
         self.change(&name, revision, |host| {
-            host.name = shown.flatten().filter(|shown| *shown == name).unwrap_or_else(|| name.clone());
+            host.name = shown.unwrap_or_else(|| name.clone());
             (host.meta, host.record) = (meta.filter(|_| record.is_some()), record);
         });
     }

@@ -1,7 +1,6 @@
 //! The catalog: all instances, parsed and in memory. Clients of Consul's API ask for all services every few seconds.
 //!
-//! The first read makes the member load it, so a member without such clients has none. One watch keeps it current. It
-//! is loaded again if this watch has missed changes, after a compaction or a snapshot install.
+//! The first read makes the member load it, so a member without such clients has none. The follower keeps it current.
 //!
 //! Invariants:
 //! - A read waits until the catalog has all revisions that the member had applied when the read began.
@@ -14,40 +13,29 @@ mod changes;
 mod contents;
 mod hosts;
 
-use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::RwLock;
-use quorate_base::runtime::latest;
-use quorate_member::ReadSteps;
-use quorate_member::watch::{OnContactLoss, Scope, WatchNotice, WatchOver, WatchSpec};
-use quorate_member::{Freshness, Needs, Weight};
+use quorate_member::watch::Scope;
+use quorate_member::{Freshness, Needs, ReadSteps, Weight};
 use quorate_proto::Revision;
-use quorate_services::names::{MAINTENANCE_PREFIX, ROOT, protections_key, span_of_prefix};
+use quorate_services::names::{MAINTENANCE_PREFIX, ROOT, protections_key};
 use quorate_services::{DiscoveryError, ListedInstance, ServiceName};
 use quorate_state::command::Span;
-use tokio::time::{sleep, timeout_at};
 
-use super::resolve::{EXPIRY_PATIENCE, listing, may_see};
-use super::{Services, changing};
+use super::protection::Protected;
+use super::resolve::{listing, may_see};
+use super::{Services, changing, prefixed};
 pub use changes::{Journal, JournalEntry, JournalService, JournalView, keep_journal};
-use contents::CatalogContents;
+pub(super) use contents::CatalogContents;
 pub use contents::ListedService;
 pub(super) use contents::{ConsulId, is_reached};
 pub use hosts::{HostListing, ListedHost};
 
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
-const TAG: u64 = 1;
-
 #[derive(Default)]
 pub struct Catalog {
-    contents: RwLock<CatalogContents>,
-    /// The newest revision that a read waits for. `None`: there was no read yet.
-    wanted: latest::Sender<Option<Revision>>,
-    /// The revision of the contents. `None`: they are not loaded yet.
-    reached: latest::Sender<Option<Revision>>,
-    journal: changes::JournalKeeper,
+    pub contents: RwLock<CatalogContents>,
+    pub journal: changes::JournalKeeper,
 }
 
 #[derive(Debug)]
@@ -64,18 +52,18 @@ impl ServiceListing {
         self.services.iter().flat_map(|service| service.instances())
     }
 
-    fn of_all(contents: &CatalogContents) -> Self {
-        Self {
-            services: contents.services.values().cloned().collect(),
-            index: contents.index.max(contents.index_min),
-            revision: contents.revision,
+    /// One service or all of them, with the expired instances of those that are protected.
+    fn new(contents: &CatalogContents, protected: &Protected, only: Option<&ServiceName>) -> Self {
+        let (mut services, index) = match only.map(|name| contents.services.get(name)) {
+            None => (contents.services.values().cloned().collect(), contents.index),
+            Some(None) => (Vec::new(), contents.index),
+            Some(Some(service)) => (vec![Arc::clone(service)], service.index),
+        };
+        let wanted = protected.iter().filter(|(service, _)| only.is_none_or(|only| only == *service));
+        for expired in wanted.flat_map(|(_, protection)| protection.expired.values()) {
+            contents.add_expired(&mut services, expired);
         }
-    }
-
-    fn of_one(contents: &CatalogContents, name: &ServiceName) -> Option<Self> {
-        let service = contents.services.get(name)?;
-        let index = service.index.max(contents.index_min);
-        Some(Self { services: vec![Arc::clone(service)], index, revision: contents.revision })
+        Self { services, index: index.max(contents.index_min), revision: contents.revision }
     }
 }
 
@@ -87,13 +75,9 @@ pub fn listing_scope(service: Option<&str>) -> Scope {
         // No service can have this name, so the listing never changes.
         Some(None) => "?/".to_owned(),
     };
-    let range = |prefix: String| {
-        let (start, end) = span_of_prefix(&prefix);
-        Scope::Range { start, end: Some(end) }
-    };
     Scope::AnyOf(vec![
-        range(format!("{ROOT}/{below}")),
-        range(format!("{MAINTENANCE_PREFIX}{below}")),
+        prefixed(&format!("{ROOT}/{below}")),
+        prefixed(&format!("{MAINTENANCE_PREFIX}{below}")),
         Scope::Key(protections_key()),
     ])
 }
@@ -106,11 +90,7 @@ impl Services {
     /// All services that the caller may read.
     pub async fn list_all(&self, fresh: Freshness) -> Result<ServiceListing, DiscoveryError> {
         let reading = self.call.reading(fresh, listing()).await?;
-        let mut listing = self.read_catalog(ServiceListing::of_all).await?;
-        if listing.services.is_empty() {
-            listing = list_from_store(&reading, None).await?;
-        }
-        self.add_expired(&mut listing, None).await;
+        let mut listing = self.list(&reading, None).await?;
         let (sender, services) = (self.call.sender(), std::mem::take(&mut listing.services));
         let readable = reading.read(Weight::Light, move |view| {
             let mut readable = Vec::with_capacity(services.len());
@@ -131,25 +111,30 @@ impl Services {
             return Ok(ServiceListing { services: Vec::new(), index: Revision(1), revision });
         };
         let reading = self.reading(&name, fresh).await?;
-        let mut listing = match self.read_catalog(|contents| ServiceListing::of_one(contents, &name)).await? {
-            Some(listing) => listing,
-            None => list_from_store(&reading, Some(name.clone())).await?,
-        };
-        self.add_expired(&mut listing, Some(&name)).await;
+        let listing = self.list(&reading, Some(&name)).await?;
         reading.check().await?;
         Ok(listing)
     }
 
-    /// Adds the expired instances of one protected service, or of all.
-    async fn add_expired(&self, listing: &mut ServiceListing, only: Option<&ServiceName>) {
-        let (catalog, protections) = (&self.shared().catalog, &self.shared().protections);
-        let changed = catalog.contents.read().instance_changed;
-        protections.reached(changed, EXPIRY_PATIENCE).await;
-        let (protected, contents) = (protections.all(), catalog.contents.read());
-        let wanted = protected.iter().filter(|(service, _)| only.is_none_or(|only| only == *service));
-        for expired in wanted.flat_map(|(_, protection)| protection.listed.iter()) {
-            contents.add_expired(&mut listing.services, expired);
+    async fn list(
+        &self,
+        reading: &ReadSteps<'_>,
+        only: Option<&ServiceName>,
+    ) -> Result<ServiceListing, DiscoveryError> {
+        let read = self.read_catalog(|contents| {
+            let protected = self.shared().protections.all();
+            let is_stored = only.map_or(!contents.services.is_empty(), |name| contents.services.contains_key(name));
+            (is_stored.then(|| ServiceListing::new(contents, &protected, only)), protected, contents.index_min)
+        });
+        let (listing, protected, index_min) = read.await?;
+        if let Some(listing) = listing {
+            return Ok(listing);
         }
+        let name = only.cloned();
+        let stored = reading.read(Weight::Heavy, move |view| CatalogContents::load(view, name.as_ref(), drop)).await?;
+        // The index must not rise for the end of a protection that the answer still shows.
+        let protected = if stored.index_min > index_min { self.shared().protections.all() } else { protected };
+        Ok(ServiceListing::new(&stored, &protected, only))
     }
 
     /// The instance with an id of Consul's API, if the caller may read it.
@@ -202,93 +187,7 @@ impl Services {
     }
 
     pub(super) async fn read_catalog<T>(&self, read: impl FnOnce(&CatalogContents) -> T) -> Result<T, DiscoveryError> {
-        let (catalog, revision) = (&self.shared().catalog, Some(self.call.member().revision()));
-        if *catalog.reached.borrow() < revision {
-            let mut reached = catalog.reached.subscribe();
-            catalog.wanted.send_if_modified(|wanted| raise(wanted, revision));
-            let has_it = async { reached.wait_for(|reached| *reached >= revision).await.is_ok() };
-            if timeout_at(self.call.deadline(), has_it).await != Ok(true) {
-                let reason = "this member is still reading the instances; try again, or at another member";
-                return Err(DiscoveryError::Unavailable(reason.to_owned()));
-            }
-        }
-        Ok(read(&catalog.contents.read()))
-    }
-}
-
-async fn list_from_store(reading: &ReadSteps<'_>, only: Option<ServiceName>) -> Result<ServiceListing, DiscoveryError> {
-    Ok(ServiceListing::of_all(
-        &reading.read(Weight::Heavy, move |view| CatalogContents::load(view, only.as_ref())).await?,
-    ))
-}
-
-/// Returns whether the revision has risen.
-fn raise(revision: &mut Option<Revision>, to: Option<Revision>) -> bool {
-    let rises = to > *revision;
-    *revision = to.max(*revision);
-    rises
-}
-
-/// Keeps the catalog current from its first read on. Never completes.
-pub async fn run(discovery: Services) -> Result<(), Infallible> {
-    let catalog = &discovery.shared().catalog;
-    let mut wanted = catalog.wanted.subscribe();
-    // The sender lives in the catalog, so the channel stays open.
-    let _ = wanted.wait_for(Option::is_some).await.is_ok();
-    loop {
-        match discovery.call.read_unchecked(Weight::Heavy, |view| CatalogContents::load(view, None)).await {
-            Ok(loaded) => {
-                let over = follow(&discovery, loaded, &mut wanted).await;
-                tracing::debug!(?over, "the watch of the catalog ended, and the catalog is loaded again");
-                if matches!(over, WatchOver::Compacted { .. }) {
-                    continue;
-                }
-            }
-            Err(error) => tracing::warn!(%error, "the instances cannot be read for the catalog"),
-        }
-        sleep(RETRY_PAUSE).await;
-    }
-}
-
-/// Publishes the loaded contents, and applies all later changes until the watch ends.
-async fn follow(
-    discovery: &Services,
-    loaded: CatalogContents,
-    wanted: &mut latest::Receiver<Option<Revision>>,
-) -> WatchOver {
-    let catalog = &discovery.shared().catalog;
-    let mut revision = loaded.revision;
-    // The old contents are freed outside the lock.
-    let old = std::mem::replace(&mut *catalog.contents.write(), loaded);
-    drop(old);
-    let mut session = discovery.call.session(OnContactLoss::Wait).internal();
-    session.create(TAG, WatchSpec::new(listing_scope(None), Some(revision.next())));
-    loop {
-        catalog.reached.send_if_modified(|reached| raise(reached, Some(revision)));
-        // Most revisions change no instance. Only a mark shows that the watch has passed them.
-        if *wanted.borrow_and_update() > Some(revision) {
-            session.ask_marks();
-        }
-        let notice = tokio::select! {
-            biased;
-            notice = session.next() => notice,
-            _ = wanted.changed() => continue,
-        };
-        let mut contents = catalog.contents.write();
-        match notice {
-            WatchNotice::Events { items, .. } => {
-                for matched in &items {
-                    revision = matched.item.revision;
-                    for change in matched.matching() {
-                        catalog.journal.note(&contents, change);
-                        contents.apply(revision, change);
-                    }
-                }
-            }
-            WatchNotice::Mark { revision: marked, .. } => revision = revision.max(marked),
-            WatchNotice::Ended { over, .. } => return over,
-            WatchNotice::Created { .. } | WatchNotice::SessionMark { .. } => {}
-        }
-        contents.revision = revision;
+        self.shared().follower.until(self.call.member().revision(), true, self.call.deadline()).await?;
+        Ok(read(&self.shared().catalog.contents.read()))
     }
 }

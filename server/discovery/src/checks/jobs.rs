@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt as _};
 use quorate_base::net::open_files;
-use quorate_member::Weight;
-use quorate_proto::MemberId;
+use quorate_member::{Freshness, Weight};
+use quorate_proto::{MemberId, Revision};
 use quorate_services::{Check, DiscoveryError, Health, Outcome, Prober};
 use quorate_state::command::{Compare, Target};
 use quorate_state::flaw::Flaw;
@@ -68,8 +68,8 @@ pub enum JobResult {
     MissingReport,
     /// A TTL check is critical, and only a report can change that.
     StillCritical,
-    /// The document has this result now.
-    Written(Box<Check>),
+    /// The result is written, and the follower has seen it.
+    Written,
     /// There was nothing to do, or the job failed.
     Nothing,
 }
@@ -158,10 +158,9 @@ async fn write_silence(
         // The silence counts before the instance leaves the answers. So they are not empty even for a moment.
         if discovery.may_be_protected(&name.service).await? {
             write_result(discovery, id, result.clone()).await?;
-            discovery.call.barrier().await?;
         }
     }
-    let is_kept = discovery.protection_of(name).await?.is_some_and(|protection| protection.silent.contains(&name.id));
+    let is_kept = discovery.current_protections().await?.keeps(name);
     match (is_kept, check.status) {
         (true, Health::Critical) => result.status = Health::Passing,
         (true, _) | (false, Health::Critical) => {}
@@ -178,7 +177,10 @@ async fn remove(discovery: &Services, (name, at): &CheckId, check: &Check) -> Re
     let Some(stored) = stored else { return Ok(()) };
     let document = stored.readable(name)?;
     let is_critical = document.checks.get(*at).is_some_and(|it| it.is_same(check) && it.status == Health::Critical);
-    if is_critical && !document.is_in_maintenance() && discovery.protection_of(name).await?.is_none() {
+    if is_critical
+        && !document.is_in_maintenance()
+        && discovery.current_protections().await?.of(&name.service).is_none()
+    {
         let (_, removed) = discovery.remove(name, vec![unchanged_since(name, stored.meta.mod_revision)]).await?;
         tracing::info!(instance = %name, removed, "removed an instance that was critical for too long");
     }
@@ -195,6 +197,8 @@ async fn write_result(discovery: &Services, (name, at): &CheckId, result: Check)
         }
         Ok(Vec::new())
     });
-    rewritten.await?;
-    Ok(JobResult::Written(Box::new(result)))
+    let revision = rewritten.await?.0.revision;
+    discovery.call.wait_until_fresh(Freshness { min_revision: revision, ..Freshness::LOCAL }).await?;
+    discovery.shared().follower.until(Revision(revision), false, discovery.call.deadline()).await?;
+    Ok(JobResult::Written)
 }

@@ -1,7 +1,7 @@
 //! Health checks that the cluster makes. One member makes each check, and writes the result into the instance's
 //! document.
 //!
-//! Every member watches all instances with checks, and all members that make checks. From this it knows which checks
+//! The follower knows all instances with checks, and all members that make checks. So a member knows which checks
 //! are its own ([`assignment`]). When a member dies, its key ends ([`checker_key`]), and the others make its checks.
 //!
 //! Invariants:
@@ -23,25 +23,18 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::future::{Abortable, BoxFuture, abortable};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use quorate_base::runtime::{chance, due, latest};
 use quorate_member::Outages;
-use quorate_member::watch::{MatchedRevision, OnContactLoss, Scope, WatchNotice, WatchSession, WatchSpec};
-use quorate_member::{StoreView, Weight, scan};
-use quorate_proto::{Key, MemberId, Revision};
+use quorate_proto::MemberId;
 use quorate_services::check::Kind;
-use quorate_services::faults::LoggedFaults;
-use quorate_services::names::{
-    CHECKERS_PREFIX, ROOT, TTL_PREFIX, checker_of, instance_of, span_of_prefix, ttl_check_of,
-};
-use quorate_services::{Check, Document, Health, InstanceName, Prober, fault};
-use quorate_state::outcome::{Change, ChangeKind};
-use quorate_state::view::ReadError;
-use tokio::time::{Instant, sleep};
+use quorate_services::names::{checker_of, ttl_check_of};
+use quorate_services::{Document, Health, InstanceName, Prober};
+use tokio::time::Instant;
 
 use super::Services;
+use super::follower::ParsedChange;
 use jobs::{FinishedJob, Job, JobLanes, JobResult};
 use tracked::TrackedCheck;
 
@@ -51,229 +44,108 @@ const NO_REPORT: &str = "no report came in time";
 const FIRST_WITHIN: Duration = Duration::from_secs(1);
 /// How often a member asks whether the check of another member has become its own.
 const ASSIGNMENT_PERIOD: Duration = Duration::from_secs(2);
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// The tags of the three watches.
-const INSTANCES: u64 = 1;
-const MEMBERS: u64 = 2;
-const TTLS: u64 = 3;
 
 /// The instance, and the position of the check in its document.
 type CheckId = (InstanceName, usize);
 
-/// Makes checks until the member stops.
-pub async fn run(discovery: Services) -> Result<(), Infallible> {
-    let mut closing = discovery.call.member().until_closing();
-    let wanted = latest::Sender::new(false);
-    let key = checker_key::run(&discovery, wanted.subscribe());
-    let checker = async {
-        tokio::select! {
-            biased;
-            () = &mut closing => {}
-            () = follow(&discovery, &wanted) => {}
-        }
-    };
-    tokio::join!(key, checker);
-    Ok(())
-}
-
-async fn follow(discovery: &Services, wanted: &latest::Sender<bool>) {
-    // An observer may be far from the instances, or cut off from them.
-    discovery.call.consensus().while_observing().await;
-    let prober = Arc::new(Prober::new(discovery.shared().networks.clone()));
-    witnesses::serve(&discovery.call, Arc::clone(&prober));
-    let lanes = Arc::new(JobLanes::new(prober));
-    loop {
-        let mut checker = Checker {
-            discovery: discovery.clone(),
-            lanes: Arc::clone(&lanes),
-            outages: Outages::of(discovery.call.member()),
-            me: discovery.call.member().identity().member_id,
-            checks: BTreeMap::new(),
-            members: BTreeSet::new(),
-            due: BTreeSet::new(),
-            jobs: FuturesUnordered::new(),
-            faults: LoggedFaults::default(),
-        };
-        match discovery.call.read_unchecked(Weight::Heavy, load).await {
-            Ok(loaded) => checker.run(loaded, wanted).await,
-            Err(error) => tracing::warn!(%error, "the instances with health checks cannot be read"),
-        }
-        sleep(RETRY_PAUSE).await;
-    }
-}
-
-/// The checks of one instance.
+/// The checks that members make. The follower keeps it current.
 #[derive(Default)]
-struct InstanceChecks {
-    checks: Vec<Check>,
-    in_maintenance: bool,
-}
-
-impl InstanceChecks {
-    /// `None`: the document has a fault.
-    fn read(document: &[u8]) -> Option<Self> {
-        let document = Document::read(document).ok()?;
-        Some(Self { in_maintenance: document.is_in_maintenance(), checks: document.checks })
-    }
-}
-
-/// The state of the store when a member starts to check.
-struct CheckedInstances {
-    checked: Vec<(InstanceName, InstanceChecks)>,
-    /// Documents that cannot be read.
-    faulty: Vec<(Key, Bytes)>,
-    members: BTreeSet<MemberId>,
-    revision: Revision,
-}
-
-fn load(view: &StoreView<'_>) -> Result<CheckedInstances, ReadError> {
-    let (checked, faulty) = (Vec::new(), Vec::new());
-    let mut loaded = CheckedInstances { checked, faulty, members: BTreeSet::new(), revision: view.revision() };
-    scan(view, span_of_prefix(&format!("{ROOT}/")), None, |kv| {
-        if let Some(name) = instance_of(&kv.key)
-            && let Some(checked) = InstanceChecks::read(&kv.value)
-        {
-            if checked.checks.iter().any(|check| check.result_of.is_none()) {
-                loaded.checked.push((name, checked));
-            }
-        } else if fault(&kv.key, &kv.value).is_some() {
-            loaded.faulty.push((kv.key, kv.value));
-        }
-        true
-    })?;
-    scan(view, span_of_prefix(CHECKERS_PREFIX), None, |kv| {
-        loaded.members.extend(checker_of(&kv.key));
-        true
-    })?;
-    Ok(loaded)
-}
-
-struct Checker {
-    discovery: Services,
-    lanes: Arc<JobLanes>,
-    outages: Outages,
-    me: MemberId,
+pub struct CheckTable {
     checks: BTreeMap<CheckId, TrackedCheck>,
     members: BTreeSet<MemberId>,
     due: BTreeSet<(Instant, CheckId)>,
-    jobs: FuturesUnordered<Abortable<BoxFuture<'static, FinishedJob>>>,
-    faults: LoggedFaults,
 }
 
-impl Checker {
-    /// Makes checks until a watch ends.
-    async fn run(&mut self, loaded: CheckedInstances, wanted: &latest::Sender<bool>) {
-        let mut session = self.open(loaded.revision);
-        let mut protections = self.discovery.shared().protections.changes();
-        self.members = loaded.members;
-        for (name, checked) in loaded.checked {
-            self.set(&name, checked);
+struct Checker<'a> {
+    discovery: &'a Services,
+    lanes: Arc<JobLanes>,
+    outages: Outages,
+    jobs: FuturesUnordered<Abortable<BoxFuture<'static, FinishedJob>>>,
+}
+
+/// Makes checks until the member stops.
+pub async fn run(discovery: Services) -> Result<(), Infallible> {
+    let wanted = latest::Sender::new(false);
+    let checker = async {
+        tokio::select! {
+            biased;
+            () = discovery.call.member().until_closing() => {}
+            () = make_checks(&discovery, &wanted) => {}
         }
-        for (key, document) in loaded.faulty {
-            self.faults.check(&key, Some(&document));
-        }
-        loop {
-            wanted.send_if_modified(|wanted| {
-                std::mem::replace(wanted, !self.checks.is_empty()) == self.checks.is_empty()
-            });
-            let next = self.due.first().map(|(due, _)| *due);
-            tokio::select! {
-                biased;
-                notice = session.next() => match notice {
-                    WatchNotice::Events { items, .. } => {
-                        for change in items.iter().flat_map(MatchedRevision::matching) {
-                            self.apply(change);
-                        }
-                    }
-                    WatchNotice::Ended { over, .. } => {
-                        tracing::debug!(?over, "a watch of the health checks ended and is started again");
-                        return;
-                    }
-                    WatchNotice::Created { .. } | WatchNotice::Mark { .. } | WatchNotice::SessionMark { .. } => {}
-                },
-                outage = self.outages.next_end() => {
-                    let now = Instant::now();
-                    self.checks.values_mut().for_each(|tracked| tracked.excuse(outage, now));
+    };
+    tokio::join!(checker_key::run(&discovery, wanted.subscribe()), checker);
+    Ok(())
+}
+
+async fn make_checks(discovery: &Services, wanted: &latest::Sender<bool>) {
+    // An observer may be far from the instances, or cut off from them.
+    discovery.call.consensus().while_observing().await;
+    let shared = discovery.shared();
+    let prober = Arc::new(Prober::new(shared.networks.clone()));
+    witnesses::serve(&discovery.call, Arc::clone(&prober));
+    let (lanes, outages) = (Arc::new(JobLanes::new(prober)), Outages::of(discovery.call.member()));
+    let mut checker = Checker { discovery, lanes, outages, jobs: FuturesUnordered::new() };
+    let (mut table, mut protections) = (shared.checks.subscribe(), shared.protections.changes());
+    loop {
+        let next = table.borrow_and_update().due.first().map(|(due, _)| *due);
+        wanted.send_if_modified(|wanted| std::mem::replace(wanted, next.is_some()) != *wanted);
+        // The senders live in the discovery.
+        tokio::select! {
+            biased;
+            outage = checker.outages.next_end() => shared.checks.send_modify(|table| {
+                table.checks.values_mut().for_each(|tracked| tracked.state.excuse(outage, Instant::now()));
+            }),
+            _ = protections.changed() => shared.checks.send_modify(|table| {
+                let kept = table.checks.iter().filter(|(id, tracked)| checker.must_pass_again(id, tracked));
+                for id in kept.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
+                    table.schedule(&id, Instant::now());
                 }
-                // The sender lives in the discovery.
-                _ = protections.changed() => self.protections_changed(),
-                Some(done) = self.jobs.next(), if !self.jobs.is_empty() => {
-                    if let Ok(done) = done {
-                        self.finished(done);
-                    }
-                }
-                () = due::at(next) => self.start_jobs(),
-            }
+            }),
+            Some(done) = checker.jobs.next() => if let Ok(done) = done {
+                shared.checks.send_modify(|table| checker.finish(table, done));
+            },
+            () = due::at(next) => shared.checks.send_modify(|table| checker.start_jobs(table)),
+            _ = table.changed() => {}
         }
     }
+}
 
-    fn open(&self, revision: Revision) -> WatchSession {
-        let mut session = self.discovery.call.session(OnContactLoss::Wait).internal();
-        let range = |prefix| {
-            let (start, end) = span_of_prefix(prefix);
-            Scope::Range { start, end: Some(end) }
-        };
-        let scopes =
-            [(INSTANCES, Scope::Subtree(ROOT.into())), (MEMBERS, range(CHECKERS_PREFIX)), (TTLS, range(TTL_PREFIX))];
-        for (tag, scope) in scopes {
-            let mut spec = WatchSpec::new(scope, Some(revision.next()));
-            spec.interest.puts = tag != TTLS;
-            session.create(tag, spec);
+impl CheckTable {
+    /// Returns whether another check may be due first.
+    pub fn apply(&mut self, change: &ParsedChange, now: Instant) -> bool {
+        let first = self.due.first().map(|(due, _)| *due);
+        if let Some(name) = &change.name {
+            self.set(name, change.instance.as_ref().map(|instance| &instance.document), now);
+        } else if let Some(member) = checker_of(&change.key) {
+            self.members.remove(&member);
+            self.members.extend(change.value.as_ref().map(|_| member));
+        } else if let Some(id) = ttl_check_of(&change.key).filter(|_| change.value.is_none()) {
+            // No report came in time.
+            self.schedule(&id, now);
         }
-        session
+        first != self.due.first().map(|(due, _)| *due)
     }
 
-    fn apply(&mut self, change: &Change) {
-        if let Some(member) = checker_of(&change.key) {
-            match change.kind {
-                ChangeKind::Put { .. } => self.members.insert(member),
-                ChangeKind::Delete { .. } => self.members.remove(&member),
-            };
-        } else if let Some(id) = ttl_check_of(&change.key) {
-            // No report came in time: the check is due.
-            if self.checks.contains_key(&id) {
-                self.schedule(&id, Instant::now());
-            }
-        } else {
-            let document = match &change.kind {
-                ChangeKind::Put { value, .. } => Some(&value[..]),
-                ChangeKind::Delete { .. } => None,
-            };
-            let name = instance_of(&change.key);
-            let checked = name.as_ref().and(document).and_then(InstanceChecks::read);
-            self.faults.check(&change.key, document.filter(|_| checked.is_none()));
-            if let Some(name) = name {
-                self.set(&name, checked.unwrap_or_default());
-            }
-        }
+    pub fn abort_jobs(self) {
+        self.checks.into_values().filter_map(|tracked| tracked.job).for_each(|job| job.abort());
     }
 
     /// Replaces the checks of an instance.
-    fn set(&mut self, name: &InstanceName, checked: InstanceChecks) {
-        let (now, InstanceChecks { checks, in_maintenance }) = (Instant::now(), checked);
-        let count = checks.len();
-        for (at, check) in checks.into_iter().enumerate() {
-            let id = (name.clone(), at);
-            match self.checks.get_mut(&id) {
-                _ if check.result_of.is_some() => self.forget(&id),
-                Some(tracked) if tracked.check.is_same(&check) => tracked.update(check, now),
-                _ => {
-                    self.forget(&id);
-                    let interval = Duration::from_millis(check.interval_ms);
-                    let due = now + interval.min(FIRST_WITHIN).mul_f64(chance::fraction());
-                    self.checks.insert(id.clone(), TrackedCheck::new(check, due, now));
-                    self.due.insert((due, id.clone()));
-                }
-            }
-            if let Some(tracked) = self.checks.get_mut(&id) {
-                tracked.set_maintenance(in_maintenance, now);
-            }
-            self.hurry_if_kept(&id);
-        }
-        let beyond = self.checks.range((name.clone(), count)..).take_while(|((other, _), _)| other == name);
-        let gone: Vec<CheckId> = beyond.map(|(id, _)| id.clone()).collect();
-        for id in gone {
+    fn set(&mut self, name: &InstanceName, document: Option<&Document>, now: Instant) {
+        let checks = document.map_or(&[][..], |document| &document.checks);
+        let old = self.checks.range((name.clone(), 0)..).take_while(|((other, _), _)| other == name);
+        let gone = old.filter(|(id, tracked)| !checks.get(id.1).is_some_and(|check| check.is_same(&tracked.check)));
+        for id in gone.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
             self.forget(&id);
+        }
+        for (at, check) in checks.iter().enumerate().filter(|(_, check)| check.result_of.is_none()) {
+            let tracked = self.checks.entry((name.clone(), at)).or_insert_with_key(|id| {
+                let due = now + Duration::from_millis(check.interval_ms).min(FIRST_WITHIN).mul_f64(chance::fraction());
+                self.due.insert((due, id.clone()));
+                TrackedCheck::new(check.clone(), due, now)
+            });
+            tracked.update(check.clone(), now);
+            tracked.set_maintenance(document.is_some_and(Document::is_in_maintenance), now);
         }
     }
 
@@ -291,64 +163,48 @@ impl Checker {
             self.due.insert((at, id.clone()));
         }
     }
+}
 
-    fn protections_changed(&mut self) {
-        let silent = self.checks.iter().filter(|(_, tracked)| tracked.check.silent);
-        for id in silent.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
-            self.hurry_if_kept(&id);
-        }
-    }
-
-    fn hurry_if_kept(&mut self, id: &CheckId) {
-        if self.is_kept_but_critical(id) {
-            self.schedule(id, Instant::now());
-        }
-    }
-
-    /// Whether a check fell silent just before the protection of its service began, and must pass again.
-    fn is_kept_but_critical(&self, id: &CheckId) -> bool {
-        self.checks.get(id).is_some_and(|tracked| tracked.check.silent && tracked.check.status == Health::Critical)
-            && self.discovery.shared().protections.of(&id.0.service).is_some_and(|it| it.silent.contains(&id.0.id))
+impl Checker<'_> {
+    /// Whether a check fell silent just before the protection of its service began.
+    fn must_pass_again(&self, id: &CheckId, TrackedCheck { check, .. }: &TrackedCheck) -> bool {
+        check.silent && check.status == Health::Critical && self.discovery.shared().protections.keeps(&id.0)
     }
 
     /// Starts the jobs that are due.
-    fn start_jobs(&mut self) {
-        let now = Instant::now();
-        while let Some((_, id)) = self.due.first().filter(|(due, _)| *due <= now).cloned() {
-            let mine = assignment::member_for(&id.0, id.1, &self.members) == Some(self.me);
-            let is_kept = self.is_kept_but_critical(&id);
-            let Some(tracked) = self.checks.get_mut(&id) else { return };
+    fn start_jobs(&mut self, table: &mut CheckTable) {
+        let (now, me) = (Instant::now(), self.discovery.call.member().identity().member_id);
+        while let Some((_, id)) = table.due.first().filter(|(due, _)| *due <= now).cloned() {
+            let Some(tracked) = table.checks.get_mut(&id) else { return };
             let interval = Duration::from_millis(tracked.check.interval_ms).mul_f64(0.9 + 0.2 * chance::fraction());
-            let removal = tracked.removal();
-            let mut next = removal.filter(|removal| *removal > now).map_or(now + interval, |at| at.min(now + interval));
-            if !mine {
-                tracked.reset();
+            let mut next = tracked.removal().filter(|at| *at > now).map_or(now + interval, |at| at.min(now + interval));
+            if assignment::member_for(&id.0, id.1, &table.members) != Some(me) {
+                tracked.state.forget_results();
                 next = now + interval.min(ASSIGNMENT_PERIOD);
             } else if tracked.job.is_none() {
                 let job = match tracked.check.kind() {
                     Some(Kind::Ttl(_)) => Job::FindReport,
-                    _ if is_kept => Job::WriteSilence { note: tracked.check.note.clone() },
+                    _ if self.must_pass_again(&id, tracked) => Job::WriteSilence { note: tracked.check.note.clone() },
                     _ => Job::Probe {
                         was_silent: tracked.was_silent,
-                        witnesses: tracked.is_at_stake().then(|| self.members.clone()),
+                        witnesses: tracked.is_at_stake().then(|| table.members.clone()),
                     },
                 };
-                self.start(&id, job);
+                self.start(&id, tracked, job);
             }
-            self.schedule(&id, next);
+            table.schedule(&id, next);
         }
     }
 
-    fn start(&mut self, id: &CheckId, job: Job) {
-        let Some(tracked) = self.checks.get_mut(id) else { return };
+    fn start(&mut self, id: &CheckId, tracked: &mut TrackedCheck, job: Job) {
         let (job, handle) =
-            abortable(job.run(self.discovery.clone(), Arc::clone(&self.lanes), id.clone(), tracked.start_job()));
+            abortable(job.run(self.discovery.clone(), Arc::clone(&self.lanes), id.clone(), tracked.check.clone()));
         tracked.job = Some(handle);
         self.jobs.push(job);
     }
 
-    fn finished(&mut self, FinishedJob { id, result }: FinishedJob) {
-        let Some(tracked) = self.checks.get_mut(&id) else { return };
+    fn finish(&mut self, table: &mut CheckTable, FinishedJob { id, result }: FinishedJob) {
+        let Some(tracked) = table.checks.get_mut(&id) else { return };
         tracked.job = None;
         let (has_failed, write) = match result {
             JobResult::Probed { outcome, was_silent } => {
@@ -358,9 +214,11 @@ impl Checker {
             }
             JobResult::MissingReport => (true, Some(Job::WriteSilence { note: NO_REPORT.to_owned() })),
             JobResult::StillCritical => (true, None),
-            JobResult::Written(check) => {
-                tracked.finish_write(*check, Instant::now());
-                return self.hurry_if_kept(&id);
+            JobResult::Written => {
+                if self.must_pass_again(&id, tracked) {
+                    table.schedule(&id, Instant::now());
+                }
+                return;
             }
             JobResult::Nothing => return,
         };
@@ -369,7 +227,7 @@ impl Checker {
             && !self.outages.is_on()
             && self.discovery.shared().protections.of(&id.0.service).is_none();
         if let Some(job) = if is_removed { Some(Job::RemoveInstance) } else { write } {
-            self.start(&id, job);
+            self.start(&id, tracked, job);
         }
     }
 }

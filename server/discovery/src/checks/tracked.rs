@@ -1,14 +1,11 @@
-//! The state of a check at one member: its successes and failures in a row, and since when it is critical.
-//!
-//! Invariants:
-//! - A status changes only after as many equal outcomes in a row as the check requires.
+//! A check as a member makes it: its job, and which outcomes need a write.
 
 use std::time::Duration;
 
 use futures::future::AbortHandle;
 use quorate_services::check::NOT_CHECKED;
 use quorate_services::document::note;
-use quorate_services::{Check, Health, Outcome};
+use quorate_services::{Check, CheckState, Health, Outcome};
 use tokio::time::Instant;
 
 use super::jobs::Job;
@@ -22,75 +19,33 @@ pub struct TrackedCheck {
     /// The last probe of this member got no answer.
     pub was_silent: bool,
     pub due: Instant,
-    passes: u32,
-    failures: u32,
-    critical_since: Option<Instant>,
+    pub state: CheckState,
     in_maintenance: bool,
-    /// The document was read again since the last write of this check began.
-    is_read_again: bool,
 }
 
 impl TrackedCheck {
     pub fn new(check: Check, due: Instant, now: Instant) -> Self {
-        let critical_since = (check.status == Health::Critical).then_some(now);
-        Self {
-            was_silent: check.silent,
-            check,
-            job: None,
-            due,
-            passes: 0,
-            failures: 0,
-            critical_since,
-            in_maintenance: false,
-            is_read_again: true,
-        }
+        let mut state = CheckState::default();
+        state.set_status(check.status, now);
+        Self { was_silent: check.silent, check, job: None, due, state, in_maintenance: false }
     }
 
     /// Takes the result from a document that was written.
     pub fn update(&mut self, check: Check, now: Instant) {
-        self.is_read_again = true;
-        self.critical_since = match (check.status, self.critical_since) {
-            (Health::Critical, None) => Some(now),
-            (Health::Critical, since) => since,
-            _ => None,
-        };
+        self.state.set_status(check.status, now);
         self.check = check;
     }
 
     /// An instance in maintenance is not removed. The time until its removal starts again afterwards.
     pub fn set_maintenance(&mut self, in_maintenance: bool, now: Instant) {
         if std::mem::replace(&mut self.in_maintenance, in_maintenance) && !in_maintenance {
-            self.critical_since = self.critical_since.map(|_| now);
+            self.state.excuse(Duration::MAX, now);
         }
-    }
-
-    /// Notes that a job starts, which may write a result, and returns the check for it.
-    pub fn start_job(&mut self) -> Check {
-        self.is_read_again = false;
-        self.check.clone()
-    }
-
-    /// Takes the result that a job has written. A document that was read in the meantime is newer or will be followed
-    /// by this one.
-    pub fn finish_write(&mut self, check: Check, now: Instant) {
-        if !self.is_read_again {
-            self.update(check, now);
-        }
-    }
-
-    /// Another member makes this check now.
-    pub fn reset(&mut self) {
-        (self.passes, self.failures) = (0, 0);
-    }
-
-    /// No result could be written for this long, so the time does not count for the removal.
-    pub fn excuse(&mut self, outage: Duration, now: Instant) {
-        self.critical_since = self.critical_since.map(|since| now.min(since + outage));
     }
 
     /// Whether the next failure makes or keeps the check critical.
     pub fn is_at_stake(&self) -> bool {
-        self.failures.saturating_add(1) >= self.check.failures
+        self.state.failures_in_a_row().saturating_add(1) >= self.check.failures
             || self.check.status == Health::Critical
             || self.check.silent
     }
@@ -111,15 +66,7 @@ impl TrackedCheck {
             Outcome::Warn(text) => (Health::Warning, text),
             Outcome::Fail(text) | Outcome::Silent(text) => (Health::Critical, text),
         };
-        let enough = if status == Health::Critical {
-            self.passes = 0;
-            self.failures = self.failures.saturating_add(1);
-            self.failures >= self.check.failures
-        } else {
-            self.failures = 0;
-            self.passes = self.passes.saturating_add(1);
-            self.passes >= self.check.passes
-        };
+        let enough = self.state.count(&self.check, status).is_some();
         // A check is critical until it is made. Its first failure gives the reason.
         let unexplained = self.check.note.is_empty() || self.check.note == NOT_CHECKED;
         let explains = status == Health::Critical && self.check.status == Health::Critical && unexplained;
@@ -130,8 +77,7 @@ impl TrackedCheck {
 
     /// The time at which the instance is removed.
     pub fn removal(&self) -> Option<Instant> {
-        let after = Some(self.check.remove_after_ms).filter(|after_ms| *after_ms > 0 && !self.in_maintenance)?;
-        Some(self.critical_since? + Duration::from_millis(after))
+        self.state.removal(&self.check).filter(|_| !self.in_maintenance)
     }
 }
 
@@ -179,21 +125,6 @@ mod tests {
         assert_eq!(check.count(fail()), None);
         let warning = check.count(Outcome::Warn("busy".to_owned()));
         assert_eq!(warning, Some((Health::Warning, "busy".to_owned())));
-    }
-
-    #[test]
-    fn what_was_written_does_not_hide_what_was_said_since() {
-        let mut check = tracked(1, 1, Health::Passing);
-        let lapsed = Check { status: Health::Critical, ..check.start_job() };
-        // Two newer documents are read before the job that wrote the first of them ends.
-        check.update(lapsed.clone(), Instant::now());
-        check.update(Check { status: Health::Passing, ..lapsed.clone() }, Instant::now());
-        check.finish_write(lapsed.clone(), Instant::now());
-        assert_eq!(check.check.status, Health::Passing);
-        // A written document counts even before it is read again.
-        assert_eq!(check.start_job().status, Health::Passing);
-        check.finish_write(lapsed, Instant::now());
-        assert_eq!(check.check.status, Health::Critical);
     }
 
     #[test]

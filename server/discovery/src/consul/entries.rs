@@ -20,7 +20,7 @@ use crate::claims::ClaimingTxn;
 use crate::hosts::{StoredHost, owning, put_record};
 use crate::register::removal;
 use crate::report::unchanged_since;
-use crate::{ATTEMPTS_MAX, Services, changing};
+use crate::{Services, changing, retry};
 
 /// The checks of one request. This bounds its transaction.
 const CHECKS_MAX: usize = 128;
@@ -90,18 +90,19 @@ impl Services {
         let others = entry.sort_checks()?;
         self.require_version(versions::HOSTS).await?;
         let own = self.clone().of_host(Some(entry.host.clone()));
-        for _ in 0..ATTEMPTS_MAX {
-            let Some(plan) = Box::pin(own.plan_entry(&entry, &others)).await? else { continue };
+        let attempt = || async {
+            let Some(plan) = Box::pin(own.plan_entry(&entry, &others)).await? else { return Ok(None) };
             let has_record = plan.puts(&entry.host.key());
             let writer = if plan.grows { own.clone() } else { own.vital() };
             if Box::pin(writer.write_claiming(plan)).await? {
                 if has_record {
                     own.until_copied(&entry.host).await;
                 }
-                return Ok(());
+                return Ok(Some(()));
             }
-        }
-        Err(DiscoveryError::Contended { name: format!("host {}", entry.host) })
+            Ok(None)
+        };
+        retry(format!("host {}", entry.host), attempt).await
     }
 
     /// `None`: another write came between the reads.
@@ -147,10 +148,10 @@ impl Services {
     /// so does the right on the host.
     pub async fn deregister_from_catalog(&self, host: &HostName, id: &str) -> Result<(), DiscoveryError> {
         let id = ConsulId::Instance(id);
-        for _ in 0..ATTEMPTS_MAX {
+        let attempt = || async {
             let mut plan = self.begin_claiming().await?;
             let holder = self.read_catalog(|all| all.on_node(host, id).first().cloned()).await?;
-            let Some(holder) = holder else { return Ok(self.call.refuse_stranger().await?) };
+            let Some(holder) = holder else { return Ok(self.call.refuse_stranger().await.map(Some)?) };
             let (name, sender) = (&holder.name, self.call.sender());
             let (of_host, of_service) = (owning(host), changing(name));
             let only_owns = self.call.read(Freshness::LOCAL, Needs::Login, Weight::Light, move |view| {
@@ -164,11 +165,9 @@ impl Services {
             } else {
                 self.write_claiming(plan).await?
             };
-            if is_done {
-                return Ok(());
-            }
-        }
-        Err(id.contended())
+            Ok(is_done.then_some(()))
+        };
+        retry(id, attempt).await
     }
 
     /// Removes a check of a host, or of an instance there, if it exists.
@@ -184,14 +183,15 @@ impl Services {
             return Box::pin(self.vital().change_record(host, remove)).await.map(drop);
         }
         let own = self.clone().of_host(Some(host.clone()));
-        for _ in 0..ATTEMPTS_MAX {
+        let attempt = || async {
             let plan = own.begin_claiming().await?;
-            let Some(old) = own.read_on_host(ConsulId::Check(id)).await? else { return Ok(()) };
-            if own.write_edit(&old, plan, |document| document.checks.retain(|check| check.id != id)).await? {
-                return Ok(());
-            }
-        }
-        Err(ConsulId::Check(id).contended())
+            let Some(old) = own.read_on_host(ConsulId::Check(id)).await? else { return Ok(Some(())) };
+            Ok(own
+                .write_edit(&old, plan, |document| document.checks.retain(|check| check.id != id))
+                .await?
+                .then_some(()))
+        };
+        retry(ConsulId::Check(id), attempt).await
     }
 
     /// The instance that has an id on the named host, and on no other one.

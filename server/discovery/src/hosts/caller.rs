@@ -17,13 +17,11 @@ use parking_lot::Mutex;
 use quorate_base::config::Networks;
 use quorate_member::{Freshness, Needs, StoreView, Weight};
 use quorate_proto::{Key, v1};
-use quorate_services::document::note;
 use quorate_services::hosts::proxies::{parse, read_proxies};
 use quorate_services::{DiscoveryError, HOSTS_DIRECTORY, HostName, HostRecord, names};
 use quorate_state::command::{Command, Owner, Put, Span};
 use quorate_state::versions;
 use quorate_state::view::ReadError;
-use serde::Deserialize;
 use serde_json::json;
 use tokio::time::Instant;
 

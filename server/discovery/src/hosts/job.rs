@@ -2,7 +2,7 @@
 //! services, ends sessions, and removes hosts that failed long ago.
 //!
 //! Invariants:
-//! - A new leader goes on where the old one stopped. It only misses a check that has failed and passed again in between.
+//! - A new leader goes on where the old one stopped.
 //! - Each write of a key compares what was read. The write that wins such a race starts the next round.
 //! - While no host changes, it writes nothing. Without hosts it does not load the catalog.
 //!
@@ -16,23 +16,19 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use quorate_base::error::RequestError;
-use quorate_member::holds::{SessionChecks, StoredSession, sessions_scope};
-use quorate_member::watch::{MatchedRevision, OnContactLoss, Scope, WatchNotice, WatchSpec};
+use quorate_member::holds::{SessionChecks, StoredSession};
 use quorate_member::while_leading;
-use quorate_member::{Freshness, StoreView, Weight, scan};
 use quorate_proto::{Key, Revision};
 use quorate_services::hosts::is_of_hosts;
-use quorate_services::names::{ROOT, span_of_prefix};
 use quorate_services::{DiscoveryError, HostName, HostRecord, ListedInstance};
 use quorate_state::command::{Command, LeaseEnd, Txn, TxnOp};
-use quorate_state::holds::SESSIONS_PREFIX;
-use quorate_state::outcome::{ChangeKind, Meta, Rejection};
+use quorate_state::outcome::Rejection;
 use quorate_state::versions;
-use quorate_state::view::ReadError;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::writes::{delete, unchanged};
 use super::{as_read, put_record, sessions};
+use crate::follower::ParsedChange;
 use crate::report::put_document;
 use crate::{ListedHost, Services};
 
@@ -48,16 +44,14 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const STEP_KEYS: usize = 128;
 const STEP_BYTES: usize = 1 << 20;
 
-/// What the job knows from its watch.
+/// What the job knows from the follower.
 #[derive(Default)]
-struct HostWatch {
+pub struct HostWatch {
     has_hosts: bool,
     /// The sessions that depend on a host.
     sessions: BTreeMap<Key, (HostName, StoredSession)>,
     /// The sessions whose check has failed. It may pass again before the next round.
     failed: BTreeSet<Key>,
-    /// The revision of the last change.
-    changed: Revision,
 }
 
 /// Independent writes that share commands.
@@ -74,24 +68,12 @@ pub async fn run(discovery: Services) -> Result<(), Infallible> {
 }
 
 async fn lead(discovery: &Services) -> Infallible {
-    loop {
-        let Err(error) = Box::pin(follow(discovery)).await;
-        tracing::debug!(%error, "the watch of hosts ended and is started again");
-        sleep(RETRY_PAUSE).await;
-    }
-}
-
-async fn follow(discovery: &Services) -> Result<Infallible, DiscoveryError> {
-    let mut protections = discovery.shared().protections.changes();
-    let mut known = discovery.call.read_unchecked(Weight::Heavy, HostWatch::load).await?;
-    let mut watches = discovery.call.session(OnContactLoss::Wait).internal();
-    let scope = Scope::AnyOf(vec![Scope::Subtree(ROOT.into()), sessions_scope(None)]);
-    watches.create(0, WatchSpec::new(scope, Some(known.changed.next())));
+    let (mut known, mut protections) = (discovery.shared().hosts.subscribe(), discovery.shared().protections.changes());
     let (mut done, mut sweep) = (Revision::ZERO, Instant::now() + SWEEP_EVERY);
     loop {
-        if known.has_hosts && known.changed > done {
-            match round(discovery, &known, done).await {
-                Ok(()) => done = known.changed,
+        if known.borrow_and_update().has_hosts {
+            match Box::pin(round(discovery, done)).await {
+                Ok(revision) => done = revision,
                 Err(error) => {
                     tracing::debug!(%error, "not all hosts are up to date; the leader tries again");
                     sweep = Instant::now();
@@ -100,89 +82,55 @@ async fn follow(discovery: &Services) -> Result<Infallible, DiscoveryError> {
             }
             sleep(ROUND_PAUSE).await;
         }
+        // The senders live in the discovery.
         tokio::select! {
             biased;
             () = sleep_until(sweep) => (done, sweep) = (Revision::ZERO, Instant::now() + SWEEP_EVERY),
-            // The sender lives in the discovery.
             _ = protections.changed() => done = Revision::ZERO,
-            notice = watches.next() => known.take(notice)?,
-        }
-        while let Some(notice) = watches.next().now_or_never() {
-            known.take(notice)?;
+            _ = known.changed() => {}
         }
     }
 }
 
 impl HostWatch {
-    fn load(view: &StoreView<'_>) -> Result<Self, ReadError> {
-        let mut known = Self { changed: view.revision(), ..Self::default() };
-        scan(view, span_of_prefix(SESSIONS_PREFIX), None, |kv| {
-            known.put(&kv.key, &kv.value, kv.meta);
-            true
-        })?;
-        scan(view, span_of_prefix(&format!("{ROOT}/")), None, |kv| {
-            known.put(&kv.key, &kv.value, kv.meta);
-            !known.has_hosts
-        })?;
-        Ok(known)
-    }
-
-    fn take(&mut self, notice: WatchNotice) -> Result<(), DiscoveryError> {
-        match notice {
-            WatchNotice::Events { items, .. } => {
-                for change in items.iter().flat_map(MatchedRevision::matching) {
-                    match &change.kind {
-                        ChangeKind::Put { meta, value } => self.put(&change.key, value, *meta),
-                        ChangeKind::Delete { .. } => {
-                            self.sessions.remove(&change.key);
-                            self.failed.remove(&change.key);
-                        }
-                    }
-                }
-                self.changed = items.last().map_or(self.changed, |last| last.item.revision);
-                Ok(())
-            }
-            WatchNotice::Ended { over, .. } => Err(DiscoveryError::Unavailable(format!("{over:?}"))),
-            WatchNotice::Created { .. } | WatchNotice::Mark { .. } | WatchNotice::SessionMark { .. } => Ok(()),
-        }
-    }
-
-    fn put(&mut self, key: &Key, value: &[u8], meta: Meta) {
-        if let Some(session) = StoredSession::at(key, value, meta).filter(|it| !it.record.checks.is_empty())
+    /// Returns whether the job needs a round.
+    pub fn apply(&mut self, change: &ParsedChange) -> bool {
+        let Some((value, meta)) = &change.value else {
+            self.sessions.remove(&change.key);
+            self.failed.remove(&change.key);
+            return self.has_hosts;
+        };
+        if let Some(session) = StoredSession::at(&change.key, value, *meta).filter(|it| !it.record.checks.is_empty())
             && let Ok(host) = HostName::new(session.record.node.clone())
         {
-            self.sessions.insert(key.clone(), (host, session));
+            self.sessions.insert(change.key.clone(), (host, session));
         }
-        if !self.sessions.is_empty()
-            && let Some((host, ids)) = sessions::failing_checks(key, value)
-        {
+        if let Some((host, ids)) = sessions::failing_checks(change) {
             let names_one =
-                |checks: &SessionChecks| checks.node.iter().chain(&checks.service).any(|id| ids.contains(id));
-            let failed = self.sessions.iter().filter(|(_, (own, it))| *own == host && names_one(&it.record.checks));
+                |checks: &SessionChecks| checks.node.iter().chain(&checks.service).any(|id| ids.contains(&id));
+            let failed = self.sessions.iter().filter(|(_, (own, it))| own == host && names_one(&it.record.checks));
             self.failed.extend(failed.map(|(key, _)| key.clone()));
         }
         // A copy may have outlasted the last record.
-        let has_copy = || {
-            std::str::from_utf8(value).is_ok_and(|text| text.contains(r#""on_host":"#) && text.contains(r#""record":"#))
-        };
-        self.has_hosts = self.has_hosts || !self.sessions.is_empty() || is_of_hosts(key) || has_copy();
+        let copy = change.instance.as_ref().and_then(|instance| instance.document.on_host.as_ref()?.record.as_ref());
+        self.has_hosts |= !self.sessions.is_empty() || is_of_hosts(&change.key) || copy.is_some();
+        self.has_hosts
     }
 }
 
-/// Attends to all sessions, and to the hosts that have changed after `done`.
-async fn round(discovery: &Services, known: &HostWatch, done: Revision) -> Result<(), DiscoveryError> {
+/// Attends to all sessions, and to the hosts that have changed after `done`. Returns the revision of what it has seen.
+async fn round(discovery: &Services, done: Revision) -> Result<Revision, DiscoveryError> {
     let reader = discovery.within(PATIENCE);
-    reader.call.wait_until_fresh(Freshness { min_revision: known.changed.get(), ..Freshness::LOCAL }).await?;
     let read = reader.read_catalog(|contents| {
-        let hosts = &contents.hosts;
+        let (hosts, known) = (&contents.hosts, discovery.shared().hosts.borrow());
         let failed = known.sessions.iter().filter(|(key, (host, session))| {
             known.failed.contains(*key)
                 || sessions::has_failed(&session.record.checks, hosts.get(host).map(Arc::as_ref))
         });
         let leases: Vec<_> = failed.map(|(_, (_, session))| session.id.lease()).collect();
-        (leases, hosts.all().filter(|host| host.changed > done).cloned().collect::<Vec<_>>())
+        (leases, hosts.all().filter(|host| host.changed > done).cloned().collect::<Vec<_>>(), contents.revision)
     });
-    let (leases, hosts) = read.await?;
+    let (leases, hosts, revision) = read.await?;
     for leases in leases.chunks(STEP_KEYS) {
         let revoke = Command::LeaseRevoke { leases: leases.to_vec(), cause: LeaseEnd::Asked };
         match discovery.within(PATIENCE).call.write_unbounded(revoke).await {
@@ -190,19 +138,11 @@ async fn round(discovery: &Services, known: &HostWatch, done: Revision) -> Resul
             Err(error) => return Err(error.into()),
         }
     }
-    let instances = hosts.iter().flat_map(|host| host.instances());
-    if let Some(revision) = instances.filter(|it| is_lost(it)).map(|it| it.meta.mod_revision).max() {
-        discovery.within(PATIENCE).until_protections_at(revision).await?;
-    }
     let mut writes = HostWrites::new(discovery);
     for host in &hosts {
         writes.attend(host).await?;
     }
-    writes.flush().await
-}
-
-fn is_lost(instance: &ListedInstance) -> bool {
-    instance.document.on_host.as_ref().is_some_and(|on_host| on_host.loss.is_some())
+    writes.flush().await.map(|()| revision)
 }
 
 impl<'a> HostWrites<'a> {
@@ -226,7 +166,7 @@ impl<'a> HostWrites<'a> {
                 return self.add(host, None, put_record(&host.name, &record)).await;
             }
             let is_old = agent.and_then(|it| it.failed_ms).is_some_and(|ms| now_ms.saturating_sub(ms) >= FAILED_MAX_MS);
-            let is_protected = |it: &Arc<ListedInstance>| self.is_protected(it);
+            let is_protected = |it: &Arc<ListedInstance>| self.discovery.shared().protections.keeps(&it.name);
             if is_old && record.maintenance.is_none() && !host.instances().any(is_protected) {
                 if self.discovery.within(PATIENCE).remove_listed(host, &mut 0).await? {
                     tracing::info!(host = %host.name, "removed a host whose agent failed 72 hours ago");
@@ -252,7 +192,7 @@ impl<'a> HostWrites<'a> {
     async fn decide_losses(&mut self, host: &ListedHost) -> Result<(), DiscoveryError> {
         for instance in host.instances() {
             let Some(loss) = instance.document.on_host.as_ref().and_then(|on_host| on_host.loss) else { continue };
-            let next = loss.next(self.is_protected(instance));
+            let next = loss.next(self.discovery.shared().protections.keeps(&instance.name));
             if next != Some(loss) && host.is_copied_in(instance) {
                 let mut document = instance.as_stored().clone();
                 if let Some(on_host) = &mut document.on_host {
@@ -263,10 +203,6 @@ impl<'a> HostWrites<'a> {
             }
         }
         Ok(())
-    }
-
-    fn is_protected(&self, ListedInstance { name, .. }: &ListedInstance) -> bool {
-        self.discovery.shared().protections.of(&name.service).is_some_and(|it| it.silent.contains(&name.id))
     }
 
     async fn add(

@@ -6,12 +6,12 @@
 
 use quorate_member::holds::{SessionChecks, SessionRecord};
 use quorate_member::{Freshness, Needs};
-use quorate_proto::{Key, LeaseId};
-use quorate_services::hosts::{AliveKey, HostKey};
-use quorate_services::names::instance_of;
-use quorate_services::{Check, DiscoveryError, Document, Health, HostName, HostRecord};
+use quorate_proto::LeaseId;
+use quorate_services::hosts::AliveKey;
+use quorate_services::{Check, DiscoveryError, Health, HostName, HostRecord};
 use quorate_state::versions;
 
+use crate::follower::ParsedChange;
 use crate::{ListedHost, Services};
 
 /// Consul's name for the state of an agent.
@@ -53,14 +53,10 @@ pub(super) fn has_failed(checks: &SessionChecks, host: Option<&ListedHost>) -> b
 }
 
 /// The host of a record or of an instance, and the ids of the failing checks in this value.
-pub(super) fn failing_checks(key: &Key, value: &[u8]) -> Option<(HostName, Vec<String>)> {
-    let (host, checks) = if let Some(HostKey::Record(host)) = HostKey::parse(key) {
-        (host, HostRecord::read(value).ok()?.checks)
-    } else {
-        let document = instance_of(key).and_then(|_| Document::read(value).ok())?;
-        (document.on_host?.name, document.checks)
-    };
-    let ids: Vec<String> = checks.into_iter().filter(is_failing).map(|check| check.id).collect();
+pub(super) fn failing_checks(change: &ParsedChange) -> Option<(&HostName, Vec<&String>)> {
+    let of_instance = || change.instance.as_ref().and_then(|it| Some((it.document.host()?, &it.document.checks)));
+    let (host, checks) = change.host.as_ref().map(|(host, record)| (host, &record.checks)).or_else(of_instance)?;
+    let ids: Vec<_> = checks.iter().filter(|check| is_failing(check)).map(|check| &check.id).collect();
     (!ids.is_empty()).then_some((host, ids))
 }
 

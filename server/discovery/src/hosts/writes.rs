@@ -16,7 +16,7 @@ use quorate_state::versions;
 use super::{StoredHost, as_read, owning, put_record};
 use crate::claims::succeeded;
 use crate::register::removal;
-use crate::{ATTEMPTS_MAX, ListedHost, Services};
+use crate::{ATTEMPTS_MAX, ListedHost, Services, retry};
 
 /// One command removes at most this many instances, so that other writes do not wait long for it.
 const STEP_INSTANCES: usize = 128;
@@ -55,7 +55,7 @@ impl Services {
             };
             is_done |= self.remove_listed(&listed, removed.get_or_insert(0)).await?;
         }
-        Err(contended(host))
+        Err(DiscoveryError::Contended { name: format!("host {host}") })
     }
 
     /// Counts the instances in `removed`. False: the host has changed since it was listed.
@@ -95,7 +95,7 @@ impl Services {
         change: impl Fn(&StoredHost) -> Result<Option<HostRecord>, DiscoveryError>,
     ) -> Result<v1::Header, DiscoveryError> {
         self.require_version(versions::HOSTS).await?;
-        for _ in 0..ATTEMPTS_MAX {
+        let attempt = || async {
             let stored = self.read_host(host, Freshness::LINEARIZABLE, owning(host)).await?;
             let op = match change(&stored)? {
                 record if record == stored.record && stored.alias_of.is_none() => None,
@@ -105,13 +105,14 @@ impl Services {
             if let Some(op) = op {
                 let txn = Txn { compares: vec![stored.unchanged()], then: vec![op], otherwise: Vec::new() };
                 if !succeeded(&self.call.write_decided(Command::Txn(txn)).await?.done)? {
-                    continue;
+                    return Ok(None);
                 }
             }
             self.until_copied(host).await;
-            return Ok(self.call.header(self.call.member().revision()));
-        }
-        Err(contended(host))
+            return Ok(Some(self.call.header(self.call.member().revision())));
+            Ok(None)
+        };
+        retry(format!("host {host}"), attempt).await
     }
 
     /// A host as it is now, if the caller has the right on it.
@@ -135,8 +136,4 @@ fn permanent(host: &ListedHost) -> impl Iterator<Item = &ListedInstance> {
 
 pub(super) fn delete(key: Key) -> TxnOp {
     TxnOp::Delete(Delete::new(Span::Key(key)))
-}
-
-fn contended(host: &HostName) -> DiscoveryError {
-    DiscoveryError::Contended { name: format!("host {host}") }
 }

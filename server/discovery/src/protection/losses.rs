@@ -4,32 +4,35 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_proto::{Revision, v1};
+use quorate_proto::Revision;
 use quorate_services::{ListedInstance, ServiceSettings};
 use tokio::time::Instant;
 
-use super::Protection;
+use super::{Protection, Silence};
 
 /// Losses within this time count as one event. A check adds its period, because the checks of a service take turns.
 const WINDOW: Duration = Duration::from_secs(30);
 /// Fewer expiries are normal.
 const LOST_MIN: usize = 3;
+/// The losses that are kept for one service.
+const LOST_MAX: usize = 10_000;
 
 #[derive(Debug, Clone)]
 pub(super) struct Lost {
-    /// The revision of the expiry. `None`: the instance is silent, and still in the store.
-    pub revision: Option<Revision>,
+    pub revision: Revision,
+    /// False: the instance is silent, and still in the store.
+    pub is_expiry: bool,
     /// The loss counts until [`WINDOW`] after this time.
     pub at: Instant,
     /// Read as soon as the service is protected.
-    pub document: Option<LastDocument>,
+    pub last: Option<Arc<ListedInstance>>,
 }
 
-#[derive(Debug, Clone)]
-pub(super) struct LastDocument {
-    pub wire: Arc<v1::Instance>,
-    /// `None`: the instance is malformed.
-    pub listed: Option<Arc<ListedInstance>>,
+impl Lost {
+    /// Without a silence, the instance has expired.
+    pub fn new(revision: Revision, silence: Option<Silence>, now: Instant) -> Self {
+        Self { revision, is_expiry: silence.is_none(), at: silence.map_or(now, |it| now + it.period), last: None }
+    }
 }
 
 /// The instances of one service that were lost recently.
@@ -40,7 +43,7 @@ pub(super) struct Losses {
     pub window_ends: Option<Instant>,
     /// The service is protected until this time.
     pub until: Option<Instant>,
-    /// The first expiry of the protection, also after that instance is back. It names the record.
+    /// The first loss of the protection, also after that instance is back. It names the record.
     pub since: Option<Revision>,
 }
 
@@ -49,20 +52,25 @@ impl Losses {
         self.until.or(self.window_ends)
     }
 
+    pub fn add(&mut self, id: &str, lost: Lost) {
+        if self.lost.len() < LOST_MAX || self.lost.contains_key(id) {
+            self.lost.insert(id.to_owned(), lost);
+        }
+    }
+
     pub fn protection(&self) -> Option<Protection> {
-        self.until?;
-        let documents = self.lost.iter().filter_map(|(id, lost)| Some((id, lost.document.as_ref()?)));
-        let listed = documents.clone().filter_map(|(_, last)| last.listed.clone()).collect();
-        let expired = Arc::new(documents.map(|(id, last)| (id.clone(), Arc::clone(&last.wire))).collect());
-        Some(Protection { expired, listed, since: self.since, silent: Arc::new(self.silent().cloned().collect()) })
+        let since = self.since?;
+        let expired =
+            Arc::new(self.lost.iter().filter_map(|(id, lost)| Some((id.clone(), lost.last.clone()?))).collect());
+        Some(Protection { expired, since, silent: Arc::new(self.silent().cloned().collect()) })
     }
 
     fn silent(&self) -> impl Iterator<Item = &String> {
-        self.lost.iter().filter(|(_, lost)| lost.revision.is_none()).map(|(id, _)| id)
+        self.lost.iter().filter(|(_, lost)| !lost.is_expiry).map(|(id, _)| id)
     }
 
-    pub fn first_expiry(&self) -> Option<Revision> {
-        self.since.or_else(|| self.lost.values().filter_map(|lost| lost.revision).min())
+    pub fn first_loss(&self) -> Option<Revision> {
+        self.since.or_else(|| self.lost.values().map(|lost| lost.revision).min())
     }
 
     /// No instance could come back for this long.
@@ -82,7 +90,9 @@ impl Losses {
         let alive = stored.saturating_sub(self.silent().count() as u64);
         let is_protected = is_mass_expiry(self.lost.len(), alive, settings.protect_share);
         match (is_protected, self.until) {
-            (true, None) => self.until = Some(now + Duration::from_secs(settings.protect_for_s)),
+            (true, None) => {
+                (self.since, self.until) = (self.first_loss(), Some(now + Duration::from_secs(settings.protect_for_s)));
+            }
             (false, Some(_)) => return false,
             _ => {}
         }
@@ -113,11 +123,9 @@ mod tests {
     fn old_expiries_count_only_while_the_service_is_protected() {
         let settings = ServiceSettings { protect_for_s: 60, ..ServiceSettings::default() };
         let began = Instant::now();
-        let lost = |count: usize, at| {
-            (0..count).map(move |id| (format!("{id}"), Lost { revision: Some(Revision(5)), at, document: None }))
-        };
+        let lost = |count: usize, at| (0..count).map(move |id| (format!("{id}"), Lost::new(Revision(5), None, at)));
         let mut slow = Losses { lost: lost(2, began).collect(), ..Losses::default() };
-        slow.lost.insert("late".to_owned(), Lost { revision: Some(Revision(9)), at: began + WINDOW, document: None });
+        slow.lost.insert("late".to_owned(), Lost::new(Revision(9), None, began + WINDOW));
         assert!(slow.update(0, settings, began + WINDOW) && slow.until.is_none(), "never three at once");
         assert_eq!(slow.lost.len(), 1);
         let mut quick = Losses { lost: lost(3, began).collect(), ..Losses::default() };

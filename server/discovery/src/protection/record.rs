@@ -1,58 +1,92 @@
-//! What the store has of a protection with expired instances: a record for members that start later, and a revision for
+//! What the store has of a protection: a record for members that start later, and a revision for
 //! the indexes of Consul's API.
 //!
 //! Invariants:
-//! - A record names only the revision of the first expiry. The history from there has the instances.
+//! - A record names only the revision of the first loss. The history from there has the instances.
 //! - A record ends only with its lease. So no single member ends the protection at the others.
 //! - Each member raises the index after its own protection has begun or ended. So its blocking queries see the change.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_member::{StoreView, Weight, new_lease_id, scan};
 use quorate_proto::{Key, Revision};
 use quorate_services::names::{PROTECTED_PREFIX, instance_of, protected_of, protections_key, span_of_prefix};
-use quorate_services::{DiscoveryError, ServiceName};
+use quorate_services::{DiscoveryError, InstanceName, ListedInstance, ServiceName};
 use quorate_state::command::{Command, Compare, Owner, Put, Target, Txn, TxnOp};
 use quorate_state::outcome::ChangeKind;
 use quorate_state::view::ReadError;
 use tokio::time::{Instant, sleep};
 
-use super::{LOST_MAX, Losses, Lost, Protected, RETRY_PAUSE};
+use super::{Losses, Lost, Protected, RETRY_PAUSE, Silence};
 use crate::Services;
+use crate::follower::ParsedChange;
 use crate::resolve::settings;
 
 const PATIENCE: Duration = Duration::from_secs(5);
 /// This much history is in memory at once.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// The revision of the first expiry, for each protected service that has one.
-type FirstExpiries = BTreeMap<ServiceName, Revision>;
+/// The revision of the first loss, for each protected service.
+type FirstLosses = BTreeMap<ServiceName, Revision>;
+
+/// The losses that a member finds when it loads the instances.
+pub struct StoredLosses {
+    pub(super) losses: BTreeMap<ServiceName, Losses>,
+    pub(super) silent: BTreeSet<InstanceName>,
+    /// A protection last began or ended at this revision.
+    raised: Revision,
+    now: Instant,
+}
+
+impl StoredLosses {
+    pub fn load(view: &StoreView<'_>, now: Instant) -> Result<Self, ReadError> {
+        let raised = view.get(&protections_key(), None)?.map_or(Revision::ZERO, |kv| kv.meta.mod_revision);
+        Ok(Self { losses: recorded_losses(view, now)?, silent: BTreeSet::new(), raised, now })
+    }
+
+    pub fn apply(&mut self, change: &ParsedChange) {
+        let Some(ListedInstance { name, document, .. }) = change.instance.as_deref() else { return };
+        let Some(silence) = Silence::of(document) else { return };
+        self.silent.insert(name.clone());
+        // Without a record, an older silence has outlasted its protection. It must not begin another one.
+        let since = self.losses.get(&name.service).and_then(|losses| losses.since);
+        if since.map_or(silence.is_kept && change.revision > self.raised, |since| {
+            silence.is_kept || change.revision >= since
+        }) {
+            self.losses
+                .entry(name.service.clone())
+                .or_default()
+                .add(&name.id, Lost::new(change.revision, Some(silence), self.now));
+        }
+    }
+}
 
 /// Records the protections of this member. Never completes.
-pub(super) async fn run(discovery: &Services) {
-    let (mut protected, mut recorded) = (discovery.shared().protections.changes(), FirstExpiries::new());
+pub async fn run(discovery: Services) -> Result<(), Infallible> {
+    let (mut protected, mut recorded) = (discovery.shared().protections.changes(), FirstLosses::new());
     loop {
-        let wanted = first_expiries(&protected.borrow_and_update());
+        let wanted = first_losses(&protected.borrow_and_update());
         if wanted == recorded {
             // The sender lives in the discovery.
             let _ = protected.changed().await;
-        } else if let Err(error) = update(discovery, &mut recorded).await {
+        } else if let Err(error) = update(&discovery, &mut recorded).await {
             tracing::debug!(%error, "a protection was not recorded");
             sleep(RETRY_PAUSE).await;
         }
     }
 }
 
-fn first_expiries(protected: &Protected) -> FirstExpiries {
-    protected.iter().filter_map(|(service, protection)| Some((service.clone(), protection.since?))).collect()
+fn first_losses(protected: &Protected) -> FirstLosses {
+    protected.iter().map(|(service, protection)| (service.clone(), protection.since)).collect()
 }
 
-async fn update(discovery: &Services, recorded: &mut FirstExpiries) -> Result<(), DiscoveryError> {
+async fn update(discovery: &Services, recorded: &mut FirstLosses) -> Result<(), DiscoveryError> {
     // A member that catches up passes through protections that have long ended.
     discovery.within(PATIENCE).call.barrier().await?;
-    let wanted = first_expiries(&discovery.shared().protections.all());
+    let wanted = first_losses(&discovery.within(PATIENCE).current_protections().await?.all());
     for (service, since) in &wanted {
         if recorded.get(service) != Some(since) {
             create(&discovery.within(PATIENCE).vital(), service.clone(), *since).await?;
@@ -83,8 +117,8 @@ impl Services {
 }
 
 /// The expired instances of the recorded protections that are not back, as far as the history reaches.
-pub(super) fn load(view: &StoreView<'_>, now: Instant) -> Result<BTreeMap<ServiceName, Losses>, ReadError> {
-    let mut recorded = FirstExpiries::new();
+fn recorded_losses(view: &StoreView<'_>, now: Instant) -> Result<BTreeMap<ServiceName, Losses>, ReadError> {
+    let mut recorded = FirstLosses::new();
     // The newest record of a service comes last.
     scan(view, span_of_prefix(PROTECTED_PREFIX), None, |kv| {
         recorded.extend(protected_of(&kv.key));
@@ -107,8 +141,8 @@ pub(super) fn load(view: &StoreView<'_>, now: Instant) -> Result<BTreeMap<Servic
             for change in item.changes {
                 let Some(name) = instance_of(&change.key) else { continue };
                 let Some(losses) = all.get_mut(&name.service).filter(|it| it.since <= revision) else { continue };
-                if matches!(change.kind, ChangeKind::Delete { lease_ended: true }) && losses.lost.len() < LOST_MAX {
-                    losses.lost.insert(name.id, Lost { revision, at: now, document: None });
+                if matches!(change.kind, ChangeKind::Delete { lease_ended: true }) {
+                    losses.add(&name.id, Lost::new(item.revision, None, now));
                 } else {
                     losses.lost.remove(&name.id);
                 }

@@ -13,14 +13,11 @@ pub(super) struct Silence {
 }
 
 impl Silence {
-    pub fn of(document: &[u8]) -> Option<Self> {
-        // Few documents have these fields, and the others need no parsing.
-        std::str::from_utf8(document).ok().filter(|text| text.contains("\"silent\"") || text.contains("\"loss\""))?;
-        let Document { checks, on_host, .. } = Document::read(document).ok()?;
-        let lost_host = on_host.filter(|on_host| on_host.loss.is_some());
+    pub fn of(Document { checks, on_host, .. }: &Document) -> Option<Self> {
+        let lost_host = on_host.as_ref().filter(|on_host| on_host.loss.is_some());
         let silent = || checks.iter().filter(|check| check.silent);
         let periods = silent().map(|check| check.ttl_ms.unwrap_or(check.interval_ms));
-        let period = Duration::from_millis(periods.chain(lost_host.as_ref().map(|_| 0)).max()?);
+        let period = Duration::from_millis(periods.chain(lost_host.map(|_| 0)).max()?);
         let is_kept =
             silent().any(|check| check.status != Health::Critical) || lost_host.is_some_and(|it| !it.is_down());
         Some(Self { period, is_kept })

@@ -1,7 +1,6 @@
 //! Damaged documents and keys of instances and services: any bytes lead to an instance, or to the reason why it cannot
 //! be read.
 
-use bytes::Bytes;
 use quorate_fuzzing::{fuzz, fuzz_in};
 use quorate_proto::{Key, Revision};
 use quorate_state::outcome::Meta;
@@ -9,7 +8,7 @@ use quorate_state::testing::fuzz::MemoryLimit;
 
 use super::*;
 use crate::check::Kind;
-use crate::instance;
+use crate::listed::{ListedInstance, listed_natively};
 use crate::names::{self, InstanceName, ServiceKey};
 use crate::settings::ServiceSettings;
 
@@ -29,12 +28,11 @@ fn meta() -> Meta {
 
 #[test]
 fn documents_of_instances() {
-    let corpus = include_str!("../../../../../tests/corpus/instances.txt");
+    let corpus = include_str!("../../../../tests/corpus/instances.txt");
     fuzz_in(ROOM, "documents of instances", corpus, |input| {
         let (settings, _) = ServiceSettings::read(input);
         assert!(settings.protect_share >= 0.0 && settings.protect_for_s <= 86_400 && settings.dns_ttl_s <= 3_600);
-        let key = Key::new("/services/web/a").unwrap();
-        let shown = instance::at(&key, &Bytes::copy_from_slice(input), meta()).unwrap();
+        let shown = shown(&InstanceName::new("web", "a").unwrap(), input);
         assert_eq!(shown.malformed.is_empty(), Document::read(input).is_ok());
         let Ok(document) = Document::read(input) else { return false };
         for check in &document.checks {
@@ -61,7 +59,7 @@ fn documents_of_instances() {
 
 #[test]
 fn keys_of_services_and_instances() {
-    let corpus = include_str!("../../../../../tests/corpus/services.txt");
+    let corpus = include_str!("../../../../tests/corpus/services.txt");
     fuzz("keys of services and instances", corpus, |input| {
         let Ok(key) = Key::new(input.to_vec()) else { return false };
         if let Some((name, check)) = names::ttl_check_of(&key) {
@@ -76,7 +74,7 @@ fn keys_of_services_and_instances() {
         match owner {
             ServiceKey::Settings(service) => assert_eq!(service.key(), key),
             ServiceKey::Instance(service, id) => {
-                let shown = instance::at(&key, &Bytes::from_static(b"{}"), meta()).unwrap();
+                let shown = shown(&InstanceName { service: service.clone(), id: id.to_owned() }, b"{}");
                 assert!(!shown.malformed.is_empty() && shown.id == id && shown.service == service.as_str());
                 if let Ok(name) = InstanceName::new(service.as_str(), id) {
                     assert_eq!(name.key(), key);
@@ -85,4 +83,9 @@ fn keys_of_services_and_instances() {
         }
         true
     });
+}
+
+fn shown(name: &InstanceName, value: &[u8]) -> quorate_proto::v1::Instance {
+    let parsed = ListedInstance::parse(name.clone(), value, meta());
+    listed_natively((&name.service, &name.id), Some(&parsed), None, None).unwrap()
 }

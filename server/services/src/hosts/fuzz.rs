@@ -12,7 +12,7 @@ const ROOM: MemoryLimit = MemoryLimit { base: 64 << 10, each: 1_024 };
 
 #[test]
 fn hosts() {
-    let corpus = include_str!("../../../../../tests/corpus/hosts.txt");
+    let corpus = include_str!("../../../../tests/corpus/hosts.txt");
     let name = HostName::new("Web-1").unwrap();
     fuzz_in(ROOM, "hosts", corpus, |input| {
         let alive = AliveKey::new(input, new_meta(None, Revision(2), None));

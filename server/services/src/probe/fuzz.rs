@@ -15,7 +15,7 @@ const ROOM: MemoryLimit = MemoryLimit { base: 256 << 10, ..MemoryLimit::DECODER 
 
 #[test]
 fn answers_to_checks() {
-    let corpus = include_str!("../../../../../../tests/corpus/answers.txt");
+    let corpus = include_str!("../../../../tests/corpus/answers.txt");
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     fuzz_in(ROOM, "answers to checks", corpus, |input| {
         let check = Check { http: Some("http://a/b/c?d".to_owned()), ..Check::default() };
@@ -38,7 +38,7 @@ fn answers_to_checks() {
 
 #[test]
 fn answers_to_checks_over_grpc() {
-    let corpus = include_str!("../../../../../../tests/corpus/answers-grpc.txt");
+    let corpus = include_str!("../../../../tests/corpus/answers-grpc.txt");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
     fuzz_in(ROOM, "answers to checks over gRPC", corpus, |input| {
         let server = Server::new(input, has_headers);

@@ -7,7 +7,7 @@ use quorate_discovery::Filter;
 use quorate_fuzzing::{SmallStore, fuzz_requests};
 use quorate_member::locks::{LockDocument, Name, QueueKind};
 use quorate_proto::{Key, LeaseId, Revision, v1};
-use quorate_services::{InstanceName, Registration, instance_at, maintenance, reported};
+use quorate_services::{InstanceName, ListedInstance, Registration, maintenance, reported};
 use quorate_state::command::{Command, LeaseEnd, Put, RequestId};
 use quorate_state::outcome::Meta;
 
@@ -136,8 +136,7 @@ fn discover(which: u8, message: &[u8]) -> Option<()> {
         13 => {
             let asked = passed(message, |request: v1::RegisterInstance| Ok(Registration::new(request)?))?;
             let written = asked.document.write().unwrap();
-            let shown = instance_at(&asked.name.key(), &written.into(), meta()).unwrap();
-            assert!(shown.malformed.is_empty(), "{}", shown.malformed);
+            let shown = ListedInstance::parse(asked.name.clone(), &written, meta()).unwrap().to_wire();
             assert_eq!(
                 (shown.service.as_str(), shown.id.as_str()),
                 (asked.name.service.as_str(), asked.name.id.as_str())
