@@ -185,6 +185,7 @@ impl ClientBuilder {
 
     /// For a client that is one of thousands. The longer an outage lasts, the longer its streams and its probe pause, up
     /// to `within`. So the clients return over this time, and not at once. An attempt also waits longer for its answer.
+    /// Such clients renew their leases at common moments, which costs the members less.
     #[doc(hidden)]
     #[must_use]
     pub fn spread(mut self, within: Duration) -> Self {

@@ -2,13 +2,14 @@
 //!
 //! Invariants:
 //! - A keep-alive is sent after a third of the time to live, counted from when the last confirmed keep-alive was sent.
+//!   The client of a fleet sends it up to one [`FLEET_TICK`] earlier, and never later.
 //! - Each lease has at most one unanswered keep-alive, so an answer belongs to the recorded send time. A new stream
 //!   starts without unanswered ones.
 //! - A lease without a guard, or one that counts as lost, is no longer renewed.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use futures::future::{BoxFuture, OptionFuture};
 use quorate_proto::{LeaseId, v1};
@@ -29,6 +30,9 @@ use crate::tasks::{self, Task, TaskGuard};
 const QUEUE: usize = 1024;
 /// The longest pause between attempts. It is short because leases expire meanwhile.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// The clients of a fleet renew at multiples of this time on the wall clock. Their keep-alives then arrive together, and
+/// share quorum rounds, which are most of their cost. A longer tick saves little more, and its bursts delay other calls.
+const FLEET_TICK: Duration = Duration::from_millis(100);
 
 /// A lease to keep alive, and the time at which the request that granted or renewed it was sent.
 type NewLease = (Weak<LeaseState>, BootInstant);
@@ -49,6 +53,7 @@ impl Keeper {
                 schedule: BTreeSet::new(),
                 stream: MemberStream::new("the keep-alive stream", PAUSE_MAX),
                 requests: None,
+                is_in_fleet: !shared.config.spread.is_zero(),
             };
             (leases, tasks::spawn_until_closed(shared, Task::LeaseKeeper, task.run()))
         });
@@ -76,6 +81,7 @@ struct KeeperTask {
     stream: MemberStream<v1::KeepAliveResponse>,
     /// The sender of the open stream.
     requests: Option<mpsc::Sender<v1::KeepAliveRequest>>,
+    is_in_fleet: bool,
 }
 
 struct KeptLease {
@@ -123,7 +129,7 @@ impl KeeperTask {
             entry.guarded.push(state);
             return;
         }
-        let at = Instant::now() + (ttl / 3).saturating_sub(sent.elapsed());
+        let at = next_renewal(ttl, sent, self.is_in_fleet);
         self.entries.insert(id, KeptLease { guarded: vec![state], ttl, at, unanswered: None });
         self.schedule.insert((at, id));
     }
@@ -196,7 +202,7 @@ impl KeeperTask {
         let Some(sent) = entry.unanswered.take() else { return };
         entry.ttl = Duration::from_millis(answer.ttl_ms);
         entry.states().for_each(|state| state.confirm(sent, entry.ttl));
-        let at = Instant::now() + (entry.ttl / 3).saturating_sub(sent.elapsed());
+        let at = next_renewal(entry.ttl, sent, self.is_in_fleet);
         self.schedule_check(id, at);
     }
 
@@ -230,6 +236,20 @@ impl KeeperTask {
             self.schedule.insert((at, id));
         }
     }
+}
+
+fn next_renewal(ttl: Duration, sent: BootInstant, is_in_fleet: bool) -> Instant {
+    let mut pause = (ttl / 3).saturating_sub(sent.elapsed());
+    if is_in_fleet {
+        pause = shorten_to_tick(pause, UNIX_EPOCH.elapsed().unwrap_or_default());
+    }
+    Instant::now() + pause
+}
+
+/// Ends a pause at its last tick, if it has one.
+pub(super) fn shorten_to_tick(pause: Duration, wall_time: Duration) -> Duration {
+    let after_tick = wall_time.saturating_add(pause).as_nanos() % FLEET_TICK.as_nanos();
+    pause.checked_sub(Duration::from_nanos(after_tick.try_into().unwrap_or_default())).unwrap_or(pause)
 }
 
 /// One keep-alive as a call. Repeating it does no harm.

@@ -6,6 +6,7 @@
 use std::time::{Duration, Instant};
 
 use super::clock::BootInstant;
+use super::keeper::shorten_to_tick;
 use crate::fake::{Fake, PATIENCE, Script, until, with_growing_limit};
 use crate::{Client, Error, ErrorKind, LeaseGuard, LeaseId, Lost};
 
@@ -33,6 +34,13 @@ async fn a_held_lease_is_kept_alive_on_one_stream() {
         guard.remaining() > limit / 3 && fake.script.seen.lock().keep_alive_streams == 1
     })
     .await;
+}
+
+#[test]
+fn a_fleet_renews_at_common_ticks_and_never_later() {
+    let pause = |pause, wall| ms(shorten_to_tick(Duration::from_millis(pause), Duration::from_millis(wall)));
+    assert_eq!([700, 701, 799, 800].map(|wall| wall + pause(5_000, wall)), [5_700, 5_700, 5_700, 5_800]);
+    assert_eq!([0, 30, 70].map(|short| pause(short, 750)), [0, 30, 50]);
 }
 
 #[tokio::test]
