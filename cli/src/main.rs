@@ -37,11 +37,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
     commands::completions::answer_shell();
-    // Help and version go to stdout with code 0, errors to stderr with code 2.
-    let mut command = help::with_groups(input::with_home_in_files(Cli::command()));
-    let matches = command.get_matches_mut();
-    let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut command).exit());
-    cli.global.has_timeout_flag = matches.value_source("timeout") == Some(ValueSource::CommandLine);
+    let cli = parse_arguments();
     let format = cli.global.output;
     let code = match commands::run(cli) {
         Ok(()) => ExitCode::SUCCESS,
@@ -52,6 +48,16 @@ fn main() -> ExitCode {
     };
     stderr::flush();
     code
+}
+
+/// Frees the parser and its help texts before the verb runs, because an agent would keep them for ever.
+fn parse_arguments() -> Cli {
+    // Help and version go to stdout with code 0, errors to stderr with code 2.
+    let mut command = help::with_groups(input::with_home_in_files(Cli::command()));
+    let matches = command.get_matches_mut();
+    let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut command).exit());
+    cli.global.has_timeout_flag = matches.value_source("timeout") == Some(ValueSource::CommandLine);
+    cli
 }
 
 /// Prints the failure on stderr.
