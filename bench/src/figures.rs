@@ -77,6 +77,8 @@ pub enum Metric {
     LogEntries,
     /// The highest resident memory that an agent has had, in MB.
     AgentMemory,
+    /// Resident memory without the pages of files, in MB. It does not depend on the kernel's page cache.
+    AnonymousMemory,
 }
 
 impl Metric {
@@ -114,6 +116,7 @@ impl Metric {
             Self::Revisions => "writes of keys",
             Self::LogEntries => "entries of the log",
             Self::AgentMemory => "highest resident, MB",
+            Self::AnonymousMemory => "resident without files, MB",
         }
     }
 }

@@ -29,9 +29,10 @@ mod wire;
 mod works;
 mod zookeeper;
 
-use std::num::NonZeroUsize;
+use std::num::{NonZeroU16, NonZeroUsize};
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::Parser;
 use tokio::signal::unix::{SignalKind, signal};
@@ -86,6 +87,9 @@ struct Args {
     /// Rounds of each work; also the most compactions, kills and restarts
     #[arg(long, value_name = "COUNT")]
     rounds: Option<NonZeroUsize>,
+    /// Length of the idle window of the work fleet
+    #[arg(long, value_name = "SECONDS")]
+    idle_seconds: Option<NonZeroU16>,
     /// Use short windows and small stores, as a test of the bench; the figures mean little
     #[arg(long)]
     quick: bool,
@@ -109,7 +113,8 @@ fn main() -> ExitCode {
 
 fn run(args: Args) -> Result<()> {
     let plan = if args.quick { plan::QUICK } else { plan::FULL };
-    let plan = args.rounds.map_or(plan, |rounds| plan.with_rounds(rounds.get()));
+    let mut plan = args.rounds.map_or(plan, |rounds| plan.with_rounds(rounds.get()));
+    plan.idle_window = args.idle_seconds.map_or(plan.idle_window, |seconds| Duration::from_secs(seconds.get().into()));
     let against_itself = args.secured || args.earlier.is_some();
     let subjects =
         if against_itself && args.subjects.is_empty() { Subject::SAME_CLIENT.to_vec() } else { args.subjects };
@@ -132,7 +137,7 @@ fn run(args: Args) -> Result<()> {
         let result = runtime.block_on(unless_stopped(comparison.run(&paths, &plan, &selection, &mut figures)));
         if !figures.rows().is_empty() {
             progress("report");
-            let report = Report::new(comparison, &paths, plan, figures, result.as_ref().err())?;
+            let report = Report::new(comparison, &paths, &plan, figures, result.as_ref().err())?;
             println!("{}", report.table());
             report.write(&args.out)?;
             println!("Written to {}.", args.out.display());

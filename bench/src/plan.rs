@@ -146,6 +146,8 @@ pub struct Plan {
     pub agents: usize,
     /// The mean time between two repairs of such an agent.
     pub repair_interval: Duration,
+    /// The measured time of the idle fleet. The default is the longest time between two repairs of an agent.
+    pub idle_window: Duration,
 }
 
 impl Plan {
@@ -182,6 +184,7 @@ pub const FULL: Plan = Plan {
     changes: 100,
     agents: 5_000,
     repair_interval: Duration::from_mins(5),
+    idle_window: Duration::from_secs(375),
 };
 
 /// `make bench QUICK=1`.
@@ -210,4 +213,5 @@ pub const QUICK: Plan = Plan {
     changes: 10,
     agents: 20,
     repair_interval: Duration::from_secs(5),
+    idle_window: Duration::from_millis(6_250),
 };

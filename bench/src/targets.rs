@@ -20,7 +20,7 @@ pub enum Target {
     AtMost(f64),
     /// Quorate's value is zero, whatever the peer's is.
     Zero,
-    /// The value of Quorate's own client is at most this, in a work without a peer.
+    /// The value of Quorate's own client is at most this, whatever the peer's is.
     Limit(f64),
 }
 
@@ -86,6 +86,7 @@ fn of_fill(metric: Metric) -> Option<Target> {
 fn of_fleet(row: &Row) -> Option<Target> {
     match (row.work.as_str(), row.metric) {
         (FLEET_IDLE, Metric::Revisions) => Some(Target::Limit(0.0)),
+        (FLEET_IDLE, Metric::CpuShare) => Some(Target::Limit(25.0)),
         (_, Metric::AgentMemory) => Some(Target::Limit(30.0)),
         _ => None,
     }

@@ -35,6 +35,10 @@ pub fn resident_bytes(pid: u32) -> Result<u64> {
     Ok(read_field(pid, "status", "VmRSS:")? * 1024)
 }
 
+pub fn anonymous_bytes(pid: u32) -> Result<u64> {
+    Ok(read_field(pid, "status", "RssAnon:")? * 1024)
+}
+
 /// The highest resident memory since the start of the process.
 pub fn peak_resident_bytes(pid: u32) -> Result<u64> {
     Ok(read_field(pid, "status", "VmHWM:")? * 1024)

@@ -41,7 +41,7 @@ impl Report {
     pub fn new(
         comparison: Comparison,
         paths: &Paths,
-        plan: Plan,
+        plan: &Plan,
         figures: Figures,
         failure: Option<&Failure>,
     ) -> Result<Self> {
@@ -67,7 +67,7 @@ impl Report {
                 .then_some(plan::CONNECTIONS_PER_MEMBER),
             value_bytes: plan::VALUE_BYTES,
             keys: plan::KEYS,
-            plan,
+            plan: *plan,
             failure: failure.map(ToString::to_string),
             figures,
         })

@@ -1,10 +1,11 @@
-//! The work `fleet`: thousands of agents join, stay idle, report changes, and come back after a restart of the cluster
-//! and after the end of all leases.
+//! Thousands of agents join. In the work `fleet`, they stay idle and report changes. In `fleet-recovery`, they come back
+//! after a restart of the cluster, and after the end of all leases.
 //!
 //! Invariants:
 //! - A simulated agent is the code of `quorate agent` in this process, with its own client. It has no ports and no disk.
 //! - One more agent is a process, so that its memory can be read.
-//! - The idle window is long enough for each agent to compare the catalog with its definitions.
+//! - An earlier program runs the members and that process. The simulated agents stay the same.
+//! - An idle window of any length has its share of repairs.
 //! - Each step takes minutes, so its figures stay if a later step fails.
 
 use std::path::{Path, PathBuf};
@@ -19,7 +20,7 @@ use serde::de::IgnoredAny;
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::progress;
+use super::{Selection, progress};
 use crate::cluster::{Cluster, Paths, System, allow_connections, proc};
 use crate::failure::{Failure, Result, call, io, wrong};
 use crate::figures::{Figures, Metric, float, mb};
@@ -31,30 +32,48 @@ use crate::plan::{
 use crate::stage::Subject;
 
 pub const FLEET: &str = "fleet";
+pub const FLEET_RECOVERY: &str = "fleet-recovery";
 pub const FLEET_IDLE: &str = "fleet, idle";
 const CHANGE: &str = "fleet, one change";
 const RESTART: &str = "fleet, restart";
 const EXPIRY: &str = "fleet, all leases ended";
 const PROCESS: &str = "fleet, real agent";
 const EXPIRY_PATIENCE: Duration = Duration::from_mins(10);
-const SUBJECT: Subject = Subject::QuorateNative;
+/// An interval that is longer than a run.
+const NO_REPAIRS: Duration = Duration::from_hours(24);
 
 struct Fleet {
+    subject: Subject,
     agents: Vec<Agent>,
     observer: Client,
     cluster: Cluster,
 }
 
-pub async fn run(paths: &Paths, plan: &Plan, figures: &mut Figures) -> Result<()> {
-    progress(&format!("{FLEET}, {} agents", plan.agents));
+pub async fn run(paths: &Paths, plan: &Plan, selection: &Selection, figures: &mut Figures) -> Result<()> {
+    Box::pin(measure(Subject::QuorateNative, paths, plan, selection, figures)).await?;
+    if paths.earlier.is_some() && !selection.among(&[Subject::Peer]).is_empty() {
+        Box::pin(measure(Subject::Peer, paths, plan, selection, figures)).await?;
+    }
+    Ok(())
+}
+
+async fn measure(
+    subject: Subject,
+    paths: &Paths,
+    plan: &Plan,
+    selection: &Selection,
+    figures: &mut Figures,
+) -> Result<()> {
+    progress(&format!("{FLEET}, {} agents, {subject:?}", plan.agents));
     // After an outage, an agent may have a connection to each member.
     allow_connections(plan.agents * MEMBERS)?;
-    let cluster = Cluster::start(SUBJECT, [System::Quorate; 2], paths, None).await?;
+    let cluster = Cluster::start(subject, [System::Quorate; 2], paths, None).await?;
     let files = (0..plan.agents.div_ceil(FLEET_GROUP)).map(|group| write_services(cluster.dir(), group));
     let files = files.collect::<Result<Vec<_>>>()?;
     let (mut process, address) = cluster.start_agent(&files[0])?;
     let observer = Client::builder().endpoints(cluster.endpoints()).deadline(PATIENCE).build();
-    let mut fleet = Fleet { agents: Vec::new(), observer: observer.map_err(call("making a client"))?, cluster };
+    let mut fleet =
+        Fleet { subject, agents: Vec::new(), observer: observer.map_err(call("making a client"))?, cluster };
     let first = fleet.until_healthy().await;
     process.check().and(first)?;
 
@@ -63,21 +82,34 @@ pub async fn run(paths: &Paths, plan: &Plan, figures: &mut Figures) -> Result<()
         .map(|host| Box::pin(with_timeout(join(&fleet.cluster, host, &files[host / FLEET_GROUP], plan))));
     fleet.agents = joining.buffered(FILL_CALLERS).try_collect().await?;
     fleet.until_healthy().await?;
-    figures.add(FLEET, Metric::AllHealthy, SUBJECT, begun.elapsed().as_secs_f64());
+    figures.add(FLEET, Metric::AllHealthy, subject, begun.elapsed().as_secs_f64());
 
-    Box::pin(fleet.idle(plan, figures)).await?;
-    progress(CHANGE);
-    let mut delays = Vec::new();
-    for number in 0..plan.changes {
-        delays.push(with_timeout(Box::pin(fleet.change(number * plan.agents / plan.changes))).await?);
+    if selection.has(FLEET) {
+        Box::pin(fleet.idle(plan, figures)).await?;
+        progress(CHANGE);
+        let mut delays = Vec::new();
+        for number in 0..plan.changes {
+            delays.push(with_timeout(Box::pin(fleet.change(number * plan.agents / plan.changes))).await?);
+        }
+        figures.add_latencies(CHANGE, subject, &mut delays);
+        for service in 0..INSTANCES {
+            with_timeout(HttpClient::new(address).get(&health_query(0, service))).await?;
+        }
+        figures.add(PROCESS, Metric::AgentMemory, subject, mb(proc::peak_resident_bytes(process.id())?));
+        figures.add(PROCESS, Metric::AnonymousMemory, subject, mb(proc::anonymous_bytes(process.id())?));
     }
-    figures.add_latencies(CHANGE, SUBJECT, &mut delays);
-    for service in 0..INSTANCES {
-        with_timeout(HttpClient::new(address).get(&health_query(0, service))).await?;
+    if selection.has(FLEET_RECOVERY) {
+        Box::pin(fleet.restart(figures)).await?;
+        Box::pin(fleet.end_leases(figures)).await?;
     }
-    figures.add(PROCESS, Metric::AgentMemory, SUBJECT, mb(proc::peak_resident_bytes(process.id())?));
-    Box::pin(fleet.restart(figures)).await?;
-    Box::pin(fleet.end_leases(figures)).await
+    Ok(())
+}
+
+/// A short idle window would end before the first repair. So every nth agent repairs n times as often, and the others never.
+fn repair_interval(host: usize, plan: &Plan) -> Duration {
+    let nth =
+        u16::try_from(plan.repair_interval.as_millis().div_ceil(plan.idle_window.as_millis())).unwrap_or(u16::MAX);
+    if host.is_multiple_of(nth.into()) { plan.repair_interval / u32::from(nth) } else { NO_REPAIRS }
 }
 
 /// The checks have a TTL. A probe whose result stays the same would send nothing to the cluster either.
@@ -103,7 +135,7 @@ fn health_query(group: usize, service: usize) -> String {
 async fn join(cluster: &Cluster, host: usize, file: &Path, plan: &Plan) -> Result<Agent> {
     let settings = AgentSettings {
         files: vec![file.to_owned()],
-        repair_interval: plan.repair_interval,
+        repair_interval: repair_interval(host, plan),
         ..AgentSettings::new(format!("host-{host}"), format!("127.1.{}.{}", host / 256, host % 256))
     };
     let client = Agent::tune(Client::builder().endpoints(cluster.endpoints()), settings.lease_ttl).build();
@@ -147,21 +179,20 @@ impl Fleet {
 
     async fn add_writes(&self, row: &str, before: (i64, u64), figures: &mut Figures) -> Result<()> {
         let (revision, index) = self.position().await?;
-        figures.add(row, Metric::Revisions, SUBJECT, float(revision.abs_diff(before.0)));
-        figures.add(row, Metric::LogEntries, SUBJECT, float(index.abs_diff(before.1)));
+        figures.add(row, Metric::Revisions, self.subject, float(revision.abs_diff(before.0)));
+        figures.add(row, Metric::LogEntries, self.subject, float(index.abs_diff(before.1)));
         Ok(())
     }
 
     async fn idle(&self, plan: &Plan, figures: &mut Figures) -> Result<()> {
         progress(FLEET_IDLE);
         // Keep-alives never let the CPU rest, so the members get a fixed time for the merges after the last join.
-        sleep(plan.repair_interval / 5).await;
+        sleep((plan.repair_interval / 5).min(plan.idle_window / 2)).await;
         let (position, before) = (self.position().await?, Usage::of(&self.cluster)?);
-        // An agent adds up to a quarter to its interval.
-        sleep(plan.repair_interval * 5 / 4).await;
+        sleep(plan.idle_window).await;
         let window = Usage::of(&self.cluster)?.since(&before);
-        figures.add(FLEET_IDLE, Metric::CpuShare, SUBJECT, 100.0 * window.cpu.div_duration_f64(window.elapsed));
-        figures.add(FLEET_IDLE, Metric::Memory, SUBJECT, mb(self.cluster.resident_bytes()?));
+        figures.add(FLEET_IDLE, Metric::CpuShare, self.subject, 100.0 * window.cpu.div_duration_f64(window.elapsed));
+        figures.add(FLEET_IDLE, Metric::Memory, self.subject, mb(self.cluster.resident_bytes()?));
         self.add_writes(FLEET_IDLE, position, figures).await
     }
 
@@ -203,10 +234,10 @@ impl Fleet {
             ready.map_err(|_| Failure(format!("host-{host} is not back after {:?}", begun.elapsed())))?;
         }
         self.until_healthy().await?;
-        figures.add(RESTART, Metric::AllHealthy, SUBJECT, begun.elapsed().as_secs_f64());
+        figures.add(RESTART, Metric::AllHealthy, self.subject, begun.elapsed().as_secs_f64());
         // A lease that was not renewed ends within this time, and shows among the writes.
         sleep(FLEET_OUTAGE).await;
-        figures.add(RESTART, Metric::PeakMemory, SUBJECT, mb(self.cluster.peak_resident_bytes()?));
+        figures.add(RESTART, Metric::PeakMemory, self.subject, mb(self.cluster.peak_resident_bytes()?));
         self.add_writes(RESTART, position, figures).await?;
         self.until_healthy().await
     }
@@ -229,7 +260,7 @@ impl Fleet {
             back = self.observer.leases().await.map_or(back, |leases| leases.len());
         }
         self.until_healthy().await?;
-        figures.add(EXPIRY, Metric::AllHealthy, SUBJECT, begun.elapsed().as_secs_f64());
+        figures.add(EXPIRY, Metric::AllHealthy, self.subject, begun.elapsed().as_secs_f64());
         self.add_writes(EXPIRY, position, figures).await
     }
 }
@@ -244,5 +275,14 @@ mod tests {
         let defaults = AgentSettings::new(String::new(), String::new());
         assert_eq!(FULL.repair_interval, defaults.repair_interval);
         assert!(FLEET_OUTAGE > defaults.lease_ttl);
+    }
+
+    #[test]
+    fn a_short_idle_window_has_its_share_of_repairs() {
+        let repairing =
+            |plan: Plan, interval| (0..plan.agents).filter(|host| repair_interval(*host, &plan) == interval).count();
+        let idle_window = FULL.repair_interval / 10;
+        assert_eq!(repairing(FULL, FULL.repair_interval), FULL.agents);
+        assert_eq!(repairing(Plan { idle_window, ..FULL }, idle_window), FULL.agents / 10);
     }
 }

@@ -43,6 +43,7 @@ pub const DISTANT_GET: &str = "get-distant-8";
 pub const ELECTIONS: &str = "elections";
 use compaction::NAME as COMPACTION;
 pub use failover::NAME as FAILOVER;
+use fleet::FLEET_RECOVERY;
 pub use fleet::{FLEET, FLEET_IDLE};
 use range::LIST_PAGES;
 pub use restart::FILL;
@@ -102,6 +103,7 @@ pub fn names() -> Vec<&'static str> {
             STEADY,
             FILL,
             FLEET,
+            FLEET_RECOVERY,
         ])
         .collect()
 }
@@ -113,8 +115,8 @@ pub struct Selection {
 }
 
 impl Selection {
-    /// An empty list means all works but [`FILL`] and [`FLEET`], or all subjects. Each named work must belong to one of
-    /// the comparisons.
+    /// An empty list means all works but [`FILL`] and those of the fleet, or all subjects. Each named work must belong to
+    /// one of the comparisons.
     pub fn new(comparisons: &[Comparison], named: &[String], subjects: Vec<Subject>) -> Result<Self> {
         let mut known = Vec::new();
         for name in comparisons.iter().flat_map(|comparison| comparison.works()) {
@@ -125,8 +127,13 @@ impl Selection {
         if let Some(unknown) = named.iter().find(|name| !known.contains(&name.as_str())) {
             return wrong(format!("there is no work {unknown:?}; there are {}", known.join(", ")));
         }
-        let all =
-            || known.iter().filter(|name| !matches!(**name, FILL | FLEET)).map(|name| (*name).to_owned()).collect();
+        let all = || {
+            known
+                .iter()
+                .filter(|name| !matches!(**name, FILL | FLEET | FLEET_RECOVERY))
+                .map(|name| (*name).to_owned())
+                .collect()
+        };
         Ok(Self { works: if named.is_empty() { all() } else { named.to_vec() }, subjects })
     }
 
@@ -149,7 +156,8 @@ pub fn progress(step: &str) {
 /// Runs the selected works. If one fails, `figures` still has those of all earlier works.
 pub async fn run(paths: &Paths, plan: &Plan, selection: &Selection, figures: &mut Figures) -> Result<()> {
     let subjects = selection.among(&Subject::ALL);
-    let own_stage = [DISTANT_PUT, DISTANT_GET, KEEP_ALIVES, EXPIRY, FAILOVER, RESTART, STEADY, FILL, FLEET];
+    let own_stage =
+        [DISTANT_PUT, DISTANT_GET, KEEP_ALIVES, EXPIRY, FAILOVER, RESTART, STEADY, FILL, FLEET, FLEET_RECOVERY];
     if names().iter().any(|name| selection.has(name) && !own_stage.contains(name)) {
         progress("run-in");
         let stage = Stage::usual(paths, &subjects, plan.run_in).await?;
@@ -186,8 +194,8 @@ pub async fn run(paths: &Paths, plan: &Plan, selection: &Selection, figures: &mu
         figures.append(own);
     }
     Box::pin(long_writes(paths, plan, selection, figures)).await?;
-    if selection.has(FLEET) {
-        Box::pin(fleet::run(paths, plan, figures)).await?;
+    if selection.has(FLEET) || selection.has(FLEET_RECOVERY) {
+        Box::pin(fleet::run(paths, plan, selection, figures)).await?;
     }
     Ok(())
 }
