@@ -64,7 +64,7 @@ pub fn run(cli: Cli) -> Result<(), Failure> {
     let (output, global) = (Output::new(cli.global.output), &cli.global);
     match cli.command {
         Command::Serve(args) => serve::run(*args, output),
-        Command::Agent(args) => agent::run(*args, &global.connection()?, output),
+        Command::Agent(args) => agent::run(*args, global, output),
         Command::Manual(args) => manual::run(&args),
         Command::Completions(args) => completions::run(&args),
         Command::Cert(verb) => cert::run(verb, output),

@@ -5,12 +5,15 @@
 //!
 //! Invariants:
 //! - In an outage, only a caller whom the entry trusts changes it. The agent sends the change later.
-//! - A definition is on disk before its caller gets 200.
+//! - An id goes to another service only for a caller with the right on both.
+//! - A sound disk has a definition, and a reported failure, before the caller gets 200.
 //! - After 500, a repetition is safe.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures::future::join;
 use http::{Response, StatusCode};
 use quorate_consul_wire::{
     Answered, CheckDefinition, ConsulError, ServiceDefinition, decode, parse_status, unknown_check, unknown_service,
@@ -54,25 +57,28 @@ impl AgentCore {
     ) -> Relayed {
         let service: ServiceDefinition = definition(body)?;
         let id = id_of(&service)?;
-        let _turn = self.take_turn().await?;
-        let mut entry = self.entry(&id).filter(|_| !replaces_checks).unwrap_or_default();
+        let turn = self.take_turn().await?;
+        let old = self.entry(&id);
+        if old.as_ref().is_some_and(|old| !old.is_of_service(&service.name))
+            && let Some(refusal) = self.refuse_other_owner(caller, &id).await?
+        {
+            return Ok(refusal);
+        }
+        let mut entry = old.filter(|_| !replaces_checks).unwrap_or_default();
         entry.set_service(service, caller.clone(), false);
-        self.change(caller, &id, Some(entry)).await
+        self.change(turn, caller, &id, Some(entry)).await
     }
 
     pub(crate) async fn deregister(self: &Arc<Self>, caller: &SenderLogin, id: &str) -> Relayed {
         if id == HOST {
             return Err(ConsulError::invalid("Missing service ID"));
         }
-        let _turn = self.take_turn().await?;
-        if !self.is_accepted(caller, id) {
-            // The cluster lets each caller remove an instance that it does not have.
-            let tested = self.test(caller, id).await?;
-            if matches!(tested.status(), StatusCode::FORBIDDEN | StatusCode::TOO_MANY_REQUESTS) {
-                return Ok(tested);
-            }
+        let turn = self.take_turn().await?;
+        // The cluster lets each caller remove an instance that it does not have.
+        if let Some(refusal) = self.refuse_other_owner(caller, id).await? {
+            return Ok(refusal);
         }
-        self.change(caller, id, None).await
+        self.change(turn, caller, id, None).await
     }
 
     pub(crate) async fn register_check(self: &Arc<Self>, caller: &SenderLogin, body: &[u8]) -> Relayed {
@@ -81,18 +87,18 @@ impl AgentCore {
             return Err(ConsulError::invalid("Missing check name"));
         }
         let id = check.service_id.clone();
-        let _turn = self.take_turn().await?;
+        let turn = self.take_turn().await?;
         let mut entry = self.entry(&id).ok_or_else(|| unknown_service(&id))?;
         entry.set_check(check, false);
-        self.change(caller, &id, Some(entry)).await
+        self.change(turn, caller, &id, Some(entry)).await
     }
 
     pub(crate) async fn deregister_check(self: &Arc<Self>, caller: &SenderLogin, check_id: &str) -> Relayed {
-        let _turn = self.take_turn().await?;
+        let turn = self.take_turn().await?;
         let (id, _) = self.owner_of(check_id)?;
         let mut entry = self.entry(&id).ok_or_else(|| unknown_check(check_id))?;
         entry.checks.retain(|check| check.id() != check_id);
-        self.change(caller, &id, Some(entry)).await
+        self.change(turn, caller, &id, Some(entry)).await
     }
 
     pub(crate) async fn update(&self, caller: &SenderLogin, check_id: &str, body: &[u8]) -> Relayed {
@@ -123,13 +129,7 @@ impl AgentCore {
                 tested = test => tested?,
                 () = sleep_until(answer_by), if is_trusted => Response::default(),
             };
-            // A rate limit or a full disk must not end a TTL.
-            let is_allowed = match tested.status() {
-                StatusCode::OK => true,
-                StatusCode::FORBIDDEN => false,
-                _ => self.contents.lock().trusts(&id, caller),
-            };
-            if !is_allowed {
+            if !self.allows(tested.status(), caller, &id) {
                 return Ok(tested);
             }
             if self.owner_of(check_id)?.0 != id {
@@ -137,8 +137,13 @@ impl AgentCore {
             }
         }
         if self.edit(|contents| contents.set_result(check_id, status, output)) {
-            // After a timeout, the agent sends the result later.
-            let _ = timeout_at(answer_by, self.flush_for_caller()).await;
+            let save = async {
+                if status != Health::Passing {
+                    self.save().await;
+                }
+            };
+            // After a timeout, the agent sends and saves the result later.
+            let _ = timeout_at(answer_by, join(self.flush_for_caller(), save)).await;
         }
         Ok(Response::default())
     }
@@ -191,6 +196,22 @@ impl AgentCore {
         accepted.is_some_and(|(login, at)| login == caller && at.elapsed() < self.settings.repair_interval)
     }
 
+    /// `None`: the caller may end the entry.
+    async fn refuse_other_owner(&self, caller: &SenderLogin, id: &str) -> Answered<Option<Response<Bytes>>> {
+        if self.is_accepted(caller, id) {
+            return Ok(None);
+        }
+        let tested = self.test(caller, id).await?;
+        // An owner must be able to remove an entry that the cluster does not take.
+        let is_allowed = self.allows(tested.status(), caller, id);
+        Ok((!is_allowed).then_some(tested))
+    }
+
+    /// Judges the status of a test. A rate limit or a full disk says nothing about a caller.
+    fn allows(&self, status: StatusCode, caller: &SenderLogin, id: &str) -> bool {
+        status == StatusCode::OK || status != StatusCode::FORBIDDEN && self.contents.lock().trusts(id, caller)
+    }
+
     async fn test_for_host(&self, caller: &SenderLogin) -> Relayed {
         let _turn = self.take_turn().await?;
         self.test(caller, HOST).await
@@ -208,10 +229,16 @@ impl AgentCore {
         Ok(tested)
     }
 
-    /// Replaces or removes an entry. The caller of this function has the turn.
-    async fn change(self: &Arc<Self>, caller: &SenderLogin, id: &str, entry: Option<OwnEntry>) -> Relayed {
+    /// Replaces or removes an entry.
+    async fn change(
+        self: &Arc<Self>,
+        turn: MutexGuard<'_, ()>,
+        caller: &SenderLogin,
+        id: &str,
+        entry: Option<OwnEntry>,
+    ) -> Relayed {
         if let Some(entry) = &entry {
-            self.validate(id, entry, &self.contents.lock().record.entries)?;
+            self.rules().validate(id, entry, &self.contents.lock().record.entries)?;
         }
         let response = self.offer(caller, id, entry.as_ref()).await?;
         if response.status().is_success() {
@@ -222,15 +249,20 @@ impl AgentCore {
                 };
                 self.follow_definitions(contents);
             });
-            let unsaved = |reason| ConsulError::failed(format!("The change would be lost at a restart: {reason}"));
-            self.save().await.map_err(unsaved)?;
+            drop(turn);
+            self.save().await;
         }
         Ok(response)
     }
 
     /// Sends an entry with the credentials of the caller. 200: the agent may take it.
     async fn offer(&self, caller: &SenderLogin, id: &str, entry: Option<&OwnEntry>) -> Relayed {
-        let is_trusted = self.contents.lock().trusts(id, caller);
+        let is_trusted = {
+            let contents = self.contents.lock();
+            let both = contents.record.entries.get(id).zip(entry.and_then(|entry| entry.service.as_ref()));
+            contents.record.is_open
+                || contents.trusts(id, caller) && both.is_none_or(|(old, new)| old.is_of_service(&new.name))
+        };
         if self.link.has_outage() && !is_trusted {
             return Err(ConsulError::failed("No cluster leader: the agent cannot check your token; try again later"));
         }

@@ -5,16 +5,14 @@
 //! - Only a file defines a script, and only with `--script-checks`.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use quorate_consul_wire::{Answered, CheckDefinition, ConsulError, ServiceDefinition, decode_value, is_set};
-use quorate_services::{Check, Document, HostRecord};
-use serde::{Deserialize, Serialize};
+use quorate_consul_wire::{Answered, CheckDefinition, ConsulError, ServiceDefinition, is_set};
+use quorate_services::{Check, Document, HostName, HostRecord};
+use serde::{Deserialize, Serialize, Serializer};
 use serde_json::Value;
 
 use crate::AgentCore;
 use crate::checks::CheckAction;
-use crate::files::{FileDefinition, ServiceFiles};
 use crate::upstream::SenderLogin;
 
 /// The id of the entry with the node checks. No instance has an empty id.
@@ -30,6 +28,7 @@ pub(crate) struct OwnEntry {
     /// Without checks and token. `None`: the entry is the host.
     pub service: Option<Box<ServiceDefinition>>,
     /// The agent sends results and repairs with these credentials.
+    #[serde(serialize_with = "without_password")]
     pub login: SenderLogin,
     pub is_from_file: bool,
     pub checks: Vec<OwnCheck>,
@@ -39,6 +38,9 @@ pub(crate) struct OwnEntry {
 pub(crate) struct OwnCheck {
     pub definition: CheckDefinition,
     pub is_from_file: bool,
+    /// It replaces a check of a file that the agent cannot run, and keeps its first status.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_stand_in: bool,
 }
 
 /// A check as it runs.
@@ -48,7 +50,32 @@ pub(crate) struct CheckPlan {
     pub action: Option<CheckAction>,
 }
 
+/// Decides which entries a host can have.
+pub(crate) struct EntryRules<'a> {
+    pub name: &'a HostName,
+    pub address: &'a str,
+    pub script_checks: bool,
+}
+
+/// After a restart, an instance that came with a password is sent like that of a file without a token.
+fn without_password<S: Serializer>(login: &SenderLogin, serializer: S) -> Result<S::Ok, S::Error> {
+    match login {
+        SenderLogin::Authorization(value) if value.to_ascii_lowercase().starts_with("basic ") => {
+            SenderLogin::Agent.serialize(serializer)
+        }
+        _ => login.serialize(serializer),
+    }
+}
+
 impl OwnEntry {
+    pub fn has_file_check(&self) -> bool {
+        self.checks.iter().any(|check| check.is_from_file)
+    }
+
+    pub fn is_of_service(&self, name: &str) -> bool {
+        self.service.as_ref().is_some_and(|service| service.name.eq_ignore_ascii_case(name))
+    }
+
     /// Replaces the instance, and the checks with equal ids.
     pub fn set_service(&mut self, mut service: ServiceDefinition, login: SenderLogin, is_from_file: bool) {
         service.take_checks().into_iter().for_each(|check| self.set_check(check, is_from_file));
@@ -61,7 +88,7 @@ impl OwnEntry {
     pub fn set_check(&mut self, mut definition: CheckDefinition, is_from_file: bool) {
         definition.id = definition.own_id();
         definition.token.clear();
-        let check = OwnCheck { definition, is_from_file };
+        let check = OwnCheck { definition, is_from_file, is_stand_in: false };
         match self.checks.iter_mut().find(|known| known.id() == check.id()) {
             Some(known) => *known = check,
             None => self.checks.push(check),
@@ -103,6 +130,7 @@ impl OwnCheck {
     fn kind(&self) -> &'static str {
         let CheckDefinition { http, tcp, .. } = &self.definition;
         let kinds = [
+            (self.is_stand_in, "refused"),
             (self.has_ttl(), "ttl"),
             (self.script().is_some(), "script"),
             (!http.trim().is_empty(), "http"),
@@ -118,9 +146,15 @@ impl OwnCheck {
     }
 
     pub fn plan(&self) -> Answered<CheckPlan> {
+        if self.is_stand_in {
+            return Ok(CheckPlan { check: self.definition.head()?, action: None });
+        }
         let check = self.definition.local_check()?;
-        let action = CheckAction::of(&self.definition);
-        Ok(CheckPlan { action: action.map_err(|reason| self.invalid(&reason))?, check })
+        let mut action = CheckAction::of(&self.definition).map_err(|reason| self.invalid(&reason))?;
+        if let Some(CheckAction::Probe { http, .. }) = &mut action {
+            http.shows_body = self.is_from_file;
+        }
+        Ok(CheckPlan { check, action })
     }
 
     fn invalid(&self, reason: &str) -> ConsulError {
@@ -128,17 +162,22 @@ impl OwnCheck {
     }
 }
 
-impl AgentCore {
+impl EntryRules<'_> {
+    pub fn validate_check(&self, check: &OwnCheck) -> Answered<()> {
+        if check.script().is_some() && !(check.is_from_file && self.script_checks) {
+            return Err(check.invalid("Scripts are disabled; a script needs a service file and --script-checks"));
+        }
+        check.plan().map(drop)
+    }
+
     /// Refuses an entry that the agent cannot run, or the cluster would not take. It is to join `entries`.
-    pub(crate) fn validate(&self, id: &str, entry: &OwnEntry, entries: &OwnEntries) -> Answered<()> {
+    pub fn validate(&self, id: &str, entry: &OwnEntry, entries: &OwnEntries) -> Answered<()> {
         if entries.len() > INSTANCES_MAX && !entries.contains_key(id) {
             return Err(ConsulError::invalid(format!("This host has {INSTANCES_MAX} instances; deregister one first")));
         }
         let mut checks = Vec::new();
         for check in &entry.checks {
-            if check.script().is_some() && !(check.is_from_file && self.settings.script_checks) {
-                return Err(check.invalid("Scripts are disabled; a script needs a service file and --script-checks"));
-            }
+            self.validate_check(check)?;
             if let Some((other, _)) =
                 entries.iter().find(|(other_id, other)| *other_id != id && other.check(check.id()).is_some())
             {
@@ -147,11 +186,10 @@ impl AgentCore {
                     check.invalid(&format!("another check of this host has the ID, at {owner}; choose another"))
                 );
             }
-            check.plan()?;
             // The cluster cuts long texts.
             checks.push(Check { name: String::new(), notes: String::new(), ..check.blank_result()? });
         }
-        let Some(mut document) = entry.document(&self.address)? else {
+        let Some(mut document) = entry.document(self.address)? else {
             return self.validate_host(HostRecord { checks, ..HostRecord::default() }).map_err(ConsulError::invalid);
         };
         document.checks = checks;
@@ -160,75 +198,13 @@ impl AgentCore {
         Ok(())
     }
 
-    fn validate_host(&self, record: HostRecord) -> Result<(), String> {
-        HostRecord::read(&HostRecord { address: self.address.clone(), ..record }.write(&self.name)?).map(drop)
+    pub fn validate_host(&self, record: HostRecord) -> Result<(), String> {
+        HostRecord::read(&HostRecord { address: self.address.to_owned(), ..record }.write(self.name)?).map(drop)
     }
+}
 
-    pub(crate) async fn reload(self: &Arc<Self>) -> Result<(), String> {
-        let _turn = self.turn.lock().await;
-        let (files, default_token) = self.settings.read_files().await?;
-        self.apply_files(&files)?;
-        self.link.set_default_token(default_token);
-        if self.settings.host_name(&files).is_ok_and(|name| name != self.name) {
-            tracing::warn!("the name of the host changes only when the agent starts again");
-        }
-        tracing::info!(services = files.services.len(), "the service files were read again");
-        Ok(())
-    }
-
-    /// Replaces the definitions that came from files. Of equal ids, a file wins over the API.
-    pub(crate) fn apply_files(self: &Arc<Self>, files: &ServiceFiles) -> Result<(), String> {
-        self.validate_host(HostRecord { metadata: files.node_meta.clone(), ..HostRecord::default() })?;
-        let before = self.contents.lock().record.entries.clone();
-        let mut entries = before.clone();
-        entries.retain(|_, entry| !entry.is_from_file);
-        for entry in entries.values_mut() {
-            entry.checks.retain(|check| !check.is_from_file);
-        }
-        entries.entry(HOST.to_owned()).or_default().login = SenderLogin::Agent;
-        for file in &files.services {
-            self.add_file_service(file, &before, &mut entries).map_err(|error| file.fault(error).to_string())?;
-        }
-        for file in &files.checks {
-            self.add_file_check(file, &mut entries).map_err(|error| file.fault(error).to_string())?;
-        }
-        if !files.ignored.is_empty() {
-            tracing::warn!("the agent does not use these keys of the files: {}", files.ignored.join(", "));
-        }
-        self.edit(|contents| {
-            let changed = before.keys().chain(entries.keys()).filter(|id| before.get(*id) != entries.get(*id));
-            contents.unsent.extend(changed.cloned().chain([HOST.to_owned()]));
-            contents.node_meta.clone_from(&files.node_meta);
-            contents.record.entries = entries;
-            contents.accepted.clear();
-            self.follow_definitions(contents);
-        });
-        Ok(())
-    }
-
-    fn add_file_service(&self, file: &FileDefinition, before: &OwnEntries, entries: &mut OwnEntries) -> Answered<()> {
-        let service: ServiceDefinition = decode_value(file.body.clone()).map_err(ConsulError::invalid)?;
-        let id = id_of(&service)?;
-        let login = if service.token.is_empty() { SenderLogin::Agent } else { SenderLogin::of_token(&service.token) };
-        let mut entry = before.get(&id).filter(|entry| entry.is_from_file).cloned().unwrap_or_default();
-        entry.checks.retain(|check| !check.is_from_file);
-        entry.set_service(service, login, true);
-        self.validate(&id, &entry, entries)?;
-        entries.insert(id, entry);
-        Ok(())
-    }
-
-    fn add_file_check(&self, file: &FileDefinition, entries: &mut OwnEntries) -> Answered<()> {
-        let check: CheckDefinition = decode_value(file.body.clone()).map_err(ConsulError::invalid)?;
-        if check.own_id().is_empty() {
-            return Err(ConsulError::invalid("the check has neither a name nor an id"));
-        }
-        let id = check.service_id.clone();
-        let unknown = || ConsulError::invalid(format!("no service of this host has the id {id:?}; see service_id"));
-        let mut entry = entries.get(&id).cloned().ok_or_else(unknown)?;
-        entry.set_check(check, true);
-        self.validate(&id, &entry, entries)?;
-        entries.insert(id, entry);
-        Ok(())
+impl AgentCore {
+    pub(crate) fn rules(&self) -> EntryRules<'_> {
+        EntryRules { name: &self.name, address: &self.address, script_checks: self.settings.script_checks }
     }
 }

@@ -1,10 +1,11 @@
 //! Reads Consul's service files, in JSON and in HCL 1.
 //!
 //! Invariants:
-//! - Either all files are read, or none.
+//! - Reading goes on after an error, so that one run names all of them.
 //! - An error names the file, the line and the cause. It quotes no value, because files have tokens.
 //! - A key that is not used is named in the result, because it may be misspelled.
 
+mod host_settings;
 mod shape;
 mod syntax;
 
@@ -20,11 +21,12 @@ use quorate_base::text::{self, LineFault};
 use serde_json::Value;
 
 use shape::{CHECK, FileShaper, SERVICE, is_name};
+use syntax::FileNode;
 
 const FILE_BYTES_MAX: usize = 1 << 20;
 const TOTAL_BYTES_MAX: usize = 8 << 20;
 const DEFINITIONS_MAX: usize = 10_000;
-/// Each ignored key becomes a line of the log.
+/// The ignored keys become one line of the log.
 const IGNORED_MAX: usize = 200;
 
 /// The content of all files, in their order.
@@ -32,13 +34,17 @@ const IGNORED_MAX: usize = 200;
 pub struct ServiceFiles {
     pub services: Vec<FileDefinition>,
     pub checks: Vec<FileDefinition>,
-    pub node_name: Option<String>,
-    pub node_meta: BTreeMap<String, String>,
+    /// By their names in `host_settings`. The body of each is a text.
+    settings: BTreeMap<&'static str, FileDefinition>,
+    node_meta: BTreeMap<String, String>,
+    tagged_addresses: BTreeMap<String, String>,
+    /// With one of these, the other fields are incomplete.
+    pub faults: Vec<FileFault>,
     /// `FILE:LINE: KEY` for the keys that are not used.
     pub ignored: Vec<String>,
 }
 
-/// A service or a check.
+/// A service, a check or a setting.
 #[derive(Debug, Clone)]
 pub struct FileDefinition {
     /// The body that registers it through the HTTP API, and its `token`.
@@ -47,17 +53,20 @@ pub struct FileDefinition {
     line: usize,
 }
 
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct FileFault(String);
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("{place}: {cause}")]
+pub struct FileFault {
+    place: String,
+    pub cause: String,
+}
 
 impl FileFault {
     fn of(path: &Path, cause: impl Display) -> Self {
-        Self(format!("{}: {cause}", path.display()))
+        Self { place: path.display().to_string(), cause: cause.to_string() }
     }
 
     fn at(path: &Path, line: usize, cause: impl Display) -> Self {
-        Self(format!("{}:{line}: {cause}", path.display()))
+        Self { place: format!("{}:{line}", path.display()), cause: cause.to_string() }
     }
 }
 
@@ -69,20 +78,24 @@ impl FileDefinition {
 }
 
 /// Reads files and folders. Of a folder, it reads `*.json` and `*.hcl` in the order of their names.
-pub fn read(paths: &[PathBuf]) -> Result<ServiceFiles, FileFault> {
+pub fn read(paths: &[PathBuf]) -> ServiceFiles {
     let (mut files, mut total) = (ServiceFiles::default(), 0);
     for given in paths {
-        for path in list(given).map_err(|error| FileFault::of(given, error))? {
-            let bytes = load(&path).map_err(|error| FileFault::of(&path, error))?;
+        for path in list(given).map_err(|error| files.faults.push(FileFault::of(given, error))).unwrap_or_default() {
+            let Ok(bytes) = load(&path).map_err(|error| files.faults.push(FileFault::of(&path, error))) else {
+                continue;
+            };
             total += bytes.len();
             if total > TOTAL_BYTES_MAX {
                 let cause = format!("all service files together may have at most {TOTAL_BYTES_MAX} bytes");
-                return Err(FileFault::of(&path, cause));
+                files.faults.push(FileFault::of(&path, cause));
+                return files;
             }
-            files.add(&path, &bytes).map_err(|fault| FileFault::at(&path, fault.line, fault.cause))?;
+            let faults = files.add(&path, &bytes).into_iter();
+            files.faults.extend(faults.map(|fault| FileFault::at(&path, fault.line, fault.cause)));
         }
     }
-    Ok(files)
+    files
 }
 
 fn list(given: &Path) -> io::Result<Vec<PathBuf>> {
@@ -112,38 +125,44 @@ fn load(path: &Path) -> io::Result<Vec<u8>> {
 }
 
 impl ServiceFiles {
-    fn add(&mut self, path: &Path, bytes: &[u8]) -> Result<(), LineFault> {
-        let text = text::with_line_feeds(text::decode(bytes)?);
-        let fields = syntax::parse(&text, path.extension().is_some_and(|end| end == "json"))?;
+    fn add(&mut self, path: &Path, bytes: &[u8]) -> Vec<LineFault> {
+        let is_json = path.extension().is_some_and(|end| end == "json");
+        let fields = match text::decode(bytes).and_then(|text| syntax::parse(&text::with_line_feeds(text), is_json)) {
+            Ok(fields) => fields,
+            Err(fault) => return vec![fault],
+        };
         let (path, mut shaper) = (Arc::<Path>::from(path), FileShaper::default());
         for (key, node) in fields.iter().filter(|(_, node)| !node.is_null()) {
-            let is = |name| is_name(key, name);
-            let (definitions, known) = if is("service") || is("services") {
-                (&mut self.services, SERVICE)
-            } else if is("check") || is("checks") {
-                (&mut self.checks, CHECK)
-            } else {
-                if is("node_name") {
-                    self.node_name = Some(shape::text(key, node)?.to_owned()).filter(|name| !name.is_empty());
-                } else if is("node_meta") {
-                    for (name, value) in shape::merged(key, node)? {
-                        self.node_meta.insert(name.clone(), shape::text(name, value)?.to_owned());
-                    }
-                } else {
-                    shaper.ignore(key, node);
-                }
-                continue;
-            };
-            for item in node.items() {
-                if definitions.len() == DEFINITIONS_MAX {
-                    return Err(LineFault::new(item.line, format!("{key} is given more than {DEFINITIONS_MAX} times")));
-                }
-                let body = shaper.definition(key, item, known)?;
-                definitions.push(FileDefinition { body, path: Arc::clone(&path), line: item.line });
-            }
+            let added = self.add_field(&path, key, node, &mut shaper);
+            shaper.faults.extend(added.err());
         }
         let ignored = shaper.ignored.iter().take(IGNORED_MAX - self.ignored.len());
         self.ignored.extend(ignored.map(|(line, key)| format!("{}:{line}: {key}", path.display())));
+        shaper.faults
+    }
+
+    fn add_field(
+        &mut self,
+        path: &Arc<Path>,
+        key: &str,
+        node: &FileNode,
+        shaper: &mut FileShaper,
+    ) -> Result<(), LineFault> {
+        let is = |name| is_name(key, name);
+        let (definitions, known) = if is("service") || is("services") {
+            (&mut self.services, SERVICE)
+        } else if is("check") || is("checks") {
+            (&mut self.checks, CHECK)
+        } else {
+            return self.add_setting(path, key, node, shaper);
+        };
+        for item in node.items() {
+            if definitions.len() == DEFINITIONS_MAX {
+                return Err(LineFault::new(item.line, format!("{key} is given more than {DEFINITIONS_MAX} times")));
+            }
+            let body = shaper.definition(key, item, known)?;
+            definitions.push(FileDefinition { body, path: Arc::clone(path), line: item.line });
+        }
         Ok(())
     }
 }

@@ -3,6 +3,7 @@
 //! | file | job |
 //! |---|---|
 //! | `settings`, `files`, `disk` | flags, service files, and the data directory |
+//! | `review` | the entries that the files give, and their faults |
 //! | `definitions`, `results` | the instances and checks of this host, and the latest result of each check |
 //! | `schedule`, `checks` | when and how checks run |
 //! | `server`, `routes`, `changes` | HTTP, and the routes that the agent answers itself |
@@ -25,6 +26,7 @@ mod last_answers;
 mod presence;
 mod repair;
 mod results;
+mod review;
 mod routes;
 mod schedule;
 mod server;
@@ -32,7 +34,6 @@ mod settings;
 mod upstream;
 
 use std::io;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -48,17 +49,18 @@ use tokio::task::JoinSet;
 use checks::CheckRunner;
 use disk::{AgentDisk, AgentRecord};
 pub use dns::Sockets;
+pub use files::FileFault;
 use last_answers::LastAnswers;
 use presence::HostStanding;
+pub use presence::{AgentMark, AgentPauses, NameOwner};
 use results::HostContents;
+pub use review::FileReview;
 pub use settings::AgentSettings;
 use upstream::MemberLink;
 
 /// A quiet connection gets a ping after this time. With the default of clients, a fleet would send three times as many.
 const PING_INTERVAL: Duration = Duration::from_secs(3);
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
-/// After a long outage, the agents of a fleet return over this time.
-const SPREAD_MAX: Duration = Duration::from_secs(10);
 
 /// A running agent. Dropping it ends its tasks as a crash does: the host fails when its lease ends.
 pub struct Agent {
@@ -74,6 +76,10 @@ struct AgentCore {
     link: Arc<MemberLink>,
     last_answers: LastAnswers,
     runner: Arc<CheckRunner>,
+    /// For the checks of files.
+    file_runner: Arc<CheckRunner>,
+    /// The definitions without which the agent runs. Held during a reload.
+    file_faults: tokio::sync::Mutex<Vec<FileFault>>,
     disk: AgentDisk,
     contents: Mutex<HostContents>,
     /// Held while definitions change or travel, so that the cluster gets them in order.
@@ -95,28 +101,25 @@ struct AgentSignals {
 impl Agent {
     /// The settings of a client that is one of thousands.
     pub fn tune(builder: ClientBuilder, lease_ttl: Duration) -> ClientBuilder {
-        // A new leader gives each lease its whole time. The last third is for members that do not answer.
-        builder.probe(PING_INTERVAL, PING_TIMEOUT).spread(SPREAD_MAX.min(lease_ttl / 3 * 2))
+        builder.probe(PING_INTERVAL, PING_TIMEOUT).spread(AgentPauses { lease_ttl }.spread())
     }
 
     /// Reads the files, and starts the checks. It does not wait for the cluster. `client` has the agent's own credentials.
     pub async fn start(client: Client, settings: AgentSettings) -> Result<Self, String> {
         let (files, default_token) = settings.read_files().await?;
         let (disk, mut record) = AgentDisk::open(settings.data_dir.as_deref())?;
-        let name = settings.host_name(&files)?;
+        let name = settings.host_name()?;
         let address = settings.host_address(&client, &record.address).await?;
         if record.address != address {
             // A copy of the directory on another machine must not take the lease of the original.
             record =
                 AgentRecord { holder: format!("{:016x}", rand::random::<u64>()), address: address.clone(), ..record };
         }
-        let mut networks = settings.check_networks.clone();
-        if let Ok(own) = address.parse::<IpAddr>() {
-            networks.0.push(own.into());
-        }
         let core = Arc::new(AgentCore {
             link: Arc::new(MemberLink::new(client, &name, default_token)?),
-            runner: Arc::new(CheckRunner::new(networks)),
+            runner: Arc::new(CheckRunner::new(settings.networks(&address, false))),
+            file_runner: Arc::new(CheckRunner::new(settings.networks(&address, true))),
+            file_faults: tokio::sync::Mutex::default(),
             contents: Mutex::new(HostContents::new(record)),
             last_answers: LastAnswers::default(),
             turn: tokio::sync::Mutex::default(),
@@ -127,8 +130,8 @@ impl Agent {
             address,
             disk,
         });
-        core.apply_files(&files)?;
-        core.save().await?;
+        *core.file_faults.lock().await = core.apply_files(files, |_| true)?;
+        core.save().await;
         let mut tasks = JoinSet::new();
         tasks.spawn(Arc::clone(&core).keep_present());
         tasks.spawn(Arc::clone(&core).keep_deadlines());
@@ -146,7 +149,7 @@ impl Agent {
         // Without any token, the agent's certificate would give its rights to each query.
         let token = move || Ok(link.default_token().unwrap_or_else(|| "anonymous".to_owned()));
         let client = builder.token_with(token).build().map_err(io::Error::other)?;
-        self.tasks.spawn(dns::serve(sockets, client, domains)?);
+        self.tasks.spawn(dns::serve(sockets, client, Arc::clone(&self.core.link), domains)?);
         Ok(())
     }
 
@@ -183,8 +186,6 @@ impl Agent {
     pub async fn stop_and_stay(mut self) {
         self.tasks.shutdown().await;
         self.core.contents.lock().running.clear();
-        if let Err(error) = self.core.save().await {
-            tracing::error!("{error}");
-        }
+        self.core.save().await;
     }
 }

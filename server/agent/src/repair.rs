@@ -3,6 +3,7 @@
 //! Invariants:
 //! - An entry travels whole, so sending it twice does no harm. After a failure or a cancellation, it is sent again.
 //! - An entry that the cluster refuses delays no other.
+//! - After an outage, the agent asks for the id of the cluster. A new one may have an old catalog, and is repaired at once.
 //! - Maintenance belongs to the cluster. The agent only remembers it for its answers in an outage.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,8 +11,9 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use http::StatusCode;
+use quorate::Header;
 use quorate_consul_wire::{ConsulError, LocalRoute, QueryPairs, status_word};
-use quorate_services::{Check, Health};
+use quorate_services::{Check, Health, HostRecord};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep_until};
 
@@ -27,7 +29,7 @@ const AFTER_REFUSAL: Duration = Duration::from_secs(30);
 const AFTER_OUTAGE: Duration = Duration::from_mins(2);
 
 /// An answer of `agent/services` or `agent/checks`.
-type JsonById = BTreeMap<String, Value>;
+pub(crate) type JsonById = BTreeMap<String, Value>;
 
 /// Marks an entry as unsent when it is dropped, unless the outcome is known.
 struct EntryInFlight<'a> {
@@ -70,13 +72,16 @@ impl AgentCore {
         let within = |time: Duration| Instant::now() + time.min(interval).mul_f64(rand::random_range(0.1..1.0));
         let mut next = if repairs_at_once { Instant::now() } else { within(AFTER_OUTAGE) };
         let (mut connection, mut failures) = (self.link.client.connection_states(), 0);
+        let mut has_returned = true;
         loop {
             let is_due = next <= Instant::now();
-            if let Err(reason) = if is_due { self.repair().await } else { self.flush().await } {
+            if let Err(reason) = if is_due || has_returned { self.repair_if(is_due).await } else { self.flush().await }
+            {
                 self.pause_after(&reason, &mut failures).await;
                 continue;
             }
             failures = 0;
+            has_returned = false;
             if is_due {
                 next = Instant::now() + interval.mul_f64(rand::random_range(0.75..1.25));
             }
@@ -87,24 +92,61 @@ impl AgentCore {
                 () = self.wake.unsent.notified() => {}
                 () = sleep_until(next) => {}
                 () = self.wake.refused.notified() => next = next.min(within(AFTER_REFUSAL)),
-                Ok(()) = connection.changed() => if !self.link.has_outage() { next = next.min(within(AFTER_OUTAGE)); },
+                Ok(()) = connection.changed() => if !self.link.has_outage() {
+                    (next, has_returned) = (next.min(within(AFTER_OUTAGE)), true);
+                },
             }
         }
     }
 
     /// Compares the catalog with the definitions, and sends the differences.
     pub(crate) async fn repair(&self) -> Result<(), String> {
+        self.repair_if(true).await
+    }
+
+    /// One read is enough while the cluster has written nothing.
+    async fn repair_if(&self, is_due: bool) -> Result<(), String> {
         let status = self.link.client.auth().status().await.map_err(|error| error.to_string())?;
         self.note_access_control(status.enabled);
+        let Header { cluster_id, revision, .. } = status.header;
+        let known = self.contents.lock().cluster_id;
+        let is_new = known != cluster_id;
+        if is_new && known != 0 {
+            tracing::warn!("the cluster has a new id, so the agent repairs the catalog at once");
+        }
+        if is_new || is_due && self.contents.lock().equal_at != Some(revision) {
+            let differing = Box::pin(self.differences()).await?;
+            let mut contents = self.contents.lock();
+            (contents.cluster_id, contents.equal_at) = (cluster_id, differing.is_empty().then_some(revision));
+            contents.unsent.extend(differing);
+            self.wake.unsent.notify_one();
+        }
+        self.flush().await
+    }
+
+    /// The entries that the catalog has in another form.
+    async fn differences(&self) -> Result<Vec<String>, String> {
+        let stored = self.link.client.get(self.name.key()).await.map_err(|error| error.to_string())?.kv;
+        let stored = stored.and_then(|stored| HostRecord::read(&stored.value).ok()).unwrap_or_default();
+        let node = HostRecord { checks: Vec::new(), maintenance: None, agent: None, ..stored };
+        let host = (node != self.contents.lock().node).then_some(HOST);
         // A change during these reads only causes a needless registration.
         let (services, checks) = (self.read_json("agent/services").await?, self.read_checks().await?);
         let (own_services, own_checks) = (self.own_json("agent/services").await?, self.own_json("agent/checks").await?);
         let (theirs, ours) = (statuses(&checks), statuses(&own_checks));
+        for (id, listed) in &services {
+            if let Some(name) = listed["Service"].as_str().filter(|name| self.is_stray(id, name)) {
+                self.contents.lock().strays.entry(id.clone()).or_insert_with(|| name.to_owned());
+            }
+        }
         let ids = services.keys().chain(own_services.keys());
         let differing = ids.filter(|id| services.get(*id) != own_services.get(*id)).map(String::as_str);
         let differing = differing.chain(theirs.symmetric_difference(&ours).map(|(entry, ..)| *entry));
-        self.contents.lock().unsent.extend(differing.chain([HOST]).map(str::to_owned));
-        self.flush().await
+        Ok(differing.chain(host).map(str::to_owned).collect())
+    }
+
+    fn is_stray(&self, id: &str, service: &str) -> bool {
+        !self.contents.lock().record.entries.get(id).is_some_and(|entry| entry.is_of_service(service))
     }
 
     pub(crate) fn note_access_control(&self, is_enabled: bool) {
@@ -137,14 +179,15 @@ impl AgentCore {
     }
 
     /// Sends the unsent entries. The host comes first, because an instance needs its record. Removals follow, because
-    /// they free the ids of checks.
+    /// they free the ids of checks. Checks of files come last, because they may take the ids of others.
     pub(crate) async fn flush(&self) -> Result<(), String> {
         let ids = {
             // An entry in flight is not among the unsent ones.
             let _turn = self.turn.lock().await;
-            let contents = self.contents.lock();
+            let contents = &mut *self.contents.lock();
+            contents.unsent.extend(contents.strays.keys().cloned());
             let mut ids: Vec<String> = contents.unsent.iter().cloned().collect();
-            ids.sort_by_key(|id| id != HOST && contents.record.entries.contains_key(id));
+            ids.sort_by_key(|id| contents.record.entries.get(id).filter(|_| id != HOST).map(OwnEntry::has_file_check));
             ids
         };
         for id in ids {
@@ -157,6 +200,12 @@ impl AgentCore {
     }
 
     async fn publish(&self, id: &str) -> Result<(), String> {
+        let stray = self.contents.lock().strays.get(id).cloned();
+        if stray.is_some_and(|service| self.is_stray(id, &service)) {
+            self.send_entry(id, None, &SenderLogin::Agent).await.map_err(|error| error.to_string())?;
+            self.contents.lock().unsent.insert(id.to_owned());
+        }
+        self.contents.lock().strays.remove(id);
         self.adopt_tags(id).await?;
         let entry = self.entry(id);
         let login = entry.as_ref().map_or(&SenderLogin::Agent, |entry| &entry.login);
@@ -186,6 +235,7 @@ impl AgentCore {
             self.send_entry(id, None, &SenderLogin::Agent).await.map_err(|error| error.to_string())?;
         }
         self.contents.lock().unsent.remove(id);
+        self.contents.lock().equal_at = None;
         self.wake.refused.notify_one();
         Ok(())
     }
@@ -197,7 +247,8 @@ impl AgentCore {
             return Ok(());
         };
         let listed = self.read_json("agent/services").await?;
-        if let Some(Ok(tags)) = listed.get(id).map(|listed| serde_json::from_value(listed["Tags"].clone())) {
+        let listed = listed.get(id).filter(|listed| listed["Service"] == service.name);
+        if let Some(Ok(tags)) = listed.map(|listed| serde_json::from_value(listed["Tags"].clone())) {
             service.tags = tags;
             self.contents.lock().record.entries.entry(id.to_owned()).and_modify(|entry| entry.service = Some(service));
         }
@@ -222,10 +273,13 @@ impl AgentCore {
     }
 
     fn request_for(&self, id: &str, entry: Option<&OwnEntry>, login: SenderLogin) -> RelayedRequest {
-        let Some(entry) = entry else {
-            return RelayedRequest::put("catalog/deregister", &json!({"Node": self.name, "ServiceID": id}), login);
-        };
         let contents = self.contents.lock();
+        let Some(entry) = entry else {
+            let own = contents.record.entries.get(id).and_then(|entry| Some(&entry.service.as_ref()?.name));
+            let service = contents.strays.get(id).filter(|_| login == SenderLogin::Agent).or(own);
+            let body = json!({"Node": self.name, "ServiceID": id, "ServiceName": service});
+            return RelayedRequest::put("catalog/deregister", &body, login);
+        };
         let result = |check: Check| {
             json!({
                 "CheckID": check.id, "Name": check.name, "Status": status_word(check.status), "Notes": check.notes,
@@ -234,9 +288,10 @@ impl AgentCore {
         };
         let checks: Value = contents.results_of(entry, |result| &result.published).into_iter().map(result).collect();
         let body = json!({
-            "Node": self.name, "Address": self.address, "NodeMeta": contents.node_meta, "SkipNodeUpdate": id != HOST,
+            "Node": self.name, "Address": self.address, "NodeMeta": contents.node.metadata, "SkipNodeUpdate": id != HOST,
+            "ID": contents.node.id, "TaggedAddresses": contents.node.tagged_addresses,
             "Service": entry.service, "Checks": checks,
         });
-        RelayedRequest::put("catalog/register?replace-existing-checks", &body, login)
+        RelayedRequest::put("catalog/register?replace-existing-checks&own-ids", &body, login)
     }
 }

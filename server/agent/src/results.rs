@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_base::runtime::wall_clock;
 use quorate_consul_wire::{Answered, ConsulError, LocalRoute, QueryPairs, answer_locally};
-use quorate_services::{Check, Health, Maintenance};
+use quorate_proto::Revision;
+use quorate_services::{Check, Health, HostRecord, Maintenance};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -25,11 +26,18 @@ pub(crate) const NODE_MAINTENANCE: &str = "_node_maintenance";
 #[derive(Default)]
 pub(crate) struct HostContents {
     pub record: AgentRecord,
-    pub node_meta: BTreeMap<String, String>,
+    /// The id, addresses and metadata of the host.
+    pub node: HostRecord,
+    /// The cluster of the last repair.
+    pub cluster_id: u64,
+    /// At this revision, the catalog was equal to the definitions.
+    pub equal_at: Option<Revision>,
     /// By the id of the check.
     pub running: BTreeMap<String, ScheduledCheck>,
     /// The entries that may differ in the cluster. An id without an entry is to be removed there.
     pub unsent: BTreeSet<String>,
+    /// By id, the services in which the cluster may have an instance that is not the agent's. Ids belong to services there.
+    pub strays: BTreeMap<String, String>,
     /// For each entry, the caller whose change the cluster has last accepted, and when.
     pub accepted: BTreeMap<String, (SenderLogin, Instant)>,
     /// The entries whose own credentials the cluster has refused, until it accepts them again.
@@ -78,6 +86,13 @@ impl HostContents {
             self.unsent.insert(running.entry.clone());
         }
         is_news
+    }
+
+    /// Removes an entry without a caller, so that the agent must tell the cluster.
+    pub fn retire(&mut self, id: &str) {
+        let service = self.record.entries.remove(id).and_then(|entry| entry.service);
+        self.strays.extend(service.map(|service| (id.to_owned(), service.name)));
+        self.unsent.insert(id.to_owned());
     }
 
     /// Begins the TTL of a check again, with its last result.

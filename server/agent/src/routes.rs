@@ -15,7 +15,7 @@ use quorate_services::Health;
 use serde_json::{Map, Value};
 
 use crate::AgentCore;
-use crate::repair::maintained_entry;
+use crate::repair::{JsonById, maintained_entry};
 use crate::results::HostContents;
 use crate::upstream::{Relayed, RelayedRequest, whole};
 
@@ -75,6 +75,8 @@ impl AgentCore {
             "agent/check/update/" => self.update(caller, id, body).await,
             "agent/reload" => self.reload_for(caller).await,
             "agent/leave" => self.leave_for(caller).await,
+            // The request may name an instance of this agent.
+            "catalog/deregister" => self.link.send(&request).await.inspect(|_| self.wake.refused.notify_one()),
             "session/create" => {
                 // The session is bound to the lease of the host.
                 self.admitted().await?;
@@ -90,7 +92,7 @@ impl AgentCore {
             return self.read_own(route, query, request).await;
         }
         let is_of_keys = route.path == "kv/";
-        let may_be_old = is_below(&["catalog/", "health/", "agent/self", "agent/host"])
+        let may_be_old = is_below(&["catalog/", "health/", "agent/self", "agent/host", "agent/version"])
             || is_of_keys && query.first("stale").is_some();
         if may_be_old && query.first("consistent").is_none() {
             return self.last_answers.read(&self.link, request).await;
@@ -114,7 +116,16 @@ impl AgentCore {
             self.admitted().await?;
             // The caller must see the changes that the agent has taken during an outage.
             self.flush().await.map_err(ConsulError::failed)?;
-            self.link.send(request).await
+            let response = self.link.send(request).await?;
+            if self.is_incomplete(&response, route, query, |_, _| true).await {
+                if self.is_incomplete(&response, route, query, is_shown).await {
+                    self.repair().await.map_err(ConsulError::failed)?;
+                    return self.link.send(request).await;
+                }
+                // The caller may only lack the right to see the instance.
+                self.wake.refused.notify_one();
+            }
+            Ok(response)
         };
         let failure = tokio::select! {
             biased;
@@ -129,6 +140,26 @@ impl AgentCore {
         let response = whole(shown.unwrap_or_else(ConsulError::into_response)).await;
         // The instance may exist with another token.
         if response.status() == StatusCode::NOT_FOUND && !sees_all { Err(failure) } else { Ok(response) }
+    }
+
+    /// Whether the cluster's answer lacks a part of the agent's own, as after `catalog/deregister`.
+    async fn is_incomplete(
+        &self,
+        theirs: &Response<Bytes>,
+        route: &LocalRoute,
+        query: &QueryPairs,
+        is_shown: impl Fn(&HostContents, &str) -> bool,
+    ) -> bool {
+        let is_unknown = theirs.status() == StatusCode::NOT_FOUND;
+        if !is_unknown && !matches!(route.path, "agent/services" | "agent/checks") {
+            return false;
+        }
+        let Ok(ours) = self.show(route, query, is_shown) else { return false };
+        let ours = whole(ours.into_plain_response()).await;
+        match [&ours, theirs].map(|response| serde_json::from_slice::<JsonById>(response.body())) {
+            [Ok(ours), Ok(theirs)] => ours.keys().any(|id| !theirs.contains_key(id)),
+            _ => is_unknown && ours.status() != StatusCode::NOT_FOUND,
+        }
     }
 
     /// Puts the latest outputs into an answer of `agent/checks`.

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use quorate_services::Health;
+use quorate_services::{Check, CheckState, Health};
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -28,20 +28,9 @@ pub(crate) struct ScheduledCheck {
     first_status: Option<Health>,
     /// The end of the TTL.
     expires: Option<Instant>,
-    remove_after: Option<Duration>,
-    critical_since: Option<Instant>,
+    planned: Box<Check>,
+    state: CheckState,
     _probing: Option<AbortOnDropHandle<()>>,
-}
-
-/// Counts equal results in a row.
-#[derive(Default)]
-struct ResultStreak {
-    /// The results in a row that a status needs.
-    to_pass: u32,
-    to_warn: u32,
-    to_fail: u32,
-    passes: u32,
-    failures: u32,
 }
 
 impl ScheduledCheck {
@@ -49,26 +38,11 @@ impl ScheduledCheck {
         let now = Instant::now();
         self.first_status = None;
         self.expires = self.check.has_ttl().then(|| now + self.check.definition.ttl.duration);
-        self.critical_since = (status == Health::Critical).then(|| self.critical_since.unwrap_or(now));
+        self.state.set_status(status, now);
     }
 
     fn removal(&self) -> Option<Instant> {
-        Some(self.critical_since? + self.remove_after?)
-    }
-}
-
-impl ResultStreak {
-    /// The status after this result. `None`: it stays. As in Consul, a warning counts as a success.
-    fn count(&mut self, result: Health) -> Option<Health> {
-        if result != Health::Critical {
-            (self.passes, self.failures) = (self.passes.saturating_add(1), 0);
-            return (self.passes >= self.to_pass).then_some(result);
-        }
-        (self.passes, self.failures) = (0, self.failures.saturating_add(1));
-        if self.failures >= self.to_fail {
-            return Some(Health::Critical);
-        }
-        (1..=self.failures).contains(&self.to_warn).then_some(Health::Warning)
+        self.state.removal(&self.planned).filter(|_| self.entry != HOST)
     }
 }
 
@@ -80,6 +54,17 @@ impl HostContents {
                 self.record.results.insert(id.clone(), LatestResult::first(status));
             }
         }
+    }
+
+    /// The status after the result of a probe. `None`: it stays.
+    fn count(&mut self, id: &str, result: Health) -> Option<Health> {
+        let (running, before) = (self.running.get_mut(id)?, self.record.results.get(id)?.status);
+        running.state.count(&running.planned, result).or_else(|| {
+            let warns =
+                (1..=running.state.failures_in_a_row()).contains(&running.check.definition.failures_before_warning);
+            // A failure never improves the status.
+            warns.then_some(before.max(Health::Warning))
+        })
     }
 
     /// Returns whether a TTL has ended.
@@ -133,20 +118,20 @@ impl AgentCore {
         let result = results.entry(check.id.clone()).or_insert_with(|| LatestResult::first(check.status));
         let age = Duration::from_millis(unix_ms().saturating_sub(result.reported_ms));
         let probing = action.map(|action| {
-            let (to_pass, to_warn, to_fail) = (check.passes, own.definition.failures_before_warning, check.failures);
-            let streak = ResultStreak { to_pass, to_warn, to_fail, ..ResultStreak::default() };
             let interval = Duration::from_millis(check.interval_ms).max(INTERVAL_MIN);
-            let (core, runner) = (Arc::downgrade(self), Arc::clone(&self.runner));
-            AbortOnDropHandle::new(tokio::spawn(probe(core, runner, check.id.clone(), action, interval, streak)))
+            let (core, runner) =
+                (Arc::downgrade(self), Arc::clone(if own.is_from_file { &self.file_runner } else { &self.runner }));
+            AbortOnDropHandle::new(tokio::spawn(probe(core, runner, check.id.clone(), action, interval)))
         });
-        let is_removed = entry != HOST && check.remove_after_ms > 0;
+        let mut state = CheckState::default();
+        state.set_status(result.status, now);
         Some(ScheduledCheck {
             entry: entry.to_owned(),
             check: Box::new(own.clone()),
             first_status: Some(check.status),
             expires: own.has_ttl().then(|| now + own.definition.ttl.duration.saturating_sub(age)),
-            remove_after: is_removed.then(|| Duration::from_millis(check.remove_after_ms)),
-            critical_since: (result.status == Health::Critical).then_some(now),
+            planned: Box::new(check),
+            state,
             _probing: probing,
         })
     }
@@ -162,8 +147,7 @@ impl AgentCore {
                 self.edit(|contents| {
                     for id in contents.long_critical(now) {
                         tracing::warn!(id, "an instance is deregistered, because its check stayed critical");
-                        contents.record.entries.remove(&id);
-                        contents.unsent.insert(id);
+                        contents.retire(&id);
                     }
                     self.follow_definitions(contents);
                 });
@@ -177,25 +161,14 @@ impl AgentCore {
     }
 }
 
-async fn probe(
-    core: Weak<AgentCore>,
-    runner: Arc<CheckRunner>,
-    id: String,
-    action: CheckAction,
-    interval: Duration,
-    mut streak: ResultStreak,
-) {
+async fn probe(core: Weak<AgentCore>, runner: Arc<CheckRunner>, id: String, action: CheckAction, interval: Duration) {
     // Checks that have started together must not run together for ever.
     let mut pause = interval.mul_f64(rand::random_range(0.5..1.0));
     loop {
         let run = runner.run(&action).await;
-        if let (Some(mut status), Some(core)) = (streak.count(run.status), core.upgrade()) {
+        if let Some(core) = core.upgrade() {
             let mut contents = core.contents.lock();
-            if let Some(result) = contents.record.results.get(&id).filter(|_| run.status == Health::Critical) {
-                // A failure never improves the status.
-                status = status.max(result.status);
-            }
-            if contents.set_result(&id, status, &run.output) {
+            if contents.count(&id, run.status).is_some_and(|status| contents.set_result(&id, status, &run.output)) {
                 core.announce_change();
             }
         }
@@ -206,6 +179,7 @@ async fn probe(
 #[cfg(test)]
 mod tests {
     use http::Request;
+    use quorate_consul_wire::CheckDefinition;
 
     use super::*;
     use crate::{Agent, AgentSettings};
@@ -213,10 +187,22 @@ mod tests {
     #[test]
     fn a_status_needs_its_results_in_a_row() {
         use Health::{Critical, Passing, Warning};
-        let mut streak = ResultStreak { to_pass: 2, to_warn: 2, to_fail: 3, ..ResultStreak::default() };
+        let definition = CheckDefinition { failures_before_warning: 2, ..CheckDefinition::default() };
+        let scheduled = ScheduledCheck {
+            entry: String::new(),
+            check: Box::new(OwnCheck { definition, is_from_file: true, is_stand_in: false }),
+            first_status: None,
+            expires: None,
+            planned: Box::new(Check { passes: 2, failures: 3, ..Check::default() }),
+            state: CheckState::default(),
+            _probing: None,
+        };
+        let mut contents = HostContents::default();
+        contents.running.insert("a".to_owned(), scheduled);
+        contents.record.results.insert("a".to_owned(), LatestResult::first(Passing));
         let results = [Passing, Critical, Warning, Passing, Critical, Critical, Critical, Passing];
         let wanted = [None, None, None, Some(Passing), None, Some(Warning), Some(Critical), None];
-        assert_eq!(results.map(|result| streak.count(result)), wanted);
+        assert_eq!(results.map(|result| contents.count("a", result)), wanted);
     }
 
     /// The only member accepts connections, and never answers.

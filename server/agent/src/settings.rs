@@ -1,6 +1,6 @@
 //! The settings of an agent, and the defaults that depend on its machine.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -12,9 +12,13 @@ use tokio::net::{UdpSocket, lookup_host};
 
 use crate::files::{self, ServiceFiles};
 
+const PRIVATE_NETWORKS: &str = "10.0.0.0/8 172.16.0.0/12 192.168.0.0/16 fc00::/7";
+const ALL_NETWORKS: &str = "0.0.0.0/0 ::/0";
+
+/// The flags. The files fill the fields that are empty.
 #[derive(Debug, Clone)]
 pub struct AgentSettings {
-    /// `None`: `node_name` of the files, or else the name of the machine.
+    /// `None`: the name of the machine.
     pub name: Option<String>,
     /// `None`: the address of this machine towards the members.
     pub address: Option<String>,
@@ -25,41 +29,71 @@ pub struct AgentSettings {
     pub default_token_file: Option<PathBuf>,
     pub script_checks: bool,
     /// Loopback and the address of the host are always allowed.
-    pub check_networks: Networks,
+    pub check_networks: Option<Networks>,
+    pub listen: String,
+    /// An address, or `off`.
+    pub dns_listen: String,
+    pub dns_domains: Vec<String>,
+    /// Whether SIGTERM keeps the host.
+    pub stays: bool,
+    /// Whether the agent has a token or a user.
+    pub has_credentials: bool,
+    /// The names of settings in the files.
+    pub ignored_settings: Vec<String>,
     pub access: HttpAccess,
     pub lease_ttl: Duration,
     pub repair_interval: Duration,
 }
 
-impl AgentSettings {
-    /// An agent without files.
-    pub fn new(name: String, address: String) -> Self {
+impl Default for AgentSettings {
+    fn default() -> Self {
         Self {
-            name: Some(name),
-            address: Some(address),
+            name: None,
+            address: None,
             data_dir: None,
             files: Vec::new(),
             default_token_file: None,
             script_checks: false,
-            check_networks: Networks::default(),
+            check_networks: None,
+            listen: String::new(),
+            dns_listen: String::new(),
+            dns_domains: Vec::new(),
+            stays: false,
+            has_credentials: false,
+            ignored_settings: Vec::new(),
             access: HttpAccess { origins: Vec::new(), hosts: Vec::new() },
             lease_ttl: Duration::from_secs(15),
             repair_interval: Duration::from_mins(5),
         }
     }
+}
+
+impl AgentSettings {
+    /// An agent without files.
+    pub fn new(name: String, address: String) -> Self {
+        Self { name: Some(name), address: Some(address), ..Self::default() }
+    }
+
+    /// The operator writes the files, but any local program may register a check.
+    pub(crate) fn networks(&self, own_address: &str, is_from_file: bool) -> Networks {
+        let usual = if is_from_file { ALL_NETWORKS } else { PRIVATE_NETWORKS };
+        let usual = Networks(usual.split(' ').filter_map(|network| network.parse().ok()).collect());
+        let mut networks = self.check_networks.clone().unwrap_or(usual);
+        if let Ok(own) = own_address.parse::<IpAddr>() {
+            networks.0.push(own.into());
+        }
+        networks
+    }
 
     /// The service files, and the default token.
     pub(crate) async fn read_files(&self) -> Result<(ServiceFiles, Option<String>), String> {
         let (paths, token_file) = (self.files.clone(), self.default_token_file.clone());
-        let read = move || {
-            let files = files::read(&paths).map_err(|fault| fault.to_string())?;
-            Ok((files, token_file.as_deref().map(read_token).transpose()?))
-        };
+        let read = move || Ok((files::read(&paths), token_file.as_deref().map(read_token).transpose()?));
         tokio::task::spawn_blocking(read).await.map_err(|error| error.to_string())?
     }
 
-    pub(crate) fn host_name(&self, files: &ServiceFiles) -> Result<HostName, String> {
-        let name = match self.name.as_ref().or(files.node_name.as_ref()) {
+    pub(crate) fn host_name(&self) -> Result<HostName, String> {
+        let name = match &self.name {
             Some(name) => name.clone(),
             None => std::fs::read_to_string("/proc/sys/kernel/hostname")
                 .map_err(|error| format!("the name of this machine is not known: {error}; set --name"))?,
@@ -72,32 +106,62 @@ impl AgentSettings {
         if let Some(address) = &self.address {
             return Ok(address.clone());
         }
-        for endpoint in client.endpoints() {
-            if let Some(address) = address_towards(&endpoint).await {
-                return Ok(address.to_string());
+        let (endpoints, mut loopback) = (client.endpoints(), None);
+        for endpoint in &endpoints {
+            match address_towards(endpoint).await {
+                Some(address) if !address.is_loopback() => return Ok(address.to_string()),
+                address => loopback = loopback.or(address),
             }
         }
-        if earlier.is_empty() {
-            return Err("this machine has no route to any member; check --endpoints, or set --address".to_owned());
+        match loopback {
+            Some(address) if endpoints.iter().all(|endpoint| is_written_as_local(endpoint)) => {
+                tracing::warn!("the host gets the address {address}, which other machines cannot reach; set --address");
+                Ok(address.to_string())
+            }
+            _ if earlier.parse::<IpAddr>().is_ok_and(|address| !address.is_loopback()) => Ok(earlier.to_owned()),
+            // Debian's /etc/hosts gives the machine's own name an address on loopback.
+            Some(_) => Err("this machine reaches the members only over loopback; set --address".to_owned()),
+            None => Err("this machine has no route to any member; check --endpoints, or set --address".to_owned()),
         }
-        Ok(earlier.to_owned())
     }
+}
+
+fn is_written_as_local(endpoint: &str) -> bool {
+    endpoint.starts_with("localhost:")
+        || endpoint.parse::<SocketAddr>().is_ok_and(|at| at.ip().is_loopback() || at.ip().is_unspecified())
 }
 
 /// Connecting a UDP socket chooses a route, and sends nothing.
 async fn address_towards(endpoint: &str) -> Option<IpAddr> {
-    let member = lookup_host(endpoint).await.ok()?.min_by_key(std::net::SocketAddr::is_ipv6)?;
+    let member = lookup_host(endpoint).await.ok()?.min_by_key(SocketAddr::is_ipv6)?;
     let any: IpAddr = if member.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).await.ok()?;
     socket.connect(member).await.ok()?;
     Some(socket.local_addr().ok()?.ip())
 }
 
-fn read_token(file: &Path) -> Result<String, String> {
+pub(crate) fn read_token(file: &Path) -> Result<String, String> {
     let text = read_named_text(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
     let token = text.trim_start_matches('\u{feff}').lines().next().unwrap_or_default().trim();
     if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err(format!("{} has no token in its first line", file.display()));
     }
     Ok(token.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_flag_limits_the_targets_of_files() {
+        let allowed = |settings: AgentSettings| {
+            [true, false].map(|is_from_file| settings.networks("", is_from_file).allow([100, 64, 0, 1].into()))
+        };
+        assert_eq!(allowed(AgentSettings::default()), [true, false]);
+        assert_eq!(
+            allowed(AgentSettings { check_networks: Some(Networks::default()), ..AgentSettings::default() }),
+            [false, false]
+        );
+    }
 }

@@ -139,6 +139,8 @@ async fn a_repair_undoes_foreign_changes_and_an_idle_agent_writes_nothing() {
     until_listed(&door, "api", &["h1/api:80 critical"]).await;
     until_listed(&door, "db?tag=new", &["h1/db:80 passing"]).await;
     until_listed(&door, "stray", &[]).await;
+    door.ok("PUT /v1/catalog/register", r#"{"Node": "h1", "Address": "127.0.7.1", "NodeMeta": {"a": "b"}}"#).await;
+    until_listed(&door, "web?node-meta=a:b", &[]).await;
 
     let clock = async || web.ok("GET /v1/agent/checks", "").await["clock"]["Output"].to_string();
     let beat =

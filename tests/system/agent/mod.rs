@@ -1,6 +1,9 @@
 //! `quorate agent` on loopback. `tests/faults/fleet.rs` has hosts in separate networks.
 
+mod as_in_consul;
 mod definitions;
+mod disk;
+mod files;
 mod outage;
 mod presence;
 mod programs;

@@ -86,3 +86,25 @@ async fn a_cluster_that_hangs_ends_no_ttl() {
     assert!(!log.split("Warning").next().unwrap().contains("Critical"), "{log}");
     cluster.kill(0);
 }
+
+#[tokio::test]
+async fn a_read_of_the_agent_and_a_new_cluster_id_each_start_a_repair() {
+    let mut cluster = Cluster::start(1).await;
+    let mut agent = Agent::new("h1", &cluster.endpoints()).with(&["--repair-interval=24h", "--lease-ttl=1h"]);
+    agent.write("web.hcl", WEB_FILE);
+    agent.start().await;
+    let (web, member) = (agent.web(), door(&cluster));
+    let remove = || member.ok("PUT /v1/catalog/deregister", r#"{"Node": "h1", "ServiceID": "web"}"#);
+    for route in ["services", "service/web", "health/service/name/web"] {
+        remove().await;
+        assert!(expect(&web, &format!("GET /v1/agent/{route}"), "", 200).await.contains("web"));
+        assert_eq!(listed(&member, "web").await, ["h1/web:80 passing"]);
+    }
+
+    remove().await;
+    cluster.stop(0);
+    expect(&web, "GET /v1/kv/a", "", 500).await;
+    cluster.run_with(0, &[cluster.arguments(0), vec!["--force-new-cluster".to_owned(), "--yes".to_owned()]].concat());
+    agent.wait_for_log("the cluster has a new id").await;
+    until_listed(&door(&cluster), "web", &["h1/web:80 passing"]).await;
+}

@@ -101,9 +101,10 @@ async fn the_guide_leads_a_fleet_from_the_agents_of_consul() {
         until_listed(&door(&cluster), "web", &["n1/web:80 passing"]).await;
         agent
     };
-    let [first, beside, compare, last, leave, instead, services, hosts] = &guide("Consul's agents")[..] else {
+    let [check, first, beside, compare, last, leave, instead, services, hosts] = &guide("Consul's agents")[..] else {
         panic!("the guide has other commands")
     };
+    run(check).await;
     run(first).await;
     let mut agent = start(&beside.0).await;
     run(compare).await;

@@ -118,3 +118,26 @@ async fn the_reports_of_a_revoked_token_keep_no_instance_in_the_catalog() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn an_id_ends_no_instance_of_another_team_unless_a_file_has_it() {
+    let cluster = Cluster::start(1).await;
+    let (mut agent, tokens) = secure(&cluster).await;
+    agent.start().await;
+    let [api, web] = [0, 1].map(|team| agent.web().with_header("x-consul-token", &tokens[team].token));
+    let direct = door(&cluster).with_header("x-consul-token", &tokens[1].token);
+    let squatter = r#"{"Node": "h1", "SkipNodeUpdate": true, "Service": {"Service": "web", "ID": "api"}}"#;
+    direct.ok("PUT /v1/catalog/register", squatter).await;
+    expect(&api, REGISTER, &with_ttl("api", "1h"), 200).await;
+    expect(&web, REGISTER, r#"{"Name": "web", "ID": "api"}"#, 403).await;
+    expect(&web, "PUT /v1/agent/service/deregister/api", "", 403).await;
+    expect(&web, REGISTER, r#"{"Name": "web", "Check": {"CheckID": "service:api", "TTL": "1h"}}"#, 400).await;
+    expect(&api, "PUT /v1/agent/check/warn/service:api", "", 200).await;
+    assert_eq!(listed(&api, "api").await, ["h1/api:80 warning"]);
+
+    agent
+        .write("web.hcl", &format!(r#"service {{ name = "web" id = "api" port = 81 token = "{}" }}"#, tokens[1].token));
+    agent.process().hang_up();
+    until_listed(&web, "web", &["h1/api:81 passing"]).await;
+    assert!(listed(&api, "api").await.is_empty());
+}

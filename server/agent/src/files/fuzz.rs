@@ -12,11 +12,12 @@ fn service_files() {
     let corpus = include_str!("../../../../tests/corpus/service-files.txt");
     let target = |input: &[u8]| {
         let mut files = ServiceFiles::default();
-        if let Err(fault) = files.add(Path::new("a.hcl"), input) {
+        if let Some(fault) = files.add(Path::new("a.hcl"), input).first() {
             let lines = input.split(|byte| b"\r\n".contains(byte)).count();
             assert!((1..=lines).contains(&fault.line) && (1..200).contains(&fault.cause.chars().count()), "{fault:?}");
             return false;
         }
+        files.review(crate::AgentSettings::default());
         // Each value has the type that the API expects.
         let services = files.services.into_iter().map(|one| decode_value::<ServiceDefinition>(one.body).unwrap());
         let checks = files.checks.into_iter().map(|one| decode_value::<CheckDefinition>(one.body).unwrap());

@@ -11,7 +11,7 @@ use quorate_consul_wire::GoDuration;
 use serde_json::{Map, Value};
 
 use super::syntax::{FileNode, FileValue, whole_number};
-use FieldShape::{Block, Checks, Duration, Flag, Named, Number, Text, Texts, Unsupported, Unused};
+use FieldShape::{Block, Blocks, Duration, Flag, Named, Number, Text, Texts, Unsupported, Unused};
 
 /// The longest part of a key that a message shows.
 const SHOWN_LETTERS_MAX: usize = 64;
@@ -26,7 +26,8 @@ pub(super) enum FieldShape {
     Block(&'static FileFields),
     /// A block with any keys.
     Named(&'static FieldShape),
-    Checks,
+    /// A list of blocks.
+    Blocks(&'static FileFields),
     Unsupported,
     /// Consul knows the field, and nothing breaks without it.
     Unused,
@@ -38,16 +39,17 @@ pub(super) type FileFields = [(&'static str, FieldShape)];
 const SHORT: FieldShape = Number(u16::MAX as u64);
 
 pub(super) const SERVICE: &FileFields = &[
-    ("id name address token kind namespace partition", Text),
+    ("id name address socket_path token kind namespace partition", Text),
     ("port", SHORT),
     ("tags", Texts),
     ("meta", Named(&Text)),
     ("weights", Block(&[("passing warning", SHORT)])),
     ("tagged_addresses", Named(&Block(&[("address", Text), ("port", SHORT)]))),
     ("enable_tag_override", Flag),
-    ("check checks", Checks),
+    ("check checks", Blocks(CHECK)),
+    ("ports", Blocks(&[("name", Text), ("port", SHORT), ("default", Flag)])),
     ("connect proxy", Unsupported),
-    ("locality socket_path", Unused),
+    ("locality", Unused),
 ];
 
 pub(super) const CHECK: &FileFields = &[
@@ -66,6 +68,7 @@ pub(super) const CHECK: &FileFields = &[
 pub(super) struct FileShaper {
     /// The line and the name of each key that is not used.
     pub ignored: Vec<(usize, String)>,
+    pub faults: Vec<LineFault>,
 }
 
 /// Names ignore case and underscores, as in the API.
@@ -103,7 +106,7 @@ fn fields_of<'a>(key: &str, node: &'a FileNode) -> Result<&'a [(String, FileNode
     if let FileValue::Block(fields) = &node.value { Ok(fields) } else { Err(must_be(key, node, "a block in braces")) }
 }
 
-fn as_written(node: &FileNode) -> Value {
+pub(super) fn as_written(node: &FileNode) -> Value {
     match &node.value {
         FileValue::Null => Value::Null,
         FileValue::Word(word) => word.parse().unwrap_or_else(|_| word.as_str().into()),
@@ -127,7 +130,8 @@ impl FileShaper {
     pub fn definition(&mut self, key: &str, node: &FileNode, known: &FileFields) -> Result<Value, LineFault> {
         let mut body = Map::new();
         for field in fields_of(key, node)? {
-            self.add_known(&mut body, field, known)?;
+            let added = self.add_known(&mut body, field, known);
+            self.faults.extend(added.err());
         }
         // In a file, Consul numbers `check` after `checks`. The numbers are part of the checks' ids.
         let checks = ["checks", "check"].map(|name| into_list(body.remove(name))).concat();
@@ -193,14 +197,14 @@ impl FileShaper {
                 merged(key, node)?.into_iter().try_for_each(|(name, node)| self.add(&mut inner, name, node, shape))?;
                 inner.into()
             }
-            Checks => {
-                let mut checks = into_list(earlier);
+            Blocks(known) => {
+                let mut blocks = into_list(earlier);
                 for item in node.items() {
                     if !fields_of(key, item)?.is_empty() {
-                        checks.push(self.definition(key, item, CHECK)?);
+                        blocks.push(self.definition(key, item, known)?);
                     }
                 }
-                checks.into()
+                blocks.into()
             }
             Unsupported => as_written(node),
             Unused => {

@@ -5,7 +5,7 @@ use serde_json::json;
 use super::*;
 
 const HCL: &str = r#"# The shop.
-datacenter = "dc1"
+data_dir = "dc1"
 node_name = "h1" node_meta { rack = 7 }
 service {
   name = "web" port = "80", // From a template.
@@ -31,7 +31,7 @@ check = { name = "disk" args = "df" }
 "#;
 
 const JSON: &str = r#"{ // The shop.
-  "datacenter": "dc1", "node_name": "h1", "node_meta": {"rack": "7"}, "check": null,
+  "data_dir": "dc1", "node_name": "h1", "node_meta": {"rack": "7"}, "check": null,
   "services": [{
     "Name": "web", "Port": 80.0, "Address": null, "tags": ["üäAA", "${x(\"\\d\")}", "2"],
     "meta": {"x-y": "1.10", "port": "true"}, "TaggedAddresses": {"lan": {"address": "10.0.0.1", "port": 80}},
@@ -45,7 +45,7 @@ const JSON: &str = r#"{ // The shop.
 
 fn parsed(name: &str, bytes: &[u8]) -> Result<ServiceFiles, LineFault> {
     let mut files = ServiceFiles::default();
-    files.add(Path::new(name), bytes).map(|()| files)
+    files.add(Path::new(name), bytes).into_iter().next().map_or(Ok(files), Err)
 }
 
 fn bodies(definitions: &[FileDefinition]) -> Value {
@@ -78,8 +78,8 @@ fn both_formats_give_the_same_bodies_in_each_encoding() {
             let files = parsed(name, &bytes).unwrap();
             assert_eq!(bodies(&files.services), services);
             assert_eq!(bodies(&files.checks), json!([{"name": "disk", "args": ["df"]}]));
-            assert_eq!(json!([files.node_name, files.node_meta]), json!(["h1", {"rack": "7"}]));
-            assert_eq!(files.ignored, [format!("{name}:2: datacenter"), format!("{name}:{unused}: locality")]);
+            assert_eq!(json!([files.settings["node_name"].body, files.node_meta]), json!(["h1", {"rack": "7"}]));
+            assert_eq!(files.ignored, [format!("{name}:2: data_dir"), format!("{name}:{unused}: locality")]);
             assert_eq!(files.services[1].fault("no").to_string(), format!("{name}:{second}: no"));
         }
     }
@@ -131,7 +131,7 @@ fn a_json_file_that_is_cut_anywhere_is_refused() {
 }
 
 #[test]
-fn a_folder_is_read_in_order_or_not_at_all() {
+fn a_folder_is_read_in_order() {
     let folder = tempfile::tempdir().unwrap();
     let at = |name: &str| folder.path().join(name);
     for name in ["b.hcl", "a.json", "c.json.bak", "._a.json"] {
@@ -139,9 +139,10 @@ fn a_folder_is_read_in_order_or_not_at_all() {
     }
     std::fs::write(at("empty.hcl"), "").unwrap();
     std::fs::create_dir(at("folder.hcl")).unwrap();
-    let files = read(&[at(""), at("c.json.bak")]).unwrap();
+    let files = read(&[at(""), at("c.json.bak")]);
+    assert!(files.faults.is_empty());
     assert_eq!(bodies(&files.services), json!([{"name": "a.json"}, {"name": "b.hcl"}, {"name": "c.json.bak"}]));
-    let refusal = |paths: &[PathBuf]| read(paths).unwrap_err().to_string();
+    let refusal = |paths: &[PathBuf]| read(paths).faults[0].to_string();
     assert!(refusal(&[at("none")]).contains("none: No such file"));
     std::fs::write(at("z.hcl"), b"\n# \xfc").unwrap();
     assert!(refusal(&[at("")]).contains("z.hcl:2: the byte 0xfc is not UTF-8"));
