@@ -1,8 +1,9 @@
 //! Runs one check on the agent's own host: a probe, or a script.
 //!
 //! Invariants:
-//! - A probe connects only to loopback and to `check-networks`, also after a redirect.
-//! - The output goes to the cluster. So that of a probe has no password, header, body or query.
+//! - A probe connects only to loopback and to the networks of its runner, also after a redirect.
+//! - The output goes to the cluster. So that of a probe has no password, header, body or query of its request.
+//! - Only a check from a file shows the body of an answer. Other callers must not read through the agent.
 
 mod script;
 
@@ -56,12 +57,16 @@ impl CheckAction {
                 headers: field(&definition.header, "Header must have a list of texts for each name")?,
                 body: field(&definition.body, "Body must be a text")?,
                 follows_redirects: !definition.disable_redirects,
+                shows_body: false,
             };
             let is_stated = http.headers.keys().any(|name| name.eq_ignore_ascii_case("authorization"));
             if let Some(user) = take_user(url).filter(|_| !is_stated) {
                 http.headers.insert("authorization".to_owned(), vec![user]);
             }
             http.head()?;
+        }
+        if let Some(numbered) = check.tcp.as_deref().and_then(with_port_number) {
+            check.tcp = Some(numbered);
         }
         check_target(&check)?;
         Ok(Some(Self::Probe { check: Box::new(check), http }))
@@ -83,6 +88,16 @@ fn take_user(url: &mut String) -> Option<String> {
     }
     url.replace_range(start..=end, "");
     Some(format!("Basic {}", STANDARD.encode(pair)))
+}
+
+/// Replaces the name of a port, as in `localhost:ssh`. `None`: the target has no such name.
+fn with_port_number(target: &str) -> Option<String> {
+    let (host, name) = target.rsplit_once(':').filter(|(_, port)| port.contains(char::is_alphabetic))?;
+    std::fs::read_to_string("/etc/services").ok()?.lines().find_map(|line| {
+        let mut words = line.split('#').next()?.split_whitespace();
+        let port = words.clone().nth(1)?.strip_suffix("/tcp")?;
+        words.any(|word| word.eq_ignore_ascii_case(name)).then(|| format!("{host}:{port}"))
+    })
 }
 
 /// Applies the members' rules for a target, but not their bounds on times.

@@ -1,7 +1,7 @@
 //! The agent's DNS: the names of the DNS door, answered from copies in memory.
 //!
-//! The first query for a service opens a watch of it. Hosts and the names of all services are read again when their
-//! copy is old.
+//! The first query for a service opens a watch of it. Hosts, members and the names of all services are read again when
+//! their copy is old.
 //!
 //! Invariants:
 //! - In an outage, a name gets its last answer, or SERVFAIL if it has none. No copy is dropped then.
@@ -15,15 +15,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use futures::future::{BoxFuture, FutureExt as _, Shared};
+use futures::future::{BoxFuture, FutureExt as _, Shared, TryFutureExt as _};
 use hickory_proto::rr::Name;
 use quorate::{Client, ConnectionState, Error, Health, Instances, LiveSet, Reason};
 pub use quorate_dns_wire::Sockets;
 use quorate_dns_wire::{LookupFailure, NameSource};
 use quorate_proto::v1;
+use quorate_services::listed::MEMBERS_SERVICE;
 use quorate_services::{FoundService, ServiceName, ServiceSettings};
+use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::upstream::{MemberLink, RelayedRequest, SenderLogin};
 use copies::DnsCopies;
 
 /// The default of the members.
@@ -39,6 +42,9 @@ type OpeningWatch = Shared<BoxFuture<'static, Result<Instances, LookupFailure>>>
 
 struct AgentNames {
     client: Client,
+    link: Arc<MemberLink>,
+    /// One entry, with the members that serve.
+    members: DnsCopies<(Instant, Vec<v1::Instance>)>,
     services: DnsCopies<OpeningWatch>,
     hosts: DnsCopies<(Instant, Option<String>)>,
     /// One entry, with the parent names of all services.
@@ -47,14 +53,17 @@ struct AgentNames {
 }
 
 /// Answers with the rights of `client`, until the future is dropped.
-pub fn serve(
+pub(crate) fn serve(
     sockets: Sockets,
     client: Client,
+    link: Arc<MemberLink>,
     domains: &[String],
 ) -> io::Result<impl Future<Output = ()> + Send + use<>> {
     let domains = domains.iter().map(|text| domain(text)).collect::<io::Result<_>>()?;
     let names = Arc::new(AgentNames {
         client,
+        link,
+        members: DnsCopies::new(|_| true),
         services: DnsCopies::new(has_instances),
         hosts: DnsCopies::new(|(_, address): &(Instant, Option<String>)| address.is_some()),
         parents: DnsCopies::new(|_| true),
@@ -66,7 +75,7 @@ pub fn serve(
     })
 }
 
-fn domain(text: &str) -> io::Result<Name> {
+pub(crate) fn domain(text: &str) -> io::Result<Name> {
     let name = Name::from_ascii(text.trim()).and_then(|name| name.append_domain(&Name::root()));
     let name = name.ok().filter(|name| !name.is_root());
     name.ok_or_else(|| io::Error::other(format!("{text:?} is no DNS domain, such as quorate or sd.example.com")))
@@ -84,11 +93,10 @@ fn failure(error: &Error) -> LookupFailure {
     }
 }
 
-fn found(set: &LiveSet) -> Option<FoundService> {
+fn found(set: &LiveSet) -> FoundService {
     let mut settings = ServiceSettings::default();
     settings.dns_ttl_s = set.dns_ttl.and_then(|ttl| ttl.as_secs().try_into().ok()).unwrap_or(settings.dns_ttl_s);
-    let found = FoundService::new(set.instances.iter().map(v1::Instance::from).collect(), settings);
-    (!found.instances.is_empty()).then_some(found)
+    FoundService::new(set.instances.iter().map(v1::Instance::from).collect(), settings)
 }
 
 impl AgentNames {
@@ -122,12 +130,29 @@ impl AgentNames {
         timeout(READ_WITHIN, opening).await.unwrap_or(Err(LookupFailure::NoCopy))
     }
 
+    async fn read_members(&self) -> Result<Vec<v1::Instance>, LookupFailure> {
+        let request = RelayedRequest::get("health/service/consul?passing&stale", SenderLogin::Anonymous);
+        let answer = self.link.send(&request).await.map_err(|_| LookupFailure::NoCopy)?;
+        let entries: Vec<Value> = serde_json::from_slice(answer.body()).map_err(|_| LookupFailure::NoCopy)?;
+        let member = |service: &Value| {
+            Some(v1::Instance {
+                id: MEMBERS_SERVICE.to_owned(),
+                address: service["Address"].as_str()?.to_owned(),
+                port: service["Port"].as_u64()?.try_into().ok()?,
+                weight: service["Weights"]["Passing"].as_u64()?.try_into().ok()?,
+                health: v1::Health::Passing.into(),
+                ..v1::Instance::default()
+            })
+        };
+        Ok(entries.iter().filter_map(|entry| member(&entry["Service"])).collect())
+    }
+
     /// A fresh copy, else the result of `read`, else an old copy.
     async fn recent<T: Clone>(
         &self,
         copies: &DnsCopies<(Instant, T)>,
         name: &str,
-        read: BoxFuture<'_, Result<T, Error>>,
+        read: BoxFuture<'_, Result<T, LookupFailure>>,
     ) -> Result<T, LookupFailure> {
         let known = copies.get(name);
         let is_fresh = known.as_ref().is_some_and(|(at, _)| at.elapsed() < FRESH_FOR);
@@ -135,7 +160,7 @@ impl AgentNames {
         if is_fresh || !self.is_connected() {
             return last;
         }
-        let value = match timeout(READ_WITHIN, read).await.map(|read| read.map_err(|error| failure(&error))) {
+        let value = match timeout(READ_WITHIN, read).await {
             Err(_) | Ok(Err(LookupFailure::NoCopy)) => last?,
             Ok(read) => read.inspect_err(|_| copies.remove(name))?,
         };
@@ -156,7 +181,11 @@ impl NameSource for AgentNames {
         let set = live.now();
         let [_, _, _, _, low @ ..] = set.revision.get().to_be_bytes();
         self.serial.fetch_max(u32::from_be_bytes(low), Ordering::Relaxed);
-        Ok(found(&set))
+        let mut found = found(&set);
+        if found.instances.is_empty() && name.as_str() == MEMBERS_SERVICE {
+            found.instances = self.recent(&self.members, "", self.read_members().boxed()).await?;
+        }
+        Ok((!found.instances.is_empty()).then_some(found))
     }
 
     async fn host_address(&self, name: &str) -> Result<Option<String>, LookupFailure> {
@@ -166,7 +195,7 @@ impl NameSource for AgentNames {
                 described => Ok(described?.map(|described| described.host.address)),
             }
         };
-        self.recent(&self.hosts, name, read.boxed()).await
+        self.recent(&self.hosts, name, read.map_err(|error: Error| failure(&error)).boxed()).await
     }
 
     async fn is_parent(&self, name: &str) -> Result<bool, LookupFailure> {
@@ -182,7 +211,7 @@ impl NameSource for AgentNames {
                 names.iter().flat_map(|name| name.match_indices('.').map(|(dot, _)| name[dot + 1..].to_owned()));
             Ok(Arc::new(parents.collect()))
         };
-        match self.recent(&self.parents, "", read.boxed()).await {
+        match self.recent(&self.parents, "", read.map_err(|error: Error| failure(&error)).boxed()).await {
             Err(LookupFailure::Refused(_)) => Ok(false),
             parents => Ok(parents?.contains(name)),
         }

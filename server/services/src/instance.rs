@@ -186,6 +186,7 @@ impl StoredInstance {
 }
 
 pub(crate) fn to_wire(name: &InstanceName, document: &Document, meta: Meta) -> v1::Instance {
+    let metadata = document.shown_metadata().map(|(name, value)| (name.to_owned(), value.to_owned()));
     v1::Instance {
         service: name.service.as_str().to_owned(),
         id: name.id.clone(),
@@ -195,7 +196,7 @@ pub(crate) fn to_wire(name: &InstanceName, document: &Document, meta: Meta) -> v
         address: document.address.clone(),
         port: document.port.into(),
         tags: document.tags.clone(),
-        metadata: document.metadata.clone().into_iter().collect(),
+        metadata: metadata.chain(document.port_metadata()).collect(),
         weight: document.weight.into(),
         zone: document.zone.clone(),
         health: v1::Health::from(document.health()).into(),

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `names.rs` | names, and their keys |
 //! | `document.rs`, `check.rs`, `settings.rs`, `maintenance.rs`, `hosts/` | the JSON documents at these keys |
-//! | `origin.rs`, `eureka.rs` | the fields that only Consul's or Eureka's API has |
+//! | `origin.rs`, `endpoints.rs`, `eureka.rs` | the fields that only Consul's or Eureka's API has |
 //! | `written.rs`, `faults.rs` | tolerant reading of JSON, and reports of documents that cannot be read |
 //! | `instance.rs`, `listed.rs` | instances in requests, and the rule for what is listed |
 //! | `probe.rs`, `check_state.rs` | makes one health check, and counts its results |
@@ -15,6 +15,7 @@
 pub mod check;
 mod check_state;
 pub mod document;
+pub mod endpoints;
 pub mod error;
 pub mod eureka;
 pub mod faults;

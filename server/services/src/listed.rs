@@ -18,6 +18,8 @@ pub type ParsedInstance = Result<Arc<ListedInstance>, String>;
 
 /// DNS has the rights of this role.
 pub const DNS_ROLE: &str = "dns";
+/// In DNS and in Consul's API, this service lists the members.
+pub const MEMBERS_SERVICE: &str = "consul";
 
 #[derive(Debug, PartialEq)]
 pub struct ListedInstance {

@@ -1,8 +1,8 @@
 //! Makes one check: connects, asks, and judges the answer.
 //!
 //! Invariants:
-//! - A check connects to allowed addresses only, also after a redirect. It reads only the head of an answer.
-//! - Members send a plain GET and follow no redirects. Only an agent has [`HttpOptions`].
+//! - A check connects to allowed addresses only, also after a redirect. Only the head of an answer decides.
+//! - Members send a plain GET, follow no redirects and show no body. Only an agent has [`HttpOptions`].
 //! - Any answer leads to an [`Outcome`].
 
 mod networks;
@@ -14,7 +14,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::response::Parts;
 use http::{Request, StatusCode, Uri};
-use http_body_util::Full;
+use http_body_util::{BodyExt as _, Full};
+use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use quorate_base::tls::machine_trust::{client_config, unverified_config};
@@ -32,12 +33,15 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 use crate::check::{Check, Kind};
+use crate::document::{NOTE_BYTES_MAX, note};
 pub use networks::CheckNetworks;
 use request::CheckRequest;
-pub use request::HttpOptions;
+pub use request::{HttpOptions, escape_url};
 
-/// The longest head of an answer.
-const HEAD_BYTES_MAX: usize = 16 << 10;
+/// The largest head of an answer. Cookies and security policies can fill tens of KiB.
+const HEAD_BYTES_MAX: usize = 256 << 10;
+const HEAD_LINES_MAX: usize = 1_000;
+const GRPC_BYTES_MAX: usize = 16 << 10;
 /// The trusted certificates of the machine are loaded again after this time.
 const TRUST_AGE_MAX: Duration = Duration::from_mins(1);
 const REDIRECTS_MAX: usize = 10;
@@ -99,6 +103,9 @@ impl Prober {
     pub async fn probe_with(&self, check: &Check, options: &HttpOptions) -> Outcome {
         let limit = Duration::from_millis(check.timeout_ms);
         let made = async {
+            if let Some(outcome) = self.networks.simulate(check).await {
+                return Ok(outcome);
+            }
             if check.http.is_some() {
                 return self.http(CheckRequest::new(check, options)?, options.follows_redirects).await;
             }
@@ -128,15 +135,17 @@ impl Prober {
     }
 
     async fn http(&self, mut request: CheckRequest, follows_redirects: bool) -> Result<Outcome, ProbeFailure> {
+        let end = Instant::now().checked_add(Duration::from_millis(request.check.timeout_ms));
         for _ in 0..=REDIRECTS_MAX {
             let (host, stream) = self.connect(&request.check).await?;
-            let answer = if request.has_tls() {
-                send(self.secure(&request.check, host, stream, None).await?, request.build()?).await?
+            let body_until = end.filter(|_| request.shows_body);
+            let (answer, body) = if request.has_tls() {
+                send(self.secure(&request.check, host, stream, None).await?, request.build()?, body_until).await?
             } else {
-                send(stream, request.build()?).await?
+                send(stream, request.build()?, body_until).await?
             };
             if !follows_redirects || !request.follow(&answer)? {
-                return Ok(judge(answer.status));
+                return Ok(judge(answer.status, &body));
             }
         }
         Err(format!("more than {REDIRECTS_MAX} redirects").into())
@@ -186,7 +195,7 @@ where
         std::future::ready(stream)
     });
     let channel = endpoint.connect_with_connector(connector).await.map_err(|error| error.to_string())?;
-    let mut client = HealthClient::new(channel).max_decoding_message_size(HEAD_BYTES_MAX);
+    let mut client = HealthClient::new(channel).max_decoding_message_size(GRPC_BYTES_MAX);
     let answer = client.check(HealthCheckRequest { service: service.to_owned() }).await;
     let answer = answer.map_err(|status| format!("gRPC {}: {}", status.code(), status.message()))?;
     match answer.into_inner().status() {
@@ -195,29 +204,57 @@ where
     }
 }
 
-async fn send<S>(stream: S, request: Request<Full<Bytes>>) -> Result<Parts, String>
+/// The head of the answer. With `body_until`, an error also has the beginning of its body.
+async fn send<S>(
+    stream: S,
+    request: Request<Full<Bytes>>,
+    body_until: Option<Instant>,
+) -> Result<(Parts, String), String>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let mut builder = hyper::client::conn::http1::Builder::new();
-    let handshake = builder.max_buf_size(HEAD_BYTES_MAX).handshake(TokioIo::new(stream)).await;
+    // Consul accepts these two old forms.
+    builder.allow_obsolete_multiline_headers_in_responses(true).allow_spaces_after_header_name_in_responses(true);
+    let handshake =
+        builder.max_buf_size(HEAD_BYTES_MAX).max_headers(HEAD_LINES_MAX).handshake(TokioIo::new(stream)).await;
     let (mut sender, connection) = handshake.map_err(|error| error.to_string())?;
-    let mut answer = std::pin::pin!(sender.send_request(request));
-    let answer = tokio::select! {
+    let mut answer = std::pin::pin!(async {
+        let (head, body) = sender.send_request(request).await.map_err(|error| error.to_string())?.into_parts();
+        match body_until.filter(|_| head.status >= StatusCode::BAD_REQUEST) {
+            Some(end) => Ok((head, beginning(body, end).await)),
+            None => Ok((head, String::new())),
+        }
+    });
+    tokio::select! {
         biased;
         answer = &mut answer => answer,
         // The connection may end after it has delivered the answer.
         _ = connection => answer.await,
-    };
-    Ok(answer.map_err(|error| error.to_string())?.into_parts().0)
+    }
 }
 
-fn judge(status: StatusCode) -> Outcome {
+/// The beginning of a body as one line. It takes at most half of the time left, so a slow body causes no timeout.
+async fn beginning(mut body: Incoming, end: Instant) -> String {
+    let mut bytes = Vec::new();
+    let read = async {
+        while bytes.len() < NOTE_BYTES_MAX
+            && let Some(Ok(frame)) = body.frame().await
+        {
+            bytes.extend(frame.into_data().unwrap_or_default().into_iter().take(NOTE_BYTES_MAX));
+        }
+    };
+    timeout((end - Instant::now()) / 2, read).await.unwrap_or_default();
+    String::from_utf8_lossy(&bytes).replace(char::is_control, " ").trim().to_owned()
+}
+
+fn judge(status: StatusCode, body: &str) -> Outcome {
+    let reason = || note(&format!("HTTP {status}{}{body}", if body.is_empty() { "" } else { ": " }));
     match status.as_u16() {
         200..=299 => Outcome::Pass,
-        429 => Outcome::Warn(format!("HTTP {status}")),
+        429 => Outcome::Warn(reason()),
         300..=399 => Outcome::Fail(format!("HTTP {status}; redirects are not followed")),
-        _ => Outcome::Fail(format!("HTTP {status}")),
+        _ => Outcome::Fail(reason()),
     }
 }
 

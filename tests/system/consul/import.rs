@@ -282,3 +282,14 @@ async fn a_consul_with_tls_and_acls_needs_its_certificate_and_its_token() {
     let with_file = format!("{with_variable} --from-token-file consul.token");
     assert_ends(&shell(&cluster, cluster.dir(), &with_file).await, 0, "1 key of Consul copied");
 }
+
+/// The reference is older than named ports, so another cluster is the source.
+#[tokio::test(flavor = "multi_thread")]
+async fn named_ports_are_copied() {
+    let (source, cluster) = tokio::join!(Cluster::start_with_consul(1, &[]), Cluster::start_with_consul(1, &[]));
+    let ports = json!([{"Name": "http", "Port": 80, "Default": true}]);
+    let entry = json!({"Node": "h", "Address": "10.0.0.7", "Service": {"Service": "web", "Ports": ports}});
+    send(&Web::new(source.consul(0)), "PUT /v1/catalog/register", &entry).await;
+    assert_ends(&import(&cluster, &format!("--from {} --services", source.consul(0))).await, 0, "");
+    assert_eq!(Web::new(cluster.consul(0)).ok("GET /v1/catalog/service/web", "").await[0]["ServicePorts"], ports);
+}

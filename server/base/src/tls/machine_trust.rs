@@ -5,7 +5,8 @@
 //!
 //! Invariants:
 //! - Such a certificate must be byte for byte a trusted one, must be valid now, and must have the requested name.
-//! - A check that skips the verification accepts any certificate. The server must still have its key.
+//! - A check that skips the verification accepts any certificate. It skips the signature of the handshake too: that
+//!   proves nothing without a trusted key, and the library cannot read the key of X.509 version 1.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -84,6 +85,9 @@ impl ServerCertVerifier for CheckTrust {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
+        if self.chains.is_none() {
+            return Ok(HandshakeSignatureValid::assertion());
+        }
         verify_tls12_signature(message, certificate, signature, &self.algorithms)
     }
 
@@ -93,6 +97,9 @@ impl ServerCertVerifier for CheckTrust {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
+        if self.chains.is_none() {
+            return Ok(HandshakeSignatureValid::assertion());
+        }
         verify_tls13_signature(message, certificate, signature, &self.algorithms)
     }
 

@@ -1,6 +1,5 @@
 //! The lists of nodes, services and checks. `query` reads them, and `quorate-consul-wire` has their JSON.
 
-mod members;
 mod query;
 
 pub(crate) use quorate_consul_wire::ListNarrowing;
@@ -9,9 +8,10 @@ pub(crate) use quorate_consul_wire::listed::{
     ServiceJson, ShownNode, overall_health, schemas,
 };
 use quorate_discovery::ListedHost;
+pub(crate) use quorate_discovery::member_instances;
 use quorate_services::HostRecord;
+pub(crate) use quorate_services::listed::MEMBERS_SERVICE;
 
-pub(crate) use members::{MEMBERS_SERVICE, member_instances};
 pub(crate) use query::{CatalogPart, ReadCatalog, name_in_path};
 
 pub(crate) fn node_of(host: &ListedHost) -> ShownNode<'_> {

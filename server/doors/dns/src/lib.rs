@@ -17,13 +17,14 @@ use quorate_base::net::open_files::Caller;
 use quorate_base::runtime::tasks::Task;
 use quorate_base::telemetry::requests::MethodKind;
 use quorate_base::tls::Tls;
-use quorate_discovery::{Services, WithServices as _};
+use quorate_discovery::{Services, WithServices as _, member_instances};
 pub use quorate_dns_wire::Sockets;
 use quorate_dns_wire::{
     CONNECTIONS_MAX, Lookup, LookupFailure, NameSource, Transport, failure, packets, prepare, queries, query_head,
 };
 use quorate_member::{Accepted, Connection, Door, KnownMethod, Login, Member, Method, Port, PortRules, PortThreads};
-use quorate_services::{DNS_ROLE, FoundService, ServiceName};
+use quorate_services::listed::MEMBERS_SERVICE;
+use quorate_services::{DNS_ROLE, FoundService, ListedInstance, ServiceName};
 use tokio::runtime::Handle;
 use tonic::Code;
 
@@ -109,7 +110,7 @@ impl NameServer {
         let Ok(call) = connection.call(&self.method, None, None).await else {
             return failure(bytes, ResponseCode::Refused);
         };
-        let services = StoredNames(call.services());
+        let services = StoredNames(call.services(), call.member());
         let lookup = Lookup::new(&services, &self.domains);
         let (code, answer) = lookup.answer(bytes, transport, server).await;
         match (code, lookup.refusal.get()) {
@@ -122,11 +123,16 @@ impl NameServer {
     }
 }
 
-struct StoredNames(Services);
+struct StoredNames<'a>(Services, &'a Member);
 
-impl NameSource for StoredNames {
+impl NameSource for StoredNames<'_> {
     async fn service(&self, name: &ServiceName) -> Result<Option<FoundService>, LookupFailure> {
-        Ok(self.0.find_service(name).await?)
+        let found = self.0.find_service(name).await?;
+        if name.as_str() != MEMBERS_SERVICE || found.as_ref().is_some_and(|found| !found.instances.is_empty()) {
+            return Ok(found);
+        }
+        let members = member_instances(self.1, false).iter().map(ListedInstance::to_wire).collect();
+        Ok(Some(FoundService::new(members, found.map(|found| found.settings).unwrap_or_default())))
     }
 
     async fn host_address(&self, name: &str) -> Result<Option<String>, LookupFailure> {

@@ -5,7 +5,9 @@
 
 use std::borrow::Cow;
 
-use quorate_services::{EurekaOrigin, EurekaStatus, ListedInstance};
+use quorate_services::endpoints::SECURE;
+use quorate_services::probe::escape_url;
+use quorate_services::{Document, EurekaOrigin, EurekaStatus, ListedInstance};
 
 use crate::tree::TreeWriter;
 
@@ -62,7 +64,13 @@ pub(crate) fn write(tree: &mut TreeWriter, instance: &ListedInstance, action: &s
     if document.eureka.is_none() && !document.zone.is_empty() && !document.metadata.contains_key("zone") {
         tree.text("zone", &document.zone);
     }
+    for (name, value) in document.port_metadata() {
+        tree.entry(&name, &value);
+    }
     tree.close("metadata");
+    if document.eureka.is_none() {
+        write_urls(tree, document, origin.secure_port_enabled);
+    }
     for field in TEXTS {
         if let Some(value) = text(instance, field) {
             tree.text(field, value);
@@ -80,14 +88,34 @@ fn origin_of(ListedInstance { document, .. }: &ListedInstance) -> Cow<'_, Eureka
     if let Some(origin) = &document.eureka {
         return Cow::Borrowed(origin);
     }
-    // Spring Cloud Consul marks a port with TLS in this way.
-    let is_secure = document.metadata.get("secure").is_some_and(|value| value == "true");
+    let is_secure = document.metadata.get(SECURE).is_some_and(|value| value.eq_ignore_ascii_case("true"));
     Cow::Owned(EurekaOrigin {
         host_name: document.address.clone(),
         secure_port_enabled: is_secure,
         plain_port_enabled: !is_secure,
         ..EurekaOrigin::default()
     })
+}
+
+/// Spring Boot Admin fails on an instance without these. The names of the metadata and their defaults are its own.
+fn write_urls(tree: &mut TreeWriter, document: &Document, is_secure: bool) {
+    let stated = |name: &str| document.metadata.get(name).map(String::as_str);
+    let path = |name: &str, default: &str| match stated(name).unwrap_or(default).trim_matches('/') {
+        "" => String::new(),
+        path => format!("/{}", escape_url(path)),
+    };
+    let (scheme, address) = (if is_secure { "https" } else { "http" }, &document.address);
+    let host = if address.contains(':') { format!("{scheme}://[{address}]") } else { format!("{scheme}://{address}") };
+    let port = stated("management.port").and_then(|port| port.parse().ok()).unwrap_or(document.port);
+    let management = format!("{host}:{port}{}", path("management.context-path", "actuator"));
+    let checked = document.checks.iter().find_map(|check| check.http.as_deref().map(escape_url));
+    let health = checked.unwrap_or_else(|| format!("{management}{}", path("health.path", "health")));
+    tree.text("homePageUrl", &format!("{host}:{}/", document.port));
+    tree.text("statusPageUrl", &format!("{management}/info"));
+    tree.text("healthCheckUrl", &health);
+    if health.starts_with("https:") {
+        tree.text("secureHealthCheckUrl", &health);
+    }
 }
 
 fn write_port(tree: &mut TreeWriter, name: &str, port: u16, is_enabled: bool) {

@@ -16,13 +16,14 @@ const ROOM: MemoryLimit = MemoryLimit { base: 256 << 10, ..MemoryLimit::DECODER 
 #[test]
 fn answers_to_checks() {
     let corpus = include_str!("../../../../tests/corpus/answers.txt");
-    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
     fuzz_in(ROOM, "answers to checks", corpus, |input| {
         let check = Check { http: Some("http://a/b/c?d".to_owned()), ..Check::default() };
         let mut request = CheckRequest::new(&check, &HttpOptions::default()).unwrap();
-        match runtime.block_on(send(Server::new(input, |asked| !asked.is_empty()), request.build().unwrap())) {
-            Ok(answer) => {
-                judge(answer.status);
+        let end = Some(Instant::now() + Duration::from_secs(1));
+        match runtime.block_on(send(Server::new(input, |asked| !asked.is_empty()), request.build().unwrap(), end)) {
+            Ok((answer, body)) => {
+                judge(answer.status, &body);
                 if request.follow(&answer) == Ok(true) {
                     assert!(request.check.address().is_some());
                 }

@@ -2,13 +2,14 @@
 //!
 //! Invariants:
 //! - Headers may be secrets. They follow a redirect only to the same server, or from HTTP to HTTPS on the same host.
+//! - Only these servers get their answer's body into a result.
 //! - No error and no debug text has the value of a header, or the body.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
-use http::header::{CONNECTION, CONTENT_LENGTH, HOST, LOCATION, TRANSFER_ENCODING, USER_AGENT};
+use http::header::{ACCEPT, CONNECTION, CONTENT_LENGTH, HOST, LOCATION, TRANSFER_ENCODING, USER_AGENT};
 use http::response::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri};
 use http_body_util::Full;
@@ -16,6 +17,8 @@ use http_body_util::Full;
 use crate::check::Check;
 
 const AGENT: &str = concat!("quorate-check/", env!("CARGO_PKG_VERSION"));
+/// As in Consul. Some servers refuse a request without it.
+const ACCEPTED: &str = "text/plain, text/*, */*";
 const HEADERS_MAX: usize = 100;
 
 /// The parts of an HTTP check that only an agent allows.
@@ -26,11 +29,14 @@ pub struct HttpOptions {
     pub headers: BTreeMap<String, Vec<String>>,
     pub body: String,
     pub follows_redirects: bool,
+    /// A failure shows the beginning of the answer's body. The author of the check can then read from its target.
+    pub shows_body: bool,
 }
 
 pub(super) struct CheckRequest {
     /// The target of this request, and its options for TLS.
     pub check: Check,
+    pub shows_body: bool,
     uri: Uri,
     method: Method,
     headers: HeaderMap,
@@ -69,7 +75,8 @@ impl HttpOptions {
 impl CheckRequest {
     pub fn new(check: &Check, options: &HttpOptions) -> Result<Self, String> {
         let (method, headers) = options.head()?;
-        Ok(Self { check: check.clone(), uri: uri_of(check)?, method, headers, body: options.body.clone().into() })
+        let (uri, body) = (uri_of(check)?, options.body.clone().into());
+        Ok(Self { check: check.clone(), shows_body: options.shows_body, uri, method, headers, body })
     }
 
     pub fn has_tls(&self) -> bool {
@@ -84,6 +91,7 @@ impl CheckRequest {
             .uri(format!("{}{query}", self.uri.path()))
             .header(HOST, authority.as_str())
             .header(USER_AGENT, AGENT)
+            .header(ACCEPT, ACCEPTED)
             .header(CONNECTION, "close");
         // Some servers refuse a POST without a length, even an empty one.
         if !self.method.is_safe() {
@@ -113,6 +121,7 @@ impl CheckRequest {
         let is_upgrade = is_same_host && !had_tls && self.has_tls();
         if !is_same_server && !is_upgrade {
             self.headers.clear();
+            self.shows_body = false;
         }
         if !is_same_host {
             self.check.tls_server_name.clear();
@@ -128,9 +137,19 @@ fn uri_of(check: &Check) -> Result<Uri, String> {
     check.http.as_deref().unwrap_or_default().parse().map_err(|error| format!("the URL is none: {error}"))
 }
 
+/// Percent-encodes the characters that people write in a URL, but a request may not have.
+pub fn escape_url(url: &str) -> String {
+    let query_at = url.find('?').unwrap_or(url.len());
+    let escaped = |(at, byte): (usize, u8)| {
+        let is_wrong = !byte.is_ascii() || b" \"<>".contains(&byte) || at < query_at && b"\\^`{|}".contains(&byte);
+        if is_wrong { format!("%{byte:02X}") } else { char::from(byte).to_string() }
+    };
+    url.bytes().enumerate().map(escaped).collect()
+}
+
 /// The URL that `location` means in an answer to `base` (RFC 3986, 5.2).
 fn resolve(base: &Uri, location: &str) -> String {
-    let location = location.split('#').next().unwrap_or_default().replace(' ', "%20");
+    let location = escape_url(location.split('#').next().unwrap_or_default());
     let (path, query) = location.split_at(location.find('?').unwrap_or(location.len()));
     let scheme = base.scheme_str().unwrap_or_default();
     let path = match path.split('/').next() {

@@ -1,5 +1,6 @@
 //! The door for clients of Eureka, and a client of it for all tests in this folder.
 
+mod carried;
 mod deltas;
 mod failures;
 mod rights;

@@ -6,6 +6,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use quorate_services::probe::escape_url;
 use quorate_services::{Check, Health};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -223,7 +224,8 @@ impl CheckDefinition {
             if address.is_some() {
                 self.refuse_request_fields()?;
             }
-            check.http.insert(target).starts_with("https:")
+            // An agent follows redirects, which may lead to TLS.
+            check.http.insert(escape_url(&target)).starts_with("https:") || address.is_none()
         } else if self.tcp.trim().is_empty() {
             (check.grpc, check.grpc_tls) = (Some(target), self.grpc_use_tls);
             self.grpc_use_tls

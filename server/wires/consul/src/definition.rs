@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use quorate_services::endpoints::{ConsulEndpoints, NamedPort};
 use quorate_services::{ConsulOrigin, Document, TaggedAddress};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -26,6 +27,10 @@ pub struct ServiceDefinition {
     pub token: String,
     pub address: String,
     pub port: u16,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub ports: Vec<NamedPort>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub socket_path: String,
     pub tags: Vec<String>,
     pub meta: BTreeMap<String, String>,
     pub weights: WeightsDefinition,
@@ -81,10 +86,14 @@ pub fn without_brackets(host: &str) -> &str {
 }
 
 impl ServiceDefinition {
-    /// Takes out the checks, and gives the service and each check their default id and name.
+    /// Takes out the checks, and fills in the default ids, names and port.
     pub fn take_checks(&mut self) -> Vec<CheckDefinition> {
         if self.id.is_empty() {
             self.id.clone_from(&self.name);
+        }
+        // An agent sends this definition on, and a member of 0.4.0 reads only `Port`.
+        if self.port == 0 {
+            self.port = self.ports.iter().find(|named| named.default).map_or(0, |named| named.port);
         }
         let first = self.check.take().filter(|check| !check.is_blank());
         let mut checks: Vec<_> = first.into_iter().chain(self.checks.drain(..)).collect();
@@ -114,6 +123,8 @@ impl ServiceDefinition {
         for check in self.take_checks() {
             document.checks.push(check.member_check(&document.address)?);
         }
+        let endpoints = ConsulEndpoints { ports: self.ports, socket_path: self.socket_path };
+        document.set_consul_endpoints(&endpoints).map_err(ConsulError::invalid)?;
         let mut seen = BTreeSet::new();
         document.tags = self.tags.iter().filter(|tag| !tag.is_empty() && seen.insert(*tag)).cloned().collect();
         document.zone = self.meta.get(ZONE).cloned().unwrap_or_default();

@@ -10,6 +10,7 @@ pub mod schemas;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use quorate_services::endpoints::{ConsulEndpoints, NamedPort};
 use quorate_services::{Check, Health, ListedInstance};
 use serde::Serialize;
 
@@ -48,6 +49,10 @@ pub struct ServiceJson<'a> {
     tagged_addresses: BTreeMap<&'a str, AddressJson<'a>>,
     meta: BTreeMap<&'a str, &'a str>,
     port: u16,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    ports: Vec<NamedPort>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    socket_path: String,
     weights: WeightsJson,
     enable_tag_override: bool,
     /// An agent shows none.
@@ -76,6 +81,10 @@ pub struct FlatServiceJson<'a> {
     service_tagged_addresses: BTreeMap<&'a str, AddressJson<'a>>,
     service_meta: BTreeMap<&'a str, &'a str>,
     service_port: u16,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    service_ports: Vec<NamedPort>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    service_socket_path: String,
     service_weights: WeightsJson,
     service_enable_tag_override: bool,
     #[serde(flatten)]
@@ -150,10 +159,11 @@ impl<'a> ServiceJson<'a> {
 
     pub fn of_agent(instance: &'a ListedInstance) -> Self {
         let (document, origin) = (&instance.document, instance.document.consul.as_ref());
-        let mut meta: BTreeMap<_, _> = document.metadata.iter().map(|(key, value)| (&**key, &**value)).collect();
+        let mut meta: BTreeMap<_, _> = document.shown_metadata().collect();
         if !document.zone.is_empty() {
             meta.entry(ZONE).or_insert(&document.zone);
         }
+        let ConsulEndpoints { ports, socket_path } = document.consul_endpoints();
         let tagged = origin.into_iter().flat_map(|origin| &origin.tagged_addresses);
         let warning = origin.map_or(document.weight, |origin| origin.warning_weight);
         Self {
@@ -166,6 +176,8 @@ impl<'a> ServiceJson<'a> {
                 .collect(),
             meta,
             port: document.port,
+            ports,
+            socket_path,
             weights: WeightsJson { passing: document.weight, warning },
             enable_tag_override: origin.is_some_and(|origin| origin.enable_tag_override),
             indexes: None,
@@ -191,6 +203,8 @@ impl<'a> FlatServiceJson<'a> {
             service_tagged_addresses: service.tagged_addresses,
             service_meta: service.meta,
             service_port: service.port,
+            service_ports: service.ports,
+            service_socket_path: service.socket_path,
             service_weights: service.weights,
             service_enable_tag_override: service.enable_tag_override,
             indexes: service.indexes,

@@ -81,6 +81,7 @@ macro_rules! route_table {
             route!("GET", "agent/health/service/id/", Read, agent::show),
             route!("GET", "agent/self", Read, agent::nodes::own),
             route!("GET", "agent/host", Read, agent::nodes::host),
+            route!("GET", "agent/version", Read, agent::nodes::version),
             route!("GET", "agent/members", Read, agent::nodes::members),
             route!("PUT", "agent/maintenance", Write, agent::nodes::maintenance),
             route!("PUT", "agent/force-leave/", Write, agent::nodes::force_leave),

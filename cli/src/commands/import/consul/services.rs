@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures::TryStreamExt as _;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use quorate::{Client, Key, KeyValue};
+use quorate_services::endpoints::{ConsulEndpoints, NamedPort};
 use quorate_services::{ConsulOrigin, Document, Health, HostName, OnHost, TaggedAddress};
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
@@ -82,6 +83,8 @@ struct CatalogService {
     kind: String,
     address: String,
     port: i64,
+    ports: Option<Vec<NamedPort>>,
+    socket_path: String,
     tags: Option<Vec<String>>,
     meta: Option<BTreeMap<String, String>>,
     tagged_addresses: Option<BTreeMap<String, CatalogAddress>>,
@@ -264,6 +267,8 @@ impl CatalogEntry {
         }
         let port = u16::try_from(service.port).map_err(|_| format!("its port is {}", service.port))?;
         let mut document = Document::new(if service.address.is_empty() { node.address } else { service.address }, port);
+        let endpoints = ConsulEndpoints { ports: service.ports.unwrap_or_default(), socket_path: service.socket_path };
+        document.set_consul_endpoints(&endpoints)?;
         for tag in service.tags.unwrap_or_default() {
             if !tag.is_empty() && !document.tags.contains(&tag) {
                 document.tags.push(tag);

@@ -25,12 +25,14 @@ const FAILED: u8 = 4;
 /// A member has the `port` of its clients, and an agent has none.
 fn member_json(node: ShownNode<'_>, port: Option<u16>, datacenter: &str) -> Value {
     let role = if port.is_some() { "consul" } else { "node" };
+    // Without a revision here, Nomad takes the agent for too old.
+    let build = format!("{VERSION}:quorate");
     json!({
         "Name": node.name,
         "Addr": node.address,
         "Port": port.unwrap_or(0),
         "Status": if node.is_down { FAILED } else { ALIVE },
-        "Tags": {"role": role, "dc": datacenter, "id": node.id(), "build": VERSION, "vsn": "2", "segment": ""},
+        "Tags": {"role": role, "dc": datacenter, "id": node.id(), "build": build, "vsn": "2", "segment": ""},
         "ProtocolMin": 1, "ProtocolMax": 5, "ProtocolCur": 2, "DelegateMin": 2, "DelegateMax": 5, "DelegateCur": 4,
     })
 }
@@ -49,6 +51,8 @@ pub(crate) async fn own(request: &ConsulRequest) -> Answered {
         },
         "Member": member_json(node, None, datacenter),
         "Meta": node.meta(),
+        // Nomad warns about each of these that is missing. They say that there is no service mesh, and no DNS for one.
+        "DebugConfig": {"ConnectEnabled": false, "GRPCPort": -1, "GRPCTLSPort": -1, "DNSPort": -1, "DNSAddrs": []},
         // `consul info` prints these, and takes only texts.
         "Stats": {
             "build": {"version": VERSION, "revision": "quorate", "prerelease": ""},
@@ -59,6 +63,12 @@ pub(crate) async fn own(request: &ConsulRequest) -> Answered {
             },
         },
     })))
+}
+
+pub(crate) async fn version(request: &ConsulRequest) -> Answered {
+    request.call.refuse_stranger().await?;
+    let build = json!({"SHA": "quorate", "BuildDate": "1970-01-01T00:00:01Z", "HumanVersion": VERSION, "FIPS": ""});
+    Ok(ConsulReply::json(&build))
 }
 
 /// go-micro asks this route only to learn whether the agent answers.

@@ -10,12 +10,11 @@ use std::sync::Arc;
 
 use quorate_base::runtime::tasks::Work;
 use quorate_discovery::{ListedHost, ListedService, ServiceListing, WithServices as _, listing_scope};
-use quorate_member::{Call, Freshness};
+use quorate_member::{Call, Freshness, Needs, Weight};
 use quorate_proto::Revision;
-use quorate_services::ListedInstance;
+use quorate_services::{ListedInstance, ServiceName};
 
-use super::members::{MEMBERS_SERVICE, may_see_members, member_instances};
-use super::{ShownNode, node_of};
+use super::{MEMBERS_SERVICE, ShownNode, member_instances, node_of};
 use crate::request::host::OwnNode;
 use crate::{Answered, ConsulError, ConsulReply, ConsulRequest, Indexed};
 
@@ -147,4 +146,13 @@ async fn written(
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
         Err(_) => Err(ConsulError::unavailable("the member is stopping; ask another one")),
     }
+}
+
+/// Clients ask for each service of a list. So a list must not name this one to a caller who would then get 403.
+async fn may_see_members(call: &Call) -> Answered<bool> {
+    if !call.member().has_access_control() {
+        return Ok(true);
+    }
+    let (sender, needs) = (call.sender(), Needs::Keys(ServiceName::new(MEMBERS_SERVICE.to_owned())?.instances()));
+    Ok(call.read(Freshness::LOCAL, Needs::Login, Weight::Light, move |view| Ok(sender.has(view, &needs)?)).await?)
 }

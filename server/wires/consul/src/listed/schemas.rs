@@ -8,6 +8,7 @@ use crate::filter::Schema::{self, Flag, List, Map, Number, Object, Text};
 const TEXTS: Schema = List(&Text);
 const PAIRS: Schema = Map(&Text);
 const ADDRESSES: Schema = Map(&Object(&[("Address", Text), ("Port", Number)]));
+const PORTS: Schema = List(&Object(&[("Default", Flag), ("Name", Text), ("Port", Number)]));
 const WEIGHTS: Schema = Object(&[("Passing", Number), ("Warning", Number)]);
 const LOCALITY: Schema = Object(&[("Region", Text), ("Zone", Text)]);
 const CONNECT: Schema = Object(&[("Native", Flag)]);
@@ -56,6 +57,7 @@ pub const SERVICE: Schema = Object(&[
     ("Partition", Text),
     ("PeerName", Text),
     ("Port", Number),
+    ("Ports", PORTS),
     ("Proxy", PROXY),
     ("Service", Text),
     ("SocketPath", Text),
@@ -100,6 +102,7 @@ pub const FLAT_SERVICE: Schema = Object(&[
     ("ServiceMeta", PAIRS),
     ("ServiceName", Text),
     ("ServicePort", Number),
+    ("ServicePorts", PORTS),
     ("ServiceProxy", PROXY),
     ("ServiceSocketPath", Text),
     ("ServiceTaggedAddresses", ADDRESSES),
