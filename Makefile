@@ -10,7 +10,7 @@ TRIAL = $(CARGO_TARGET_DIR)/debug/examples/trial
 RELEASE = $(CARGO_TARGET_DIR)/optimised/release/quorate
 
 .DEFAULT_GOAL := help
-.PHONY: help setup build demo example check test test-slow sdk test-sdk bench-sdk test-console screenshots bench-console flaws foreign differential one-tree recoveries fuzz simulate soak pauses busy fleet buckets watchers memory verify fix restart release release-tuned package bench clean
+.PHONY: help setup build demo example check test test-slow sdk test-sdk bench-sdk test-console screenshots bench-console flaws foreign differential one-tree two-teams recoveries fuzz simulate soak pauses busy fleet buckets watchers memory verify fix restart release release-tuned package bench clean
 .PHONY: ci released audit build-trial build-conformance stage-setup stage-build stage-units stage-simulation stage-alone stage-members
 .PHONY: stage-sdk-lint stage-sdk-tests stage-conformance stage-applications stage-console-lint stage-console-tests
 # Prerequisites run in their order, also with -j.
@@ -33,6 +33,7 @@ help:
 	@echo "make bench-console  compare the first page of a large directory with that of a small one"
 	@echo "make differential SEEDS=1000  compare more random requests with Debian's etcd, ZooKeeper and Consul"
 	@echo "make one-tree SEEDS=1000  run more random sequences of tools on a tree that all doors have filled"
+	@echo "make two-teams SEEDS=1000  run more random requests of two teams that choose the same names"
 	@echo "make recoveries SEEDS=200  run more random sequences of backups, restores, failovers and rollbacks"
 	@echo "make fuzz SECONDS=60  give damaged bytes to each decoder for this time"
 	@echo "make simulate SEEDS=1000  run more clusters under simulated faults; SEED=7 replays one"
@@ -217,6 +218,9 @@ differential: build foreign
 
 one-tree: build
 	QUORATE_SEEDS=$(SEEDS) $(TEST) --test system -- --nocapture one_tree::random
+
+two-teams: build
+	QUORATE_SEEDS=$(SEEDS) $(TEST) --test system -- --nocapture two_teams::a_team
 
 recoveries: build
 	QUORATE_SEEDS=$(SEEDS) $(TEST) --test system -- --ignored --nocapture model::random_recoveries

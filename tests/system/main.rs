@@ -40,5 +40,6 @@ mod settings;
 mod signals;
 mod single_member;
 mod slow_watchers;
+mod two_teams;
 mod ways_back;
 mod zookeeper;

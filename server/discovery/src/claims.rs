@@ -1,4 +1,4 @@
-//! Keeps the ids of Consul's API unique on their host, although they are not part of one key.
+//! Keeps the ids of Consul's API unique for their owner on a host, although they are not part of one key.
 //!
 //! A writer looks an id up in the catalog, and finds it free at some revision. Its transaction then compares that the
 //! id's key `quorate.claims/<hash>` is not newer, and puts this key. So of two writers that take one id, only the first

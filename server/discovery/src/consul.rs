@@ -1,4 +1,4 @@
-//! Writes of Consul's API. They name an instance or a check by an id that is unique on the caller's host.
+//! Writes of Consul's API. They name an instance or a check by an id, which belongs to the caller and its host.
 //!
 //! A write finds the instance in the catalog, reads it from the store, and changes it in one transaction. That compares
 //! all that was read, and claims the ids that are new ([`claims`](super::claims)).
@@ -181,7 +181,7 @@ impl Services {
         reported: &Reported,
         fresh: Freshness,
     ) -> Result<Option<()>, DiscoveryError> {
-        let (holder, _) = self.visible_holder(id, fresh).await?;
+        let holder = self.meant(id, fresh).await?.0.ok_or_else(|| id.unknown())?;
         if self.host.as_ref().zip(holder.document.host()).is_some_and(|(own, its)| own != its) {
             self.shared().stray_reports.count();
         }
@@ -261,28 +261,16 @@ impl Services {
         Ok(())
     }
 
-    /// Refuses the id of a check if another instance of the host has it.
+    /// Refuses the id of a check if another instance of the caller has it on this host.
     async fn check_free(&self, check_id: &str, document: &Document, own: &ReadInstance) -> Result<(), DiscoveryError> {
         let id = ConsulId::Check(check_id);
-        let mut holders = self.read_catalog(|contents| contents.holders(document.host(), id).to_vec()).await?;
+        let mut holders = self.own_holders(document.host(), id).await?;
         // A concurrent registration of this instance may have taken another key. The claim then starts a new attempt.
         let own_id = document.consul.as_ref().map(|origin| &origin.id);
         holders.retain(|holder| holder.name != own.name && own_id.is_none_or(|own_id| holder.shown_id() != own_id));
-        if holders.is_empty() {
-            return Ok(());
-        }
-        Err(taken(id, self.visible_among(id, holders).await?.as_deref()))
-    }
-
-    /// The instance that has an id, and the revision at which the catalog said so.
-    async fn visible_holder(
-        &self,
-        id: ConsulId<'_>,
-        fresh: Freshness,
-    ) -> Result<(Arc<ListedInstance>, Revision), DiscoveryError> {
-        let (holders, revision) = self.holders(id, fresh).await?;
-        let holder = self.visible_among(id, holders).await?.ok_or_else(|| id.unknown())?;
-        Ok((holder, revision))
+        let Some(holder) = holders.first() else { return Ok(()) };
+        let by = format!("{} at {}:{}", holder.name, holder.document.address, holder.document.port);
+        Err(DiscoveryError::Exists { name: id.to_string(), by })
     }
 
     fn reaches(&self, id: ConsulId<'_>, document: &Document) -> bool {
@@ -292,8 +280,8 @@ impl Services {
     /// Reads the instance that has an id from the store. `None`: it has lost the id just now.
     async fn read_holder(&self, id: ConsulId<'_>) -> Result<Option<(ReadInstance, ClaimingTxn)>, DiscoveryError> {
         self.require_version(versions::HOLDS).await?;
-        let (holder, revision) = self.visible_holder(id, Freshness::LINEARIZABLE).await?;
-        let holder = self.read_instance(holder.name.clone()).await?;
+        let (holder, revision) = self.meant(id, Freshness::LINEARIZABLE).await?;
+        let holder = self.read_instance(holder.ok_or_else(|| id.unknown())?.name.clone()).await?;
         let is_reached = holder.found.document().is_some_and(|document| self.reaches(id, document));
         Ok(is_reached.then(|| (holder, ClaimingTxn::new(revision))))
     }
@@ -352,15 +340,6 @@ impl ReadInstance {
         txn.then.extend(maintenance::update_record(&self.name, None, self.found.maintenance.as_ref())?);
         Ok(())
     }
-}
-
-/// The error for an id that another instance has. `None`: the caller may not read that instance.
-fn taken(id: ConsulId<'_>, holder: Option<&ListedInstance>) -> DiscoveryError {
-    let by = holder.map_or_else(
-        || "an instance that you may not read".to_owned(),
-        |holder| format!("{} at {}:{}", holder.name, holder.document.address, holder.document.port),
-    );
-    DiscoveryError::Exists { name: id.to_string(), by }
 }
 
 fn checked_origin(asked: &Document) -> Result<&ConsulOrigin, DiscoveryError> {

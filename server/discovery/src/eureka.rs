@@ -60,6 +60,7 @@ impl Services {
         self.require_version(asked.state_version()).await?;
         let attempt = || async {
             let found = self.find_current(&name).await?;
+            self.check_aliases(&name.native, asked).await?;
             let old = name.own(&found)?;
             let granted_ms = self.renew_found(&found).await?;
             let old = old.map(|(_, old)| old).filter(|_| granted_ms > 0);

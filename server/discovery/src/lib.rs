@@ -5,6 +5,7 @@
 //! | `follower.rs` | the one watch, which keeps protections, catalog, checks and hosts current |
 //! | `register.rs`, `report.rs`, `maintenance.rs`, `ttl_keys.rs` | writes |
 //! | `consul.rs`, `origin.rs`, `claims.rs` | writes by the ids of Consul's API, which are unique on a host |
+//! | `owners.rs` | who owns each name that callers choose: aliases, and ids of instances and checks |
 //! | `eureka.rs` | writes and heartbeats of Eureka's API |
 //! | `hosts/` | the machines on which instances run, and the leader's job for them |
 //! | `catalog/` | all instances in memory, for reads with an index |
@@ -28,6 +29,8 @@ mod follower;
 mod hosts;
 mod instance_cache;
 mod maintenance;
+mod members;
+mod owners;
 mod parents;
 mod protection;
 mod register;
@@ -61,6 +64,7 @@ pub use catalog::{Journal, JournalEntry, JournalService, JournalView, keep_journ
 pub use consul::CatalogEntry;
 pub use eureka::{EurekaName, OverrideChange};
 use instance_cache::InstanceCache;
+pub use members::member_instances;
 use parents::Parents;
 use protection::Protections;
 pub use resolve::Filter;

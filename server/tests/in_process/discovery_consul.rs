@@ -255,14 +255,6 @@ async fn a_caller_changes_and_sees_only_its_services_and_the_audit_log_names_it(
         for foreign in [document(name, "new", vec![]), document(name, "own", vec![])] {
             assert!(user.register_consul(foreign, false).await.unwrap_err().is_refusal());
         }
-        let stolen = user.register_consul(document("own", name, vec![]), false).await.unwrap_err();
-        assert_eq!(
-            (stolen.is_refusal(), stolen.to_string().contains("/services/")),
-            (is_visible, is_visible),
-            "{stolen}"
-        );
-        let taken = user.add_consul_check("own", ttl(name, Health::Passing)).await.unwrap_err().to_string();
-        assert_eq!(taken.contains("10.0.0.1"), is_visible, "{taken}");
         for error in [
             user.deregister_consul(name).await,
             user.maintain_consul(name, Some("")).await,
@@ -279,6 +271,13 @@ async fn a_caller_changes_and_sees_only_its_services_and_the_audit_log_names_it(
     let all = user.list_all(Freshness::LOCAL).await.unwrap();
     assert_eq!(all.instances().map(|each| each.shown_id()).collect::<BTreeSet<_>>(), ["own", "seen"].into());
     assert!(services(&server).list_all(Freshness::LOCAL).await.unwrap_err().is_refusal());
+
+    for name in ["seen", "hidden"] {
+        user.register_consul(document("own", name, vec![ttl(name, Health::Passing)]), false).await.unwrap();
+        user.report_consul(name, Health::Critical, "").await.unwrap();
+        user.deregister_consul(name).await.unwrap();
+        assert_eq!(results(&server, name).await, [format!("{name} Passing")]);
+    }
 
     // A document of another user has the same ids, and its key comes first.
     write(&server, "/services/another/own", &document("another", "own", vec![ttl("own", Health::Critical)])).await;

@@ -8,6 +8,7 @@
 //! - No added or changed instance is missed. In the first journal of a member, all instances count as changed.
 //! - A removal is missed before the first journal, and beyond [`REMOVED_MAX`]. A client then counts too many instances.
 //! - Time without a leader does not count, because clients get no changes then.
+//! - An instance has only the aliases that it may have. A change of rights that adds or removes one changes the instance.
 //! - Rights are checked after the journal was taken.
 
 use std::collections::BTreeMap;
@@ -24,6 +25,7 @@ use tokio::time::sleep;
 
 use super::{Catalog, CatalogContents, ListedService, ServiceListing};
 use crate::follower::ParsedChange;
+use crate::owners::aliases::AliasRights;
 use crate::protection::Protection;
 use crate::resolve::{listing, may_see};
 use crate::{Discovery, Services};
@@ -56,6 +58,7 @@ pub struct Journal {
     pub serial: u64,
     /// In order of their names.
     pub services: Vec<Arc<JournalService>>,
+    aliases: Arc<AliasRights>,
 }
 
 #[derive(Debug)]
@@ -93,6 +96,9 @@ struct JournalWriter {
     serial: u64,
     /// The number of further removals that fit.
     room: usize,
+    aliases: Arc<AliasRights>,
+    /// The journal before it had the same rights.
+    has_same_rights: bool,
 }
 
 impl JournalEntry {
@@ -120,7 +126,13 @@ impl Journal {
         self.services.get(self.services.binary_search_by(|service| service.name.cmp(name)).ok()?)
     }
 
-    fn next(&self, listing: &[Arc<ListedService>], removed: &[Arc<ListedInstance>], tick: u64) -> Self {
+    fn next(
+        &self,
+        listing: &[Arc<ListedService>],
+        removed: &[Arc<ListedInstance>],
+        tick: u64,
+        aliases: Arc<AliasRights>,
+    ) -> Self {
         let mut all: BTreeMap<_, _> = listing.iter().map(|new| (new.name(), (Some(new), Vec::new()))).collect();
         for service in &self.services {
             all.entry(&service.name).or_default();
@@ -129,12 +141,13 @@ impl Journal {
             all.entry(&instance.name.service).or_default().1.push(instance);
         }
         let room = REMOVED_MAX.saturating_sub(self.services.iter().map(|service| service.removed.len()).sum());
-        let (mut writer, mut services) = (JournalWriter { tick, serial: self.serial, room }, Vec::new());
+        let (has_same_rights, mut services) = (self.aliases == aliases, Vec::new());
+        let mut writer = JournalWriter { tick, serial: self.serial, room, aliases, has_same_rights };
         for (name, (source, removed)) in all {
             let old = self.service(name);
             let unchanged = old.filter(|old| {
                 let has_same_source = old.source.as_ref().map(Arc::as_ptr) == source.map(Arc::as_ptr);
-                has_same_source && removed.is_empty() && old.due.is_none_or(|due| tick < due)
+                has_same_rights && has_same_source && removed.is_empty() && old.due.is_none_or(|due| tick < due)
             });
             services.push(match unchanged {
                 Some(old) => Arc::clone(old),
@@ -142,7 +155,7 @@ impl Journal {
             });
         }
         services.retain(|service| !service.listed.is_empty() || !service.removed.is_empty());
-        Self { serial: writer.serial, services }
+        Self { serial: writer.serial, services, aliases: writer.aliases }
     }
 }
 
@@ -150,7 +163,7 @@ impl JournalWriter {
     fn changed(&mut self, instance: &Arc<ListedInstance>) -> JournalEntry {
         self.serial += 1;
         JournalEntry {
-            instance: Arc::clone(instance),
+            instance: self.aliases.shown(instance),
             serial: self.serial,
             recent_until: Some(self.tick + RECENT_TICKS),
         }
@@ -166,12 +179,13 @@ impl JournalWriter {
         let (tick, mut listed) = (self.tick, Vec::new());
         let still_recent = |entry: &JournalEntry| entry.recent_until.filter(|until| tick < *until);
         for instance in source.into_iter().flat_map(|source| source.instances()).filter(|it| has_port(it)) {
-            listed.push(match old.and_then(|old| old.entry(&instance.name.id)) {
-                Some(known) if Arc::ptr_eq(&known.instance, instance) || known.instance == *instance => JournalEntry {
-                    instance: Arc::clone(instance),
-                    serial: known.serial,
-                    recent_until: still_recent(known),
-                },
+            let known = old.and_then(|old| old.entry(&instance.name.id));
+            let is_same = self.has_same_rights && known.is_some_and(|known| Arc::ptr_eq(&known.instance, instance));
+            let shown = if is_same { Arc::clone(instance) } else { self.aliases.shown(instance) };
+            listed.push(match known {
+                Some(known) if is_same || known.instance == shown => {
+                    JournalEntry { instance: shown, serial: known.serial, recent_until: still_recent(known) }
+                }
                 _ => self.changed(instance),
             });
         }
@@ -251,16 +265,17 @@ impl Services {
         let reading = self.reading(name, Freshness::LOCAL).await?;
         let service = self.current_journal().await?.service(name).cloned();
         reading.check().await?;
-        let journal = service.map(|service| Journal { serial: service.serial, services: vec![service] });
+        let journal =
+            service.map(|service| Journal { serial: service.serial, services: vec![service], ..Journal::default() });
         Ok(JournalView { journal: Arc::new(journal.unwrap_or_default()), readable: Some(vec![true]) })
     }
 
     async fn current_journal(&self) -> Result<Arc<Journal>, DiscoveryError> {
         let keeper = &self.shared().catalog.journal;
-        let index = self.read_catalog(index_of).await?;
+        let (index, aliases) = (self.read_catalog(index_of).await?, self.alias_rights().await?);
         let current = || {
             let (protected, newest) = (self.shared().protections.all(), keeper.newest.read());
-            let source = newest.0.as_ref()?;
+            let source = newest.0.as_ref().filter(|_| newest.1.aliases == aliases)?;
             (source.index >= index && Arc::ptr_eq(&source.protected, &protected)).then(|| Arc::clone(&newest.1))
         };
         if let Some(journal) = current() {
@@ -281,9 +296,11 @@ impl Services {
             (ServiceListing::new(contents, &protected, None), JournalSource { index: index_of(contents), protected })
         });
         let (listing, source) = read.await?;
+        // After the listing, so that the rights know each account that has written a part of it.
+        let aliases = self.alias_rights().await?;
         let removed = std::mem::take(&mut *keeper.removed.lock());
         let old = Arc::clone(&keeper.newest.read().1);
-        let new = Arc::new(old.next(&listing.services, &removed, tick));
+        let new = Arc::new(old.next(&listing.services, &removed, tick, aliases));
         *keeper.newest.write() = (Some(source), Arc::clone(&new));
         Ok(new)
     }
@@ -339,13 +356,13 @@ mod tests {
             (1..REMOVED_MAX + 4, 100, REMOVED_MAX, 0),
             (0..0, 100, 0, REMOVED_MAX),
         ] {
-            journal = journal.next(&listing_of(ids), &[], tick);
+            journal = journal.next(&listing_of(ids), &[], tick, Arc::default());
             let service = &journal.services[0];
             let changed = service.listed.iter().filter(|entry| entry.is_recent()).count();
             assert_eq!((changed, service.removed.len()), (recent, removed), "at tick {tick}");
         }
-        assert_eq!(journal.next(&[], &[], 101).serial, journal.serial);
-        let last = journal.next(&[], &[], 100 + RECENT_TICKS);
+        assert_eq!(journal.next(&[], &[], 101, Arc::default()).serial, journal.serial);
+        let last = journal.next(&[], &[], 100 + RECENT_TICKS, Arc::default());
         assert!(last.services.is_empty() && last.serial > journal.serial);
     }
 }

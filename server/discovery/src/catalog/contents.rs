@@ -131,16 +131,20 @@ impl fmt::Display for ConsulId<'_> {
     }
 }
 
+fn seniority(instance: &ListedInstance) -> (Revision, &InstanceName) {
+    (instance.meta.create_revision, &instance.name)
+}
+
 impl IdHolders {
     fn add(&mut self, id: &str, instance: &Arc<ListedInstance>) {
         let holders = self.0.entry(id.to_owned()).or_insert_with(|| Vec::with_capacity(1));
         // Sorted, so that all members choose the same one.
-        holders.insert(holders.partition_point(|holder| holder.name < instance.name), Arc::clone(instance));
+        holders.insert(holders.partition_point(|holder| seniority(holder) < seniority(instance)), Arc::clone(instance));
     }
 
     fn remove(&mut self, id: &str, instance: &Arc<ListedInstance>) {
         let Some(holders) = self.0.get_mut(id) else { return };
-        if let Ok(at) = holders.binary_search_by(|holder| holder.name.cmp(&instance.name)) {
+        if let Ok(at) = holders.binary_search_by(|holder| seniority(holder).cmp(&seniority(instance))) {
             holders.remove(at);
         }
         if holders.is_empty() {
@@ -223,7 +227,7 @@ impl CatalogContents {
         service.instances.extend(shown.map(|shown| (name.id.clone(), shown)));
     }
 
-    /// The instances that have an id on a host, in order of their names. `None`: all that have no agent.
+    /// The instances that have an id on a host, the oldest first. `None`: all that have no agent.
     pub fn holders(&self, host: Option<&HostName>, id: ConsulId<'_>) -> &[Arc<ListedInstance>] {
         let index = match id {
             ConsulId::Instance(_) => &self.by_id,
@@ -235,19 +239,18 @@ impl CatalogContents {
     /// The instances that a caller on `host` may mean by an id.
     pub fn reached(&self, host: Option<&HostName>, id: ConsulId<'_>) -> Vec<Arc<ListedInstance>> {
         let own = self.holders(host, id);
-        if !own.is_empty() || host.is_none_or(|host| self.hosts.has_agent(host)) {
+        if host.is_none_or(|host| self.hosts.has_agent(host)) {
             return own.to_vec();
         }
-        self.holders(None, id).iter().filter(|other| is_reached(host, &other.document)).cloned().collect()
+        let others = self.holders(None, id).iter().filter(|other| other.document.host() != host);
+        own.iter().chain(others.filter(|other| is_reached(host, &other.document))).cloned().collect()
     }
 
     /// The instances with an id that Consul's catalog shows at a node. Without a host, the address is the node.
     pub fn on_node(&self, node: &HostName, id: ConsulId<'_>) -> Vec<Arc<ListedInstance>> {
         let is_there = |it: &Document| it.on_host.is_none() && it.address.eq_ignore_ascii_case(node.as_str());
-        match self.holders(Some(node), id) {
-            [] => self.holders(None, id).iter().filter(|other| is_there(&other.document)).cloned().collect(),
-            own => own.to_vec(),
-        }
+        let without_host = self.holders(None, id).iter().filter(|other| is_there(&other.document));
+        self.holders(Some(node), id).iter().chain(without_host).cloned().collect()
     }
 
     /// Whether an instance has a maintenance record.
@@ -263,7 +266,7 @@ impl CatalogContents {
         let instance = listed(change.instance.as_ref(), None, record);
         let shown = record.filter(|_| instance.as_ref().is_some_and(|instance| instance.is_overridden()));
         let revision = shown.map_or(Revision::ZERO, Record::revision);
-        self.set(name, instance);
+        self.set(name, instance.as_ref());
         revision
     }
 
@@ -275,26 +278,26 @@ impl CatalogContents {
             Some(record) => drop(self.records.insert(name.clone(), record)),
             None => drop(self.records.remove(name)),
         }
-        new.map(|new| self.set(name, Some(new))).is_some()
+        new.map(|new| self.set(name, Some(&new))).is_some()
     }
 
-    fn set(&mut self, name: &InstanceName, instance: Option<Arc<ListedInstance>>) {
+    fn set(&mut self, name: &InstanceName, instance: Option<&Arc<ListedInstance>>) {
         let service = self.services.entry(name.service.clone()).or_insert_with(|| ListedService::empty(&name.service));
         // This copies the map only while an answer still uses it.
         let service = Arc::make_mut(service);
         service.tags.take();
-        let old = match &instance {
+        let old = match instance {
             Some(instance) => service.instances.insert(name.id.clone(), Arc::clone(instance)),
             None => service.instances.remove(&name.id),
         };
         if service.instances.is_empty() {
             self.services.remove(&name.service);
         }
-        for (instance, exists) in old.iter().zip([false]).chain(instance.iter().zip([true])) {
+        for (instance, exists) in old.iter().zip([false]).chain(instance.into_iter().zip([true])) {
             self.hosts.set_instance(instance, exists, self.revision);
         }
         self.update_ids(old.as_ref(), IdHolders::remove);
-        self.update_ids(instance.as_ref(), IdHolders::add);
+        self.update_ids(instance, IdHolders::add);
     }
 
     fn update_ids(

@@ -4,7 +4,7 @@
 //! - A host is listed while it has a record or an instance. An alias is no host.
 //! - A caller sees a host if it may read the record or one of the instances, which has a copy of the record.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_member::{Freshness, Needs, SenderRights, StoreView, Weight};
@@ -170,8 +170,7 @@ impl HostIndex {
         };
         own.retain(|instance| instance.document.consul.is_some());
         if host.is_none_or(|host| !self.has_agent(host)) {
-            let ids: BTreeSet<&str> = own.iter().filter(|_| host.is_some()).map(|&it| it.shown_id()).collect();
-            own.extend(self.without_host.values().filter(|instance| !ids.contains(instance.shown_id())));
+            own.extend(self.without_host.values());
         }
         own.into_iter().cloned().collect()
     }
@@ -226,7 +225,11 @@ impl Services {
             }
             Ok(readable)
         });
-        Ok(ServiceListing { services: ListedService::group(readable.await?), index, revision })
+        Ok(ServiceListing {
+            services: ListedService::group(self.without_namesakes(readable.await?).await?),
+            index,
+            revision,
+        })
     }
 }
 

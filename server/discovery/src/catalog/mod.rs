@@ -21,11 +21,11 @@ use quorate_member::{Freshness, Needs, ReadSteps, Weight};
 use quorate_proto::Revision;
 use quorate_services::names::{MAINTENANCE_PREFIX, ROOT, protections_key};
 use quorate_services::{DiscoveryError, ListedInstance, ServiceName};
-use quorate_state::command::Span;
 
+use super::owners::aliases::AliasRights;
 use super::protection::Protected;
 use super::resolve::{listing, may_see};
-use super::{Services, changing, prefixed};
+use super::{Services, prefixed};
 pub use changes::{Journal, JournalEntry, JournalService, JournalView, keep_journal};
 pub(super) use contents::CatalogContents;
 pub use contents::ListedService;
@@ -36,6 +36,7 @@ pub use hosts::{HostListing, ListedHost};
 pub struct Catalog {
     pub contents: RwLock<CatalogContents>,
     pub journal: changes::JournalKeeper,
+    pub(crate) alias_rights: RwLock<Arc<AliasRights>>,
 }
 
 #[derive(Debug)]
@@ -135,55 +136,6 @@ impl Services {
         // The index must not rise for the end of a protection that the answer still shows.
         let protected = if stored.index_min > index_min { self.shared().protections.all() } else { protected };
         Ok(ServiceListing::new(&stored, &protected, only))
-    }
-
-    /// The instance with an id of Consul's API, if the caller may read it.
-    pub async fn find_consul(&self, id: &str, fresh: Freshness) -> Result<Option<Arc<ListedInstance>>, DiscoveryError> {
-        let (holders, _) = self.holders(ConsulId::Instance(id), fresh).await?;
-        let instance = self.visible_among(ConsulId::Instance(id), holders).await?;
-        if let Some(instance) = &instance {
-            // The audit log names the instance, and the dry run lists a caller from whom it would be hidden.
-            self.call.reading(Freshness::LOCAL, Needs::Keys(Span::Key(instance.name.key()))).await?;
-        }
-        Ok(instance)
-    }
-
-    /// The instances that the caller may mean by an id, whatever it may read, and the revision of this answer.
-    pub(super) async fn holders(
-        &self,
-        id: ConsulId<'_>,
-        fresh: Freshness,
-    ) -> Result<(Vec<Arc<ListedInstance>>, Revision), DiscoveryError> {
-        self.call.wait_until_fresh(fresh).await?;
-        self.read_catalog(|contents| (contents.reached(self.host.as_ref(), id), contents.revision)).await
-    }
-
-    /// The first holder of an id that the caller may change, or else the first that it may read. Another user may write
-    /// a document with the same id into another service. That document must not take the reports of the caller.
-    pub(super) async fn visible_among(
-        &self,
-        id: ConsulId<'_>,
-        holders: Vec<Arc<ListedInstance>>,
-    ) -> Result<Option<Arc<ListedInstance>>, DiscoveryError> {
-        let sender = self.call.sender();
-        let read = self.call.read(Freshness::LOCAL, Needs::Login, Weight::Light, move |view| {
-            let (mut changeable, mut readable) = (Vec::new(), Vec::new());
-            for holder in &holders {
-                if sender.has(view, &changing(&holder.name))? {
-                    changeable.push(Arc::clone(holder));
-                } else if sender.has(view, &Needs::Keys(Span::Key(holder.name.key())))? {
-                    readable.push(Arc::clone(holder));
-                }
-            }
-            Ok(if changeable.is_empty() { readable } else { changeable })
-        });
-        let visible = read.await?;
-        // An instance without a host has no other way to be reached.
-        let without_host = visible.iter().find(|holder| holder.document.on_host.is_none());
-        if without_host.is_some() || visible.windows(2).all(|two| two[0].document.host() == two[1].document.host()) {
-            return Ok(without_host.or(visible.first()).cloned());
-        }
-        if self.host.is_some() { Ok(None) } else { Err(DiscoveryError::Ambiguous { name: id.to_string() }) }
     }
 
     pub(super) async fn read_catalog<T>(&self, read: impl FnOnce(&CatalogContents) -> T) -> Result<T, DiscoveryError> {

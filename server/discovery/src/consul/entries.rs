@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_member::{Freshness, Needs, Weight};
+use quorate_member::{Freshness, Needs};
 use quorate_services::hosts::address_of;
 use quorate_services::{Check, DiscoveryError, Document, HostName, HostRecord, OnHost};
 use quorate_state::command::{Compare, Delete, Span, Target, Txn, TxnOp};
@@ -145,22 +145,23 @@ impl Services {
     }
 
     /// Removes an instance of a host if it exists, and ends its maintenance. The right on its service allows that, and
-    /// so does the right on the host.
-    pub async fn deregister_from_catalog(&self, host: &HostName, id: &str) -> Result<(), DiscoveryError> {
+    /// so does the right on the host. `service` chooses among the instances of several owners.
+    pub async fn deregister_from_catalog(
+        &self,
+        host: &HostName,
+        id: &str,
+        service: Option<&str>,
+    ) -> Result<(), DiscoveryError> {
         let id = ConsulId::Instance(id);
         let attempt = || async {
             let mut plan = self.begin_claiming().await?;
-            let holder = self.read_catalog(|all| all.on_node(host, id).first().cloned()).await?;
-            let Some(holder) = holder else { return Ok(self.call.refuse_stranger().await.map(Some)?) };
-            let (name, sender) = (&holder.name, self.call.sender());
-            let (of_host, of_service) = (owning(host), changing(name));
-            let only_owns = self.call.read(Freshness::LOCAL, Needs::Login, Weight::Light, move |view| {
-                Ok(sender.has(view, &of_host)? && !sender.has(view, &of_service)?)
-            });
+            let Some(holder) = self.meant_on(host, id, service).await? else { return Ok(Some(())) };
+            let name = &holder.name;
+            let only_owns = !self.has_right(changing(name)).await? && self.has_right(owning(host)).await?;
             let mut then = Vec::from(removal(name));
             then.push(TxnOp::Delete(Delete::new(Span::Key(name.maintenance_key()))));
             plan.txn = Txn { compares: vec![unchanged_since(name, holder.meta.mod_revision)], then, ..Txn::default() };
-            let is_done = if only_owns.await? && holder.document.on_host.is_some() {
+            let is_done = if only_owns && holder.document.on_host.is_some() {
                 self.remove_as_owner(host, plan.txn).await?
             } else {
                 self.write_claiming(plan).await?
@@ -173,7 +174,10 @@ impl Services {
     /// Removes a check of a host, or of an instance there, if it exists.
     pub async fn remove_catalog_check(&self, host: &HostName, id: &str) -> Result<(), DiscoveryError> {
         let stored = self.read_host(host, Freshness::LINEARIZABLE, Needs::Login).await?;
-        if stored.record.is_some_and(|record| record.checks.iter().any(|check| check.id == id)) {
+        if stored.record.is_some_and(|record| record.checks.iter().any(|check| check.id == id))
+            && (self.has_right(owning(host)).await?
+                || self.own_holders(Some(host), ConsulId::Check(id)).await?.is_empty())
+        {
             let remove = |stored: &StoredHost| {
                 Ok(stored.record.clone().map(|mut record| {
                     record.checks.retain(|check| check.id != id);
@@ -197,10 +201,8 @@ impl Services {
     /// The instance that has an id on the named host, and on no other one.
     async fn read_on_host(&self, id: ConsulId<'_>) -> Result<Option<ReadInstance>, DiscoveryError> {
         let Some(host) = &self.host else { return Ok(None) };
-        let holders = self.read_catalog(|all| all.on_node(host, id)).await?;
-        let first = holders.first().cloned();
+        let Some(holder) = self.meant_on(host, id, None).await? else { return Ok(None) };
         // The read refuses a caller without the right.
-        let Some(holder) = self.visible_among(id, holders).await?.or(first) else { return Ok(None) };
         let read = self.read_instance(holder.name.clone()).await?;
         Ok((read.has(id) && read.host() == holder.document.host()).then_some(read))
     }

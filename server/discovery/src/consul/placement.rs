@@ -10,16 +10,16 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use quorate_member::{Freshness, Needs, Weight};
 use quorate_services::hosts::scoped_id;
 use quorate_services::maintenance::Record;
 use quorate_services::{ConsulOrigin, DiscoveryError, Document, ListedInstance, OnHost};
 
-use super::{ReadInstance, taken};
+use super::ReadInstance;
+use crate::Services;
 use crate::catalog::ConsulId;
 use crate::claims::ClaimingTxn;
+use crate::owners::prefer;
 use crate::report::put_document;
-use crate::{Services, changing};
 
 /// A registration looks at this many instances of other hosts with its id. A whole fleet may have the id.
 const OTHERS_MAX: usize = 16;
@@ -90,17 +90,16 @@ impl Services {
         plain: &ReadInstance,
         by: RegisteredBy,
     ) -> Result<Option<Arc<ListedInstance>>, DiscoveryError> {
-        let mut own = self.read_catalog(|all| all.holders(asked.host(), id).to_vec()).await?;
+        let mut own = self.own_holders(asked.host(), id).await?;
         if own.is_empty() {
             let read = self.read_catalog(|all| {
                 all.holders(None, id).iter().filter(|other| is_same(asked, &other.document, by)).cloned().collect()
             });
-            return Ok(self.changeable(read.await?).await?.into_iter().next());
+            return Ok(self.first_own_among(read.await?, 1).await?.pop());
         }
         prefer(&mut own, |holder| holder.name.service == plain.name.service);
         prefer(&mut own, |holder| is_same(asked, &holder.document, by));
-        prefer(&mut own, |holder| holder.document.on_host.is_none());
-        self.visible_among(id, own).await?.ok_or_else(|| taken(id, None)).map(Some)
+        self.single(id, own)
     }
 
     /// Claims an id that is new on the host of the document. `own` has the keys that the instance had before.
@@ -123,12 +122,12 @@ impl Services {
             let is_other = |it: &&Arc<ListedInstance>| it.name != own.name && it.document.host() != Some(&on_host.name);
             let with = |is_marked: bool| {
                 let wanted = all.holders(None, id).iter().filter(move |it| it.document.has_shared_id() == is_marked);
-                wanted.filter(is_other).take(OTHERS_MAX)
+                wanted.filter(is_other)
             };
             with(false).chain(with(true)).cloned().collect()
         });
         // A caller cannot remove an instance that it may not change. So it must not hide that from its balancers.
-        let others = self.changeable(read.await?).await?;
+        let others = self.first_own_among(read.await?, OTHERS_MAX).await?;
         if others.is_empty() {
             // The first two hosts must see each other. Later ones need not contend for this key.
             plan.ids.push(id.text().to_owned());
@@ -146,20 +145,6 @@ impl Services {
         }
         Ok(())
     }
-
-    async fn changeable(&self, all: Vec<Arc<ListedInstance>>) -> Result<Vec<Arc<ListedInstance>>, DiscoveryError> {
-        let sender = self.call.sender();
-        let read = self.call.read(Freshness::LOCAL, Needs::Nothing, Weight::Light, move |view| {
-            let mut changeable = Vec::new();
-            for instance in &all {
-                if sender.has(view, &changing(&instance.name))? {
-                    changeable.push(Arc::clone(instance));
-                }
-            }
-            Ok(changeable)
-        });
-        Ok(read.await?)
-    }
 }
 
 /// Whether a registration means an instance with its id that is not on its host.
@@ -175,11 +160,4 @@ fn is_same(asked: &Document, other: &Document, by: RegisteredBy) -> bool {
     // Two nodes of the catalog may serve one virtual address.
     (by == RegisteredBy::Caller || theirs.record.is_none())
         && (is_named_now || asked.port == other.port && !is_loopback)
-}
-
-/// Keeps only the wanted holders, if there are any.
-fn prefer(holders: &mut Vec<Arc<ListedInstance>>, is_wanted: impl Fn(&ListedInstance) -> bool) {
-    if holders.iter().any(|holder| is_wanted(holder)) {
-        holders.retain(|holder| is_wanted(holder));
-    }
 }

@@ -14,7 +14,6 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt as _;
 use quorate_base::error::RequestError;
 use quorate_member::holds::{SessionChecks, StoredSession};
 use quorate_member::while_leading;
@@ -106,8 +105,7 @@ impl HostWatch {
             self.sessions.insert(change.key.clone(), (host, session));
         }
         if let Some((host, ids)) = sessions::failing_checks(change) {
-            let names_one =
-                |checks: &SessionChecks| checks.node.iter().chain(&checks.service).any(|id| ids.contains(&id));
+            let names_one = |checks: &SessionChecks| sessions::named_checks(checks).any(|named| ids.contains(&named));
             let failed = self.sessions.iter().filter(|(_, (own, it))| own == host && names_one(&it.record.checks));
             self.failed.extend(failed.map(|(key, _)| key.clone()));
         }
@@ -122,12 +120,22 @@ impl HostWatch {
 async fn round(discovery: &Services, done: Revision) -> Result<Revision, DiscoveryError> {
     let reader = discovery.within(PATIENCE);
     let read = reader.read_catalog(|contents| {
-        let (hosts, known) = (&contents.hosts, discovery.shared().hosts.borrow());
-        let failed = known.sessions.iter().filter(|(key, (host, session))| {
-            known.failed.contains(*key)
-                || sessions::has_failed(&session.record.checks, hosts.get(host).map(Arc::as_ref))
+        let (hosts, mut leases) = (&contents.hosts, Vec::new());
+        discovery.shared().hosts.send_if_modified(|known| {
+            for (key, (host, session)) in &mut known.sessions {
+                let (checks, host) = (&mut session.record.checks, hosts.get(host).map(Arc::as_ref));
+                // Release 0.4.0 stored no owners. Without access control, a check may move to another service.
+                if checks.owners.is_empty()
+                    || !discovery.call.member().has_access_control() && sessions::has_failed(checks, host)
+                {
+                    sessions::bind_again(checks, host);
+                }
+                if known.failed.contains(key) || sessions::has_failed(checks, host) {
+                    leases.push(session.id.lease());
+                }
+            }
+            false
         });
-        let leases: Vec<_> = failed.map(|(_, (_, session))| session.id.lease()).collect();
         (leases, hosts.all().filter(|host| host.changed > done).cloned().collect::<Vec<_>>(), contents.revision)
     });
     let (leases, hosts, revision) = read.await?;

@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! - One rule refuses a new session and ends an old one. So a check that fails during the creation ends the session too.
+//! - A session depends on the check of one owner. Another owner's check with that id neither ends it nor keeps it.
 //! - No protection keeps a session: a silent check has failed.
 
 use quorate_member::holds::{SessionChecks, SessionRecord};
@@ -12,6 +13,7 @@ use quorate_services::{Check, DiscoveryError, Health, HostName, HostRecord};
 use quorate_state::versions;
 
 use crate::follower::ParsedChange;
+use crate::owners::{HOST_OWNER, check_owners};
 use crate::{ListedHost, Services};
 
 /// Consul's name for the state of an agent.
@@ -41,6 +43,10 @@ impl Services {
         } else {
             self.list_hosts(Some(&stored.name), Freshness::LOCAL).await?.hosts.pop()
         };
+        let visible: Vec<_> = listed.iter().flat_map(|host| host.instances()).cloned().collect();
+        let own = self.own_among(visible.clone()).await?;
+        checks.owners = check_owners(checks, stored.record.as_ref(), &own, &visible);
+        checks.check().map_err(DiscoveryError::Invalid)?;
         failed_check(checks, stored.record.as_ref(), listed.as_deref())
             .map_or(Ok(()), |it| Err(DiscoveryError::Invalid(it)))
     }
@@ -52,24 +58,41 @@ pub(super) fn has_failed(checks: &SessionChecks, host: Option<&ListedHost>) -> b
         || failed_check(checks, host.and_then(|host| host.record.as_ref()), host).is_some()
 }
 
-/// The host of a record or of an instance, and the ids of the failing checks in this value.
-pub(super) fn failing_checks(change: &ParsedChange) -> Option<(&HostName, Vec<&String>)> {
-    let of_instance = || change.instance.as_ref().and_then(|it| Some((it.document.host()?, &it.document.checks)));
-    let (host, checks) = change.host.as_ref().map(|(host, record)| (host, &record.checks)).or_else(of_instance)?;
-    let ids: Vec<_> = checks.iter().filter(|check| is_failing(check)).map(|check| &check.id).collect();
-    (!ids.is_empty()).then_some((host, ids))
+/// Gives a session the owners that its checks have now.
+pub(super) fn bind_again(checks: &mut SessionChecks, host: Option<&ListedHost>) {
+    if !checks.node.is_empty() || !checks.service.is_empty() {
+        let all: Vec<_> = host.into_iter().flat_map(ListedHost::instances).cloned().collect();
+        checks.owners = check_owners(checks, host.and_then(|host| host.record.as_ref()), &all, &all);
+    }
+}
+
+/// The id and the owner of each check of a session.
+pub(super) fn named_checks(checks: &SessionChecks) -> impl Iterator<Item = (&str, &str)> {
+    checks.node.iter().chain(&checks.service).map(String::as_str).zip(checks.owners.iter().map(String::as_str))
+}
+
+/// The host of a record or of an instance, and the id and the owner of each failing check in this value.
+pub(super) fn failing_checks(change: &ParsedChange) -> Option<(&HostName, Vec<(&str, &str)>)> {
+    let (host, owner, checks) = if let Some((host, record)) = &change.host {
+        (host, HOST_OWNER, &record.checks)
+    } else {
+        let instance = change.instance.as_ref()?;
+        (instance.document.host()?, instance.name.service.as_str(), &instance.document.checks)
+    };
+    let failing: Vec<_> = checks.iter().filter(|check| is_failing(check)).map(|check| (&*check.id, owner)).collect();
+    (!failing.is_empty()).then_some((host, failing))
 }
 
 fn is_failing(check: &Check) -> bool {
     check.status == Health::Critical || check.silent
 }
 
-/// The texts are Consul's. Its older clients name the checks of instances among those of the node.
+/// The texts are Consul's.
 fn failed_check(checks: &SessionChecks, record: Option<&HostRecord>, host: Option<&ListedHost>) -> Option<String> {
-    checks.node.iter().chain(&checks.service).find_map(|id| {
-        let of_instances = host.into_iter().flat_map(ListedHost::instances).flat_map(|it| &it.document.checks);
-        let mut all = record.into_iter().flat_map(|record| &record.checks).chain(of_instances);
-        match all.find(|check| check.id == *id) {
+    named_checks(checks).find_map(|(id, owner)| {
+        let of_host = record.filter(|_| owner == HOST_OWNER).into_iter().flat_map(|record| &record.checks);
+        let instances = host.into_iter().flat_map(ListedHost::instances).filter(|it| it.name.service.as_str() == owner);
+        match of_host.chain(instances.flat_map(|it| &it.document.checks)).find(|check| check.id == id) {
             None => Some(format!("Missing check '{id}' registration")),
             Some(check) => is_failing(check).then(|| critical(id)),
         }

@@ -109,8 +109,7 @@ impl Services {
                 }
             }
             self.until_copied(host).await;
-            return Ok(Some(self.call.header(self.call.member().revision())));
-            Ok(None)
+            Ok(Some(self.call.header(self.call.member().revision())))
         };
         retry(format!("host {host}"), attempt).await
     }

@@ -30,7 +30,7 @@ pub(crate) struct ConsulRequest {
     pub query: QueryPairs,
     /// The path in the table of routes.
     pub route: &'static str,
-    named_host: Option<String>,
+    pub named_host: Option<String>,
 }
 
 /// The deadline of a read or a write that begins now.

@@ -92,11 +92,12 @@ impl EurekaRequest<'_> {
     async fn instance(&self, only: Option<&ServiceName>, id: &str) -> Handled {
         let is_fresh = self.try_barrier().await;
         let view = self.journal(only).await?;
-        let mut all = view.services().flat_map(|service| &service.listed).map(|entry| &entry.instance);
-        let found = all.find(|listed| instance::shown_id(listed) == id).ok_or_else(|| absent(is_fresh))?;
+        let all = view.services().flat_map(|service| &service.listed).map(|entry| &entry.instance);
+        let holders = all.filter(|listed| instance::shown_id(listed) == id).cloned().collect();
+        let found = self.call.services().meant_among(holders).await?.ok_or_else(|| absent(is_fresh))?;
         let mut tree = TreeWriter::new(self.format());
         tree.json("{\"instance\":");
-        instance::write(&mut tree, found, "ADDED");
+        instance::write(&mut tree, &found, "ADDED");
         tree.json("}");
         Ok(self.response(Body::new(tree.finish())))
     }

@@ -1,13 +1,14 @@
 //! A session belongs to its creator. Its id is no secret, because each reader of a held key sees it.
 //!
 //! Invariants:
-//! - The check is on commands, so it also covers a revocation of the session's lease through another API.
+//! - The check is on commands, so it also covers each use of the session's lease through another API.
 //! - The member checks before the log, and apply does not. The record of a session never changes.
+
+use std::collections::BTreeSet;
 
 use quorate_base::error::RequestError;
 use quorate_proto::LeaseId;
-use quorate_state::command::{Command, Owner, Principal, Put, TxnOp};
-use quorate_state::holds::HELD_PREFIX;
+use quorate_state::command::{Command, Owner, Principal, Txn, TxnOp};
 use quorate_state::outcome::{AccessError, Fault, Rejection};
 use quorate_state::view::ReadError;
 use serde::{Deserialize, Serialize};
@@ -44,17 +45,21 @@ impl SessionCreator {
     }
 }
 
-/// Refuses a command that ends the session of another creator, or locks a key with it. The role `root` may do both.
+/// Refuses a command that ends the session of another creator, or gives a key its lease. Such a key would take the
+/// right to renew from the creator. The role `root` may do both.
 pub(crate) fn may_use_sessions(
     view: &StoreView<'_>,
     who: &Principal,
     command: &Command,
 ) -> Result<Result<(), Rejection>, ReadError> {
-    let leases = match command {
-        Command::LeaseRevoke { leases, .. } => leases.clone(),
-        Command::Txn(txn) => txn.then.iter().filter_map(acquiring_lease).collect(),
-        _ => Vec::new(),
-    };
+    let mut leases = BTreeSet::new();
+    match command {
+        Command::LeaseRevoke { leases: revoked, .. } => leases.extend(revoked.iter().copied()),
+        Command::Put(put) => leases.extend(named_lease(put.owner)),
+        Command::Edit(edits) => leases.extend(edits.iter().filter_map(|edit| named_lease(edit.lease))),
+        Command::Txn(txn) => add_leases(txn, &mut leases),
+        _ => {}
+    }
     for lease in leases {
         let mut creator = None;
         scan(view, SessionId::keys_of(lease), None, |kv| {
@@ -72,7 +77,16 @@ pub(crate) fn may_use_sessions(
     Ok(Ok(()))
 }
 
-fn acquiring_lease(op: &TxnOp) -> Option<LeaseId> {
-    let TxnOp::Put(Put { key, owner: Owner::Lease(lease), .. }) = op else { return None };
-    key.as_bytes().starts_with(HELD_PREFIX.as_bytes()).then_some(*lease)
+fn add_leases(txn: &Txn, leases: &mut BTreeSet<LeaseId>) {
+    for op in txn.then.iter().chain(&txn.otherwise) {
+        match op {
+            TxnOp::Put(put) => leases.extend(named_lease(put.owner)),
+            TxnOp::Txn(nested) => add_leases(nested, leases),
+            TxnOp::Range(_) | TxnOp::Delete(_) => {}
+        }
+    }
+}
+
+fn named_lease(owner: Owner) -> Option<LeaseId> {
+    if let Owner::Lease(lease) = owner { Some(lease) } else { None }
 }

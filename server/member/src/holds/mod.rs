@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `records.rs` | the id of a session, and the values of the three records |
 //! | `sessions.rs` | creates, renews, destroys and lists sessions |
-//! | `creator.rs` | keeps other callers from ending a session, and from locking with it |
+//! | `creator.rs` | keeps other callers from ending a session, and from using its lease |
 //! | `finish.rs` | releases or deletes the keys of ended sessions, and starts their lock delay |
 //! | `job.rs` | the leader's job, which finds those keys |
 //!

@@ -96,6 +96,9 @@ pub struct SessionChecks {
     /// For `serfHealth`: the lease of the host's agent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub alive: Option<i64>,
+    /// For each id of `node` and then of `service`: the service that has the check. The empty text is the host itself.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub owners: Vec<String>,
 }
 
 impl SessionChecks {

@@ -37,6 +37,7 @@ const ROUTES: &[(&str, &str, Needs, &str)] = &[
     ("GET catalog/services", "", Needs::Host, "consul"),
     ("GET health/service/consul", "", Needs::Host, "m1"),
     ("GET health/state/critical", "", Needs::Host, "dead"),
+    ("GET agent/version", "", Needs::User, "HumanVersion"),
     ("GET agent/host", "", Needs::User, "{"),
     ("GET catalog/datacenters", "", Needs::User, "dc1"),
     ("PUT session/create", "", Needs::User, "ID"),
@@ -262,5 +263,28 @@ async fn a_rate_limit_refuses_no_renewal_of_a_session() {
     for _ in 0..10 {
         agent.put(&format!("session/renew/{}", session["ID"].as_str().unwrap()), "").await.is(200, "1h");
     }
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_old_agent_is_refused_a_strangers_id_and_a_new_one_names_the_service() {
+    let server = TestServer::single().await;
+    let agent = TestAgent::at(&server).on_host("h");
+    agent.put("catalog/register", r#"{"Node":"h","Address":"10.0.0.8"}"#).await.is(200, "true");
+    secure(&server).await;
+    let caller = async |role: &str, name: &str| {
+        let span = Span::Subtree(Path::new(format!("/services/{name}")).unwrap());
+        agent.as_user(&add_role(&server, role, &[Right::Keys { span, access: Access::ReadWrite }]).await.1)
+    };
+    let (web, api, host) = (caller("web", "web").await, caller("api", "api").await, caller("h", "@hosts/h").await);
+    let entry = |name: &str| json!({"Node": "h", "SkipNodeUpdate": true, "Service": {"Service": name, "ID": "x"}});
+    for _ in 0..2 {
+        web.put_json("catalog/register", &entry("web")).await.is(200, "true");
+        api.put_json("catalog/register", &entry("api")).await.is(403, "Permission denied");
+        api.put_json("catalog/register?own-ids", &entry("api")).await.is(200, "true");
+    }
+    host.put("catalog/deregister", r#"{"Node":"h","ServiceID":"x","ServiceName":"API"}"#).await.is(200, "true");
+    api.get("agent/service/x").await.is(404, "");
+    web.get("agent/service/x").await.is(200, "web");
     server.stop().await;
 }

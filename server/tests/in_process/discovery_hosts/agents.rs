@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_discovery::WithServices as _;
 use quorate_member::holds::{SessionChecks, SessionRecord};
 use quorate_member::new_lease_id;
 use quorate_proto::{LeaseId, v1};
@@ -173,5 +174,30 @@ async fn a_key_without_a_lease_keeps_no_host_alive() {
     put(&server, "/services/@hosts/a/alive", "").await;
     watch_all(&server, 0).await.until(|known, _| letters(known) == "c").await;
     assert_eq!(server.version_of("/services/@hosts/a/alive"), 0);
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_session_record_without_owners_depends_on_the_oldest_check() {
+    let server = TestServer::single().await;
+    join(&server, "a").await;
+    let [stranger] = super::users(&server, [("stranger", "/services/api")]).await;
+    let root = server.call_as(Principal::Cluster);
+    let old_session = async |check: &str| {
+        let checks = SessionChecks { node: vec![check.to_owned()], ..SessionChecks::default() };
+        let record = SessionRecord { node: "a".to_owned(), checks, ..SessionRecord::default() };
+        let id = root.holding_sessions().create(record, None).await.unwrap();
+        root.barrier().await.unwrap();
+        format!("quorate.sessions/{id}")
+    };
+    let (of_host, of_service) = (old_session("disk").await, old_session("http").await);
+    for health in [Health::Critical, Health::Passing] {
+        let namesakes = entry("a", Some("api"), &[("api", "http", health), ("api", "disk", health)]);
+        stranger.register_in_catalog(namesakes).await.unwrap();
+        until_gone(&server, &old_session("missing").await).await;
+        assert_eq!([server.version_of(&of_host), server.version_of(&of_service)], [1, 1]);
+    }
+    root.services().deregister_from_catalog(&host("a"), "web", None).await.unwrap();
+    until_gone(&server, &of_service).await;
     server.stop().await;
 }

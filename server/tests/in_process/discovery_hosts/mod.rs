@@ -193,7 +193,7 @@ async fn checks_and_maintenance_of_a_host_count_for_its_instances_of_all_apis() 
     services.register_in_catalog(first.clone()).await.unwrap();
     assert!(is_unknown(&services.register_in_catalog(entry("b", Some("x"), &[("web", "c", Health::Passing)])).await));
     assert!(is_unknown(&services.maintain_host(&host("b"), None).await));
-    services.deregister_from_catalog(&host("b"), "web").await.unwrap();
+    services.deregister_from_catalog(&host("b"), "web", None).await.unwrap();
     services.remove_catalog_check(&host("b"), "http").await.unwrap();
     assert_eq!(server.revision(), revision, "none of these writes, and no member makes the checks");
 
@@ -268,7 +268,7 @@ async fn the_right_on_a_host_changes_its_record_and_removes_its_instances_but_re
         owner.remove_catalog_check(&name, "http").await,
         owner.set_alias("10.0.0.1".parse().unwrap(), Some(&name)).await.map(drop),
         owner.set_proxies(&[]).await.map(drop),
-        other.deregister_from_catalog(&name, "web").await,
+        other.deregister_from_catalog(&name, "web", None).await,
     ];
     for caller in [&program, &other, &services(&server)] {
         refused.push(caller.register_in_catalog(entry("a", None, &[])).await);
@@ -287,7 +287,7 @@ async fn the_right_on_a_host_changes_its_record_and_removes_its_instances_but_re
         );
     }
     for caller in [&owner, &program] {
-        caller.deregister_from_catalog(&name, "web").await.unwrap();
+        caller.deregister_from_catalog(&name, "web", None).await.unwrap();
         assert!(listed(&server).await.is_empty());
         program.register_in_catalog(with_web()).await.unwrap();
     }

@@ -94,3 +94,34 @@ async fn a_rate_limit_refuses_only_heartbeats_that_renew_nothing() {
     }
     server.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_alias_needs_the_right_on_its_name_also_in_stored_documents() {
+    let server = TestServer::single().await;
+    let nobody = TestRegistry::at(&server);
+    nobody.register("aaa", "old", json!({"vipAddress": "aaa,SHOP,free:80", "secureVipAddress": "shop"})).await;
+    let team = basic(&nobody, &add_role(&server, "team", "aaa", Access::ReadWrite).await);
+    add_role(&server, "other", "taken:80", Access::ReadWrite).await;
+    let shows = async |aliases: [&str; 2]| {
+        for path in ["apps", "apps/delta"] {
+            let old = &instances(&team.get(path).await)["AAA/old"];
+            assert_eq!(json!([old["vipAddress"], old["secureVipAddress"]]), json!(aliases), "{path}");
+        }
+        assert_eq!(team.summary("svips/shop").await.contains("old"), aliases[1] == "shop");
+    };
+    shows(["aaa,SHOP,free:80", "shop"]).await;
+    secure(&server).await;
+    shows(["aaa,free:80", "aaa"]).await;
+    for alias in ["aaa,shop", " Shop", "\u{17f}hop", "taken:80"] {
+        for field in ["vipAddress", "secureVipAddress"] {
+            team.try_register("aaa", "new", json!({field: alias})).await.is(403, "alias");
+        }
+    }
+    let right = Right::Keys { span: Span::below(b"/services/shop"), access: Access::ReadWrite };
+    change(&server, AccountChange::RoleGrant { name: "team".to_owned(), right: right.clone() }).await;
+    team.register("aaa", "new", json!({"vipAddress": "shop,free:80"})).await;
+    shows(["aaa,SHOP,free:80", "shop"]).await;
+    change(&server, AccountChange::RoleRevoke { name: "team".to_owned(), right }).await;
+    shows(["aaa,free:80", "aaa"]).await;
+    server.stop().await;
+}

@@ -117,6 +117,14 @@ pub(crate) async fn register(request: &ConsulRequest) -> Answered {
         replace_checks: request.flag("replace-existing-checks")?,
         host,
     };
+    // Agents name their host in the header. Those after release 0.4.0 test the owner of an id themselves, and say so.
+    if request.named_host.is_some()
+        && !request.flag("own-ids")?
+        && request.call.member().has_access_control()
+        && let Some(origin) = entry.instance.as_ref().and_then(|instance| instance.consul.as_ref())
+    {
+        request.call.services().refuse_foreign_id(&entry.host, &origin.id).await?;
+    }
     match request.call.services().register_in_catalog(entry).await {
         Ok(()) => Ok(ConsulReply::boolean(true)),
         Err(DiscoveryError::NotFound { name }) => Err(ConsulError::failed(format!(
@@ -130,7 +138,8 @@ pub(crate) async fn register(request: &ConsulRequest) -> Answered {
 pub(crate) async fn deregister(request: &ConsulRequest) -> Answered {
     let ((host, body), services) = (CatalogBody::of(request)?, request.call.services());
     if !body.service_id.is_empty() {
-        services.deregister_from_catalog(&host, &body.service_id).await?;
+        let service = body.service_name.as_str().filter(|name| !name.is_empty());
+        services.deregister_from_catalog(&host, &body.service_id, service).await?;
     } else if body.check_id == NODE_MAINTENANCE_CHECK || body.check_id.starts_with(MAINTENANCE_CHECK_PREFIX) {
         let reason = "This check shows maintenance; end it with `consul maint -disable` on its host";
         return Err(ConsulError::invalid(reason));

@@ -1,0 +1,88 @@
+//! The model of rights. Two teams act through all doors, and draw all names and ids from one small set. A team must get
+//! the same results as without the other, and callers must find the same under its names.
+//!
+//! There is one exception. An agent refuses an id that the other team holds there, so the run alone omits that request.
+//!
+//! `QUORATE_SEED=7` repeats one sequence, and `make two-teams SEEDS=1000` runs more of them.
+
+mod run;
+mod site;
+mod steps;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_state::versions::HOSTS;
+use quorate_tests::process::{binary, released};
+
+use self::run::{Promise, TeamRun};
+use self::site::SharedSite;
+use self::steps::{TeamStep, sequence};
+use crate::sequences::{seeds, shorten};
+
+const SEEDS: u64 = 16;
+
+struct Disturbance {
+    steps: Vec<TeamStep>,
+    /// The first difference for each broken promise.
+    broken: BTreeMap<Promise, String>,
+}
+
+/// Returns the kinds of steps that have succeeded.
+async fn compare(site: &SharedSite, seed: u64, steps: &[TeamStep]) -> Result<BTreeSet<&'static str>, Disturbance> {
+    let together = TeamRun::of(site, seed, steps).await;
+    let alone = TeamRun::of(site, seed, &together.own_steps).await;
+    let mut broken = BTreeMap::new();
+    for (key, wanted) in &alone.findings {
+        if let Some(found) = together.findings.get(key).filter(|found| *found != wanted) {
+            broken.entry(key.0).or_insert_with(|| format!("{key:?}\n  alone: {wanted}\n  together: {found}"));
+        }
+    }
+    if broken.is_empty() { Ok(together.succeeded) } else { Err(Disturbance { steps: steps.to_vec(), broken }) }
+}
+
+#[tokio::test]
+async fn a_team_fares_as_it_would_alone() {
+    quorate_tests::turn::half();
+    let (site, seeds) = (SharedSite::start(&binary()).await, seeds(SEEDS, SEEDS));
+    let (mut counts, mut succeeded) = (BTreeMap::<Vec<Promise>, usize>::new(), BTreeSet::new());
+    for seed in seeds.clone() {
+        let found = match compare(&site, seed, &sequence(seed)).await {
+            Ok(kinds) => {
+                succeeded.extend(kinds);
+                continue;
+            }
+            Err(found) => found,
+        };
+        let (is_first, promises) = (counts.is_empty(), found.broken.keys().copied().collect());
+        println!("QUORATE_SEED={seed} breaks {promises:?}");
+        *counts.entry(promises).or_default() += 1;
+        if is_first {
+            let short = shorten(found, |it| &it.steps, async |steps| compare(&site, seed, steps).await.map(drop)).await;
+            for line in short.steps.iter().map(|step| format!("{step:?}")).chain(short.broken.into_values()) {
+                println!("{line}");
+            }
+        }
+    }
+    assert!(counts.is_empty(), "the seeds {seeds:?}, by the promises that they break: {counts:?}");
+    if seeds.end - seeds.start >= SEEDS {
+        let tried = seeds.flat_map(sequence).map(|step| step.kind).filter(|kind| *kind != steps::MEDDLING);
+        assert_eq!(succeeded, tried.collect(), "a kind of step that always fails tests nothing");
+    }
+}
+
+#[tokio::test]
+#[ignore = "slow: needs the programs of released versions"]
+async fn the_model_finds_the_faults_of_a_released_program() {
+    let dir = tempfile::tempdir().unwrap();
+    let site = SharedSite::start(&released(dir.path(), HOSTS..=HOSTS).remove(0)).await;
+    let mut missed = vec![Promise::Aliases, Promise::Results, Promise::Sessions, Promise::Renewals];
+    for seed in 0..100 {
+        if let Err(found) = compare(&site, seed, &sequence(seed)).await {
+            missed.retain(|promise| !found.broken.contains_key(promise));
+        }
+        if missed.is_empty() {
+            return;
+        }
+    }
+    panic!("no seed breaks {missed:?}");
+}
