@@ -2,16 +2,19 @@
 //!
 //! Invariants:
 //! - An agent writes nothing while another one holds its name.
-//! - A lease is resumed only within one boot. After a reboot, the sessions of the host must end.
+//! - A lease is resumed only within one boot. That of another boot must expire first, because a clone looks like a reboot.
+//! - While a lease may be resumed, no pause is as long as the lease.
 //! - A failed host gets its results before `alive`, so no old result counts again.
 //! - Only leaving revokes the lease. One that seemed lost in an outage may still be resumed.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::{ConnectionState, KeyValue, LeaseGuard, LeaseId, Reason};
+use quorate::{ConnectionState, LeaseGuard, LeaseId, Reason};
+use quorate_base::runtime::chance;
 use quorate_consul_wire::{Answered, ConsulError};
 use quorate_services::HostRecord;
+use quorate_state::flaw::Flaw;
 use quorate_state::versions;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -23,10 +26,12 @@ use crate::upstream::{RelayedRequest, SenderLogin, text_of};
 /// The pause after a failure grows by the first, up to the second. It is far shorter than a lease.
 const PAUSE_STEP: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(3);
-/// Slow attempts to join mean that a fleet overloads the cluster. So from the second failure on, the pause is a random time
-/// up to this multiple of the attempt, and at most [`OVERLOAD_PAUSE_MAX`].
+/// Slow attempts to join mean that a fleet overloads the cluster. So from the second failure on, the pause may be this
+/// multiple of the attempt.
 const OVERLOAD_FACTOR: u32 = 16;
 const OVERLOAD_PAUSE_MAX: Duration = Duration::from_secs(90);
+/// After a long outage, the agents of a fleet return over this time.
+const SPREAD_MAX: Duration = Duration::from_secs(10);
 /// A request waits this long for an agent that is joining, and a stopping agent for the cluster.
 const PATIENCE: Duration = Duration::from_secs(10);
 
@@ -44,10 +49,25 @@ pub(crate) enum HostStanding {
 /// The value of `alive`.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-struct AgentMark {
-    version: String,
-    holder: String,
-    boot: String,
+pub struct AgentMark {
+    pub version: String,
+    pub holder: String,
+    pub boot: String,
+}
+
+/// The owner of a key `alive`, as an agent sees it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NameOwner {
+    Own(LeaseId),
+    /// This machine before a reboot, or a clone of it.
+    OtherBoot(LeaseId),
+    Stranger,
+}
+
+/// The pauses of an agent after failures.
+#[derive(Debug, Clone, Copy)]
+pub struct AgentPauses {
+    pub lease_ttl: Duration,
 }
 
 /// Stops the renewals when it is dropped, and leaves the lease.
@@ -56,6 +76,8 @@ struct RenewedLease(Option<LeaseGuard>);
 enum JoinFailure {
     Barred(String),
     Temporary(String),
+    /// The host has no lease that a long pause could lose.
+    Unclaimed(String),
 }
 
 impl Drop for RenewedLease {
@@ -65,8 +87,36 @@ impl Drop for RenewedLease {
 }
 
 impl AgentMark {
-    fn of(alive: &KeyValue) -> Self {
-        serde_json::from_slice(&alive.value).unwrap_or_default()
+    fn of(alive: &[u8]) -> Self {
+        serde_json::from_slice(alive).unwrap_or_default()
+    }
+
+    pub fn owner_of(&self, alive: &[u8], lease: Option<LeaseId>) -> NameOwner {
+        let found = Self::of(alive);
+        match lease.filter(|_| found.holder == self.holder) {
+            Some(lease) if found.boot == self.boot => NameOwner::Own(lease),
+            Some(lease) => NameOwner::OtherBoot(lease),
+            None => NameOwner::Stranger,
+        }
+    }
+}
+
+impl AgentPauses {
+    /// The longest pause of the client in an outage. A new leader gives each lease its whole time, and the last third is
+    /// for members that do not answer.
+    pub(crate) fn spread(self) -> Duration {
+        SPREAD_MAX.min(self.lease_ttl / 3 * 2)
+    }
+
+    /// The pause after this many failures in a row, the last of which took the time `attempt`.
+    pub fn after(self, failures: u32, attempt: Duration, may_resume: bool) -> Duration {
+        let overload = if failures > 1 { (attempt * OVERLOAD_FACTOR).min(OVERLOAD_PAUSE_MAX) } else { Duration::ZERO };
+        let mut longest = PAUSE_STEP.saturating_mul(failures).min(PAUSE_MAX).max(overload);
+        if may_resume && !Flaw::PausesBeyondLease.is_planted() {
+            // A resume costs the cluster one renewal, and renewals have this period anyway.
+            longest = longest.min(self.lease_ttl / 3);
+        }
+        longest.mul_f64(0.2 + 0.8 * chance::fraction())
     }
 }
 
@@ -101,33 +151,37 @@ impl AgentCore {
     }
 
     async fn until_joined(&self, last_lease: Option<LeaseId>) -> LeaseGuard {
-        let (mut failures, mut has_failed) = (0, false);
+        let (mut failures, since) = (0, Instant::now());
         loop {
             // The client repeats a call quickly, which a whole fleet must not do through an outage.
             self.link.until(ConnectionState::Connected).await;
             let began = Instant::now();
-            let reason = match self.join(last_lease).await {
+            let (reason, may_resume) = match self.join(last_lease, since).await {
                 Ok(guard) => return guard,
-                Err(JoinFailure::Temporary(reason)) => reason,
+                Err(JoinFailure::Temporary(reason)) => (reason, true),
+                Err(JoinFailure::Unclaimed(reason)) => (reason, false),
                 Err(JoinFailure::Barred(reason)) => {
                     self.standing.send_replace(HostStanding::Barred(reason.clone()));
-                    reason
+                    (reason, true)
                 }
             };
-            let slow = if std::mem::replace(&mut has_failed, true) { began.elapsed() } else { Duration::ZERO };
-            let overload = (slow * OVERLOAD_FACTOR).min(OVERLOAD_PAUSE_MAX).mul_f64(rand::random_range(0.0..1.0));
-            tokio::join!(self.pause_after(&reason, &mut failures), sleep(overload));
+            self.pause(&reason, &mut failures, began.elapsed(), may_resume).await;
         }
     }
 
-    /// Waits before the next attempt. The client itself logs an outage, and looks for its end.
+    /// Waits before the next attempt of an agent that has its lease.
     pub(crate) async fn pause_after(&self, reason: &str, failures: &mut u32) {
-        if self.link.has_outage() {
-            return self.link.until(ConnectionState::Connected).await;
+        self.pause(reason, failures, Duration::ZERO, true).await;
+    }
+
+    /// The client itself logs an outage, and looks for its end meanwhile. So the two pauses do not add up.
+    async fn pause(&self, reason: &str, failures: &mut u32, attempt: Duration, may_resume: bool) {
+        if !self.link.has_outage() {
+            tracing::warn!("the agent waits, and tries again: {reason}");
         }
-        tracing::warn!("the agent waits, and tries again: {reason}");
         *failures = failures.saturating_add(1);
-        sleep(PAUSE_STEP.saturating_mul(*failures).min(PAUSE_MAX).mul_f64(rand::random_range(0.5..1.0))).await;
+        sleep(AgentPauses { lease_ttl: self.settings.lease_ttl }.after(*failures, attempt, may_resume)).await;
+        self.link.until(ConnectionState::Connected).await;
     }
 
     fn mark(&self) -> AgentMark {
@@ -136,7 +190,7 @@ impl AgentCore {
         AgentMark { version: env!("CARGO_PKG_VERSION").to_owned(), holder, boot: boot.trim().to_owned() }
     }
 
-    async fn join(&self, last_lease: Option<LeaseId>) -> Result<LeaseGuard, JoinFailure> {
+    async fn join(&self, last_lease: Option<LeaseId>, since: Instant) -> Result<LeaseGuard, JoinFailure> {
         let client = &self.link.client;
         // The lease ends with `alive`, so one renewal shows that the name is still the agent's.
         if let Some(lease) = last_lease {
@@ -145,22 +199,32 @@ impl AgentCore {
                 resumed => return Ok(resumed?),
             }
         }
-        let (key, own) = (self.name.alive_key(), self.mark());
-        if let Some(alive) = client.get(&key).await?.kv {
-            let found = AgentMark::of(&alive);
-            let Some(lease) = alive.lease.filter(|_| found.holder == own.holder) else {
-                let name = &self.name;
-                return Err(JoinFailure::Barred(format!("another agent has the name {name}; stop it, or set --name")));
-            };
-            if found.boot == own.boot {
+        let (name, key, own) = (&self.name, self.name.alive_key(), self.mark());
+        let Some(alive) = client.get(&key).await?.kv else {
+            return Ok(client.lease_attend(self.claim(&own).await?).await?);
+        };
+        let found = AgentMark::of(&alive.value);
+        match own.owner_of(&alive.value, alive.lease) {
+            NameOwner::Own(lease) => {
                 if found.version != own.version {
                     client.put(&key, json!(own).to_string()).keep_lease().await?;
                 }
-                return Ok(client.lease_attend(lease).await?);
+                Ok(client.lease_attend(lease).await?)
             }
-            client.lease_revoke(lease).await?;
+            NameOwner::OtherBoot(lease) => {
+                let reason = format!(
+                    "an agent with the boot id {:?} has the name {name}; if this machine is a clone, set --name; \
+                     after a reboot, wait until its lease ends, or run `quorate lease revoke {lease}`",
+                    found.boot
+                );
+                // After a reboot, the requests of starting programs wait for the agent instead of failing at once.
+                let is_clone = since.elapsed() > self.settings.lease_ttl;
+                Err(if is_clone { JoinFailure::Barred(reason) } else { JoinFailure::Temporary(reason) })
+            }
+            NameOwner::Stranger => {
+                Err(JoinFailure::Barred(format!("another agent has the name {name}; stop it, or set --name")))
+            }
         }
-        Ok(client.lease_attend(self.claim(&own).await?).await?)
     }
 
     /// Creates `alive`. Its lease ends with the key, so the agent notices the removal of its host.
@@ -174,8 +238,9 @@ impl AgentCore {
         self.contents.lock().forget_old_probes();
         let record = client.get(self.name.key()).await?.kv.and_then(|record| HostRecord::read(&record.value).ok());
         if record.is_some_and(|record| record.agent.is_some()) {
-            self.repair().await.map_err(JoinFailure::Temporary)?;
+            self.repair().await.map_err(JoinFailure::Unclaimed)?;
         }
+        // A put that fails may still have created the lease.
         let put = client.put(self.name.alive_key(), json!(own).to_string()).ttl(self.settings.lease_ttl);
         put.expect_absent()
             .await?
@@ -217,8 +282,8 @@ impl AgentCore {
     async fn remove_host(&self) -> Result<(), String> {
         let client = &self.link.client;
         let alive = client.get(self.name.alive_key()).await.map_err(|error| error.to_string())?.kv;
-        let own = alive.filter(|alive| AgentMark::of(alive).holder == self.mark().holder);
-        let Some(lease) = own.and_then(|alive| alive.lease) else { return Ok(()) };
+        let owner = alive.map(|alive| self.mark().owner_of(&alive.value, alive.lease));
+        let Some(NameOwner::Own(lease)) = owner else { return Ok(()) };
         self.read_checks().await?;
         if !self.contents.lock().record.maintenance.is_empty() {
             tracing::info!("the host stays as a failed one, because its removal would end a maintenance");

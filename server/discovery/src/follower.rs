@@ -49,6 +49,8 @@ struct FollowerMark {
 pub struct FollowerProgress {
     wanted: latest::Sender<FollowerMark>,
     reached: latest::Sender<FollowerMark>,
+    /// The changes after this revision came late. The follower clears it.
+    late_after: latest::Sender<Option<Revision>>,
 }
 
 /// A key that was loaded, put or deleted.
@@ -87,6 +89,14 @@ impl FollowerMark {
 }
 
 impl FollowerProgress {
+    /// Makes the follower load again if it has seen a loss after this revision. Recorded protections stay.
+    pub async fn forget_losses_after(&self, revision: Revision) {
+        self.late_after.send_replace(Some(revision));
+        self.wanted.send_modify(|_| ());
+        // The sender is a field of `self`.
+        let _ = self.late_after.subscribe().wait_for(Option::is_none).await;
+    }
+
     pub async fn until(&self, revision: Revision, has_catalog: bool, deadline: Instant) -> Result<(), DiscoveryError> {
         let wanted = FollowerMark { revision: revision.max(Revision::FIRST), has_catalog };
         if !self.reached.borrow().covers(wanted) {
@@ -137,8 +147,8 @@ pub async fn run(discovery: Services) -> Result<(), Infallible> {
     let mut follower = ServiceFollower { discovery: &discovery, tracker, faults, revision, catalog_from };
     loop {
         match Box::pin(follower.follow()).await {
-            Ok(WatchOver::Compacted { .. }) => continue,
-            Ok(over) => tracing::debug!(?over, "the watch of services ended and is started again"),
+            Ok(None | Some(WatchOver::Compacted { .. })) => continue,
+            Ok(Some(over)) => tracing::debug!(?over, "the watch of services ended and is started again"),
             Err(error) => tracing::warn!(%error, "the instances cannot be read"),
         }
         sleep(RETRY_PAUSE).await;
@@ -146,9 +156,11 @@ pub async fn run(discovery: Services) -> Result<(), Infallible> {
 }
 
 impl ServiceFollower<'_> {
-    async fn follow(&mut self) -> Result<WatchOver, DiscoveryError> {
+    /// `None`: the keys must be loaded again.
+    async fn follow(&mut self) -> Result<Option<WatchOver>, DiscoveryError> {
         let (call, progress) = (&self.discovery.call, &self.discovery.shared().follower);
         self.load().await?;
+        let loaded = self.revision;
         let prefixes = [MAINTENANCE_PREFIX, PROTECTED_PREFIX, CHECKERS_PREFIX, TTL_PREFIX, SESSIONS_PREFIX];
         let scopes =
             prefixes.into_iter().map(prefixed).chain([prefixed(&format!("{ROOT}/")), Scope::Key(protections_key())]);
@@ -159,6 +171,13 @@ impl ServiceFollower<'_> {
             let (reached, wanted) =
                 (FollowerMark { revision: self.revision, has_catalog }, *wishes.borrow_and_update());
             progress.reached.send_if_modified(|mark| mark.raise(reached));
+            let late_after = *progress.late_after.borrow();
+            if let Some(known) = late_after {
+                if self.tracker.has_loss_after(known.max(loaded)) {
+                    return Ok(None);
+                }
+                progress.late_after.send_replace(None);
+            }
             if wanted.has_catalog && self.catalog_from.is_none() {
                 self.set_catalog(Some(
                     call.read_unchecked(Weight::Heavy, |view| CatalogContents::load(view, None, drop)).await?,
@@ -182,7 +201,7 @@ impl ServiceFollower<'_> {
                         self.revision = self.revision.max(revision);
                         self.discovery.shared().catalog.contents.write().pass(revision);
                     }
-                    WatchNotice::Ended { over, .. } => return Ok(over),
+                    WatchNotice::Ended { over, .. } => return Ok(Some(over)),
                     WatchNotice::Created { .. } | WatchNotice::SessionMark { .. } => {}
                 },
                 _ = wishes.changed() => {}

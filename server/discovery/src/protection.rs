@@ -21,11 +21,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_base::runtime::{due, latest};
 use quorate_member::{Outages, StoreView, Weight};
 use quorate_proto::Revision;
+use quorate_services::hosts::HostKey;
 use quorate_services::names::{ServiceKey, parse_key, protected_of, service_above};
-use quorate_services::{DiscoveryError, InstanceName, ListedInstance, ServiceName, ServiceSettings};
+use quorate_services::{
+    DiscoveryError, HostName, HostRecord, InstanceName, ListedInstance, ServiceName, ServiceSettings,
+};
+use quorate_state::flaw::Flaw;
 use quorate_state::view::ReadError;
 use tokio::time::Instant;
 
@@ -63,7 +68,11 @@ pub type Protected = Arc<BTreeMap<ServiceName, Protection>>;
 
 /// The protected services, as the follower publishes them.
 #[derive(Debug, Default)]
-pub struct Protections(latest::Sender<Protected>);
+pub struct Protections {
+    current: latest::Sender<Protected>,
+    /// The protections that have ended here, until their records are deleted.
+    ended: Mutex<BTreeMap<ServiceName, Revision>>,
+}
 
 pub struct Tracker<'a> {
     discovery: &'a Services,
@@ -81,20 +90,24 @@ pub struct Tracker<'a> {
 
 impl Protections {
     pub fn of(&self, service: &ServiceName) -> Option<Protection> {
-        self.0.borrow().get(service).cloned()
+        self.current.borrow().get(service).cloned()
     }
 
     pub fn all(&self) -> Protected {
-        Arc::clone(&self.0.borrow())
+        Arc::clone(&self.current.borrow())
     }
 
     pub fn changes(&self) -> latest::Receiver<Protected> {
-        self.0.subscribe()
+        self.current.subscribe()
+    }
+
+    pub fn has_expired_on(&self, host: &HostName) -> bool {
+        self.all().values().flat_map(|it| it.expired.values()).any(|last| last.document.host() == Some(host))
     }
 
     /// Whether the silent checks and the failed host of an instance pass.
     pub fn keeps(&self, name: &InstanceName) -> bool {
-        self.0.borrow().get(&name.service).is_some_and(|protection| protection.silent.contains(&name.id))
+        self.current.borrow().get(&name.service).is_some_and(|protection| protection.silent.contains(&name.id))
     }
 }
 
@@ -158,7 +171,8 @@ impl<'a> Tracker<'a> {
     }
 
     pub fn apply(&mut self, change: &ParsedChange, now: Instant) {
-        if let Some((service, since)) = protected_of(&change.key).filter(|_| change.is_expiry)
+        if let Some((service, since)) = protected_of(&change.key).filter(|_| change.value.is_none())
+            && !Flaw::ProlongsProtection.is_planted()
             && self.losses.get(&service).is_some_and(|losses| losses.first_loss() == Some(since))
         {
             self.losses.remove(&service);
@@ -177,12 +191,25 @@ impl<'a> Tracker<'a> {
                     .add(&name.id, Lost::new(change.revision, silence, now));
             }
         }
+        if let Some(HostKey::Record(host)) = HostKey::parse(&change.key) {
+            for last in self.losses.values_mut().flat_map(|it| it.lost.values_mut()).filter_map(|it| it.last.as_mut()) {
+                if last.document.host() == Some(&host)
+                    && follow_host(last, change.host.as_ref().map(|(_, record)| record))
+                {
+                    self.changed.insert(last.name.service.clone());
+                }
+            }
+        }
         // A key at any depth can be a child of the directory.
         let service = match parse_key(&change.key) {
             Some(ServiceKey::Settings(service)) => Some(service),
             _ => service_above(&change.key),
         };
         self.changed.extend(service.filter(|service| self.losses.contains_key(service)));
+    }
+
+    pub fn has_loss_after(&self, revision: Revision) -> bool {
+        self.losses.values().flat_map(|losses| losses.lost.values()).any(|lost| lost.revision > revision)
     }
 
     /// Completes when a protection, a window or an outage ends. Safe to cancel.
@@ -217,7 +244,7 @@ impl<'a> Tracker<'a> {
 
     pub fn publish(&self) {
         let replace = |old: &mut Protected| !Arc::ptr_eq(&std::mem::replace(old, Arc::clone(&self.protected)), old);
-        self.discovery.shared().protections.0.send_if_modified(replace);
+        self.discovery.shared().protections.current.send_if_modified(replace);
     }
 
     async fn decide(&mut self, service: &ServiceName, revision: Revision, now: Instant) -> Result<(), DiscoveryError> {
@@ -227,6 +254,12 @@ impl<'a> Tracker<'a> {
         let waits =
             losses.until.is_some_and(|until| if until <= now { self.outages.is_on() } else { changed > revision });
         if !waits && !losses.update(stored, settings, now) {
+            // A member that found too few losses in its history has never protected, and ends nothing at the others.
+            if let Some(since) = losses.since.filter(|_| self.protected.contains_key(service))
+                && !Flaw::RecordOutlivesProtection.is_planted()
+            {
+                self.discovery.shared().protections.ended.lock().insert(service.clone(), since);
+            }
             self.losses.remove(service);
             return Ok(());
         }
@@ -257,8 +290,27 @@ fn before(
     name: &InstanceName,
     revision: Revision,
 ) -> Result<Option<Arc<ListedInstance>>, ReadError> {
-    match view.get(&name.key(), Some(Revision(revision.get() - 1))) {
-        Err(ReadError::Compacted { .. }) => Ok(None),
-        read => Ok(read?.and_then(|kv| ListedInstance::parse(name.clone(), &kv.value, kv.meta).ok())),
+    let kv = match view.get(&name.key(), Some(Revision(revision.get() - 1))) {
+        Err(ReadError::Compacted { .. }) => None,
+        read => read?,
+    };
+    let mut last = kv.and_then(|kv| ListedInstance::parse(name.clone(), &kv.value, kv.meta).ok());
+    if let Some(last) = &mut last
+        && let Some(host) = last.document.host()
+    {
+        let record = view.get(&host.key(), None)?.and_then(|kv| HostRecord::read(&kv.value).ok());
+        follow_host(last, record.as_ref());
     }
+    Ok(last)
+}
+
+/// Gives an expired instance the maintenance of its host, because no job can write it there. False: it has that already.
+fn follow_host(last: &mut Arc<ListedInstance>, record: Option<&HostRecord>) -> bool {
+    let (mut document, maintenance) = (last.document.clone(), record.and_then(|record| record.maintenance.clone()));
+    let copy = document.on_host.as_mut().map(|on_host| on_host.record.get_or_insert_default());
+    let Some(copy) = copy.filter(|copy| copy.maintenance != maintenance) else { return false };
+    copy.maintenance = maintenance;
+    document.settle();
+    *last = Arc::new(ListedInstance::new(last.name.clone(), document, last.meta));
+    true
 }

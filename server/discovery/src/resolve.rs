@@ -18,6 +18,7 @@ use quorate_services::maintenance::Records;
 use quorate_services::names::ROOT;
 use quorate_services::{DiscoveryError, FoundService, ServiceName, ServiceSettings, is_healthy};
 use quorate_state::command::Span;
+use quorate_state::flaw::Flaw;
 use quorate_state::outcome::Fault;
 use quorate_state::view::{ListQuery, ReadError};
 
@@ -186,7 +187,7 @@ impl Services {
             };
             protection = self.protection(&filter.service, changed.unwrap_or(resolved.revision)).await;
             reads += 1;
-            if protection == resolved.protection || reads == READS_MAX {
+            if protection == resolved.protection || reads == READS_MAX || Flaw::ReadsBeforeProtection.is_planted() {
                 return Ok(resolved);
             }
         }

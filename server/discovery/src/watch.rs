@@ -13,6 +13,7 @@
 //! - When an expired instance is forgotten, it is not reported as removed if it is registered again.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use quorate_base::error::RequestError;
 use quorate_base::runtime::latest;
@@ -21,13 +22,15 @@ use quorate_member::{Freshness, Needs, OpenWatches, Weight};
 use quorate_proto::{Key, Revision, v1};
 use quorate_services::listed::ParsedInstance;
 use quorate_services::maintenance::{Record, Records};
-use quorate_services::names::{maintenance_of, protections_key};
+use quorate_services::names::maintenance_of;
 use quorate_services::{DiscoveryError, InstanceName};
 use quorate_state::command::Span;
+use quorate_state::flaw::Flaw;
 use quorate_state::outcome::{ChangeKind, Meta, Rejection};
 use quorate_state::view::ReadError;
 
 use super::Services;
+use super::protection::record::may_have_protected;
 use super::protection::{Protected, Protection};
 use super::resolve::{Filter, ServiceFacts, settings};
 
@@ -87,7 +90,7 @@ impl Services {
         };
         match watching.start(after).await {
             Err(DiscoveryError::Request(RequestError::Unreadable(ReadError::Compacted { .. }))) => {
-                watching.start(None).await?
+                watching.start(None).await?;
             }
             started => started?,
         }
@@ -135,10 +138,12 @@ impl Watching {
     /// Starts after a revision whose instances the client knows, or else with all instances.
     async fn start(&mut self, after: Option<Revision>) -> Result<(), DiscoveryError> {
         let reading = self.discovery.reading(&self.filter.service, Freshness::LOCAL).await?;
-        let raised =
-            reading.read(Weight::Light, |view| Ok(view.get(&protections_key(), None)?.map(|kv| kv.meta.mod_revision)));
-        let raised = raised.await?;
-        let after = after.filter(|_| raised <= after);
+        let service = self.filter.service.clone();
+        let was_protected = reading.read(Weight::Light, move |view| {
+            after.map_or(Ok(false), |after| may_have_protected(view, &service, after))
+        });
+        let was_protected = was_protected.await?;
+        let after = after.filter(|_| !was_protected || Flaw::ResumeKeepsExpired.is_planted());
         let resolved = self.discovery.matching(&reading, &self.filter, after).await?;
         drop(reading);
         self.sent = resolved.instances.iter().map(|instance| (instance.id.clone(), None)).collect();
@@ -211,7 +216,7 @@ impl Watching {
                 let [old, new] = [&self.protection, &now].map(|each| {
                     each.iter()
                         .flat_map(|it| it.expired.iter())
-                        .map(|(id, it)| (id, it.meta.mod_revision))
+                        .map(|(id, it)| (id, Arc::as_ptr(it).addr()))
                         .collect::<BTreeSet<_>>()
                 });
                 touched.extend(old.symmetric_difference(&new).map(|(id, _)| (*id).clone()));

@@ -121,7 +121,25 @@ flaws! {
     EventBeforeWatchReply,
     /// The resume of a session does not raise the lease's holder, so writes of the older connection still take effect.
     ResumeWithoutClaim,
-    /// The failed probe of one member decides alone. Probes need real sockets, so a test outside the simulation finds it.
+    /// A member that cannot write results keeps its health checks.
+    StalledCheckerStays,
+    /// A member that hears no leader keeps its health checks, because its renewals still arrive.
+    DeafCheckerStays,
+    /// A member that catches up takes expiries that were far apart for one mass loss.
+    CountsOldLosses,
+    /// The record of a protection stays until its lease ends, which a new leader delays.
+    RecordOutlivesProtection,
+    /// An agent whose attempts to join were slow pauses for longer than its lease.
+    PausesBeyondLease,
+    /// A member that starts during a protection gives it its whole time again.
+    ProlongsProtection,
+    /// A read of a service does not wait until the protection has seen the latest expiries.
+    ReadsBeforeProtection,
+    /// A watch of a service resumes after a protection as if its client had no expired instances.
+    ResumeKeepsExpired,
+    /// A member writes the key of its checks again instead of renewing the lease.
+    RewritesCheckerKey,
+    /// The failed probe of one member decides alone.
     ProbeDecidesAlone,
     /// A cursor of the store passes deleted keys beyond its range. A test outside the simulation counts them.
     CursorWithoutBounds,

@@ -22,6 +22,7 @@ mod channel;
 mod disk;
 mod election_watchers;
 mod faults;
+mod fleet;
 mod guests;
 mod history;
 mod holders;
@@ -46,6 +47,8 @@ use quorate_state::flaw::Flaw;
 use quorate_tests::chaos::rng::commit_seed;
 #[cfg(debug_assertions)]
 use quorate_tests::checkers::zookeeper::{EVENT_FIRST, FENCED, IN_ORDER, REPLY_FIRST};
+#[cfg(debug_assertions)]
+use scenarios::fleet::Episode;
 #[cfg(debug_assertions)]
 use scenarios::ill::{self, Illness, Operation, Role};
 use scenarios::{STUCK, Scenario};
@@ -96,7 +99,8 @@ fn run_all(scenario: Option<Scenario>, seeds: &[u64], keep: Keep) -> Vec<(u64, S
     let wrong = Mutex::new(Vec::new());
     let (next, done, simulated_ms) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
     let began = Instant::now();
-    let threads = std::thread::available_parallelism().map_or(1, usize::from).min(seeds.len());
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let threads = number("QUORATE_THREADS").map_or(cores, |threads| threads as usize).min(seeds.len());
     let work = || {
         while let Some(seed) = seeds.get(usize::try_from(next.fetch_add(1, Ordering::Relaxed)).unwrap()) {
             let named = scenario.map(|scenario| format!(" SCENARIO={scenario:?}")).unwrap_or_default();
@@ -180,7 +184,8 @@ fn assert_seeds_pass(seeds: &[u64]) {
     assert!(wrong.is_empty(), "seeds {failed:?} failed, see above; the first:\n{}", wrong[0].1);
 }
 
-/// `QUORATE_SCENARIO` selects one scenario, `QUORATE_SEEDS` the number of seeds, and `QUORATE_SEED` replays one.
+/// `QUORATE_SCENARIO` selects one scenario, and `QUORATE_SEED` replays one seed. Otherwise the seeds run from
+/// `QUORATE_FIRST` to `QUORATE_SEEDS`.
 #[test]
 fn scenarios_break_no_guarantee() {
     let named = |name: String| Scenario::named(&name).unwrap_or_else(|| panic!("there is no scenario {name}"));
@@ -188,7 +193,7 @@ fn scenarios_break_no_guarantee() {
     let replayed = number("QUORATE_SEED").filter(|_| only.is_some());
     let (seeds, keep) = match replayed {
         Some(seed) => (vec![seed], Keep::Print),
-        None => ((1..=number("QUORATE_SEEDS").unwrap_or(1)).collect(), Keep::Tail),
+        None => ((number("QUORATE_FIRST").unwrap_or(1)..=number("QUORATE_SEEDS").unwrap_or(1)).collect(), Keep::Tail),
     };
     assert_scenarios_pass(only, &seeds, keep);
 }
@@ -234,11 +239,13 @@ enum By {
     Scenario(Scenario),
     /// A case of the scenario `ill`.
     Ill(Illness, Role, Operation),
+    /// The first seed of the scenario `fleet` with this episode.
+    Fleet(Episode),
 }
 
 /// The planted bugs, and a run that finds each. docs/simulation.md describes them. One bug is found by two scenarios.
 #[cfg(debug_assertions)]
-const FOUND: [(Bug, By); 51] = [
+const FOUND: [(Bug, By); 61] = [
     (Bug::ForgottenSync, By::Seed(1)),
     (Bug::LostEvent, By::Start(1)),
     (Bug::NoRequestId, By::Start(1)),
@@ -275,7 +282,7 @@ const FOUND: [(Bug, By); 51] = [
     (Bug::Inside(Flaw::CompactsTooMuch), By::Start(1)),
     (Bug::Inside(Flaw::StaleDirectory), By::Start(1)),
     (Bug::Inside(Flaw::StaleReadCache), By::Start(1)),
-    (Bug::Inside(Flaw::AcksBeforeWrite), By::Seed(1)),
+    (Bug::Inside(Flaw::AcksBeforeWrite), By::Start(4)),
     (Bug::Inside(Flaw::ForgetsRequestIds), By::Start(1)),
     (Bug::Inside(Flaw::EarlyMark), By::Start(1)),
     (Bug::Inside(Flaw::ServesCompacted), By::Start(1)),
@@ -283,13 +290,23 @@ const FOUND: [(Bug, By); 51] = [
     (Bug::Inside(Flaw::DeposedKeepAlive), By::Scenario(Scenario::Deposed)),
     (Bug::Inside(Flaw::KeepsNote), By::Scenario(Scenario::Noted)),
     (Bug::Inside(Flaw::OutageCounts), By::Scenario(Scenario::Outage)),
-    (Bug::Inside(Flaw::HastyLeader), By::Start(1)),
+    (Bug::Inside(Flaw::HastyLeader), By::Seed(2)),
     (Bug::Inside(Flaw::GrantsToDead), By::Scenario(Scenario::Evicted)),
     (Bug::Inside(Flaw::LateCleanUp), By::Scenario(Scenario::Late)),
     (Bug::Inside(Flaw::RunUnordered), By::Scenario(Scenario::Pipelined)),
     (Bug::Inside(Flaw::ReplyBeforeEvent), By::Scenario(Scenario::Pipelined)),
     (Bug::Inside(Flaw::EventBeforeWatchReply), By::Scenario(Scenario::Pipelined)),
     (Bug::Inside(Flaw::ResumeWithoutClaim), By::Scenario(Scenario::Resumed)),
+    (Bug::Inside(Flaw::PausesBeyondLease), By::Fleet(Episode::Outage)),
+    (Bug::Inside(Flaw::ProbeDecidesAlone), By::Fleet(Episode::Outage)),
+    (Bug::Inside(Flaw::StalledCheckerStays), By::Fleet(Episode::HungFollower)),
+    (Bug::Inside(Flaw::DeafCheckerStays), By::Fleet(Episode::DeafFollower)),
+    (Bug::Inside(Flaw::CountsOldLosses), By::Fleet(Episode::Absence)),
+    (Bug::Inside(Flaw::ProlongsProtection), By::Fleet(Episode::Protection)),
+    (Bug::Inside(Flaw::RecordOutlivesProtection), By::Fleet(Episode::Protection)),
+    (Bug::Inside(Flaw::ReadsBeforeProtection), By::Fleet(Episode::Protection)),
+    (Bug::Inside(Flaw::ResumeKeepsExpired), By::Fleet(Episode::Protection)),
+    (Bug::Inside(Flaw::RewritesCheckerKey), By::Fleet(Episode::Outage)),
 ];
 
 /// The start of the complaint that must find this bug. Empty: any complaint counts.
@@ -303,6 +320,17 @@ fn rule_of(bug: Bug) -> &'static str {
         Bug::Inside(Flaw::ReplyBeforeEvent) => EVENT_FIRST,
         Bug::Inside(Flaw::EventBeforeWatchReply) => REPLY_FIRST,
         Bug::Inside(Flaw::ResumeWithoutClaim) => FENCED,
+        Bug::Inside(Flaw::PausesBeyondLease | Flaw::ProbeDecidesAlone) => fleet::SOUND,
+        Bug::Inside(
+            Flaw::StalledCheckerStays
+            | Flaw::DeafCheckerStays
+            | Flaw::CountsOldLosses
+            | Flaw::ProlongsProtection
+            | Flaw::RecordOutlivesProtection,
+        ) => fleet::DEAD,
+        Bug::Inside(Flaw::ReadsBeforeProtection) => fleet::UNPROTECTED,
+        Bug::Inside(Flaw::ResumeKeepsExpired) => fleet::DIFFERENT,
+        Bug::Inside(Flaw::RewritesCheckerKey) => fleet::BUSY,
         _ => "",
     }
 }
@@ -329,6 +357,7 @@ fn finds(bug: Bug, by: By) -> Option<String> {
         By::Start(seed) => run(Plan { bug: Some(bug), ..start_of(seed) }),
         By::Seed(seed) => run(Plan { bug: Some(bug), ..plan(seed) }),
         By::Scenario(scenario) => scenarios::run(scenario, 1, Keep::Tail, Some(bug)),
+        By::Fleet(episode) => scenarios::run(Scenario::Fleet, episode.first_seed(), Keep::Tail, Some(bug)),
         By::Ill(illness, role, operation) => {
             scenarios::run(Scenario::Ill, ill::seed_of((illness, role, operation)), Keep::Tail, Some(bug))
         }
@@ -372,7 +401,7 @@ fn every_planted_bug_is_found() {
             let runs = match seeds_max {
                 Some(last) => {
                     let seeds = (1..=last).map(By::Start).chain((1..=last).map(By::Seed));
-                    let scenario = Some(*by).filter(|by| matches!(by, By::Scenario(_) | By::Ill(..)));
+                    let scenario = Some(*by).filter(|by| matches!(by, By::Scenario(_) | By::Ill(..) | By::Fleet(_)));
                     scenario.into_iter().chain(seeds).chain(Scenario::ALL.map(By::Scenario)).collect()
                 }
                 None => vec![*by],

@@ -27,8 +27,7 @@ use quorate_member::locks::Cost;
 use quorate_member::watch::Hub;
 use quorate_member::{Identity, MemberOwner, MemberParts};
 use quorate_proto::{MemberId, Revision};
-use quorate_server::config::{Limits, Networks, Timing};
-use quorate_services::CheckNetworks;
+use quorate_server::config::{Limits, Timing};
 use quorate_state::accounts::AuthStatus;
 use quorate_state::apply::Applied;
 use quorate_state::outcome::{Changes, LeaseChange};
@@ -39,6 +38,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::applied::AppliedChanges;
 use crate::disk::StoredLog;
+use crate::fleet::{self, FleetTruth};
 use crate::net::{Endpoint, Links, Net, ProcessId, SimPeers};
 use crate::trace::Trace;
 
@@ -105,6 +105,8 @@ pub struct Environment {
     pub read_ms_max: u64,
     /// The members have a ZooKeeper door.
     pub zookeeper: bool,
+    /// The instances that members probe, in runs that have a fleet.
+    pub fleet: Option<Arc<FleetTruth>>,
 }
 
 impl Simulated for Conditions {
@@ -205,13 +207,17 @@ impl Machine {
         let process_id = ProcessId { member: self.id, number: self.processes };
         let tasks = Tasks::simulated(Arc::clone(&self.conditions) as _);
         let hub = Arc::new(Hub::new(environment.window_bytes));
-        let lessor = Arc::new(Lessor::checkpointing_from(NOTE_TTL_MIN));
+        let lessor = Arc::new(if environment.fleet.is_some() {
+            Lessor::default()
+        } else {
+            Lessor::checkpointing_from(NOTE_TTL_MIN)
+        });
         let then = Listeners::new(Arc::clone(&hub), Arc::clone(&lessor));
         let (applied, trace) = (Arc::clone(&environment.applied), environment.trace.clone());
         let sink = RecordingSink { id: self.id, applied, trace, then };
         std::fs::create_dir_all(&self.path).unwrap();
         let net = &environment.net;
-        let timing = Timing::default();
+        let timing = if environment.fleet.is_some() { fleet::TIMING } else { Timing::default() };
         let contacts = Arc::<Contacts>::default();
         let consensus = Consensus::start(Params {
             id: member_id(self.id),
@@ -275,9 +281,14 @@ impl Machine {
         let (consensus, owner) = (Arc::clone(consensus), owner.clone());
         let (net, trace) = (Arc::clone(&environment.net), environment.trace.clone());
         let has_zookeeper = environment.zookeeper;
+        let networks = environment.fleet.clone().map(|truth| truth.networks_of(process_id.member));
         tokio::spawn(async move {
             if consensus.caught_up().await.is_ok() && net.runs(process_id) {
-                quorate_discovery::start(&owner, CheckNetworks::default()).unwrap();
+                let has_journal = networks.is_some();
+                quorate_discovery::start(&owner, networks.unwrap_or_default()).unwrap();
+                if has_journal {
+                    quorate_discovery::keep_journal(owner.member());
+                }
                 let zookeeper =
                     has_zookeeper.then(|| Arc::new(ZooKeeperDoor::new(owner.member(), ZooKeeperSettings::default())));
                 let routes = (quorate_door_grpc::routes(owner.member()), owner);

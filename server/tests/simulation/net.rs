@@ -13,6 +13,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, Stream, StreamExt as _};
@@ -604,6 +605,15 @@ impl Peers for SimPeers {
             async move { target.answer(call, Instant::now() + left).await }
         };
         self.forward(leader, deadline, what, ask).boxed()
+    }
+
+    fn probe<'a>(&'a self, member: MemberId, _: &'a str, check: Bytes) -> BoxFuture<'a, Result<Option<Bytes>, String>> {
+        let ask = move |target: Consensus| {
+            let check = check.clone();
+            async move { target.probe_here(check).await }
+        };
+        let answer = self.net.call(self.from, member.get(), SNAPSHOT_PATIENCE, once("probe"), ask);
+        answer.map(|answer| answer.ok().flatten().map(Some).ok_or_else(|| "no answer".to_owned())).boxed()
     }
 
     fn free_bytes(&self, member: MemberId) -> Option<u64> {

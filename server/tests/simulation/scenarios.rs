@@ -1,6 +1,6 @@
 //! Scenarios: a fixed list of faults instead of random ones. Everything else is as in other runs. Only the delays of
 //! the network and the disks depend on the seed. The exceptions are `pipelined` and `zookeeper`, which have random
-//! clients of ZooKeeper's protocol, and `grey`, which has random faults. In `ill`, the seed selects a case of a table.
+//! clients of ZooKeeper's protocol, and `grey` and `fleet`, which have random faults. In `ill`, the seed selects a case of a table.
 //!
 //! Invariants:
 //! - The checkers judge the recorded history. A history shows no liveness, so `grey`, `ill` and `outage` check that themselves.
@@ -15,6 +15,7 @@ mod distant;
 mod edge;
 mod evicted;
 mod expiring;
+pub mod fleet;
 pub mod grey;
 pub mod ill;
 mod joined;
@@ -77,6 +78,7 @@ pub enum Scenario {
     Resumed,
     Pipelined,
     Zookeeper,
+    Fleet,
 }
 
 impl Scenario {
@@ -84,7 +86,7 @@ impl Scenario {
         Self::ALL.into_iter().find(|scenario| format!("{scenario:?}").eq_ignore_ascii_case(name))
     }
 
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 22] = [
         Self::Unheard,
         Self::Discarded,
         Self::Overtaken,
@@ -106,22 +108,31 @@ impl Scenario {
         Self::Resumed,
         Self::Pipelined,
         Self::Zookeeper,
+        Self::Fleet,
     ];
 
     fn members(self, seed: u64) -> u64 {
-        if self == Self::Discarded || (matches!(self, Self::Zookeeper | Self::Grey) && seed % 3 == 2) { 5 } else { 3 }
+        if self == Self::Discarded
+            || self == Self::Fleet && seed % 13 == 12
+            || (matches!(self, Self::Zookeeper | Self::Grey) && seed % 3 == 2)
+        {
+            5
+        } else {
+            3
+        }
     }
 
     fn settings(self, seed: u64) -> Settings {
-        let window_bytes = if self == Self::Edge { 1 } else { 1 << 20 };
+        let window_bytes = if self == Self::Edge || self == Self::Fleet && seed % 11 == 10 { 1 } else { 1 << 20 };
         let (read_ms_max, think_ms) = match self {
             Self::Grey => (0, 1_000),
             Self::Pipelined => (10, 50),
+            Self::Fleet => (if seed.is_multiple_of(3) { 10 } else { 0 }, 0),
             Self::Zookeeper => (if seed.is_multiple_of(2) { 30 } else { 0 }, 300),
             _ => (0, 0),
         };
         let zookeeper = matches!(self, Self::Resumed | Self::Pipelined | Self::Zookeeper);
-        Settings { window_bytes, read_ms_max, think_ms, zookeeper }
+        Settings { window_bytes, read_ms_max, think_ms, zookeeper, fleet: self == Self::Fleet }
     }
 
     async fn run(self, world: &mut World) -> Watches {
@@ -140,6 +151,7 @@ impl Scenario {
             Self::Expiring => expiring::run(world).await,
             Self::Edge => edge::run(world, &mut watches).await,
             Self::Grey => watches = world.under_load(grey::run).await,
+            Self::Fleet => fleet::run(world).await,
             Self::Ill => ill::run(world).await,
             Self::Joined => joined::run(world).await,
             Self::Credited => credited::run(world).await,

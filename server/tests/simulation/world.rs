@@ -83,13 +83,15 @@ pub struct Settings {
     pub think_ms: u64,
     /// The members have a ZooKeeper door.
     pub zookeeper: bool,
+    /// The only clients are those of a fleet, which record no history.
+    pub fleet: bool,
 }
 
 impl Settings {
     fn any(rng: &Rng) -> Self {
         let window_bytes = *rng.choose(&[1, 1 << 10, 8 << 10, 1 << 20]);
         let read_ms_max = *rng.choose(&[0, 0, 30]);
-        Self { window_bytes, read_ms_max, think_ms: *rng.choose(&[100, 300, 1_000]), zookeeper: false }
+        Self { window_bytes, read_ms_max, think_ms: *rng.choose(&[100, 300, 1_000]), zookeeper: false, fleet: false }
     }
 }
 
@@ -108,8 +110,8 @@ pub enum Bug {
 impl Bug {
     pub fn all() -> Vec<Self> {
         let outside = [Self::ForgottenSync, Self::LostEvent, Self::NoRequestId];
-        // The simulation makes no probes, and measures neither reads nor memory.
-        let of_other_tests = [Flaw::ProbeDecidesAlone, Flaw::CursorWithoutBounds, Flaw::KeepsUnread];
+        // The simulation measures neither reads nor memory.
+        let of_other_tests = [Flaw::CursorWithoutBounds, Flaw::KeepsUnread];
         let inside = Flaw::ALL.into_iter().filter(|flaw| !of_other_tests.contains(flaw));
         outside.into_iter().chain(inside.map(Self::Inside)).collect()
     }
@@ -206,9 +208,7 @@ fn scratch() -> tempfile::TempDir {
 
 impl World {
     async fn begin(plan: Plan, settings: Option<Settings>) -> Self {
-        let trace = Trace::new(plan.keep);
-        let rng = Rng::new(plan.seed);
-        let dir = scratch();
+        let (trace, rng, dir) = (Trace::new(plan.keep), Rng::new(plan.seed), scratch());
         let rules = SnapshotRules {
             every_bytes: 1 << 20,
             every_entries: 200 + rng.below(400) as u64,
@@ -231,6 +231,7 @@ impl World {
             window_bytes: settings.window_bytes,
             read_ms_max: settings.read_ms_max,
             zookeeper: settings.zookeeper,
+            fleet: settings.fleet.then(Arc::default),
         };
         let client_context = ClientContext {
             net: Arc::clone(&environment.net),
@@ -394,8 +395,10 @@ impl World {
     /// Waits until all members agree, and reads their content.
     async fn end(mut self, mut watches: Watches, began: Instant) -> Report {
         let mut wrong = Vec::new();
-        // All leases end in this time.
-        sleep(LEASES_END).await;
+        let has_history = self.environment.fleet.is_none();
+        if has_history {
+            sleep(LEASES_END).await;
+        }
         if timeout(AGREEMENT, self.agree()).await.is_err() {
             let digests: Vec<_> = self.running.values().map(|process| (process.id, digest_of(process))).collect();
             wrong.push(format!("members do not agree in time: {digests:?}"));
@@ -410,14 +413,14 @@ impl World {
         if timeout(AGREEMENT, complete).await.is_err() {
             wrong.push(format!("{} watches are not complete in time", watches.watchers.len()));
         }
-        if timeout(AGREEMENT, self.agree()).await.is_ok() {
+        if has_history && timeout(AGREEMENT, self.agree()).await.is_ok() {
             self.note_end();
         }
         let ids: Vec<u64> = self.running.keys().copied().collect();
         for id in ids {
             self.stop(id).await;
         }
-        let history = self.client_context.recorder.history();
+        let history = if has_history { self.client_context.recorder.history() } else { History::default() };
         wrong.extend(self.failures.lock().drain(..));
         wrong.extend(self.environment.applied.wrong());
         wrong.extend(self.client_context.recorder.faulty_responses());

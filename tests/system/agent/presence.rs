@@ -40,7 +40,22 @@ async fn a_restart_keeps_definitions_and_sessions_but_a_reboot_ends_the_sessions
     let mut stored: Json = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
     stored["results"]["service:api"]["reported_ms"] = 1.into();
     std::fs::write(&file, stored.to_string()).unwrap();
-    agent.start().await;
+
+    // The agent may be a clone. So it leaves the lease alone, also when it leaves.
+    let waits = r#"an agent with the boot id "earlier" has the name h1"#;
+    let mut clone = Agent::new("h1", &cluster.endpoints());
+    stored["address"] = clone.address().into();
+    std::fs::create_dir_all(clone.path("data")).unwrap();
+    std::fs::write(clone.path("data/agent.json"), stored.to_string()).unwrap();
+    clone.spawn();
+    clone.wait_for_log(waits).await;
+    assert!(clone.process().stop().success());
+    agent.spawn();
+    agent.wait_for_log(waits).await;
+    expect(&door, &renew, "", 200).await;
+
+    client.lease_revoke(client.get(ALIVE).await.unwrap().kv.unwrap().lease.unwrap()).await.unwrap();
+    agent.wait_for_log("the agent is ready").await;
     assert_eq!(door.ok("GET /v1/health/checks/api", "").await[0]["Output"], "TTL expired");
     until_status(&door, &renew, 404).await;
 

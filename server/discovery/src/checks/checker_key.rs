@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - When the member dies, the key ends with its lease. When the member stops in order, it deletes the key.
-//! - A member that stands aside has no key. It may still renew a lease, but it could not write a result.
+//! - A member that stands aside or hears no leader has no key. It may still renew a lease, but it could not write a result.
 //! - A cluster without checks has no such key and no traffic for it.
 
 use std::time::Duration;
@@ -14,6 +14,7 @@ use quorate_proto::{Key, LeaseId};
 use quorate_services::DiscoveryError;
 use quorate_services::names::checker;
 use quorate_state::command::{Command, Delete, Owner, Put, Span};
+use quorate_state::flaw::Flaw;
 use tokio::time::sleep;
 
 use crate::Services;
@@ -43,7 +44,7 @@ pub async fn run(discovery: &Services, mut wanted: latest::Receiver<bool>) {
             biased;
             () = &mut closing => true,
             _ = wanted.wait_for(|wanted| !*wanted) => false,
-            _ = conditions.wait_for(|now| now.stands_aside) => false,
+            _ = conditions.wait_for(|now| now.stands_aside && !Flaw::StalledCheckerStays.is_planted()) => false,
             never = keep(discovery, &key) => match never {},
         };
         // If this fails, the key ends with its lease.
@@ -57,9 +58,13 @@ pub async fn run(discovery: &Services, mut wanted: latest::Receiver<bool>) {
 }
 
 async fn keep(discovery: &Services, key: &Key) -> std::convert::Infallible {
-    let mut held = None;
+    let (mut held, mut contact_lost) = (None, discovery.call.member().contact_lost());
     loop {
-        let done = match held {
+        if !Flaw::DeafCheckerStays.is_planted() && !Flaw::StalledCheckerStays.is_planted() {
+            // The sender lives in the member.
+            let _ = contact_lost.wait_for(|lost| !*lost).await;
+        }
+        let done = match held.filter(|_| !Flaw::RewritesCheckerKey.is_planted()) {
             Some(lease) => renew(discovery, lease).await.map(|alive| Some(lease).filter(|_| alive)),
             None => put(discovery, key.clone()).await.map(Some),
         };

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::{Protection, Silence};
 
 /// Losses within this time count as one event. A check adds its period, because the checks of a service take turns.
-const WINDOW: Duration = Duration::from_secs(30);
+pub(super) const WINDOW: Duration = Duration::from_secs(30);
 /// Fewer expiries are normal.
 const LOST_MIN: usize = 3;
 /// The losses that are kept for one service.

@@ -3,7 +3,8 @@
 //!
 //! Invariants:
 //! - A record names only the revision of the first loss. The history from there has the instances.
-//! - A record ends only with its lease. So no single member ends the protection at the others.
+//! - A record ends with its lease, or when a member ends its protection. That ends the protection at all members.
+//! - A member that catches up after a start or a long absence does not know when losses happened. It trusts the records.
 //! - Each member raises the index after its own protection has begun or ended. So its blocking queries see the change.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,11 +16,13 @@ use quorate_member::{StoreView, Weight, new_lease_id, scan};
 use quorate_proto::{Key, Revision};
 use quorate_services::names::{PROTECTED_PREFIX, instance_of, protected_of, protections_key, span_of_prefix};
 use quorate_services::{DiscoveryError, InstanceName, ListedInstance, ServiceName};
-use quorate_state::command::{Command, Compare, Owner, Put, Target, Txn, TxnOp};
+use quorate_state::command::{Command, Compare, Delete, Owner, Put, Span, Target, Txn, TxnOp};
+use quorate_state::flaw::Flaw;
 use quorate_state::outcome::ChangeKind;
 use quorate_state::view::ReadError;
 use tokio::time::{Instant, sleep};
 
+use super::losses::WINDOW;
 use super::{Losses, Lost, Protected, RETRY_PAUSE, Silence};
 use crate::Services;
 use crate::follower::ParsedChange;
@@ -66,27 +69,73 @@ impl StoredLosses {
 
 /// Records the protections of this member. Never completes.
 pub async fn run(discovery: Services) -> Result<(), Infallible> {
-    let (mut protected, mut recorded) = (discovery.shared().protections.changes(), FirstLosses::new());
+    let (member, mut recorded, mut left) = (discovery.call.member(), FirstLosses::new(), None::<Instant>);
+    let mut contact_lost = member.contact_lost();
+    loop {
+        let known = member.revision();
+        // The sender lives in the member.
+        let _ = contact_lost.wait_for(|lost| !*lost).await;
+        if left.is_none_or(|left| left.elapsed() > WINDOW) && !Flaw::CountsOldLosses.is_planted() {
+            while current_losses(&discovery).await.is_err() {
+                sleep(RETRY_PAUSE).await;
+            }
+            discovery.shared().follower.forget_losses_after(known).await;
+        }
+        tokio::select! {
+            biased;
+            _ = contact_lost.wait_for(|lost| *lost) => left = Some(Instant::now()),
+            never = keep_recorded(&discovery, &mut recorded) => match never {},
+        }
+    }
+}
+
+async fn keep_recorded(discovery: &Services, recorded: &mut FirstLosses) -> Infallible {
+    let mut protected = discovery.shared().protections.changes();
     loop {
         let wanted = first_losses(&protected.borrow_and_update());
-        if wanted == recorded {
+        if wanted == *recorded {
             // The sender lives in the discovery.
             let _ = protected.changed().await;
-        } else if let Err(error) = update(&discovery, &mut recorded).await {
+        } else if let Err(error) = update(discovery, recorded).await {
             tracing::debug!(%error, "a protection was not recorded");
             sleep(RETRY_PAUSE).await;
         }
     }
 }
 
+/// Whether a client that knows this revision may have expired instances of the service.
+pub fn may_have_protected(view: &StoreView<'_>, service: &ServiceName, at: Revision) -> Result<bool, ReadError> {
+    let mut found = view.get(&protections_key(), None)?.is_some_and(|raised| raised.meta.mod_revision > at);
+    // The index rises only some time after the end of a protection.
+    scan(view, records_upto(service, at), Some(at), |_| {
+        found = true;
+        false
+    })?;
+    Ok(found)
+}
+
+fn records_upto(service: &ServiceName, since: Revision) -> (Bytes, Bytes) {
+    (service.protected_key(Revision::ZERO).into_bytes(), Key::after(service.protected_key(since).as_bytes()).into())
+}
+
 fn first_losses(protected: &Protected) -> FirstLosses {
     protected.iter().map(|(service, protection)| (service.clone(), protection.since)).collect()
 }
 
-async fn update(discovery: &Services, recorded: &mut FirstLosses) -> Result<(), DiscoveryError> {
+async fn current_losses(discovery: &Services) -> Result<FirstLosses, DiscoveryError> {
     // A member that catches up passes through protections that have long ended.
     discovery.within(PATIENCE).call.barrier().await?;
-    let wanted = first_losses(&discovery.within(PATIENCE).current_protections().await?.all());
+    Ok(first_losses(&discovery.within(PATIENCE).current_protections().await?.all()))
+}
+
+async fn update(discovery: &Services, recorded: &mut FirstLosses) -> Result<(), DiscoveryError> {
+    let wanted = current_losses(discovery).await?;
+    // A new leader prolongs the lease of a record. After a failure here, the record still ends with that lease.
+    let ended = std::mem::take(&mut *discovery.shared().protections.ended.lock());
+    for (start, end) in ended.into_iter().map(|(service, since)| records_upto(&service, since)) {
+        let delete = Delete::new(Span::Range { start, end: Some(end) });
+        discovery.within(PATIENCE).vital().call.write_unbounded(Command::Delete(delete)).await?;
+    }
     for (service, since) in &wanted {
         if recorded.get(service) != Some(since) {
             create(&discovery.within(PATIENCE).vital(), service.clone(), *since).await?;

@@ -6,6 +6,7 @@
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -13,18 +14,34 @@ use quorate_base::config::Networks;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 
-use super::ProbeFailure;
+use super::{Outcome, ProbeFailure};
 use crate::check::Check;
 
 /// A registration waits at most this long for DNS.
 const LOOKUP_MAX: Duration = Duration::from_secs(1);
 
+/// Stands in for the targets of probes. `None`: the target does not answer.
+type SimulatedTargets = Arc<dyn Fn(&Check) -> Option<Outcome> + Send + Sync>;
+
 #[derive(Clone, Default)]
-pub struct CheckNetworks(Networks);
+pub struct CheckNetworks(Networks, Option<SimulatedTargets>);
 
 impl CheckNetworks {
     pub fn new(networks: Networks) -> Self {
-        Self(networks)
+        Self(networks, None)
+    }
+
+    /// For the simulation, whose probes open no socket.
+    pub fn simulated(targets: SimulatedTargets) -> Self {
+        Self(Networks::default(), Some(targets))
+    }
+
+    /// `None`: the networks are real.
+    pub(super) async fn simulate(&self, check: &Check) -> Option<Outcome> {
+        match self.1.as_ref()?(check) {
+            None => std::future::pending().await,
+            outcome => outcome,
+        }
     }
 
     /// The allowed addresses of a host. The error says why there are none.
@@ -76,7 +93,7 @@ mod tests {
 
     #[test]
     fn only_what_is_listed_is_allowed_however_it_is_written() {
-        let networks = CheckNetworks(Networks(vec!["10.0.0.0/8".parse().unwrap(), "fc00::/7".parse().unwrap()]));
+        let networks = CheckNetworks::new(Networks(vec!["10.0.0.0/8".parse().unwrap(), "fc00::/7".parse().unwrap()]));
         for allowed in ["10.1.2.3", "::ffff:10.1.2.3", "fd12::1"] {
             assert!(networks.0.allow(allowed.parse().unwrap()), "{allowed}");
         }
@@ -89,7 +106,7 @@ mod tests {
     async fn a_name_is_looked_up_before_it_is_judged() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
-        let refused = CheckNetworks(Networks(vec!["10.0.0.0/8".parse().unwrap()]))
+        let refused = CheckNetworks::new(Networks(vec!["10.0.0.0/8".parse().unwrap()]))
             .connect("localhost", port)
             .await
             .unwrap_err()
@@ -97,9 +114,9 @@ mod tests {
         assert!(refused.contains("check-networks"), "{refused}");
         let check = |target: &str| Check { tcp: Some(target.to_owned()), ..Check::default() };
         let checks = [check("10.1.2.3:1"), check("localhost:1"), Check { ttl_ms: Some(1), ..Check::default() }];
-        let networks = CheckNetworks(Networks(vec!["10.0.0.0/8".parse().unwrap()]));
+        let networks = CheckNetworks::new(Networks(vec!["10.0.0.0/8".parse().unwrap()]));
         assert_eq!(networks.refused(&checks).await, [refused], "what is allowed, and what only waits, is no reason");
-        let allowed = CheckNetworks(Networks(vec!["127.0.0.0/8".parse().unwrap()]));
+        let allowed = CheckNetworks::new(Networks(vec!["127.0.0.0/8".parse().unwrap()]));
         assert!(allowed.connect("localhost", port).await.is_ok());
     }
 }

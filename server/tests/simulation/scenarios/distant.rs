@@ -48,7 +48,7 @@ fn a_call_does_not_wait_for_the_round_before_it() {
             keep: Keep::Tail,
             bug: None,
         };
-        let settings = Settings { window_bytes: 1 << 20, read_ms_max: 0, think_ms: 0, zookeeper: false };
+        let settings = Settings { window_bytes: 1 << 20, read_ms_max: 0, think_ms: 0, zookeeper: false, fleet: false };
         let report = run_as(plan, Some(settings), async |world| {
             world.add_observer().await;
             let term = |world: &World| world.running.values().map(|process| process.consensus.term()).max();
