@@ -51,6 +51,8 @@ pub struct FollowerProgress {
     reached: latest::Sender<FollowerMark>,
     /// The changes after this revision came late. The follower clears it.
     late_after: latest::Sender<Option<Revision>>,
+    /// The follower has seen each change after this revision.
+    pub loaded: latest::Sender<Revision>,
 }
 
 /// A key that was loaded, put or deleted.
@@ -161,6 +163,7 @@ impl ServiceFollower<'_> {
         let (call, progress) = (&self.discovery.call, &self.discovery.shared().follower);
         self.load().await?;
         let loaded = self.revision;
+        progress.loaded.send_replace(loaded);
         let prefixes = [MAINTENANCE_PREFIX, PROTECTED_PREFIX, CHECKERS_PREFIX, TTL_PREFIX, SESSIONS_PREFIX];
         let scopes =
             prefixes.into_iter().map(prefixed).chain([prefixed(&format!("{ROOT}/")), Scope::Key(protections_key())]);

@@ -9,7 +9,7 @@
 //! - The watch ends with the right of its client to see the service.
 //! - An update includes all changes up to its revision. A watch that resumes after this revision misses nothing.
 //! - A watch that resumes during or after a protection begins with all instances, because no revision names the expired
-//!   ones that its client has.
+//!   ones that its client has. So does a watch that resumes from before this member's start.
 //! - When an expired instance is forgotten, it is not reported as removed if it is registered again.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -138,7 +138,11 @@ impl Watching {
     /// Starts after a revision whose instances the client knows, or else with all instances.
     async fn start(&mut self, after: Option<Revision>) -> Result<(), DiscoveryError> {
         let reading = self.discovery.reading(&self.filter.service, Freshness::LOCAL).await?;
-        let service = self.filter.service.clone();
+        let (service, follower) = (self.filter.service.clone(), &self.discovery.shared().follower);
+        // The members may have crashed before they recorded a protection that the client has seen.
+        let after = after.filter(|after| {
+            (Revision::FIRST..*after).contains(&*follower.loaded.borrow()) || *after == Revision::FIRST
+        });
         let was_protected = reading.read(Weight::Light, move |view| {
             after.map_or(Ok(false), |after| may_have_protected(view, &service, after))
         });

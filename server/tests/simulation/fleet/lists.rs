@@ -9,9 +9,9 @@ use quorate_discovery::{Filter, Services, WithServices as _};
 use quorate_member::Freshness;
 use quorate_proto::Revision;
 use quorate_services::{DiscoveryError, EurekaStatus, Health, ServiceName, is_healthy};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::{DEAD, Fleet, MASS, MIXED, PATIENCE, RETRY_PAUSE, SOUND, TrueInstance, UNPROTECTED};
+use super::{DEAD, Fleet, Liveness, MASS, MIXED, PATIENCE, RETRY_PAUSE, SOUND, TrueInstance, UNPROTECTED};
 
 pub type Ports = BTreeSet<u16>;
 /// The states through which the clients of watches have passed.
@@ -128,6 +128,12 @@ impl Fleet {
         let is_left = |it: &TrueInstance| it.deaths > 0 && self.has_session(it) == Some(true);
         if let Some((port, _)) = self.truth.instances.lock().iter().find(|(_, it)| is_left(it)) {
             return Some((DEAD, format!("the session of {port}")));
+        }
+        // Such an instance may still be listed, and leave a moment later.
+        let is_away =
+            |it: &TrueInstance| it.is_alive && it.liveness != Liveness::Probe && it.covered_until <= Instant::now();
+        if let Some((port, _)) = self.truth.instances.lock().iter().find(|(_, it)| is_away(it)) {
+            return Some((SOUND, format!("no renewal of {port} is confirmed")));
         }
         for service in [MASS, MIXED] {
             for member in self.sound_members() {

@@ -320,7 +320,8 @@ impl FleetRun<'_> {
 #[test]
 #[ignore = "slow: simulates many runs"]
 fn a_fleet_passes_each_episode_and_gives_the_same_trace_twice() {
-    crate::assert_scenarios_pass(Some(Scenario::Fleet), &[0, 3, 4, 5, 6, 8], Keep::Tail);
+    // In 555, the put of an agent succeeds without an answer. In 1231, all members crash before they record a protection.
+    crate::assert_scenarios_pass(Some(Scenario::Fleet), &[0, 3, 4, 5, 6, 8, 555, 1231], Keep::Tail);
     let [one, two] = [(); 2].map(|()| super::run(Scenario::Fleet, 7, Keep::All, None));
     crate::assert_same_trace(7, &one.trace.kept(), &two.trace.kept());
 }
