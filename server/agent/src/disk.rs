@@ -25,6 +25,7 @@ use crate::definitions::OwnEntries;
 use crate::results::LatestResult;
 
 const FILE: &str = "agent.json";
+const DAMAGED_FILE: &str = "agent.json.damaged";
 /// Results are saved at most this often, because each report of a TTL check changes one.
 const SAVE_PAUSE: Duration = Duration::from_secs(1);
 /// A caller waits at most this long for the disk.
@@ -64,9 +65,16 @@ impl AgentDisk {
         };
         let file = path.join(FILE);
         let record = match fs::read(&file) {
-            Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| {
-                format!("{} is damaged: {error}; delete it, and let the programs register again", file.display())
-            })?,
+            Ok(bytes) => serde_json::from_slice(&bytes).unwrap_or_else(|_| {
+                // The error of the parser might quote a token.
+                let is_kept = fs::rename(&file, path.join(DAMAGED_FILE)).is_ok();
+                tracing::error!(
+                    is_kept,
+                    "{} is damaged, and becomes {DAMAGED_FILE}; programs must register again",
+                    file.display()
+                );
+                AgentRecord::default()
+            }),
             Err(error) if error.kind() == ErrorKind::NotFound => AgentRecord::default(),
             Err(error) => return Err(failed(error)),
         };
@@ -122,6 +130,21 @@ impl AgentCore {
             self.wake.unsaved.notified().await;
             self.save().await;
             sleep(SAVE_PAUSE).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_damaged_file_is_set_aside() {
+        for damaged in ["", "{\"holder\":"] {
+            let folder = tempfile::tempdir().unwrap();
+            fs::write(folder.path().join(FILE), damaged).unwrap();
+            assert!(AgentDisk::open(Some(folder.path())).unwrap().1.holder.is_empty());
+            assert_eq!(fs::read_to_string(folder.path().join(DAMAGED_FILE)).unwrap(), damaged);
         }
     }
 }

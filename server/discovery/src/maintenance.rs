@@ -18,7 +18,6 @@ use quorate_services::maintenance::{MaintenanceValue, Record, Records};
 use quorate_services::names::{MAINTENANCE_PREFIX, maintenance_of, span_of_prefix};
 use quorate_services::{DiscoveryError, Health, HostName, InstanceName, Maintenance, ServiceName};
 use quorate_state::command::{Compare, Delete, Owner, Put, Span, Target, Txn, TxnOp};
-use quorate_state::outcome::Meta;
 use quorate_state::view::ReadError;
 use tokio::time::sleep;
 
@@ -182,6 +181,8 @@ pub async fn run(discovery: Services) -> Result<(), std::convert::Infallible> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_state::outcome::Meta;
+
     use super::*;
 
     #[test]

@@ -22,6 +22,9 @@ use super::report::RENEWAL_PAUSE;
 use super::ttl_keys::TtlKeys;
 use super::{Services, changing, get, maintenance, put, retry};
 
+/// The lease of an expired instance that is stored only for its delete. It outlasts an election.
+const FAREWELL_MS: u64 = 15_000;
+
 #[derive(Debug)]
 pub(super) struct Found {
     pub stored: Option<StoredInstance>,
@@ -152,9 +155,18 @@ impl Services {
         self.shared().networks.refused(&asked.document.checks).await
     }
 
-    /// Removes an instance, whatever lease owns it.
+    /// Removes an instance, whatever lease owns it, or whether only a protection lists it.
     pub async fn deregister(&self, name: &InstanceName) -> Result<(v1::Header, bool), DiscoveryError> {
-        self.remove(name, Vec::new()).await
+        let removed = self.remove(name, Vec::new()).await?;
+        let protection = self.shared().protections.of(&name.service).filter(|_| !removed.1);
+        let Some(last) = protection.and_then(|it| it.expired.get(&name.id).cloned()) else { return Ok(removed) };
+        // The members learn only from the delete of a key that an instance is gone.
+        let lease = new_lease_id();
+        let again = put(name.key(), &last.document, Owner::Ttl { lease, ttl_ms: FAREWELL_MS }, Expect::Anything)?;
+        let compares = vec![Compare::equal(name.key(), Target::Exists(false))];
+        Box::pin(self.vital().call.write_if(Txn { compares, then: vec![TxnOp::Put(again)], otherwise: Vec::new() }))
+            .await?;
+        self.leave(name, lease).await
     }
 
     /// Removes an instance if `lease` still owns it.

@@ -267,6 +267,8 @@ pub fn check_id(id: &str) -> Result<(), String> {
     Err(format!("the id {id:?} is not 1 to {NAME_BYTES_MAX} letters, digits, '-', '_' and '.'"))
 }
 
+/// # Panics
+/// If the text is empty, or too long for a key.
 pub fn key(text: String) -> Key {
     #[expect(clippy::expect_used, reason = "the parts were checked: far below the longest key, and not empty")]
     Key::new(text).expect("a key of checked parts")

@@ -6,10 +6,14 @@
 use std::time::Duration;
 
 use prost::Message as _;
+use quorate_member::{Freshness, Needs, Weight};
 use quorate_proto::v1;
 use quorate_proto::v1::Health;
 use quorate_proto::v1::error_detail::Kind;
 use quorate_proto::v1::health_check::Kind as Check;
+use quorate_services::{HostName, Maintenance};
+use quorate_state::command::{Principal, RangeQuery, Span};
+use quorate_tests::wait::until;
 use tonic::Code;
 
 use crate::discovery_support::{self, Registration, ServiceWatch, health, instance, registration_of, resolve};
@@ -384,6 +388,48 @@ async fn when_most_instances_expire_at_once_they_stay_listed_until_enough_are_ba
     assert!(known.values().all(|instance| !instance.expired), "{known:?}");
     let found = resolve(&server, all).await;
     assert!(!found.protected && found.instances.iter().all(|instance| !instance.expired), "{found:?}");
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn operators_reach_expired_instances_and_an_ended_protection_leaves_no_record() {
+    let server = TestServer::single().await;
+    let mut streams = Vec::new();
+    for id in ["a", "b", "c", "d"] {
+        let mut stream = Registration::open(&server).await;
+        let on_host = v1::Instance { host: format!("host-{id}"), ..instance("web", id) };
+        stream.register(v1::RegisterInstance { ttl_ms: 1_000, ..registration_of(on_host) }).await;
+        streams.push(stream);
+    }
+    let mut watch = ServiceWatch::open(&server, "web", 0).await;
+    watch.until(|known, _| known.values().filter(|it| it.expired).count() == 4).await;
+    let until_records = async |count: usize| {
+        let read = async || {
+            let found = server
+                .call_as(Principal::Cluster)
+                .read(Freshness::LOCAL, Needs::Nothing, Weight::Light, |view| {
+                    let span =
+                        Span::Range { start: "quorate.protected/".into(), end: Some("quorate.protected0".into()) };
+                    Ok(view.range(&RangeQuery::all(span))?.kvs.len())
+                })
+                .await
+                .unwrap();
+            if found == count { Ok(()) } else { Err(found) }
+        };
+        until("the records follow the protection", read).await;
+    };
+    until_records(1).await;
+    let (services, host) = (crate::discovery_consul::services(&server), HostName::new("host-a").unwrap());
+    services.maintain_host(&host, Some(Maintenance::default())).await.unwrap();
+    assert_eq!(watch.next().await.removed, ["a"]);
+    services.maintain_host(&host, None).await.unwrap();
+    assert_eq!(ids(&watch.next().await.changed), ["a"]);
+    assert!(deregister(&server, "web", "a").await.deregistered);
+    watch.until(|known, protected| protected && known.keys().eq(["b", "c", "d"])).await;
+    // Two losses are too few. A record would bring the protection back at the next start.
+    assert!(deregister(&server, "web", "b").await.deregistered);
+    watch.until(|known, protected| !protected && known.is_empty()).await;
+    until_records(0).await;
     server.stop().await;
 }
 

@@ -28,7 +28,8 @@ impl Services {
         host: &HostName,
         maintenance: Option<Maintenance>,
     ) -> Result<v1::Header, DiscoveryError> {
-        let is_known = self.owned_host(host).await?.is_some() || self.host.as_ref() == Some(host);
+        let has_expired = self.shared().protections.has_expired_on(host);
+        let is_known = self.owned_host(host).await?.is_some() || has_expired || self.host.as_ref() == Some(host);
         let change = |stored: &StoredHost| {
             if let Some(named) = &stored.alias_of {
                 return Err(DiscoveryError::invalid(format!("{host} is an alias; name the host {named}")));
@@ -39,7 +40,11 @@ impl Services {
             let record = HostRecord { maintenance: maintenance.clone(), ..stored.record.clone().unwrap_or_default() };
             Ok(Some(record).filter(|record| *record != HostRecord::default()))
         };
-        self.vital().change_record(host, change).await
+        let header = self.vital().change_record(host, change).await?;
+        if has_expired && let Err(error) = self.raise_indexes().await {
+            tracing::debug!(%error, "blocking queries were not told of the maintenance of expired instances");
+        }
+        Ok(header)
     }
 
     /// Removes a host with its aliases and instances. Returns the number of these instances. `None`: it is unknown.

@@ -54,7 +54,7 @@ impl StoredSession {
         Self::at(&kv.key, &kv.value, kv.meta)
     }
 
-    pub(crate) fn at(key: &Key, value: &[u8], meta: Meta) -> Option<Self> {
+    pub fn at(key: &Key, value: &[u8], meta: Meta) -> Option<Self> {
         let id = SessionId::of_key(key).filter(|id| meta.lease == Some(id.lease()))?;
         Some(Self { id, record: SessionRecord::decode(value)?, meta })
     }

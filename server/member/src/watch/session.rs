@@ -138,8 +138,8 @@ impl WatchSession {
 
     /// The status of the member does not count the watches of this session.
     ///
-    /// # Panics If the session has watches.
-    #[must_use]
+    /// # Panics
+    /// If a watch is open.
     #[must_use]
     pub fn internal(mut self) -> Self {
         assert!(self.watches.is_empty(), "watches were counted as they were created");
@@ -174,7 +174,8 @@ impl WatchSession {
 
     /// Opens a watch. [`WatchSession::poll_next`] returns its notices.
     ///
-    /// # Panics If the tag is in use.
+    /// # Panics
+    /// If the tag is in use.
     pub fn create(&mut self, tag: u64, spec: WatchSpec) {
         assert!(!self.watches.contains_key(&tag), "the tag of a new watch is free");
         let watcher = self.hub.open(tag, spec.interest.clone(), &self.mailbox, self.is_internal);

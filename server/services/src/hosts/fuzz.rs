@@ -1,6 +1,7 @@
 //! Damaged records and keys of hosts: a reader accepts only a value that means the same after it is written again.
 
 use quorate_fuzzing::fuzz_in;
+use quorate_proto::Revision;
 use quorate_state::testing::fuzz::MemoryLimit;
 
 use super::*;
@@ -17,7 +18,7 @@ fn hosts() {
     fuzz_in(ROOM, "hosts", corpus, |input| {
         let alive = AliveKey::new(input, new_meta(None, Revision(2), None));
         HostRecord { agent: Some(alive.agent), ..HostRecord::default() }.write(&name).unwrap();
-        let has_proxies = caller::read_proxies(input).is_ok();
+        let has_proxies = proxies::read_proxies(input).is_ok();
         if let Some(parsed) = Key::new(input.to_vec()).ok().as_ref().and_then(HostKey::parse) {
             let key = match parsed {
                 HostKey::Record(host) => host.key(),
