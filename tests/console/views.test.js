@@ -57,15 +57,15 @@ describe("the views", () => {
       { ttl_ms: 3_600_000, status: "critical", note: "the disk is slow", id: "disk", name: "Disk latency" },
       { ttl_ms: 7_200_000, status: "critical", note: HOSTILE },
     ];
-    const consul = { name: "web", id: "web:10.0.0.8" };
+    const consul = { name: "web", id: "web-2:8080" };
     const document = { address: "10.0.0.8", port: 80, tags: [MARKUP], metadata: { rack: "7" }, checks, consul };
-    await cluster.call("kv/put", { key: "/services/web/web-2", value: JSON.stringify(document) });
+    await cluster.call("kv/put", { key: "/services/web/web-2-8080-e6c36e4a94ceebb6", value: JSON.stringify(document) });
     await cluster.call("kv/put", { key: "/services/web/broken", value: "{" });
     await register("web", "web-1");
     await visit(cluster, "/ui/services", async (page) => {
       await page.getByRole("link", { name: "web 1 of 3 healthy" }).click();
       assert.equal(new URL(page.url()).search, "?name=web");
-      for (const text of ["the disk is slow", HOSTILE_SHOWN, "rack=7", "Disk latency", "web:10.0.0.8"])
+      for (const text of ["the disk is slow", HOSTILE_SHOWN, "rack=7", "Disk latency", "web-2:8080"])
         await row(page, "web-2").getByText(text).waitFor();
       await row(page, "broken").getByText("Unreadable").waitFor();
 
