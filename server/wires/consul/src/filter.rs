@@ -1,6 +1,6 @@
 //! The language of `?filter`, such as `Service.Meta.env == prod and "v2" in Service.Tags`.
 //!
-//! `tokens` cuts the text, `parse` builds an [`Expression`], and this file tests the elements of an answer with it.
+//! `tokens` cuts the text, `parse` builds an `Expression`, and this file tests the elements of an answer with it.
 //!
 //! Invariants:
 //! - A selector, operator or value that can never fit is refused, also when the answer has no element.
