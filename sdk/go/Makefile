@@ -52,15 +52,17 @@ generate: fresh-stubs
 # The tests mostly wait, so more of them than cores can run at once. verify runs go vet.
 test:
 	go test -vet=off -count=1 -parallel 4 -timeout 5m . ./quoratetest
+	go test -C quorategocron -vet=off -count=1 -parallel 4 -timeout 5m .
 	go test -C internal/frameworks -vet=off -count=1 -parallel 4 -timeout 5m .
 
 adapter:
 	go build -o $(OUT)/adapter ./internal/adapter
 
+# The tests of decoding need the shared tables, which only a clone has.
 package:
 	rm -rf $(OUT)/package $(OUT)/dist && mkdir -p $(OUT)/package/quorate-go $(OUT)/dist
 	cp -R *.go go.mod go.sum LICENSE README.md examples internal quorategocron quoratekoanf quoratetest $(OUT)/package/quorate-go
-	tar -czf $(ARCHIVE) -C $(OUT)/package quorate-go
+	tar -czf $(ARCHIVE) --exclude tables_test.go --exclude decode_test.go -C $(OUT)/package quorate-go
 
 # Builds the example in a separate module, from the archive. Go's build cache goes by contents, and skips what is unchanged.
 application: package

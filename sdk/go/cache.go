@@ -226,6 +226,12 @@ func (c *Cache) end(failure *Error) {
 	c.advanced.fire()
 }
 
+func (c *Cache) cluster() uint64 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.live.cluster
+}
+
 func (c *Cache) freeze() *Tree {
 	if c.frozen == nil {
 		c.frozen = maps.Clone(c.live.keys)

@@ -125,7 +125,7 @@ func (c *Client) call(ctx context.Context, kind effect, do request) *Error {
 		}
 		left = time.Until(deadline)
 		if c.pool.isFinal(failure) || failure.retryAfter > 0 && failure.retryAfter >= left {
-			return failure.withOutcome(outcome)
+			return c.monitor.gaveUp(failure.withOutcome(outcome))
 		}
 		// An attempt that the deadline has cut off says less than the failure before it.
 		if last == nil || left > 0 || failure.Reason != "" {
@@ -140,7 +140,10 @@ func (c *Client) call(ctx context.Context, kind effect, do request) *Error {
 	if c.alive.Err() != nil {
 		return closedError("client").withOutcome(outcome)
 	}
-	return stopped(ctx, last).withOutcome(outcome)
+	if last == nil { // The context had ended before the call.
+		return stopped(ctx, nil)
+	}
+	return c.monitor.gaveUp(stopped(ctx, last).withOutcome(outcome))
 }
 
 // attemptWithin gives an attempt its share of the call's time. A large request or answer may use all that is left.

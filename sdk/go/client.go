@@ -24,6 +24,8 @@ type Client struct {
 	monitor monitor
 	owned   sync.Map // The *ownedHold of each ownerKey.
 
+	refusedLastRuns sync.Map // The names of the jobs for which a refusal of the key NAME.last-run was logged.
+
 	shutdownWait time.Duration
 	cacheDir     string
 	copyFailed   atomic.Bool
@@ -154,7 +156,7 @@ func (c *Client) awaitStart(ctx context.Context, over <-chan struct{}, started <
 		return closedError("client")
 	case <-over:
 	}
-	return stopped(ctx, last())
+	return c.monitor.gaveUp(stopped(ctx, last()))
 }
 
 func (c *Client) noteProgress() {

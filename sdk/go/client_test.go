@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"io"
 	"net"
 	"os"
 	"os/exec"
@@ -75,6 +76,19 @@ func TestCloseWithoutCluster(t *testing.T) {
 	q.Close()
 	wantError(t, guard.Check(), quorate.ErrLockLost)
 	wantEqual(t, "the remaining goroutines", strings.Join(leak.Find(), "\n\n"), "")
+}
+
+func TestCloseEndsTheSocketToASilentMember(t *testing.T) {
+	t.Parallel()
+	listener := must(net.Listen("tcp", "127.0.0.1:0"))
+	defer listener.Close()
+	q := must(quorate.New(quorate.WithEndpoints(listener.Addr().String()), quorate.WithTimeout(time.Hour)))
+	go q.Cache(t.Context(), "/config")
+	socket := must(listener.Accept())
+	defer socket.Close()
+	q.Close()
+	socket.SetDeadline(time.Now().Add(patience))
+	wantEqual(t, "the socket is open", errors.Is(errorOf(io.ReadAll(socket)), os.ErrDeadlineExceeded), false)
 }
 
 func TestOptionsReplaceVariables(t *testing.T) {

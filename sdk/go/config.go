@@ -37,6 +37,7 @@ type Config[T any] struct {
 
 type configState[T any] struct {
 	tree           *Tree // The last valid one.
+	changes        int   // Of the valid value.
 	valid, refused ConfigUpdate[T]
 	failure        *Error // Nil unless the cluster has an invalid tree, which refused describes.
 }
@@ -44,14 +45,15 @@ type configState[T any] struct {
 // LoadConfig reads the key or subtree at path as a T, and follows it. The type of each target decides how text is read:
 //
 //   - A struct or a map with string keys takes the JSON object in its key and the keys below it, which win.
-//   - A slice takes a JSON array. An empty key or null is an empty slice, or a nil pointer.
+//   - The fields of an embedded struct count as fields of the outer one. An embedded pointer to a struct is allocated.
+//   - A slice takes a JSON array, or else the keys below it. An empty key or null is an empty slice, or a nil pointer.
 //   - A string or []byte takes the text as it is.
-//   - Numbers, booleans, [time.Duration] and [encoding.TextUnmarshaler] take their usual text, with or without spaces.
+//   - Numbers, booleans, [time.Duration], [net/url.URL] and [encoding.TextUnmarshaler] take their usual text, with or without spaces.
 //
-// A field matches its name in any case, or the name in its tag "quorate" or "json". MaxSize also matches max_size and max-size.
-// A missing key leaves the zero value,
-// unless the field has a tag such as `default:"20"` or `quorate:"size,required"`. Other keys are ignored. If *T has a method
-// Validate() error, it decides too.
+// A field matches its name, or the name in its tag "quorate" or "json", without regard to case, "-" and "_".
+// A missing key leaves the zero value, unless the field has a tag such as `default:"20"` or `quorate:"size,required"`.
+// An empty key for a number, boolean or duration takes the default, and is invalid without one.
+// Other keys are ignored. If *T has a method Validate() error, it decides too.
 //
 // If the value is invalid at the start and there is no valid copy, LoadConfig fails with [ErrInvalidArgument].
 func LoadConfig[T any](ctx context.Context, c *Client, path string) (*Config[T], error) {
@@ -118,21 +120,26 @@ func (c *Config[T]) begin(tree *Tree) *Error {
 }
 
 func (c *Config[T]) take(tree *Tree) {
-	if len(differingKeys(c.seen, tree)) == 0 {
+	isNewCluster := tree.cluster != c.seen.cluster
+	if !isNewCluster && len(differingKeys(c.seen, tree)) == 0 {
 		return
 	}
 	c.seen = tree
 	state := c.state()
 	keys := differingKeys(state.tree, tree)
-	if len(keys) == 0 { // An invalid change was undone.
-		c.states.add(configState[T]{tree: state.tree, valid: state.valid})
+	if len(keys) == 0 { // An invalid change was undone, or another cluster has the same tree.
+		c.states.add(configState[T]{tree: tree, changes: state.changes, valid: state.valid})
+		c.file.touch()
 		return
 	}
 	value, failure := c.read(tree)
 	if failure == nil {
-		c.states.add(configState[T]{tree: tree, valid: ConfigUpdate[T]{value, tree.revision, keys}})
+		c.states.add(configState[T]{tree: tree, changes: state.changes + 1, valid: ConfigUpdate[T]{value, tree.revision, keys}})
 		c.file.touch()
 		return
+	}
+	if isNewCluster && tree.cluster != state.tree.cluster {
+		c.cache.client.logger.Warn("quorate: the value is from another cluster, and stays stale until this one has a valid tree", "path", c.path)
 	}
 	// The text of the program's own parser may quote a secret.
 	cause := decodeError("the program refuses it")
@@ -164,12 +171,12 @@ func (c *Config[T]) Value() T { return c.state().valid.Value }
 // Quick changes may come as one. The loop ends with ctx, or at Close.
 func (c *Config[T]) Updates(ctx context.Context) iter.Seq2[ConfigUpdate[T], error] {
 	return func(yield func(ConfigUpdate[T], error) bool) {
-		var last *Tree
+		last := -1
 		c.states.latest().follow(ctx, c.running, func(state configState[T]) bool {
-			if state.tree != last && !yield(state.valid, nil) {
+			if state.changes != last && !yield(state.valid, nil) {
 				return false
 			}
-			last = state.tree
+			last = state.changes
 			return state.failure == nil || yield(state.refused, state.failure)
 		})
 	}
@@ -178,8 +185,14 @@ func (c *Config[T]) Updates(ctx context.Context) iter.Seq2[ConfigUpdate[T], erro
 // Invalid returns why the cluster's present value is not used, or nil.
 func (c *Config[T]) Invalid() error { return c.state().failure.orNil() }
 
-// Stale is like [Cache.Stale].
-func (c *Config[T]) Stale() error { return cmp.Or(c.cache.Stale(), c.copied.Load().orNil()) }
+// Stale is like [Cache.Stale]. A value is also stale if another cluster answers now, and has had no valid tree yet.
+func (c *Config[T]) Stale() error {
+	err := cmp.Or(c.cache.Stale(), c.copied.Load().orNil())
+	if err == nil && c.cache.cluster() != c.state().tree.cluster {
+		return invalid("the value of %s is from another cluster; store a valid tree in this one", c.path)
+	}
+	return err
+}
 
 // Close stops the updates. The last value stays readable. The result is always nil.
 func (c *Config[T]) Close() error {

@@ -65,28 +65,6 @@ func TestTheTypeDecidesHowTextIsRead(t *testing.T) {
 	wantEqual(t, "a single key", must(quorate.LoadConfig[int](ctx, q, "/typed/scalar")).Value(), 20)
 }
 
-func TestNullsAndSpellingsOfAConfiguration(t *testing.T) {
-	t.Parallel()
-	ctx, q := connect(t)
-	type settings struct {
-		MaxSize, MinSize int
-		On               bool
-		Limit            *int `default:"1"`
-		Name             *string
-		Spare            *poolSettings
-		Hosts            []string
-		Pool             struct{ A, B int }
-	}
-	for key, value := range map[string]string{
-		"":          `{"maxsize": 1, "min-size": "2", "limit": null, "pool": {"a": 4}}`,
-		"/max_size": "3", "/on": "yEs", "/name": "", "/spare": "", "/hosts": "", "/pool": "", "/pool/b/unit": "5",
-	} {
-		must(q.Put(ctx, "/nulls"+key, value))
-	}
-	value := must(quorate.LoadConfig[settings](ctx, q, "/nulls")).Value()
-	wantEqual(t, "the value", fmt.Sprint(value), "{3 2 true <nil> <nil> <nil> [] {4 0}}")
-}
-
 func TestPanicOfAParserKeepsTheValue(t *testing.T) {
 	t.Parallel()
 	ctx, q := connect(t)

@@ -1,7 +1,8 @@
 // Copies on disk, from which caches and services open during an outage.
 //
 // A file is copyFormat, a SHA-256 checksum, and a message of the API whose header has the cluster id and the revision.
-// Files are replaced by rename, so several processes can share a folder. A damaged file counts as none.
+// Files are replaced by rename, so several processes can share a folder. A damaged file counts as none,
+// and so does the copy of another cluster than the one that has answered.
 
 package quorate
 
@@ -30,14 +31,16 @@ const (
 // copyFile is the copy of one cache or service. A nil copyFile stores nothing.
 type copyFile struct {
 	client *Client
+	name   string // The path or service, for the log.
 	path   string
 	state  func() proto.Message
 
 	dirty, scheduled atomic.Bool
+	warned           atomic.Bool // About a copy of another cluster.
 	writing          sync.Mutex
 }
 
-func (c *Client) copyFile(state func() proto.Message, query ...string) *copyFile {
+func (c *Client) copyFile(state func() proto.Message, kind, name string, details ...string) *copyFile {
 	if c.cacheDir == "" {
 		return nil
 	}
@@ -50,11 +53,16 @@ func (c *Client) copyFile(state func() proto.Message, query ...string) *copyFile
 	if c.login != nil {
 		user = c.login.user
 	}
-	hash := sha256.Sum256(fmt.Appendf(nil, "%q %q %q", addresses, user, query))
-	return &copyFile{client: c, path: filepath.Join(c.cacheDir, fmt.Sprintf("%x.gocopy", hash[:16])), state: state}
+	hash := sha256.Sum256(fmt.Appendf(nil, "%q %q %q", addresses, user, append([]string{kind, name}, details...)))
+	return &copyFile{client: c, name: name, path: filepath.Join(c.cacheDir, fmt.Sprintf("%x.gocopy", hash[:16])), state: state}
 }
 
-func (f *copyFile) read(into proto.Message) bool {
+type copiedState interface {
+	proto.Message
+	response
+}
+
+func (f *copyFile) read(into copiedState) bool {
 	if f == nil {
 		return false
 	}
@@ -64,7 +72,15 @@ func (f *copyFile) read(into proto.Message) bool {
 		return false
 	}
 	body := content[sha256.Size:]
-	return sha256.Sum256(body) == [sha256.Size]byte(content) && proto.Unmarshal(body, into) == nil
+	if sha256.Sum256(body) != [sha256.Size]byte(content) || proto.Unmarshal(body, into) != nil {
+		return false
+	}
+	answered := f.client.ids.lastCluster()
+	isForeign := answered != 0 && answered != into.GetHeader().GetClusterId()
+	if isForeign && !f.warned.Swap(true) {
+		f.client.logger.Warn("quorate: the copy is from another cluster, and is not used", "name", f.name, "file", filepath.Base(f.path))
+	}
+	return !isForeign
 }
 
 // touch has the state stored soon. It does not block.

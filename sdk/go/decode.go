@@ -6,15 +6,25 @@ import (
 	"cmp"
 	"encoding"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"maps"
 	"math"
+	"math/big"
+	"net/url"
 	"reflect"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
+)
+
+// A number with more digits, or a larger exponent, is not expanded. That would take time, and it fits no integer.
+const digitsMax = 400
+
+var (
+	decimalNumber = regexp.MustCompile(strings.ReplaceAll(`^[+-]?(D(\.D?)?|\.D)([eE][+-]?D)?$`, "D", `([0-9]+(_[0-9]+)*)`))
+	urlType       = reflect.TypeFor[url.URL]()
 )
 
 type decodeError string
@@ -117,6 +127,12 @@ func parsesItself(t reflect.Type) bool {
 
 func (n *node) withoutBOM() string { return strings.TrimPrefix(n.text, "\uFEFF") }
 
+// hasPlainText says whether the node has a text that is neither null nor a JSON object.
+func (n *node) hasPlainText() bool {
+	text := strings.TrimSpace(n.withoutBOM())
+	return text != "" && text != "null" && text[0] != '{'
+}
+
 func (n *node) wrong(format string, args ...any) error {
 	return decodeError(n.key + " " + fmt.Sprintf(format, args...))
 }
@@ -124,7 +140,7 @@ func (n *node) wrong(format string, args ...any) error {
 func (n *node) decode(target reflect.Value) error {
 	t := target.Type()
 	switch kind := t.Kind(); {
-	case parsesItself(t):
+	case parsesItself(t), t == urlType && n.hasPlainText():
 		return n.decodeLeaf(target)
 	case kind == reflect.Pointer && n.isNull(t.Elem()):
 		return nil
@@ -144,6 +160,15 @@ func (n *node) decode(target reflect.Value) error {
 	return n.decodeLeaf(target)
 }
 
+// decodeUnlessNull leaves target zero if the node is null, and the type has no value for that.
+func (n *node) decodeUnlessNull(target reflect.Value) (isNull bool, err error) {
+	if err = n.decode(target); err != nil && n.isNull(target.Type()) {
+		target.SetZero()
+		return true, nil
+	}
+	return false, err
+}
+
 func (n *node) decodeObject(target reflect.Value) error {
 	// ZooKeeper's clients give each directory an empty value.
 	own := json.RawMessage(cmp.Or(strings.TrimSpace(n.withoutBOM()), "null"))
@@ -158,7 +183,13 @@ func (n *node) decodeObject(target reflect.Value) error {
 	}
 	t, names := target.Type(), slices.Sorted(maps.Keys(n.children))
 	if t.Kind() == reflect.Struct {
-		return n.decodeFields(target, names)
+		// The exact name of one field is no other spelling of a second one.
+		for _, field := range reflect.VisibleFields(t) {
+			if tagged := taggedName(field); tagged != "" {
+				names = slices.DeleteFunc(names, func(name string) bool { return name == tagged })
+			}
+		}
+		return n.decodeFields(target, names, nil)
 	}
 	target.Set(reflect.MakeMap(t))
 	for _, name := range names {
@@ -166,50 +197,77 @@ func (n *node) decodeObject(target reflect.Value) error {
 			continue
 		}
 		element := reflect.New(t.Elem()).Elem()
-		if err := n.children[name].decode(element); err != nil {
+		isNull, err := n.children[name].decodeUnlessNull(element)
+		if err != nil {
 			return err
 		}
-		target.SetMapIndex(reflect.ValueOf(name).Convert(t.Key()), element)
+		if !isNull {
+			target.SetMapIndex(reflect.ValueOf(name).Convert(t.Key()), element)
+		}
 	}
 	return nil
 }
 
-func (n *node) decodeFields(target reflect.Value, names []string) (err error) {
+func taggedName(field reflect.StructField) string {
+	own, _, _ := strings.Cut(field.Tag.Get("quorate"), ",")
+	forJSON, _, _ := strings.Cut(field.Tag.Get("json"), ",")
+	return cmp.Or(own, forJSON)
+}
+
+// decodeFields also looks for other spellings among names. outer has the structs around target that use up no key.
+func (n *node) decodeFields(target reflect.Value, names []string, outer []reflect.Type) (err error) {
+	outer = append(outer, target.Type())
 	for i := 0; i < target.NumField() && err == nil; i++ {
-		field := target.Type().Field(i)
-		tagged, flag, _ := strings.Cut(field.Tag.Get("quorate"), ",")
-		jsonName, _, _ := strings.Cut(field.Tag.Get("json"), ",")
-		name := cmp.Or(tagged, jsonName, strings.ToLower(field.Name))
-		found := n.find(name, names, tagged+jsonName == "")
+		field, value := target.Type().Field(i), target.Field(i)
+		_, flag, _ := strings.Cut(field.Tag.Get("quorate"), ",")
+		name := cmp.Or(taggedName(field), strings.ToLower(field.Name))
+		found := n.find(name, names)
 		missing := &node{key: n.key + "/" + name}
 		missing.text, missing.hasText = field.Tag.Lookup("default")
-		isStruct := field.Type.Kind() == reflect.Struct
+		isStruct, isEmbedded := field.Type.Kind() == reflect.Struct, field.Anonymous && taggedName(field) == ""
+		isPresent := found != nil && !found.isAbsent(field.Type)
+		hasOwnObject := field.IsExported() && (isPresent && !found.hasPlainText() || missing.hasText)
 		switch {
 		case flag != "" && flag != "required":
 			err = missing.wrong("has the unknown flag %q in the tag of its field", flag)
-		case field.Anonymous && isStruct && tagged+jsonName == "":
-			err = n.decodeFields(target.Field(i), names)
+		case isEmbedded && isStruct:
+			err = n.decodeFields(value, names, outer)
+		case isEmbedded && pointsToFields(field.Type) && !hasOwnObject && !slices.Contains(outer, field.Type.Elem()):
+			// Set refuses a pointer to an unexported type, although the fields of that type are promoted.
+			reflect.NewAt(field.Type, value.Addr().UnsafePointer()).Elem().Set(reflect.New(field.Type.Elem()))
+			err = n.decodeFields(value.Elem(), names, outer)
 		case !field.IsExported() || name == "-":
-		case found != nil && !found.isAbsent(field.Type):
-			err = found.decode(target.Field(i))
+		case isPresent && missing.hasText && flag == "":
+			var isNull bool
+			if isNull, err = found.decodeUnlessNull(value); isNull {
+				err = missing.decode(value)
+			}
+		case isPresent: // Without a default, an empty key must not become 0.
+			err = found.decode(value)
 		case flag == "required":
 			err = missing.wrong("is missing")
 		case missing.hasText:
-			err = missing.decode(target.Field(i))
+			err = missing.decode(value)
 		case isStruct: // Its fields may have defaults, or be required.
-			err = missing.decodeFields(target.Field(i), nil)
+			err = missing.decodeFields(value, nil, outer)
 		}
 	}
 	return err
 }
 
+// pointsToFields says whether t points to a struct that has settings, unlike a logger or a URL.
+func pointsToFields(t reflect.Type) bool {
+	return t.Kind() == reflect.Pointer && t.Elem().Kind() == reflect.Struct && t.Elem() != urlType &&
+		slices.ContainsFunc(reflect.VisibleFields(t.Elem()), reflect.StructField.IsExported)
+}
+
 var withoutSeparators = strings.NewReplacer("_", "", "-", "")
 
 // find prefers a key to a member of a document, and then the exact name.
-func (n *node) find(name string, names []string, untagged bool) *node {
-	found := n.children[name]
+func (n *node) find(name string, names []string) *node {
+	found, bare := n.children[name], withoutSeparators.Replace(name)
 	for _, each := range names {
-		matches := strings.EqualFold(each, name) || untagged && strings.EqualFold(withoutSeparators.Replace(each), name)
+		matches := strings.EqualFold(withoutSeparators.Replace(each), bare)
 		switch other := n.children[each]; {
 		case !matches:
 		case found == nil:
@@ -224,17 +282,37 @@ func (n *node) find(name string, names []string, untagged bool) *node {
 }
 
 func (n *node) decodeArray(target reflect.Value) error {
-	var items []json.RawMessage
-	if !n.isNull(target.Type()) && json.Unmarshal([]byte(n.withoutBOM()), &items) != nil {
+	var array []json.RawMessage
+	if json.Unmarshal([]byte(cmp.Or(strings.TrimSpace(n.withoutBOM()), string(n.json), "null")), &array) != nil {
 		return n.wrong("is not a JSON array")
 	}
+	var items []*node
+	for i, source := range array {
+		items = append(items, n.child(strconv.Itoa(i)).setJSON(source))
+	}
+	if array == nil {
+		for _, name := range slices.SortedFunc(maps.Keys(n.children), compareItemNames) {
+			items = append(items, n.children[name])
+		}
+	}
 	target.Set(reflect.MakeSlice(target.Type(), len(items), len(items)))
-	for i, source := range items {
-		if err := n.child(strconv.Itoa(i)).setJSON(source).decode(target.Index(i)); err != nil {
+	for i, item := range items {
+		if err := item.decode(target.Index(i)); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// compareItemNames puts names first, in byte order, and then numbers by value.
+func compareItemNames(a, b string) int {
+	rank := func(name string) int64 {
+		if number, err := strconv.ParseUint(name, 10, 63); err == nil {
+			return int64(number)
+		}
+		return -1
+	}
+	return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(a, b))
 }
 
 func (n *node) decodeLeaf(target reflect.Value) (err error) {
@@ -254,7 +332,14 @@ func (n *node) decodeLeaf(target reflect.Value) (err error) {
 		}
 		err = pointer.UnmarshalJSON(document)
 	case *time.Duration:
+		if units, isISO := strings.CutPrefix(text, "PT"); isISO {
+			text = strings.ToLower(units)
+		}
 		*pointer, err = time.ParseDuration(text)
+	case *url.URL:
+		if err = pointer.UnmarshalBinary([]byte(text)); n.json != nil && n.json[0] != '"' {
+			err = strconv.ErrSyntax
+		}
 	case *any:
 		if *pointer = n.withoutBOM(); n.json != nil {
 			err = json.Unmarshal(n.json, pointer)
@@ -284,19 +369,38 @@ func (n *node) decodeByKind(target reflect.Value, text string) error {
 		target.SetBool(at%2 == 1)
 		return nil
 	case target.CanInt():
-		value, err := strconv.ParseInt(text, 10, target.Type().Bits())
+		value, err := strconv.ParseInt(plainInteger(text), 10, target.Type().Bits())
 		target.SetInt(value)
 		return err
 	case target.CanUint():
-		value, err := strconv.ParseUint(text, 10, target.Type().Bits())
+		value, err := strconv.ParseUint(plainInteger(text), 10, target.Type().Bits())
 		target.SetUint(value)
 		return err
 	case target.CanFloat():
+		if decimalNumber.MatchString(text) {
+			text = strings.ReplaceAll(text, "_", "")
+		}
 		value, err := strconv.ParseFloat(text, target.Type().Bits())
-		if target.SetFloat(value); math.IsNaN(value) {
-			return errors.New("NaN passes each check of a range")
+		if target.SetFloat(value); math.IsNaN(value) || math.IsInf(value, 0) {
+			return strconv.ErrRange
 		}
 		return err
 	}
 	return json.Unmarshal([]byte(text), target.Addr().Interface())
+}
+
+// plainInteger turns a whole number such as 1_000, 4.0 or 1e3 into digits, without rounding. Other text stays as it is.
+func plainInteger(text string) string {
+	if len(text) > digitsMax || !decimalNumber.MatchString(text) {
+		return text
+	}
+	number := strings.ToLower(strings.ReplaceAll(text, "_", ""))
+	_, exponent, _ := strings.Cut(number, "e")
+	if power, err := strconv.Atoi(cmp.Or(exponent, "0")); err != nil || power > digitsMax || power < -digitsMax {
+		return text
+	}
+	if exact, ok := new(big.Rat).SetString(number); ok && exact.IsInt() {
+		return exact.Num().String()
+	}
+	return text
 }

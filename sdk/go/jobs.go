@@ -1,31 +1,40 @@
-// Jobs that run once in the cluster, and a leader that campaigns again.
+// Jobs that run once in the cluster.
 //
 // The record of a job is written only through the guard of its lock, and only rises.
 
 package quorate
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
 	"strconv"
 	"strings"
 	"time"
+
+	"quorate.invalid/quorate/internal/scheduled"
 )
 
 // A record that is ahead by two periods and this time comes from a wrong clock, and stops the job.
 const recordAheadMax = time.Minute
 
+// errPanicked stands for the result of a work that has not returned.
+var errPanicked = errors.New("the work has panicked, or has ended its goroutine")
+
 // A Job is the work for one slot. The loss of the lock and [Client.Close] cancel ctx.
 type Job func(ctx context.Context, guard *Guard, slot int64) error
 
 // Once runs work unless a program of the cluster has run this slot or a later one. It reports whether work was called.
-// It holds the lock name meanwhile, and keeps the last slot in the key name + ".slot".
+// It holds the lock name meanwhile, and keeps the last slot in the key name + ".slot". The key name + ".last-run"
+// gets the owner, the times and the result. Once warns if it skips a slot whose run has failed or was stopped.
 //
 // By default it records the slot first, so work runs at most once. See [AtLeastOnce].
 func (c *Client) Once(ctx context.Context, name string, slot int64, work Job, opts ...JobOption) (ran bool, err error) {
-	run := jobRun{client: c, name: name, slot: slot}
-	err = run.try(ctx, work, *collect(opts))
+	run := jobRun{client: c, name: name, slot: slot, scheduled: scheduled.From(ctx)}
+	if err = run.try(ctx, work, *collect(opts)); err == nil && !run.began {
+		err = run.reportSkip(ctx)
+	}
 	return run.began, err
 }
 
@@ -36,8 +45,13 @@ type jobRun struct {
 	slot   int64
 	ends   time.Time // After this time the work does not begin. Zero without a limit.
 
-	recorded int64
-	began    bool
+	scheduled *scheduled.Call // Nil unless a scheduler runs the job.
+
+	recorded  int64
+	hasRecord bool
+	began     bool
+	trace     lastRun
+	settled   bool // The run has succeeded under the lock. A loss during the write of its result is no error.
 }
 
 func (r *jobRun) key() string { return r.name + ".slot" }
@@ -51,6 +65,7 @@ func (r *jobRun) isDue(ctx context.Context) (bool, error) {
 	case r.client.stopping.Err() != nil:
 		return false, closedError("client")
 	case errors.Is(err, ErrKeyNotFound):
+		r.hasRecord = false
 		return inTime, nil
 	case err != nil:
 		return false, err
@@ -59,7 +74,10 @@ func (r *jobRun) isDue(ctx context.Context) (bool, error) {
 	if err != nil {
 		return false, newError(FixRequest, ErrPrecondition, "the key %s must hold the last slot as a number; correct or delete it", r.key())
 	}
-	r.recorded = recorded
+	r.recorded, r.hasRecord = recorded, true
+	if r.scheduled != nil && recorded >= r.scheduled.Covered {
+		return false, nil
+	}
 	return inTime && r.slot > recorded, nil
 }
 
@@ -77,25 +95,33 @@ func (r *jobRun) try(ctx context.Context, work Job, o options) error {
 	if err != nil {
 		return err
 	}
-	return g.scope(ctx, func(ctx context.Context) error {
+	err = g.scope(ctx, func(ctx context.Context) error {
 		if due, err := r.isDue(ctx); !due {
 			return err
 		}
-		if !o.atLeastOnce {
-			if err := r.record(ctx, g); err != nil {
-				return err
-			}
-		}
-		// The confirmation of the record can arrive after a loss.
-		if err := g.Check(); err != nil {
-			return err
-		}
-		r.began = true
-		if err := work(ctx, g, r.slot); err != nil || !o.atLeastOnce {
-			return err
-		}
-		return r.record(ctx, g)
+		return r.runWithTrace(ctx, g, func() error { return r.runAndRecord(ctx, g, work, o.atLeastOnce) })
 	})
+	if r.settled {
+		return nil
+	}
+	return err
+}
+
+func (r *jobRun) runAndRecord(ctx context.Context, g *Guard, work Job, atLeastOnce bool) error {
+	if !atLeastOnce {
+		if err := r.record(ctx, g); err != nil {
+			return err
+		}
+	}
+	// The confirmation of the record can arrive after a loss.
+	if err := g.Check(); err != nil {
+		return err
+	}
+	r.began = true
+	if err := work(ctx, g, r.slot); err != nil || !atLeastOnce {
+		return err
+	}
+	return r.record(ctx, g)
 }
 
 // record uses up the slot, unless the work was told to stop: it may then have returned early.
@@ -111,11 +137,15 @@ func (r *jobRun) record(ctx context.Context, g *Guard) error {
 }
 
 // Every calls [Client.Once] in each period, beginning with the present one. The slot is the start of the period, in
-// milliseconds since the Unix epoch. Missed slots are not made up.
+// milliseconds since the Unix epoch. Missed slots are logged, and not made up.
 //
-// Every logs the errors of work, and outlasts outages and refusals. It returns only for a wrong argument, at the end of
-// ctx, or with [ErrClosed].
+// Every logs the errors of work, and outlasts outages and refusals. It returns only for a wrong argument, which it
+// also logs, at the end of ctx, or with [ErrClosed].
 func (c *Client) Every(ctx context.Context, name string, period time.Duration, work Job, opts ...JobOption) error {
+	return c.logEnd(ctx, "job", name, func() error { return c.every(ctx, name, period, work, opts) })
+}
+
+func (c *Client) every(ctx context.Context, name string, period time.Duration, work Job, opts []JobOption) error {
 	if period < time.Millisecond {
 		return invalid("the period is %v; give a duration such as time.Minute", period)
 	}
@@ -125,6 +155,7 @@ func (c *Client) Every(ctx context.Context, name string, period time.Duration, w
 		o, length   = collect(opts), period.Milliseconds()
 		failures    = retryLog{client: c, name: name}
 		finished    = int64(-1)
+		warnedGap   = int64(-1) // The record before the last gap that was logged.
 		warnedAhead bool
 	)
 	for c.endOfJob(ctx) == nil {
@@ -135,7 +166,16 @@ func (c *Client) Every(ctx context.Context, name string, period time.Duration, w
 			c.sleep(running, min(time.Until(run.ends), clockInterval))
 			continue
 		}
-		err := run.try(ctx, work, *o)
+		err := run.try(ctx, func(ctx context.Context, g *Guard, slot int64) error {
+			if missed := (slot - run.recorded - 1) / length; run.hasRecord && missed > 0 && run.recorded != warnedGap {
+				warnedGap = run.recorded
+				c.logger.Warn("quorate: the job has missed slots", "job", name, "slots", missed)
+			}
+			return work(ctx, g, slot)
+		}, *o)
+		if run.began && err != nil && (run.trace.Result == runFailed || c.endOfJob(ctx) == nil) {
+			c.logger.Warn("quorate: the job has failed", "job", name, "slot", slot, "error", err)
+		}
 		if !warnedAhead && run.recorded > slot+2*length+recordAheadMax.Milliseconds() {
 			warnedAhead = true
 			c.logger.Warn("quorate: the job does not run, because its record is in the future; check the clocks, and delete the key",
@@ -145,9 +185,6 @@ func (c *Client) Every(ctx context.Context, name string, period time.Duration, w
 		case c.endOfJob(ctx) != nil:
 		case run.began || err == nil || errors.Is(err, ErrLockBusy):
 			finished, failures.warned = slot, false
-			if run.began && err != nil {
-				c.logger.Log(ctx, c.levelOf(err), "quorate: the job has failed", "job", name, "slot", slot, "error", err)
-			}
 		case errors.Is(err, ErrInvalidArgument):
 			return err
 		default:
@@ -157,36 +194,15 @@ func (c *Client) Every(ctx context.Context, name string, period time.Duration, w
 	return c.endOfJob(ctx)
 }
 
-// Lead runs work whenever the caller is the leader. After a loss it cancels the context of work, waits for work to return,
-// and campaigns again. It outlasts outages and refusals.
-//
-// If work returns while the caller leads, Lead resigns and returns that result. It also returns for a wrong argument, at
-// the end of ctx or of a [Wait], or with [ErrClosed].
-func (c *Client) Lead(ctx context.Context, name, value string, work func(context.Context, *Leadership) error, opts ...CampaignOption) error {
-	running, cancel := c.untilStopping(ctx)
-	defer cancel()
-	for failures := (retryLog{client: c, name: name}); c.endOfJob(ctx) == nil; {
-		var began, finished bool
-		var result error
-		err := c.WithLeadership(ctx, name, value, func(ctx context.Context, l *Leadership) error {
-			began, result = true, work(ctx, l)
-			finished = l.Check() == nil
-			return nil
-		}, opts...)
-		switch {
-		case finished:
-			return result
-		case c.endOfJob(ctx) != nil:
-		case began:
-			failures.warned = false
-			c.logger.Warn("quorate: the leadership is lost; campaigning again", "election", name, "error", err)
-		case errors.Is(err, ErrInvalidArgument), errors.Is(err, ErrLockBusy), errors.Is(err, ErrLockConflict), errors.Is(err, ErrTooLarge):
-			return err
-		default:
-			c.sleep(running, failures.note(err))
+// logEnd warns if loop ends unasked, because a program that has started it with "go" does not see its result.
+func (c *Client) logEnd(ctx context.Context, what, name string, loop func() error) (err error) {
+	err = errPanicked
+	defer func() {
+		if c.endOfJob(ctx) == nil {
+			c.logger.Warn("quorate: the "+what+" has ended for good", "name", name, "cause", cmp.Or(err, errors.New("the work has returned")))
 		}
-	}
-	return c.endOfJob(ctx)
+	}()
+	return loop()
 }
 
 // endOfJob returns why a job must end, or nil.

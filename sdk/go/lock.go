@@ -3,8 +3,12 @@
 package quorate
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
+	"os"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -19,6 +23,14 @@ const (
 
 	keyDeleted = "its key was deleted, by a forced release or the end of its lease"
 )
+
+// processOwner names the holder of a lock without an [Owner]. It plays no part in [Reentrant].
+var processOwner = sync.OnceValue(func() string {
+	const bytesMax = 256 // A member refuses a longer owner.
+	host, _ := os.Hostname()
+	pid := fmt.Sprint(":", os.Getpid())
+	return cmp.Or(strings.ToValidUTF8(host[:min(len(host), bytesMax-len(pid))], ""), "unknown") + pid
+})
 
 // Guard is a held lock. It counts as lost before the cluster can grant the lock to another caller, and as soon as the
 // client sees a forced release. A loss is final. Always close a guard, also after a loss.
@@ -80,7 +92,7 @@ func (c *Client) lock(ctx context.Context, name string, o *options) (*Guard, err
 	ask := func(ctx context.Context, cn *conn, ttlMs, waitMs uint64) (*pb.AcquireResponse, error) {
 		in := &pb.AcquireRequest{
 			Name: []byte(name), AcquireId: id, TtlMs: ttlMs, WaitMs: waitMs,
-			Mode: o.mode, Permits: uint32(o.permits), Owner: o.owner, LockDelayMs: uint64(o.delay.Milliseconds()),
+			Mode: o.mode, Permits: uint32(o.permits), Owner: cmp.Or(o.owner, processOwner()), LockDelayMs: uint64(o.delay.Milliseconds()),
 		}
 		if o.wait != nil && *o.wait <= 0 {
 			in.TryOnly, in.WaitMs = true, 0

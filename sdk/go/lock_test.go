@@ -3,6 +3,9 @@ package quorate_test
 import (
 	"context"
 	"errors"
+	"fmt"
+	"os"
+	"strings"
 	"testing"
 	"time"
 
@@ -90,6 +93,24 @@ func TestShortestWaitWinsAFreeElection(t *testing.T) {
 	leadership := must(q.Campaign(ctx, "free", "first", quorate.Wait(0), quorate.TTL(patience)))
 	wantError(t, errorOf(q.Campaign(ctx, "free", "second", quorate.Wait(0))), quorate.ErrLockBusy)
 	wantEqual(t, "the leader", *must(q.Leader(ctx, "free")), quorate.Leader{Term: leadership.Token(), Value: "first"})
+}
+
+func TestNestedLockInAnotherModeFails(t *testing.T) {
+	t.Parallel()
+	ctx, q := connect(t)
+	exclusive, sharing := []quorate.LockOption{quorate.TTL(patience)}, []quorate.LockOption{quorate.TTL(patience), quorate.Shared()}
+	for _, modes := range [][2][]quorate.LockOption{{exclusive, sharing}, {sharing, exclusive}} {
+		inner := func(held context.Context, _ *quorate.Guard) error { return errorOf(q.Lock(held, "modes", modes[1]...)) }
+		wantError(t, q.WithLock(ctx, "modes", inner, modes[0]...), quorate.ErrLockConflict)
+	}
+}
+
+func TestDefaultOwnerJoinsNoHold(t *testing.T) {
+	t.Parallel()
+	ctx, q := connect(t)
+	guard, owner := must(q.Lock(ctx, "unowned", quorate.Reentrant(), quorate.TTL(patience))), fmt.Sprint(must(os.Hostname()), ":", os.Getpid())
+	wantEqual(t, "the contender names the process", strings.Contains(must(q.Get(ctx, guard.Key())).Value, owner), true)
+	wantError(t, errorOf(q.Lock(ctx, "unowned", quorate.Reentrant(), quorate.Wait(0))), quorate.ErrLockBusy)
 }
 
 func TestNestedLockFailsOrJoins(t *testing.T) {

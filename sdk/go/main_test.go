@@ -38,11 +38,11 @@ func TestMain(m *testing.M) {
 }
 
 // connect returns a client of the shared member, and a context that ends a test that hangs.
-func connect(t *testing.T) (context.Context, *quorate.Client) {
+func connect(t *testing.T, opts ...quorate.ClientOption) (context.Context, *quorate.Client) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	t.Cleanup(cancel)
-	return ctx, shared.Connect(t, quorate.WithTimeout(patience))
+	return ctx, shared.Connect(t, append(opts, quorate.WithTimeout(patience))...)
 }
 
 func must[T any](value T, err error) T {

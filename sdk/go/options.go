@@ -250,7 +250,7 @@ func Permits(n int) LockOption {
 	})
 }
 
-// Owner names the holder for operators who inspect the lock, and for [Reentrant].
+// Owner names the holder for operators who inspect the lock, and for [Reentrant]. Without it, operators see HOST:PID.
 func Owner(name string) LockOption { return option(func(o *options) { o.owner = name }) }
 
 // Reentrant joins a hold that the caller already has. That is the hold of the work to which the context belongs, or this

@@ -79,7 +79,7 @@ func (c *Client) Services(ctx context.Context) iter.Seq2[ServiceSummary, error] 
 func (c *Client) followService(name string, o *options) *Service {
 	s := &Service{client: c, name: name, tags: o.tags, zone: o.zone, started: make(chan *Error, 1)}
 	s.backends = map[string]*backend{}
-	s.file = c.copyFile(s.wire, append([]string{"service", name, o.onlyZone}, slices.Sorted(slices.Values(o.tags))...)...)
+	s.file = c.copyFile(s.wire, "service", name, append([]string{o.onlyZone}, slices.Sorted(slices.Values(o.tags))...)...)
 	s.ctx, s.stop = context.WithCancel(c.closing)
 	c.spawn(func() { s.run(o.onlyZone) })
 	return s

@@ -47,6 +47,8 @@ type monitor struct {
 	failing atomic.Bool           // A request has failed since the last answer of a quorum.
 	outage  atomic.Pointer[Error] // The cause, while the client is interrupted.
 
+	lastOutage atomic.Pointer[time.Time] // When an outage last failed a call, or ended.
+
 	mu      sync.Mutex // Orders the changes and their log lines. Readers do not take it.
 	since   time.Time
 	probing bool
@@ -77,6 +79,24 @@ func (m *monitor) failed(failure *Error, atOnce bool) {
 	}
 }
 
+// gaveUp notes the final error of a call, and returns it.
+func (m *monitor) gaveUp(failure *Error) *Error {
+	if isOutage(failure) {
+		m.noteOutage()
+	}
+	return failure
+}
+
+func (m *monitor) noteOutage() {
+	now := time.Now()
+	m.lastOutage.Store(&now)
+}
+
+func (m *monitor) hadOutageSince(since time.Time) bool {
+	last := m.lastOutage.Load()
+	return last != nil && last.After(since)
+}
+
 func (m *monitor) sawQuorum() {
 	if !m.failing.Load() {
 		return
@@ -85,6 +105,7 @@ func (m *monitor) sawQuorum() {
 	defer m.mu.Unlock()
 	m.failing.Store(false)
 	if m.outage.Swap(nil) != nil {
+		m.noteOutage()
 		m.client.logger.Warn("quorate: the Quorate cluster is reachable again")
 		m.states.add(ClientConnected)
 	}

@@ -61,6 +61,13 @@ func (w *writeIDs) sawLogIndex(cluster, index uint64) {
 	w.seenAt = time.Now()
 }
 
+// lastCluster returns the id of the cluster that has answered last, or 0. Each handshake tells it, also without a quorum.
+func (w *writeIDs) lastCluster() uint64 {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.cluster
+}
+
 func (w *writeIDs) isStale() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -16,6 +16,7 @@ import (
 	"github.com/go-co-op/gocron/v2"
 
 	"quorate.invalid/quorate"
+	"quorate.invalid/quorate/internal/scheduled"
 )
 
 // The causes for which a scheduler leaves a job to another one, beside [quorate.ErrLockBusy].
@@ -28,28 +29,70 @@ var (
 //
 // A lock alone would run a short job twice if the clocks differ. So each job also runs at most once in each period of the
 // wall clock. Give the interval of the most frequent job, such as time.Minute for a crontab.
+//
+// A slower job is also skipped if another scheduler has run it since it was last due in this one. So each scheduler
+// needs its own locker. Periods count in UTC; for one above an hour, see [NewLockerIn].
+//
+// gocron does not tell a locker whether the job has failed, so the job's last run has the result "ended".
 func NewLocker(client *quorate.Client, dir string, period time.Duration) (gocron.Locker, error) {
+	return NewLockerIn(client, dir, period, nil)
+}
+
+// NewLockerIn is [NewLocker] for a schedule in a time zone. A period above an hour then follows the clock of that zone, so
+// a daily job also runs on the day that summer time shortens. All schedulers must give the same zone. Nil means none.
+func NewLockerIn(client *quorate.Client, dir string, period time.Duration, zone *time.Location) (gocron.Locker, error) {
 	if period < time.Millisecond {
 		return nil, fmt.Errorf("quorategocron: %w: the period is %v; give a duration such as time.Minute", quorate.ErrInvalidArgument, period)
 	}
-	return locker{client, strings.TrimSuffix(dir, "/"), period.Milliseconds()}, nil
+	return &locker{client: client, dir: strings.TrimSuffix(dir, "/"), period: period, zone: zone, created: time.Now()}, nil
 }
 
 type locker struct {
-	client   *quorate.Client
-	dir      string
-	periodMs int64
+	client  *quorate.Client
+	dir     string
+	period  time.Duration
+	zone    *time.Location
+	created time.Time
+	lastDue sync.Map // The slot in which each job was last due in this scheduler.
+}
+
+func (l *locker) slot(now time.Time) int64 {
+	// A timer may fire a moment before its time on the wall clock.
+	now = now.Add(min(l.period/10, time.Second))
+	// With the zone, shorter slots would repeat when summer time ends.
+	if l.zone != nil && l.period > time.Hour {
+		_, offset := now.In(l.zone).Zone()
+		now = now.Add(time.Duration(offset) * time.Second)
+	}
+	return now.UnixMilli() / l.period.Milliseconds() * l.period.Milliseconds()
+}
+
+// covered notes that a job is due, and returns the first slot in which a run of another scheduler replaces this one.
+// gocron does not tell the job's interval, but the time since the job was last due does.
+func (l *locker) covered(key string, slot int64) int64 {
+	before := l.slot(l.created)
+	if last, known := l.lastDue.Swap(key, slot); known {
+		before = last.(int64)
+	}
+	// A run in the first tenth of the interval is the previous run, which has begun late.
+	return min(slot, before+(slot-before)/10+1)
 }
 
 // Lock runs a work that lasts until Unlock, so that the client's Close waits for the job.
-func (l locker) Lock(ctx context.Context, key string) (gocron.Lock, error) {
+func (l *locker) Lock(ctx context.Context, key string) (gocron.Lock, error) {
+	return l.lockSlot(ctx, key, l.slot(time.Now()))
+}
+
+func (l *locker) lockSlot(ctx context.Context, key string, slot int64) (gocron.Lock, error) {
 	// The default name of a job has the slashes of its package's path.
 	name := l.dir + "/" + url.PathEscape(key)
-	// A timer may fire a moment before its time on the wall clock.
-	slot := (time.Now().UnixMilli() + min(l.periodMs/10, 1000)) / l.periodMs * l.periodMs
+	call := &scheduled.Call{Covered: l.covered(key, slot)}
+	if l.zone == nil {
+		call.PeriodInUTC = l.period
+	}
 	began, finished, result := make(chan struct{}), make(chan struct{}), make(chan error, 1)
 	go func() {
-		ran, err := l.client.Once(ctx, name, slot, func(context.Context, *quorate.Guard, int64) error {
+		ran, err := l.client.Once(scheduled.With(ctx, call), name, slot, func(context.Context, *quorate.Guard, int64) error {
 			close(began)
 			<-finished
 			return nil

@@ -106,12 +106,8 @@ func (a *adapter) run(ctx context.Context, r *request) (result, error) {
 
 	case "once", "every", "lead":
 		return a.job(ctx, q, r), nil
-	case "finish":
-		var err error
-		if r.Fail {
-			err = errors.New("the work has failed")
-		}
-		a.handle(r.Handle).(*job).finish <- foreign(err)
+	case "finish", "write":
+		a.handle(r.Handle).(*job).orders <- r
 		return result{}, nil
 
 	case "config":

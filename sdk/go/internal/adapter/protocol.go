@@ -27,6 +27,7 @@ type request struct {
 
 	Owner, Record, Method, Body string
 	Reentrant, Background, Fail bool
+	Steered, Fenced, Hide       bool
 	Slot                        int64 `json:"slot,string"`
 
 	Compares        []compare

@@ -5,13 +5,14 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 
 	"quorate.invalid/quorate"
 )
 
 type job struct {
 	cancel context.CancelFunc
-	finish chan error
+	orders chan *request // Each is a finish or a write.
 	done   chan struct{}
 }
 
@@ -23,7 +24,7 @@ func (j *job) Close() error {
 
 func (a *adapter) job(ctx context.Context, q *quorate.Client, r *request) result {
 	ctx, cancel := context.WithCancel(ctx)
-	j := &job{cancel, make(chan error, 1), make(chan struct{})}
+	j := &job{cancel, make(chan *request, 16), make(chan struct{})}
 	return result{handle: j, events: func(emit emit) {
 		defer close(j.done)
 		work := func(ctx context.Context, guard *quorate.Guard, slot int64) error {
@@ -33,15 +34,19 @@ func (a *adapter) job(ctx context.Context, q *quorate.Client, r *request) result
 			if r.Op != "lead" {
 				began["slot"] = decimal(slot)
 			}
-			if emit("began", began); r.Op == "every" {
+			if emit("began", began); r.Op == "every" && !r.Steered {
 				return nil
 			}
 			defer context.AfterFunc(ctx, func() { emit("cancelled", object{}) })()
-			select {
-			case err := <-j.finish:
-				return err
-			case <-a.inputEnded:
-				return nil
+			for {
+				select {
+				case order := <-j.orders:
+					if err := obey(ctx, q, guard, order, emit); err != nil || order.Op == "finish" {
+						return err
+					}
+				case <-a.inputEnded:
+					return nil
+				}
 			}
 		}
 		var err error
@@ -57,8 +62,34 @@ func (a *adapter) job(ctx context.Context, q *quorate.Client, r *request) result
 		}
 		if err == nil {
 			emit("done", done)
-		} else if !errors.Is(err, context.Canceled) {
+		} else if ctx.Err() == nil || !errors.Is(err, context.Canceled) {
+			if !errors.As(err, new(*quorate.Error)) {
+				err = foreign(err)
+			}
 			emit("error", object{"error": errorJSON(err)})
 		}
 	}}
+}
+
+// obey carries out a finish or a write inside the work.
+func obey(ctx context.Context, q *quorate.Client, guard *quorate.Guard, order *request, emit emit) (err error) {
+	// A work that was told to stop can still save its progress.
+	switch ctx = context.WithoutCancel(ctx); {
+	case order.Fail:
+		return foreign(errors.New("the work has failed"))
+	case order.Op == "finish":
+		return nil
+	case order.Fenced:
+		err = guard.Put(ctx, order.Key, "1")
+	default:
+		_, err = q.Put(ctx, order.Key, "1")
+	}
+	if err == nil {
+		emit("wrote", object{})
+		return nil
+	}
+	if emit("failed", object{}); order.Hide {
+		return errors.New("the work cannot go on")
+	}
+	return fmt.Errorf("the work cannot write: %w", err)
 }
