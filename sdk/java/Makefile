@@ -26,16 +26,18 @@ STUB_INPUTS := wire/pom.xml $(sort $(wildcard ../../proto/quorate/v1/*.proto))
 
 stamp = $(OUT)/$(1)/stamp-$(shell sha256sum $(2) | sha256sum | cut -c1-16)
 TOOLS := $(call stamp,tools,tools/pom.xml)
+EXAMPLES := $(call stamp,examples,examples/pom.xml)
 STUBS := $(call stamp,stubs,$(STUB_INPUTS))
-CLASSES := $(call stamp,classes,Makefile $(STUB_INPUTS) $(SOURCES))
+CLASSES := $(call stamp,classes,Makefile examples/pom.xml $(STUB_INPUTS) $(SOURCES))
 ARCHIVE := $(subst /classes/stamp,/archive/stamp,$(CLASSES))
-VERIFIED := $(call stamp,verified,Makefile tools/pom.xml $(STUB_INPUTS) $(SOURCES) $(NEIGHBOURS))
+VERIFIED := $(call stamp,verified,Makefile examples/pom.xml tools/pom.xml $(STUB_INPUTS) $(SOURCES) $(NEIGHBOURS))
 PACKAGED := $(call stamp,packaged,Makefile quorate.pom NOTICE ../../LICENSE $(STUB_INPUTS) $(LIBRARY))
 EMPTY = echo "java: making $(@D)" && rm -rf $(@D) && mkdir -p $(@D)
 
 NAME := quorate-$(shell sed -n 's|^  <version>\(.*\)</version>|\1|p' quorate.pom)
 DEPENDENCIES = $(OUT)/stubs/wire.jar:$(OUT)/stubs/stubs.jar:$$(cat $(OUT)/stubs/classpath)
-CLASS_PATH = $(DEPENDENCIES):$(OUT)/classes/classes.jar
+WITH_EXAMPLES = $(DEPENDENCIES):$$(cat $(OUT)/examples/classpath)
+CLASS_PATH = $(WITH_EXAMPLES):$(OUT)/classes/classes.jar
 # The archive has the classes that a client needs, parsed and verified. The JVM's own log must not go to stdout.
 SHARED = -XX:SharedArchiveFile=$(OUT)/archive/classes.jsa -Xlog:disable -Xlog:all=warning:stderr
 # The JDK's HTTP client sends the name of a service as Host only with this property.
@@ -72,9 +74,9 @@ test-released: $(CLASSES)
 bench: $(CLASSES)
 	@java -cp $(CLASS_PATH) Bench
 
-$(TOOLS):
+$(TOOLS) $(EXAMPLES):
 	@$(EMPTY)
-	@$(MVN) -f tools/pom.xml $(DEPENDENCY):build-classpath -Dmdep.outputFile=$(@D)/classpath
+	@$(MVN) -f $(notdir $(@D))/pom.xml $(DEPENDENCY):build-classpath -Dmdep.outputFile=$(@D)/classpath
 	@touch $@
 
 $(STUBS):
@@ -82,9 +84,9 @@ $(STUBS):
 	@$(MVN) -f wire/pom.xml -Dquorate.target=$(@D) package $(DEPENDENCY):build-classpath -Dmdep.outputFile=$(@D)/classpath
 	@touch $@
 
-$(CLASSES): | $(STUBS)
+$(CLASSES): | $(STUBS) $(EXAMPLES)
 	@$(EMPTY)
-	@$(JAVAC) --release 17 -cp $(DEPENDENCIES) -d $(@D)/classes $(SOURCES)
+	@$(JAVAC) --release 17 -cp $(WITH_EXAMPLES) -d $(@D)/classes $(SOURCES)
 	@jar --create --no-compress --file $(@D)/classes.jar -C $(@D)/classes .
 	@touch $@
 
@@ -94,12 +96,12 @@ $(ARCHIVE): | $(CLASSES)
 	@touch $@
 
 # doclint would also demand a tag for each parameter, so only its complaints about missing comments count.
-$(VERIFIED): | $(STUBS) $(TOOLS)
+$(VERIFIED): | $(STUBS) $(TOOLS) $(EXAMPLES)
 	@$(EMPTY)
 	@$(FORMAT) --dry-run --set-exit-if-changed $(SOURCES) $(NEIGHBOURS) || { echo 'run "make format" for these files'; exit 1; }
 	@$(JAVAC) $(addprefix -J,$(INTERNALS)) --release 17 -Xlint:all -Werror -Xdoclint:all,-missing \
 		-XDcompilePolicy=simple --should-stop=ifError=FLOW -processorpath $$(cat $(OUT)/tools/classpath) \
-		'-Xplugin:ErrorProne -Xep:DefaultPackage:OFF' -cp $(DEPENDENCIES) -d $(@D)/classes $(SOURCES)
+		'-Xplugin:ErrorProne -Xep:DefaultPackage:OFF' -cp $(WITH_EXAMPLES) -d $(@D)/classes $(SOURCES)
 	@$(JAVAC) -Xdoclint:missing/protected -Xmaxwarns 9999 -cp $(DEPENDENCIES) -d $(@D)/classes $(LIBRARY) 2> $(@D)/doclint
 	! grep 'no comment' $(@D)/doclint
 	@touch $@

@@ -198,6 +198,7 @@ public final class Adapter {
                 }
             }
             case "finish" -> ((Background) handle).finish(r.isTrue("fail"));
+            case "write" -> ((Background) handle).write(q, r);
             case "report_failure" -> {
                 var service = (Service) handle;
                 service.instances().stream()
@@ -381,7 +382,7 @@ public final class Adapter {
         };
     }
 
-    private static void errorEvent(CompletableFuture<Void> end, Consumer<Json> events) {
+    static void errorEvent(CompletableFuture<Void> end, Consumer<Json> events) {
         var unused = end.exceptionally(error -> {
             events.accept(Json.error(unwrap(error)).with("event", "error"));
             return null;

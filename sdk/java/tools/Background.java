@@ -6,12 +6,18 @@ import quorate.Election;
 import quorate.Guard;
 import quorate.Job;
 import quorate.JobBuilder;
+import quorate.Quorate;
+import quorate.QuorateException;
 
 /** The adapter's handle of a job, whose work returns when the runner says so. */
 final class Background implements AutoCloseable {
-    /** One entry ends one run. True makes it fail. */
-    private final BlockingQueue<Boolean> finishes = new LinkedBlockingQueue<>();
+    /** An order of the runner, which the work carries out. */
+    private interface Step {
+        /** Returns false if the work returns. */
+        boolean run(Guard guard, Consumer<Json> events);
+    }
 
+    private final BlockingQueue<Step> steps = new LinkedBlockingQueue<>();
     private final CompletableFuture<Job<?>> job = new CompletableFuture<>();
     private volatile boolean ending;
 
@@ -19,7 +25,8 @@ final class Background implements AutoCloseable {
         return new Adapter.Opened(this, new Json(), events -> {
             try {
                 boolean ran = builder.once(
-                        r.number("slot"), (guard, slot) -> work(began(guard).withLong("slot", slot), events));
+                        r.number("slot"),
+                        (guard, slot) -> work(guard, began(guard).withLong("slot", slot), events));
                 events.accept(Json.of("event", "done").with("ran", ran));
             } catch (RuntimeException error) {
                 events.accept(failed(error));
@@ -29,15 +36,19 @@ final class Background implements AutoCloseable {
 
     Adapter.Opened every(JobBuilder builder, Request r) {
         return new Adapter.Opened(this, new Json(), events -> {
-            JobBuilder.Work work = (guard, slot) -> events.accept(began(guard).withLong("slot", slot));
-            job.complete(builder.every(r.millis("period_ms").orElseThrow(), work));
+            JobBuilder.Work work = r.isTrue("steered")
+                    ? (guard, slot) -> work(guard, began(guard).withLong("slot", slot), events)
+                    : (guard, slot) -> events.accept(began(guard).withLong("slot", slot));
+            Job<Void> schedule = builder.every(r.millis("period_ms").orElseThrow(), work);
+            job.complete(schedule);
+            Adapter.errorEvent(schedule.result(), events);
         });
     }
 
     Adapter.Opened lead(Election election, Request r) {
         return new Adapter.Opened(this, new Json(), events -> {
             Job<Json> leader = election.lead(r.bytes("value"), guard -> {
-                work(began(guard), events);
+                work(guard, began(guard), events);
                 return null;
             });
             job.complete(leader);
@@ -48,7 +59,25 @@ final class Background implements AutoCloseable {
     }
 
     void finish(boolean fails) {
-        finishes.add(fails);
+        steps.add((guard, events) -> {
+            if (fails) {
+                throw new IllegalStateException("the runner lets the work fail");
+            }
+            return false;
+        });
+    }
+
+    void write(Quorate client, Request r) {
+        steps.add((guard, events) -> {
+            try {
+                (r.isTrue("fenced") ? guard : client).put(r.text("key"), "1");
+            } catch (QuorateException error) {
+                events.accept(Json.of("event", "failed"));
+                throw new IllegalStateException("the work cannot go on", r.isTrue("hide") ? null : error);
+            }
+            events.accept(Json.of("event", "wrote"));
+            return true;
+        });
     }
 
     void finishAll() {
@@ -69,14 +98,13 @@ final class Background implements AutoCloseable {
         return Json.error(Adapter.unwrap(error)).with("event", "error");
     }
 
-    private void work(Json began, Consumer<Json> events) {
+    private void work(Guard guard, Json began, Consumer<Json> events) {
         events.accept(began);
         while (!ending) {
             try {
-                if (finishes.take()) {
-                    throw new IllegalStateException("the runner lets the work fail");
+                if (!steps.take().run(guard, events)) {
+                    return;
                 }
-                return;
             } catch (InterruptedException signal) {
                 events.accept(Json.of("event", "cancelled"));
             }

@@ -107,7 +107,7 @@ final class Balancer {
         return better.isEmpty() ? candidates : better;
     }
 
-    private boolean spendRetry() {
+    synchronized boolean spendRetry() {
         long nowMs = clockMs.getAsLong();
         double grown = budget + (nowMs - budgetAtMs) / 1000.0 * RETRIES_PER_SECOND;
         budget = Math.min(grown, RETRIES_MAX);

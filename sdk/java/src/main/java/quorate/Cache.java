@@ -35,7 +35,6 @@ public final class Cache implements AutoCloseable {
     private final boolean storesAll;
 
     private volatile Failure failure;
-    private volatile long clusterId;
 
     /** The generation of the tree that came from the copy, or 0. */
     private volatile long copiedGeneration;
@@ -64,17 +63,26 @@ public final class Cache implements AutoCloseable {
         copy.flush();
     }
 
-    private void openCopy(WatchResponse stored, Failure why) {
+    private boolean openCopy(WatchResponse stored, Failure why) {
+        if (copy.isForeign(stored.getHeader(), core.clusterId, path)) {
+            return false;
+        }
         copiedGeneration = 1;
         staleness.begin(why);
-        trees.replace(stored.getHeader().getRevision(), stored.getEventsList());
+        trees.replace(stored.getHeader().getClusterId(), stored.getHeader().getRevision(), stored.getEventsList());
         loaded.complete(null);
+        return true;
+    }
+
+    /** The cluster of the newest tree. */
+    long clusterId() {
+        return trees.clusterId();
     }
 
     /** A tree from the copy is not written back, because another process may have stored a newer one. */
     void store(Tree tree) {
         if (tree.generation() > copiedGeneration) {
-            copy.store(() -> tree.toCopy(clusterId));
+            copy.store(tree::toCopy);
         }
     }
 
@@ -187,8 +195,7 @@ public final class Cache implements AutoCloseable {
 
         @Override
         public void state(long newRevision, List<Event> events) {
-            clusterId = entry.clusterId();
-            trees.replace(newRevision, events);
+            trees.replace(entry.clusterId(), newRevision, events);
             staleness.end();
             core.reach.sawQuorum();
             publish();
@@ -203,7 +210,7 @@ public final class Cache implements AutoCloseable {
 
         private void publish() {
             if (storesAll) {
-                copy.store(() -> trees.current().toCopy(clusterId));
+                copy.store(() -> trees.current().toCopy());
             }
             wake();
             listeners.changed();

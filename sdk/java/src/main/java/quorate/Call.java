@@ -309,6 +309,7 @@ final class Call<Q, A> {
             outcome = outcome.saying(outcome.message() + "; the write may have been applied");
         }
         core.calls.remove(this);
+        core.reach.gaveUp(failure);
         onFailure.accept(outcome);
         result.completeExceptionally(new Failure.Thrown(outcome, used));
     }

@@ -224,6 +224,7 @@ final class Claim<Q, A> implements Core.Resource {
             core.cleanUp(protocol.withdraw(), ttlMs);
         }
         core.forget(this);
+        core.reach.gaveUp(failure);
         result.completeExceptionally(failure.with(Happened.NO).thrown());
     }
 

@@ -50,9 +50,10 @@ public final class Config<T> implements AutoCloseable {
     private volatile Change<T> current;
     private volatile Invalid invalid;
 
-    // After the constructor, only the listener of the cache uses these.
-    private Tree valid = Tree.of(WatchResponse.getDefaultInstance());
+    // After the constructor, only the listener of the cache writes these.
+    private volatile Tree valid = Tree.of(WatchResponse.getDefaultInstance());
     private Tree seen;
+    private boolean warnedOfCluster;
 
     Config(Core core, String path, Parser<T> parser) {
         this.path = path;
@@ -81,14 +82,17 @@ public final class Config<T> implements AutoCloseable {
         return Optional.ofNullable(invalid);
     }
 
-    /** Returns true while the state may be out of date, because of an outage or a refusal. */
+    /**
+     * Returns true while the value may be out of date: in an outage, after a refusal, or while it is from another cluster
+     * than the one that answers.
+     */
     public boolean isStale() {
-        return cache.isStale();
+        return cache.isStale() || isForeign();
     }
 
     /** Returns the cause of {@link #isStale}. */
     public Optional<QuorateException> staleCause() {
-        return cache.staleCause();
+        return cache.staleCause().or(() -> isForeign() ? Optional.of(foreign().exception()) : Optional.empty());
     }
 
     /** Calls the listener with the present value, and with each later one. Quick changes may come as one. */
@@ -111,13 +115,14 @@ public final class Config<T> implements AutoCloseable {
         seen = cache.snapshot();
         accept(seen).ifPresent(cause -> {
             WatchResponse stored = copy.read(WatchResponse.parser());
-            if (stored == null || accept(Tree.of(stored)).isPresent()) {
+            boolean isForeign = stored != null && copy.isForeign(stored.getHeader(), seen.clusterId, path);
+            if (stored == null || isForeign || accept(Tree.of(stored)).isPresent()) {
                 throw new Failure(
                                 Failure.Nature.FINAL,
                                 QuorateException.Kind.FIX_REQUEST,
                                 Reason.INVALID_ARGUMENT,
                                 QuorateException.Happened.NO,
-                                describe(cause),
+                                describe(cause) + (isForeign ? Copy.FOREIGN : ""),
                                 0,
                                 cause)
                         .exception();
@@ -127,9 +132,15 @@ public final class Config<T> implements AutoCloseable {
     }
 
     private void update(Tree tree) {
-        boolean isNew = !tree.differences(seen).isEmpty();
+        boolean isNew =
+                tree.clusterId != seen.clusterId || !tree.differences(seen).isEmpty();
         seen = tree;
         if (tree.differences(valid).isEmpty()) {
+            // A restore gives the same keys a new cluster id, which the copy needs too.
+            if (tree.clusterId != valid.clusterId) {
+                cache.store(tree);
+                keep(tree);
+            }
             invalid = null;
         } else if (isNew) {
             accept(tree).ifPresent(this::refuse);
@@ -147,12 +158,30 @@ public final class Config<T> implements AutoCloseable {
         cache.store(tree);
         invalid = null;
         current = new Change<>(value, tree.revision(), tree.differences(valid));
-        valid = tree;
+        keep(tree);
         changes.changed();
         return Optional.empty();
     }
 
+    private void keep(Tree tree) {
+        valid = tree;
+        warnedOfCluster = false;
+    }
+
+    private boolean isForeign() {
+        return valid.clusterId != cache.clusterId();
+    }
+
+    private Failure foreign() {
+        String text = "the value of " + path + " is from another cluster, and is stale until this one has valid keys";
+        return Failure.local(QuorateException.Kind.FIX_REQUEST, Reason.PRECONDITION, text);
+    }
+
     private void refuse(Exception cause) {
+        if (seen.clusterId != valid.clusterId && !warnedOfCluster) {
+            warnedOfCluster = true;
+            Log.warn("%s", foreign().message());
+        }
         Log.warn("%s; the last valid value stays in use", describe(cause));
         invalid = new Invalid(seen.revision(), seen.differences(valid), cause);
         refusals.changed();

@@ -183,6 +183,9 @@ final class Connection {
                     .thrown();
         }
         clusterId = answer.getHeader().getClusterId();
+        if (clusterId != 0) {
+            core.clusterId = clusterId;
+        }
         core.writeIds.sawStatus(clusterId, answer.getAppliedIndex());
         verified = true;
     }

@@ -14,6 +14,7 @@ import java.util.function.Supplier;
 import quorate.internal.google.protobuf.ByteString;
 import quorate.internal.google.protobuf.MessageLite;
 import quorate.internal.google.protobuf.Parser;
+import quorate.internal.v1.Header;
 
 /**
  * The last state of one cache, configuration or service on disk. Without a folder for copies, it does nothing.
@@ -22,6 +23,9 @@ import quorate.internal.google.protobuf.Parser;
  * rename, and a damaged file counts as none. The loop never touches the disk.
  */
 final class Copy {
+    /** Ends the message of a start that has failed in spite of a copy. */
+    static final String FOREIGN = "; the copy on disk is from another cluster";
+
     private static final ByteString FORMAT = ByteString.copyFromUtf8("quorate-java-copy-1\n");
     private static final int BODY_AT = FORMAT.size() + 32;
 
@@ -33,6 +37,7 @@ final class Copy {
     private final Object writing = new Object();
     private Supplier<MessageLite> pending;
     private volatile long writtenAtMs = Loop.NEVER_MS;
+    private volatile boolean warned;
 
     Copy(Core core, String kind, ByteString subject) {
         this.core = core;
@@ -58,6 +63,16 @@ final class Copy {
             Log.debug("there is no usable copy: %s", unreadable);
         }
         return null;
+    }
+
+    /** Returns true, and warns once, if the copy is not from the cluster that has answered. Its id is 0 if none has. */
+    boolean isForeign(Header stored, long clusterId, String label) {
+        boolean differs = clusterId != 0 && stored.getClusterId() != clusterId;
+        if (differs && !warned) {
+            warned = true;
+            Log.warn("the copy of %s is from another cluster, and is not used", label);
+        }
+        return differs;
     }
 
     /** Stores the state soon. The supplier runs on the thread that writes. */

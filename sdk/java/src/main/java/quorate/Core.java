@@ -13,6 +13,7 @@ import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.BiConsumer;
 import java.util.function.Consumer;
 import java.util.function.Function;
+import java.util.function.Predicate;
 import java.util.function.Supplier;
 
 /**
@@ -54,6 +55,10 @@ final class Core {
     final Scopes scopes = new Scopes();
     final Shutdown shutdown;
     final AtomicBoolean warnedOfCopies = new AtomicBoolean();
+    final Set<String> warnedOfLastRuns = ConcurrentHashMap.newKeySet();
+
+    /** The cluster of the member that has last told its status, even without a quorum. 0 before that. */
+    volatile long clusterId;
 
     private final Set<Resource> resources = new HashSet<>();
     private final Set<CompletableFuture<?>> tracked = ConcurrentHashMap.newKeySet();
@@ -145,28 +150,29 @@ final class Core {
     /**
      * Like {@link #open}, with the timeout of a call, which counts only time without a transfer.
      *
-     * @param useCopy makes the resource ready during an outage, on the loop. Null without a copy.
+     * @param useCopy makes the resource ready during an outage, on the loop. Null without a copy. It returns false if
+     *     the copy is from another cluster.
      */
     void load(
             Resource resource,
             Runnable start,
             CompletableFuture<?> ready,
             Supplier<Failure> last,
-            Consumer<Failure> useCopy) {
+            Predicate<Failure> useCopy) {
         Runnable giveUp = () -> {
             Failure failure = Failure.timedOut(timeoutMs(), last.get());
-            if (useCopy != null && failure.isOutage()) {
-                useCopy.accept(failure);
-            } else {
+            reach.gaveUp(failure);
+            if (useCopy == null || !failure.isOutage()) {
                 ready.completeExceptionally(failure.thrown());
+            } else if (!useCopy.test(failure)) {
+                ready.completeExceptionally(
+                        failure.saying(failure.message() + Copy.FOREIGN).thrown());
             }
         };
         Runnable begin = () -> {
             start.run();
             Failure outage = reach.outage();
-            if (useCopy != null && outage != null && outage.isOutage()) {
-                useCopy.accept(outage);
-            } else {
+            if (useCopy == null || outage == null || !outage.isOutage() || !useCopy.test(outage)) {
                 afterStall(timeoutMs(), ready, giveUp);
             }
         };

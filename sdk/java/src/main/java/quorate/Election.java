@@ -66,7 +66,8 @@ public final class Election {
 
     /**
      * Runs the work in the background whenever this program is the leader. A loss interrupts the work. After its end, the
-     * job campaigns again, also through outages. If the work ends while it leads, the job resigns and has its result.
+     * job campaigns again. It does the same if the work fails because of an outage, or with any error during one. If the
+     * work returns, or fails at a healthy cluster, the job resigns, logs a warning, and ends with that result.
      */
     public <T> Job<T> lead(String value, Guard.Work<? super Leadership, T> work) {
         return lead(Arguments.utf8(value).toByteArray(), work);
@@ -75,37 +76,10 @@ public final class Election {
     /** Like {@link #lead(String, Guard.Work)}, for bytes. */
     public <T> Job<T> lead(byte[] value, Guard.Work<? super Leadership, T> work) {
         byte[] own = value.clone();
-        return Job.start(core, "the candidate for " + name.toStringUtf8(), job -> leadUntilDone(job, own, work));
-    }
-
-    private <T> T leadUntilDone(Job<T> job, byte[] value, Guard.Work<? super Leadership, T> work) {
-        while (!job.isStopped()) {
-            Leadership leadership;
-            try {
-                leadership = campaign(value);
-            } catch (QuorateException error) {
-                job.backOff(error);
-                continue;
-            }
-            boolean endsItself = false;
-            try (leadership) {
-                T result;
-                try {
-                    result = job.under(leadership, () -> leadership.interruptibly(() -> work.run(leadership)));
-                } finally {
-                    endsItself = !job.isStopped() && !leadership.wasLost();
-                }
-                if (endsItself) {
-                    return result;
-                }
-            } catch (RuntimeException error) {
-                if (endsItself && !leadership.wasLost()) {
-                    throw error;
-                }
-                Log.debug("the work of a former leader has ended: %s", error);
-            }
-        }
-        return null;
+        return Job.start(
+                core,
+                "the candidate for " + name.toStringUtf8(),
+                job -> new Candidate<>(core, job, ttlMs, work).run(() -> campaign(own)));
     }
 
     /** Reads the present leader. */

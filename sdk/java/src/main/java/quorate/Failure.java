@@ -1,7 +1,13 @@
 package quorate;
 
+import java.util.ArrayDeque;
 import java.util.Arrays;
+import java.util.Collections;
+import java.util.IdentityHashMap;
+import java.util.List;
+import java.util.Set;
 import java.util.concurrent.CompletionException;
+import java.util.function.Predicate;
 import quorate.QuorateException.Happened;
 import quorate.QuorateException.Kind;
 import quorate.internal.google.protobuf.Any;
@@ -166,6 +172,22 @@ record Failure(
         return text.toString();
     }
 
+    /** Whether the test holds for the error, or for any cause or suppressed error in it. These may form a cycle. */
+    static boolean anyIn(Throwable error, Predicate<Throwable> test) {
+        Set<Throwable> seen = Collections.newSetFromMap(new IdentityHashMap<>());
+        var open = new ArrayDeque<>(List.of(error));
+        while (!open.isEmpty()) {
+            Throwable next = open.remove();
+            if (seen.add(next)) {
+                Collections.addAll(open, next.getSuppressed());
+                if (next.getCause() != null) {
+                    open.add(next.getCause());
+                }
+            }
+        }
+        return seen.stream().anyMatch(test);
+    }
+
     static Throwable unwrap(Throwable error) {
         return error instanceof CompletionException && error.getCause() != null ? error.getCause() : error;
     }
@@ -193,6 +215,10 @@ record Failure(
     /** Refused credentials can be temporary too, but the cluster has answered then. */
     boolean isOutage() {
         return isTemporary() && reason != Reason.UNAUTHENTICATED;
+    }
+
+    boolean isInterrupt() {
+        return message != null && message.startsWith(INTERRUPTED.message);
     }
 
     boolean isTemporary() {

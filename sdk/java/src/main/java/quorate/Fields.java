@@ -1,16 +1,18 @@
 package quorate;
 
-import java.math.BigDecimal;
+import java.time.Duration;
 import java.util.Collections;
 import java.util.LinkedHashMap;
-import java.util.Locale;
+import java.util.List;
 import java.util.Map;
-import java.util.Optional;
 import java.util.function.Function;
 
 /**
  * The keys of a {@link Config}, for its parser. Names are relative to the path, as in {@code db/url}. The empty name is
  * the path's own key. A missing or malformed field throws an {@link IllegalArgumentException} that names its key.
+ *
+ * <p>A field is a key, or else a member of a JSON object above it. Its name matches without regard to case, {@code -} and
+ * {@code _}, and the exact spelling wins.
  */
 public final class Fields {
     /** Its message has no value, so it is safe for a log. */
@@ -22,44 +24,46 @@ public final class Fields {
         }
     }
 
-    private final String path;
-    private final String prefix;
     private final Tree tree;
+    private final Field root;
 
     Fields(String path, Tree tree) {
-        this.path = path;
-        this.tree = tree;
-        prefix = path.endsWith("/") ? path : path + "/";
+        this(tree, new Field(path, path.endsWith("/") ? path : path + "/", tree.all(), List.of()));
     }
 
-    /** Returns the keys with their bytes and revisions. */
+    private Fields(Tree tree, Field root) {
+        this.tree = tree;
+        this.root = root;
+    }
+
+    /** Returns all keys of the configuration, with their bytes and revisions. */
     public Tree tree() {
         return tree;
     }
 
-    /** Returns the texts of all fields by their names, in order, without Consul's folders. */
+    /** Returns the texts of all keys by their names, in order, without Consul's folders. */
     public Map<String, String> asMap() {
         Map<String, String> all = new LinkedHashMap<>();
-        tree.all().stream()
-                .filter(kv -> !(kv.key().endsWith("/") && kv.wire.getValue().isEmpty()))
-                .forEach(kv -> all.put(
-                        kv.key().startsWith(prefix) ? kv.key().substring(prefix.length()) : "", withoutMark(kv)));
+        for (KeyValue kv : root.keys) {
+            all.put(kv.key().startsWith(root.prefix) ? kv.key().substring(root.prefix.length()) : "", Field.textOf(kv));
+        }
         return Collections.unmodifiableMap(all);
     }
 
     /** Reads a required field as text. */
     public String text(String name) {
-        return read(name, "text", text -> text);
+        return find(name).text();
     }
 
     /** Like {@link #text(String)}, with a value for a missing key. If that is null, an empty key is null too. */
     public String text(String name, String fallback) {
-        return has(name) || (fallback != null && find(name).isPresent()) ? text(name) : fallback;
+        Field field = find(name);
+        return !field.hasText() || (fallback == null && field.isEmptyKey()) ? fallback : field.text();
     }
 
     /** Reads a required field as an integer of 32 bits. */
     public int integer(String name) {
-        return read(name, "an integer of 32 bits", text -> Integer.parseInt(text.strip()));
+        return read(name, "an integer of 32 bits", text -> Scalars.number(text).intValueExact());
     }
 
     /** Like {@link #integer(String)}, with a value for a missing or empty key. */
@@ -69,7 +73,7 @@ public final class Fields {
 
     /** Reads a required field as an integer of 64 bits. */
     public long number(String name) {
-        return read(name, "an integer of 64 bits", text -> Long.parseLong(text.strip()));
+        return read(name, "an integer of 64 bits", text -> Scalars.number(text).longValueExact());
     }
 
     /** Like {@link #number(String)}, with a value for a missing or empty key. */
@@ -79,7 +83,7 @@ public final class Fields {
 
     /** Reads a required field as a decimal number. */
     public double decimal(String name) {
-        return read(name, "a decimal number", text -> new BigDecimal(text.strip()).doubleValue());
+        return read(name, "a decimal number", Scalars::decimal);
     }
 
     /** Like {@link #decimal(String)}, with a value for a missing or empty key. */
@@ -89,7 +93,7 @@ public final class Fields {
 
     /** Reads a required field as true or false, yes or no, on or off, 1 or 0. */
     public boolean flag(String name) {
-        return read(name, "true or false", Fields::parseFlag);
+        return read(name, "true or false", Scalars::flag);
     }
 
     /** Like {@link #flag(String)}, with a value for a missing or empty key. */
@@ -97,48 +101,50 @@ public final class Fields {
         return has(name) ? flag(name) : fallback;
     }
 
-    private boolean has(String name) {
-        return find(name).filter(kv -> !kv.wire.getValue().isEmpty()).isPresent();
+    /** Reads a required field as a time with units, such as {@code 250ms}, {@code 1h30m} or {@code PT1M}. */
+    public Duration duration(String name) {
+        return read(name, "a duration with a unit, such as 30s", Scalars::duration);
     }
 
-    /** A directory above a field may have a JSON object, which the parser reads itself, but no other text. */
-    private Optional<KeyValue> find(String name) {
+    /** Like {@link #duration(String)}, with a value for a missing or empty key. */
+    public Duration duration(String name, Duration fallback) {
+        return has(name) ? duration(name) : fallback;
+    }
+
+    /** Returns false if the field is missing, blank or {@code null}. Keys below it do not count; {@link #map} has those. */
+    public boolean has(String name) {
+        return find(name).hasValue();
+    }
+
+    /** Returns the items of a JSON array, or else the keys below the field. The empty name reads an item itself. */
+    public List<Fields> list(String name) {
+        return find(name).items().stream().map(item -> new Fields(tree, item)).toList();
+    }
+
+    /** Returns the members of a JSON object and the keys below the field, in order. The empty name reads an entry itself. */
+    public Map<String, Fields> map(String name) {
+        Map<String, Fields> all = new LinkedHashMap<>();
+        find(name).entries().forEach((key, entry) -> all.put(key, new Fields(tree, entry)));
+        return Collections.unmodifiableMap(all);
+    }
+
+    private Field find(String name) {
+        Field field = root;
         if (!name.isEmpty()) {
-            String parent = name.substring(0, Math.max(0, name.lastIndexOf('/')));
-            String text = find(parent).map(Fields::withoutMark).orElse("").strip();
-            if (!text.isEmpty() && !text.startsWith("{")) {
-                throw new WrongField(keyOf(parent) + " is a single value, but must have fields");
+            for (String part : name.split("/", -1)) {
+                field = field.field(part);
             }
         }
-        return tree.get(keyOf(name));
-    }
-
-    private String keyOf(String name) {
-        return name.isEmpty() ? path : prefix + name;
+        return field;
     }
 
     private <V> V read(String name, String expected, Function<String, V> parse) {
-        KeyValue kv = find(name).orElseThrow(() -> new WrongField(keyOf(name) + " is missing"));
-        if (!kv.wire.getValue().isValidUtf8()) {
-            throw new WrongField(kv.key() + " is not UTF-8");
-        }
+        Field field = find(name);
+        String text = field.text().strip();
         try {
-            return parse.apply(withoutMark(kv));
-        } catch (IllegalArgumentException quotesTheValue) {
-            throw new WrongField(kv.key() + " is not " + expected);
+            return parse.apply(text);
+        } catch (IllegalArgumentException | ArithmeticException quotesTheValue) {
+            throw new WrongField(field.key + " is not " + expected);
         }
-    }
-
-    private static String withoutMark(KeyValue kv) {
-        String text = kv.text();
-        return text.startsWith("\uFEFF") ? text.substring(1) : text;
-    }
-
-    private static boolean parseFlag(String text) {
-        return switch (text.strip().toLowerCase(Locale.ROOT)) {
-            case "true", "yes", "on", "1" -> true;
-            case "false", "no", "off", "0" -> false;
-            default -> throw new IllegalArgumentException();
-        };
     }
 }

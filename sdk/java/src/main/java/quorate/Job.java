@@ -14,10 +14,10 @@ import java.util.function.Supplier;
  */
 public final class Job<T> implements AutoCloseable {
     /** The pause after a failed call. */
-    private static final long RETRY_MS = 250;
+    static final long RETRY_MS = 250;
 
+    final String label;
     private final Core core;
-    private final String label;
     private final Core.Resource resource = this::stop;
     private final CompletableFuture<T> result = new CompletableFuture<>();
     private final CountDownLatch stopped = new CountDownLatch(1);
@@ -46,7 +46,10 @@ public final class Job<T> implements AutoCloseable {
         return job;
     }
 
-    /** Completes when the job has ended: with the result of a leader's work, or with null after a close. */
+    /**
+     * Completes when the job has ended: with the result of a leader's work, with null after a close, or with the error
+     * that has ended it for good.
+     */
     public CompletableFuture<T> result() {
         return result.copy();
     }
@@ -93,7 +96,7 @@ public final class Job<T> implements AutoCloseable {
     }
 
     /** Outages and losses have their own lines in the log. */
-    static boolean isExpected(Throwable error) {
+    private static boolean isExpected(Throwable error) {
         return error instanceof LockLostException
                 || error instanceof LockBusyException
                 || (error instanceof QuorateException known && known.failure.isOutage());
@@ -136,7 +139,7 @@ public final class Job<T> implements AutoCloseable {
         try {
             value = body.apply(this);
         } catch (RuntimeException | Error error) {
-            Log.error(label + " has ended", error);
+            Log.warnOf(error, label + " has ended for good");
             failure = error;
         }
         synchronized (lock) {

@@ -56,20 +56,25 @@ public final class JobBuilder {
     /**
      * Runs the work on this thread, unless this slot or a later one is recorded. It throws like {@link LockBuilder#call}.
      *
-     * @return whether the work has run
+     * @return whether the work has run. Without {@link #recordAfter}, the earlier run of a skipped slot may have failed.
+     *     The log then has a warning.
      */
     public boolean once(long slot, Work work) {
-        if (covers(recorded(), slot)) {
-            return false;
+        if (!covers(recorded(), slot)) {
+            try (Guard guard = lock.acquire()) {
+                if (!covers(recorded(), slot)) {
+                    runSlot(guard, slot, work);
+                    return true;
+                }
+            }
         }
-        try (Guard guard = lock.acquire()) {
-            return runIfDue(guard, slot, work);
-        }
+        new LastRun(client, name, slot).logSkip();
+        return false;
     }
 
     /**
      * Runs the work in the background, once in the cluster for each period, starting with the present one. The slot is the
-     * start of the period in Unix milliseconds. Missed slots are not made up. Errors of the work are logged.
+     * start of the period in Unix milliseconds. Missed slots and errors of the work are logged, and not made up.
      */
     public Job<Void> every(Duration period, Work work) {
         long periodMs = Arguments.positiveMillis(period, "the period");
@@ -80,10 +85,20 @@ public final class JobBuilder {
         });
     }
 
-    private boolean runIfDue(Guard guard, long slot, Work work) {
-        if (covers(recorded(), slot)) {
-            return false;
+    private void runSlot(Guard guard, long slot, Work work) {
+        guard.check();
+        var lastRun = new LastRun(client, name, slot);
+        lastRun.begin(guard);
+        try {
+            workAndRecord(guard, slot, work);
+        } catch (RuntimeException | Error error) {
+            lastRun.end(guard, error);
+            throw error;
         }
+        lastRun.end(guard, null);
+    }
+
+    private void workAndRecord(Guard guard, long slot, Work work) {
         guard.check();
         if (!recordsAfter) {
             guard.put(recordKey, Long.toString(slot));
@@ -97,7 +112,6 @@ public final class JobBuilder {
             guard.check();
             guard.put(recordKey, Long.toString(slot));
         }
-        return true;
     }
 
     private static boolean covers(Optional<Long> recorded, long slot) {
@@ -125,6 +139,9 @@ public final class JobBuilder {
 
         private boolean warned;
 
+        /** The record before the last gap that was logged. */
+        private long gapAfter = Long.MIN_VALUE;
+
         Schedule(Job<Void> job, long periodMs, Work work) {
             this.job = job;
             this.periodMs = periodMs;
@@ -141,16 +158,21 @@ public final class JobBuilder {
                 try {
                     attempt(slot);
                     settled = slot;
-                } catch (LockBusyException busy) {
-                    settled = slot;
                 } catch (RuntimeException | Error error) {
-                    if (slot != settled && error instanceof QuorateException beforeTheWork) {
-                        job.backOff(beforeTheWork);
-                    } else if (!Job.isExpected(error)) {
-                        settled = slot;
-                        Log.error("the job " + name + " has failed in the slot " + slot, error);
-                    }
+                    failed(slot, error);
                 }
+            }
+        }
+
+        private void failed(long slot, Throwable error) {
+            boolean hasBegun = slot == settled;
+            if (!hasBegun && error instanceof LockBusyException) {
+                settled = slot;
+            } else if (!hasBegun && error instanceof QuorateException known) {
+                job.backOff(known);
+            } else if (!(job.isStopped() && LastRun.isStop(error))) {
+                settled = slot;
+                Log.warnOf(error, "the job " + name + " has failed in the slot " + slot);
             }
         }
 
@@ -171,8 +193,23 @@ public final class JobBuilder {
             }
             try (Guard guard = lock.waitFor(Duration.ofMillis(Math.min(waitMs, leftMs(slot))))
                     .acquire()) {
-                job.under(guard, () -> leftMs(slot) > 0 && runIfDue(guard, slot, this::begin));
+                job.under(guard, () -> leftMs(slot) > 0 && runIfDue(guard, slot));
             }
+        }
+
+        private boolean runIfDue(Guard guard, long slot) {
+            Optional<Long> recorded = recorded();
+            if (covers(recorded, slot)) {
+                return false;
+            }
+            long last = recorded.orElse(slot);
+            if (last < slot - periodMs && last != gapAfter) {
+                gapAfter = last;
+                long missed = Long.divideUnsigned(slot - last - 1, periodMs);
+                Log.warn("the job %s has missed %s %s", name, missed, missed == 1 ? "slot" : "slots");
+            }
+            runSlot(guard, slot, this::begin);
+            return true;
         }
 
         private void begin(Guard guard, long slot) throws Exception {

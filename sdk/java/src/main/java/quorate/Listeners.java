@@ -76,7 +76,8 @@ final class Listeners<T> {
                     last = value;
                     try {
                         action.accept(value);
-                    } catch (RuntimeException | Error error) {
+                    } catch (Throwable error) {
+                        // Kotlin and Lombok also throw checked exceptions here.
                         Log.error("a listener has failed, and will be called again at the next change", error);
                     }
                 }

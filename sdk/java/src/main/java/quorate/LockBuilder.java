@@ -27,7 +27,10 @@ public final class LockBuilder {
     LockBuilder(Core core, String name) {
         this(
                 core,
-                AcquireRequest.newBuilder().setName(Arguments.utf8(name)).setTtlMs(Claim.TTL_DEFAULT_MS),
+                AcquireRequest.newBuilder()
+                        .setName(Arguments.utf8(name))
+                        .setOwner(Owner.NAME)
+                        .setTtlMs(Claim.TTL_DEFAULT_MS),
                 Claim.UNLIMITED,
                 null);
     }
@@ -58,7 +61,7 @@ public final class LockBuilder {
                 core, template.toBuilder().setTtlMs(Arguments.positiveMillis(ttl, "the TTL")), waitMs, holder);
     }
 
-    /** Names the holder for operators. */
+    /** Names the holder for operators. The default is {@code HOST:PID}. */
     public LockBuilder owner(String owner) {
         return new LockBuilder(core, template.toBuilder().setOwnerBytes(Arguments.utf8(owner)), waitMs, holder);
     }
@@ -89,7 +92,8 @@ public final class LockBuilder {
     }
 
     /**
-     * Waits for the lock. An interrupt leaves the queue, and throws with the thread's interrupt status set.
+     * Waits for the lock. An interrupt leaves the queue, and throws with the thread's interrupt status set. A thread that
+     * holds the lock exclusively cannot wait for a shared hold, nor the other way round: that fails at once.
      *
      * @throws LockBusyException if the limit of {@link #waitFor} is over
      */
@@ -99,7 +103,7 @@ public final class LockBuilder {
 
     /**
      * Takes the lock, runs the work on this thread, and releases the lock. A loss interrupts the work. Inside the work, a
-     * wait for the same lock fails at once, unless both are reentrant.
+     * wait for the same lock fails at once, unless both are shared, or reentrant in one mode.
      *
      * @throws LockLostException if the lock was lost
      * @throws java.util.concurrent.CompletionException with a checked exception of the work

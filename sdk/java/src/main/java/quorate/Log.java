@@ -17,6 +17,10 @@ final class Log {
         LOGGER.log(Level.WARNING, () -> format.formatted(arguments));
     }
 
+    static void warnOf(Throwable error, String text) {
+        LOGGER.log(Level.WARNING, text, error);
+    }
+
     static void error(String text, Throwable error) {
         LOGGER.log(Level.ERROR, text, error);
     }

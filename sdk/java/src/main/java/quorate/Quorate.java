@@ -122,13 +122,17 @@ public final class Quorate extends Writes implements AutoCloseable {
     /**
      * Follows a key or a subtree as a value of the caller's type. An invalid change keeps the last valid value.
      *
-     * @throws QuorateException of the kind {@code FIX_REQUEST} if the keys are invalid, and there is no valid copy
+     * @throws QuorateException of the kind {@code FIX_REQUEST} if the keys are invalid, and there is no valid copy from
+     *     this cluster
      */
     public <T> Config<T> config(String path, Config.Parser<T> parser) {
         return new Config<>(core, path, parser);
     }
 
-    /** Prepares a job that runs once in the cluster. It uses the lock {@code name} and the key {@code name.slot}. */
+    /**
+     * Prepares a job that runs once in the cluster. It needs the lock {@code name} and the key {@code name.slot}. It also
+     * writes {@code name.last-run}, if it has the right.
+     */
     public JobBuilder job(String name) {
         return new JobBuilder(this, name, lock(name), Arguments.FOREVER.toMillis(), false);
     }

@@ -27,6 +27,9 @@ final class Reach {
     /** The last failure, or null without a doubt. */
     private volatile Failure doubt;
 
+    /** When a call last gave up because of an outage. */
+    private volatile long gaveUpAtMs = Loop.NEVER_MS;
+
     /** Counts the doubts that have ended, so that their timers have no effect. */
     private long round;
 
@@ -42,6 +45,18 @@ final class Reach {
     /** Null while the client is connected. */
     Failure outage() {
         return state == State.INTERRUPTED ? doubt : null;
+    }
+
+    /** Whether attempts fail now, or an outage has ended a call since this time of {@link Loop#nowMs}. */
+    boolean hasFailedSince(long sinceMs) {
+        return doubt != null || gaveUpAtMs >= sinceMs;
+    }
+
+    /** A call ends with this failure. A caller's own timeout during a doubt counts like that of the client. */
+    void gaveUp(Failure failure) {
+        if (failure.isOutage() || (doubt != null && failure.isInterrupt())) {
+            gaveUpAtMs = Loop.nowMs();
+        }
     }
 
     synchronized void failed(Failure failure) {

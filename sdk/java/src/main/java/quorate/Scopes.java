@@ -1,8 +1,10 @@
 package quorate;
 
+import java.util.List;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.stream.Stream;
 import quorate.internal.google.protobuf.ByteString;
 
 /** Knows which thread has taken which lock, and so finds a thread that would wait for itself. */
@@ -13,32 +15,43 @@ final class Scopes {
         }
     }
 
-    private final Map<Scope, Guard> outermost = new ConcurrentHashMap<>();
+    private final Map<Scope, List<Guard>> guards = new ConcurrentHashMap<>();
     private final AtomicBoolean warned = new AtomicBoolean();
 
     void add(Guard guard) {
-        outermost.merge(Scope.of(guard), guard, (outer, inner) -> outer.isHeld() ? outer : inner);
+        guards.merge(
+                Scope.of(guard),
+                List.of(guard),
+                (outer, inner) -> Stream.concat(outer.stream().filter(Guard::isHeld), inner.stream())
+                        .toList());
     }
 
     void remove(Guard guard) {
-        outermost.remove(Scope.of(guard), guard);
+        guards.computeIfPresent(Scope.of(guard), (scope, all) -> {
+            List<Guard> others =
+                    all.stream().filter(each -> !each.equals(guard)).toList();
+            return others.isEmpty() ? null : others;
+        });
     }
 
     void checkWait(Claim.Terms wanted, String label) {
-        Guard outer = outermost.get(new Scope(wanted.name(), Thread.currentThread()));
-        if (outer == null || !outer.isHeld()) {
-            return;
+        for (Guard outer : guards.getOrDefault(new Scope(wanted.name(), Thread.currentThread()), List.of())) {
+            checkWait(outer, wanted, label);
         }
+    }
+
+    private void checkWait(Guard outer, Claim.Terms wanted, String label) {
         Claim.Terms held = outer.hold.key.terms();
-        if (wanted.joins(held) || !(wanted.isAlone() || held.isAlone())) {
+        if (!outer.isHeld() || wanted.joins(held) || !(wanted.isAlone() || held.isAlone())) {
             return;
         }
-        if (outer.isWorking()) {
-            throw Failure.local(
-                            QuorateException.Kind.FIX_REQUEST,
-                            Reason.LOCK_CONFLICT,
-                            "this thread already holds " + label
-                                    + ", and would wait for itself; pass the guard on, or use reentrant()")
+        boolean changesMode = wanted.isAlone() != held.isAlone();
+        if (changesMode || outer.isWorking()) {
+            String advice = changesMode
+                    ? "close the guard of the other mode first, or use acquireAsync() if another thread closes it"
+                    : "pass the guard on, or use reentrant()";
+            String text = "this thread already holds " + label + ", and would wait for itself; " + advice;
+            throw Failure.local(QuorateException.Kind.FIX_REQUEST, Reason.LOCK_CONFLICT, text)
                     .exception();
         }
         // The thread may have given its bare guard to another thread, and then waits rightly.

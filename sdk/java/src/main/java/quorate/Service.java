@@ -67,10 +67,14 @@ public final class Service implements AutoCloseable {
         copy.flush();
     }
 
-    private void openCopy(WatchServiceResponse stored, Failure why) {
+    private boolean openCopy(WatchServiceResponse stored, Failure why) {
+        if (copy.isForeign(stored.getHeader(), follower.core.clusterId, "the service " + name())) {
+            return false;
+        }
         staleness.begin(why);
         balancer.replace(stored.getChangedList().stream().map(Instance::new).toList());
         loaded.complete(null);
+        return true;
     }
 
     /** Returns true for the HTTP methods that are safe to repeat. */

@@ -34,6 +34,9 @@ public final class TestMember implements AutoCloseable {
     /** The member chooses its ports and logs them, so no other process can take them in between. */
     private static final Pattern SERVING = Pattern.compile("serving .*\\bclients=(\\S+)");
 
+    /** Only this JVM has the other end of the script's input, so the read returns when the JVM is gone. */
+    private static final String WATCHDOG = "trap '' HUP INT TERM; read line; kill -9 \"$1\"; sleep 1; rm -rf \"$2\"";
+
     final Path folder;
     final Process process;
     private final Thread atExit = new Thread(this::stop, "quorate-test-member-stop");
@@ -42,19 +45,24 @@ public final class TestMember implements AutoCloseable {
     /** Null if the member has not started. */
     private final CompletableFuture<String> endpoint = new CompletableFuture<>();
 
+    /** Completes when the member and its watchdog have ended. */
+    private volatile CompletableFuture<Process> gone;
+
     private TestMember(Path folder, Process process) {
         this.folder = folder;
         this.process = process;
+        gone = process.onExit();
     }
 
     /**
-     * Starts a member, and waits until it accepts calls. It stops at {@link #close}, or when the JVM exits.
+     * Starts a member, and waits until it accepts calls. It stops at {@link #close}, or when the JVM exits or is killed.
      *
      * @param flags further flags of {@code quorate serve}
      * @throws IllegalStateException if the member does not start. The message has its log.
      */
     public static TestMember start(String... flags) {
         TestMember member = launch(flags);
+        member.startWatchdog();
         Runtime.getRuntime().addShutdownHook(member.atExit);
         var reader = new Thread(member::readLog, "quorate-test-member-log");
         reader.setDaemon(true);
@@ -126,6 +134,24 @@ public final class TestMember implements AutoCloseable {
         }
     }
 
+    /** A killed JVM runs no hook. The watchdog ends with the member, whose process id may then be used again. */
+    private void startWatchdog() {
+        try {
+            Process watchdog = new ProcessBuilder(
+                            "/bin/sh",
+                            "-c",
+                            WATCHDOG,
+                            "quorate-watchdog",
+                            Long.toString(process.pid()),
+                            folder.toString())
+                    .start();
+            gone = process.onExit()
+                    .thenCompose(member -> watchdog.destroyForcibly().onExit());
+        } catch (IOException noShell) {
+            Log.debug("the test member would outlive a killed JVM: %s", noShell);
+        }
+    }
+
     /** Reads to the end, because a full pipe would block the member. */
     private void readLog() {
         try (BufferedReader log = process.inputReader(StandardCharsets.UTF_8)) {
@@ -144,7 +170,8 @@ public final class TestMember implements AutoCloseable {
     }
 
     private synchronized void stop() {
-        process.destroyForcibly().onExit().join();
+        process.destroyForcibly();
+        gone.join();
         if (Files.exists(folder)) {
             delete(folder);
         }

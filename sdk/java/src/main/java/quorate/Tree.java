@@ -16,12 +16,14 @@ import quorate.internal.v1.WatchResponse;
 
 /** The keys of a {@link Cache} at one revision. It is immutable, and never shows a part of a transaction. */
 public final class Tree {
+    final long clusterId;
     private final NavigableMap<ByteString, KeyValue> keys;
     private final long revision;
     private final long generation;
 
-    Tree(NavigableMap<ByteString, KeyValue> keys, long revision, long generation) {
+    Tree(NavigableMap<ByteString, KeyValue> keys, long clusterId, long revision, long generation) {
         this.keys = keys;
+        this.clusterId = clusterId;
         this.revision = revision;
         this.generation = generation;
     }
@@ -29,10 +31,10 @@ public final class Tree {
     static Tree of(WatchResponse copy) {
         var keys = new TreeMap<ByteString, KeyValue>(ByteString.unsignedLexicographicalComparator());
         copy.getEventsList().forEach(event -> keys.put(event.getKv().getKey(), new KeyValue(event.getKv())));
-        return new Tree(keys, copy.getHeader().getRevision(), 0);
+        return new Tree(keys, copy.getHeader().getClusterId(), copy.getHeader().getRevision(), 0);
     }
 
-    WatchResponse toCopy(long clusterId) {
+    WatchResponse toCopy() {
         var copy = WatchResponse.newBuilder()
                 .setHeader(Header.newBuilder().setClusterId(clusterId).setRevision(revision));
         keys.values().forEach(kv -> copy.addEvents(Event.newBuilder().setKv(kv.wire)));

@@ -28,6 +28,7 @@ final class Trees {
     private boolean replaces;
 
     private boolean scheduled;
+    private long clusterId;
     private long revision;
     private long generation;
 
@@ -44,7 +45,12 @@ final class Trees {
         return revision;
     }
 
-    synchronized void replace(long newRevision, List<Event> state) {
+    synchronized long clusterId() {
+        return clusterId;
+    }
+
+    synchronized void replace(long newClusterId, long newRevision, List<Event> state) {
+        clusterId = newClusterId;
         generation++;
         replaces = true;
         changed = new HashMap<>();
@@ -65,6 +71,7 @@ final class Trees {
         synchronized (building) {
             Map<ByteString, Event> events;
             boolean isWhole;
+            long ofCluster;
             long atRevision;
             long atGeneration;
             synchronized (this) {
@@ -73,6 +80,7 @@ final class Trees {
                 }
                 events = changed;
                 isWhole = replaces;
+                ofCluster = clusterId;
                 atRevision = revision;
                 atGeneration = generation;
                 changed = new HashMap<>();
@@ -84,7 +92,7 @@ final class Trees {
                 keys = isWhole ? new TreeMap<>(keys.comparator()) : new TreeMap<>(keys);
                 events.forEach(this::apply);
             }
-            built = new Tree(keys, atRevision, atGeneration);
+            built = new Tree(keys, ofCluster, atRevision, atGeneration);
             return built;
         }
     }

@@ -1,14 +1,19 @@
 package quorate;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertNotNull;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.io.IOException;
 import java.nio.charset.StandardCharsets;
+import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.TimeUnit;
 import java.util.stream.Collectors;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
@@ -26,6 +31,7 @@ class ExamplesTest extends WithMember {
         var builder = new ProcessBuilder(java, "-cp", System.getProperty("java.class.path"), example);
         builder.environment().keySet().removeIf(name -> name.startsWith("QUORATE_"));
         builder.environment().putAll(Map.of("QUORATE_ENDPOINTS", member.endpoint(), "QUORATE_TIMEOUT", "1m"));
+        builder.environment().put("QUORATE_BIN", System.getenv().getOrDefault("QUORATE_BIN", ""));
         processes.add(builder.start());
         return processes.get(processes.size() - 1);
     }
@@ -42,6 +48,59 @@ class ExamplesTest extends WithMember {
         Process second = start("LockedCounter");
         assertEquals(Set.of("the counter is 1", "the counter is 2"), Set.of(finish(first), finish(second)));
         assertEquals("2", q.get("/counter").orElseThrow().text());
+    }
+
+    @Test
+    void theIndexerLeadsAgainAfterALoss() throws IOException {
+        try (Watch<Changes> updates = q.watch("/index/updated").open()) {
+            start("Indexer");
+            updates.poll(LONG);
+        }
+        long lostAt = q.delete(Delete.subtree("/indexer")).revision();
+        try (Watch<Changes> updates = q.watch("/index/updated").from(lostAt + 1).open()) {
+            assertNotNull(updates.poll(LONG));
+        }
+    }
+
+    @Test
+    void theReadmeShowsTheTestedCode() throws IOException {
+        String readme = Files.readString(Path.of("README.md"));
+        for (var section : Map.of("### A leader", "Indexer", "### A daily job", "DailyReport")
+                .entrySet()) {
+            String block = readme.substring(readme.indexOf(section.getKey())).split("```(java)?", 3)[1];
+            String source = Files.readString(Path.of("examples", section.getValue() + ".java"));
+            assertTrue(source.replaceAll("\\s", "").contains(block.replaceAll("\\s", "")), section.getKey());
+        }
+    }
+
+    /** Starts a member, and waits to be killed. */
+    static final class Parent {
+        public static void main(String[] arguments) throws InterruptedException {
+            var own = TestMember.start();
+            System.out.println(own.process.pid() + " " + own.endpoint());
+            own.process.waitFor();
+        }
+    }
+
+    @Test
+    void aTestMemberEndsWithItsKilledParent() throws IOException {
+        Process parent = start(Parent.class.getName());
+        String[] told = parent.inputReader().readLine().split(" ", 2);
+        ProcessHandle orphan = ProcessHandle.of(Long.parseLong(told[0])).orElseThrow();
+        // A container may never reap the orphan, so only a client can see its end.
+        try (Quorate client = member.builder().endpoints(told[1]).connect()) {
+            var ended = new CompletableFuture<Void>();
+            client.cache("/any");
+            client.onState(state -> {
+                if (state == Quorate.State.INTERRUPTED) {
+                    ended.complete(null);
+                }
+            });
+            parent.destroyForcibly();
+            ended.orTimeout(1, TimeUnit.MINUTES).join();
+        } finally {
+            orphan.destroyForcibly();
+        }
     }
 
     /** Exits without closing anything. */

@@ -51,6 +51,34 @@ class LockTest extends WithMember {
     }
 
     @Test
+    void aNestedLockOfTheOtherModeFails() {
+        LockBuilder plain = q.lock("modes").ttl(LONG);
+        for (LockBuilder lock : List.of(plain, plain.reentrant())) {
+            for (var pair : List.of(List.of(lock, lock.shared()), List.of(lock.shared(), lock))) {
+                try (Guard outer = pair.get(0).acquire()) {
+                    var error = assertThrows(QuorateException.class, pair.get(1)::acquire);
+                    assertEquals(Optional.of(Reason.LOCK_CONFLICT), error.reason());
+                    outer.check();
+                }
+            }
+        }
+        Guard first = plain.shared().acquire();
+        plain.shared().acquire();
+        first.close();
+        assertThrows(QuorateException.class, plain::acquire, "the second guard still holds");
+    }
+
+    @Test
+    void aLockNamesItsProcess() {
+        String contender = q.lock("named")
+                .ttl(LONG)
+                .call(guard -> q.get(guard.key()).orElseThrow().text());
+        assertTrue(contender.contains(Owner.NAME), contender);
+        assertTrue(Owner.NAME.matches(".+:" + ProcessHandle.current().pid()), Owner.NAME);
+        assertTrue(Arguments.utf8(Owner.of("ö".repeat(300), Long.MAX_VALUE)).size() <= 256);
+    }
+
+    @Test
     void aThreadMayWaitForAGuardThatItHasPassedOn() {
         LockBuilder lock = q.lock("/passed").ttl(LONG);
         Guard first = lock.acquire();

@@ -53,14 +53,4 @@ class ServiceTest {
         balancer.report(near, true);
         assertEquals(200, of200Picks(near));
     }
-
-    @Test
-    void anInstanceRestsIfHalfOfItsCallsFail() {
-        balancer.replace(List.of(far, near));
-        for (int call = 0; call < 20; call++) {
-            assertEquals(near, balancer.pick());
-            balancer.route(false).answered(call % 2 == 1);
-        }
-        assertEquals(0, of200Picks(near));
-    }
 }

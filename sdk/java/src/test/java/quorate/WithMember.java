@@ -1,6 +1,10 @@
 package quorate;
 
 import java.time.Duration;
+import java.util.List;
+import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.logging.Level;
+import java.util.logging.Logger;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeAll;
@@ -16,6 +20,14 @@ abstract class WithMember {
     static TestMember member;
     Quorate q;
 
+    private final Logger logger = Logger.getLogger("quorate");
+    private final List<String> warnings = new CopyOnWriteArrayList<>();
+
+    /** Counts the library's warnings of this test that contain the text. */
+    long warnings(String text) {
+        return warnings.stream().filter(line -> line.contains(text)).count();
+    }
+
     @BeforeAll
     static void startMember() {
         member = TestMember.start();
@@ -28,6 +40,7 @@ abstract class WithMember {
 
     @BeforeEach
     void connect() {
+        logger.setFilter(line -> !line.getLevel().equals(Level.WARNING) || warnings.add(line.getMessage()));
         q = member.builder().shutdownWait(Duration.ZERO).connect();
     }
 

@@ -1,0 +1,217 @@
+package quorate;
+
+import java.io.IOException;
+import java.io.StringReader;
+import java.math.BigInteger;
+import java.util.ArrayList;
+import java.util.Collection;
+import java.util.Comparator;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Locale;
+import java.util.Map;
+import java.util.Objects;
+import java.util.TreeMap;
+import java.util.function.Function;
+import java.util.stream.IntStream;
+import java.util.stream.Stream;
+import quorate.Fields.WrongField;
+import quorate.internal.google.gson.JsonArray;
+import quorate.internal.google.gson.JsonElement;
+import quorate.internal.google.gson.JsonParseException;
+import quorate.internal.google.gson.JsonParser;
+import quorate.internal.google.gson.JsonPrimitive;
+import quorate.internal.google.gson.Strictness;
+import quorate.internal.google.gson.stream.JsonReader;
+import quorate.internal.google.gson.stream.JsonToken;
+
+/**
+ * One path of a configuration, with its sources: members of the JSON documents above, its own key, and the keys below.
+ * The later source wins. The rules are in sdk/conformance/tables.
+ *
+ * <p>A key is parsed only when the caller asks for its parts, and only once for all its fields. No error quotes a value.
+ */
+final class Field {
+    /** Values by their stored names. */
+    private static final class Index<V> {
+        final Map<String, V> exact;
+        private final Map<String, String> spellings = new HashMap<>();
+
+        Index(Map<String, V> values) {
+            exact = new TreeMap<>(values);
+            exact.keySet().forEach(name -> spellings.putIfAbsent(plain(name), name));
+        }
+
+        String spellingOf(String name) {
+            return exact.containsKey(name) ? name : spellings.getOrDefault(plain(name), name);
+        }
+
+        private static String plain(String name) {
+            return name.replace("-", "").replace("_", "").toLowerCase(Locale.ROOT);
+        }
+    }
+
+    final String key;
+    final String prefix;
+
+    /** The own key and all keys below it, without Consul's folders. */
+    final List<KeyValue> keys;
+
+    /** Null without an own key. */
+    private final KeyValue own;
+
+    /** The members from the outermost document on, and then the text of the own key. */
+    private final List<JsonElement> sources;
+
+    private final Index<List<KeyValue>> below;
+    private final Map<String, Field> fields = new HashMap<>();
+    private List<Index<JsonElement>> documents;
+    private volatile boolean readAsText;
+
+    Field(String key, String prefix, Collection<KeyValue> subtree, List<JsonElement> members) {
+        this.key = key;
+        this.prefix = prefix;
+        keys = subtree.stream()
+                .filter(kv -> !(kv.key().endsWith("/") && kv.wire.getValue().isEmpty()))
+                .toList();
+        own = keys.stream().filter(kv -> kv.key().equals(key)).findAny().orElse(null);
+        sources = new ArrayList<>(members);
+        if (own != null) {
+            sources.add(new JsonPrimitive(textOf(own)));
+        }
+        Map<String, List<KeyValue>> groups = new HashMap<>();
+        for (KeyValue kv : keys) {
+            if (kv.key().startsWith(prefix) && !kv.key().equals(key)) {
+                String name = kv.key().substring(prefix.length()).split("/", 2)[0];
+                groups.computeIfAbsent(name, first -> new ArrayList<>()).add(kv);
+            }
+        }
+        below = new Index<>(groups);
+    }
+
+    static String textOf(KeyValue kv) {
+        String text = kv.text();
+        return text.startsWith("\uFEFF") ? text.substring(1) : text;
+    }
+
+    boolean isEmptyKey() {
+        return own != null && own.wire.getValue().isEmpty();
+    }
+
+    boolean hasText() {
+        return !sources.isEmpty() && !last().isJsonNull();
+    }
+
+    boolean hasValue() {
+        return !sources.isEmpty() && !isNull(last());
+    }
+
+    String text() {
+        if (!hasText()) {
+            throw new WrongField(key + " is missing");
+        }
+        if (!last().isJsonPrimitive()) {
+            throw new WrongField(key + " is not a single value");
+        }
+        checkEncoding();
+        readAsText = true;
+        return last().getAsString();
+    }
+
+    /** The field of a struct, in any spelling. */
+    synchronized Field field(String name) {
+        return fields.computeIfAbsent(
+                name, first -> child(below.spellingOf(name), members(document -> document.spellingOf(name))));
+    }
+
+    Map<String, Field> entries() {
+        Map<String, Field> entries = new TreeMap<>();
+        Stream.<Index<?>>concat(documents().stream(), Stream.of(below))
+                .flatMap(index -> index.exact.keySet().stream())
+                .distinct()
+                .forEach(name -> entries.put(name, child(name, members(document -> name))));
+        entries.values().removeIf(entry -> !entry.hasText() && entry.keys.isEmpty());
+        return entries;
+    }
+
+    List<Field> items() {
+        if (!hasValue()) {
+            return below.exact.keySet().stream()
+                    .sorted(Comparator.comparing(name -> new BigInteger(name.matches("[0-9]+") ? name : "-1")))
+                    .map(name -> child(name, List.of()))
+                    .toList();
+        }
+        if (!(parsed(last()) instanceof JsonArray array)) {
+            throw new WrongField(key + " is not a JSON array");
+        }
+        return IntStream.range(0, array.size())
+                .mapToObj(at -> child(Integer.toString(at), List.of(array.get(at))))
+                .toList();
+    }
+
+    private Field child(String name, List<JsonElement> members) {
+        return new Field(prefix + name, prefix + name + "/", below.exact.getOrDefault(name, List.of()), members);
+    }
+
+    private List<JsonElement> members(Function<Index<JsonElement>, String> name) {
+        return documents().stream()
+                .map(document -> document.exact.get(name.apply(document)))
+                .filter(Objects::nonNull)
+                .toList();
+    }
+
+    private synchronized List<Index<JsonElement>> documents() {
+        if (documents == null) {
+            List<Index<JsonElement>> found = new ArrayList<>();
+            boolean isWrong = false;
+            for (JsonElement source : sources) {
+                JsonElement value = parsed(source);
+                if (value.isJsonObject()) {
+                    found.add(new Index<>(value.getAsJsonObject().asMap()));
+                    isWrong = false;
+                } else if (value.isJsonNull() || !isNull(value)) {
+                    found.clear();
+                    isWrong = !value.isJsonNull();
+                }
+            }
+            // A parser that has taken the text reads the document itself, perhaps in a dialect with comments.
+            if (isWrong && !(readAsText && text().strip().startsWith("{"))) {
+                throw new WrongField(key + " must have fields, but is not a JSON object");
+            }
+            documents = found;
+        }
+        return documents;
+    }
+
+    /** Reads a text that is a JSON object or array. Any other source stays as it is. */
+    private JsonElement parsed(JsonElement source) {
+        String text = source.isJsonPrimitive() ? source.getAsString().strip() : "";
+        if (!text.startsWith("{") && !text.startsWith("[")) {
+            return source;
+        }
+        checkEncoding();
+        try (var reader = new JsonReader(new StringReader(text))) {
+            reader.setStrictness(Strictness.STRICT);
+            JsonElement value = JsonParser.parseReader(reader);
+            return reader.peek() == JsonToken.END_DOCUMENT ? value : source;
+        } catch (IOException | JsonParseException malformed) {
+            return source;
+        }
+    }
+
+    private void checkEncoding() {
+        if (own != null && !own.wire.getValue().isValidUtf8()) {
+            throw new WrongField(key + " is not UTF-8");
+        }
+    }
+
+    private JsonElement last() {
+        return sources.get(sources.size() - 1);
+    }
+
+    private static boolean isNull(JsonElement source) {
+        return source.isJsonNull()
+                || (source.isJsonPrimitive()
+                        && List.of("", "null").contains(source.getAsString().strip()));
+    }
+}
