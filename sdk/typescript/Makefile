@@ -47,7 +47,8 @@ format: tools
 	for lock in $(LOCKS); do node -e '$(STRIP_ADDRESSES)' $$lock || exit 1; done
 
 test: build
-	cd $(WORK) && node --test --test-reporter=spec --test-timeout=180000 dist/test/*.test.js
+	cd $(WORK) && TABLES=$(abspath ../conformance/tables) \
+		node --test --test-reporter=spec --test-timeout=180000 dist/test/*.test.js
 
 adapter: build
 	printf '#!/bin/sh\nexec node "%s"\n' $(WORK)/dist/conformance/adapter.js > $(OUT)/adapter

@@ -5,14 +5,49 @@ import { QuorateError } from "quorate";
 import { startMember } from "quorate/testing";
 import type { ServiceDispatcher } from "quorate/undici";
 
-import { type Emit, type Fields, open, type Ops, q, unhex, valueOf } from "./protocol.js";
+import { type Emit, type Fields, open, type Ops, q, type Request, unhex, valueOf } from "./protocol.js";
 
 /** The failure of a work or of an HTTP request. */
 export class OutsideError extends Error {}
 
-/** A job whose works return at `finish`. */
-interface Gate {
-  finish?: (fail?: boolean) => void;
+/** Steers the works of a job: they write at `write`, and return at `finish`. */
+class Gate {
+  readonly #orders: Request[] = [];
+  wake: (() => void) | undefined;
+
+  order(request: Request): Fields {
+    this.#orders.push(request);
+    this.wake?.();
+    return {};
+  }
+
+  async work(emit: Emit, guard: Guard, slot?: bigint): Promise<void> {
+    const cancelled = (): void => emit("cancelled");
+    this.#orders.length = 0;
+    emit("began", { token: guard.token, slot });
+    guard.signal.addEventListener("abort", cancelled);
+    try {
+      while (!hasInputEnded) {
+        const order = this.#orders.shift();
+        if (!order) await new Promise<void>((resolve) => (this.wake = resolve));
+        else if (order.op === "write") await write(emit, guard, order);
+        else if (order.fail) throw new OutsideError("the work has failed");
+        else return;
+      }
+    } finally {
+      guard.signal.removeEventListener("abort", cancelled);
+    }
+  }
+}
+
+async function write(emit: Emit, guard: Guard, { key, fenced, hide }: Request): Promise<void> {
+  try {
+    await (fenced ? guard : q()).put(key, "1");
+  } catch (cause) {
+    emit("failed");
+    throw hide ? new OutsideError("the work has given up") : new OutsideError("the work cannot write", { cause });
+  }
+  emit("wrote");
 }
 
 type Work = (guard: Guard, slot?: bigint) => Promise<void>;
@@ -24,7 +59,7 @@ let hasInputEnded = false;
 
 export function finishWorks(): void {
   hasInputEnded = true;
-  for (const gate of gates) gate.finish?.();
+  for (const gate of gates) gate.wake?.();
 }
 
 export async function closeHelpers(): Promise<void> {
@@ -33,19 +68,11 @@ export async function closeHelpers(): Promise<void> {
 }
 
 function openJob(run: (work: Work, signal: AbortSignal) => Promise<Fields>): Fields {
-  const gate: Gate = {};
+  const gate = new Gate();
   const stop = new AbortController();
   gates.push(gate);
   const follow = async (emit: Emit): Promise<void> => {
-    const work: Work = async ({ token, signal }, slot) => {
-      const cancelled = (): void => emit("cancelled");
-      emit("began", { token, slot });
-      signal.addEventListener("abort", cancelled);
-      const fails = !hasInputEnded && (await new Promise<boolean | undefined>((resolve) => (gate.finish = resolve)));
-      signal.removeEventListener("abort", cancelled);
-      if (fails) throw new OutsideError("the work has failed");
-    };
-    emit("done", await run(work, stop.signal));
+    emit("done", await run((guard, slot) => gate.work(emit, guard, slot), stop.signal));
   };
   return open({ value: gate, close: () => stop.abort(new OutsideError("the job was closed")), follow });
 }
@@ -97,15 +124,17 @@ export const APPLICATION_OPS: Ops = {
       await q().lead(name, unhex(value), { ttlMs, signal }, work);
       return {};
     }),
-  every({ name, period_ms, ttl_ms: ttlMs }) {
-    let emit: Emit | undefined;
-    const job = q().every(name, period_ms, { ttlMs }, ({ token }, slot) => emit?.("began", { token, slot }));
-    return open({ value: job, close: () => job.close(), follow: (given) => (emit = given) });
+  every({ name, period_ms, ttl_ms: ttlMs, steered }) {
+    const gate = new Gate();
+    gates.push(gate);
+    let emit: Emit = () => undefined;
+    const job = q().every(name, period_ms, { ttlMs }, (guard, slot) =>
+      steered ? gate.work(emit, guard, slot) : emit("began", { token: guard.token, slot }),
+    );
+    return open({ value: gate, close: () => job.close(), follow: (given) => (emit = given) });
   },
-  finish({ handle, fail }) {
-    (valueOf(handle) as Gate).finish?.(fail);
-    return {};
-  },
+  finish: (request) => (valueOf(request.handle) as Gate).order(request),
+  write: (request) => (valueOf(request.handle) as Gate).order(request),
   async test_server() {
     const member = await startMember();
     members.push(member);

@@ -62,6 +62,9 @@ export interface Request {
   period_ms: number;
   record?: "before" | "after";
   fail?: boolean;
+  steered?: boolean;
+  fenced?: boolean;
+  hide?: boolean;
 }
 
 export type Fields = Record<string, unknown>;

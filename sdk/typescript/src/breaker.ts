@@ -14,6 +14,8 @@ const REST_MAX_MS = 30_000;
 /** Retries add at most a fifth to the load of a service, and a quiet caller still gets some. */
 const RETRIES_PER_SUCCESS = 0.2;
 const RETRIES_PER_SECOND = 10;
+/** A busy caller must not save up a storm of retries. */
+const RETRIES_MAX = 100;
 
 export type Outcome = "succeeded" | "failed" | "refused" | "cancelled";
 
@@ -77,17 +79,19 @@ export class Breaker {
 }
 
 export class RetryBudget {
-  #counts = new Counts();
+  #retries = RETRIES_MAX;
+  #filledAt = performance.now();
 
   deposit(): void {
-    (this.#counts = this.#counts.current()).successes++;
+    this.#retries += RETRIES_PER_SUCCESS;
   }
 
   withdraw(): boolean {
-    const counts = (this.#counts = this.#counts.current());
-    const allowed = (RETRIES_PER_SECOND * WINDOW_MS) / 1000 + counts.successes * RETRIES_PER_SUCCESS;
-    if (counts.failures + 1 > allowed) return false;
-    counts.failures++;
+    const now = performance.now();
+    this.#retries = Math.min(this.#retries + ((now - this.#filledAt) / 1000) * RETRIES_PER_SECOND, RETRIES_MAX);
+    this.#filledAt = now;
+    if (this.#retries < 1) return false;
+    this.#retries--;
     return true;
   }
 }

@@ -63,6 +63,11 @@ export class Tree implements Iterable<KeyValue> {
     return [...new Set([...this.#keys.keys(), ...(other ? other.#keys.keys() : [])])].filter(differs).sort();
   }
 
+  /** @internal */
+  hasClusterOf(other: Tree): boolean {
+    return this.#clusterId === other.#clusterId;
+  }
+
   /** The number of keys. */
   get size(): number {
     return this.#keys.size;
@@ -116,6 +121,7 @@ export class Cache implements AsyncIterable<Tree>, Disposable {
       {
         snapshot: (revision, events, clusterId) => {
           cluster.reachability.sawQuorum();
+          cluster.copies?.sawCluster(clusterId);
           [this.#keys, this.#clusterId, this.#error] = [new Map<string, KeyValue>(), clusterId, undefined];
           this.#generation++;
           this.#apply(revision, events);
@@ -255,6 +261,8 @@ export class Cache implements AsyncIterable<Tree>, Disposable {
   }
 
   #restore(tree: Tree, cause: QuorateError): void {
+    // The watch has ended, so the copy would never be updated.
+    if (this.#ended.signal.aborted) throw cause;
     [this.#tree, this.#revision, this.#generation, this.#error] = [tree, tree.revision, tree.generation, cause];
   }
 }

@@ -5,6 +5,8 @@
 // - A caller that stops waiting leaves nothing behind, even if the grant was on its way.
 // - A hold that is already lost is never returned.
 
+import { hostname } from "node:os";
+
 import { bytesOf, choiceOf, countOf, millisecondsOf, randomId, stringOf, textOf } from "./arguments.js";
 import type { CallPlan, Cluster } from "./cluster.js";
 import { invalid, newError, QuorateError } from "./errors.js";
@@ -39,7 +41,7 @@ export interface LockOptions extends CampaignOptions {
   mode?: "exclusive" | "shared" | "permit" | undefined;
   /** The number of permits, which implies the mode `permit`. All contenders must give the same number. */
   permits?: number | undefined;
-  /** The name of the holder for `reentrant`, and for people, as `quorate lock` shows it. */
+  /** The name of the holder for `reentrant`, and for people, as `quorate lock` shows it. By default, they see `HOST:PID`. */
   owner?: string | undefined;
   /** Joins the hold of an enclosing `withLock`, or this client's reentrant hold with the same `owner`. */
   reentrant?: boolean | undefined;
@@ -47,7 +49,10 @@ export interface LockOptions extends CampaignOptions {
   lockDelayMs?: number | undefined;
 }
 
-const TTL_DEFAULT_MS = 10_000;
+/** @internal */
+export const TTL_DEFAULT_MS = 10_000;
+/** An owner has at most 256 bytes, with the id of the process. */
+const HOST_BYTES_MAX = 240;
 /** The member's answer to a limited wait may arrive this much later than the limit. */
 const ANSWER_SLACK_MS = 1000;
 /** A hold that ends sooner is not watched, because the watch costs as much as the lock. It starts at the grant. */
@@ -106,7 +111,15 @@ export class Claims {
     const lockDelayMs = BigInt(millisecondsOf("lockDelayMs", options.lockDelayMs ?? 0, 0));
     const enclosing = this.#enclosing(name, mode, options);
     if (enclosing) return join(enclosing, mode);
-    const request = { name, acquireId: id, mode, permits, owner, lockDelayMs, tryOnly: options.waitMs === 0 };
+    const request = {
+      name,
+      acquireId: id,
+      mode,
+      permits,
+      owner: owner || defaultOwner(),
+      lockDelayMs,
+      tryOnly: options.waitMs === 0,
+    };
     const claim: Claim = {
       label: `lock ${textOf(name)}`,
       ask: (plan, call, fields) =>
@@ -124,12 +137,14 @@ export class Claims {
 
   /** Returns the hold that a reentrant call joins. Throws if the call would wait for the work that makes it. */
   #enclosing(name: Uint8Array, mode: LockMode, { owner, reentrant, waitMs, permits }: LockOptions): Hold | undefined {
-    const hold = currentScopes()
+    const holds = currentScopes()
       .map((scope) => scope.hold)
       .filter((each) => each.cluster === this.#cluster && each.tenure.guards > 0)
-      .find((each) => Buffer.compare(each.name, name) === 0 && (owner ?? each.owner) === each.owner);
+      .filter((each) => Buffer.compare(each.name, name) === 0 && (owner ?? each.owner) === each.owner);
+    const [hold] = holds;
     if (!hold || reentrant) return hold;
-    if (waitMs === 0 || (mode === hold.mode && mode !== LockMode.EXCLUSIVE && permits !== 1)) return undefined;
+    const hasRoom = mode !== LockMode.EXCLUSIVE && new Set(holds).size < (permits ?? Infinity);
+    if (waitMs === 0 || (mode === hold.mode && hasRoom)) return undefined;
     const advice = "pass reentrant: true to join the hold, or another owner if the work does not await this call";
     throw conflict(`${textOf(name)} is held by the work that asks for it, which would wait for itself; ${advice}`);
   }
@@ -204,7 +219,7 @@ export class Claims {
     try {
       return await claim.ask({ effect: "read", waits: waitMs > 0 }, { signal: stop.signal, timeoutMs }, fields);
     } catch (error) {
-      const wasRefused = !stop.signal.aborted && error instanceof QuorateError && isRefusal(error);
+      const wasRefused = !stop.signal.aborted && error instanceof QuorateError && leftNoContender(error);
       if (attempts > (wasRefused ? 1 : 0)) {
         void cluster.track(claim.withdraw({ timeoutMs: Math.max(ttlMs, cluster.timeoutOf()) }));
       }
@@ -236,6 +251,11 @@ export class Claims {
   }
 }
 
+/** @internal Only people read this name. It joins no reentrant hold. */
+export function defaultOwner(): string {
+  return `${textOf(Buffer.from(hostname()).subarray(0, HOST_BYTES_MAX))}:${process.pid}`;
+}
+
 function waitOf({ waitMs = Infinity }: CampaignOptions): number {
   return waitMs === Infinity ? waitMs : millisecondsOf("waitMs", waitMs, 0);
 }
@@ -253,6 +273,6 @@ function conflict(message: string): QuorateError {
 }
 
 /** Whether a member has answered, and has left no contender. */
-function isRefusal({ reason, kind }: QuorateError): boolean {
+function leftNoContender({ reason, kind }: QuorateError): boolean {
   return reason === "LOCK_BUSY" || kind === "fix_request";
 }

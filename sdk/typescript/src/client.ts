@@ -186,8 +186,9 @@ export class Client implements AsyncDisposable {
   }
 
   /**
-   * Runs `work` whenever the caller leads. After a loss, it waits for the end of the work, and campaigns again. If the
-   * work ends by itself, it resigns and passes on the outcome. It resolves with `undefined` when it is stopped.
+   * Runs `work` whenever the caller leads. After a loss, or if the work fails through an outage, it campaigns again.
+   * If the work ends for another cause, it resigns, logs a warning, and passes on the outcome. It resolves with
+   * `undefined` when it is stopped.
    */
   lead<T>(name: Bytes, value: Bytes, work: LeaderWork<T>): Promise<T | undefined>;
   /** The same, with options. */

@@ -6,13 +6,15 @@
 // - A call ends by its deadline, whatever the members do. Only a read goes on while a large answer arrives.
 // - `close` has one order: end waits, deregister, signal the holders, wait for their works, release, disconnect.
 
+import { debuglog } from "node:util";
+
 import type { DescMessage, MessageInitShape, MessageShape } from "@bufbuild/protobuf";
 
 import { millisecondsOf } from "./arguments.js";
 import { type Connection, encode, type Method } from "./connection.js";
 import { Copies } from "./copies.js";
 import { Endpoints } from "./endpoints.js";
-import { closed, type Happened, isError, messageOf, QuorateError, type Reason } from "./errors.js";
+import { closed, type Happened, isError, isOutage, isRefusal, messageOf, QuorateError, type Reason } from "./errors.js";
 import { Fault, timedOut } from "./fault.js";
 import { Cluster as ClusterService } from "./gen/quorate/v1/cluster_pb.js";
 import type { Header } from "./gen/quorate/v1/common_pb.js";
@@ -50,6 +52,8 @@ const DECISIONS = new Set<Reason | undefined>([
   "INVALID_ARGUMENT",
   "TOO_LARGE",
 ]);
+
+const debug = debuglog("quorate");
 
 export interface CallPlan {
   /**
@@ -93,7 +97,7 @@ export class Cluster {
   readonly works = new Set<Promise<void>>();
   readonly #timeoutMs: number;
   readonly #shutdownWaitMs: number;
-  readonly #logger: NonNullable<ConnectOptions["logger"]>;
+  readonly #logger: { warn(message: string): unknown; info?(message: string): unknown };
   readonly #onError: (error: Error) => void;
   readonly #writeIds = new WriteIds();
   readonly #stopping = new AbortController();
@@ -107,12 +111,14 @@ export class Cluster {
   constructor(settings: Settings, { onError, logger }: ConnectOptions) {
     this.#timeoutMs = settings.timeoutMs;
     this.#shutdownWaitMs = settings.shutdownWaitMs;
-    this.#logger = logger ?? console;
+    // `console.info` would write into the program's own output.
+    this.#logger = logger ?? { warn: (message) => console.warn(message), info: (message) => debug("%s", message) };
     this.#onError = onError ?? ((error) => (logger ? logger.warn(error.message) : process.emitWarning(error)));
     this.copies = settings.cacheDir === undefined ? undefined : new Copies(this, settings.cacheDir, settings);
     this.login = new Login(settings.login);
     const tls = settings.tls && new Tls(settings.tls);
-    this.endpoints = new Endpoints(settings.endpoints, { tls, login: this.login, writeIds: this.#writeIds });
+    const context = { tls, login: this.login, writeIds: this.#writeIds, copies: this.copies };
+    this.endpoints = new Endpoints(settings.endpoints, context);
   }
 
   /** Aborts when `close` begins. No lock, job or registration starts afterwards. */
@@ -201,12 +207,17 @@ export class Cluster {
     queueMicrotask(() => this.#logger.warn(message));
   }
 
+  info(message: string): void {
+    queueMicrotask(() => this.#logger.info?.(message));
+  }
+
   /** An outage is no refusal: the client logs it once for all handles. */
   refusals(effect: string): Refusals {
     let isReported = false;
     return {
-      report: ({ kind, reason, message }) => {
-        if (isReported || reason === undefined || (kind !== "fix_request" && kind !== "give_up")) return;
+      report: (error) => {
+        if (isReported || !isRefusal(error)) return;
+        const { kind, reason, message } = error;
         isReported = true;
         this.report(new QuorateError(`${effect}, and the client keeps trying: ${message}`, { kind, reason }));
       },
@@ -297,6 +308,10 @@ export class Cluster {
         }
       }
     } catch (error) {
+      // The program may limit a call with its own signal, which then ends it before an outage does.
+      const wasLate = last !== undefined || (isError(error) && error.name === "TimeoutError");
+      const wasCutOff = signal?.aborted === true && !plan.waits && wasLate;
+      if (wasCutOff || isOutage(error)) this.reachability.callFailedAt = performance.now();
       throw this.#errorOf(run, error);
     } finally {
       if (run.id) this.#writeIds.acknowledge(run.id);

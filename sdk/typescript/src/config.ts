@@ -1,7 +1,7 @@
 // Typed configuration: a cache whose trees pass through the caller's parser.
 //
 // Invariants:
-// - The value and the copy on disk always come from the last valid tree.
+// - The value and the copy on disk always come from the last valid tree. The copy has the cluster id of that tree.
 // - Messages name keys and never values, which may be secrets.
 
 import { Cache, Tree } from "./cache.js";
@@ -88,9 +88,9 @@ export class Config<T> implements Disposable {
     return this.#valid.tree.revision;
   }
 
-  /** Whether the cluster may have changes that have not arrived. */
+  /** Whether the cluster may have changes that have not arrived, or `value` is from another cluster. */
   get stale(): boolean {
-    return this.#cache.stale;
+    return this.#cache.stale || !this.#valid.tree.hasClusterOf(this.#seen);
   }
 
   /** Why `value` may differ from the cluster's: it is stale, or the stored keys are invalid. */
@@ -137,7 +137,7 @@ export class Config<T> implements Disposable {
   #firstValid(tree: Tree): { value: T; tree: Tree } {
     const parsed = parseTree(this.#parser, this.#path, tree);
     if ("value" in parsed) {
-      if (!this.stale) this.#copy?.store(() => tree.encode());
+      if (!this.#cache.stale) this.#copy?.store(() => tree.encode());
       return { value: parsed.value, tree };
     }
     const content = this.#copy?.read();
@@ -149,8 +149,23 @@ export class Config<T> implements Disposable {
   }
 
   #update(tree: Tree): void {
-    if (tree.differences(this.#seen).length === 0) return;
-    [this.#seen, this.#invalid] = [tree, undefined];
+    const before = this.#seen;
+    this.#seen = tree;
+    if (tree.differences(before).length > 0) this.#parse(tree);
+    if (tree.hasClusterOf(this.#valid.tree)) return;
+    if (!this.#invalid) {
+      // The new cluster has the same keys, as after a restore.
+      this.#valid = { value: this.value, tree };
+      this.#copy?.store(() => tree.encode());
+    } else if (!tree.hasClusterOf(before)) {
+      this.#cluster.warn(
+        `the value of ${this.#path} is from another cluster, and stale until this one has a valid one`,
+      );
+    }
+  }
+
+  #parse(tree: Tree): void {
+    this.#invalid = undefined;
     const keys = tree.differences(this.#valid.tree);
     if (keys.length === 0) return;
     const parsed = parseTree(this.#parser, this.#path, tree);

@@ -9,6 +9,7 @@ import { create, type DescMessage, fromBinary, type MessageInitShape, type Messa
 import { type DescMethod, toBinary } from "@bufbuild/protobuf";
 import { connectivityState, Metadata, type StatusObject } from "@grpc/grpc-js";
 
+import type { Copies } from "./copies.js";
 import { invalid, messageOf } from "./errors.js";
 import { Fault } from "./fault.js";
 import { Admin, type StatusResponse } from "./gen/quorate/v1/admin_pb.js";
@@ -47,6 +48,7 @@ export interface ConnectionContext {
   readonly tls: Tls | undefined;
   readonly login: Login;
   readonly writeIds: WriteIds;
+  readonly copies: Copies | undefined;
 }
 
 export class Connection {
@@ -254,6 +256,7 @@ export class Connection {
     this.#checked = true;
     this.clusterId = status.header?.clusterId ?? 0n;
     this.#context.writeIds.sawLogIndex(this.clusterId, status.appliedIndex);
+    this.#context.copies?.sawCluster(this.clusterId);
   }
 
   /** Adds the likely cause to the failure of the first request. */

@@ -4,15 +4,20 @@
 // - A file appears whole, by a rename, so several processes can share the folder.
 // - A file is the format line, the SHA-256 of its name and content, and the content. Anything else counts as no copy.
 // - The content is a message of the API. Its header has the cluster id.
+// - Once a cluster has answered, the copy of another cluster counts as no copy.
 
 import { createHash, randomUUID } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { mkdir, rename, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 
+import { fromBinary } from "@bufbuild/protobuf";
+
 import type { Cluster } from "./cluster.js";
 import { messageOf, QuorateError } from "./errors.js";
 import { Fault } from "./fault.js";
+import { WatchServiceResponseSchema } from "./gen/quorate/v1/discovery_pb.js";
+import { WatchResponseSchema } from "./gen/quorate/v1/watch_pb.js";
 import { authorityOf, type Settings } from "./settings.js";
 import { ignore, pause } from "./time.js";
 
@@ -22,12 +27,21 @@ const CHECKSUM_BYTES = 32;
 const PAUSE_MIN_MS = 200;
 /** Encoding blocks the event loop, which renews leases. So the pause after it is this many times as long. */
 const PAUSE_FACTOR = 20;
+const CONTENTS = { cache: WatchResponseSchema, config: WatchResponseSchema, service: WatchServiceResponseSchema };
+
+/** What a copy is of. `name` is the path or the service. */
+interface Subject {
+  readonly kind: keyof typeof CONTENTS;
+  readonly name: string;
+}
 
 export class Copies {
   readonly #cluster: Cluster;
   readonly #folder: string;
   readonly #client: unknown;
   #hasWarned = false;
+  /** The cluster that has answered last, or 0. */
+  #clusterId = 0n;
 
   constructor(cluster: Cluster, folder: string, { endpoints, login }: Settings) {
     this.#cluster = cluster;
@@ -35,9 +49,17 @@ export class Copies {
     this.#client = [endpoints.map(authorityOf).sort(), login.user];
   }
 
-  of(...query: unknown[]): Copy {
-    const hash = createHash("sha256").update(JSON.stringify([this.#client, query]));
-    return new Copy(this.#cluster, this, `${hash.digest("hex")}.node-copy`);
+  of(kind: Subject["kind"], name: string, ...filters: unknown[]): Copy {
+    const hash = createHash("sha256").update(JSON.stringify([this.#client, [kind, name, ...filters]]));
+    return new Copy(this.#cluster, this, `${hash.digest("hex")}.node-copy`, { kind, name });
+  }
+
+  sawCluster(id: bigint): void {
+    this.#clusterId = id || this.#clusterId;
+  }
+
+  isForeign({ kind }: Subject, content: Uint8Array): boolean {
+    return this.#clusterId !== 0n && fromBinary(CONTENTS[kind], content).header?.clusterId !== this.#clusterId;
   }
 
   read(name: string): Uint8Array | undefined {
@@ -74,18 +96,27 @@ export class Copy {
   readonly #cluster: Cluster;
   readonly #copies: Copies;
   readonly #name: string;
+  readonly #subject: Subject;
   readonly #closed = new AbortController();
   #next: (() => Uint8Array) | undefined;
   #isWriting = false;
+  #hasWarned = false;
 
-  constructor(cluster: Cluster, copies: Copies, name: string) {
+  constructor(cluster: Cluster, copies: Copies, name: string, subject: Subject) {
     this.#cluster = cluster;
     this.#copies = copies;
     this.#name = name;
+    this.#subject = subject;
   }
 
   read(): Uint8Array | undefined {
-    return this.#copies.read(this.#name);
+    const content = this.#copies.read(this.#name);
+    if (!content || !this.#copies.isForeign(this.#subject, content)) return content;
+    const { kind, name } = this.#subject;
+    if (!this.#hasWarned)
+      this.#cluster.warn(`the copy of the ${kind} ${name} is from another cluster, and is not used`);
+    this.#hasWarned = true;
+    return undefined;
   }
 
   /** Waits for `load`, and for the first write. During an outage, it gives the stored content to `restore` instead. */

@@ -1,6 +1,6 @@
 // The errors that callers see. Each error says what to do next, and whether a write was applied.
 
-import { types } from "node:util";
+import { inspect, types } from "node:util";
 
 /**
  * What the caller should do.
@@ -125,7 +125,31 @@ export function closed(what = "the client"): QuorateError {
 
 /** @internal */
 export function messageOf(error: unknown): string {
-  return isError(error) ? error.message : String(error);
+  const message: unknown = isError(error) ? error.message : error;
+  // A program can throw anything, and `String` fails for some objects.
+  return typeof message === "string" ? message : inspect(message, { breakLength: Infinity });
+}
+
+/** @internal Whether the cluster could not serve a call for now. */
+export function isOutage(error: unknown): boolean {
+  if (!(error instanceof QuorateError)) return false;
+  return (error.kind === "retry" || error.kind === "retry_same_id") && error.reason !== "LOCK_BUSY";
+}
+
+/** @internal Whether a member has refused a call, and would refuse it again. */
+export function isRefusal(error: unknown): boolean {
+  if (!(error instanceof QuorateError)) return false;
+  return (error.kind === "fix_request" || error.kind === "give_up") && error.reason !== undefined;
+}
+
+/** @internal The errors of this library in an error: itself, its causes, and the parts of aggregated or suppressed ones. */
+export function quorateErrorsIn(thrown: unknown): QuorateError[] {
+  const all = new Set([thrown]);
+  for (const each of all) {
+    const { cause, errors, error, suppressed } = Object(each) as Record<string, unknown>;
+    for (const inner of [cause, errors, error, suppressed].flat()) all.add(inner);
+  }
+  return [...all].filter((each) => each instanceof QuorateError);
 }
 
 /** @internal Under Jest, Node's own errors are no instances of the program's `Error`. */

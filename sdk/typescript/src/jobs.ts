@@ -3,13 +3,16 @@
 // Invariants:
 // - The lock alone would run a short job twice. So the key `<name>.slot` has the last slot, and only a holder writes it.
 // - With the record before the work, the work runs only after the cluster has confirmed that write.
+// - Only its program ends `every`. No outage ends `lead`, and each end that the program did not ask for is logged.
 
 import { bigintOf, bytesOf, choiceOf, millisecondsOf, stringOf, textOf } from "./arguments.js";
-import type { Claims } from "./claim.js";
+import { type Claims, TTL_DEFAULT_MS } from "./claim.js";
 import type { Cluster } from "./cluster.js";
-import { invalid, messageOf, QuorateError } from "./errors.js";
+import { invalid, isOutage, LockLostError, messageOf, QuorateError, quorateErrorsIn } from "./errors.js";
 import { Guard, Leadership } from "./guard.js";
 import { Kv } from "./kv.js";
+import { LastRuns } from "./last-run.js";
+import { KEY_DELETED } from "./lease.js";
 import { CAMPAIGN, checkOptions } from "./options.js";
 import { currentScopes, outsideScopes } from "./scope.js";
 import type { Share } from "./share.js";
@@ -55,23 +58,34 @@ const RECORDS_FIRST = { before: true, after: false };
 /** Neither time nor new credentials change these refusals. */
 const HOPELESS = new Set<string | undefined>(["INVALID_ARGUMENT", "TOO_LARGE", "LOCK_CONFLICT"]);
 
+/** The end of a work that has not lost its leadership. */
+type Ending<T> = { value: T } | { error: unknown; isTemporary: boolean };
+
+/** The last slot of a job, or -Infinity. */
+type Recorded = bigint | number;
+
 /** @internal */
 export class Jobs {
   readonly #cluster: Cluster;
   readonly #claims: Claims;
   readonly #kv: Kv;
+  readonly #lastRuns: LastRuns;
 
   constructor(cluster: Cluster, claims: Claims) {
     this.#cluster = cluster;
     this.#claims = claims;
     this.#kv = new Kv(cluster);
+    this.#lastRuns = new LastRuns(cluster);
   }
 
   async once(name: string, given: bigint | number, options: OnceOptions, work: SlotWork): Promise<boolean> {
     checkOptions("once", options, { ...CAMPAIGN, record: 0 });
     this.#check(name, options);
     const slot = bigintOf("the slot", Number.isSafeInteger(given) ? BigInt(given) : (given as bigint));
-    return slot > (await this.#lastSlot(name, options.signal)) && this.#runSlot(name, slot, options, work);
+    const isDue = slot > (await this.#lastSlot(name, options.signal));
+    if (isDue && (await this.#runSlot(name, slot, options, (guard) => work(guard, slot)))) return true;
+    await this.#lastRuns.logSkip(name, slot, options.signal);
+    return false;
   }
 
   every(name: string, period: number, options: EveryOptions, work: SlotWork): Job {
@@ -96,37 +110,78 @@ export class Jobs {
     work: (leadership: Leadership) => T | Promise<T>,
   ): Promise<T | undefined> {
     checkOptions("lead", options, { ttlMs: 0, signal: 0 });
-    const { stopping } = this.#cluster;
+    const [cluster, { stopping }] = [this.#cluster, this.#cluster];
     stopping.throwIfAborted();
-    const refusals = this.#cluster.refusals(`the campaign for ${textOf(bytesOf("the name", name))} must wait`);
+    const label = `the campaign for ${textOf(bytesOf("the name", name))}`;
+    const refusals = cluster.refusals(`${label} must wait`);
+    const { ttlMs = TTL_DEFAULT_MS } = options;
     const isStopped = (): boolean => stopping.aborted || options.signal?.aborted === true;
-    while (!isStopped()) {
-      let share: Share;
-      try {
-        share = await this.#claims.campaign(name, value, options);
-      } catch (error) {
-        if (isStopped()) break;
-        if (!(error instanceof QuorateError) || HOPELESS.has(error.reason)) throw error;
-        refusals.report(error);
+    const warn = (message: string): void => (isStopped() ? undefined : cluster.warn(message));
+    let hasWarned = false;
+    try {
+      while (!isStopped()) {
+        let share: Share;
+        try {
+          share = await this.#claims.campaign(name, value, options);
+        } catch (error) {
+          if (isStopped()) break;
+          if (!(error instanceof QuorateError) || HOPELESS.has(error.reason)) throw error;
+          refusals.report(error);
+          await pause(PAUSE_MS, stopping, options.signal);
+          continue;
+        }
+        refusals.clear();
+        share.cancelAt(options.signal, STOPPED);
+        // A term that lasts longer than a failing call and the lease ends a series of failures.
+        const stableAt = performance.now() + cluster.timeoutOf() + ttlMs;
+        onAbort(share.signal, () => {
+          if (performance.now() > stableAt) hasWarned = false;
+          if (!share.wasGivenUp) warn(`${messageOf(share.signal.reason)}; campaigning again when its work has ended`);
+        });
+        const ending = await this.#serveTerm(share, ttlMs, work);
+        if (!ending) continue;
+        if ("value" in ending) {
+          warn(`${label} has ended for good, because its work has returned`);
+          return ending.value;
+        }
+        if (!ending.isTemporary) throw ending.error;
+        if (!hasWarned) warn(`${label} starts again, because its work has failed: ${messageOf(ending.error)}`);
+        hasWarned = true;
         await pause(PAUSE_MS, stopping, options.signal);
-        continue;
       }
-      refusals.clear();
-      share.cancelAt(options.signal, STOPPED);
-      onAbort(share.signal, () => {
-        if (share.wasGivenUp || isStopped()) return;
-        this.#cluster.warn(`${messageOf(share.signal.reason)}; campaigning again when its work has ended`);
-      });
-      const term: { result?: Promise<T> } = {};
-      const serve = async (): Promise<void> => {
-        const result = (async () => work(new Leadership(share)))();
-        await result.catch(ignore);
-        if (share.isHeld() || share.wasGivenUp) term.result = result;
-      };
-      await share.run(serve, true).catch(ignore);
-      if (term.result) return term.result;
+    } catch (error) {
+      warn(`${label} has ended for good: ${messageOf(error)}`);
+      throw error;
     }
     return undefined;
+  }
+
+  /** Runs the work of a leader, and resigns. Returns nothing after a loss. */
+  async #serveTerm<T>(
+    share: Share,
+    ttlMs: number,
+    work: (leadership: Leadership) => T | Promise<T>,
+  ): Promise<Ending<T> | undefined> {
+    const { reachability } = this.#cluster;
+    const term: { ending?: Ending<T>; endedAt: number } = { endedAt: Infinity };
+    const heals = (error: QuorateError): boolean =>
+      isOutage(error) || error.reason === "UNAUTHENTICATED" || (error.kind === "reacquire" && !share.wasGivenUp);
+    const serve = async (): Promise<void> => {
+      let ending: Ending<T>;
+      try {
+        ending = { value: await work(new Leadership(share)) };
+      } catch (error) {
+        // Programs also replace the error of a call with one that has no cause.
+        const hadOutage = reachability.isInDoubt || performance.now() - reachability.callFailedAt < ttlMs;
+        ending = { error, isTemporary: hadOutage || quorateErrorsIn(error).some(heals) };
+      }
+      if (share.isHeld() || share.wasGivenUp) [term.ending, term.endedAt] = [ending, performance.now()];
+    };
+    await share.run(serve, true).catch(ignore);
+    const { ending, endedAt } = term;
+    // A work with its own short timeout fails before the client notices a silent member. The resignation shows it.
+    if (ending && "error" in ending) ending.isTemporary ||= reachability.attemptFailedAt >= endedAt;
+    return ending;
   }
 
   #check(name: string, { record = "before", ttlMs = TTL_MIN_MS }: EveryOptions): void {
@@ -136,7 +191,7 @@ export class Jobs {
     millisecondsOf("ttlMs", ttlMs, TTL_MIN_MS);
   }
 
-  async #lastSlot(name: string, signal: AbortSignal | undefined): Promise<bigint | number> {
+  async #lastSlot(name: string, signal: AbortSignal | undefined): Promise<Recorded> {
     const text = (await this.#kv.get(`${name}.slot`, { signal }))?.text.trim();
     if (text === undefined) return -Infinity;
     if (/^[+-]?\d{1,19}$/.test(text) && BigInt.asIntN(64, BigInt(text)) === BigInt(text)) return BigInt(text);
@@ -147,7 +202,7 @@ export class Jobs {
     name: string,
     slot: bigint,
     options: OnceOptions,
-    work: SlotWork,
+    work: (guard: Guard, last: Recorded) => unknown,
     endsAt = Infinity,
   ): Promise<boolean> {
     const { record = "before", ...wait } = options;
@@ -159,15 +214,32 @@ export class Jobs {
       guard.check();
       return guard.put(`${name}.slot`, String(slot));
     };
-    return share.run(async () => {
-      if (Date.now() >= endsAt || slot <= (await this.#lastSlot(name, guard.signal))) return false;
+    let wasSignalledLate = false;
+    const run = async (): Promise<boolean> => {
+      if (Date.now() >= endsAt) return false;
+      const last = await this.#lastSlot(name, guard.signal);
+      if (slot <= last) return false;
       this.#cluster.stopping.throwIfAborted();
-      if (RECORDS_FIRST[record]) await writeRecord();
-      guard.check();
-      await work(guard, slot);
-      if (!RECORDS_FIRST[record]) await writeRecord();
+      const finish = await this.#lastRuns.begin(name, slot, guard);
+      try {
+        if (RECORDS_FIRST[record]) await writeRecord();
+        guard.check();
+        await work(guard, last);
+        if (!RECORDS_FIRST[record]) await writeRecord();
+      } catch (error) {
+        await finish(share.isAbort(error) ? "stopped" : "failed", error);
+        throw error;
+      }
+      const isComplete = share.isHeld() || !RECORDS_FIRST[record];
+      await finish(isComplete ? "ok" : "stopped");
+      // A stop or an outage during this put is no failure of the job. But a deleted key may have been gone earlier.
+      wasSignalledLate = isComplete && !share.isHeld() && share.hold.tenure.kept.ended !== KEY_DELETED;
       return true;
-    }, true);
+    };
+    return share.run(run, true).catch((error: unknown) => {
+      if (wasSignalledLate) return true;
+      throw error;
+    });
   }
 
   async #repeat(
@@ -180,13 +252,19 @@ export class Jobs {
     const refusals = cluster.refusals(`the job ${name} cannot run`);
     const isStopped = (): boolean => signal.aborted || cluster.stopping.aborted;
     let done: number | undefined;
+    let missedAfter: Recorded | undefined;
     let hasWarned = false;
     while (!isStopped()) {
       const slot = Math.floor(Date.now() / periodMs) * periodMs;
       const endsAt = slot + periodMs;
-      const begin: SlotWork = (...given) => {
+      const begin = (guard: Guard, last: Recorded): unknown => {
         done = slot;
-        return work(...given);
+        const missed = Math.ceil((slot - Number(last)) / periodMs) - 1;
+        if (missed > 0 && missed < Infinity && last !== missedAfter) {
+          missedAfter = last;
+          cluster.warn(`the job ${name} has missed ${missed} of its slots, and does not make them up`);
+        }
+        return work(guard, BigInt(slot));
       };
       try {
         if (slot !== done) {
@@ -205,7 +283,7 @@ export class Jobs {
       } catch (cause) {
         if (done !== slot) {
           if (cause instanceof QuorateError && !isStopped()) refusals.report(cause);
-        } else if (!(cause instanceof QuorateError && (isStopped() || cluster.reachability.isInDoubt))) {
+        } else if (!(cause instanceof LockLostError && isStopped())) {
           cluster.report(new Error(`the job ${name} has failed in slot ${slot}: ${messageOf(cause)}`, { cause }));
         }
       }

@@ -4,6 +4,7 @@ import type { DescMessage, MessageInitShape, MessageShape } from "@bufbuild/prot
 
 import type { Cluster } from "./cluster.js";
 import type { Connection, Method, OpenStream } from "./connection.js";
+import { messageOf } from "./errors.js";
 import { Fault, timedOut } from "./fault.js";
 import { backoffMs, ignore, pause, PROGRESS_BYTES, Watchdog, within } from "./time.js";
 import type { CallOptions } from "./types.js";
@@ -147,7 +148,9 @@ export class MemberStream<I extends DescMessage, O extends DescMessage> {
       return await this.#open.ended;
     } catch (fault) {
       if (fault instanceof Fault) return fault;
-      throw fault;
+      // An unexpected error must not end the stream for good. The owner reports it like a refusal.
+      ended.abort();
+      return Fault.refusal(`cannot open a stream: ${messageOf(fault)}`, "INTERNAL", "give_up");
     } finally {
       this.#patience.clear();
       this.#attempt = this.#open = undefined;

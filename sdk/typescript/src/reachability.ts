@@ -22,6 +22,9 @@ export class Reachability {
   readonly listeners: Listeners<ClientState>;
   /** The last failure. */
   cause = "";
+  /** When an attempt, and when a whole call, last failed through an outage. Both are times of `performance.now`. */
+  attemptFailedAt = -Infinity;
+  callFailedAt = -Infinity;
   readonly #cluster: Cluster;
   #failingSince: number | undefined;
   /** Exists during a probe and the pause before it. */
@@ -38,7 +41,7 @@ export class Reachability {
   }
 
   failed(cause: string, outageMs = OUTAGE_MS): void {
-    this.cause = cause;
+    [this.cause, this.attemptFailedAt] = [cause, performance.now()];
     this.#failingSince ??= performance.now();
     if (performance.now() - this.#failingSince >= outageMs) this.#enter("interrupted", `unreachable: ${cause}`);
     this.#probeLater();

@@ -230,6 +230,7 @@ export class Service implements AsyncIterable<readonly Instance[]>, Disposable {
 
   #received(change: wire.WatchServiceResponse): void {
     const { revision = 0n, clusterId = 0n } = change.header ?? {};
+    this.#cluster.copies?.sawCluster(clusterId);
     if (change.snapshot || revision > this.#position.afterRevision)
       this.#position = { afterRevision: revision, clusterId };
     if (this.#apply(change)) {

@@ -41,7 +41,7 @@ export interface ConnectOptions {
   cacheDir?: string | undefined;
   /** `close` waits this long for the works of `withLock`, `once`, `every` and `lead`. The default is 5 000. */
   shutdownWaitMs?: number | undefined;
-  /** Receives warnings, such as the start and the end of an outage. The default is `console`. */
+  /** Receives warnings, such as the start and the end of an outage. By default `console`. Its `info` gets skipped slots. */
   logger?: { warn(message: string): unknown } | undefined;
   /** The variables to read, instead of `process.env`. `{}` ignores the environment. */
   env?: Readonly<Record<string, string | undefined>> | undefined;

@@ -41,6 +41,11 @@ export class Share {
     this.hold.tenure.check();
   }
 
+  /** Whether an error only passes on the signal. Node's own functions wrap its reason in an AbortError. */
+  isAbort(error: unknown): boolean {
+    return this.signal.aborted && [error, isError(error) && error.cause].includes(this.signal.reason);
+  }
+
   /** Tells the holder to stop when `signal` aborts. The lease is still renewed until the release. */
   cancelAt(signal: AbortSignal | undefined, why: string): void {
     if (!this.signal.aborted) this.#removers.push(onAbort(signal, () => this.#end(this.hold.tenure.lost(why))));
@@ -79,8 +84,7 @@ export class Share {
       this.check();
       result = await inScope(scope, work);
     } catch (error) {
-      // Node's own functions wrap the reason of a signal in an AbortError.
-      const isLoss = this.signal.aborted && isError(error) && error.cause === this.signal.reason;
+      const isLoss = this.isAbort(error);
       await leave().catch(ignore);
       throw isLoss ? this.signal.reason : error;
     }

@@ -4,7 +4,7 @@
 
 import "./dispose.js";
 
-import { spawn } from "node:child_process";
+import { type ChildProcess, spawn } from "node:child_process";
 import { rmSync } from "node:fs";
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
@@ -15,7 +15,7 @@ import { type Client, connect } from "./client.js";
 import { QuorateError } from "./errors.js";
 import { checkOptions } from "./options.js";
 import type { ConnectOptions } from "./settings.js";
-import { deferred, within } from "./time.js";
+import { deferred, ignore, within } from "./time.js";
 
 /** An error shows this many of the last lines of the member's log. */
 const LOG_LINES = 20;
@@ -55,6 +55,7 @@ export async function startMember(options: MemberOptions = {}): Promise<TestMemb
     env,
     stdio: ["ignore", "ignore", "pipe"],
   });
+  endWithThisProcess(child, directory);
 
   const [serving, exited] = [deferred<string>(), deferred()];
   const log: string[] = [];
@@ -99,4 +100,18 @@ export async function startMember(options: MemberOptions = {}): Promise<TestMemb
     await stop();
     throw error;
   }
+}
+
+/** A killed process runs no handler, but its pipes close. A shell waits for that, outside of the process group. */
+function endWithThisProcess(member: ChildProcess, directory: string): void {
+  if (member.pid === undefined) return;
+  // The dying member may create one more file.
+  const script = 'read -r line; kill -KILL "$1"; rm -rf "$2" || { sleep 1; rm -rf "$2"; }';
+  const shell = spawn("/bin/sh", ["-c", script, "sh", String(member.pid), directory], {
+    detached: true,
+    stdio: ["pipe", "ignore", "ignore"],
+  });
+  shell.on("error", ignore);
+  // Another process may get the member's id afterwards.
+  member.on("exit", () => shell.kill("SIGKILL"));
 }

@@ -5,6 +5,7 @@
 // prevent both, so package.json allows only one minor version of grpc-js.
 
 import type { Socket } from "node:net";
+import { setImmediate } from "node:timers/promises";
 
 import { CallCredentials, ChannelCredentials, type ChannelOptions, Client, experimental } from "@grpc/grpc-js";
 
@@ -21,15 +22,19 @@ experimental.registerResolver(
   SCHEME,
   class {
     readonly updateResolution: () => void;
-    readonly destroy = ignore;
+    readonly destroy: () => void;
 
     constructor(_: experimental.GrpcUri, listener: experimental.ResolverListener, options: ChannelOptions) {
       const endpoints = experimental.statusOrFromValue([{ addresses: [options[RESOLVE] as Address] }]);
-      let resolved = false;
-      this.updateResolution = () => {
-        if (!resolved) process.nextTick(listener, endpoints, {}, null, "");
-        resolved = true;
-      };
+      let isDone = false;
+      // A result after `destroy` would make the closed channel connect again and again.
+      this.destroy = () => (isDone = true);
+      this.updateResolution = () =>
+        process.nextTick(() => {
+          if (isDone) return;
+          isDone = true;
+          listener(endpoints, {}, null, "");
+        });
     }
 
     static getDefaultAuthority(target: experimental.GrpcUri): string {
@@ -44,7 +49,8 @@ export class Transport extends ChannelCredentials {
   tlsFault: Fault | undefined;
   readonly #address: Address;
   readonly #tls: Tls | undefined;
-  readonly #destroyed = new AbortController();
+  readonly #dialing = new AbortController();
+  #isDestroyed = false;
   #socket: Socket | undefined;
   #socketClosed = Promise.resolve();
 
@@ -54,7 +60,7 @@ export class Transport extends ChannelCredentials {
     this.#tls = tls;
     this.client = new Client(`${SCHEME}:///${authorityOf(address)}`, this, {
       // grpc-js passes this object to `net.connect`, which looks up the name and obeys the signal.
-      [RESOLVE]: { ...address, signal: this.#destroyed.signal },
+      [RESOLVE]: { ...address, signal: this.#dialing.signal },
       "grpc.use_local_subchannel_pool": 1,
       "grpc.enable_channelz": 0,
       "grpc.enable_http_proxy": 0,
@@ -75,10 +81,14 @@ export class Transport extends ChannelCredentials {
   }
 
   /** Breaks the connection without cancelling its calls. So a member keeps the positions of waiters for a moment. */
-  destroy(): Promise<void> {
+  async destroy(): Promise<void> {
+    this.#isDestroyed = true;
     this.#socket?.destroy();
-    this.#destroyed.abort();
     this.client.close();
+    // With a signal that has already aborted, `net.connect` reports an error and still opens a socket. grpc-js may be
+    // about to call it in this turn.
+    if (!this.#socket) await setImmediate();
+    this.#dialing.abort();
     return this.#socketClosed;
   }
 
@@ -93,7 +103,8 @@ export class Transport extends ChannelCredentials {
   override _createSecureConnector(): experimental.SecureConnector {
     return {
       connect: (socket) => this.#connect(socket),
-      waitForReady: () => (this.#socket ? Promise.reject(new Error("the connection has ended")) : Promise.resolve()),
+      waitForReady: () =>
+        this.#socket || this.#isDestroyed ? Promise.reject(new Error("the connection has ended")) : Promise.resolve(),
       getCallCredentials: () => CallCredentials.createEmpty(),
       destroy: ignore,
     };
@@ -101,7 +112,7 @@ export class Transport extends ChannelCredentials {
 
   #connect(plain: Socket): Promise<experimental.SecureConnectResult> {
     plain.on("error", ignore);
-    if (plain.destroyed || this.#destroyed.signal.aborted) return Promise.reject(new Error("the connection has ended"));
+    if (plain.destroyed || this.#isDestroyed) return Promise.reject(new Error("the connection has ended"));
     const socket = (this.#socket = this.#tls?.secure(plain, this.#address.host) ?? plain);
     this.#socketClosed = new Promise((resolve) => socket.once("close", () => resolve()));
     if (socket === plain) return Promise.resolve({ socket, secure: false });

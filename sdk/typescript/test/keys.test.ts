@@ -81,13 +81,11 @@ test("a configuration reads folders, nulls and documents", async () => {
   const small = pool.refine(({ size }) => size < 5).default({ size: 2 });
   const rows: [Record<string, string>, Parser<unknown>, unknown][] = [
     [{ "": "" }, pool, { size: 1 }],
-    [{ "/size/unit": "2" }, pool, { size: 1 }],
     [{ "/": "", "/a": "ON", "/b": "0", "/c/": "" }, z.record(z.string(), z.boolean()), { a: true, b: false }],
     [{ "": '{"a": {"size": "4"}}', "/a": "" }, z.object({ a: pool.nullable() }), { a: { size: 4 } }],
     [{ "/a": "", "/b": "" }, z.object({ a: pool.nullable(), b: small }), { a: null, b: { size: 2 } }],
     [{ "/a": "", "/b": "" }, z.object({ a: z.string().nullable(), b: z.string().default("x") }), { a: null, b: "" }],
     [{ "": '{"a": null}', "/b": "" }, z.record(z.string(), z.array(z.int())), { a: [], b: [] }],
-    [{ "": '["a", 1.10]' }, z.array(z.string()), undefined],
     [{ "/size": "7" }, small, undefined],
   ];
   for (const [row, [keys, parser, expected]] of rows.entries()) {

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { LockBusyError, LockLostError } from "quorate";
+import { LockBusyError, LockLostError, type LockOptions } from "quorate";
 
 import { deferred } from "../src/time.js";
 import { member, q } from "./shared.js";
@@ -141,6 +141,16 @@ test("a nested lock fails at once or joins, and another task waits", async () =>
   for (const other of others) assert.ok((await other) > token);
 });
 
+test("a nested lock in another mode, or beyond the last permit, fails at once", async () => {
+  const nest = (options: LockOptions, ...inner: LockOptions[]): Promise<unknown> =>
+    q.withLock("/modes", { ...HELD, ...options }, () => inner[0] && nest(inner[0], ...inner.slice(1)));
+  const [shared, permit] = [{ mode: "shared" }, { permits: 2 }] as const;
+  await assert.rejects(nest({}, shared), /wait for itself/);
+  await assert.rejects(nest(shared, {}), /wait for itself/);
+  await assert.rejects(nest(permit, permit, permit), /wait for itself/);
+  await nest(permit, permit);
+});
+
 test("concurrent calls of one owner share a hold, even if the first gives up", async () => {
   const [options, stop] = [{ ...HELD, owner: "a", reentrant: true }, new AbortController()];
   const given = assert.rejects(q.lock("owned", { ...options, signal: stop.signal }), { name: "AbortError" });
@@ -168,7 +178,7 @@ test("close waits for the work of withLock, but not from inside it", async () =>
 test("a periodic job warns of a future record, outlives a failed work, and can close itself", async () => {
   const [warned, closed, lines] = [deferred(), deferred(), new Array<string>()];
   const warn = (line: string): void => {
-    if (line.includes("the job") && lines.push(line)) warned.resolve();
+    if (/the job \w+ (?!has missed)/.test(line) && lines.push(line)) warned.resolve();
   };
   await using client = await member.connect({ ...PATIENT, logger: { warn } });
   await q.put("periodic.slot", String(Date.now() * 2));
@@ -200,7 +210,7 @@ test("a signalled work writes, but leaves its slot open", async () => {
   assert.equal(await q.get("signalled.slot"), undefined);
 });
 
-test("lead warns of a loss, but not when it resigns", async () => {
+test("lead warns of a loss, and of its end", async () => {
   const lines: string[] = [];
   await using client = await member.connect({ ...PATIENT, logger: { warn: (line: string) => void lines.push(line) } });
   let terms = 0;
@@ -208,5 +218,8 @@ test("lead warns of a loss, but not when it resigns", async () => {
     if (terms++ > 0) return;
     await Promise.all([new Promise((resolve) => signal.addEventListener("abort", resolve)), q.delete(key)]);
   });
-  assert.match(lines.filter((line) => line.includes("deposed")).join("\n"), /^.*leadership of deposed is lost.*$/);
+  assert.match(
+    lines.filter((line) => line.includes("deposed")).join("\n"),
+    /^.*leadership of deposed is lost.*\n.*has ended for good.*$/,
+  );
 });

@@ -1,13 +1,18 @@
 // Whole programs: the examples, and programs that must end by themselves.
 
 import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
 import { once } from "node:events";
-import { type AddressInfo, createServer } from "node:net";
+import { mkdtemp, rm } from "node:fs/promises";
+import { type AddressInfo, createConnection, createServer } from "node:net";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
 import { test } from "node:test";
 import { fileURLToPath } from "node:url";
 
 import { startMember } from "quorate/testing";
 
+import { ignore } from "../src/time.js";
 import { member, q } from "./shared.js";
 import { PATIENT, run, variablesFor } from "./support.js";
 
@@ -66,6 +71,26 @@ test("a program ends after it has closed its client, although the member is froz
   assert.equal(await runCode(code, frozen.endpoint), "rejected,rejected\n[]\n");
 });
 
+test("a program ends after a start from a copy beside a frozen member", async (t) => {
+  await using frozen = await startMember(PATIENT);
+  const cacheDir = await mkdtemp(join(tmpdir(), "quorate-"));
+  t.after(() => rm(cacheDir, { recursive: true }));
+  const earlier = await frozen.connect({ ...PATIENT, cacheDir });
+  await earlier.cache("/c");
+  await earlier.close();
+  process.kill(frozen.pid, "SIGSTOP");
+  // After a second, a connection is replaced. The clients close at different steps of the start of the next one.
+  const code = `
+    await Promise.all(Array.from({ length: 12 }, async (_, steps) => {
+      const q = await connect({ timeoutMs: 1200, cacheDir: ${JSON.stringify(cacheDir)} });
+      await q.cache("/c");
+      while (steps-- > 0) await new Promise((resolve) => process.nextTick(resolve));
+      await q.close();
+    }));
+    ${PRINT_LEFTOVERS}`;
+  assert.equal(await runCode(code, frozen.endpoint), "[]\n");
+});
+
 test("a program ends after an aborted connect, although the TLS handshake hangs", async () => {
   await using mute = createServer((socket) => socket.on("error", () => undefined).resume()).listen(0, "127.0.0.1");
   await once(mute, "listening");
@@ -82,6 +107,21 @@ test("the test helper ends its member and its clients", async () => {
   await own.stop();
   assert.throws(() => process.kill(own.pid, 0), { code: "ESRCH" });
   await assert.rejects(client.get("/k"), /the client is closed/);
+});
+
+test("a test member ends when its program is killed", async () => {
+  const code = `
+    import { startMember } from ${JSON.stringify(new URL("../src/testing.js", import.meta.url))};
+    console.log((await startMember({ timeoutMs: 60_000 })).endpoint);`;
+  for (const signal of ["SIGTERM", "SIGKILL"] as const) {
+    const program = spawn(process.execPath, ["--input-type=module", "--eval", code]);
+    const port = Number(String(await once(program.stdout, "data")).split(":")[1]);
+    program.kill(signal);
+    // Each connection lasts until the member closes it. Only a dead member refuses the next one.
+    await assert.rejects(async () => {
+      for (;;) await once(createConnection(port, "127.0.0.1").on("error", ignore).resume(), "close");
+    }, /ECONN(REFUSED|RESET)/);
+  }
 });
 
 test("the test helper says why a member does not start", async () => {

@@ -15,7 +15,6 @@ import { test, type TestContext } from "node:test";
 import { ServiceDispatcher } from "quorate/undici";
 import { fetch as undiciFetch, request } from "undici";
 
-import { Breaker } from "../src/breaker.js";
 import { ignore } from "../src/time.js";
 import { q } from "./shared.js";
 import { PATIENT, run } from "./support.js";
@@ -90,24 +89,4 @@ test("TLS checks the name of the service", async (t) => {
   };
   assert.equal(await call("secure"), "secure ");
   await assert.rejects(call("other"), { code: "ERR_TLS_CERT_ALTNAME_INVALID" });
-});
-
-test("a breaker counts the rate of failures, doubles its rest, and forgets an unreported trial", (t) => {
-  let now = 0;
-  const mocks = [t.mock.method(performance, "now", () => now), t.mock.method(Math, "random", () => 0.5)];
-  const breaker = new Breaker();
-  const restMs = (): number => {
-    const began = now;
-    while (!breaker.isAvailable) now += 250;
-    return now - began;
-  };
-  for (let i = 0; i < 20; i++) breaker.begin()(i % 2 === 0 ? "succeeded" : "failed");
-  const rests = [restMs()];
-  for (const outcome of ["failed", undefined, "cancelled", "succeeded", "refused"] as const) {
-    const settle = breaker.begin();
-    if (outcome) settle(outcome);
-    rests.push(restMs());
-  }
-  for (const { mock } of mocks) mock.restore();
-  assert.deepEqual(rests, [500, 1000, 30_000, 0, 0, 500]);
 });

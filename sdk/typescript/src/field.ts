@@ -1,0 +1,174 @@
+// One field of a configuration, with all the ways in which a parser may want to read it.
+
+import { isUtf8 } from "node:buffer";
+
+import { documentOf, flagOf, isObject, merge, numberOf, Numeral } from "./literals.js";
+import type { KeyValue } from "./types.js";
+
+/** A path of the tree. */
+class Key {
+  stored: string | Uint8Array | undefined;
+  readonly below = new Map<string, Key>();
+}
+
+/** A map stands for an object. */
+export type Reading = string | number | bigint | boolean | null | undefined | Uint8Array | Field[] | Map<string, Field>;
+
+export function hasParts(reading: Reading): reading is Field[] | Map<string, Field> {
+  return Array.isArray(reading) || reading instanceof Map;
+}
+
+export class Field {
+  /** The whole path in its stored spelling, for errors. */
+  readonly path: string;
+  /** The readings of the parts were found with a part of the schema, and must stay. */
+  isSettled = false;
+  readonly #key: Key | undefined;
+  /** What the documents above say about this field. */
+  readonly #member: unknown;
+  #readings: Reading[] | undefined;
+
+  private constructor(path: string, key: Key | undefined, member: unknown) {
+    this.path = path;
+    this.#key = key;
+    this.#member = member;
+  }
+
+  static of(path: string, tree: Iterable<KeyValue>): Field {
+    const [root, top] = [path === "/" ? "" : path, new Key()];
+    for (const kv of tree) {
+      // Consul stores a folder in this way.
+      if (kv.key.endsWith("/") && kv.value.length === 0) continue;
+      let key = top;
+      for (const name of kv.key === path ? [] : kv.key.slice(root.length + 1).split("/")) {
+        const child = key.below.get(name) ?? new Key();
+        key.below.set(name, child);
+        key = child;
+      }
+      key.stored = isUtf8(kv.value) ? kv.text.replace(/^\uFEFF/, "") : kv.value;
+    }
+    return new Field(root, top, undefined);
+  }
+
+  /** The readings that the parser has not refused. It gets the first. */
+  get readings(): Reading[] {
+    return (this.#readings ??= this.#allReadings());
+  }
+
+  set readings(readings: Reading[]) {
+    this.#readings = readings;
+  }
+
+  /** Whether the field says "no value". A string keeps blank text and the text `null`. */
+  get isNull(): boolean {
+    const [own, [reading]] = [this.#key?.stored ?? this.#member, this.readings];
+    if (typeof reading === "string") return this.#key?.stored === "";
+    if (hasParts(reading) && (this.#key?.below.size || isObject(this.#member))) return false;
+    return own === null || (typeof own === "string" && /^(null)?$/.test(own.trim()));
+  }
+
+  /** The same field before any refusal. */
+  fresh(): Field {
+    return new Field(this.path, this.#key, this.#member);
+  }
+
+  input(): unknown {
+    return inputOf(this.readings[0]);
+  }
+
+  part(name: string): Field | undefined {
+    const [reading] = this.readings;
+    if (!hasParts(reading)) return undefined;
+    return Array.isArray(reading) ? reading[Number(name)] : reading.get(name);
+  }
+
+  /** Moves to the next reading, if there is one. A directory that breaks a rule must not become a default. */
+  refuse({ code, expected }: { code?: unknown; expected?: unknown }): boolean {
+    if (this.readings[0] instanceof Map) {
+      if (/^(array|tuple)$/i.test(String(expected))) return this.items() !== undefined;
+      if (code !== "invalid_value" && !/^(string|number|bigint|boolean)$/.test(String(expected))) return false;
+    }
+    if (this.readings.length < 2) return false;
+    this.readings.shift();
+    return true;
+  }
+
+  /** The parts of a field that must be a list. Without a document, they are the keys below it. */
+  items(): Field[] | undefined {
+    const [first] = this.readings;
+    if (!(first instanceof Map)) return this.readings.find((reading) => Array.isArray(reading));
+    if (!this.readings.includes(undefined) || isObject(this.#member)) return undefined;
+    const rank = (name: string): bigint => (/^\d+$/.test(name) ? BigInt(name) : -1n);
+    const items = [...first].sort(([a], [b]) => Number(rank(a) - rank(b)) || byBytes(a, b)).map(([, item]) => item);
+    this.readings = [items];
+    return items;
+  }
+
+  /** The parts of a field that must be an object. Other spellings of the `declared` names are renamed. */
+  members(declared: readonly string[] = []): Map<string, Field> | undefined {
+    const members = this.readings.find((reading) => reading instanceof Map);
+    if (!members || declared.length === 0) return members;
+    const [exact, others] = [new Set(declared), new Map<string, string[]>()];
+    for (const name of [...members.keys()].filter((each) => !exact.has(each)).sort(byBytes)) {
+      others.set(loose(name), [...(others.get(loose(name)) ?? []), name]);
+    }
+    for (const name of declared) {
+      const spellings = others.get(loose(name));
+      if (!spellings) continue;
+      const fields = [name, ...spellings].flatMap((each) => members.get(each) ?? []);
+      const inDocument = fields.find((field) => field.#member !== undefined);
+      const winner = fields.find((field) => field.#key) ?? inDocument;
+      for (const spelling of spellings) members.delete(spelling);
+      if (winner) members.set(name, new Field(winner.path, winner.#key, inDocument && inDocument.#member));
+    }
+    return members;
+  }
+
+  #allReadings(): Reading[] {
+    const { stored, below } = this.#key ?? {};
+    const own = stored ?? this.#member;
+    const isBlank = typeof stored === "string" && stored.trim() === "";
+    const json = isBlank ? null : typeof own === "string" ? merge(this.#member, documentOf(own.trim())) : own;
+    const text = typeof own === "string" ? [own] : [];
+    const part = (name: string, member: unknown): Field => new Field(`${this.path}/${name}`, below?.get(name), member);
+    const object = (document: unknown): Reading => {
+      const members = new Map(isObject(document) ? Object.entries(document) : []);
+      const names = new Set([...(below?.keys() ?? []), ...members.keys()]);
+      return new Map([...names].map((name) => [name, part(name, members.get(name))]));
+    };
+
+    if (Array.isArray(json)) return [...text, json.map((item, index) => part(String(index), item))];
+    if (isObject(json)) return below?.size ? [object(json), ...text] : [...text, object(json)];
+    if (own !== undefined && json !== null) return scalarsOf(own as string | boolean | Numeral | Uint8Array);
+    const nulls = own === undefined ? [undefined] : [...text, null, [], undefined];
+    return below?.size || (isBlank && isObject(this.#member)) ? [object(this.#member), ...nulls] : nulls;
+  }
+}
+
+export function inputOf(reading: Reading): unknown {
+  if (!hasParts(reading)) return reading;
+  if (Array.isArray(reading)) return reading.map((item) => item.input());
+  // Only the last reading leaves a field out, because a record would always accept that.
+  const present = [...reading].filter(([, { readings }]) => readings.length > 1 || readings[0] !== undefined);
+  return Object.fromEntries(present.map(([name, field]) => [name, field.input()]));
+}
+
+/** The last reading gives the error, and that of a number says most. */
+function scalarsOf(own: string | boolean | Numeral | Uint8Array): Reading[] {
+  if (typeof own === "boolean") return [own, String(own), own];
+  if (typeof own !== "string" && !(own instanceof Numeral)) return [own];
+  const text = typeof own === "string" ? own.trim() : own.text;
+  const [{ float, whole }, flag] = [numberOf(text), flagOf(text)];
+  // A long id must not lose its last digits.
+  const number = float !== undefined && /^[+-]?[\d_]+$/.test(text) && BigInt(float) !== whole ? undefined : float;
+  const readings = typeof own === "string" ? [own, number, whole, flag, number] : [float, whole, flag, text, float];
+  return readings.filter((reading) => reading !== undefined);
+}
+
+function loose(name: string): string {
+  return name.replace(/[-_]/g, "").toLowerCase();
+}
+
+function byBytes(a: string, b: string): number {
+  return Buffer.compare(Buffer.from(a), Buffer.from(b));
+}
