@@ -7,10 +7,11 @@ import java.lang.reflect.Modifier;
 import java.lang.reflect.Parameter;
 import java.util.ArrayList;
 import java.util.Arrays;
+import java.util.Collection;
 import java.util.List;
-import java.util.Map;
 import java.util.function.Supplier;
 import java.util.stream.Collectors;
+import org.springframework.beans.SimpleTypeConverter;
 import org.springframework.beans.factory.annotation.Value;
 import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
 import org.springframework.beans.factory.config.PlaceholderConfigurerSupport;
@@ -18,17 +19,20 @@ import org.springframework.beans.factory.support.RootBeanDefinition;
 import org.springframework.boot.autoconfigure.context.PropertyPlaceholderAutoConfiguration;
 import org.springframework.boot.context.properties.ConfigurationProperties;
 import org.springframework.boot.context.properties.ConfigurationPropertiesBinding;
+import org.springframework.boot.context.properties.bind.BindContext;
 import org.springframework.boot.context.properties.bind.BindException;
 import org.springframework.boot.context.properties.bind.BindHandler;
 import org.springframework.boot.context.properties.bind.BindMethod;
 import org.springframework.boot.context.properties.bind.Bindable;
 import org.springframework.boot.context.properties.bind.Binder;
+import org.springframework.boot.context.properties.bind.PlaceholdersResolver;
 import org.springframework.boot.context.properties.bind.PropertySourcesPlaceholdersResolver;
 import org.springframework.boot.context.properties.bind.handler.IgnoreErrorsBindHandler;
 import org.springframework.boot.context.properties.bind.handler.IgnoreTopLevelConverterNotFoundBindHandler;
 import org.springframework.boot.context.properties.bind.handler.NoUnboundElementsBindHandler;
 import org.springframework.boot.context.properties.bind.validation.BindValidationException;
 import org.springframework.boot.context.properties.bind.validation.ValidationBindHandler;
+import org.springframework.boot.context.properties.source.ConfigurationPropertyName;
 import org.springframework.boot.context.properties.source.ConfigurationPropertySources;
 import org.springframework.boot.context.properties.source.UnboundElementsSourceFilter;
 import org.springframework.boot.convert.ApplicationConversionService;
@@ -36,11 +40,12 @@ import org.springframework.boot.logging.LogLevel;
 import org.springframework.boot.validation.MessageInterpolatorFactory;
 import org.springframework.core.MethodParameter;
 import org.springframework.core.annotation.AnnotatedElementUtils;
-import org.springframework.core.convert.ConversionException;
 import org.springframework.core.convert.TypeDescriptor;
 import org.springframework.core.env.ConfigurableEnvironment;
 import org.springframework.core.env.MutablePropertySources;
 import org.springframework.util.ClassUtils;
+import org.springframework.util.CollectionUtils;
+import org.springframework.util.ObjectUtils;
 import org.springframework.util.ReflectionUtils;
 import org.springframework.util.function.SingletonSupplier;
 import org.springframework.validation.FieldError;
@@ -59,12 +64,14 @@ final class Bindings {
     private record Placeholder(String expression, TypeDescriptor type) {}
 
     private final ConfigurableListableBeanFactory beans;
+    private final Imports imports;
     private final ApplicationConversionService conversions = new ApplicationConversionService();
     private final List<Target> targets = new ArrayList<>();
     private final List<Placeholder> placeholders = new ArrayList<>();
     private final Supplier<Validator> constraints = SingletonSupplier.of(() -> Constraints.validator());
 
-    Bindings(ConfigurableListableBeanFactory beans) {
+    Bindings(ConfigurableListableBeanFactory beans, Imports imports) {
+        this.imports = imports;
         this.beans = beans;
         ApplicationConversionService.addBeans(conversions, beans, ConfigurationPropertiesBinding.VALUE);
         for (String name : beans.getBeanDefinitionNames()) {
@@ -78,26 +85,24 @@ final class Bindings {
         }
     }
 
-    /** Returns the sources that the environment would have with these values. */
-    static MutablePropertySources with(
-            ConfigurableEnvironment environment, ConfigImport source, Map<String, Object> values) {
-        var sources = copy(environment);
-        source.install(sources, values);
-        return sources;
-    }
-
     static MutablePropertySources copy(ConfigurableEnvironment environment) {
         var sources = new MutablePropertySources();
-        // The attached source is a view of the real environment.
+        // The attached source has caches that other threads use.
         environment.getPropertySources().stream()
                 .filter(each -> !ConfigurationPropertySources.isAttachedConfigurationPropertySource(each))
                 .forEach(sources::addLast);
         return sources;
     }
 
-    static void checkLogLevels(MutablePropertySources sources) {
+    /** While some imports are {@code unread}, a placeholder may still get its value from one of them. */
+    static void checkLogLevels(MutablePropertySources sources, boolean unread) {
+        var placeholders = new PropertySourcesPlaceholdersResolver(sources);
+        PlaceholdersResolver resolver = value -> {
+            Object level = placeholders.resolvePlaceholders(value);
+            return unread && String.valueOf(level).contains("${") ? LogLevel.INFO : level;
+        };
         try {
-            new Binder(ConfigurationPropertySources.from(sources), new PropertySourcesPlaceholdersResolver(sources))
+            new Binder(ConfigurationPropertySources.from(sources), resolver)
                     .bind("logging.level", Bindable.mapOf(String.class, LogLevel.class));
         } catch (BindException error) {
             throw describe(error);
@@ -105,19 +110,24 @@ final class Bindings {
     }
 
     void check(MutablePropertySources sources) {
-        checkLogLevels(sources);
+        checkLogLevels(sources, false);
         Binder binder = binder(sources);
-        targets.forEach(target -> bind(binder, target));
+        targets.forEach(target -> bind(sources, binder, target));
         var resolver = ConfigurationPropertySources.createPropertyResolver(sources);
+        // As in an injection, property editors take over where a conversion fails. They know "classpath:".
+        var converter = new SimpleTypeConverter();
+        converter.setConversionService(conversions);
+        beans.copyRegisteredEditorsTo(converter);
         for (Placeholder each : placeholders) {
             try {
                 String text = resolver.resolveRequiredPlaceholders(each.expression());
                 if (!text.contains("#{")
                         && ClassUtils.isSimpleValueType(each.type().getType())
                         && conversions.canConvert(String.class, each.type().getType())) {
-                    conversions.convert(text, each.type());
+                    requireFinite(
+                            text, converter.convertIfNecessary(text, each.type().getType(), each.type()));
                 }
-            } catch (IllegalArgumentException | ConversionException error) {
+            } catch (RuntimeException error) {
                 throw new IllegalArgumentException(each.expression() + " is missing or no valid "
                         + each.type().getName());
             }
@@ -127,7 +137,7 @@ final class Bindings {
     Object create(MutablePropertySources sources, Class<?> type) {
         for (Target target : targets) {
             if (target.type() == type && target.complete()) {
-                return bind(binder(sources), target);
+                return bind(sources, binder(sources), target);
             }
         }
         throw new IllegalArgumentException(type.getName()
@@ -188,8 +198,8 @@ final class Bindings {
                 beans::copyRegisteredEditorsTo);
     }
 
-    private Object bind(Binder binder, Target target) {
-        BindHandler handler = new IgnoreTopLevelConverterNotFoundBindHandler();
+    private Object bind(MutablePropertySources sources, Binder binder, Target target) {
+        BindHandler handler = new IgnoreTopLevelConverterNotFoundBindHandler(new FiniteNumbers(sources));
         if (target.annotation().ignoreInvalidFields()) {
             handler = new IgnoreErrorsBindHandler(handler);
         }
@@ -220,8 +230,45 @@ final class Bindings {
                     .map(each -> (each instanceof FieldError field ? field.getField() + " " : "") + "violates @"
                             + each.getCode())
                     .collect(Collectors.joining(", ", ": ", ""));
+        } else if (error.getOrigin() != null) {
+            text += " (" + error.getOrigin() + ")";
         }
         return new IllegalArgumentException(text);
+    }
+
+    /** Java parses NaN and 1e999. Only an imported text is refused, because the application's own files may intend these. */
+    private void requireFinite(Object text, Object value) {
+        if (!isFinite(value) && imports.hasValue(text)) {
+            throw new IllegalArgumentException("a number is not finite");
+        }
+    }
+
+    private static boolean isFinite(Object value) {
+        if (value instanceof Collection<?> items) {
+            return items.stream().allMatch(Bindings::isFinite);
+        }
+        if (ObjectUtils.isArray(value)) {
+            return isFinite(CollectionUtils.arrayToList(value));
+        }
+        return !(value instanceof Double || value instanceof Float) || Double.isFinite(((Number) value).doubleValue());
+    }
+
+    private final class FiniteNumbers implements BindHandler {
+        private final PlaceholdersResolver resolver;
+
+        FiniteNumbers(MutablePropertySources sources) {
+            resolver = new PropertySourcesPlaceholdersResolver(sources);
+        }
+
+        @Override
+        public Object onSuccess(
+                ConfigurationPropertyName name, Bindable<?> target, BindContext context, Object result) {
+            if (!isFinite(result) && context.getConfigurationProperty() != null) {
+                Object text = context.getConfigurationProperty().getValue();
+                requireFinite(resolver.resolvePlaceholders(text), result);
+            }
+            return result;
+        }
     }
 
     /** A separate class, because Bean Validation is optional. */

@@ -36,6 +36,10 @@ final class Clients {
         return environment.getProperty("quorate.enabled", Boolean.class, true);
     }
 
+    static boolean keepsCopies(Environment environment) {
+        return !environment.getProperty("quorate.cache-dir", "").isEmpty();
+    }
+
     /** Succeeds during an outage too. Only an import that is not optional may keep an application from starting. */
     static Quorate connect(Environment environment) {
         Binder binder = Binder.get(environment);

@@ -1,40 +1,42 @@
 package quorate.spring;
 
-import java.io.IOException;
-import java.io.StringReader;
-import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
-import java.util.Properties;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 import org.springframework.boot.context.config.ConfigDataResource;
-import org.springframework.boot.env.OriginTrackedMapPropertySource;
 import org.springframework.core.env.ConfigurableEnvironment;
+import org.springframework.core.env.Environment;
 import org.springframework.core.env.MapPropertySource;
-import org.springframework.core.env.MutablePropertySources;
-import quorate.KeyValue;
-import quorate.Tree;
+import org.springframework.core.env.PropertySource;
+import quorate.QuorateException;
+import quorate.Reason;
 
 /**
- * One {@code quorate:} entry of {@code spring.config.import}.
+ * One path that {@code spring.config.import} reads.
  *
- * <p>It has two property sources. The empty {@link Anchor} gets the precedence of the import from Spring Boot. The source with the
- * values follows it. {@code /actuator/refresh} loads all imports again, and so replaces only the anchor.
+ * <p>It has two property sources. The empty anchor gets the precedence of the import from Spring Boot. {@link Imports} puts the
+ * source with the values next to it. {@code /actuator/refresh} loads all imports again, and so replaces only the anchor. The
+ * anchor's name describes the whole import, because a wrapper keeps nothing else.
  */
 final class ConfigImport extends ConfigDataResource {
     static final String SCHEME = "quorate:";
 
     private static final Pattern LOCATION = Pattern.compile("((?:/[^/?]+)+)/?(?:\\?prefix=([\\w.-]+))?");
+    private static final Pattern ANCHOR = Pattern.compile("(implied )?import of (optional:)?" + SCHEME + "(.+)");
 
     final String path;
-    final boolean optional;
 
     /** Empty for none. */
-    private final String prefix;
+    final String prefix;
 
-    ConfigImport(String location, boolean optional) {
+    private final boolean optional;
+
+    /** True for the shared path and the paths of profiles. The application has not named them, and may have no right there. */
+    final boolean implied;
+
+    ConfigImport(String location, boolean optional, boolean implied) {
         super(optional);
         Matcher parts = LOCATION.matcher(location);
         if (!parts.matches()) {
@@ -44,97 +46,51 @@ final class ConfigImport extends ConfigDataResource {
         this.path = parts.group(1);
         this.prefix = Objects.requireNonNullElse(parts.group(2), "");
         this.optional = optional;
+        this.implied = implied;
     }
 
+    /** The highest precedence comes first. A path that is both named and implied counts only where it is named. */
     static List<ConfigImport> allOf(ConfigurableEnvironment environment) {
-        return environment.getPropertySources().stream()
-                .filter(Anchor.class::isInstance)
-                .map(source -> ((Anchor) source).owner)
+        List<ConfigImport> all = environment.getPropertySources().stream()
+                .map(source -> ANCHOR.matcher(source.getName()))
+                .filter(Matcher::matches)
+                .map(name -> new ConfigImport(name.group(3), name.group(2) != null, name.group(1) != null))
+                .toList();
+        return all.stream()
+                .filter(each -> !each.implied || !all.contains(new ConfigImport(each.location(), false, false)))
                 .toList();
     }
 
-    /** Replaces all values of this import in one step. */
-    void install(MutablePropertySources sources, Map<String, Object> values) {
-        var source = new OriginTrackedMapPropertySource(toString(), values, true);
-        if (sources.contains(source.getName())) {
-            sources.replace(source.getName(), source);
-        } else {
-            sources.addAfter(new Anchor(this).getName(), source);
-        }
+    PropertySource<?> anchor() {
+        String name = (implied ? "implied " : "") + "import of " + (optional ? "optional:" : "") + this;
+        return new MapPropertySource(name, Map.of());
     }
 
-    Map<String, Object> installed(MutablePropertySources sources) {
-        return sources.get(toString()) instanceof MapPropertySource source ? source.getSource() : Map.of();
+    /** An implied path that is denied never gets a copy, so it must not prevent a start from the other copies. */
+    boolean mayLoadLater(QuorateException error, Environment environment) {
+        return Clients.isOutage(error) && (optional || (implied && Clients.keepsCopies(environment)));
     }
 
-    /** The key of the path itself is a document. It comes first in byte order, so the keys below it win. */
-    Map<String, Object> properties(Tree tree) {
-        Map<String, Object> values = new LinkedHashMap<>();
-        for (KeyValue key : tree.all()) {
-            String text = key.text().replaceFirst("^\uFEFF", "");
-            if (key.key().equals(path)) {
-                document(text).forEach((name, value) -> values.put(prefixed(name.toString()), value));
-            } else if (!text.isEmpty() || !isDirectory(tree, key.key())) {
-                String name = key.key().substring(path.length() + 1);
-                String property =
-                        prefixed(name.replaceAll("/(\\d+)(?=/|$)", "[$1]").replace('/', '.'));
-                TextYaml.items(text).forEach((index, value) -> values.put(property + index, value));
-            }
-        }
-        return values;
+    boolean maySkip(QuorateException error) {
+        return implied && error.reason().orElse(null) == Reason.PERMISSION_DENIED;
     }
 
-    /** Consul's folders and ZooKeeper's parents are empty keys, which would hide the items of a list. */
-    private static boolean isDirectory(Tree tree, String key) {
-        String prefix = key + "/";
-        return key.endsWith("/")
-                || tree.all().stream().anyMatch(each -> each.key().startsWith(prefix));
-    }
-
-    private String prefixed(String name) {
-        return prefix.isEmpty() ? name : prefix + "." + name;
-    }
-
-    private Map<?, ?> document(String text) {
-        try {
-            if (path.endsWith(".properties")) {
-                var properties = new Properties();
-                properties.load(new StringReader(text));
-                return properties;
-            }
-            Properties properties = TextYaml.parse(text);
-            // Spring gives this name to the content of a document that is no mapping.
-            if (!properties.containsKey("document") || text.contains("document")) {
-                return properties;
-            }
-        } catch (IOException | RuntimeException malformed) {
-            // The parser's message quotes the document, which may contain secrets.
-            throw new IllegalArgumentException("the document " + path + " has a syntax error");
-        }
-        throw new IllegalArgumentException("the document " + path + " is no mapping of names to values");
+    private String location() {
+        return path + (prefix.isEmpty() ? "" : "?prefix=" + prefix);
     }
 
     @Override
     public boolean equals(Object other) {
-        return other instanceof ConfigImport that && path.equals(that.path) && prefix.equals(that.prefix);
+        return other instanceof ConfigImport that && location().equals(that.location()) && implied == that.implied;
     }
 
     @Override
     public int hashCode() {
-        return Objects.hash(path, prefix);
+        return path.hashCode();
     }
 
     @Override
     public String toString() {
-        return SCHEME + path + (prefix.isEmpty() ? "" : "?prefix=" + prefix);
-    }
-
-    static final class Anchor extends MapPropertySource {
-        private final ConfigImport owner;
-
-        Anchor(ConfigImport owner) {
-            super("import of " + owner, Map.of());
-            this.owner = owner;
-        }
+        return SCHEME + location();
     }
 }

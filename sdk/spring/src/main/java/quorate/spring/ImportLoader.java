@@ -1,5 +1,6 @@
 package quorate.spring;
 
+import java.util.ArrayList;
 import java.util.List;
 import org.springframework.boot.context.config.ConfigData;
 import org.springframework.boot.context.config.ConfigDataLoader;
@@ -29,17 +30,32 @@ final class ImportLoader implements ConfigDataLocationResolver<ConfigImport>, Co
     public List<ConfigImport> resolveProfileSpecific(
             ConfigDataLocationResolverContext context, ConfigDataLocation location, Profiles profiles) {
         String rest = location.getNonPrefixedValue(ConfigImport.SCHEME);
-        if (rest.isEmpty() || rest.startsWith("?")) {
-            String name = context.getBinder()
-                    .bind("spring.application.name", String.class)
-                    .orElse("application");
-            rest = "/config/" + name + rest;
+        boolean optional = location.isOptional();
+        if (!rest.isEmpty() && !rest.startsWith("?")) {
+            return List.of(new ConfigImport(rest, optional, false));
         }
-        return List.of(new ConfigImport(rest, location.isOptional()));
+        String directory =
+                setting(context, "quorate.config.directory", "/config").replaceFirst("/*$", "/");
+        String separator = setting(context, "quorate.config.profile-separator", ",");
+        String shared = setting(context, "quorate.config.shared-name", "application");
+        String own = setting(context, "spring.application.name", "application");
+        // These are the paths of Spring Cloud Consul. A later one wins.
+        List<ConfigImport> imports = new ArrayList<>();
+        for (String name : shared.isEmpty() || shared.equals(own) ? List.of(own) : List.of(shared, own)) {
+            imports.add(new ConfigImport(directory + name + rest, optional, !name.equals(own)));
+            for (String profile : profiles.getAccepted()) {
+                imports.add(new ConfigImport(directory + name + separator + profile + rest, optional, true));
+            }
+        }
+        return imports;
+    }
+
+    private static String setting(ConfigDataLocationResolverContext context, String name, String fallback) {
+        return context.getBinder().bind(name, String.class).orElse(fallback);
     }
 
     @Override
     public ConfigData load(ConfigDataLoaderContext context, ConfigImport resource) {
-        return new ConfigData(List.of(new ConfigImport.Anchor(resource)));
+        return new ConfigData(List.of(resource.anchor()));
     }
 }

@@ -1,6 +1,8 @@
 package quorate.spring;
 
 import java.util.ArrayList;
+import java.util.Comparator;
+import java.util.HashMap;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
@@ -8,9 +10,11 @@ import java.util.Objects;
 import java.util.Set;
 import java.util.TreeSet;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.Supplier;
 import org.apache.commons.logging.Log;
 import org.apache.commons.logging.LogFactory;
+import org.springframework.boot.context.properties.source.ConfigurationPropertyCaching;
 import org.springframework.cloud.context.environment.EnvironmentChangeEvent;
 import org.springframework.cloud.context.scope.refresh.RefreshScope;
 import org.springframework.context.ConfigurableApplicationContext;
@@ -25,34 +29,51 @@ import quorate.Cache;
 import quorate.Config;
 import quorate.Quorate;
 import quorate.QuorateException;
+import quorate.Tree;
 
 /**
  * The newest valid configuration. This bean follows the {@code quorate:} imports. A change reaches the environment only if all
  * beans can be bound to it. The library keeps the last valid tree, and reports an invalid one.
+ *
+ * <p>This object's monitor keeps the events of changes in order. A manual refresh holds a lock of Spring, and so never takes it.
  */
 public final class LiveProperties {
     private static final Log LOG = LogFactory.getLog(LiveProperties.class);
 
-    /** An optional import that has not loaded yet tries again after this pause. */
+    /** An import that has not loaded yet tries again after this pause. */
     private static final long RETRY_MS = 1000;
 
     private final Quorate client;
     private final ConfigurableApplicationContext context;
     private final ConfigurableEnvironment environment;
     private final Supplier<Bindings> bindings;
-    private final List<ConfigImport> imports;
+    private final Imports imports;
+    private final List<ConfigImport> sources;
+    private final Set<ConfigImport> denied = ConcurrentHashMap.newKeySet();
+
+    /** The values that have passed the check. Two paths that change at once must be valid together. */
+    private final AtomicReference<Map<ConfigImport, Map<String, Object>>> accepted = new AtomicReference<>(Map.of());
+
+    /** The values of the last event. A manual refresh may have installed newer ones. */
+    private final Map<ConfigImport, Map<String, Object>> announced = new HashMap<>();
+
+    /** Keeps a replaced configuration from installing its values after those of its successor. */
+    private final Object installing = new Object();
+
     private final Map<ConfigImport, Config<Map<String, Object>>> configs = new ConcurrentHashMap<>();
     private final Map<String, Cache> caches = new ConcurrentHashMap<>();
     private final List<Thread> retries = new ArrayList<>();
     private volatile Map<Class<?>, Object> bound = new ConcurrentHashMap<>();
+    private volatile boolean started;
     private volatile boolean closed;
 
     LiveProperties(Quorate client, ConfigurableApplicationContext context) {
         this.client = client;
         this.context = context;
         environment = context.getEnvironment();
-        bindings = SingletonSupplier.of(() -> new Bindings(context.getBeanFactory()));
-        imports = ConfigImport.allOf(environment);
+        imports = Imports.of(context);
+        sources = imports.attach(environment);
+        bindings = SingletonSupplier.of(() -> new Bindings(context.getBeanFactory(), imports));
     }
 
     /**
@@ -62,51 +83,103 @@ public final class LiveProperties {
      * @throws IllegalArgumentException if the application has no such bean
      */
     public <T> T get(Class<T> type) {
-        return type.cast(
-                bound.computeIfAbsent(type, missing -> bindings.get().create(Bindings.copy(environment), type)));
+        Supplier<Object> create = () -> bindings.get().create(Bindings.copy(environment), type);
+        return type.cast(bound.computeIfAbsent(type, missing -> withClasses(() -> imports.pin(Map.of(), create))));
     }
 
     /** Replaces the unchecked values of {@link FirstRead}, before any bean is bound to them. */
     void load() {
         List<ConfigImport> failed = new ArrayList<>();
-        for (ConfigImport source : imports) {
+        for (ConfigImport source : sources) {
             try {
-                loadUnlessOptional(source);
+                loadIfNeeded(source);
             } catch (QuorateException error) {
                 // The invalid value may belong to a later import, which is about to return to its last valid tree.
                 failed.add(source);
             }
         }
-        failed.forEach(this::loadUnlessOptional);
+        // The error should not blame an empty path for the value of another.
+        failed.sort(Comparator.comparing(
+                        (ConfigImport source) -> imports.values(source).isEmpty())
+                .thenComparing(source -> source.implied));
+        failed.forEach(this::loadIfNeeded);
+        if (!denied.isEmpty()) {
+            warnOfRights(denied);
+        }
+        List<ConfigImport> missing = sources.stream().filter(this::isMissing).toList();
+        if (!missing.isEmpty()) {
+            LOG.warn("the application starts without " + missing + ", and loads them when the cluster answers");
+        }
     }
 
-    private void loadUnlessOptional(ConfigImport source) {
+    private void loadIfNeeded(ConfigImport source) {
+        if (imports.unanswered.contains(source) && client.state() != Quorate.State.CONNECTED) {
+            return;
+        }
         try {
-            source.install(environment.getPropertySources(), open(source).get());
+            use(source, open(source));
         } catch (QuorateException error) {
-            if (!source.optional || !Clients.isOutage(error)) {
+            if (source.maySkip(error)) {
+                denied.add(source);
+            } else if (!source.mayLoadLater(error, environment)) {
                 throw error;
             }
-            LOG.info("the application starts without " + source + ", and loads it when the cluster answers");
         }
+    }
+
+    private static void warnOfRights(Set<ConfigImport> skipped) {
+        LOG.warn("the application has no right to read " + skipped + ", and runs without them; grant the right, or"
+                + " name the paths in spring.config.import");
+    }
+
+    private boolean isMissing(ConfigImport source) {
+        return !configs.containsKey(source) && !denied.contains(source);
     }
 
     private Config<Map<String, Object>> open(ConfigImport source) {
         // FirstRead opens a plain cache at the next start, and only an open cache keeps its copy up to date.
-        if (environment.containsProperty("quorate.cache-dir")) {
+        if (Clients.keepsCopies(environment)) {
             caches.computeIfAbsent(source.path, client::cache);
         }
         Bindings checks = bindings.get();
-        Config<Map<String, Object>> config = client.config(source.path, fields -> {
-            Map<String, Object> values = source.properties(fields.tree());
-            checks.check(Bindings.with(environment, source, values));
-            return values;
+        return client.config(source.path, fields -> withClasses(() -> check(checks, source, fields.tree())));
+    }
+
+    private Map<String, Object> check(Bindings checks, ConfigImport source, Tree tree) {
+        Map<String, Object> values = Documents.read(source, tree, environment);
+        accepted.updateAndGet(before -> {
+            var after = Imports.merged(before, Map.of(source, values));
+            return imports.pin(after, () -> {
+                checks.check(Bindings.copy(environment));
+                return after;
+            });
         });
+        return values;
+    }
+
+    private void use(ConfigImport source, Config<Map<String, Object>> config) {
+        Config<?> replaced = configs.put(source, config);
+        denied.remove(source);
+        install(source);
+        if (replaced != null) {
+            replaced.close();
+        }
         // The library's warning leaves out the message of a parser. The messages of these checks have no values.
         config.onInvalid(
                 refusal -> LOG.info(source + " is refused: " + refusal.cause().getMessage()));
-        configs.put(source, config);
-        return config;
+        if (started) {
+            config.onChange(change -> apply(source));
+        }
+    }
+
+    private Map<String, Object> install(ConfigImport source) {
+        synchronized (installing) {
+            Map<String, Object> values = configs.get(source).get();
+            imports.install(source, values);
+            ConfigurationPropertyCaching.get(environment).clear();
+            bound = new ConcurrentHashMap<>();
+            return values;
+        }
     }
 
     /** Changes wait until all beans exist, so that each bean gets its refresh. */
@@ -115,29 +188,30 @@ public final class LiveProperties {
         if (event.getApplicationContext() != context) {
             return;
         }
-        for (ConfigImport source : imports) {
-            if (configs.containsKey(source)) {
-                configs.get(source).onChange(change -> apply(source, change.value()));
-            } else {
-                var retry = new Thread(() -> loadLate(source), "quorate-import");
-                retry.setDaemon(true);
-                retry.start();
-                retries.add(retry);
-            }
-        }
+        sources.forEach(source -> announced.put(source, imports.values(source)));
+        started = true;
+        configs.forEach((source, config) -> config.onChange(change -> apply(source)));
+        sources.stream().filter(this::isMissing).forEach(source -> {
+            var retry = new Thread(() -> loadLate(source), "quorate-import");
+            retry.setDaemon(true);
+            retry.start();
+            retries.add(retry);
+        });
     }
 
     private void loadLate(ConfigImport source) {
         boolean warned = false;
-        while (!closed) {
+        while (!closed && isMissing(source)) {
             try {
                 Thread.sleep(RETRY_MS);
-                open(source).onChange(change -> apply(source, change.value()));
-                return;
+                use(source, open(source));
             } catch (InterruptedException closing) {
                 return;
             } catch (QuorateException error) {
-                if (!warned && !closed && !Clients.isOutage(error)) {
+                if (source.maySkip(error)) {
+                    denied.add(source);
+                    warnOfRights(Set.of(source));
+                } else if (!warned && !closed && !Clients.isOutage(error)) {
                     warned = true;
                     LOG.warn("cannot import " + source + " yet: " + error.getMessage());
                 }
@@ -145,32 +219,74 @@ public final class LiveProperties {
         }
     }
 
-    private synchronized void apply(ConfigImport source, Map<String, Object> values) {
-        Map<String, Object> before = source.installed(environment.getPropertySources());
+    private synchronized void apply(ConfigImport source) {
+        if (closed) {
+            return;
+        }
+        Map<String, Object> values = install(source);
+        Map<String, Object> before = announced.put(source, values);
         Set<String> changed = new TreeSet<>(before.keySet());
         changed.addAll(values.keySet());
         changed.removeIf(name -> Objects.equals(before.get(name), values.get(name)));
-        if (closed || changed.isEmpty()) {
+        if (changed.isEmpty()) {
             return;
         }
-        source.install(environment.getPropertySources(), values);
         LOG.info(source + " has changed the properties " + changed);
-        // A thread of the library may not know the classes of an executable jar.
+        withClasses(() -> {
+            try {
+                context.publishEvent(new EnvironmentChangeEvent(context, changed));
+            } finally {
+                // A wrapper may have had decrypted values in a cache until the event.
+                bound = new ConcurrentHashMap<>();
+                context.getBeanProvider(RefreshScope.class).ifAvailable(RefreshScope::refreshAll);
+            }
+            return null;
+        });
+    }
+
+    /** A thread of the library may not know the classes and resources of an executable jar. */
+    private <T> T withClasses(Supplier<T> work) {
         ClassLoader loader = Thread.currentThread().getContextClassLoader();
-        Thread.currentThread().setContextClassLoader(context.getClassLoader());
+        Thread.currentThread().setContextClassLoader(context.getBeanFactory().getBeanClassLoader());
         try {
-            context.publishEvent(new EnvironmentChangeEvent(context, changed));
+            return work.get();
         } finally {
-            context.getBeanProvider(RefreshScope.class).ifAvailable(RefreshScope::refreshAll);
             Thread.currentThread().setContextClassLoader(loader);
         }
     }
 
-    /** Runs first, so that the application's listeners get the new values. */
-    @EventListener(EnvironmentChangeEvent.class)
+    /** A manual refresh reads and checks each path again. This runs first, so that beans and listeners get the new values. */
+    @EventListener
     @Order(Ordered.HIGHEST_PRECEDENCE)
-    void forget() {
+    void refresh(EnvironmentChangeEvent event) {
         bound = new ConcurrentHashMap<>();
+        if (!started || Thread.holdsLock(this) || !context.equals(event.getSource())) {
+            return;
+        }
+        for (ConfigImport source : sources) {
+            if (!closed && client.state() == Quorate.State.CONNECTED) {
+                reopen(source);
+            }
+        }
+    }
+
+    private void reopen(ConfigImport source) {
+        try {
+            Config<Map<String, Object>> config = open(source);
+            if (configs.containsKey(source)
+                    && (config.isStale() || config.invalid().isPresent())) {
+                // Its value comes from the copy, which may be older than the installed value.
+                config.close();
+                accepted.updateAndGet(all ->
+                        Imports.merged(all, Map.of(source, configs.get(source).get())));
+            } else {
+                use(source, config);
+            }
+        } catch (QuorateException error) {
+            if (!source.maySkip(error)) {
+                LOG.warn("cannot refresh " + source + ": " + error.getMessage());
+            }
+        }
     }
 
     @EventListener
@@ -184,13 +300,25 @@ public final class LiveProperties {
     /** Describes each import in one word. */
     Map<String, String> states() {
         Map<String, String> states = new LinkedHashMap<>();
-        imports.forEach(source -> states.put(source.path, state(configs.get(source))));
+        sources.forEach(source -> states.put(source.path, state(source)));
         return states;
     }
 
-    private static String state(Config<?> config) {
+    /** False while the values of an import may be out of date, or come from another cluster. */
+    boolean isFollowing() {
+        return sources.stream().noneMatch(this::isMissing)
+                && configs.values().stream().noneMatch(Config::isStale);
+    }
+
+    private String state(ConfigImport source) {
+        Config<?> config = configs.get(source);
         if (config == null) {
-            return "missing";
+            return denied.contains(source) ? "denied" : "missing";
+        }
+        if (config.staleCause()
+                .filter(cause -> cause.getMessage().contains("another cluster"))
+                .isPresent()) {
+            return "other-cluster";
         }
         if (config.invalid().isPresent()) {
             return "invalid";

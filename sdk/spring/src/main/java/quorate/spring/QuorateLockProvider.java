@@ -3,6 +3,7 @@ package quorate.spring;
 import java.time.Duration;
 import java.util.Map;
 import java.util.Optional;
+import java.util.Set;
 import java.util.UUID;
 import java.util.concurrent.ConcurrentHashMap;
 import net.javacrumbs.shedlock.core.AbstractSimpleLock;
@@ -10,6 +11,8 @@ import net.javacrumbs.shedlock.core.ClockProvider;
 import net.javacrumbs.shedlock.core.ExtensibleLockProvider;
 import net.javacrumbs.shedlock.core.LockConfiguration;
 import net.javacrumbs.shedlock.core.SimpleLock;
+import org.apache.commons.logging.Log;
+import org.apache.commons.logging.LogFactory;
 import quorate.Compare;
 import quorate.Delete;
 import quorate.Op;
@@ -25,6 +28,8 @@ import quorate.Txn;
  * client, as a lock of the library is.
  */
 public final class QuorateLockProvider implements ExtensibleLockProvider {
+    private static final Log LOG = LogFactory.getLog(QuorateLockProvider.class);
+
     /** The shortest TTL that the cluster accepts. */
     private static final Duration TTL_MIN = Duration.ofMillis(500);
 
@@ -33,6 +38,9 @@ public final class QuorateLockProvider implements ExtensibleLockProvider {
 
     /** By key, a value that no task uses, and that an outage may have left in the cluster. The next attempt removes it. */
     private final Map<String, String> leftovers = new ConcurrentHashMap<>();
+
+    /** The keys whose last attempt has failed in an outage. */
+    private final Set<String> skipped = ConcurrentHashMap.newKeySet();
 
     /** Keeps each lock in the key {@code directory/NAME}. */
     public QuorateLockProvider(Quorate client, String directory) {
@@ -50,10 +58,17 @@ public final class QuorateLockProvider implements ExtensibleLockProvider {
                 ifOwned(held.key, leftover, Delete.key(held.key));
                 leftovers.remove(held.key, leftover);
             }
-            return held.take();
+            Optional<SimpleLock> lock = held.take();
+            skipped.remove(held.key);
+            return lock;
         } catch (QuorateException error) {
             if (!Clients.isOutage(error)) {
                 throw error;
+            }
+            // ShedLock itself takes this result for a run of another instance.
+            if (skipped.add(held.key)) {
+                LOG.warn("the task " + configuration.getName() + " is skipped until the cluster answers: "
+                        + error.getMessage());
             }
             return Optional.empty();
         }

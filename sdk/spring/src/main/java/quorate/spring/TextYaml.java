@@ -1,10 +1,11 @@
 package quorate.spring;
 
 import java.nio.charset.StandardCharsets;
+import java.util.ArrayList;
+import java.util.List;
 import java.util.Map;
-import java.util.Properties;
 import java.util.regex.Pattern;
-import org.springframework.beans.factory.config.YamlPropertiesFactoryBean;
+import org.springframework.beans.factory.config.YamlProcessor;
 import org.springframework.core.io.ByteArrayResource;
 import org.yaml.snakeyaml.DumperOptions;
 import org.yaml.snakeyaml.LoaderOptions;
@@ -17,21 +18,24 @@ import org.yaml.snakeyaml.representer.Representer;
 import org.yaml.snakeyaml.resolver.Resolver;
 
 /** Reads YAML or JSON, and leaves each scalar as text. So 1.10 keeps its spelling, and 2.7 is no integer. */
-final class TextYaml extends YamlPropertiesFactoryBean {
+final class TextYaml extends YamlProcessor {
     /** The start of a JSON array. YAML alone would also take {@code [::1]} and {@code [0-9]} for lists. */
     private static final Pattern ARRAY =
             Pattern.compile("[\\[\\s]*\\[\\s*(?:[\\]\"{]|(?:-?[\\d.]+|true|false|null)\\s*[,\\]])");
 
     /** The items of a JSON array under names such as {@code [0].host}. Other text has the empty name. */
-    static Map<?, ?> items(String text) {
+    static Map<String, Object> items(String text) {
         try {
-            return ARRAY.matcher(text).lookingAt() ? parse("{\"\": " + text + "}") : Map.of("", text);
+            return ARRAY.matcher(text).lookingAt()
+                    ? parse("{\"\": " + text + "}").get(0)
+                    : Map.of("", text);
         } catch (YAMLException notAnArray) {
             return Map.of("", text);
         }
     }
 
-    static Properties parse(String text) {
+    /** The properties of each document. */
+    static List<Map<String, Object>> parse(String text) {
         try {
             return load(text);
         } catch (YAMLException error) {
@@ -43,10 +47,12 @@ final class TextYaml extends YamlPropertiesFactoryBean {
         }
     }
 
-    private static Properties load(String text) {
+    private static List<Map<String, Object>> load(String text) {
         var yaml = new TextYaml();
         yaml.setResources(new ByteArrayResource(text.getBytes(StandardCharsets.UTF_8)));
-        return yaml.getObject();
+        List<Map<String, Object>> documents = new ArrayList<>();
+        yaml.process((properties, document) -> documents.add(yaml.getFlattenedMap(document)));
+        return documents;
     }
 
     @Override

@@ -5,44 +5,47 @@ import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import com.ulisesbocchio.jasyptspringboot.annotation.EnableEncryptableProperties;
 import jakarta.validation.constraints.Min;
 import java.io.PrintWriter;
 import java.io.StringWriter;
+import java.net.URL;
 import java.nio.file.Path;
 import java.util.List;
-import java.util.Map;
 import java.util.Set;
 import java.util.UUID;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.function.Function;
 import java.util.function.IntSupplier;
+import org.jasypt.encryption.pbe.StandardPBEStringEncryptor;
+import org.jasypt.iv.RandomIvGenerator;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 import org.springframework.beans.factory.annotation.Value;
-import org.springframework.boot.actuate.health.Health;
-import org.springframework.boot.actuate.health.HealthIndicator;
-import org.springframework.boot.actuate.health.Status;
-import org.springframework.boot.actuate.health.StatusAggregator;
 import org.springframework.boot.autoconfigure.ImportAutoConfiguration;
 import org.springframework.boot.autoconfigure.context.PropertyPlaceholderAutoConfiguration;
 import org.springframework.boot.context.properties.ConfigurationProperties;
 import org.springframework.boot.context.properties.EnableConfigurationProperties;
 import org.springframework.boot.context.properties.bind.DefaultValue;
+import org.springframework.boot.context.properties.source.ConfigurationPropertyCaching;
 import org.springframework.cloud.autoconfigure.ConfigurationPropertiesRebinderAutoConfiguration;
 import org.springframework.cloud.autoconfigure.RefreshAutoConfiguration;
-import org.springframework.cloud.client.discovery.DiscoveryClient;
 import org.springframework.cloud.context.environment.EnvironmentChangeEvent;
 import org.springframework.cloud.context.refresh.ContextRefresher;
 import org.springframework.context.ApplicationContext;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
+import org.springframework.context.annotation.Import;
 import org.springframework.context.event.EventListener;
+import org.springframework.core.io.Resource;
+import org.springframework.test.util.ReflectionTestUtils;
 import org.springframework.validation.annotation.Validated;
 import quorate.Delete;
 import quorate.Put;
+import quorate.TestMember;
 import quorate.Txn;
 
 class ConfigTest extends WithMember {
@@ -88,11 +91,17 @@ class ConfigTest extends WithMember {
     @TempDir
     Path copies;
 
-    private static Pool pool(ApplicationContext app) {
+    static Pool pool(ApplicationContext app) {
         return app.getBean(LiveProperties.class).get(Pool.class);
     }
 
-    private static String state(ApplicationContext app, String path) {
+    /** The type of the health differs between Spring Boot 3 and 4. */
+    static String health(ApplicationContext app) {
+        Object health = ReflectionTestUtils.invokeMethod(app.getBean("quorateHealthIndicator"), "health");
+        return health.toString();
+    }
+
+    static String state(ApplicationContext app, String path) {
         return app.getBean(LiveProperties.class).states().get(path);
     }
 
@@ -208,19 +217,11 @@ class ConfigTest extends WithMember {
                     "quorate.timeout=500ms",
                     "spring.config.import=quorate:/copied,optional:quorate:/late")) {
                 assertEquals(new Pool("none", 5, null), pool(app));
-                Health health = app.getBean(HealthIndicator.class).health();
-                assertEquals(
-                        Map.of("cluster", "interrupted", "imports", Map.of("/copied", "stale", "/late", "missing")),
-                        health.getDetails());
-                assertEquals(
-                        Status.UP, StatusAggregator.getDefault().getAggregateStatus(Status.UP, health.getStatus()));
-                assertEquals(List.of(), app.getBean(DiscoveryClient.class).getServices());
+                assertEquals("UNKNOWN {cluster=interrupted, imports={/late=missing, /copied=stale}}", health(app));
 
                 link.mend();
                 await(new Pool("late", 6, null), () -> pool(app));
-                await(
-                        Status.UP,
-                        () -> app.getBean(HealthIndicator.class).health().getStatus());
+                await(true, () -> health(app).startsWith("UP"));
             }
         }
     }
@@ -240,6 +241,134 @@ class ConfigTest extends WithMember {
         }
     }
 
+    @ConfigurationProperties("files")
+    record Locations(URL url, Resource resource) {}
+
+    @Import(App.class)
+    @EnableConfigurationProperties(Locations.class)
+    static class Injected {
+        @Value("${files.url}")
+        URL url;
+
+        @Value("${files.resource}")
+        Resource resource;
+
+        @Value("${ratio:1}")
+        double ratio;
+
+        @Value("${bound:Infinity}")
+        double bound;
+    }
+
+    @Test
+    void theCheckAcceptsTheClassPathAndRefusesWrongNumbers() throws Exception {
+        // Another test's Tomcat may have taught URL "classpath:". A bare name always needs the same property editor.
+        q.put("/injected/files/url", "META-INF/spring.factories");
+        q.put("/injected/files/resource", "classpath:META-INF/spring.factories");
+        try (var app = run(Injected.class, "spring.config.import=quorate:/injected")) {
+            assertTrue(app.getBean(Injected.class).resource.exists());
+            q.put("/injected/files/url", "classpath:quorate/Quorate.class");
+            await(
+                    true,
+                    () -> app.getBean(LiveProperties.class)
+                            .get(Locations.class)
+                            .url()
+                            .getPath()
+                            .endsWith("Quorate.class"));
+            for (String change : List.of("ratio=NaN", "ratio=", "limit=", "pool/size=", "files/url=absent")) {
+                String[] parts = change.split("=", 2);
+                await("current", () -> state(app, "/injected"));
+                q.put("/injected/" + parts[0], parts[1]);
+                await("invalid", () -> state(app, "/injected"));
+                q.delete("/injected/" + parts[0]);
+            }
+        }
+    }
+
+    @Import(App.class)
+    static class NeedsPassword {
+        @Value("${password}")
+        String password;
+    }
+
+    @Test
+    void theValuesOfAnotherClusterAreNeverUsedInSilence() throws Exception {
+        q.put("/config/moved/password", "first");
+        try (var link = new Link(member);
+                var other = TestMember.start();
+                var otherClient = other.connect()) {
+            String[] properties = {
+                "quorate.endpoints=" + link.endpoint(),
+                "quorate.cache-dir=" + copies,
+                "spring.application.name=moved",
+                "spring.config.import=quorate:",
+                "logging.level.root=off"
+            };
+            try (var app = run(NeedsPassword.class, properties)) {
+                link.cut();
+                link.leadTo(other);
+                link.mend();
+                await("other-cluster", () -> state(app, "/config/moved"));
+                await(true, () -> health(app).startsWith("UNKNOWN {cluster=connected"));
+                app.getBean(ContextRefresher.class).refresh();
+                assertEquals("first", app.getEnvironment().getProperty("password"));
+
+                var error = assertThrows(RuntimeException.class, () -> run(NeedsPassword.class, properties));
+                assertTrue(error.getMessage().contains("invalid configuration at /config/moved "), error::getMessage);
+
+                otherClient.put("/config/moved/password", "second");
+                await("second", () -> app.getEnvironment().getProperty("password"));
+                await(true, () -> health(app).startsWith("UP"));
+            }
+        }
+    }
+
+    @Import(App.class)
+    @EnableEncryptableProperties
+    static class Encrypted {}
+
+    @Test
+    void jasyptDecryptsEachChangeAlsoForTheCheck() throws Exception {
+        var cipher = new StandardPBEStringEncryptor();
+        cipher.setPassword("test");
+        cipher.setAlgorithm("PBEWITHHMACSHA512ANDAES_256");
+        cipher.setIvGenerator(new RandomIvGenerator());
+        Function<String, String> encrypted = text -> "ENC(" + cipher.encrypt(text) + ")";
+        q.put("/wrapped/pool/size", encrypted.apply("2"));
+        q.put("/wrapped/pool/name", "${pool.size}");
+        try (var app =
+                run(Encrypted.class, "spring.config.import=quorate:/wrapped", "jasypt.encryptor.password=test")) {
+            assertEquals(new Pool("2", 2, null), app.getBean(Pool.class));
+            app.getBean(ContextRefresher.class).refresh();
+            q.txn(Txn.when()
+                    .then(
+                            Put.of("/wrapped/pool/size", encrypted.apply("3")),
+                            Put.of("/wrapped/limit", encrypted.apply("7"))));
+            await(7, app.getBean(IntSupplier.class)::getAsInt);
+            await(3, () -> app.getBean(MutablePool.class).size);
+            await(new Pool("3", 3, null), () -> pool(app));
+
+            q.put("/wrapped/limit", "ENC(damaged)");
+            await("invalid", () -> state(app, "/wrapped"));
+            assertEquals("7", app.getEnvironment().getProperty("limit"));
+        }
+    }
+
+    @Test
+    void aNewKeyArrivesAlthoughSpringCachesTheNames() throws Exception {
+        try (var app = run(App.class, "spring.config.import=quorate:/cached")) {
+            // Two overlapping bindings leave the caches in this state.
+            Object binding = app.getBean("org.springframework.boot.context.internalConfigurationPropertiesBinder");
+            Object binder = ReflectionTestUtils.getField(binding, "binder");
+            ((ConfigurationPropertyCaching) ReflectionTestUtils.getField(binder, "configurationPropertyCaching"))
+                    .enable();
+            ConfigurationPropertyCaching.get(app.getEnvironment()).enable();
+            q.put("/cached/POOL/SIZE", "3");
+            await(3, () -> app.getBean(MutablePool.class).size);
+            assertEquals("3", app.getEnvironment().getProperty("pool.size"));
+        }
+    }
+
     @Test
     void aDisabledStarterImportsNothing() {
         q.put("/disabled/pool/size", "9");
@@ -252,7 +381,7 @@ class ConfigTest extends WithMember {
     @Test
     void aMalformedImportIsRefused() {
         for (String location : List.of("localhost:2379", "//localhost/config", "/config?profile=a")) {
-            assertThrows(IllegalArgumentException.class, () -> new ConfigImport(location, true));
+            assertThrows(IllegalArgumentException.class, () -> new ConfigImport(location, true, false));
         }
     }
 }

@@ -17,7 +17,10 @@ import net.javacrumbs.shedlock.core.SimpleLock;
 import net.javacrumbs.shedlock.spring.annotation.EnableSchedulerLock;
 import net.javacrumbs.shedlock.spring.annotation.SchedulerLock;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
 import org.springframework.boot.autoconfigure.ImportAutoConfiguration;
+import org.springframework.boot.test.system.CapturedOutput;
+import org.springframework.boot.test.system.OutputCaptureExtension;
 import org.springframework.context.annotation.Configuration;
 import org.springframework.context.annotation.Import;
 
@@ -89,7 +92,8 @@ class ShedLockTest extends WithMember {
     }
 
     @Test
-    void anOutageSkipsTheTaskAndLeavesNoLockBehind() throws Exception {
+    @ExtendWith(OutputCaptureExtension.class)
+    void anOutageSkipsTheTaskAndLeavesNoLockBehind(CapturedOutput log) throws Exception {
         try (var link = new Link(member);
                 var client = member.builder()
                         .endpoints(link.endpoint())
@@ -105,6 +109,7 @@ class ShedLockTest extends WithMember {
             link.cut();
             held.get(0).unlock();
             assertFalse(take.get());
+            assertTrue(log.getAll().contains("the task outage is skipped"));
             link.mend();
             await(true, take);
         }
