@@ -86,15 +86,19 @@ class Settings:
     size: int
 
 
+class WorkFailed(Exception):
+    pass
+
+
 class Work:
     """The work of a job. Unless it `waits` for `finish`, it returns at once."""
 
-    def __init__(self, number: int, *, waits: bool) -> None:
-        self.number, self.waits = number, waits
+    def __init__(self, number: int, client: Any, *, waits: bool) -> None:
+        self.number, self.client, self.waits = number, client, waits
         self.loop = asyncio.get_running_loop()
         self.announced = asyncio.Event()
-        # Each item ends one run, and says whether that fails.
-        self.endings: asyncio.Queue[bool] = asyncio.Queue()
+        # The requests `write` and `finish`.
+        self.orders: asyncio.Queue[Json] = asyncio.Queue()
         self.function = self.run_plain if PLAIN else self.run
 
     def emit(self, event: str, **fields: Any) -> None:
@@ -107,11 +111,28 @@ class Work:
             guard.on_lost(lambda _: self.loop.call_soon_threadsafe(self.emit, "cancelled"))
         while self.waits:
             try:
-                if await self.endings.get():
-                    raise quorate.QuorateError("the work has failed")
-                return
+                order = await self.orders.get()
+                if order["op"] == "write":
+                    await self.write(guard, order)
+                elif order.get("fail"):
+                    raise WorkFailed("the work has failed")
+                else:
+                    return
             except asyncio.CancelledError:
                 self.emit("cancelled")
+
+    async def write(self, guard: Any, order: Json) -> None:
+        # Each `write` needs an outcome, so a signal does not cancel the put.
+        put = asyncio.ensure_future(call((guard if order.get("fenced") else self.client).put, order["key"], "1"))
+        while not put.done():
+            try:
+                await asyncio.wait([put])
+            except asyncio.CancelledError:
+                self.emit("cancelled")
+        if error := put.exception():
+            self.emit("failed")
+            raise WorkFailed("the work could not write") from None if order.get("hide") else error
+        self.emit("wrote")
 
     def run_plain(self, *arguments: Any) -> None:
         asyncio.run_coroutine_threadsafe(self.run(*arguments), self.loop).result()
@@ -147,7 +168,7 @@ class Adapter:
             self.calls[request["id"]] = asyncio.create_task(self.answer(request))
         for work in self.works.values():
             work.waits = False
-            work.endings.put_nowait(False)
+            work.orders.put_nowait({"op": "finish"})
         for http in self.http.values():
             await call(http.close if PLAIN else http.aclose)
         if self.client:
@@ -375,7 +396,7 @@ class Adapter:
         return {"stale": config.stale, **asdict(config.value)}
 
     def new_work(self, *, waits: bool) -> Work:
-        work = Work(next(self.numbers), waits=waits)
+        work = Work(next(self.numbers), self.client, waits=waits)
         self.works[work.number] = work
         return work
 
@@ -386,6 +407,10 @@ class Adapter:
                 work.emit("done", ran=await outcome)
             except quorate.QuorateError as error:
                 work.emit("error", error=error_json(error))
+            except WorkFailed as error:
+                cause = error.__cause__
+                known = cause if isinstance(cause, quorate.QuorateError) else quorate.QuorateError(str(error))
+                work.emit("error", error=error_json(known))
 
         self.readers.append(asyncio.create_task(events()))
         return {"handle": work.number}
@@ -401,15 +426,17 @@ class Adapter:
         return self.keep_job(work, call(job.result))
 
     async def op_every(self, request: Json) -> Json:
-        period = seconds(request, "period_ms")
-        return await self.start_job(request, self.client.every, period, self.new_work(waits=False))
+        period, work = seconds(request, "period_ms"), self.new_work(waits=request.get("steered", False))
+        return await self.start_job(request, self.client.every, period, work)
 
     async def op_lead(self, request: Json) -> Json:
         value = bytes.fromhex(request["value"])
         return await self.start_job(request, self.client.lead, value, self.new_work(waits=True))
 
     async def op_finish(self, request: Json) -> None:
-        self.works[request["handle"]].endings.put_nowait(request.get("fail", False))
+        self.works[request["handle"]].orders.put_nowait(request)
+
+    op_write = op_finish
 
     async def op_test_server(self, _: Json) -> Json:
         member = await asyncio.to_thread(Member)

@@ -6,6 +6,16 @@ import pytest
 
 import quorate
 from quorate.testing import Member
+from support import HOUR_MS
+
+
+@pytest.fixture
+def clock(monkeypatch: pytest.MonkeyPatch) -> list[int]:
+    """The last item is the wall clock of jobs."""
+    times = [10 * HOUR_MS + 5]
+    for package in ("_plain", "aio"):
+        monkeypatch.setattr(f"quorate.{package}._jobs.now_ms", lambda: times[-1])
+    return times
 
 
 @pytest.fixture(scope="session")

@@ -1,13 +1,15 @@
 from dataclasses import dataclass, field
-from typing import Any, Literal
+from datetime import timedelta
+from typing import Annotated, Any, Literal
 
 import pytest
-from pydantic import BaseModel
+from pydantic import BaseModel, BeforeValidator, Field, Json, SecretStr, field_validator
 from pydantic_settings import BaseSettings, PydanticBaseSettingsSource
 
 import quorate
+from quorate._decode import parser_of
 from quorate.pydantic_settings import QuorateSettingsSource
-from support import eventually
+from support import eventually, tree_of
 
 
 @dataclass
@@ -48,22 +50,39 @@ def test_the_type_decides_how_text_is_read(q: quorate.Client, kind: Any, caplog:
     eventually(lambda: not config.invalid)
 
 
-@pytest.mark.parametrize("kind", [Plain, Model])
-def test_keys_override_a_document(q: quorate.Client, kind: Any) -> None:
-    def pool(key: str, text: str) -> Any:
-        q.put(key, text)
-        with q.config("/t", kind) as config:
-            return config.value.pool
+def decode(target: Any, **keys: str) -> Any:
+    return parser_of("/c", target)(tree_of({f"/c/{key}": text for key, text in keys.items()}))
 
-    assert pool("/t", '{"password": "a", "debug": "On", "pool": null}') is None
-    for key in ("/t/", "/t/pool/", "/t/pool", "/t/debug/below"):
-        assert pool(key, "") is None
-    assert pool("/t/pool", '{"size": "4", "hosts": null}') == Pool(4)
-    assert pool("/t/pool/hosts", '["a", 1.10]') == Pool(4, ["a", "1.10"])
-    assert pool("/t/pool/hosts", "") == Pool(4)
-    assert pool("/t/pool/size", "5") == Pool(5)
-    with pytest.raises(quorate.InvalidConfig, match="/t/pool"):
-        pool("/t/pool", "text")
+
+def test_the_common_rules_leave_exact_matches_alone() -> None:
+    @dataclass
+    class Exact:
+        max_size: int = 7
+        maxsize: int = 7
+        version: int | str = 0
+        sink: Literal["file", "null"] = "file"
+        limit: int | None = 7
+
+    assert decode(Exact, maxsize="1", version="1.0", sink="null", limit="") == Exact(7, 1, "1.0", "null", None)
+    assert decode(list[int] | dict[str, int], a="1") == {"a": 1}
+
+
+def test_a_model_keeps_its_aliases_parsers_and_spellings() -> None:
+    class Own(BaseModel):
+        size: int = Field(alias="poolSize")
+        password: SecretStr
+        age: timedelta
+        length: Annotated[int, BeforeValidator(len)]
+        months: timedelta
+        ports: Json[list[int]]
+
+        @field_validator("months", mode="before")
+        @classmethod
+        def parse(cls, text: str) -> timedelta:
+            return timedelta(days=30 * int(text.removesuffix("m")))
+
+    own = decode(Own, pool_size="1e3", password="", age="P2D", length="", months="2m", ports="[1]")
+    assert list(own.model_dump().values()) == [1000, SecretStr(""), timedelta(2), 0, timedelta(60), [1]]
 
 
 def test_a_single_key_is_json_or_a_scalar(q: quorate.Client) -> None:

@@ -35,6 +35,21 @@ def test_a_report_returns_when_the_cluster_has_it(q: quorate.Client) -> None:
         assert "the disk is full" in stored.text
 
 
+def test_a_reported_failure_decides_the_trial(q: quorate.Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    now = 1.0
+    monkeypatch.setattr("quorate._balance.time", MagicMock(monotonic=lambda: now))
+    for zone in ("near", "far"):
+        q.register("trials", zone, address="127.0.0.1", port=1, zone=zone)
+    service = q.service("trials", prefer_zone="near")
+    far, near = service.instances
+    for rest in (0.5, 1):
+        service.report_failure(near)
+        now += 0.7 * rest
+        assert service.pick() == far
+        now += 0.6 * rest
+        assert [service.pick(), service.pick()] == [near, far]
+
+
 def test_expired_instances_are_not_preferred() -> None:
     # A member lists expired instances only after a large outage, so this test makes the messages.
     resolver = Resolver(MagicMock(), wire.WatchServiceRequest(), "east")
@@ -42,7 +57,7 @@ def test_expired_instances_are_not_preferred() -> None:
 
     def picks_after(instance: wire.Instance) -> set[str]:
         resolver.received(MagicMock(), wire.WatchServiceResponse(protected=True, changed=[instance]))
-        return {resolver.pick().id for _ in range(200)}
+        return {resolver.pick().instance.id for _ in range(200)}
 
     assert picks_after(wire.Instance(id="expired", zone="east", expired=True)) == {"expired"}
     assert picks_after(wire.Instance(id="far", zone="west")) == {"far"}

@@ -1,4 +1,4 @@
-"""The plain transport, and the times of the breaker. The conformance suite covers the transport for asyncio."""
+"""The plain transport. The conformance suite covers the transport for asyncio."""
 
 import contextlib
 import os
@@ -8,15 +8,11 @@ import threading
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
-from types import SimpleNamespace
 
 import httpx
 import pytest
 
 import quorate
-from quorate._balance import Balancer
-from quorate._types import instance_of
-from quorate._wire.discovery_pb2 import Instance
 from quorate.httpx import Transport
 from support import PATIENCE
 
@@ -75,25 +71,3 @@ def test_tls_checks_the_name_of_the_service(q: quorate.Client, tmp_path: Path) -
             assert http.put("https://secure/").status_code == 200
             with pytest.raises(httpx.ConnectError, match="not valid for 'other'"):
                 http.put("https://other/")
-
-
-def test_a_rest_doubles_and_ends_with_one_trial(monkeypatch: pytest.MonkeyPatch) -> None:
-    now = 1.0
-    monkeypatch.setattr("quorate._balance.time", SimpleNamespace(monotonic=lambda: now))
-    balancer, (near, far) = Balancer("near"), (instance_of(Instance(id=zone, zone=zone)) for zone in ("near", "far"))
-    balancer.update([near, far])
-    for rest in (0.5, 1, 2, 4, 8, 16, 30, 30):
-        balancer.failed(near, now, at_once=True)
-        now += 0.7 * rest
-        assert balancer.pick() == far
-        now += 0.6 * rest
-        assert [balancer.pick(), balancer.pick()] == [near, far]
-    now += 31
-    assert balancer.pick() == near
-    balancer.succeeded(near, now)
-    for _ in range(10):
-        assert balancer.pick() == near
-        balancer.succeeded(near, now)
-        balancer.failed(near, now, at_once=False)
-    balancer.failed(near, now, at_once=False)
-    assert balancer.pick() == far

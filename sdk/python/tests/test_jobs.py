@@ -1,28 +1,20 @@
 """Jobs and the shutdown in plain Python. The conformance suite covers those of asyncio."""
 
 import itertools
+import json
 import queue
+import sys
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+from unittest import mock
 
 import pytest
-from apscheduler.events import EVENT_JOB_ERROR, EVENT_JOB_EXECUTED
-from apscheduler.schedulers.background import BackgroundScheduler
-from celery import Celery
 
 import quorate
 from quorate.testing import Member
-from support import PATIENCE, eventually, until_contenders
-
-HOUR_MS = 3_600_000
-
-
-@pytest.fixture
-def clock(monkeypatch: pytest.MonkeyPatch) -> list[int]:
-    """The last item is the wall clock of jobs."""
-    times = [10 * HOUR_MS + 5]
-    monkeypatch.setattr("quorate._plain._jobs.now_ms", lambda: times[-1])
-    return times
+from support import HOUR_MS, PATIENCE, eventually, run_example, until_contenders
 
 
 def test_every_outlives_errors_and_steps_of_the_clock(
@@ -41,6 +33,7 @@ def test_every_outlives_errors_and_steps_of_the_clock(
         clock.append(20 * HOUR_MS)
         assert hours.get(timeout=PATIENCE) == 20
     assert "from the work" in caplog.text
+    assert [line for line in caplog.messages if "has missed" in line] == ["the job /t/job has missed 9 slots"]
     with pytest.raises(quorate.Closed):
         job.result(PATIENCE)
 
@@ -91,6 +84,7 @@ def test_a_signalled_work_writes_but_leaves_its_slot_open(q: quorate.Client, mem
         client.once("/t/job", 1, work, record="after", ttl=600)
     assert q.get("/t/checkpoint")
     assert q.get("/t/job.slot") is None
+    assert [json.loads(kv.value)["result"] for kv in q.scan("/t/job.last-run")] == ["stopped"]
 
 
 def test_a_second_close_does_not_wait_for_its_own_work(q: quorate.Client, member: Member) -> None:
@@ -107,22 +101,67 @@ def test_a_second_close_does_not_wait_for_its_own_work(q: quorate.Client, member
     until_contenders(q, "/t/closer", 1)
 
 
-def test_the_decorator_suits_apscheduler_and_celery(q: quorate.Client, clock: list[int]) -> None:
-    @q.once_per("/t/report", 3600, skew=1)
-    def report(_: quorate.Guard, slot: int, title: str) -> str:
-        return f"{title} {slot // HOUR_MS}"
+def test_a_leader_ends_only_by_its_own_error(q: quorate.Client, caplog: pytest.LogCaptureFixture) -> None:
+    class Group(Exception):
+        exceptions = (KeyError(), quorate.LeaseLost())
 
-    results: queue.Queue[object] = queue.Queue()
-    scheduler = BackgroundScheduler(timezone="UTC")
-    scheduler.add_listener(lambda run: results.put(run.exception or run.retval), EVENT_JOB_EXECUTED | EVENT_JOB_ERROR)
-    for _ in range(2):
-        scheduler.add_job(report, args=["hour"], misfire_grace_time=None)
-    scheduler.start()
-    assert {results.get(timeout=PATIENCE) for _ in range(2)} == {"hour 10", None}
-    eventually(lambda: not scheduler.get_jobs())
-    scheduler.shutdown()
+    caused, handling, busy = ValueError(), ValueError(), quorate.LockBusy()
+    caused.__cause__, handling.__context__, busy.__cause__ = quorate.Unavailable(), quorate.OutcomeUnknown(), busy
+    errors = [caused, handling, Group()]
+    work = mock.Mock(side_effect=itertools.chain(errors, itertools.repeat(busy)))
+    with mock.patch("quorate._plain._jobs._PAUSE_S", 0), pytest.raises(quorate.LockBusy):
+        q.lead("/t/election", "me", work, ttl=600).result(PATIENCE)
+    assert caplog.text.count("campaigns again") == caplog.text.count("/t/election has ended for good") == 1
 
-    clock.append(11 * HOUR_MS - 500)
-    with Celery(broker="memory://", task_always_eager=True) as celery:
-        task = celery.task(report)
-        assert [task.delay("hour").get() for _ in range(2)] == ["hour 11", None]
+
+def test_a_leader_outlasts_an_outage_that_only_its_resignation_meets(quorate_member: Member) -> None:
+    turns = itertools.count()
+
+    def work(_: quorate.Leadership) -> str:
+        if not next(turns):
+            quorate_member.kill()
+            raise TimeoutError
+        return "again"
+
+    with quorate_member.connect() as q, mock.patch("quorate._contact.Contact.had_outage", return_value=False):
+        job = q.lead("/election", "me", work, ttl=600)
+        eventually(lambda: q.state == "interrupted")
+        quorate_member.start()
+        assert job.result(PATIENCE) == "again"
+
+
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
+def test_no_end_for_good_is_silent(member: Member, caplog: pytest.LogCaptureFixture) -> None:
+    with member.connect() as q:
+        q.lead("returns", "me", lambda _: None).result(PATIENCE)
+        with pytest.raises(SystemExit):
+            q.every("exits", 3600, lambda *_: sys.exit()).result(PATIENCE)
+        registration = q.register("No Name", "a", address="127.0.0.1", port=1, background=True)
+        with pytest.raises(quorate.InvalidArgument):
+            list(registration.changes())
+        q.lead("closed", "me", lambda leadership: leadership.wait_lost()).close()
+        q.txn(then=[quorate.Delete("exits.slot"), quorate.Delete("exits.last-run")])
+    ended = [line.partition(" has ended for good")[0] for line in caplog.messages if "for good" in line]
+    assert ended == ["the job returns", "the job exits", "the registration of a in No Name"]
+
+
+def test_every_logs_a_work_that_fails_in_an_outage(q: quorate.Client, caplog: pytest.LogCaptureFixture) -> None:
+    with q.every("/t/job", 3600, mock.Mock(side_effect=quorate.Unavailable("no member"))):
+        eventually(lambda: "/t/job has failed" in caplog.text)
+
+
+@pytest.mark.skipif(not hasattr(time, "CLOCK_BOOTTIME"), reason="other systems use the wall clock")
+def test_a_loss_during_the_put_of_the_result_fails_no_job(q: quorate.Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    clock = time.clock_gettime
+
+    def outlast_the_lease(*_: Any) -> None:
+        monkeypatch.setattr(time, "clock_gettime", lambda name: clock(name) + 600)
+        raise quorate.Unavailable
+
+    assert q.once("/t/job", 1, lambda guard, _: monkeypatch.setattr(guard, "put", outlast_the_lease), ttl=600)
+
+
+def test_the_leader_of_the_readme(q: quorate.Client) -> None:
+    plans = mock.Mock(side_effect=itertools.chain([quorate.Unavailable()], itertools.repeat("plan")))
+    with run_example("q.lead(", q=q, make_plan=plans)["leader"]:
+        eventually(lambda: q.get("/t/plan"))

@@ -1,7 +1,9 @@
 import contextlib
 import itertools
+import os
 import queue
 import signal
+import socket
 import sys
 import threading
 import time
@@ -157,11 +159,22 @@ def test_no_block_begins_with_a_lost_guard_or_a_closed_lease(q: quorate.Client) 
         pytest.fail("the block runs")
 
 
+def test_the_default_owner_is_the_process(q: quorate.Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(socket, "gethostname", lambda: "h" * 300)
+    with q.lock("/t/lock"):
+        [contender] = q.scan("/t/lock/")
+    assert f"hh:{os.getpid()}".encode() in contender.value
+
+
 def test_a_nested_lock_fails_unless_it_is_reentrant_or_shared(q: quorate.Client) -> None:
     with q.lock("/t/lock"), pytest.raises(quorate.InvalidArgument, match="wait for itself"):
         q.lock("/t/lock")
     with q.lock("/t/lock", shared=True), q.lock("/t/lock", shared=True), pytest.raises(quorate.LockBusy):
         q.lock("/t/lock", wait=3600)
+    with q.lock("/t/lock"), pytest.raises(quorate.LockBusy, match="wait for itself"):
+        q.lock("/t/lock", shared=True, wait=1)
+    with q.lock("/t/lock", permits=2), q.lock("/t/lock", permits=2), pytest.raises(quorate.LockBusy, match="itself"):
+        q.lock("/t/lock", permits=2, wait=1)
     with q.lock("/t/lock", reentrant=True) as outer, ThreadPoolExecutor() as pool:
         with q.lock("/t/lock", reentrant=True) as inner:
             assert inner.token == outer.token

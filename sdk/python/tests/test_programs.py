@@ -12,9 +12,7 @@ from pathlib import Path
 import pytest
 
 import quorate
-from support import PATIENCE, eventually
-
-HOME = Path(__file__).parent.parent
+from support import HOME, PATIENCE, eventually
 
 pytestmark = pytest.mark.usefixtures("quorate_member")
 

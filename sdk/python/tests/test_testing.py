@@ -1,3 +1,8 @@
+import signal
+import socket
+import subprocess
+import sys
+from pathlib import Path
 from unittest import mock
 
 import pytest
@@ -29,6 +34,25 @@ def test_a_member_is_checked_again_after_an_idle_connection_broke(
     with mock.patch.object(Caller, "_check_member", autospec=True, side_effect=Caller._check_member) as check:
         quorate_client.get("/a")
     assert check.called
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
+def test_a_member_ends_with_its_parent(number: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The child of the fork lives on until its input is closed."""
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    code = "import os, quorate.testing as t; m = t.Member(); os.fork() and print(m.endpoint, flush=True); os.read(0, 1)"
+    with subprocess.Popen([sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as parent:
+        assert parent.stdout
+        port = int(parent.stdout.readline().split(b":")[1])
+
+        def is_gone() -> bool:
+            with socket.socket() as probe:
+                return probe.connect_ex(("127.0.0.1", port)) != 0
+
+        assert not is_gone()
+        parent.send_signal(number)
+        eventually(is_gone)
+        eventually(lambda: not list(tmp_path.iterdir()))
 
 
 def test_a_member_that_cannot_start_says_why() -> None:

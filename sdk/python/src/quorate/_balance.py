@@ -43,9 +43,19 @@ class _Window:
 class _Rest:
     until: float
     length: float
-    # When the rest or its trial began. The results of older requests say nothing new.
+    # The results of requests from before the rest say nothing new.
     began: float
-    on_trial: bool = False
+    trial: Attempt | None = None
+
+
+@dataclass(eq=False)
+class Attempt:
+    """One request to an instance."""
+
+    instance: Instance
+    sent: float
+    # A program has reported the result without naming its request, so it may be that of the trial.
+    is_reported: bool = False
 
 
 def _key(instance: Instance) -> tuple[str, str, int]:
@@ -75,7 +85,7 @@ class Balancer:
         best = [each for each in live if each.zone == self.prefer_zone] or live or instances
         return best, list(itertools.accumulate(each.weight for each in best))
 
-    def pick(self, tried: Collection[str] = ()) -> Instance | None:
+    def pick(self, tried: Collection[str] = ()) -> Attempt | None:
         """Returns None if all instances are among the ids in `tried`."""
         with self._lock:
             now = time.monotonic()
@@ -89,24 +99,25 @@ class Balancer:
             if not instances:
                 return None
             [instance] = entropy.choices(instances, cum_weights=sums)
+            attempt = Attempt(instance, now)
             if (rest := self._rests.get(_key(instance))) and now >= rest.until:
-                rest.until, rest.began, rest.on_trial = now + _REST_MAX_S, now, True
-            return instance
+                rest.until, rest.trial = now + _REST_MAX_S, attempt
+            return attempt
 
-    def succeeded(self, instance: Instance, sent: float) -> None:
-        key = _key(instance)
+    def succeeded(self, attempt: Attempt) -> None:
+        key = _key(attempt.instance)
         with self._lock:
             self._budget += _RETRIES_PER_SUCCESS
-            if (rest := self._rests.get(key)) and sent >= rest.began:
+            if (rest := self._rests.get(key)) and attempt.sent >= rest.began:
                 del self._rests[key]
             if window := self._windows.get(key):
                 window.count(time.monotonic(), failed=False)
 
-    def failed(self, instance: Instance, sent: float, *, at_once: bool) -> None:
-        key, now = _key(instance), time.monotonic()
+    def failed(self, attempt: Attempt, *, at_once: bool) -> None:
+        key, now = _key(attempt.instance), time.monotonic()
         with self._lock:
             if rest := self._rests.get(key):
-                if sent < rest.began or (not rest.on_trial and now < rest.until):
+                if attempt is not rest.trial and not (attempt.is_reported and (rest.trial or now >= rest.until)):
                     return
             elif key not in self._windows or not (at_once or self._windows[key].count(now, failed=True)):
                 return
@@ -114,11 +125,11 @@ class Balancer:
             self._rests[key] = _Rest(now + length * entropy.uniform(0.75, 1.25), length, now)
             self._windows[key] = _Window()
 
-    def dropped(self, instance: Instance, sent: float) -> None:
+    def dropped(self, attempt: Attempt) -> None:
         """Makes the next request the trial, because this one has no result."""
         with self._lock:
-            if (rest := self._rests.get(_key(instance))) and rest.on_trial and sent >= rest.began:
-                rest.until, rest.on_trial = 0.0, False
+            if (rest := self._rests.get(_key(attempt.instance))) and attempt is rest.trial:
+                rest.until, rest.trial = 0.0, None
 
     def take_retry(self) -> bool:
         with self._lock:

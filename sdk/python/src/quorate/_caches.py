@@ -23,9 +23,10 @@ _ASK_EVERY_S = 0.1
 _PAUSE_AFTER_REFUSAL_S = 1.0
 
 
-def tree_of(state: bytes) -> Tree:
+def tree_of(state: bytes) -> tuple[Tree, int]:
+    """Returns the tree of a copy, and the id of its cluster."""
     message = WatchResponse.FromString(state)
-    return Tree(_keys_of(message.events), message.header.revision, 0)
+    return Tree(_keys_of(message.events), message.header.revision, 0), message.header.cluster_id
 
 
 def _keys_of(events: Sequence[Event]) -> dict[str, KeyValue]:
@@ -78,16 +79,19 @@ class CacheWatcher(Mirror, Watcher):
     def took_tree(self) -> None:
         self.keep()
 
-    def stored_tree(self) -> Tree:
-        return self.tree()
+    def stored(self) -> tuple[Tree, int]:
+        """Returns the tree for the copy, and the id of its cluster."""
+        return self.tree(), self.create.cluster_id
 
     def snapshot(self) -> Callable[[], WatchResponse]:
-        tree, cluster_id = self.stored_tree(), self.create.cluster_id
+        tree, cluster_id = self.stored()
         return lambda: _message_of(tree, cluster_id)
 
     async def restore(self, state: bytes) -> None:
-        tree = await self.runtime.off_loop(lambda: tree_of(state))
+        tree, cluster_id = await self.runtime.off_loop(lambda: tree_of(state))
         if not self.version:
+            if not self.accepts_copy(cluster_id):
+                return
             self._replace(tree.revision, dict(tree._keys))
         self.ready = True
 
@@ -123,6 +127,7 @@ class CacheWatcher(Mirror, Watcher):
 
     def replaced(self, revision: int, events: Sequence[Event]) -> None:
         self.caller.contact.confirmed()
+        self.caller.cluster_id = self.create.cluster_id
         self._replace(revision, _keys_of(events))
         self.took_tree()
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import inspect
 import threading
 from collections.abc import Callable
@@ -67,9 +66,11 @@ class Callback(Generic[T]):
         if self._loop:
             post(self._loop, lambda: start_task(self._catch_up()))
         else:
-            # Python 3.12 starts no thread during its exit.
-            with contextlib.suppress(RuntimeError):
+            try:
                 self._resource.runtime.start_thread(lambda: complete(self._catch_up()), "quorate-callback")
+            except RuntimeError:
+                # The process is out of threads, or Python 3.12 exits. The next signal tries again.
+                self._running = False
 
     async def _catch_up(self) -> None:
         while True:

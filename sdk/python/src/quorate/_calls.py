@@ -106,6 +106,8 @@ class Caller:
         self.runtime = Runtime()
         self.contact = Contact(self.runtime, self._probe)
         self.copies = Copies(settings)
+        # The cluster that has answered last, or 0.
+        self.cluster_id = 0
         self._has_copies = bool(settings.cache_dir)
         self._lock = threading.Lock()
 
@@ -174,6 +176,7 @@ class Caller:
                 "lock; upgrade it to 0.3.0 or later"
             )
         connection.cluster_id = status.header.cluster_id
+        self.cluster_id = status.header.cluster_id or self.cluster_id
         self.ids.saw(status.applied_index, sent=-1)
 
     def succeeded(self, connection: Connection, *, quorum: bool = True) -> None:
@@ -196,6 +199,9 @@ class Caller:
         return failure
 
     def timed_out(self, seconds: float, last: Failure | None) -> Failure:
+        """Records that a call has run out of time, and returns its failure."""
+        if not last or last.temporary:
+            self.contact.call_failed_at = time.monotonic()
         if not last:
             return Failure(f"no answer within {seconds:g} s")
         message = f"no outcome within {seconds:g} s: {self.endpoints.describe(last)}"

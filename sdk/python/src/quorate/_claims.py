@@ -6,6 +6,8 @@ A claim keeps one id at every member. A wait that ends without a hold leaves no 
 from __future__ import annotations
 
 import asyncio
+import os
+import socket
 import time
 from collections.abc import Coroutine
 from dataclasses import dataclass
@@ -51,6 +53,13 @@ _ANSWER_SLACK_S = 1.0
 _MONITOR_AFTER_S = 0.2
 # A free lock is granted within this time, so a fork waits no longer for an answer.
 _GRANT_WITHIN_S = 0.05
+_OWNER_BYTES = 256
+
+
+def process_name() -> str:
+    """The default owner of a lock. It is not cached, because a fork changes it."""
+    pid = f":{os.getpid()}"
+    return socket.gethostname().encode(errors="replace")[: _OWNER_BYTES - len(pid)].decode(errors="ignore") + pid
 
 
 @dataclass
@@ -67,6 +76,8 @@ class Claim:
     def __post_init__(self) -> None:
         field = "acquire_id" if isinstance(self.request, AcquireRequest) else "campaign_id"
         setattr(self.request, field, entropy.randrange(1, 1 << 64))
+        if isinstance(self.request, AcquireRequest) and not self.request.owner:
+            self.request.owner = process_name()
         if self.session:
             self.request.lease_id = self.session.id
         else:
@@ -86,10 +97,12 @@ class Claim:
         """Reentrant claims share a hold if this is equal."""
         return self.request.name, self.mode, self.session, self.owner
 
-    def waits_for(self, held: Claim) -> bool:
-        if self.request.name != held.request.name or (self.owner and self.identity == held.identity):
+    def waits_for(self, held: list[Claim]) -> bool:
+        rivals = [each for each in held if each.request.name == self.request.name]
+        if not rivals or (self.owner and any(self.identity == each.identity for each in rivals)):
             return False
-        return EXCLUSIVE in (self.mode, held.mode) or getattr(self.request, "permits", 0) == 1
+        modes = {self.mode, *(each.mode for each in rivals)}
+        return EXCLUSIVE in modes or len(modes) > 1 or 0 < getattr(self.request, "permits", 0) <= len(rivals)
 
     async def ask(self, connection: Connection, metadata: Metadata) -> Any:
         """Sends no deadline, because a deadline at a live member would cost the position in the queue."""
@@ -144,14 +157,14 @@ class Claims:
 
     async def take(self, io: Io, claim: Claim, wait: float | None) -> Grip:
         """Runs in the caller's thread or task."""
-        for hold in (scope.hold for scope in enclosing()):
-            if hold.claims is self and not hold.closed and not hold.loss() and claim.waits_for(hold.claim):
-                # A limited wait would end with `LockBusy`, which its caller expects.
-                raises = InvalidArgument if wait is None else LockBusy
-                raise raises(
-                    f"the caller already holds {claim.label}, and would wait for itself; "
-                    "pass the guard on, or take a lock with reentrant=True each time"
-                )
+        holds = {scope.hold for scope in enclosing()}
+        if claim.waits_for([hold.claim for hold in holds if hold.claims is self and not (hold.closed or hold.loss())]):
+            # A limited wait would end with `LockBusy`, which its caller expects.
+            raises = InvalidArgument if wait is None else LockBusy
+            raise raises(
+                f"the caller already holds {claim.label}, and would wait for itself; "
+                "pass the guard on, or take a lock with reentrant=True each time"
+            )
         opening: Coroutine[Any, Any, Grip] = self._join(claim, wait) if claim.owner else self.acquire(claim, wait)
         return await self.caller.runtime.open(io, opening)
 

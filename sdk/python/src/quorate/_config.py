@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Generic, TypeVar
 
 from quorate._caches import CacheWatcher, tree_of
 from quorate._decode import Mismatch, parser_of
-from quorate._errors import InvalidConfig
+from quorate._errors import Failure, InvalidConfig, Kind
 from quorate._io import log
 from quorate._types import Tree
 from quorate._watches import Watches
@@ -35,6 +35,10 @@ class ConfigWatcher(CacheWatcher, Generic[T]):
         self.label = f"the configuration {path}"
         self.file = self.caller.copies.file("config", path, getattr(target, "__qualname__", ""))
         self.valid: tuple[T, Tree] | None = None
+        # The cluster from which the valid value comes.
+        self._origin = 0
+        # Set while another cluster answers, and has no valid tree.
+        self._foreign: Failure | None = None
         # Rises with each new valid value.
         self.updates = 0
         # The fault of the newest tree, and the last fault of any tree.
@@ -48,34 +52,45 @@ class ConfigWatcher(CacheWatcher, Generic[T]):
 
     def caught_up(self) -> None:
         # The value is old until the parser has seen the tree.
-        if not self._judging:
+        if not self._judging and not self._foreign:
             super().caught_up()
 
     async def _judge_all(self) -> None:
         version = None
         while version != self.version and not (self.closed or self.error):
             version = self.version
-            await self._judge(self.tree())
-            if version == self.version and self.is_current:
+            await self._judge(self.tree(), self.create.cluster_id)
+            if version == self.version and self.is_current and not self._foreign:
                 super().caught_up()
             self.signal.notify()
         self._judging = None
 
-    async def _judge(self, tree: Tree) -> None:
-        before = self._judged
-        if before is not None and not await self._differences(before, tree):
-            return
-        try:
-            value = await self.runtime.off_loop(lambda: self._parse(tree))
-        except Exception as cause:
-            await self._reject(tree, cause)
+    async def _judge(self, tree: Tree, cluster_id: int) -> None:
+        if self._judged is None or await self._differences(self._judged, tree):
+            try:
+                value = await self.runtime.off_loop(lambda: self._parse(tree))
+            except Exception as cause:
+                await self._reject(tree, cause)
+            else:
+                if not self.valid or await self._differences(self.valid[1], tree):
+                    self.valid = value, tree
+                    self.updates += 1
+                    self.keep()
+                self.invalid = None
+            self._judged = tree
+        self._compare_origin(cluster_id)
+
+    def _compare_origin(self, cluster_id: int) -> None:
+        if not self.valid or cluster_id == self._origin:
+            self._foreign = None
+        elif not self.invalid:
+            self._origin, self._foreign = cluster_id, None
+            self.keep()
         else:
-            if not self.valid or await self._differences(self.valid[1], tree):
-                self.valid = value, tree
-                self.updates += 1
-                self.keep()
-            self.invalid = None
-        self._judged = tree
+            message = f"{self.label} is stale: its value comes from another cluster, and this one has no valid value"
+            if not self._foreign:
+                log.warning("%s", message)
+            self.stale = self._foreign = Failure(message, Kind.FIX_REQUEST, temporary=False, raises=InvalidConfig)
 
     async def _differences(self, old: Tree, new: Tree) -> tuple[str, ...]:
         return await self.runtime.off_loop(lambda: differences(old, new))
@@ -83,7 +98,7 @@ class ConfigWatcher(CacheWatcher, Generic[T]):
     async def _reject(self, tree: Tree, cause: Exception) -> None:
         if not self.valid:
             await self.open_copy()
-        keys = await self._differences(self.stored_tree(), tree)
+        keys = await self._differences(self.stored()[0], tree)
         # The text of another exception may quote a secret.
         fault = str(cause) if isinstance(cause, Mismatch) else f"the parser has raised {type(cause).__name__}"
         named = ", ".join(keys[:_NAMED_KEYS]) + ", …" * (len(keys) > _NAMED_KEYS)
@@ -95,21 +110,22 @@ class ConfigWatcher(CacheWatcher, Generic[T]):
         else:
             self.end(error)
 
-    def stored_tree(self) -> Tree:
-        return self.valid[1] if self.valid else EMPTY
+    def stored(self) -> tuple[Tree, int]:
+        return (self.valid[1] if self.valid else EMPTY), self._origin
 
     async def restore(self, state: bytes) -> None:
-        tree = await self.runtime.off_loop(lambda: tree_of(state))
+        tree, cluster_id = await self.runtime.off_loop(lambda: tree_of(state))
         try:
             value = await self.runtime.off_loop(lambda: self._parse(tree))
         except Exception:
             log.debug("the copy of %s does not fit the type", self.label)
         else:
-            if not self.valid:
-                self.valid, self.ready = (value, tree), True
+            if not self.valid and self.accepts_copy(cluster_id):
+                self.valid, self._origin, self.ready = (value, tree), cluster_id, True
 
     def bequeath(self, core: Core) -> ConfigWatcher[T]:
         heir = ConfigWatcher(core.watches, self.path, self._target)
         heir.valid, heir.updates, heir._judged = self.valid, self.updates, self._judged
         heir.invalid, heir.last_invalid = self.invalid, self.last_invalid
+        heir._origin, heir._foreign = self._origin, self._foreign
         return heir

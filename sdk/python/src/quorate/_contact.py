@@ -7,6 +7,7 @@ process and a handle that still backs off change nothing.
 from __future__ import annotations
 
 import asyncio
+import math
 import threading
 import time
 from collections.abc import Awaitable, Callable
@@ -31,6 +32,8 @@ class Contact(Resource):
         self.failure: Failure | None = None
         # A `connect` that fails says so by its error, and needs no probe or log line.
         self.connecting = False
+        # When an outage has last failed an attempt, and a whole call.
+        self.attempt_failed_at = self.call_failed_at = -math.inf
         self._probe = probe
         self._lock = threading.Lock()
         self._doubted_at: float | None = None
@@ -39,6 +42,10 @@ class Contact(Resource):
     @property
     def interrupted(self) -> bool:
         return self.state == "interrupted"
+
+    def had_outage(self, within: float) -> bool:
+        """Whether attempts fail now, or a call has failed in the last `within` seconds."""
+        return self._doubted_at is not None or time.monotonic() - self.call_failed_at <= within
 
     def confirmed(self) -> None:
         if self._doubted_at is not None:
@@ -54,7 +61,8 @@ class Contact(Resource):
             self.failure = failure
             if self.connecting or not failure.is_outage:
                 return
-            self._doubted_at = self._doubted_at or time.monotonic()
+            self.attempt_failed_at = time.monotonic()
+            self._doubted_at = self._doubted_at or self.attempt_failed_at
             starts, self._probing = not self._probing, True
         if interrupts:
             self._interrupt(failure, 0)

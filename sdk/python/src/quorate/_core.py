@@ -46,6 +46,8 @@ class Core:
         self.keeper = Keeper(self.caller)
         self.watches = Watches(self.caller)
         self.claims = Claims(self.keeper, self.watches)
+        # The jobs whose key for the last run was refused.
+        self.warned_jobs: set[str] = set()
         # The scopes that wait in `close`, and so cannot end before it.
         self._closers: set[Scope] = set()
 

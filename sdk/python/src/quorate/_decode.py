@@ -1,18 +1,23 @@
-"""Reads a subtree as a type. The type decides how text is read. No message of this module contains a value."""
+"""Reads a subtree as a type, by the rules in sdk/conformance/tables. No message of this module contains a value."""
 
 from __future__ import annotations
 
+import codecs
 import contextlib
 import dataclasses
 import enum
-import json
+import functools
+import re
 import types
 import typing
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from datetime import timedelta
 from decimal import Decimal
 from typing import Any, TypeVar
 
 from quorate._errors import InvalidArgument
+from quorate._nodes import ABSENT, Fraction, Node, nest
+from quorate._scalars import READERS
 from quorate._types import Tree
 
 T = TypeVar("T")
@@ -20,27 +25,13 @@ T = TypeVar("T")
 _UNIONS = (typing.Union, types.UnionType)
 _SEQUENCES = (list, tuple, set, frozenset, Sequence)
 _MAPPINGS = (dict, Mapping)
-_BOOLEANS = {"true": True, "false": False, "1": True, "0": False, "yes": True, "no": False, "on": True, "off": False}
-_ABSENT = object()
+_FAULTS = (ValueError, TypeError, KeyError, ArithmeticError)
+# These validators of pydantic read the stored text themselves.
+_RAW_VALIDATORS = ("BeforeValidator", "PlainValidator", "WrapValidator")
 
 
 class Mismatch(ValueError):
     """A key does not fit its type."""
-
-
-@dataclasses.dataclass
-class _Key:
-    value: bytes | None = None
-    below: dict[str, _Key] = dataclasses.field(default_factory=dict)
-    # What the documents above say about this field.
-    member: Any = _ABSENT
-
-
-@dataclasses.dataclass
-class _Fraction:
-    """Keeps the spelling of a JSON number such as 1.10."""
-
-    text: str
 
 
 def parser_of(path: str, target: Callable[..., T]) -> Callable[[Tree], T]:
@@ -51,123 +42,131 @@ def parser_of(path: str, target: Callable[..., T]) -> Callable[[Tree], T]:
     return target
 
 
-def nest(tree: Tree, path: str) -> _Key:
-    """Leaves out Consul's folders."""
-    root = _Key()
-    for key, kv in tree.items():
-        if kv.value or not key.endswith("/"):
-            node = root
-            for name in key[len(path.rstrip("/")) :].split("/")[1:] if key != path else ():
-                node = node.below.setdefault(name, _Key())
-            node.value = kv.value
-    return root
-
-
-def _read(node: Any, target: Any, key: str) -> Any:
+def _read(node: Node, target: Any, key: str) -> Any:
     try:
         return _convert(node, target, key)
     except Mismatch:
         raise
-    except (ValueError, TypeError, KeyError, ArithmeticError) as error:
+    except _FAULTS as error:
         # pydantic's own text would quote the values.
         faults: list[Any] = getattr(error, "errors", list)()
         named = [f"{'/'.join(map(str, [key, *fault['loc']]))} ({fault['type']})" for fault in faults]
         raise Mismatch(f"{', '.join(named) or key} does not fit {getattr(target, '__name__', target)}") from error
 
 
-def _convert(node: Any, target: Any, key: str) -> Any:
-    """A node is the result of `nest`, or a part of a JSON document."""
+def _convert(node: Node, target: Any, key: str) -> Any:
     kind, arguments = typing.get_origin(target) or target, typing.get_args(target)
     if kind in _UNIONS:
-        return None if _is_none(node, target) else _first_fit(node, arguments, key)
+        return None if _is_none(node, target) else _first_fit(node, target, key)
     if hasattr(kind, "model_validate"):
         return kind.model_validate(for_pydantic(node, kind))
     if isinstance(kind, type) and dataclasses.is_dataclass(kind):
-        return _record(_fields(node, kind), kind, key)
+        return _record(node, kind, key)
     if kind in _MAPPINGS:
         names, values = arguments or (str, Any)
-        items = _fields(node, target).items()
-        return {_read(name.encode(), names, key): _read(each, values, f"{key}/{name}") for name, each in items}
+        return {
+            _read(Node(name, [name.encode()]), names, key): _read(each, values, f"{key}/{name}")
+            for name, each, _ in _fields(node, target)
+        }
     if kind in _SEQUENCES:
-        items = _document(node, list)
+        items = node.items()
         fixed = kind is tuple and arguments and ... not in arguments
         pairs = zip(items, arguments if fixed else (arguments or (Any,))[:1] * len(items), strict=True)
-        return (list if kind is Sequence else kind)(_read(each, of, key) for each, of in pairs)
+        return (list if kind is Sequence else kind)(_read(each, of, f"{key}/{each.name}") for each, of in pairs)
     if kind is Any:
         return for_pydantic(node, Any)
-    node = _single(node)
-    if isinstance(node, _Fraction):
-        node = node.text
-    if kind is bytes and isinstance(node, bytes):
-        return node
-    if node in (None, _ABSENT) or isinstance(node, dict | list):
-        raise Mismatch(f"{key} must be a single value")
-    text = _text(node) if isinstance(node, bytes | str) else json.dumps(node)
-    if kind is typing.Literal or isinstance(kind, enum.EnumMeta):
-        choices: Any = arguments or kind
-        return {str(getattr(each, "value", each)): each for each in choices}[text.strip()]
-    if kind is bool:
-        return _BOOLEANS[text.strip().lower()]
-    return text if kind is str else getattr(kind, "fromisoformat", kind)(text.strip())
+    if kind is bytes and isinstance(node.value, bytes):
+        return node.value
+    text = node.text()
+    if constants := _constants(target):
+        return constants[text.strip()]
+    reader: Any = READERS.get(kind) or getattr(kind, "fromisoformat", kind)
+    return text if kind is str else reader(text.strip())
 
 
-def _first_fit(node: Any, choices: Sequence[Any], key: str) -> Any:
+def _constants(target: Any) -> dict[str, Any]:
+    literals = typing.get_args(target) if typing.get_origin(target) is typing.Literal else ()
+    members: Any = target if isinstance(target, enum.EnumMeta) else literals
+    return {str(getattr(each, "value", each)): each for each in members}
+
+
+def _first_fit(node: Node, union: Any, key: str) -> Any:
+    choices = [each for each in typing.get_args(union) if each is not types.NoneType]
+    if node.value is ABSENT:
+        # Keys are fields rather than items.
+        choices.sort(key=lambda each: _kinds(each)[0] in _SEQUENCES)
+    elif int in choices and re.search("[.eE]", _text_or_none(node) or ""):
+        # "1.0" is a string or a float rather than an integer.
+        choices.sort(key=lambda each: each is int)
     for choice in choices:
         try:
-            if choice is not types.NoneType:
-                return _read(node, choice, key)
+            return _read(node, choice, key)
         except Mismatch as error:
             last = error
     raise last
 
 
-def _record(given: Mapping[str, Any], kind: Any, key: str) -> Any:
-    hints, values = typing.get_type_hints(kind), {}
+def _text_or_none(node: Node) -> str | None:
+    try:
+        return node.text()
+    except _FAULTS:
+        return None
+
+
+def _record(node: Node, kind: Any, key: str) -> Any:
+    given, hints, values = {name: each for name, each, _ in _fields(node, kind)}, _declared(kind), {}
     for field in (each for each in dataclasses.fields(kind) if each.init):
-        if field.name in given:
-            values[field.name] = _read(given[field.name], hints[field.name], f"{key}/{field.name}")
+        if child := given.get(field.name):
+            values[field.name] = _read(child, hints[field.name], f"{key}/{child.name}")
         elif field.default is dataclasses.MISSING and field.default_factory is dataclasses.MISSING:
-            raise Mismatch(f"{key}/{field.name} is missing")
+            raise Mismatch(f"{key}/{field.name} is missing or empty")
     return kind(**values)
 
 
-def _text(node: bytes | str) -> str:
-    return node.decode("utf-8-sig") if isinstance(node, bytes) else node
+def _fields(node: Node, target: Any) -> Iterator[tuple[str, Node, Any]]:
+    """Yields each field or entry that has a value, with its possible types."""
+    records = [_declared(kind) for kind in _kinds(target) if _is_record(kind)]
+    maps = [each for each in _choices(target) if typing.get_origin(each) in _MAPPINGS]
+    entries = [of for each in maps for of in typing.get_args(each)[1:]]
+    for name, child in node.fields({name: None for record in records for name in record}).items():
+        of = (*(record[name] for record in records if name in record), *entries) or Any
+        if not _is_absent(child, of):
+            yield name, child, of
 
 
-def _single(node: Any) -> Any:
-    """Ignores the keys below."""
-    if not isinstance(node, _Key):
-        return node
-    return node.member if node.value is None else node.value
+def _declared(kind: Any) -> dict[str, Any]:
+    """Returns the types of a record's fields, by the names that it reads."""
+    if hasattr(kind, "model_fields"):
+        return dict(_model_fields(kind))
+    try:
+        return _hints(kind)
+    except NameError:
+        # pydantic also resolves the local types of a TypedDict.
+        if typing.is_typeddict(kind):
+            return {}
+        raise
 
 
-def _document(node: Any, form: type) -> Any:
-    document = _single(node)
-    if isinstance(document, bytes):
-        document = json.loads(_text(document).strip() or "null", parse_float=_Fraction)
-    if document is _ABSENT and form is list and node.below:
-        raise TypeError("expected a JSON array")
-    if document in (None, _ABSENT):
-        return form()
-    if not isinstance(document, form):
-        raise TypeError(f"expected a {form.__name__}")
-    return document
+_hints = functools.lru_cache(typing.get_type_hints)
 
 
-def _merge(base: Any, over: Any) -> Any:
-    if not (isinstance(base, dict) and isinstance(over, dict)):
-        return over
-    return base | {name: _merge(base.get(name), each) for name, each in over.items()}
+def _model_fields(model: Any) -> Iterator[tuple[str, Any]]:
+    """A field with its own parser also has the type `object`, which keeps its text as it is."""
+    validators = [each.info for each in model.__pydantic_decorators__.field_validators.values()]
+    parsed = {name for info in validators if info.mode != "after" for name in info.fields}
+    by_name = model.model_config.get("populate_by_name") or model.model_config.get("validate_by_name")
+    for name, field in model.model_fields.items():
+        of = (field.annotation, object) if parsed & {name, "*"} or _has_parser(field.metadata) else field.annotation
+        if any(type(each).__name__ == "Json" for each in field.metadata):
+            of = Any
+        for alias in getattr(field.validation_alias, "choices", [field.validation_alias or name]):
+            yield (alias, of) if isinstance(alias, str) else (alias.path[0], Any)
+        if by_name:
+            yield name, of
 
 
-def _fields(node: Any, target: Any) -> dict[str, Any]:
-    """Returns the members of an object and the keys below it, which win."""
-    given = _document(node, dict)
-    if isinstance(node, _Key):
-        given = _merge(node.member, given)
-        given |= {name: _Key(each.value, each.below, given.get(name, _ABSENT)) for name, each in node.below.items()}
-    return {name: each for name, each in given.items() if not _is_absent(each, _type_of_child(target, name))}
+def _has_parser(metadata: Sequence[object]) -> bool:
+    return any(type(each).__name__ in _RAW_VALIDATORS for each in metadata)
 
 
 def _is_record(kind: Any) -> bool:
@@ -178,25 +177,47 @@ def _has_fields(kind: Any) -> bool:
     return kind in _MAPPINGS or _is_record(kind)
 
 
-def _is_null(node: Any, kinds: list[Any]) -> bool:
-    if isinstance(node, _Key) and (node.below or (not node.value and isinstance(node.member, dict))):
+def _has_parts(kind: Any) -> bool:
+    return kind in (Any, *_SEQUENCES) or _has_fields(kind)
+
+
+def _is_text(kind: Any) -> bool:
+    kind = getattr(kind, "__supertype__", kind)
+    if not isinstance(kind, type) or isinstance(kind, enum.EnumMeta):
         return False
-    value = _single(node)
-    if isinstance(value, bytes) and str not in kinds and bytes not in kinds:
-        return value.strip() in (b"", b"null")
-    return value in (None, _ABSENT, b"")
+    return issubclass(kind, str | bytes | re.Pattern) or hasattr(kind, "get_secret_value")
 
 
-def _is_none(node: Any, target: Any) -> bool:
+def _is_null(node: Node, kinds: list[Any]) -> bool:
+    value = node.value
+    if node.below and any(map(_has_parts, kinds)):
+        return False
+    if not isinstance(value, bytes):
+        return value in (None, ABSENT)
+    text = value.removeprefix(codecs.BOM_UTF8).strip()
+    if not text and any(map(_has_fields, kinds)) and any(isinstance(each, dict) for each in node.sources[-2:]):
+        return False
+    return not value if str in kinds or bytes in kinds else text in (b"", b"null")
+
+
+def _is_none(node: Node, target: Any) -> bool:
     kinds = _kinds(target)
     return types.NoneType in kinds and _is_null(node, kinds)
 
 
-def _is_absent(node: Any, target: Any) -> bool:
+def _is_absent(node: Node, target: Any) -> bool:
     kinds = _kinds(target)
-    if all(map(_is_record, kinds)):
-        return _is_null(node, kinds)
-    return _single(node) is _ABSENT and not any(kind in (Any, *_SEQUENCES) or _has_fields(kind) for kind in kinds)
+    if node.value is ABSENT:
+        return not any(map(_has_parts, kinds))
+    if not _is_null(node, kinds):
+        return False
+    if any(kind in (Any, types.NoneType, *_SEQUENCES, *_MAPPINGS) for kind in kinds):
+        return False
+    if object in kinds and not any(map(_is_record, kinds)):
+        return False
+    if node.value is None:
+        return True
+    return not any(map(_is_text, kinds)) and not any(node.text().strip() in _constants(of) for of in _choices(target))
 
 
 def _kinds(target: Any) -> list[Any]:
@@ -204,48 +225,58 @@ def _kinds(target: Any) -> list[Any]:
 
 
 def _choices(target: Any) -> list[Any]:
+    """Flattens unions, and tuples of types."""
     kind, arguments = typing.get_origin(target), typing.get_args(target)
     if kind is typing.Annotated:
-        return _choices(arguments[0])
-    return [each for choice in arguments for each in _choices(choice)] if kind in _UNIONS else [target]
+        return _choices(arguments[0]) + [object] * _has_parser(arguments[1:])
+    if kind in _UNIONS or isinstance(target, tuple):
+        return [each for choice in arguments or target for each in _choices(choice)]
+    # An alias from the statement `type` may be optional, or a string.
+    return _choices(target.__value__) if type(target).__name__ == "TypeAliasType" else [target]
 
 
-def _type_of_child(target: Any, name: str) -> Any:
-    for choice in _choices(target):
-        if typing.get_origin(choice) in _MAPPINGS and typing.get_args(choice):
-            return typing.get_args(choice)[1]
-        if dataclasses.is_dataclass(choice):
-            return typing.get_type_hints(choice).get(name, Any)
-        for own, field in getattr(choice, "model_fields", {}).items():
-            if name in (own, field.validation_alias):
-                return field.annotation
-    return Any
-
-
-def for_pydantic(node: Any, target: Any) -> Any:
-    """Parses JSON where the type has parts. Other values stay text, which pydantic converts."""
+def for_pydantic(node: Node, target: Any) -> Any:
+    """Parses JSON where the type has parts. A wrong value stays, so that pydantic refuses it and names its field."""
     if _is_none(node, target):
         return None
-    if getattr(target, "__pydantic_root_model__", False):
-        return for_pydantic(node, target.model_fields["root"].annotation)
-    kinds, value = _kinds(target), _single(node)
-    takes_text = str in kinds or bytes in kinds
-    is_directory = isinstance(node, _Key) and bool(node.below)
-    has_fields = any(map(_has_fields, kinds))
-    # After an error, pydantic refuses the value and names its field.
+    kinds, value = _kinds(target), node.value
+    only, *others = {kind for kind in kinds if kind not in (types.NoneType, object)} or {object}
+    if not others and getattr(only, "__pydantic_root_model__", False):
+        return for_pydantic(node, _declared(only)["root"])
+    takes_text, has_fields = str in kinds or bytes in kinds, any(map(_has_fields, kinds))
+    is_list = any(kind in _SEQUENCES for kind in kinds) and not (has_fields if value is ABSENT else takes_text)
     with contextlib.suppress(ValueError, TypeError):
-        if isinstance(value, list) or (not takes_text and any(kind in _SEQUENCES for kind in kinds)):
+        if isinstance(value, list) or is_list:
             items = {of for each in _choices(target) for of in typing.get_args(each) if of is not ...}
             item = items.pop() if len(items) == 1 else Any
-            return [for_pydantic(each, item) for each in _document(node, list)]
+            return [for_pydantic(each, item) for each in node.items()]
     with contextlib.suppress(ValueError, TypeError):
-        is_object = value is _ABSENT or isinstance(value, dict) or (is_directory and (has_fields or Any in kinds))
+        is_object = value is ABSENT or isinstance(value, dict) or (node.below and (has_fields or Any in kinds))
         if is_object or (has_fields and not takes_text):
-            fields = _fields(node, target).items()
-            return {name: for_pydantic(each, _type_of_child(target, name)) for name, each in fields}
-    if isinstance(value, _Fraction):
-        return value.text if float not in kinds and (str in kinds or Decimal in kinds) else float(value.text)
-    with contextlib.suppress(ValueError):
-        if isinstance(value, bytes) and bytes not in kinds:
-            return _text(value).strip() if not takes_text and {bool, int, float} & set(kinds) else _text(value)
+            return {name: for_pydantic(each, of) for name, each, of in _fields(node, target)}
+    if (text := _text_or_none(node)) is None or (isinstance(value, bytes) and bytes in kinds):
+        return value
+    if object not in kinds and not others and (spelled := _respelled(value, text, only)) is not None:
+        return spelled
+    if isinstance(value, Fraction):
+        return text if float not in kinds and (str in kinds or Decimal in kinds) else float(text)
+    if isinstance(value, bytes):
+        return text.strip() if not takes_text and {bool, int, float} & set(kinds) else text
     return value
+
+
+def _respelled(value: object, text: str, kind: Any) -> object:
+    """Returns what pydantic needs to follow the common rules, or None if the value itself does."""
+    if _is_text(kind):
+        return text
+    if kind not in (int, float, timedelta):
+        return None
+    try:
+        read = READERS[kind](text.strip())
+    except _FAULTS:
+        # pydantic knows further durations. It would take `nan` and `inf` for numbers, and JSON's `true` as well.
+        with contextlib.suppress(ValueError):
+            if kind is float and float(text):
+                return "not finite"
+        return None if kind is timedelta else text.strip()
+    return str(read) if kind is not timedelta and isinstance(value, bytes | str) else read

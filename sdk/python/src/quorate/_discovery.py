@@ -9,7 +9,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from quorate._balance import Balancer
+from quorate._balance import Attempt, Balancer
 from quorate._calls import SILENCE_S, Call, Caller
 from quorate._connection import Connection, Method
 from quorate._endpoints import entropy
@@ -90,7 +90,7 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
         return bool(self._asked_at) or super().awaits_answer()
 
     def is_worth_a_warning(self, refusal: Failure) -> bool:
-        return refusal.reason not in ("INSTANCE_EXISTS", "LEASE_NOT_FOUND")
+        return refusal.reason not in ("INSTANCE_EXISTS", "LEASE_NOT_FOUND") and self._outlives(refusal)
 
     def _enter(self, state: RegistrationState) -> None:
         if self.state not in (state, "ended"):
@@ -156,6 +156,9 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
                 self._comparing = self.runtime.spawn(self._compare())
         elif not failure.temporary and not self._outlives(failure):
             self._may_exist &= self._in_doubt
+            if (self._background or self._stands_by) and self.state != "ended":
+                own = self._instance
+                log.warning("the registration of %s in %s has ended for good: %s", own.id, own.service, failure.message)
             self.end(read_error(failure))
         if self.state == "registered":
             self._enter("interrupted")
@@ -249,6 +252,7 @@ class Resolver(Follower[wire.WatchServiceResponse], Mirror):
     def received(self, stream: Stream[wire.WatchServiceResponse], message: wire.WatchServiceResponse) -> None:
         stream.due.stop()
         self._request.after_revision, self._request.cluster_id = message.header.revision, message.header.cluster_id
+        self.caller.cluster_id = message.header.cluster_id
         before = self.instances
         self._apply(message)
         if message.snapshot or not self.ready or self.instances != before:
@@ -273,7 +277,10 @@ class Resolver(Follower[wire.WatchServiceResponse], Mirror):
 
     async def restore(self, state: bytes) -> None:
         if not self._request.cluster_id:
-            self._apply(wire.WatchServiceResponse.FromString(state))
+            message = wire.WatchServiceResponse.FromString(state)
+            if not self.accepts_copy(message.header.cluster_id):
+                return
+            self._apply(message)
         self.ready = True
 
     def bequeath(self, core: Core) -> Resolver:
@@ -285,8 +292,8 @@ class Resolver(Follower[wire.WatchServiceResponse], Mirror):
     def broke(self, failure: Failure) -> None:
         self.fell_behind(failure)
 
-    def pick(self) -> Instance:
-        if not (instance := self.balancer.pick()):
+    def pick(self) -> Attempt:
+        if not (attempt := self.balancer.pick()):
             tags = f" with the tags {', '.join(self._request.tags)}" if self._request.tags else ""
             raise NoInstances(f"the service {self._request.service} has no healthy instance{tags}")
-        return instance
+        return attempt

@@ -9,9 +9,10 @@ import time
 from typing import Any
 
 from quorate._claims import Claim, Claims
-from quorate._errors import Closed, InvalidArgument, QuorateError
+from quorate._errors import Closed, InvalidArgument, Kind, LockBusy, QuorateError
 from quorate._holds import Hold
 from quorate._io import log
+from quorate._runs import summary_of
 from quorate._runtime import Resource
 from quorate._scopes import enclosing
 from quorate._types import KeyValue
@@ -32,6 +33,28 @@ def slot_of(record: KeyValue) -> int:
     if not re.fullmatch(rb"[-+]?[0-9]{1,19}", record.value.strip()) or int(record.value) not in _SLOTS:
         raise InvalidArgument(f"the record {record.key} of the job is no number; correct or delete the key")
     return int(record.value)
+
+
+def is_passing(error: BaseException) -> bool:
+    """Whether an error is, wraps or groups one that a new term of a leader can cure."""
+    pending: list[object] = [error]
+    seen = set[int]()
+    while pending:
+        if not isinstance(each := pending.pop(), BaseException) or id(each) in seen:
+            continue
+        seen.add(id(each))
+        if isinstance(each, QuorateError) and _is_curable(each):
+            return True
+        pending += [each.__cause__, None if each.__suppress_context__ else each.__context__, *each.args]
+        # Python 3.10 has groups only from a package.
+        if isinstance(grouped := getattr(each, "exceptions", None), tuple | list):
+            pending += grouped
+    return False
+
+
+def _is_curable(error: QuorateError) -> bool:
+    is_temporary = error.kind in (Kind.RETRY, Kind.RETRY_SAME_ID) and not isinstance(error, LockBusy)
+    return is_temporary or error.kind is Kind.REACQUIRE or error.reason == "UNAUTHENTICATED"
 
 
 class Runner(Resource):
@@ -81,8 +104,9 @@ class Runner(Resource):
         self._complaint = None
 
     def finish(self, raised: BaseException | None) -> None:
-        if isinstance(raised, Exception) and not self.stopped:
-            log.error("the job %s has ended with an error", self.name, exc_info=raised)
+        if not self.stopped and not isinstance(raised, asyncio.CancelledError | GeneratorExit):
+            level, cause = (logging.ERROR, summary_of(raised)) if raised else (logging.WARNING, "its work has returned")
+            log.log(level, "the job %s has ended for good: %s", self.name, cause, exc_info=raised)
         self.raised = Closed("the job was cancelled") if isinstance(raised, asyncio.CancelledError) else raised
         self.finished = True
         self.runtime.resources.pop(self, None)

@@ -29,7 +29,7 @@ class Mirror(Loading):
     stale: Failure | None = Failure("the cluster has not answered yet")
     # The mirror that replaces this one in the child of a fork.
     heir: Mirror | None = None
-    _warned = _unstored = False
+    _warned = _refused_copy = _unstored = False
     _storing: asyncio.Task[None] | None = None
 
     def follow(self) -> Follower[Any]:
@@ -63,11 +63,22 @@ class Mirror(Loading):
                 await self.open_copy()
             if not self.ready:
                 raise
+        # A refusal may have ended the mirror while it read its copy.
+        if self.error:
+            raise self.error
 
     async def open_copy(self) -> None:
         file = self.file
         if file and (state := await self.runtime.off_loop(lambda: self.caller.copies.read(file))):
             await self.restore(state)
+
+    def accepts_copy(self, cluster_id: int) -> bool:
+        if self.caller.cluster_id in (0, cluster_id):
+            return True
+        if not self._refused_copy:
+            self._refused_copy = True
+            log.warning("%s does not use its copy %s, which comes from another cluster", self.label, self.file)
+        return False
 
     def caught_up(self) -> None:
         self.stale, self._warned = None, False

@@ -138,6 +138,11 @@ class Runtime:
                 job.set_result(function())
             except Exception as error:
                 job.set_exception(error)
+            except BaseException as error:
+                # A `sys.exit()` in a parser must neither end the loop nor leave it waiting.
+                wrapped = RuntimeError(f"the function has raised {type(error).__name__}")
+                wrapped.__cause__ = error
+                job.set_exception(wrapped)
 
         try:
             self.start_thread(call, "quorate-worker")

@@ -95,7 +95,11 @@ class Stream(Generic[M]):
         self.patience = SILENCE_S if COUNTS_BYTES else max(SILENCE_S, caller.timeout / 2)
         self._silence = Watchdog(self._fell_silent, self.meter)
         self._silence.start(self.patience)
-        caller.runtime.start_thread(self._read, "quorate-stream")
+        try:
+            caller.runtime.start_thread(self._read, "quorate-stream")
+        except RuntimeError:
+            self.end(None)
+            raise
 
     def send(self, request: Message) -> None:
         self._requests.put(request)
@@ -211,6 +215,11 @@ class Follower(ABC, Generic[M]):
                 failure, served = await self._serve()
             except Failure:
                 return
+            except Exception as error:
+                # The process may be out of threads or files for a while.
+                failure, served = Failure(f"the stream {self.method.name} has failed: {error!r}"), False
+                if not self.last_failure or self.last_failure.message != failure.message:
+                    log.warning("%s; it starts again", failure.message, exc_info=True)
             failures = 0 if served or failure.forked else failures + 1
             last = self.last_failure
             is_new = not last or last.temporary or last.reason != failure.reason

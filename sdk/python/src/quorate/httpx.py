@@ -10,7 +10,6 @@ After a failure to connect, any request tries the other instances. After a broke
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import Iterator
 from typing import Any
 
@@ -35,7 +34,7 @@ class _Attempts:
         resolver = service._resource
         try:
             resolver.require_open()
-            self._instance = resolver.pick()
+            self._attempt = resolver.pick()
         except quorate.QuorateError as error:
             raise httpx.ConnectError(str(error), request=request) from error
         self._balancer, self._request = resolver.balancer, request
@@ -49,39 +48,38 @@ class _Attempts:
     @contextlib.contextmanager
     def next(self) -> Iterator[httpx.Request]:
         """Surrounds one attempt, which sets `response`."""
-        instance, sent = self._instance, time.monotonic()
         try:
             yield self._addressed()
         except (*_NOT_CONNECTED, *_BROKEN) as error:
-            self._failed(sent, connected=not isinstance(error, _NOT_CONNECTED))
+            self._failed(connected=not isinstance(error, _NOT_CONNECTED))
             if self.done and not self.response:
                 raise
         except BaseException:
-            self._balancer.dropped(instance, sent)
+            self._balancer.dropped(self._attempt)
             raise
         else:
             if self.response and self.response.status_code in _UNAVAILABLE:
-                self._failed(sent, connected=True)
+                self._failed(connected=True)
             else:
-                self._balancer.succeeded(instance, sent)
+                self._balancer.succeeded(self._attempt)
                 self.done = True
 
     def _addressed(self) -> httpx.Request:
-        request, instance = self._request, self._instance
+        request, instance = self._request, self._attempt.instance
         timeouts = dict(request.extensions.get("timeout", {}))
         timeouts["connect"] = min(timeouts.get("connect") or _CONNECT_WITHIN_S, _CONNECT_WITHIN_S)
         extensions = {"sni_hostname": request.url.host, **request.extensions, "timeout": timeouts}
         url = request.url.copy_with(host=instance.address, port=instance.port)
         return httpx.Request(request.method, url, headers=request.headers, stream=request.stream, extensions=extensions)
 
-    def _failed(self, sent: float, *, connected: bool) -> None:
+    def _failed(self, *, connected: bool) -> None:
         balancer = self._balancer
-        balancer.failed(self._instance, sent, at_once=not connected)
-        self._tried.add(self._instance.id)
+        balancer.failed(self._attempt, at_once=not connected)
+        self._tried.add(self._attempt.instance.id)
         self._retries -= connected
         may_retry = not connected or (self._retries >= 0 and balancer.take_retry())
         if may_retry and (other := balancer.pick(self._tried)):
-            self._instance = other
+            self._attempt = other
         else:
             self.done = True
 

@@ -8,7 +8,8 @@ from pydantic.fields import FieldInfo
 from pydantic_settings import BaseSettings, PydanticBaseSettingsSource, SettingsError
 
 import quorate
-from quorate._decode import for_pydantic, nest
+from quorate._decode import for_pydantic
+from quorate._nodes import nest
 
 __all__ = ["QuorateSettingsSource"]
 

@@ -6,6 +6,7 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 import tempfile
 import time
 import weakref
@@ -19,10 +20,24 @@ __all__ = ["Member"]
 
 # A member starts in 0.1 s. The limit is for a very busy machine.
 _START_WITHIN_S = 60.0
+# Its input ends when the parent dies, also by SIGKILL. Linux's signal for that would come at the end of a mere thread.
+_WATCHDOG = """
+import os, sys
+os.read(0, 1)
+import shutil, signal, time
+try:
+    os.kill(int(sys.argv[1]), signal.SIGKILL)
+    time.sleep(0.2)  # The member may be creating a file.
+finally:
+    shutil.rmtree(sys.argv[2], ignore_errors=True)
+"""
+_watchdogs: weakref.WeakSet[subprocess.Popen[bytes]] = weakref.WeakSet()
 
 
 class Member:
     """An empty cluster of one member, on a free port of 127.0.0.1. Use it in a `with` block, or call `close`.
+
+    The member also ends when this process is killed.
 
     Args:
         binary: The program `quorate`. The default is `QUORATE_BIN`, or else `quorate` in `PATH`.
@@ -79,6 +94,7 @@ class Member:
         with (self._folder / "log").open("wb") as log:
             process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environ)
         self._processes.append(process)
+        self._processes.append(_start_watchdog(process.pid, self._folder))
         deadline = time.monotonic() + _START_WITHIN_S
         while not (serving := re.search(r'serving.*clients\W+([0-9.]+:[0-9]+)[\s"]', self.log)):
             if process.poll() is not None or time.monotonic() > deadline:
@@ -98,11 +114,28 @@ class Member:
         self.close()
 
 
+def _start_watchdog(pid: int, folder: Path) -> subprocess.Popen[bytes]:
+    command, null = [sys.executable, "-I", "-S", "-c", _WATCHDOG, str(pid), str(folder)], subprocess.DEVNULL
+    watchdog = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=null, stderr=null, start_new_session=True)
+    _watchdogs.add(watchdog)
+    return watchdog
+
+
+def _leave_watchdogs() -> None:
+    for watchdog in _watchdogs:
+        if watchdog.stdin:
+            watchdog.stdin.close()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_leave_watchdogs)
+
+
 def _kill(processes: list[subprocess.Popen[bytes]]) -> None:
     while processes:
-        process = processes.pop()
-        process.kill()
-        process.wait()
+        with processes.pop() as process:
+            process.kill()
+            process.wait()
 
 
 def _remove(owner: int, processes: list[subprocess.Popen[bytes]], folder: Path) -> None:

@@ -216,7 +216,7 @@ class Client(Jobs, Closing):
             shared: Hold the lock together with other shared holders.
             permits: Admit this many holders. All must pass the same number.
             lease: Tie the lock to this lease of the same client, instead of one of its own with `ttl`.
-            owner: A name of the holder, for operators who list the contenders.
+            owner: A name of the holder, for operators who list the contenders. They see "host:pid" by default.
             reentrant: Join a reentrant hold of this client with the same mode and `owner`. Without `owner`, join that
                 of the same thread or task. The last guard releases the lock.
             lock_delay: If the holder's lease ends, the lock stays taken for this time. A release frees it at once.

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Callable
 from types import TracebackType
 from typing import Any, Generic, TypeVar, cast
 
+from quorate._balance import Attempt
 from quorate._caches import CacheWatcher
 from quorate._callbacks import Callback
 from quorate._config import EMPTY, ConfigWatcher, differences
@@ -343,24 +344,24 @@ class Service(Mirrored[Resolver, tuple[Instance, ...]]):
             NoInstances: The service has no healthy instance.
         """
         self._resource.require_open()
-        return self._resource.pick()
+        return self._resource.pick().instance
 
     def report_failure(self, instance: Instance) -> None:
         """Lets an instance rest for 0.5 s. `pick` then returns it once, as a trial, whose failure doubles the rest.
 
         Report successes too. Without a result, the next trial comes after 30 s, which is also the longest rest.
         """
-        self._resource.balancer.failed(_checked(instance), time.monotonic(), at_once=True)
+        self._resource.balancer.failed(_reported(instance), at_once=True)
 
     def report_success(self, instance: Instance) -> None:
         """Ends the rest of an instance."""
-        self._resource.balancer.succeeded(_checked(instance), time.monotonic())
+        self._resource.balancer.succeeded(_reported(instance))
 
 
-def _checked(instance: Instance) -> Instance:
+def _reported(instance: Instance) -> Attempt:
     if not isinstance(instance, Instance):
         raise InvalidArgument(f"the instance must come from Service.pick, but it is a {type(instance).__name__}")
-    return instance
+    return Attempt(instance, time.monotonic(), is_reported=True)
 
 
 class Registration(Live[Registrar, RegistrationState]):

@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import functools
 import inspect
+import time
 from collections.abc import Awaitable, Callable
-from typing import Any, Concatenate, Generic, Literal, ParamSpec, TypeVar
+from datetime import tzinfo
+from typing import Any, Concatenate, Generic, Literal, ParamSpec, TypeVar, cast
 
 from quorate._callbacks import check_function
-from quorate._claims import Claim
+from quorate._claims import Claim, process_name
 from quorate._errors import Closed, InvalidArgument, LockBusy, LockLost, QuorateError
 from quorate._io import log
-from quorate._jobs import Runner, check_slot, now_ms, slot_of
+from quorate._jobs import Runner, check_slot, is_passing, now_ms, slot_of
+from quorate._runs import LastRun, summary_of
+from quorate._schedulers import Periods, without_guard
 from quorate._types import Data, Duration, to_bytes, to_limit, to_millis, to_seconds, to_text
 from quorate._wire.election_pb2 import CampaignRequest
 from quorate._wire.lock_pb2 import AcquireRequest
@@ -59,14 +64,15 @@ class Job(Handle[Runner], Generic[T]):
 
 
 class _Slots:
-    """The lock of a job, and the record of its last slot."""
+    """The lock of a job, and the records of its last slot and its last run."""
 
     def __init__(self, client: Jobs, name: Data, record: str, ttl: Duration) -> None:
         if record not in ("before", "after"):
             raise InvalidArgument(f'record must be "before" or "after", not {record!r}')
         self._client, self._before = client, record == "before"
         self._name, self._ttl = _name_of(name), to_seconds(ttl, "ttl")
-        self.key = to_text(self._name) + ".slot"
+        self.name = to_text(self._name)
+        self.key, self._run_key = f"{self.name}.slot", f"{self.name}.last-run"
         self.last = 0
 
     def claim(self) -> Claim:
@@ -77,19 +83,109 @@ class _Slots:
         self.last = slot_of(record) if record else slot - 1
         return slot > self.last
 
+    async def once(self, slot: int, work: Callable[[Guard, int], Awaitable[object]], wait: Duration | None) -> bool:
+        limit = to_limit(wait, "wait")
+        if not await self.is_due(slot):
+            return False
+        return await self.run(Guard(await run(self._client._core().claims.take(IO, self.claim(), limit))), slot, work)
+
     async def run(self, guard: Guard, slot: int, work: Callable[[Guard, int], Awaitable[object]]) -> bool:
-        async with guard:
-            if not await self.is_due(slot):
-                return False
-            guard.check()
+        held_to_the_end = False
+        try:
+            async with guard:
+                if not await self.is_due(slot):
+                    return False
+                guard.check()
+                held_to_the_end = await self._run_due(guard, slot, work)
+        except LockLost:
+            # The lease may end while the result waits for the cluster. That must not fail a finished job.
+            if not held_to_the_end:
+                raise
+        return True
+
+    async def _run_due(self, guard: Guard, slot: int, work: Callable[[Guard, int], Awaitable[object]]) -> bool:
+        """Returns whether the lock was still held at the end of the work."""
+        this = LastRun(str(slot), process_name(), guard.key, now_ms())
+        try:
+            await self._note(guard, this)
             if self._before:
-                await guard.put(self.key, str(slot))
-            await supervise(guard._resource, lambda: work(guard, slot))
-            if not self._before:
-                # A work that was told to stop may have returned early, so its slot stays open.
                 guard.check()
                 await guard.put(self.key, str(slot))
+            await supervise(guard._resource, lambda: work(guard, slot))
+            # A work that was told to stop may have returned early, so no slot is recorded after it.
+            guard.check()
+            this.result = "ok"
+            if not self._before:
+                await guard.put(self.key, str(slot))
+        except BaseException as error:
+            if this.result != "ok":
+                stopped = isinstance(error, asyncio.CancelledError) or (isinstance(error, LockLost) and guard.lost)
+                this.result, this.error = ("stopped", None) if stopped else ("failed", summary_of(error))
+            raise
+        finally:
+            this.ended_ms = now_ms()
+            held = await self._note(guard, this)
+        return held
+
+    async def _note(self, guard: Guard, this: LastRun) -> bool:
+        """Returns False if the lock is lost."""
+        try:
+            await guard.put(self._run_key, this.to_json())
+        except LockLost:
+            return False
+        except QuorateError as error:
+            self._tolerate(error)
         return True
+
+    def _tolerate(self, error: QuorateError) -> None:
+        if error._is_outage or isinstance(error, Closed):
+            log.debug("the job %s goes on without the key %s: %s", self.name, self._run_key, error)
+        elif self.name not in (warned := self._client._core().warned_jobs):
+            warned.add(self.name)
+            log.warning("the job %s goes on without the key %s: %s", self.name, self._run_key, error)
+
+    async def _run_of(self, slot: int) -> LastRun | None:
+        try:
+            stored = await self._client.get(self._run_key)
+        except QuorateError as error:
+            self._tolerate(error)
+            return None
+        last = LastRun.parse(stored.value) if stored else None
+        return last if last and last.slot == str(slot) else None
+
+    async def log_skip(self, slot: int) -> LastRun | None:
+        """Returns the last run, if it has this slot."""
+        last = await self._run_of(slot)
+        if last and last.fault:
+            log.warning("the job %s skips the slot %d, which did not succeed: %s", self.name, slot, last.fault)
+        else:
+            log.info("the job %s skips the slot %d, because its record is %d", self.name, slot, self.last)
+        return last
+
+    async def _fault_of(self, slot: int, last: LastRun) -> str | None:
+        # A record after the work shows its success, also if the result is missing.
+        if last.result == "running" and last.key and self._before:
+            with contextlib.suppress(QuorateError):
+                # The holder may have finished since the first read.
+                if not await self._client.get(last.key) and (again := await self._run_of(slot)):
+                    return "its holder was lost, and left no result" if again == last else again.fault
+        return last.fault
+
+    async def report_skip(self, slot: int, periods: Periods) -> None:
+        """A scheduler takes a return for a success, so this raises if the slot had none."""
+        if not (last := await self.log_skip(slot)):
+            return
+        if last.began_ms is not None and periods.lacks_zone(now_ms() - last.began_ms):
+            log.warning(
+                "the job %s skips a call that comes almost a period after its last run, but in the same period of UTC; "
+                "pass the time zone of the scheduler to once_per as zone=",
+                self.name,
+            )
+        if fault := await self._fault_of(slot, last):
+            raise QuorateError(
+                f"the slot {slot} of the job {self.name} did not succeed: {fault}; it is recorded, and does not run "
+                'again. With record="after", a slot runs at least once'
+            )
 
 
 class _Schedule:
@@ -110,14 +206,17 @@ class _Schedule:
                     self._settled = slot
                     runner.recovered()
                 except Exception as error:
-                    # After an error of the work itself, the slot is settled.
-                    if isinstance(error, QuorateError) and (
-                        slot != self._settled or error._is_outage or isinstance(error, LockLost | Closed)
-                    ):
-                        runner.complain(error)
-                    else:
-                        log.exception("the job %s has failed in the slot %d", runner.name, slot)
+                    self._log(runner, slot, error)
             await _pause(runner, min(self._left(slot), _PAUSE_S))
+
+    def _log(self, runner: Runner, slot: int, error: Exception) -> None:
+        has_begun, was_stopped = slot == self._settled, isinstance(error, LockLost | Closed)
+        if isinstance(error, QuorateError) and (not has_begun or (was_stopped and runner.stopped)):
+            runner.complain(error)
+        elif isinstance(error, QuorateError) and (error._is_outage or was_stopped):
+            log.warning("the job %s has failed in the slot %d: %s", runner.name, slot, error)
+        else:
+            log.error("the job %s has failed in the slot %d", runner.name, slot, exc_info=error)
 
     def _left(self, slot: int) -> float:
         return (slot + self._period_ms - now_ms()) / 1000
@@ -139,6 +238,8 @@ class _Schedule:
 
     async def _begin(self, guard: Guard, slot: int) -> None:
         self._settled = slot
+        if missed := (slot - self._slots.last - 1) // self._period_ms:
+            log.warning("the job %s has missed %d slot%s", self._slots.name, missed, "s" * (missed > 1))
         await self._work(guard, slot)
 
 
@@ -155,6 +256,7 @@ async def _pause(runner: Runner, seconds: float) -> None:
 
 
 async def _lead(runner: Runner, claim: Callable[[], Claim], work: Callable[[Leadership], Awaitable[T]]) -> T:
+    warned = False
     while True:
         try:
             hold = await run(runner.runtime.open(IO, runner.acquire(claim(), None)))
@@ -164,18 +266,26 @@ async def _lead(runner: Runner, claim: Callable[[], Claim], work: Callable[[Lead
             runner.complain(error)
         else:
             runner.recovered()
-            leadership = Leadership(hold)
+            leadership, contact, began = Leadership(hold), hold.caller.contact, time.monotonic()
             try:
                 result = await supervise(hold, functools.partial(work, leadership))
                 leadership.check()
                 return result
-            except Exception:
-                if not (loss := hold.loss()):
-                    raise
-                runner.complain(loss)
+            except Exception as error:
+                failure, loss, ended = error, hold.loss(), time.monotonic()
+                passing = is_passing(error) or contact.had_outage(hold.claim.ttl)
             finally:
                 with contextlib.suppress(LockLost):
                     await leadership.close()
+            if loss:
+                runner.complain(loss)
+            # The work's own timeout may be so short that only the resignation meets the outage.
+            elif not passing and contact.attempt_failed_at < ended:
+                raise failure
+            elif not warned or ended - began > hold.claim.ttl + hold.caller.timeout:
+                # A term that outlasts a failing call by a TTL ends a series of failures.
+                warned = True
+                log.warning("the leader of %s campaigns again after an error: %s", runner.name, summary_of(failure))
         await _pause(runner, _PAUSE_S)
 
 
@@ -195,7 +305,7 @@ class Jobs(Keys):
         At a loss of the lock, `guard.check()` fails, and `quorate.aio` cancels the work.
 
         Args:
-            name: The name of the lock. The key `<name>.slot` records the last slot.
+            name: The name of the lock. The key `<name>.slot` records the last slot, and `<name>.last-run` its result.
             slot: A number that rises from run to run, such as the time at which the run is due.
             work: The function. Its error is raised.
             record: Write the record "before" the work (at most once), or "after" its success (at least once).
@@ -208,10 +318,10 @@ class Jobs(Keys):
         """
         check_slot(slot)
         check_function(IO, work, "work")
-        slots, limit = _Slots(self, name, record, ttl), to_limit(wait, "wait")
-        if not await slots.is_due(slot):
-            return False
-        return await slots.run(Guard(await run(self._core().claims.take(IO, slots.claim(), limit))), slot, work)
+        slots = _Slots(self, name, record, ttl)
+        if not (ran := await slots.once(slot, work, wait)):
+            await slots.log_skip(slot)
+        return ran
 
     @opens
     async def every(
@@ -225,8 +335,8 @@ class Jobs(Keys):
     ) -> Job[None]:
         """Calls `once` in each period, in the background, beginning with the current one.
 
-        A slot is the start of its period, in milliseconds since the Unix epoch. Missed slots are not made up. Errors
-        are logged, and the job goes on.
+        A slot is the start of its period, in milliseconds since the Unix epoch. Missed slots are not made up. They
+        and errors are logged, and the job goes on.
         """
         check_function(IO, work, "work")
         schedule = _Schedule(_Slots(self, name, record, ttl), to_millis(to_seconds(period, "period")), work)
@@ -239,7 +349,10 @@ class Jobs(Keys):
         """Campaigns in the background, and runs `work(leadership)` whenever the caller leads.
 
         At a loss, `leadership.check()` fails, and `quorate.aio` cancels the work. The job waits for the end of the
-        work, and campaigns again. If the work ends while it leads, the job resigns and ends: see `Job.result`.
+        work, and campaigns again. It also does so if the work fails through an outage, a lost lock or lease, or a
+        refused login, or with any error within `ttl` after an outage.
+
+        If the work returns or fails otherwise, the job resigns, logs that it has ended for good, and sets `Job.result`.
         """
         check_function(IO, work, "work")
         election, announced, seconds = _name_of(name), to_bytes(value, "value"), to_seconds(ttl, "ttl")
@@ -271,6 +384,7 @@ class Jobs(Keys):
         name: Data,
         period: Duration,
         *,
+        zone: tzinfo | str | None = None,
         skew: Duration = 0,
         record: Literal["before", "after"] = "before",
         wait: Duration | None = None,
@@ -278,28 +392,37 @@ class Jobs(Keys):
     ) -> Callable[[Callable[Concatenate[Guard, int, P], Awaitable[T]]], Callable[P, Awaitable[T | None]]]:
         """Decorates a function that a scheduler calls on several machines, so that it runs once in each period.
 
-        The function gets the guard and the slot before its other arguments. A skipped call returns None. Slots are
-        those of `every`. A call up to `skew` before a period counts for that period: set it if another machine's
-        clock starts the call, as with Celery's beat. The other arguments are those of `once`.
+        The function gets the guard and the slot before its other arguments, but after `self` or `cls`. A skipped call
+        returns None. It raises `QuorateError` instead if the run of its slot has failed, or was stopped or lost.
+
+        Slots are those of `every`. With `zone`, such as "Europe/London", periods of more than an hour follow the local
+        clock: a daily slot is the local date at 00:00 UTC. A call up to `skew` before a period counts for that period:
+        set it if another machine's clock starts the call, as with Celery's beat. For the other arguments, see `once`.
         """
-        period_ms, skew_ms = to_millis(to_seconds(period, "period")), round(to_seconds(skew, "skew", zero=True) * 1000)
+        periods = Periods(to_millis(to_seconds(period, "period")), zone)
+        skew_ms = round(to_seconds(skew, "skew", zero=True) * 1000)
 
-        def decorate(function: Callable[Concatenate[Guard, int, P], Awaitable[T]]) -> Callable[P, Awaitable[T | None]]:
+        def decorate(function: Any) -> Any:
+            if isinstance(function, classmethod | staticmethod):
+                return type(function)(decorate(function.__func__))
             check_function(IO, function, "job")
+            signature, position = without_guard(inspect.signature(function))
 
-            async def scheduled(*arguments: P.args, **keywords: P.kwargs) -> T | None:
-                results: list[T] = []
+            @functools.wraps(function)
+            async def scheduled(*arguments: object, **keywords: object) -> object:
+                before, after, results = arguments[:position], arguments[position:], list[object]()
 
                 async def work(guard: Guard, slot: int) -> None:
-                    results.append(await function(guard, slot, *arguments, **keywords))
+                    results.append(await function(*before, guard, slot, *after, **keywords))
 
-                slot = (now_ms() + skew_ms) // period_ms * period_ms
-                return results[0] if await self.once(name, slot, work, record=record, wait=wait, ttl=ttl) else None
+                slots, slot = _Slots(self, name, record, ttl), periods.slot_at(now_ms() + skew_ms)
+                if await slots.once(slot, work, wait):
+                    return results[0]
+                await slots.report_skip(slot, periods)
+                return None
 
             # Schedulers compare the arguments of a job with its signature.
-            signature = inspect.signature(function)
-            wrapper: Any = functools.update_wrapper(scheduled, function)
-            wrapper.__signature__ = signature.replace(parameters=list(signature.parameters.values())[2:])
+            cast("Any", scheduled).__signature__ = signature
             return scheduled
 
         return decorate
