@@ -14,5 +14,11 @@
       <artifactId>quartz</artifactId>
       <version>2.5.2</version>
     </dependency>
+    <!-- Quartz brings SLF4J, which complains on stderr without a provider. -->
+    <dependency>
+      <groupId>org.slf4j</groupId>
+      <artifactId>slf4j-nop</artifactId>
+      <version>2.0.16</version>
+    </dependency>
   </dependencies>
 </project>

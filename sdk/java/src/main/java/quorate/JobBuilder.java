@@ -172,7 +172,10 @@ public final class JobBuilder {
                 job.backOff(known);
             } else if (!(job.isStopped() && LastRun.isStop(error))) {
                 settled = slot;
-                Log.warnOf(error, "the job " + name + " has failed in the slot " + slot);
+                // The stack trace of an outage or a loss tells nothing.
+                boolean isUsual = error instanceof QuorateException known && known.failure.isOutage();
+                String text = "the job " + name + " has failed in the slot " + slot + ": " + Failure.unwrap(error);
+                Log.warnOf(isUsual || LastRun.isStop(error) ? null : error, text);
             }
         }
 
