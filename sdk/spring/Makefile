@@ -26,26 +26,37 @@ SOURCES := $(filter %.java,$(call files,src application/src))
 stamp = $(OUT)/$(1)/stamp-$(shell sha256sum $(call files,$(2)) | sha256sum | cut -c1-16)
 TOOLS := $(call stamp,tools,../java/tools/pom.xml)
 PACKAGED := $(call stamp,packaged,$(STARTER))
+JARS := $(call stamp,jars,src/test/pom.xml)
 TESTS := $(call stamp,tests,$(STARTER) src/test)
-VERIFIED := $(call stamp,verified,$(STARTER) $(SOURCES) ../java/tools/pom.xml)
+VERIFIED := $(call stamp,verified,$(STARTER) $(SOURCES) src/test/pom.xml ../java/tools/pom.xml)
 APPLICATION := $(call stamp,application,$(STARTER) application/pom.xml application/src)
 EMPTY = echo "spring: making $(@D)" && rm -rf $(@D) && mkdir -p $(@D)
 
 VERSION := $(shell sed -n 's|^  <version>\(.*\)</version>|\1|p' pom.xml)
 NAME = quorate-spring-boot-starter-$(VERSION)
-DEPENDENCIES = $$(cat $(OUT)/packaged/classpath)
-CLASS_PATH = $(OUT)/packaged/$(NAME).jar:$(DEPENDENCIES)
+QUORATE_JARS = $(OUT)/packaged/$(NAME).jar:$(OUT)/repository/quorate/quorate/$(VERSION)/quorate-$(VERSION).jar
 
-.PHONY: format verify test package application
+# Each suite is one JVM, with two profiles of src/test/pom.xml. The tests are compiled once, like the starter.
+SUITES = boot3-servlet boot3-gateway boot4-servlet boot4-gateway
+jars = $$(cat $(OUT)/jars/$(1))
+DEPENDENCIES = $(call jars,boot3-servlet):$(call jars,boot3-gateway):$$(cat $(OUT)/packaged/classpath)
+SELECT_servlet = --select-package quorate.spring --exclude-classname '.*GatewayTest.*'
+SELECT_gateway = --select-class quorate.spring.GatewayTest
+
+.PHONY: format verify test $(SUITES:%=test-%) package application
 
 format: $(TOOLS)
 	@$(FORMAT) --replace $(SOURCES)
 
 verify: $(VERIFIED)
 
-test: $(PACKAGED) $(TESTS)
-	@java $(QUICK) -cp $(OUT)/tests:$(CLASS_PATH) org.junit.platform.console.ConsoleLauncher execute \
-		--disable-banner --disable-ansi-colors --fail-if-no-tests --select-package quorate.spring $(JUNIT)
+test: $(SUITES:%=test-%)
+
+$(SUITES:%=test-%): test-%: $(PACKAGED) $(JARS) $(TESTS)
+	@echo "spring: testing $*"
+	@java $(QUICK) -Dspring.backgroundpreinitializer.ignore=true -cp $(OUT)/tests:$(QUORATE_JARS):$(call jars,$*) \
+		org.junit.platform.console.ConsoleLauncher execute --disable-banner --disable-ansi-colors --fail-if-no-tests \
+		$(SELECT_$(lastword $(subst -, ,$*))) $(JUNIT)
 
 package: $(PACKAGED)
 	rm -rf $(OUT)/dist && mkdir $(OUT)/dist && cp $(OUT)/packaged/*.jar $(OUT)/dist
@@ -57,6 +68,12 @@ $(TOOLS):
 	@$(MVN) -f ../java/tools/pom.xml $(LIST_JARS)
 	@touch $@
 
+$(JARS):
+	@$(EMPTY)
+	@for suite in $(SUITES); do \
+		$(MVN) -f src/test/pom.xml -P $$(echo $$suite | tr - ,) $(LIST_JARS) && mv $(@D)/classpath $(@D)/$$suite || exit; done
+	@touch $@
+
 # Both jars go to Maven's repository, where the example finds them.
 $(PACKAGED):
 	@$(EMPTY)
@@ -66,13 +83,13 @@ $(PACKAGED):
 	@jar --create --file $(@D)/$(NAME)-sources.jar -C src/main/java .
 	@touch $@
 
-$(TESTS): | $(PACKAGED)
+$(TESTS): | $(PACKAGED) $(JARS)
 	@$(EMPTY)
-	@$(JAVAC) -cp $(CLASS_PATH) -d $(@D) $(filter src/test/%,$(SOURCES))
+	@$(JAVAC) -cp $(QUORATE_JARS):$(DEPENDENCIES) -d $(@D) $(filter src/test/%,$(SOURCES))
 	@touch $@
 
 # Spring's classes name annotations that are not on the class path, which the lint "classfile" would report.
-$(VERIFIED): | $(PACKAGED) $(TOOLS)
+$(VERIFIED): | $(PACKAGED) $(JARS) $(TOOLS)
 	@$(EMPTY)
 	@$(FORMAT) --dry-run --set-exit-if-changed $(SOURCES) || { echo 'run "make format" for these files'; exit 1; }
 	@$(JAVAC) $(addprefix -J,$(INTERNALS)) -Xlint:all,-classfile -Werror -Xdoclint:all,-missing \

@@ -9,6 +9,7 @@ import java.time.Duration;
 import java.util.List;
 import java.util.Objects;
 import java.util.Set;
+import java.util.function.Function;
 import java.util.function.Supplier;
 import java.util.stream.Collectors;
 import javax.net.ssl.SSLPeerUnverifiedException;
@@ -23,7 +24,6 @@ import org.apache.hc.core5.util.TimeValue;
 import org.apache.hc.core5.util.Timeout;
 import org.springframework.beans.factory.DisposableBean;
 import org.springframework.boot.http.client.ClientHttpRequestFactoryBuilder;
-import org.springframework.boot.http.client.ClientHttpRequestFactorySettings;
 import org.springframework.http.HttpHeaders;
 import org.springframework.http.HttpMethod;
 import org.springframework.http.client.AbstractClientHttpRequest;
@@ -56,20 +56,25 @@ final class ServiceRequestFactory implements ClientHttpRequestFactory, Disposabl
     private final Supplier<ClientHttpRequestFactory> otherHosts;
     private final HttpComponentsClientHttpRequestFactory instances;
 
+    /** The last two arguments apply the HTTP settings of Spring Boot, whose type depends on its version. */
     ServiceRequestFactory(
             Services services,
             List<String> names,
-            ClientHttpRequestFactoryBuilder<?> usual,
-            ClientHttpRequestFactorySettings settings) {
+            Duration readTimeout,
+            Supplier<ClientHttpRequestFactory> usual,
+            Function<ClientHttpRequestFactoryBuilder<?>, ClientHttpRequestFactory> build)
+            throws InterruptedException {
         this.services = services;
         this.names = names.stream().map(Services::normal).collect(Collectors.toSet());
-        this.names.forEach(this::preload);
-        otherHosts = SingletonSupplier.of(() -> usual.build(settings));
+        for (String name : this.names) {
+            preload(name);
+        }
+        otherHosts = SingletonSupplier.of(usual);
         var connections = ConnectionConfig.custom()
                 .setConnectTimeout(Timeout.of(CONNECT))
-                .setSocketTimeout(settings.readTimeout() == null ? null : Timeout.of(settings.readTimeout()))
+                .setSocketTimeout(readTimeout == null ? null : Timeout.of(readTimeout))
                 .build();
-        instances = ClientHttpRequestFactoryBuilder.httpComponents()
+        var builder = ClientHttpRequestFactoryBuilder.httpComponents()
                 .withHttpClientCustomizer(http -> http.setRoutePlanner(ServiceRequestFactory::route)
                         .disableAutomaticRetries()
                         .disableRedirectHandling()
@@ -78,12 +83,12 @@ final class ServiceRequestFactory implements ClientHttpRequestFactory, Disposabl
                 // The callers' threads bound the connections. A wait for the pool would count against the instance.
                 .withConnectionManagerCustomizer(pool -> pool.setDefaultConnectionConfig(connections)
                         .setMaxConnPerRoute(Integer.MAX_VALUE)
-                        .setMaxConnTotal(Integer.MAX_VALUE))
-                .build(settings.withConnectTimeout(null));
+                        .setMaxConnTotal(Integer.MAX_VALUE));
+        instances = (HttpComponentsClientHttpRequestFactory) build.apply(builder);
     }
 
     /** A service that is loaded at the start still has its instances if the first request comes during an outage. */
-    private void preload(String name) {
+    private void preload(String name) throws InterruptedException {
         try {
             services.get(name);
         } catch (QuorateException error) {
@@ -162,7 +167,8 @@ final class ServiceRequestFactory implements ClientHttpRequestFactory, Disposabl
             var factory = new HttpComponentsClientHttpRequestFactory(instances.getHttpClient());
             factory.setHttpContextFactory((anyMethod, anyUri) -> context);
             ClientHttpRequest attempt = factory.createRequest(uri, method);
-            attempt.getHeaders().addAll(getHeaders());
+            // Spring 6 and 7 share no method that adds all headers at once.
+            getHeaders().forEach(attempt.getHeaders()::addAll);
             if (body.size() > 0) {
                 attempt.getHeaders().setContentLength(body.size());
                 body.writeTo(attempt.getBody());

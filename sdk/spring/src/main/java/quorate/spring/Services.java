@@ -1,21 +1,68 @@
 package quorate.spring;
 
+import java.util.List;
 import java.util.Locale;
 import java.util.Map;
+import java.util.Set;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.atomic.AtomicLong;
+import java.util.concurrent.atomic.AtomicReference;
+import org.apache.commons.logging.Log;
+import org.apache.commons.logging.LogFactory;
+import org.springframework.cloud.client.ServiceInstance;
+import org.springframework.context.ApplicationContext;
+import quorate.Instance;
 import quorate.Quorate;
+import quorate.QuorateException;
 import quorate.Service;
 import quorate.ServiceQuery;
 
-/** The services that the application has asked for. Each is followed until the client closes. */
+/**
+ * The services that the application has asked for. Each is followed until the client closes.
+ *
+ * <p>The futures of this class never fail, and never wait for the end of an outage. Spring asks its other discovery clients
+ * only after an empty answer, and an error would turn the application's health to DOWN.
+ */
 final class Services {
+    private static final Log LOG = LogFactory.getLog(Services.class);
+
+    /** A lookup that waits for the cluster checks this often whether an outage has begun. */
+    private static final long CHECK_MS = 250;
+
+    /** During an outage, the first lookup of a name waits this long for the copy on the disk. */
+    private static final long COPY_MS = 2000;
+
+    /** After this time, the last list of names replaces the answer. A health probe of Kubernetes has 1 s. */
+    private static final long NAMES_MS = 400;
+
+    /** One attempt to load a service, which all callers share. Lookups wait until {@code settled}. */
+    private record Load(CompletableFuture<Service> service, CompletableFuture<?> settled) {
+        List<Instance> instances() {
+            return service.isDone() && !service.isCompletedExceptionally()
+                    ? service.join().instances()
+                    : List.of();
+        }
+    }
+
     private final Quorate client;
     private final String zone;
-    private final Map<String, Service> followed = new ConcurrentHashMap<>();
+    private final boolean hasCopies;
+    private final Threads threads;
+    private final Map<String, Load> loads = new ConcurrentHashMap<>();
+    private final Set<String> refused = ConcurrentHashMap.newKeySet();
+    private final AtomicLong version = new AtomicLong();
 
-    Services(Quorate client, String zone) {
+    /** Holds null until the first answer. */
+    private final AtomicReference<List<String>> names = new AtomicReference<>();
+
+    Services(Quorate client, ApplicationContext context) {
         this.client = client;
-        this.zone = zone;
+        zone = context.getEnvironment().getProperty("quorate.zone", "");
+        hasCopies = context.getEnvironment().containsProperty("quorate.cache-dir");
+        threads = new Threads("quorate-lookup", context.getClassLoader());
+        client.onState(state -> changed());
     }
 
     /** Spring's names are often in upper case, and Quorate's never are. */
@@ -23,18 +70,107 @@ final class Services {
         return name.toLowerCase(Locale.ROOT);
     }
 
-    Service get(String name) {
-        Service known = followed.get(normal(name));
-        if (known != null) {
+    /** Grows whenever a repeated lookup may get another answer. */
+    long version() {
+        return version.get();
+    }
+
+    void changed() {
+        version.incrementAndGet();
+    }
+
+    /** Waits until the service is loaded, or throws the library's error. */
+    Service get(String name) throws InterruptedException {
+        try {
+            return load(name).service().get();
+        } catch (ExecutionException failed) {
+            throw failed.getCause() instanceof RuntimeException cause ? cause : new IllegalStateException(failed);
+        }
+    }
+
+    /** The future is already complete if the service is followed. */
+    CompletableFuture<List<ServiceInstance>> instances(String name) {
+        Load load = load(name);
+        return load.settled().thenApply(settled -> QuorateServiceInstance.usable(load.instances()));
+    }
+
+    CompletableFuture<List<String>> names() {
+        List<String> last = names.get();
+        List<String> fallback = last == null ? List.of() : last;
+        if (isInterrupted()) {
+            return CompletableFuture.completedFuture(fallback);
+        }
+        var answer = new CompletableFuture<List<String>>();
+        threads.execute(() -> {
+            try {
+                List<String> newest = client.services();
+                if (!newest.equals(names.getAndSet(newest))) {
+                    changed();
+                }
+                answer.complete(newest);
+            } catch (RuntimeException | Error error) {
+                failed("the list of services", error);
+                answer.complete(fallback);
+            }
+        });
+        if (last == null) {
+            endAtOutage(answer, fallback);
+        } else {
+            threads.after(NAMES_MS, () -> answer.complete(names.get()));
+        }
+        return answer;
+    }
+
+    private Load load(String anyCase) {
+        String name = normal(anyCase);
+        Load known = loads.get(name);
+        if (known != null && !known.service().isCompletedExceptionally()) {
             return known;
         }
-        // Callers hold no lock here. During an outage, each would otherwise wait for the timeouts of all before it.
-        Service opened = client.service(ServiceQuery.of(normal(name)).preferZone(zone));
-        Service earlier = followed.putIfAbsent(normal(name), opened);
-        if (earlier == null) {
-            return opened;
+        var load = new Load(new CompletableFuture<>(), new CompletableFuture<>());
+        if (known == null ? loads.putIfAbsent(name, load) != null : !loads.replace(name, known, load)) {
+            return loads.get(name);
         }
-        opened.close();
-        return earlier;
+        threads.execute(() -> open(name, load));
+        if (hasCopies && known == null) {
+            threads.after(COPY_MS, () -> endAtOutage(load.settled(), null));
+        } else {
+            endAtOutage(load.settled(), null);
+        }
+        return load;
+    }
+
+    private void open(String name, Load load) {
+        try {
+            Service service = client.service(ServiceQuery.of(name).preferZone(zone));
+            load.service().complete(service);
+            service.onChange(instances -> changed());
+        } catch (RuntimeException | Error error) {
+            load.service().completeExceptionally(error);
+            failed("the service " + name, error);
+        } finally {
+            load.settled().complete(null);
+        }
+    }
+
+    private <T> void endAtOutage(CompletableFuture<T> wait, T fallback) {
+        if (isInterrupted()) {
+            wait.complete(fallback);
+        } else if (!wait.isDone()) {
+            threads.after(CHECK_MS, () -> endAtOutage(wait, fallback));
+        }
+    }
+
+    private boolean isInterrupted() {
+        return client.state() == Quorate.State.INTERRUPTED;
+    }
+
+    private void failed(String subject, Throwable error) {
+        if (error instanceof QuorateException known && Clients.isOutage(known)) {
+            // The library logs the outage. The next heartbeat makes Gateway ask again.
+            changed();
+        } else if (refused.add(subject)) {
+            LOG.warn("cannot read " + subject + " from Quorate: " + error.getMessage());
+        }
     }
 }

@@ -23,15 +23,17 @@ import javax.net.ssl.SSLException;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
+import org.springframework.boot.SpringBootVersion;
 import org.springframework.boot.autoconfigure.ImportAutoConfiguration;
-import org.springframework.boot.autoconfigure.http.client.HttpClientAutoConfiguration;
 import org.springframework.boot.autoconfigure.ssl.SslAutoConfiguration;
-import org.springframework.boot.autoconfigure.web.client.RestClientAutoConfiguration;
 import org.springframework.boot.ssl.SslBundle;
 import org.springframework.boot.ssl.jks.JksSslStoreBundle;
 import org.springframework.boot.ssl.jks.JksSslStoreDetails;
 import org.springframework.context.ApplicationContext;
 import org.springframework.context.annotation.Configuration;
+import org.springframework.context.annotation.Import;
+import org.springframework.context.annotation.ImportSelector;
+import org.springframework.core.type.AnnotationMetadata;
 import org.springframework.http.HttpMethod;
 import org.springframework.web.client.HttpServerErrorException;
 import org.springframework.web.client.ResourceAccessException;
@@ -41,14 +43,27 @@ import quorate.QuorateException;
 
 class HttpTest extends WithMember {
     @Configuration(proxyBeanMethods = false)
-    @ImportAutoConfiguration({
-        QuorateAutoConfiguration.class,
-        SslAutoConfiguration.class,
-        HttpClientAutoConfiguration.class,
-        RestClientAutoConfiguration.class
-    })
+    @ImportAutoConfiguration({QuorateAutoConfiguration.class, SslAutoConfiguration.class})
+    @Import(RestClientOfBoot.class)
     static class App {}
 
+    static class RestClientOfBoot implements ImportSelector {
+        @Override
+        public String[] selectImports(AnnotationMetadata metadata) {
+            return BOOT_3
+                    ? new String[] {
+                        "org.springframework.boot.autoconfigure.http.client.HttpClientAutoConfiguration",
+                        "org.springframework.boot.autoconfigure.web.client.RestClientAutoConfiguration"
+                    }
+                    : new String[] {
+                        "org.springframework.boot.http.client.autoconfigure.HttpClientAutoConfiguration",
+                        "org.springframework.boot.restclient.autoconfigure.RestClientAutoConfiguration"
+                    };
+        }
+    }
+
+    private static final boolean BOOT_3 = SpringBootVersion.getVersion().startsWith("3.");
+    private static final String SETTINGS = BOOT_3 ? "spring.http.client." : "spring.http.clients.";
     private static final InetSocketAddress ANY_PORT = new InetSocketAddress(InetAddress.getLoopbackAddress(), 0);
 
     /** The draw all but always begins with an instance of this weight, beside one of the weight 1. */
@@ -128,7 +143,7 @@ class HttpTest extends WithMember {
         // The answer comes before the client's default timeout of 3 minutes, so only the setting can fail the request.
         server.setExecutor(CompletableFuture.delayedExecutor(2, TimeUnit.MINUTES));
         serve(server, "slow", 200, 1);
-        try (var app = run(App.class, "quorate.http.services=slow", "spring.http.client.read-timeout=50ms")) {
+        try (var app = run(App.class, "quorate.http.services=slow", SETTINGS + "read-timeout=50ms")) {
             var error = assertThrows(ResourceAccessException.class, () -> call(app, HttpMethod.POST, "http://slow/"));
             assertTrue(error.contains(SocketTimeoutException.class));
         }
@@ -150,7 +165,7 @@ class HttpTest extends WithMember {
         try (var app = run(
                 App.class,
                 "quorate.http.services=vault,other",
-                "spring.http.client.ssl.bundle=own",
+                SETTINGS + "ssl.bundle=own",
                 "spring.ssl.bundle.jks.own.truststore.location=" + store,
                 "spring.ssl.bundle.jks.own.truststore.password=secret")) {
             assertEquals("vault/ body", call(app, HttpMethod.POST, "https://vault/"));

@@ -17,13 +17,14 @@ final class Link implements AutoCloseable {
     private final ExecutorService threads = Executors.newCachedThreadPool();
     private final List<Socket> sockets = new ArrayList<>();
     private boolean up = true;
+    private int port;
 
     Link(TestMember member) throws IOException {
-        int port = URI.create("//" + member.endpoint()).getPort();
+        leadTo(member);
         threads.execute(() -> {
             try {
                 while (true) {
-                    forward(listener.accept(), port);
+                    forward(listener.accept());
                 }
             } catch (IOException closed) {
                 threads.shutdown();
@@ -33,6 +34,11 @@ final class Link implements AutoCloseable {
 
     String endpoint() {
         return "127.0.0.1:" + listener.getLocalPort();
+    }
+
+    /** New connections go to this member. */
+    synchronized void leadTo(TestMember member) {
+        port = URI.create("//" + member.endpoint()).getPort();
     }
 
     synchronized void cut() throws IOException {
@@ -52,7 +58,7 @@ final class Link implements AutoCloseable {
         cut();
     }
 
-    private synchronized void forward(Socket client, int port) throws IOException {
+    private synchronized void forward(Socket client) throws IOException {
         if (!up) {
             client.close();
             return;

@@ -1,0 +1,137 @@
+package quorate.spring;
+
+import java.time.Duration;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Locale;
+import java.util.Map;
+import java.util.Objects;
+import java.util.Optional;
+import java.util.concurrent.ConcurrentHashMap;
+import org.springframework.cloud.client.serviceregistry.Registration;
+import org.springframework.cloud.client.serviceregistry.ServiceRegistry;
+import quorate.Health;
+import quorate.Instance;
+import quorate.Quorate;
+import quorate.Registration.State;
+
+/** Registers instances in the background, and keeps them registered through outages. */
+final class QuorateServiceRegistry implements ServiceRegistry<Registration> {
+    private static final String UP = "UP";
+    private static final String DOWN = "DOWN";
+    private static final List<String> STATUSES = List.of(UP, DOWN, "OUT_OF_SERVICE");
+
+    private record Entry(Instance instance, quorate.Registration handle) {}
+
+    private final Quorate client;
+    private final Duration ttl;
+    private final Map<String, Entry> entries = new ConcurrentHashMap<>();
+
+    /** The statuses other than UP. They outlast a deregistration, so a change of readiness does not overrule an operator. */
+    private final Map<String, String> withdrawn = new ConcurrentHashMap<>();
+
+    QuorateServiceRegistry(Quorate client, Duration ttl) {
+        this.client = client;
+        this.ttl = ttl;
+    }
+
+    @Override
+    public void register(Registration registration) {
+        open(registration);
+    }
+
+    synchronized quorate.Registration open(Registration registration) {
+        String key = key(registration);
+        Instance instance = convert(registration);
+        Entry entry = entries.get(key);
+        if (entry == null || !entry.instance().equals(instance)) {
+            deregister(registration);
+            entry = new Entry(instance, client.registerInBackground(instance.withHealth(health(key)), ttl));
+            entries.put(key, entry);
+        }
+        return entry.handle();
+    }
+
+    @Override
+    public synchronized void deregister(Registration registration) {
+        Entry entry = entries.remove(key(registration));
+        if (entry != null) {
+            entry.handle().close();
+        }
+    }
+
+    @Override
+    public synchronized void close() {
+        entries.values().forEach(entry -> entry.handle().close());
+        entries.clear();
+    }
+
+    /** Throws during an outage. The library still delivers the status afterwards. */
+    @Override
+    public synchronized void setStatus(Registration registration, String anyCase) {
+        String status = anyCase.toUpperCase(Locale.ROOT);
+        if (!STATUSES.contains(status)) {
+            throw new IllegalArgumentException("the status must be one of " + STATUSES + ", but is " + anyCase);
+        }
+        String key = key(registration);
+        if (status.equals(UP)) {
+            withdrawn.remove(key);
+        } else {
+            withdrawn.put(key, status);
+        }
+        Entry entry = entries.get(key);
+        if (entry != null) {
+            entry.handle().report(health(key), withdrawn.getOrDefault(key, ""));
+        }
+    }
+
+    @Override
+    @SuppressWarnings({"unchecked", "TypeParameterUnusedInFormals"}) // Spring's interface has this signature.
+    public <T> T getStatus(Registration registration) {
+        String status = state(registration)
+                .map(state -> state == State.REGISTERED ? UP : "UNKNOWN")
+                .orElse(DOWN);
+        return (T) withdrawn.getOrDefault(key(registration), status);
+    }
+
+    Optional<State> state(Registration registration) {
+        return Optional.ofNullable(entries.get(key(registration)))
+                .map(entry -> entry.handle().state());
+    }
+
+    static String defaultId(Registration registration) {
+        return address(registration).replace(':', '-') + "-" + registration.getPort();
+    }
+
+    private Health health(String key) {
+        return withdrawn.containsKey(key) ? Health.CRITICAL : Health.PASSING;
+    }
+
+    private static String key(Registration registration) {
+        return Services.normal(registration.getServiceId()) + "/" + id(registration);
+    }
+
+    private static String id(Registration registration) {
+        return Objects.requireNonNullElseGet(registration.getInstanceId(), () -> defaultId(registration));
+    }
+
+    private static String address(Registration registration) {
+        return registration.getHost().replaceAll("[\\[\\]]", "");
+    }
+
+    private static Instance convert(Registration registration) {
+        Map<String, String> metadata = new HashMap<>(Objects.requireNonNullElse(registration.getMetadata(), Map.of()));
+        if (registration.isSecure()) {
+            metadata.putIfAbsent(QuorateServiceInstance.SECURE, "true");
+        }
+        String service = Services.normal(registration.getServiceId());
+        Instance instance = Instance.of(service, id(registration), address(registration), registration.getPort())
+                .withMetadata(metadata)
+                .withZone(metadata.getOrDefault(QuorateServiceInstance.ZONE, ""));
+        if (registration instanceof OwnRegistration own) {
+            return own.complete(instance);
+        }
+        String weight = metadata.get(QuorateServiceInstance.WEIGHT);
+        return weight == null ? instance : instance.withWeight(Integer.parseInt(weight));
+    }
+}

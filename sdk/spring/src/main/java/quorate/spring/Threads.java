@@ -1,0 +1,25 @@
+package quorate.spring;
+
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Executor;
+import java.util.concurrent.TimeUnit;
+
+/** Runs each task on a new daemon thread. Unlike a thread of the library, it knows the classes of an executable jar. */
+record Threads(String name, ClassLoader loader) implements Executor {
+    Thread start(Runnable task) {
+        var thread = new Thread(task, name);
+        thread.setDaemon(true);
+        thread.setContextClassLoader(loader);
+        thread.start();
+        return thread;
+    }
+
+    @Override
+    public void execute(Runnable task) {
+        start(task);
+    }
+
+    void after(long delayMs, Runnable task) {
+        CompletableFuture.delayedExecutor(delayMs, TimeUnit.MILLISECONDS, this).execute(task);
+    }
+}
