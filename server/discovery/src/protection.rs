@@ -254,8 +254,8 @@ impl<'a> Tracker<'a> {
         let waits =
             losses.until.is_some_and(|until| if until <= now { self.outages.is_on() } else { changed > revision });
         if !waits && !losses.update(stored, settings, now) {
-            // A member that found too few losses in its history has never protected, and ends nothing at the others.
-            if let Some(since) = losses.since.filter(|_| self.protected.contains_key(service))
+            // Only a member that has protected with all losses ends the protection at the others.
+            if let Some(since) = losses.since.filter(|_| !losses.is_partial && self.protected.contains_key(service))
                 && !Flaw::RecordOutlivesProtection.is_planted()
             {
                 self.discovery.shared().protections.ended.lock().insert(service.clone(), since);
@@ -276,6 +276,7 @@ impl<'a> Tracker<'a> {
                     .collect::<Result<Vec<_>, _>>()
             });
             for (id, last) in read.await? {
+                losses.is_partial |= last.is_none();
                 losses.lost.entry(id).and_modify(|lost| lost.last = last);
             }
             losses.lost.retain(|_, lost| !lost.is_expiry || lost.last.is_some());

@@ -158,7 +158,10 @@ impl Services {
     /// Removes an instance, whatever lease owns it, or whether only a protection lists it.
     pub async fn deregister(&self, name: &InstanceName) -> Result<(v1::Header, bool), DiscoveryError> {
         let removed = self.remove(name, Vec::new()).await?;
-        let protection = self.shared().protections.of(&name.service).filter(|_| !removed.1);
+        if removed.1 {
+            return Ok(removed);
+        }
+        let protection = self.protection(&name.service, Revision(removed.0.revision)).await;
         let Some(last) = protection.and_then(|it| it.expired.get(&name.id).cloned()) else { return Ok(removed) };
         // The members learn only from the delete of a key that an instance is gone.
         let lease = new_lease_id();

@@ -136,17 +136,7 @@ async fn expired_instances_stay_in_the_lists_of_consul_and_after_a_restart_until
     let mut cluster = TestCluster::start().await;
     cluster.keep_leader().await;
     let [leader, restarted, _] = cluster.roles().await;
-    let mut leases = Vec::new();
-    for id in 1..=3 {
-        let (key, lease) = (Key::new(format!("/services/web/i{id}")).unwrap(), LeaseId::new(id).unwrap());
-        let put = Put::new(
-            key,
-            r#"{"address":"10.0.0.1","port":80,"health":"passing"}"#.into(),
-            Owner::Ttl { lease, ttl_ms: 600_000 },
-        );
-        run(&cluster[leader], Command::Put(put)).await;
-        leases.push(lease);
-    }
+    let leases = put_leased(&cluster[leader], 1..=3).await;
     let (agent, path) = (TestAgent::at(&cluster[leader]), "health/service/web?passing");
     let before = agent.get(path).await.json();
     assert_eq!(before.as_array().unwrap().len(), 3);
@@ -230,4 +220,42 @@ async fn targets_that_never_answer_delay_no_other_check() {
         .await;
     assert_eq!(server.version_of("/services/dead/i0"), 1, "no probe of a dead target has ended yet");
     server.stop().await;
+}
+
+async fn put_leased(server: &TestServer, ids: impl IntoIterator<Item = i64>) -> Vec<LeaseId> {
+    let mut leases = Vec::new();
+    for id in ids {
+        let (key, lease) = (Key::new(format!("/services/web/i{id}")).unwrap(), LeaseId::new(id).unwrap());
+        let value = r#"{"address":"10.0.0.1","port":80,"health":"passing"}"#;
+        run(server, Command::Put(Put::new(key, value.into(), Owner::Ttl { lease, ttl_ms: 600_000 }))).await;
+        leases.push(lease);
+    }
+    leases
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_knows_only_some_losses_ends_no_protection_at_the_others() {
+    let mut cluster = TestCluster::start().await;
+    cluster.keep_leader().await;
+    let [leader, restarted, _] = cluster.roles().await;
+    let leases = put_leased(&cluster[leader], 1..=4).await;
+    let first = cluster[leader].revision() + 1;
+    for lease in leases {
+        expire(&cluster[leader], lease).await;
+    }
+    let raised = async |server: &TestServer, times| {
+        until_true("members raise the index", || server.version_of("quorate.protections") >= times).await;
+    };
+    raised(&cluster[leader], 3).await;
+    cluster[restarted].kv().compact(v1::CompactRequest { revision: first, ..Default::default() }).await.unwrap();
+    cluster[restarted].put("/after-the-compaction", "", soon()).await.unwrap();
+    until_true("the compaction is applied", || cluster[restarted].version_of("/after-the-compaction") == 1).await;
+    cluster.restart(restarted).await;
+    raised(&cluster[leader], 4).await;
+
+    // The restarted member now counts two losses, and the others three.
+    put_leased(&cluster[leader], [4]).await;
+    raised(&cluster[leader], 5).await;
+    assert!(cluster[leader].local(&format!("quorate.protected/web/{first:016x}")).is_some());
+    cluster.stop().await;
 }

@@ -45,6 +45,8 @@ pub(super) struct Losses {
     pub until: Option<Instant>,
     /// The first loss of the protection, also after that instance is back. It names the record.
     pub since: Option<Revision>,
+    /// A part of their history was compacted, so other members may know more losses.
+    pub is_partial: bool,
 }
 
 impl Losses {

@@ -178,7 +178,8 @@ fn recorded_losses(view: &StoreView<'_>, now: Instant) -> Result<BTreeMap<Servic
     for (service, since) in &recorded {
         // The end of the record comes before this time.
         let until = Some(now + Duration::from_secs(settings(view, service)?.protect_for_s));
-        all.insert(service.clone(), Losses { until, since: Some(*since), ..Losses::default() });
+        let is_partial = *since <= view.compact_revision();
+        all.insert(service.clone(), Losses { until, since: Some(*since), is_partial, ..Losses::default() });
     }
     let is_wanted = |key: &Key| instance_of(key).is_some_and(|name| recorded.contains_key(&name.service));
     let mut from = first.max(view.compact_revision().next());
