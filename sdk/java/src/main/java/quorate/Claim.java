@@ -1,5 +1,6 @@
 package quorate;
 
+import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.Function;
 import java.util.function.LongFunction;
@@ -35,9 +36,13 @@ final class Claim<Q, A> implements Core.Resource {
      * What a caller asks for.
      *
      * @param isAlone whether the hold excludes all others
-     * @param sharing equal for the reentrant claims of one owner and mode, and null for other claims
+     * @param sharing the owner and then the mode of a reentrant claim, and null for other claims
      */
-    record Terms(ByteString name, long id, boolean isAlone, Object sharing) {
+    record Terms(ByteString name, long id, boolean isAlone, List<?> sharing) {
+        boolean hasOwnerOf(Terms other) {
+            return sharing != null && other.sharing != null && sharing.get(0).equals(other.sharing.get(0));
+        }
+
         boolean joins(Terms other) {
             return sharing != null && sharing.equals(other.sharing) && name.equals(other.name);
         }

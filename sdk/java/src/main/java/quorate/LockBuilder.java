@@ -92,8 +92,8 @@ public final class LockBuilder {
     }
 
     /**
-     * Waits for the lock. An interrupt leaves the queue, and throws with the thread's interrupt status set. A thread that
-     * holds the lock exclusively cannot wait for a shared hold, nor the other way round: that fails at once.
+     * Waits for the lock. An interrupt leaves the queue, and throws with the thread's interrupt status set. A reentrant
+     * owner cannot wait for the lock while it holds the other mode: that fails at once.
      *
      * @throws LockBusyException if the limit of {@link #waitFor} is over
      */
@@ -135,7 +135,7 @@ public final class LockBuilder {
                 .setAcquireId(request.getAcquireId())
                 .build();
         boolean isAlone = request.getMode() == LockMode.EXCLUSIVE || request.getPermits() == 1;
-        Object sharing = holder == null ? null : List.of(holder.get(), request.getMode(), request.getPermits());
+        List<?> sharing = holder == null ? null : List.of(holder.get(), request.getMode(), request.getPermits());
         var protocol = new Claim.Protocol<>(
                 "lock " + request.getName().toStringUtf8(),
                 new Claim.Terms(request.getName(), request.getAcquireId(), isAlone, sharing),

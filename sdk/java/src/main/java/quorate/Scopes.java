@@ -45,11 +45,8 @@ final class Scopes {
         if (!outer.isHeld() || wanted.joins(held) || !(wanted.isAlone() || held.isAlone())) {
             return;
         }
-        boolean changesMode = wanted.isAlone() != held.isAlone();
-        if (changesMode || outer.isWorking()) {
-            String advice = changesMode
-                    ? "close the guard of the other mode first, or use acquireAsync() if another thread closes it"
-                    : "pass the guard on, or use reentrant()";
+        if (outer.isWorking() || wanted.hasOwnerOf(held)) {
+            String advice = "pass the guard on, or use reentrant() with one mode";
             String text = "this thread already holds " + label + ", and would wait for itself; " + advice;
             throw Failure.local(QuorateException.Kind.FIX_REQUEST, Reason.LOCK_CONFLICT, text)
                     .exception();

@@ -52,20 +52,19 @@ class LockTest extends WithMember {
 
     @Test
     void aNestedLockOfTheOtherModeFails() {
-        LockBuilder plain = q.lock("modes").ttl(LONG);
-        for (LockBuilder lock : List.of(plain, plain.reentrant())) {
-            for (var pair : List.of(List.of(lock, lock.shared()), List.of(lock.shared(), lock))) {
-                try (Guard outer = pair.get(0).acquire()) {
-                    var error = assertThrows(QuorateException.class, pair.get(1)::acquire);
-                    assertEquals(Optional.of(Reason.LOCK_CONFLICT), error.reason());
-                    outer.check();
-                }
+        LockBuilder lock = q.lock("modes").ttl(LONG);
+        for (var pair : List.of(List.of(lock, lock.shared()), List.of(lock.shared(), lock))) {
+            var error = pair.get(0).call(guard -> assertThrows(QuorateException.class, pair.get(1)::acquire));
+            assertEquals(Optional.of(Reason.LOCK_CONFLICT), error.reason());
+            try (Guard outer = pair.get(0).reentrant().acquire()) {
+                assertThrows(QuorateException.class, pair.get(1).reentrant()::acquire);
+                outer.check();
             }
         }
-        Guard first = plain.shared().acquire();
-        plain.shared().acquire();
+        Guard first = lock.shared().acquire();
+        lock.shared().reentrant().acquire();
         first.close();
-        assertThrows(QuorateException.class, plain::acquire, "the second guard still holds");
+        assertThrows(QuorateException.class, lock.reentrant()::acquire, "the second guard still holds");
     }
 
     @Test
@@ -81,10 +80,12 @@ class LockTest extends WithMember {
     @Test
     void aThreadMayWaitForAGuardThatItHasPassedOn() {
         LockBuilder lock = q.lock("/passed").ttl(LONG);
-        Guard first = lock.acquire();
-        try (Watch<Changes> queue = q.watch("/passed").subtree().open()) {
-            var unused = queue.forEachAsync(waiter -> first.close());
-            assertTrue(lock.call(Guard::token) > first.token());
+        for (LockBuilder second : List.of(lock, lock.shared())) {
+            Guard first = lock.acquire();
+            try (Watch<Changes> queue = q.watch("/passed").subtree().open()) {
+                var unused = queue.forEachAsync(waiter -> first.close());
+                assertTrue(second.call(Guard::token) > first.token());
+            }
         }
     }
 
