@@ -16,6 +16,7 @@ use crate::client::{Client, ClientState};
 use crate::config::bounded;
 use crate::endpoints::Endpoint;
 use crate::error::{Error, Happened, Reason, Result};
+use crate::last_call::OpenCall;
 use crate::write_id::WriteId;
 
 mod requests;
@@ -70,6 +71,7 @@ impl Client {
             attempts: 0,
             last: None,
         };
+        let open = OpenCall::new(shared);
         loop {
             let endpoint = shared.endpoints.pick();
             match run.attempt(&endpoint, call.clone()).await {
@@ -81,11 +83,14 @@ impl Client {
                         shared.ids.saw_answer_to(id, C::log_index(&answer));
                     }
                     shared.ids.saw_log_index(C::log_index(&answer));
-                    return Ok(answer);
+                    shared.saw_cluster(C::cluster_id(&answer));
+                    return open.end(Ok(answer));
                 }
                 Err(error) => {
                     shared.endpoints.failed(&endpoint, &error);
-                    run.failed(error).await?;
+                    if let Err(error) = run.failed(error).await {
+                        return open.end(Err(error));
+                    }
                 }
             }
         }

@@ -46,6 +46,8 @@ pub(crate) struct Claim {
     pub(crate) id: u64,
     /// The lock has a delay, so the end of its session does not release it at once.
     pub(crate) delayed: bool,
+    /// The owner that the caller has named.
+    pub(crate) owner: Option<Arc<str>>,
 }
 
 /// The result of a release.
@@ -60,7 +62,7 @@ enum Released {
 
 impl Claim {
     pub(crate) fn new(kind: Kind, name: Bytes, lease_id: i64) -> Self {
-        Self { kind, name, lease_id, id: rand::random_range(1..=u64::MAX), delayed: false }
+        Self { kind, name, lease_id, id: rand::random_range(1..=u64::MAX), delayed: false, owner: None }
     }
 
     /// The name for messages, such as `lock jobs/nightly`.

@@ -3,8 +3,10 @@
 //! Invariants:
 //! - Dropping the last clone ends all tasks of the client.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tonic::transport::Channel;
 
@@ -13,6 +15,7 @@ use crate::config::{ClientBuilder, Config};
 use crate::copies::Copies;
 use crate::endpoints::{Endpoint, Endpoints};
 use crate::error::{Error, Result};
+use crate::last_call::LastCall;
 use crate::lease::Keeper;
 use crate::shutdown::Shutdown;
 use crate::tasks::Lifeline;
@@ -39,6 +42,10 @@ pub(crate) struct ClientState {
     pub(crate) hold_watch: HoldWatch,
     /// Empty without a folder for copies.
     pub(crate) copies: OnceLock<Arc<Copies>>,
+    /// The last call outside the work of a leader.
+    pub(crate) last_call: LastCall,
+    /// The jobs that have logged a refusal of their key `NAME.last-run`.
+    pub(crate) warned_jobs: Mutex<BTreeSet<String>>,
     pub(crate) runtime: Handle,
     pub(crate) lifeline: Lifeline,
     pub(crate) shutdown: Arc<Shutdown>,

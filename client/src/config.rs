@@ -12,6 +12,7 @@ use crate::client::{Client, ClientState};
 use crate::copies::Copies;
 use crate::endpoints::{Endpoint, Endpoints};
 use crate::error::{Error, Result};
+use crate::last_call::LastCall;
 use crate::lease::Keeper;
 use crate::login::{Credentials, Login};
 use crate::received::Received;
@@ -266,6 +267,8 @@ impl ClientBuilder {
             keeper: Keeper::default(),
             hold_watch: HoldWatch::default(),
             copies: OnceLock::new(),
+            last_call: LastCall::default(),
+            warned_jobs: parking_lot::Mutex::default(),
             runtime,
             lifeline,
             shutdown: Arc::default(),

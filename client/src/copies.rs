@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Once, Weak};
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ use prost::Message;
 use tokio::runtime::Handle;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-use crate::client::Client;
+use crate::client::{Client, ClientState};
 use crate::shutdown::{Hook, Step};
 use crate::tasks::{self, Task};
 
@@ -35,6 +36,8 @@ pub(crate) struct Copies {
     folder: PathBuf,
     /// The endpoints and the user, so that clients of other clusters can share the folder.
     owner: String,
+    /// The cluster that has answered last; 0 before the first answer.
+    cluster_id: AtomicU64,
     runtime: Handle,
     unwritten: Mutex<BTreeMap<PathBuf, Encode>>,
     writing: Mutex<()>,
@@ -56,6 +59,7 @@ impl Copies {
             Self {
                 folder,
                 owner: format!("{}\0{}", endpoints.join(","), shared.config.login.user.as_deref().unwrap_or_default()),
+                cluster_id: AtomicU64::new(0),
                 runtime: shared.runtime.clone(),
                 unwritten: Mutex::default(),
                 writing: Mutex::default(),
@@ -88,6 +92,24 @@ impl Copies {
 impl Drop for Copies {
     fn drop(&mut self) {
         self.write_all();
+    }
+}
+
+impl ClientState {
+    pub(crate) fn saw_cluster(&self, cluster_id: u64) {
+        if let Some(copies) = self.copies.get().filter(|_| cluster_id != 0) {
+            copies.cluster_id.store(cluster_id, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether a copy from this cluster may be used. It warns if another cluster has answered.
+    pub(crate) fn admits_copy(&self, cluster_id: u64, subject: &str) -> bool {
+        let answered = self.copies.get().map_or(0, |copies| copies.cluster_id.load(Ordering::Relaxed));
+        let is_same = answered == 0 || answered == cluster_id;
+        if !is_same {
+            tracing::warn!("the copy for {subject} is not used, because it comes from another cluster");
+        }
+        is_same
     }
 }
 

@@ -9,14 +9,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use quorate_proto::{LeaseId, Token, v1};
+use tokio::time::Instant;
 
-use crate::call::CallOptions;
+use crate::call::{CallOptions, backoff};
 use crate::claim::{self, AtLoss, Claim, ClaimRequest, Kind, Session, WaitLimit};
 use crate::client::Client;
 use crate::endpoints::Endpoint;
 use crate::error::{Error, ErrorKind, Reason, Result};
-use crate::job::Retries;
+use crate::job::{EndWarning, Retries};
+use crate::last_call::LastCall;
 use crate::lease::LeaseGuard;
+use crate::lock::LockMode;
 use crate::types::{IntoBytes, milliseconds};
 
 mod leadership;
@@ -24,6 +27,12 @@ mod observe;
 
 pub use leadership::Leadership;
 pub use observe::Leaders;
+
+/// The range of the pause after an outage has ended a leader's work.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// A term of this length ends a series of failures, so the next one is logged again.
+const STABLE_TERM: Duration = Duration::from_secs(30);
 
 /// An election; made by [`Client::election`].
 ///
@@ -95,7 +104,11 @@ impl Election {
     }
 
     /// Runs `work` whenever this candidate leads. At a loss it drops the work, and campaigns again. If the work ends while
-    /// the candidate leads, it resigns and returns the result.
+    /// the candidate leads, it resigns, logs a warning and returns the result.
+    ///
+    /// It discards the result and campaigns again if the work's last call has failed in the last 10 s, through an outage, a
+    /// lost lease or refused credentials. A call that the work gave up at a silent cluster counts too. So does a later
+    /// failure in another task of this client, because the work may have spawned that task.
     ///
     /// It outlasts outages and refused credentials. It fails after a wrong request, the limit of [`wait`](Self::wait) or the
     /// loss of a shared session, and with [`Error::Closed`] when the client closes.
@@ -107,28 +120,52 @@ impl Election {
     /// # Ok(()) }
     /// ```
     pub async fn lead<T>(&self, value: impl IntoBytes, mut work: impl AsyncFnMut(&Leadership) -> T) -> Result<T> {
-        let (value, mut retries) = (value.into_bytes(), Retries::default());
-        let shutdown = &self.client.state().shutdown;
+        let (value, name) = (value.into_bytes(), String::from_utf8_lossy(&self.name));
+        let end = EndWarning { client: &self.client, subject: format!("the candidacy for {name}") };
+        let (mut retries, mut failures) = (Retries::default(), 0_u32);
         loop {
-            let error = match self.campaign(value.clone()).await {
+            let pause = match self.campaign(value.clone()).await {
                 Ok(leadership) => {
                     retries = Retries::default();
-                    let done = leadership.held.run(true, self.at_loss, Box::pin(work(&leadership))).await;
-                    match leadership.check().and(done) {
-                        Ok(done) => match leadership.held.finish().await {
-                            Ok(()) => return Ok(done),
-                            Err(lost) => lost,
-                        },
-                        Err(lost) => lost,
+                    let (began, calls) = (Instant::now(), Arc::<LastCall>::default());
+                    let running = calls.record(Box::pin(work(&leadership)));
+                    let done = leadership.held.run(true, self.at_loss, running).await;
+                    if began.elapsed() >= STABLE_TERM {
+                        failures = 0;
+                    }
+                    match (self.end_term(leadership, &calls).await, done) {
+                        (Err(_), _) | (_, Err(_)) if self.client.state().shutdown.is_closing() => Duration::ZERO,
+                        (Err(lost), _) | (_, Err(lost)) => retries.failed(&name, &lost),
+                        (Ok(None), Ok(done)) => {
+                            end.log(&"its work has ended");
+                            return Ok(done);
+                        }
+                        (Ok(Some(cause)), Ok(_)) => {
+                            if failures == 0 {
+                                tracing::warn!(%name, cause, "a failed call has ended the work; campaigning again");
+                            }
+                            failures = failures.saturating_add(1);
+                            PAUSE_MIN + backoff(failures, PAUSE_MAX)
+                        }
                     }
                 }
-                Err(error) if self.is_final(&error) => return Err(error),
-                Err(error) => error,
+                Err(error) if self.is_final(&error) => {
+                    end.log(&error);
+                    return Err(error);
+                }
+                Err(_) if self.client.state().shutdown.is_closing() => Duration::ZERO,
+                Err(error) => retries.failed(&name, &error),
             };
-            let pause =
-                async { tokio::time::sleep(retries.failed(&String::from_utf8_lossy(&self.name), &error)).await };
-            shutdown.while_open(pause).await?;
+            self.client.state().shutdown.while_open(tokio::time::sleep(pause)).await?;
         }
+    }
+
+    /// Resigns after the work. Returns the outage that has ended the work, if any. Only a loss is an error.
+    async fn end_term(&self, leadership: Leadership, calls: &LastCall) -> Result<Option<String>> {
+        leadership.check()?;
+        let (last, ended) = (calls.at_end(&self.client), Instant::now());
+        leadership.held.finish().await?;
+        Ok(last.outage(ended.elapsed()))
     }
 
     /// Whether a further campaign is of no use. Operators can correct credentials, rights and certificates meanwhile.
@@ -153,10 +190,10 @@ impl Election {
     /// # Ok(()) }
     /// ```
     pub async fn campaign(&self, value: impl IntoBytes) -> Result<Leadership> {
-        claim::refuse_nested(&self.client, &self.name, true)?;
         let limit = self.wait.map_or(WaitLimit::Unlimited, |limit| WaitLimit::For(limit.max(Duration::from_millis(1))));
         let (lease_id, ttl_ms) = self.session.wire();
         let claim = Claim::new(Kind::Election, self.name.clone(), lease_id);
+        claim::refuse_nested(&self.client, &claim, LockMode::Exclusive, false)?;
         let request = v1::CampaignRequest {
             name: claim.name.clone(),
             lease_id,

@@ -253,6 +253,12 @@ impl Fake {
     }
 }
 
+/// The cases of a table that the libraries of all languages share.
+pub(crate) fn shared_table(name: &str) -> Vec<serde_json::Value> {
+    let path = format!("{}/../sdk/conformance/tables/{name}", std::env::var("CARGO_MANIFEST_DIR").unwrap());
+    serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap()
+}
+
 /// The answer of a healthy member.
 pub(crate) fn usual(item: &Item) -> Answer {
     let header = Some(v1::Header { revision: 5, ..Default::default() });

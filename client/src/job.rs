@@ -16,15 +16,22 @@ use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::lock::{Lock, LockGuard};
 use crate::types::IntoBytes;
 
+mod last_run;
+
+use last_run::{LastRun, RunResult};
+
 /// The longest sleep between looks at the wall clock, which may be stepped. It also limits the pause between attempts.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A record that is this much later than the next slot comes from a wrong clock or from another unit.
 const FAR_AHEAD_MS: i64 = 60_000;
+/// A client that closes waits this long for the result of a run to be written.
+const RESULT_WITHIN: Duration = Duration::from_secs(2);
 
 /// A job that runs once for each slot, among all programs that use its name; made by [`Client::job`].
 ///
 /// A slot is a number that grows, such as the version of a schema or a date. The job holds the lock with its name, and
-/// stores the last slot in the key `NAME.slot`. Libraries of all languages can share a job.
+/// stores the last slot in the key `NAME.slot`. `NAME.last-run` has the owner, the times and the result of the last run,
+/// if the job may write that key. Libraries of all languages can share a job.
 #[derive(Debug, Clone)]
 #[must_use = "a job does nothing until once() or every() is awaited"]
 pub struct Job {
@@ -32,6 +39,7 @@ pub struct Job {
     lock: Lock,
     name: String,
     record: Bytes,
+    last_run: Bytes,
     records_after: bool,
 }
 
@@ -42,6 +50,18 @@ enum Outcome<E> {
     Skipped(i64),
 }
 
+impl<E> Outcome<E> {
+    fn has_run(self) -> Result<bool, E> {
+        match self {
+            Self::Ran(result) => result.map(|()| true),
+            Self::Skipped(_) => Ok(false),
+        }
+    }
+}
+
+/// Gives the text of a work's error, if its type has one.
+type DescribeError<E> = fn(&E) -> Option<String>;
+
 impl Client {
     /// Prepares the job with this name.
     pub fn job(&self, name: impl IntoBytes) -> Job {
@@ -49,6 +69,7 @@ impl Client {
         Job {
             client: self.clone(),
             record: [&name[..], b".slot"].concat().into(),
+            last_run: [&name[..], b".last-run"].concat().into(),
             name: String::from_utf8_lossy(&name).into_owned(),
             lock: self.lock(name),
             records_after: false,
@@ -82,8 +103,15 @@ impl Job {
         self
     }
 
+    /// Changes further settings of the lock, which must stay exclusive.
+    #[doc(hidden)]
+    pub fn with_lock(mut self, change: impl FnOnce(Lock) -> Lock) -> Self {
+        self.lock = change(self.lock);
+        self
+    }
+
     /// Runs `work` under the lock, unless this slot or a later one is recorded. Returns whether the work ran. A loss of
-    /// the lock is an error, as in [`Lock::with`].
+    /// the lock is an error, as in [`Lock::with`]. Skipping a slot whose run did not succeed logs a warning.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -96,17 +124,24 @@ impl Job {
         slot: i64,
         work: impl AsyncFnOnce(&LockGuard, i64) -> Result<(), E>,
     ) -> Result<bool, E> {
-        match self.attempt(self.lock.clone(), slot, work).await? {
-            Outcome::Ran(result) => result.map(|()| true),
-            Outcome::Skipped(_) => Ok(false),
-        }
+        self.attempt(slot, None, |_| None, work).await?.has_run()
+    }
+
+    /// Like [`once`](Self::once), but `NAME.last-run` also gets the text of the work's error.
+    #[doc(hidden)]
+    pub async fn once_described<E: From<Error> + Display>(
+        &self,
+        slot: i64,
+        work: impl AsyncFnOnce(&LockGuard, i64) -> Result<(), E>,
+    ) -> Result<bool, E> {
+        self.attempt(slot, None, |error: &E| Some(error.to_string()), work).await?.has_run()
     }
 
     /// Runs `work` once in each period, until the client closes or this future is dropped. A slot is the start of its
     /// period, in milliseconds since 1970. The first slot is the current one, and missed slots are not made up.
     ///
-    /// The job logs errors of the work, and outlasts outages and refusals. Only a period below 1 ms and a client that
-    /// cannot be used are errors.
+    /// The job logs errors of the work and missed slots, and outlasts outages and refusals. Only a period below 1 ms and
+    /// a client that cannot be used are errors.
     ///
     /// ```no_run
     /// # fn example(client: quorate::Client) {
@@ -122,21 +157,28 @@ impl Job {
         mut work: impl AsyncFnMut(&LockGuard, i64) -> Result<(), E>,
     ) -> Result<()> {
         let period = i64::try_from(period.as_millis()).unwrap_or(i64::MAX);
+        let end = EndWarning { client: &self.client, subject: format!("the job {}", self.name) };
         if period == 0 {
-            return Err(Error::invalid("the period of a job must be at least 1 ms"));
+            return Err(Error::invalid("the period of a job must be at least 1 ms"))
+                .inspect_err(|error| end.log(error));
         }
         let shutdown = &self.client.state().shutdown;
         let (mut handled, mut retries, mut has_warned) = (None, Retries::default(), false);
         while !shutdown.is_closing() {
-            self.client.state().check_usable()?;
+            self.client.state().check_usable().inspect_err(|error| end.log(error))?;
             let (slot, left) = slot_at(SystemTime::now(), period);
             // After the clock has stepped back, the record prevents a second run.
             let pause = if handled == Some(slot) {
                 PAUSE_MAX
             } else {
-                match self.attempt(self.lock.clone().wait(left), slot, &mut work).await {
+                let job = self.clone().wait(left);
+                match job.attempt(slot, Some(period), |error: &E| Some(error.to_string()), &mut work).await {
                     Ok(outcome) => {
-                        self.log(&outcome, slot, period, &mut has_warned);
+                        if let Outcome::Skipped(last) = outcome
+                            && !has_warned
+                        {
+                            has_warned = self.warn_if_far_ahead(last, slot, period);
+                        }
                         (handled, retries) = (Some(slot), Retries::default());
                         continue;
                     }
@@ -151,42 +193,53 @@ impl Job {
         Ok(())
     }
 
-    fn log(&self, outcome: &Outcome<impl Display>, slot: i64, period: i64, has_warned: &mut bool) {
-        let job = &self.name;
-        match outcome {
-            Outcome::Ran(Err(error)) => tracing::warn!(job, slot, %error, "the work of a job has failed"),
-            Outcome::Skipped(last) if !*has_warned && last - slot > period.saturating_add(FAR_AHEAD_MS) => {
-                *has_warned = true;
-                tracing::warn!(
-                    job,
-                    last,
-                    "the last slot is far in the future; check the clocks, and delete {job}.slot"
-                );
-            }
-            _ => {}
+    fn warn_if_far_ahead(&self, last: i64, slot: i64, period: i64) -> bool {
+        let (job, is_far) = (&self.name, last - slot > period.saturating_add(FAR_AHEAD_MS));
+        if is_far {
+            tracing::warn!(job, last, "the last slot is far in the future; check the clocks, and delete {job}.slot");
+        }
+        is_far
+    }
+
+    fn warn_if_missed(&self, last: Option<i64>, slot: i64, period: Option<i64>) {
+        let missed = last.zip(period).map_or(0, |(last, period)| (slot.saturating_sub(last) - 1) / period);
+        if missed > 0 {
+            tracing::warn!("the job {} has missed {missed} of its slots", self.name);
         }
     }
 
+    /// Only [`every`](Self::every) has a `period`.
     async fn attempt<E>(
         &self,
-        lock: Lock,
         slot: i64,
+        period: Option<i64>,
+        describe: DescribeError<E>,
         work: impl AsyncFnOnce(&LockGuard, i64) -> Result<(), E>,
     ) -> Result<Outcome<E>> {
-        if let Some(last) = self.recorded(slot).await? {
+        if let Some(last) = self.last_slot().await?.filter(|last| *last >= slot) {
+            if period.is_none() {
+                self.log_skip(slot).await;
+            }
             return Ok(Outcome::Skipped(last));
         }
-        let at_loss = lock.at_loss;
-        let guard = lock.acquire().await?;
+        let (guard, mut run) = (self.lock.clone().acquire().await?, None);
         let under_lock = async {
-            if let Some(last) = self.recorded(slot).await? {
+            let last = self.last_slot().await?;
+            if let Some(last) = last.filter(|last| *last >= slot) {
                 return Ok(Outcome::Skipped(last));
             }
-            if !self.records_after {
-                guard.put(self.record.clone(), slot.to_string()).await?;
-            }
-            guard.held.status.check_held()?;
+            let run = run.insert(LastRun::begin(slot));
+            self.begin_run(&guard, slot, run).await?;
+            self.warn_if_missed(last, slot, period);
             let result = work(&guard, slot).await;
+            run.result = match &result {
+                Err(error) => RunResult::Failed(describe(error)),
+                Ok(()) if guard.check().is_err() => RunResult::Stopped,
+                Ok(()) => RunResult::Ok,
+            };
+            if let (RunResult::Failed(Some(error)), Some(_)) = (&run.result, period) {
+                tracing::warn!(job = self.name, slot, %error, "the work of a job has failed");
+            }
             if self.records_after && result.is_ok() {
                 // A work that was signalled may have returned early.
                 guard.check()?;
@@ -194,28 +247,93 @@ impl Job {
             }
             Ok(Outcome::Ran(result))
         };
-        let outcome = guard.held.run(true, at_loss, Box::pin(under_lock)).await?;
-        guard.held.finish().await?;
-        outcome
+        let outcome = guard.held.run(true, self.lock.at_loss, Box::pin(under_lock)).await.flatten();
+        let released = Box::pin(self.end_run(guard, run)).await;
+        if period.is_none() && matches!(outcome, Ok(Outcome::Skipped(_))) {
+            self.log_skip(slot).await;
+        }
+        match outcome {
+            // After an error, `every` would repeat its own failed slot.
+            Ok(Outcome::Ran(Err(_))) if period.is_some() => outcome,
+            _ => released.and(outcome),
+        }
     }
 
-    /// The last slot, unless it is earlier than `slot`.
-    async fn recorded(&self, slot: i64) -> Result<Option<i64>> {
+    async fn begin_run(&self, guard: &LockGuard, slot: i64, run: &mut LastRun) -> Result<()> {
+        // The job also runs without its trace.
+        let _ = self.write_last_run(guard, run).await;
+        if !self.records_after {
+            let recorded = guard.put(self.record.clone(), slot.to_string()).await;
+            recorded.inspect_err(|error| run.result = RunResult::Failed(Some(error.to_string())))?;
+        }
+        guard.held.status.check_held()
+    }
+
+    /// Writes the result of a run, and releases the lock. Only a loss before that write is an error.
+    async fn end_run(&self, guard: LockGuard, run: Option<LastRun>) -> Result<()> {
+        let Some(mut run) = run else { return guard.held.finish().await };
+        if matches!(run.result, RunResult::Running) {
+            // The work was dropped.
+            run.result = RunResult::Stopped;
+        }
+        let too_late = async {
+            self.client.state().shutdown.signalled.wait().await;
+            tokio::time::sleep(RESULT_WITHIN).await;
+        };
+        let written = tokio::select! {
+            written = self.write_last_run(&guard, &run) => written,
+            () = too_late => return Ok(()),
+        };
+        match written {
+            // The fence has shown that the lock outlasted the work.
+            Ok(()) => guard.held.finish().await.or(Ok(())),
+            // The guard is released in the background.
+            Err(error) if matches!(error.kind(), ErrorKind::Retry | ErrorKind::RetrySameId) => Ok(()),
+            Err(_) => guard.held.finish().await,
+        }
+    }
+
+    async fn last_slot(&self) -> Result<Option<i64>> {
         let read = self.client.get(self.record.clone()).into_future();
         let Some(kv) = self.client.state().shutdown.while_open(read).await??.kv else { return Ok(None) };
         let last: i64 = kv.value_text().trim().parse().map_err(|_| {
             Error::invalid(format!("the record {}.slot is no number; write the last slot, or delete it", self.name))
         })?;
-        Ok((last >= slot).then_some(last))
+        Ok(Some(last))
     }
 }
 
 /// The slot of a moment, and the time until the next slot.
 fn slot_at(now: SystemTime, period_ms: i64) -> (i64, Duration) {
-    let since_1970 = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    let now_ms = i64::try_from(since_1970.as_millis()).unwrap_or(i64::MAX);
+    let now_ms = unix_ms(now);
     let passed_ms = now_ms % period_ms;
     (now_ms - passed_ms, Duration::from_millis(period_ms.abs_diff(passed_ms)))
+}
+
+fn unix_ms(time: SystemTime) -> i64 {
+    i64::try_from(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_millis()).unwrap_or(i64::MAX)
+}
+
+/// Logs an end of a job or a candidacy that the program has not asked for. Its task often has no reader.
+pub(crate) struct EndWarning<'a> {
+    pub(crate) client: &'a Client,
+    pub(crate) subject: String,
+}
+
+impl EndWarning<'_> {
+    pub(crate) fn log(&self, cause: &dyn Display) {
+        if !self.client.state().shutdown.is_closing() {
+            tracing::warn!("{} has ended for good: {cause}", self.subject);
+        }
+    }
+}
+
+impl Drop for EndWarning<'_> {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.log(&"its task has panicked");
+        }
+    }
 }
 
 /// The failures in a row of a job or a candidate.
@@ -240,33 +358,4 @@ impl Retries {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_slot_is_the_start_of_its_period() {
-        let at = |ms| slot_at(SystemTime::UNIX_EPOCH + Duration::from_millis(ms), 1000);
-        assert_eq!(at(7000), (7000, Duration::from_secs(1)));
-        assert_eq!(at(7999), (7000, Duration::from_millis(1)));
-    }
-
-    #[tokio::test]
-    async fn work_does_not_run_if_its_record_is_refused() {
-        // The usual answer to a transaction says that the fence did not hold.
-        let fake = crate::fake::Script::default().start();
-        let error: Error = fake.client().job("a").once(1, async |_, _| panic!("the work runs")).await.unwrap_err();
-        assert_eq!(error.kind(), ErrorKind::Reacquire);
-    }
-
-    #[tokio::test]
-    async fn a_spawned_job_ends_with_its_client() {
-        let fake = crate::fake::Script::default().start();
-        let client = fake.client();
-        let every = |period| client.job("a").every(period, async |guard, _| guard.check());
-        assert_eq!(every(Duration::ZERO).await.unwrap_err().kind(), ErrorKind::FixRequest);
-        let job = tokio::spawn(every(Duration::MAX));
-        crate::fake::until(|| !fake.script.seen.lock().items.is_empty()).await;
-        client.close().await;
-        job.await.unwrap().unwrap();
-    }
-}
+mod tests;

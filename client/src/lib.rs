@@ -90,6 +90,7 @@ mod forward;
 mod import;
 mod job;
 mod kv;
+mod last_call;
 mod lease;
 mod load;
 mod lock;

@@ -20,10 +20,12 @@ use crate::types::{IntoBytes, milliseconds};
 mod describe;
 mod guard;
 mod list;
+mod owner;
 
 pub use describe::{Contender, ForceRelease, LockInfo, LockInfoCall};
 pub use guard::LockGuard;
 pub use list::{ListLocks, ListedLock, LockKind, LocksPage};
+use owner::default_owner;
 
 /// The mode in which a lock is held.
 ///
@@ -142,7 +144,12 @@ impl Lock {
         self
     }
 
-    /// Names the owner, for operators and for [`reentrant`](Self::reentrant). At most 256 bytes.
+    pub(crate) fn shown_owner(&self) -> String {
+        if self.request.owner.is_empty() { default_owner() } else { self.request.owner.clone() }
+    }
+
+    /// Names the owner, for operators and for [`reentrant`](Self::reentrant). At most 256 bytes. The default is
+    /// `HOST:PID`. A reentrant lock needs a name of its own.
     pub fn owner(mut self, owner: impl Into<String>) -> Self {
         self.request.owner = owner.into();
         self
@@ -195,13 +202,18 @@ impl Lock {
             None => WaitLimit::Unlimited,
         };
         let mode = mode_of(request.mode(), request.permits);
-        if !request.reentrant && limit != WaitLimit::Zero {
-            claim::refuse_nested(&client, &request.name, mode.admits_one())?;
-        }
         (request.lease_id, request.ttl_ms) = session.wire();
         let mut claim = Claim::new(Kind::Lock, request.name.clone(), request.lease_id);
         claim.delayed = request.lock_delay_ms > 0;
         request.acquire_id = claim.id;
+        if request.owner.is_empty() {
+            request.owner = default_owner();
+        } else {
+            claim.owner = Some(request.owner.as_str().into());
+        }
+        if limit != WaitLimit::Zero {
+            claim::refuse_nested(&client, &claim, mode, request.reentrant)?;
+        }
         let held = claim::wait(&client, session, claim, request, limit).await?;
         Ok(LockGuard { held, mode })
     }
@@ -229,7 +241,7 @@ impl Lock {
     /// current await, and the error has the kind [`ErrorKind::Reacquire`](crate::ErrorKind::Reacquire). The error is the
     /// same if the loss is only noticed at the release, or if [`Client::close`] drops the work.
     ///
-    /// Inside `work`, a wait for the same lock fails at once, unless it is [`reentrant`](Self::reentrant) or shared.
+    /// Inside `work`, a wait that this hold would block fails at once. See [`reentrant`](Self::reentrant).
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {

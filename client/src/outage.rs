@@ -163,6 +163,7 @@ async fn probe(client: Weak<ClientState>) {
         let answer = answer.unwrap_or_else(|_| Err(Error::unreachable(&endpoint.address, TIMED_OUT, Happened::No)));
         let Some(shared) = client.upgrade() else { return };
         let outage = &shared.endpoints.outage;
+        shared.saw_cluster(answer.as_ref().map_or(0, v1::MemberListRequest::cluster_id));
         let Err(error) = answer else { return outage.end() };
         shared.endpoints.failed(&endpoint, &error);
         let is_confirmed = *outage.state.borrow() == ConnectionState::Interrupted;

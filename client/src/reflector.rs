@@ -157,8 +157,12 @@ impl Reflector {
     pub fn changes(&self) -> Changes {
         let (tree, receiver) = self.mirror.subscribe();
         let stream = futures::stream::try_unfold((self.clone(), receiver), |(reflector, mut receiver)| async move {
-            match receiver.recv().await {
-                Ok(events) => Ok(Some((Change::Events(WatchEvents::clone(&events)), (reflector, receiver)))),
+            let mut next = receiver.recv().await;
+            while next.as_ref().is_ok_and(|(_, changes)| changes.events.is_empty()) {
+                next = receiver.recv().await;
+            }
+            match next {
+                Ok((_, events)) => Ok(Some((Change::Events(WatchEvents::clone(&events)), (reflector, receiver)))),
                 Err(RecvError::Lagged(_)) => {
                     let (tree, receiver) = reflector.mirror.subscribe();
                     Ok(Some((Change::Reset(tree), (reflector, receiver))))

@@ -12,7 +12,7 @@ use crate::error::Error;
 #[derive(Debug)]
 pub(crate) struct Staleness {
     /// The handle in a log line, such as "the service orders".
-    name: String,
+    pub(crate) name: String,
     cause: Mutex<Option<Error>>,
     is_logged: AtomicBool,
 }

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - The member and its clients ignore the caller's `QUORATE_*` variables, which may name a real cluster.
-//! - A dropped member leaves no process and no file.
+//! - A dropped member leaves no process and no file. On Unix, neither does the member of a killed test.
 
 use std::ffi::OsStr;
 use std::io;
@@ -28,6 +28,7 @@ const START_WITHIN: Duration = Duration::from_mins(1);
 #[derive(Debug)]
 pub struct Member {
     process: Child,
+    watchdog: Option<Child>,
     endpoint: String,
     folder: TempDir,
 }
@@ -54,7 +55,8 @@ impl Member {
             let message = format!("cannot start {program}: {error}; put quorate into PATH, or set QUORATE_BIN");
             io::Error::new(error.kind(), message)
         })?;
-        let (mut member, begun) = (Self { process, endpoint: String::new(), folder }, Instant::now());
+        let watchdog = start_watchdog(&process, &folder);
+        let (mut member, begun) = (Self { process, watchdog, endpoint: String::new(), folder }, Instant::now());
         while member.process.try_wait()?.is_none() && begun.elapsed() < START_WITHIN {
             if let Some(endpoint) = endpoint_in(&member.log()?) {
                 member.endpoint = endpoint;
@@ -83,10 +85,25 @@ impl Member {
 
 impl Drop for Member {
     fn drop(&mut self) {
-        // The member may have ended already.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
+        // The watchdog ends first, because the member's id may be reused after the wait.
+        for process in self.watchdog.iter_mut().chain([&mut self.process]) {
+            // The process may have ended already.
+            let _ = process.kill();
+            let _ = process.wait();
+        }
     }
+}
+
+/// Starts a shell that removes the member when its input ends, which happens at any end of this process.
+fn start_watchdog(member: &Child, folder: &TempDir) -> Option<Child> {
+    let mut shell = Command::new("/bin/sh");
+    shell.args(["-c", r#"read -r line; kill -9 "$1"; sleep 1; rm -rf -- "$2""#, "quorate-watchdog"]);
+    shell.arg(member.id().to_string()).arg(folder.path());
+    // A signal to the test's whole group must not end the watchdog.
+    #[cfg(unix)]
+    std::os::unix::process::CommandExt::process_group(&mut shell, 0);
+    // A system without a shell still gets its member.
+    shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().ok()
 }
 
 fn endpoint_in(log: &str) -> Option<String> {

@@ -16,7 +16,7 @@ WINDOWS := x86_64-pc-windows-msvc
 SOURCE := $(OUT)/source
 PATCH := --config 'patch.crates-io.quorate-proto.path="$(SOURCE)/proto"'
 # Only `test` needs the feature. With it everywhere, the dependencies are compiled once.
-GREETER := $(PATCH) --locked --features tonic-tls --manifest-path $(SOURCE)/sdk/rust/greeter/Cargo.toml
+GREETER := $(PATCH) --locked --features library-tests --manifest-path $(SOURCE)/sdk/rust/greeter/Cargo.toml
 VARIANT := $(SOURCE)/sdk/rust/variant
 
 .PHONY: package source application test verify generate
@@ -42,6 +42,7 @@ application: source
 
 test: application
 	$(OUT)/target/debug/tonic_tls
+	$(OUT)/target/debug/readme
 
 # Gives the application the versions of the workspace. Run it after a change of dependencies or of the version.
 generate:
@@ -62,7 +63,7 @@ lacks = $(CARGO) tree --locked -p quorate --edges normal --prefix none --format 
 verify: source
 	touch $(SOURCE)/clippy.toml
 	rustfmt --edition 2024 --check greeter/src/main.rs greeter/src/bin/*.rs
-	for program in greeter tonic_tls; do RUSTC_WORKSPACE_WRAPPER=clippy-driver \
+	for program in greeter readme tonic_tls; do RUSTC_WORKSPACE_WRAPPER=clippy-driver \
 		$(CARGO) rustc $(GREETER) --bin $$program -- -W clippy::pedantic -D warnings || exit; done
 	$(call lacks,max_level|^axum|^tonic .*server|^aws-lc)
 	$(call lacks,^ring|^aws-lc|^serde|^tempfile,--no-default-features)

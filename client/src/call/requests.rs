@@ -61,6 +61,11 @@ pub(crate) trait Call: Clone + Send + Sync + 'static {
         0
     }
 
+    /// The cluster that has answered; 0 if this kind of call does not say.
+    fn cluster_id(_: &Self::Answer) -> u64 {
+        0
+    }
+
     /// Sends the request once.
     fn send(
         self,
@@ -83,6 +88,10 @@ impl<C: Call> Call for Loading<C> {
 
     fn is_loading(&self) -> bool {
         true
+    }
+
+    fn cluster_id(answer: &C::Answer) -> u64 {
+        C::cluster_id(answer)
     }
 
     fn send(self, endpoint: Arc<Endpoint>, deadline: Instant, batching: bool) -> BoxFuture<'static, Result<C::Answer>> {
@@ -129,8 +138,18 @@ macro_rules! send {
     };
 }
 
+macro_rules! header {
+    () => {
+        fn cluster_id(answer: &Self::Answer) -> u64 {
+            answer.header.as_ref().map_or(0, |header| header.cluster_id)
+        }
+    };
+}
+
 macro_rules! write {
     () => {
+        header!();
+
         fn is_large(&self) -> bool {
             self.encoded_len() > BATCHED_BYTES_MAX
         }
@@ -146,7 +165,7 @@ macro_rules! write {
 }
 
 macro_rules! calls {
-    ($($service:ident . $method:ident $($kind:ident)?, $request:ident => $answer:ident, $safety:ident $(, $write:ident)?;)*) => {$(
+    ($($service:ident . $method:ident $($kind:ident)?, $request:ident => $answer:ident, $safety:ident $(, $more:ident)?;)*) => {$(
         impl Call for v1::$request {
             type Answer = v1::$answer;
 
@@ -154,18 +173,18 @@ macro_rules! calls {
                 Safety::$safety
             }
 
-            $($write!();)?
+            $($more!();)?
             send!($service.$method $(, $kind)?);
         }
     )*};
 }
 
 calls! {
-    kv.get Get, GetRequest => GetResponse, Read;
+    kv.get Get, GetRequest => GetResponse, Read, header;
     kv.put Put, PutRequest => PutResponse, Id, write;
     kv.delete Delete, DeleteRequest => DeleteResponse, Id, write;
-    kv.range Range, RangeRequest => RangeResponse, Read;
-    kv.list, ListRequest => ListResponse, Read;
+    kv.range Range, RangeRequest => RangeResponse, Read, header;
+    kv.list, ListRequest => ListResponse, Read, header;
     kv.history, HistoryRequest => HistoryResponse, Read;
     kv.stat, StatRequest => StatResponse, Read;
     kv.copy, CopyRequest => CopyResponse, Id, write;
@@ -179,7 +198,7 @@ calls! {
     lease.revoke, RevokeRequest => RevokeResponse, Id, write;
     lease.time_to_live, TimeToLiveRequest => TimeToLiveResponse, Read;
     lease.list_leases, ListLeasesRequest => ListLeasesResponse, Read;
-    cluster.member_list, MemberListRequest => MemberListResponse, Read;
+    cluster.member_list, MemberListRequest => MemberListResponse, Read, header;
     cluster.member_add, MemberAddRequest => MemberAddResponse, Once;
     cluster.member_promote, MemberPromoteRequest => MemberPromoteResponse, Once;
     cluster.member_remove, MemberRemoveRequest => MemberRemoveResponse, Once;
@@ -190,7 +209,7 @@ calls! {
     lock.describe, DescribeLockRequest => DescribeLockResponse, Read;
     lock.force_release, ForceReleaseRequest => ForceReleaseResponse, Same;
     election.leader, LeaderRequest => LeaderResponse, Read;
-    discovery.resolve, ResolveRequest => ResolveResponse, Read;
+    discovery.resolve, ResolveRequest => ResolveResponse, Read, header;
     discovery.services, ServicesRequest => ServicesResponse, Read;
     discovery.deregister, DeregisterRequest => DeregisterResponse, Same;
     discovery.report_health, ReportHealthRequest => ReportHealthResponse, Same;
@@ -201,7 +220,7 @@ calls! {
     discovery.remove_host, RemoveHostRequest => RemoveHostResponse, Same;
     discovery.set_host_alias, SetHostAliasRequest => SetHostAliasResponse, Same;
     discovery.configure_hosts, ConfigureHostsRequest => ConfigureHostsResponse, Same;
-    admin.status, StatusRequest => StatusResponse, Read;
+    admin.status, StatusRequest => StatusResponse, Read, header;
     admin.overview, OverviewRequest => OverviewResponse, Read;
     admin.digest, DigestRequest => DigestResponse, Read;
     admin.checklist, ChecklistRequest => ChecklistResponse, Read;

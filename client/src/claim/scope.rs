@@ -6,11 +6,14 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
+use quorate_proto::Token;
 
+use super::Claim;
 use super::held::{Held, HoldStatus, Usage};
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
+use crate::last_call;
+use crate::lock::LockMode;
 
 tokio::task_local! {
     /// The holds whose work is being polled, from the outermost to the innermost.
@@ -26,7 +29,8 @@ pub(crate) enum AtLoss {
 
 #[derive(Clone)]
 struct Scope {
-    name: Bytes,
+    claim: Claim,
+    token: Token,
     is_exclusive: bool,
     at_loss: AtLoss,
     status: HoldStatus,
@@ -41,9 +45,21 @@ fn scopes_of(client: &Client) -> impl Iterator<Item = Scope> {
 }
 
 /// Refuses a wait that the caller's own hold would block for ever.
-pub(crate) fn refuse_nested(client: &Client, name: &[u8], is_exclusive: bool) -> Result<()> {
-    if scopes_of(client).any(|scope| scope.name == name && (scope.is_exclusive || is_exclusive)) {
-        let name = String::from_utf8_lossy(name);
+pub(crate) fn refuse_nested(client: &Client, claim: &Claim, mode: LockMode, is_reentrant: bool) -> Result<()> {
+    let mut holds: Vec<Scope> = scopes_of(client).filter(|scope| scope.claim.name == claim.name).collect();
+    if is_reentrant && holds.iter().any(|it| it.claim.lease_id == claim.lease_id && it.claim.owner == claim.owner) {
+        return Ok(());
+    }
+    // Scopes that have joined one hold take one permit.
+    holds.sort_by_key(|scope| scope.token.0);
+    holds.dedup_by_key(|scope| scope.token.0);
+    let is_full = match mode {
+        LockMode::Exclusive => !holds.is_empty(),
+        LockMode::Shared => false,
+        LockMode::Permit(permits) => holds.len() >= permits.max(1) as usize,
+    };
+    if is_full || holds.iter().any(|scope| scope.is_exclusive) {
+        let name = String::from_utf8_lossy(&claim.name);
         return Err(Error::invalid(format!(
             "this work already holds {name}, and would wait for itself; use its guard, or make both locks reentrant"
         )));
@@ -64,7 +80,13 @@ impl Held {
     pub(crate) async fn run<T>(&self, is_exclusive: bool, at_loss: AtLoss, work: impl Future<Output = T>) -> Result<T> {
         *self.status.usage.lock() = Usage::Work { _awaited: Some(self.status.shutdown.begin_work()?) };
         let mut scopes = scopes();
-        scopes.push(Scope { name: self.claim.name.clone(), is_exclusive, at_loss, status: self.status.clone() });
+        scopes.push(Scope {
+            claim: self.claim.clone(),
+            token: self.token,
+            is_exclusive,
+            at_loss,
+            status: self.status.clone(),
+        });
         tokio::select! {
             biased;
             reason = self.until_lost(), if at_loss == AtLoss::Drop => Err(self.status.lost_by(reason)),
@@ -74,12 +96,12 @@ impl Held {
 
     /// Releases the hold after its work. Only a loss is an error.
     pub(crate) async fn finish(self) -> Result<()> {
-        match Box::pin(self.release()).await {
+        match last_call::unrecorded(Box::pin(self.give_back())).await {
             Err(error) if error.kind() != ErrorKind::Reacquire => {
                 tracing::debug!(%error, "the lock is released in the background");
                 Ok(())
             }
-            released => released,
+            released => released.inspect_err(last_call::note),
         }
     }
 }

@@ -19,6 +19,7 @@ use crate::call::{ATTEMPT_PART, TIMED_OUT, backoff};
 use crate::client::Client;
 use crate::endpoints::Endpoint;
 use crate::error::{Error, Happened, Reason, Result};
+use crate::last_call::OpenCall;
 use crate::lease::BootInstant;
 
 /// The longest pause between attempts.
@@ -72,7 +73,8 @@ pub(crate) async fn wait(
             }
         }
     };
-    client.state().shutdown.while_open(Box::pin(attempts)).await?
+    let open = OpenCall::waiting(client.state());
+    open.end(client.state().shutdown.while_open(Box::pin(attempts)).await?)
 }
 
 struct Waiting<'a> {

@@ -28,6 +28,7 @@ mod answer;
 mod attempts;
 mod backend;
 mod breaker;
+mod budget;
 #[cfg(feature = "http")]
 mod by_name;
 mod ejection;

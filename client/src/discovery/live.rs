@@ -204,9 +204,10 @@ impl InstancesTask {
         let shared = self.client.state().clone();
         let stored = self.copy.read::<v1::WatchServiceResponse>().await;
         let first = shared.endpoints.outage.load(stored.is_some(), Box::pin(self.first(within))).await;
+        let cluster_id = stored.as_ref().and_then(|stored| stored.header.as_ref()).map_or(0, |it| it.cluster_id);
         match (first, stored) {
             (Ok(()), _) => self.copy.flush().await,
-            (Err(error), Some(stored)) if error.is_outage() => {
+            (Err(error), Some(stored)) if error.is_outage() && shared.admits_copy(cluster_id, &self.staleness.name) => {
                 self.staleness.set(error);
                 self.sender.send_replace(Arc::new(LiveSet {
                     instances: stored.changed.into_iter().map(Instance::from).collect(),
@@ -263,6 +264,7 @@ impl InstancesTask {
             known: true,
         });
         let (stored, cluster_id) = (set.clone(), self.follower.cluster_id());
+        self.client.state().saw_cluster(cluster_id);
         self.copy.store(move || v1::WatchServiceResponse {
             header: Some(v1::Header { cluster_id, revision: stored.revision.get(), ..Default::default() }),
             changed: stored.instances.iter().map(v1::Instance::from).collect(),

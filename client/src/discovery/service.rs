@@ -20,6 +20,7 @@ use super::watch::{ServiceFollower, ServiceWatch};
 use crate::call::CallOptions;
 use crate::client::Client;
 use crate::error::{Error, Result};
+use crate::last_call::OpenCall;
 use crate::tls::{Tls, TlsClient};
 use crate::types::Header;
 
@@ -234,7 +235,7 @@ impl Service {
             return Err(error.clone());
         }
         let (source, first) = self.follow();
-        first.await.unwrap_or(Err(Error::Closed))?;
+        OpenCall::new(self.client.state()).end(first.await.unwrap_or(Err(Error::Closed)))?;
         Ok(source)
     }
 

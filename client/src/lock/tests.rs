@@ -337,6 +337,33 @@ async fn a_nested_lock_fails_but_another_task_may_wait() {
     drop(shared().with(async |_| shared().acquire().await).await.unwrap().unwrap());
 }
 
+#[tokio::test]
+async fn no_mode_waits_for_its_own_scope() {
+    let fake = Script::default().start();
+    let client = fake.client();
+    let session = client.lease(PATIENCE).grant().await.unwrap();
+    let lock = || client.lock("a").session(&session);
+    let of = |owner: &str| lock().owner(owner).reentrant();
+    for (outer, middle, inner, is_granted) in [
+        (lock().shared(), lock().shared(), lock(), false),
+        (lock().permits(2), lock().permits(2), lock().permits(2), false),
+        (of("me"), of("me"), of("other"), false),
+        (of("me"), of("me"), of("me"), true),
+    ] {
+        let nested = outer.with(async |_| middle.with(async |_| inner.acquire().await.is_ok()).await);
+        assert_eq!(Box::pin(nested).await.unwrap().unwrap(), is_granted);
+    }
+}
+
+#[tokio::test]
+async fn the_default_owner_names_the_process() {
+    let locks = Locks::default();
+    let fake = Script::default().with_locks(&locks).start();
+    drop(fake.client().lock("a").acquire().await.unwrap());
+    let owner = locks.seen.lock().acquires[0].owner.clone();
+    assert!(owner.strip_suffix(&format!(":{}", std::process::id())).is_some_and(|host| !host.is_empty()), "{owner}");
+}
+
 /// Another guard of a reentrant lock may keep the key, so the cluster would accept the write.
 #[tokio::test]
 async fn the_fence_of_an_ended_guard_writes_nothing() {

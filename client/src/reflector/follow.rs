@@ -49,7 +49,7 @@ impl Subtree {
         let began = shared.endpoints.outage.load(fallback.is_some(), Box::pin(self.begin(&staleness))).await;
         let (tree, watch) = match (began, fallback) {
             (Ok((tree, watch)), _) => (tree, Some(watch)),
-            (Err(error), Some(tree)) if error.is_outage() => {
+            (Err(error), Some(tree)) if error.is_outage() && shared.admits_copy(tree.cluster_id, &staleness.name) => {
                 staleness.set(error);
                 (tree, None)
             }
@@ -62,11 +62,10 @@ impl Subtree {
             copy.flush().await;
         }
         let following = shared.shutdown.until_closed(self.follow(watch, mirror.clone(), copy));
-        let followed = mirror.clone();
+        let followed = FollowedMirror(mirror.clone());
         let task = tasks::spawn(&shared.runtime, Task::Reflector, async move {
-            if let Err(closed) = following.await {
-                followed.fail(closed);
-            }
+            let _ = following.await;
+            drop(followed);
         });
         Ok(Reflector { mirror, _task: Arc::new(task) })
     }
@@ -140,6 +139,15 @@ impl Subtree {
             all.kvs.extend(self.client.run(Loading(get), options()).await?.kv);
         }
         Ok(Tree::of(all))
+    }
+}
+
+/// Tells the readers of a mirror that its task has ended, with the client or with its runtime.
+struct FollowedMirror(Arc<Mirror>);
+
+impl Drop for FollowedMirror {
+    fn drop(&mut self) {
+        self.0.fail(Error::Closed);
     }
 }
 

@@ -19,6 +19,9 @@ use crate::watch::{Event, EventKind, ProgressRequester, WatchEvents};
 /// A slow subscriber may be this many transactions behind. After that it gets the whole tree instead.
 const BEHIND_MAX: usize = 1024;
 
+/// The id of a cluster, and the changes of one of its revisions. Only the first of a new cluster may have no events.
+pub(super) type Published = (u64, Arc<WatchEvents>);
+
 pub(super) struct Mirror {
     state: watch::Sender<MirrorState>,
     /// Cleared under the lock of `state`, so that an old tree never counts as fresh.
@@ -34,7 +37,7 @@ pub(super) struct MirrorState {
     /// How often the whole subtree was read again.
     pub(super) reloads: u64,
     /// `None` once the reflector has failed.
-    listeners: Option<broadcast::Sender<Arc<WatchEvents>>>,
+    listeners: Option<broadcast::Sender<Published>>,
     requester: ProgressRequester,
 }
 
@@ -62,7 +65,7 @@ impl Mirror {
     }
 
     /// The current tree, and a receiver of all later changes.
-    pub(super) fn subscribe(&self) -> (Tree, broadcast::Receiver<Arc<WatchEvents>>) {
+    pub(super) fn subscribe(&self) -> (Tree, broadcast::Receiver<Published>) {
         let state = self.state.borrow();
         let receiver = match &state.listeners {
             Some(listeners) => listeners.subscribe(),
@@ -79,7 +82,7 @@ impl Mirror {
             self.staleness.clear();
             state.tree.apply(&mut changes.events);
             state.tree.revision = state.tree.revision.max(changes.revision);
-            state.publish(changes);
+            state.publish(state.tree.cluster_id, changes);
         });
     }
 
@@ -92,7 +95,7 @@ impl Mirror {
             state.reloads += 1;
             self.staleness.clear();
             state.requester = requester;
-            state.publish(WatchEvents { revision: tree.revision, events });
+            state.publish(tree.cluster_id, WatchEvents { revision: tree.revision, events });
             state.tree = tree;
         });
     }
@@ -105,10 +108,11 @@ impl Mirror {
 }
 
 impl MirrorState {
-    fn publish(&self, changes: WatchEvents) {
-        if let (false, Some(listeners)) = (changes.events.is_empty(), &self.listeners) {
+    fn publish(&self, cluster_id: u64, changes: WatchEvents) {
+        let is_news = !changes.events.is_empty() || cluster_id != self.tree.cluster_id;
+        if let (true, Some(listeners)) = (is_news, &self.listeners) {
             // An error means that there are no subscribers.
-            let _ = listeners.send(Arc::new(changes));
+            let _ = listeners.send((cluster_id, Arc::new(changes)));
         }
     }
 }
@@ -172,7 +176,7 @@ mod tests {
         let second = Tree { revision: Revision(7), cluster_id: 0, kvs: Arc::new(tree(&[kv("/a", 6)])) };
         mirror.replace(second, ProgressRequester::default());
         assert_eq!((begin.revision(), begin.get("/a").unwrap().mod_revision), (Revision(5), Revision(2)));
-        let change = changes.recv().await.unwrap();
+        let (_, change) = changes.recv().await.unwrap();
         assert_eq!((change.revision, change.events.len()), (Revision(7), 1));
         assert_eq!(mirror.tree().revision(), Revision(7));
     }

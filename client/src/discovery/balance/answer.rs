@@ -15,7 +15,6 @@ use http_body::{Body as HttpBody, Frame};
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::body::Body;
-use tower::retry::budget::Budget as _;
 
 use super::Transport;
 use super::attempts::Attempts;

@@ -13,7 +13,6 @@ use tokio::time::Instant;
 use tonic::Status;
 use tonic::body::Body;
 use tower::ServiceExt as _;
-use tower::retry::budget::Budget as _;
 
 use super::Transport;
 use super::answer::ResponseBody;
@@ -111,7 +110,9 @@ impl<S> Attempts<S> {
         self.tried.push(backend);
         let allowed = match verdict {
             Verdict::NeverSent(_) => self.tried.len() < 2 || self.pool.has_other_than(&self.tried),
-            Verdict::Failed => self.idempotent && self.sent < self.pool.policy.attempts && self.pool.budget.withdraw(),
+            Verdict::Failed => {
+                self.idempotent && self.sent < self.pool.policy.attempts && self.pool.budget.withdraw(now)
+            }
             Verdict::Served | Verdict::FailedForGood => false,
         };
         if !allowed || !self.replay.is_whole() {

@@ -47,7 +47,8 @@ pub struct BalancePolicy {
     pub backoff_max: Duration,
     /// The retry budget grows by this much with each successful call. Default: 0.2, which is one retry for five calls.
     pub retry_share: f32,
-    /// The retry budget also allows this many retries a second. Default: 10.
+    /// The retry budget also allows this many retries a second. Default: 10. It saves at most 100 retries, or those of
+    /// 10 s if they are more.
     pub retries_per_second: u32,
     /// A longer request is not recorded, so it cannot be repeated. Default: 64 KiB.
     pub replay_bytes_max: usize,

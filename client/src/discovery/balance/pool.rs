@@ -10,9 +10,9 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rand::seq::IndexedRandom as _;
 use tokio::time::Instant;
-use tower::retry::budget::TpsBudget;
 
 use super::backend::{Backend, Ticket};
+use super::budget::RetryBudget;
 use super::ejection::{self, Record};
 use super::picker::{self, Cost};
 use super::policy::BalancePolicy;
@@ -21,8 +21,6 @@ use crate::discovery::live::{FollowedService, LiveSet};
 
 /// The number of attempts to choose an instance, when other calls take the last place of its half-open breaker.
 const RACES: usize = 4;
-/// How long a call counts for the retry budget.
-const BUDGET_WINDOW: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// Creates the transport to an instance, or says why that is impossible.
 pub(in crate::discovery) type Make<S> = dyn Fn(&Instance) -> Result<S, String> + Send + Sync;
@@ -34,7 +32,7 @@ pub(in crate::discovery) struct Pool<S> {
     pub(super) source: Option<FollowedService>,
     pub(super) policy: Arc<BalancePolicy>,
     /// The budget for retries: each served call adds to it.
-    pub(super) budget: TpsBudget,
+    pub(super) budget: RetryBudget,
     zone: String,
     /// The choice ignores the load, and avoids expired instances.
     is_by_weight: bool,
@@ -97,10 +95,9 @@ impl<S> Pool<S> {
         policy: BalancePolicy,
         make: Box<Make<S>>,
     ) -> Self {
-        let share = if policy.retry_share.is_finite() { policy.retry_share.clamp(0.0, 1000.0) } else { 0.0 };
         Self {
             source,
-            budget: TpsBudget::new(BUDGET_WINDOW, policy.retries_per_second.min(1_000_000), share),
+            budget: RetryBudget::new(&policy, Instant::now()),
             policy: Arc::new(policy),
             zone,
             is_by_weight: false,

@@ -136,11 +136,13 @@ async fn retries_stay_within_their_budget() {
     let ill = [register(&registry, "a", "", failing()), register(&registry, "b", "", failing())];
     let policy = BalancePolicy { retry_share: 0.0, retries_per_second: 1, ..BalancePolicy::default() };
     let channel = client([&member]).service("orders").policy(policy).channel().await.unwrap().idempotent();
+    let began = std::time::Instant::now();
     for _ in 0..30 {
         get(&channel).await.unwrap_err();
     }
     let sent = ill.iter().map(calls).sum::<usize>();
-    assert!((31..=50).contains(&sent), "30 calls, and ten retries for ten seconds: {sent}");
+    let most = 41 + usize::try_from(began.elapsed().as_secs()).unwrap();
+    assert!((31..=most).contains(&sent), "30 calls, ten saved retries, and one for each second: {sent}");
 }
 
 #[tokio::test]

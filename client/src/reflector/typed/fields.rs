@@ -1,18 +1,16 @@
-//! Reads the keys of a tree as the fields of a type.
+//! Finds the value of each field in the keys and documents of a tree, by the rule in `sdk/conformance/tables/README.md`.
 //!
 //! Invariants:
-//! - The type decides how a value is read: `007` is 7 for a number, and stays `007` for a string.
-//! - An error names a key and what was expected, but never a value.
+//! - Each further pass has a new hint. A hint covers all items of a collection, so many empty keys take few passes.
 
-use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Display;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
 
 use bytes::Bytes;
-use serde::de::value::{MapAccessDeserializer, MapDeserializer, SeqDeserializer};
-use serde::de::{self, DeserializeOwned, Deserializer, Expected, IntoDeserializer, Unexpected, Visitor};
-use serde_json::{Map, Value};
+use serde::de::DeserializeOwned;
 
+use super::document::Document;
+use super::fault::{Fault, Hint};
 use crate::error::Error;
 use crate::reflector::Tree;
 
@@ -22,426 +20,237 @@ const DEPTH_MAX: usize = 128;
 impl Tree {
     /// Reads the key or the subtree at `path` as a value of the type `T`.
     ///
-    /// A struct or a map takes the JSON object in its key and the keys below it, which win. A string takes the text as it
-    /// is. An empty key is `None` or an empty list. `#[serde(flatten)]` and untagged enums name no type, so there a text
-    /// counts as JSON if it is valid JSON.
+    /// A struct or a map takes the JSON object in its key and the keys below it, which win. The names of fields match
+    /// without regard to case, `-` and `_`. A string takes the text as it is. For other types, an empty key is `None`, an
+    /// empty list, or missing. A `Duration` is written as `1m30s`.
+    ///
+    /// `#[serde(flatten)]` and untagged enums name no types and no fields. There a text counts as JSON if it is valid JSON,
+    /// and names must match exactly.
     pub fn parse<T: DeserializeOwned>(&self, path: &str) -> crate::Result<T> {
-        let mut hints = BTreeMap::new();
+        let mut hints = HashSet::new();
         loop {
-            let root = Field { tree: Some(self), hints: &hints, path: path.to_owned(), member: None, depth: 0 };
-            let Fault { what, key, hint } = match T::deserialize(root) {
+            let root = Field {
+                tree: Some(self),
+                hints: &hints,
+                path: path.to_owned(),
+                member: None,
+                depth: 0,
+                place: 0,
+                is_only_text: false,
+            };
+            let Fault { what, key, hint, .. } = match T::deserialize(root) {
                 Ok(value) => return Ok(value),
                 Err(fault) => fault,
             };
-            let key = key.unwrap_or_else(|| path.to_owned());
-            let Some(hint) = hint.filter(|_| !hints.contains_key(&key)) else {
+            if !hint.is_some_and(|hint| hints.insert(hint)) {
+                let key = key.as_deref().unwrap_or(path);
                 return Err(Error::invalid(format!("invalid configuration at {key}: {what}")));
-            };
-            hints.insert(key, hint);
+            }
         }
-    }
-}
-
-/// How the next pass reads a key. Serde names the type of a field only when it is too late to leave the field out.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Hint {
-    Absent,
-    Null,
-}
-
-#[derive(Debug, thiserror::Error)]
-#[error("{what}")]
-struct Fault {
-    what: String,
-    key: Option<String>,
-    hint: Option<Hint>,
-}
-
-impl Fault {
-    fn new(what: impl Into<String>) -> Self {
-        Self { what: what.into(), key: None, hint: None }
-    }
-
-    fn absent() -> Self {
-        Self { hint: Some(Hint::Absent), ..Self::new("the key does not exist") }
-    }
-}
-
-impl de::Error for Fault {
-    /// The message may quote the value.
-    fn custom<T: Display>(_: T) -> Self {
-        Self::new("the type does not accept the value")
-    }
-
-    fn invalid_type(_: Unexpected<'_>, expected: &dyn Expected) -> Self {
-        Self::new(format!("expected {expected}"))
-    }
-
-    fn invalid_value(_: Unexpected<'_>, expected: &dyn Expected) -> Self {
-        Self::new(format!("expected {expected}"))
-    }
-
-    fn unknown_variant(_: &str, expected: &'static [&'static str]) -> Self {
-        Self::new(format!("expected one of {}", expected.join(", ")))
-    }
-
-    fn unknown_field(field: &str, _: &'static [&'static str]) -> Self {
-        Self::new(format!("unknown field `{field}`"))
-    }
-
-    fn missing_field(field: &'static str) -> Self {
-        Self::new(format!("missing field `{field}`"))
-    }
-}
-
-impl From<serde_json::Error> for Fault {
-    fn from(error: serde_json::Error) -> Self {
-        // Errors of syntax have only a position. Most others quote the value.
-        let text = error.to_string();
-        let is_safe = !error.is_data() || text.starts_with("missing field");
-        Self::new(if is_safe { format!("wrong JSON: {text}") } else { "the JSON does not fit the type".to_owned() })
     }
 }
 
 /// A path with its value and the keys below it. Both may be missing.
-struct Field<'a> {
+pub(super) struct Field<'a> {
     /// `None` for a part of a document that no key overrides. Then `path` is that of the document.
     tree: Option<&'a Tree>,
-    hints: &'a BTreeMap<String, Hint>,
+    hints: &'a HashSet<(Hint, u64)>,
     path: String,
     /// What the documents above say about this field.
-    member: Option<Value>,
+    pub(super) member: Option<Document>,
     depth: usize,
+    /// Identifies the field in the caller's type. The items of a collection share it.
+    place: u64,
+    /// The value must not be read as an empty list or map.
+    pub(super) is_only_text: bool,
 }
 
 impl<'a> Field<'a> {
     /// Adds this key to a fault that has none yet.
-    fn read<T>(&self, read: impl FnOnce() -> Result<T, Fault>) -> Result<T, Fault> {
+    pub(super) fn read<T>(&self, read: impl FnOnce() -> Result<T, Fault>) -> Result<T, Fault> {
         let read = if self.depth < DEPTH_MAX { read() } else { Err(Fault::new("the keys are nested too deeply")) };
-        read.map_err(|fault| Fault { key: fault.key.or_else(|| Some(self.path.clone())), ..fault })
+        read.map_err(|mut fault| {
+            let missing = self.tree.and(fault.missing);
+            fault.key.get_or_insert_with(|| missing.map_or_else(|| self.path.clone(), |name| self.below(name)));
+            fault
+        })
+    }
+
+    /// Reads a single value. A null that the type refuses counts as missing.
+    pub(super) fn read_value<T>(&self, read: impl FnOnce() -> Result<T, Fault>) -> Result<T, Fault> {
+        self.read(read).map_err(|fault| Fault { hint: fault.hint.or_else(|| self.hint(Hint::Unset)), ..fault })
+    }
+
+    pub(super) fn absent(&self) -> Fault {
+        Fault { hint: self.hint(Hint::Absent), ..Fault::new("the key does not exist") }
+    }
+
+    /// Ties a hint to the fields that have the same type as this one, and are null in the same way.
+    pub(super) fn hint(&self, hint: Hint) -> Option<(Hint, u64)> {
+        if hint == Hint::ExactNames {
+            return Some((hint, hash((self.place, &self.path))));
+        }
+        self.is_null().then(|| (hint, hash((self.place, self.stored(), self.member.is_some(), self.is_empty()))))
+    }
+
+    pub(super) fn has(&self, hint: Hint) -> bool {
+        !self.hints.is_empty() && self.hint(hint).is_some_and(|hint| self.hints.contains(&hint))
+    }
+
+    pub(super) fn is_inner_key(&self) -> bool {
+        self.depth > 0 && self.tree.is_some()
     }
 
     /// The value of the key. Other APIs store a directory as an empty key, so that hides no object.
-    fn stored(&self) -> Option<&'a [u8]> {
+    pub(super) fn stored(&self) -> Option<&'a [u8]> {
         let value = &self.tree?.get(&self.path)?.value[..];
-        let is_directory = value.is_empty() && self.member.as_ref().is_some_and(Value::is_object);
+        let is_directory = value.is_empty() && matches!(self.member, Some(Document::Object(_)));
         (!is_directory).then_some(value)
     }
 
-    fn text(&self) -> Result<Cow<'_, str>, Fault> {
+    pub(super) fn text(&self) -> Result<&str, Fault> {
         match (self.stored(), &self.member) {
             (Some(bytes), _) => {
                 let text = std::str::from_utf8(bytes).map_err(|_| Fault::new("the value is not UTF-8"))?;
-                Ok(Cow::Borrowed(text.strip_prefix('\u{feff}').unwrap_or(text)))
+                Ok(text.strip_prefix('\u{feff}').unwrap_or(text))
             }
-            (None, Some(Value::String(text))) => Ok(Cow::Borrowed(text.as_str())),
-            (None, Some(json @ (Value::Bool(_) | Value::Number(_)))) => Ok(Cow::Owned(json.to_string())),
+            (None, Some(Document::Scalar(_, text))) => Ok(text),
             (None, Some(_)) => Err(Fault::new("the JSON does not fit the type")),
-            (None, None) => Err(Fault::absent()),
+            (None, None) => Err(self.absent()),
         }
     }
 
-    fn is_blank(&self) -> bool {
+    pub(super) fn is_blank(&self) -> bool {
         self.stored().is_some() && self.text().is_ok_and(|text| text.trim().is_empty())
     }
 
+    pub(super) fn is_null(&self) -> bool {
+        match self.stored() {
+            Some(_) => self.text().is_ok_and(|text| matches!(text.trim(), "" | "null")),
+            None => matches!(self.member, None | Some(Document::Null)),
+        }
+    }
+
+    /// Whether the field is null, and has only directories below it.
+    pub(super) fn is_empty(&self) -> bool {
+        let mut seen = BTreeSet::new();
+        let is_absent = |name| self.depth < DEPTH_MAX && self.child(Some(name), Some(name), None).has(Hint::Absent);
+        self.is_null() && self.names().filter(|name| seen.insert(*name)).all(is_absent)
+    }
+
     /// A missing or empty key is null.
-    fn json(&self) -> Result<Value, Fault> {
+    pub(super) fn json(&self) -> Result<Document, Fault> {
+        if self.is_null() {
+            return Ok(Document::Null);
+        }
         let mut json = self.member.clone().unwrap_or_default();
-        if self.is_blank() {
-            json = Value::Null;
-        } else if self.stored().is_some() {
-            merge(&mut json, serde_json::from_str(&self.text()?)?);
+        if self.stored().is_some() {
+            json.merge(Document::parse(self.text()?)?);
         }
         Ok(json)
     }
 
-    /// The names of the keys below, without Consul's folders.
-    fn names(&self) -> BTreeSet<&'a str> {
-        let Some(tree) = self.tree else { return BTreeSet::new() };
-        let prefix = self.below("");
-        let later = tree.kvs.range(Bytes::from(prefix.clone())..);
+    /// The JSON for a struct or a collection. A string in a document may hold it.
+    pub(super) fn container(&self) -> Result<Document, Fault> {
+        match self.json()? {
+            _ if self.is_only_text => Err(Fault::new("expected a value")),
+            Document::Scalar(_, text) if self.stored().is_none() && text.trim_start().starts_with(['[', '{']) => {
+                Ok(Document::parse(&text)?)
+            }
+            json => Ok(json),
+        }
+    }
+
+    /// The next segment of each key below, without Consul's folders.
+    pub(super) fn names(&self) -> impl Iterator<Item = &'a str> + use<'a> {
+        let prefix = Bytes::from(self.below(""));
+        let (later, length) = (self.tree.map(|tree| tree.kvs.range(prefix.clone()..)), prefix.len());
         later
-            .take_while(|(key, _)| key.starts_with(prefix.as_bytes()))
+            .unwrap_or_default()
+            .take_while(move |(key, _)| key.starts_with(&prefix))
             .filter(|(key, kv)| !(key.ends_with(b"/") && kv.value.is_empty()))
-            .filter_map(|(key, _)| std::str::from_utf8(&key[prefix.len()..]).ok()?.split('/').next())
-            .filter(|name| self.hints.get(&self.below(name)) != Some(&Hint::Absent))
-            .collect()
+            .filter_map(move |(key, _)| std::str::from_utf8(&key[length..]).ok()?.split('/').next())
     }
 
     fn below(&self, name: &str) -> String {
         format!("{}/{name}", self.path.trim_end_matches('/'))
     }
 
-    fn child(&self, name: &str, member: Option<Value>) -> Self {
-        Self { tree: self.tree, hints: self.hints, path: self.below(name), member, depth: self.depth + 1 }
+    /// An item of a collection has no `field`, and a part of a document has no `key`.
+    fn child(&self, field: Option<&str>, key: Option<&str>, member: Option<Document>) -> Self {
+        Self {
+            tree: key.and(self.tree),
+            hints: self.hints,
+            path: key.map_or_else(|| self.path.clone(), |name| self.below(name)),
+            member,
+            depth: self.depth + 1,
+            place: hash((self.place, field)),
+            is_only_text: false,
+        }
     }
 
-    fn part(&self, json: Value) -> Self {
-        Self { tree: None, hints: self.hints, path: self.path.clone(), member: Some(json), depth: self.depth + 1 }
-    }
-
-    /// The names and values of the keys below, and of the other members of the object.
-    fn entries(&self) -> Result<Vec<(Self, Self)>, Fault> {
-        let mut members = match self.json()? {
-            Value::Object(members) => members,
-            Value::Null => Map::new(),
+    /// The names and values of the keys below, and of the other members of the object. Only a struct has `fields`.
+    pub(super) fn entries(&self, fields: &[&str], is_uniform: bool) -> Result<Vec<(Self, Self)>, Fault> {
+        let (order, mut members): (Vec<String>, BTreeMap<String, Document>) = match self.container()? {
+            Document::Object(members) => members.into_iter().map(|member| (member.0.clone(), member)).unzip(),
+            Document::Null => Default::default(),
             _ => return Err(Fault::new("expected a JSON object")),
         };
-        let entry = |name: &str| (self.part(Value::from(name)), self.child(name, members.remove(name)));
-        let mut entries: Vec<_> = self.names().into_iter().map(entry).collect();
-        entries.extend(members.into_iter().map(|(name, json)| (self.part(Value::String(name)), self.part(json))));
+        let keys = spellings(fields, self.names());
+        let in_document = spellings(fields, order.iter().map(String::as_str));
+        let (mut entries, mut seen) = (Vec::new(), BTreeSet::new());
+        let names = keys.keys().copied().chain(order.iter().map(|name| declared(fields, name)));
+        for name in names.filter(|name| seen.insert(*name)) {
+            let member = in_document.get(name).and_then(|spelling| members.remove(*spelling));
+            let value = self.child((!is_uniform).then_some(name), keys.get(name).copied(), member);
+            if !value.has(Hint::Absent) && !value.has(Hint::Unset) {
+                entries.push((self.child(None, None, Some(Document::text(name))), value));
+            }
+        }
         Ok(entries)
     }
-}
 
-fn merge(base: &mut Value, over: Value) {
-    match (base, over) {
-        (Value::Object(base), Value::Object(over)) => {
-            for (name, json) in over {
-                merge(base.entry(name).or_insert(Value::Null), json);
+    /// The items of the array, which keys may replace. Without an array, the keys below are the items.
+    pub(super) fn items(&self, is_uniform: bool) -> Result<Vec<Self>, Fault> {
+        let names: BTreeSet<&str> = self.names().collect();
+        let item = |name: &str, member| self.child((!is_uniform).then_some(name), names.get(name).copied(), member);
+        match self.container()? {
+            Document::Array(items) => {
+                Ok(items.into_iter().enumerate().map(|(at, member)| item(&at.to_string(), Some(member))).collect())
             }
-        }
-        (base, over) => *base = over,
-    }
-}
-
-impl IntoDeserializer<'_, Fault> for Field<'_> {
-    type Deserializer = Self;
-
-    fn into_deserializer(self) -> Self {
-        self
-    }
-}
-
-macro_rules! scalars {
-    ($($method:ident => $visit:ident,)*) => {$(
-        fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
-            self.read(|| match self.text()?.trim().to_ascii_lowercase().parse() {
-                Ok(value) => visitor.$visit(value),
-                Err(_) => Err(de::Error::invalid_type(Unexpected::Unit, &visitor)),
-            })
-        }
-    )*};
-}
-
-macro_rules! same_as {
-    ($($method:ident($($argument:ty),*) => $other:ident,)*) => {$(
-        fn $method<V: Visitor<'de>>(self, $(_: $argument,)* visitor: V) -> Result<V::Value, Fault> {
-            self.$other(visitor)
-        }
-    )*};
-}
-
-impl<'de> Deserializer<'de> for Field<'_> {
-    type Error = Fault;
-
-    scalars! {
-        deserialize_i64 => visit_i64,
-        deserialize_u64 => visit_u64,
-        deserialize_i128 => visit_i128,
-        deserialize_u128 => visit_u128,
-        deserialize_f64 => visit_f64,
-    }
-
-    same_as! {
-        deserialize_i8() => deserialize_i64,
-        deserialize_i16() => deserialize_i64,
-        deserialize_i32() => deserialize_i64,
-        deserialize_u8() => deserialize_u64,
-        deserialize_u16() => deserialize_u64,
-        deserialize_u32() => deserialize_u64,
-        deserialize_f32() => deserialize_f64,
-        deserialize_char() => deserialize_str,
-        deserialize_string() => deserialize_str,
-        deserialize_identifier() => deserialize_str,
-        deserialize_byte_buf() => deserialize_bytes,
-        deserialize_ignored_any() => deserialize_unit,
-        deserialize_unit_struct(&'static str) => deserialize_unit,
-        deserialize_tuple(usize) => deserialize_seq,
-        deserialize_tuple_struct(&'static str, usize) => deserialize_seq,
-    }
-
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
-        if !self.names().is_empty() || (self.stored().is_none() && self.member.is_none()) {
-            return self.deserialize_map(visitor);
-        }
-        match self.json() {
-            Ok(json) if !self.is_blank() => self.read(|| Ok(json.deserialize_any(visitor)?)),
-            _ => self.deserialize_str(visitor),
-        }
-    }
-
-    fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
-        self.read(|| match self.text()?.trim().to_ascii_lowercase().as_str() {
-            "true" | "yes" | "on" | "1" => visitor.visit_bool(true),
-            "false" | "no" | "off" | "0" => visitor.visit_bool(false),
-            _ => Err(Fault::new("expected a boolean")),
-        })
-    }
-
-    fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
-        self.read(|| {
-            // The parser of JSON has lost the spelling of a number such as 1.10.
-            if self.stored().is_none() && self.member.as_ref().is_some_and(Value::is_f64) {
-                return Err(Fault::new("expected a string in quotes"));
+            Document::Null => {
+                let mut sorted: Vec<&str> = names.iter().copied().collect();
+                sorted.sort_by_key(|name| name.parse::<u64>().ok());
+                Ok(sorted.into_iter().map(|name| item(name, None)).filter(|item| !item.has(Hint::Absent)).collect())
             }
-            visitor.visit_str(&self.text()?)
-        })
-    }
-
-    fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
-        self.read(|| match self.stored() {
-            Some(bytes) => visitor.visit_bytes(bytes),
-            None => Ok(self.member.clone().ok_or_else(Fault::absent)?.deserialize_bytes(visitor)?),
-        })
-    }
-
-    fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
-        visitor.visit_unit()
-    }
-
-    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
-        if !self.names().is_empty() || !self.json().is_ok_and(|json| json.is_null()) {
-            return visitor.visit_some(self);
+            _ => Err(Fault::new("expected a JSON array")),
         }
-        if self.stored().is_none_or(<[u8]>::is_empty) || self.hints.get(&self.path) == Some(&Hint::Null) {
-            return visitor.visit_none();
-        }
-        // Only a string keeps white space or the text `null`.
-        visitor.visit_some(self).map_err(|fault| Fault { hint: Some(Hint::Null), ..fault })
-    }
-
-    fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &'static str, visitor: V) -> Result<V::Value, Fault> {
-        visitor.visit_newtype_struct(self)
-    }
-
-    fn deserialize_struct<V: Visitor<'de>>(
-        self,
-        _: &'static str,
-        _: &'static [&'static str],
-        visitor: V,
-    ) -> Result<V::Value, Fault> {
-        let is_field_key = self.depth > 0 && self.tree.is_some();
-        if is_field_key && self.names().is_empty() && self.json().is_ok_and(|json| json.is_null()) {
-            return self.read(|| Err(Fault::absent()));
-        }
-        self.deserialize_map(visitor)
-    }
-
-    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
-        self.read(|| MapDeserializer::<_, Fault>::new(self.entries()?.into_iter()).deserialize_any(visitor))
-    }
-
-    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
-        self.read(|| {
-            let mut names: Vec<&str> = self.names().into_iter().collect();
-            names.sort_by_key(|name| name.parse::<u64>().ok());
-            let items: Vec<Self> = match self.json()? {
-                Value::Array(items) if names.is_empty() => items.into_iter().map(|item| self.part(item)).collect(),
-                Value::Array(_) | Value::Null => names.into_iter().map(|name| self.child(name, None)).collect(),
-                _ => return Err(Fault::new("expected a JSON array")),
-            };
-            SeqDeserializer::<_, Fault>::new(items.into_iter()).deserialize_any(visitor)
-        })
-    }
-
-    fn deserialize_enum<V: Visitor<'de>>(
-        self,
-        _: &'static str,
-        _: &'static [&'static str],
-        visitor: V,
-    ) -> Result<V::Value, Fault> {
-        self.read(|| match self.entries() {
-            Ok(entries) if entries.len() > 1 => Err(Fault::new("expected the keys of one variant")),
-            Ok(entries) if entries.len() == 1 => {
-                visitor.visit_enum(MapAccessDeserializer::new(MapDeserializer::<_, Fault>::new(entries.into_iter())))
-            }
-            _ => visitor.visit_enum(de::value::StrDeserializer::<Fault>::new(self.text()?.trim().trim_matches('"'))),
-        })
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use serde::Deserialize;
+fn hash(value: impl Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
+}
 
-    use crate::{Revision, Tree};
-
-    #[derive(Debug, Default, PartialEq, Deserialize)]
-    #[serde(default)]
-    struct Settings {
-        name: String,
-        on: bool,
-        pool: Option<Pool>,
-        ports: Vec<u16>,
-        mode: Option<Mode>,
+/// The field that a stored name stands for, or else that name.
+fn declared<'a>(fields: &[&'a str], name: &'a str) -> &'a str {
+    let letters =
+        |name: &'a str| name.chars().filter(|letter| !matches!(letter, '-' | '_')).flat_map(char::to_lowercase);
+    if fields.contains(&name) {
+        return name;
     }
+    fields.iter().copied().find(|field| letters(field).eq(letters(name))).unwrap_or(name)
+}
 
-    #[derive(Debug, PartialEq, Deserialize)]
-    struct Pool {
-        size: u8,
-    }
-
-    #[derive(Debug, PartialEq, Deserialize)]
-    enum Mode {
-        Fast,
-    }
-
-    fn parse(kvs: &[(&str, &str)]) -> crate::Result<Settings> {
-        Tree::new(Revision(1), kvs.iter().copied()).parse("/c")
-    }
-
-    #[test]
-    fn the_type_decides_how_keys_and_documents_are_read() {
-        let pool = Some(Pool { size: 7 });
-        let expected = Settings { name: "007".into(), on: true, pool, ports: vec![2, 1], mode: Some(Mode::Fast) };
-        let common = [("/c", ""), ("/c/name", "\u{feff}007"), ("/c/on", "True\r\n"), ("/c/mode", "Fast"), ("/c2", "")];
-        for rest in [
-            [("/c/pool/size", " 007\n"), ("/c/ports/10", "1"), ("/c/ports/9", "2")],
-            [("/c/pool", r#"{"size": 7}"#), ("/c/ports", "[2, 1]"), ("/c/pool-other", "{")],
-        ] {
-            assert_eq!(parse(&[&common[..], &rest[..]].concat()).unwrap(), expected);
-        }
-        assert_eq!(parse(&[]).unwrap(), Settings::default());
-        assert!(parse(&[("/c", "\u{feff}{\"on\": true}")]).unwrap().on);
-    }
-
-    #[test]
-    fn keys_override_a_document() {
-        let document = ("/c", r#"{"name": "a", "on": false, "pool": {"size": "4"}}"#);
-        let read = parse(&[document, ("/c/", ""), ("/c/on", "YES"), ("/c/pool", ""), ("/c/name/x", "1")]).unwrap();
-        assert_eq!(read, Settings { name: "a".into(), on: true, pool: Some(Pool { size: 4 }), ..Settings::default() });
-    }
-
-    #[test]
-    fn nulls_and_folders_are_no_values() {
-        for kv in [
-            ("/c", r#"{"pool": null, "ports": null}"#),
-            ("/c/pool", ""),
-            ("/c/pool", "null"),
-            ("/c/pool/", ""),
-            ("/c/ports", ""),
-            ("/c/mode", ""),
-            ("/c/on/x", "1"),
-        ] {
-            assert_eq!(parse(&[kv]).unwrap(), Settings::default(), "{kv:?}");
+/// The stored name of each field: the declared spelling, or else the first in byte order.
+fn spellings<'a, 'b: 'a>(fields: &[&'a str], names: impl Iterator<Item = &'b str>) -> BTreeMap<&'a str, &'b str> {
+    let mut chosen = BTreeMap::new();
+    for name in names {
+        let field = declared(fields, name);
+        let best = chosen.entry(field).or_insert(name);
+        if (name != field, name) < (*best != field, *best) {
+            *best = name;
         }
     }
-
-    #[test]
-    fn an_error_names_the_key_but_no_value() {
-        for (key, value) in [
-            ("/c/pool/size", "4711"),
-            ("/c/on", "4711"),
-            ("/c", "4711"),
-            ("/c", r#"{"name": 4711.10}"#),
-            ("/c/mode", "4711"),
-            ("/c/pool", r#"{"size": "4711"}"#),
-            ("/c/ports", "[4711"),
-        ] {
-            let error = parse(&[(key, value)]).unwrap_err().to_string();
-            assert!(error.contains(&format!("at {key}:")) && !error.contains("4711"), "{error}");
-        }
-    }
+    chosen
 }

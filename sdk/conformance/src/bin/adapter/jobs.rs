@@ -10,31 +10,37 @@ use std::time::Duration;
 use futures::channel::mpsc;
 use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt as _};
-use quorate::{Client, Error, Job, Leadership, LockGuard, Result};
+use quorate::{Client, Fence, Job, Leadership, LockGuard, Result};
 use serde_json::{Value, json};
-use tokio::sync::Semaphore;
+use tokio::sync::Mutex;
 
 use crate::handles::Resource;
 use crate::json::invalid;
 use crate::ops::{Outcome, opened};
 use crate::request::{Every, Lead, Once};
 
+/// A step that the runner asks of a running work.
+pub enum Order {
+    Finish { fails: bool },
+    Write { key: String, is_fenced: bool, hides: bool },
+}
+
 pub struct Work {
+    client: Client,
     events: mpsc::UnboundedSender<Result<Value>>,
-    /// Has one permit for each `finish`, and is closed at the end of stdin.
-    finishes: Semaphore,
-    fails: AtomicBool,
+    /// Is closed at the end of stdin.
+    orders: mpsc::UnboundedSender<Order>,
+    ordered: Mutex<mpsc::UnboundedReceiver<Order>>,
     runs: AtomicBool,
 }
 
 impl Work {
-    pub fn finish(&self, fail: bool) {
-        self.fails.store(fail, Ordering::SeqCst);
-        self.finishes.add_permits(1);
+    pub fn order(&self, order: Order) {
+        let _ = self.orders.unbounded_send(order);
     }
 
     pub fn finish_for_ever(&self) {
-        self.finishes.close();
+        self.orders.close_channel();
     }
 
     pub fn is_running(&self) -> bool {
@@ -45,29 +51,46 @@ impl Work {
         let _ = self.events.unbounded_send(event);
     }
 
-    async fn run(&self, began: Value, signal: impl Future) -> Result<()> {
+    async fn run(&self, began: Value, fence: Fence, signal: impl Future) -> Result<()> {
         self.runs.store(true, Ordering::SeqCst);
         self.emit(Ok(began));
         let report_signal = async {
             signal.await;
             self.emit(Ok(json!({"event": "cancelled"})));
-            std::future::pending::<()>().await;
+            std::future::pending().await
         };
-        tokio::select! {
-            () = report_signal => {}
-            finish = self.finishes.acquire() => if let Ok(permit) = finish {
-                permit.forget();
-            },
-        }
+        let result = tokio::select! {
+            biased;
+            never = report_signal => never,
+            result = self.obey(fence) => result,
+        };
         self.runs.store(false, Ordering::SeqCst);
-        if self.fails.load(Ordering::SeqCst) { Err(invalid("the runner has made the work fail")) } else { Ok(()) }
+        result
+    }
+
+    async fn obey(&self, fence: Fence) -> Result<()> {
+        let mut ordered = self.ordered.lock().await;
+        loop {
+            match ordered.next().await {
+                None | Some(Order::Finish { fails: false }) => return Ok(()),
+                Some(Order::Finish { fails: true }) => return Err(invalid("the runner has made the work fail")),
+                Some(Order::Write { key, is_fenced, hides }) => {
+                    let put = self.client.put(key, "1");
+                    let put = if is_fenced { put.fence(fence.clone()) } else { put };
+                    let written = put.await;
+                    self.emit(Ok(json!({"event": if written.is_ok() { "wrote" } else { "failed" }})));
+                    written.map_err(|error| if hides { invalid("the work cannot go on") } else { error })?;
+                }
+            }
+        }
     }
 }
 
 /// The result of `call` is the last event.
-fn start(call: impl FnOnce(Arc<Work>) -> BoxFuture<'static, Result<Value>>) -> Outcome {
+fn start(client: &Client, call: impl FnOnce(Arc<Work>) -> BoxFuture<'static, Result<Value>>) -> Outcome {
     let (events, emitted) = mpsc::unbounded();
-    let work = Arc::new(Work { events, finishes: Semaphore::new(0), fails: false.into(), runs: false.into() });
+    let (orders, ordered) = mpsc::unbounded();
+    let work = Arc::new(Work { client: client.clone(), events, orders, ordered: ordered.into(), runs: false.into() });
     let resource = Resource::Job(Arc::clone(&work));
     let calling = stream::once(call(Arc::clone(&work))).filter_map(move |last| {
         work.emit(last);
@@ -89,21 +112,26 @@ pub fn once(client: &Client, Once { name, slot, record, ttl_ms }: Once) -> Outco
     if record.as_deref() == Some("after") {
         job = job.record_after();
     }
-    start(|work| {
+    start(client, |work| {
         Box::pin(async move {
-            let run = async move |guard: &LockGuard, slot: i64| work.run(began(guard, slot), guard.lost()).await;
+            let run = async move |guard: &LockGuard, slot: i64| {
+                work.run(began(guard, slot), guard.into(), guard.lost()).await
+            };
             job.once(slot, run).await.map(|ran| json!({"event": "done", "ran": ran}))
         })
     })
 }
 
-pub fn every(client: &Client, Every { name, period_ms, ttl_ms }: Every) -> Outcome {
+pub fn every(client: &Client, Every { name, period_ms, steered, ttl_ms }: Every) -> Outcome {
     let job = job(client, name, ttl_ms);
-    start(|work| {
+    start(client, |work| {
         Box::pin(async move {
             let run = async move |guard: &LockGuard, slot: i64| {
+                if steered == Some(true) {
+                    return work.run(began(guard, slot), guard.into(), guard.lost()).await;
+                }
                 work.emit(Ok(began(guard, slot)));
-                Ok::<(), Error>(())
+                Ok(())
             };
             job.every(Duration::from_millis(period_ms), run).await.map(|()| json!({"event": "done"}))
         })
@@ -115,11 +143,11 @@ pub fn lead(client: &Client, Lead { name, value, ttl_ms }: Lead) -> Outcome {
     if let Some(ttl_ms) = ttl_ms {
         election = election.ttl(Duration::from_millis(ttl_ms));
     }
-    start(|work| {
+    start(client, |work| {
         Box::pin(async move {
             let run = async move |leadership: &Leadership| {
                 let began = json!({"event": "began", "token": leadership.term().to_string()});
-                work.run(began, leadership.lost()).await
+                work.run(began, leadership.into(), leadership.lost()).await
             };
             election.lead(value.0, run).await.flatten().map(|()| json!({"event": "done"}))
         })

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use tokio_stream::wrappers::WatchStream;
 
 use crate::handles::{Events, Handles, Resource, wrong_handle};
-use crate::jobs;
+use crate::jobs::{self, Order};
 use crate::json::{self, invalid};
 use crate::request::{self, Decimal, Hex, Op, Settings, TxnOp};
 
@@ -81,6 +81,7 @@ impl Adapter {
             | Op::ReportFailure { handle, .. }
             | Op::Http { handle, .. }
             | Op::Finish { handle, .. }
+            | Op::Write { handle, .. }
             | Op::Pick { handle, .. } => apply(&*self.handles.get(handle)?, op).await?,
             Op::Lock(request) => return self.lock(request).await,
             Op::TestServer => return test_server().await,
@@ -234,7 +235,10 @@ async fn apply(resource: &Resource, op: Op) -> Result<Value> {
             let value = configuration.get();
             return Ok(json!({"name": value.name, "size": value.size, "stale": configuration.stale().is_some()}));
         }
-        (Resource::Job(work), Op::Finish { fail, .. }) => work.finish(fail == Some(true)),
+        (Resource::Job(work), Op::Finish { fail, .. }) => work.order(Order::Finish { fails: fail == Some(true) }),
+        (Resource::Job(work), Op::Write { key, fenced, hide, .. }) => {
+            work.order(Order::Write { key, is_fenced: fenced == Some(true), hides: hide == Some(true) });
+        }
         (Resource::Service(instances, _), Op::ReportFailure { instance, .. }) => instances.report_failure(&instance),
         (Resource::Service(instances, caller), Op::Http { method, path, body, .. }) => {
             let url = format!("http://{}{path}", instances.service());

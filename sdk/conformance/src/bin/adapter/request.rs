@@ -47,6 +47,7 @@ pub enum Op {
     Every(Every),
     Lead(Lead),
     Finish { handle: u64, fail: Option<bool> },
+    Write { handle: u64, key: String, fenced: Option<bool>, hide: Option<bool> },
     TestServer,
     Close { handle: u64 },
     Cancel { call: u64 },
@@ -134,6 +135,7 @@ pub struct Once {
 pub struct Every {
     pub name: String,
     pub period_ms: u64,
+    pub steered: Option<bool>,
     pub ttl_ms: Option<u64>,
 }
 
