@@ -12,10 +12,12 @@ mod holds;
 mod jobs;
 mod key_forms;
 mod keys;
+mod last_run;
 mod leases;
 mod locks;
 mod loss;
 mod outages;
+mod outlast;
 mod shutdown;
 mod test_server;
 mod watches;
@@ -41,6 +43,8 @@ macro_rules! case {
 
 /// Long cases come first, so that the run does not end with one of them alone.
 pub static CASES: &[Case] = &[
+    case!("outlast-long", "16, 17, 19, 22, 23", outlast::long),
+    case!("outlast-middle", "16, 17, 19, 22, 23", outlast::middle),
     case!("moving-instance", "17, 18", discovery::moving_instance),
     case!("outage", "21, 22", outages::outage),
     case!("thin-link", "5, 16", endpoints::thin_link),
@@ -59,7 +63,10 @@ pub static CASES: &[Case] = &[
     case!("certificates", "6", access::certificates),
     case!("configuration", "21, 23", configuration::configuration),
     case!("key-forms", "6", key_forms::key_forms),
+    case!("outlast-short", "16, 17, 19, 22, 23", outlast::short),
+    case!("other-cluster", "21, 23", copies::other_cluster),
     case!("jobs", "22", jobs::jobs),
+    case!("last-run", "22", last_run::last_run),
     case!("restore", "15, 16, 17, 19", history::restore),
     case!("live-set", "19, 20, 21, 24", discovery::live_set),
     case!("queue-position", "5, 9", locks::queue_position),

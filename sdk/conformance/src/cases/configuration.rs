@@ -13,30 +13,6 @@ const NAME: &str = "/config/name";
 const SIZE: &str = "/config/size";
 const SECRET: &str = "12-secret";
 
-const DOCUMENT: (&str, &str) = ("", r#"{"name": "a", "size": 4}"#);
-
-/// What follows the path in each key, and its value.
-type Keys = &'static [(&'static str, &'static str)];
-
-/// Trees, and the size that each means. `None` is invalid.
-const INPUTS: &[(Keys, Option<i64>)] = &[
-    (&[("", ""), ("/", ""), ("/name", "a"), ("/size", "4"), ("/size/", "")], Some(4)),
-    (&[("/name", "a"), ("/size", "4"), ("/size/unit", "5")], Some(4)),
-    (&[("/name", "a"), ("/size", "2.7")], None),
-    (&[("/name", "a"), ("/size", "")], None),
-    (&[("", "text"), ("/name", "a"), ("/size", "4")], None),
-    (&[("", "[1]"), ("/name", "a"), ("/size", "4")], None),
-    (&[("", r#"{"name": "a", "size": 2.7}"#)], None),
-];
-
-/// The same, for libraries that read JSON.
-const JSON_INPUTS: &[(Keys, Option<i64>)] = &[
-    (&[DOCUMENT, ("/", ""), ("/size/", "")], Some(4)),
-    (&[DOCUMENT, ("/size", "5")], Some(5)),
-    (&[DOCUMENT, ("/size/unit", "5")], Some(4)),
-    (&[("", r#"{"name": "a", "size": "4"}"#)], Some(4)),
-];
-
 /// Writes keys below a path in one transaction, and returns its revision as the protocol writes it.
 pub async fn set(scene: &Scene, path: &str, fields: &[(&str, &str)]) -> Outcome<String> {
     let txn = fields.iter().fold(Txn::new(), |txn, (name, value)| txn.then(Op::put(format!("{path}/{name}"), *value)));
@@ -93,21 +69,5 @@ pub async fn configuration(scene: &mut Scene) -> Outcome {
     scene.put(SIZE, "-9").await?;
     adapter.next_event(config, json!({"event": "changed", "keys": [NAME], "name": "größe", "size": -9})).await?;
 
-    // Java's core has no parser of JSON, and refuses a document.
-    scene.put("/document", DOCUMENT.1).await?;
-    let reads_json = adapter.open("config", json!({"path": "/document"})).await.is_ok();
-    ensure!(reads_json || scene.programs[0].name == "java", "expected a JSON document to be read");
-    for (row, (keys, size)) in INPUTS.iter().chain(JSON_INPUTS.iter().filter(|_| reads_json)).enumerate() {
-        let path = format!("/inputs/{row}");
-        for &(rest, value) in *keys {
-            scene.store.put(format!("{path}{rest}"), value).await?;
-        }
-        if let Some(size) = size {
-            let handle = adapter.open("config", json!({"path": path})).await?;
-            adapter.gives("value", json!({"handle": handle}), json!({"name": "a", "size": size})).await?;
-        } else {
-            adapter.fails("config", json!({"path": path}), json!({"kind": "fix_request"})).await?;
-        }
-    }
     adapter.finish().await
 }

@@ -3,12 +3,13 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use quorate_tests::cluster::Cluster;
 use serde_json::{Value, json};
 
 use super::configuration::set;
 use super::discovery::{instance, put_instance, until_instances};
 use super::outages::until_state;
-use crate::check::{Outcome, ensure, hex, same};
+use crate::check::{Outcome, ensure, eventually, hex, same};
 use crate::driver::Adapter;
 use crate::proxy::ALL_PORTS;
 use crate::scene::{LONG_CALL_MS, LONG_TTL_MS, Scene, connect, kv_json};
@@ -25,12 +26,7 @@ pub async fn copies(scene: &mut Scene) -> Outcome {
     let first = scene.connect_with(&[("QUORATE_CACHE_DIR", &shown)], Some(LONG_CALL_MS)).await?;
     let last = store_copies(scene, first, &folder).await?;
 
-    // The cluster that returns is another one, with lower revisions.
-    scene.proxy.take_down(&ALL_PORTS).await?;
-    cluster.kill(0);
-    std::fs::remove_dir_all(&cluster.places[0].data)?;
-    cluster.run_all().await;
-    scene.store = cluster.client().await;
+    replace_cluster(scene, &mut cluster).await?;
     let reversed: Vec<&str> = scene.proxy.addresses.iter().rev().map(String::as_str).collect();
     let endpoints = reversed.join(",");
     let variables = [("QUORATE_CACHE_DIR", &*shown), ("QUORATE_ENDPOINTS", &*endpoints)];
@@ -48,6 +44,50 @@ pub async fn copies(scene: &mut Scene) -> Outcome {
     adapter.call("service", json!({"service": scene.service})).await?;
     adapter.disconnect().await?;
     adapter.logs_once(&shown).await?;
+    adapter.finish().await
+}
+
+/// Begins an outage. The cluster that returns is another one, with lower revisions.
+async fn replace_cluster(scene: &mut Scene, cluster: &mut Cluster) -> Outcome {
+    scene.proxy.take_down(&ALL_PORTS).await?;
+    cluster.kill(0);
+    std::fs::remove_dir_all(&cluster.places[0].data)?;
+    cluster.run_all().await;
+    scene.store = cluster.client().await;
+    Ok(())
+}
+
+/// An empty cluster takes the address of the first one.
+pub async fn other_cluster(scene: &mut Scene) -> Outcome {
+    let mut cluster = scene.own_members(1, &[]).await?;
+    let folder = cluster.dir().join("copies").display().to_string();
+    let adapter = scene.connect_with(&[("QUORATE_CACHE_DIR", &folder)], Some(LONG_CALL_MS)).await?;
+    let mut configs = Vec::new();
+    for path in [TYPED, "/mended"] {
+        set(scene, path, &[("name", "first"), ("size", "1")]).await?;
+        configs.push(adapter.open("config", json!({"path": path})).await?);
+    }
+    replace_cluster(scene, &mut cluster).await?;
+    scene.proxy.heal();
+    for config in &configs {
+        adapter.later_event(*config, json!({"event": "invalid"})).await?;
+    }
+    let warns =
+        || eventually("a warning of another cluster", async || Ok(!adapter.logged("another cluster").is_empty()));
+    warns().await?;
+    // The same values count as well.
+    set(scene, "/mended", &[("name", "first"), ("size", "1")]).await?;
+    adapter.until("value", json!({"handle": configs[1]}), json!({"stale": false})).await?;
+    adapter.gives("value", json!({"handle": configs[0]}), json!({"name": "first", "stale": true})).await?;
+    adapter.disconnect().await?;
+
+    adapter.forget_log();
+    connect(&adapter, Some(LONG_CALL_MS)).await?;
+    adapter.fails("config", json!({"path": TYPED}), json!({"kind": "fix_request"})).await?;
+    warns().await?;
+    scene.put("/mended/size", "large").await?;
+    let config = adapter.open("config", json!({"path": "/mended"})).await?;
+    adapter.gives("value", json!({"handle": config}), json!({"size": 1})).await?;
     adapter.finish().await
 }
 

@@ -11,13 +11,17 @@ use crate::driver::Adapter;
 use crate::proxy::{Message, Verdict, refusal};
 use crate::scene::{LONG_TTL_MS, Scene};
 
+/// The warning of an object that the program has not closed.
+pub const ENDED: &str = "has ended for good";
+
 pub async fn jobs(scene: &mut Scene) -> Outcome {
     let adapter = scene.connect().await?;
+    // This comes before all faults, because a leader whose work fails soon after one campaigns again.
+    lead(scene, &adapter).await?;
     at_most_once(scene, &adapter).await?;
     at_least_once(scene, &adapter).await?;
     doubtful_records(scene, &adapter).await?;
     every(scene, &adapter).await?;
-    lead(scene, &adapter).await?;
     adapter.finish().await
 }
 
@@ -41,7 +45,7 @@ pub async fn until_new_slot(adapter: &Adapter, job: u64) -> Outcome {
     Ok(())
 }
 
-fn unix_ms() -> Outcome<i64> {
+pub fn unix_ms() -> Outcome<i64> {
     Ok(SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis().try_into()?)
 }
 
@@ -58,12 +62,12 @@ pub async fn begin(adapter: &Adapter, op: &str, fields: Value) -> Outcome<u64> {
     Ok(job)
 }
 
-async fn completes(adapter: &Adapter, job: u64) -> Outcome {
+pub async fn completes(adapter: &Adapter, job: u64) -> Outcome {
     finish(adapter, job).await?;
     adapter.next_event(job, json!({"event": "done", "ran": true})).await.map(drop)
 }
 
-async fn fails(adapter: &Adapter, job: u64) -> Outcome {
+pub async fn fails(adapter: &Adapter, job: u64) -> Outcome {
     adapter.call("finish", json!({"handle": job, "fail": true})).await?;
     adapter.next_event(job, json!({"event": "error"})).await.map(drop)
 }
@@ -124,10 +128,14 @@ async fn at_least_once(scene: &Scene, adapter: &Adapter) -> Outcome {
     has_record(scene, &name, Some("1")).await
 }
 
+fn writes_slot(message: &Message) -> bool {
+    message.is_write() && String::from_utf8_lossy(&message.payload).contains(".slot")
+}
+
 /// No work runs if the write of its record is not confirmed, or if the record is no number.
 async fn doubtful_records(scene: &Scene, adapter: &Adapter) -> Outcome {
     let (name, record) = (scene.key("doubtful"), scene.key("doubtful.slot"));
-    scene.proxy.inject_next(Message::is_write, [refusal(Kind::RequestExpired, 0)]);
+    scene.proxy.inject_next(writes_slot, [refusal(Kind::RequestExpired, 0)]);
     adapter.next_event(adapter.open("once", once(&name, "1")).await?, json!({"event": "error"})).await?;
     scene.proxy.ensure_injected()?;
 
@@ -142,12 +150,13 @@ async fn every(scene: &Scene, adapter: &Adapter) -> Outcome {
     const DAY_MS: i64 = 86_400_000;
     // The job begins with the current slot, although its record is old and its first write fails.
     scene.put(&scene.key("daily.slot"), "0").await?;
-    scene.proxy.inject_next(Message::is_write, [Verdict::Break]);
+    scene.proxy.inject_next(writes_slot, [Verdict::Break]);
     let before = unix_ms()?;
     let daily = adapter.open("every", json!({"name": scene.key("daily"), "period_ms": DAY_MS})).await?;
     let slot = number(&adapter.next_event(daily, json!({"event": "began"})).await?["slot"])?;
     let is_today = [before, unix_ms()?].iter().any(|now| slot == now - now % DAY_MS);
     ensure!(is_today, "expected the start of the day at {before} as the first slot, but got {slot}");
+    adapter.logs_once("has missed").await?;
     adapter.close(daily).await?;
 
     // Two schedules share one job. Some slots pass while a rival has its lock.
@@ -195,7 +204,10 @@ async fn lead(scene: &Scene, adapter: &Adapter) -> Outcome {
     ensure!(second > ended, "expected a campaign after the work's end at revision {ended}, but got the term {second}");
     finish(adapter, leader).await?;
     adapter.next_event(leader, json!({"event": "done"})).await?;
+    adapter.logs_once(ENDED).await?;
 
+    adapter.forget_log();
     fails(adapter, begin(adapter, "lead", fields).await?).await?;
+    adapter.logs_once(ENDED).await?;
     scene.until_contenders(&name, 0).await
 }

@@ -18,7 +18,7 @@ const UNREACHABLE: &str = "the Quorate cluster is unreachable";
 const REACHABLE: &str = "the Quorate cluster is reachable again";
 /// A client is interrupted after 3 s of failures.
 const LONGER_THAN_GRACE: Duration = Duration::from_millis(3_500);
-/// The outage, the recovery and a lost lock. Java's default logging writes two lines for each.
+/// The outage, the recovery, a lost lock, and the failed run with its causes.
 const LOG_LINES_MAX: usize = 6;
 const PATH: &str = "/alice/config";
 
@@ -96,7 +96,9 @@ pub async fn outage(scene: &mut Scene) -> Outcome {
     same("the changes of state after the recovery", &adapter.events(states).into(), &json!([]))?;
     adapter.logs_once(UNREACHABLE).await?;
     adapter.logs_once(REACHABLE).await?;
-    let lines = adapter.logged("");
+    let mut lines = adapter.logged("");
+    // Java's default logging adds a line before each warning, and a stack trace. A starved job misses slots at any time.
+    lines.retain(|line| ["quorate.Log", "\tat ", "has missed"].iter().all(|text| !line.contains(text)));
     ensure!(lines.len() <= LOG_LINES_MAX, "expected the handles to log nothing about the outage, but got {lines:?}");
     adapter.finish().await
 }
