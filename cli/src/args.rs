@@ -9,8 +9,8 @@ use clap::{Args, Parser, Subcommand};
 
 use crate::commands::{
     agent, at, auth, cert, chaos, compact, completions, demo, diff, doctor, edit, elect, exec, export, history, host,
-    import, kv, lease, lock, manual, member, recover, reload, render, revert, role, serve, service, snapshot, status,
-    token, top, tree, txn, upgrade, user, wait, watch,
+    import, kv, lease, lock, manual, member, once, recover, reload, render, revert, role, serve, service, snapshot,
+    status, token, top, tree, txn, upgrade, user, wait, watch,
 };
 use crate::connection::Connection;
 use crate::failure::{EXIT_CODES, Failure};
@@ -133,6 +133,9 @@ pub enum Command {
     /// Lead an election while a command runs, or show the leader
     #[command(after_help = elect::EXAMPLES)]
     Elect(Box<elect::ElectArgs>),
+    /// Run a command on one host in each period, or show the last run of each job
+    #[command(after_help = once::EXAMPLES)]
+    Once(Box<once::OnceArgs>),
     /// Register instances of services, find them, or take them out of service
     #[command(subcommand, after_help = service::EXAMPLES)]
     Service(service::ServiceCommand),

@@ -25,7 +25,7 @@ Exit codes:
   9    violated: chaos found a broken promise
   10   denied: the credentials are missing or wrong, or a right is missing
   130  interrupted by Ctrl-C
-lock, elect, exec, watch and render --once return the exit code of the command that they ran.";
+lock, elect, once, exec, watch and render --once return the exit code of the command that they ran.";
 
 /// Why a command did not succeed. [`EXIT_CODES`] explains each variant.
 #[derive(Debug, thiserror::Error)]

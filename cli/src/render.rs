@@ -3,6 +3,8 @@
 //! Invariants:
 //! - Scripts rely on the names of JSON fields, so they never change.
 
+use std::time::Duration;
+
 use prost_types::Timestamp;
 use quorate::{KeyValue, LeaseId};
 use serde_json::{Value as Json, json};
@@ -60,12 +62,28 @@ pub fn time(unix_ms: i64) -> String {
     format!("{}.{:03}Z", second.trim_end_matches('Z'), unix_ms.rem_euclid(1000))
 }
 
+/// The two largest units, as in `3h 5m`.
+pub fn age(age: Duration) -> String {
+    match age.as_secs() {
+        s @ 0..60 => format!("{s}s"),
+        s @ 60..3600 => format!("{}m {}s", s / 60, s % 60),
+        s @ 3600..86_400 => format!("{}h {}m", s / 3600, s / 60 % 60),
+        s => format!("{}d {}h", s / 86_400, s / 3600 % 24),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
     use quorate::Revision;
 
     use super::*;
+
+    #[test]
+    fn an_age_has_its_two_largest_units() {
+        let ages = [0, 59, 60, 3599, 3660, 86_399, 90_000].map(|s| age(Duration::from_secs(s)));
+        assert_eq!(ages, ["0s", "59s", "1m 0s", "59m 59s", "1h 1m", "23h 59m", "1d 1h"]);
+    }
 
     #[test]
     fn a_pair_as_json() {

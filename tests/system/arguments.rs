@@ -7,7 +7,7 @@ use std::process::Output;
 
 use crate::support::command;
 
-const VERBS: [&str; 27] = [
+const VERBS: [&str; 28] = [
     "serve",
     "demo",
     "get",
@@ -23,6 +23,7 @@ const VERBS: [&str; 27] = [
     "lease",
     "lock",
     "elect",
+    "once",
     "service",
     "member",
     "status",

@@ -30,6 +30,7 @@ mod follow;
 mod holding;
 mod hosts;
 mod keys;
+mod once;
 mod one_tree;
 mod operations;
 mod recipes;

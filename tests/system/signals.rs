@@ -152,7 +152,8 @@ fn is_stopped(process: Pid) -> bool {
 async fn every_signal_reaches_every_process() {
     let cluster = Cluster::start(1).await;
     let registered = ["service", "register", "web", "w1", "--address", "127.0.0.1", "--port", "80"];
-    for verb in [&["lock", "jobs", "--ttl", "1h"][..], &["elect", "db", "me", "--ttl", "1h"], &registered] {
+    let once = ["once", "job", "--per", "1h", "--ttl", "1h"];
+    for verb in [&["lock", "jobs", "--ttl", "1h"][..], &["elect", "db", "me", "--ttl", "1h"], &registered, &once] {
         let deaf = Deaf::new();
         let (mut child, both) = deaf.start(&cluster, verb).await;
         for (name, sent) in [
@@ -357,7 +358,7 @@ const WAITING: [&str; 7] =
 
 #[tokio::test]
 async fn ctrl_c_ends_a_verb_that_no_member_answers() {
-    for verb in WAITING {
+    for verb in WAITING.into_iter().chain(["once --list", "once a --per 1h --wait 1h -- true"]) {
         let mut command = crate::support::command();
         command.args(verb.split(' '));
         let (child, _connection) = start_unanswered(command).await;

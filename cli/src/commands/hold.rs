@@ -38,7 +38,7 @@ pub use hooks::Hooks;
 pub use program::Program;
 
 /// Before it ends, this process waits at most this long for the release of the hold.
-const RELEASE_WITHIN: Duration = Duration::from_secs(3);
+pub const RELEASE_WITHIN: Duration = Duration::from_secs(3);
 /// If the wait for a hold takes longer, the user learns who has it.
 const EXPLAIN_WAIT_AFTER: Duration = Duration::from_secs(1);
 /// If other processes outlive the command by this time, the user learns their names, because the hold lasts for them too.

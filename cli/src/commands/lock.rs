@@ -6,6 +6,7 @@
 
 mod list;
 
+use std::ffi::OsString;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -121,6 +122,15 @@ async fn hold_lock(
         hold::end(session).await;
         return Err(failure);
     }
+    let ended = args.command.run(environment(&guard, connection), guard.lost(), &mut signals, async || {}).await;
+    let checked = guard.check();
+    let released = guard.release().await;
+    hold::end(session).await;
+    args.command.result(ended?, checked, released)
+}
+
+/// The variables of a command that runs under a lock.
+pub fn environment(guard: &LockGuard, connection: &Connection) -> Vec<(&'static str, OsString)> {
     let [key, token] = LOCK_VARIABLES;
     let mut environment = vec![
         ("QUORATE_LOCK_NAME", environment_value(guard.name())),
@@ -128,11 +138,7 @@ async fn hold_lock(
         (token, guard.token().to_string().into()),
     ];
     environment.extend(connection.environment());
-    let ended = args.command.run(environment, guard.lost(), &mut signals, async || {}).await;
-    let checked = guard.check();
-    let released = guard.release().await;
-    hold::end(session).await;
-    args.command.result(ended?, checked, released)
+    environment
 }
 
 async fn waiting_text(name: &Key, client: &Client) -> Option<String> {

@@ -30,6 +30,7 @@ pub mod lease;
 pub mod lock;
 pub mod manual;
 pub mod member;
+pub mod once;
 pub mod paged;
 pub mod recover;
 pub mod reload;
@@ -83,11 +84,7 @@ pub fn run(cli: Cli) -> Result<(), Failure> {
         Command::Elect(args) => holding(!args.command.is_empty(), global, output, async |connection| {
             elect::run(*args, connection, output).await
         }),
-        Command::Service(ServiceCommand::Register(args)) => {
-            holding(!args.command.is_empty(), global, output, async |connection| {
-                service::register(*args, &connection.client()?, output).await
-            })
-        }
+        Command::Service(ServiceCommand::Register(args)) => run_register(*args, global, output),
         Command::Get(args) => request(global, output, async |client| kv::get(args, client, output).await),
         Command::Put(args) => request(global, output, async |client| kv::put(args, client, output).await),
         Command::Delete(args) => request(global, output, async |client| kv::delete(args, client, output).await),
@@ -103,6 +100,7 @@ pub fn run(cli: Cli) -> Result<(), Failure> {
         Command::History(args) => history::run(args, global, output),
         Command::Diff(args) => diff::run(args, global, output),
         Command::Revert(args) => revert::run(args, global, output),
+        Command::Once(args) => run_once(*args, global, output),
         Command::Exec(args) => run_exec(args, global, output),
         Command::Render(args) => run_render(args, global, output),
         Command::Wait(args) => block_on(until_interrupted(wait::run(args, global, output))),
@@ -135,6 +133,16 @@ fn run_snapshot(verb: SnapshotCommand, global: &Global, output: Output) -> Resul
 
 fn run_watch_command(args: watch::WatchArgs, global: &Global, output: Output) -> Result<(), Failure> {
     holding(true, global, output, async |connection| watch::run_command(args, connection, output).await)
+}
+
+fn run_register(args: service::RegisterArgs, global: &Global, output: Output) -> Result<(), Failure> {
+    holding(!args.command.is_empty(), global, output, async |connection| {
+        service::register(args, &connection.client()?, output).await
+    })
+}
+
+fn run_once(args: once::OnceArgs, global: &Global, output: Output) -> Result<(), Failure> {
+    holding(!args.list, global, output, async |connection| once::run(args, connection, output).await)
 }
 
 fn run_exec(args: exec::ExecArgs, global: &Global, output: Output) -> Result<(), Failure> {

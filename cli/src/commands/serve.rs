@@ -216,9 +216,9 @@ fn settings(args: &ServeArgs, environment: impl Iterator<Item = (OsString, OsStr
     Ok(settings)
 }
 
-/// `quorate lock` and `quorate elect` set these variables for the command that they run, which may be a member.
+/// `quorate lock`, `elect` and `once` set these variables for the command that they run, which may be a member.
 fn is_set_by_hold(name: &str) -> bool {
-    name.starts_with("QUORATE_LOCK_") || name.starts_with("QUORATE_ELECTION_")
+    name.starts_with("QUORATE_LOCK_") || name.starts_with("QUORATE_ELECTION_") || name == "QUORATE_JOB_SLOT"
 }
 
 /// Kubernetes gives every container variables for each service. A service named `quorate` leads to `QUORATE_PORT` and

@@ -4,7 +4,7 @@
 //! - Nothing is printed before the last page has arrived, so a failure never looks like a short list.
 //! - In the table, no name, owner or value can move the cursor or change the direction of the line.
 
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use quorate::{Client, Contender, ListedLock, LockKind, Reason};
 use serde_json::{Value as Json, json};
@@ -90,7 +90,7 @@ fn row(lock: &ListedLock, holder: &Contender, now: SystemTime) -> Vec<String> {
     };
     let name = if holder.delaying { format!("{name} (lock delay)") } else { name };
     // The leader's clock may be ahead of this one.
-    let age = age_text(now.duration_since(holder.since()).unwrap_or_default());
+    let age = render::age(now.duration_since(holder.since()).unwrap_or_default());
     // Clients of Consul wait without a trace in the store.
     let waiting = if lock.kind == LockKind::HeldKey { "-".to_owned() } else { lock.waiting.to_string() };
     vec![printable(&lock.name), kind, name, render::id_text(holder.token), age, waiting, next(lock)]
@@ -110,25 +110,4 @@ fn next(lock: &ListedLock) -> String {
     }
     let more = (lock.waiting > first.len() as u64).then(|| "…".to_owned());
     first.iter().map(owner).chain(more).collect::<Vec<_>>().join(", ")
-}
-
-/// The two largest units, as in `3h 5m`.
-fn age_text(age: Duration) -> String {
-    match age.as_secs() {
-        s @ 0..60 => format!("{s}s"),
-        s @ 60..3600 => format!("{}m {}s", s / 60, s % 60),
-        s @ 3600..86_400 => format!("{}h {}m", s / 3600, s / 60 % 60),
-        s => format!("{}d {}h", s / 86_400, s / 3600 % 24),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_age_has_its_two_largest_units() {
-        let ages = [0, 59, 60, 3599, 3660, 86_399, 90_000].map(|s| age_text(Duration::from_secs(s)));
-        assert_eq!(ages, ["0s", "59s", "1m 0s", "59m 59s", "1h 1m", "23h 59m", "1d 1h"]);
-    }
 }

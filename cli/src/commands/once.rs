@@ -1,0 +1,268 @@
+//! `quorate once`: runs a command on one host in each period, as a job of the client library.
+//!
+//! Invariants:
+//! - The slot is that of the start. It stays the same during a wait.
+//! - One call starts the command at most once.
+//! - A skipped slot that is known to have failed never gives the exit code 0.
+
+mod runs;
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use bytes::Bytes;
+use clap::Args;
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use quorate::{Client, ErrorKind, Job, Key, LockGuard};
+use serde_json::json;
+use tokio::time::{Instant, sleep_until, timeout};
+
+use self::runs::JobRecords;
+use super::hold::{self, Ended, HeldCommand};
+use super::lock;
+use crate::connection::Connection;
+use crate::failure::Failure;
+use crate::input;
+use crate::output::{Output, note};
+use crate::signals::{self, Signals};
+
+pub const EXAMPLES: &str = "\
+Put the same line into the crontab of each host. The first host runs the command under the lock NAME,
+and the others skip it. Jobs of the libraries with this name share the slots.
+The command gets the variables of `quorate lock`, and QUORATE_JOB_SLOT.
+
+Exit code: that of the command. If it is skipped: 0, or 4 if the run of this period has failed or
+was lost. 1 if it ended with 0 after a signal to stop, 7 if the lock stayed busy, 8 if it was lost.
+
+Examples:
+  quorate once /jobs/report --per 1h -- ./report.sh
+  quorate once /jobs/backup --per 1d --zone Europe/Berlin -- ./backup.sh
+  quorate once /jobs/sync --per 1h --at-least-once --wait 30m -- ./sync.sh
+  quorate once --list                                 show the last run of each job
+  quorate once --list /jobs/                          only those whose names begin with /jobs/";
+
+const MINUTE_MS: i64 = 60_000;
+const HOUR_MS: i64 = 60 * MINUTE_MS;
+/// A waiter looks at the slot again after this time, and then half as often. So it need not sit out another host's run.
+const FIRST_LOOK: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Args)]
+#[command(mut_arg("command", |arg| arg.help("Command to run").required_unless_present("list")))]
+pub struct OnceArgs {
+    /// Name of the job; with --list, a prefix of names
+    #[arg(value_parser = input::prefix_parser(), required_unless_present = "list")]
+    pub name: Option<Bytes>,
+    /// Run once in each period of this length: the shortest distance between two runs in the crontab
+    #[arg(long, value_name = "DURATION", value_parser = period_ms, required_unless_present = "list")]
+    pub per: Option<i64>,
+    /// Time zone of the crontab, for periods above 1h: a name such as Europe/Berlin, or local [default: UTC]
+    #[arg(long, value_parser = zone)]
+    pub zone: Option<TimeZone>,
+    /// Use up the period only when the command succeeds, so that another host or a later call repeats a failed run
+    #[arg(long)]
+    pub at_least_once: bool,
+    /// Wait at most this long for the lock, and for the end of an outage [default: one period for the lock, and
+    /// --timeout for an outage]
+    #[arg(long, value_name = "DURATION", value_parser = input::duration)]
+    pub wait: Option<Duration>,
+    /// If this machine fails or loses its network, others get the lock after this time, plus --grace
+    #[arg(long, value_name = "DURATION", value_parser = input::duration, default_value = "10s")]
+    pub ttl: Duration,
+    /// Print nothing if another call has this period
+    #[arg(long, short)]
+    pub quiet: bool,
+    /// Show the last run of each job: who, when, and with what result
+    #[arg(long, conflicts_with_all = ["per", "zone", "at_least_once", "wait", "command"])]
+    pub list: bool,
+    #[command(flatten)]
+    pub command: HeldCommand,
+}
+
+fn period_ms(text: &str) -> Result<i64, String> {
+    let ms = i64::try_from(input::duration(text)?.as_millis()).ok();
+    ms.filter(|ms| (1..=36_500 * 24 * HOUR_MS).contains(ms)).ok_or_else(|| "a period is from 1ms to 36500d".to_owned())
+}
+
+fn zone(name: &str) -> Result<TimeZone, String> {
+    let found = if name.eq_ignore_ascii_case("local") { TimeZone::try_system() } else { TimeZone::get(name) };
+    let unknown = || "this host knows no such zone; write a name such as Europe/Berlin, or install tzdata".to_owned();
+    found.ok().filter(|zone| !zone.is_unknown()).ok_or_else(unknown)
+}
+
+/// The start of the period on the zone's clock, read as UTC. Short periods ignore the zone, whose clock repeats an hour.
+fn slot_at(now: Timestamp, period_ms: i64, zone: Option<&TimeZone>) -> i64 {
+    let offset_s = zone.filter(|_| period_ms > HOUR_MS).map_or(0, |zone| zone.to_offset(now).seconds());
+    (now.as_millisecond() + i64::from(offset_s) * 1000).div_euclid(period_ms) * period_ms
+}
+
+pub async fn run(args: OnceArgs, connection: &Connection, output: Output) -> Result<(), Failure> {
+    let (name, client) = (args.name.clone().unwrap_or_default(), connection.client()?);
+    let mut while_waiting = Signals::listen(&signals::ending())?;
+    let Some(period_ms) = args.per else {
+        return hold::until_signal(&mut while_waiting, runs::list(&name, &client, output)).await;
+    };
+    let (name, slot) = (input::key(&name)?, slot_at(Timestamp::now(), period_ms, args.zone.as_ref()));
+    let due = DueSlot { args: &args, connection, client: &client, name, period_ms, slot, has_begun: Cell::new(false) };
+    let interrupted = async {
+        let signal = while_waiting.next().await;
+        if due.has_begun.get() { std::future::pending().await } else { hold::ended_by(signal) }
+    };
+    let result = tokio::select! {
+        biased;
+        failure = interrupted => Err(failure),
+        result = Box::pin(due.run_or_skip(output)) => result,
+    };
+    // If this fails, the lease ends after its time to live.
+    let _ = timeout(hold::RELEASE_WITHIN, client.close()).await;
+    result
+}
+
+struct DueSlot<'a> {
+    args: &'a OnceArgs,
+    connection: &'a Connection,
+    client: &'a Client,
+    name: Key,
+    period_ms: i64,
+    slot: i64,
+    /// From then on, signals are for the command.
+    has_begun: Cell<bool>,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum AttemptError {
+    #[error(transparent)]
+    Cluster(#[from] quorate::Error),
+    #[error(transparent)]
+    Command(#[from] Failure),
+}
+
+impl DueSlot<'_> {
+    fn job(&self) -> Job {
+        // The next holder must wait until the command has been killed.
+        let lock = |lock: quorate::Lock| lock.owner(hold::default_owner()).lock_delay(self.args.command.grace);
+        let job = self.client.job(&self.name).with_lock(lock).ttl(self.args.ttl).cooperative();
+        if self.args.at_least_once { job.record_after() } else { job }
+    }
+
+    async fn run_or_skip(&self, output: Output) -> Result<(), Failure> {
+        let mut signals = Signals::listen(&signals::ending())?;
+        let limit = self.args.wait.unwrap_or(Duration::from_millis(self.period_ms.unsigned_abs()));
+        let (began, mut look) = (Instant::now(), FIRST_LOOK);
+        loop {
+            let (tried, left, mut ended) = (Instant::now(), limit.saturating_sub(began.elapsed()), None);
+            let work = async |guard: &LockGuard, _| Ok(self.run_command(guard, &mut signals, &mut ended).await?);
+            let error = match self.job().wait(left.min(look)).once_described(self.slot, work).await {
+                Ok(true) => return self.check_trace(Ok(())).await,
+                Ok(false) => return self.explain_skip(output).await,
+                Err(AttemptError::Command(failure)) => return self.check_trace(Err(failure)).await,
+                Err(AttemptError::Cluster(error)) => error,
+            };
+            if let Some((end, checked)) = ended {
+                if self.args.at_least_once {
+                    note("the cluster has not confirmed the end of this run, so another call may repeat it");
+                }
+                return self.args.command.result(end, checked, Err(error));
+            }
+            let is_busy = error.reason() == Some(quorate::Reason::LockBusy);
+            let is_outage = matches!(error.kind(), ErrorKind::Retry | ErrorKind::RetrySameId | ErrorKind::Reacquire);
+            if self.has_begun.get() || left.is_zero() || !(is_busy || is_outage && self.args.wait.is_some()) {
+                return Err(error.into());
+            }
+            look = if is_busy { look.saturating_mul(2) } else { FIRST_LOOK };
+            sleep_until(tried + left.min(FIRST_LOOK)).await;
+        }
+    }
+
+    /// `ended` gets the end of the command and the state of its lock, which an error of the cluster must not hide.
+    async fn run_command(
+        &self,
+        guard: &LockGuard,
+        signals: &mut Signals,
+        ended: &mut Option<(Ended, quorate::Result<()>)>,
+    ) -> Result<(), Failure> {
+        self.has_begun.set(true);
+        let (mut environment, mut is_stopped) = (lock::environment(guard, self.connection), false);
+        environment.push(("QUORATE_JOB_SLOT", self.slot.to_string().into()));
+        let end = self.args.command.run(environment, guard.lost(), signals, async || is_stopped = true).await?;
+        *ended = Some((end, guard.check()));
+        self.args.command.result(end, guard.check(), Ok(()))?;
+        if is_stopped {
+            return Err(Failure::Failed("the command was told to stop, so it may not have finished".to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Passes the result of a run on, and warns if the run has left no trace.
+    async fn check_trace(&self, result: Result<(), Failure>) -> Result<(), Failure> {
+        let read = timeout(hold::RELEASE_WITHIN, JobRecords::read(self.name.as_bytes(), self.client)).await;
+        if matches!(read, Ok(Ok(JobRecords { run: None, slot })) if slot <= Some(self.slot)) {
+            note(&format!("the result is not recorded; grant the right to read and write {}.last-run", self.name));
+        }
+        result
+    }
+
+    async fn explain_skip(&self, output: Output) -> Result<(), Failure> {
+        let (name, period_ms, now) = (&self.name, self.period_ms, Timestamp::now());
+        let records = JobRecords::read(name.as_bytes(), self.client).await?;
+        if records.slot > Some(slot_at(now, period_ms, self.args.zone.as_ref()) + period_ms + MINUTE_MS) {
+            return Err(Failure::Precondition(format!(
+                "the last slot of {name} is in the future; check the clocks and --zone of all hosts, and delete {name}.slot"
+            )));
+        }
+        let run = records.run.as_ref().filter(|run| run.slot() == records.slot);
+        let skipped = run.map_or_else(
+            || format!("skipped {name}: another call has this period"),
+            |run| format!("skipped {name}: {run}"),
+        );
+        if run.is_some_and(runs::LastRun::has_failed) {
+            return Err(Failure::Precondition(format!(
+                "{skipped}. To repeat it, delete {name}.slot. With --at-least-once, a failed run leaves its period open"
+            )));
+        }
+        // The start of summer time brings a run one hour forward.
+        let previous_ms = now.as_millisecond() - (period_ms - HOUR_MS - 5 * MINUTE_MS).max(period_ms / 2);
+        if self.args.zone.is_none() && period_ms > HOUR_MS && run.is_some_and(|run| run.began_ms <= previous_ms) {
+            note(&format!("{skipped}. That was almost a period ago; name the time zone of the crontab with --zone"));
+        } else if !self.args.quiet && !output.is_json() {
+            note(&skipped);
+        }
+        if output.is_json() && !self.args.quiet {
+            output.json_line(&json!({"skipped": records.json(name.as_bytes())}))?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jiff::ToSpan as _;
+    use jiff::civil::date;
+
+    use super::*;
+
+    const DAY_MS: i64 = 24 * HOUR_MS;
+
+    #[test]
+    fn a_daily_job_runs_on_each_day_of_a_year_only_with_its_zone() {
+        for name in ["Europe/London", "Europe/Berlin", "America/New_York"] {
+            let (zone, mut skips_without_zone) = (zone(name).unwrap(), 0);
+            for hour in 0..24 {
+                let days = date(2027, 1, 1).series(1.day()).take(365);
+                let starts: Vec<_> = days.map(|day| zone.to_timestamp(day.at(hour, 30, 0, 0)).unwrap()).collect();
+                for pair in starts.windows(2) {
+                    let step = |zone| slot_at(pair[1], DAY_MS, zone) - slot_at(pair[0], DAY_MS, zone);
+                    assert_eq!(step(Some(&zone)), DAY_MS, "{name} at {}", pair[1]);
+                    skips_without_zone += i32::from(step(None) == 0);
+                }
+            }
+            assert_eq!(skips_without_zone, 1, "{name}");
+        }
+    }
+
+    #[test]
+    fn an_hourly_job_also_runs_in_the_repeated_hour() {
+        let slot = |at: &str| slot_at(at.parse().unwrap(), HOUR_MS, Some(&zone("europe/berlin").unwrap()));
+        assert_eq!(slot("2027-10-31T02:00+01:00") - slot("2027-10-31T02:00+02:00"), HOUR_MS);
+    }
+}
