@@ -9,6 +9,8 @@ import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.Collection;
 import java.util.List;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.Supplier;
 import java.util.stream.Collectors;
 import org.springframework.beans.SimpleTypeConverter;
@@ -61,13 +63,15 @@ final class Bindings {
     /** An object that a {@code @Bean} method prepares is not {@code complete} here, so its constraints are not checked. */
     private record Target(Class<?> type, ConfigurationProperties annotation, BindMethod method, boolean complete) {}
 
-    private record Placeholder(String expression, TypeDescriptor type) {}
+    /** The application may never create a {@code lazy} bean, and then needs none of its properties. */
+    private record Placeholder(String expression, TypeDescriptor type, boolean lazy) {}
 
     private final ConfigurableListableBeanFactory beans;
     private final Imports imports;
     private final ApplicationConversionService conversions = new ApplicationConversionService();
     private final List<Target> targets = new ArrayList<>();
     private final List<Placeholder> placeholders = new ArrayList<>();
+    private final Set<Placeholder> onceValid = ConcurrentHashMap.newKeySet();
     private final Supplier<Validator> constraints = SingletonSupplier.of(() -> Constraints.validator());
 
     Bindings(ConfigurableListableBeanFactory beans, Imports imports) {
@@ -118,20 +122,27 @@ final class Bindings {
         var converter = new SimpleTypeConverter();
         converter.setConversionService(conversions);
         beans.copyRegisteredEditorsTo(converter);
+        List<Placeholder> valid = new ArrayList<>();
         for (Placeholder each : placeholders) {
+            String text = null;
             try {
-                String text = resolver.resolveRequiredPlaceholders(each.expression());
+                text = resolver.resolveRequiredPlaceholders(each.expression());
                 if (!text.contains("#{")
                         && ClassUtils.isSimpleValueType(each.type().getType())
                         && conversions.canConvert(String.class, each.type().getType())) {
                     requireFinite(
                             text, converter.convertIfNecessary(text, each.type().getType(), each.type()));
                 }
+                valid.add(each);
             } catch (RuntimeException error) {
-                throw new IllegalArgumentException(each.expression() + " is missing or no valid "
-                        + each.type().getName());
+                // For a lazy bean, only the faults of an import count.
+                if (!each.lazy() || onceValid.contains(each) || imports.hasValue(text)) {
+                    throw new IllegalArgumentException(each.expression() + " is missing or no valid "
+                            + each.type().getName());
+                }
             }
         }
+        onceValid.addAll(valid);
     }
 
     Object create(MutablePropertySources sources, Class<?> type) {
@@ -158,27 +169,24 @@ final class Bindings {
                         new Target(type, annotation, BindMethod.JAVA_BEAN, definition.getFactoryMethodName() == null));
             }
         }
-        // The application may never create such a bean, and then needs none of its properties.
-        if (definition.isLazyInit() || definition.isPrototype()) {
-            return;
-        }
+        boolean lazy = definition.isLazyInit() || definition.isPrototype();
         ReflectionUtils.doWithFields(
                 type,
-                field -> note(field, () -> new TypeDescriptor(field)),
+                field -> note(field, lazy, () -> new TypeDescriptor(field)),
                 field -> !Modifier.isStatic(field.getModifiers()));
         Executable[] creators = factory == null ? type.getDeclaredConstructors() : new Executable[] {factory};
         if (creators.length == 1) {
             for (Parameter parameter : creators[0].getParameters()) {
-                note(parameter, () -> new TypeDescriptor(MethodParameter.forParameter(parameter)));
+                note(parameter, lazy, () -> new TypeDescriptor(MethodParameter.forParameter(parameter)));
             }
         }
     }
 
-    private void note(AnnotatedElement element, Supplier<TypeDescriptor> type) {
+    private void note(AnnotatedElement element, boolean lazy, Supplier<TypeDescriptor> type) {
         Value value = element.getAnnotation(Value.class);
         // An expression can come from a placeholder configurer that tolerates or supplies missing properties.
         if (value != null && hasOnlyDefaultConfigurer()) {
-            placeholders.add(new Placeholder(value.value(), type.get()));
+            placeholders.add(new Placeholder(value.value(), type.get(), lazy));
         }
     }
 

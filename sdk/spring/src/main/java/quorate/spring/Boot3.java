@@ -14,6 +14,7 @@ import org.springframework.boot.web.client.RestClientCustomizer;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Conditional;
 import org.springframework.context.annotation.Configuration;
+import org.springframework.context.annotation.Lazy;
 import org.springframework.core.Ordered;
 import org.springframework.core.annotation.Order;
 import org.springframework.core.env.Environment;
@@ -50,6 +51,7 @@ final class Boot3 {
     @Conditional(DeclaredServices.class)
     static class Http {
         @Bean(defaultCandidate = false)
+        @Lazy(false) // It loads the declared services at the start.
         ServiceRequestFactory quorateRequestFactory(
                 Services services,
                 Environment environment,

@@ -15,6 +15,7 @@ import org.springframework.boot.restclient.RestClientCustomizer;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Conditional;
 import org.springframework.context.annotation.Configuration;
+import org.springframework.context.annotation.Lazy;
 import org.springframework.core.Ordered;
 import org.springframework.core.annotation.Order;
 import org.springframework.core.env.Environment;
@@ -54,6 +55,7 @@ final class Boot4 {
     @Conditional(DeclaredServices.class)
     static class Http {
         @Bean(defaultCandidate = false)
+        @Lazy(false) // It loads the declared services at the start.
         ServiceRequestFactory quorateRequestFactory(
                 Services services,
                 Environment environment,

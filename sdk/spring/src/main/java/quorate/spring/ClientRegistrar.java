@@ -24,6 +24,8 @@ final class ClientRegistrar implements ImportBeanDefinitionRegistrar {
     public void registerBeanDefinitions(AnnotationMetadata metadata, BeanDefinitionRegistry registry) {
         var definition = new RootBeanDefinition(Factory.class, () -> new Factory(Clients.connect(environment)));
         definition.setSynthetic(true);
+        // Otherwise, lazy initialization lists the methods too, in search of @Scheduled.
+        definition.setLazyInit(false);
         definition.setAttribute(FactoryBean.OBJECT_TYPE_ATTRIBUTE, Quorate.class);
         registry.registerBeanDefinition("quorate", definition);
     }

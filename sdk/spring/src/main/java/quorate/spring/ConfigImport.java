@@ -36,7 +36,14 @@ final class ConfigImport extends ConfigDataResource {
     /** True for the shared path and the paths of profiles. The application has not named them, and may have no right there. */
     final boolean implied;
 
+    /** True if the path wins over the files of profiles. It matters only until Spring Boot has placed the anchor. */
+    final boolean profileSpecific;
+
     ConfigImport(String location, boolean optional, boolean implied) {
+        this(location, optional, implied, false);
+    }
+
+    ConfigImport(String location, boolean optional, boolean implied, boolean profileSpecific) {
         super(optional);
         Matcher parts = LOCATION.matcher(location);
         if (!parts.matches()) {
@@ -47,6 +54,7 @@ final class ConfigImport extends ConfigDataResource {
         this.prefix = Objects.requireNonNullElse(parts.group(2), "");
         this.optional = optional;
         this.implied = implied;
+        this.profileSpecific = profileSpecific;
     }
 
     /** The highest precedence comes first. A path that is both named and implied counts only where it is named. */

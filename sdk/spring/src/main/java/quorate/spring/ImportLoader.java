@@ -44,7 +44,9 @@ final class ImportLoader implements ConfigDataLocationResolver<ConfigImport>, Co
         for (String name : shared.isEmpty() || shared.equals(own) ? List.of(own) : List.of(shared, own)) {
             imports.add(new ConfigImport(directory + name + rest, optional, !name.equals(own)));
             for (String profile : profiles.getAccepted()) {
-                imports.add(new ConfigImport(directory + name + separator + profile + rest, optional, true));
+                // A shared path with the rank of a profile would win over the application's own path.
+                String path = directory + name + separator + profile;
+                imports.add(new ConfigImport(path + rest, optional, true, name.equals(own)));
             }
         }
         return imports;
@@ -56,6 +58,8 @@ final class ImportLoader implements ConfigDataLocationResolver<ConfigImport>, Co
 
     @Override
     public ConfigData load(ConfigDataLoaderContext context, ConfigImport resource) {
-        return new ConfigData(List.of(resource.anchor()));
+        return resource.profileSpecific
+                ? new ConfigData(List.of(resource.anchor()), ConfigData.Option.PROFILE_SPECIFIC)
+                : new ConfigData(List.of(resource.anchor()));
     }
 }

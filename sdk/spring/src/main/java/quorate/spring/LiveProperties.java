@@ -166,7 +166,7 @@ public final class LiveProperties {
         }
         // The library's warning leaves out the message of a parser. The messages of these checks have no values.
         config.onInvalid(
-                refusal -> LOG.info(source + " is refused: " + refusal.cause().getMessage()));
+                refusal -> LOG.warn(source + " is refused: " + refusal.cause().getMessage()));
         if (started) {
             config.onChange(change -> apply(source));
         }

@@ -20,6 +20,7 @@ import java.util.function.IntSupplier;
 import org.jasypt.encryption.pbe.StandardPBEStringEncryptor;
 import org.jasypt.iv.RandomIvGenerator;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
@@ -30,6 +31,8 @@ import org.springframework.boot.context.properties.ConfigurationProperties;
 import org.springframework.boot.context.properties.EnableConfigurationProperties;
 import org.springframework.boot.context.properties.bind.DefaultValue;
 import org.springframework.boot.context.properties.source.ConfigurationPropertyCaching;
+import org.springframework.boot.test.system.CapturedOutput;
+import org.springframework.boot.test.system.OutputCaptureExtension;
 import org.springframework.cloud.autoconfigure.ConfigurationPropertiesRebinderAutoConfiguration;
 import org.springframework.cloud.autoconfigure.RefreshAutoConfiguration;
 import org.springframework.cloud.context.environment.EnvironmentChangeEvent;
@@ -173,6 +176,44 @@ class ConfigTest extends WithMember {
             await("invalid", () -> state(app, path));
             q.delete(path + key);
             await("later", () -> pool(app).name());
+        }
+    }
+
+    @ParameterizedTest
+    @CsvSource({"/limit,${limit:0} is missing or no valid int", "/pool/size,the property pool.size is no valid int"})
+    @ExtendWith(OutputCaptureExtension.class)
+    void lazyBeansAreCheckedAndTheWarningHasTheCause(String key, String cause, CapturedOutput log) throws Exception {
+        String path = "/" + UUID.randomUUID();
+        String[] properties = {
+            "spring.config.import=quorate:" + path,
+            "quorate.cache-dir=" + copies,
+            "spring.main.lazy-initialization=true"
+        };
+        q.put(path, "{limit: 2, pool.size: 2}");
+        try (var app = run(App.class, properties)) {
+            q.put(path + key, "s3cret");
+            await("invalid", () -> state(app, path));
+            await(true, () -> log.getAll().contains(path + " is refused: " + cause));
+            assertFalse(log.getAll().contains("s3cret"));
+        }
+        try (var app = run(App.class, properties)) {
+            assertEquals(2, app.getBean(IntSupplier.class).getAsInt());
+            assertEquals(2, app.getBean(MutablePool.class).size);
+            q.txn(Txn.when().then(Put.of(path + "/limit", "3"), Put.of(path + "/pool/size", "3")));
+            await(3, app.getBean(IntSupplier.class)::getAsInt);
+            assertEquals(3, app.getBean(MutablePool.class).size);
+        }
+    }
+
+    @Test
+    void aLazyBeanMayLackAPropertyButNotLoseIt() throws Exception {
+        try (var app = run(
+                NeedsPassword.class, "spring.config.import=quorate:/lazy", "spring.main.lazy-initialization=true")) {
+            q.put("/lazy/password", "kept");
+            await("kept", () -> app.getEnvironment().getProperty("password"));
+            q.delete("/lazy/password");
+            await("invalid", () -> state(app, "/lazy"));
+            assertEquals("kept", app.getBean(NeedsPassword.class).password);
         }
     }
 

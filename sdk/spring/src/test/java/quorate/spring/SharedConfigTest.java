@@ -7,7 +7,9 @@ import static quorate.spring.ConfigTest.pool;
 import static quorate.spring.ConfigTest.state;
 
 import java.nio.charset.StandardCharsets;
+import java.nio.file.Files;
 import java.nio.file.Path;
+import java.nio.file.StandardOpenOption;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
@@ -64,6 +66,42 @@ class SharedConfigTest extends WithMember {
                 q.delete(key);
                 await(names.indexOf(name) + 1, refreshes::get);
             }
+        }
+    }
+
+    @Test
+    void onlyTheOwnProfilePathWinsOverTheFileOfAProfile(@TempDir Path files) throws Exception {
+        // Rank N sets the properties 0 to N, so it must win for property N.
+        List<String> ranks = List.of(
+                "shop,prod",
+                "application-prod.properties",
+                "shop",
+                "application,prod",
+                "application",
+                "application.properties");
+        var lines = new StringBuilder();
+        for (String name : ranks) {
+            lines.append("rank").append(ranks.indexOf(name)).append(": NAME\n");
+            String text = lines.toString().replace("NAME", name);
+            if (name.endsWith(".properties")) {
+                Files.writeString(files.resolve(name), text);
+            } else {
+                q.put("/ranks/" + name, text);
+            }
+        }
+        Files.writeString(
+                files.resolve("application.properties"), "spring.config.import=quorate:", StandardOpenOption.APPEND);
+        try (var app = run(
+                App.class,
+                "spring.application.name=shop",
+                "spring.profiles.active=prod",
+                "quorate.config.directory=/ranks",
+                "spring.config.location=" + files.toUri())) {
+            Runnable check = () -> ranks.forEach(
+                    name -> assertEquals(name, app.getEnvironment().getProperty("rank" + ranks.indexOf(name))));
+            check.run();
+            app.getBean(ContextRefresher.class).refresh();
+            check.run();
         }
     }
 

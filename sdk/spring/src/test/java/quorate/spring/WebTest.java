@@ -7,7 +7,8 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
-import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
 import org.springframework.boot.availability.AvailabilityChangeEvent;
 import org.springframework.boot.availability.ReadinessState;
@@ -44,8 +45,9 @@ class WebTest extends WithMember {
         }
     }
 
-    @Test
-    void theRegistrationFollowsReadinessAndEndsBeforeThePortCloses() throws Exception {
+    @ParameterizedTest
+    @ValueSource(booleans = {false, true})
+    void theRegistrationFollowsReadinessAndEndsBeforeThePortCloses(boolean lazy) throws Exception {
         try (var shop = q.service("shop");
                 var app = run(
                         App.class,
@@ -53,6 +55,7 @@ class WebTest extends WithMember {
                         "spring.application.name=Shop",
                         "server.address=127.0.0.1",
                         "server.port=0",
+                        "spring.main.lazy-initialization=" + lazy,
                         "spring.config.import=quorate:",
                         "management.endpoint.health.show-details=always",
                         "management.endpoints.web.exposure.include=health,features,serviceregistry",
@@ -62,6 +65,7 @@ class WebTest extends WithMember {
                         "quorate.registration.ttl=1h",
                         "quorate.registration.drain=5m",
                         "quorate.http.services=shop")) {
+            assertTrue(app.getBeanFactory().containsSingleton("quorateRequestFactory"));
             var discovery = app.getBean(DiscoveryClient.class);
             await(1, () -> discovery.getInstances("SHOP").size());
             ServiceInstance me = discovery.getInstances("shop").get(0);
