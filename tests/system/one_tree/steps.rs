@@ -26,7 +26,7 @@ pub const OUTSIDE: [&str; 3] = [
     "get ls tree stat history diff watch exec render wait* status doctor top at completions manual \
      import snapshot snapshot-save snapshot-list snapshot-verify",
     // These are clients, as `Tool::Traffic` is.
-    "put txn lease* lock elect service* host* agent",
+    "put txn lease* lock elect once service* host* agent",
     // These manage members, accounts and history.
     "serve demo chaos member* upgrade* reload cert* recover auth* user* role* token* compact",
 ];
