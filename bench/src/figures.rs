@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! - The table shows the median of all rounds, but the sum of their errors. The JSON file has every round.
+//! - The worst window and the longest call are the extremes of all runs.
 //! - A percentile is a latency that was measured, not an interpolated value.
 
 use std::collections::BTreeMap;
@@ -26,6 +27,8 @@ pub enum Metric {
     Cpu,
     /// Bytes that all three members wrote to disk, per operation.
     DiskBytes,
+    /// Bytes that all three members read from disk, per operation.
+    DiskReadBytes,
     /// Operations per second in the slowest window of the steady work.
     WorstRate,
     /// The longest call, in ms.
@@ -90,6 +93,7 @@ impl Metric {
             Self::P99 => "p99, ms",
             Self::Cpu => "server CPU, µs each",
             Self::DiskBytes => "to disk, bytes each",
+            Self::DiskReadBytes => "from disk, bytes each",
             Self::WorstRate => "a second, worst window",
             Self::Longest => "longest call, ms",
             Self::Compactions => "compactions of history",
@@ -134,10 +138,12 @@ impl Row {
         self.values.get(&subject).and_then(|values| median(values))
     }
 
-    /// The value for the table. A median would hide the errors of a single round.
+    /// The value for the table. A median would hide the errors or the stall of a single round.
     pub fn summary(&self, subject: Subject) -> Option<f64> {
         match self.metric {
             Metric::Errors => self.values.get(&subject).map(|values| values.iter().sum()),
+            Metric::WorstRate => self.values.get(&subject)?.iter().copied().reduce(f64::min),
+            Metric::Longest => self.values.get(&subject)?.iter().copied().reduce(f64::max),
             _ => self.median(subject),
         }
     }
@@ -170,7 +176,7 @@ impl Figures {
         self.0.extend(work.0);
     }
 
-    /// Adds rate, latencies, CPU time and disk writes of a window. A window without operations has only a rate.
+    /// Adds rate, latencies, CPU time and disk traffic of a window. A window without operations has only a rate.
     pub fn add_window(&mut self, work: &str, subject: Subject, window: &mut Window) {
         self.add(work, Metric::Rate, subject, rate(window));
         if window.operations == 0 {
@@ -180,6 +186,7 @@ impl Figures {
         let cpu = window.cpu.as_secs_f64() * 1e6 / float(window.operations);
         self.add(work, Metric::Cpu, subject, cpu);
         self.add(work, Metric::DiskBytes, subject, float(window.written_bytes) / float(window.operations));
+        self.add(work, Metric::DiskReadBytes, subject, float(window.read_bytes) / float(window.operations));
     }
 
     /// Sorts the latencies, and adds their median and their p99.
@@ -288,15 +295,24 @@ mod tests {
     }
 
     #[test]
-    fn a_window_becomes_five_figures() {
+    fn a_window_becomes_six_figures() {
         let latencies = (1..=100).map(Duration::from_millis).rev().collect();
         let (elapsed, cpu) = (Duration::from_secs(2), Duration::from_millis(10));
-        let mut window = Window { operations: 100, elapsed, cpu, written_bytes: 4_000, latencies, errors: Vec::new() };
+        let mut window = Window {
+            operations: 100,
+            elapsed,
+            cpu,
+            written_bytes: 4_000,
+            read_bytes: 700,
+            latencies,
+            errors: Vec::new(),
+        };
         let mut figures = Figures::default();
         figures.add_window("put-1", Subject::Peer, &mut window);
         let median = |metric| figures.row("put-1", metric).unwrap().median(Subject::Peer).unwrap();
-        let seen = [Metric::Rate, Metric::P50, Metric::P99, Metric::Cpu, Metric::DiskBytes].map(median);
-        for (seen, expected) in seen.iter().zip([50.0, 50.0, 99.0, 100.0, 40.0]) {
+        let seen =
+            [Metric::Rate, Metric::P50, Metric::P99, Metric::Cpu, Metric::DiskBytes, Metric::DiskReadBytes].map(median);
+        for (seen, expected) in seen.iter().zip([50.0, 50.0, 99.0, 100.0, 40.0, 7.0]) {
             assert!((seen - expected).abs() < 1e-9, "{seen} is not {expected}");
         }
     }
@@ -308,6 +324,16 @@ mod tests {
             figures.add("x", Metric::Errors, Subject::Peer, errors);
         }
         assert_eq!(figures.rows()[0].summary(Subject::Peer), Some(7.0));
+    }
+
+    #[test]
+    fn the_stall_of_a_single_run_is_shown() {
+        for (metric, expected) in [(Metric::WorstRate, 1.0), (Metric::Longest, 9.0)] {
+            let mut figures = Figures::default();
+            figures.add("x", metric, Subject::Peer, 1.0);
+            figures.add("x", metric, Subject::Peer, 9.0);
+            assert_eq!(figures.rows()[0].summary(Subject::Peer), Some(expected));
+        }
     }
 
     #[test]

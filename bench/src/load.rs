@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - An operation counts if it ends within the window.
-//! - The CPU time and the disk writes of the members are read at the beginning and at the end of the window.
+//! - The CPU time and the disk traffic of the members are read at the beginning and at the end of the window.
 //! - Each caller has one operation in flight, and uses all connections in turn. So every member gets an equal share.
 //! - A caller that returns an error ends the run. A caller that goes on after an error must count it with [`Caller::failed`].
 
@@ -89,6 +89,8 @@ pub struct Window {
     pub cpu: Duration,
     /// Bytes that all members wrote to disk during the window.
     pub written_bytes: u64,
+    /// Bytes that all members read from disk during the window.
+    pub read_bytes: u64,
     /// The latency of each operation. For watches, of each write until it has reached all watchers.
     pub latencies: Vec<Duration>,
     /// Failed operations, including those of the warm-up.
@@ -110,6 +112,7 @@ impl Series {
             elapsed: windows.iter().map(|window| window.elapsed).sum(),
             cpu: windows.iter().map(|window| window.cpu).sum(),
             written_bytes: windows.iter().map(|window| window.written_bytes).sum(),
+            read_bytes: windows.iter().map(|window| window.read_bytes).sum(),
             ..Window::default()
         };
         Self { whole, windows, longest: Duration::ZERO }
@@ -132,12 +135,13 @@ pub struct Usage {
     pub at: Instant,
     cpu: Duration,
     written_bytes: u64,
+    read_bytes: u64,
 }
 
 impl Usage {
     pub fn of(cluster: &Cluster) -> Result<Self> {
-        let (cpu, written_bytes) = (cluster.cpu()?, cluster.written_bytes()?);
-        Ok(Self { at: Instant::now(), cpu, written_bytes })
+        let (cpu, written_bytes, read_bytes) = (cluster.cpu()?, cluster.written_bytes()?, cluster.read_bytes()?);
+        Ok(Self { at: Instant::now(), cpu, written_bytes, read_bytes })
     }
 
     /// The window between two moments, without its operations.
@@ -146,6 +150,7 @@ impl Usage {
             elapsed: self.at.duration_since(before.at),
             cpu: self.cpu.saturating_sub(before.cpu),
             written_bytes: self.written_bytes.saturating_sub(before.written_bytes),
+            read_bytes: self.read_bytes.saturating_sub(before.read_bytes),
             ..Window::default()
         }
     }

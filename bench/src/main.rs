@@ -84,12 +84,15 @@ struct Args {
     /// An earlier quorate binary, which takes the place of the other system in each comparison
     #[arg(long, value_name = "FILE")]
     earlier: Option<PathBuf>,
-    /// Rounds of each work; also the most compactions, kills and restarts
+    /// Rounds of each work; also the most compactions, kills, restarts and runs of the work steady
     #[arg(long, value_name = "COUNT")]
     rounds: Option<NonZeroUsize>,
     /// Length of the idle window of the work fleet
     #[arg(long, value_name = "SECONDS")]
     idle_seconds: Option<NonZeroU16>,
+    /// Length of each run of the work steady, rounded up to whole windows
+    #[arg(long, value_name = "SECONDS")]
+    steady_seconds: Option<NonZeroU16>,
     /// Use short windows and small stores, as a test of the bench; the figures mean little
     #[arg(long)]
     quick: bool,
@@ -113,6 +116,7 @@ fn main() -> ExitCode {
 
 fn run(args: Args) -> Result<()> {
     let plan = if args.quick { plan::QUICK } else { plan::FULL };
+    let plan = args.steady_seconds.map_or(plan, |seconds| plan.with_steady_seconds(seconds.get()));
     let mut plan = args.rounds.map_or(plan, |rounds| plan.with_rounds(rounds.get()));
     plan.idle_window = args.idle_seconds.map_or(plan.idle_window, |seconds| Duration::from_secs(seconds.get().into()));
     let against_itself = args.secured || args.earlier.is_some();

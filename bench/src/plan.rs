@@ -128,10 +128,14 @@ pub struct Plan {
     /// Before its first measurement, a JVM runs writes and reads this many times, so that it compiles them.
     /// Quorate runs them once.
     pub jvm_passes: usize,
+    /// Nodes that each system creates before creates are measured. A JVM fully compiles a method after 15 000 calls.
+    pub warm_up_creates: usize,
     /// Nodes in the tree when the memory of ZooKeeper and Quorate is compared.
     pub nodes: u64,
     /// Services in the comparison with Consul. Each has [`INSTANCES`] instances, and as many waiting queries.
     pub services: usize,
+    /// Runs of the steady work for each system.
+    pub steady_runs: usize,
     /// Windows of the steady work, which follow each other without a pause.
     pub steady_windows: u32,
     pub steady_window: Duration,
@@ -151,10 +155,16 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Sets the number of rounds. Compactions, kills and restarts take long, so their numbers only fall.
+    /// Sets the number of rounds. Compactions, kills, restarts and steady runs take long, so their numbers only fall.
     pub fn with_rounds(self, rounds: usize) -> Self {
         let [compactions, kills, restarts] = [self.compactions, self.kills, self.restarts].map(|own| own.min(rounds));
-        Self { rounds, compactions, kills, restarts, ..self }
+        Self { rounds, compactions, kills, restarts, steady_runs: self.steady_runs.min(rounds), ..self }
+    }
+
+    /// Sets the length of a steady run, rounded up to whole windows.
+    pub fn with_steady_seconds(self, seconds: u16) -> Self {
+        let windows = Duration::from_secs(seconds.into()).as_millis().div_ceil(self.steady_window.as_millis());
+        Self { steady_windows: u32::try_from(windows).unwrap_or(u32::MAX), ..self }
     }
 }
 
@@ -174,8 +184,10 @@ pub const FULL: Plan = Plan {
     restart_keys: 2_000_000,
     restarts: 3,
     jvm_passes: 5,
+    warm_up_creates: 100_000,
     nodes: 1_000_000,
     services: 500,
+    steady_runs: 2,
     steady_windows: 30,
     steady_window: Duration::from_secs(10),
     fill_keys: 1_000_000,
@@ -203,8 +215,10 @@ pub const QUICK: Plan = Plan {
     restart_keys: 50_000,
     restarts: 1,
     jvm_passes: 1,
+    warm_up_creates: 1_000,
     nodes: 20_000,
     services: 50,
+    steady_runs: 1,
     steady_windows: 9,
     steady_window: Duration::from_millis(400),
     fill_keys: 10_000,

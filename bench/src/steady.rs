@@ -17,11 +17,17 @@ use crate::load::{self, Caller, Series, with_timeout};
 use crate::plan::{Plan, STEADY_COMPACTION_WINDOWS};
 use crate::stage::{Pool, Subject};
 use crate::wire::Connection;
-use crate::works::progress;
+use crate::works::{Selection, order, progress};
 
 pub const STEADY: &str = "steady";
-/// Rows with one value for each window, where other rows have one for each round.
+/// Rows with one value for each window, run after run, where other rows have one for each round.
 pub const STEADY_WINDOWS: &str = "windows of steady";
+
+/// The subject of each run. The order is A B B A, so that a drift of the machine affects both systems equally.
+pub fn subjects(plan: &Plan, selection: &Selection) -> Vec<Subject> {
+    let selected = selection.among(&Subject::SAME_CLIENT);
+    (0..plan.steady_runs).flat_map(|round| order(&selected, round)).copied().collect()
+}
 
 pub async fn run<C: Clone + Send + Sync + 'static, F: Future<Output = Result<Caller<C>>> + Send + 'static>(
     pool: &Pool<C>,
@@ -83,6 +89,25 @@ mod tests {
 
     use super::*;
     use crate::load::Window;
+    use crate::plan::{FULL, QUICK};
+
+    #[test]
+    fn a_full_run_has_both_orders() {
+        let selection = Selection::new(&[], &[], Vec::new()).unwrap();
+        let [peer, own] = Subject::SAME_CLIENT;
+        for plan in [FULL, FULL.with_rounds(3)] {
+            assert_eq!(subjects(&plan, &selection), [peer, own, own, peer]);
+        }
+        for plan in [FULL.with_rounds(1), QUICK, QUICK.with_rounds(3)] {
+            assert_eq!(subjects(&plan, &selection), [peer, own]);
+        }
+    }
+
+    #[test]
+    fn the_length_is_rounded_up_to_whole_windows() {
+        assert_eq!([1, 60, 61].map(|seconds| FULL.with_steady_seconds(seconds).steady_windows), [1, 6, 7]);
+        assert_eq!(QUICK.with_steady_seconds(2).steady_windows, 5);
+    }
 
     #[test]
     fn a_stall_shows_beside_a_good_mean() {

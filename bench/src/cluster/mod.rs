@@ -257,6 +257,11 @@ impl Cluster {
         self.running().map(|process| proc::written_bytes(process.id())).sum()
     }
 
+    /// The bytes that all members have read from disk so far.
+    pub fn read_bytes(&self) -> Result<u64> {
+        self.running().map(|process| proc::read_bytes(process.id())).sum()
+    }
+
     /// The highest resident memory that one of the members has had.
     pub fn peak_resident_bytes(&self) -> Result<u64> {
         self.running().try_fold(0_u64, |peak, process| Ok(peak.max(proc::peak_resident_bytes(process.id())?)))

@@ -1,4 +1,4 @@
-//! Reads CPU time, memory, disk writes and connections of processes from /proc.
+//! Reads CPU time, memory, disk traffic and connections of processes from /proc.
 //!
 //! Invariants:
 //! - CPU time includes all threads, in user and in system mode.
@@ -47,6 +47,11 @@ pub fn peak_resident_bytes(pid: u32) -> Result<u64> {
 /// The bytes that the process has written to disk so far. The kernel counts a whole page each time it becomes dirty.
 pub fn written_bytes(pid: u32) -> Result<u64> {
     read_field(pid, "io", "write_bytes:")
+}
+
+/// The bytes that the process has read from disk so far. Reads from the page cache do not count.
+pub fn read_bytes(pid: u32) -> Result<u64> {
+    read_field(pid, "io", "read_bytes:")
 }
 
 fn read_field(pid: u32, file: &str, name: &str) -> Result<u64> {

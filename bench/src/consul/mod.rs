@@ -60,7 +60,7 @@ pub async fn run(paths: &Paths, plan: &Plan, selection: &Selection, figures: &mu
     }
     if selection.has(STEADY) {
         let mut own = Figures::default();
-        for subject in subjects {
+        for subject in steady::subjects(plan, selection) {
             let mut cluster = start_with_keys(subject, paths).await?;
             let pool = open(subject, &mut cluster, STEADY_CONSUL_CALLERS).await?;
             steady::run(&pool, &cluster, STEADY_CONSUL_CALLERS, |caller| repeat(caller, None), plan, &mut own).await?;

@@ -114,7 +114,7 @@ mod tests {
         }
         let table = of(&figures, Comparison::Etcd, false);
         let lines: Vec<String> = table.lines().map(|l| l.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
-        assert_eq!(lines[2], "| put-64 | a second | 8 000 | 20 000 | 2.50 | 40 000 | 5.00 | ≥ 2.5× | met |");
+        assert_eq!(lines[2], "| put-64 | a second | 8 000 | 20 000 | 2.50 | 40 000 | 5.00 | ≥ 2.1× | met |");
         assert_eq!(lines[3], "| | server CPU, µs each | 200 | 100 | 0.50 | 50.0 | 0.25 | | |");
         assert_eq!(lines.last().unwrap(), "Targets: 1 met, 0 missed.");
         let widths: Vec<_> = table.lines().take(4).map(|line| line.chars().count()).collect();
@@ -125,7 +125,7 @@ mod tests {
         assert!(table.contains("earlier Quorate") && table.contains("≥ 1×"), "{table}");
         let table = of(&figures, Comparison::ZooKeeper, false).split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(table.starts_with("| work | figure | ZooKeeper | Quorate | × | target | |"), "{table}");
-        assert!(table.contains("| put-64 | a second | 8 000 | 20 000 | 2.50 | ≥ 1.5× | met |"), "{table}");
+        assert!(table.contains("| put-64 | a second | 8 000 | 20 000 | 2.50 | > 1× | met |"), "{table}");
     }
 
     #[test]

@@ -203,7 +203,7 @@ pub async fn run(paths: &Paths, plan: &Plan, selection: &Selection, figures: &mu
 async fn long_writes(paths: &Paths, plan: &Plan, selection: &Selection, figures: &mut Figures) -> Result<()> {
     if selection.has(STEADY) {
         let mut own = Figures::default();
-        for subject in selection.among(&Subject::SAME_CLIENT) {
+        for subject in steady::subjects(plan, selection) {
             let stage = Stage::open(paths, &[subject], KEYS, 0, None).await?;
             let (pool, cluster) = (&stage.pools[0], stage.cluster(subject));
             steady::run(pool, cluster, STEADY_CALLERS, point::put_despite_errors, plan, &mut own).await?;

@@ -4,8 +4,9 @@
 //! - A caller is one session with one request in flight. Only the callers of the mixed work share sessions.
 //! - The rounds of a work alternate between the systems, and begin after the JVMs have run the same kinds of request.
 //! - A failed operation does not count for the rate. It is counted as an error, and its caller goes on.
-//! - The failover and the steady work have their own clusters. All other works share one cluster of each system.
+//! - The creates, the failover and the steady work have their own clusters. All other works share one cluster of each system.
 
+mod create;
 mod mixed;
 mod session;
 mod side;
@@ -30,11 +31,12 @@ use crate::works::{ELECTIONS, FAILOVER, MEMORY, Selection, order, progress};
 enum Operation {
     SetData,
     GetData,
+    Create,
     /// Some callers of each session write, and the others read.
     Mixed,
 }
 
-/// A work whose callers repeat one operation, each time on a random node.
+/// A work whose callers repeat one operation, each time on a random or a new node.
 #[derive(Clone, Copy)]
 struct ClosedLoop {
     name: &'static str,
@@ -50,6 +52,7 @@ const fn closed_loop(name: &'static str, callers: usize, operation: Operation) -
 
 const PUT_64: ClosedLoop = closed_loop("put-64", 64, Operation::SetData);
 const GET_64: ClosedLoop = closed_loop("get-64", 64, Operation::GetData);
+const CREATE_64: ClosedLoop = closed_loop("create-64", 64, Operation::Create);
 const CLOSED_LOOPS: [ClosedLoop; 7] = [
     PUT_64,
     closed_loop("put-512", 512, Operation::SetData),
@@ -65,12 +68,15 @@ const GET_LARGE_TREE: &str = "get-large-tree-64";
 const WARM_UP: &str = "warm-up";
 
 pub fn names() -> Vec<&'static str> {
-    CLOSED_LOOPS.iter().map(|work| work.name).chain([MEMORY, FAILOVER, STEADY]).collect()
+    CLOSED_LOOPS.iter().map(|work| work.name).chain([MEMORY, CREATE_64.name, FAILOVER, STEADY]).collect()
 }
 
 pub async fn run(paths: &Paths, plan: &Plan, selection: &Selection, figures: &mut Figures) -> Result<()> {
-    if names().iter().any(|name| ![FAILOVER, STEADY].contains(name) && selection.has(name)) {
+    if names().iter().any(|name| ![CREATE_64.name, FAILOVER, STEADY].contains(name) && selection.has(name)) {
         shared_works(&mut start(paths, selection).await?, plan, selection, figures).await?;
+    }
+    if selection.has(CREATE_64.name) {
+        Box::pin(creates(paths, plan, selection, figures)).await?;
     }
     if selection.has(FAILOVER) {
         progress(FAILOVER);
@@ -84,7 +90,7 @@ pub async fn run(paths: &Paths, plan: &Plan, selection: &Selection, figures: &mu
     }
     if selection.has(STEADY) {
         let mut own = Figures::default();
-        for subject in selection.among(&Subject::SAME_CLIENT) {
+        for subject in steady::subjects(plan, selection) {
             let mut side = Side::start(subject, paths).await?;
             if side.cluster.runs_in_jvm() {
                 progress(WARM_UP);
@@ -124,6 +130,18 @@ async fn shared_works(sides: &mut [Side], plan: &Plan, selection: &Selection, fi
         figures.add(ELECTIONS, Metric::Elections, side.subject, float(elections));
     }
     Ok(())
+}
+
+/// Runs on new clusters, so that no other work has the new nodes in its tree or its memory.
+async fn creates(paths: &Paths, plan: &Plan, selection: &Selection, figures: &mut Figures) -> Result<()> {
+    progress(&format!("{WARM_UP} for {}", CREATE_64.name));
+    let mut sides = start(paths, selection).await?;
+    for side in &mut sides {
+        // Overwrites warm up the code that all writes share, and do not grow the tree.
+        warm_up(side, plan, &[PUT_64], figures).await?;
+        create::prepare(side, plan, CREATE_64.callers).await?;
+    }
+    rounds(&mut sides, plan, CREATE_64, figures).await
 }
 
 /// One work for each kind of request that the selected works measure.
@@ -185,6 +203,9 @@ async fn window(
 ) -> Result<Window> {
     if work.operation == Operation::Mixed {
         return mixed::window(pool, &side.cluster, round, work.callers, warm_up, measured).await;
+    }
+    if work.operation == Operation::Create {
+        return load::run(pool, &side.cluster, round, work.callers, create::repeat, warm_up, measured).await;
     }
     load::run(pool, &side.cluster, round, work.callers, |caller| repeat(caller, work), warm_up, measured).await
 }

@@ -43,6 +43,11 @@ impl Session {
         has_value(self.call(&Request::GetData { path, watch: false }).await?)
     }
 
+    /// Creates a persistent node with a plain request.
+    pub async fn create_one(&mut self, path: String, data: Bytes) -> Result<()> {
+        self.call(&Request::Create(Create::new(path, Some(data), Mode::Persistent))).await.map(drop)
+    }
+
     /// Creates persistent nodes in one multi.
     pub async fn create(&mut self, nodes: impl Iterator<Item = (String, Bytes)>) -> Result<()> {
         let items = nodes.map(|(path, data)| WriteItem::Create(Create::new(path, Some(data), Mode::Persistent)));
