@@ -1,7 +1,7 @@
 //! Runs the steps of a command on scratch copies of the nodes that they touch.
 //!
 //! Invariants:
-//! - Nothing is written here, so a failed step leaves no trace. `net_change.rs` writes the copies.
+//! - Nothing is written before all steps have passed, so a failed one leaves no trace. `net_change.rs` writes the copies.
 //! - A step makes its checks in the order that its documentation gives.
 
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ use super::{ACCESS_ENTRIES_MAX, EventAccess, LONG_STEPS_MAX, TOP, parent_of};
 use super::{AccessList, Create, Import, NodeEventKind, NodeKind, Nodes, STEPS_MAX, Step, StepDone, StepFailure};
 use crate::accounts::Rights;
 use crate::command::Principal;
-use crate::draft::{Draft, Stop};
+use crate::draft::{Draft, OwnLease, Stop};
 use crate::history;
 use crate::outcome::{Fault, Meta, Rejection};
 use crate::store::Read;
@@ -80,6 +80,9 @@ impl<S: Read> Draft<'_, S> {
         }
         let (revision, stamp_ms) = (self.revision(), self.head.stamp_ms);
         let rights = self.head.auth.enabled.then(|| self.accounts.rights(who, stamp_ms)).transpose()?;
+        if let Some(done) = self.set_plain_node(command)? {
+            return Ok(vec![done]);
+        }
         let rights = rights.map(|rights| rights.at_version(self.head.state_version));
         let (nodes, events) = (BTreeMap::new(), Vec::new());
         let mut run = Run { store: &self.store, command, rights, revision, stamp_ms, nodes, events };
@@ -100,6 +103,25 @@ impl<S: Read> Draft<'_, S> {
         let Run { nodes, events, .. } = run;
         self.write_net_change(&command.root, &nodes, events)?;
         Ok(results)
+    }
+
+    /// The most frequent command needs no scratch copy: one valid `Set` of a key without a node record. `None`: it is
+    /// another command, and nothing was written.
+    fn set_plain_node(&mut self, command: &Nodes) -> Result<Option<StepDone>, Fault> {
+        if let [Step::Set { path, data: Some(data), version }] = &command.steps[..]
+            && is_inside_root(command, path)
+            && let Some((true, records)) = records::read(&self.store, path)?
+            && records.node == NodeRecord::default()
+            && let Some(before) = history::current(&self.store, path.as_bytes())?
+            && check_version(*version, records::version_of(Some(&before))).is_ok()
+        {
+            let (mod_revision, modified_ms) = (self.revision(), self.head.stamp_ms);
+            let meta = Meta { mod_revision, modified_ms, version: before.version.saturating_add(1), ..before };
+            self.write_version(path, Some(&before), meta, data, OwnLease::Ends)?;
+            self.event_lists.of_steps.extend(self.node_events.is_some().then(EventAccess::default));
+            return Ok(Some(StepDone::Changed(records.stat(Some(&meta), data.len()))));
+        }
+        Ok(None)
     }
 }
 
@@ -337,7 +359,7 @@ impl<R: Read> Run<'_, R> {
     }
 
     fn load(&self, path: &Key) -> Result<Scratch, Fault> {
-        let found = if self.is_inside_root(path) { records::read(self.store, path)? } else { None };
+        let found = if is_inside_root(self.command, path) { records::read(self.store, path)? } else { None };
         let Some((is_key, records)) = found else { return Ok(Scratch::default()) };
         let stored = if is_key { history::current(self.store, path.as_bytes())? } else { None };
         let exists = stored.is_some() || records.directory.children > 0 || *path == self.command.root;
@@ -346,12 +368,7 @@ impl<R: Read> Run<'_, R> {
     }
 
     fn is_node_path(&self, key: &Key) -> bool {
-        *key == self.command.root || (self.is_inside_root(key) && Path::of(key).is_some())
-    }
-
-    fn is_inside_root(&self, key: &Key) -> bool {
-        let root = self.command.root.as_bytes();
-        key.as_bytes().strip_prefix(root).is_some_and(|rest| root == TOP || rest.is_empty() || rest.starts_with(b"/"))
+        *key == self.command.root || (is_inside_root(self.command, key) && Path::of(key).is_some())
     }
 
     /// The metadata of a key that this command creates.
@@ -374,6 +391,11 @@ impl Scratch {
             self.write(first, Some(&Bytes::new()));
         }
     }
+}
+
+fn is_inside_root(command: &Nodes, key: &Key) -> bool {
+    let root = command.root.as_bytes();
+    key.as_bytes().strip_prefix(root).is_some_and(|rest| root == TOP || rest.is_empty() || rest.starts_with(b"/"))
 }
 
 fn check_version(expected: Option<i32>, actual: i32) -> Result<(), StepFailure> {
