@@ -19,7 +19,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use futures::Stream;
 use parking_lot::Mutex;
 use quorate_base::error::{ConsensusError, Happened};
 use quorate_base::runtime::tasks::Tasks;
@@ -32,8 +31,8 @@ use crate::shares::{Party, Shares};
 const BYTES_MAX: usize = 64 << 20;
 /// Only their number bounds items up to this size, such as the release of a lock.
 const SMALL_BYTES: usize = 4 << 10;
-/// The cost of a client's item beside its bytes. A batch is full with 1 MiB, or with 512 commands.
-const ITEM_COST_BYTES: usize = 2 << 10;
+/// The cost of a client's command beside its bytes. A batch is full with 1 MiB, or with 512 commands.
+const COMMAND_COST_BYTES: usize = 2 << 10;
 /// When a refused caller should try again.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
@@ -85,9 +84,9 @@ impl<T> Turns<T> {
         self.items.has_room(party) && (bytes <= SMALL_BYTES || self.bytes.has_room(party))
     }
 
-    fn push(&mut self, party: Party, item: T, bytes: usize) {
+    fn push(&mut self, party: Party, item: T, bytes: usize, commands: usize) {
         // The renewals of all clients share the cluster's party, so its items are cheaper.
-        let cost = bytes + if party == Party::CLUSTER { 1 } else { ITEM_COST_BYTES };
+        let cost = bytes + if party == Party::CLUSTER { 1 } else { commands * COMMAND_COST_BYTES };
         let turn = self.newest.entry(party).or_insert(self.served);
         *turn += cost as u64;
         self.waiting.insert((*turn, party), (bytes, item));
@@ -135,6 +134,17 @@ impl<T> QueueSender<T> {
 
     /// Fails with `Overloaded` when the party has used up its share, and with `ShuttingDown` when the task has ended.
     pub(crate) fn try_send_as(&self, party: Party, item: T, bytes: usize) -> Result<(), ConsensusError> {
+        self.try_send_run(party, item, bytes, 1)
+    }
+
+    /// The same for an item with several commands. It takes the turns that they would take alone.
+    pub(crate) fn try_send_run(
+        &self,
+        party: Party,
+        item: T,
+        bytes: usize,
+        commands: usize,
+    ) -> Result<(), ConsensusError> {
         let mut turns = self.turns.lock();
         if turns.has_ended {
             return Err(ConsensusError::ShuttingDown { happened: Happened::No });
@@ -142,7 +152,7 @@ impl<T> QueueSender<T> {
         if !turns.has_room(party, bytes) {
             return Err(self.overloaded());
         }
-        turns.push(party, item, bytes);
+        turns.push(party, item, bytes, commands);
         // Each sender wakes it, because the runtime of an earlier one may be busy.
         let task = turns.task.clone();
         drop(turns);
@@ -194,16 +204,18 @@ impl<T: Send + 'static> QueueReceiver<T> {
         self.turns.lock().pop()
     }
 
+    /// The next item, if it is already queued and wanted.
+    pub(crate) fn try_recv_if(&mut self, is_wanted: impl FnOnce(&T) -> bool) -> Option<T> {
+        let mut turns = self.turns.lock();
+        if is_wanted(&turns.waiting.first_key_value()?.1.1) { turns.pop() } else { None }
+    }
+
     /// An item that is already queued, or that comes until this time.
     pub(crate) async fn recv_until(&mut self, until: Option<Instant>) -> Option<T> {
         match (self.try_recv(), until) {
             (None, Some(until)) => timeout_at(until, self.recv()).await.ok()?,
             (queued, _) => queued,
         }
-    }
-
-    pub(crate) fn into_stream(self) -> impl Stream<Item = T> + Send + 'static {
-        futures::stream::unfold(self, async |mut queue| Some((queue.recv().await?, queue)))
     }
 }
 
@@ -218,7 +230,6 @@ impl<T> Drop for QueueReceiver<T> {
 
 #[cfg(test)]
 mod tests {
-    use futures::StreamExt as _;
 
     use super::*;
 
@@ -235,8 +246,8 @@ mod tests {
         assert_eq!(receiver.recv().await, Some(0));
         assert_eq!(receiver.try_recv(), Some(1));
         assert!(sender.try_send(0, 1 << 20).is_ok(), "what the task took counts no more");
-        let mut stream = std::pin::pin!(receiver.into_stream());
-        assert_eq!(stream.next().await, Some(2));
+        assert_eq!(receiver.try_recv_if(|_| false), None);
+        assert_eq!(receiver.try_recv_if(|_| true), Some(2));
         assert!(sender.try_send(0, 1 << 20).is_ok());
         assert!(sender.try_send(0, 1 << 20).is_ok());
         assert!(is_full(&sender.try_send(0, 1 << 20)));
@@ -253,6 +264,14 @@ mod tests {
             sender.try_send("renewal", 0).unwrap();
             assert_eq!([receiver.try_recv(), receiver.try_recv()], [Some("renewal"), Some("release")]);
         }
+    }
+
+    #[test]
+    fn a_run_takes_the_turns_of_all_its_commands() {
+        let (sender, mut receiver) = bounded_queue("the queue", 1000);
+        sender.try_send_run(Party(2), "run", 5000, 50).unwrap();
+        (0..100).for_each(|_| sender.try_send_as(Party(1), "put", 100).unwrap());
+        assert_eq!(std::iter::from_fn(|| receiver.try_recv()).position(|item| item == "run"), Some(50));
     }
 
     #[test]

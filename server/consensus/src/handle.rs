@@ -94,10 +94,12 @@ impl Consensus {
     /// Like [`Self::submit`], for a caller that has encoded the command.
     pub async fn submit_encoded(
         &self,
-        command: EncodedCommand,
+        mut command: EncodedCommand,
         deadline: Instant,
     ) -> Result<Committed, ConsensusError> {
         self.check_state_version(command.state_version, deadline).await?;
+        // A leader from before this version does not know runs.
+        command.may_join &= self.applied_now().state_version >= versions::NODES;
         match self.ask_leader(LeaderCall::Write(command), deadline).await? {
             LeaderAnswer::Written(committed) => Ok(committed),
             other => Err(wrong_answer(&other)),

@@ -25,7 +25,8 @@ pub fn encode_call(call: &LeaderCall) -> Request {
     match call {
         LeaderCall::Write(command) => Request::Command(command.envelope.clone()),
         LeaderCall::WriteAll(commands) => {
-            Request::Run(peer::Run { commands: commands.iter().map(|command| command.envelope.clone()).collect() })
+            let commands = commands.iter().map(|command| command.envelope.clone()).collect();
+            Request::Run(peer::Run { commands, of_single_writes: false })
         }
         LeaderCall::ReadBarrier => Request::Barrier(peer::Barrier {}),
         LeaderCall::KeepAlive(lease) => {

@@ -8,7 +8,7 @@ use std::fmt;
 use bytes::Bytes;
 use quorate_base::error::{ConsensusError, Happened};
 use quorate_state::codec::{decode_envelope, encode_envelope};
-use quorate_state::command::{Command, Envelope, TxnOp};
+use quorate_state::command::{Command, Envelope, Put, TxnOp};
 use quorate_state::nodes::Step;
 use quorate_state::versions::since;
 
@@ -32,6 +32,8 @@ pub struct EncodedCommand {
     /// After a client has released a lock, it often writes a new contender key. That contender cannot hold before the
     /// next release, and its own entry would delay the release by a whole round. So a hand-over costs one sync, not two.
     pub may_wait: bool,
+    /// The command may share a message with others. Its outcome is small, so their common answer is small too.
+    pub may_join: bool,
     /// Whose share of each queue the command takes.
     pub party: Party,
 }
@@ -67,6 +69,10 @@ impl EncodedCommand {
             state_version: since(&decoded.command),
             has_request_id: decoded.request.is_some(),
             may_wait: false,
+            may_join: matches!(
+                decoded.command,
+                Command::Put(Put { return_previous: false, .. }) | Command::Nodes(_) | Command::LeaseGrant { .. }
+            ),
             party: Party::of(&decoded.principal, None),
         }
     }

@@ -30,6 +30,7 @@ use tokio::time::Instant;
 use tonic::Streaming;
 
 use super::codec::{decode_answer, encode_call};
+use super::join::{JoinedWrites, QueuedCall, WriteKind};
 use super::{LeaderAnswer, LeaderCall};
 use crate::apply::applier::Raft;
 use crate::bounded_queue::{QueueSender, bounded_queue};
@@ -69,7 +70,7 @@ pub(super) struct CallLane {
 #[derive(Default)]
 struct Calls {
     /// The leader's id and the way to it, while a stream is open.
-    open: Option<(u64, QueueSender<ForwardRequest>)>,
+    open: Option<(u64, QueueSender<QueuedCall>)>,
     open_since: Option<Instant>,
     last_loss: Option<Instant>,
     /// Number of the newest stream.
@@ -89,6 +90,11 @@ struct Calls {
 struct Unanswered {
     stream: u64,
     answer: oneshot::Sender<Result<LeaderAnswer, ConsensusError>>,
+}
+
+struct LaneAnswers {
+    stream: Streaming<ForwardResponse>,
+    joined: Arc<JoinedWrites>,
 }
 
 /// A call that was sent. Dropping it gives up on the answer.
@@ -192,7 +198,8 @@ impl CallLane {
         let timeout_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX).max(1);
         let tag = calls.next_tag;
         let request = ForwardRequest { tag, timeout_ms, with_others, vital, party: party.0, request: Some(request) };
-        match requests.try_send_as(party, request, bytes) {
+        let queued = QueuedCall { request, kind: WriteKind::of(call) };
+        match requests.try_send_run(party, queued, bytes, call.commands().len().max(1)) {
             Ok(()) => {}
             Err(ConsensusError::ShuttingDown { .. }) => return Ok(None),
             Err(overloaded) => return Err(overloaded),
@@ -282,35 +289,28 @@ impl CallLane {
     }
 
     /// Reads the stream to an earlier leader, for the shortest election timeout at most.
-    async fn read_rest(
-        self: Arc<Self>,
-        stream: u64,
-        mut answers: Streaming<ForwardResponse>,
-    ) -> Result<(), Infallible> {
+    async fn read_rest(self: Arc<Self>, stream: u64, mut answers: LaneAnswers) -> Result<(), Infallible> {
         // The stream is over, whether it has ended or the time has.
         let _ = tokio::time::timeout(self.links.timing.election_min, self.read(&mut answers)).await;
         self.fail_unanswered(stream);
         Ok(())
     }
 
-    async fn connect(
-        &self,
-        leader: u64,
-        address: &str,
-    ) -> Result<(QueueSender<ForwardRequest>, Streaming<ForwardResponse>), String> {
+    async fn connect(&self, leader: u64, address: &str) -> Result<(QueueSender<QueuedCall>, LaneAnswers), String> {
         let (requests, queued) = bounded_queue("the queue to the leader", UNANSWERED_MAX);
-        let answers =
-            self.links.call((leader, address), self.purpose, queued.into_stream(), async |mut peer, request| {
-                peer.forward(request).await
-            });
+        let joined = Arc::<JoinedWrites>::default();
+        let messages = joined.clone().requests(queued, LARGE_BYTES);
+        let answers = self
+            .links
+            .call((leader, address), self.purpose, messages, async |mut peer, request| peer.forward(request).await);
         match tokio::time::timeout(self.links.timing.election_max, answers).await {
-            Ok(answers) => Ok((requests, answers?)),
+            Ok(answers) => Ok((requests, LaneAnswers { stream: answers?, joined })),
             Err(_) => Err("it does not answer".to_owned()),
         }
     }
 
     /// Sends new calls to this stream from now on. Gives its number.
-    fn open(&self, leader: u64, requests: QueueSender<ForwardRequest>) -> u64 {
+    fn open(&self, leader: u64, requests: QueueSender<QueuedCall>) -> u64 {
         let stream = {
             let mut calls = self.calls.lock();
             (calls.open, calls.open_since) = (Some((leader, requests)), Some(Instant::now()));
@@ -341,10 +341,10 @@ impl CallLane {
     }
 
     /// Hands answers to their callers. Gives the reason when the stream has ended.
-    async fn read(&self, answers: &mut Streaming<ForwardResponse>) -> String {
+    async fn read(&self, answers: &mut LaneAnswers) -> String {
         loop {
-            match answers.message().await {
-                Ok(Some(response)) => {
+            match answers.stream.message().await {
+                Ok(Some(response)) => answers.joined.split(response, |response| {
                     let unanswered = {
                         let mut calls = self.calls.lock();
                         (calls.answer_due, calls.last_loss) = (None, None);
@@ -354,7 +354,7 @@ impl CallLane {
                         // The caller may be gone.
                         let _ = unanswered.answer.send(decode_answer(response));
                     }
-                }
+                }),
                 Ok(None) => return "the leader ended the stream".to_owned(),
                 Err(status) => {
                     self.links.local.note_refusal(&status);
@@ -366,13 +366,14 @@ impl CallLane {
 }
 
 /// Reports this member's free disk space to the leader, until the stream has ended.
-async fn report_free_bytes(disk: &DiskSpace, requests: QueueSender<ForwardRequest>) -> String {
+async fn report_free_bytes(disk: &DiskSpace, requests: QueueSender<QueuedCall>) -> String {
     let mut tick = tokio::time::interval(REPORT_INTERVAL);
     loop {
         tick.tick().await;
         let request = Some(Request::FreeBytes(disk.free_bytes()));
+        let request = ForwardRequest { tag: u64::MAX, request, ..ForwardRequest::default() };
         // When the queue is full, the leader waits for the next report.
-        let sent = requests.try_send(ForwardRequest { tag: u64::MAX, request, ..ForwardRequest::default() }, 0);
+        let sent = requests.try_send(QueuedCall { request, kind: None }, 0);
         if matches!(sent, Err(ConsensusError::ShuttingDown { .. })) {
             return "the stream to the leader has ended".to_owned();
         }

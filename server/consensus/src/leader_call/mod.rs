@@ -5,6 +5,7 @@
 
 pub(crate) mod codec;
 mod command;
+mod join;
 mod lane;
 mod renewal;
 pub(crate) mod server;
@@ -113,22 +114,22 @@ pub trait Peers: Send + Sync + 'static {
 }
 
 impl LeaderCall {
+    fn commands(&self) -> &[EncodedCommand] {
+        match self {
+            Self::Write(command) => std::slice::from_ref(command),
+            Self::WriteAll(run) => run,
+            _ => &[],
+        }
+    }
+
     /// The size of its commands.
     fn bytes(&self) -> usize {
-        match self {
-            Self::Write(command) => command.envelope.len(),
-            Self::WriteAll(run) => run.iter().map(|command| command.envelope.len()).sum(),
-            _ => 0,
-        }
+        self.commands().iter().map(|command| command.envelope.len()).sum()
     }
 
     /// Whose share of each queue the call takes.
     pub(crate) fn party(&self) -> Party {
-        match self {
-            Self::Write(command) => command.party,
-            Self::WriteAll(commands) => commands.first().map_or(Party::CLUSTER, |first| first.party),
-            _ => Party::CLUSTER,
-        }
+        self.commands().first().map_or(Party::CLUSTER, |first| first.party)
     }
 
     pub(crate) fn set_party(&mut self, party: Party) {

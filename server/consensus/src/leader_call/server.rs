@@ -14,7 +14,7 @@ use futures::stream::FuturesUnordered;
 use futures::{Stream, StreamExt as _};
 use quorate_proto::MemberId;
 use quorate_proto::peer::forward_request::Request;
-use quorate_proto::peer::{ForwardRequest, ForwardResponse};
+use quorate_proto::peer::{ForwardRequest, ForwardResponse, Run};
 use tokio::time::{Instant, Interval};
 use tonic::{Status, Streaming};
 
@@ -105,7 +105,7 @@ impl ForwardSession {
                     }
                     Ok(Some(request)) => {
                         // Both wait until the sender has applied an entry, so it must hear of commits at once.
-                        if matches!(request.request, Some(Request::Barrier(_) | Request::Run(_))) {
+                        if let Some(Request::Barrier(_) | Request::Run(Run { of_single_writes: false, .. })) = request.request {
                             self.consensus.contacts().asked_for_barrier(self.from.get());
                         }
                         self.running.push(Box::pin(answer(self.consensus.clone(), request)));

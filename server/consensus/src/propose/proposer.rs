@@ -181,7 +181,7 @@ impl ProposerHandle {
         let party = commands[0].party;
         let envelopes = commands.into_iter().map(|command| command.envelope).collect();
         let waiting = Waiting { envelopes, bytes, grows, term, until, claimed: claimed.clone(), answer };
-        self.queue.try_send_as(party, waiting, bytes)?;
+        self.queue.try_send_run(party, waiting, bytes, count)?;
         let result = tokio::time::timeout_at(deadline, answered).await;
         if let Ok(Ok(result)) = result {
             return result;
