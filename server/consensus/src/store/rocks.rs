@@ -214,9 +214,10 @@ fn options(cache: &Cache) -> Result<(Options, MergeControl), rocksdb::Error> {
     options.set_block_based_table_factory(&table);
     let merges = MergeControl::set_up(&mut options);
     // A write searches its position in the table in memory, and most steps miss the processor's cache if the table is
-    // larger. So tables are small, and eight are flushed together. A filter tells which of them has a key.
+    // larger. So tables are small, and are flushed together. A filter tells which of them has a key.
     options.set_write_buffer_size(BUFFER_BYTES);
-    options.set_min_write_buffer_number_to_merge(8);
+    // Apply asks for a flush before this many are full. A second flush in each of its periods would double the merges.
+    options.set_min_write_buffer_number_to_merge(16);
     options.set_max_write_buffer_number(BUFFERS_MAX.into());
     options.set_memtable_prefix_bloom_ratio(0.05);
     options.set_memtable_whole_key_filtering(true);
@@ -227,6 +228,8 @@ fn options(cache: &Cache) -> Result<(Options, MergeControl), rocksdb::Error> {
     options.set_max_bytes_for_level_base(256 << 20);
     options.set_target_file_size_base(128 << 20);
     options.set_max_background_jobs(2);
+    // Tables go to disk while they are written. Otherwise a sync of the log waits behind that of a whole table.
+    options.set_bytes_per_sync(1 << 20);
     // A scan passes every unmerged version of a key. After this many it searches for the next key instead, which costs
     // as much as 100 steps. With the default, 8, scans of overwritten keys took five times as long.
     options.set_max_sequential_skip_in_iterations(100);
