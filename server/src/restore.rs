@@ -26,7 +26,7 @@ use quorate_consensus::archive::{self, ArchiveError};
 use quorate_consensus::cluster::replaced::Lineage;
 use quorate_consensus::data_dir::{DataDir, DataDirError, FORMAT_FILE, Mark, VersionNote, entries, is_system_entry};
 use quorate_consensus::log::codec;
-use quorate_consensus::log::disk::{LogDisk as _, LogOp, RocksLogDisk};
+use quorate_consensus::log::disk::{LogDisk as _, LogOp, MemberLog};
 use quorate_consensus::store::rocks::RocksStore;
 use quorate_consensus::store::snapshot::meta_of;
 use quorate_consensus::store::state_dir::StateDir;
@@ -219,7 +219,7 @@ fn begin_restored(
     first_member: Node,
     options: RestoreOptions,
 ) -> Result<Restored, RestoreError> {
-    let log = RocksLogDisk::open(&dir.log())?;
+    let log = MemberLog::open(&dir.log())?;
     let rewound = options.until.map(|point| rewind(store, point)).transpose()?;
     let rise = Rise::of(store, options.now_ms, Revision::ZERO)?;
     let too_far = rise.clock_behind_ms.filter(|behind_ms| rise.is_blind || *behind_ms > CLOCK_SKEW_MS);
@@ -237,7 +237,7 @@ pub fn force_new_cluster(config: &Config, revision_above: Option<Revision>) -> R
     let dir = open_member(config)?;
     let state = StateDir::open(dir.state())?;
     let store = RocksStore::open(&state.path(), &Cache::new_lru_cache(CACHE_BYTES))?;
-    let log = RocksLogDisk::open(&dir.log())?;
+    let log = MemberLog::open(&dir.log())?;
     let mut machine = Machine::open(&store)?;
     // The replay applies entries that may not be committed. So the member cannot return to its cluster from here on.
     dir.set(Mark::Forcing)?;
@@ -282,7 +282,7 @@ fn is_rehearsal(config: &Config) -> bool {
 }
 
 /// Applies the entries of the log that are not applied yet.
-fn replay(machine: &mut Machine<&RocksStore>, log: &RocksLogDisk) -> Result<(), RestoreError> {
+fn replay(machine: &mut Machine<&RocksStore>, log: &MemberLog) -> Result<(), RestoreError> {
     let Some(last) = log.load()?.last else { return Ok(()) };
     loop {
         let next = machine.applied().0.map_or(0, |position| position.index + 1);
@@ -299,7 +299,7 @@ fn replay(machine: &mut Machine<&RocksStore>, log: &RocksLogDisk) -> Result<(), 
 fn begin_cluster(
     dir: &DataDir,
     store: &RocksStore,
-    log: &RocksLogDisk,
+    log: &MemberLog,
     node: Node,
     options: RestoreOptions,
     rewound: Option<Rewound>,
@@ -343,7 +343,7 @@ fn clear(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn continue_log(log: &RocksLogDisk, rebased: &Rebased) -> Result<(), RestoreError> {
+fn continue_log(log: &MemberLog, rebased: &Rebased) -> Result<(), RestoreError> {
     let applied: LogId = log_id(rebased.applied.term, rebased.applied.index);
     let voted = log.load()?.vote.map_or(0, |vote| vote.leader_id().term);
     let vote = Vote::new(voted.max(rebased.applied.term), 0);

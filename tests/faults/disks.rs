@@ -311,7 +311,8 @@ async fn a_full_disk_stops_only_its_own_member() {
 
     progress(&client, 100).await;
     client.get("/large").await.unwrap();
-    // Without space the member does not start, and its message says what to do.
+    // Without space the member does not start, and its message says what to do. Its end has freed reserved blocks.
+    disks[follower].fill();
     cluster.run(follower);
     let output = cluster.ended(follower).await;
     println!("{}", output.lines().last().unwrap_or_default());

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_tests::cluster::Cluster;
 use quorate_tests::process::{Process, binary};
+use quorate_tests::segments::segments;
 use quorate_tests::turn;
 use quorate_tests::wait::until;
 
@@ -126,6 +127,7 @@ async fn missing_files_are_refused_and_never_created_again() {
         (data.join("log/CURRENT"), &data, "CURRENT: it is missing, but this member belongs to a cluster"),
         (data.join("state"), &data, "state: it is missing"),
         // A valid log may reorganise its files when it is opened, so only the state must stay unchanged from here on.
+        (segments(&data).pop().unwrap(), &state, "the log is damaged"),
         (data.join("state/CURRENT"), &state, "CURRENT is missing"),
         (epoch.clone(), &state, "epoch-000001 is damaged"),
         (epoch.join("CURRENT"), &state, "epoch-000001 is damaged"),

@@ -16,13 +16,15 @@ use quorate_consensus::archive;
 use quorate_consensus::store::read_cache::Caches;
 use quorate_consensus::store::rocks::RocksStore;
 use quorate_state::store::Store as _;
-use quorate_state::versions::{HOLDS, NODES, STATE_VERSION, UNASKED_MAX};
+use quorate_state::versions::{HOLDS, LOG_SEGMENTS, NODES, STATE_VERSION, UNASKED_MAX, first_release};
 use quorate_state::view::View;
 use quorate_tests::certificates::Authority;
 use quorate_tests::chaos::{REPLAYED, RunResult};
 use quorate_tests::checkers::history::Outcome;
 use quorate_tests::cluster::{Cluster, Place};
+use quorate_tests::load::{Load, progress};
 use quorate_tests::process::{binary, released, releases, state_version, without_settings};
+use quorate_tests::segments::segments;
 use quorate_tests::wait::until;
 use quorate_tests::web::Web;
 use quorate_tests::{turn, zookeeper};
@@ -35,6 +37,8 @@ use sessions::Sessions;
 const PATIENCE: Duration = Duration::from_secs(30);
 /// The first state version with accounts.
 const ACCOUNTS: u32 = 3;
+/// The first state version whose release reads the file `state-version`.
+const VERSION_NOTE: u32 = 7;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_restart_fails_no_retryable_request() {
@@ -66,6 +70,7 @@ async fn an_upgrade_from_a_released_program_and_the_way_back_fail_no_retryable_r
         let run = start(&cluster, PATIENCE).await;
         upgrade_on_trial(&run, &mut cluster, &sessions, version).await;
         is_restored_by(&program, &cluster).await;
+        assert_log_format(&cluster, version);
         for member in 0..3 {
             go_back(&run, &mut cluster, member, &program, version).await;
             sessions.assert_alive(&cluster).await;
@@ -74,7 +79,7 @@ async fn an_upgrade_from_a_released_program_and_the_way_back_fail_no_retryable_r
         if version < HOLDS {
             upgrade_for_good(&run, &mut cluster, version).await;
         } else if version < STATE_VERSION {
-            upgrade_until_held_back(&run, &mut cluster).await;
+            upgrade_until_held_back(&run, &mut cluster, version).await;
         }
         if version < STATE_VERSION {
             finish(&run, &mut cluster, &program, version).await;
@@ -83,7 +88,29 @@ async fn an_upgrade_from_a_released_program_and_the_way_back_fail_no_retryable_r
         sessions.close(&cluster).await;
         end(run, &cluster).await;
         assert_same_scrubs(&cluster).await;
+        kill_of_all_loses_nothing(&mut cluster).await;
     }
+}
+
+/// Each member has segments if this state version has them, and none otherwise.
+fn assert_log_format(cluster: &Cluster, version: u32) {
+    for place in &cluster.places {
+        let found = segments(&place.data);
+        assert_eq!(found.is_empty(), version < LOG_SEGMENTS, "{} at state version {version}: {found:?}", place.name);
+    }
+}
+
+/// After an upgrade, each log begins in the database of the release and continues in segments.
+async fn kill_of_all_loses_nothing(cluster: &mut Cluster) {
+    let client = cluster.client().await;
+    let load = Load::start(&client, 4);
+    progress(&client, 100).await;
+    (0..3).for_each(|member| cluster.kill(member));
+    assert_log_format(cluster, STATE_VERSION);
+    cluster.run_all().await;
+    progress(&client, 50).await;
+    load.verify(cluster, &client).await;
+    assert_eq!(client.get("/saved").await.unwrap().into_value().unwrap(), "by the new program");
 }
 
 /// Upgrades all members, and holds the state version. On the way, each program leads the other one.
@@ -126,19 +153,21 @@ async fn upgrade_for_good(run: &Run, cluster: &mut Cluster, version: u32) {
 }
 
 /// Upgrades all members. Before the last one, the upgrade cannot be finished.
-async fn upgrade_until_held_back(run: &Run, cluster: &mut Cluster) {
+async fn upgrade_until_held_back(run: &Run, cluster: &mut Cluster, version: u32) {
     upgrade(run, cluster, 0, &[]).await;
     upgrade(run, cluster, 1, &[]).await;
     let new = Client::builder().endpoints([&cluster.places[0].client]).deadline(PATIENCE).build().unwrap();
     let held = new.finish_upgrade().await.unwrap();
-    assert!(held.state_version == UNASKED_MAX && !held.held_back_by.is_empty(), "{held:?}");
+    assert!(held.state_version == version && !held.held_back_by.is_empty(), "{held:?}");
     upgrade(run, cluster, 2, &[]).await;
 }
 
 /// The newest state version waits for the operator. Afterwards the released program refuses the data, and leaves it whole.
 async fn finish(run: &Run, cluster: &mut Cluster, released: &Path, version: u32) {
-    cluster.wait_for_state_version(UNASKED_MAX).await;
-    assert_eq!(cluster.status(0).await.unwrap().state_version, UNASKED_MAX);
+    let before = version.max(UNASKED_MAX);
+    cluster.wait_for_state_version(before).await;
+    assert_eq!(cluster.status(0).await.unwrap().state_version, before);
+    assert_log_format(cluster, before);
     let client = cluster.client().await;
     // On a busy machine, a member may answer too late.
     until("the end of the upgrade", || async {
@@ -154,7 +183,9 @@ async fn finish(run: &Run, cluster: &mut Cluster, released: &Path, version: u32)
     use_program(&mut cluster.places[0], released, version);
     cluster.run(0);
     let refusal = cluster.ended(0).await;
-    assert!(refusal.contains("format 2") && refusal.contains("newer"), "{refusal}");
+    let needs = format!("state version {STATE_VERSION}, which needs release {}", first_release(STATE_VERSION));
+    let cause = if version < VERSION_NOTE { "format 2" } else { needs.as_str() };
+    assert!(refusal.contains(cause) && refusal.contains("newer"), "{refusal}");
     use_program(&mut cluster.places[0], &binary(), STATE_VERSION);
     cluster.run(0);
     run.healed(fault, cluster).await;

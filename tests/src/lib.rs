@@ -26,6 +26,7 @@ pub mod pauses;
 pub mod pods;
 pub mod process;
 pub mod restart;
+pub mod segments;
 pub mod tmpfs;
 pub mod turn;
 pub mod wait;

@@ -17,7 +17,7 @@ use quorate_base::tls::MemberTls;
 use quorate_consensus::Consensus;
 use quorate_consensus::cluster::founding::is_starting;
 use quorate_consensus::data_dir::{DataDir, Mark};
-use quorate_consensus::log::disk::RocksLogDisk;
+use quorate_consensus::log::disk::MemberLog;
 use quorate_consensus::peers::links::{Links, LocalMember};
 use quorate_consensus::store::rocks::RocksStore;
 use quorate_consensus::store::state_dir::StateDir;
@@ -87,7 +87,7 @@ fn make_store(config: &Config, data_dir: &Path) -> Result<Restored, RestoreError
     let blank = |at| Entry { position: LogPosition { term: at, index: at }, payload: Payload::Blank };
     Machine::open(&store)?.apply(&[blank(0), blank(1)])?;
     let options = RestoreOptions { now_ms: unix_ms(), until: None, revision_above: config.revision_above };
-    let log = RocksLogDisk::open(&dir.log())?;
+    let log = MemberLog::open(&dir.log())?;
     let restored = begin_cluster(&dir, &store, &log, configured_node(config), options, None)?;
     dir.set(Mark::Restored)?;
     Ok(restored)

@@ -10,7 +10,7 @@ use std::path::Path;
 use quorate_consensus::apply::thread::state_entry;
 use quorate_consensus::cluster::replaced::Lineage;
 use quorate_consensus::data_dir::{DataDir, StoredIdentity};
-use quorate_consensus::log::disk::{LogDisk as _, RocksLogDisk};
+use quorate_consensus::log::disk::{LogDisk as _, MemberLog};
 use quorate_consensus::store::rocks::RocksStore;
 use quorate_consensus::store::snapshot::meta_of;
 use quorate_consensus::store::state_dir::StateDir;
@@ -37,7 +37,7 @@ impl Survey {
         let (cluster, identity) = member.ok_or_else(|| RestoreError::Nothing(path.to_owned()))?;
         let state = StateDir::read(path.join("state"))?;
         let store = RocksStore::open_read_only(&state.path(), &Cache::new_lru_cache(CACHE_BYTES))?;
-        let (log, applied) = (RocksLogDisk::open_read_only(&path.join("log"))?, meta_of(&store)?);
+        let (log, applied) = (MemberLog::open_read_only(&path.join("log"))?, meta_of(&store)?);
         let log_end = log.load()?.last.max(applied.last_log_id);
         let [start, end] = [applied.last_log_id, log_end].map(|last| last.map_or(0, |id| id.index + 1));
         // The store is flushed with each snapshot, which bounds these entries.

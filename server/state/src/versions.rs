@@ -17,6 +17,7 @@
 //! | 5 | [`Command::Nodes`] and [`Command::LeaseClaim`]. Directories count the children that they have ever had |
 //! | 6 | No command. Directories note each change of their listing. Rights cover the records of [`holds`](crate::holds) |
 //! | 7 | [`Command::Edit`], and the rules of [`key`](crate::key). The time of the store can fall. [`Right::Compact`]. A grant includes the way to its nodes |
+//! | 8 | No command. Members write the Raft log into segment files |
 
 use crate::accounts::{AccountChange, ApiToken, Right};
 use crate::command::{Command, Compare, CopyTree, Delete, Put, RangeQuery, Refine, Txn, TxnOp};
@@ -24,10 +25,11 @@ use crate::key::{Attributes, KeyEdit};
 use crate::nodes::{Create, Import, LeaseClaim, Nodes, Step};
 
 /// The highest version that this program knows.
-pub const STATE_VERSION: u32 = 7;
+pub const STATE_VERSION: u32 = 8;
 
 /// For each version, the first release that knows it.
-const RELEASES: [&str; STATE_VERSION as usize] = ["0.1.0", "0.1.0", "0.2.0", "0.3.0", "0.3.0", "0.3.0", "0.4.0"];
+const RELEASES: [&str; STATE_VERSION as usize] =
+    ["0.1.0", "0.1.0", "0.2.0", "0.3.0", "0.3.0", "0.3.0", "0.4.0", "0.5.0"];
 
 /// By default, a running cluster rises to this version by itself, as it did in release 0.3.0. Higher ones wait for an
 /// operator.
@@ -77,6 +79,9 @@ pub const HOSTS: u32 = 7;
 
 /// The first version whose members can all read a membership with observers. Apply does not look into it.
 pub const OBSERVERS: u32 = 7;
+
+/// The first version whose members write the Raft log into segment files. Apply does not see them.
+pub const LOG_SEGMENTS: u32 = 8;
 
 /// The first release that knows a version of this program.
 pub fn first_release(version: u32) -> &'static str {

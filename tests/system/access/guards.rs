@@ -4,6 +4,7 @@ use quorate_base::runtime::wall_clock::unix_ms;
 use quorate_proto::v1::ErrorDetail;
 use quorate_proto::v1::error_detail::Happened;
 use quorate_tests::cluster::Cluster;
+use quorate_tests::segments::used_bytes;
 use quorate_tests::wait::until;
 use tonic::{Code, Status};
 
@@ -66,7 +67,7 @@ async fn a_write_id_belongs_to_one_user_and_one_request() {
 }
 
 fn bytes_in(dir: &std::path::Path) -> u64 {
-    std::fs::read_dir(dir).unwrap().map(|file| file.unwrap().metadata().map_or(0, |file| file.len())).sum()
+    std::fs::read_dir(dir).unwrap().map(|file| used_bytes(&file.unwrap().path())).sum()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

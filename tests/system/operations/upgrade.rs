@@ -5,6 +5,7 @@ use quorate_proto::v1::{AccessEntry, Node};
 use quorate_state::versions::STATE_VERSION;
 use quorate_tests::cluster::Cluster;
 use quorate_tests::process::binary;
+use quorate_tests::segments::segments;
 use quorate_tests::wait::until;
 
 use super::{quorate, run};
@@ -68,12 +69,17 @@ async fn the_state_version_waits_for_the_operator_who_learns_which_members_hold_
     let doctor = quorate(&cluster, "doctor --slow-disk 1m").await;
     assert!(doctor.err.contains(REMINDER) && !doctor.out.contains("state version"), "it is no finding: {doctor:#?}");
 
+    assert!(cluster.places.iter().all(|place| segments(&place.data).is_empty()), "a segment exists before the rise");
     let at_follower = format!("--endpoints {} --timeout 1m upgrade finish", cluster.places[1].client);
     assert_eq!(
         run(binary(), &at_follower).await.ok(),
         format!("the state version has risen from 3 to {STATE_VERSION}\n")
     );
     until_version(&cluster, STATE_VERSION).await;
+    quorate(&cluster, "put /after 1").await.ok();
+    for place in &cluster.places {
+        until("a segment of the log", || async { segments(&place.data).pop().ok_or("none") }).await;
+    }
     quorate(&cluster, "upgrade finish").await.assert(0, "already");
     assert!(!quorate(&cluster, "status").await.err.contains(REMINDER));
 

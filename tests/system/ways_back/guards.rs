@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_consensus::data_dir::Mark;
-use quorate_consensus::log::disk::{LogDisk as _, LogOp, RocksLogDisk};
+use quorate_consensus::log::disk::{LogDisk as _, LogOp, MemberLog};
 use quorate_tests::certificates::Authority;
 use quorate_tests::chaos::{Forwarder, Route};
 use quorate_tests::cluster::Cluster;
@@ -58,7 +58,7 @@ async fn a_standby_with_half_of_its_first_copy_is_not_forced_and_serves_nothing(
     let standby = rehearsal.cluster.observe(0).await;
     rehearsal.kill_all();
     let data = rehearsal.cluster.places[standby].data.clone();
-    let log = RocksLogDisk::open(&data.join("log")).unwrap();
+    let log = MemberLog::open(&data.join("log")).unwrap();
     let last = log.read(2, 3, 1).unwrap()[0].log_id;
     log.write(&[LogOp::TruncateFrom(3), LogOp::Committed(last)], true).unwrap();
     drop(log);

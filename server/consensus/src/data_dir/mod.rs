@@ -42,6 +42,7 @@ use quorate_base::runtime::chance;
 use quorate_proto::{ClusterId, MemberId};
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::log::disk::MemberLog;
 use crate::store::state_dir::REJOIN_ADVICE;
 pub use marks::Mark;
 pub use version_note::{NeedsRelease, VersionNote};
@@ -409,8 +410,7 @@ fn check_parts(path: &Path, identity: &StoredIdentity) -> Result<(), DataDirErro
             return Err(damaged(path.join(part), "it is missing"));
         }
     }
-    // RocksDB would silently create a new database if this file were missing.
-    if identity.cluster.is_some() && !path.join("log/CURRENT").exists() {
+    if identity.cluster.is_some() && !MemberLog::exists(&path.join("log")) {
         return Err(damaged(path.join("log/CURRENT"), "it is missing, but this member belongs to a cluster"));
     }
     Ok(())

@@ -170,12 +170,12 @@ fn a_rise_is_noted_before_the_log_has_it() {
     use quorate_state::codec::{encode_batch, encode_envelope};
     use quorate_state::command::{Command, Envelope, Principal};
 
-    use crate::log::disk::{LogDisk as _, LogOp, RocksLogDisk};
+    use crate::log::disk::{LogDisk as _, LogOp, MemberLog};
     use crate::types::{EncodedBatch, Entry, EntryPayload, log_id};
 
     let (dir, _) = used();
     let open = std::sync::Arc::new(DataDir::open(dir.path(), "a").unwrap());
-    let log = RocksLogDisk::of_member(open.clone()).unwrap();
+    let log = MemberLog::of_member(open.clone()).unwrap();
     let append = |index, command| {
         let envelope = encode_envelope(&Envelope { request: None, principal: Principal::Cluster, command });
         let batch = encode_batch(1, &[envelope]);

@@ -1,57 +1,29 @@
-//! The Raft log on disk, in a `RocksDB` database of its own. It is behind a trait, so that tests can use a disk that
-//! fails or loses data.
+//! The Raft log on disk. It is behind a trait, so that tests can use a disk that fails or loses data.
+//!
+//! A log begins in a database, which older releases can read. From state version 8 on, it continues in segments. The
+//! database keeps the earlier entries, and is removed when they are purged.
 //!
 //! Invariants:
 //! - One `write` is atomic. With `sync`, it is on disk when it returns. After a failed write, the log accepts no other.
 //! - The log has no holes: the first entry follows the purged ones, and each entry follows the one before it.
 //! - If synced data is missing at start, the log is damaged: see `synced.rs`.
-//! - Purged entries may still be in a table, but they are never read.
-//!
-//! Entries are written once and in order, so their tables do not overlap, and `RocksDB` moves a table to a lower level
-//! without writing it again. A real merge would make all members write at about the same time, while every sync waits.
-//! Two rules keep it so. The notes, which are overwritten all the time, have a column family of their own. And a purge
-//! deletes only whole files. Tables are merged only after a truncation, or to give space back.
-//!
-//! Layout: the column family `default` has each entry under `e` and its index (big-endian, so key order is log order),
-//! in the encoding of `codec.rs`. The family `notes` has `format`, `vote`, `committed` and `purged`.
+//! - The first segment begins only after the data directory has noted the version. So older releases refuse it.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use quorate_base::net::open_files;
-use rocksdb::{
-    BlockBasedOptions, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DEFAULT_COLUMN_FAMILY_NAME,
-    ErrorKind, FlushOptions, Options, ReadOptions, WriteBatch, WriteOptions,
-};
-use rustix::fs::{Mode, OFlags};
+use parking_lot::{Mutex, RwLock};
+use quorate_state::versions;
 
 use crate::data_dir::DataDir;
-use crate::log::codec;
+use crate::log::database::LogDatabase;
+use crate::log::segments::{self, LogSegments};
 use crate::log::synced::SyncedNote;
-use crate::store::merges::MergeControl;
-use crate::store::rocks::TABLE_FORMAT;
 use crate::store::state_dir::REJOIN_ADVICE;
-use crate::types::{Entry, LogId, Vote};
-
-/// Bytes of a table in memory. A write-ahead file has about as many.
-const TABLE_BYTES: usize = 8 << 20;
-const TABLES_MAX: u8 = 3;
-pub(crate) const LOG_BUFFER_BYTES: usize = TABLE_BYTES * TABLES_MAX as usize;
-/// Tables are written to disk in pieces of this size. A sync waits for one piece at most.
-const PIECE_BYTES: u64 = 64 << 10;
-/// Old write-ahead files that are kept to be overwritten. Tables may fill faster than they are written to disk.
-const WRITE_AHEAD_FILES_KEPT: usize = 3;
-const NOTES: &str = "notes";
-const FORMAT: &[u8] = b"format";
-const VOTE: &[u8] = b"vote";
-const COMMITTED: &[u8] = b"committed";
-const PURGED: &[u8] = b"purged";
-
-/// Version of this layout.
-const LAYOUT: u8 = 2;
+use crate::types::{Entry, EntryPayload, LogId, Vote};
 
 /// One change of the log. The changes of a write take effect in order.
 #[derive(Debug, Clone)]
@@ -70,6 +42,12 @@ pub enum LogOp {
     Committed(LogId),
 }
 
+impl LogOp {
+    fn is_purge(&self) -> bool {
+        matches!(self, Self::PurgeThrough(_))
+    }
+}
+
 /// What the disk has at start.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LogLoad {
@@ -83,7 +61,7 @@ pub struct LogLoad {
     pub last: Option<LogId>,
 }
 
-/// The disk of the log. One thread writes, many read. Only `reclaim` may run on another thread beside the writer.
+/// The disk of the log. One thread writes, many read. `merge_within` and `reclaim` may run beside the writer.
 pub trait LogDisk: Send + Sync + 'static {
     /// Reads the notes, and checks that no entry is missing at the start of the log.
     fn load(&self) -> io::Result<LogLoad>;
@@ -97,8 +75,7 @@ pub trait LogDisk: Send + Sync + 'static {
     fn unflushed_bytes(&self) -> u64 {
         0
     }
-    /// Lets the database merge its tables as long as a merge needs at most `room` bytes of disk. Gives the bytes that
-    /// one may need now.
+    /// Says how many bytes of disk the log may take for merges and spare files. Gives the bytes that a merge may need now.
     fn merge_within(&self, _room: u64) -> io::Result<u64> {
         Ok(0)
     }
@@ -108,17 +85,20 @@ pub trait LogDisk: Send + Sync + 'static {
     }
 }
 
-/// The log in `RocksDB`, with a write-ahead log and one sync for each write.
-pub struct RocksLogDisk {
-    db: DB,
-    merges: MergeControl,
+/// The log in the directory of a member.
+pub struct MemberLog {
+    path: PathBuf,
+    database: Mutex<Option<Arc<LogDatabase>>>,
+    pub(super) segments: LogSegments,
+    /// A read takes its entries from several files, and all must be from before a truncation or from after it.
+    truncating: RwLock<()>,
     failed: AtomicBool,
     /// `None`: the log is read-only.
     synced: Option<SyncedNote>,
     data_dir: Option<Arc<DataDir>>,
 }
 
-impl RocksLogDisk {
+impl MemberLog {
     /// Opens the log of a running member. Its directory notes each new state version before the log has it.
     pub fn of_member(data_dir: Arc<DataDir>) -> io::Result<Self> {
         let log = Self::open(&data_dir.log())?;
@@ -140,111 +120,86 @@ impl RocksLogDisk {
             io::ErrorKind::InvalidData => damaged(&error.to_string()),
             _ => error,
         })?;
-        let mut options = Options::default();
-        options.create_if_missing(writes);
-        let mut table = BlockBasedOptions::default();
-        table.set_format_version(TABLE_FORMAT);
-        options.set_block_based_table_factory(&table);
-        // Entries are written once, read from the tail in memory, and purged in order. So the database gets little
-        // memory, no compression and few files. A restart reads the write buffers again from the write-ahead files.
-        options.set_write_buffer_size(TABLE_BYTES);
-        options.set_max_write_buffer_number(TABLES_MAX.into());
-        options.set_compression_type(DBCompressionType::None);
-        options.set_target_file_size_base(TABLE_BYTES as u64);
-        options.create_missing_column_families(true);
-        // Notes are flushed together with entries. Otherwise they would keep old write-ahead files alive.
-        options.set_atomic_flush(true);
-        options.set_max_background_jobs(2);
-        // An overwritten file neither grows nor gets new blocks, so a sync has no metadata to wait for.
-        options.set_recycle_log_file_num(WRITE_AHEAD_FILES_KEPT);
-        options.set_keep_log_file_num(4);
-        options.set_manifest_preallocation_size(64 << 10);
-        options.set_max_open_files(open_files::share(256, 16));
-        // Tables are hardly ever read again, so writing them bypasses the page cache.
-        options.set_use_direct_io_for_flush_and_compaction(writes && takes_direct_io(path));
-        options.set_writable_file_max_buffer_size(PIECE_BYTES);
-        let merges = MergeControl::set_up(&mut options);
-        // Merges of notes write a few hundred bytes, for which there is always room.
-        let mut for_notes = options.clone();
-        for_notes.set_disable_auto_compactions(false);
-        let families = [
-            ColumnFamilyDescriptor::new(DEFAULT_COLUMN_FAMILY_NAME, options.clone()),
-            ColumnFamilyDescriptor::new(NOTES, for_notes),
-        ];
-        let db = if writes {
-            DB::open_cf_descriptors(&options, path, families)
-        } else {
-            DB::open_cf_descriptors_read_only(&options, path, families, false)
-        };
-        let db = db.map_err(|error| open_error(path, &error))?;
-        Self::check_synced(&db, noted)?;
-        let synced = writes.then(|| SyncedNote::open(path)).transpose()?;
-        let disk = Self { db, merges, failed: AtomicBool::new(false), synced, data_dir: None };
-        disk.check_layout()?;
-        Ok(disk)
-    }
 
-    fn check_synced(db: &DB, noted: Option<u64>) -> io::Result<()> {
-        let found = db.latest_sequence_number();
+        let segments = LogSegments::open(path)?;
+        let database = segments.needs_database().map(|position| open_database(path, position, writes)).transpose()?;
+        let found = segments.position().or(database.as_ref().map(LogDatabase::position)).unwrap_or(0);
         match noted {
             Some(noted) if noted > found => {
-                let lost = noted - found;
-                Err(damaged(&format!("its end is gone: {lost} of {noted} writes that were safely on disk")))
+                return Err(damaged("its end is gone, with writes that were safely on disk"));
             }
-            None if found > 0 => Err(damaged("its note of what was synced is gone")),
-            Some(_) | None => Ok(()),
+            None if found > 0 => return Err(damaged("SYNCED: its note of what was synced is gone")),
+            Some(_) | None => {}
         }
-    }
-
-    fn check_layout(&self) -> io::Result<()> {
-        match self.note(FORMAT)?.as_deref() {
-            Some([LAYOUT]) => Ok(()),
-            Some([newer]) if *newer > LAYOUT => Err(io::Error::new(
-                io::ErrorKind::InvalidData,
-                format!("the log has layout {newer}, this program knows {LAYOUT}; start it with a newer program"),
-            )),
-            // A new log.
-            None if self.db.latest_sequence_number() == 0 => {
-                let mut batch = WriteBatch::default();
-                batch.put_cf(self.notes()?, FORMAT, [LAYOUT]);
-                self.commit(batch, true)
+        let synced = writes.then(|| SyncedNote::open(path)).transpose()?;
+        database.as_ref().map_or(Ok(()), LogDatabase::check_layout)?;
+        if writes {
+            segments.resume()?;
+            // Only now is the purge of its entries certain to be on disk.
+            if database.is_none() {
+                LogDatabase::remove(path)?;
             }
-            Some(_) | None => Err(damaged("its format note")),
         }
+        let (path, database) = (path.to_owned(), Mutex::new(database.map(Arc::new)));
+        let (truncating, failed) = Default::default();
+        Ok(Self { path, database, segments, truncating, failed, synced, data_dir: None })
     }
 
-    fn family(&self, name: &str) -> io::Result<&ColumnFamily> {
-        self.db.cf_handle(name).ok_or_else(|| damaged(name))
+    /// Whether [`Self::open`] would find a log, and not create one.
+    pub(crate) fn exists(path: &Path) -> bool {
+        LogDatabase::exists(path) || segments::numbers(path).is_ok_and(|numbers| !numbers.is_empty())
     }
 
-    fn notes(&self) -> io::Result<&ColumnFamily> {
-        self.family(NOTES)
+    pub(super) fn database(&self) -> Option<Arc<LogDatabase>> {
+        self.database.lock().clone()
     }
 
-    fn note(&self, name: &[u8]) -> io::Result<Option<Bytes>> {
-        Ok(self.db.get_cf(self.notes()?, name).map_err(io::Error::other)?.map(Bytes::from))
+    /// The database, until the first segment has begun.
+    fn database_in_use(&self) -> Option<Arc<LogDatabase>> {
+        self.database().filter(|_| self.segments.position().is_none())
     }
 
-    fn purged(&self) -> io::Result<Option<LogId>> {
-        Ok(self.note(PURGED)?.map(codec::decode_log_id).transpose()?)
+    fn note(&self) -> io::Result<&SyncedNote> {
+        self.synced.as_ref().ok_or_else(|| io::Error::other("the log is read-only"))
     }
 
-    fn last(&self) -> io::Result<Option<LogId>> {
-        let mut cursor = self.db.raw_iterator();
-        cursor.seek_for_prev(entry_key(u64::MAX));
-        let entry = cursor.value().map(|value| codec::decode_entry(Bytes::copy_from_slice(value))).transpose()?;
-        cursor.status().map_err(io::Error::other)?;
-        Ok(entry.map(|entry| entry.log_id))
+    /// Begins the first segment, unless there is one.
+    pub(super) fn use_segments(&self) -> io::Result<()> {
+        let Some(database) = self.database_in_use() else { return Ok(()) };
+        let position = database.position();
+        database.sync()?;
+        self.note()?.set(self.segments.begin(database.load()?, position)?)?;
+        // From now on, the database alone must never pass for the whole log.
+        self.note()?.sync()
     }
 
-    fn commit(&self, batch: WriteBatch, sync: bool) -> io::Result<()> {
-        let mut options = WriteOptions::default();
-        options.set_sync(sync);
-        self.db.write_opt(batch, &options).map_err(io::Error::other)
+    /// Gives the position after the write.
+    fn write_to_end(&self, ops: &[LogOp], sync: bool) -> io::Result<u64> {
+        if let Some(database) = self.database_in_use() {
+            return database.write(ops, sync).map(|()| database.position());
+        }
+        let position = self.segments.write(ops, sync)?;
+        if let (Some(purge), Some(database)) = (ops.iter().rfind(|op| op.is_purge()), self.database()) {
+            // A failure costs only space.
+            let _ = database.write(std::slice::from_ref(purge), true);
+        }
+        Ok(position)
+    }
+
+    /// Removes the files that have only purged entries. Some stay for reuse, if the disk has this much `room`.
+    fn remove_purged(&self, room: u64) -> io::Result<()> {
+        if self.segments.needs_database().is_none() {
+            // While another thread uses the database, it stays until the next call.
+            let unused = self.database.lock().take_if(|database| Arc::strong_count(database) == 1);
+            if unused.map(drop).is_some() {
+                LogDatabase::remove(&self.path)?;
+            }
+        }
+        self.segments.remove_spares(room)
     }
 
     /// Runs a write, unless an earlier one failed.
-    fn unless_failed(&self, write: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    pub(super) fn unless_failed(&self, write: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         if self.failed.load(Ordering::Acquire) {
             return Err(io::Error::other("the log failed before and takes nothing until this member is restarted"));
         }
@@ -255,147 +210,92 @@ impl RocksLogDisk {
         }
         done
     }
-
-    fn batch(&self, ops: &[LogOp]) -> io::Result<WriteBatch> {
-        let notes = self.notes()?;
-        let mut batch = WriteBatch::default();
-        for op in ops {
-            match op {
-                LogOp::Append { index, entry } => batch.put(entry_key(*index), entry),
-                LogOp::TruncateFrom(index) => batch.delete_range(entry_key(*index), entry_key(u64::MAX)),
-                LogOp::PurgeThrough(id) => batch.put_cf(notes, PURGED, codec::encode_log_id(id)),
-                LogOp::Vote(vote) => batch.put_cf(notes, VOTE, codec::encode_vote(vote)),
-                LogOp::Committed(id) => batch.put_cf(notes, COMMITTED, codec::encode_log_id(id)),
-            }
-        }
-        Ok(batch)
-    }
-
-    /// Removes the tables that have only purged entries, except the newest few, which are still on the first level.
-    fn remove_tables(&self, purged: &LogId) -> io::Result<()> {
-        self.db.delete_file_in_range(entry_key(0), entry_key(purged.index)).map_err(io::Error::other)
-    }
 }
 
-impl LogDisk for RocksLogDisk {
+/// The segments continue the database from this position on. It is 0 without segments.
+fn open_database(path: &Path, position: u64, writes: bool) -> io::Result<LogDatabase> {
+    if position > 0 && !LogDatabase::exists(path) {
+        return Err(damaged("CURRENT: it is missing, but this member belongs to a cluster"));
+    }
+    let database = LogDatabase::open(path, writes)?;
+    if database.position() < position { Err(damaged("the end of its database is gone")) } else { Ok(database) }
+}
+
+impl LogDisk for MemberLog {
     fn load(&self) -> io::Result<LogLoad> {
-        let purged = self.purged()?;
-        let load = LogLoad {
-            vote: self.note(VOTE)?.map(codec::decode_vote).transpose()?,
-            committed: self.note(COMMITTED)?.map(codec::decode_log_id).transpose()?,
-            purged,
-            last: self.last()?.filter(|last| purged.is_none_or(|purged| last.index > purged.index)),
-        };
-        if let Some(last) = load.last {
-            let first = load.purged.map_or(0, |id| id.index + 1);
-            let entries = self.read(first, last.index + 1, 1)?;
-            if entries.first().map(|entry| entry.log_id.index) != Some(first) {
-                return Err(damaged("its beginning"));
-            }
-        }
-        Ok(load)
+        let earlier = self.database().map(|database| database.load()).transpose()?;
+        let Some((notes, last)) = self.segments.load() else { return Ok(earlier.unwrap_or_default()) };
+        let id_of = |index| Ok(self.read(index, index + 1, 1)?.first().ok_or_else(|| damaged("a hole"))?.log_id);
+        Ok(LogLoad { last: last.map::<io::Result<_>, _>(id_of).transpose()?, ..notes })
     }
 
     fn write(&self, ops: &[LogOp], sync: bool) -> io::Result<()> {
-        // A purge deletes files at once, and durably. So the note of the purge has to be on disk before.
-        let sync = sync || ops.iter().any(|op| matches!(op, LogOp::PurgeThrough(_)));
-        let batch = self.batch(ops)?;
+        // After a purge, files are deleted or overwritten. So the note of the purge has to be on disk before.
+        let sync = sync || ops.iter().any(LogOp::is_purge);
+        let note = self.note()?;
+        let _no_read = ops.iter().any(|op| matches!(op, LogOp::TruncateFrom(_))).then(|| self.truncating.write());
         self.unless_failed(|| {
-            self.data_dir.as_ref().map_or(Ok(()), |data_dir| data_dir.note_rise_in(ops))?;
-            self.commit(batch, sync)?;
-            self.synced.as_ref().filter(|_| sync).map_or(Ok(()), |note| note.set(self.db.latest_sequence_number()))
-        })?;
-        for op in ops {
-            if let LogOp::PurgeThrough(id) = op {
-                // A failure costs only space.
-                let _ = self.remove_tables(id);
+            if let Some(data_dir) = &self.data_dir {
+                data_dir.note_rise_in(ops)?;
+                if data_dir.state_version() >= versions::LOG_SEGMENTS {
+                    self.use_segments()?;
+                }
             }
-        }
-        Ok(())
+            let position = self.write_to_end(ops, sync)?;
+            if sync { note.set(position) } else { Ok(()) }
+        })
     }
 
-    fn read(&self, start: u64, end: u64, bytes_max: u64) -> io::Result<Vec<Entry>> {
-        if self.purged()?.is_some_and(|purged| start <= purged.index) {
-            return Err(io::Error::new(io::ErrorKind::NotFound, format!("log entry {start} is purged")));
-        }
-        let mut options = ReadOptions::default();
-        options.set_iterate_upper_bound(entry_key(end));
-        options.fill_cache(false);
-        let mut cursor = self.db.raw_iterator_opt(options);
-        cursor.seek(entry_key(start));
+    fn read(&self, mut start: u64, end: u64, bytes_max: u64) -> io::Result<Vec<Entry>> {
+        let _no_truncation = self.truncating.read();
         let (mut entries, mut bytes) = (Vec::new(), 0);
-        let mut expected = start;
-        while let Some((key, value)) = cursor.item() {
-            if key != entry_key(expected) {
-                return Err(damaged("a hole"));
+        loop {
+            let of_database =
+                |end| self.database().ok_or_else(|| purged_error(start))?.read(start, end, bytes_max - bytes);
+            let part = self.segments.read(start..end, bytes_max - bytes, of_database)?;
+            if part.is_empty() {
+                return Ok(entries);
             }
-            bytes += value.len() as u64;
-            entries.push(codec::decode_entry(Bytes::copy_from_slice(value))?);
-            expected += 1;
-            if bytes >= bytes_max {
-                break;
+            for entry in part {
+                bytes += if let EntryPayload::Normal(batch) = &entry.payload { batch.0.len() as u64 } else { 1 };
+                start += 1;
+                entries.push(entry);
+                if bytes >= bytes_max || start == end {
+                    return Ok(entries);
+                }
             }
-            cursor.next();
         }
-        cursor.status().map_err(io::Error::other)?;
-        Ok(entries)
     }
 
     fn bytes(&self) -> u64 {
-        let property = |name: &str| self.db.property_int_value(name).ok().flatten().unwrap_or(0);
-        property("rocksdb.live-sst-files-size") + property("rocksdb.cur-size-all-mem-tables")
+        self.segments.bytes() + self.database().map_or(0, |database| database.bytes())
     }
 
     fn unflushed_bytes(&self) -> u64 {
-        self.db.property_int_value("rocksdb.cur-size-all-mem-tables").ok().flatten().unwrap_or(0)
+        self.database().map_or(0, |database| database.unflushed_bytes())
     }
 
     fn merge_within(&self, room: u64) -> io::Result<u64> {
-        self.merges.merge_within(&self.db, room).map_err(io::Error::other)
+        self.remove_purged(room)?;
+        self.database().map_or(Ok(0), |database| database.merge_within(room))
     }
 
     fn reclaim(&self) -> io::Result<()> {
-        let families = [self.family(DEFAULT_COLUMN_FAMILY_NAME)?, self.notes()?];
-        let purged = self.purged()?.map(|purged| entry_key(purged.index + 1));
-        if let Some(end) = purged {
-            // One table may have both purged and live entries. Synced, because the next note in `SYNCED` counts this
-            // write.
-            let mut batch = WriteBatch::default();
-            batch.delete_range(entry_key(0), end);
-            self.unless_failed(|| self.commit(batch, true))?;
+        self.remove_purged(0)?;
+        let Some(database) = self.database() else { return Ok(()) };
+        if self.database_in_use().is_some() {
+            self.unless_failed(|| database.delete_purged())?;
+        } else {
+            database.delete_purged()?;
         }
-        // Data in memory also takes space in write-ahead files.
-        self.db.flush_cfs_opt(&families.each_ref(), &FlushOptions::default()).map_err(io::Error::other)?;
-        if let Some(end) = purged {
-            self.db.compact_range(Some(entry_key(0)), Some(end));
-        }
-        Ok(())
+        database.rewrite()
     }
 }
 
-/// Whether files in this directory can bypass the page cache. Not every file system supports it.
-fn takes_direct_io(directory: &Path) -> bool {
-    let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::DIRECT;
-    rustix::fs::open(directory, flags, Mode::RUSR | Mode::WUSR).is_ok()
-}
-
-fn entry_key(index: u64) -> [u8; 9] {
-    let mut key = [b'e'; 9];
-    key[1..].copy_from_slice(&index.to_be_bytes());
-    key
-}
-
-fn damaged(what: &str) -> io::Error {
+pub(super) fn damaged(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("the log is damaged ({what}); {REJOIN_ADVICE}"))
 }
 
-/// Explains why the log was not opened. For a damaged log, also says what to do.
-fn open_error(path: &Path, error: &rocksdb::Error) -> io::Error {
-    if error.kind() == ErrorKind::Corruption {
-        return damaged(error.as_ref());
-    }
-    io::Error::other(format!("{}: {error}", path.display()))
+pub(super) fn purged_error(index: u64) -> io::Error {
+    io::Error::new(io::ErrorKind::NotFound, format!("log entry {index} is purged"))
 }
-
-#[cfg(test)]
-mod tests;

@@ -8,7 +8,9 @@
 //! - Nothing is written after a failed write. The callbacks get the error, and the member stops.
 
 pub mod codec;
+pub(crate) mod database;
 pub mod disk;
+mod segments;
 mod size;
 mod synced;
 mod tail;
@@ -28,7 +30,7 @@ use quorate_state::flaw::Flaw;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::errors::copy_result;
-use crate::log::disk::{LogDisk, LogOp};
+use crate::log::disk::{LogDisk, LogOp, purged_error};
 use crate::log::tail::Tail;
 use crate::types::{Entry, LogId, TypeConfig, Vote};
 
@@ -202,7 +204,7 @@ impl LogReader {
         let (on_disk_end, tail) = {
             let tail = self.shared.tail.lock();
             if start < tail.start && start < end {
-                return Err(io::Error::new(io::ErrorKind::NotFound, format!("log entry {start} is purged")));
+                return Err(purged_error(start));
             }
             let end = end.min(tail.next);
             let first = tail.first();

@@ -1,12 +1,12 @@
-//! The file `SYNCED` beside the log's database: it notes how much of the log was synced. If the database has less at
-//! the next start, the log is damaged.
+//! The file `SYNCED` in the log's directory: it notes how much of the log was synced. If the log has less at the next
+//! start, it is damaged.
 //!
-//! The database silently drops the unfinished end of its write-ahead file. That is right if the end was never synced,
+//! A start silently drops the unfinished end of the log. That is right if the end was never synced,
 //! because then no member was told of it. But synced data can disappear too: by a disk that lies, a file that was cut,
 //! or a restored older copy. Then votes and entries are missing on which other members rely. A member that went on
 //! could undo acknowledged writes.
 //!
-//! The number is the database's own count of writes (its sequence number), so it covers votes, entries and truncations.
+//! The number is the position of the database or of the segments. Votes, entries and truncations all raise it.
 //! The note is overwritten in place after each sync, and is not synced itself. After a power failure it may be older
 //! than the log, but never newer, so a sound log is never refused. After the end of the process it is exact.
 //!
@@ -32,7 +32,7 @@ impl SyncedNote {
     /// Reads the note in the log's directory. `None` when there is none.
     pub fn read(log: &Path) -> io::Result<Option<u64>> {
         let Some(bytes) = read_if_exists(&log.join(FILE))? else { return Ok(None) };
-        let damaged = || io::Error::new(io::ErrorKind::InvalidData, "its note of what was synced");
+        let damaged = || io::Error::new(io::ErrorKind::InvalidData, "SYNCED, its note of what was synced");
         decode(&bytes).map(Some).ok_or_else(damaged)
     }
 
@@ -47,6 +47,10 @@ impl SyncedNote {
 
     pub fn set(&self, number: u64) -> io::Result<()> {
         self.0.write_all_at(&encode(number), 0)
+    }
+
+    pub fn sync(&self) -> io::Result<()> {
+        self.0.sync_data()
     }
 }
 

@@ -9,7 +9,7 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{RaftSnapshotBuilder, StorageError};
 
 use super::*;
-use crate::log::disk::{LogLoad, RocksLogDisk};
+use crate::log::disk::{LogLoad, MemberLog};
 use crate::types::{EncodedBatch, EntryPayload, log_id};
 
 /// The suite needs a state machine. This one keeps positions only.
@@ -74,12 +74,16 @@ impl RaftStateMachine<TypeConfig> for Positions {
 
 struct Builder {
     tail_bytes_max: u64,
+    has_segments: bool,
 }
 
 impl StoreBuilder<TypeConfig, LogStore, Positions, (Writer, tempfile::TempDir)> for Builder {
     async fn build(&self) -> Result<((Writer, tempfile::TempDir), LogStore, Positions), StorageError<TypeConfig>> {
         let dir = tempfile::tempdir().unwrap();
-        let disk = Arc::new(RocksLogDisk::open(dir.path()).unwrap());
+        let disk = Arc::new(MemberLog::open(dir.path()).unwrap());
+        if self.has_segments {
+            disk.use_segments().unwrap();
+        }
         let (writer, store) = start(disk, self.tail_bytes_max);
         Ok(((writer, dir), store, Positions::default()))
     }
@@ -114,18 +118,20 @@ fn entry(term: u64, index: u64, bytes: usize) -> Entry {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn openraft_suite_with_the_tail_in_memory() {
-    Suite::test_all(Builder { tail_bytes_max: TAIL_BYTES_MAX }).await.unwrap();
+    Suite::test_all(Builder { tail_bytes_max: TAIL_BYTES_MAX, has_segments: true }).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn openraft_suite_with_everything_read_from_disk() {
-    Suite::test_all(Builder { tail_bytes_max: 0 }).await.unwrap();
+    for has_segments in [false, true] {
+        Suite::test_all(Builder { tail_bytes_max: 0, has_segments }).await.unwrap();
+    }
 }
 
 #[tokio::test]
 async fn the_tail_is_bounded_and_older_entries_are_read_from_disk() {
     let dir = tempfile::tempdir().unwrap();
-    let (_writer, mut store) = start(Arc::new(RocksLogDisk::open(dir.path()).unwrap()), 64 << 10);
+    let (_writer, mut store) = start(Arc::new(MemberLog::open(dir.path()).unwrap()), 64 << 10);
     let entries: Vec<_> = (0..1000).map(|index| entry(1, index, 1000)).collect();
     for chunk in entries.chunks(10) {
         store.blocking_append(chunk.to_vec()).await.unwrap();
@@ -155,14 +161,14 @@ async fn the_tail_is_bounded_and_older_entries_are_read_from_disk() {
 async fn vote_entries_and_committed_survive_a_restart_and_truncation_is_in_order() {
     let dir = tempfile::tempdir().unwrap();
     {
-        let (_writer, mut store) = start(Arc::new(RocksLogDisk::open(dir.path()).unwrap()), 0);
+        let (_writer, mut store) = start(Arc::new(MemberLog::open(dir.path()).unwrap()), 0);
         store.save_vote(&Vote::new_committed(1, 9)).await.unwrap();
         store.blocking_append((0..10).map(|index| entry(1, index, 10))).await.unwrap();
         store.save_committed(Some(log_id(1, 4))).await.unwrap();
         store.truncate_after(Some(log_id(1, 6))).await.unwrap();
         store.blocking_append((7..9).map(|index| entry(2, index, 10))).await.unwrap();
     }
-    let (_writer, mut store) = start(Arc::new(RocksLogDisk::open(dir.path()).unwrap()), 0);
+    let (_writer, mut store) = start(Arc::new(MemberLog::open(dir.path()).unwrap()), 0);
     assert_eq!(store.get_log_state().await.unwrap().last_log_id, Some(log_id(2, 8)));
     assert_eq!(store.read_committed().await.unwrap(), Some(log_id(1, 4)));
     let mut reader = store.get_log_reader().await;
@@ -173,14 +179,14 @@ async fn vote_entries_and_committed_survive_a_restart_and_truncation_is_in_order
 
 /// A disk whose writes fail while `broken` is set. `synced` says whether the last write was synced.
 struct Faulty {
-    disk: RocksLogDisk,
+    disk: MemberLog,
     broken: AtomicBool,
     synced: AtomicBool,
 }
 
 impl Faulty {
     fn open(path: &std::path::Path) -> Arc<Self> {
-        let disk = RocksLogDisk::open(path).unwrap();
+        let disk = MemberLog::open(path).unwrap();
         Arc::new(Self { disk, broken: AtomicBool::new(false), synced: AtomicBool::new(true) })
     }
 }
@@ -240,7 +246,7 @@ async fn a_purge_by_a_newer_term_leaves_nothing_of_an_older_one() {
         let dir = tempfile::tempdir().unwrap();
         let purged = log_id(3, 6);
         {
-            let (_writer, mut store) = start(Arc::new(RocksLogDisk::open(dir.path()).unwrap()), tail_bytes_max);
+            let (_writer, mut store) = start(Arc::new(MemberLog::open(dir.path()).unwrap()), tail_bytes_max);
             store.blocking_append((0..10).map(|index| entry(2, index, 10))).await.unwrap();
             store.purge(purged).await.unwrap();
             let state = store.get_log_state().await.unwrap();
@@ -250,7 +256,7 @@ async fn a_purge_by_a_newer_term_leaves_nothing_of_an_older_one() {
             store.blocking_append([entry(3, 7, 10)]).await.unwrap();
             assert_eq!(store.reader().try_get_log_entries(..).await.unwrap(), [entry(3, 7, 10)]);
         }
-        let (_writer, mut store) = start(Arc::new(RocksLogDisk::open(dir.path()).unwrap()), tail_bytes_max);
+        let (_writer, mut store) = start(Arc::new(MemberLog::open(dir.path()).unwrap()), tail_bytes_max);
         assert_eq!(store.get_log_state().await.unwrap().last_log_id, Some(log_id(3, 7)));
         assert_eq!(store.reader().try_get_log_entries(..).await.unwrap(), [entry(3, 7, 10)]);
     }
@@ -260,7 +266,7 @@ async fn a_purge_by_a_newer_term_leaves_nothing_of_an_older_one() {
 async fn apply_reads_entries_in_bounded_pieces() {
     let dir = tempfile::tempdir().unwrap();
     for tail_bytes_max in [0, 3 << 20] {
-        let disk = Arc::new(RocksLogDisk::open(&dir.path().join(tail_bytes_max.to_string())).unwrap());
+        let disk = Arc::new(MemberLog::open(&dir.path().join(tail_bytes_max.to_string())).unwrap());
         let (_writer, mut store) = start(disk, tail_bytes_max);
         let entries: Vec<_> = (0..20).map(|index| entry(1, index, 400 << 10)).collect();
         store.blocking_append(entries.clone()).await.unwrap();

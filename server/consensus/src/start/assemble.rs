@@ -24,7 +24,7 @@ use crate::cluster::shared_settings::OwnSetting;
 use crate::cluster::state_version::AllowedVersions;
 use crate::data_dir::DataDir;
 use crate::leader_call::stream::LeaderStream;
-use crate::log::disk::{LogDisk, RocksLogDisk};
+use crate::log::disk::{LogDisk, MemberLog};
 use crate::peers::contact::Contacts;
 use crate::peers::distance;
 use crate::peers::leader_end::{LeaderEndDetector, Verdicts};
@@ -148,7 +148,6 @@ impl Assembly {
 }
 
 async fn open_log(data_dir: Arc<DataDir>) -> io::Result<Arc<dyn LogDisk>> {
-    let log =
-        tokio::task::spawn_blocking(move || RocksLogDisk::of_member(data_dir)).await.map_err(io::Error::other)??;
+    let log = tokio::task::spawn_blocking(move || MemberLog::of_member(data_dir)).await.map_err(io::Error::other)??;
     Ok(Arc::new(log))
 }

@@ -47,8 +47,8 @@ use crate::store::state_dir::{StateDir, with_advice};
 use crate::types::{LogId, Node, RaftMetrics, SnapshotDir, TypeConfig};
 use crate::{ApplySink, Leadership, apply};
 
-/// The commit index reaches the log this long after an entry is applied. Under load, appends carry it earlier.
-const COMMIT_NOTE_PAUSE: Duration = Duration::from_millis(20);
+/// The commit index gets a separate write after this time without an append. Under load, that write would delay one.
+const COMMIT_NOTE_PAUSE: Duration = Duration::from_millis(10);
 
 /// The parts that consensus needs. The simulation has its own network, log and peers.
 pub struct Params<N> {
@@ -213,7 +213,10 @@ impl Consensus {
     pub(crate) async fn note_commits(self) -> Result<(), Infallible> {
         let mut applied = self.applied();
         while applied.changed().await.is_ok() {
-            tokio::time::sleep(COMMIT_NOTE_PAUSE).await;
+            let mut last = None;
+            while std::mem::replace(&mut last, self.last_log_id()) != last {
+                tokio::time::sleep(COMMIT_NOTE_PAUSE).await;
+            }
             self.parts.log.note_committed();
         }
         Ok(())

@@ -25,7 +25,7 @@ use rocksdb::{
     WriteOptions,
 };
 
-use crate::log::disk::LOG_BUFFER_BYTES;
+use crate::log::database::LOG_BUFFER_BYTES;
 use crate::store::merges::MergeControl;
 use crate::store::rewrites::{self, Slice};
 

@@ -23,7 +23,7 @@ use quorate_base::error::{ConsensusError, Happened};
 use quorate_consensus::cluster::disk_space::DiskSpace;
 use quorate_consensus::data_dir::DataDir;
 use quorate_consensus::leader_call::{LeaderAnswer, LeaderCall, Peers};
-use quorate_consensus::log::disk::{LogDisk, LogLoad, LogOp, RocksLogDisk};
+use quorate_consensus::log::disk::{LogDisk, LogLoad, LogOp, MemberLog};
 use quorate_consensus::peers::contact::Contacts;
 use quorate_consensus::store::read_cache::Caches;
 use quorate_consensus::store::snapshotter::SnapshotRules;
@@ -68,7 +68,7 @@ impl Net {
             id: member_id(id),
             state: dir.state(),
             snapshots: dir.snapshots(),
-            log: Arc::new(FaultyDisk { disk: RocksLogDisk::open(&dir.log()).unwrap(), fails: log_fails }),
+            log: Arc::new(FaultyDisk { disk: MemberLog::open(&dir.log()).unwrap(), fails: log_fails }),
             caches: Caches::new(parts.config.cache_bytes),
             tasks: parts.tasks.clone(),
             runtime: Handle::current(),
@@ -279,7 +279,7 @@ impl Peers for Link {
 
 /// A log's disk whose writes fail on demand.
 struct FaultyDisk {
-    disk: RocksLogDisk,
+    disk: MemberLog,
     fails: Arc<AtomicBool>,
 }
 

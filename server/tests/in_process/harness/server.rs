@@ -396,8 +396,13 @@ async fn open_when_closed(config: &Config) -> Result<DataDir, DataDirError> {
         opened => Ok(opened),
     };
     let data_dir = until("the folder is free", open).await?;
-    let log = data_dir.log();
-    let is_locked = || rocksdb::DB::open_default(&log).is_err_and(|error| error.to_string().contains("lock"));
-    until_true("the log is closed", || !log.join("LOCK").exists() || !is_locked()).await;
+    let log = data_dir.log().canonicalize().unwrap();
+    until_true("the log is closed", || !has_open_file_in(&log)).await;
     Ok(data_dir)
+}
+
+fn has_open_file_in(folder: &std::path::Path) -> bool {
+    let descriptors = std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
+    let mut files = descriptors.filter_map(|descriptor| descriptor.path().read_link().ok());
+    files.any(|file| file.starts_with(folder) && file.exists())
 }

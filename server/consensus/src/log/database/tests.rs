@@ -1,9 +1,11 @@
-//! The log's disk alone: its content after reopening, after a kill, and after damage.
+//! The log in its database: its content after reopening, after a kill, and after damage.
 
 use rocksdb::WaitForCompactOptions;
 
 use super::*;
-use crate::types::{EncodedBatch, EntryPayload, log_id};
+use crate::log::disk::{LogDisk as _, MemberLog};
+use crate::log::synced::SyncedNote;
+use crate::types::{EncodedBatch, EntryPayload, Vote, log_id};
 
 fn append(term: u64, index: u64) -> LogOp {
     let entry = Entry { log_id: log_id(term, index), payload: EntryPayload::Blank };
@@ -15,13 +17,13 @@ fn written_data_is_there_after_reopening() {
     let dir = tempfile::tempdir().unwrap();
     let vote = Vote::new(3, 7);
     {
-        let disk = RocksLogDisk::open(dir.path()).unwrap();
+        let disk = MemberLog::open(dir.path()).unwrap();
         assert_eq!(disk.load().unwrap(), LogLoad::default());
         disk.write(&[append(1, 0), append(1, 1), append(2, 2), append(2, 3)], true).unwrap();
         disk.write(&[LogOp::TruncateFrom(2), append(3, 2), LogOp::Vote(vote)], true).unwrap();
         disk.write(&[LogOp::PurgeThrough(log_id(1, 0)), LogOp::Committed(log_id(1, 1))], true).unwrap();
     }
-    let disk = RocksLogDisk::open(dir.path()).unwrap();
+    let disk = MemberLog::open(dir.path()).unwrap();
     let expected = LogLoad {
         vote: Some(vote),
         committed: Some(log_id(1, 1)),
@@ -40,19 +42,19 @@ fn written_data_is_there_after_reopening() {
 #[test]
 fn a_purge_is_on_disk_before_files_go() {
     let dir = tempfile::tempdir().unwrap();
-    let disk = RocksLogDisk::open(dir.path()).unwrap();
+    let disk = MemberLog::open(dir.path()).unwrap();
     disk.write(&[append(1, 0), append(1, 1)], true).unwrap();
     disk.write(&[append(1, 2)], false).unwrap();
     let noted = || SyncedNote::read(dir.path()).unwrap().unwrap();
-    assert!(noted() < disk.db.latest_sequence_number(), "the entry was not to be synced");
+    assert!(noted() < disk.database().unwrap().db.latest_sequence_number(), "the entry was not to be synced");
     disk.write(&[LogOp::PurgeThrough(log_id(1, 1))], false).unwrap();
-    assert_eq!(noted(), disk.db.latest_sequence_number());
+    assert_eq!(noted(), disk.database().unwrap().db.latest_sequence_number());
 }
 
 #[test]
 fn after_a_failed_write_nothing_more_is_taken_nor_reclaimed() {
     let dir = tempfile::tempdir().unwrap();
-    let disk = RocksLogDisk::open(dir.path()).unwrap();
+    let disk = MemberLog::open(dir.path()).unwrap();
     disk.write(&[append(1, 0), append(1, 1), LogOp::PurgeThrough(log_id(1, 0))], true).unwrap();
     disk.unless_failed(|| Err(io::Error::other("no answer from the disk"))).unwrap_err();
     for refused in [disk.write(&[append(1, 2)], true), disk.reclaim()] {
@@ -104,7 +106,7 @@ fn spoil(file: &Path, index: u64) {
 fn old_data_of_a_recycled_file_is_never_read() {
     let dir = tempfile::tempdir().unwrap();
     let (path, killed, torn) = (dir.path().join("log"), dir.path().join("killed"), dir.path().join("torn"));
-    let disk = RocksLogDisk::open(&path).unwrap();
+    let disk = MemberLog::open(&path).unwrap();
     let (mut entries, mut before) = (0, newest(&path));
     // Until a new file is a recycled one, which still has its old length. Then a little more.
     loop {
@@ -122,8 +124,8 @@ fn old_data_of_a_recycled_file_is_never_read() {
         disk.write(&[sized(index, 100)], true).unwrap();
     }
     // While the files are copied, none may come or go. A table that is not written yet would hold back the next write.
-    disk.db.wait_for_compact(&WaitForCompactOptions::default()).unwrap();
-    disk.db.cancel_all_background_work(true);
+    disk.database().unwrap().db.wait_for_compact(&WaitForCompactOptions::default()).unwrap();
+    disk.database().unwrap().db.cancel_all_background_work(true);
     copy(&path, &killed);
     disk.write(&[sized(last + 1, 100)], true).unwrap();
     copy(&path, &torn);
@@ -133,7 +135,7 @@ fn old_data_of_a_recycled_file_is_never_read() {
     spoil(&newest(&torn), last + 1);
     for dir in [&killed, &torn] {
         assert!(is_as_long_as_a_full_one(&newest(dir)), "its old end was copied as well");
-        let found = RocksLogDisk::open(dir).unwrap();
+        let found = MemberLog::open(dir).unwrap();
         assert_eq!(found.load().unwrap().last, Some(log_id(1, last)));
         let all = found.read(0, u64::MAX, u64::MAX).unwrap();
         assert!(all.iter().map(|entry| entry.log_id.index).eq(0..=last));
@@ -141,7 +143,7 @@ fn old_data_of_a_recycled_file_is_never_read() {
     copy(&path, &dir.path().join("spoilt"));
     let spoilt = dir.path().join("spoilt");
     spoil(&newest(&spoilt), last);
-    let error = RocksLogDisk::open(&spoilt).map(drop).unwrap_err().to_string();
+    let error = MemberLog::open(&spoilt).map(drop).unwrap_err().to_string();
     assert!(error.contains("damaged"), "{error}");
 }
 
@@ -151,42 +153,42 @@ fn only_missing_synced_data_is_damage() {
     let dir = tempfile::tempdir().unwrap();
     let older = dir.path().join("older");
     let path = dir.path().join("log");
-    RocksLogDisk::open(&path).unwrap().write(&[append(1, 0)], true).unwrap();
+    MemberLog::open(&path).unwrap().write(&[append(1, 0)], true).unwrap();
     copy(&path, &older);
-    RocksLogDisk::open(&path).unwrap().write(&[append(1, 1)], false).unwrap();
+    MemberLog::open(&path).unwrap().write(&[append(1, 1)], false).unwrap();
     // An older note with a newer log, and an older log with a note that counts only synced writes.
     let note = std::fs::read(path.join("SYNCED")).unwrap();
     assert_eq!(note, std::fs::read(older.join("SYNCED")).unwrap());
-    RocksLogDisk::open(&path).unwrap();
-    RocksLogDisk::open(&older).unwrap();
+    MemberLog::open(&path).unwrap();
+    MemberLog::open(&older).unwrap();
 
-    RocksLogDisk::open(&path).unwrap().write(&[LogOp::Vote(Vote::new(3, 7))], true).unwrap();
+    MemberLog::open(&path).unwrap().write(&[LogOp::Vote(Vote::new(3, 7))], true).unwrap();
     std::fs::copy(path.join("SYNCED"), older.join("SYNCED")).unwrap();
     for _ in 0..2 {
-        let error = RocksLogDisk::open(&older).map(drop).unwrap_err().to_string();
+        let error = MemberLog::open(&older).map(drop).unwrap_err().to_string();
         assert!(error.contains("its end is gone") && error.contains("--join"), "{error}");
     }
     std::fs::remove_file(path.join("SYNCED")).unwrap();
-    let error = RocksLogDisk::open(&path).map(drop).unwrap_err().to_string();
+    let error = MemberLog::open(&path).map(drop).unwrap_err().to_string();
     assert!(error.contains("what was synced is gone"), "{error}");
 }
 
 /// The tables of entries, by number, with their levels.
-fn tables(disk: &RocksLogDisk) -> std::collections::BTreeMap<String, i32> {
-    let files = disk.db.live_files().unwrap().into_iter();
+fn tables(disk: &MemberLog) -> std::collections::BTreeMap<String, i32> {
+    let files = disk.database().unwrap().db.live_files().unwrap().into_iter();
     files.filter(|file| file.column_family_name != NOTES).map(|file| (file.name, file.level)).collect()
 }
 
-fn wait_for_merges(disk: &RocksLogDisk) {
+fn wait_for_merges(disk: &MemberLog) {
     disk.merge_within(u64::MAX).unwrap();
-    disk.db.wait_for_compact(&WaitForCompactOptions::default()).unwrap();
+    disk.database().unwrap().db.wait_for_compact(&WaitForCompactOptions::default()).unwrap();
 }
 
 /// Merges took all of the disk every 64 MiB, on all members at about the same time, while every sync waited.
 #[test]
 fn no_entry_is_written_to_a_second_table() {
     let dir = tempfile::tempdir().unwrap();
-    let disk = RocksLogDisk::open(dir.path()).unwrap();
+    let disk = MemberLog::open(dir.path()).unwrap();
     let mut before = tables(&disk);
     for index in 0..80 {
         let committed = LogOp::Committed(log_id(1, index));
@@ -195,7 +197,7 @@ fn no_entry_is_written_to_a_second_table() {
             disk.write(&[LogOp::PurgeThrough(log_id(1, index - 25))], true).unwrap();
         }
         if index % 40 == 39 {
-            disk.db.flush().unwrap();
+            disk.database().unwrap().db.flush().unwrap();
             before.extend(tables(&disk));
             wait_for_merges(&disk);
             let now = tables(&disk);
@@ -215,17 +217,17 @@ fn no_entry_is_written_to_a_second_table() {
 fn a_log_without_its_format_note_is_damaged() {
     let dir = tempfile::tempdir().unwrap();
     {
-        let disk = RocksLogDisk::open(dir.path()).unwrap();
-        disk.db.delete_cf(disk.notes().unwrap(), FORMAT).unwrap();
+        let disk = MemberLog::open(dir.path()).unwrap();
+        disk.database().unwrap().db.delete_cf(disk.database().unwrap().notes().unwrap(), FORMAT).unwrap();
     }
-    let error = RocksLogDisk::open(dir.path()).err().unwrap();
+    let error = MemberLog::open(dir.path()).err().unwrap();
     assert!(error.to_string().contains("its format note"), "{error}");
 }
 
 #[test]
 fn purged_entries_give_their_disk_back_when_asked_to() {
     let dir = tempfile::tempdir().unwrap();
-    let disk = RocksLogDisk::open(dir.path()).unwrap();
+    let disk = MemberLog::open(dir.path()).unwrap();
     let large = |index| LogOp::Append { index, entry: Bytes::from(vec![7; 1 << 20]) };
     for index in 0..40 {
         disk.write(&[large(index)], true).unwrap();
@@ -243,7 +245,7 @@ fn purged_entries_give_their_disk_back_when_asked_to() {
 #[test]
 fn a_hole_at_the_beginning_is_damage() {
     let dir = tempfile::tempdir().unwrap();
-    let disk = RocksLogDisk::open(dir.path()).unwrap();
+    let disk = MemberLog::open(dir.path()).unwrap();
     disk.write(&[append(1, 4)], true).unwrap();
     assert!(disk.load().unwrap_err().to_string().contains("damaged"));
 }
