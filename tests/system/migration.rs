@@ -1,4 +1,4 @@
-//! Runs the commands of `docs/migration.md`, for the tests of the imports.
+//! Runs the commands of the guides in `docs/move` and of `docs/reference/imports.md`, for the tests of the imports.
 
 mod several;
 
@@ -27,7 +27,13 @@ pub fn assert_ends(ended: &(i32, String), code: i32, text: &str) {
 
 /// The commands of the section for a product, each with the lines of output that it shows.
 pub fn guide(product: &str) -> Vec<(String, Vec<String>)> {
-    let page = std::fs::read_to_string(documents::root().join("docs/migration.md")).unwrap();
+    let path = match product {
+        "ZooKeeper" => "docs/move/zookeeper.md",
+        "Consul" | "Consul's agents" => "docs/move/consul.md",
+        "Eureka" => "docs/move/eureka.md",
+        _ => "docs/reference/imports.md",
+    };
+    let page = std::fs::read_to_string(documents::root().join(path)).unwrap();
     let section = page.split_once(&format!("\n## From {product} to Quorate")).unwrap().1.split("\n## ").next().unwrap();
     let section = section.lines().map(str::trim).collect::<Vec<_>>().join("\n");
     let commands = section.split("\n$ ").skip(1).map(|rest| {

@@ -1,5 +1,5 @@
-//! Intended differences between Quorate's etcd API and Debian's etcd, with their reasons. docs/etcd-compatibility.md
-//! repeats this list for users.
+//! Intended differences between Quorate's etcd API and Debian's etcd, with their reasons.
+//! `docs/reference/etcd-compatibility.md` lists the differences from today's etcd for users.
 //!
 //! Invariants:
 //! - An exception excuses exactly one kind of difference. Any other difference in the same response is a mismatch.
