@@ -1,4 +1,4 @@
-//! Moves two applications from Eureka with the commands of `docs/migration.md`: one by a restart, and one as it runs.
+//! Moves two applications from Eureka with the commands of `docs/move/eureka.md`: one by a restart, and one as it runs.
 
 use quorate_tests::address::loopback;
 use quorate_tests::cluster::Cluster;
@@ -11,7 +11,7 @@ use crate::migration::{guide, shell};
 const LEASE_SECONDS: u32 = 3_600;
 
 fn script() -> String {
-    let page = std::fs::read_to_string(root().join("docs/migration.md")).unwrap();
+    let page = std::fs::read_to_string(root().join("docs/move/eureka.md")).unwrap();
     let section = page.split_once("\n## From Eureka to Quorate").unwrap().1;
     section.split_once("```bash\n").unwrap().1.split_once("```").unwrap().0.to_owned()
 }

@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! - Each sequence begins and ends with empty registries, because the hash of a list counts all instances.
-//! - `docs/eureka-compatibility.md` lists each tolerated difference, and each one occurs.
+//! - `docs/reference/eureka-compatibility.md` lists each tolerated difference, and each one occurs.
 
 mod answer;
 mod generate;
@@ -116,7 +116,8 @@ async fn clear(server: &Web) {
 
 #[test]
 fn the_manual_lists_each_exception() {
-    let (manual, steps) = (std::fs::read_to_string(root().join("docs/eureka-compatibility.md")).unwrap(), scenarios());
+    let (manual, steps) =
+        (std::fs::read_to_string(root().join("docs/reference/eureka-compatibility.md")).unwrap(), scenarios());
     let named = steps.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split(" | ").nth(1));
     for words in named.chain(EXCEPTIONS.iter().map(|(words, _)| *words)) {
         assert!(manual.contains(&format!("**{words}")), "the manual does not list: {words}");
