@@ -164,10 +164,10 @@ pub use write_id::WriteId;
 #[cfg(test)]
 mod fake;
 
-/// Compiles the program of the README.
+/// Compiles the program of the guide on locks.
 #[cfg(doctest)]
-#[doc = include_str!("../../README.md")]
-struct Readme;
+#[doc = include_str!("../../docs/use/locks.md")]
+struct LockGuide;
 
 /// Compiles the programs of this crate's own README.
 #[cfg(doctest)]

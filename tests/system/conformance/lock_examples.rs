@@ -35,7 +35,7 @@ while [ -e "$here/working" ]; do sleep 0.1; done
 async fn the_go_example_is_safe() {
     turn::half();
     foreign::install().await;
-    let example = Example::new("etcd-clients.md", "concurrency.NewMutex", "main.go", "./backup").await;
+    let example = Example::new("move/etcd.md", "concurrency.NewMutex", "main.go", "./backup").await;
     for file in ["go.mod", "go.sum"] {
         fs::copy(foreign::root().join("tests/conformance/go").join(file), example.path(file)).unwrap();
     }
@@ -50,8 +50,7 @@ async fn the_go_example_is_safe() {
 async fn the_node_example_is_safe() {
     turn::half();
     foreign::install().await;
-    let example =
-        Example::new("etcd-clients.md", "execFileSync", "backup.mjs", "quorate lock backup -- node backup.mjs");
+    let example = Example::new("move/etcd.md", "execFileSync", "backup.mjs", "quorate lock backup -- node backup.mjs");
     let example = example.await;
     std::os::unix::fs::symlink(foreign::installed().join("node/node_modules"), example.path("node_modules")).unwrap();
     example.is_safe().await;
@@ -63,17 +62,17 @@ async fn the_python_example_is_safe() {
     turn::half();
     foreign::install().await;
     let command = "quorate lock backup -- python backup.py";
-    Example::new("etcd-clients.md", "subprocess.run", "backup.py", command).await.is_safe().await;
+    Example::new("move/etcd.md", "subprocess.run", "backup.py", command).await.is_safe().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_command_line_example_is_safe() {
-    Example::new("locks.md", "./backup.sh && quorate put", "example.sh", "bash example.sh").await.is_safe().await;
+    Example::new("use/locks.md", "./backup.sh && quorate put", "example.sh", "bash example.sh").await.is_safe().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_curl_example_is_safe() {
-    let example = Example::new("http.md", "$Q/locks/", "example.sh", "bash example.sh").await;
+    let example = Example::new("reference/http.md", "$Q/locks/", "example.sh", "bash example.sh").await;
     // The member refuses a lock with data below its name.
     example.client.put("backup/data", "").await.unwrap();
     assert!(!example.succeeds(example.start()).await && !example.path("working").exists(), "{}", example.output());
@@ -85,8 +84,19 @@ async fn the_curl_example_is_safe() {
 #[test]
 fn the_pages_for_clients_have_no_other_lock_examples() {
     let has_lock = |block: &&String| block.to_lowercase().replace("block", "").contains("lock");
-    for (document, tested) in [("etcd-clients.md", 3), ("http.md", 1)] {
+    for (document, tested) in [("move/etcd.md", 3), ("reference/http.md", 1)] {
         assert_eq!(blocks(document).iter().filter(has_lock).count(), tested, "{document}");
+    }
+}
+
+/// The tests of the Python library run the README's program. The guide shows its lines about the lock.
+#[test]
+fn the_python_lock_of_the_guide_is_part_of_a_tested_program() {
+    let program = |page: &str| blocks(page).into_iter().find(|block| block.starts_with("import quorate")).unwrap();
+    let (shown, tested) = (program("use/locks.md"), program("../README.md"));
+    let mut rest = tested.lines();
+    for line in shown.lines() {
+        assert!(rest.any(|each| each == line), "the README's program lacks: {line}");
     }
 }
 
