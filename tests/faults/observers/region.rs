@@ -1,4 +1,4 @@
-//! The loss of a region, by the steps of `docs/observers.md`.
+//! The loss of a region, by the steps of `docs/operate/runbook.md`.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
