@@ -36,6 +36,14 @@ tests:
         eval_time: 15m
         exp_samples:
           - {labels: '{alertname="QuorateMemberDown"}', value: 1}
+    alert_rule_test:
+      - alertname: QuorateMemberDown
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: q, instance: n2}
+            exp_annotations:
+              summary: n2 does not answer. Start it, or replace it.
+              runbook: docs/operate/runbook.md#a-member-does-not-answer
   - name: all targets vanish
     interval: 1m
     input_series:

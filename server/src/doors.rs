@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use include_dir::{Dir, include_dir};
 use quorate_base::config::Config;
+use quorate_base::runbook::Symptom;
 use quorate_base::runtime::tasks::Task;
 use quorate_door_consul::{ConsulDoor, ConsulSettings};
 use quorate_door_dns::Sockets;
@@ -117,7 +118,7 @@ impl Doors {
         let console = config.console.then_some(&CONSOLE);
         let clients = GrpcDoor::open(member, bound.clients, &config.http, console, consul_door.mounted(), threads)?;
         if let Some(warning) = member.tls().without_users().filter(|_| !member.has_access_control()) {
-            tracing::warn!("{warning}");
+            tracing::warn!(see = Symptom::NoUsers.link(), "{warning}");
         }
         Ok(Self { clients, metrics, dns, zookeeper, consul, eureka })
     }

@@ -47,6 +47,7 @@ fn the_demo_checks_its_claims_and_cleans_up() {
     assert_eq!(checked, 6, "{lines:#?}");
     let said = |words: &str| lines.iter().any(|line| line["text"].as_str().unwrap().contains(words));
     assert!(said("killed n") && said("longest time between two acknowledged writes"), "{lines:#?}");
+    assert!(said("docs/start/concepts.md") && !said("make example"), "{lines:#?}");
     assert!(said("read back and equal, 0 lost") && said("its lease ended"), "{lines:#?}");
     nothing_is_left(temp_dir.path(), &lines.iter().filter_map(process_id).collect::<Vec<_>>());
 }

@@ -1,4 +1,4 @@
-//! The documented recovery procedures (docs/operations.md): after the loss of a disk, from a snapshot, and after the
+//! The documented recovery procedures (docs/operate/runbook.md): after the loss of a disk, from a snapshot, and after the
 //! loss of a majority. A client's token, watch, reflector and lease from before never go backwards.
 
 mod disasters;

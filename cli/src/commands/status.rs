@@ -12,6 +12,7 @@ use std::time::Duration;
 use clap::Args;
 use futures::future::join_all;
 use quorate::{Client, Member, Status};
+use quorate_base::runbook::split_alarm;
 use serde_json::{Value as Json, json};
 
 use crate::connection::Connection;
@@ -248,7 +249,8 @@ impl Row {
             Ok(status) => status,
             Err(failure) => return json!({"name": self.name, "endpoint": self.endpoint, "error": failure.to_string()}),
         };
-        json!({
+        let (alarms, runbooks): (Vec<_>, Vec<_>) = status.alarms.iter().map(|alarm| split_alarm(alarm)).unzip();
+        let mut member = json!({
             "name": status.member.name, "id": status.member.id.map(|id| id.to_string()), "endpoint": self.endpoint,
             "role": Self::role(status), "leader": status.leader.map(|id| id.to_string()),
             "term": status.header.raft_term, "revision": status.header.revision.get(),
@@ -259,10 +261,12 @@ impl Row {
             "store_bytes": status.store_bytes, "log_bytes": status.log_bytes,
             "disk_free_bytes": status.disk_free_bytes, "version": status.version,
             "state_version": status.state_version, "keys": status.keys, "leases": status.leases,
-            "watches": status.watches, "alarms": status.alarms, "learner": status.learner,
+            "watches": status.watches, "alarms": alarms, "learner": status.learner,
             "cluster_id": format!("{:016x}", status.header.cluster_id),
             "newest_state_version": status.newest_state_version, "last_write_unix_ms": status.last_write_unix_ms,
-        })
+        });
+        member["alarm_runbooks"] = json!(runbooks);
+        member
     }
 }
 
@@ -287,7 +291,11 @@ fn print_table(rows: &[Row], output: Output) -> Result<(), Failure> {
     standbys.try_for_each(|(name, standby)| output.line(&format!("{name}: {standby}")))?;
     let answers = rows.iter().filter_map(|row| row.status.as_ref().ok());
     let mut alarms = answers.flat_map(|status| status.alarms.iter().map(move |alarm| (&status.member.name, alarm)));
-    alarms.try_for_each(|(name, alarm)| output.line(&format!("{name}: {alarm}")))
+    alarms.try_for_each(|(name, alarm)| {
+        let (text, link) = split_alarm(alarm);
+        output.line(&format!("{name}: {text}"))?;
+        output.line(&format!("    See {link}"))
+    })
 }
 
 fn print_json(rows: &[Row], output: Output) -> Result<(), Failure> {

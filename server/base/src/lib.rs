@@ -9,6 +9,7 @@
 //! | `opaque` | a box that keeps the build of async code short |
 //! | `inbound` | bounds a request in gRPC or JSON before it is decoded |
 //! | `telemetry` | metrics, traces, and the queue of a log |
+//! | `runbook` | the section of the runbook for each alarm and finding |
 //! | `files`, `text` | bounded reads and durable changes of small files; the encodings of text files |
 #![deny(clippy::disallowed_macros)]
 
@@ -19,6 +20,7 @@ pub mod files;
 pub mod inbound;
 pub mod net;
 pub mod opaque;
+pub mod runbook;
 pub mod runtime;
 pub mod telemetry;
 pub mod text;

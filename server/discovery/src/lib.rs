@@ -43,6 +43,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::runbook::Symptom;
 use quorate_base::runtime::latest;
 use quorate_base::runtime::tasks::Task;
 use quorate_member::watch::Scope;
@@ -137,8 +138,8 @@ impl Discovery {
 }
 
 impl MemberExtension for Discovery {
-    fn alarm(&self) -> Option<String> {
-        self.stray_reports.alarm()
+    fn alarm(&self) -> Option<(Symptom, String)> {
+        self.stray_reports.alarm().map(|text| (Symptom::StrayReports, text))
     }
 }
 

@@ -30,7 +30,8 @@ async fn the_doctor_names_a_slow_disk_a_lost_member_and_a_lost_quorum() {
     assert_eq!((quiet.code, quiet.out.as_str(), quiet.err.as_str()), (0, "", ""));
     quorate(&cluster, "doctor --slow-disk 0ms").await.assert(1, "n2: the disk needs ");
     cluster.kill(2);
-    until_doctor_says(&cluster, 1, "n3: the member does not answer").await;
+    let ran = until_doctor_says(&cluster, 1, "n3: the member does not answer").await;
+    ran.assert(1, "    See docs/operate/runbook.md#a-member-does-not-answer");
     cluster.kill(1);
     until_doctor_says(&cluster, 5, "cluster: there is no quorum, so writes fail; 1 of 3 members answer").await;
 }
@@ -44,6 +45,13 @@ async fn the_doctor_names_a_failing_backup_an_expiring_certificate_and_a_slow_wa
     cluster.run_all().await;
     let ran = until_doctor_says(&cluster, 1, "n1: the last scheduled backup has failed: /dev/null/backups").await;
     ran.assert(1, "within 7 days: replace it");
+    let link = "docs/operate/runbook.md#backups-fail";
+    ran.assert(1, &format!("\n    See {link}"));
+    quorate(&cluster, "status").await.assert(0, &format!("\n    See {link}"));
+    quorate(&cluster, "status -o json").await.assert(0, &format!("\"{link}\""));
+    quorate(&cluster, &format!("{DOCTOR} -o json")).await.assert(1, &format!("\"{link}\""));
+    // The console shows the text of the API.
+    assert!(cluster.status(0).await.unwrap().alarms.iter().any(|alarm| alarm.ends_with(link)));
 
     let web = web(&cluster, 0);
     let unread = web.send("GET /v1/keys/w/?watch", "").await.unwrap();
@@ -107,7 +115,7 @@ async fn the_checklist_for_production_names_each_open_item_and_its_page_explains
     let all = "shared_machine no_standby may_begin_empty no_access_control no_audit_log no_bucket no_monitoring no_quota no_tls \
                plain_backups";
     assert_eq!(open().await, (1, all.to_owned()));
-    let page = std::fs::read_to_string(quorate_tests::foreign::root().join("docs/production.md")).unwrap();
+    let page = std::fs::read_to_string(quorate_tests::foreign::root().join("docs/operate/production.md")).unwrap();
     for kind in all.split(' ').chain(["few_voters", "few_files", "no_upload", "unfinished_upgrade"]) {
         assert!(page.contains(&format!("`{kind}`")), "{kind}");
     }

@@ -15,6 +15,7 @@ mod monitoring;
 mod new_clusters;
 mod observers;
 mod probes;
+mod runbook;
 mod secured;
 mod shared_settings;
 mod upgrade;

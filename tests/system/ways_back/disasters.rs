@@ -1,4 +1,4 @@
-//! Rehearsals of each disaster, with the commands of docs/operations.md and the steps of docs/install.md.
+//! Rehearsals of each disaster, with the commands of docs/operate/runbook.md and the steps of docs/operate/install.md.
 
 use std::fs;
 use std::path::PathBuf;

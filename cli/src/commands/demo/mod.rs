@@ -31,14 +31,6 @@ Examples:
   quorate demo --writes 5000       more writes around the kill of the leader
   quorate demo --keep              keep the cluster running until Ctrl-C, and print the address of its console";
 
-/// The programs in `examples/`, with a description of each.
-const PROGRAMS: [(&str, &str); 4] = [
-    ("leader_election", "one of several processes leads; when it ends, another one leads"),
-    ("distributed_lock", "a holder pauses longer than its lease: fencing tokens protect the data"),
-    ("service_discovery", "one of three instances is killed, and no request fails"),
-    ("config_watch", "a typed configuration is reloaded when it changes"),
-];
-
 #[derive(Debug, Clone, Copy, Args)]
 pub struct DemoArgs {
     /// Number of acknowledged writes before the leader is killed, and again after
@@ -72,16 +64,13 @@ pub async fn run(args: DemoArgs, output: Output) -> Result<(), Failure> {
     if args.keep {
         return Ok(());
     }
-    narrator.chapter("next: example programs that run against this cluster")?;
-    narrator.say("start it with quorate demo --keep; then, in another terminal, in the source tree:")?;
-    list_examples(narrator)
+    narrator.chapter("next: try it yourself")?;
+    narrator.say("quorate demo --keep leaves a cluster running, with a console")?;
+    name_next_page(narrator)
 }
 
-fn list_examples(narrator: Narrator) -> Result<(), Failure> {
-    for (name, shows) in PROGRAMS {
-        narrator.say(&format!("make example NAME={name:<18} {shows}"))?;
-    }
-    Ok(())
+fn name_next_page(narrator: Narrator) -> Result<(), Failure> {
+    narrator.say("read on in docs/start/concepts.md; the Debian package has the manual in /usr/share/doc/quorate")
 }
 
 async fn keep(members: &mut Members, narrator: Narrator) -> Result<(), Failure> {
@@ -108,7 +97,7 @@ async fn play_scene(members: &Members, narrator: Narrator) -> Result<(), Failure
     narrator.chapter("the cluster keeps running; Ctrl-C stops it and removes its data")?;
     narrator.say(&format!("in another terminal: export QUORATE_ENDPOINTS={}", endpoints.join(",")))?;
     narrator.say(&format!("data and logs: {}", members.dir().display()))?;
-    list_examples(narrator)?;
+    name_next_page(narrator)?;
     narrator.chapter("a small shop now uses the cluster: services, locks, an election and keys below /config")?;
     // The console's own member is the first one, so the last one can end while the user watches.
     if let Some(member) = members.all.last()

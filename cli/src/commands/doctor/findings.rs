@@ -5,6 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use quorate::{Error, Reason, Status};
+use quorate_base::runbook::{Symptom, split_alarm};
 use serde_json::{Value as Json, json};
 
 use crate::commands::status::different_clusters;
@@ -79,22 +80,34 @@ pub struct Finding {
     pub member: Option<String>,
     pub problem: String,
     pub advice: &'static str,
+    /// The section of the manual that says what to do.
+    pub runbook: String,
 }
 
 impl Finding {
-    pub fn of_cluster(kind: &str, problem: String, advice: &'static str) -> Self {
-        Self { kind: kind.to_owned(), member: None, problem, advice }
+    pub fn new(kind: &str, problem: String, runbook: &str) -> Self {
+        Self { kind: kind.to_owned(), member: None, problem, advice: "", runbook: runbook.to_owned() }
+    }
+
+    fn of_cluster(symptom: Symptom, problem: String, advice: &'static str) -> Self {
+        Self { advice, ..Self::new(symptom.sign(), problem, symptom.link()) }
     }
 
     pub fn json(&self) -> Json {
-        json!({"kind": self.kind, "member": self.member, "problem": self.problem, "advice": self.advice})
+        json!({
+            "kind": self.kind, "member": self.member, "problem": self.problem, "advice": self.advice,
+            "runbook": self.runbook,
+        })
     }
 }
 
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.member.as_deref().unwrap_or("cluster"), self.problem)?;
-        if self.advice.is_empty() { Ok(()) } else { write!(f, "\n    {}", self.advice) }
+        if !self.advice.is_empty() {
+            write!(f, "\n    {}", self.advice)?;
+        }
+        write!(f, "\n    See {}", self.runbook)
     }
 }
 
@@ -120,18 +133,24 @@ pub fn of(members: &[Examined], slow_disk: Duration, clock_difference: Duration)
         same_cluster.map(|(_, facts)| facts.applied_index).max().unwrap_or(0)
     };
     for Examined { name, answer } in members {
-        let mut found = |kind: &'static str, problem, advice| {
-            findings.push(Finding { member: Some(name.clone()), ..Finding::of_cluster(kind, problem, advice) });
+        let mut found = |symptom: Symptom, problem, advice| {
+            findings.push(Finding { member: Some(name.clone()), ..Finding::of_cluster(symptom, problem, advice) });
         };
         match answer {
             Ok(facts) => {
                 disk(facts, slow_disk, &mut found);
                 service(facts, newest(facts.cluster_id), &mut found);
+                // The member words its alarms, such as that of a certificate, with their advice.
+                for alarm in &facts.alarms {
+                    let (text, link) = split_alarm(alarm);
+                    let finding = Finding::new("alarm", text.to_owned(), link);
+                    findings.push(Finding { member: Some(name.clone()), ..finding });
+                }
             }
             Err(reason) => {
                 let advice = "Check its address, its process and the network. A new member answers once it has the data. If \
                               its disk is lost, remove it and let a new member join.";
-                found("no_answer", format!("the member does not answer ({reason})"), advice);
+                found(Symptom::NoAnswer, format!("the member does not answer ({reason})"), advice);
             }
         }
     }
@@ -153,14 +172,14 @@ fn quorum(members: &[Examined], answers: &[(&str, &Facts)]) -> Option<Finding> {
                   `quorate serve --help` for --force-new-cluster.";
     // Without any answer, the cause may be a wrong endpoint.
     let is_lost = !answers.is_empty() && answers.iter().all(|(_, facts)| !facts.has_leader);
-    is_lost.then_some(Finding::of_cluster("no_quorum", problem, advice))
+    is_lost.then_some(Finding::of_cluster(Symptom::NoQuorum, problem, advice))
 }
 
 fn clusters(answers: &[(&str, &Facts)]) -> Option<Finding> {
     let problem = different_clusters(answers.iter().map(|(name, facts)| (*name, facts.cluster_id)))?;
     let advice = "Each cluster has its own data and grants its own locks. Correct the endpoints. If these members should be \
                   one cluster, save a snapshot of each, and stop all but the right one.";
-    Some(Finding::of_cluster("several_clusters", problem, advice))
+    Some(Finding::of_cluster(Symptom::SeveralClusters, problem, advice))
 }
 
 fn voters(answers: &[(&str, &Facts)]) -> Option<Finding> {
@@ -168,14 +187,14 @@ fn voters(answers: &[(&str, &Facts)]) -> Option<Finding> {
     let voters = answers.iter().map(|(_, facts)| facts).max_by_key(|facts| facts.applied_index)?.voters;
     let problem = format!("{voters} members vote, which survives no more failures than {}", voters.checked_sub(1)?);
     let advice = "Add or remove a member, so that the number is odd.";
-    voters.is_multiple_of(2).then_some(Finding::of_cluster("even_voters", problem, advice))
+    voters.is_multiple_of(2).then_some(Finding::of_cluster(Symptom::EvenVoters, problem, advice))
 }
 
 fn elections(answers: &[(&str, &Facts)]) -> Option<Finding> {
     let changes = answers.iter().map(|(_, facts)| facts.recent_leader_changes).max()?;
     let problem = format!("a new leader was elected {changes} times in the last ten minutes");
     let advice = "Writes wait during each election. Check the disks and the network, or raise the election timeouts.";
-    (changes >= LEADER_CHANGES).then_some(Finding::of_cluster("frequent_elections", problem, advice))
+    (changes >= LEADER_CHANGES).then_some(Finding::of_cluster(Symptom::FrequentElections, problem, advice))
 }
 
 fn versions(answers: &[(&str, &Facts)]) -> Option<Finding> {
@@ -187,7 +206,7 @@ fn versions(answers: &[(&str, &Facts)]) -> Option<Finding> {
         by_version.iter().map(|(version, names)| format!("{version} ({})", names.join(", "))).collect();
     let problem = format!("the members run different versions: {}", groups.join(", "));
     let advice = "Restart the other members with the new program, and then run `quorate upgrade finish`. New features may wait until then.";
-    (groups.len() > 1).then_some(Finding::of_cluster("mixed_versions", problem, advice))
+    (groups.len() > 1).then_some(Finding::of_cluster(Symptom::MixedVersions, problem, advice))
 }
 
 /// Reports only a difference that the round trips cannot explain.
@@ -199,48 +218,56 @@ fn clocks(answers: &[(&str, &Facts)], allowed: Duration) -> Option<Finding> {
     let problem = format!("the clock of {ahead} is {difference:.1?} ahead of that of {behind}");
     let advice =
         "Run NTP on both. Locks and leases are safe, but tokens, certificates and the times of keys use this clock.";
-    (difference > allowed).then_some(Finding::of_cluster("clocks_differ", problem, advice))
+    (difference > allowed).then_some(Finding::of_cluster(Symptom::ClocksDiffer, problem, advice))
 }
 
-fn disk(facts: &Facts, slow: Duration, found: &mut impl FnMut(&'static str, String, &'static str)) {
+fn disk(facts: &Facts, slow: Duration, found: &mut impl FnMut(Symptom, String, &'static str)) {
     if let Some(sync) = facts.sync.filter(|sync| *sync >= slow) {
         let advice = "Each write waits for this. Move the data directory to an SSD that no other program keeps busy.";
-        found("slow_disk", format!("the disk needs {sync:.1?} to write and sync one page"), advice);
+        found(Symptom::SlowDisk, format!("the disk needs {sync:.1?} to write and sync one page"), advice);
     }
     if let Some(error) = &facts.disk_error {
-        found("slow_disk", format!("the disk could not be measured ({error})"), "Check the disk and the kernel's log.");
+        found(
+            Symptom::SlowDisk,
+            format!("the disk could not be measured ({error})"),
+            "Check the disk and the kernel's log.",
+        );
     }
     let advice = "Give the member more space. Writes go on while most voters have enough. Otherwise, or at the quota, \
                   delete keys and run `quorate compact --keep 1`. History counts too, and history-age-min-s keeps it.";
     // The store needs about its own size to merge its files.
     if facts.disk_free_bytes < facts.disk_reserve_bytes.saturating_mul(2).saturating_add(facts.store_bytes) {
         let (free, reserve) = (byte_count(facts.disk_free_bytes), byte_count(facts.disk_reserve_bytes));
-        found("little_space", format!("only {free} of the disk are free; the member is unfit below {reserve}"), advice);
+        found(
+            Symptom::LittleSpace,
+            format!("only {free} of the disk are free; the member is unfit below {reserve}"),
+            advice,
+        );
     }
     if let Some(quota) = facts.quota_bytes.filter(|quota| facts.store_bytes >= quota / 100 * QUOTA_PERCENT) {
         let (store, quota) = (byte_count(facts.store_bytes), byte_count(quota));
-        found("little_space", format!("the store has {store}, and quota-bytes allows {quota}"), advice);
+        found(Symptom::LittleSpace, format!("the store has {store}, and quota-bytes allows {quota}"), advice);
     }
 }
 
-fn service(facts: &Facts, newest_index: u64, found: &mut impl FnMut(&'static str, String, &'static str)) {
+fn service(facts: &Facts, newest_index: u64, found: &mut impl FnMut(Symptom, String, &'static str)) {
     let lag = newest_index - facts.applied_index;
     if lag >= LAG_ENTRIES {
         let advice = "Its reads wait until it has caught up. If the number does not fall, check its disk and network.";
-        found("behind", format!("the member is {lag} log entries behind"), advice);
+        found(Symptom::Behind, format!("the member is {lag} log entries behind"), advice);
     }
     if facts.is_learner && facts.has_leader && lag < LAG_ENTRIES {
         let advice = "Start it with --join or --cluster, as at its first start. It then asks for its vote.";
-        found("learner", "the member has caught up, but has no vote".to_owned(), advice);
+        found(Symptom::Learner, "the member has caught up, but has no vote".to_owned(), advice);
     }
     if facts.slow_watches > 0 {
         let advice =
             "Find the program that reads its events too slowly. A compaction ends a watch that is still behind.";
-        found("slow_watch", format!("watches that are behind and read stored history: {}", facts.slow_watches), advice);
-    }
-    // The member words its alarms, such as that of a certificate, with their advice.
-    for alarm in &facts.alarms {
-        found("alarm", alarm.clone(), "");
+        found(
+            Symptom::SlowWatch,
+            format!("watches that are behind and read stored history: {}", facts.slow_watches),
+            advice,
+        );
     }
 }
 

@@ -1,4 +1,4 @@
-//! The checklist of `docs/production.md`. Each member judges its own settings, and this file the cluster as a whole.
+//! The checklist of `docs/operate/production.md`. Each member judges its own settings, and this file the cluster as a whole.
 //!
 //! Invariants:
 //! - A member that cannot be asked is a finding. So success means that each item was checked.
@@ -11,13 +11,16 @@ use super::findings::Finding;
 use crate::commands::status::Row;
 use crate::commands::upgrade;
 
+/// The section that explains each item.
+const CHECKLIST: &str = "docs/operate/production.md#going-to-production";
+
 /// The open items, except those in `skipped`. For people, members with the same item share a line, which ends with its name.
 pub async fn gaps(client: &Client, rows: &[Row], skipped: &[String], for_people: bool) -> Vec<Finding> {
     let statuses: Vec<&Status> = rows.iter().filter_map(|row| row.status.as_ref().ok()).collect();
     let of_cluster = of_cluster(&statuses, rows.len()).into_iter().map(|(kind, text)| (kind, text.to_owned()));
     let unfinished = upgrade::reminder(rows).map(|text| ("unfinished_upgrade", text));
     let mut findings: Vec<_> =
-        of_cluster.chain(unfinished).map(|(kind, text)| Finding::of_cluster(kind, text, "")).collect();
+        of_cluster.chain(unfinished).map(|(kind, text)| Finding::new(kind, text, CHECKLIST)).collect();
     let mut members_by_gap = BTreeMap::<(String, String), Vec<String>>::new();
     for row in rows.iter().filter(|row| row.status.is_ok()) {
         let unchecked = |error| [("unchecked".to_owned(), format!("the settings were not checked: {error}"))].into();
@@ -27,7 +30,7 @@ pub async fn gaps(client: &Client, rows: &[Row], skipped: &[String], for_people:
     }
     for ((kind, problem), members) in members_by_gap {
         let members = if for_people { vec![members.join(", ")] } else { members };
-        let of = |member| Finding { member: Some(member), ..Finding::of_cluster(&kind, problem.clone(), "") };
+        let of = |member| Finding { member: Some(member), ..Finding::new(&kind, problem.clone(), CHECKLIST) };
         findings.extend(members.into_iter().map(of));
     }
     findings.retain(|finding| skipped.iter().all(|kind| kind.trim().replace('-', "_") != finding.kind));

@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinError;
 use tokio_util::task::TaskTracker;
 
+use crate::runbook::Symptom;
 use crate::runtime::latest;
 use crate::runtime::wall_clock::WallClock;
 use crate::telemetry::metrics::Metrics;
@@ -371,7 +372,7 @@ impl Tasks {
         self.failed.send_if_modified(|failed| {
             let first = failed.is_none();
             if first {
-                tracing::error!(reason, "member failed");
+                tracing::error!(reason, see = Symptom::Failed.link(), "member failed");
                 *failed = Some(reason);
             }
             first

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use super::folder::PortKind;
 use super::plain::{exposure, is_reachable};
 use super::{MemberTls, Tls};
+use crate::runbook::Symptom;
 
 pub(super) struct ReachablePort {
     address: SocketAddr,
@@ -20,7 +21,7 @@ impl MemberTls {
             return;
         }
         if let Some(warning) = exposure(&[address]).filter(|_| !tls.is_on()) {
-            tracing::warn!("{warning}");
+            tracing::warn!(see = Symptom::PlainPort.link(), "{warning}");
         }
         let settings = tls.0.as_ref().map(|port| &port.settings);
         let needs_certificate = settings.is_some_and(|port| port.must_authenticate && !port.optional);

@@ -46,6 +46,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::config::{Config, PortTls};
 use crate::net::goodbye::say_goodbye;
+use crate::runbook::Symptom;
 use certificates::{explained, fault, seconds, tls_error};
 use dial::{connect, dial, late};
 use exposure::ReachablePort;
@@ -140,11 +141,11 @@ impl MemberTls {
         }
     }
 
-    /// Everything that an operator should know. Both ports may have the same problem.
-    pub fn alarms(&self) -> BTreeSet<String> {
+    /// The alarms for ports that accept connections without TLS.
+    pub fn plain_alarms(&self) -> BTreeSet<String> {
         let plain = self.ports().filter(|port| port.settings.optional);
         let plain = plain.map(|port| format!("the {} port {}", port.port, port.plain.report()));
-        self.certificate_alarms().into_iter().chain(plain).chain(self.without_tls()).collect()
+        plain.chain(self.without_tls()).collect()
     }
 
     /// When the first of this member's certificates expires, in seconds since 1970.
@@ -167,7 +168,8 @@ impl MemberTls {
         Some(if count == 0 { "0".to_owned() } else { format!("{count} (hash {hash:016x})") })
     }
 
-    fn certificate_alarms(&self) -> BTreeSet<String> {
+    /// Both ports may have the same problem, which then appears once.
+    pub fn certificate_alarms(&self) -> BTreeSet<String> {
         let now = seconds(UnixTime::now());
         self.ports().flat_map(|port| port.alarms(now)).collect()
     }
@@ -177,7 +179,7 @@ impl MemberTls {
         let mut logged = BTreeSet::new();
         while self.ports().next().is_some() {
             let alarms = self.certificate_alarms();
-            alarms.difference(&logged).for_each(|alarm| tracing::warn!("{alarm}"));
+            alarms.difference(&logged).for_each(|alarm| tracing::warn!(see = Symptom::Certificate.link(), "{alarm}"));
             logged = alarms;
             sleep(RELOAD_INTERVAL).await;
             let tls = self.clone();

@@ -137,7 +137,7 @@ async fn an_optional_port_accepts_both_kinds_of_clients() {
         let mut read = Vec::new();
         plain.read_to_end(&mut read).await.unwrap();
         assert!(String::from_utf8_lossy(&read).contains(answer), "{read:?}");
-        let alarms: Vec<_> = MemberTls { clients: port, ..MemberTls::default() }.alarms().into_iter().collect();
+        let alarms: Vec<_> = MemberTls { clients: port, ..MemberTls::default() }.plain_alarms().into_iter().collect();
         assert_eq!(alarms.len(), usize::from(optional));
         assert!(alarms.iter().all(|alarm| alarm.starts_with("the client port accepts") && alarm.contains("127.0.0.1")));
     }
@@ -229,15 +229,15 @@ async fn changed_certificates_are_used_while_connections_stay() {
     let new = member.authority.sign(&wanted("n2", &HOSTS));
     std::fs::write(member.dir.path().join("member.crt"), &new.certificate).unwrap();
     reload();
-    assert!(all.alarms().is_empty(), "the change may not be complete");
+    assert!(all.certificate_alarms().is_empty(), "the change may not be complete");
     reload();
-    let alarms = all.alarms();
+    let alarms = all.certificate_alarms();
     assert!(alarms.len() == 1 && alarms.first().unwrap().contains("member.key does not fit"), "{alarms:?}");
     assert_eq!(subject(&greeted(address, &client).await.unwrap()), "CN=member");
     std::fs::write(member.dir.path().join("member.key"), &new.key).unwrap();
     reload();
     reload();
-    assert!(all.alarms().is_empty());
+    assert!(all.certificate_alarms().is_empty());
     assert_eq!(subject(&greeted(address, &client).await.unwrap()), "CN=n2");
 
     first.write_all(b"x").await.unwrap();
@@ -271,7 +271,7 @@ fn certificates_that_expire_are_an_alarm() {
     member.authority.sign(&short).write(member.dir.path(), &member.authority.certificate());
     let clients = member.open(PortKind::Clients, false, false);
     let all = MemberTls { clients, peers: member.peers(false), ..MemberTls::default() };
-    let alarms = all.alarms();
+    let alarms = all.certificate_alarms();
     assert!(alarms.len() == 1 && alarms.first().unwrap().contains("within 7 days"), "{alarms:?}");
 }
 

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use quorate_base::runbook::Symptom;
 use quorate_base::runtime::tasks::Tasks;
 use quorate_proto::MemberId;
 use quorate_proto::peer::{DigestPair, DigestsRequest, DigestsResponse};
@@ -155,7 +156,8 @@ impl Comparison {
                 None
             }
             Verdict::NoMajority { log_index } => {
-                tracing::error!(what, log_index, "members differ and there is no majority; writes are refused");
+                let see = Symptom::Diverged.link();
+                tracing::error!(what, log_index, see, "members differ and there is no majority; writes are refused");
                 Some(*log_index)
             }
         }

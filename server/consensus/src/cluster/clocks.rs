@@ -7,6 +7,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use quorate_base::runbook::Symptom;
 use quorate_base::runtime::due;
 use quorate_base::runtime::wall_clock::Offset;
 use quorate_proto::MemberId;
@@ -60,7 +61,7 @@ impl Consensus {
         };
         let before = std::mem::replace(&mut *self.parts.clock_alarm.lock(), alarm.clone());
         if let (None, Some(alarm)) = (before, alarm) {
-            tracing::warn!("{alarm}");
+            tracing::warn!(see = Symptom::WrongClock.link(), "{alarm}");
         }
     }
 

@@ -13,11 +13,12 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::time::Duration;
 
+use quorate_base::runbook::Symptom;
 use quorate_proto::peer::Vitals;
 use quorate_state::flaw::Flaw;
 use tokio::time::Instant;
 
-/// The thresholds of fitness, as `docs/failures.md` lists them. All but the first count looks. The times are those of the
+/// The thresholds of fitness, as `docs/reference/failures.md` lists them. All but the first count looks. The times are those of the
 /// default settings.
 mod threshold {
     /// The pause between two looks is a quarter of the longest election timeout, and at least this.
@@ -139,6 +140,16 @@ struct Judge {
 }
 
 impl Fitness {
+    /// The kind of alarm that an unfit member raises.
+    pub(crate) fn symptom(self) -> Symptom {
+        match self {
+            Self::OneWay => Symptom::OneWay,
+            Self::ShortDisk => Symptom::ShortDisk,
+            Self::Damaged => Symptom::Damaged,
+            _ => Symptom::Unfit,
+        }
+    }
+
     /// What another member has reported. An older program reports only that it waits.
     pub(crate) fn of(vitals: &Vitals) -> Self {
         use Fitness::{Backlog, Damaged, Fit, HungApply, OneWay, ShortDisk, Undelivered, Unreached, Unreceived};

@@ -11,6 +11,7 @@
 use std::time::Duration;
 
 use quorate_base::config::Config;
+use quorate_base::runbook::Symptom;
 use quorate_base::runtime::latest;
 use quorate_proto::Path;
 use quorate_proto::peer::SharedSetting;
@@ -203,7 +204,7 @@ impl SharedSettings {
                 let standing = setting.standing_among(others);
                 if standing != setting.standing {
                     (setting.standing, has_changed) = (standing, true);
-                    setting.alarm().inspect(|alarm| tracing::warn!("{alarm}"));
+                    setting.alarm().inspect(|alarm| tracing::warn!(see = Symptom::SettingsDiffer.link(), "{alarm}"));
                 }
             }
             has_changed

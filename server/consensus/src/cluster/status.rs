@@ -10,6 +10,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::runbook::Symptom;
 use quorate_proto::MemberId;
 use quorate_state::restore::RestoreNote;
 use quorate_state::store::Store as _;
@@ -87,16 +88,19 @@ impl Consensus {
     }
 
     /// Why this member is unfit, and which members cannot catch up with this leader. A short disk has its own alarm.
-    pub fn fitness_alarms(&self) -> Vec<String> {
-        let has_other_alarm = matches!(self.condition().fitness, Fitness::ShortDisk | Fitness::OneWay);
-        let mut alarms = Vec::from_iter(self.unfitness().filter(|_| !has_other_alarm));
+    pub fn fitness_alarms(&self) -> Vec<(Symptom, String)> {
+        let fitness = self.condition().fitness;
+        let has_other_alarm = matches!(fitness, Fitness::ShortDisk | Fitness::OneWay);
+        let unfitness = self.unfitness().filter(|_| !has_other_alarm);
+        let mut alarms = Vec::from_iter(unfitness.map(|text| (fitness.symptom(), text)));
         // A worse illness must not hide it.
-        alarms.extend(self.one_way_failure());
+        alarms.extend(self.one_way_failure().map(|text| (Symptom::OneWay, text)));
         alarms.extend(self.contacts().catch_ups.outrun().into_iter().map(|member| {
-            format!(
+            let text = format!(
                 "member {member:016x} needs one snapshot after the other, because the log cannot keep the writes of a \
                  transfer; give this leader more disk, or that member a faster link"
-            )
+            );
+            (Symptom::Outrun, text)
         }));
         alarms
     }

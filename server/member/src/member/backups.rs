@@ -24,6 +24,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use prost_types::Timestamp;
 use quorate_base::config::{Config, Recipients};
+use quorate_base::runbook::Symptom;
 use quorate_base::runtime::latest;
 use quorate_base::runtime::tasks::Work;
 use quorate_consensus::archive::export::Export;
@@ -83,6 +84,7 @@ pub(crate) async fn run<T: BackupTarget>(
     member: Arc<Member>,
     mut settings: latest::Receiver<Config>,
 ) -> Result<(), Infallible> {
+    let see = Symptom::Backup.link();
     let (mut logged, mut planned_since) = (Vec::new(), None);
     loop {
         let config = settings.borrow_and_update().clone();
@@ -104,13 +106,13 @@ pub(crate) async fn run<T: BackupTarget>(
                 .blocking(Work::Snapshot, work)
                 .await
                 .unwrap_or_else(|panic| (Err(panic.into()), Vec::new()));
-            alarms.iter().filter(|alarm| !logged.contains(*alarm)).for_each(|alarm| tracing::warn!("{alarm}"));
+            alarms.iter().filter(|alarm| !logged.contains(*alarm)).for_each(|alarm| tracing::warn!(see, "{alarm}"));
             logged.clone_from(&alarms);
             match done {
                 Ok(left) => pause = left,
                 Err(error) => {
                     member.tasks.metrics.backups_failed.inc();
-                    tracing::warn!(%error, "a scheduled backup has failed");
+                    tracing::warn!(%error, see, "a scheduled backup has failed");
                     alarms.insert(0, format!("the last scheduled backup has failed: {error}"));
                 }
             }
@@ -120,7 +122,7 @@ pub(crate) async fn run<T: BackupTarget>(
         }
         if let Some(variable) = blank {
             let alarm = format!("{variable} is empty, so no backup goes there; give it a value, or remove it");
-            tracing::warn!("{alarm}");
+            tracing::warn!(see, "{alarm}");
             alarms.push(alarm);
         }
         member.set_backup_alarm(T::SETTING, &alarms);

@@ -8,6 +8,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::runbook::Symptom;
 use quorate_base::runtime::latest;
 use quorate_base::runtime::tasks::{Task, Tasks};
 use quorate_consensus::Consensus;
@@ -84,6 +85,7 @@ pub fn watch_contact(consensus: Arc<Consensus>, hub: Arc<Hub>, election_timeout:
 fn log_quorum(lost: bool) {
     if lost {
         tracing::warn!(
+            see = Symptom::NoLeader.link(),
             "no quorum: a majority of the members does not answer; writes and linearizable reads wait for it"
         );
     } else {

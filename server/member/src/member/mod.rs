@@ -19,6 +19,7 @@ use std::time::Duration;
 use quorate_base::config::Limits;
 use quorate_base::error::ConsensusError;
 use quorate_base::opaque::Opaque;
+use quorate_base::runbook::Symptom;
 use quorate_base::runtime::latest;
 use quorate_base::runtime::tasks::Tasks;
 use quorate_base::tls::MemberTls;
@@ -45,7 +46,7 @@ pub struct Identity {
 
 /// The state of a crate above this one, which each call finds through its member.
 pub trait MemberExtension: Any + Send + Sync {
-    fn alarm(&self) -> Option<String>;
+    fn alarm(&self) -> Option<(Symptom, String)>;
 }
 
 pub struct Member(Opaque<MemberFields>);

@@ -5,6 +5,7 @@
 
 use std::fmt;
 
+use quorate_base::runbook::{SEE, Symptom};
 use quorate_consensus::store::state_dir::free_bytes_at;
 use quorate_proto::{MemberId, Revision};
 
@@ -45,7 +46,7 @@ pub struct MemberStatus {
     pub alarms: Vec<Alarm>,
 }
 
-/// A problem that needs an operator. It is shown as one sentence.
+/// A problem that needs an operator. It is shown as one sentence, which ends with its section of the runbook.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Alarm {
     NoLeader,
@@ -57,7 +58,7 @@ pub enum Alarm {
     /// A part has failed that the member cannot do without.
     Failed(String),
     /// The member serves as usual.
-    Warning(String),
+    Warning(Symptom, String),
 }
 
 impl Member {
@@ -115,23 +116,25 @@ impl Member {
         let mut alarms = Vec::from_iter(has_no_leader.then_some(Alarm::NoLeader));
         alarms.extend(self.consensus.diverged().map(Alarm::Diverged));
         alarms.extend(disk.is_short().then(|| Alarm::ShortOfSpace { is_over_quota: disk.is_over_quota() }));
-        let mut warnings = self.operations.backup_alarms.lock().values().cloned().collect::<Vec<_>>();
-        warnings.extend(self.consensus.distance_alarms());
-        warnings.extend(self.consensus.clock_alarms());
-        warnings.extend(self.shared_settings().alarms());
-        warnings.extend(self.tls.alarms());
-        warnings.extend(self.consensus.fitness_alarms());
-        warnings.extend(self.seats.alarm());
-        warnings.extend(self.node_alarms());
-        warnings.extend(self.extension.get().and_then(|extension| extension.alarm()));
-        warnings.extend(self.meters.guests.users().find_map(|name| self.guest_alarm(name)));
+        alarms.extend(warnings(Symptom::Backup, self.operations.backup_alarms.lock().values().cloned()));
+        alarms.extend(warnings(Symptom::Distance, self.consensus.distance_alarms()));
+        alarms.extend(warnings(Symptom::WrongClock, self.consensus.clock_alarms()));
+        alarms.extend(warnings(Symptom::SettingsDiffer, self.shared_settings().alarms()));
+        alarms.extend(warnings(Symptom::Certificate, self.tls.certificate_alarms()));
+        alarms.extend(warnings(Symptom::PlainPort, self.tls.plain_alarms()));
+        let warning = |(symptom, text): (Symptom, String)| Alarm::Warning(symptom, text);
+        alarms.extend(self.consensus.fitness_alarms().into_iter().map(warning));
+        alarms.extend(warnings(Symptom::Connections, self.seats.alarm()));
+        alarms.extend(warnings(Symptom::ZooKeeperClient, self.node_alarms()));
+        alarms.extend(self.extension.get().and_then(|extension| extension.alarm()).map(warning));
+        alarms.extend(warnings(Symptom::Guests, self.meters.guests.users().find_map(|name| self.guest_alarm(name))));
         if self.has_access_control() {
-            warnings.extend((!self.tls.peers.is_required()).then(|| OPEN_PEER_PORT.to_owned()));
-            warnings.extend(self.dns_alarm());
+            let open_port = (!self.tls.peers.is_required()).then(|| OPEN_PEER_PORT.to_owned());
+            alarms.extend(warnings(Symptom::OpenPeerPort, open_port));
+            alarms.extend(warnings(Symptom::DnsRole, self.dns_alarm()));
         } else {
-            warnings.extend(self.tls.without_users());
+            alarms.extend(warnings(Symptom::NoUsers, self.tls.without_users()));
         }
-        alarms.extend(warnings.into_iter().map(Alarm::Warning));
         alarms.extend(self.tasks.failed().borrow().clone().map(Alarm::Failed));
         alarms
     }
@@ -146,6 +149,10 @@ impl Member {
         };
         Some(format!("the setting guests names the user {name}, who {fault}"))
     }
+}
+
+fn warnings(symptom: Symptom, texts: impl IntoIterator<Item = String>) -> Vec<Alarm> {
+    texts.into_iter().map(|text| Alarm::Warning(symptom, text)).collect()
 }
 
 impl MemberStatus {
@@ -180,6 +187,19 @@ impl MemberStatus {
     }
 }
 
+impl Alarm {
+    fn symptom(&self) -> Symptom {
+        match self {
+            Self::NoLeader => Symptom::NoLeader,
+            Self::Diverged(_) => Symptom::Diverged,
+            Self::ShortOfSpace { is_over_quota: true } => Symptom::OverQuota,
+            Self::ShortOfSpace { is_over_quota: false } => Symptom::ShortDisk,
+            Self::Failed(_) => Symptom::Failed,
+            Self::Warning(symptom, _) => *symptom,
+        }
+    }
+}
+
 impl fmt::Display for Alarm {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -193,7 +213,8 @@ impl fmt::Display for Alarm {
             Self::ShortOfSpace { is_over_quota: false } => {
                 f.write_str("disk space is short; writes that grow the store are refused unless a quorum has space")
             }
-            Self::Failed(text) | Self::Warning(text) => f.write_str(text),
-        }
+            Self::Failed(text) | Self::Warning(_, text) => f.write_str(text),
+        }?;
+        write!(f, "{SEE}{}", self.symptom().link())
     }
 }

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use quorate_base::net::goodbye::GOODBYE_TIMEOUT;
+use quorate_base::runbook::Symptom;
 use quorate_base::runtime::tasks::{Task, Tasks};
 use quorate_base::tls::Tls;
 use tokio::net::TcpStream;
@@ -42,7 +43,8 @@ impl Overflow {
     /// Refuses a connection for this reason.
     pub fn refuse<D: Door>(&mut self, stream: TcpStream, tls: &Tls, reason: &str, tasks: &Tasks) {
         if self.refused == 0 {
-            tracing::warn!(reason, "too many connections: further clients are sent to other members");
+            let see = Symptom::Connections.link();
+            tracing::warn!(reason, see, "too many connections: further clients are sent to other members");
         }
         self.refused += 1;
         if let Ok(permit) = Arc::clone(&self.goodbyes).try_acquire_owned() {

@@ -408,7 +408,8 @@ fn the_log_stays_for_the_receiver_of_a_snapshot_or_an_alarm_says_why_not() {
             }
             sleep_until(installed.checked_sub(PROBE_PAUSE).unwrap()).await;
             assert_eq!(world.machines[&first].stored_log.purged() <= sent, has_room);
-            assert_eq!(at.fitness_alarms().concat().contains("one snapshot after the other"), !has_room);
+            let is_outrun = at.fitness_alarms().iter().any(|(_, text)| text.contains("one snapshot after the other"));
+            assert_eq!(is_outrun, !has_room);
             at.promote(member_id(NEW), Instant::now() + ILLNESS_TIME).await.unwrap();
             until(world, "the log is purged", || world.machines[&first].stored_log.purged() > sent).await;
             until(world, "the alarm has ended", || at.fitness_alarms().is_empty()).await;

@@ -114,7 +114,7 @@ impl Consensus {
         match condition.fitness {
             same if same == before => {}
             Fitness::Fit => tracing::info!("this member is fit again"),
-            reason => tracing::warn!(%reason, "this member is unfit"),
+            reason => tracing::warn!(%reason, see = reason.symptom().link(), "this member is unfit"),
         }
     }
 
