@@ -1,4 +1,4 @@
-//! The functions and filters of templates. `docs/recipes.md` has their reference.
+//! The functions and filters of templates. `docs/reference/files.md` has their reference.
 //!
 //! Invariants:
 //! - A template reads only the cluster and the environment. It cannot write, open a file or start a program.
