@@ -300,6 +300,29 @@ async fn batches_answer_every_item_by_its_tag() {
     server.stop().await;
 }
 
+/// The items of a busy stream once starved behind newer ones, until their deadline.
+#[tokio::test(flavor = "multi_thread")]
+async fn later_items_of_a_busy_batch_do_not_starve_earlier_ones() {
+    const ITEMS: u64 = 12_000;
+    /// Twice the items that are in progress at a time.
+    const PASSING_MAX: u64 = 4_096;
+    let server = TestServer::single().await;
+    let request = Some(v1::batch_item::Request::Put(put("/b", "v")));
+    let items = (0..ITEMS).map(|tag| v1::BatchItem { tag, timeout_ms: 120_000, request: request.clone() }).collect();
+    let mut batch = v1::batch_client::BatchClient::new(server.channel());
+    let mut answers = batch.execute(futures::stream::iter([v1::BatchRequest { items }])).await.unwrap().into_inner();
+    let mut place = 0;
+    while let Some(message) = answers.message().await.unwrap() {
+        for v1::BatchAnswer { tag, answer } in message.answers {
+            assert!(matches!(answer, Some(v1::batch_answer::Answer::Put(_))), "{answer:?}");
+            assert!(place < tag + PASSING_MAX, "item {tag} got answer {place}");
+            place += 1;
+        }
+    }
+    assert_eq!(place, ITEMS);
+    server.stop().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_joins_history_and_live_events_without_gaps_or_duplicates() {
     let server = TestServer::single().await;

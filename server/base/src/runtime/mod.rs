@@ -3,6 +3,7 @@
 
 pub mod chance;
 pub mod due;
+pub mod fairness;
 pub mod latest;
 pub mod tasks;
 pub mod wall_clock;

@@ -9,9 +9,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::Stream;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use futures::{Stream, StreamExt as _};
+use quorate_base::runtime::fairness::next_finished;
 use quorate_proto::MemberId;
 use quorate_proto::peer::forward_request::Request;
 use quorate_proto::peer::{ForwardRequest, ForwardResponse, Run};
@@ -98,7 +99,7 @@ impl ForwardSession {
             let may_read = !self.ended && self.running.len() < RUNNING_MAX;
             tokio::select! {
                 biased;
-                Some(response) = self.running.next() => return Ok(Some(response)),
+                Some(response) = next_finished(&mut self.running) => return Ok(Some(response)),
                 request = self.requests.message(), if may_read => match request {
                     Ok(Some(ForwardRequest { request: Some(Request::FreeBytes(free_bytes)), .. })) => {
                         self.leader_stream.disks.record(self.from, free_bytes);

@@ -13,10 +13,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use futures::stream::{FuturesUnordered, StreamExt as _};
+use futures::stream::FuturesUnordered;
 use prost::Message as _;
 use quorate_base::error::LimitReached;
 use quorate_base::runtime::due;
+use quorate_base::runtime::fairness::next_finished;
 use quorate_member::access::Meter;
 use quorate_member::{Call, Member};
 use quorate_proto::v1;
@@ -97,7 +98,7 @@ impl Pipeline {
             let room = self.in_flight.len() < BATCH_ITEMS_MAX;
             tokio::select! {
                 biased;
-                Some(first) = self.in_flight.next(), if !self.in_flight.is_empty() => {
+                Some(first) = next_finished(&mut self.in_flight), if !self.in_flight.is_empty() => {
                     return Some(Ok(self.gather(first)));
                 }
                 // Items in progress are still answered. Messages that were not read yet are ignored.
@@ -154,7 +155,7 @@ impl Pipeline {
         let mut bytes = first.encoded_len();
         let mut answers = vec![first];
         while bytes < BATCH_ANSWER_BYTES_MAX {
-            let Some(Some(answer)) = self.in_flight.next().now_or_never() else { break };
+            let Some(Some(answer)) = next_finished(&mut self.in_flight).now_or_never() else { break };
             bytes += answer.encoded_len();
             answers.push(answer);
         }

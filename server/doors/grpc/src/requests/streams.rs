@@ -10,6 +10,7 @@ use std::future::Future;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use futures::stream::{self, FuturesOrdered, Stream, StreamExt as _};
+use quorate_base::runtime::fairness::next_finished;
 use quorate_member::locks::{LockError, Observed, Observer};
 use tonic::{Status, Streaming};
 
@@ -72,7 +73,7 @@ where
             let room = self.requests.is_some() && self.in_flight.len() < KEEP_ALIVES_MAX;
             tokio::select! {
                 biased;
-                Some(answer) = self.in_flight.next(), if !self.in_flight.is_empty() => return Some(answer),
+                Some(answer) = next_finished(&mut self.in_flight), if !self.in_flight.is_empty() => return Some(answer),
                 message = next_request(&mut self.requests), if room => match message {
                     Ok(Some(request)) => self.in_flight.push_back((self.renew)(request).boxed()),
                     Ok(None) => self.requests = None,
