@@ -11,7 +11,7 @@ RELEASE = $(CARGO_TARGET_DIR)/optimised/release/quorate
 
 .DEFAULT_GOAL := help
 .PHONY: help setup build demo example check test test-slow sdk test-sdk bench-sdk test-console screenshots bench-console flaws foreign differential one-tree two-teams recoveries fuzz simulate soak pauses busy fleet buckets watchers memory verify fix restart release release-tuned package bench clean
-.PHONY: ci released audit build-trial build-conformance stage-setup stage-build stage-units stage-simulation stage-alone stage-members
+.PHONY: ci docs released audit build-trial build-conformance stage-setup stage-build stage-units stage-simulation stage-alone stage-members
 .PHONY: stage-sdk-lint stage-sdk-tests stage-conformance stage-applications stage-console-lint stage-console-tests
 # Prerequisites run in their order, also with -j.
 .NOTPARALLEL:
@@ -51,6 +51,7 @@ help:
 	@echo "make build   only build; the binary is $(BIN)"
 	@echo "make release build the optimised binary, $(RELEASE)"
 	@echo "make release-tuned  the same with less CPU for each request; it builds twice, and needs llvm-profdata"
+	@echo "make docs    build the manual as a site with a search, in $(CARGO_TARGET_DIR)/manual/html; needs micromamba"
 	@echo "make package build a Debian package and a tarball in $(CARGO_TARGET_DIR)/package"
 	@echo "make bench   compare with etcd, ZooKeeper, Consul and Eureka (AGAINST=consul, QUICK=1, WORKS=put-64,get-64, PEER=/path/to/etcd, OUT=DIR)"
 	@echo "             SECURED=1 compares Quorate with TLS and users with Quorate without them"
@@ -230,7 +231,7 @@ fuzz: setup
 	@scripts/announce-build
 	QUORATE_FUZZ_SECONDS=$(SECONDS) $(CARGO) test --locked --workspace --lib --bins -- --nocapture --test-threads 1 fuzz::
 
-# Runs whole clusters, each in one thread: docs/simulation.md. For many seeds, an optimised build saves time.
+# Runs whole clusters, each in one thread: docs/internals/simulation.md. For many seeds, an optimised build saves time.
 simulate: setup
 	@scripts/announce-build
 	$(if $(SEED),QUORATE_SEED=$(SEED),QUORATE_SEEDS=$(SEEDS)) $(if $(SCENARIO),QUORATE_SCENARIO=$(SCENARIO)) \
@@ -241,7 +242,7 @@ flaws: setup
 	@scripts/announce-build
 	QUORATE_BUGS=$(SEEDS) $(CARGO) test --locked --workspace --test simulation -- --include-ignored --nocapture every_planted_bug
 
-# These three run for hours, and not in CI: docs/reliability.md.
+# These three run for hours, and not in CI: docs/internals/testing.md.
 HOURS ?= 1
 MINUTES ?= $(shell expr $(HOURS) \* 60)
 soak: build-trial
@@ -281,6 +282,9 @@ release: setup
 
 release-tuned: setup
 	scripts/release-tuned
+
+docs:
+	@scripts/docs $(CARGO_TARGET_DIR)/manual
 
 package: release
 	scripts/package $(RELEASE) $(CARGO_TARGET_DIR)/package

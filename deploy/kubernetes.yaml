@@ -1,5 +1,5 @@
 # Three members. Programs in the namespace connect to quorate:2379. deploy/Dockerfile says how to build the image; name it
-# below. docs/kubernetes.md says how to start the cluster for the first time, and how to scale, repair and secure it.
+# below. docs/operate/kubernetes.md says how to start the cluster for the first time, and how to scale, repair and secure it.
 #
 # scripts/manifest makes this file from deploy/helm.
 ---

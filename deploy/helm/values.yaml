@@ -1,4 +1,4 @@
-# docs/kubernetes.md explains the chart. values.schema.json refuses unknown values.
+# docs/operate/kubernetes.md explains the chart. values.schema.json refuses unknown values.
 
 # Required. The project publishes no image: build deploy/Dockerfile, and push it to your registry.
 image: ""
@@ -76,7 +76,7 @@ monitoring:
   # Labels by which Prometheus selects the first two.
   labels: {}
 
-# Other settings of docs/settings.md, such as quota-bytes: 4GiB. A change restarts the members one by one.
+# Other settings of docs/reference/settings.md, such as quota-bytes: 4GiB. A change restarts the members one by one.
 settings: {}
 
 # More variables of the members, in the forms of a container's env and envFrom.

@@ -7,7 +7,7 @@ import { after, before, describe, it } from "node:test";
 
 import { eventually, freePorts, HOST, PASSWORD, startCluster, visit } from "./harness.js";
 
-const MANUAL = readFileSync(new URL("../../docs/console.md", import.meta.url), "utf8");
+const MANUAL = readFileSync(new URL("../../docs/use/console.md", import.meta.url), "utf8");
 const BLOCK = MANUAL.split("```nginx")[1].split("```")[0];
 /** The proxy and the cluster each have a user of this name, with different passwords. */
 const httpCredentials = { username: "alice", password: "of the proxy" };

@@ -1,4 +1,4 @@
-# Runs in the Debian root after the commands of docs/install.md, and checks their result.
+# Runs in the Debian root after the commands of docs/operate/install.md, and checks their result.
 
 fails() { if "$@"; then echo "this should have failed: $*" && exit 1; fi; }
 eventually() { for _ in $(seq 300); do "$@" && return; sleep 0.2; done; echo "this never held: $*" && exit 1; }
@@ -83,6 +83,8 @@ has '^quorate ' quorate-*/bin/quorate --version
 
 # Both packages have the notices of the crates, of the C and C++ code in them, and of Rust's standard library.
 cmp copyright quorate-*/share/doc/quorate/copyright
+grep -q 'id="the-majority-is-lost"' quorate-*/share/doc/quorate/html/docs/operate/runbook.html
+ls quorate-*/share/doc/quorate/{docs/operate/runbook.md,html/index.html,html/searchindex*.js} >/dev/null
 for notice in '^openraft [0-9]' '^tokio [0-9]' 'Mozilla Public License Version 2.0' 'Facebook, Inc' 'The LevelDB Authors' \
     '^LZ4 Library' 'xxHash - Extremely Fast' 'Jason Evans' 'LICENSE-BoringSSL' 'The Rust Project Developers'; do
     has "$notice" cat copyright || { echo "the notices lack $notice" && exit 1; }

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Tests the packages in fresh Debian roots: run.sh PROGRAM WORK_DIRECTORY CACHE_DIRECTORY. It needs root.
 #
-# The first root boots systemd, without a network, and runs the blocks of docs/install.md that begin with ```bash. The
+# The first root boots systemd, without a network, and runs the blocks of docs/operate/install.md that begin with ```bash. The
 # second one runs the steps of deploy/Dockerfile.
 set -euo pipefail
 here="$(cd "$(dirname "$0")/../.." && pwd)"
@@ -26,7 +26,7 @@ echo "== the guide"
 root="$work/guide"
 fresh_root "$root"
 cp "$work"/packages/* "$root/root"
-sed -n '/^```bash$/,/^```$/{/^```/!p}' "$here/docs/install.md" | cat - "$here/tests/package/checks.sh" >"$root/root/guide.sh"
+sed -n '/^```bash$/,/^```$/{/^```/!p}' "$here/docs/operate/install.md" | cat - "$here/tests/package/checks.sh" >"$root/root/guide.sh"
 # Without a systemd on this machine, there is none to give the container a unit.
 [ -d /run/systemd/system ] && unit=() || unit=(--keep-unit)
 timeout 15m systemd-nspawn --quiet --directory "$root" --boot --private-network --register=no "${unit[@]}" --console=pipe \

@@ -58,7 +58,7 @@ async fn the_examples_of_the_native_api_work() {
     turn::half();
     foreign::install().await;
     let cluster = Cluster::start(1).await;
-    let page = std::fs::read_to_string(foreign::root().join("docs/api.md")).unwrap();
+    let page = std::fs::read_to_string(foreign::root().join("docs/reference/api.md")).unwrap();
     let code: String = page.split("```python\n").skip(1).map(|rest| rest.split_once("```").unwrap().0).collect();
     std::fs::write(cluster.dir().join("example.py"), code.replace("127.0.0.1:2379", &cluster.places[0].client))
         .unwrap();

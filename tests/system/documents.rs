@@ -1,7 +1,8 @@
-//! Runs every command of the README and of `docs/*.md`, which are in blocks that begin with ```` ```sh ````.
+//! Runs every command of the README and of the manual, which are in blocks that begin with ```` ```sh ````.
 //!
-//! The blocks of a document run in one shell, in their order, as if a reader pasted them. Other pages than the README and
-//! `install.md` begin with the three members of `install.md`. If a text is about a failure, this test causes it first.
+//! The blocks of a document run in one shell, in their order, as if a reader pasted them. Pages that start no member
+//! of their own begin with the three members of `install.md`. These are the first three jobs of the shell. A line
+//! `<!-- test: COMMANDS -->` runs too, and causes the failure that a text is about.
 //!
 //! In a block of the language `console`, a command follows `$ `. The other lines are output, which must appear in this order.
 //!
@@ -18,24 +19,15 @@ use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::support;
 
-/// The section of `docs/install.md` whose commands run before those of other documents.
+/// The section of `docs/operate/install.md` whose commands run before those of other documents.
 const CLUSTER: &str = "## Three members";
 /// The tests of `recipes.rs` run this document, section by section.
-pub const RECIPES: &str = "docs/recipes.md";
+pub const RECIPES: &str = "docs/use/recipes.md";
 /// This document needs other people's programs, so a slow test of `consul/clients.rs` runs it.
-pub const CONSUL: &str = "docs/consul.md";
+pub const CONSUL: &str = "docs/move/consul.md";
+const WITH_OWN_MEMBERS: [&str; 3] = ["README.md", "docs/operate/install.md", "docs/use/discovery.md"];
 /// Creates the programs that the documents assume.
 const PROGRAMS: &str = "for each in backup.sh orders; do printf '#!/bin/sh\\n' > $each; chmod +x $each; done";
-/// Failures that this test causes before the commands below a heading. The first three jobs are the members of [`CLUSTER`].
-const FAILURES: &[(&str, &str)] = &[
-    ("## A member lost its disk", "{ kill -KILL %3; wait %3 || true; rm -r d3; } 2> /dev/null"),
-    ("## Full disks", "quorate put /what/is/not/needed/any-more x"),
-    // A cluster knows users some seconds after its start. Readers are slower than this test.
-    ("### 2. Users and tokens", "until quorate role add x 2> /dev/null; do sleep 0.1; done; quorate role delete x"),
-    ("## The majority is lost", KILL_ALL),
-    ("### The region is lost", KILL_ALL),
-];
-const KILL_ALL: &str = "{ kill -KILL $(jobs -p); wait $(jobs -p) || true; } 2> /dev/null";
 /// Ends the script at the first failing command, and prints the command.
 const JUDGE: &str = r#"
 set -E
@@ -46,7 +38,7 @@ const BACKGROUND: &str = r#"
 for job in $(jobs -p); do
     if ! kill -0 $job 2> /dev/null; then wait $job || fail $FIRST_LINE "a command in the background"; fi
 done
-echo PASSED
+echo; echo PASSED
 "#;
 
 pub fn root() -> PathBuf {
@@ -59,7 +51,7 @@ fn commands(text: &str) -> String {
     let mut in_block = false;
     let mut in_console = false;
     for line in text.lines() {
-        let failure = FAILURES.iter().find(|(heading, _)| *heading == line);
+        let hidden = line.strip_prefix("<!-- test: ").and_then(|rest| rest.strip_suffix(" -->"));
         match line {
             "```sh" => in_block = true,
             "```console" => in_console = true,
@@ -68,7 +60,7 @@ fn commands(text: &str) -> String {
             // These commands build and test the workspace.
             _ if line.starts_with("make ") => {}
             _ if in_block => script.push_str(line),
-            _ => script.push_str(failure.map_or("", |(_, commands)| *commands)),
+            _ => script.push_str(hidden.unwrap_or_default()),
         }
         script.push('\n');
     }
@@ -134,7 +126,7 @@ pub fn run(document: &Path, page: &str, prelude: &str) -> Result<(), String> {
 
 /// The commands that start the three members of `install.md`.
 pub fn three_members() -> String {
-    let text = std::fs::read_to_string(root().join("docs/install.md")).unwrap();
+    let text = std::fs::read_to_string(root().join("docs/operate/install.md")).unwrap();
     commands(text.split_once(CLUSTER).unwrap().1.split_once("\n## ").unwrap().0)
 }
 
@@ -143,7 +135,7 @@ fn run_page(page: &str) {
     let document = root().join(page);
     let text = std::fs::read_to_string(&document).unwrap();
     assert!(has_commands(&text), "{page} has no commands: remove its test");
-    let prelude = if ["README.md", "docs/install.md"].contains(&page) { String::new() } else { three_members() };
+    let prelude = if WITH_OWN_MEMBERS.contains(&page) { String::new() } else { three_members() };
     run(&document, &text, &prelude).unwrap_or_else(|failure| panic!("{failure}"));
 }
 
@@ -161,30 +153,34 @@ macro_rules! pages {
 
 pages! {
     the_readme_works: "README.md",
-    the_page_agent_works: "docs/agent.md",
-    the_page_concepts_works: "docs/concepts.md",
-    the_page_discovery_works: "docs/discovery.md",
-    the_page_eureka_works: "docs/eureka.md",
-    the_page_files_works: "docs/files.md",
-    the_page_hosts_works: "docs/hosts.md",
-    the_page_http_works: "docs/http.md",
-    the_page_install_works: "docs/install.md",
-    the_page_locks_works: "docs/locks.md",
-    the_page_monitoring_works: "docs/monitoring.md",
-    the_page_observers_works: "docs/observers.md",
-    the_page_operations_works: "docs/operations.md",
-    the_page_security_works: "docs/security.md",
-    the_page_settings_works: "docs/settings.md",
-    the_page_zookeeper_works: "docs/zookeeper.md",
+    the_page_concepts_works: "docs/start/concepts.md",
+    the_page_configuration_works: "docs/use/configuration.md",
+    the_page_discovery_works: "docs/use/discovery.md",
+    the_page_locks_works: "docs/use/locks.md",
+    the_page_etcd_works: "docs/move/etcd.md",
+    the_page_eureka_works: "docs/move/eureka.md",
+    the_page_zookeeper_works: "docs/move/zookeeper.md",
+    the_page_backups_works: "docs/operate/backups.md",
+    the_page_install_works: "docs/operate/install.md",
+    the_page_members_works: "docs/operate/members.md",
+    the_page_monitoring_works: "docs/operate/monitoring.md",
+    the_page_runbook_works: "docs/operate/runbook.md",
+    the_page_security_works: "docs/operate/security.md",
+    the_page_sharing_works: "docs/operate/sharing.md",
+    the_page_standby_works: "docs/operate/standby.md",
+    the_page_upgrade_works: "docs/operate/upgrade.md",
+    the_reference_discovery_works: "docs/reference/discovery.md",
+    the_reference_http_works: "docs/reference/http.md",
+    the_reference_settings_works: "docs/reference/settings.md",
 }
 
 #[test]
 fn every_page_with_commands_has_a_test() {
-    let names = std::fs::read_dir(root().join("docs")).unwrap().map(|each| each.unwrap().file_name());
-    let pages = names.map(|name| Path::new("docs").join(name));
+    let list = |folder: PathBuf| std::fs::read_dir(folder).unwrap().map(|each| each.unwrap().path());
+    let pages = list(root().join("docs")).filter(|path| path.is_dir()).flat_map(list);
     for page in pages.filter(|page| page.extension().is_some_and(|extension| extension == "md")) {
-        let has_test = PAGES.iter().chain(&[RECIPES, CONSUL]).any(|tested| page == Path::new(tested));
-        let text = std::fs::read_to_string(root().join(&page)).unwrap();
+        let has_test = PAGES.iter().chain(&[RECIPES, CONSUL]).any(|tested| page.ends_with(tested));
+        let text = std::fs::read_to_string(&page).unwrap();
         assert!(has_test || !has_commands(&text), "add {} to `pages!` in documents.rs", page.display());
     }
 }

@@ -1,4 +1,4 @@
-//! Runs each recipe of `docs/recipes.md` as it stands, with a new member.
+//! Runs each recipe of `docs/use/recipes.md` as it stands, with a new member.
 //!
 //! Invariants:
 //! - Each section with commands runs in one of the two tests.

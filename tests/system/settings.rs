@@ -1,4 +1,4 @@
-//! `docs/settings.md` has every setting of a member. Its table is generated from the server's table of settings.
+//! `docs/reference/settings.md` has every setting of a member. Its table is generated from the server's table of settings.
 
 use std::path::Path;
 
@@ -50,7 +50,7 @@ fn row(setting: &Setting) -> String {
 
 #[test]
 fn the_page_of_settings_has_the_table_of_the_code() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("docs/settings.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("docs/reference/settings.md");
     let page = std::fs::read_to_string(&path).unwrap();
     let (before, rest) = page.split_once(BEGIN).unwrap();
     let (found, after) = rest.split_once(END).unwrap();
@@ -62,7 +62,7 @@ fn the_page_of_settings_has_the_table_of_the_code() {
     }
     assert!(
         found == expected,
-        "docs/settings.md differs from server/base/src/config/table.rs; write its table again with\n    \
+        "docs/reference/settings.md differs from server/base/src/config/table.rs; write its table again with\n    \
          {WRITE}=1 cargo test --workspace --test system the_page_of_settings"
     );
 }

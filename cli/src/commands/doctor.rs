@@ -37,7 +37,7 @@ pub struct DoctorArgs {
     /// Print only problems
     #[arg(long, short)]
     pub quiet: bool,
-    /// Also check the list in docs/production.md; needs the right `cluster`
+    /// Also check the list in docs/operate/production.md; needs the right `cluster`
     #[arg(long)]
     pub production: bool,
     /// Leave out the items of that list with these names

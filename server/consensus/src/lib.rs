@@ -1,7 +1,7 @@
 //! Puts the commands of all members in one order, and applies them at every member. Only this crate knows openraft,
 //! `RocksDB` and the files of a member. It may use `quorate-base` and `quorate-state`, and knows no client.
 //!
-//! Begin with `handle.rs`. `docs/architecture.md` follows one Put through the folders.
+//! Begin with `handle.rs`. `docs/internals/architecture.md` follows one Put through the folders.
 //!
 //! Invariants:
 //! - An outcome is answered only after its entry is committed (synced at a quorum) and applied at the member that

@@ -1,5 +1,5 @@
 //! Flaws are bugs that a test plants on purpose, one at a time, to check that the simulation finds them. The list is in
-//! docs/simulation.md.
+//! docs/internals/simulation.md.
 //!
 //! Invariants:
 //! - A release has no flaws: without debug assertions, [`Flaw::is_planted`] is always false and [`Flaw::put_in`] is

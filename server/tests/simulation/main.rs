@@ -1,5 +1,5 @@
 //! Deterministic simulation: whole clusters and their clients run in one thread, under simulated time, with faults of
-//! the network and the disks. A seed determines the run. See docs/simulation.md.
+//! the network and the disks. A seed determines the run. See docs/internals/simulation.md.
 //!
 //! `QUORATE_SEED` replays one run and prints its trace; with `QUORATE_SCENARIO` it replays one of a scenario. `make
 //! simulate SEEDS=1000` runs more seeds.
@@ -243,7 +243,7 @@ enum By {
     Fleet(Episode),
 }
 
-/// The planted bugs, and a run that finds each. docs/simulation.md describes them. One bug is found by two scenarios.
+/// The planted bugs, and a run that finds each. docs/internals/simulation.md describes them. One bug is found by two scenarios.
 #[cfg(debug_assertions)]
 const FOUND: [(Bug, By); 61] = [
     (Bug::ForgottenSync, By::Seed(1)),

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - Everything runs on one thread. Simulated time passes only when no task has work.
-//! - All random choices come from the seed. docs/simulation.md lists the sources of chance that had to be replaced.
+//! - All random choices come from the seed. docs/internals/simulation.md lists the sources of chance that had to be replaced.
 
 use std::collections::BTreeMap;
 use std::path::Path;

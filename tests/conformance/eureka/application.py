@@ -52,7 +52,7 @@ async def main() -> None:
         renewal_interval_in_secs=1,
         duration_in_secs=int(LEASE_SECONDS),
     )
-    # With this lock, the library can hang for good when it changes its server: docs/eureka-compatibility.md.
+    # With this lock, the library can hang for good when it changes its server: docs/reference/eureka-compatibility.md.
     vars(client)["_EurekaClient__net_lock"] = nullcontext()
     await client.start()
     print("ready", file=answers, flush=True)

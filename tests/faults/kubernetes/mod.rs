@@ -1,4 +1,4 @@
-//! The Helm chart in a real control plane, by the commands of `docs/kubernetes.md`.
+//! The Helm chart in a real control plane, by the commands of `docs/operate/kubernetes.md`.
 
 mod control_plane;
 mod kubelet;
@@ -28,7 +28,7 @@ const ROLLOUT: &str = "kubectl rollout status statefulset/quorate";
 
 /// The first block in this language of a section of the manual.
 fn block(heading: &str, language: &str) -> String {
-    let page = std::fs::read_to_string(foreign::root().join("docs/kubernetes.md")).unwrap();
+    let page = std::fs::read_to_string(foreign::root().join("docs/operate/kubernetes.md")).unwrap();
     let section = page.split_once(&format!("# {heading}\n")).unwrap().1.split("\n##").next().unwrap();
     section.split_once(&format!("```{language}\n")).unwrap().1.split_once("```").unwrap().0.to_owned()
 }

@@ -2,7 +2,7 @@
 //! tests/conformance/consul has their programs.
 //!
 //! Invariants:
-//! - The configurations of the balancer and of Prometheus are those of docs/consul.md, with other addresses.
+//! - The configurations of the balancer and of Prometheus are those of docs/move/consul.md, with other addresses.
 
 mod dns;
 mod faults;

@@ -131,7 +131,7 @@ async fn the_balancer_of_the_manual_checks_a_member_that_requires_certificates()
         run(binary(), &format!("cert {verb} --dir {dir}/certs")).await.ok();
     }
     cluster.run(0);
-    let manual = std::fs::read_to_string(foreign::root().join("docs/consul.md")).unwrap();
+    let manual = std::fs::read_to_string(foreign::root().join("docs/move/consul.md")).unwrap();
     let part = |first: &str, end: &str| manual[manual.find(first).unwrap()..].split_once(end).unwrap().0.to_owned();
     let configuration = part("global\n", "    server n2")
         .replace("127.0.0.1:12379", &member)

@@ -444,7 +444,7 @@ fn no_message_advises_deleting_a_data_directory() {
         }
         if path.is_dir() {
             paths.extend(fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));
-        } else if !path.ends_with("bugs.md") {
+        } else {
             let text = String::from_utf8_lossy(&fs::read(&path).unwrap()).into_owned();
             assert_eq!(advice_to_delete(&text), None, "{}", path.display());
         }

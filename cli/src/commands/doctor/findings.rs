@@ -234,7 +234,7 @@ fn disk(facts: &Facts, slow: Duration, found: &mut impl FnMut(Symptom, String, &
         );
     }
     let advice = "Give the member more space. Writes go on while most voters have enough. Otherwise, or at the quota, \
-                  delete keys and run `quorate compact --keep 1`. History counts too, and history-age-min-s keeps it.";
+                  delete keys and run `quorate compact --keep 0`. History counts too, and history-age-min-s keeps it.";
     // The store needs about its own size to merge its files.
     if facts.disk_free_bytes < facts.disk_reserve_bytes.saturating_mul(2).saturating_add(facts.store_bytes) {
         let (free, reserve) = (byte_count(facts.disk_free_bytes), byte_count(facts.disk_reserve_bytes));

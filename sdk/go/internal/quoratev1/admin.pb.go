@@ -1456,7 +1456,7 @@ func (x *SnapshotRequest) GetSerializable() bool {
 	return false
 }
 
-// A part of the archive. docs/formats.md describes the format of the whole archive.
+// A part of the archive. docs/internals/formats.md describes the format of the whole archive.
 type SnapshotChunk struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Data  []byte                 `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`

@@ -198,7 +198,7 @@ pub const SETTINGS: &[Setting] = &[
         "COUNT",
         "0",
         (0, 1_000_000_000_000),
-        "Only this many revisions are kept; 0: the number does not matter.",
+        "This many revisions are kept, and all that compact-age-s keeps; 0: the number does not matter.",
     ),
     number(
         "history-age-min-s",

@@ -86,7 +86,7 @@ mod tests {
         drop(SyncedNote::open(dir.path()).unwrap());
         assert_eq!(SyncedNote::read(dir.path()).unwrap(), Some(0x0102));
         let good = fs::read(dir.path().join(FILE)).unwrap();
-        // Golden: docs/formats.md has this layout.
+        // Golden: docs/internals/formats.md has this layout.
         assert_eq!(good[..8], [0, 0, 0, 0, 0, 0, 1, 2]);
         assert_eq!(good[8..], xxh3_64(&good[..8]).to_be_bytes());
         for at in 0..good.len() {

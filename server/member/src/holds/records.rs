@@ -1,4 +1,4 @@
-//! The id of a session, and the values of its records. docs/formats.md describes every byte.
+//! The id of a session, and the values of its records. docs/internals/formats.md describes every byte.
 //!
 //! Invariants:
 //! - A value that cannot be read is no record, and neither is one from before state version 6. It may be a user's

@@ -1,4 +1,4 @@
-//! The keys and values of contenders. docs/formats.md describes every byte.
+//! The keys and values of contenders. docs/internals/formats.md describes every byte.
 //!
 //! Invariants:
 //! - A key is a contender only if it belongs to the lease that its name says. Every other key below the name is data.

@@ -1,4 +1,4 @@
-//! What this member lacks for production, for `quorate doctor --production`. `docs/production.md` explains the items.
+//! What this member lacks for production, for `quorate doctor --production`. `docs/operate/production.md` explains the items.
 //!
 //! Invariants:
 //! - The list names weak points, so it needs the right `cluster`. It needs no quorum.

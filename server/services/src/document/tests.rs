@@ -12,7 +12,7 @@ fn bad(json: &str) -> String {
     Document::read(json.as_bytes()).unwrap_err()
 }
 
-/// The example of docs/formats.md.
+/// The example of docs/internals/formats.md.
 const GOLDEN: &str = concat!(
     r#"{"address":"10.0.0.5","port":8080,"tags":["v2"],"metadata":{"rack":"7"},"weight":100,"zone":"eu-1","#,
     r#""health":"critical","health_note":"HTTP 503 Service Unavailable","reported":{"health":"warning","note":"hot"},"#,
@@ -33,7 +33,7 @@ fn the_bytes_of_a_document_do_not_change() {
     );
 }
 
-/// The example of docs/formats.md with the fields of state version 6.
+/// The example of docs/internals/formats.md with the fields of state version 6.
 const GOLDEN_OF_CONSUL: &str = concat!(
     r#"{"address":"10.0.0.5","port":8443,"weight":1,"health":"passing","checks":[{"id":"service:pg/p1","name":"API","#,
     r#""notes":"Asks the database","grpc":"10.0.0.5:8443","tls_skip_verify":true,"tls_server_name":"pg.internal","#,

@@ -1,4 +1,4 @@
-//! The record of a host, and the key that its agent holds. docs/formats.md describes both.
+//! The record of a host, and the key that its agent holds. docs/internals/formats.md describes both.
 //!
 //! Invariants:
 //! - Reading any bytes gives a record within all bounds, or the reason why not.

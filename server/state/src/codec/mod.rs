@@ -1,4 +1,4 @@
-//! Encodes log entries, outcomes, and stored keys and values. docs/formats.md describes the formats.
+//! Encodes log entries, outcomes, and stored keys and values. docs/internals/formats.md describes the formats.
 //!
 //! Invariants:
 //! - Encoded data decodes to the same value. Other input gives an error, never a panic.

@@ -6,6 +6,7 @@ mod attributes;
 mod budget;
 mod floors;
 mod limits;
+mod manual;
 mod properties;
 mod scripts;
 mod tidy;

@@ -1,13 +1,14 @@
-//! Checks rules of docs/architecture.md in the whole workspace: file headers, file sizes, forgotten notes, files
-//! without a module, and paths in documents.
+//! Checks rules of docs/internals/architecture.md in the whole workspace: file headers, file sizes, forgotten notes, and
+//! files without a module.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 const LINES_MAX: usize = 500;
 
 /// The folders with code.
-const CODE: [&str; 10] = ["proto", "server", "client", "sdk", "checkers", "chaos", "cli", "tests", "bench", "examples"];
+pub(crate) const CODE: [&str; 10] =
+    ["proto", "server", "client", "sdk", "checkers", "chaos", "cli", "tests", "bench", "examples"];
 
 /// Phrases that replace a noun. Write the noun instead: the key, the member, the lock holder, the caller.
 const PHRASES: [&str; 9] = [
@@ -28,7 +29,7 @@ pub(crate) fn root() -> PathBuf {
     Path::new(&package).ancestors().nth(2).unwrap().to_path_buf()
 }
 
-fn walk(folder: &Path, found: &mut Vec<PathBuf>) {
+pub(crate) fn walk(folder: &Path, found: &mut Vec<PathBuf>) {
     let Ok(entries) = std::fs::read_dir(folder) else { return };
     for entry in entries {
         let path = entry.unwrap().path();
@@ -173,47 +174,7 @@ fn every_file_is_in_the_module_tree() {
     report("files that no module names", &outside.map(|path| shown(path)).collect::<Vec<_>>());
 }
 
-/// The words in backticks that look like a path of the repository.
-fn paths_named(text: &str) -> Vec<String> {
-    let mut found = Vec::new();
-    let mut in_block = false;
-    for line in text.lines() {
-        if line.trim_start().starts_with("```") {
-            in_block = !in_block;
-        }
-        if in_block {
-            continue;
-        }
-        for word in line.split('`').skip(1).step_by(2) {
-            let top = word.split('/').next().unwrap_or_default();
-            let known = CODE.contains(&top) || ["docs", "deploy"].contains(&top);
-            let plain = word.chars().all(|c| c.is_ascii_alphanumeric() || "/_-.".contains(c));
-            if known && word.contains('/') && plain {
-                found.push(word.trim_end_matches('/').to_owned());
-            }
-        }
-    }
-    found
-}
-
-#[test]
-fn every_path_that_the_documents_name_exists() {
-    let mut documents = Vec::new();
-    walk(&root().join("docs"), &mut documents);
-    documents.extend(["README.md", "CHANGELOG.md", "tests/README.md"].map(|name| root().join(name)));
-    let mut wrong = Vec::new();
-    for document in documents.iter().filter(|path| path.extension().is_some_and(|e| e == "md") && path.exists()) {
-        for path in paths_named(&std::fs::read_to_string(document).unwrap()) {
-            let inside = !Path::new(&path).components().any(|part| part == Component::ParentDir);
-            if inside && !root().join(&path).exists() {
-                wrong.push(format!("{} names {path}", shown(document)));
-            }
-        }
-    }
-    report("paths that do not exist", &wrong);
-}
-
-fn documents() -> Vec<PathBuf> {
+pub(crate) fn documents() -> Vec<PathBuf> {
     let mut found = Vec::new();
     walk(&root(), &mut found);
     found.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
@@ -240,36 +201,6 @@ fn comments_and_documents_name_the_things_they_are_about() {
         }
     }
     report("write the noun instead of these phrases", &wrong);
-}
-
-/// The tests of each library run the first example of its own README.
-#[test]
-fn the_manual_shows_the_tested_examples_of_the_libraries() {
-    let read = |path: &str| std::fs::read_to_string(root().join(path)).unwrap();
-    for (document, library, fence) in
-        [("README.md", "python", "```python\n"), ("docs/clients.md", "typescript", "```ts\n")]
-    {
-        let example = |text: String| text.split(fence).nth(1).unwrap().split_once("```").unwrap().0.to_owned();
-        assert_eq!(example(read(document)), example(read(&format!("sdk/{library}/README.md"))), "{document}");
-    }
-}
-
-/// The last column of docs/bugs.md names tests.
-#[test]
-fn the_tests_that_guard_against_old_bugs_exist() {
-    let code: String = rust_files().iter().map(|path| std::fs::read_to_string(path).unwrap()).collect();
-    let text = std::fs::read_to_string(root().join("docs/bugs.md")).unwrap();
-    let rows = text.lines().filter(|line| line.starts_with("| ") && !line.ends_with("| test |"));
-    let (mut count, mut wrong) = (0, Vec::new());
-    for test in rows.filter_map(|row| row.rsplit('|').nth(1)).flat_map(|cell| cell.split('`').skip(1).step_by(2)) {
-        count += 1;
-        let name = test.rsplit("::").next().unwrap();
-        if !code.contains(&format!("fn {name}(")) && !code.contains(&format!("mod {name};")) {
-            wrong.push(test.to_owned());
-        }
-    }
-    assert!(count > 80, "only {count} tests were found");
-    report("tests that do not exist", &wrong);
 }
 
 /// Each API has its own alias `Result`, as modules of the standard library do.
@@ -332,12 +263,6 @@ fn the_makefile_runs_every_test_program() {
         let run = test_commands(&makefile, targets);
         report(rule, &names.iter().filter(|name| !run.contains(&name.as_str())).cloned().collect::<Vec<_>>());
     }
-}
-
-#[test]
-fn paths_in_documents_are_recognised() {
-    let text = "see `server/state/src/apply.rs`, `docs/`, `docs/x.md`, `a/b`, `GET /v1`\n```\n`server/none`\n```\n`tests/*.rs`";
-    assert_eq!(paths_named(text), ["server/state/src/apply.rs", "docs", "docs/x.md"]);
 }
 
 #[test]

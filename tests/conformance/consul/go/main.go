@@ -19,7 +19,7 @@ const (
 	sharedLock = "shared/.lock"
 	ttl        = "15s"
 	retryPause = 100 * time.Millisecond
-	// The settings of docs/consul.md. Without retries, a holder gives up its lock at the first broken connection.
+	// The settings of docs/move/consul.md. Without retries, a holder gives up its lock at the first broken connection.
 	monitorRetries   = 3
 	monitorRetryTime = time.Second
 )

@@ -1,4 +1,4 @@
-//! The balancer and Prometheus, with the configurations of docs/consul.md.
+//! The balancer and Prometheus, with the configurations of docs/move/consul.md.
 
 use std::collections::BTreeSet;
 use std::path::Path;

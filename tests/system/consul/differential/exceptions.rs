@@ -1,7 +1,7 @@
 //! The differences that the comparison tolerates, and the facts of a sequence that decide where they apply.
 //!
 //! Invariants:
-//! - `docs/consul-compatibility.md` lists each exception, and each one occurs in a run with the default seeds.
+//! - `docs/reference/consul-compatibility.md` lists each exception, and each one occurs in a run with the default seeds.
 //! - An exception without a rule here applies only to the steps of `scenarios.txt` that name it.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -141,7 +141,7 @@ async fn three_members_answer_as_consul_does() {
 
 #[test]
 fn the_manual_lists_each_exception() {
-    let manual = std::fs::read_to_string(root().join("docs/consul-compatibility.md")).unwrap();
+    let manual = std::fs::read_to_string(root().join("docs/reference/consul-compatibility.md")).unwrap();
     for (exception, words) in Exception::LISTED {
         assert!(manual.contains(&format!("**{words}")), "the manual does not list {exception:?}");
     }

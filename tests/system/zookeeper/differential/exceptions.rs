@@ -1,7 +1,7 @@
 //! The differences that the comparison tolerates, and the facts of a sequence that decide where they apply.
 //!
 //! Invariants:
-//! - `docs/zookeeper-compatibility.md` lists each exception, and each one occurs in a run with the default seeds.
+//! - `docs/reference/zookeeper-compatibility.md` lists each exception, and each one occurs in a run with the default seeds.
 
 use std::collections::BTreeSet;
 

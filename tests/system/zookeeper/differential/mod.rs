@@ -128,7 +128,8 @@ async fn a_member_with_a_root_answers_as_zookeeper_does() {
 
 #[test]
 fn the_manual_lists_each_exception() {
-    let manual = std::fs::read_to_string(crate::documents::root().join("docs/zookeeper-compatibility.md")).unwrap();
+    let manual =
+        std::fs::read_to_string(crate::documents::root().join("docs/reference/zookeeper-compatibility.md")).unwrap();
     for (exception, words) in Exception::LISTED {
         assert!(manual.contains(&format!("**{words}")), "the manual does not list {exception:?}");
     }

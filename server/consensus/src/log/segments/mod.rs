@@ -8,7 +8,7 @@
 //! - So only the newest segment can have an unfinished end. An invalid record anywhere else is damage. So is one that a
 //!   later record knows as synced.
 //! - A truncation below the newest segment begins a new one. So the heads alone tell which segment has an entry.
-//! - No file is changed before all checks of a start have passed.
+//! - No segment is changed before all checks of a start have passed.
 //! - Lock order: the writer, then the chain. No thread waits for the disk while it holds the chain.
 
 mod chain;

@@ -1,4 +1,4 @@
-//! The bytes of a segment: a record with its head, and then one record for each write. `docs/formats.md` has the layout.
+//! The bytes of a segment: a record with its head, and then one record for each write. `docs/internals/formats.md` has the layout.
 //!
 //! Invariants:
 //! - A record is valid only with the random salt of its segment, and at its own offset. So neither the old content of a

@@ -253,7 +253,7 @@ fn spare_files_are_bounded_and_go_when_the_disk_is_short() {
     }
 }
 
-/// `docs/formats.md` has this layout.
+/// `docs/internals/formats.md` has this layout.
 #[test]
 fn golden_records() {
     let notes = LogLoad { committed: Some(log_id(2, 5)), ..LogLoad::default() };

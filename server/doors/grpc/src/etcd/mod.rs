@@ -1,7 +1,7 @@
 //! etcd's v3 API, for its existing clients.
 //!
 //! A request is translated to the commands and reads of the native API, on the same keys. The crate `quorate-state`
-//! decides what a request means. Differences from etcd, and their reasons, are in `docs/etcd-compatibility.md`.
+//! decides what a request means. Differences from etcd, and their reasons, are in `docs/reference/etcd-compatibility.md`.
 //!
 //! Invariants:
 //! - Checks here depend only on the request. All other rules are in the state machine.

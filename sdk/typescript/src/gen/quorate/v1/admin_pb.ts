@@ -846,7 +846,7 @@ export const SnapshotRequestSchema: GenMessage<SnapshotRequest> = /*@__PURE__*/
   messageDesc(file_quorate_v1_admin, 19);
 
 /**
- * A part of the archive. docs/formats.md describes the format of the whole archive.
+ * A part of the archive. docs/internals/formats.md describes the format of the whole archive.
  *
  * @generated from message quorate.v1.SnapshotChunk
  */
