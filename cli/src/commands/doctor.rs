@@ -96,10 +96,11 @@ pub async fn run(args: DoctorArgs, connection: &Connection, output: Output) -> R
 
 async fn examine(client: &Client, row: &Row, quiet: bool) -> Answer {
     let first = row.status.as_ref().map_err(ToString::to_string)?;
+    let facts = Facts::from(first.clone());
     let sync = client.measure_disk(&row.endpoint).await;
     let (sync, disk_error) = match sync {
         Ok(took) => (Some(took), None),
-        Err(error) if findings::is_about_the_caller(&error) => {
+        Err(error) if findings::is_about_the_caller(&error, facts.has_leader) => {
             if !quiet {
                 note(&format!("the disk of {} was not measured: {error}", row.label()));
             }
@@ -114,5 +115,5 @@ async fn examine(client: &Client, row: &Row, quiet: bool) -> Answer {
     // A watch that has just reconnected reads history for a moment.
     let slow_watches = first.slow_watches.min(status.slow_watches);
     // All members gave their first status at the same time, so only these can be compared.
-    Ok(Facts { slow_watches, sync, disk_error, clock_ahead_ms, ..Facts::from(first.clone()) })
+    Ok(Facts { slow_watches, sync, disk_error, clock_ahead_ms, ..facts })
 }

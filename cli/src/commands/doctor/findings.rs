@@ -111,9 +111,11 @@ impl fmt::Display for Finding {
     }
 }
 
-/// Whether a member has refused a measurement because of the caller's rights, or because its program is older.
-pub fn is_about_the_caller(error: &Error) -> bool {
+/// Whether a failed measurement says nothing about the disk. The caller lacks rights, its login waits for a quorum, or the
+/// member's program is older.
+pub fn is_about_the_caller(error: &Error, has_leader: bool) -> bool {
     matches!(error.reason(), Some(Reason::Unauthenticated | Reason::PermissionDenied | Reason::Unimplemented))
+        || !has_leader && (error.is_temporary() || matches!(error, Error::Deadline { .. }))
 }
 
 pub fn of(members: &[Examined], slow_disk: Duration, clock_difference: Duration) -> Vec<Finding> {
@@ -274,6 +276,13 @@ fn service(facts: &Facts, newest_index: u64, found: &mut impl FnMut(Symptom, Str
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_timeout_counts_against_the_disk_only_with_a_leader() {
+        let timeout =
+            Error::Deadline { after: Duration::ZERO, happened: quorate::Happened::No, write_id: None, last: None };
+        assert_eq!([true, false].map(|has_leader| is_about_the_caller(&timeout, has_leader)), [false, true]);
+    }
 
     /// The findings of three healthy members, after a change of the second one.
     fn after(change: impl FnOnce(&mut Facts)) -> Vec<String> {
