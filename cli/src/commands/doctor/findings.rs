@@ -115,7 +115,9 @@ impl fmt::Display for Finding {
 /// member's program is older.
 pub fn is_about_the_caller(error: &Error, has_leader: bool) -> bool {
     matches!(error.reason(), Some(Reason::Unauthenticated | Reason::PermissionDenied | Reason::Unimplemented))
-        || !has_leader && (error.is_temporary() || matches!(error, Error::Deadline { .. }))
+        || !has_leader
+            && (matches!(error.reason(), Some(Reason::NoQuorum | Reason::Deadline))
+                || matches!(error, Error::Deadline { .. }))
 }
 
 pub fn of(members: &[Examined], slow_disk: Duration, clock_difference: Duration) -> Vec<Finding> {
