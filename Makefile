@@ -50,6 +50,7 @@ help:
 	@echo "make restart measure restarts of one and of three members with a million keys"
 	@echo "make build   only build; the binary is $(BIN)"
 	@echo "make release build the optimised binary, $(RELEASE)"
+	@echo "             LTO=fat builds a faster one, as package and bench do; LTO=thin shortens their build"
 	@echo "make release-tuned  the same with less CPU for each request; it builds twice, and needs llvm-profdata"
 	@echo "make docs    build the manual as a site with a search, in $(CARGO_TARGET_DIR)/manual/html; needs micromamba"
 	@echo "make package build a Debian package and a tarball in $(CARGO_TARGET_DIR)/package"
@@ -277,7 +278,10 @@ fix:
 	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 
+# Fat LTO saves about a tenth of the members' CPU time. Its build takes twice as long, and needs 5 GB of memory.
+package bench: LTO = fat
 release: setup
+	$(if $(filter fat,$(LTO)),CARGO_PROFILE_RELEASE_LTO=fat CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1) \
 	scripts/optimised build --locked --release --package quorate-cli --package quorate-bench
 
 release-tuned: setup
