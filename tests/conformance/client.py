@@ -98,6 +98,8 @@ other.cancel_watch(watch_id)
 at = one.get("/a")[1].mod_revision
 one.put("/a", "9")
 one.compact(one.get("/a")[1].mod_revision)
+# A watch is not linearizable. After this read, the other member has applied the compaction.
+assert other.get("/a")[0] == b"9"
 iterator, cancel = other.watch("/a", start_revision=at)
 refused(etcd3.exceptions.RevisionCompactedError, next, iterator)
 
