@@ -102,6 +102,9 @@ async fn a_leader_whose_link_drops_large_packets_gives_way() {
     let [leader, follower, _] = roles(&cluster).await;
     let (at_leader, at_follower) = (client_of(&cluster, leader).await, client_of(&cluster, follower).await);
     network.set_mtu(leader, 1_000);
+    // A status with its alarms can exceed the MTU too, so the test must not depend on small answers.
+    let (status, metrics) = Web::new(&cluster.places[leader].client).text("GET /metrics", "").await;
+    assert!(status == 200 && metrics.len() > 1_500, "{status}: {metrics}");
     let began = Instant::now();
     let large = tokio::spawn(async move { at_leader.put("/large", vec![7; 3_000]).await.map(drop) });
     at_follower.put("/a", vec![7; 3_000]).await.unwrap();

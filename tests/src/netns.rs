@@ -12,6 +12,9 @@ use std::sync::atomic::{AtomicU8, Ordering};
 
 use crate::address::Claim;
 
+/// The host number of this process.
+const OWN_HOST: usize = 254;
+
 /// A switch with a namespace for each member. This process is connected to it, too.
 pub struct Network {
     switch: String,
@@ -38,7 +41,7 @@ impl Network {
     fn build(&mut self, members: usize) -> io::Result<()> {
         let (switch, prefix) = (self.switch.clone(), self.prefix.clone());
         ip(&format!("link add {switch} type bridge"))?;
-        ip(&format!("addr add {prefix}.254/24 dev {switch}"))?;
+        ip(&format!("addr add {prefix}.{OWN_HOST}/24 dev {switch}"))?;
         ip(&format!("link set {switch} up"))?;
         for i in 0..members {
             let (namespace, port) = (format!("{switch}-{i}"), self.port(i));
@@ -95,7 +98,12 @@ impl Network {
     }
 
     /// Lets the switch drop the packets of member `i` that have more than this many bytes. The usual MTU is 1 500.
+    ///
+    /// Only the routes between this process and the member know the new MTU. So the test still gets a large answer.
     pub fn set_mtu(&self, i: usize, bytes: u32) {
+        let (namespace, own) = (&self.namespaces[i], self.host(OWN_HOST));
+        ip(&format!("-n {namespace} route replace {own} dev eth0 mtu {bytes}")).expect("send smaller answers");
+        ip(&format!("route replace {} dev {} mtu {bytes}", self.address(i), self.switch)).expect("send smaller calls");
         // The kernel passes a group of segments whole, whatever their size.
         for namespace in &self.namespaces {
             ip(&format!("-n {namespace} link set eth0 gso_max_segs 1")).expect("send single segments");
