@@ -278,11 +278,9 @@ fix:
 	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 
-# Fat LTO saves about a tenth of the members' CPU time. Its build takes twice as long, and needs 5 GB of memory.
 package bench: LTO = fat
 release: setup
-	$(if $(filter fat,$(LTO)),CARGO_PROFILE_RELEASE_LTO=fat CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1) \
-	scripts/optimised build --locked --release --package quorate-cli --package quorate-bench
+	LTO=$(LTO) scripts/optimised build --locked --release --package quorate-cli --package quorate-bench
 
 release-tuned: setup
 	scripts/release-tuned
@@ -290,7 +288,8 @@ release-tuned: setup
 docs:
 	@scripts/docs $(CARGO_TARGET_DIR)/manual
 
-package: release
+# The manual comes first, so that a missing mdBook shows before the long build.
+package: docs release
 	scripts/package $(RELEASE) $(CARGO_TARGET_DIR)/package
 
 bench: export AGAINST := $(AGAINST)
