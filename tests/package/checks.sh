@@ -81,11 +81,11 @@ fails systemctl is-active --quiet quorate
 tar --extract --file quorate-*.tar.gz
 has '^quorate ' quorate-*/bin/quorate --version
 
-# Both packages have the notices of the crates, of the C and C++ code in them, and of Rust's standard library.
+# Both packages have the notices of the crates, of the C and C++ code in them, of Rust's standard library and of the site.
 cmp copyright quorate-*/share/doc/quorate/copyright
 grep -q 'id="the-majority-is-lost"' quorate-*/share/doc/quorate/html/docs/operate/runbook.html
 ls quorate-*/share/doc/quorate/{docs/operate/runbook.md,html/index.html,html/searchindex*.js} >/dev/null
 for notice in '^openraft [0-9]' '^tokio [0-9]' 'Mozilla Public License Version 2.0' 'Facebook, Inc' 'The LevelDB Authors' \
-    '^LZ4 Library' 'xxHash - Extremely Fast' 'Jason Evans' 'LICENSE-BoringSSL' 'The Rust Project Developers'; do
+    '^LZ4 Library' 'xxHash - Extremely Fast' 'Jason Evans' 'LICENSE-BoringSSL' 'The Rust Project Developers' '^Highlight.js'; do
     has "$notice" cat copyright || { echo "the notices lack $notice" && exit 1; }
 done
