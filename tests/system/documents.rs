@@ -177,7 +177,8 @@ pages! {
 #[test]
 fn every_page_with_commands_has_a_test() {
     let list = |folder: PathBuf| std::fs::read_dir(folder).unwrap().map(|each| each.unwrap().path());
-    let pages = list(root().join("docs")).filter(|path| path.is_dir()).flat_map(list);
+    let pages =
+        list(root().join("docs")).flat_map(|path| if path.is_dir() { list(path).collect() } else { vec![path] });
     for page in pages.filter(|page| page.extension().is_some_and(|extension| extension == "md")) {
         let has_test = PAGES.iter().chain(&[RECIPES, CONSUL]).any(|tested| page.ends_with(tested));
         let text = std::fs::read_to_string(&page).unwrap();
