@@ -159,3 +159,17 @@ async fn low_disk_space_refuses_puts_but_not_reads_or_compaction() {
     member.consensus.disk().pretend(None);
     member.put("/b", "1", soon()).await.unwrap();
 }
+
+/// The log kept 256 entries of any size. So after large writes, deletes and a compaction did not end a lack of space.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_short_disk_keeps_few_entries_if_they_are_large() {
+    let (member, value, mut last) = (TestServer::single().await, "x".repeat(1 << 20), 0);
+    for _ in 0..16 {
+        last = member.put("/a", &value, soon()).await.unwrap().log_index;
+    }
+    member.consensus.disk().pretend(Some(0));
+    let raft = member.consensus.raft().wait(Some(PATIENCE));
+    let now = raft.metrics(|now| now.purged.is_some_and(|id| id.index + 6 >= last), "a purge of most entries");
+    let purged = now.await.unwrap().purged.unwrap().index;
+    assert!(purged + 4 <= last, "4 MiB must stay, but the log of {last} entries is purged up to {purged}");
+}

@@ -50,6 +50,8 @@ impl Default for SnapshotRules {
 /// This much of the log stays even while disk space is short. Otherwise each lost message could cost a snapshot.
 const KEEP_BYTES_MIN: u64 = 4 << 20;
 const KEEP_ENTRIES_MIN: u64 = 256;
+/// Those entries may take this fraction of the reserve. Large ones would fill it, and leave no room to rewrite tables.
+const RESERVE_SHARE: u64 = 8;
 /// No entries stay for a receiver of a snapshot that is silent for this long. A full link delays its answers by seconds.
 const RECEIVER_SILENCE_MAX: Duration = Duration::from_secs(10);
 
@@ -120,7 +122,7 @@ impl Snapshotter {
         let now = self.raft.metrics().borrow().clone();
         let [snapshot, applied, purged] = [now.snapshot, now.last_applied, now.purged].map(|id| id.map(|id| id.index));
         let Some(applied) = applied else { return Ok(()) };
-        let rules = self.rules_now();
+        let rules = self.rules_now(now.last_log_index.unwrap_or(applied));
         // openraft keeps entries that it is still sending to a slow member.
         let is_kept = purged.map_or(0, |index| index + 1) < *asked && rules.keep_bytes < self.rules.keep_bytes;
         self.raft.extension::<PurgeMark>().0.store(if is_kept { *asked } else { 0 }, Ordering::Relaxed);
@@ -163,15 +165,17 @@ impl Snapshotter {
     }
 
     /// The rules, made stricter while disk space is short.
-    fn rules_now(&self) -> SnapshotRules {
+    fn rules_now(&self, last_index: u64) -> SnapshotRules {
         let keep_bytes = self.disk.log_allowance(self.rules.keep_bytes).max(KEEP_BYTES_MIN).min(self.rules.keep_bytes);
         if keep_bytes == self.rules.keep_bytes {
             return self.rules;
         }
+        let beyond_share = self.log.purgeable(self.disk.reserve_bytes() / RESERVE_SHARE, 0);
+        let entries_in_share = beyond_share.map_or(u64::MAX, |upto| last_index.saturating_sub(upto));
         SnapshotRules {
             every_bytes: self.rules.every_bytes.min(keep_bytes),
             keep_bytes,
-            keep_entries: self.rules.keep_entries.min(KEEP_ENTRIES_MIN),
+            keep_entries: self.rules.keep_entries.min(KEEP_ENTRIES_MIN).min(entries_in_share),
             ..self.rules
         }
     }
