@@ -32,7 +32,7 @@ impl SyncedNote {
     /// Reads the note in the log's directory. `None` when there is none.
     pub fn read(log: &Path) -> io::Result<Option<u64>> {
         let Some(bytes) = read_if_exists(&log.join(FILE))? else { return Ok(None) };
-        let damaged = || io::Error::new(io::ErrorKind::InvalidData, "SYNCED, its note of what was synced");
+        let damaged = || io::Error::new(io::ErrorKind::InvalidData, "SYNCED, its note of what was synced, is invalid");
         decode(&bytes).map(Some).ok_or_else(damaged)
     }
 
