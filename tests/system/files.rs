@@ -3,7 +3,6 @@
 //! Invariants:
 //! - All stories share one member, and each has its own directory of keys.
 
-mod authors;
 mod doors;
 
 use std::fs;

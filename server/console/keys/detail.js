@@ -16,7 +16,6 @@ import { button, card, emptyState, facts, loading, table, timeAgo, toast } from 
 import { deleteKeys } from "./changes.js";
 import { HistoryPanel } from "./history.js";
 import { attributeFacts, inspect, userOf } from "./inspect.js";
-import { LogPanel } from "./log.js";
 import { childOf, keyHref, parentOf, pathOf } from "./paths.js";
 import { ValuePanel } from "./value.js";
 
@@ -41,7 +40,6 @@ export class Detail {
   /** @type {Pager<string>} */
   #pager = new Pager(PAGE_SIZE, () => this.#live.reload());
   #life = new AbortController();
-  #log = new LogPanel();
   #history;
   #live;
   #onDelete;
@@ -58,8 +56,7 @@ export class Detail {
     this.value = new ValuePanel(key, () => this.#live.reload());
     this.#history = new HistoryPanel(key, () => this.#live.reload());
     this.value.element.hidden = this.#history.element.hidden = true;
-    const panels = [this.#head, this.#log.element, this.value.element, this.#children, this.#history.element];
-    this.element = h("div", { class: "stack" }, panels);
+    this.element = h("div", { class: "stack" }, this.#head, this.value.element, this.#children, this.#history.element);
     // Ages and ACLs change without a new revision.
     this.#live = page.live((signal) => this.#load(signal), { signal: this.#life.signal, everyMs: 5000 });
   }
@@ -76,7 +73,6 @@ export class Detail {
 
   close() {
     this.#life.abort();
-    this.#log.close();
   }
 
   /** @param {AbortSignal} signal */
@@ -139,7 +135,6 @@ export class Detail {
         h(
           "div",
           { class: "actions" },
-          listing && button("Show the log", () => this.#showLog(), { small: true, key: "log" }),
           kv &&
             button("Delete key", () => this.#delete(false), { icon: "trash", kind: "danger", small: true, key: "key" }),
           listing &&
@@ -162,11 +157,6 @@ export class Detail {
         ]),
       !kv && !listing && !this.value.isEditing && this.#missingView(),
     );
-  }
-
-  #showLog() {
-    const path = this.path ?? "";
-    return this.#log.open(covers(this.#readable, only(this.key)) ? path : `${path}/`);
   }
 
   #breadcrumbs() {

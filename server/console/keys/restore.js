@@ -62,9 +62,8 @@ export function planView({ refusal, notes }) {
  * if the key exists again.
  * @param {Uint8Array} key
  * @param {Uint8Array} value
- * @param {{ note?: string }} why
  */
-export async function createAgain(key, value, why) {
+export async function createAgain(key, value) {
   const { versions } = await read("kv/history", { ...field("key", key), keys_only: true, limit: 2 });
   if (versions[0] && !versions[0].deleted) return false;
   /** @type {Plan} */
@@ -72,7 +71,7 @@ export async function createAgain(key, value, why) {
   if (plan.refusal) throw new Error(plan.refusal);
   const question = { title: "Create the key again?", body: planView(plan), confirm: "Create" };
   if (plan.notes.length > 0 && !(await ask(question))) return false;
-  return compareAndSet(key, value, null, { ...why, attributes: plan.attributes });
+  return compareAndSet(key, value, null, plan.attributes);
 }
 
 /**

@@ -10,7 +10,6 @@
 
 pub mod accounts;
 pub mod apply;
-pub mod change_log;
 pub mod codec;
 pub mod command;
 pub mod compaction;
