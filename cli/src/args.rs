@@ -9,8 +9,8 @@ use clap::{Args, Parser, Subcommand};
 
 use crate::commands::{
     agent, at, auth, cert, chaos, compact, completions, demo, diff, doctor, edit, elect, exec, export, history, host,
-    import, kv, lease, lock, manual, member, once, recover, reload, render, revert, role, serve, service, snapshot,
-    status, token, top, tree, txn, upgrade, user, wait, watch,
+    import, kv, lease, lock, log, manual, member, once, recover, reload, render, revert, role, serve, service,
+    snapshot, status, token, top, tree, txn, upgrade, user, wait, watch,
 };
 use crate::connection::Connection;
 use crate::failure::{EXIT_CODES, Failure};
@@ -100,6 +100,9 @@ pub enum Command {
     /// Change the value of a key in your editor
     #[command(after_help = edit::EXAMPLES)]
     Edit(edit::EditArgs),
+    /// Show who has changed a subtree, when and why
+    #[command(after_help = log::EXAMPLES)]
+    Log(log::LogArgs),
     /// Show the earlier values of a key
     #[command(after_help = history::EXAMPLES)]
     History(history::HistoryArgs),

@@ -306,6 +306,7 @@ impl v1::kv_server::Kv for Script {
     missing! {
         list, ListRequest => ListResponse;
         history, HistoryRequest => HistoryResponse;
+        log, LogRequest => LogResponse;
         stat, StatRequest => StatResponse;
         copy, CopyRequest => CopyResponse;
         r#move, MoveRequest => MoveResponse;

@@ -5,10 +5,12 @@
 //!   ignore that field, and would write. Asking for `api_level` first is not safe: one address may lead to several members.
 //! - A repeated write always reaches the cluster, even after a loss, because its first attempt may have been applied.
 
+use std::mem::take;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use quorate_proto::v1::txn_op::Op;
 use quorate_proto::{Token, v1};
 use tokio::time::Instant;
 
@@ -105,18 +107,19 @@ pub(crate) use fenceable;
 
 impl Client {
     /// Runs one operation if all fences hold. The result is that of the operation as a call of its own.
-    pub(crate) async fn run_fenced(
-        &self,
-        mut op: v1::txn_op::Op,
-        fences: &[Fence],
-        options: CallOptions,
-    ) -> Result<OpResult> {
+    pub(crate) async fn run_fenced(&self, mut op: Op, fences: &[Fence], options: CallOptions) -> Result<OpResult> {
         let compares = fences.iter().map(Fence::compare).collect::<Result<_>>()?;
         if options.write_id.is_none() {
             fences.iter().filter_map(|fence| fence.status.as_ref()).try_for_each(HoldStatus::check_held)?;
         }
-        let read = if let v1::txn_op::Op::Txn(txn) = &mut op { txn.read.take() } else { None };
-        let request = v1::TxnRequest { compares, then: vec![v1::TxnOp { op: Some(op) }], read, ..Default::default() };
+        // Only the outer transaction may have these.
+        let (read, note) = match &mut op {
+            Op::Txn(txn) => (txn.read.take(), take(&mut txn.note)),
+            Op::Put(v1::PutRequest { note, .. }) | Op::Delete(v1::DeleteRequest { note, .. }) => (None, take(note)),
+            Op::Get(_) | Op::Range(_) => (None, String::new()),
+        };
+        let then = vec![v1::TxnOp { op: Some(op) }];
+        let request = v1::TxnRequest { compares, then, read, note, ..Default::default() };
         let answer = self.run(FencedTxn { request, fences: fences.into() }, options).await?;
         let TxnResponse { header, replayed, mut results, .. } = answer.into();
         let mut result = results.pop().ok_or_else(unexpected_result)?;
@@ -136,7 +139,6 @@ pub(crate) fn unexpected_result() -> Error {
 
 /// Refuses a transaction with a fenced operation, because a member of 0.2.0 would apply it without the fence.
 pub(crate) fn refuse_fenced_operations(txn: &v1::TxnRequest) -> Result<()> {
-    use v1::txn_op::Op;
     txn.then.iter().chain(&txn.otherwise).try_for_each(|op| match &op.op {
         Some(Op::Put(v1::PutRequest { fence: Some(_), .. }) | Op::Delete(v1::DeleteRequest { fence: Some(_), .. })) => {
             Err(Error::invalid("an operation has a fence; fence the whole transaction with client.txn(…).fence(…)"))

@@ -6,6 +6,7 @@
 mod apply;
 mod history;
 mod inspect;
+mod log;
 mod point;
 mod range;
 mod tree;
@@ -14,6 +15,7 @@ mod verbs;
 pub use apply::{Apply, KeyEdit};
 pub use history::{History, HistoryPage, KeyVersion};
 pub use inspect::{Attributes, InspectResponse, InspectedKey, KeyOwner, OwnerKind};
+pub use log::{Author, ChangeKind, Log, LogEntry, LogPage};
 pub use point::{Delete, DeleteResponse, Get, GetResponse, Put, PutResponse};
 pub use range::{KeyValues, Range, RangeResponse};
 pub use tree::{
@@ -71,6 +73,20 @@ macro_rules! repeatable {
             /// The rest of the request must be the same as in the first attempt.
             pub fn write_id(mut self, id: $crate::WriteId) -> Self {
                 self.options.write_id = Some(id);
+                self
+            }
+        }
+    };
+}
+
+/// Implements the option that gives a write a note.
+macro_rules! noted {
+    ($builder:ty) => {
+        impl $builder {
+            /// Says why the change is made, in at most 256 bytes. [`Client::log`](crate::Client::log) shows the note to all
+            /// who may read a changed key. It needs state version 8. Members older than 0.5.0 ignore it.
+            pub fn note(mut self, note: impl Into<String>) -> Self {
+                self.request.note = note.into();
                 self
             }
         }
@@ -167,4 +183,4 @@ macro_rules! boxed_stream {
     };
 }
 
-pub(crate) use {awaited, boxed_stream, conditional, fresh, into_future, paged, repeatable, single_request};
+pub(crate) use {awaited, boxed_stream, conditional, fresh, into_future, noted, paged, repeatable, single_request};

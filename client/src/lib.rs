@@ -137,10 +137,10 @@ pub use fenced_write::Fence;
 pub use http;
 pub use job::Job;
 pub use kv::{
-    Apply, Attributes, Child, Compact, CompactResponse, CopyTree, CopyTreeResponse, Cursor, Delete, DeleteResponse,
-    Directory, Get, GetResponse, History, HistoryPage, InspectResponse, InspectedKey, KeyEdit, KeyOwner, KeyValues,
-    KeyVersion, List, ListChildren, ListResponse, OwnerKind, Put, PutResponse, Range, RangeResponse, Stat,
-    StatResponse,
+    Apply, Attributes, Author, ChangeKind, Child, Compact, CompactResponse, CopyTree, CopyTreeResponse, Cursor, Delete,
+    DeleteResponse, Directory, Get, GetResponse, History, HistoryPage, InspectResponse, InspectedKey, KeyEdit,
+    KeyOwner, KeyValues, KeyVersion, List, ListChildren, ListResponse, Log, LogEntry, LogPage, OwnerKind, Put,
+    PutResponse, Range, RangeResponse, Stat, StatResponse,
 };
 pub use lease::{GrantLease, GrantedLease, LeaseGuard, Leases, LeasesPage, TimeToLive, TimeToLiveResponse};
 pub use load::{Load, LoadRow, Sizes, SubtreeSize};

@@ -9,7 +9,7 @@ use crate::call::CallOptions;
 use crate::client::Client;
 use crate::error::Result;
 use crate::fenced_write::{Fence, fenceable, refuse_fenced_operations, unexpected_result};
-use crate::kv::{Delete, Get, Put, Range, awaited, fresh, repeatable};
+use crate::kv::{Delete, Get, Put, Range, awaited, fresh, noted, repeatable};
 use crate::types::IntoBytes;
 
 mod response;
@@ -291,6 +291,7 @@ pub struct TxnCall {
 
 awaited!(TxnCall => TxnResponse);
 repeatable!(TxnCall);
+noted!(TxnCall);
 fenceable!(TxnCall);
 fresh!(TxnCall);
 

@@ -111,6 +111,38 @@ describe("keys", () => {
     });
   });
 
+  it("stores a note with each kind of write, and shows it as text in the history and the log", async () => {
+    await cluster.call("kv/put", { key: "/noted/a", value: "1", note: "<b>first</b>" });
+    const { header } = await put("/noted/b", "1");
+    const withNote = async (/** @type {Page} */ page, /** @type {string} */ text, /** @type {string} */ action) => {
+      await page.getByLabel("Note (optional)").fill(text);
+      await button(page, action).click();
+    };
+    await visit(cluster, urlOf("/noted/b"), async (page) => {
+      const history = page.getByRole("table", { name: "History" });
+      await button(page, "Edit").click();
+      await editor(page).fill("2");
+      await withNote(page, "ä".repeat(129), "Save");
+      await page.getByText("at most 256 bytes").waitFor();
+      await withNote(page, "edited", "Save");
+      await page.getByText("Saved.").waitFor();
+      await history.getByText("edited").waitFor();
+      await button(page, "Delete key").click();
+      await withNote(page, "removed", "Delete");
+      await history.getByText("removed").waitFor();
+      await button(page, `Compare revision ${header.revision}`).click();
+      await withNote(page, "brought back", "Restore");
+      await history.getByText("brought back").waitFor();
+
+      await page.locator(".key-path").getByRole("link", { name: "noted" }).click();
+      await button(page, "Show the log").click();
+      const log = page.getByRole("table", { name: "Log" });
+      await log.getByText("<b>first</b>").waitFor();
+      assert.match(await log.innerText(), /127\.[\d.]+\s+removed\s+Deleted \/noted\/b/);
+      await assertAccessible(page);
+    });
+  });
+
   it("warns that a restored key has no lease", async () => {
     const { header, lease_id } = await cluster.call("kv/put", { key: "/worker", value: "here", ttl_ms: 3_600_000 });
     await cluster.call("lease/revoke", { lease_id });

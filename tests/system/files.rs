@@ -3,6 +3,7 @@
 //! Invariants:
 //! - All stories share one member, and each has its own directory of keys.
 
+mod authors;
 mod doors;
 
 use std::fs;

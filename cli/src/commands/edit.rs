@@ -23,6 +23,7 @@ use super::diff::subtree::inspect_key;
 use super::diff::wanted::Wanted;
 use super::export::formats::FileFormat;
 use super::kv::note_if_hidden;
+use super::log::NoteArgs;
 use crate::args::Global;
 use crate::connection::Connection;
 use crate::failure::Failure;
@@ -51,6 +52,8 @@ pub struct EditArgs {
     /// Edit the key even if it is in use, as locks and instances are; it keeps its owner
     #[arg(long)]
     include_leased: bool,
+    #[command(flatten)]
+    note: NoteArgs,
 }
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
@@ -142,7 +145,7 @@ impl Edit {
         let revision = self.request(async |client| {
             let after = Some(Wanted::value(value.to_owned().into()));
             let change = Change { key: key.to_bytes(), before: self.seen.clone(), after };
-            match send(&[change], Purpose::Write, client).await {
+            match send(&[change], Purpose::Write, self.args.note.text(), client).await {
                 Err(error) if matches!(error.reason(), Some(Reason::Precondition | Reason::KeyNotFound)) => Ok(None),
                 written => Ok(Some(written?)),
             }
@@ -183,14 +186,17 @@ impl Edit {
     fn keeping(&self, draft: &Draft, failure: Failure) -> Failure {
         draft.normalise();
         let file = draft.file.display().to_string();
-        let condition = match self.seen.as_ref().map(|seen| &seen.kv) {
+        let mut flags = match self.seen.as_ref().map(|seen| &seen.kv) {
             Some(kv) if kv.lease.is_some() => format!("--keep-lease --if-revision {}", kv.mod_revision),
             Some(kv) => format!("--if-revision {}", kv.mod_revision),
             None => "--if-absent".to_owned(),
         };
+        if !self.args.note.text().is_empty() {
+            flags = format!("{flags} --note={}", shell_word(self.args.note.text().as_bytes()));
+        }
         let (key, value) = (shell_word(self.args.key.as_bytes()), shell_word(format!("@{file}").as_bytes()));
         let advice = format!(
-            "Your edit is in {file}\nWrite it with the same --at or --endpoints: quorate put {key} {value} {condition}"
+            "Your edit is in {file}\nWrite it with the same --at or --endpoints: quorate put {key} {value} {flags}"
         );
         match failure {
             Failure::Usage(text) => Failure::Usage(format!("{text}\n{advice}")),

@@ -11,6 +11,7 @@ use serde_json::{Value as Json, json};
 use super::diff::changes::{attributes_diff, value_diff};
 use super::diff::subtree::inspect_key;
 use super::diff::wanted::{Wanted, details, has_unknown_attributes};
+use super::log::{author_cells, author_json, byline};
 use crate::args::Global;
 use crate::failure::Failure;
 use crate::output::{Output, Style, note};
@@ -55,10 +56,7 @@ async fn history(args: HistoryArgs, client: &Client, output: Output) -> Result<(
     let (versions, compacted) = read(&args.key, limit + 1, client).await?;
     let (shown, older) = versions.split_at(limit.min(versions.len()));
     let Some(oldest) = shown.last() else {
-        return Err(Failure::NotFound(format!(
-            "{} has no history; for a directory, see quorate diff PATH --revision REVISION",
-            args.key
-        )));
+        return Err(Failure::NotFound(format!("{} has no history; for a directory, see quorate log PATH", args.key)));
     };
     if output.is_json() {
         let inspected = inspect(shown, client).await?;
@@ -82,7 +80,8 @@ async fn history(args: HistoryArgs, client: &Client, output: Output) -> Result<(
             }
         }
     } else {
-        output.table(&["REVISION", "TIME", "CHANGE", "VALUE"], &shown.iter().map(row).collect::<Vec<_>>())?;
+        let rows: Vec<_> = shown.iter().map(row).collect();
+        output.table(&["REVISION", "TIME", "CHANGE", "VALUE", "AUTHOR", "NOTE"], &rows)?;
     }
     if !older.is_empty() {
         note("older versions exist; a higher --limit shows them");
@@ -144,21 +143,26 @@ fn change(version: &KeyVersion) -> &'static str {
     }
 }
 
+/// Only its author has the time of a deletion.
+fn time(version: &KeyVersion) -> Option<String> {
+    let written = version.kv.as_ref().map(|kv| kv.modified_unix_ms);
+    written.or(version.author.as_ref().map(|author| author.made_unix_ms)).map(render::time)
+}
+
 fn row(version: &KeyVersion) -> Vec<String> {
-    let kv = version.kv.as_ref();
-    // The cluster keeps no time for a deletion.
-    let time = kv.map_or_else(|| "-".to_owned(), |kv| render::time(kv.modified_unix_ms));
-    let value = kv.map(|kv| short_value(&kv.value)).unwrap_or_default();
-    vec![version.revision.to_string(), time, change(version).to_owned(), value]
+    let time = time(version).unwrap_or_else(|| "-".to_owned());
+    let value = version.kv.as_ref().map(|kv| short_value(&kv.value)).unwrap_or_default();
+    let [author, why] = author_cells(version.author.as_ref());
+    vec![version.revision.to_string(), time, change(version).to_owned(), value, author, why]
 }
 
 fn print_diff(version: &KeyVersion, previous: Option<&KeyVersion>, output: Output) -> Result<(), Failure> {
     fn value(kv: Option<&KeyValue>) -> Option<&[u8]> {
         kv.map(|kv| &kv.value[..])
     }
-    let time = version.kv.as_ref().map(|kv| format!(" at {}", render::time(kv.modified_unix_ms))).unwrap_or_default();
-    output
-        .line(&output.paint.paint(Style::Bold, &format!("revision {}: {}{time}", version.revision, change(version))))?;
+    let time = time(version).map(|time| format!(" at {time}")).unwrap_or_default();
+    let title = format!("revision {}: {}{time}{}", version.revision, change(version), byline(version.author.as_ref()));
+    output.line(&output.paint.paint(Style::Bold, &title))?;
     let (before, after) = (value(previous.and_then(|previous| previous.kv.as_ref())), value(version.kv.as_ref()));
     if before == after { Ok(()) } else { output.line(&value_diff(before, after, output.paint)) }
 }
@@ -167,6 +171,7 @@ fn version_json(version: &KeyVersion, inspected: Option<&InspectedKey>) -> Json 
     let mut document = version.kv.as_ref().map_or_else(|| json!({}), |kv| render::key_value(kv, true));
     document["revision"] = version.revision.get().into();
     document["change"] = change(version).into();
+    document["author"] = author_json(version.author.as_ref());
     document["attributes"] = json!(inspected.map(details));
     document
 }

@@ -14,6 +14,7 @@ use serde_json::{Value as Json, json};
 use super::diff::owners::{belongs_to, is_never_moved, note_keys, reason_json};
 use super::diff::subtree::{Pages, counted};
 use super::fence::FenceArgs;
+use super::log::NoteArgs;
 use super::paged;
 use crate::candidates;
 use crate::failure::Failure;
@@ -81,6 +82,7 @@ Exit code 4 if an --if-… condition does not hold, 8 if the lock of --fence is 
 
 Examples:
   quorate put /config/db/url postgres://db:5432
+  quorate put /config/db/pool 40 --note 'ticket 812'  quorate log shows the note
   quorate put /config/logo @logo.png
   date | quorate put /last-run -
   quorate put /workers/7 10.0.0.7:80 --ttl 30s        deleted after 30 s
@@ -127,6 +129,8 @@ pub struct PutArgs {
     pub previous: bool,
     #[command(flatten)]
     pub fence: FenceArgs,
+    #[command(flatten)]
+    pub note: NoteArgs,
 }
 
 pub const DELETE_EXAMPLES: &str = "\
@@ -166,6 +170,8 @@ pub struct DeleteArgs {
     pub ignore_missing: bool,
     #[command(flatten)]
     pub fence: FenceArgs,
+    #[command(flatten)]
+    pub note: NoteArgs,
 }
 
 pub async fn get(args: GetArgs, client: &Client, output: Output) -> Result<(), Failure> {
@@ -221,7 +227,7 @@ async fn get_prefix(args: GetArgs, client: &Client, output: Output) -> Result<()
 pub async fn put(args: PutArgs, client: &Client, output: Output) -> Result<(), Failure> {
     let fences = args.fence.fences()?;
     let value = args.value.read()?;
-    let mut call = fences.into_iter().fold(client.put(&args.key, value.clone()), Put::fence);
+    let mut call = fences.into_iter().fold(client.put(&args.key, value.clone()), Put::fence).note(args.note.text());
     if let Some(lease) = args.lease {
         call = call.lease(lease);
     }
@@ -302,7 +308,7 @@ pub async fn delete(args: DeleteArgs, client: &Client, output: Output) -> Result
     if let Some(revision) = args.if_revision {
         call = call.expect_revision(Revision(revision));
     }
-    let deleted = paged::delete(call, range, &args.fence.fences()?, client).await?;
+    let deleted = paged::delete(call, range, &args.fence.fences()?, args.note.text(), client).await?;
     let revision = deleted.revision;
     if deleted.keys == 0 && !args.ignore_missing {
         return Err(missing(&args.key, client, "--recursive deletes everything below it").await);

@@ -28,6 +28,7 @@ pub mod import;
 pub mod kv;
 pub mod lease;
 pub mod lock;
+pub mod log;
 pub mod manual;
 pub mod member;
 pub mod once;
@@ -98,6 +99,7 @@ pub fn run(cli: Cli) -> Result<(), Failure> {
         Command::Export(args) => export::run(args, global, output),
         Command::Edit(args) => edit::run(args, global, output),
         Command::History(args) => history::run(args, global, output),
+        Command::Log(args) => log::run(args, global, output),
         Command::Diff(args) => diff::run(args, global, output),
         Command::Revert(args) => revert::run(args, global, output),
         Command::Once(args) => run_once(*args, global, output),

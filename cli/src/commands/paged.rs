@@ -44,10 +44,16 @@ pub fn is_too_large(error: &Error) -> bool {
 }
 
 /// Runs `delete`. While that is too much for one transaction, deletes the keys of `range` page by page. Each
-/// write has the fences. The pages go from the last key to the first, so that children never stay without the ACL of
+/// write has the fences and the note. The pages go from the last key to the first, so that children never stay without the ACL of
 /// their parent.
-pub async fn delete(delete: Delete, range: Range, fences: &[Fence], client: &Client) -> Result<Changed, Failure> {
-    let guarded = |delete: Delete| fences.iter().cloned().fold(delete, Delete::fence);
+pub async fn delete(
+    delete: Delete,
+    range: Range,
+    fences: &[Fence],
+    why: &str,
+    client: &Client,
+) -> Result<Changed, Failure> {
+    let guarded = |delete: Delete| fences.iter().cloned().fold(delete, Delete::fence).note(why);
     let failure = |error: Error, keys: u64| match error.into() {
         Failure::Lost(text) if keys > 0 => Failure::Lost(format!("{keys} keys were deleted, and then {text}")),
         failure => failure,
@@ -91,6 +97,8 @@ pub struct Transfer<'a> {
     pub keep_leases: bool,
     /// True for a move.
     pub remove_source: bool,
+    /// The note of each write.
+    pub why: &'a str,
 }
 
 /// The keys of the source that need special care.
@@ -164,7 +172,7 @@ impl Transfer<'_> {
             }
         }
         for (key, parent) in survey.parents.iter().rev() {
-            match send(&[Change::delete(parent)], Purpose::Write, self.client).await {
+            match send(&[Change::delete(parent)], Purpose::Write, self.why, self.client).await {
                 Ok(revision) => changed.revision = revision,
                 // The cluster itself deletes a container whose children are gone.
                 Err(_) if self.client.get(key).await.is_ok_and(|found| found.kv.is_none()) => {}
@@ -184,7 +192,7 @@ impl Transfer<'_> {
         }
         let Some(key) = &survey.with_attributes else { return Ok(()) };
         let put = [self.put(key)];
-        match send(&put, Purpose::Check, self.client).await {
+        match send(&put, Purpose::Check, self.why, self.client).await {
             Err(error) if is_too_old(&error) => Err(refusal(error, &put)),
             _ => Ok(()),
         }
@@ -220,7 +228,7 @@ impl Transfer<'_> {
             if keys.is_empty() {
                 continue;
             }
-            match send(&self.changes(&keys, survey)?, Purpose::Write, self.client).await {
+            match send(&self.changes(&keys, survey)?, Purpose::Write, self.why, self.client).await {
                 Ok(revision) => {
                     changed.keys += keys.len() as u64;
                     changed.revision = revision;

@@ -12,6 +12,7 @@ use super::diff::send::is_too_old;
 use super::diff::subtree::inspect_key;
 use super::diff::wanted::{details, has_unknown_attributes};
 use super::kv::ReadArgs;
+use super::log::NoteArgs;
 use super::paged::{self, Changed, Survey, Transfer};
 use crate::candidates;
 use crate::drawing::{DrawingOptions, KeyTree};
@@ -125,6 +126,8 @@ pub struct CopyArgs {
     /// Continue an interrupted run: TO may exist, but its keys are not overwritten
     #[arg(long)]
     pub resume: bool,
+    #[command(flatten)]
+    pub note: NoteArgs,
 }
 
 pub async fn ls(args: LsArgs, client: &Client, output: Output) -> Result<(), Failure> {
@@ -338,7 +341,8 @@ pub async fn rename(args: CopyArgs, client: &Client, output: Output) -> Result<(
 }
 
 async fn copy_or_move(args: &CopyArgs, remove_source: bool, client: &Client, output: Output) -> Result<(), Failure> {
-    let paged = Transfer { client, from: &args.from, to: &args.to, keep_leases: args.keep_leases, remove_source };
+    let (from, to, why) = (&args.from, &args.to, args.note.text());
+    let paged = Transfer { client, from, to, keep_leases: args.keep_leases, remove_source, why };
     let survey = paged.survey().await?;
     survey.left_out.note();
     let changed = if args.resume { paged.run(&survey).await? } else { transfer(paged, &survey).await? };
@@ -356,7 +360,7 @@ async fn copy_or_move(args: &CopyArgs, remove_source: bool, client: &Client, out
 
 /// Copies or moves in one transaction if that is possible, otherwise in pages.
 async fn transfer(paged: Transfer<'_>, survey: &Survey) -> Result<Changed, Failure> {
-    let Transfer { client, from, to, keep_leases, remove_source } = paged;
+    let Transfer { client, from, to, keep_leases, remove_source, why } = paged;
     let has_locks = survey.left_out.count() > 0;
     let is_old = (has_locks || survey.has_flags || survey.with_attributes.is_some())
         && client.apply([KeyEdit::put(to, "")]).dry_run().await.is_err_and(|error| is_too_old(&error));
@@ -371,7 +375,7 @@ async fn transfer(paged: Transfer<'_>, survey: &Survey) -> Result<Changed, Failu
     } else {
         let call = if remove_source { client.rename(from, to) } else { client.copy(from, to) };
         let call = if keep_leases { call.keep_leases() } else { call };
-        match call.await {
+        match call.note(why).await {
             Err(error) if paged::is_too_large(&error) => "there are too many keys for one transaction",
             Err(error) => return Err(error.into()),
             Ok(answer) => {

@@ -186,6 +186,7 @@ calls! {
     kv.range Range, RangeRequest => RangeResponse, Read, header;
     kv.list, ListRequest => ListResponse, Read, header;
     kv.history, HistoryRequest => HistoryResponse, Read;
+    kv.log, LogRequest => LogResponse, Read;
     kv.stat, StatRequest => StatResponse, Read;
     kv.copy, CopyRequest => CopyResponse, Id, write;
     kv.r#move, MoveRequest => MoveResponse, Id, write;

@@ -2,7 +2,7 @@
 
 use quorate_proto::{LeaseId, Revision, v1};
 
-use super::{Attributes, awaited, repeatable};
+use super::{Attributes, awaited, noted, repeatable};
 use crate::call::CallOptions;
 use crate::client::Client;
 use crate::error::Result;
@@ -37,6 +37,7 @@ pub struct Apply {
 
 awaited!(Apply => Header);
 repeatable!(Apply);
+noted!(Apply);
 
 impl Apply {
     /// The largest number of edits in one call.

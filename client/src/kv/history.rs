@@ -2,7 +2,7 @@
 
 use quorate_proto::{Revision, v1};
 
-use super::{fresh, single_request};
+use super::{Author, fresh, single_request};
 use crate::call::CallOptions;
 use crate::client::Client;
 use crate::types::{Header, IntoBytes, KeyValue};
@@ -71,13 +71,16 @@ pub struct KeyVersion {
     pub revision: Revision,
     /// The key after the change; `None` for a deletion.
     pub kv: Option<KeyValue>,
+    /// `None` if the revision is compacted, or older than state version 8.
+    pub author: Option<Author>,
 }
 
 impl From<v1::HistoryResponse> for HistoryPage {
     fn from(answer: v1::HistoryResponse) -> Self {
         let versions = answer.versions.into_iter().map(|version| {
             let kv = version.kv.unwrap_or_default();
-            KeyVersion { revision: Revision(kv.mod_revision), kv: (!version.deleted).then(|| kv.into()) }
+            let (revision, author) = (Revision(kv.mod_revision), version.author.map(Author::from));
+            KeyVersion { revision, kv: (!version.deleted).then(|| kv.into()), author }
         });
         let (header, compact_revision) = (answer.header.into(), Revision(answer.compact_revision));
         Self { header, versions: versions.collect(), more: answer.more, compact_revision }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_proto::{LeaseId, Revision, v1};
 
-use super::{awaited, conditional, fresh, repeatable, single_request};
+use super::{awaited, conditional, fresh, noted, repeatable, single_request};
 use crate::call::CallOptions;
 use crate::client::Client;
 use crate::error::Result;
@@ -102,6 +102,7 @@ pub struct Put {
 awaited!(Put => PutResponse);
 conditional!(Put);
 repeatable!(Put);
+noted!(Put);
 fenceable!(Put);
 
 impl Put {
@@ -220,6 +221,7 @@ pub struct Delete {
 awaited!(Delete => DeleteResponse);
 conditional!(Delete);
 repeatable!(Delete);
+noted!(Delete);
 fenceable!(Delete);
 
 impl Delete {

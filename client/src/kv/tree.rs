@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
 use quorate_proto::{Revision, v1};
 
-use super::{awaited, boxed_stream, fresh, paged, repeatable, single_request};
+use super::{awaited, boxed_stream, fresh, noted, paged, repeatable, single_request};
 use crate::call::CallOptions;
 use crate::client::Client;
 use crate::error::Result;
@@ -270,30 +270,30 @@ pub struct Directory {
 #[must_use = "a builder does nothing until awaited"]
 pub struct CopyTree {
     pub(super) client: Client,
-    pub(super) from: String,
-    pub(super) to: String,
-    pub(super) keep_leases: bool,
+    pub(super) request: v1::CopyRequest,
     pub(super) remove_source: bool,
     pub(super) options: CallOptions,
 }
 
 awaited!(CopyTree => CopyTreeResponse);
 repeatable!(CopyTree);
+noted!(CopyTree);
 
 impl CopyTree {
     /// Keeps the lease of each key. Without this, the written keys have no lease.
     pub fn keep_leases(mut self) -> Self {
-        self.keep_leases = true;
+        self.request.keep_leases = true;
         self
     }
 
     async fn run(self) -> Result<CopyTreeResponse> {
-        let Self { client, from, to, keep_leases, remove_source, options } = self;
+        let Self { client, request, remove_source, options } = self;
         let (header, keys) = if remove_source {
-            let answer = client.run(v1::MoveRequest { id: None, from, to, keep_leases }, options).await?;
+            let v1::CopyRequest { id, from, to, keep_leases, note } = request;
+            let answer = client.run(v1::MoveRequest { id, from, to, keep_leases, note }, options).await?;
             (answer.header, answer.moved)
         } else {
-            let answer = client.run(v1::CopyRequest { id: None, from, to, keep_leases }, options).await?;
+            let answer = client.run(request, options).await?;
             (answer.header, answer.copied)
         };
         Ok(CopyTreeResponse { header: header.into(), keys: u64::try_from(keys).unwrap_or_default() })

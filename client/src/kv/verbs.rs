@@ -163,7 +163,7 @@ impl Client {
     }
 
     fn copy_tree(&self, from: String, to: String, remove_source: bool) -> CopyTree {
-        let options = CallOptions::default();
-        CopyTree { client: self.clone(), from, to, keep_leases: false, remove_source, options }
+        let request = v1::CopyRequest { from, to, ..Default::default() };
+        CopyTree { client: self.clone(), request, remove_source, options: CallOptions::default() }
     }
 }

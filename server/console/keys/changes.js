@@ -13,6 +13,7 @@ import { userText } from "../lib/text.js";
 import { notice, toast } from "../lib/widgets.js";
 import { Editor } from "./editor.js";
 import { userOf } from "./inspect.js";
+import { NoteField } from "./log.js";
 import { pathOf } from "./paths.js";
 
 /** @typedef {import('./paths.js').KeyValue} KeyValue */
@@ -39,14 +40,14 @@ const EXAMPLES = 5;
  * @param {Uint8Array} key
  * @param {Uint8Array} value
  * @param {KeyValue | null} base `null`: the key must not exist.
- * @param {string} [attributes] Without them, the key keeps its own.
+ * @param {{ attributes?: string, note?: string }} [options] Without attributes, the key keeps its own.
  */
-export async function compareAndSet(key, value, base, attributes) {
+export async function compareAndSet(key, value, base, { attributes, note } = {}) {
   const expect = base ? { mod_revision: base.mod_revision } : { absent: true };
   const edit = { ...field("key", key), ...field("value", value), expect };
   try {
-    if (attributes === undefined) await write("kv/put", { ...edit, keep_lease: base !== null });
-    else await write("kv/apply", { edits: [{ ...edit, attributes, force: Boolean(base?.lease_id) }] });
+    if (attributes === undefined) await write("kv/put", { ...edit, keep_lease: base !== null, note });
+    else await write("kv/apply", { edits: [{ ...edit, attributes, force: Boolean(base?.lease_id) }], note });
     return true;
   } catch (error) {
     if (isKind(error, "precondition")) return false;
@@ -68,16 +69,20 @@ export async function createKey(prefix) {
     dir: "ltr",
   });
   name.setSelectionRange(prefix.length, prefix.length);
-  const editor = new Editor(new Uint8Array());
+  const [editor, note] = [new Editor(new Uint8Array()), new NoteField()];
   const action = async () => {
     const key = toBytes(name.value);
     if (name.value !== name.value.trim()) throw new Error("the key begins or ends with a space; remove it");
     if (name.value.startsWith("/") && !pathOf(key))
       throw new Error("a path needs a name after each slash, such as /config/db/url");
-    if (!(await compareAndSet(key, editor.value(), null)))
+    if (!(await compareAndSet(key, editor.value(), null, note.fields())))
       throw new Error("this key exists already; open it to change its value");
   };
-  const body = [h("label", { class: "field" }, "Key", name), h("div", { class: "field" }, "Value", editor.element)];
+  const body = [
+    h("label", { class: "field" }, "Key", name),
+    h("div", { class: "field" }, "Value", editor.element),
+    note.element,
+  ];
   return (await ask({ title: "New key", body, confirm: "Create", wide: true, action })) ? name.value : null;
 }
 
@@ -92,13 +97,14 @@ export async function deleteKeys(key, withChildren) {
   const ranges = path ? [only(key), below(path)].filter((range) => covers(allowed, range)) : [only(key)];
   let counted = await countKeys(ranges);
   let deleted = 0;
+  const note = new NoteField();
   const body = h("div", { class: "stack" }, summary(key, counted, withChildren));
   const action = async () => {
     const onProgress = (/** @type {number} */ more) => {
       deleted += more;
       render(body, h("p", { role: "status" }, `Deleted ${plural(deleted, "key")} so far.`));
     };
-    if (await deleteUnchanged(ranges, counted, onProgress)) return true;
+    if (await deleteUnchanged(ranges, counted, note.fields(), onProgress)) return true;
     counted = await countKeys(ranges);
     // An earlier attempt without an answer may have deleted keys too, so no text says that nothing was deleted.
     const done = deleted > 0 ? ` ${plural(deleted, "key")} went before that.` : "";
@@ -111,7 +117,7 @@ export async function deleteKeys(key, withChildren) {
   };
   const isDone = await ask({
     title: path ? "Delete this directory?" : "Delete this key?",
-    body,
+    body: [body, note.element],
     confirm: "Delete",
     danger: true,
     action,
@@ -192,9 +198,10 @@ async function countKeys(ranges) {
  * Returns false at the first step that has a key which was written after the count.
  * @param {KeyRange[]} ranges
  * @param {Counted} counted
+ * @param {{ note?: string }} why
  * @param {(deleted: number) => void} onProgress
  */
-async function deleteUnchanged(ranges, { total, revision, steps }, onProgress) {
+async function deleteUnchanged(ranges, { total, revision, steps }, why, onProgress) {
   const step = async (/** @type {KeyRange[]} */ parts) => {
     const compares = parts.map(({ start, end }) => ({
       ...field("key", start),
@@ -205,7 +212,7 @@ async function deleteUnchanged(ranges, { total, revision, steps }, onProgress) {
     const then = parts.map(({ start, end }) => ({
       delete: { ...field("key", start), ...field("end", end), scope: "range" },
     }));
-    const { succeeded, responses } = await write("kv/txn", { compares, then });
+    const { succeeded, responses } = await write("kv/txn", { compares, then, ...why });
     if (succeeded)
       onProgress(responses.reduce((/** @type {number} */ sum, /** @type {any} */ it) => sum + it.delete.deleted, 0));
     return succeeded;

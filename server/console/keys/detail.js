@@ -16,6 +16,7 @@ import { button, card, emptyState, facts, loading, table, timeAgo, toast } from 
 import { deleteKeys } from "./changes.js";
 import { HistoryPanel } from "./history.js";
 import { attributeFacts, inspect, userOf } from "./inspect.js";
+import { LogPanel } from "./log.js";
 import { childOf, keyHref, parentOf, pathOf } from "./paths.js";
 import { ValuePanel } from "./value.js";
 
@@ -40,6 +41,7 @@ export class Detail {
   /** @type {Pager<string>} */
   #pager = new Pager(PAGE_SIZE, () => this.#live.reload());
   #life = new AbortController();
+  #log = new LogPanel();
   #history;
   #live;
   #onDelete;
@@ -56,7 +58,8 @@ export class Detail {
     this.value = new ValuePanel(key, () => this.#live.reload());
     this.#history = new HistoryPanel(key, () => this.#live.reload());
     this.value.element.hidden = this.#history.element.hidden = true;
-    this.element = h("div", { class: "stack" }, this.#head, this.value.element, this.#children, this.#history.element);
+    const panels = [this.#head, this.#log.element, this.value.element, this.#children, this.#history.element];
+    this.element = h("div", { class: "stack" }, panels);
     // Ages and ACLs change without a new revision.
     this.#live = page.live((signal) => this.#load(signal), { signal: this.#life.signal, everyMs: 5000 });
   }
@@ -73,6 +76,7 @@ export class Detail {
 
   close() {
     this.#life.abort();
+    this.#log.close();
   }
 
   /** @param {AbortSignal} signal */
@@ -135,6 +139,7 @@ export class Detail {
         h(
           "div",
           { class: "actions" },
+          listing && button("Show the log", () => this.#showLog(), { small: true, key: "log" }),
           kv &&
             button("Delete key", () => this.#delete(false), { icon: "trash", kind: "danger", small: true, key: "key" }),
           listing &&
@@ -157,6 +162,11 @@ export class Detail {
         ]),
       !kv && !listing && !this.value.isEditing && this.#missingView(),
     );
+  }
+
+  #showLog() {
+    const path = this.path ?? "";
+    return this.#log.open(covers(this.#readable, only(this.key)) ? path : `${path}/`);
   }
 
   #breadcrumbs() {

@@ -9,10 +9,11 @@ import { Pager } from "../lib/pager.js";
 import { badge, button, card, notice, table, timeAgo, toast } from "../lib/widgets.js";
 import { compareAndSet } from "./changes.js";
 import { diffView } from "./diff.js";
+import { authorView, NoteField } from "./log.js";
 import { planRestore, planView } from "./restore.js";
 
 /** @typedef {import('./paths.js').KeyValue} KeyValue */
-/** @typedef {{ kv: KeyValue, deleted: boolean, value_bytes: number }} Version */
+/** @typedef {{ kv: KeyValue, deleted: boolean, value_bytes: number, author?: import('./log.js').Author }} Version */
 
 const PAGE_SIZE = 10;
 
@@ -67,7 +68,8 @@ export class HistoryPanel {
     const columns = [
       { title: "Revision", cell: ({ kv }) => kv.mod_revision },
       { title: "Change", cell: ({ kv, deleted }) => (deleted ? "Deleted" : isFirst(kv) ? "Created" : "Changed") },
-      { title: "When", class: "nowrap", cell: ({ kv }) => timeAgo(kv.modified_unix_ms) },
+      { title: "When", class: "nowrap", cell: (it) => timeAgo(it.author?.made_unix_ms ?? it.kv.modified_unix_ms) },
+      { title: "Author", class: "wide-only", cell: ({ author }) => authorView(author) },
       { title: "Size", class: "num wide-only", cell: (version) => (version.deleted ? "–" : size(version.value_bytes)) },
       { title: "Actions", class: "num", hideTitle: true, cell: (version) => this.#action(version) },
     ];
@@ -115,20 +117,21 @@ export class HistoryPanel {
       h("p", null, "Restoring writes this value as a new version."),
       difference(),
     );
+    const note = new NoteField();
     const action = async () => {
       // A change of an ACL makes no revision, so the precondition does not notice it.
       const shown = JSON.stringify(plan);
       plan = await planRestore(this.#key, replacedAt);
       if (JSON.stringify(plan) === shown) {
         if (plan.refusal) throw new Error("nothing was restored; see the reason above");
-        if (await compareAndSet(this.#key, value, base, plan.attributes)) return true;
+        if (await compareAndSet(this.#key, value, base, { ...note.fields(), attributes: plan.attributes })) return true;
       }
       base = (await read("kv/get", key)).kv ?? null;
       render(body, notice("warn", "The key has changed meanwhile. Check the new difference."), difference());
       return false;
     };
-    if (!(await ask({ title: `Revision ${revision}`, body, confirm: "Restore", cancel: "Close", wide: true, action })))
-      return;
+    const question = { title: `Revision ${revision}`, confirm: "Restore", cancel: "Close", wide: true };
+    if (!(await ask({ ...question, body: [body, note.element], action }))) return;
     toast(`Restored the value of revision ${revision}.`);
     this.#pager.reset();
     this.#reload();

@@ -62,8 +62,9 @@ export function planView({ refusal, notes }) {
  * if the key exists again.
  * @param {Uint8Array} key
  * @param {Uint8Array} value
+ * @param {{ note?: string }} why
  */
-export async function createAgain(key, value) {
+export async function createAgain(key, value, why) {
   const { versions } = await read("kv/history", { ...field("key", key), keys_only: true, limit: 2 });
   if (versions[0] && !versions[0].deleted) return false;
   /** @type {Plan} */
@@ -71,7 +72,7 @@ export async function createAgain(key, value) {
   if (plan.refusal) throw new Error(plan.refusal);
   const question = { title: "Create the key again?", body: planView(plan), confirm: "Create" };
   if (plan.notes.length > 0 && !(await ask(question))) return false;
-  return compareAndSet(key, value, null, plan.attributes);
+  return compareAndSet(key, value, null, { ...why, attributes: plan.attributes });
 }
 
 /**

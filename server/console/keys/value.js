@@ -14,6 +14,7 @@ import { compareAndSet } from "./changes.js";
 import { diffView } from "./diff.js";
 import { Editor } from "./editor.js";
 import { isJsonDocument, jsonProblem } from "./json.js";
+import { NoteField } from "./log.js";
 import { createAgain } from "./restore.js";
 import { bestFormat, paginate, viewer } from "./viewer.js";
 
@@ -22,6 +23,7 @@ import { bestFormat, paginate, viewer } from "./viewer.js";
 /**
  * @typedef {object} Edit
  * @property {Editor} editor
+ * @property {NoteField} note
  * @property {KeyValue | null} base
  * @property {boolean} wasJson
  * @property {boolean} isSaving
@@ -194,14 +196,16 @@ export class ValuePanel {
 
   #beginEdit() {
     const editor = new Editor(this.#value, this.#shown?.format === "bytes");
+    const note = new NoteField();
     this.#edit = {
       editor,
+      note,
       base: this.#kv,
       wasJson: isJsonDocument(toText(this.#value) ?? ""),
       isSaving: false,
       error: null,
     };
-    this.#editorSlot.replaceChildren(editor.element);
+    this.#editorSlot.replaceChildren(h("div", { class: "stack" }, editor.element, note.element));
     this.#editorSlot.hidden = false;
     this.#draw();
     editor.focus();
@@ -228,12 +232,12 @@ export class ValuePanel {
     if (edit.isSaving) return;
     [edit.isSaving, edit.error] = [true, null];
     try {
-      const value = edit.editor.value();
+      const [value, why] = [edit.editor.value(), edit.note.fields()];
       if (edit.wasJson && !(await acceptsSyntax(value))) return;
       // Text that is typed now would be lost when the editor closes.
       edit.editor.setReadOnly(true);
       this.#draw();
-      const isSaved = await (base ? compareAndSet(this.#key, value, base) : createAgain(this.#key, value));
+      const isSaved = await (base ? compareAndSet(this.#key, value, base, why) : createAgain(this.#key, value, why));
       if (isSaved) toast("Saved.");
       await this.#reload();
       if (isSaved) this.#endEdit();

@@ -100,7 +100,7 @@ impl SmallStore {
 }
 
 fn entry(index: u64, request: Option<RequestId>, command: Command) -> Entry {
-    let envelope = Envelope { request, principal: Principal::default(), command };
+    let envelope = Envelope::new(request, Principal::default(), command);
     let batch = Batch { stamp_ms: 1_000, commands: vec![envelope] };
     Entry { position: LogPosition { term: 1, index }, payload: Payload::Batch(batch) }
 }

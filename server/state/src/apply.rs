@@ -12,8 +12,8 @@ use bytes::Bytes;
 use quorate_proto::Revision;
 
 use crate::accounts::{Accounts, AuthStatus};
-use crate::codec::{keys, records};
-use crate::command::{Batch, Envelope};
+use crate::codec::{Writer, keys, records};
+use crate::command::{Author, Batch, Envelope};
 use crate::dedup::{Window, encode_answer};
 use crate::digest::{self, Digest, DigestMark};
 use crate::draft::Draft;
@@ -22,7 +22,7 @@ use crate::flaw::Flaw;
 use crate::nodes::{NodeEvent, PlacedReads};
 use crate::outcome::{Change, ChangeKind, Changes, Fault, LeaseChange, Outcome, Rejection, RevisionChanges};
 use crate::store::{CachedStore, Read, Store, StoreCache, WriteBatch};
-use crate::versions::STATE_VERSION;
+use crate::versions::{self, STATE_VERSION};
 use crate::view;
 
 /// The cache of a machine that serves no clients.
@@ -286,12 +286,15 @@ struct BatchRun<'d, 's, S> {
     first_revision: Revision,
     digest: Digest,
     record: records::ChangeRecord,
+    /// Those of the record, from its first revision with an author on.
+    authors: Option<Writer>,
 }
 
 impl<'d, 's, S: Read> BatchRun<'d, 's, S> {
     fn new(draft: &'d mut Draft<'s, S>, window: &'d mut Window, reads: Option<&'d PlacedReads>, index: u64) -> Self {
         let (first_revision, digest) = (draft.head.revision.next(), Digest::new(draft.head.digest, index));
-        Self { draft, window, reads, index, first_revision, digest, record: records::ChangeRecord::default() }
+        let record = records::ChangeRecord::default();
+        Self { draft, window, reads, index, first_revision, digest, record, authors: None }
     }
 
     fn run(mut self, batch: &Batch, applied: &mut Applied) -> Result<(), Fault> {
@@ -317,6 +320,10 @@ impl<'d, 's, S: Read> BatchRun<'d, 's, S> {
             applied.auth = Some(self.draft.head.auth);
             self.digest.auth(self.draft.head.auth);
         }
+        if let Some(authors) = &mut self.authors {
+            self.record.authors = authors.finish();
+            self.digest.authors(&self.record.authors);
+        }
         if !self.record.revisions.is_empty() || !self.record.requests.is_empty() {
             self.draft.store.put(keys::record(self.first_revision, self.index), self.record.encode());
         }
@@ -339,6 +346,7 @@ impl<'d, 's, S: Read> BatchRun<'d, 's, S> {
         if !self.draft.changes.is_empty() {
             // Collected anew without spare capacity, because watchers keep the list for long.
             let changes = self.draft.changes.drain(..).collect();
+            self.record_author(envelope);
             self.publish(changes, applied);
         }
         let lease_changes = std::mem::take(&mut self.draft.lease_changes);
@@ -367,6 +375,19 @@ impl<'d, 's, S: Read> BatchRun<'d, 's, S> {
             self.digest.node_record(&key, &value);
         }
         self.draft.take_node_events(&mut applied.node_events)
+    }
+
+    /// Notes who makes the next revision.
+    fn record_author(&mut self, envelope: &Envelope) {
+        if self.draft.head.state_version < versions::AUTHORS {
+            return;
+        }
+        let (stamp_ms, earlier) = (self.draft.head.stamp_ms, self.record.revisions.len());
+        let authors = self.authors.get_or_insert_with(|| Writer::of_authors(stamp_ms, earlier));
+        match &envelope.author {
+            Some(author) => authors.author(author),
+            None => authors.author(&Author::of(envelope.principal.clone())),
+        };
     }
 
     /// Gives the changes of one transaction a revision.

@@ -8,6 +8,7 @@
 //!   the command if necessary.
 
 use std::fmt;
+use std::net::IpAddr;
 
 use bytes::Bytes;
 use quorate_proto::{ApiTokenId, ClientId, Key, LeaseId, Path, Revision};
@@ -32,7 +33,33 @@ pub struct Envelope {
     /// Makes a retry safe. `None` for commands of the leader itself.
     pub request: Option<RequestId>,
     pub principal: Principal,
+    /// Without one, the author is the principal, with neither address nor note.
+    pub author: Option<Author>,
     pub command: Command,
+}
+
+impl Envelope {
+    pub fn new(request: Option<RequestId>, principal: Principal, command: Command) -> Self {
+        Self { request, principal, author: None, command }
+    }
+}
+
+/// Who has asked for a change, and why. It gives no right, and is no part of a request's identity.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Author {
+    /// It differs from the envelope's principal if a member writes for its client.
+    pub who: Principal,
+    pub address: Option<IpAddr>,
+    pub note: String,
+}
+
+impl Author {
+    /// The APIs refuse a longer note.
+    pub const NOTE_BYTES_MAX: usize = 256;
+
+    pub fn of(who: Principal) -> Self {
+        Self { who, ..Self::default() }
+    }
 }
 
 /// Who sent a command. The edge has checked the credentials. Apply checks the rights.

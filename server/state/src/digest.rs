@@ -2,10 +2,10 @@
 //!
 //! Invariants:
 //! - The digest after an entry is the xxh3-64 of the digest before, the log index and the effects in order. Effects are
-//!   changes with metadata and values, leases, compaction mark, state version, accounts, records of nodes, and the
-//!   remembered answers to requests.
-//! - The encoding of records, purges, and entries without commands do not change the digest. Only records of accounts
-//!   and nodes are hashed as they are stored.
+//!   changes with metadata and values, leases, compaction mark, state version, accounts, records of nodes, authors,
+//!   and the remembered answers to requests.
+//! - The encoding of records, purges, and entries without commands do not change the digest. Only authors, and records of
+//!   accounts and nodes, are hashed as they are stored.
 //! - The digest is stored every [`MARK_INTERVAL`] log indexes. The last `MARKS_KEPT` stay.
 
 use quorate_proto::{LeaseId, Revision};
@@ -113,6 +113,12 @@ impl Digest {
         self.effect(12, []);
         self.0.bytes(key);
         self.0.bytes(value);
+    }
+
+    /// Adds the encoded authors of the entry's revisions.
+    pub(crate) fn authors(&mut self, authors: &[u8]) {
+        self.effect(13, []);
+        self.0.bytes(authors);
     }
 
     pub(crate) fn auth(&mut self, auth: AuthStatus) {

@@ -10,6 +10,7 @@
 
 pub mod accounts;
 pub mod apply;
+pub mod change_log;
 pub mod codec;
 pub mod command;
 pub mod compaction;

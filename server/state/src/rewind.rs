@@ -212,7 +212,7 @@ fn put<R: Read>(view: &View<R>, old: KeyValue, lease: Owner, rewound: &mut Rewou
 
 fn apply<S: Store>(machine: &mut Machine<S>, commands: Vec<Command>) -> Result<(), Fault> {
     let last = machine.applied().0.ok_or_else(|| Fault::Corrupt("an empty store has no history".into()))?;
-    let envelope = |command| Envelope { request: None, principal: Principal::Cluster, command };
+    let envelope = |command| Envelope::new(None, Principal::Cluster, command);
     let payload =
         Payload::Batch(Batch { stamp_ms: machine.stamp_ms(), commands: commands.into_iter().map(envelope).collect() });
     let applied = machine.apply(&[Entry { position: LogPosition { index: last.index + 1, ..last }, payload }])?;

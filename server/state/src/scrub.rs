@@ -12,6 +12,7 @@
 //!   their new fields. After each table come its letter and its number of entries.
 //!   From version 6 on, the revision at which that version began follows the head.
 //!   From version 7 on, `q` with the values of `p` follows `x`, and the revision at which it began comes last.
+//!   From version 8 on, the authors of a record in `r` follow its changes, as they are stored.
 //!   Numbers have 8 bytes, little-endian. Byte strings have their length before them.
 //! - A change of what is hashed raises [`DEFINITION`]. Hashes of different definitions are not compared.
 
@@ -219,6 +220,9 @@ fn record(hash: &mut Hash, key: &[u8], value: &[u8]) -> Result<(), Fault> {
         }
     }
     hash.numbers([changes]);
+    if !record.authors.is_empty() {
+        hash.bytes(&record.authors);
+    }
     for request in &record.requests {
         let client = request.client.get().cast_signed();
         hash.numbers([client, request.sequence.cast_signed(), request.lowest.cast_signed()]);

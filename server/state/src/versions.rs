@@ -17,10 +17,10 @@
 //! | 5 | [`Command::Nodes`] and [`Command::LeaseClaim`]. Directories count the children that they have ever had |
 //! | 6 | No command. Directories note each change of their listing. Rights cover the records of [`holds`](crate::holds) |
 //! | 7 | [`Command::Edit`], and the rules of [`key`](crate::key). The time of the store can fall. [`Right::Compact`]. A grant includes the way to its nodes |
-//! | 8 | No command. Members write the Raft log into segment files |
+//! | 8 | No command. [`Envelope::author`], and the author of each revision. Members write the Raft log into segment files |
 
 use crate::accounts::{AccountChange, ApiToken, Right};
-use crate::command::{Command, Compare, CopyTree, Delete, Put, RangeQuery, Refine, Txn, TxnOp};
+use crate::command::{Command, Compare, CopyTree, Delete, Envelope, Put, RangeQuery, Refine, Txn, TxnOp};
 use crate::key::{Attributes, KeyEdit};
 use crate::nodes::{Create, Import, LeaseClaim, Nodes, Step};
 
@@ -83,9 +83,17 @@ pub const OBSERVERS: u32 = 7;
 /// The first version whose members write the Raft log into segment files. Apply does not see them.
 pub const LOG_SEGMENTS: u32 = 8;
 
+/// The first version in which each revision has an author.
+pub const AUTHORS: u32 = 8;
+
 /// The first release that knows a version of this program.
 pub fn first_release(version: u32) -> &'static str {
     RELEASES[version.clamp(FIRST, STATE_VERSION) as usize - 1]
+}
+
+/// The lowest version that has all parts of an envelope.
+pub fn of_envelope(Envelope { request: _, principal: _, author, command }: &Envelope) -> u32 {
+    since(command).max(if author.is_some() { AUTHORS } else { FIRST })
 }
 
 /// The lowest version that has all parts of a command.

@@ -418,6 +418,29 @@ async fn top_names_the_caller_and_the_subtree_at_each_door() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_log_names_the_author_of_a_write_at_each_door() {
+    let server = TestServer::single().await;
+    let mut visitor = Visitor::of(&server).await;
+    secure(&server).await;
+    let requests = DOORS.iter().flat_map(|(_, api, _, actions)| actions.iter().map(|action| (*api, *action)));
+    for (api, action) in requests.filter(|(_, action)| matches!(action, Write | Register)) {
+        // Consul's API makes no revision for a value that the key has already.
+        zookeeper::put(&server, "/services/open/1", r#"{"address":"10.0.0.9","port":80}"#).await;
+        let (token, before) = (visitor.log_in(&server).await, server.revision());
+        assert!(visitor.asks(api, action, "open").await, "{api:?} {action:?}");
+        let request = visitor.request(v1::LogRequest { key: "/services/open".into(), ..Default::default() });
+        let entries = server.kv().log(request).await.unwrap().into_inner().entries;
+        let authors = entries.iter().filter(|entry| entry.revision > before).filter_map(|entry| entry.author.as_ref());
+        let is_visitor = |author: &v1::Author| {
+            let id = quorate_proto::ApiTokenId::new(author.token_id);
+            id.is_some_and(|id| Principal::ApiToken(id).to_string() == token) && author.address == "127.0.0.1"
+        };
+        assert!(authors.clone().any(is_visitor), "{api:?} {action:?}: {:?}", authors.collect::<Vec<_>>());
+    }
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_guest_has_the_roles_of_its_user_at_each_door() {
     let rules = ["native", "etcd", "zookeeper", "consul", "eureka"].map(|api| format!("{api}@127.0.0.1=old"));
     let server =

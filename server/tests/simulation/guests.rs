@@ -59,7 +59,7 @@ pub async fn raise_state_version(consensus: &Consensus) {
 }
 
 async fn submit(consensus: &Consensus, command: Command) {
-    let envelope = Envelope { request: None, principal: Principal::Cluster, command };
+    let envelope = Envelope::new(None, Principal::Cluster, command);
     let committed = consensus.submit(envelope, Instant::now() + Duration::from_secs(10)).await.unwrap();
     committed.outcome.result.unwrap();
 }

@@ -68,6 +68,7 @@ const KV: &[Rpc] = &[
     rpc("Range", Read, "start: '/orders/' end: '/orders0'"),
     rpc("List", Read, "path: '/orders'"),
     rpc("History", Read, "key: '/orders/a'"),
+    rpc("Log", Read, "key: '/orders/'"),
     rpc("Stat", Read, "path: '/orders'"),
     rpc("Txn", Write, "then { put { key: '/orders/a' value: 'b' } }"),
     rpc("Copy", Write, "from: '/orders/a' to: '/orders/copy-{n}'"),

@@ -108,7 +108,7 @@ pub async fn clean_up(prefix: &str, connection: &Connection) -> Result<(), Failu
     let below = prefix_below(prefix);
     loop {
         let delete = client.delete_range(&below, Key::prefix_end(&below).unwrap_or_default());
-        match paged::delete(delete, client.prefix(&below), &[], &client).await {
+        match paged::delete(delete, client.prefix(&below), &[], "", &client).await {
             // Only this run writes these keys, so a second delete does no harm.
             Err(Failure::OutcomeUnknown(_)) => {}
             done => return done.map(drop),

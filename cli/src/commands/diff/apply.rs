@@ -18,6 +18,7 @@ use super::owners::{LeftOut, in_use, is_never_copied, note_keys, refuse_below_ep
 use super::send::{Purpose, hidden_attributes, is_too_old, send};
 use super::subtree::{Subtree, ancestors, counted, inspect_parent};
 use super::wanted::{WantedAttributes, has_unknown_attributes};
+use crate::commands::log::NoteArgs;
 use crate::commands::paged::is_too_large;
 use crate::failure::Failure;
 use crate::output::{Output, note, printable};
@@ -49,6 +50,8 @@ pub struct ApplyArgs {
     /// Also change or delete keys that are in use, such as locks, instances and other keys with a lease
     #[arg(long)]
     pub include_leased: bool,
+    #[command(flatten)]
+    note: NoteArgs,
 }
 
 #[derive(Default)]
@@ -97,7 +100,7 @@ impl ApplyArgs {
                 let no_terminal = "nothing was changed; without a terminal, --yes applies these changes";
                 ask(format!("{summary}. Apply? [y/N] "), no_terminal).await?;
             }
-            let result = written.send_all(&changes, fits, Purpose::Write, client).await;
+            let result = written.send_all(&changes, fits, Purpose::Write, self.note.text(), client).await;
             result.map_err(|error| explained(error.into(), written.changes, changes.len()))?;
         }
         output.either(
@@ -151,14 +154,14 @@ impl ApplyArgs {
     /// fit into one revision.
     async fn check(&self, changes: &[Change], client: &Client) -> Result<bool, Failure> {
         if changes.len() <= Apply::EDITS_MAX && changes.iter().map(size).sum::<usize>() <= REVISION_BYTES_MAX {
-            match Written::default().send_all(changes, true, Purpose::Check, client).await {
+            match Written::default().send_all(changes, true, Purpose::Check, self.note.text(), client).await {
                 Ok(()) => return Ok(true),
                 Err(error) if is_too_large(&error) => {}
                 Err(error) => return Err(refusal(error, changes)),
             }
         }
         let mut checked = Written::default();
-        let result = checked.send_all(changes, false, Purpose::CheckPage, client).await;
+        let result = checked.send_all(changes, false, Purpose::CheckPage, self.note.text(), client).await;
         result.map_err(|error| refusal(error, &changes[checked.changes..]))?;
         let cause = format!(
             "{} do not fit into one revision (at most {} changes, or txn-ops-max below state version 7, and \
@@ -181,6 +184,7 @@ impl Written {
         changes: &[Change],
         at_once: bool,
         purpose: Purpose,
+        why: &str,
         client: &Client,
     ) -> Result<(), Error> {
         let mut progress = Progress::new();
@@ -188,7 +192,7 @@ impl Written {
         let mut count_max = PAGE_CHANGES;
         while self.changes < changes.len() {
             let page = if at_once { changes } else { first_page(&changes[self.changes..], count_max) };
-            match send(page, purpose, client).await {
+            match send(page, purpose, why, client).await {
                 Ok(revision) => {
                     self.changes += page.len();
                     self.transactions += 1;

@@ -25,10 +25,11 @@ pub enum Purpose {
     CheckPage,
 }
 
-pub async fn send(changes: &[Change], purpose: Purpose, client: &Client) -> Result<Revision, Error> {
+/// `why` is the note of the revision.
+pub async fn send(changes: &[Change], purpose: Purpose, why: &str, client: &Client) -> Result<Revision, Error> {
     let has_attributes = changes.iter().any(Change::changes_attributes);
     if has_attributes || !CLUSTER_IS_TOO_OLD.load(Ordering::Relaxed) {
-        let apply = client.apply(changes.iter().map(|change| edit(change, purpose)));
+        let apply = client.apply(changes.iter().map(|change| edit(change, purpose))).note(why);
         let apply = if purpose == Purpose::Write { apply } else { apply.dry_run() };
         match apply.await {
             Err(error) if is_too_old(&error) && !has_attributes => CLUSTER_IS_TOO_OLD.store(true, Ordering::Relaxed),
@@ -41,7 +42,7 @@ pub async fn send(changes: &[Change], purpose: Purpose, client: &Client) -> Resu
         None => Txn::new(),
     };
     let txn = changes.iter().map(|change| operation(change, client)).fold(txn, Txn::then);
-    Ok(client.txn(txn).await?.header.revision)
+    Ok(client.txn(txn).note(why).await?.header.revision)
 }
 
 /// Whether the cluster has refused a call because it cannot write attributes yet.

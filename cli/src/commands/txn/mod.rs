@@ -17,6 +17,7 @@ use serde_json::{Value as Json, json};
 use self::language::{Condition, PutLease, Script, Statement};
 use super::fence::FenceArgs;
 use super::kv::note_if_hidden;
+use super::log::NoteArgs;
 use crate::failure::Failure;
 use crate::input::Value;
 use crate::output::{Output, Style, note, printable};
@@ -58,6 +59,8 @@ pub struct TxnArgs {
     pub file: OsString,
     #[command(flatten)]
     pub fence: FenceArgs,
+    #[command(flatten)]
+    pub note: NoteArgs,
 }
 
 pub async fn run(args: TxnArgs, client: &Client, output: Output) -> Result<(), Failure> {
@@ -65,7 +68,7 @@ pub async fn run(args: TxnArgs, client: &Client, output: Output) -> Result<(), F
     let text = read(&args.file)?;
     let script = language::parse(&text).map_err(|error| Failure::Usage(error.to_string()))?;
     let transaction = transaction(&script, client, args.file == "-")?;
-    let answer = fences.into_iter().fold(client.txn(transaction), TxnCall::fence).await?;
+    let answer = fences.into_iter().fold(client.txn(transaction), TxnCall::fence).note(args.note.text()).await?;
     let printed = if output.is_json() { output.json(&json_of(&answer)) } else { print(&answer, output) };
     printed?;
     if answer.succeeded {

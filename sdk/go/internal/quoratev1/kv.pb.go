@@ -123,6 +123,62 @@ func (RangeRequest_Order) EnumDescriptor() ([]byte, []int) {
 	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{8, 0}
 }
 
+type LogResponse_Change_Kind int32
+
+const (
+	LogResponse_Change_KIND_UNSPECIFIED LogResponse_Change_Kind = 0
+	LogResponse_Change_CREATED          LogResponse_Change_Kind = 1
+	LogResponse_Change_CHANGED          LogResponse_Change_Kind = 2
+	LogResponse_Change_DELETED          LogResponse_Change_Kind = 3
+	// The key was deleted because its lease has expired, or was revoked.
+	LogResponse_Change_LEASE_ENDED LogResponse_Change_Kind = 4
+)
+
+// Enum value maps for LogResponse_Change_Kind.
+var (
+	LogResponse_Change_Kind_name = map[int32]string{
+		0: "KIND_UNSPECIFIED",
+		1: "CREATED",
+		2: "CHANGED",
+		3: "DELETED",
+		4: "LEASE_ENDED",
+	}
+	LogResponse_Change_Kind_value = map[string]int32{
+		"KIND_UNSPECIFIED": 0,
+		"CREATED":          1,
+		"CHANGED":          2,
+		"DELETED":          3,
+		"LEASE_ENDED":      4,
+	}
+)
+
+func (x LogResponse_Change_Kind) Enum() *LogResponse_Change_Kind {
+	p := new(LogResponse_Change_Kind)
+	*p = x
+	return p
+}
+
+func (x LogResponse_Change_Kind) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (LogResponse_Change_Kind) Descriptor() protoreflect.EnumDescriptor {
+	return file_quorate_v1_kv_proto_enumTypes[2].Descriptor()
+}
+
+func (LogResponse_Change_Kind) Type() protoreflect.EnumType {
+	return &file_quorate_v1_kv_proto_enumTypes[2]
+}
+
+func (x LogResponse_Change_Kind) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use LogResponse_Change_Kind.Descriptor instead.
+func (LogResponse_Change_Kind) EnumDescriptor() ([]byte, []int) {
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{16, 0, 0}
+}
+
 type Compare_Relation int32
 
 const (
@@ -159,11 +215,11 @@ func (x Compare_Relation) String() string {
 }
 
 func (Compare_Relation) Descriptor() protoreflect.EnumDescriptor {
-	return file_quorate_v1_kv_proto_enumTypes[2].Descriptor()
+	return file_quorate_v1_kv_proto_enumTypes[3].Descriptor()
 }
 
 func (Compare_Relation) Type() protoreflect.EnumType {
-	return &file_quorate_v1_kv_proto_enumTypes[2]
+	return &file_quorate_v1_kv_proto_enumTypes[3]
 }
 
 func (x Compare_Relation) Number() protoreflect.EnumNumber {
@@ -172,7 +228,7 @@ func (x Compare_Relation) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Compare_Relation.Descriptor instead.
 func (Compare_Relation) EnumDescriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{17, 0}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{20, 0}
 }
 
 type KeyOwner_Kind int32
@@ -225,11 +281,11 @@ func (x KeyOwner_Kind) String() string {
 }
 
 func (KeyOwner_Kind) Descriptor() protoreflect.EnumDescriptor {
-	return file_quorate_v1_kv_proto_enumTypes[3].Descriptor()
+	return file_quorate_v1_kv_proto_enumTypes[4].Descriptor()
 }
 
 func (KeyOwner_Kind) Type() protoreflect.EnumType {
-	return &file_quorate_v1_kv_proto_enumTypes[3]
+	return &file_quorate_v1_kv_proto_enumTypes[4]
 }
 
 func (x KeyOwner_Kind) Number() protoreflect.EnumNumber {
@@ -238,7 +294,7 @@ func (x KeyOwner_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use KeyOwner_Kind.Descriptor instead.
 func (KeyOwner_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{38, 0}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{41, 0}
 }
 
 type GetRequest struct {
@@ -533,8 +589,10 @@ type PutRequest struct {
 	// The parent of the path must exist, as a key or as a directory.
 	MustHaveParent bool `protobuf:"varint,9,opt,name=must_have_parent,json=mustHaveParent,proto3" json:"must_have_parent,omitempty"`
 	// Create a new key in the directory `key`. Its name is the next sequence number of the directory, with 20 digits.
-	Sequential    bool   `protobuf:"varint,10,opt,name=sequential,proto3" json:"sequential,omitempty"`
-	Fence         *Fence `protobuf:"bytes,11,opt,name=fence,proto3" json:"fence,omitempty"`
+	Sequential bool   `protobuf:"varint,10,opt,name=sequential,proto3" json:"sequential,omitempty"`
+	Fence      *Fence `protobuf:"bytes,11,opt,name=fence,proto3" json:"fence,omitempty"`
+	// Why the change is made, in at most 256 bytes. History and Log show it. It needs state version 8.
+	Note          string `protobuf:"bytes,12,opt,name=note,proto3" json:"note,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -657,6 +715,13 @@ func (x *PutRequest) GetFence() *Fence {
 		return x.Fence
 	}
 	return nil
+}
+
+func (x *PutRequest) GetNote() string {
+	if x != nil {
+		return x.Note
+	}
+	return ""
 }
 
 type isPutRequest_Owner interface {
@@ -785,8 +850,10 @@ type DeleteRequest struct {
 	// Return the deleted keys.
 	ReturnPrevious bool   `protobuf:"varint,7,opt,name=return_previous,json=returnPrevious,proto3" json:"return_previous,omitempty"`
 	Fence          *Fence `protobuf:"bytes,8,opt,name=fence,proto3" json:"fence,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// As in PutRequest.
+	Note          string `protobuf:"bytes,9,opt,name=note,proto3" json:"note,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DeleteRequest) Reset() {
@@ -873,6 +940,13 @@ func (x *DeleteRequest) GetFence() *Fence {
 		return x.Fence
 	}
 	return nil
+}
+
+func (x *DeleteRequest) GetNote() string {
+	if x != nil {
+		return x.Note
+	}
+	return ""
 }
 
 type DeleteResponse struct {
@@ -1439,6 +1513,248 @@ func (x *HistoryResponse) GetCompactRevision() int64 {
 	return 0
 }
 
+// Who has made a revision, when and why.
+type Author struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the user, or empty.
+	User string `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
+	// The API token, or 0.
+	TokenId uint64 `protobuf:"fixed64,2,opt,name=token_id,json=tokenId,proto3" json:"token_id,omitempty"`
+	// The cluster has made the change by itself, as when a lease expires.
+	Cluster bool `protobuf:"varint,3,opt,name=cluster,proto3" json:"cluster,omitempty"`
+	// The IP address from which the request came, or empty. It may be that of a proxy or an agent.
+	Address string `protobuf:"bytes,4,opt,name=address,proto3" json:"address,omitempty"`
+	Note    string `protobuf:"bytes,5,opt,name=note,proto3" json:"note,omitempty"`
+	// The wall clock of the leader, in milliseconds since the Unix epoch.
+	MadeUnixMs    int64 `protobuf:"varint,6,opt,name=made_unix_ms,json=madeUnixMs,proto3" json:"made_unix_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Author) Reset() {
+	*x = Author{}
+	mi := &file_quorate_v1_kv_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Author) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Author) ProtoMessage() {}
+
+func (x *Author) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_kv_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Author.ProtoReflect.Descriptor instead.
+func (*Author) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *Author) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *Author) GetTokenId() uint64 {
+	if x != nil {
+		return x.TokenId
+	}
+	return 0
+}
+
+func (x *Author) GetCluster() bool {
+	if x != nil {
+		return x.Cluster
+	}
+	return false
+}
+
+func (x *Author) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *Author) GetNote() string {
+	if x != nil {
+		return x.Note
+	}
+	return ""
+}
+
+func (x *Author) GetMadeUnixMs() int64 {
+	if x != nil {
+		return x.MadeUnixMs
+	}
+	return 0
+}
+
+type LogRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A path stands for itself and all paths below it. With a "/" at its end, it stands only for those below. The caller
+	// needs the right to read all these keys.
+	Key []byte `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// All keys that begin with `key`, which may then be empty.
+	Prefix bool `protobuf:"varint,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	// Only revisions before this one. 0 begins with the newest.
+	BeforeRevision int64 `protobuf:"varint,3,opt,name=before_revision,json=beforeRevision,proto3" json:"before_revision,omitempty"`
+	// The largest number of revisions, at most 10 000. 0 means 1 000. The response also ends at 3 MiB.
+	Limit         uint32       `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`
+	Read          *ReadOptions `protobuf:"bytes,5,opt,name=read,proto3" json:"read,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LogRequest) Reset() {
+	*x = LogRequest{}
+	mi := &file_quorate_v1_kv_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LogRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LogRequest) ProtoMessage() {}
+
+func (x *LogRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_kv_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LogRequest.ProtoReflect.Descriptor instead.
+func (*LogRequest) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *LogRequest) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *LogRequest) GetPrefix() bool {
+	if x != nil {
+		return x.Prefix
+	}
+	return false
+}
+
+func (x *LogRequest) GetBeforeRevision() int64 {
+	if x != nil {
+		return x.BeforeRevision
+	}
+	return 0
+}
+
+func (x *LogRequest) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+func (x *LogRequest) GetRead() *ReadOptions {
+	if x != nil {
+		return x.Read
+	}
+	return nil
+}
+
+type LogResponse struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Header *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	// A page may be empty although more follow.
+	Entries []*LogResponse_Entry `protobuf:"bytes,2,rep,name=entries,proto3" json:"entries,omitempty"`
+	// `before_revision` of the next page. 0 on the last page.
+	NextBeforeRevision int64 `protobuf:"varint,3,opt,name=next_before_revision,json=nextBeforeRevision,proto3" json:"next_before_revision,omitempty"`
+	// The revisions up to this one are not listed.
+	CompactRevision int64 `protobuf:"varint,4,opt,name=compact_revision,json=compactRevision,proto3" json:"compact_revision,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *LogResponse) Reset() {
+	*x = LogResponse{}
+	mi := &file_quorate_v1_kv_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LogResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LogResponse) ProtoMessage() {}
+
+func (x *LogResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_kv_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LogResponse.ProtoReflect.Descriptor instead.
+func (*LogResponse) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *LogResponse) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *LogResponse) GetEntries() []*LogResponse_Entry {
+	if x != nil {
+		return x.Entries
+	}
+	return nil
+}
+
+func (x *LogResponse) GetNextBeforeRevision() int64 {
+	if x != nil {
+		return x.NextBeforeRevision
+	}
+	return 0
+}
+
+func (x *LogResponse) GetCompactRevision() int64 {
+	if x != nil {
+		return x.CompactRevision
+	}
+	return 0
+}
+
 type StatRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A path, or "/" for the root.
@@ -1450,7 +1766,7 @@ type StatRequest struct {
 
 func (x *StatRequest) Reset() {
 	*x = StatRequest{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[14]
+	mi := &file_quorate_v1_kv_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1462,7 +1778,7 @@ func (x *StatRequest) String() string {
 func (*StatRequest) ProtoMessage() {}
 
 func (x *StatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[14]
+	mi := &file_quorate_v1_kv_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1475,7 +1791,7 @@ func (x *StatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatRequest.ProtoReflect.Descriptor instead.
 func (*StatRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{14}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *StatRequest) GetPath() string {
@@ -1507,7 +1823,7 @@ type StatResponse struct {
 
 func (x *StatResponse) Reset() {
 	*x = StatResponse{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[15]
+	mi := &file_quorate_v1_kv_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1519,7 +1835,7 @@ func (x *StatResponse) String() string {
 func (*StatResponse) ProtoMessage() {}
 
 func (x *StatResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[15]
+	mi := &file_quorate_v1_kv_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1532,7 +1848,7 @@ func (x *StatResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatResponse.ProtoReflect.Descriptor instead.
 func (*StatResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{15}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *StatResponse) GetHeader() *Header {
@@ -1577,7 +1893,7 @@ type Directory struct {
 
 func (x *Directory) Reset() {
 	*x = Directory{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[16]
+	mi := &file_quorate_v1_kv_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1589,7 +1905,7 @@ func (x *Directory) String() string {
 func (*Directory) ProtoMessage() {}
 
 func (x *Directory) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[16]
+	mi := &file_quorate_v1_kv_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1602,7 +1918,7 @@ func (x *Directory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Directory.ProtoReflect.Descriptor instead.
 func (*Directory) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{16}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Directory) GetChildren() int64 {
@@ -1653,7 +1969,7 @@ type Compare struct {
 
 func (x *Compare) Reset() {
 	*x = Compare{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[17]
+	mi := &file_quorate_v1_kv_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1665,7 +1981,7 @@ func (x *Compare) String() string {
 func (*Compare) ProtoMessage() {}
 
 func (x *Compare) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[17]
+	mi := &file_quorate_v1_kv_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1678,7 +1994,7 @@ func (x *Compare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Compare.ProtoReflect.Descriptor instead.
 func (*Compare) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{17}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Compare) GetKey() []byte {
@@ -1822,14 +2138,16 @@ type TxnRequest struct {
 	// Only `min_revision` is used. A transaction is always linearizable.
 	Read *ReadOptions `protobuf:"bytes,5,opt,name=read,proto3" json:"read,omitempty"`
 	// If the lock is lost, neither `then` nor `otherwise` runs.
-	Fence         *Fence `protobuf:"bytes,6,opt,name=fence,proto3" json:"fence,omitempty"`
+	Fence *Fence `protobuf:"bytes,6,opt,name=fence,proto3" json:"fence,omitempty"`
+	// As in PutRequest.
+	Note          string `protobuf:"bytes,7,opt,name=note,proto3" json:"note,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TxnRequest) Reset() {
 	*x = TxnRequest{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[18]
+	mi := &file_quorate_v1_kv_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1841,7 +2159,7 @@ func (x *TxnRequest) String() string {
 func (*TxnRequest) ProtoMessage() {}
 
 func (x *TxnRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[18]
+	mi := &file_quorate_v1_kv_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1854,7 +2172,7 @@ func (x *TxnRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnRequest.ProtoReflect.Descriptor instead.
 func (*TxnRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{18}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *TxnRequest) GetId() *WriteId {
@@ -1899,7 +2217,14 @@ func (x *TxnRequest) GetFence() *Fence {
 	return nil
 }
 
-// An operation of a transaction. Leave out its fields `id`, `read` and `fence`.
+func (x *TxnRequest) GetNote() string {
+	if x != nil {
+		return x.Note
+	}
+	return ""
+}
+
+// An operation of a transaction. Leave out its fields `id`, `read`, `fence` and `note`.
 type TxnOp struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Op:
@@ -1916,7 +2241,7 @@ type TxnOp struct {
 
 func (x *TxnOp) Reset() {
 	*x = TxnOp{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[19]
+	mi := &file_quorate_v1_kv_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1928,7 +2253,7 @@ func (x *TxnOp) String() string {
 func (*TxnOp) ProtoMessage() {}
 
 func (x *TxnOp) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[19]
+	mi := &file_quorate_v1_kv_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1941,7 +2266,7 @@ func (x *TxnOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnOp.ProtoReflect.Descriptor instead.
 func (*TxnOp) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{19}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *TxnOp) GetOp() isTxnOp_Op {
@@ -2048,7 +2373,7 @@ type TxnResponse struct {
 
 func (x *TxnResponse) Reset() {
 	*x = TxnResponse{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[20]
+	mi := &file_quorate_v1_kv_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2060,7 +2385,7 @@ func (x *TxnResponse) String() string {
 func (*TxnResponse) ProtoMessage() {}
 
 func (x *TxnResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[20]
+	mi := &file_quorate_v1_kv_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2073,7 +2398,7 @@ func (x *TxnResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnResponse.ProtoReflect.Descriptor instead.
 func (*TxnResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{20}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *TxnResponse) GetHeader() *Header {
@@ -2127,7 +2452,7 @@ type TxnOpResponse struct {
 
 func (x *TxnOpResponse) Reset() {
 	*x = TxnOpResponse{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[21]
+	mi := &file_quorate_v1_kv_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2139,7 +2464,7 @@ func (x *TxnOpResponse) String() string {
 func (*TxnOpResponse) ProtoMessage() {}
 
 func (x *TxnOpResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[21]
+	mi := &file_quorate_v1_kv_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2152,7 +2477,7 @@ func (x *TxnOpResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnOpResponse.ProtoReflect.Descriptor instead.
 func (*TxnOpResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{21}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *TxnOpResponse) GetResponse() isTxnOpResponse_Response {
@@ -2249,14 +2574,16 @@ type CopyRequest struct {
 	// The destination path. It must not exist, and must not be inside the source or contain it.
 	To string `protobuf:"bytes,3,opt,name=to,proto3" json:"to,omitempty"`
 	// Copies get the leases of their sources. Otherwise they have none.
-	KeepLeases    bool `protobuf:"varint,4,opt,name=keep_leases,json=keepLeases,proto3" json:"keep_leases,omitempty"`
+	KeepLeases bool `protobuf:"varint,4,opt,name=keep_leases,json=keepLeases,proto3" json:"keep_leases,omitempty"`
+	// As in PutRequest.
+	Note          string `protobuf:"bytes,5,opt,name=note,proto3" json:"note,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CopyRequest) Reset() {
 	*x = CopyRequest{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[22]
+	mi := &file_quorate_v1_kv_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2268,7 +2595,7 @@ func (x *CopyRequest) String() string {
 func (*CopyRequest) ProtoMessage() {}
 
 func (x *CopyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[22]
+	mi := &file_quorate_v1_kv_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2281,7 +2608,7 @@ func (x *CopyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyRequest.ProtoReflect.Descriptor instead.
 func (*CopyRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{22}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *CopyRequest) GetId() *WriteId {
@@ -2312,6 +2639,13 @@ func (x *CopyRequest) GetKeepLeases() bool {
 	return false
 }
 
+func (x *CopyRequest) GetNote() string {
+	if x != nil {
+		return x.Note
+	}
+	return ""
+}
+
 type CopyResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Header *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -2324,7 +2658,7 @@ type CopyResponse struct {
 
 func (x *CopyResponse) Reset() {
 	*x = CopyResponse{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[23]
+	mi := &file_quorate_v1_kv_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2336,7 +2670,7 @@ func (x *CopyResponse) String() string {
 func (*CopyResponse) ProtoMessage() {}
 
 func (x *CopyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[23]
+	mi := &file_quorate_v1_kv_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2349,7 +2683,7 @@ func (x *CopyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyResponse.ProtoReflect.Descriptor instead.
 func (*CopyResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{23}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *CopyResponse) GetHeader() *Header {
@@ -2375,18 +2709,20 @@ func (x *CopyResponse) GetLogIndex() uint64 {
 
 // The fields are those of CopyRequest.
 type MoveRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            *WriteId               `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	From          string                 `protobuf:"bytes,2,opt,name=from,proto3" json:"from,omitempty"`
-	To            string                 `protobuf:"bytes,3,opt,name=to,proto3" json:"to,omitempty"`
-	KeepLeases    bool                   `protobuf:"varint,4,opt,name=keep_leases,json=keepLeases,proto3" json:"keep_leases,omitempty"`
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Id         *WriteId               `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	From       string                 `protobuf:"bytes,2,opt,name=from,proto3" json:"from,omitempty"`
+	To         string                 `protobuf:"bytes,3,opt,name=to,proto3" json:"to,omitempty"`
+	KeepLeases bool                   `protobuf:"varint,4,opt,name=keep_leases,json=keepLeases,proto3" json:"keep_leases,omitempty"`
+	// As in PutRequest.
+	Note          string `protobuf:"bytes,5,opt,name=note,proto3" json:"note,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MoveRequest) Reset() {
 	*x = MoveRequest{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[24]
+	mi := &file_quorate_v1_kv_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2398,7 +2734,7 @@ func (x *MoveRequest) String() string {
 func (*MoveRequest) ProtoMessage() {}
 
 func (x *MoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[24]
+	mi := &file_quorate_v1_kv_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2411,7 +2747,7 @@ func (x *MoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveRequest.ProtoReflect.Descriptor instead.
 func (*MoveRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{24}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *MoveRequest) GetId() *WriteId {
@@ -2442,6 +2778,13 @@ func (x *MoveRequest) GetKeepLeases() bool {
 	return false
 }
 
+func (x *MoveRequest) GetNote() string {
+	if x != nil {
+		return x.Note
+	}
+	return ""
+}
+
 type MoveResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Header *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -2454,7 +2797,7 @@ type MoveResponse struct {
 
 func (x *MoveResponse) Reset() {
 	*x = MoveResponse{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[25]
+	mi := &file_quorate_v1_kv_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2466,7 +2809,7 @@ func (x *MoveResponse) String() string {
 func (*MoveResponse) ProtoMessage() {}
 
 func (x *MoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[25]
+	mi := &file_quorate_v1_kv_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2479,7 +2822,7 @@ func (x *MoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveResponse.ProtoReflect.Descriptor instead.
 func (*MoveResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{25}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *MoveResponse) GetHeader() *Header {
@@ -2514,7 +2857,7 @@ type CompactRequest struct {
 
 func (x *CompactRequest) Reset() {
 	*x = CompactRequest{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[26]
+	mi := &file_quorate_v1_kv_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2526,7 +2869,7 @@ func (x *CompactRequest) String() string {
 func (*CompactRequest) ProtoMessage() {}
 
 func (x *CompactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[26]
+	mi := &file_quorate_v1_kv_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2539,7 +2882,7 @@ func (x *CompactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactRequest.ProtoReflect.Descriptor instead.
 func (*CompactRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{26}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *CompactRequest) GetId() *WriteId {
@@ -2566,7 +2909,7 @@ type CompactResponse struct {
 
 func (x *CompactResponse) Reset() {
 	*x = CompactResponse{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[27]
+	mi := &file_quorate_v1_kv_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2578,7 +2921,7 @@ func (x *CompactResponse) String() string {
 func (*CompactResponse) ProtoMessage() {}
 
 func (x *CompactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[27]
+	mi := &file_quorate_v1_kv_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2591,7 +2934,7 @@ func (x *CompactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactResponse.ProtoReflect.Descriptor instead.
 func (*CompactResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{27}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *CompactResponse) GetHeader() *Header {
@@ -2633,7 +2976,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[28]
+	mi := &file_quorate_v1_kv_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2645,7 +2988,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[28]
+	mi := &file_quorate_v1_kv_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2658,7 +3001,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{28}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Node) GetPath() string {
@@ -2738,7 +3081,7 @@ type AccessEntry struct {
 
 func (x *AccessEntry) Reset() {
 	*x = AccessEntry{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[29]
+	mi := &file_quorate_v1_kv_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2750,7 +3093,7 @@ func (x *AccessEntry) String() string {
 func (*AccessEntry) ProtoMessage() {}
 
 func (x *AccessEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[29]
+	mi := &file_quorate_v1_kv_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2763,7 +3106,7 @@ func (x *AccessEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessEntry.ProtoReflect.Descriptor instead.
 func (*AccessEntry) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{29}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *AccessEntry) GetPermissions() int32 {
@@ -2800,7 +3143,7 @@ type ImportNodesRequest struct {
 
 func (x *ImportNodesRequest) Reset() {
 	*x = ImportNodesRequest{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[30]
+	mi := &file_quorate_v1_kv_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2812,7 +3155,7 @@ func (x *ImportNodesRequest) String() string {
 func (*ImportNodesRequest) ProtoMessage() {}
 
 func (x *ImportNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[30]
+	mi := &file_quorate_v1_kv_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2825,7 +3168,7 @@ func (x *ImportNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportNodesRequest.ProtoReflect.Descriptor instead.
 func (*ImportNodesRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{30}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ImportNodesRequest) GetId() *WriteId {
@@ -2859,7 +3202,7 @@ type ImportNodesResponse struct {
 
 func (x *ImportNodesResponse) Reset() {
 	*x = ImportNodesResponse{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[31]
+	mi := &file_quorate_v1_kv_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2871,7 +3214,7 @@ func (x *ImportNodesResponse) String() string {
 func (*ImportNodesResponse) ProtoMessage() {}
 
 func (x *ImportNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[31]
+	mi := &file_quorate_v1_kv_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2884,7 +3227,7 @@ func (x *ImportNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportNodesResponse.ProtoReflect.Descriptor instead.
 func (*ImportNodesResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{31}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ImportNodesResponse) GetHeader() *Header {
@@ -2913,7 +3256,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[32]
+	mi := &file_quorate_v1_kv_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2925,7 +3268,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[32]
+	mi := &file_quorate_v1_kv_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2938,7 +3281,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{32}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ListNodesRequest) GetRoot() string {
@@ -2971,7 +3314,7 @@ type ListNodesResponse struct {
 
 func (x *ListNodesResponse) Reset() {
 	*x = ListNodesResponse{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[33]
+	mi := &file_quorate_v1_kv_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2983,7 +3326,7 @@ func (x *ListNodesResponse) String() string {
 func (*ListNodesResponse) ProtoMessage() {}
 
 func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[33]
+	mi := &file_quorate_v1_kv_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2996,7 +3339,7 @@ func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesResponse.ProtoReflect.Descriptor instead.
 func (*ListNodesResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{33}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ListNodesResponse) GetHeader() *Header {
@@ -3053,7 +3396,7 @@ type InspectRequest struct {
 
 func (x *InspectRequest) Reset() {
 	*x = InspectRequest{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[34]
+	mi := &file_quorate_v1_kv_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3065,7 +3408,7 @@ func (x *InspectRequest) String() string {
 func (*InspectRequest) ProtoMessage() {}
 
 func (x *InspectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[34]
+	mi := &file_quorate_v1_kv_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3078,7 +3421,7 @@ func (x *InspectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InspectRequest.ProtoReflect.Descriptor instead.
 func (*InspectRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{34}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *InspectRequest) GetStart() []byte {
@@ -3135,7 +3478,7 @@ type InspectResponse struct {
 
 func (x *InspectResponse) Reset() {
 	*x = InspectResponse{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[35]
+	mi := &file_quorate_v1_kv_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3147,7 +3490,7 @@ func (x *InspectResponse) String() string {
 func (*InspectResponse) ProtoMessage() {}
 
 func (x *InspectResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[35]
+	mi := &file_quorate_v1_kv_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3160,7 +3503,7 @@ func (x *InspectResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InspectResponse.ProtoReflect.Descriptor instead.
 func (*InspectResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{35}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *InspectResponse) GetHeader() *Header {
@@ -3206,7 +3549,7 @@ type InspectedKey struct {
 
 func (x *InspectedKey) Reset() {
 	*x = InspectedKey{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[36]
+	mi := &file_quorate_v1_kv_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3218,7 +3561,7 @@ func (x *InspectedKey) String() string {
 func (*InspectedKey) ProtoMessage() {}
 
 func (x *InspectedKey) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[36]
+	mi := &file_quorate_v1_kv_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3231,7 +3574,7 @@ func (x *InspectedKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InspectedKey.ProtoReflect.Descriptor instead.
 func (*InspectedKey) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{36}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *InspectedKey) GetKv() *KeyValue {
@@ -3294,7 +3637,7 @@ type KeyDetail struct {
 
 func (x *KeyDetail) Reset() {
 	*x = KeyDetail{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[37]
+	mi := &file_quorate_v1_kv_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3306,7 +3649,7 @@ func (x *KeyDetail) String() string {
 func (*KeyDetail) ProtoMessage() {}
 
 func (x *KeyDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[37]
+	mi := &file_quorate_v1_kv_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3319,7 +3662,7 @@ func (x *KeyDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyDetail.ProtoReflect.Descriptor instead.
 func (*KeyDetail) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{37}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *KeyDetail) GetName() string {
@@ -3352,7 +3695,7 @@ type KeyOwner struct {
 
 func (x *KeyOwner) Reset() {
 	*x = KeyOwner{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[38]
+	mi := &file_quorate_v1_kv_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3364,7 +3707,7 @@ func (x *KeyOwner) String() string {
 func (*KeyOwner) ProtoMessage() {}
 
 func (x *KeyOwner) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[38]
+	mi := &file_quorate_v1_kv_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3377,7 +3720,7 @@ func (x *KeyOwner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyOwner.ProtoReflect.Descriptor instead.
 func (*KeyOwner) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{38}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *KeyOwner) GetKind() KeyOwner_Kind {
@@ -3414,14 +3757,16 @@ type ApplyRequest struct {
 	// At most 10 000, each of another key. If one is refused, nothing changes.
 	Edits []*KeyEdit `protobuf:"bytes,2,rep,name=edits,proto3" json:"edits,omitempty"`
 	// Change nothing, but fail as the request would. The space on disk is not checked.
-	DryRun        bool `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	DryRun bool `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	// As in PutRequest.
+	Note          string `protobuf:"bytes,4,opt,name=note,proto3" json:"note,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ApplyRequest) Reset() {
 	*x = ApplyRequest{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[39]
+	mi := &file_quorate_v1_kv_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3433,7 +3778,7 @@ func (x *ApplyRequest) String() string {
 func (*ApplyRequest) ProtoMessage() {}
 
 func (x *ApplyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[39]
+	mi := &file_quorate_v1_kv_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3446,7 +3791,7 @@ func (x *ApplyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyRequest.ProtoReflect.Descriptor instead.
 func (*ApplyRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{39}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ApplyRequest) GetId() *WriteId {
@@ -3470,6 +3815,13 @@ func (x *ApplyRequest) GetDryRun() bool {
 	return false
 }
 
+func (x *ApplyRequest) GetNote() string {
+	if x != nil {
+		return x.Note
+	}
+	return ""
+}
+
 type KeyEdit struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Key   []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
@@ -3491,7 +3843,7 @@ type KeyEdit struct {
 
 func (x *KeyEdit) Reset() {
 	*x = KeyEdit{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[40]
+	mi := &file_quorate_v1_kv_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3503,7 +3855,7 @@ func (x *KeyEdit) String() string {
 func (*KeyEdit) ProtoMessage() {}
 
 func (x *KeyEdit) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[40]
+	mi := &file_quorate_v1_kv_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3516,7 +3868,7 @@ func (x *KeyEdit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyEdit.ProtoReflect.Descriptor instead.
 func (*KeyEdit) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{40}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *KeyEdit) GetKey() []byte {
@@ -3578,7 +3930,7 @@ type ApplyResponse struct {
 
 func (x *ApplyResponse) Reset() {
 	*x = ApplyResponse{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[41]
+	mi := &file_quorate_v1_kv_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3590,7 +3942,7 @@ func (x *ApplyResponse) String() string {
 func (*ApplyResponse) ProtoMessage() {}
 
 func (x *ApplyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[41]
+	mi := &file_quorate_v1_kv_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3603,7 +3955,7 @@ func (x *ApplyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyResponse.ProtoReflect.Descriptor instead.
 func (*ApplyResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{41}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ApplyResponse) GetHeader() *Header {
@@ -3635,7 +3987,7 @@ type ListResponse_Child struct {
 
 func (x *ListResponse_Child) Reset() {
 	*x = ListResponse_Child{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[42]
+	mi := &file_quorate_v1_kv_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3647,7 +3999,7 @@ func (x *ListResponse_Child) String() string {
 func (*ListResponse_Child) ProtoMessage() {}
 
 func (x *ListResponse_Child) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[42]
+	mi := &file_quorate_v1_kv_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3697,14 +4049,16 @@ type HistoryResponse_Version struct {
 	Kv      *KeyValue `protobuf:"bytes,1,opt,name=kv,proto3" json:"kv,omitempty"`
 	Deleted bool      `protobuf:"varint,2,opt,name=deleted,proto3" json:"deleted,omitempty"`
 	// The size of the value, also with `keys_only`.
-	ValueBytes    uint64 `protobuf:"varint,3,opt,name=value_bytes,json=valueBytes,proto3" json:"value_bytes,omitempty"`
+	ValueBytes uint64 `protobuf:"varint,3,opt,name=value_bytes,json=valueBytes,proto3" json:"value_bytes,omitempty"`
+	// Missing if the revision is compacted, or older than state version 8.
+	Author        *Author `protobuf:"bytes,4,opt,name=author,proto3" json:"author,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *HistoryResponse_Version) Reset() {
 	*x = HistoryResponse_Version{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[43]
+	mi := &file_quorate_v1_kv_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3716,7 +4070,7 @@ func (x *HistoryResponse_Version) String() string {
 func (*HistoryResponse_Version) ProtoMessage() {}
 
 func (x *HistoryResponse_Version) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[43]
+	mi := &file_quorate_v1_kv_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3753,6 +4107,136 @@ func (x *HistoryResponse_Version) GetValueBytes() uint64 {
 	return 0
 }
 
+func (x *HistoryResponse_Version) GetAuthor() *Author {
+	if x != nil {
+		return x.Author
+	}
+	return nil
+}
+
+type LogResponse_Change struct {
+	state         protoimpl.MessageState  `protogen:"open.v1"`
+	Key           []byte                  `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Kind          LogResponse_Change_Kind `protobuf:"varint,2,opt,name=kind,proto3,enum=quorate.v1.LogResponse_Change_Kind" json:"kind,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LogResponse_Change) Reset() {
+	*x = LogResponse_Change{}
+	mi := &file_quorate_v1_kv_proto_msgTypes[47]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LogResponse_Change) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LogResponse_Change) ProtoMessage() {}
+
+func (x *LogResponse_Change) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_kv_proto_msgTypes[47]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LogResponse_Change.ProtoReflect.Descriptor instead.
+func (*LogResponse_Change) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{16, 0}
+}
+
+func (x *LogResponse_Change) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *LogResponse_Change) GetKind() LogResponse_Change_Kind {
+	if x != nil {
+		return x.Kind
+	}
+	return LogResponse_Change_KIND_UNSPECIFIED
+}
+
+type LogResponse_Entry struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Revision int64                  `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	// Missing if the revision is older than state version 8.
+	Author *Author `protobuf:"bytes,2,opt,name=author,proto3" json:"author,omitempty"`
+	// The first 100 changes among the requested keys.
+	Changes []*LogResponse_Change `protobuf:"bytes,3,rep,name=changes,proto3" json:"changes,omitempty"`
+	// The number of all changes among the requested keys.
+	ChangeCount   int64 `protobuf:"varint,4,opt,name=change_count,json=changeCount,proto3" json:"change_count,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LogResponse_Entry) Reset() {
+	*x = LogResponse_Entry{}
+	mi := &file_quorate_v1_kv_proto_msgTypes[48]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LogResponse_Entry) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LogResponse_Entry) ProtoMessage() {}
+
+func (x *LogResponse_Entry) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_kv_proto_msgTypes[48]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LogResponse_Entry.ProtoReflect.Descriptor instead.
+func (*LogResponse_Entry) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{16, 1}
+}
+
+func (x *LogResponse_Entry) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *LogResponse_Entry) GetAuthor() *Author {
+	if x != nil {
+		return x.Author
+	}
+	return nil
+}
+
+func (x *LogResponse_Entry) GetChanges() []*LogResponse_Change {
+	if x != nil {
+		return x.Changes
+	}
+	return nil
+}
+
+func (x *LogResponse_Entry) GetChangeCount() int64 {
+	if x != nil {
+		return x.ChangeCount
+	}
+	return 0
+}
+
 var File_quorate_v1_kv_proto protoreflect.FileDescriptor
 
 const file_quorate_v1_kv_proto_rawDesc = "" +
@@ -3775,7 +4259,7 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\x04what\"/\n" +
 	"\x05Fence\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
-	"\x05token\x18\x02 \x01(\x03R\x05token\"\x81\x03\n" +
+	"\x05token\x18\x02 \x01(\x03R\x05token\"\x95\x03\n" +
 	"\n" +
 	"PutRequest\x12#\n" +
 	"\x02id\x18\x01 \x01(\v2\x13.quorate.v1.WriteIdR\x02id\x12\x10\n" +
@@ -3792,7 +4276,8 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"sequential\x18\n" +
 	" \x01(\bR\n" +
 	"sequential\x12'\n" +
-	"\x05fence\x18\v \x01(\v2\x11.quorate.v1.FenceR\x05fenceB\a\n" +
+	"\x05fence\x18\v \x01(\v2\x11.quorate.v1.FenceR\x05fence\x12\x12\n" +
+	"\x04note\x18\f \x01(\tR\x04noteB\a\n" +
 	"\x05owner\"\xe3\x01\n" +
 	"\vPutResponse\x12*\n" +
 	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12\x10\n" +
@@ -3801,7 +4286,7 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\blease_id\x18\x04 \x01(\x03R\aleaseId\x12\x1b\n" +
 	"\tlog_index\x18\x05 \x01(\x04R\blogIndex\x12\x1a\n" +
 	"\breplayed\x18\x06 \x01(\bR\breplayedB\v\n" +
-	"\t_previous\"\xdb\x02\n" +
+	"\t_previous\"\xef\x02\n" +
 	"\rDeleteRequest\x12#\n" +
 	"\x02id\x18\x01 \x01(\v2\x13.quorate.v1.WriteIdR\x02id\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x125\n" +
@@ -3810,7 +4295,8 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\x06expect\x18\x05 \x01(\v2\x12.quorate.v1.ExpectR\x06expect\x12\"\n" +
 	"\rmust_be_empty\x18\x06 \x01(\bR\vmustBeEmpty\x12'\n" +
 	"\x0freturn_previous\x18\a \x01(\bR\x0ereturnPrevious\x12'\n" +
-	"\x05fence\x18\b \x01(\v2\x11.quorate.v1.FenceR\x05fence\"(\n" +
+	"\x05fence\x18\b \x01(\v2\x11.quorate.v1.FenceR\x05fence\x12\x12\n" +
+	"\x04note\x18\t \x01(\tR\x04note\"(\n" +
 	"\x05Scope\x12\a\n" +
 	"\x03KEY\x10\x00\x12\v\n" +
 	"\aSUBTREE\x10\x01\x12\t\n" +
@@ -3865,17 +4351,52 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\x0fbefore_revision\x18\x02 \x01(\x03R\x0ebeforeRevision\x12\x14\n" +
 	"\x05limit\x18\x03 \x01(\rR\x05limit\x12\x1b\n" +
 	"\tkeys_only\x18\x04 \x01(\bR\bkeysOnly\x12+\n" +
-	"\x04read\x18\x05 \x01(\v2\x17.quorate.v1.ReadOptionsR\x04read\"\xa9\x02\n" +
+	"\x04read\x18\x05 \x01(\v2\x17.quorate.v1.ReadOptionsR\x04read\"\xd6\x02\n" +
 	"\x0fHistoryResponse\x12*\n" +
 	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12?\n" +
 	"\bversions\x18\x02 \x03(\v2#.quorate.v1.HistoryResponse.VersionR\bversions\x12\x12\n" +
 	"\x04more\x18\x03 \x01(\bR\x04more\x12)\n" +
-	"\x10compact_revision\x18\x04 \x01(\x03R\x0fcompactRevision\x1aj\n" +
+	"\x10compact_revision\x18\x04 \x01(\x03R\x0fcompactRevision\x1a\x96\x01\n" +
 	"\aVersion\x12$\n" +
 	"\x02kv\x18\x01 \x01(\v2\x14.quorate.v1.KeyValueR\x02kv\x12\x18\n" +
 	"\adeleted\x18\x02 \x01(\bR\adeleted\x12\x1f\n" +
 	"\vvalue_bytes\x18\x03 \x01(\x04R\n" +
-	"valueBytes\"N\n" +
+	"valueBytes\x12*\n" +
+	"\x06author\x18\x04 \x01(\v2\x12.quorate.v1.AuthorR\x06author\"\xa1\x01\n" +
+	"\x06Author\x12\x12\n" +
+	"\x04user\x18\x01 \x01(\tR\x04user\x12\x19\n" +
+	"\btoken_id\x18\x02 \x01(\x06R\atokenId\x12\x18\n" +
+	"\acluster\x18\x03 \x01(\bR\acluster\x12\x18\n" +
+	"\aaddress\x18\x04 \x01(\tR\aaddress\x12\x12\n" +
+	"\x04note\x18\x05 \x01(\tR\x04note\x12 \n" +
+	"\fmade_unix_ms\x18\x06 \x01(\x03R\n" +
+	"madeUnixMs\"\xa2\x01\n" +
+	"\n" +
+	"LogRequest\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\fR\x03key\x12\x16\n" +
+	"\x06prefix\x18\x02 \x01(\bR\x06prefix\x12'\n" +
+	"\x0fbefore_revision\x18\x03 \x01(\x03R\x0ebeforeRevision\x12\x14\n" +
+	"\x05limit\x18\x04 \x01(\rR\x05limit\x12+\n" +
+	"\x04read\x18\x05 \x01(\v2\x17.quorate.v1.ReadOptionsR\x04read\"\xaa\x04\n" +
+	"\vLogResponse\x12*\n" +
+	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x127\n" +
+	"\aentries\x18\x02 \x03(\v2\x1d.quorate.v1.LogResponse.EntryR\aentries\x120\n" +
+	"\x14next_before_revision\x18\x03 \x01(\x03R\x12nextBeforeRevision\x12)\n" +
+	"\x10compact_revision\x18\x04 \x01(\x03R\x0fcompactRevision\x1a\xa9\x01\n" +
+	"\x06Change\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\fR\x03key\x127\n" +
+	"\x04kind\x18\x02 \x01(\x0e2#.quorate.v1.LogResponse.Change.KindR\x04kind\"T\n" +
+	"\x04Kind\x12\x14\n" +
+	"\x10KIND_UNSPECIFIED\x10\x00\x12\v\n" +
+	"\aCREATED\x10\x01\x12\v\n" +
+	"\aCHANGED\x10\x02\x12\v\n" +
+	"\aDELETED\x10\x03\x12\x0f\n" +
+	"\vLEASE_ENDED\x10\x04\x1a\xac\x01\n" +
+	"\x05Entry\x12\x1a\n" +
+	"\brevision\x18\x01 \x01(\x03R\brevision\x12*\n" +
+	"\x06author\x18\x02 \x01(\v2\x12.quorate.v1.AuthorR\x06author\x128\n" +
+	"\achanges\x18\x03 \x03(\v2\x1e.quorate.v1.LogResponse.ChangeR\achanges\x12!\n" +
+	"\fchange_count\x18\x04 \x01(\x03R\vchangeCount\"N\n" +
 	"\vStatRequest\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12+\n" +
 	"\x04read\x18\x02 \x01(\v2\x17.quorate.v1.ReadOptionsR\x04read\"\xd5\x01\n" +
@@ -3909,7 +4430,7 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\tNOT_EQUAL\x10\x01\x12\v\n" +
 	"\aGREATER\x10\x02\x12\b\n" +
 	"\x04LESS\x10\x03B\b\n" +
-	"\x06target\"\x90\x02\n" +
+	"\x06target\"\xa4\x02\n" +
 	"\n" +
 	"TxnRequest\x12#\n" +
 	"\x02id\x18\x01 \x01(\v2\x13.quorate.v1.WriteIdR\x02id\x12/\n" +
@@ -3917,7 +4438,8 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\x04then\x18\x03 \x03(\v2\x11.quorate.v1.TxnOpR\x04then\x12/\n" +
 	"\totherwise\x18\x04 \x03(\v2\x11.quorate.v1.TxnOpR\totherwise\x12+\n" +
 	"\x04read\x18\x05 \x01(\v2\x17.quorate.v1.ReadOptionsR\x04read\x12'\n" +
-	"\x05fence\x18\x06 \x01(\v2\x11.quorate.v1.FenceR\x05fence\"\xf8\x01\n" +
+	"\x05fence\x18\x06 \x01(\v2\x11.quorate.v1.FenceR\x05fence\x12\x12\n" +
+	"\x04note\x18\a \x01(\tR\x04note\"\xf8\x01\n" +
 	"\x05TxnOp\x12*\n" +
 	"\x03get\x18\x01 \x01(\v2\x16.quorate.v1.GetRequestH\x00R\x03get\x120\n" +
 	"\x05range\x18\x02 \x01(\v2\x18.quorate.v1.RangeRequestH\x00R\x05range\x12*\n" +
@@ -3938,23 +4460,25 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\x06delete\x18\x04 \x01(\v2\x1a.quorate.v1.DeleteResponseH\x00R\x06delete\x12+\n" +
 	"\x03txn\x18\x05 \x01(\v2\x17.quorate.v1.TxnResponseH\x00R\x03txnB\n" +
 	"\n" +
-	"\bresponse\"w\n" +
+	"\bresponse\"\x8b\x01\n" +
 	"\vCopyRequest\x12#\n" +
 	"\x02id\x18\x01 \x01(\v2\x13.quorate.v1.WriteIdR\x02id\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\tR\x04from\x12\x0e\n" +
 	"\x02to\x18\x03 \x01(\tR\x02to\x12\x1f\n" +
 	"\vkeep_leases\x18\x04 \x01(\bR\n" +
-	"keepLeases\"o\n" +
+	"keepLeases\x12\x12\n" +
+	"\x04note\x18\x05 \x01(\tR\x04note\"o\n" +
 	"\fCopyResponse\x12*\n" +
 	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12\x16\n" +
 	"\x06copied\x18\x02 \x01(\x03R\x06copied\x12\x1b\n" +
-	"\tlog_index\x18\x03 \x01(\x04R\blogIndex\"w\n" +
+	"\tlog_index\x18\x03 \x01(\x04R\blogIndex\"\x8b\x01\n" +
 	"\vMoveRequest\x12#\n" +
 	"\x02id\x18\x01 \x01(\v2\x13.quorate.v1.WriteIdR\x02id\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\tR\x04from\x12\x0e\n" +
 	"\x02to\x18\x03 \x01(\tR\x02to\x12\x1f\n" +
 	"\vkeep_leases\x18\x04 \x01(\bR\n" +
-	"keepLeases\"m\n" +
+	"keepLeases\x12\x12\n" +
+	"\x04note\x18\x05 \x01(\tR\x04note\"m\n" +
 	"\fMoveResponse\x12*\n" +
 	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05moved\x18\x02 \x01(\x03R\x05moved\x12\x1b\n" +
@@ -4037,11 +4561,12 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\vCONSUL_LOCK\x10\x03\x12\x12\n" +
 	"\x0eLOCK_CONTENDER\x10\x04\x12\x10\n" +
 	"\fREGISTRATION\x10\x05\x12\v\n" +
-	"\aCLUSTER\x10\x06\"w\n" +
+	"\aCLUSTER\x10\x06\"\x8b\x01\n" +
 	"\fApplyRequest\x12#\n" +
 	"\x02id\x18\x01 \x01(\v2\x13.quorate.v1.WriteIdR\x02id\x12)\n" +
 	"\x05edits\x18\x02 \x03(\v2\x13.quorate.v1.KeyEditR\x05edits\x12\x17\n" +
-	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"\xda\x01\n" +
+	"\adry_run\x18\x03 \x01(\bR\x06dryRun\x12\x12\n" +
+	"\x04note\x18\x04 \x01(\tR\x04note\"\xda\x01\n" +
 	"\aKeyEdit\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x16\n" +
@@ -4055,7 +4580,7 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\v_attributes\"X\n" +
 	"\rApplyResponse\x12*\n" +
 	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12\x1b\n" +
-	"\tlog_index\x18\x02 \x01(\x04R\blogIndex2\xbb\a\n" +
+	"\tlog_index\x18\x02 \x01(\x04R\blogIndex2\xf3\a\n" +
 	"\x02Kv\x126\n" +
 	"\x03Get\x12\x16.quorate.v1.GetRequest\x1a\x17.quorate.v1.GetResponse\x126\n" +
 	"\x03Put\x12\x16.quorate.v1.PutRequest\x1a\x17.quorate.v1.PutResponse\x12?\n" +
@@ -4066,7 +4591,8 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\x03Txn\x12\x16.quorate.v1.TxnRequest\x1a\x17.quorate.v1.TxnResponse\x129\n" +
 	"\x04Copy\x12\x17.quorate.v1.CopyRequest\x1a\x18.quorate.v1.CopyResponse\x129\n" +
 	"\x04Move\x12\x17.quorate.v1.MoveRequest\x1a\x18.quorate.v1.MoveResponse\x12B\n" +
-	"\aHistory\x12\x1a.quorate.v1.HistoryRequest\x1a\x1b.quorate.v1.HistoryResponse\x12B\n" +
+	"\aHistory\x12\x1a.quorate.v1.HistoryRequest\x1a\x1b.quorate.v1.HistoryResponse\x126\n" +
+	"\x03Log\x12\x16.quorate.v1.LogRequest\x1a\x17.quorate.v1.LogResponse\x12B\n" +
 	"\aCompact\x12\x1a.quorate.v1.CompactRequest\x1a\x1b.quorate.v1.CompactResponse\x12N\n" +
 	"\vImportNodes\x12\x1e.quorate.v1.ImportNodesRequest\x1a\x1f.quorate.v1.ImportNodesResponse\x12H\n" +
 	"\tListNodes\x12\x1c.quorate.v1.ListNodesRequest\x1a\x1d.quorate.v1.ListNodesResponse\x12B\n" +
@@ -4087,170 +4613,185 @@ func file_quorate_v1_kv_proto_rawDescGZIP() []byte {
 	return file_quorate_v1_kv_proto_rawDescData
 }
 
-var file_quorate_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_quorate_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
+var file_quorate_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
+var file_quorate_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 49)
 var file_quorate_v1_kv_proto_goTypes = []any{
 	(DeleteRequest_Scope)(0),        // 0: quorate.v1.DeleteRequest.Scope
 	(RangeRequest_Order)(0),         // 1: quorate.v1.RangeRequest.Order
-	(Compare_Relation)(0),           // 2: quorate.v1.Compare.Relation
-	(KeyOwner_Kind)(0),              // 3: quorate.v1.KeyOwner.Kind
-	(*GetRequest)(nil),              // 4: quorate.v1.GetRequest
-	(*GetResponse)(nil),             // 5: quorate.v1.GetResponse
-	(*Expect)(nil),                  // 6: quorate.v1.Expect
-	(*Fence)(nil),                   // 7: quorate.v1.Fence
-	(*PutRequest)(nil),              // 8: quorate.v1.PutRequest
-	(*PutResponse)(nil),             // 9: quorate.v1.PutResponse
-	(*DeleteRequest)(nil),           // 10: quorate.v1.DeleteRequest
-	(*DeleteResponse)(nil),          // 11: quorate.v1.DeleteResponse
-	(*RangeRequest)(nil),            // 12: quorate.v1.RangeRequest
-	(*RangeResponse)(nil),           // 13: quorate.v1.RangeResponse
-	(*ListRequest)(nil),             // 14: quorate.v1.ListRequest
-	(*ListResponse)(nil),            // 15: quorate.v1.ListResponse
-	(*HistoryRequest)(nil),          // 16: quorate.v1.HistoryRequest
-	(*HistoryResponse)(nil),         // 17: quorate.v1.HistoryResponse
-	(*StatRequest)(nil),             // 18: quorate.v1.StatRequest
-	(*StatResponse)(nil),            // 19: quorate.v1.StatResponse
-	(*Directory)(nil),               // 20: quorate.v1.Directory
-	(*Compare)(nil),                 // 21: quorate.v1.Compare
-	(*TxnRequest)(nil),              // 22: quorate.v1.TxnRequest
-	(*TxnOp)(nil),                   // 23: quorate.v1.TxnOp
-	(*TxnResponse)(nil),             // 24: quorate.v1.TxnResponse
-	(*TxnOpResponse)(nil),           // 25: quorate.v1.TxnOpResponse
-	(*CopyRequest)(nil),             // 26: quorate.v1.CopyRequest
-	(*CopyResponse)(nil),            // 27: quorate.v1.CopyResponse
-	(*MoveRequest)(nil),             // 28: quorate.v1.MoveRequest
-	(*MoveResponse)(nil),            // 29: quorate.v1.MoveResponse
-	(*CompactRequest)(nil),          // 30: quorate.v1.CompactRequest
-	(*CompactResponse)(nil),         // 31: quorate.v1.CompactResponse
-	(*Node)(nil),                    // 32: quorate.v1.Node
-	(*AccessEntry)(nil),             // 33: quorate.v1.AccessEntry
-	(*ImportNodesRequest)(nil),      // 34: quorate.v1.ImportNodesRequest
-	(*ImportNodesResponse)(nil),     // 35: quorate.v1.ImportNodesResponse
-	(*ListNodesRequest)(nil),        // 36: quorate.v1.ListNodesRequest
-	(*ListNodesResponse)(nil),       // 37: quorate.v1.ListNodesResponse
-	(*InspectRequest)(nil),          // 38: quorate.v1.InspectRequest
-	(*InspectResponse)(nil),         // 39: quorate.v1.InspectResponse
-	(*InspectedKey)(nil),            // 40: quorate.v1.InspectedKey
-	(*KeyDetail)(nil),               // 41: quorate.v1.KeyDetail
-	(*KeyOwner)(nil),                // 42: quorate.v1.KeyOwner
-	(*ApplyRequest)(nil),            // 43: quorate.v1.ApplyRequest
-	(*KeyEdit)(nil),                 // 44: quorate.v1.KeyEdit
-	(*ApplyResponse)(nil),           // 45: quorate.v1.ApplyResponse
-	(*ListResponse_Child)(nil),      // 46: quorate.v1.ListResponse.Child
-	(*HistoryResponse_Version)(nil), // 47: quorate.v1.HistoryResponse.Version
-	(*ReadOptions)(nil),             // 48: quorate.v1.ReadOptions
-	(*Header)(nil),                  // 49: quorate.v1.Header
-	(*KeyValue)(nil),                // 50: quorate.v1.KeyValue
-	(*WriteId)(nil),                 // 51: quorate.v1.WriteId
+	(LogResponse_Change_Kind)(0),    // 2: quorate.v1.LogResponse.Change.Kind
+	(Compare_Relation)(0),           // 3: quorate.v1.Compare.Relation
+	(KeyOwner_Kind)(0),              // 4: quorate.v1.KeyOwner.Kind
+	(*GetRequest)(nil),              // 5: quorate.v1.GetRequest
+	(*GetResponse)(nil),             // 6: quorate.v1.GetResponse
+	(*Expect)(nil),                  // 7: quorate.v1.Expect
+	(*Fence)(nil),                   // 8: quorate.v1.Fence
+	(*PutRequest)(nil),              // 9: quorate.v1.PutRequest
+	(*PutResponse)(nil),             // 10: quorate.v1.PutResponse
+	(*DeleteRequest)(nil),           // 11: quorate.v1.DeleteRequest
+	(*DeleteResponse)(nil),          // 12: quorate.v1.DeleteResponse
+	(*RangeRequest)(nil),            // 13: quorate.v1.RangeRequest
+	(*RangeResponse)(nil),           // 14: quorate.v1.RangeResponse
+	(*ListRequest)(nil),             // 15: quorate.v1.ListRequest
+	(*ListResponse)(nil),            // 16: quorate.v1.ListResponse
+	(*HistoryRequest)(nil),          // 17: quorate.v1.HistoryRequest
+	(*HistoryResponse)(nil),         // 18: quorate.v1.HistoryResponse
+	(*Author)(nil),                  // 19: quorate.v1.Author
+	(*LogRequest)(nil),              // 20: quorate.v1.LogRequest
+	(*LogResponse)(nil),             // 21: quorate.v1.LogResponse
+	(*StatRequest)(nil),             // 22: quorate.v1.StatRequest
+	(*StatResponse)(nil),            // 23: quorate.v1.StatResponse
+	(*Directory)(nil),               // 24: quorate.v1.Directory
+	(*Compare)(nil),                 // 25: quorate.v1.Compare
+	(*TxnRequest)(nil),              // 26: quorate.v1.TxnRequest
+	(*TxnOp)(nil),                   // 27: quorate.v1.TxnOp
+	(*TxnResponse)(nil),             // 28: quorate.v1.TxnResponse
+	(*TxnOpResponse)(nil),           // 29: quorate.v1.TxnOpResponse
+	(*CopyRequest)(nil),             // 30: quorate.v1.CopyRequest
+	(*CopyResponse)(nil),            // 31: quorate.v1.CopyResponse
+	(*MoveRequest)(nil),             // 32: quorate.v1.MoveRequest
+	(*MoveResponse)(nil),            // 33: quorate.v1.MoveResponse
+	(*CompactRequest)(nil),          // 34: quorate.v1.CompactRequest
+	(*CompactResponse)(nil),         // 35: quorate.v1.CompactResponse
+	(*Node)(nil),                    // 36: quorate.v1.Node
+	(*AccessEntry)(nil),             // 37: quorate.v1.AccessEntry
+	(*ImportNodesRequest)(nil),      // 38: quorate.v1.ImportNodesRequest
+	(*ImportNodesResponse)(nil),     // 39: quorate.v1.ImportNodesResponse
+	(*ListNodesRequest)(nil),        // 40: quorate.v1.ListNodesRequest
+	(*ListNodesResponse)(nil),       // 41: quorate.v1.ListNodesResponse
+	(*InspectRequest)(nil),          // 42: quorate.v1.InspectRequest
+	(*InspectResponse)(nil),         // 43: quorate.v1.InspectResponse
+	(*InspectedKey)(nil),            // 44: quorate.v1.InspectedKey
+	(*KeyDetail)(nil),               // 45: quorate.v1.KeyDetail
+	(*KeyOwner)(nil),                // 46: quorate.v1.KeyOwner
+	(*ApplyRequest)(nil),            // 47: quorate.v1.ApplyRequest
+	(*KeyEdit)(nil),                 // 48: quorate.v1.KeyEdit
+	(*ApplyResponse)(nil),           // 49: quorate.v1.ApplyResponse
+	(*ListResponse_Child)(nil),      // 50: quorate.v1.ListResponse.Child
+	(*HistoryResponse_Version)(nil), // 51: quorate.v1.HistoryResponse.Version
+	(*LogResponse_Change)(nil),      // 52: quorate.v1.LogResponse.Change
+	(*LogResponse_Entry)(nil),       // 53: quorate.v1.LogResponse.Entry
+	(*ReadOptions)(nil),             // 54: quorate.v1.ReadOptions
+	(*Header)(nil),                  // 55: quorate.v1.Header
+	(*KeyValue)(nil),                // 56: quorate.v1.KeyValue
+	(*WriteId)(nil),                 // 57: quorate.v1.WriteId
 }
 var file_quorate_v1_kv_proto_depIdxs = []int32{
-	48, // 0: quorate.v1.GetRequest.read:type_name -> quorate.v1.ReadOptions
-	49, // 1: quorate.v1.GetResponse.header:type_name -> quorate.v1.Header
-	50, // 2: quorate.v1.GetResponse.kv:type_name -> quorate.v1.KeyValue
-	51, // 3: quorate.v1.PutRequest.id:type_name -> quorate.v1.WriteId
-	6,  // 4: quorate.v1.PutRequest.expect:type_name -> quorate.v1.Expect
-	7,  // 5: quorate.v1.PutRequest.fence:type_name -> quorate.v1.Fence
-	49, // 6: quorate.v1.PutResponse.header:type_name -> quorate.v1.Header
-	50, // 7: quorate.v1.PutResponse.previous:type_name -> quorate.v1.KeyValue
-	51, // 8: quorate.v1.DeleteRequest.id:type_name -> quorate.v1.WriteId
+	54, // 0: quorate.v1.GetRequest.read:type_name -> quorate.v1.ReadOptions
+	55, // 1: quorate.v1.GetResponse.header:type_name -> quorate.v1.Header
+	56, // 2: quorate.v1.GetResponse.kv:type_name -> quorate.v1.KeyValue
+	57, // 3: quorate.v1.PutRequest.id:type_name -> quorate.v1.WriteId
+	7,  // 4: quorate.v1.PutRequest.expect:type_name -> quorate.v1.Expect
+	8,  // 5: quorate.v1.PutRequest.fence:type_name -> quorate.v1.Fence
+	55, // 6: quorate.v1.PutResponse.header:type_name -> quorate.v1.Header
+	56, // 7: quorate.v1.PutResponse.previous:type_name -> quorate.v1.KeyValue
+	57, // 8: quorate.v1.DeleteRequest.id:type_name -> quorate.v1.WriteId
 	0,  // 9: quorate.v1.DeleteRequest.scope:type_name -> quorate.v1.DeleteRequest.Scope
-	6,  // 10: quorate.v1.DeleteRequest.expect:type_name -> quorate.v1.Expect
-	7,  // 11: quorate.v1.DeleteRequest.fence:type_name -> quorate.v1.Fence
-	49, // 12: quorate.v1.DeleteResponse.header:type_name -> quorate.v1.Header
-	50, // 13: quorate.v1.DeleteResponse.previous:type_name -> quorate.v1.KeyValue
+	7,  // 10: quorate.v1.DeleteRequest.expect:type_name -> quorate.v1.Expect
+	8,  // 11: quorate.v1.DeleteRequest.fence:type_name -> quorate.v1.Fence
+	55, // 12: quorate.v1.DeleteResponse.header:type_name -> quorate.v1.Header
+	56, // 13: quorate.v1.DeleteResponse.previous:type_name -> quorate.v1.KeyValue
 	1,  // 14: quorate.v1.RangeRequest.order:type_name -> quorate.v1.RangeRequest.Order
-	48, // 15: quorate.v1.RangeRequest.read:type_name -> quorate.v1.ReadOptions
-	49, // 16: quorate.v1.RangeResponse.header:type_name -> quorate.v1.Header
-	50, // 17: quorate.v1.RangeResponse.kvs:type_name -> quorate.v1.KeyValue
-	48, // 18: quorate.v1.ListRequest.read:type_name -> quorate.v1.ReadOptions
-	49, // 19: quorate.v1.ListResponse.header:type_name -> quorate.v1.Header
-	46, // 20: quorate.v1.ListResponse.children:type_name -> quorate.v1.ListResponse.Child
-	48, // 21: quorate.v1.HistoryRequest.read:type_name -> quorate.v1.ReadOptions
-	49, // 22: quorate.v1.HistoryResponse.header:type_name -> quorate.v1.Header
-	47, // 23: quorate.v1.HistoryResponse.versions:type_name -> quorate.v1.HistoryResponse.Version
-	48, // 24: quorate.v1.StatRequest.read:type_name -> quorate.v1.ReadOptions
-	49, // 25: quorate.v1.StatResponse.header:type_name -> quorate.v1.Header
-	50, // 26: quorate.v1.StatResponse.kv:type_name -> quorate.v1.KeyValue
-	20, // 27: quorate.v1.StatResponse.directory:type_name -> quorate.v1.Directory
-	2,  // 28: quorate.v1.Compare.relation:type_name -> quorate.v1.Compare.Relation
-	51, // 29: quorate.v1.TxnRequest.id:type_name -> quorate.v1.WriteId
-	21, // 30: quorate.v1.TxnRequest.compares:type_name -> quorate.v1.Compare
-	23, // 31: quorate.v1.TxnRequest.then:type_name -> quorate.v1.TxnOp
-	23, // 32: quorate.v1.TxnRequest.otherwise:type_name -> quorate.v1.TxnOp
-	48, // 33: quorate.v1.TxnRequest.read:type_name -> quorate.v1.ReadOptions
-	7,  // 34: quorate.v1.TxnRequest.fence:type_name -> quorate.v1.Fence
-	4,  // 35: quorate.v1.TxnOp.get:type_name -> quorate.v1.GetRequest
-	12, // 36: quorate.v1.TxnOp.range:type_name -> quorate.v1.RangeRequest
-	8,  // 37: quorate.v1.TxnOp.put:type_name -> quorate.v1.PutRequest
-	10, // 38: quorate.v1.TxnOp.delete:type_name -> quorate.v1.DeleteRequest
-	22, // 39: quorate.v1.TxnOp.txn:type_name -> quorate.v1.TxnRequest
-	49, // 40: quorate.v1.TxnResponse.header:type_name -> quorate.v1.Header
-	25, // 41: quorate.v1.TxnResponse.responses:type_name -> quorate.v1.TxnOpResponse
-	5,  // 42: quorate.v1.TxnOpResponse.get:type_name -> quorate.v1.GetResponse
-	13, // 43: quorate.v1.TxnOpResponse.range:type_name -> quorate.v1.RangeResponse
-	9,  // 44: quorate.v1.TxnOpResponse.put:type_name -> quorate.v1.PutResponse
-	11, // 45: quorate.v1.TxnOpResponse.delete:type_name -> quorate.v1.DeleteResponse
-	24, // 46: quorate.v1.TxnOpResponse.txn:type_name -> quorate.v1.TxnResponse
-	51, // 47: quorate.v1.CopyRequest.id:type_name -> quorate.v1.WriteId
-	49, // 48: quorate.v1.CopyResponse.header:type_name -> quorate.v1.Header
-	51, // 49: quorate.v1.MoveRequest.id:type_name -> quorate.v1.WriteId
-	49, // 50: quorate.v1.MoveResponse.header:type_name -> quorate.v1.Header
-	51, // 51: quorate.v1.CompactRequest.id:type_name -> quorate.v1.WriteId
-	49, // 52: quorate.v1.CompactResponse.header:type_name -> quorate.v1.Header
-	33, // 53: quorate.v1.Node.access:type_name -> quorate.v1.AccessEntry
-	51, // 54: quorate.v1.ImportNodesRequest.id:type_name -> quorate.v1.WriteId
-	32, // 55: quorate.v1.ImportNodesRequest.nodes:type_name -> quorate.v1.Node
-	49, // 56: quorate.v1.ImportNodesResponse.header:type_name -> quorate.v1.Header
-	49, // 57: quorate.v1.ListNodesResponse.header:type_name -> quorate.v1.Header
-	32, // 58: quorate.v1.ListNodesResponse.nodes:type_name -> quorate.v1.Node
-	48, // 59: quorate.v1.InspectRequest.read:type_name -> quorate.v1.ReadOptions
-	49, // 60: quorate.v1.InspectResponse.header:type_name -> quorate.v1.Header
-	40, // 61: quorate.v1.InspectResponse.keys:type_name -> quorate.v1.InspectedKey
-	50, // 62: quorate.v1.InspectedKey.kv:type_name -> quorate.v1.KeyValue
-	41, // 63: quorate.v1.InspectedKey.details:type_name -> quorate.v1.KeyDetail
-	42, // 64: quorate.v1.InspectedKey.owner:type_name -> quorate.v1.KeyOwner
-	3,  // 65: quorate.v1.KeyOwner.kind:type_name -> quorate.v1.KeyOwner.Kind
-	51, // 66: quorate.v1.ApplyRequest.id:type_name -> quorate.v1.WriteId
-	44, // 67: quorate.v1.ApplyRequest.edits:type_name -> quorate.v1.KeyEdit
-	6,  // 68: quorate.v1.KeyEdit.expect:type_name -> quorate.v1.Expect
-	49, // 69: quorate.v1.ApplyResponse.header:type_name -> quorate.v1.Header
-	50, // 70: quorate.v1.ListResponse.Child.kv:type_name -> quorate.v1.KeyValue
-	50, // 71: quorate.v1.HistoryResponse.Version.kv:type_name -> quorate.v1.KeyValue
-	4,  // 72: quorate.v1.Kv.Get:input_type -> quorate.v1.GetRequest
-	8,  // 73: quorate.v1.Kv.Put:input_type -> quorate.v1.PutRequest
-	10, // 74: quorate.v1.Kv.Delete:input_type -> quorate.v1.DeleteRequest
-	12, // 75: quorate.v1.Kv.Range:input_type -> quorate.v1.RangeRequest
-	14, // 76: quorate.v1.Kv.List:input_type -> quorate.v1.ListRequest
-	18, // 77: quorate.v1.Kv.Stat:input_type -> quorate.v1.StatRequest
-	22, // 78: quorate.v1.Kv.Txn:input_type -> quorate.v1.TxnRequest
-	26, // 79: quorate.v1.Kv.Copy:input_type -> quorate.v1.CopyRequest
-	28, // 80: quorate.v1.Kv.Move:input_type -> quorate.v1.MoveRequest
-	16, // 81: quorate.v1.Kv.History:input_type -> quorate.v1.HistoryRequest
-	30, // 82: quorate.v1.Kv.Compact:input_type -> quorate.v1.CompactRequest
-	34, // 83: quorate.v1.Kv.ImportNodes:input_type -> quorate.v1.ImportNodesRequest
-	36, // 84: quorate.v1.Kv.ListNodes:input_type -> quorate.v1.ListNodesRequest
-	38, // 85: quorate.v1.Kv.Inspect:input_type -> quorate.v1.InspectRequest
-	43, // 86: quorate.v1.Kv.Apply:input_type -> quorate.v1.ApplyRequest
-	5,  // 87: quorate.v1.Kv.Get:output_type -> quorate.v1.GetResponse
-	9,  // 88: quorate.v1.Kv.Put:output_type -> quorate.v1.PutResponse
-	11, // 89: quorate.v1.Kv.Delete:output_type -> quorate.v1.DeleteResponse
-	13, // 90: quorate.v1.Kv.Range:output_type -> quorate.v1.RangeResponse
-	15, // 91: quorate.v1.Kv.List:output_type -> quorate.v1.ListResponse
-	19, // 92: quorate.v1.Kv.Stat:output_type -> quorate.v1.StatResponse
-	24, // 93: quorate.v1.Kv.Txn:output_type -> quorate.v1.TxnResponse
-	27, // 94: quorate.v1.Kv.Copy:output_type -> quorate.v1.CopyResponse
-	29, // 95: quorate.v1.Kv.Move:output_type -> quorate.v1.MoveResponse
-	17, // 96: quorate.v1.Kv.History:output_type -> quorate.v1.HistoryResponse
-	31, // 97: quorate.v1.Kv.Compact:output_type -> quorate.v1.CompactResponse
-	35, // 98: quorate.v1.Kv.ImportNodes:output_type -> quorate.v1.ImportNodesResponse
-	37, // 99: quorate.v1.Kv.ListNodes:output_type -> quorate.v1.ListNodesResponse
-	39, // 100: quorate.v1.Kv.Inspect:output_type -> quorate.v1.InspectResponse
-	45, // 101: quorate.v1.Kv.Apply:output_type -> quorate.v1.ApplyResponse
-	87, // [87:102] is the sub-list for method output_type
-	72, // [72:87] is the sub-list for method input_type
-	72, // [72:72] is the sub-list for extension type_name
-	72, // [72:72] is the sub-list for extension extendee
-	0,  // [0:72] is the sub-list for field type_name
+	54, // 15: quorate.v1.RangeRequest.read:type_name -> quorate.v1.ReadOptions
+	55, // 16: quorate.v1.RangeResponse.header:type_name -> quorate.v1.Header
+	56, // 17: quorate.v1.RangeResponse.kvs:type_name -> quorate.v1.KeyValue
+	54, // 18: quorate.v1.ListRequest.read:type_name -> quorate.v1.ReadOptions
+	55, // 19: quorate.v1.ListResponse.header:type_name -> quorate.v1.Header
+	50, // 20: quorate.v1.ListResponse.children:type_name -> quorate.v1.ListResponse.Child
+	54, // 21: quorate.v1.HistoryRequest.read:type_name -> quorate.v1.ReadOptions
+	55, // 22: quorate.v1.HistoryResponse.header:type_name -> quorate.v1.Header
+	51, // 23: quorate.v1.HistoryResponse.versions:type_name -> quorate.v1.HistoryResponse.Version
+	54, // 24: quorate.v1.LogRequest.read:type_name -> quorate.v1.ReadOptions
+	55, // 25: quorate.v1.LogResponse.header:type_name -> quorate.v1.Header
+	53, // 26: quorate.v1.LogResponse.entries:type_name -> quorate.v1.LogResponse.Entry
+	54, // 27: quorate.v1.StatRequest.read:type_name -> quorate.v1.ReadOptions
+	55, // 28: quorate.v1.StatResponse.header:type_name -> quorate.v1.Header
+	56, // 29: quorate.v1.StatResponse.kv:type_name -> quorate.v1.KeyValue
+	24, // 30: quorate.v1.StatResponse.directory:type_name -> quorate.v1.Directory
+	3,  // 31: quorate.v1.Compare.relation:type_name -> quorate.v1.Compare.Relation
+	57, // 32: quorate.v1.TxnRequest.id:type_name -> quorate.v1.WriteId
+	25, // 33: quorate.v1.TxnRequest.compares:type_name -> quorate.v1.Compare
+	27, // 34: quorate.v1.TxnRequest.then:type_name -> quorate.v1.TxnOp
+	27, // 35: quorate.v1.TxnRequest.otherwise:type_name -> quorate.v1.TxnOp
+	54, // 36: quorate.v1.TxnRequest.read:type_name -> quorate.v1.ReadOptions
+	8,  // 37: quorate.v1.TxnRequest.fence:type_name -> quorate.v1.Fence
+	5,  // 38: quorate.v1.TxnOp.get:type_name -> quorate.v1.GetRequest
+	13, // 39: quorate.v1.TxnOp.range:type_name -> quorate.v1.RangeRequest
+	9,  // 40: quorate.v1.TxnOp.put:type_name -> quorate.v1.PutRequest
+	11, // 41: quorate.v1.TxnOp.delete:type_name -> quorate.v1.DeleteRequest
+	26, // 42: quorate.v1.TxnOp.txn:type_name -> quorate.v1.TxnRequest
+	55, // 43: quorate.v1.TxnResponse.header:type_name -> quorate.v1.Header
+	29, // 44: quorate.v1.TxnResponse.responses:type_name -> quorate.v1.TxnOpResponse
+	6,  // 45: quorate.v1.TxnOpResponse.get:type_name -> quorate.v1.GetResponse
+	14, // 46: quorate.v1.TxnOpResponse.range:type_name -> quorate.v1.RangeResponse
+	10, // 47: quorate.v1.TxnOpResponse.put:type_name -> quorate.v1.PutResponse
+	12, // 48: quorate.v1.TxnOpResponse.delete:type_name -> quorate.v1.DeleteResponse
+	28, // 49: quorate.v1.TxnOpResponse.txn:type_name -> quorate.v1.TxnResponse
+	57, // 50: quorate.v1.CopyRequest.id:type_name -> quorate.v1.WriteId
+	55, // 51: quorate.v1.CopyResponse.header:type_name -> quorate.v1.Header
+	57, // 52: quorate.v1.MoveRequest.id:type_name -> quorate.v1.WriteId
+	55, // 53: quorate.v1.MoveResponse.header:type_name -> quorate.v1.Header
+	57, // 54: quorate.v1.CompactRequest.id:type_name -> quorate.v1.WriteId
+	55, // 55: quorate.v1.CompactResponse.header:type_name -> quorate.v1.Header
+	37, // 56: quorate.v1.Node.access:type_name -> quorate.v1.AccessEntry
+	57, // 57: quorate.v1.ImportNodesRequest.id:type_name -> quorate.v1.WriteId
+	36, // 58: quorate.v1.ImportNodesRequest.nodes:type_name -> quorate.v1.Node
+	55, // 59: quorate.v1.ImportNodesResponse.header:type_name -> quorate.v1.Header
+	55, // 60: quorate.v1.ListNodesResponse.header:type_name -> quorate.v1.Header
+	36, // 61: quorate.v1.ListNodesResponse.nodes:type_name -> quorate.v1.Node
+	54, // 62: quorate.v1.InspectRequest.read:type_name -> quorate.v1.ReadOptions
+	55, // 63: quorate.v1.InspectResponse.header:type_name -> quorate.v1.Header
+	44, // 64: quorate.v1.InspectResponse.keys:type_name -> quorate.v1.InspectedKey
+	56, // 65: quorate.v1.InspectedKey.kv:type_name -> quorate.v1.KeyValue
+	45, // 66: quorate.v1.InspectedKey.details:type_name -> quorate.v1.KeyDetail
+	46, // 67: quorate.v1.InspectedKey.owner:type_name -> quorate.v1.KeyOwner
+	4,  // 68: quorate.v1.KeyOwner.kind:type_name -> quorate.v1.KeyOwner.Kind
+	57, // 69: quorate.v1.ApplyRequest.id:type_name -> quorate.v1.WriteId
+	48, // 70: quorate.v1.ApplyRequest.edits:type_name -> quorate.v1.KeyEdit
+	7,  // 71: quorate.v1.KeyEdit.expect:type_name -> quorate.v1.Expect
+	55, // 72: quorate.v1.ApplyResponse.header:type_name -> quorate.v1.Header
+	56, // 73: quorate.v1.ListResponse.Child.kv:type_name -> quorate.v1.KeyValue
+	56, // 74: quorate.v1.HistoryResponse.Version.kv:type_name -> quorate.v1.KeyValue
+	19, // 75: quorate.v1.HistoryResponse.Version.author:type_name -> quorate.v1.Author
+	2,  // 76: quorate.v1.LogResponse.Change.kind:type_name -> quorate.v1.LogResponse.Change.Kind
+	19, // 77: quorate.v1.LogResponse.Entry.author:type_name -> quorate.v1.Author
+	52, // 78: quorate.v1.LogResponse.Entry.changes:type_name -> quorate.v1.LogResponse.Change
+	5,  // 79: quorate.v1.Kv.Get:input_type -> quorate.v1.GetRequest
+	9,  // 80: quorate.v1.Kv.Put:input_type -> quorate.v1.PutRequest
+	11, // 81: quorate.v1.Kv.Delete:input_type -> quorate.v1.DeleteRequest
+	13, // 82: quorate.v1.Kv.Range:input_type -> quorate.v1.RangeRequest
+	15, // 83: quorate.v1.Kv.List:input_type -> quorate.v1.ListRequest
+	22, // 84: quorate.v1.Kv.Stat:input_type -> quorate.v1.StatRequest
+	26, // 85: quorate.v1.Kv.Txn:input_type -> quorate.v1.TxnRequest
+	30, // 86: quorate.v1.Kv.Copy:input_type -> quorate.v1.CopyRequest
+	32, // 87: quorate.v1.Kv.Move:input_type -> quorate.v1.MoveRequest
+	17, // 88: quorate.v1.Kv.History:input_type -> quorate.v1.HistoryRequest
+	20, // 89: quorate.v1.Kv.Log:input_type -> quorate.v1.LogRequest
+	34, // 90: quorate.v1.Kv.Compact:input_type -> quorate.v1.CompactRequest
+	38, // 91: quorate.v1.Kv.ImportNodes:input_type -> quorate.v1.ImportNodesRequest
+	40, // 92: quorate.v1.Kv.ListNodes:input_type -> quorate.v1.ListNodesRequest
+	42, // 93: quorate.v1.Kv.Inspect:input_type -> quorate.v1.InspectRequest
+	47, // 94: quorate.v1.Kv.Apply:input_type -> quorate.v1.ApplyRequest
+	6,  // 95: quorate.v1.Kv.Get:output_type -> quorate.v1.GetResponse
+	10, // 96: quorate.v1.Kv.Put:output_type -> quorate.v1.PutResponse
+	12, // 97: quorate.v1.Kv.Delete:output_type -> quorate.v1.DeleteResponse
+	14, // 98: quorate.v1.Kv.Range:output_type -> quorate.v1.RangeResponse
+	16, // 99: quorate.v1.Kv.List:output_type -> quorate.v1.ListResponse
+	23, // 100: quorate.v1.Kv.Stat:output_type -> quorate.v1.StatResponse
+	28, // 101: quorate.v1.Kv.Txn:output_type -> quorate.v1.TxnResponse
+	31, // 102: quorate.v1.Kv.Copy:output_type -> quorate.v1.CopyResponse
+	33, // 103: quorate.v1.Kv.Move:output_type -> quorate.v1.MoveResponse
+	18, // 104: quorate.v1.Kv.History:output_type -> quorate.v1.HistoryResponse
+	21, // 105: quorate.v1.Kv.Log:output_type -> quorate.v1.LogResponse
+	35, // 106: quorate.v1.Kv.Compact:output_type -> quorate.v1.CompactResponse
+	39, // 107: quorate.v1.Kv.ImportNodes:output_type -> quorate.v1.ImportNodesResponse
+	41, // 108: quorate.v1.Kv.ListNodes:output_type -> quorate.v1.ListNodesResponse
+	43, // 109: quorate.v1.Kv.Inspect:output_type -> quorate.v1.InspectResponse
+	49, // 110: quorate.v1.Kv.Apply:output_type -> quorate.v1.ApplyResponse
+	95, // [95:111] is the sub-list for method output_type
+	79, // [79:95] is the sub-list for method input_type
+	79, // [79:79] is the sub-list for extension type_name
+	79, // [79:79] is the sub-list for extension extendee
+	0,  // [0:79] is the sub-list for field type_name
 }
 
 func init() { file_quorate_v1_kv_proto_init() }
@@ -4271,8 +4812,8 @@ func file_quorate_v1_kv_proto_init() {
 		(*PutRequest_KeepLease)(nil),
 	}
 	file_quorate_v1_kv_proto_msgTypes[5].OneofWrappers = []any{}
-	file_quorate_v1_kv_proto_msgTypes[15].OneofWrappers = []any{}
-	file_quorate_v1_kv_proto_msgTypes[17].OneofWrappers = []any{
+	file_quorate_v1_kv_proto_msgTypes[18].OneofWrappers = []any{}
+	file_quorate_v1_kv_proto_msgTypes[20].OneofWrappers = []any{
 		(*Compare_Version)(nil),
 		(*Compare_CreateRevision)(nil),
 		(*Compare_ModRevision)(nil),
@@ -4280,24 +4821,24 @@ func file_quorate_v1_kv_proto_init() {
 		(*Compare_Value)(nil),
 		(*Compare_Exists)(nil),
 	}
-	file_quorate_v1_kv_proto_msgTypes[19].OneofWrappers = []any{
+	file_quorate_v1_kv_proto_msgTypes[22].OneofWrappers = []any{
 		(*TxnOp_Get)(nil),
 		(*TxnOp_Range)(nil),
 		(*TxnOp_Put)(nil),
 		(*TxnOp_Delete)(nil),
 		(*TxnOp_Txn)(nil),
 	}
-	file_quorate_v1_kv_proto_msgTypes[21].OneofWrappers = []any{
+	file_quorate_v1_kv_proto_msgTypes[24].OneofWrappers = []any{
 		(*TxnOpResponse_Get)(nil),
 		(*TxnOpResponse_Range)(nil),
 		(*TxnOpResponse_Put)(nil),
 		(*TxnOpResponse_Delete)(nil),
 		(*TxnOpResponse_Txn)(nil),
 	}
-	file_quorate_v1_kv_proto_msgTypes[28].OneofWrappers = []any{}
-	file_quorate_v1_kv_proto_msgTypes[36].OneofWrappers = []any{}
-	file_quorate_v1_kv_proto_msgTypes[40].OneofWrappers = []any{}
-	file_quorate_v1_kv_proto_msgTypes[42].OneofWrappers = []any{}
+	file_quorate_v1_kv_proto_msgTypes[31].OneofWrappers = []any{}
+	file_quorate_v1_kv_proto_msgTypes[39].OneofWrappers = []any{}
+	file_quorate_v1_kv_proto_msgTypes[43].OneofWrappers = []any{}
+	file_quorate_v1_kv_proto_msgTypes[45].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		TypeRegistry: &types,
@@ -4305,8 +4846,8 @@ func file_quorate_v1_kv_proto_init() {
 			FileRegistry:  &files,
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quorate_v1_kv_proto_rawDesc), len(file_quorate_v1_kv_proto_rawDesc)),
-			NumEnums:      4,
-			NumMessages:   44,
+			NumEnums:      5,
+			NumMessages:   49,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -33,6 +33,7 @@ const (
 	Kv_Copy_FullMethodName        = "/quorate.v1.Kv/Copy"
 	Kv_Move_FullMethodName        = "/quorate.v1.Kv/Move"
 	Kv_History_FullMethodName     = "/quorate.v1.Kv/History"
+	Kv_Log_FullMethodName         = "/quorate.v1.Kv/Log"
 	Kv_Compact_FullMethodName     = "/quorate.v1.Kv/Compact"
 	Kv_ImportNodes_FullMethodName = "/quorate.v1.Kv/ImportNodes"
 	Kv_ListNodes_FullMethodName   = "/quorate.v1.Kv/ListNodes"
@@ -64,6 +65,8 @@ type KvClient interface {
 	Move(ctx context.Context, in *MoveRequest, opts ...grpc.CallOption) (*MoveResponse, error)
 	// Lists the versions of a key that are not compacted, the newest first, with its deletions.
 	History(ctx context.Context, in *HistoryRequest, opts ...grpc.CallOption) (*HistoryResponse, error)
+	// Lists the revisions that have changed a subtree and are not compacted, the newest first, with their authors.
+	Log(ctx context.Context, in *LogRequest, opts ...grpc.CallOption) (*LogResponse, error)
 	// Removes history before a revision.
 	Compact(ctx context.Context, in *CompactRequest, opts ...grpc.CallOption) (*CompactResponse, error)
 	// Creates or replaces nodes of the ZooKeeper port with all their metadata, in one revision. It needs the role `root`.
@@ -185,6 +188,16 @@ func (c *kvClient) History(ctx context.Context, in *HistoryRequest, opts ...grpc
 	return out, nil
 }
 
+func (c *kvClient) Log(ctx context.Context, in *LogRequest, opts ...grpc.CallOption) (*LogResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(LogResponse)
+	err := c.cc.Invoke(ctx, Kv_Log_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *kvClient) Compact(ctx context.Context, in *CompactRequest, opts ...grpc.CallOption) (*CompactResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(CompactResponse)
@@ -259,6 +272,8 @@ type KvServer interface {
 	Move(context.Context, *MoveRequest) (*MoveResponse, error)
 	// Lists the versions of a key that are not compacted, the newest first, with its deletions.
 	History(context.Context, *HistoryRequest) (*HistoryResponse, error)
+	// Lists the revisions that have changed a subtree and are not compacted, the newest first, with their authors.
+	Log(context.Context, *LogRequest) (*LogResponse, error)
 	// Removes history before a revision.
 	Compact(context.Context, *CompactRequest) (*CompactResponse, error)
 	// Creates or replaces nodes of the ZooKeeper port with all their metadata, in one revision. It needs the role `root`.
@@ -309,6 +324,9 @@ func (UnimplementedKvServer) Move(context.Context, *MoveRequest) (*MoveResponse,
 }
 func (UnimplementedKvServer) History(context.Context, *HistoryRequest) (*HistoryResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method History not implemented")
+}
+func (UnimplementedKvServer) Log(context.Context, *LogRequest) (*LogResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Log not implemented")
 }
 func (UnimplementedKvServer) Compact(context.Context, *CompactRequest) (*CompactResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Compact not implemented")
@@ -526,6 +544,24 @@ func _Kv_History_Handler(srv interface{}, ctx context.Context, dec func(interfac
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Kv_Log_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LogRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KvServer).Log(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Kv_Log_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KvServer).Log(ctx, req.(*LogRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Kv_Compact_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(CompactRequest)
 	if err := dec(in); err != nil {
@@ -662,6 +698,10 @@ var Kv_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "History",
 			Handler:    _Kv_History_Handler,
+		},
+		{
+			MethodName: "Log",
+			Handler:    _Kv_Log_Handler,
 		},
 		{
 			MethodName: "Compact",

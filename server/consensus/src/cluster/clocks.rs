@@ -77,7 +77,7 @@ impl Consensus {
             {
                 // The command changes nothing. Its batch has the time.
                 let command = Command::SetStateVersion(applied.state_version);
-                let envelope = Envelope { request: None, principal: Principal::Cluster, command };
+                let envelope = Envelope::new(None, Principal::Cluster, command);
                 if self.submit_in_term(term, envelope, due::default()).await.is_ok() {
                     tracing::warn!(
                         was_unix_ms = applied.stamp_ms,

@@ -148,7 +148,7 @@ impl Consensus {
         let Some(version) = limits.into_iter().min().filter(|version| *version > in_force) else { return Ok(in_force) };
         *proposed = version.max(before);
         let command = Command::SetStateVersion(version);
-        let envelope = Envelope { request: None, principal: Principal::Cluster, command };
+        let envelope = Envelope::new(None, Principal::Cluster, command);
         let done = self.submit_in_term(term, envelope, Instant::now() + PROPOSE_MAX).await;
         if done.as_ref().is_err_and(|error| error.happened() == Happened::No) {
             *proposed = before;

@@ -177,7 +177,7 @@ fn a_rise_is_noted_before_the_log_has_it() {
     let open = std::sync::Arc::new(DataDir::open(dir.path(), "a").unwrap());
     let log = MemberLog::of_member(open.clone()).unwrap();
     let append = |index, command| {
-        let envelope = encode_envelope(&Envelope { request: None, principal: Principal::Cluster, command });
+        let envelope = encode_envelope(&Envelope::new(None, Principal::Cluster, command));
         let batch = encode_batch(1, &[envelope]);
         let entry = Entry { log_id: log_id(1, index), payload: EntryPayload::Normal(EncodedBatch(batch)) };
         log.write(&[LogOp::Append { index, entry: crate::log::codec::encode_entry(&entry) }], true)

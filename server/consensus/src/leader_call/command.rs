@@ -10,7 +10,7 @@ use quorate_base::error::{ConsensusError, Happened};
 use quorate_state::codec::{decode_envelope, encode_envelope};
 use quorate_state::command::{Command, Envelope, Put, TxnOp};
 use quorate_state::nodes::Step;
-use quorate_state::versions::since;
+use quorate_state::versions;
 
 use crate::shares::Party;
 
@@ -47,13 +47,14 @@ impl fmt::Debug for EncodedCommand {
 
 impl EncodedCommand {
     pub fn new(envelope: &Envelope) -> Self {
-        Self::of(encode_envelope(envelope), envelope)
+        Self::of(encode_envelope(envelope), envelope, versions::of_envelope(envelope))
     }
 
-    /// Checks a command that another member sent.
+    /// Checks a command that another member sent. Its author does not count for the state version. The sender has applied
+    /// that version, maybe before this leader, and a plain write must not fail for that.
     pub fn received(envelope: Bytes) -> Result<Self, ConsensusError> {
         match decode_envelope(&envelope) {
-            Ok(decoded) => Ok(Self::of(envelope, &decoded)),
+            Ok(decoded) => Ok(Self::of(envelope, &decoded, versions::since(&decoded.command))),
             Err(error) => Err(ConsensusError::MemberFailed {
                 reason: format!("it leads and cannot read the command ({error}); does it run an older program?"),
                 happened: Happened::No,
@@ -61,12 +62,12 @@ impl EncodedCommand {
         }
     }
 
-    fn of(encoded: Bytes, decoded: &Envelope) -> Self {
+    fn of(encoded: Bytes, decoded: &Envelope, state_version: u32) -> Self {
         Self {
             envelope: encoded,
             grows: grows(&decoded.command),
             is_vital: false,
-            state_version: since(&decoded.command),
+            state_version,
             has_request_id: decoded.request.is_some(),
             may_wait: false,
             may_join: matches!(
@@ -117,9 +118,17 @@ fn op_grows(op: &TxnOp) -> bool {
 #[cfg(test)]
 mod tests {
     use quorate_proto::Key;
-    use quorate_state::command::{Command, Delete, Expect, Principal, Span};
+    use quorate_state::command::{Author, Command, Delete, Expect, Principal, Span};
 
     use super::*;
+
+    #[test]
+    fn an_author_needs_its_state_version_at_the_sender_but_not_at_a_leader_that_lags() {
+        let plain = Envelope::new(None, Principal::Nobody, Command::LeaseCheckpoint(Vec::new()));
+        let sent = EncodedCommand::new(&Envelope { author: Some(Author::default()), ..plain });
+        assert_eq!(sent.state_version, versions::AUTHORS);
+        assert_eq!(EncodedCommand::received(sent.envelope).unwrap().state_version, versions::FIRST);
+    }
 
     #[test]
     fn a_command_that_cannot_be_decoded_is_refused_before_it_reaches_the_log() {
@@ -131,7 +140,7 @@ mod tests {
             return_previous: false,
             limit: None,
         };
-        let envelope = Envelope { request: None, principal: Principal::default(), command: Command::Delete(delete) };
+        let envelope = Envelope::new(None, Principal::default(), Command::Delete(delete));
         let encoded = EncodedCommand::new(&envelope).envelope;
         assert!(EncodedCommand::received(encoded.clone()).is_ok());
         for cut in 0..encoded.len() {

@@ -72,7 +72,7 @@ impl Default for GuardThreads {
 impl KeepAliveGuard {
     pub(super) fn encode(&self) -> Bytes {
         let command = Command::Txn(Txn { compares: self.compares.clone(), ..Txn::default() });
-        encode_envelope(&Envelope { request: None, principal: self.who.clone(), command })
+        encode_envelope(&Envelope::new(None, self.who.clone(), command))
     }
 
     pub(super) fn decode(bytes: &Bytes) -> Option<Self> {
@@ -185,7 +185,7 @@ impl Consensus {
         deadline: Instant,
     ) -> Result<(), ConsensusError> {
         let command = Command::LeaseCheckpoint(checkpoints);
-        let envelope = encode_envelope(&Envelope { request: None, principal: Principal::Cluster, command });
+        let envelope = encode_envelope(&Envelope::new(None, Principal::Cluster, command));
         let batch = EncodedBatch(encode_batch(self.parts.tasks.wall_ms(), &[envelope]));
         let (responder, committed, _applied) = ProgressResponder::new();
         let commit = async {

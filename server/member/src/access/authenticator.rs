@@ -289,7 +289,7 @@ impl Authenticator {
         }
         let (member, public_key) = own;
         let command = Command::Accounts(AccountChange::SessionKey { member, public_key: Some(public_key) });
-        let envelope = Envelope { request: None, principal: Principal::Cluster, command };
+        let envelope = Envelope::new(None, Principal::Cluster, command);
         self.consensus.submit(envelope, deadline).await?.outcome.result?;
         Ok(())
     }

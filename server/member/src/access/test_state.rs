@@ -29,7 +29,7 @@ impl TestState {
 
     fn run(&mut self, command: Command) {
         self.index += 1;
-        let commands = vec![Envelope { request: None, principal: Principal::Cluster, command }];
+        let commands = vec![Envelope::new(None, Principal::Cluster, command)];
         let position = LogPosition { term: 1, index: self.index };
         let entry = Entry { position, payload: Payload::Batch(Batch { stamp_ms: 1, commands }) };
         let applied = self.machine.apply(&[entry]).unwrap();

@@ -41,7 +41,7 @@ use quorate_base::runtime::due;
 use quorate_base::telemetry::metrics::{Histogram, HistogramTimer, Metrics};
 use quorate_proto::Revision;
 use quorate_proto::v1::Header;
-use quorate_state::command::Principal;
+use quorate_state::command::{Author, Principal};
 use tokio::time::Instant;
 use tonic::Code;
 
@@ -57,6 +57,8 @@ pub struct Call {
     deadline: Instant,
     /// `None`: the member itself makes the call.
     meter: Option<Arc<Meter>>,
+    /// `None`: the author of its writes follows from `who` and `meter`.
+    author: Option<Arc<Author>>,
     /// Its writes may wait briefly for another write, so that both share one log entry.
     may_wait: bool,
     /// Its writes report health or release a lock.
@@ -72,7 +74,8 @@ impl Member {
 
 impl Call {
     pub(crate) fn new(member: &Arc<Member>, who: Principal, meter: Option<Arc<Meter>>) -> Self {
-        Self { member: Arc::clone(member), who, deadline: due::default(), meter, may_wait: false, is_vital: false }
+        let (member, deadline) = (Arc::clone(member), due::default());
+        Self { member, who, deadline, meter, author: None, may_wait: false, is_vital: false }
     }
 
     pub fn member(&self) -> &Arc<Member> {
@@ -133,9 +136,22 @@ impl Call {
         if code == Code::Ok { meter.succeeded() } else { meter.failed(code, message) }
     }
 
-    /// The same call with the rights of the member. The audit log still names the client's connection.
+    /// The same call with the rights of the member. The audit log and the history still name the client.
     pub(crate) fn of_cluster(self) -> Self {
-        Self { who: Principal::Cluster, ..self }
+        Self { author: Some(Arc::new(self.author())), who: Principal::Cluster, ..self }
+    }
+
+    /// The same call with a note for the revisions that it makes. Its writes then need state version 8.
+    #[must_use]
+    pub fn with_note(self, note: String) -> Self {
+        if note.is_empty() { self } else { Self { author: Some(Arc::new(Author { note, ..self.author() })), ..self } }
+    }
+
+    fn author(&self) -> Author {
+        self.author.as_deref().cloned().unwrap_or_else(|| {
+            let address = self.meter().and_then(|meter| meter.address()).map(|from| from.ip().to_canonical());
+            Author { address, ..Author::of(self.who.clone()) }
+        })
     }
 
     /// The same call for writes that report health or release a lock. The quota does not refuse them, because clients

@@ -101,7 +101,7 @@ impl Call {
             return Ok(());
         }
         let command = Command::Refused(Fingerprint::of(&envelope.command));
-        let stand_in = Envelope { request: envelope.request, principal: envelope.principal.clone(), command };
+        let stand_in = Envelope::new(envelope.request, envelope.principal.clone(), command);
         match self.send_to_leader(stand_in).await {
             Ok(_) => Ok(()),
             Err(RequestError::Rejected(Rejection::Access(AccessError::Denied(_)))) => Err(refused.into()),

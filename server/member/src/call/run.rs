@@ -85,7 +85,7 @@ async fn run(
             run.send(std::mem::take(&mut part)).await;
             bytes = 0;
         }
-        let envelope = Envelope { request: Some(minted.nth(offset)), principal: call.who.clone(), command };
+        let envelope = call.envelope(Some(minted.nth(offset)), command);
         let prepared = run.prepare(call.until(end), envelope, offset).await;
         let write = prepared.map(|write| {
             bytes += write.encoded.envelope.len();

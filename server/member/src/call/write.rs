@@ -5,6 +5,7 @@
 //! - A single write is no run, because leaders of older releases know no runs.
 //! - Once an attempt may have happened, no failure is answered as "did not happen".
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +18,7 @@ use quorate_proto::{Key, LeaseId};
 use quorate_state::command::{Command, Envelope, Principal, Put, RequestId, Txn, TxnOp};
 use quorate_state::nodes::{LONG_STEPS_MAX, Step};
 use quorate_state::outcome::{AccessError, Done, Outcome, Rejection};
+use quorate_state::versions;
 use tokio::time::Instant;
 
 use crate::access::meter::{OpenStep, PendingWrite, first_keys};
@@ -126,7 +128,8 @@ impl Call {
         let write = async {
             self.read_checked(Needs::Command(Box::new(asked)), Weight::Light, |_| Ok(())).await?;
             let _timed = self.timed(|metrics| &metrics.write_seconds);
-            self.member.own_call().until(self.deadline).write_decided(sent).await
+            let own = Self { author: Some(Arc::new(self.author())), ..self.member.own_call() };
+            own.until(self.deadline).write_decided(sent).await
         };
         let written = write.await;
         self.end_write(pending, written.as_ref());
@@ -169,9 +172,17 @@ impl Call {
         command: Command,
         attempt: Attempt,
     ) -> Result<Written, RequestError> {
-        let envelope = Envelope { request, principal: self.who.clone(), command };
+        let envelope = self.envelope(request, command);
         self.authorise(&envelope, attempt).await?;
         self.send_to_leader(envelope).await
+    }
+
+    /// Before state version 8, an address is left out. A note is never dropped, so its write is refused then.
+    pub(super) fn envelope(&self, request: Option<RequestId>, command: Command) -> Envelope {
+        let author = self.author();
+        let is_in_force = || self.member.consensus.applied_now().state_version >= versions::AUTHORS;
+        let is_sent = !author.note.is_empty() || (author.who != Principal::Cluster && is_in_force());
+        Envelope { request, principal: self.who.clone(), author: is_sent.then_some(author), command }
     }
 
     pub(super) async fn send_to_leader(&self, envelope: Envelope) -> Result<Written, RequestError> {

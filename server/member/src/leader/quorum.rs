@@ -63,7 +63,7 @@ impl Quorum for Consensus {
         command: Command,
         deadline: Instant,
     ) -> BoxFuture<'_, Result<Committed, ConsensusError>> {
-        let envelope = Envelope { request: None, principal: Principal::Cluster, command };
+        let envelope = Envelope::new(None, Principal::Cluster, command);
         Box::pin(self.submit_in_term(term, envelope, deadline))
     }
 }

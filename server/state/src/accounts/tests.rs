@@ -77,7 +77,7 @@ fn machine(changes: Vec<AccountChange>) -> Machine<MemoryStore> {
     let mut machine = Machine::open(MemoryStore::new()).unwrap();
     let commands = std::iter::once(Command::SetStateVersion(3)).chain(changes.into_iter().map(Command::Accounts));
     for (command, index) in commands.zip(1..) {
-        let commands = vec![Envelope { request: None, principal: Principal::Cluster, command }];
+        let commands = vec![Envelope::new(None, Principal::Cluster, command)];
         let payload = Payload::Batch(Batch { stamp_ms: 1, commands });
         let applied = machine.apply(&[Entry { position: LogPosition { term: 1, index }, payload }]).unwrap();
         assert!(applied[0].outcomes[0].result.is_ok(), "{applied:?}");

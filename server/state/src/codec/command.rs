@@ -13,6 +13,7 @@ use quorate_proto::{ClientId, Revision};
 
 use super::accounts::{read_api_token_id, read_change};
 use super::attributes::read_edit;
+use super::authors::read_author;
 use super::nodes::{read_lease_claim, read_nodes};
 use super::varint::{DecodeError, Reader, Writer};
 use crate::command::{
@@ -27,10 +28,15 @@ const DEPTH_MAX: usize = 32;
 
 pub fn encode_envelope(envelope: &Envelope) -> Bytes {
     let mut out = Writer::with_capacity(64);
-    out.option(envelope.request, |out, request| {
-        out.fixed(request.client.get()).u64(request.sequence).u64(request.lowest_unacknowledged).u64(request.seen_index)
-    });
-    out.principal(&envelope.principal).command(&envelope.command).finish().into()
+    out.flags(&[envelope.request.is_some(), envelope.author.is_some()]);
+    if let Some(RequestId { client, sequence, lowest_unacknowledged, seen_index }) = envelope.request {
+        out.fixed(client.get()).u64(sequence).u64(lowest_unacknowledged).u64(seen_index);
+    }
+    out.principal(&envelope.principal);
+    if let Some(author) = &envelope.author {
+        out.author(author);
+    }
+    out.command(&envelope.command).finish().into()
 }
 
 pub fn decode_envelope(bytes: &Bytes) -> Result<Envelope, DecodeError> {
@@ -55,18 +61,22 @@ pub fn decode_batch(bytes: &Bytes) -> Result<Batch, DecodeError> {
 }
 
 fn read_envelope(mut reader: Reader<'_>) -> Result<Envelope, DecodeError> {
-    let request = reader.option(|reader| {
-        Ok(RequestId {
-            client: ClientId::new(reader.fixed()?).ok_or(DecodeError::Invalid("a client of id 0"))?,
-            sequence: reader.u64()?,
-            lowest_unacknowledged: reader.u64()?,
-            seen_index: reader.u64()?,
-        })
-    })?;
+    let [has_request, has_author] = read_flags(&mut reader)?;
+    let request = has_request.then(|| read_request_id(&mut reader)).transpose()?;
     let principal = read_principal(&mut reader)?;
+    let author = has_author.then(|| read_author(&mut reader)).transpose()?;
     let command = read_command(&mut reader)?;
     reader.end()?;
-    Ok(Envelope { request, principal, command })
+    Ok(Envelope { request, principal, author, command })
+}
+
+fn read_request_id(reader: &mut Reader<'_>) -> Result<RequestId, DecodeError> {
+    Ok(RequestId {
+        client: ClientId::new(reader.fixed()?).ok_or(DecodeError::Invalid("a client of id 0"))?,
+        sequence: reader.u64()?,
+        lowest_unacknowledged: reader.u64()?,
+        seen_index: reader.u64()?,
+    })
 }
 
 /// Added to a relation: [`Compare::empty_as_missing`].
@@ -75,7 +85,7 @@ const EMPTY_AS_MISSING: u8 = 4;
 impl Writer {
     /// Writes the name of a user and its auth revision. Other principals have an empty name, and then a kind. So no
     /// user is mistaken for another principal, whatever its name. Older programs read the kinds 0 and 1 too.
-    fn principal(&mut self, principal: &Principal) -> &mut Self {
+    pub(super) fn principal(&mut self, principal: &Principal) -> &mut Self {
         match principal {
             Principal::User { name, auth_revision } if !name.is_empty() => {
                 self.bytes(name.as_bytes()).u64(*auth_revision)
@@ -223,7 +233,7 @@ impl Writer {
     }
 }
 
-fn read_principal(reader: &mut Reader<'_>) -> Result<Principal, DecodeError> {
+pub(super) fn read_principal(reader: &mut Reader<'_>) -> Result<Principal, DecodeError> {
     let (name, number) = (reader.string()?, reader.u64()?);
     Ok(match number {
         auth_revision if !name.is_empty() => Principal::User { name, auth_revision },

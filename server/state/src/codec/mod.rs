@@ -6,6 +6,7 @@
 
 pub(crate) mod accounts;
 mod attributes;
+pub(crate) mod authors;
 mod command;
 mod describe;
 pub(crate) mod keys;

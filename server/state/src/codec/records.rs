@@ -27,6 +27,9 @@ const NODES_FORMAT: u8 = 2;
 /// From state version 6 on: the format of a directory with a listing revision.
 const LISTING_FORMAT: u8 = 3;
 
+/// From state version 8 on: the format of a change record with authors.
+const AUTHORS_FORMAT: u8 = 2;
+
 /// The format of the whole store. A program that does not know it refuses to open the store.
 pub(crate) const STORE_FORMAT: u32 = 1;
 
@@ -186,6 +189,8 @@ pub(crate) fn read_lease(bytes: &[u8]) -> Result<LeaseRecord, DecodeError> {
 /// Value of `r`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct ChangeRecord {
+    /// Encoded by `authors`. Empty if no revision has one.
+    pub(crate) authors: Vec<u8>,
     /// The changes of each revision, from the first revision on.
     pub(crate) revisions: Vec<Vec<ChangeEntry>>,
     /// The commands with a request id, in order.
@@ -222,7 +227,12 @@ pub(crate) struct RequestEntry {
 impl ChangeRecord {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Writer::with_capacity(64 * (self.revisions.len() + 2 * self.requests.len()));
-        out.byte(FORMAT).list(&self.revisions, |out, changes| {
+        if self.authors.is_empty() {
+            out.byte(FORMAT);
+        } else {
+            out.byte(AUTHORS_FORMAT).bytes(&self.authors);
+        }
+        out.list(&self.revisions, |out, changes| {
             out.list(changes, |out, change| {
                 out.byte(change.kind as u8).bytes(change.key.as_bytes()).revision(change.previous)
             })
@@ -234,8 +244,7 @@ impl ChangeRecord {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut reader = Reader::new(bytes);
-        reader.format("r", FORMAT)?;
+        let (authors, mut reader) = split_authors(bytes)?;
         let revisions = reader.list(|reader| reader.list(ChangeEntry::read))?;
         let requests = reader.list(|reader| {
             Ok(RequestEntry {
@@ -246,7 +255,17 @@ impl ChangeRecord {
             })
         })?;
         reader.end()?;
-        Ok(Self { revisions, requests })
+        Ok(Self { authors: authors.to_vec(), revisions, requests })
+    }
+}
+
+/// The encoded authors of a value of `r`, and a reader of its rest.
+pub(crate) fn split_authors(bytes: &[u8]) -> Result<(&[u8], Reader<'_>), DecodeError> {
+    let mut reader = Reader::new(bytes);
+    match reader.byte()? {
+        FORMAT => Ok((&[], reader)),
+        AUTHORS_FORMAT => Ok((reader.slice()?, reader)),
+        found => Err(DecodeError::UnknownFormat { what: "r", found, known: AUTHORS_FORMAT }),
     }
 }
 
@@ -285,8 +304,7 @@ pub(crate) fn visit_changes(
     first: Revision,
     mut visit: impl FnMut(Revision, u64, ChangeRef<'_>) -> bool,
 ) -> Result<(), DecodeError> {
-    let mut reader = Reader::new(bytes);
-    reader.format("r", FORMAT)?;
+    let (_, mut reader) = split_authors(bytes)?;
     let mut revision = first;
     for _ in 0..reader.count()? {
         for position in 0..reader.u64()? {

@@ -63,7 +63,7 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 fn envelope(command: Command) -> Envelope {
-    Envelope { request: None, principal: Principal::default(), command }
+    Envelope::new(None, Principal::default(), command)
 }
 
 #[track_caller]
@@ -147,7 +147,7 @@ fn golden_changes_of_accounts() {
 #[test]
 fn golden_principals() {
     let user = |name: &str, auth_revision| Principal::User { name: name.into(), auth_revision };
-    let sent_by = |principal| Envelope { request: None, principal, command: Command::Scrub };
+    let sent_by = |principal| Envelope::new(None, principal, Command::Scrub);
     for (principal, bytes) in [
         (Principal::Nobody, "0000"),
         (Principal::Cluster, "0001"),
@@ -198,6 +198,7 @@ fn golden_batch() {
     let first = Envelope {
         request: Some(request),
         principal,
+        author: None,
         command: Command::Compact { revision: Revision(1), only_forward: false },
     };
     let second = envelope(Command::SetStateVersion(1));
@@ -329,7 +330,8 @@ fn golden_records() {
     let change = records::ChangeEntry { kind: records::ChangeTag::LeaseEnded, key: key("k"), previous: Revision(2) };
     let answer = Bytes::from_static(&[1, 1, 5, 0, 0]);
     let request = records::RequestEntry { client: ClientId::new(1).unwrap(), sequence: 2, lowest: 1, answer };
-    let record = records::ChangeRecord { revisions: vec![vec![change], vec![]], requests: vec![request] };
+    let record =
+        records::ChangeRecord { authors: vec![], revisions: vec![vec![change], vec![]], requests: vec![request] };
     assert_eq!(hex(&record.encode()), "0102 0102016b02 00 01 0000000000000001 02 01 050101050000".replace(' ', ""));
     let at = LogPosition { term: 1, index: 300 };
     let head = records::Head {

@@ -25,7 +25,7 @@ pub struct History {
 impl History {
     /// Inserts an entry with commands of the cluster before the entry at `at`, or before the last one.
     fn with_entry(mut self, at: usize, commands: Vec<Command>) -> Self {
-        let envelope = |command| Envelope { request: None, principal: Principal::Cluster, command };
+        let envelope = |command| Envelope::new(None, Principal::Cluster, command);
         let payload = Payload::Batch(Batch { stamp_ms: 0, commands: commands.into_iter().map(envelope).collect() });
         let at = at.min(self.entries.len() - 1);
         let position = self.entries[at].position;
@@ -312,7 +312,7 @@ fn request() -> impl Strategy<Value = RequestId> {
 
 fn payload(commands: impl Strategy<Value = Command> + 'static) -> impl Strategy<Value = Payload> {
     let envelope = (option::weighted(0.3, request()), principal(), commands)
-        .prop_map(|(request, principal, command)| Envelope { request, principal, command });
+        .prop_map(|(request, principal, command)| Envelope::new(request, principal, command));
     prop_oneof![
         1 => Just(Payload::Blank),
         1 => any::<u8>().prop_map(|byte| Payload::Membership(Bytes::from(vec![byte]))),

@@ -32,7 +32,7 @@ impl Keys {
     fn run(&self, command: Command) -> Result<Done, Rejection> {
         let mut machine = Machine::open(&self.0).unwrap();
         let position = LogPosition { term: 1, index: machine.applied().0.map_or(1, |last| last.index + 1) };
-        let sent = encode_envelope(&Envelope { request: None, principal: Principal::Cluster, command });
+        let sent = encode_envelope(&Envelope::new(None, Principal::Cluster, command));
         let payload = Payload::Batch(Batch { stamp_ms: 1, commands: vec![decode_envelope(&sent).unwrap()] });
         machine.apply(&[Entry { position, payload }]).unwrap().remove(0).outcomes.remove(0).result
     }

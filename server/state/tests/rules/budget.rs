@@ -70,7 +70,7 @@ fn put(key: &str) -> Put {
 }
 
 fn entry(index: u64, request: Option<RequestId>, commands: impl Iterator<Item = Command>) -> Entry {
-    let envelope = |command| Envelope { request, principal: Principal::default(), command };
+    let envelope = |command| Envelope::new(request, Principal::default(), command);
     let batch = Batch { stamp_ms: 1, commands: commands.map(envelope).collect() };
     Entry { position: LogPosition { term: 1, index }, payload: Payload::Batch(batch) }
 }

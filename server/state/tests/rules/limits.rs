@@ -23,7 +23,7 @@ fn nodes(steps: Vec<Step>) -> Command {
 fn run(store: &MemoryStore, stamp_ms: i64, request: Option<RequestId>, command: Command) -> Outcome {
     let mut machine = Machine::open(store).unwrap();
     let position = LogPosition { term: 1, index: machine.applied().0.map_or(1, |last| last.index + 1) };
-    let commands = vec![Envelope { request, principal: Principal::Nobody, command }];
+    let commands = vec![Envelope::new(request, Principal::Nobody, command)];
     let entry = Entry { position, payload: Payload::Batch(Batch { stamp_ms, commands }) };
     machine.apply(&[entry]).unwrap().remove(0).outcomes.remove(0)
 }

@@ -26,7 +26,7 @@ fn put(text: &str, value: &str) -> Put {
 
 fn apply(machine: &mut Machine<MemoryStore>, commands: Vec<Command>) -> Vec<Outcome> {
     let index = machine.applied().0.map_or(0, |position| position.index + 1);
-    let envelope = |command| Envelope { request: None, principal: Principal::default(), command };
+    let envelope = |command| Envelope::new(None, Principal::default(), command);
     let commands = commands.into_iter().map(envelope).collect();
     let payload = Payload::Batch(Batch { stamp_ms: 1000, commands });
     let entry = Entry { position: LogPosition { term: 1, index }, payload };

@@ -186,7 +186,7 @@ async fn use_access_control(server: &Server) {
         AccountChange::UserGrantRole { name: ROOT.into(), role: ROOT.into() },
         AccountChange::Enable,
     ] {
-        let envelope = Envelope { request: None, principal: Principal::Cluster, command: Command::Accounts(change) };
+        let envelope = Envelope::new(None, Principal::Cluster, Command::Accounts(change));
         server.consensus().submit(envelope, crate::harness::soon()).await.unwrap().outcome.result.unwrap();
     }
 }

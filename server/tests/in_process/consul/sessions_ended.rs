@@ -325,7 +325,7 @@ async fn a_session_keeps_its_keys_in_a_restored_cluster_but_is_not_renewed() {
     assert_eq!(new.ask("PUT", &format!("session/renew/{id}"), Value::Null).await.0, 404);
     assert_eq!(new.ask("GET", "kv/a", Value::Null).await.1, held);
     let command = Command::LeaseRevoke { leases: vec![lease_of(id)], cause: LeaseEnd::Expired };
-    let envelope = Envelope { request: None, principal: Principal::Cluster, command };
+    let envelope = Envelope::new(None, Principal::Cluster, command);
     server.consensus().submit(envelope, crate::harness::soon()).await.unwrap();
     let wait = format!("kv/a?wait=1m&index={}", held[0]["ModifyIndex"]);
     assert_eq!(new.ask("GET", &wait, Value::Null).await.0, 404);

@@ -143,7 +143,7 @@ impl TestCluster {
         let Some(version) = self.options.state_version else { return };
         if !self.options.over_sockets {
             let command = Command::SetStateVersion(version);
-            let raise = Envelope { request: None, principal: Principal::Cluster, command };
+            let raise = Envelope::new(None, Principal::Cluster, command);
             until("the state version is raised", || leader.consensus.submit(raise.clone(), soon())).await;
         }
         self.until_state_version(version).await;

@@ -103,7 +103,7 @@ pub fn put(key: &str, value: &str, request: Option<RequestId>) -> Envelope {
 }
 
 pub fn without_request_id(command: Command) -> Envelope {
-    Envelope { request: None, principal: Principal::default(), command }
+    Envelope::new(None, Principal::default(), command)
 }
 
 /// The id of a request whose client has acknowledged no answer yet.

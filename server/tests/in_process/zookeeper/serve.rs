@@ -94,7 +94,7 @@ async fn secure(server: &Server) -> String {
         AccountChange::TokenAdd { id, token },
         AccountChange::Enable,
     ] {
-        let envelope = Envelope { request: None, principal: Principal::Cluster, command: Command::Accounts(change) };
+        let envelope = Envelope::new(None, Principal::Cluster, Command::Accounts(change));
         server.consensus().submit(envelope, crate::harness::soon()).await.unwrap().outcome.result.unwrap();
     }
     text

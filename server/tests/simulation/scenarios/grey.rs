@@ -167,7 +167,7 @@ fn idle_write(bytes: usize) -> Command {
 }
 
 pub(super) async fn submit(at: &Consensus, command: Command, patience: Duration) -> bool {
-    let envelope = Envelope { request: None, principal: Principal::Cluster, command };
+    let envelope = Envelope::new(None, Principal::Cluster, command);
     at.submit(envelope, Instant::now() + patience).await.is_ok()
 }
 

@@ -19,14 +19,16 @@ class AccessEntry(_message.Message):
     def __init__(self, permissions: _Optional[int] = ..., scheme: _Optional[str] = ..., id: _Optional[str] = ...) -> None: ...
 
 class ApplyRequest(_message.Message):
-    __slots__ = ["dry_run", "edits", "id"]
+    __slots__ = ["dry_run", "edits", "id", "note"]
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
     EDITS_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
+    NOTE_FIELD_NUMBER: _ClassVar[int]
     dry_run: bool
     edits: _containers.RepeatedCompositeFieldContainer[KeyEdit]
     id: _common_pb2.WriteId
-    def __init__(self, id: _Optional[_Union[_common_pb2.WriteId, _Mapping]] = ..., edits: _Optional[_Iterable[_Union[KeyEdit, _Mapping]]] = ..., dry_run: bool = ...) -> None: ...
+    note: str
+    def __init__(self, id: _Optional[_Union[_common_pb2.WriteId, _Mapping]] = ..., edits: _Optional[_Iterable[_Union[KeyEdit, _Mapping]]] = ..., dry_run: bool = ..., note: _Optional[str] = ...) -> None: ...
 
 class ApplyResponse(_message.Message):
     __slots__ = ["header", "log_index"]
@@ -35,6 +37,22 @@ class ApplyResponse(_message.Message):
     header: _common_pb2.Header
     log_index: int
     def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., log_index: _Optional[int] = ...) -> None: ...
+
+class Author(_message.Message):
+    __slots__ = ["address", "cluster", "made_unix_ms", "note", "token_id", "user"]
+    ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_FIELD_NUMBER: _ClassVar[int]
+    MADE_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    NOTE_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_ID_FIELD_NUMBER: _ClassVar[int]
+    USER_FIELD_NUMBER: _ClassVar[int]
+    address: str
+    cluster: bool
+    made_unix_ms: int
+    note: str
+    token_id: int
+    user: str
+    def __init__(self, user: _Optional[str] = ..., token_id: _Optional[int] = ..., cluster: bool = ..., address: _Optional[str] = ..., note: _Optional[str] = ..., made_unix_ms: _Optional[int] = ...) -> None: ...
 
 class CompactRequest(_message.Message):
     __slots__ = ["id", "revision"]
@@ -83,15 +101,17 @@ class Compare(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., to_end: bool = ..., relation: _Optional[_Union[Compare.Relation, str]] = ..., version: _Optional[int] = ..., create_revision: _Optional[int] = ..., mod_revision: _Optional[int] = ..., lease_id: _Optional[int] = ..., value: _Optional[bytes] = ..., exists: bool = ...) -> None: ...
 
 class CopyRequest(_message.Message):
-    __slots__ = ["id", "keep_leases", "to"]
+    __slots__ = ["id", "keep_leases", "note", "to"]
     FROM_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     KEEP_LEASES_FIELD_NUMBER: _ClassVar[int]
+    NOTE_FIELD_NUMBER: _ClassVar[int]
     TO_FIELD_NUMBER: _ClassVar[int]
     id: _common_pb2.WriteId
     keep_leases: bool
+    note: str
     to: str
-    def __init__(self, id: _Optional[_Union[_common_pb2.WriteId, _Mapping]] = ..., to: _Optional[str] = ..., keep_leases: bool = ..., **kwargs) -> None: ...
+    def __init__(self, id: _Optional[_Union[_common_pb2.WriteId, _Mapping]] = ..., to: _Optional[str] = ..., keep_leases: bool = ..., note: _Optional[str] = ..., **kwargs) -> None: ...
 
 class CopyResponse(_message.Message):
     __slots__ = ["copied", "header", "log_index"]
@@ -104,7 +124,7 @@ class CopyResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., copied: _Optional[int] = ..., log_index: _Optional[int] = ...) -> None: ...
 
 class DeleteRequest(_message.Message):
-    __slots__ = ["end", "expect", "fence", "id", "key", "must_be_empty", "return_previous", "scope"]
+    __slots__ = ["end", "expect", "fence", "id", "key", "must_be_empty", "note", "return_previous", "scope"]
     class Scope(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = []
     END_FIELD_NUMBER: _ClassVar[int]
@@ -114,6 +134,7 @@ class DeleteRequest(_message.Message):
     KEY: DeleteRequest.Scope
     KEY_FIELD_NUMBER: _ClassVar[int]
     MUST_BE_EMPTY_FIELD_NUMBER: _ClassVar[int]
+    NOTE_FIELD_NUMBER: _ClassVar[int]
     RANGE: DeleteRequest.Scope
     RETURN_PREVIOUS_FIELD_NUMBER: _ClassVar[int]
     SCOPE_FIELD_NUMBER: _ClassVar[int]
@@ -124,9 +145,10 @@ class DeleteRequest(_message.Message):
     id: _common_pb2.WriteId
     key: bytes
     must_be_empty: bool
+    note: str
     return_previous: bool
     scope: DeleteRequest.Scope
-    def __init__(self, id: _Optional[_Union[_common_pb2.WriteId, _Mapping]] = ..., key: _Optional[bytes] = ..., scope: _Optional[_Union[DeleteRequest.Scope, str]] = ..., end: _Optional[bytes] = ..., expect: _Optional[_Union[Expect, _Mapping]] = ..., must_be_empty: bool = ..., return_previous: bool = ..., fence: _Optional[_Union[Fence, _Mapping]] = ...) -> None: ...
+    def __init__(self, id: _Optional[_Union[_common_pb2.WriteId, _Mapping]] = ..., key: _Optional[bytes] = ..., scope: _Optional[_Union[DeleteRequest.Scope, str]] = ..., end: _Optional[bytes] = ..., expect: _Optional[_Union[Expect, _Mapping]] = ..., must_be_empty: bool = ..., return_previous: bool = ..., fence: _Optional[_Union[Fence, _Mapping]] = ..., note: _Optional[str] = ...) -> None: ...
 
 class DeleteResponse(_message.Message):
     __slots__ = ["deleted", "header", "log_index", "previous", "replayed"]
@@ -205,14 +227,16 @@ class HistoryRequest(_message.Message):
 class HistoryResponse(_message.Message):
     __slots__ = ["compact_revision", "header", "more", "versions"]
     class Version(_message.Message):
-        __slots__ = ["deleted", "kv", "value_bytes"]
+        __slots__ = ["author", "deleted", "kv", "value_bytes"]
+        AUTHOR_FIELD_NUMBER: _ClassVar[int]
         DELETED_FIELD_NUMBER: _ClassVar[int]
         KV_FIELD_NUMBER: _ClassVar[int]
         VALUE_BYTES_FIELD_NUMBER: _ClassVar[int]
+        author: Author
         deleted: bool
         kv: _common_pb2.KeyValue
         value_bytes: int
-        def __init__(self, kv: _Optional[_Union[_common_pb2.KeyValue, _Mapping]] = ..., deleted: bool = ..., value_bytes: _Optional[int] = ...) -> None: ...
+        def __init__(self, kv: _Optional[_Union[_common_pb2.KeyValue, _Mapping]] = ..., deleted: bool = ..., value_bytes: _Optional[int] = ..., author: _Optional[_Union[Author, _Mapping]] = ...) -> None: ...
     COMPACT_REVISION_FIELD_NUMBER: _ClassVar[int]
     HEADER_FIELD_NUMBER: _ClassVar[int]
     MORE_FIELD_NUMBER: _ClassVar[int]
@@ -393,16 +417,69 @@ class ListResponse(_message.Message):
     next_cursor: bytes
     def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., children: _Optional[_Iterable[_Union[ListResponse.Child, _Mapping]]] = ..., next_cursor: _Optional[bytes] = ...) -> None: ...
 
+class LogRequest(_message.Message):
+    __slots__ = ["before_revision", "key", "limit", "prefix", "read"]
+    BEFORE_REVISION_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    READ_FIELD_NUMBER: _ClassVar[int]
+    before_revision: int
+    key: bytes
+    limit: int
+    prefix: bool
+    read: _common_pb2.ReadOptions
+    def __init__(self, key: _Optional[bytes] = ..., prefix: bool = ..., before_revision: _Optional[int] = ..., limit: _Optional[int] = ..., read: _Optional[_Union[_common_pb2.ReadOptions, _Mapping]] = ...) -> None: ...
+
+class LogResponse(_message.Message):
+    __slots__ = ["compact_revision", "entries", "header", "next_before_revision"]
+    class Change(_message.Message):
+        __slots__ = ["key", "kind"]
+        class Kind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+            __slots__ = []
+        CHANGED: LogResponse.Change.Kind
+        CREATED: LogResponse.Change.Kind
+        DELETED: LogResponse.Change.Kind
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        KIND_FIELD_NUMBER: _ClassVar[int]
+        KIND_UNSPECIFIED: LogResponse.Change.Kind
+        LEASE_ENDED: LogResponse.Change.Kind
+        key: bytes
+        kind: LogResponse.Change.Kind
+        def __init__(self, key: _Optional[bytes] = ..., kind: _Optional[_Union[LogResponse.Change.Kind, str]] = ...) -> None: ...
+    class Entry(_message.Message):
+        __slots__ = ["author", "change_count", "changes", "revision"]
+        AUTHOR_FIELD_NUMBER: _ClassVar[int]
+        CHANGES_FIELD_NUMBER: _ClassVar[int]
+        CHANGE_COUNT_FIELD_NUMBER: _ClassVar[int]
+        REVISION_FIELD_NUMBER: _ClassVar[int]
+        author: Author
+        change_count: int
+        changes: _containers.RepeatedCompositeFieldContainer[LogResponse.Change]
+        revision: int
+        def __init__(self, revision: _Optional[int] = ..., author: _Optional[_Union[Author, _Mapping]] = ..., changes: _Optional[_Iterable[_Union[LogResponse.Change, _Mapping]]] = ..., change_count: _Optional[int] = ...) -> None: ...
+    COMPACT_REVISION_FIELD_NUMBER: _ClassVar[int]
+    ENTRIES_FIELD_NUMBER: _ClassVar[int]
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    NEXT_BEFORE_REVISION_FIELD_NUMBER: _ClassVar[int]
+    compact_revision: int
+    entries: _containers.RepeatedCompositeFieldContainer[LogResponse.Entry]
+    header: _common_pb2.Header
+    next_before_revision: int
+    def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., entries: _Optional[_Iterable[_Union[LogResponse.Entry, _Mapping]]] = ..., next_before_revision: _Optional[int] = ..., compact_revision: _Optional[int] = ...) -> None: ...
+
 class MoveRequest(_message.Message):
-    __slots__ = ["id", "keep_leases", "to"]
+    __slots__ = ["id", "keep_leases", "note", "to"]
     FROM_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     KEEP_LEASES_FIELD_NUMBER: _ClassVar[int]
+    NOTE_FIELD_NUMBER: _ClassVar[int]
     TO_FIELD_NUMBER: _ClassVar[int]
     id: _common_pb2.WriteId
     keep_leases: bool
+    note: str
     to: str
-    def __init__(self, id: _Optional[_Union[_common_pb2.WriteId, _Mapping]] = ..., to: _Optional[str] = ..., keep_leases: bool = ..., **kwargs) -> None: ...
+    def __init__(self, id: _Optional[_Union[_common_pb2.WriteId, _Mapping]] = ..., to: _Optional[str] = ..., keep_leases: bool = ..., note: _Optional[str] = ..., **kwargs) -> None: ...
 
 class MoveResponse(_message.Message):
     __slots__ = ["header", "log_index", "moved"]
@@ -437,7 +514,7 @@ class Node(_message.Message):
     def __init__(self, path: _Optional[str] = ..., data: _Optional[bytes] = ..., access: _Optional[_Iterable[_Union[AccessEntry, _Mapping]]] = ..., version: _Optional[int] = ..., access_version: _Optional[int] = ..., created_unix_ms: _Optional[int] = ..., modified_unix_ms: _Optional[int] = ..., children_created: _Optional[int] = ..., lease_id: _Optional[int] = ...) -> None: ...
 
 class PutRequest(_message.Message):
-    __slots__ = ["expect", "fence", "id", "keep_lease", "key", "lease_id", "must_have_parent", "return_previous", "sequential", "ttl_ms", "value"]
+    __slots__ = ["expect", "fence", "id", "keep_lease", "key", "lease_id", "must_have_parent", "note", "return_previous", "sequential", "ttl_ms", "value"]
     EXPECT_FIELD_NUMBER: _ClassVar[int]
     FENCE_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
@@ -445,6 +522,7 @@ class PutRequest(_message.Message):
     KEY_FIELD_NUMBER: _ClassVar[int]
     LEASE_ID_FIELD_NUMBER: _ClassVar[int]
     MUST_HAVE_PARENT_FIELD_NUMBER: _ClassVar[int]
+    NOTE_FIELD_NUMBER: _ClassVar[int]
     RETURN_PREVIOUS_FIELD_NUMBER: _ClassVar[int]
     SEQUENTIAL_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
@@ -456,11 +534,12 @@ class PutRequest(_message.Message):
     key: bytes
     lease_id: int
     must_have_parent: bool
+    note: str
     return_previous: bool
     sequential: bool
     ttl_ms: int
     value: bytes
-    def __init__(self, id: _Optional[_Union[_common_pb2.WriteId, _Mapping]] = ..., key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., lease_id: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., keep_lease: bool = ..., expect: _Optional[_Union[Expect, _Mapping]] = ..., return_previous: bool = ..., must_have_parent: bool = ..., sequential: bool = ..., fence: _Optional[_Union[Fence, _Mapping]] = ...) -> None: ...
+    def __init__(self, id: _Optional[_Union[_common_pb2.WriteId, _Mapping]] = ..., key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., lease_id: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., keep_lease: bool = ..., expect: _Optional[_Union[Expect, _Mapping]] = ..., return_previous: bool = ..., must_have_parent: bool = ..., sequential: bool = ..., fence: _Optional[_Union[Fence, _Mapping]] = ..., note: _Optional[str] = ...) -> None: ...
 
 class PutResponse(_message.Message):
     __slots__ = ["header", "key", "lease_id", "log_index", "previous", "replayed"]
@@ -563,20 +642,22 @@ class TxnOpResponse(_message.Message):
     def __init__(self, get: _Optional[_Union[GetResponse, _Mapping]] = ..., range: _Optional[_Union[RangeResponse, _Mapping]] = ..., put: _Optional[_Union[PutResponse, _Mapping]] = ..., delete: _Optional[_Union[DeleteResponse, _Mapping]] = ..., txn: _Optional[_Union[TxnResponse, _Mapping]] = ...) -> None: ...
 
 class TxnRequest(_message.Message):
-    __slots__ = ["compares", "fence", "id", "otherwise", "read", "then"]
+    __slots__ = ["compares", "fence", "id", "note", "otherwise", "read", "then"]
     COMPARES_FIELD_NUMBER: _ClassVar[int]
     FENCE_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
+    NOTE_FIELD_NUMBER: _ClassVar[int]
     OTHERWISE_FIELD_NUMBER: _ClassVar[int]
     READ_FIELD_NUMBER: _ClassVar[int]
     THEN_FIELD_NUMBER: _ClassVar[int]
     compares: _containers.RepeatedCompositeFieldContainer[Compare]
     fence: Fence
     id: _common_pb2.WriteId
+    note: str
     otherwise: _containers.RepeatedCompositeFieldContainer[TxnOp]
     read: _common_pb2.ReadOptions
     then: _containers.RepeatedCompositeFieldContainer[TxnOp]
-    def __init__(self, id: _Optional[_Union[_common_pb2.WriteId, _Mapping]] = ..., compares: _Optional[_Iterable[_Union[Compare, _Mapping]]] = ..., then: _Optional[_Iterable[_Union[TxnOp, _Mapping]]] = ..., otherwise: _Optional[_Iterable[_Union[TxnOp, _Mapping]]] = ..., read: _Optional[_Union[_common_pb2.ReadOptions, _Mapping]] = ..., fence: _Optional[_Union[Fence, _Mapping]] = ...) -> None: ...
+    def __init__(self, id: _Optional[_Union[_common_pb2.WriteId, _Mapping]] = ..., compares: _Optional[_Iterable[_Union[Compare, _Mapping]]] = ..., then: _Optional[_Iterable[_Union[TxnOp, _Mapping]]] = ..., otherwise: _Optional[_Iterable[_Union[TxnOp, _Mapping]]] = ..., read: _Optional[_Union[_common_pb2.ReadOptions, _Mapping]] = ..., fence: _Optional[_Union[Fence, _Mapping]] = ..., note: _Optional[str] = ...) -> None: ...
 
 class TxnResponse(_message.Message):
     __slots__ = ["header", "log_index", "replayed", "responses", "succeeded"]

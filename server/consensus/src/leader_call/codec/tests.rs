@@ -71,8 +71,7 @@ fn a_change_of_membership_needs_a_known_kind_and_a_member() {
 
 #[test]
 fn a_run_and_its_outcomes_keep_their_order() {
-    let command =
-        |version| Envelope { request: None, principal: Principal::Nobody, command: Command::SetStateVersion(version) };
+    let command = |version| Envelope::new(None, Principal::Nobody, Command::SetStateVersion(version));
     let run = LeaderCall::WriteAll([2, 3].map(|version| EncodedCommand::new(&command(version))).into());
     let Request::Run(mut sent) = encode_call(&run) else { panic!("no run") };
     assert_eq!(encode_call(&decode_call(Some(Request::Run(sent.clone()))).unwrap()), Request::Run(sent.clone()));

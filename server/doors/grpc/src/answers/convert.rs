@@ -2,11 +2,42 @@
 
 use quorate_member::MemberRecord;
 use quorate_proto::{Key, LeaseId, Revision, v1};
-use quorate_state::command::{RangeQuery, Span, Txn, TxnOp};
+use quorate_state::change_log::{Authorship, LoggedChange, LoggedRevision};
+use quorate_state::command::{Principal, RangeQuery, Span, Txn, TxnOp};
 use quorate_state::outcome::{Change, ChangeKind, DeleteDone, KeyValue, Meta, PutDone, RangeDone, TxnDone, TxnResult};
 
 pub fn key_value(kv: KeyValue) -> v1::KeyValue {
     v1::KeyValue { value: kv.value, ..meta(kv.key, &kv.meta) }
+}
+
+pub fn author(Authorship { author, stamp_ms }: Authorship) -> v1::Author {
+    let address = author.address.map(|address| address.to_string()).unwrap_or_default();
+    let nobody = v1::Author { address, note: author.note, made_unix_ms: stamp_ms, ..Default::default() };
+    match author.who {
+        Principal::Nobody => nobody,
+        Principal::User { name, .. } => v1::Author { user: name, ..nobody },
+        Principal::ApiToken(id) => v1::Author { token_id: id.get(), ..nobody },
+        Principal::Cluster => v1::Author { cluster: true, ..nobody },
+    }
+}
+
+pub fn log_entry(logged: LoggedRevision) -> v1::log_response::Entry {
+    use v1::log_response::change::Kind;
+    let change = |(key, change): (Key, LoggedChange)| {
+        let kind = match change {
+            LoggedChange::Created => Kind::Created,
+            LoggedChange::Changed => Kind::Changed,
+            LoggedChange::Deleted => Kind::Deleted,
+            LoggedChange::LeaseEnded => Kind::LeaseEnded,
+        };
+        v1::log_response::Change { key: key.into_bytes(), kind: kind.into() }
+    };
+    v1::log_response::Entry {
+        revision: logged.revision.get(),
+        author: logged.authorship.map(author),
+        changes: logged.changes.into_iter().map(change).collect(),
+        change_count: count(logged.change_count as u64),
+    }
 }
 
 /// A key without its value.

@@ -31,7 +31,7 @@ use routes::{ROUTES, Route, Shape};
 
 pub const PACKAGE: &str = "quorate.v1";
 /// Names in a query that choose a route or a scope, and are no fields.
-const FLAGS: [&str; 5] = ["watch", "recursive", "list", "raw", "history"];
+const FLAGS: [&str; 6] = ["watch", "recursive", "list", "raw", "history", "log"];
 
 /// The values of the `{names}` in a path.
 type Segments = Vec<(&'static str, Bytes)>;
@@ -45,7 +45,8 @@ pub async fn serve(gateway: &Gateway, path: &str, head: &Parts, body: Body) -> R
         flag.is_none()
     });
     let verb = if head.method == Method::HEAD { "GET" } else { head.method.as_str() };
-    if verb == "GET" && (path == "keys" || path.starts_with("keys/") && path.ends_with('/')) {
+    let ends_with_slash = path == "keys" || path.starts_with("keys/") && path.ends_with('/');
+    if verb == "GET" && ends_with_slash && !flags.contains(&"log") {
         flags.push(if flags.contains(&"watch") || flags.contains(&"recursive") { "recursive" } else { "list" });
     }
     let mut verbs = Vec::new();

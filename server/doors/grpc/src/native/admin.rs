@@ -21,7 +21,7 @@ use crate::answers::errors::{Refusal, Result};
 use crate::{Reply, ReplyStream};
 
 /// `StatusResponse.api_level` says what each level has.
-const API_LEVEL: u32 = 2;
+const API_LEVEL: u32 = 3;
 
 pub struct AdminService;
 

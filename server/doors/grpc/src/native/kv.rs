@@ -23,6 +23,7 @@ use crate::requests::{validate, validate_txn};
 pub struct KvService;
 
 pub async fn put(call: Call, mut request: v1::PutRequest) -> Result<v1::PutResponse> {
+    let call = call.with_note(validate::note(&mut request.note)?);
     let id = validate::request_id(request.id.as_ref())?;
     let fence = validate::fence(request.fence.take())?;
     let put = validate::put(request)?;
@@ -36,6 +37,7 @@ pub async fn put(call: Call, mut request: v1::PutRequest) -> Result<v1::PutRespo
 }
 
 pub async fn delete(call: Call, mut request: v1::DeleteRequest) -> Result<v1::DeleteResponse> {
+    let call = call.with_note(validate::note(&mut request.note)?);
     let id = validate::request_id(request.id.as_ref())?;
     let fence = validate::fence(request.fence.take())?;
     let delete = validate::delete(request)?;
@@ -50,6 +52,7 @@ pub async fn delete(call: Call, mut request: v1::DeleteRequest) -> Result<v1::De
 
 /// A transaction that only reads also goes through the log. This makes it linearizable.
 pub async fn txn(call: Call, mut request: v1::TxnRequest) -> Result<v1::TxnResponse> {
+    let call = call.with_note(validate::note(&mut request.note)?);
     let id = validate::request_id(request.id.as_ref())?;
     if let Some(read) = request.read.filter(|read| read.min_revision != 0) {
         call.wait_until_fresh(Freshness { min_revision: read.min_revision, ..Freshness::LOCAL }).await?;
@@ -71,14 +74,16 @@ fn write_fenced(call: &Call, id: Option<RequestId>, fence: Fence, op: TxnOp) -> 
     Box::pin(async move { Ok(call.write_fenced(id, fence, op).await?) })
 }
 
-async fn copy(call: Call, request: v1::CopyRequest) -> Result<v1::CopyResponse> {
+async fn copy(call: Call, mut request: v1::CopyRequest) -> Result<v1::CopyResponse> {
+    let call = call.with_note(validate::note(&mut request.note)?);
     let id = validate::request_id(request.id.as_ref())?;
     let command = validate::copy(request.from, request.to, request.keep_leases, false)?;
     let (header, copied, log_index) = copy_tree(&call, id, command).await?;
     Ok(v1::CopyResponse { header, copied, log_index })
 }
 
-async fn move_tree(call: Call, request: v1::MoveRequest) -> Result<v1::MoveResponse> {
+async fn move_tree(call: Call, mut request: v1::MoveRequest) -> Result<v1::MoveResponse> {
+    let call = call.with_note(validate::note(&mut request.note)?);
     let id = validate::request_id(request.id.as_ref())?;
     let command = validate::copy(request.from, request.to, request.keep_leases, true)?;
     let (header, moved, log_index) = copy_tree(&call, id, command).await?;
@@ -125,6 +130,10 @@ impl Kv for KvService {
 
     async fn history(&self, request: Request<v1::HistoryRequest>) -> Reply<v1::HistoryResponse> {
         unary(request, reads::history).await
+    }
+
+    async fn log(&self, request: Request<v1::LogRequest>) -> Reply<v1::LogResponse> {
+        unary(request, reads::log).await
     }
 
     async fn stat(&self, request: Request<v1::StatRequest>) -> Reply<v1::StatResponse> {

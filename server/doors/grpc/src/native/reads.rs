@@ -9,6 +9,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use quorate_member::{Call, Needs, StoreView, Weight};
 use quorate_proto::{Key, Path, Revision, v1};
+use quorate_state::change_log::LogQuery;
 use quorate_state::command::Span;
 use quorate_state::view::{Child, ListQuery, ReadError};
 
@@ -22,6 +23,8 @@ use crate::requests::validate;
 const LIGHT_MAX: usize = 100;
 /// If values are wanted, this many children are read at a time.
 const CHILDREN_STEP: usize = 256;
+/// The room in a page for the author of a version.
+const AUTHOR_BYTES: usize = 300;
 
 pub async fn get(call: Call, request: v1::GetRequest) -> Result<v1::GetResponse> {
     let key = Key::new(request.key)?;
@@ -170,7 +173,7 @@ pub async fn history(call: Call, request: v1::HistoryRequest) -> Result<v1::Hist
         let mut bytes = 0;
         view.versions(&key, before, |revision, kv| {
             let value_bytes = kv.as_ref().map_or(0, |kv| kv.value.len());
-            bytes += key.as_bytes().len() + if request.keys_only { 0 } else { value_bytes };
+            bytes += AUTHOR_BYTES + key.as_bytes().len() + if request.keys_only { 0 } else { value_bytes };
             page.more = page.versions.len() >= limit || bytes > ANSWER_BYTES_MAX && !page.versions.is_empty();
             if page.more {
                 return false;
@@ -185,12 +188,41 @@ pub async fn history(call: Call, request: v1::HistoryRequest) -> Result<v1::Hist
                 kv: Some(kv),
                 deleted,
                 value_bytes: value_bytes as u64,
+                author: None,
             });
             true
         })?;
+        for version in &mut page.versions {
+            let revision = Revision(version.kv.as_ref().map_or(0, |kv| kv.mod_revision));
+            version.author = view.authorship(revision)?.map(convert::author);
+        }
         Ok((page, view.revision()))
     };
     let (page, revision) =
         call.read_answer(request.read.into(), needs, Weight::Heavy, read, |(page, _)| page.encoded_len()).await?;
     Ok(v1::HistoryResponse { header: Some(call.header(revision)), ..page })
+}
+
+/// The revisions that have changed a subtree, the newest first.
+pub async fn log(call: Call, request: v1::LogRequest) -> Result<v1::LogResponse> {
+    let query = LogQuery {
+        span: validate::logged_span(request.key, request.prefix)?,
+        before: validate::at_revision(request.before_revision)?,
+        limit: validate::page(request.limit)?,
+        bytes_max: ANSWER_BYTES_MAX,
+    };
+    let needs = Needs::Keys(query.span.clone());
+    let read = move |view: &StoreView<'_>| {
+        let page = view.log(&query)?;
+        let page = v1::LogResponse {
+            header: None,
+            entries: page.revisions.into_iter().map(convert::log_entry).collect(),
+            next_before_revision: page.next.unwrap_or_default().get(),
+            compact_revision: view.compact_revision().get(),
+        };
+        Ok((page, view.revision()))
+    };
+    let (page, revision) =
+        call.read_answer(request.read.into(), needs, Weight::Heavy, read, |(page, _)| page.encoded_len()).await?;
+    Ok(v1::LogResponse { header: Some(call.header(revision)), ..page })
 }

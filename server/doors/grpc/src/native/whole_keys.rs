@@ -90,24 +90,25 @@ fn owner(owner: &KeyOwner) -> v1::KeyOwner {
     v1::KeyOwner { kind: kind.into(), description: owner.to_string(), never_copied, never_moved }
 }
 
-pub async fn apply(call: Call, request: v1::ApplyRequest) -> Result<v1::ApplyResponse> {
+pub async fn apply(call: Call, mut request: v1::ApplyRequest) -> Result<v1::ApplyResponse> {
+    let note = validate::note(&mut request.note)?;
     let id = validate::request_id(request.id.as_ref())?;
     if request.edits.len() > EDITS_MAX {
         return Err(Refusal::too_large(format!("the request has more than {EDITS_MAX} edits; split it")));
     }
     let edits = request.edits.into_iter().map(edit).collect::<Result<Vec<_>>>()?;
     if request.dry_run {
-        return dry_run(&call, edits).await;
+        return dry_run(&call, edits, if note.is_empty() { versions::ATTRIBUTES } else { versions::AUTHORS }).await;
     }
-    let written = call.write(id, Command::Edit(edits)).await?;
+    let written = call.with_note(note).write(id, Command::Edit(edits)).await?;
     let Done::Edit = written.done else { return Err(unexpected_outcome(&written.done)) };
     Ok(v1::ApplyResponse { header: Some(written.header), log_index: written.log_index })
 }
 
-async fn dry_run(call: &Call, edits: Vec<KeyEdit>) -> Result<v1::ApplyResponse> {
+async fn dry_run(call: &Call, edits: Vec<KeyEdit>, state_version: u32) -> Result<v1::ApplyResponse> {
     let command = Box::new(Command::Edit(edits.clone()));
     call.check_sizes(&command)?;
-    call.until_state_version(versions::ATTRIBUTES, VERSION_PATIENCE).await?;
+    call.until_state_version(state_version, VERSION_PATIENCE).await?;
     let read = call.read(Freshness::LINEARIZABLE, Needs::Command(command), Weight::Heavy, move |view| {
         Ok((view.try_edits(&edits)?, view.revision(), view.log_index()))
     });

@@ -8,13 +8,36 @@ use bytes::Bytes;
 use quorate_member::locks::Fence;
 use quorate_member::new_lease_id;
 use quorate_proto::{ClientId, Key, LeaseId, Path, Revision, v1};
-use quorate_state::command::{Command, CopyTree, Delete, Expect, Owner, Put, RangeQuery, Refine, RequestId, Span};
+use quorate_state::command::{
+    Author, Command, CopyTree, Delete, Expect, Owner, Put, RangeQuery, Refine, RequestId, Span,
+};
 
 use super::limits::{ANSWER_BYTES_MAX, CHANGES_MAX, PAGE_DEFAULT, PAGE_MAX, TTL_MS_MAX, TTL_MS_MIN};
 use crate::answers::errors::{Refusal, Result};
 
 /// `/` and twenty digits, which a sequential put adds to its directory.
 const SEQUENCE_BYTES: usize = 21;
+
+/// Takes the note out of a write.
+pub fn note(note: &mut String) -> Result<String> {
+    let (bytes, bytes_max) = (note.len(), Author::NOTE_BYTES_MAX);
+    if bytes > bytes_max {
+        return Err(Refusal::invalid(format!(
+            "the note has {bytes} bytes, at most {bytes_max} are allowed; shorten it"
+        )));
+    }
+    Ok(std::mem::take(note))
+}
+
+/// The keys whose changes `Log` lists.
+pub fn logged_span(key: Bytes, is_prefix: bool) -> Result<Span> {
+    if is_prefix || key.ends_with(b"/") {
+        let end = Key::prefix_end(&key).unwrap_or_default();
+        return bounds(key, end);
+    }
+    let key = Key::new(key)?;
+    Ok(Path::of(&key).map_or(Span::Key(key), Span::Subtree))
+}
 
 /// The id of a write, if the client has set one.
 pub fn request_id(id: Option<&v1::WriteId>) -> Result<Option<RequestId>> {

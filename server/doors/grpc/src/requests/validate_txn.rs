@@ -55,18 +55,21 @@ impl Bound<'_> {
     fn op(&mut self, op: v1::TxnOp, depth: usize) -> Result<TxnOp> {
         use v1::txn_op::Op;
         let op = op.op.ok_or_else(|| Refusal::invalid("an operation of the transaction is empty"))?;
-        let (id, read, fence) = match &op {
-            Op::Get(op) => (false, op.read.is_some(), false),
-            Op::Range(op) => (false, op.read.is_some(), false),
-            Op::Put(op) => (op.id.is_some(), false, op.fence.is_some()),
-            Op::Delete(op) => (op.id.is_some(), false, op.fence.is_some()),
-            Op::Txn(op) => (op.id.is_some(), op.read.is_some(), op.fence.is_some()),
+        let (id, read, fence, note) = match &op {
+            Op::Get(op) => (false, op.read.is_some(), false, ""),
+            Op::Range(op) => (false, op.read.is_some(), false, ""),
+            Op::Put(op) => (op.id.is_some(), false, op.fence.is_some(), &*op.note),
+            Op::Delete(op) => (op.id.is_some(), false, op.fence.is_some(), &*op.note),
+            Op::Txn(op) => (op.id.is_some(), op.read.is_some(), op.fence.is_some(), &*op.note),
         };
         if id || read {
             return Err(Refusal::invalid("inside a transaction `id` and `read` are left out of the operations"));
         }
         if fence {
             return Err(Refusal::invalid("an operation has a `fence`; give it to the whole transaction"));
+        }
+        if !note.is_empty() {
+            return Err(Refusal::invalid("an operation has a `note`; give it to the whole transaction"));
         }
         Ok(match op {
             Op::Get(get) => TxnOp::Range(self::get(get)?),

@@ -379,5 +379,5 @@ pub fn envelope(text: &str) -> Option<Envelope> {
     let principal = sender.map_or(Principal::Nobody, |sender| self::principal(&sender));
     let command = command(&mut words)?;
     assert_eq!(words.next(), None, "words are left over in: {text}");
-    Some(Envelope { request, principal, command })
+    Some(Envelope::new(request, principal, command))
 }

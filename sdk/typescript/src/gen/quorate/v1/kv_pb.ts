@@ -17,7 +17,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file quorate/v1/kv.proto.
  */
 export const file_quorate_v1_kv: GenFile = /*@__PURE__*/
-  fileDesc("ChNxdW9yYXRlL3YxL2t2LnByb3RvEgpxdW9yYXRlLnYxIlIKCkdldFJlcXVlc3QSCwoDa2V5GAEgASgMEhAKCHJldmlzaW9uGAIgASgDEiUKBHJlYWQYAyABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zIl8KC0dldFJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEiUKAmt2GAIgASgLMhQucXVvcmF0ZS52MS5LZXlWYWx1ZUgAiAEBQgUKA19rdiJNCgZFeHBlY3QSEAoGYWJzZW50GAEgASgISAASEQoHcHJlc2VudBgCIAEoCEgAEhYKDG1vZF9yZXZpc2lvbhgDIAEoA0gAQgYKBHdoYXQiIwoFRmVuY2USCwoDa2V5GAEgASgMEg0KBXRva2VuGAIgASgDIpsCCgpQdXRSZXF1ZXN0Eh8KAmlkGAEgASgLMhMucXVvcmF0ZS52MS5Xcml0ZUlkEgsKA2tleRgCIAEoDBINCgV2YWx1ZRgDIAEoDBISCghsZWFzZV9pZBgEIAEoA0gAEhAKBnR0bF9tcxgFIAEoBEgAEhQKCmtlZXBfbGVhc2UYBiABKAhIABIiCgZleHBlY3QYByABKAsyEi5xdW9yYXRlLnYxLkV4cGVjdBIXCg9yZXR1cm5fcHJldmlvdXMYCCABKAgSGAoQbXVzdF9oYXZlX3BhcmVudBgJIAEoCBISCgpzZXF1ZW50aWFsGAogASgIEiAKBWZlbmNlGAsgASgLMhEucXVvcmF0ZS52MS5GZW5jZUIHCgVvd25lciKvAQoLUHV0UmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISCwoDa2V5GAIgASgMEisKCHByZXZpb3VzGAMgASgLMhQucXVvcmF0ZS52MS5LZXlWYWx1ZUgAiAEBEhAKCGxlYXNlX2lkGAQgASgDEhEKCWxvZ19pbmRleBgFIAEoBBIQCghyZXBsYXllZBgGIAEoCEILCglfcHJldmlvdXMimgIKDURlbGV0ZVJlcXVlc3QSHwoCaWQYASABKAsyEy5xdW9yYXRlLnYxLldyaXRlSWQSCwoDa2V5GAIgASgMEi4KBXNjb3BlGAMgASgOMh8ucXVvcmF0ZS52MS5EZWxldGVSZXF1ZXN0LlNjb3BlEgsKA2VuZBgEIAEoDBIiCgZleHBlY3QYBSABKAsyEi5xdW9yYXRlLnYxLkV4cGVjdBIVCg1tdXN0X2JlX2VtcHR5GAYgASgIEhcKD3JldHVybl9wcmV2aW91cxgHIAEoCBIgCgVmZW5jZRgIIAEoCzIRLnF1b3JhdGUudjEuRmVuY2UiKAoFU2NvcGUSBwoDS0VZEAASCwoHU1VCVFJFRRABEgkKBVJBTkdFEAIikgEKDkRlbGV0ZVJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEg8KB2RlbGV0ZWQYAiABKAMSJgoIcHJldmlvdXMYAyADKAsyFC5xdW9yYXRlLnYxLktleVZhbHVlEhEKCWxvZ19pbmRleBgEIAEoBBIQCghyZXBsYXllZBgFIAEoCCLwAQoMUmFuZ2VSZXF1ZXN0Eg0KBXN0YXJ0GAEgASgMEgsKA2VuZBgCIAEoDBIQCghyZXZpc2lvbhgDIAEoAxINCgVsaW1pdBgEIAEoDRItCgVvcmRlchgFIAEoDjIeLnF1b3JhdGUudjEuUmFuZ2VSZXF1ZXN0Lk9yZGVyEhEKCWtleXNfb25seRgGIAEoCBISCgpjb3VudF9vbmx5GAcgASgIEiUKBHJlYWQYCCABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zIiYKBU9yZGVyEg0KCUFTQ0VORElORxAAEg4KCkRFU0NFTkRJTkcQASJzCg1SYW5nZVJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEiEKA2t2cxgCIAMoCzIULnF1b3JhdGUudjEuS2V5VmFsdWUSDAoEbW9yZRgDIAEoCBINCgVjb3VudBgEIAEoAyKbAQoLTGlzdFJlcXVlc3QSDAoEcGF0aBgBIAEoCRIRCglwYWdlX3NpemUYAiABKA0SDgoGY3Vyc29yGAMgASgMEhMKC3dpdGhfdmFsdWVzGAQgASgIEhAKCHJldmlzaW9uGAUgASgDEiUKBHJlYWQYBiABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zEg0KBWFmdGVyGAcgASgJIuQBCgxMaXN0UmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISMAoIY2hpbGRyZW4YAiADKAsyHi5xdW9yYXRlLnYxLkxpc3RSZXNwb25zZS5DaGlsZBITCgtuZXh0X2N1cnNvchgDIAEoDBppCgVDaGlsZBIMCgRuYW1lGAEgASgJEg4KBmlzX2tleRgCIAEoCBIUCgxpc19kaXJlY3RvcnkYAyABKAgSJQoCa3YYBCABKAsyFC5xdW9yYXRlLnYxLktleVZhbHVlSACIAQFCBQoDX2t2In8KDkhpc3RvcnlSZXF1ZXN0EgsKA2tleRgBIAEoDBIXCg9iZWZvcmVfcmV2aXNpb24YAiABKAMSDQoFbGltaXQYAyABKA0SEQoJa2V5c19vbmx5GAQgASgIEiUKBHJlYWQYBSABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zIucBCg9IaXN0b3J5UmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISNQoIdmVyc2lvbnMYAiADKAsyIy5xdW9yYXRlLnYxLkhpc3RvcnlSZXNwb25zZS5WZXJzaW9uEgwKBG1vcmUYAyABKAgSGAoQY29tcGFjdF9yZXZpc2lvbhgEIAEoAxpRCgdWZXJzaW9uEiAKAmt2GAEgASgLMhQucXVvcmF0ZS52MS5LZXlWYWx1ZRIPCgdkZWxldGVkGAIgASgIEhMKC3ZhbHVlX2J5dGVzGAMgASgEIkIKC1N0YXRSZXF1ZXN0EgwKBHBhdGgYASABKAkSJQoEcmVhZBgCIAEoCzIXLnF1b3JhdGUudjEuUmVhZE9wdGlvbnMisgEKDFN0YXRSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIlCgJrdhgCIAEoCzIULnF1b3JhdGUudjEuS2V5VmFsdWVIAIgBARItCglkaXJlY3RvcnkYAyABKAsyFS5xdW9yYXRlLnYxLkRpcmVjdG9yeUgBiAEBEhMKC3ZhbHVlX2J5dGVzGAQgASgDQgUKA19rdkIMCgpfZGlyZWN0b3J5Ik8KCURpcmVjdG9yeRIQCghjaGlsZHJlbhgBIAEoAxIZChFjaGlsZHJlbl9yZXZpc2lvbhgCIAEoAxIVCg1uZXh0X3NlcXVlbmNlGAMgASgDIq0CCgdDb21wYXJlEgsKA2tleRgBIAEoDBIRCglyYW5nZV9lbmQYAiABKAwSDgoGdG9fZW5kGAMgASgIEi4KCHJlbGF0aW9uGAQgASgOMhwucXVvcmF0ZS52MS5Db21wYXJlLlJlbGF0aW9uEhEKB3ZlcnNpb24YBSABKANIABIZCg9jcmVhdGVfcmV2aXNpb24YBiABKANIABIWCgxtb2RfcmV2aXNpb24YByABKANIABISCghsZWFzZV9pZBgIIAEoA0gAEg8KBXZhbHVlGAkgASgMSAASEAoGZXhpc3RzGAogASgISAAiOwoIUmVsYXRpb24SCQoFRVFVQUwQABINCglOT1RfRVFVQUwQARILCgdHUkVBVEVSEAISCAoETEVTUxADQggKBnRhcmdldCLkAQoKVHhuUmVxdWVzdBIfCgJpZBgBIAEoCzITLnF1b3JhdGUudjEuV3JpdGVJZBIlCghjb21wYXJlcxgCIAMoCzITLnF1b3JhdGUudjEuQ29tcGFyZRIfCgR0aGVuGAMgAygLMhEucXVvcmF0ZS52MS5UeG5PcBIkCglvdGhlcndpc2UYBCADKAsyES5xdW9yYXRlLnYxLlR4bk9wEiUKBHJlYWQYBSABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zEiAKBWZlbmNlGAYgASgLMhEucXVvcmF0ZS52MS5GZW5jZSLaAQoFVHhuT3ASJQoDZ2V0GAEgASgLMhYucXVvcmF0ZS52MS5HZXRSZXF1ZXN0SAASKQoFcmFuZ2UYAiABKAsyGC5xdW9yYXRlLnYxLlJhbmdlUmVxdWVzdEgAEiUKA3B1dBgDIAEoCzIWLnF1b3JhdGUudjEuUHV0UmVxdWVzdEgAEisKBmRlbGV0ZRgEIAEoCzIZLnF1b3JhdGUudjEuRGVsZXRlUmVxdWVzdEgAEiUKA3R4bhgFIAEoCzIWLnF1b3JhdGUudjEuVHhuUmVxdWVzdEgAQgQKAm9wIpcBCgtUeG5SZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIRCglzdWNjZWVkZWQYAiABKAgSLAoJcmVzcG9uc2VzGAMgAygLMhkucXVvcmF0ZS52MS5UeG5PcFJlc3BvbnNlEhEKCWxvZ19pbmRleBgEIAEoBBIQCghyZXBsYXllZBgFIAEoCCLtAQoNVHhuT3BSZXNwb25zZRImCgNnZXQYASABKAsyFy5xdW9yYXRlLnYxLkdldFJlc3BvbnNlSAASKgoFcmFuZ2UYAiABKAsyGS5xdW9yYXRlLnYxLlJhbmdlUmVzcG9uc2VIABImCgNwdXQYAyABKAsyFy5xdW9yYXRlLnYxLlB1dFJlc3BvbnNlSAASLAoGZGVsZXRlGAQgASgLMhoucXVvcmF0ZS52MS5EZWxldGVSZXNwb25zZUgAEiYKA3R4bhgFIAEoCzIXLnF1b3JhdGUudjEuVHhuUmVzcG9uc2VIAEIKCghyZXNwb25zZSJdCgtDb3B5UmVxdWVzdBIfCgJpZBgBIAEoCzITLnF1b3JhdGUudjEuV3JpdGVJZBIMCgRmcm9tGAIgASgJEgoKAnRvGAMgASgJEhMKC2tlZXBfbGVhc2VzGAQgASgIIlUKDENvcHlSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIOCgZjb3BpZWQYAiABKAMSEQoJbG9nX2luZGV4GAMgASgEIl0KC01vdmVSZXF1ZXN0Eh8KAmlkGAEgASgLMhMucXVvcmF0ZS52MS5Xcml0ZUlkEgwKBGZyb20YAiABKAkSCgoCdG8YAyABKAkSEwoLa2VlcF9sZWFzZXMYBCABKAgiVAoMTW92ZVJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEg0KBW1vdmVkGAIgASgDEhEKCWxvZ19pbmRleBgDIAEoBCJDCg5Db21wYWN0UmVxdWVzdBIfCgJpZBgBIAEoCzITLnF1b3JhdGUudjEuV3JpdGVJZBIQCghyZXZpc2lvbhgCIAEoAyJICg9Db21wYWN0UmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISEQoJbG9nX2luZGV4GAIgASgEIuEBCgROb2RlEgwKBHBhdGgYASABKAkSEQoEZGF0YRgCIAEoDEgAiAEBEicKBmFjY2VzcxgDIAMoCzIXLnF1b3JhdGUudjEuQWNjZXNzRW50cnkSDwoHdmVyc2lvbhgEIAEoBRIWCg5hY2Nlc3NfdmVyc2lvbhgFIAEoBRIXCg9jcmVhdGVkX3VuaXhfbXMYBiABKAMSGAoQbW9kaWZpZWRfdW5peF9tcxgHIAEoAxIYChBjaGlsZHJlbl9jcmVhdGVkGAggASgNEhAKCGxlYXNlX2lkGAkgASgDQgcKBV9kYXRhIj4KC0FjY2Vzc0VudHJ5EhMKC3Blcm1pc3Npb25zGAEgASgFEg4KBnNjaGVtZRgCIAEoCRIKCgJpZBgDIAEoCSJkChJJbXBvcnROb2Rlc1JlcXVlc3QSHwoCaWQYASABKAsyEy5xdW9yYXRlLnYxLldyaXRlSWQSDAoEcm9vdBgCIAEoCRIfCgVub2RlcxgDIAMoCzIQLnF1b3JhdGUudjEuTm9kZSJMChNJbXBvcnROb2Rlc1Jlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEhEKCWxvZ19pbmRleBgCIAEoBCIwChBMaXN0Tm9kZXNSZXF1ZXN0EgwKBHJvb3QYASABKAkSDgoGY3Vyc29yGAIgASgMIqEBChFMaXN0Tm9kZXNSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIfCgVub2RlcxgCIAMoCzIQLnF1b3JhdGUudjEuTm9kZRITCgtuZXh0X2N1cnNvchgDIAEoDBIXCg92YWx1ZV9ieXRlc19tYXgYBCABKAMSGQoRcmVxdWVzdF9ieXRlc19tYXgYBSABKAMihwEKDkluc3BlY3RSZXF1ZXN0Eg0KBXN0YXJ0GAEgASgMEgsKA2VuZBgCIAEoDBIQCghyZXZpc2lvbhgDIAEoAxINCgVsaW1pdBgEIAEoDRIRCglrZXlzX29ubHkYBSABKAgSJQoEcmVhZBgGIAEoCzIXLnF1b3JhdGUudjEuUmVhZE9wdGlvbnMiawoPSW5zcGVjdFJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEiYKBGtleXMYAiADKAsyGC5xdW9yYXRlLnYxLkluc3BlY3RlZEtleRIMCgRtb3JlGAMgASgIIu0BCgxJbnNwZWN0ZWRLZXkSIAoCa3YYASABKAsyFC5xdW9yYXRlLnYxLktleVZhbHVlEhcKCmF0dHJpYnV0ZXMYAiABKAlIAIgBARIZChFhdHRyaWJ1dGVzX2hpZGRlbhgDIAEoCBImCgdkZXRhaWxzGAQgAygLMhUucXVvcmF0ZS52MS5LZXlEZXRhaWwSIwoFb3duZXIYBSABKAsyFC5xdW9yYXRlLnYxLktleU93bmVyEhIKCnJlc3RyaWN0ZWQYBiABKAgSFwoPcHJvdGVjdGVkX2xhdGVyGAcgASgIQg0KC19hdHRyaWJ1dGVzIicKCUtleURldGFpbBIMCgRuYW1lGAEgASgJEgwKBHRleHQYAiABKAki+AEKCEtleU93bmVyEicKBGtpbmQYASABKA4yGS5xdW9yYXRlLnYxLktleU93bmVyLktpbmQSEwoLZGVzY3JpcHRpb24YAiABKAkSFAoMbmV2ZXJfY29waWVkGAMgASgIEhMKC25ldmVyX21vdmVkGAQgASgIIoIBCgRLaW5kEhQKEEtJTkRfVU5TUEVDSUZJRUQQABIJCgVMRUFTRRABEhUKEVpPT0tFRVBFUl9TRVNTSU9OEAISDwoLQ09OU1VMX0xPQ0sQAxISCg5MT0NLX0NPTlRFTkRFUhAEEhAKDFJFR0lTVFJBVElPThAFEgsKB0NMVVNURVIQBiJkCgxBcHBseVJlcXVlc3QSHwoCaWQYASABKAsyEy5xdW9yYXRlLnYxLldyaXRlSWQSIgoFZWRpdHMYAiADKAsyEy5xdW9yYXRlLnYxLktleUVkaXQSDwoHZHJ5X3J1bhgDIAEoCCKiAQoHS2V5RWRpdBILCgNrZXkYASABKAwSDQoFdmFsdWUYAiABKAwSDgoGcmVtb3ZlGAMgASgIEhcKCmF0dHJpYnV0ZXMYBCABKAlIAIgBARIiCgZleHBlY3QYBSABKAsyEi5xdW9yYXRlLnYxLkV4cGVjdBIQCghsZWFzZV9pZBgGIAEoAxINCgVmb3JjZRgHIAEoCEINCgtfYXR0cmlidXRlcyJGCg1BcHBseVJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEhEKCWxvZ19pbmRleBgCIAEoBDK7BwoCS3YSNgoDR2V0EhYucXVvcmF0ZS52MS5HZXRSZXF1ZXN0GhcucXVvcmF0ZS52MS5HZXRSZXNwb25zZRI2CgNQdXQSFi5xdW9yYXRlLnYxLlB1dFJlcXVlc3QaFy5xdW9yYXRlLnYxLlB1dFJlc3BvbnNlEj8KBkRlbGV0ZRIZLnF1b3JhdGUudjEuRGVsZXRlUmVxdWVzdBoaLnF1b3JhdGUudjEuRGVsZXRlUmVzcG9uc2USPAoFUmFuZ2USGC5xdW9yYXRlLnYxLlJhbmdlUmVxdWVzdBoZLnF1b3JhdGUudjEuUmFuZ2VSZXNwb25zZRI5CgRMaXN0EhcucXVvcmF0ZS52MS5MaXN0UmVxdWVzdBoYLnF1b3JhdGUudjEuTGlzdFJlc3BvbnNlEjkKBFN0YXQSFy5xdW9yYXRlLnYxLlN0YXRSZXF1ZXN0GhgucXVvcmF0ZS52MS5TdGF0UmVzcG9uc2USNgoDVHhuEhYucXVvcmF0ZS52MS5UeG5SZXF1ZXN0GhcucXVvcmF0ZS52MS5UeG5SZXNwb25zZRI5CgRDb3B5EhcucXVvcmF0ZS52MS5Db3B5UmVxdWVzdBoYLnF1b3JhdGUudjEuQ29weVJlc3BvbnNlEjkKBE1vdmUSFy5xdW9yYXRlLnYxLk1vdmVSZXF1ZXN0GhgucXVvcmF0ZS52MS5Nb3ZlUmVzcG9uc2USQgoHSGlzdG9yeRIaLnF1b3JhdGUudjEuSGlzdG9yeVJlcXVlc3QaGy5xdW9yYXRlLnYxLkhpc3RvcnlSZXNwb25zZRJCCgdDb21wYWN0EhoucXVvcmF0ZS52MS5Db21wYWN0UmVxdWVzdBobLnF1b3JhdGUudjEuQ29tcGFjdFJlc3BvbnNlEk4KC0ltcG9ydE5vZGVzEh4ucXVvcmF0ZS52MS5JbXBvcnROb2Rlc1JlcXVlc3QaHy5xdW9yYXRlLnYxLkltcG9ydE5vZGVzUmVzcG9uc2USSAoJTGlzdE5vZGVzEhwucXVvcmF0ZS52MS5MaXN0Tm9kZXNSZXF1ZXN0Gh0ucXVvcmF0ZS52MS5MaXN0Tm9kZXNSZXNwb25zZRJCCgdJbnNwZWN0EhoucXVvcmF0ZS52MS5JbnNwZWN0UmVxdWVzdBobLnF1b3JhdGUudjEuSW5zcGVjdFJlc3BvbnNlEjwKBUFwcGx5EhgucXVvcmF0ZS52MS5BcHBseVJlcXVlc3QaGS5xdW9yYXRlLnYxLkFwcGx5UmVzcG9uc2VCOgoKcXVvcmF0ZS52MVABWipxdW9yYXRlLmludmFsaWQvcXVvcmF0ZS9pbnRlcm5hbC9xdW9yYXRldjFiBnByb3RvMw", [file_quorate_v1_common]);
+  fileDesc("ChNxdW9yYXRlL3YxL2t2LnByb3RvEgpxdW9yYXRlLnYxIlIKCkdldFJlcXVlc3QSCwoDa2V5GAEgASgMEhAKCHJldmlzaW9uGAIgASgDEiUKBHJlYWQYAyABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zIl8KC0dldFJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEiUKAmt2GAIgASgLMhQucXVvcmF0ZS52MS5LZXlWYWx1ZUgAiAEBQgUKA19rdiJNCgZFeHBlY3QSEAoGYWJzZW50GAEgASgISAASEQoHcHJlc2VudBgCIAEoCEgAEhYKDG1vZF9yZXZpc2lvbhgDIAEoA0gAQgYKBHdoYXQiIwoFRmVuY2USCwoDa2V5GAEgASgMEg0KBXRva2VuGAIgASgDIqkCCgpQdXRSZXF1ZXN0Eh8KAmlkGAEgASgLMhMucXVvcmF0ZS52MS5Xcml0ZUlkEgsKA2tleRgCIAEoDBINCgV2YWx1ZRgDIAEoDBISCghsZWFzZV9pZBgEIAEoA0gAEhAKBnR0bF9tcxgFIAEoBEgAEhQKCmtlZXBfbGVhc2UYBiABKAhIABIiCgZleHBlY3QYByABKAsyEi5xdW9yYXRlLnYxLkV4cGVjdBIXCg9yZXR1cm5fcHJldmlvdXMYCCABKAgSGAoQbXVzdF9oYXZlX3BhcmVudBgJIAEoCBISCgpzZXF1ZW50aWFsGAogASgIEiAKBWZlbmNlGAsgASgLMhEucXVvcmF0ZS52MS5GZW5jZRIMCgRub3RlGAwgASgJQgcKBW93bmVyIq8BCgtQdXRSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchILCgNrZXkYAiABKAwSKwoIcHJldmlvdXMYAyABKAsyFC5xdW9yYXRlLnYxLktleVZhbHVlSACIAQESEAoIbGVhc2VfaWQYBCABKAMSEQoJbG9nX2luZGV4GAUgASgEEhAKCHJlcGxheWVkGAYgASgIQgsKCV9wcmV2aW91cyKoAgoNRGVsZXRlUmVxdWVzdBIfCgJpZBgBIAEoCzITLnF1b3JhdGUudjEuV3JpdGVJZBILCgNrZXkYAiABKAwSLgoFc2NvcGUYAyABKA4yHy5xdW9yYXRlLnYxLkRlbGV0ZVJlcXVlc3QuU2NvcGUSCwoDZW5kGAQgASgMEiIKBmV4cGVjdBgFIAEoCzISLnF1b3JhdGUudjEuRXhwZWN0EhUKDW11c3RfYmVfZW1wdHkYBiABKAgSFwoPcmV0dXJuX3ByZXZpb3VzGAcgASgIEiAKBWZlbmNlGAggASgLMhEucXVvcmF0ZS52MS5GZW5jZRIMCgRub3RlGAkgASgJIigKBVNjb3BlEgcKA0tFWRAAEgsKB1NVQlRSRUUQARIJCgVSQU5HRRACIpIBCg5EZWxldGVSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIPCgdkZWxldGVkGAIgASgDEiYKCHByZXZpb3VzGAMgAygLMhQucXVvcmF0ZS52MS5LZXlWYWx1ZRIRCglsb2dfaW5kZXgYBCABKAQSEAoIcmVwbGF5ZWQYBSABKAgi8AEKDFJhbmdlUmVxdWVzdBINCgVzdGFydBgBIAEoDBILCgNlbmQYAiABKAwSEAoIcmV2aXNpb24YAyABKAMSDQoFbGltaXQYBCABKA0SLQoFb3JkZXIYBSABKA4yHi5xdW9yYXRlLnYxLlJhbmdlUmVxdWVzdC5PcmRlchIRCglrZXlzX29ubHkYBiABKAgSEgoKY291bnRfb25seRgHIAEoCBIlCgRyZWFkGAggASgLMhcucXVvcmF0ZS52MS5SZWFkT3B0aW9ucyImCgVPcmRlchINCglBU0NFTkRJTkcQABIOCgpERVNDRU5ESU5HEAEicwoNUmFuZ2VSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIhCgNrdnMYAiADKAsyFC5xdW9yYXRlLnYxLktleVZhbHVlEgwKBG1vcmUYAyABKAgSDQoFY291bnQYBCABKAMimwEKC0xpc3RSZXF1ZXN0EgwKBHBhdGgYASABKAkSEQoJcGFnZV9zaXplGAIgASgNEg4KBmN1cnNvchgDIAEoDBITCgt3aXRoX3ZhbHVlcxgEIAEoCBIQCghyZXZpc2lvbhgFIAEoAxIlCgRyZWFkGAYgASgLMhcucXVvcmF0ZS52MS5SZWFkT3B0aW9ucxINCgVhZnRlchgHIAEoCSLkAQoMTGlzdFJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEjAKCGNoaWxkcmVuGAIgAygLMh4ucXVvcmF0ZS52MS5MaXN0UmVzcG9uc2UuQ2hpbGQSEwoLbmV4dF9jdXJzb3IYAyABKAwaaQoFQ2hpbGQSDAoEbmFtZRgBIAEoCRIOCgZpc19rZXkYAiABKAgSFAoMaXNfZGlyZWN0b3J5GAMgASgIEiUKAmt2GAQgASgLMhQucXVvcmF0ZS52MS5LZXlWYWx1ZUgAiAEBQgUKA19rdiJ/Cg5IaXN0b3J5UmVxdWVzdBILCgNrZXkYASABKAwSFwoPYmVmb3JlX3JldmlzaW9uGAIgASgDEg0KBWxpbWl0GAMgASgNEhEKCWtleXNfb25seRgEIAEoCBIlCgRyZWFkGAUgASgLMhcucXVvcmF0ZS52MS5SZWFkT3B0aW9ucyKLAgoPSGlzdG9yeVJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEjUKCHZlcnNpb25zGAIgAygLMiMucXVvcmF0ZS52MS5IaXN0b3J5UmVzcG9uc2UuVmVyc2lvbhIMCgRtb3JlGAMgASgIEhgKEGNvbXBhY3RfcmV2aXNpb24YBCABKAMadQoHVmVyc2lvbhIgCgJrdhgBIAEoCzIULnF1b3JhdGUudjEuS2V5VmFsdWUSDwoHZGVsZXRlZBgCIAEoCBITCgt2YWx1ZV9ieXRlcxgDIAEoBBIiCgZhdXRob3IYBCABKAsyEi5xdW9yYXRlLnYxLkF1dGhvciJuCgZBdXRob3ISDAoEdXNlchgBIAEoCRIQCgh0b2tlbl9pZBgCIAEoBhIPCgdjbHVzdGVyGAMgASgIEg8KB2FkZHJlc3MYBCABKAkSDAoEbm90ZRgFIAEoCRIUCgxtYWRlX3VuaXhfbXMYBiABKAMieAoKTG9nUmVxdWVzdBILCgNrZXkYASABKAwSDgoGcHJlZml4GAIgASgIEhcKD2JlZm9yZV9yZXZpc2lvbhgDIAEoAxINCgVsaW1pdBgEIAEoDRIlCgRyZWFkGAUgASgLMhcucXVvcmF0ZS52MS5SZWFkT3B0aW9ucyLBAwoLTG9nUmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISLgoHZW50cmllcxgCIAMoCzIdLnF1b3JhdGUudjEuTG9nUmVzcG9uc2UuRW50cnkSHAoUbmV4dF9iZWZvcmVfcmV2aXNpb24YAyABKAMSGAoQY29tcGFjdF9yZXZpc2lvbhgEIAEoAxqeAQoGQ2hhbmdlEgsKA2tleRgBIAEoDBIxCgRraW5kGAIgASgOMiMucXVvcmF0ZS52MS5Mb2dSZXNwb25zZS5DaGFuZ2UuS2luZCJUCgRLaW5kEhQKEEtJTkRfVU5TUEVDSUZJRUQQABILCgdDUkVBVEVEEAESCwoHQ0hBTkdFRBACEgsKB0RFTEVURUQQAxIPCgtMRUFTRV9FTkRFRBAEGoQBCgVFbnRyeRIQCghyZXZpc2lvbhgBIAEoAxIiCgZhdXRob3IYAiABKAsyEi5xdW9yYXRlLnYxLkF1dGhvchIvCgdjaGFuZ2VzGAMgAygLMh4ucXVvcmF0ZS52MS5Mb2dSZXNwb25zZS5DaGFuZ2USFAoMY2hhbmdlX2NvdW50GAQgASgDIkIKC1N0YXRSZXF1ZXN0EgwKBHBhdGgYASABKAkSJQoEcmVhZBgCIAEoCzIXLnF1b3JhdGUudjEuUmVhZE9wdGlvbnMisgEKDFN0YXRSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIlCgJrdhgCIAEoCzIULnF1b3JhdGUudjEuS2V5VmFsdWVIAIgBARItCglkaXJlY3RvcnkYAyABKAsyFS5xdW9yYXRlLnYxLkRpcmVjdG9yeUgBiAEBEhMKC3ZhbHVlX2J5dGVzGAQgASgDQgUKA19rdkIMCgpfZGlyZWN0b3J5Ik8KCURpcmVjdG9yeRIQCghjaGlsZHJlbhgBIAEoAxIZChFjaGlsZHJlbl9yZXZpc2lvbhgCIAEoAxIVCg1uZXh0X3NlcXVlbmNlGAMgASgDIq0CCgdDb21wYXJlEgsKA2tleRgBIAEoDBIRCglyYW5nZV9lbmQYAiABKAwSDgoGdG9fZW5kGAMgASgIEi4KCHJlbGF0aW9uGAQgASgOMhwucXVvcmF0ZS52MS5Db21wYXJlLlJlbGF0aW9uEhEKB3ZlcnNpb24YBSABKANIABIZCg9jcmVhdGVfcmV2aXNpb24YBiABKANIABIWCgxtb2RfcmV2aXNpb24YByABKANIABISCghsZWFzZV9pZBgIIAEoA0gAEg8KBXZhbHVlGAkgASgMSAASEAoGZXhpc3RzGAogASgISAAiOwoIUmVsYXRpb24SCQoFRVFVQUwQABINCglOT1RfRVFVQUwQARILCgdHUkVBVEVSEAISCAoETEVTUxADQggKBnRhcmdldCLyAQoKVHhuUmVxdWVzdBIfCgJpZBgBIAEoCzITLnF1b3JhdGUudjEuV3JpdGVJZBIlCghjb21wYXJlcxgCIAMoCzITLnF1b3JhdGUudjEuQ29tcGFyZRIfCgR0aGVuGAMgAygLMhEucXVvcmF0ZS52MS5UeG5PcBIkCglvdGhlcndpc2UYBCADKAsyES5xdW9yYXRlLnYxLlR4bk9wEiUKBHJlYWQYBSABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zEiAKBWZlbmNlGAYgASgLMhEucXVvcmF0ZS52MS5GZW5jZRIMCgRub3RlGAcgASgJItoBCgVUeG5PcBIlCgNnZXQYASABKAsyFi5xdW9yYXRlLnYxLkdldFJlcXVlc3RIABIpCgVyYW5nZRgCIAEoCzIYLnF1b3JhdGUudjEuUmFuZ2VSZXF1ZXN0SAASJQoDcHV0GAMgASgLMhYucXVvcmF0ZS52MS5QdXRSZXF1ZXN0SAASKwoGZGVsZXRlGAQgASgLMhkucXVvcmF0ZS52MS5EZWxldGVSZXF1ZXN0SAASJQoDdHhuGAUgASgLMhYucXVvcmF0ZS52MS5UeG5SZXF1ZXN0SABCBAoCb3AilwEKC1R4blJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEhEKCXN1Y2NlZWRlZBgCIAEoCBIsCglyZXNwb25zZXMYAyADKAsyGS5xdW9yYXRlLnYxLlR4bk9wUmVzcG9uc2USEQoJbG9nX2luZGV4GAQgASgEEhAKCHJlcGxheWVkGAUgASgIIu0BCg1UeG5PcFJlc3BvbnNlEiYKA2dldBgBIAEoCzIXLnF1b3JhdGUudjEuR2V0UmVzcG9uc2VIABIqCgVyYW5nZRgCIAEoCzIZLnF1b3JhdGUudjEuUmFuZ2VSZXNwb25zZUgAEiYKA3B1dBgDIAEoCzIXLnF1b3JhdGUudjEuUHV0UmVzcG9uc2VIABIsCgZkZWxldGUYBCABKAsyGi5xdW9yYXRlLnYxLkRlbGV0ZVJlc3BvbnNlSAASJgoDdHhuGAUgASgLMhcucXVvcmF0ZS52MS5UeG5SZXNwb25zZUgAQgoKCHJlc3BvbnNlImsKC0NvcHlSZXF1ZXN0Eh8KAmlkGAEgASgLMhMucXVvcmF0ZS52MS5Xcml0ZUlkEgwKBGZyb20YAiABKAkSCgoCdG8YAyABKAkSEwoLa2VlcF9sZWFzZXMYBCABKAgSDAoEbm90ZRgFIAEoCSJVCgxDb3B5UmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISDgoGY29waWVkGAIgASgDEhEKCWxvZ19pbmRleBgDIAEoBCJrCgtNb3ZlUmVxdWVzdBIfCgJpZBgBIAEoCzITLnF1b3JhdGUudjEuV3JpdGVJZBIMCgRmcm9tGAIgASgJEgoKAnRvGAMgASgJEhMKC2tlZXBfbGVhc2VzGAQgASgIEgwKBG5vdGUYBSABKAkiVAoMTW92ZVJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEg0KBW1vdmVkGAIgASgDEhEKCWxvZ19pbmRleBgDIAEoBCJDCg5Db21wYWN0UmVxdWVzdBIfCgJpZBgBIAEoCzITLnF1b3JhdGUudjEuV3JpdGVJZBIQCghyZXZpc2lvbhgCIAEoAyJICg9Db21wYWN0UmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISEQoJbG9nX2luZGV4GAIgASgEIuEBCgROb2RlEgwKBHBhdGgYASABKAkSEQoEZGF0YRgCIAEoDEgAiAEBEicKBmFjY2VzcxgDIAMoCzIXLnF1b3JhdGUudjEuQWNjZXNzRW50cnkSDwoHdmVyc2lvbhgEIAEoBRIWCg5hY2Nlc3NfdmVyc2lvbhgFIAEoBRIXCg9jcmVhdGVkX3VuaXhfbXMYBiABKAMSGAoQbW9kaWZpZWRfdW5peF9tcxgHIAEoAxIYChBjaGlsZHJlbl9jcmVhdGVkGAggASgNEhAKCGxlYXNlX2lkGAkgASgDQgcKBV9kYXRhIj4KC0FjY2Vzc0VudHJ5EhMKC3Blcm1pc3Npb25zGAEgASgFEg4KBnNjaGVtZRgCIAEoCRIKCgJpZBgDIAEoCSJkChJJbXBvcnROb2Rlc1JlcXVlc3QSHwoCaWQYASABKAsyEy5xdW9yYXRlLnYxLldyaXRlSWQSDAoEcm9vdBgCIAEoCRIfCgVub2RlcxgDIAMoCzIQLnF1b3JhdGUudjEuTm9kZSJMChNJbXBvcnROb2Rlc1Jlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEhEKCWxvZ19pbmRleBgCIAEoBCIwChBMaXN0Tm9kZXNSZXF1ZXN0EgwKBHJvb3QYASABKAkSDgoGY3Vyc29yGAIgASgMIqEBChFMaXN0Tm9kZXNSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIfCgVub2RlcxgCIAMoCzIQLnF1b3JhdGUudjEuTm9kZRITCgtuZXh0X2N1cnNvchgDIAEoDBIXCg92YWx1ZV9ieXRlc19tYXgYBCABKAMSGQoRcmVxdWVzdF9ieXRlc19tYXgYBSABKAMihwEKDkluc3BlY3RSZXF1ZXN0Eg0KBXN0YXJ0GAEgASgMEgsKA2VuZBgCIAEoDBIQCghyZXZpc2lvbhgDIAEoAxINCgVsaW1pdBgEIAEoDRIRCglrZXlzX29ubHkYBSABKAgSJQoEcmVhZBgGIAEoCzIXLnF1b3JhdGUudjEuUmVhZE9wdGlvbnMiawoPSW5zcGVjdFJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEiYKBGtleXMYAiADKAsyGC5xdW9yYXRlLnYxLkluc3BlY3RlZEtleRIMCgRtb3JlGAMgASgIIu0BCgxJbnNwZWN0ZWRLZXkSIAoCa3YYASABKAsyFC5xdW9yYXRlLnYxLktleVZhbHVlEhcKCmF0dHJpYnV0ZXMYAiABKAlIAIgBARIZChFhdHRyaWJ1dGVzX2hpZGRlbhgDIAEoCBImCgdkZXRhaWxzGAQgAygLMhUucXVvcmF0ZS52MS5LZXlEZXRhaWwSIwoFb3duZXIYBSABKAsyFC5xdW9yYXRlLnYxLktleU93bmVyEhIKCnJlc3RyaWN0ZWQYBiABKAgSFwoPcHJvdGVjdGVkX2xhdGVyGAcgASgIQg0KC19hdHRyaWJ1dGVzIicKCUtleURldGFpbBIMCgRuYW1lGAEgASgJEgwKBHRleHQYAiABKAki+AEKCEtleU93bmVyEicKBGtpbmQYASABKA4yGS5xdW9yYXRlLnYxLktleU93bmVyLktpbmQSEwoLZGVzY3JpcHRpb24YAiABKAkSFAoMbmV2ZXJfY29waWVkGAMgASgIEhMKC25ldmVyX21vdmVkGAQgASgIIoIBCgRLaW5kEhQKEEtJTkRfVU5TUEVDSUZJRUQQABIJCgVMRUFTRRABEhUKEVpPT0tFRVBFUl9TRVNTSU9OEAISDwoLQ09OU1VMX0xPQ0sQAxISCg5MT0NLX0NPTlRFTkRFUhAEEhAKDFJFR0lTVFJBVElPThAFEgsKB0NMVVNURVIQBiJyCgxBcHBseVJlcXVlc3QSHwoCaWQYASABKAsyEy5xdW9yYXRlLnYxLldyaXRlSWQSIgoFZWRpdHMYAiADKAsyEy5xdW9yYXRlLnYxLktleUVkaXQSDwoHZHJ5X3J1bhgDIAEoCBIMCgRub3RlGAQgASgJIqIBCgdLZXlFZGl0EgsKA2tleRgBIAEoDBINCgV2YWx1ZRgCIAEoDBIOCgZyZW1vdmUYAyABKAgSFwoKYXR0cmlidXRlcxgEIAEoCUgAiAEBEiIKBmV4cGVjdBgFIAEoCzISLnF1b3JhdGUudjEuRXhwZWN0EhAKCGxlYXNlX2lkGAYgASgDEg0KBWZvcmNlGAcgASgIQg0KC19hdHRyaWJ1dGVzIkYKDUFwcGx5UmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISEQoJbG9nX2luZGV4GAIgASgEMvMHCgJLdhI2CgNHZXQSFi5xdW9yYXRlLnYxLkdldFJlcXVlc3QaFy5xdW9yYXRlLnYxLkdldFJlc3BvbnNlEjYKA1B1dBIWLnF1b3JhdGUudjEuUHV0UmVxdWVzdBoXLnF1b3JhdGUudjEuUHV0UmVzcG9uc2USPwoGRGVsZXRlEhkucXVvcmF0ZS52MS5EZWxldGVSZXF1ZXN0GhoucXVvcmF0ZS52MS5EZWxldGVSZXNwb25zZRI8CgVSYW5nZRIYLnF1b3JhdGUudjEuUmFuZ2VSZXF1ZXN0GhkucXVvcmF0ZS52MS5SYW5nZVJlc3BvbnNlEjkKBExpc3QSFy5xdW9yYXRlLnYxLkxpc3RSZXF1ZXN0GhgucXVvcmF0ZS52MS5MaXN0UmVzcG9uc2USOQoEU3RhdBIXLnF1b3JhdGUudjEuU3RhdFJlcXVlc3QaGC5xdW9yYXRlLnYxLlN0YXRSZXNwb25zZRI2CgNUeG4SFi5xdW9yYXRlLnYxLlR4blJlcXVlc3QaFy5xdW9yYXRlLnYxLlR4blJlc3BvbnNlEjkKBENvcHkSFy5xdW9yYXRlLnYxLkNvcHlSZXF1ZXN0GhgucXVvcmF0ZS52MS5Db3B5UmVzcG9uc2USOQoETW92ZRIXLnF1b3JhdGUudjEuTW92ZVJlcXVlc3QaGC5xdW9yYXRlLnYxLk1vdmVSZXNwb25zZRJCCgdIaXN0b3J5EhoucXVvcmF0ZS52MS5IaXN0b3J5UmVxdWVzdBobLnF1b3JhdGUudjEuSGlzdG9yeVJlc3BvbnNlEjYKA0xvZxIWLnF1b3JhdGUudjEuTG9nUmVxdWVzdBoXLnF1b3JhdGUudjEuTG9nUmVzcG9uc2USQgoHQ29tcGFjdBIaLnF1b3JhdGUudjEuQ29tcGFjdFJlcXVlc3QaGy5xdW9yYXRlLnYxLkNvbXBhY3RSZXNwb25zZRJOCgtJbXBvcnROb2RlcxIeLnF1b3JhdGUudjEuSW1wb3J0Tm9kZXNSZXF1ZXN0Gh8ucXVvcmF0ZS52MS5JbXBvcnROb2Rlc1Jlc3BvbnNlEkgKCUxpc3ROb2RlcxIcLnF1b3JhdGUudjEuTGlzdE5vZGVzUmVxdWVzdBodLnF1b3JhdGUudjEuTGlzdE5vZGVzUmVzcG9uc2USQgoHSW5zcGVjdBIaLnF1b3JhdGUudjEuSW5zcGVjdFJlcXVlc3QaGy5xdW9yYXRlLnYxLkluc3BlY3RSZXNwb25zZRI8CgVBcHBseRIYLnF1b3JhdGUudjEuQXBwbHlSZXF1ZXN0GhkucXVvcmF0ZS52MS5BcHBseVJlc3BvbnNlQjoKCnF1b3JhdGUudjFQAVoqcXVvcmF0ZS5pbnZhbGlkL3F1b3JhdGUvaW50ZXJuYWwvcXVvcmF0ZXYxYgZwcm90bzM", [file_quorate_v1_common]);
 
 /**
  * @generated from message quorate.v1.GetRequest
@@ -225,6 +225,13 @@ export type PutRequest = Message<"quorate.v1.PutRequest"> & {
    * @generated from field: quorate.v1.Fence fence = 11;
    */
   fence?: Fence | undefined;
+
+  /**
+   * Why the change is made, in at most 256 bytes. History and Log show it. It needs state version 8.
+   *
+   * @generated from field: string note = 12;
+   */
+  note: string;
 };
 
 /**
@@ -333,6 +340,13 @@ export type DeleteRequest = Message<"quorate.v1.DeleteRequest"> & {
    * @generated from field: quorate.v1.Fence fence = 8;
    */
   fence?: Fence | undefined;
+
+  /**
+   * As in PutRequest.
+   *
+   * @generated from field: string note = 9;
+   */
+  note: string;
 };
 
 /**
@@ -765,6 +779,13 @@ export type HistoryResponse_Version = Message<"quorate.v1.HistoryResponse.Versio
    * @generated from field: uint64 value_bytes = 3;
    */
   valueBytes: bigint;
+
+  /**
+   * Missing if the revision is compacted, or older than state version 8.
+   *
+   * @generated from field: quorate.v1.Author author = 4;
+   */
+  author?: Author | undefined;
 };
 
 /**
@@ -773,6 +794,242 @@ export type HistoryResponse_Version = Message<"quorate.v1.HistoryResponse.Versio
  */
 export const HistoryResponse_VersionSchema: GenMessage<HistoryResponse_Version> = /*@__PURE__*/
   messageDesc(file_quorate_v1_kv, 13, 0);
+
+/**
+ * Who has made a revision, when and why.
+ *
+ * @generated from message quorate.v1.Author
+ */
+export type Author = Message<"quorate.v1.Author"> & {
+  /**
+   * The name of the user, or empty.
+   *
+   * @generated from field: string user = 1;
+   */
+  user: string;
+
+  /**
+   * The API token, or 0.
+   *
+   * @generated from field: fixed64 token_id = 2;
+   */
+  tokenId: bigint;
+
+  /**
+   * The cluster has made the change by itself, as when a lease expires.
+   *
+   * @generated from field: bool cluster = 3;
+   */
+  cluster: boolean;
+
+  /**
+   * The IP address from which the request came, or empty. It may be that of a proxy or an agent.
+   *
+   * @generated from field: string address = 4;
+   */
+  address: string;
+
+  /**
+   * @generated from field: string note = 5;
+   */
+  note: string;
+
+  /**
+   * The wall clock of the leader, in milliseconds since the Unix epoch.
+   *
+   * @generated from field: int64 made_unix_ms = 6;
+   */
+  madeUnixMs: bigint;
+};
+
+/**
+ * Describes the message quorate.v1.Author.
+ * Use `create(AuthorSchema)` to create a new message.
+ */
+export const AuthorSchema: GenMessage<Author> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_kv, 14);
+
+/**
+ * @generated from message quorate.v1.LogRequest
+ */
+export type LogRequest = Message<"quorate.v1.LogRequest"> & {
+  /**
+   * A path stands for itself and all paths below it. With a "/" at its end, it stands only for those below. The caller
+   * needs the right to read all these keys.
+   *
+   * @generated from field: bytes key = 1;
+   */
+  key: Uint8Array;
+
+  /**
+   * All keys that begin with `key`, which may then be empty.
+   *
+   * @generated from field: bool prefix = 2;
+   */
+  prefix: boolean;
+
+  /**
+   * Only revisions before this one. 0 begins with the newest.
+   *
+   * @generated from field: int64 before_revision = 3;
+   */
+  beforeRevision: bigint;
+
+  /**
+   * The largest number of revisions, at most 10 000. 0 means 1 000. The response also ends at 3 MiB.
+   *
+   * @generated from field: uint32 limit = 4;
+   */
+  limit: number;
+
+  /**
+   * @generated from field: quorate.v1.ReadOptions read = 5;
+   */
+  read?: ReadOptions | undefined;
+};
+
+/**
+ * Describes the message quorate.v1.LogRequest.
+ * Use `create(LogRequestSchema)` to create a new message.
+ */
+export const LogRequestSchema: GenMessage<LogRequest> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_kv, 15);
+
+/**
+ * @generated from message quorate.v1.LogResponse
+ */
+export type LogResponse = Message<"quorate.v1.LogResponse"> & {
+  /**
+   * @generated from field: quorate.v1.Header header = 1;
+   */
+  header?: Header | undefined;
+
+  /**
+   * A page may be empty although more follow.
+   *
+   * @generated from field: repeated quorate.v1.LogResponse.Entry entries = 2;
+   */
+  entries: LogResponse_Entry[];
+
+  /**
+   * `before_revision` of the next page. 0 on the last page.
+   *
+   * @generated from field: int64 next_before_revision = 3;
+   */
+  nextBeforeRevision: bigint;
+
+  /**
+   * The revisions up to this one are not listed.
+   *
+   * @generated from field: int64 compact_revision = 4;
+   */
+  compactRevision: bigint;
+};
+
+/**
+ * Describes the message quorate.v1.LogResponse.
+ * Use `create(LogResponseSchema)` to create a new message.
+ */
+export const LogResponseSchema: GenMessage<LogResponse> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_kv, 16);
+
+/**
+ * @generated from message quorate.v1.LogResponse.Change
+ */
+export type LogResponse_Change = Message<"quorate.v1.LogResponse.Change"> & {
+  /**
+   * @generated from field: bytes key = 1;
+   */
+  key: Uint8Array;
+
+  /**
+   * @generated from field: quorate.v1.LogResponse.Change.Kind kind = 2;
+   */
+  kind: LogResponse_Change_Kind;
+};
+
+/**
+ * Describes the message quorate.v1.LogResponse.Change.
+ * Use `create(LogResponse_ChangeSchema)` to create a new message.
+ */
+export const LogResponse_ChangeSchema: GenMessage<LogResponse_Change> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_kv, 16, 0);
+
+/**
+ * @generated from enum quorate.v1.LogResponse.Change.Kind
+ */
+export enum LogResponse_Change_Kind {
+  /**
+   * @generated from enum value: KIND_UNSPECIFIED = 0;
+   */
+  KIND_UNSPECIFIED = 0,
+
+  /**
+   * @generated from enum value: CREATED = 1;
+   */
+  CREATED = 1,
+
+  /**
+   * @generated from enum value: CHANGED = 2;
+   */
+  CHANGED = 2,
+
+  /**
+   * @generated from enum value: DELETED = 3;
+   */
+  DELETED = 3,
+
+  /**
+   * The key was deleted because its lease has expired, or was revoked.
+   *
+   * @generated from enum value: LEASE_ENDED = 4;
+   */
+  LEASE_ENDED = 4,
+}
+
+/**
+ * Describes the enum quorate.v1.LogResponse.Change.Kind.
+ */
+export const LogResponse_Change_KindSchema: GenEnum<LogResponse_Change_Kind> = /*@__PURE__*/
+  enumDesc(file_quorate_v1_kv, 16, 0, 0);
+
+/**
+ * @generated from message quorate.v1.LogResponse.Entry
+ */
+export type LogResponse_Entry = Message<"quorate.v1.LogResponse.Entry"> & {
+  /**
+   * @generated from field: int64 revision = 1;
+   */
+  revision: bigint;
+
+  /**
+   * Missing if the revision is older than state version 8.
+   *
+   * @generated from field: quorate.v1.Author author = 2;
+   */
+  author?: Author | undefined;
+
+  /**
+   * The first 100 changes among the requested keys.
+   *
+   * @generated from field: repeated quorate.v1.LogResponse.Change changes = 3;
+   */
+  changes: LogResponse_Change[];
+
+  /**
+   * The number of all changes among the requested keys.
+   *
+   * @generated from field: int64 change_count = 4;
+   */
+  changeCount: bigint;
+};
+
+/**
+ * Describes the message quorate.v1.LogResponse.Entry.
+ * Use `create(LogResponse_EntrySchema)` to create a new message.
+ */
+export const LogResponse_EntrySchema: GenMessage<LogResponse_Entry> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_kv, 16, 1);
 
 /**
  * @generated from message quorate.v1.StatRequest
@@ -796,7 +1053,7 @@ export type StatRequest = Message<"quorate.v1.StatRequest"> & {
  * Use `create(StatRequestSchema)` to create a new message.
  */
 export const StatRequestSchema: GenMessage<StatRequest> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 14);
+  messageDesc(file_quorate_v1_kv, 17);
 
 /**
  * @generated from message quorate.v1.StatResponse
@@ -834,7 +1091,7 @@ export type StatResponse = Message<"quorate.v1.StatResponse"> & {
  * Use `create(StatResponseSchema)` to create a new message.
  */
 export const StatResponseSchema: GenMessage<StatResponse> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 15);
+  messageDesc(file_quorate_v1_kv, 18);
 
 /**
  * @generated from message quorate.v1.Directory
@@ -867,7 +1124,7 @@ export type Directory = Message<"quorate.v1.Directory"> & {
  * Use `create(DirectorySchema)` to create a new message.
  */
 export const DirectorySchema: GenMessage<Directory> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 16);
+  messageDesc(file_quorate_v1_kv, 19);
 
 /**
  * A condition on a key, such as "its version is greater than 3". The target says which property is compared with what.
@@ -953,7 +1210,7 @@ export type Compare = Message<"quorate.v1.Compare"> & {
  * Use `create(CompareSchema)` to create a new message.
  */
 export const CompareSchema: GenMessage<Compare> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 17);
+  messageDesc(file_quorate_v1_kv, 20);
 
 /**
  * @generated from enum quorate.v1.Compare.Relation
@@ -984,7 +1241,7 @@ export enum Compare_Relation {
  * Describes the enum quorate.v1.Compare.Relation.
  */
 export const Compare_RelationSchema: GenEnum<Compare_Relation> = /*@__PURE__*/
-  enumDesc(file_quorate_v1_kv, 17, 0);
+  enumDesc(file_quorate_v1_kv, 20, 0);
 
 /**
  * @generated from message quorate.v1.TxnRequest
@@ -1025,6 +1282,13 @@ export type TxnRequest = Message<"quorate.v1.TxnRequest"> & {
    * @generated from field: quorate.v1.Fence fence = 6;
    */
   fence?: Fence | undefined;
+
+  /**
+   * As in PutRequest.
+   *
+   * @generated from field: string note = 7;
+   */
+  note: string;
 };
 
 /**
@@ -1032,10 +1296,10 @@ export type TxnRequest = Message<"quorate.v1.TxnRequest"> & {
  * Use `create(TxnRequestSchema)` to create a new message.
  */
 export const TxnRequestSchema: GenMessage<TxnRequest> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 18);
+  messageDesc(file_quorate_v1_kv, 21);
 
 /**
- * An operation of a transaction. Leave out its fields `id`, `read` and `fence`.
+ * An operation of a transaction. Leave out its fields `id`, `read`, `fence` and `note`.
  *
  * @generated from message quorate.v1.TxnOp
  */
@@ -1083,7 +1347,7 @@ export type TxnOp = Message<"quorate.v1.TxnOp"> & {
  * Use `create(TxnOpSchema)` to create a new message.
  */
 export const TxnOpSchema: GenMessage<TxnOp> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 19);
+  messageDesc(file_quorate_v1_kv, 22);
 
 /**
  * @generated from message quorate.v1.TxnResponse
@@ -1127,7 +1391,7 @@ export type TxnResponse = Message<"quorate.v1.TxnResponse"> & {
  * Use `create(TxnResponseSchema)` to create a new message.
  */
 export const TxnResponseSchema: GenMessage<TxnResponse> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 20);
+  messageDesc(file_quorate_v1_kv, 23);
 
 /**
  * @generated from message quorate.v1.TxnOpResponse
@@ -1174,7 +1438,7 @@ export type TxnOpResponse = Message<"quorate.v1.TxnOpResponse"> & {
  * Use `create(TxnOpResponseSchema)` to create a new message.
  */
 export const TxnOpResponseSchema: GenMessage<TxnOpResponse> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 21);
+  messageDesc(file_quorate_v1_kv, 24);
 
 /**
  * @generated from message quorate.v1.CopyRequest
@@ -1205,6 +1469,13 @@ export type CopyRequest = Message<"quorate.v1.CopyRequest"> & {
    * @generated from field: bool keep_leases = 4;
    */
   keepLeases: boolean;
+
+  /**
+   * As in PutRequest.
+   *
+   * @generated from field: string note = 5;
+   */
+  note: string;
 };
 
 /**
@@ -1212,7 +1483,7 @@ export type CopyRequest = Message<"quorate.v1.CopyRequest"> & {
  * Use `create(CopyRequestSchema)` to create a new message.
  */
 export const CopyRequestSchema: GenMessage<CopyRequest> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 22);
+  messageDesc(file_quorate_v1_kv, 25);
 
 /**
  * @generated from message quorate.v1.CopyResponse
@@ -1241,7 +1512,7 @@ export type CopyResponse = Message<"quorate.v1.CopyResponse"> & {
  * Use `create(CopyResponseSchema)` to create a new message.
  */
 export const CopyResponseSchema: GenMessage<CopyResponse> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 23);
+  messageDesc(file_quorate_v1_kv, 26);
 
 /**
  * The fields are those of CopyRequest.
@@ -1268,6 +1539,13 @@ export type MoveRequest = Message<"quorate.v1.MoveRequest"> & {
    * @generated from field: bool keep_leases = 4;
    */
   keepLeases: boolean;
+
+  /**
+   * As in PutRequest.
+   *
+   * @generated from field: string note = 5;
+   */
+  note: string;
 };
 
 /**
@@ -1275,7 +1553,7 @@ export type MoveRequest = Message<"quorate.v1.MoveRequest"> & {
  * Use `create(MoveRequestSchema)` to create a new message.
  */
 export const MoveRequestSchema: GenMessage<MoveRequest> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 24);
+  messageDesc(file_quorate_v1_kv, 27);
 
 /**
  * @generated from message quorate.v1.MoveResponse
@@ -1304,7 +1582,7 @@ export type MoveResponse = Message<"quorate.v1.MoveResponse"> & {
  * Use `create(MoveResponseSchema)` to create a new message.
  */
 export const MoveResponseSchema: GenMessage<MoveResponse> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 25);
+  messageDesc(file_quorate_v1_kv, 28);
 
 /**
  * @generated from message quorate.v1.CompactRequest
@@ -1328,7 +1606,7 @@ export type CompactRequest = Message<"quorate.v1.CompactRequest"> & {
  * Use `create(CompactRequestSchema)` to create a new message.
  */
 export const CompactRequestSchema: GenMessage<CompactRequest> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 26);
+  messageDesc(file_quorate_v1_kv, 29);
 
 /**
  * @generated from message quorate.v1.CompactResponse
@@ -1350,7 +1628,7 @@ export type CompactResponse = Message<"quorate.v1.CompactResponse"> & {
  * Use `create(CompactResponseSchema)` to create a new message.
  */
 export const CompactResponseSchema: GenMessage<CompactResponse> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 27);
+  messageDesc(file_quorate_v1_kv, 30);
 
 /**
  * A key with the metadata that the ZooKeeper port shows.
@@ -1423,7 +1701,7 @@ export type Node = Message<"quorate.v1.Node"> & {
  * Use `create(NodeSchema)` to create a new message.
  */
 export const NodeSchema: GenMessage<Node> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 28);
+  messageDesc(file_quorate_v1_kv, 31);
 
 /**
  * One entry of a node's ACL.
@@ -1456,7 +1734,7 @@ export type AccessEntry = Message<"quorate.v1.AccessEntry"> & {
  * Use `create(AccessEntrySchema)` to create a new message.
  */
 export const AccessEntrySchema: GenMessage<AccessEntry> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 29);
+  messageDesc(file_quorate_v1_kv, 32);
 
 /**
  * @generated from message quorate.v1.ImportNodesRequest
@@ -1487,7 +1765,7 @@ export type ImportNodesRequest = Message<"quorate.v1.ImportNodesRequest"> & {
  * Use `create(ImportNodesRequestSchema)` to create a new message.
  */
 export const ImportNodesRequestSchema: GenMessage<ImportNodesRequest> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 30);
+  messageDesc(file_quorate_v1_kv, 33);
 
 /**
  * @generated from message quorate.v1.ImportNodesResponse
@@ -1509,7 +1787,7 @@ export type ImportNodesResponse = Message<"quorate.v1.ImportNodesResponse"> & {
  * Use `create(ImportNodesResponseSchema)` to create a new message.
  */
 export const ImportNodesResponseSchema: GenMessage<ImportNodesResponse> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 31);
+  messageDesc(file_quorate_v1_kv, 34);
 
 /**
  * @generated from message quorate.v1.ListNodesRequest
@@ -1535,7 +1813,7 @@ export type ListNodesRequest = Message<"quorate.v1.ListNodesRequest"> & {
  * Use `create(ListNodesRequestSchema)` to create a new message.
  */
 export const ListNodesRequestSchema: GenMessage<ListNodesRequest> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 32);
+  messageDesc(file_quorate_v1_kv, 35);
 
 /**
  * @generated from message quorate.v1.ListNodesResponse
@@ -1578,7 +1856,7 @@ export type ListNodesResponse = Message<"quorate.v1.ListNodesResponse"> & {
  * Use `create(ListNodesResponseSchema)` to create a new message.
  */
 export const ListNodesResponseSchema: GenMessage<ListNodesResponse> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 33);
+  messageDesc(file_quorate_v1_kv, 36);
 
 /**
  * @generated from message quorate.v1.InspectRequest
@@ -1630,7 +1908,7 @@ export type InspectRequest = Message<"quorate.v1.InspectRequest"> & {
  * Use `create(InspectRequestSchema)` to create a new message.
  */
 export const InspectRequestSchema: GenMessage<InspectRequest> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 34);
+  messageDesc(file_quorate_v1_kv, 37);
 
 /**
  * @generated from message quorate.v1.InspectResponse
@@ -1659,7 +1937,7 @@ export type InspectResponse = Message<"quorate.v1.InspectResponse"> & {
  * Use `create(InspectResponseSchema)` to create a new message.
  */
 export const InspectResponseSchema: GenMessage<InspectResponse> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 35);
+  messageDesc(file_quorate_v1_kv, 38);
 
 /**
  * @generated from message quorate.v1.InspectedKey
@@ -1719,7 +1997,7 @@ export type InspectedKey = Message<"quorate.v1.InspectedKey"> & {
  * Use `create(InspectedKeySchema)` to create a new message.
  */
 export const InspectedKeySchema: GenMessage<InspectedKey> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 36);
+  messageDesc(file_quorate_v1_kv, 39);
 
 /**
  * One attribute for people, such as "Consul flags" and "42". The words may change.
@@ -1743,7 +2021,7 @@ export type KeyDetail = Message<"quorate.v1.KeyDetail"> & {
  * Use `create(KeyDetailSchema)` to create a new message.
  */
 export const KeyDetailSchema: GenMessage<KeyDetail> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 37);
+  messageDesc(file_quorate_v1_kv, 40);
 
 /**
  * What uses a key.
@@ -1783,7 +2061,7 @@ export type KeyOwner = Message<"quorate.v1.KeyOwner"> & {
  * Use `create(KeyOwnerSchema)` to create a new message.
  */
 export const KeyOwnerSchema: GenMessage<KeyOwner> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 38);
+  messageDesc(file_quorate_v1_kv, 41);
 
 /**
  * @generated from enum quorate.v1.KeyOwner.Kind
@@ -1839,7 +2117,7 @@ export enum KeyOwner_Kind {
  * Describes the enum quorate.v1.KeyOwner.Kind.
  */
 export const KeyOwner_KindSchema: GenEnum<KeyOwner_Kind> = /*@__PURE__*/
-  enumDesc(file_quorate_v1_kv, 38, 0);
+  enumDesc(file_quorate_v1_kv, 41, 0);
 
 /**
  * @generated from message quorate.v1.ApplyRequest
@@ -1863,6 +2141,13 @@ export type ApplyRequest = Message<"quorate.v1.ApplyRequest"> & {
    * @generated from field: bool dry_run = 3;
    */
   dryRun: boolean;
+
+  /**
+   * As in PutRequest.
+   *
+   * @generated from field: string note = 4;
+   */
+  note: string;
 };
 
 /**
@@ -1870,7 +2155,7 @@ export type ApplyRequest = Message<"quorate.v1.ApplyRequest"> & {
  * Use `create(ApplyRequestSchema)` to create a new message.
  */
 export const ApplyRequestSchema: GenMessage<ApplyRequest> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 39);
+  messageDesc(file_quorate_v1_kv, 42);
 
 /**
  * @generated from message quorate.v1.KeyEdit
@@ -1928,7 +2213,7 @@ export type KeyEdit = Message<"quorate.v1.KeyEdit"> & {
  * Use `create(KeyEditSchema)` to create a new message.
  */
 export const KeyEditSchema: GenMessage<KeyEdit> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 40);
+  messageDesc(file_quorate_v1_kv, 43);
 
 /**
  * @generated from message quorate.v1.ApplyResponse
@@ -1950,7 +2235,7 @@ export type ApplyResponse = Message<"quorate.v1.ApplyResponse"> & {
  * Use `create(ApplyResponseSchema)` to create a new message.
  */
 export const ApplyResponseSchema: GenMessage<ApplyResponse> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 41);
+  messageDesc(file_quorate_v1_kv, 44);
 
 /**
  * @generated from service quorate.v1.Kv
@@ -2053,6 +2338,16 @@ export const Kv: GenService<{
     methodKind: "unary";
     input: typeof HistoryRequestSchema;
     output: typeof HistoryResponseSchema;
+  },
+  /**
+   * Lists the revisions that have changed a subtree and are not compacted, the newest first, with their authors.
+   *
+   * @generated from rpc quorate.v1.Kv.Log
+   */
+  log: {
+    methodKind: "unary";
+    input: typeof LogRequestSchema;
+    output: typeof LogResponseSchema;
   },
   /**
    * Removes history before a revision.

@@ -67,6 +67,7 @@ pub const ROUTES: &[Route] = &[
     route("GET", KEY, "Watch/Watch", Shape::Stream, "Watch a key, or with `recursive` a subtree").when("watch")
         .with(&[("watch_id", "1")]),
     route("GET", KEY, "Kv/Range", Shape::Below, "Read all keys below a directory").when("recursive"),
+    route("GET", KEY, "Kv/Log", Shape::Plain, "List who has changed a key or a subtree").when("log"),
     route("GET", KEY, "Kv/List", Shape::Directory("path"), "List a directory; a slash at the end does the same")
         .when("list"),
     route("GET", KEY, "Kv/History", Shape::Plain, "List the versions of a key").when("history"),

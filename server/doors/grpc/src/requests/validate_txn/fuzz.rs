@@ -23,7 +23,7 @@ fn transactions() {
             _ => None,
         };
         let Some(txn) = txn else { return false };
-        let envelope = Envelope { request: None, principal: Principal::default(), command: Command::Txn(txn) };
+        let envelope = Envelope::new(None, Principal::default(), Command::Txn(txn));
         assert_eq!(decode_envelope(&encode_envelope(&envelope)), Ok(envelope));
         true
     });

@@ -1,0 +1,127 @@
+// Who has changed a directory, when and why. And the field with which a write says why.
+//
+// Invariants:
+// - The log is read only when the user asks, because that can take a member long for a large directory.
+
+import { explain, read } from "../lib/api.js";
+import { bytesOf, toBytes } from "../lib/bytes.js";
+import { h, render } from "../lib/dom.js";
+import { count } from "../lib/format.js";
+import { Pager } from "../lib/pager.js";
+import { userText } from "../lib/text.js";
+import { button, card, notice, table, timeAgo } from "../lib/widgets.js";
+import { keyHref } from "./paths.js";
+
+/**
+ * @typedef {object} Author
+ * @property {string} user
+ * @property {string | null} token_id
+ * @property {boolean} cluster
+ * @property {string} address
+ * @property {string} note
+ * @property {number} made_unix_ms
+ */
+/** @typedef {{ kind: keyof typeof KINDS, key?: string, key_base64?: string }} Change */
+/** @typedef {{ revision: number, author?: Author | null, changes: Change[], change_count: number }} Entry */
+/** @typedef {{ entries: Entry[], next_before_revision: number, compact_revision: number }} Page */
+
+const PAGE_SIZE = 10;
+const NOTE_BYTES_MAX = 256;
+const KINDS = { created: "Created", changed: "Changed", deleted: "Deleted", lease_ended: "Lease ended" };
+
+/** @param {Author | null | undefined} author */
+export function authorView(author) {
+  if (!author) return "–";
+  const name = author.user || (author.token_id && `token ${author.token_id}`);
+  const text = [name, author.address].filter(Boolean).join(" at ") || (author.cluster ? "the cluster" : "a client");
+  return [userText(text), author.note && h("div", { class: "muted" }, userText(author.note))];
+}
+
+export class NoteField {
+  #input = h("input", { placeholder: "Why you make this change", autocomplete: "off" });
+  element = h("label", { class: "field" }, "Note (optional)", this.#input);
+
+  /** The fields for a write. Throws if the note is too long. */
+  fields() {
+    const note = this.#input.value.trim();
+    if (toBytes(note).length > NOTE_BYTES_MAX)
+      throw new Error(`a note has at most ${NOTE_BYTES_MAX} bytes; shorten it`);
+    return note ? { note } : {};
+  }
+}
+
+export class LogPanel {
+  element = h("div", { hidden: true });
+  /** @type {Pager<number>} */
+  #pager = new Pager(PAGE_SIZE, () => this.#load());
+  #loading = new AbortController();
+  #key = "";
+
+  /** @param {string} key A path. With a slash at its end, only the keys below it. */
+  open(key) {
+    this.#key = key;
+    this.#pager.reset();
+    return this.#load();
+  }
+
+  close() {
+    this.#loading.abort();
+    this.element.hidden = true;
+  }
+
+  async #load() {
+    this.#loading.abort();
+    const { signal } = (this.#loading = new AbortController());
+    const body = await this.#read(signal).then(
+      (page) => this.#view(page),
+      (error) => notice("bad", userText(explain(error), { max: 1200 })),
+    );
+    if (signal.aborted) return;
+    const actions = button("Close", () => this.close(), { small: true, label: "Close the log" });
+    render(this.element, card({ title: "Log", flush: true, actions }, body));
+    this.element.hidden = false;
+  }
+
+  /**
+   * Joins the pages of the API, which may be short.
+   * @param {AbortSignal} signal
+   */
+  async #read(signal) {
+    /** @type {Page} */
+    let page = { entries: [], next_before_revision: this.#pager.after ?? 0, compact_revision: 0 };
+    do {
+      const { entries, next_before_revision: before } = page;
+      const request = { key: this.#key, before_revision: before, limit: PAGE_SIZE - entries.length };
+      page = await read("kv/log", request, { signal });
+      page.entries.unshift(...entries);
+    } while (page.next_before_revision > 0 && page.entries.length < PAGE_SIZE);
+    return page;
+  }
+
+  /** @param {Page} page */
+  #view({ entries, next_before_revision: next, compact_revision: compacted }) {
+    /** @type {import('../lib/widgets.js').Column<Entry>[]} */
+    const columns = [
+      { title: "Revision", cell: ({ revision }) => revision },
+      { title: "When", class: "nowrap", cell: ({ author }) => timeAgo(author?.made_unix_ms ?? 0) },
+      { title: "Author", cell: ({ author }) => authorView(author) },
+      { title: "Keys", cell: changesView },
+    ];
+    return [
+      entries.length > 0 && table({ label: "Log", columns, rows: entries, key: ({ revision }) => revision }),
+      this.#pager.controls({ shown: entries.length, next: next || null }),
+      !next &&
+        compacted > 0 &&
+        h("p", { class: "pager muted" }, `The changes up to revision ${compacted} were compacted.`),
+    ];
+  }
+}
+
+/** @param {Entry} entry */
+function changesView({ changes, change_count: total }) {
+  const shown = changes.slice(0, 3).map((change) => {
+    const key = bytesOf(change, "key");
+    return h("div", null, `${KINDS[change.kind]} `, h("a", { href: keyHref(key) }, userText(key, { mono: true })));
+  });
+  return [shown, total > shown.length && h("div", { class: "muted" }, `and ${count(total - shown.length)} more`)];
+}
