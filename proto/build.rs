@@ -23,6 +23,7 @@ mod wire {
         "quorate/v1/lock.proto",
         "quorate/v1/election.proto",
         "quorate/v1/discovery.proto",
+        "quorate/v1/config.proto",
         "quorate/v1/cluster.proto",
         "quorate/v1/admin.proto",
         "quorate/peer/v1/peer.proto",
