@@ -13,7 +13,7 @@ FILES := $(CODE) package.json tsconfig.json README.md
 LOCKS := package-lock.json tools/package-lock.json examples/greeter/package-lock.json
 APPLICATION := $(OUT)/application
 # admin.proto imports cluster.proto.
-PROTOS := $(patsubst %,quorate/v1/%.proto,admin auth cluster common discovery election kv lease lock watch)
+PROTOS := $(patsubst %,quorate/v1/%.proto,admin auth cluster common config discovery election kv lease lock watch)
 PRETTIER := $(BIN)/prettier --log-level warn $(CODE) '!src/gen'
 TARBALL := $(OUT)/dist/quorate-$(shell sed -n 's/^  "version": "\(.*\)",/\1/p' package.json).tgz
 PACK := npm pack --ignore-scripts --loglevel=error --pack-destination

@@ -103,19 +103,23 @@ export const APPLICATION_OPS: Ops = {
       throw cause instanceof QuorateError ? cause : new OutsideError(String(cause));
     }
   },
-  async config({ path }) {
+  async config({ path, reader }) {
     const { z } = await import("zod");
-    const config = await q().config(path, z.object({ name: z.string(), size: z.int() }));
+    const schema = z.object({ name: z.string(), size: z.int() });
+    const config = await (reader === undefined ? q().config(path, schema) : q().configAs(reader, path, schema));
     const follow = (emit: Emit): void => {
-      const first = config.value;
-      config.onChange((value, change) => value !== first && emit("changed", { ...change, ...value }));
+      let last = config.value;
+      config.onChange((value, change) => {
+        if (value !== last) emit("changed", { ...change, ...value });
+        last = value;
+      });
       config.onInvalid(({ keys }) => emit("invalid", { keys }));
     };
     return open({ value: config, close: () => config.close(), follow });
   },
   value({ handle }) {
-    const { value, stale } = valueOf(handle) as Config<Fields>;
-    return { ...value, stale };
+    const { value, stale, isCandidate } = valueOf(handle) as Config<Fields>;
+    return { ...value, stale, candidate: isCandidate };
   },
   once: ({ name, slot, record, ttl_ms: ttlMs }) =>
     openJob(async (work, signal) => ({ ran: await q().once(name, BigInt(slot), { record, ttlMs, signal }, work) })),

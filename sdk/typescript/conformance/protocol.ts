@@ -55,6 +55,7 @@ export interface Request {
   background?: boolean;
   lock_delay_ms?: number;
   owner?: string;
+  reader?: string;
   reentrant?: boolean;
   method: string;
   body?: string;

@@ -18,6 +18,11 @@ export function textOf(bytes: Uint8Array): string {
   return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).toString();
 }
 
+/** The longest beginning of `text` that has whole characters and at most `maxBytes` in UTF-8. */
+export function cutText(text: string, maxBytes: number): string {
+  return text.slice(0, new TextEncoder().encodeInto(text, new Uint8Array(maxBytes)).read);
+}
+
 /** The error does not show the value, because it may be a password. */
 export function stringOf(name: string, given: string): string {
   if (typeof given !== "string") throw invalid(`${name} must be a string, not ${typeof given}`);

@@ -4,7 +4,7 @@ import { fromBinary } from "@bufbuild/protobuf";
 
 import { bigintOf, bytesOf } from "./arguments.js";
 import type { Cluster } from "./cluster.js";
-import { encode } from "./connection.js";
+import { type Connection, encode } from "./connection.js";
 import type { Copy } from "./copies.js";
 import { closed, type QuorateError } from "./errors.js";
 import { Fault, timedOut } from "./fault.js";
@@ -61,6 +61,13 @@ export class Tree implements Iterable<KeyValue> {
       return own !== others && (!own || !others || Buffer.compare(own.value, others.value) !== 0);
     };
     return [...new Set([...this.#keys.keys(), ...(other ? other.#keys.keys() : [])])].filter(differs).sort();
+  }
+
+  /** @internal */
+  withChanges(changes: readonly Event[]): Tree {
+    const keys = new Map(this.#keys);
+    applyEvents(keys, changes);
+    return new Tree(this.revision, this.generation, keys, this.#clusterId);
   }
 
   /** @internal */
@@ -165,6 +172,11 @@ export class Cache implements AsyncIterable<Tree>, Disposable {
     }
   }
 
+  /** @internal The connection of the watch, while that is open. */
+  get connection(): Connection | undefined {
+    return this.#subscription.connection;
+  }
+
   /** The newest tree. */
   get tree(): Tree {
     this.#keysAreShared = true;
@@ -244,11 +256,7 @@ export class Cache implements AsyncIterable<Tree>, Disposable {
 
   #apply(revision: bigint, events: Event[]): void {
     if (this.#keysAreShared) [this.#keys, this.#keysAreShared] = [new Map(this.#keys), false];
-    for (const event of events) {
-      const kv = event.kv && new KeyValue(event.kv);
-      if (kv && event.kind === Event_Kind.DELETE) this.#keys.delete(kv.key);
-      else if (kv) this.#keys.set(kv.key, kv);
-    }
+    applyEvents(this.#keys, events);
     this.#reached(revision);
     this.#feed.changed();
     this.#copy?.store(() => this.tree.encode());
@@ -264,5 +272,13 @@ export class Cache implements AsyncIterable<Tree>, Disposable {
     // The watch has ended, so the copy would never be updated.
     if (this.#ended.signal.aborted) throw cause;
     [this.#tree, this.#revision, this.#generation, this.#error] = [tree, tree.revision, tree.generation, cause];
+  }
+}
+
+function applyEvents(keys: Map<string, KeyValue>, events: readonly Event[]): void {
+  for (const event of events) {
+    const kv = event.kv && new KeyValue(event.kv);
+    if (kv && event.kind === Event_Kind.DELETE) keys.delete(kv.key);
+    else if (kv) keys.set(kv.key, kv);
   }
 }

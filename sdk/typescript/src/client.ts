@@ -143,9 +143,14 @@ export class Client implements AsyncDisposable {
    * @example
    * const pool = await client.config("/config/pool", z.object({ size: z.int().default(10) }));
    */
-  async config<T>(path: string, parser: Parser<T>, options: CallOptions = {}): Promise<Config<T>> {
+  config<T>(path: string, parser: Parser<T>, options: CallOptions = {}): Promise<Config<T>> {
+    return this.configAs(this.#cluster.reader, path, parser, options);
+  }
+
+  /** @internal The conformance suite runs readers of several names on one client. */
+  async configAs<T>(reader: string, path: string, parser: Parser<T>, options: CallOptions = {}): Promise<Config<T>> {
     checkOptions("config", options, CALL);
-    return Config.load(this.#cluster, this.#hub, path, parser, options);
+    return Config.load(this.#cluster, this.#hub, { path, reader }, parser, options);
   }
 
   /** Waits for a lock, in the order of arrival. */

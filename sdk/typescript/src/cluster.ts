@@ -93,6 +93,8 @@ export class Cluster {
   readonly login: Login;
   readonly reachability = new Reachability(this);
   readonly copies: Copies | undefined;
+  /** The name under which configurations report to the cluster. */
+  readonly reader: string;
   /** The ends of the works that run under a lock. */
   readonly works = new Set<Promise<void>>();
   readonly #timeoutMs: number;
@@ -109,6 +111,7 @@ export class Cluster {
   readonly #cleanUps = new Set<Promise<unknown>>();
 
   constructor(settings: Settings, { onError, logger }: ConnectOptions) {
+    this.reader = settings.reader;
     this.#timeoutMs = settings.timeoutMs;
     this.#shutdownWaitMs = settings.shutdownWaitMs;
     // `console.info` would write into the program's own output.

@@ -1,7 +1,8 @@
 // Typed configuration: a cache whose trees pass through the caller's parser.
 //
 // Invariants:
-// - The value and the copy on disk always come from the last valid tree. The copy has the cluster id of that tree.
+// - The value comes from a valid candidate while there is one, and otherwise from the last valid tree.
+// - The copy on disk always comes from the last valid tree, and has its cluster id.
 // - Messages name keys and never values, which may be secrets.
 
 import { Cache, Tree } from "./cache.js";
@@ -10,6 +11,7 @@ import type { Copy } from "./copies.js";
 import { invalid, type QuorateError } from "./errors.js";
 import { Feed, Listeners } from "./inbox.js";
 import { checkParser, type Parser, parseTree } from "./parser.js";
+import { type Candidate, Reader, type Verdicts } from "./reader.js";
 import type { CallOptions } from "./types.js";
 import type { WatchHub } from "./watch-hub.js";
 
@@ -27,6 +29,20 @@ export interface InvalidChange extends ConfigChange {
   readonly error: QuorateError;
 }
 
+interface JudgedCandidate<T> extends Candidate {
+  /** The newest tree with the changes. */
+  readonly tree: Tree;
+  readonly valid?: { value: T };
+  /** Empty if the candidate is valid. */
+  readonly fault: string;
+}
+
+interface Source {
+  readonly path: string;
+  /** The name of the reader. */
+  readonly reader: string;
+}
+
 /** The last valid value of a key or subtree. Made by {@link Client.config}. */
 export class Config<T> implements Disposable {
   readonly #cluster: Cluster;
@@ -34,42 +50,59 @@ export class Config<T> implements Disposable {
   readonly #path: string;
   readonly #parser: Parser<T>;
   readonly #copy: Copy | undefined;
-  readonly #feed = new Feed(() => this.#valid);
+  readonly #feed = new Feed(() => this.#published);
+  readonly #reader: Reader;
   readonly #onInvalid: Listeners<InvalidChange>;
   readonly #disown: () => void;
   #valid: { value: T; tree: Tree };
   /** The last tree that the parser has seen. */
   #seen: Tree;
   #invalid: InvalidChange | undefined;
+  /** The newest tree that was valid. Unlike `#valid`, it also moves with a write of equal values. */
+  #lastAccepted: Tree;
+  #candidate: JudgedCandidate<T> | undefined;
+  /** The last candidate whose refusal was logged. */
+  #warnedId = 0n;
 
   /** @internal */
-  private constructor(cluster: Cluster, cache: Cache, path: string, parser: Parser<T>, copy: Copy | undefined) {
+  private constructor(cluster: Cluster, cache: Cache, source: Source, parser: Parser<T>, copy: Copy | undefined) {
     this.#cluster = cluster;
     this.#cache = cache;
-    this.#path = path;
+    this.#path = source.path;
     this.#parser = parser;
     this.#copy = copy;
     this.#onInvalid = new Listeners(cluster);
     this.#valid = this.#firstValid(cache.tree);
-    this.#seen = this.#valid.tree;
+    this.#seen = this.#lastAccepted = this.#valid.tree;
     this.#update(cache.tree);
-    cache.applied = () => this.#update(cache.tree);
+    this.#reader = new Reader(cluster, source.path, source.reader, {
+      connection: () => cache.connection,
+      verdicts: () => this.#verdicts(),
+      offered: (candidate) => this.#judge(candidate),
+    });
+    cache.applied = () => {
+      this.#update(cache.tree);
+      if (this.#candidate) this.#judge(this.#candidate);
+      this.#reader.report();
+    };
     this.#disown = cluster.own(() => this.close());
+    // The client may have closed its handles while the cache was loading.
+    if (cluster.closing.aborted) this.close();
   }
 
   /** @internal */
   static async load<T>(
     cluster: Cluster,
     hub: WatchHub,
-    path: string,
+    source: Source,
     parser: Parser<T>,
     options: CallOptions,
   ): Promise<Config<T>> {
     checkParser(parser);
-    const copy = cluster.copies?.of("config", path);
-    const cache = await Cache.load(cluster, hub, path, options, copy);
+    const copy = cluster.copies?.of("config", source.path);
+    const cache = await Cache.load(cluster, hub, source.path, options, copy);
     try {
-      const config = new Config(cluster, cache, path, parser, copy);
+      const config = new Config(cluster, cache, source, parser, copy);
       await copy?.written;
       return config;
     } catch (error) {
@@ -78,14 +111,19 @@ export class Config<T> implements Disposable {
     }
   }
 
-  /** The last valid value. */
+  /** The last valid value. During a rollout, it may be a candidate. */
   get value(): T {
-    return this.#valid.value;
+    return this.#published.value;
+  }
+
+  /** Whether `value` is a candidate: a rollout tries it at some readers, and may take it back. */
+  get isCandidate(): boolean {
+    return this.#candidate?.valid !== undefined;
   }
 
   /** The revision from which `value` was read. */
   get revision(): bigint {
-    return this.#valid.tree.revision;
+    return this.#published.tree.revision;
   }
 
   /** Whether the cluster may have changes that have not arrived, or `value` is from another cluster. */
@@ -121,9 +159,11 @@ export class Config<T> implements Disposable {
     return this.#onInvalid.add(listener);
   }
 
-  /** Stops the updates and listeners. `value` stays readable. */
+  /** Stops the updates and listeners. `value` stays readable, and is no candidate any more. */
   close(): void {
     this.#disown();
+    this.#reader.close();
+    this.#candidate = undefined;
     this.#cache.close();
     this.#copy?.close();
     this.#feed.end();
@@ -132,6 +172,11 @@ export class Config<T> implements Disposable {
   /** Closes the configuration at the end of a `using` or `await using` scope. */
   [Symbol.dispose](): void {
     this.close();
+  }
+
+  get #published(): { value: T; tree: Tree } {
+    const candidate = this.#candidate;
+    return candidate?.valid ? { value: candidate.valid.value, tree: candidate.tree } : this.#valid;
   }
 
   #firstValid(tree: Tree): { value: T; tree: Tree } {
@@ -152,10 +197,11 @@ export class Config<T> implements Disposable {
     const before = this.#seen;
     this.#seen = tree;
     if (tree.differences(before).length > 0) this.#parse(tree);
+    if (!this.#invalid) this.#lastAccepted = tree;
     if (tree.hasClusterOf(this.#valid.tree)) return;
     if (!this.#invalid) {
       // The new cluster has the same keys, as after a restore.
-      this.#valid = { value: this.value, tree };
+      this.#valid = { value: this.#valid.value, tree };
       this.#copy?.store(() => tree.encode());
     } else if (!tree.hasClusterOf(before)) {
       this.#cluster.warn(
@@ -179,4 +225,37 @@ export class Config<T> implements Disposable {
     this.#cluster.warn(message);
     this.#onInvalid.call(this.#invalid);
   }
+
+  #judge(candidate: Candidate | undefined): void {
+    this.#candidate = candidate && this.#judged(candidate);
+    // `onChange` compares the keys, so listeners hear nothing if the values are the same.
+    this.#feed.changed();
+  }
+
+  #judged({ id, changes }: Candidate): JudgedCandidate<T> {
+    const [tree, before] = [this.#seen.withChanges(changes), this.#candidate];
+    if (before?.id === id && tree.differences(before.tree).length === 0) return { ...before, tree };
+    const parsed = parseTree(this.#parser, this.#path, tree);
+    if ("value" in parsed) return { id, changes, tree, valid: parsed, fault: "" };
+    const fault = faultOf(tree.differences(this.#valid.tree));
+    if (this.#warnedId !== id) this.#cluster.warn(`refused candidate for ${this.#path}: ${fault}`);
+    this.#warnedId = id;
+    return { id, changes, tree, fault };
+  }
+
+  #verdicts(): Verdicts {
+    return {
+      // The revision of a copy from another cluster means nothing in this one.
+      revision: this.#lastAccepted.hasClusterOf(this.#seen) ? this.#lastAccepted.revision : 0n,
+      refusedRevision: this.#invalid ? this.#seen.revision : 0n,
+      fault: this.#invalid ? faultOf(this.#invalid.keys) : "",
+      candidateId: this.#candidate?.id ?? 0n,
+      candidateFault: this.#candidate?.fault ?? "",
+    };
+  }
+}
+
+/** The parser's own message may quote values, so a fault names only the changed keys. */
+function faultOf(keys: readonly string[]): string {
+  return `the parser refuses the configuration; check ${keys.join(", ") || "its keys"}`;
 }

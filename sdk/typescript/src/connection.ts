@@ -3,7 +3,8 @@
 // Invariants:
 // - No request is sent before `Admin.Status` has shown that the member knows fences. An older member ignores them.
 // - A stream that is silent for 2.5 s breaks the whole connection, so that all its calls move to another member.
-//   Bytes that arrive are no silence: on a thin link, one message can take longer.
+//   Bytes that arrive are no silence: on a thin link, one message can take longer. A stream with `failsAlone`
+//   ends only itself.
 
 import { create, type DescMessage, fromBinary, type MessageInitShape, type MessageShape } from "@bufbuild/protobuf";
 import { type DescMethod, toBinary } from "@bufbuild/protobuf";
@@ -38,7 +39,8 @@ const HEADER_MAX_MS = 99_999_999;
 export type Method<I extends DescMessage, O extends DescMessage> = DescMethod & { input: I; output: O };
 
 export interface OpenStream<I extends DescMessage> {
-  send(message: MessageInitShape<I>): void;
+  /** `written` is called when the transport has taken the message. After the end of the stream, it may never be. */
+  send(message: MessageInitShape<I>, written?: () => void): void;
   /** Resolves when the stream has ended, for any cause. */
   readonly ended: Promise<Fault>;
 }
@@ -172,6 +174,7 @@ export class Connection {
     token: string,
     signal: AbortSignal,
     received: (message: MessageShape<O>) => void,
+    failsAlone = false,
   ): OpenStream<I> {
     if (this.#broken) return { send: ignore, ended: Promise.resolve(this.#broken) };
     const metadata = metadataOf(token);
@@ -188,7 +191,11 @@ export class Connection {
       silence.setIdle(
         SILENCE_MS,
         () => this.#transport.bytesRead,
-        () => this.destroy(new Fault(`${this.address} is silent`)),
+        () => {
+          const fault = new Fault(`${this.address} is silent`);
+          if (failsAlone) end(fault);
+          else this.destroy(fault);
+        },
       );
     const end = (fault: Fault): void => {
       if (!this.#calls.has(end)) return;
@@ -210,9 +217,9 @@ export class Connection {
     call.on("status", (status: StatusObject) => end(this.#faultOf(status, token)));
     const cancel = (): void => end(signal.reason instanceof Fault ? signal.reason : new Fault("the stream is closed"));
     void ended.promise.then(onAbort(signal, cancel));
-    const send = (message: MessageInitShape<I>): void => {
+    const send = (message: MessageInitShape<I>, written?: () => void): void => {
       if (!this.#calls.has(end)) return;
-      call.write(encode(method.input, message));
+      call.write(encode(method.input, message), written);
       if (method.methodKind === "server_streaming") call.end();
     };
     return { send, ended: ended.promise };

@@ -46,7 +46,8 @@ export type Reason =
   | "UNAUTHENTICATED"
   | "PERMISSION_DENIED"
   | "ACCOUNT_NOT_FOUND"
-  | "ACCOUNT_EXISTS";
+  | "ACCOUNT_EXISTS"
+  | "RULE";
 
 /** The identity of one write. The cluster applies all calls with the same id at most once. */
 export interface WriteId {

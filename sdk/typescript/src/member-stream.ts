@@ -17,10 +17,17 @@ const BACKOFF_MAX_MS = 250;
 const REFUSED_PAUSE_MS = 500;
 /** A stale handle tries again after this time, even if a member asks for more. */
 const PAUSE_MAX_MS = 5000;
+/** A following stream pauses this long if its member is too old for it, or denies the right. */
+const UNSUPPORTED_PAUSE_MS = 30_000;
 /** A file of credentials may be replaced this long after the cluster has begun to refuse the old ones. */
 const FILE_LAG_MAX_MS = 60_000;
 
 export interface StreamOwner<O extends DescMessage> {
+  /**
+   * Gives the connection of another stream, while that is open. This stream then opens only there, and leaves the choice
+   * of members to the other one. So its own failures cause no failover and no outage.
+   */
+  readonly follows?: () => Connection | undefined;
   /** A new stream is open, and has no requests yet. */
   opened(connection: Connection): void;
   received(message: MessageShape<O>): void;
@@ -47,11 +54,17 @@ export class MemberStream<I extends DescMessage, O extends DescMessage> {
     this.#method = method;
     this.#owner = owner;
     // The owner gets no call before it has stored this stream.
-    queueMicrotask(() => void this.#run().catch((error: unknown) => cluster.report(error)));
+    const run = (): Promise<void> => (owner.follows ? this.#follow(owner.follows) : this.#run());
+    queueMicrotask(() => void run().catch((error: unknown) => cluster.report(error)));
   }
 
   get isOpen(): boolean {
     return this.#open !== undefined;
+  }
+
+  /** The connection of the open stream. */
+  get connection(): Connection | undefined {
+    return this.#open && this.#attempt?.connection;
   }
 
   /** Waits for the first result of the owner, for the time of a call without progress. A failure calls `close`. */
@@ -85,8 +98,8 @@ export class MemberStream<I extends DescMessage, O extends DescMessage> {
   }
 
   /** Without an open stream, the message is dropped. The owner sends its requests again in `opened`. */
-  send(message: MessageInitShape<I>): void {
-    this.#open?.send(message);
+  send(message: MessageInitShape<I>, written?: () => void): void {
+    this.#open?.send(message, written);
   }
 
   /** Leaves the member unless `served` is called within `ms`. Without `ms`, a large answer may take its time. */
@@ -101,7 +114,7 @@ export class MemberStream<I extends DescMessage, O extends DescMessage> {
   served(): void {
     this.#patience.clear();
     [this.#failures, this.#answered, this.#refusedAt, this.lastFault] = [0, true, undefined, undefined];
-    if (this.#attempt) this.#cluster.endpoints.succeeded(this.#attempt.connection);
+    if (this.#attempt && !this.#owner.follows) this.#cluster.endpoints.succeeded(this.#attempt.connection);
   }
 
   /** Gives up the current attempt. Without a fault, the member was too slow. */
@@ -131,9 +144,23 @@ export class MemberStream<I extends DescMessage, O extends DescMessage> {
       if (!fault.endedCleanly) this.#cluster.failed(connection, fault);
       this.#owner.broke(fault, this.#isFinal(fault));
       if (fault.endedCleanly && !isClosed()) this.#cluster.failed(connection, fault);
-      const pauseMs = fault.temporary ? backoffMs(this.#failures++, BACKOFF_MAX_MS) : REFUSED_PAUSE_MS;
-      await pause(Math.min(fault.retryAfterMs || pauseMs, PAUSE_MAX_MS), this.#closed.signal);
+      await pause(this.#pauseMs(fault), this.#closed.signal);
     }
+  }
+
+  async #follow(connectionOf: () => Connection | undefined): Promise<void> {
+    while (!this.#closed.signal.aborted) {
+      const connection = connectionOf();
+      const fault = connection ? await this.#serve(connection) : new Fault("the followed stream is not open");
+      this.#owner.broke(fault, false);
+      const isUnsupported = fault.reason === "UNIMPLEMENTED" || fault.reason === "PERMISSION_DENIED";
+      await pause(isUnsupported ? UNSUPPORTED_PAUSE_MS : this.#pauseMs(fault), this.#closed.signal);
+    }
+  }
+
+  #pauseMs(fault: Fault): number {
+    const pauseMs = fault.temporary ? backoffMs(this.#failures++, BACKOFF_MAX_MS) : REFUSED_PAUSE_MS;
+    return Math.min(fault.retryAfterMs || pauseMs, PAUSE_MAX_MS);
   }
 
   async #serve(connection: Connection): Promise<Fault> {
@@ -143,7 +170,8 @@ export class MemberStream<I extends DescMessage, O extends DescMessage> {
       const token = await within(connection.prepare(), [ended.signal]);
       ended.signal.throwIfAborted();
       this.#attempt.token = token;
-      this.#open = connection.stream(this.#method, token, ended.signal, (message) => this.#owner.received(message));
+      const received = (message: MessageShape<O>): void => this.#owner.received(message);
+      this.#open = connection.stream(this.#method, token, ended.signal, received, this.#owner.follows !== undefined);
       this.#owner.opened(connection);
       return await this.#open.ended;
     } catch (fault) {

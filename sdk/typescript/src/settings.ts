@@ -2,10 +2,10 @@
 
 import { existsSync } from "node:fs";
 import { isIPv6 } from "node:net";
-import { homedir } from "node:os";
+import { homedir, hostname } from "node:os";
 import { join, resolve } from "node:path";
 
-import { millisecondsOf, stringOf, stringsOf } from "./arguments.js";
+import { cutText, millisecondsOf, stringOf, stringsOf } from "./arguments.js";
 import { invalid } from "./errors.js";
 import { CALL, checkOptions, type Names } from "./options.js";
 
@@ -39,6 +39,8 @@ export interface ConnectOptions {
   tokenFile?: string | undefined;
   /** A folder for copies of caches and services, with which the program starts during an outage. `QUORATE_CACHE_DIR`. */
   cacheDir?: string | undefined;
+  /** The name of this program in `quorate readers` and in rollouts, in at most 128 bytes. `QUORATE_READER`, else `HOST-PID`. */
+  reader?: string | undefined;
   /** `close` waits this long for the works of `withLock`, `once`, `every` and `lead`. The default is 5 000. */
   shutdownWaitMs?: number | undefined;
   /** Receives warnings, such as the start and the end of an outage. By default `console`. Its `info` gets skipped slots. */
@@ -74,10 +76,12 @@ export interface Settings {
   readonly tls: TlsSettings | undefined;
   readonly login: LoginSettings;
   readonly cacheDir: string | undefined;
+  readonly reader: string;
   readonly shutdownWaitMs: number;
 }
 
 const PORT_DEFAULT = 2379;
+const READER_MAX_BYTES = 128;
 const SHUTDOWN_WAIT_DEFAULT_MS = 5000;
 const TIMEOUT_MAX_MS = 10_000 * 86_400_000;
 const UNITS_MS: Record<string, number> = { ms: 1, s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000 };
@@ -106,6 +110,7 @@ const OPTIONS: Names<ConnectOptions> = {
   env: 0,
   onError: 0,
   logger: 0,
+  reader: 0,
   shutdownWaitMs: 0,
 };
 const TLS_NAMES: Name[] = ["tlsDir", "ca", "cert", "key", "serverName"];
@@ -152,6 +157,7 @@ export function settingsOf(options: ConnectOptions): Settings {
     tls: needsTls || (options.tls ?? parseTlsMode(variable("QUORATE_TLS") ?? "off")) ? tlsOf(values) : undefined,
     login: loginOf(values),
     cacheDir: pathOf(values.cacheDir),
+    reader: readerOf(nonEmpty(options.reader), variable("QUORATE_READER")),
     shutdownWaitMs: millisecondsOf("shutdownWaitMs", options.shutdownWaitMs ?? SHUTDOWN_WAIT_DEFAULT_MS, 0),
   };
 }
@@ -213,6 +219,12 @@ function loginOf({ user, password, passwordFile, token, tokenFile }: Values): Lo
   const colon = user.indexOf(":");
   if (colon < 0) throw invalid(`the password of ${user} is missing; set QUORATE_PASSWORD or QUORATE_PASSWORD_FILE`);
   return { user: user.slice(0, colon), secret: user.slice(colon + 1) };
+}
+
+function readerOf(given: string | undefined, variable: string | undefined): string {
+  if (given === undefined) return cutText(variable ?? `${hostname()}-${process.pid}`, READER_MAX_BYTES);
+  if (Buffer.byteLength(stringOf("reader", given)) <= READER_MAX_BYTES) return given;
+  throw invalid(`the name of the reader has more than ${READER_MAX_BYTES} bytes`);
 }
 
 /** The path is made absolute, because the file is read again after the program may have changed its directory. */

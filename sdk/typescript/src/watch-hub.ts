@@ -6,6 +6,7 @@
 // - The position and the cluster id of a watch change together, so that it never resumes in another history.
 
 import type { Cluster } from "./cluster.js";
+import type { Connection } from "./connection.js";
 import type { QuorateError } from "./errors.js";
 import { Fault } from "./fault.js";
 import type * as wire from "./gen/quorate/v1/watch_pb.js";
@@ -63,6 +64,10 @@ export class Subscription {
     this.#next = request.startRevision ?? 0n;
     this.#clusterId = request.clusterId ?? 0n;
     this.resume();
+  }
+
+  get connection(): Connection | undefined {
+    return this.#lane?.stream.connection;
   }
 
   /** Waits until a member serves the watch, and has sent the first snapshot. After a failure, it calls `close`. */

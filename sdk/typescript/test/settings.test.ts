@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { hostname, tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
 
@@ -16,6 +16,7 @@ test("empty variables give the defaults of the command line", () => {
     tls: undefined,
     login: { secret: undefined, secretFile: undefined },
     cacheDir: undefined,
+    reader: `${hostname()}-${process.pid}`,
     shutdownWaitMs: 5000,
   });
 });
@@ -45,6 +46,8 @@ test("an option replaces its variable and those that belong to it", () => {
   assert.deepEqual(settingsOf({ env }).login, { user: "alice", secret: "a:b" });
   assert.deepEqual(settingsOf({ env, token: "t" }).login, { secret: "t", secretFile: undefined });
   assert.equal(settingsOf({ env, timeoutMs: 7 }).timeoutMs, 7);
+  assert.equal(settingsOf({ env: { QUORATE_READER: "a" }, reader: "b" }).reader, "b");
+  assert.equal(settingsOf({ env: { QUORATE_READER: "€".repeat(50) } }).reader, "€".repeat(42));
 });
 
 test("a wrong setting is refused with its cause, and without its secret", () => {
@@ -52,6 +55,7 @@ test("a wrong setting is refused with its cause, and without its secret", () => 
     [{ endpoints: "2379" }, /"2379" is malformed/],
     [{ endpoint: "a.invalid" } as never, /no option endpoint;/],
     [{ endpoints: [] }, /empty/],
+    [{ reader: "é".repeat(65) }, /more than 128 bytes/],
     [{ endpoints: "https://a.invalid", tls: false }, /asks for TLS/],
     [{ key: "client.key" }, /QUORATE_CERT/],
     [{ user: "alice" }, /password of alice is missing/],

@@ -206,7 +206,8 @@ export type StatusResponse = Message<"quorate.v1.StatusResponse"> & {
   /**
    * Rises with additions that an older member would ignore without an error. 1: `fence`, `snapshot` and `cluster_id` of
    * watches, `explicit_leave`, `adopt`, `lease_id` of Deregister, `ErrorDetail.action` and the metadata `quorate-idle-ms`.
-   * 2: `after` of List, and `after`, `limit` and `unhealthy_only` of Resolve. 3: `note` of writes.
+   * 2: `after` of List, and `after`, `limit` and `unhealthy_only` of Resolve. 3: `note` and
+   * `override_rules` of writes.
    *
    * @generated from field: uint32 api_level = 29;
    */
