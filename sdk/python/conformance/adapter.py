@@ -381,8 +381,8 @@ class Adapter:
         return answer
 
     async def op_config(self, request: Json) -> Json:
-        config, loop = await call(self.client.config, request["path"], Settings), asyncio.get_running_loop()
-        answer = self.keep(config)
+        config = await call(self.client.config, request["path"], Settings, reader=request.get("reader"))
+        answer, loop = self.keep(config), asyncio.get_running_loop()
 
         def emit(event: str, **fields: Any) -> None:
             loop.call_soon_threadsafe(say, {**answer, "event": event, **fields})
@@ -393,7 +393,7 @@ class Adapter:
 
     async def op_value(self, request: Json) -> Json:
         config = self.handles[request["handle"]]
-        return {"stale": config.stale, **asdict(config.value)}
+        return {"stale": config.stale, "candidate": config.candidate, **asdict(config.value)}
 
     def new_work(self, *, waits: bool) -> Work:
         work = Work(next(self.numbers), self.client, waits=waits)

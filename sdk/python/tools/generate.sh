@@ -16,7 +16,7 @@ rename() {
     sed -e 's|^package quorate\.v1;|package quorate._wire;|' -e 's|^import "quorate/v1/|import "quorate/_wire/|' \
         -e '/^option /d' "$1" >"$work/quorate/_wire/$(basename "$1")"
 }
-for name in admin auth cluster common discovery election kv lease lock watch; do
+for name in admin auth cluster common config discovery election kv lease lock watch; do
     rename "$here/../../../proto/quorate/v1/$name.proto"
 done
 rename "$here/status.proto"

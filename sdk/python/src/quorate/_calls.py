@@ -100,6 +100,7 @@ class Caller:
 
     def __init__(self, settings: Settings) -> None:
         self.timeout = settings.timeout
+        self.default_reader = settings.reader
         self.endpoints = Endpoints(settings)
         self.login = Login(settings)
         self.ids = WriteIds()
@@ -185,13 +186,20 @@ class Caller:
         self.endpoints.succeeded(connection)
         self.login.accepted()
 
-    def failed(self, connection: Connection, failure: Failure, sent: Metadata | None) -> Failure:
-        """Records a failure, and returns it with the final word on whether another attempt is useful."""
+    def failed(
+        self, connection: Connection, failure: Failure, sent: Metadata | None, *, counts: bool = True
+    ) -> Failure:
+        """Records a failure, and returns it with the final word on whether another attempt is useful.
+
+        Without `counts`, the failure causes no failover, and is no sign of an outage.
+        """
         log.debug("an attempt at %s has failed: %s", connection.address, failure.message)
-        self.endpoints.failed(connection, failure)
+        if counts:
+            self.endpoints.failed(connection, failure)
         if connection.forked and failure.is_outage:
             return replace(failure, forked=True)
-        self.contact.failed(failure)
+        if counts:
+            self.contact.failed(failure)
         if failure.reason == "UNAUTHENTICATED" and (pause := self.login.refused(sent)) is not None:
             return replace(failure, temporary=True, retry_after=pause or None)
         if failure.raises is EndpointUnusable and self.endpoints.all_unusable():

@@ -1,4 +1,7 @@
-"""A cache that is read as a type. Its value and its copy on disk are always those of the last valid tree."""
+"""A cache that is read as a type. Its copy on disk is always that of the last valid tree.
+
+So is its value, unless it holds a valid candidate. One task judges trees and candidates, publishes, and then reports.
+"""
 
 from __future__ import annotations
 
@@ -10,6 +13,7 @@ from quorate._caches import CacheWatcher, tree_of
 from quorate._decode import Mismatch, parser_of
 from quorate._errors import Failure, InvalidConfig, Kind
 from quorate._io import log
+from quorate._reader import Offer, Reader, reader_name
 from quorate._types import Tree
 from quorate._watches import Watches
 
@@ -28,8 +32,15 @@ def differences(old: Tree, new: Tree) -> tuple[str, ...]:
     return tuple(sorted(differing))
 
 
+def _fault_of(cause: Exception) -> str:
+    # The text of another exception may quote a secret.
+    return str(cause) if isinstance(cause, Mismatch) else f"the parser has raised {type(cause).__name__}"
+
+
 class ConfigWatcher(CacheWatcher, Generic[T]):
-    def __init__(self, watches: Watches, path: str, target: Callable[..., T]) -> None:
+    def __init__(self, watches: Watches, path: str, target: Callable[..., T], reader: str | None) -> None:
+        self._given_name = watches.caller.default_reader if reader is None else reader
+        name = reader_name(self._given_name)
         self._target, self._parse = target, parser_of(path, target)
         super().__init__(watches, path)
         self.label = f"the configuration {path}"
@@ -39,13 +50,61 @@ class ConfigWatcher(CacheWatcher, Generic[T]):
         self._origin = 0
         # Set while another cluster answers, and has no valid tree.
         self._foreign: Failure | None = None
-        # Rises with each new valid value.
+        # Rises with each change of the published value.
         self.updates = 0
         # The fault of the newest tree, and the last fault of any tree.
         self.invalid: InvalidConfig | None = None
         self.last_invalid: InvalidConfig | None = None
         self._judged: Tree | None = None
+        self._judged_version = 0
         self._judging: asyncio.Task[None] | None = None
+        self.candidate: tuple[T, Tree] | None = None
+        self._reader = Reader(watches, self.path, name, self._took_offer)
+        # The revisions of the newest valid tree and of the newest tree, and the text for `invalid`.
+        self._valid_revision = self._judged_revision = 0
+        self._fault = ""
+        # The id of the judged candidate, and its fault.
+        self._verdict = 0, ""
+        self._warned_candidate = 0
+
+    def published(self) -> tuple[T, Tree]:
+        published = self.candidate or self.valid
+        assert published
+        return published
+
+    async def begin(self) -> None:
+        await super().begin()
+        self._start_reader()
+
+    def follow(self) -> Watches:
+        watches = super().follow()
+        # The heir of a fork has a value already.
+        self._start_reader()
+        return watches
+
+    def _start_reader(self) -> None:
+        if self.ready and not (self.closed or self.error):
+            self._report()
+            self._reader.start()
+
+    def _report(self) -> None:
+        refused = (self._judged_revision, self._fault) if self.invalid else (0, "")
+        # The revision of another cluster means nothing to this one.
+        self._reader.report(0 if self._foreign else self._valid_revision, refused, self._verdict)
+
+    def stop(self) -> None:
+        self._reader.leave()
+        super().stop()
+
+    async def release(self) -> None:
+        await super().release()
+        if self._reader.leaving:
+            await asyncio.wait([self._reader.leaving])
+
+    def _took_offer(self) -> None:
+        # A value from a copy or a fork is no base for a candidate, so the candidate waits for the first tree.
+        if self.version:
+            self.took_tree()
 
     def took_tree(self) -> None:
         self._judging = self._judging or self.runtime.spawn(self._judge_all())
@@ -56,10 +115,15 @@ class ConfigWatcher(CacheWatcher, Generic[T]):
             super().caught_up()
 
     async def _judge_all(self) -> None:
-        version = None
-        while version != self.version and not (self.closed or self.error):
-            version = self.version
-            await self._judge(self.tree(), self.create.cluster_id)
+        version, offer = None, None
+        while (version != self.version or offer is not self._reader.offer) and not (self.closed or self.error):
+            version, tree = self.version, self.tree()
+            if version != self._judged_version:
+                await self._judge(tree, self.create.cluster_id)
+                self._judged_version = version
+            offer = self._reader.offer
+            await self._judge_offer(offer, tree)
+            self._report()
             if version == self.version and self.is_current and not self._foreign:
                 super().caught_up()
             self.signal.notify()
@@ -74,11 +138,37 @@ class ConfigWatcher(CacheWatcher, Generic[T]):
             else:
                 if not self.valid or await self._differences(self.valid[1], tree):
                     self.valid = value, tree
-                    self.updates += 1
+                    if not self.candidate:
+                        self.updates += 1
                     self.keep()
                 self.invalid = None
             self._judged = tree
+        self._judged_revision = tree.revision
+        if not self.invalid:
+            self._valid_revision = tree.revision
         self._compare_origin(cluster_id)
+
+    async def _judge_offer(self, offer: Offer | None, tree: Tree) -> None:
+        if not self.valid:
+            return
+        candidate, fault = None, ""
+        if offer:
+            changed = await self.runtime.off_loop(lambda: offer.applied_to(tree))
+            try:
+                candidate = await self.runtime.off_loop(lambda: self._parse(changed)), changed
+            except Exception as cause:
+                fault = _fault_of(cause)
+        old, new = self.published(), candidate or self.valid
+        differs = old is not new and await self._differences(old[1], new[1])
+        # A candidate that was withdrawn meanwhile must not reach the program.
+        if offer is not self._reader.offer or self.closed or self.error:
+            return
+        self.candidate, self._verdict = candidate, (offer.id if offer else 0, fault)
+        if differs:
+            self.updates += 1
+        if offer and fault and offer.id != self._warned_candidate:
+            self._warned_candidate = offer.id
+            log.warning("%s has refused candidate %d: %s; the last valid value stays", self.label, offer.id, fault)
 
     def _compare_origin(self, cluster_id: int) -> None:
         if not self.valid or cluster_id == self._origin:
@@ -99,8 +189,7 @@ class ConfigWatcher(CacheWatcher, Generic[T]):
         if not self.valid:
             await self.open_copy()
         keys = await self._differences(self.stored()[0], tree)
-        # The text of another exception may quote a secret.
-        fault = str(cause) if isinstance(cause, Mismatch) else f"the parser has raised {type(cause).__name__}"
+        fault = self._fault = _fault_of(cause)
         named = ", ".join(keys[:_NAMED_KEYS]) + ", …" * (len(keys) > _NAMED_KEYS)
         error = InvalidConfig(f"invalid configuration at {self.path}: {fault}; changed keys: {named or 'none'}")
         error.keys, error.__cause__ = keys, cause
@@ -122,10 +211,16 @@ class ConfigWatcher(CacheWatcher, Generic[T]):
         else:
             if not self.valid and self.accepts_copy(cluster_id):
                 self.valid, self._origin, self.ready = (value, tree), cluster_id, True
+                self._valid_revision = tree.revision
 
     def bequeath(self, core: Core) -> ConfigWatcher[T]:
-        heir = ConfigWatcher(core.watches, self.path, self._target)
+        heir = ConfigWatcher(core.watches, self.path, self._target, self._given_name)
         heir.valid, heir.updates, heir._judged = self.valid, self.updates, self._judged
         heir.invalid, heir.last_invalid = self.invalid, self.last_invalid
         heir._origin, heir._foreign = self._origin, self._foreign
+        heir._valid_revision, heir._judged_revision = self._valid_revision, self._judged_revision
+        heir._fault = self._fault
+        # The child is a new reader, which no rollout has chosen yet. So it returns to the tree.
+        if self.candidate:
+            heir.updates += 1
         return heir

@@ -43,11 +43,14 @@ class Endpoints:
         self._closed = False
         self.several = len(self._order) > 1
 
-    def take(self) -> Connection:
-        """Returns the connection for the next attempt. The caller must `give_back` it."""
+    def take(self, preferred: Connection | None = None) -> Connection:
+        """Returns `preferred` if it is open, or else the current connection. The caller must `give_back` it."""
         with self._lock:
             if self._closed:
                 raise Failure("the client is closed", Kind.GIVE_UP, temporary=False, raises=Closed)
+            if preferred and not preferred.closed:
+                preferred.users += 1
+                return preferred
             endpoint = self._order[0]
             if endpoint.rests_until:
                 now = time.monotonic()

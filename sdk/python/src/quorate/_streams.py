@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import queue
 import threading
 from abc import ABC, abstractmethod
@@ -76,9 +77,11 @@ class Stream(Generic[M]):
         received: Callable[[M], None],
         *,
         large: bool = False,
+        auxiliary: bool = False,
     ) -> None:
         """With `large`, an answer that is due may take as long as its bytes arrive."""
-        self._caller, self._connection, self._received = caller, connection, received
+        self._caller, self.connection, self._received = caller, connection, received
+        self._auxiliary = auxiliary
         self._requests: queue.SimpleQueue[Any] = queue.SimpleQueue()
         requests = iter(self._requests.get, None) if request is None else request
         self._call = connection.start_stream(method, requests, metadata + _IDLE_MESSAGES)
@@ -104,6 +107,13 @@ class Stream(Generic[M]):
     def send(self, request: Message) -> None:
         self._requests.put(request)
 
+    def send_latest(self, request: Message) -> None:
+        """Replaces the request that still waits, so the queue cannot grow."""
+        if not self.ended.done():
+            with contextlib.suppress(queue.Empty):
+                self._requests.get_nowait()
+            self.send(request)
+
     def _read(self) -> None:
         loop, failure = self._caller.runtime.loop, None
         try:
@@ -114,9 +124,9 @@ class Stream(Generic[M]):
                     break
                 post(loop, self._deliver, message)
         except grpc.RpcError as error:
-            failure = self._connection.failure_of(error)
+            failure = self.connection.failure_of(error)
         except ValueError:
-            failure = Failure(f"the connection to {self._connection.address} was closed")
+            failure = Failure(f"the connection to {self.connection.address} was closed")
         post(loop, self.end, failure)
 
     def _deliver(self, message: Any) -> None:
@@ -128,11 +138,14 @@ class Stream(Generic[M]):
                 self._received(message)
 
     def _fell_silent(self) -> None:
-        failure = Failure(f"{self._connection.address} was silent for {self.patience:g} s")
-        self._caller.endpoints.failed(self._connection, failure)
+        failure = Failure(f"{self.connection.address} was silent for {self.patience:g} s")
+        if self._auxiliary:
+            self.end(failure)
+            return
+        self._caller.endpoints.failed(self.connection, failure)
         self.end(failure)
         # This also moves the calls and the other streams of the connection.
-        self._connection.close()
+        self.connection.close()
 
     def end(self, failure: Failure | None) -> None:
         if not self.ended.done():
@@ -140,7 +153,7 @@ class Stream(Generic[M]):
         self.due.stop()
         self._silence.stop()
         # In this order, the member sees a reset and no half-close.
-        self._connection.cancel(self._call)
+        self.connection.cancel(self._call)
         self._requests.put(None)
         self._room.release()
 
@@ -155,6 +168,8 @@ class Follower(ABC, Generic[M]):
     large = False
     # A member answers a new stream only while it has a quorum.
     needs_quorum = True
+    # The failures of an auxiliary stream cause no failover, and are no sign of an outage.
+    auxiliary = False
 
     def __init__(self, caller: Caller) -> None:
         self.caller = caller
@@ -170,6 +185,9 @@ class Follower(ABC, Generic[M]):
 
     def is_worth_a_warning(self, refusal: Failure) -> bool:
         return True
+
+    def take_connection(self) -> Connection:
+        return self.caller.endpoints.take()
 
     def request(self, connection: Connection) -> Message | None:
         """Returns the request for a new stream, or None if the method takes a stream of requests."""
@@ -236,7 +254,7 @@ class Follower(ABC, Generic[M]):
     async def _serve(self) -> tuple[Failure, bool]:
         """Runs one stream. Returns why it ended, and whether the member has answered on it."""
         caller = self.caller
-        connection = caller.endpoints.take()
+        connection = self.take_connection()
         metadata = None
         stream: Stream[M] | None = None
         served = False
@@ -255,12 +273,12 @@ class Follower(ABC, Generic[M]):
             metadata = await caller.prepare(ASYNC, connection, max(self.patience(), caller.timeout * needs_login))
             request = self.request(connection)
             stream = self.stream = Stream(
-                caller, connection, self.method, request, metadata, received, large=self.large
+                caller, connection, self.method, request, metadata, received, large=self.large, auxiliary=self.auxiliary
             )
             self.opened(stream)
             raise await asyncio.shield(stream.ended) or Failure(f"{connection.address} has ended a stream")
         except Failure as failure:
-            return caller.failed(connection, failure, metadata), served
+            return caller.failed(connection, failure, metadata, counts=not self.auxiliary), served
         finally:
             self._served = False
             if stream:

@@ -51,6 +51,7 @@ class ErrorDetail(_message.Message):
     RETRY: ErrorDetail.Action
     RETRY_AFTER_MS_FIELD_NUMBER: _ClassVar[int]
     RETRY_SAME_ID: ErrorDetail.Action
+    RULE: ErrorDetail.Kind
     SHUTTING_DOWN: ErrorDetail.Kind
     STATE_VERSION: ErrorDetail.Kind
     TOO_LARGE: ErrorDetail.Kind

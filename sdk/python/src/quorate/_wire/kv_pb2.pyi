@@ -19,16 +19,18 @@ class AccessEntry(_message.Message):
     def __init__(self, permissions: _Optional[int] = ..., scheme: _Optional[str] = ..., id: _Optional[str] = ...) -> None: ...
 
 class ApplyRequest(_message.Message):
-    __slots__ = ["dry_run", "edits", "id", "note"]
+    __slots__ = ["dry_run", "edits", "id", "note", "override_rules"]
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
     EDITS_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     NOTE_FIELD_NUMBER: _ClassVar[int]
+    OVERRIDE_RULES_FIELD_NUMBER: _ClassVar[int]
     dry_run: bool
     edits: _containers.RepeatedCompositeFieldContainer[KeyEdit]
     id: _common_pb2.WriteId
     note: str
-    def __init__(self, id: _Optional[_Union[_common_pb2.WriteId, _Mapping]] = ..., edits: _Optional[_Iterable[_Union[KeyEdit, _Mapping]]] = ..., dry_run: bool = ..., note: _Optional[str] = ...) -> None: ...
+    override_rules: bool
+    def __init__(self, id: _Optional[_Union[_common_pb2.WriteId, _Mapping]] = ..., edits: _Optional[_Iterable[_Union[KeyEdit, _Mapping]]] = ..., dry_run: bool = ..., note: _Optional[str] = ..., override_rules: bool = ...) -> None: ...
 
 class ApplyResponse(_message.Message):
     __slots__ = ["header", "log_index"]
@@ -39,20 +41,22 @@ class ApplyResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., log_index: _Optional[int] = ...) -> None: ...
 
 class Author(_message.Message):
-    __slots__ = ["address", "cluster", "made_unix_ms", "note", "token_id", "user"]
+    __slots__ = ["address", "cluster", "made_unix_ms", "note", "overrode_rules", "token_id", "user"]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     MADE_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
     NOTE_FIELD_NUMBER: _ClassVar[int]
+    OVERRODE_RULES_FIELD_NUMBER: _ClassVar[int]
     TOKEN_ID_FIELD_NUMBER: _ClassVar[int]
     USER_FIELD_NUMBER: _ClassVar[int]
     address: str
     cluster: bool
     made_unix_ms: int
     note: str
+    overrode_rules: bool
     token_id: int
     user: str
-    def __init__(self, user: _Optional[str] = ..., token_id: _Optional[int] = ..., cluster: bool = ..., address: _Optional[str] = ..., note: _Optional[str] = ..., made_unix_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, user: _Optional[str] = ..., token_id: _Optional[int] = ..., cluster: bool = ..., address: _Optional[str] = ..., note: _Optional[str] = ..., made_unix_ms: _Optional[int] = ..., overrode_rules: bool = ...) -> None: ...
 
 class CompactRequest(_message.Message):
     __slots__ = ["id", "revision"]
@@ -101,17 +105,19 @@ class Compare(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., to_end: bool = ..., relation: _Optional[_Union[Compare.Relation, str]] = ..., version: _Optional[int] = ..., create_revision: _Optional[int] = ..., mod_revision: _Optional[int] = ..., lease_id: _Optional[int] = ..., value: _Optional[bytes] = ..., exists: bool = ...) -> None: ...
 
 class CopyRequest(_message.Message):
-    __slots__ = ["id", "keep_leases", "note", "to"]
+    __slots__ = ["id", "keep_leases", "note", "override_rules", "to"]
     FROM_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     KEEP_LEASES_FIELD_NUMBER: _ClassVar[int]
     NOTE_FIELD_NUMBER: _ClassVar[int]
+    OVERRIDE_RULES_FIELD_NUMBER: _ClassVar[int]
     TO_FIELD_NUMBER: _ClassVar[int]
     id: _common_pb2.WriteId
     keep_leases: bool
     note: str
+    override_rules: bool
     to: str
-    def __init__(self, id: _Optional[_Union[_common_pb2.WriteId, _Mapping]] = ..., to: _Optional[str] = ..., keep_leases: bool = ..., note: _Optional[str] = ..., **kwargs) -> None: ...
+    def __init__(self, id: _Optional[_Union[_common_pb2.WriteId, _Mapping]] = ..., to: _Optional[str] = ..., keep_leases: bool = ..., note: _Optional[str] = ..., override_rules: bool = ..., **kwargs) -> None: ...
 
 class CopyResponse(_message.Message):
     __slots__ = ["copied", "header", "log_index"]
@@ -124,7 +130,7 @@ class CopyResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., copied: _Optional[int] = ..., log_index: _Optional[int] = ...) -> None: ...
 
 class DeleteRequest(_message.Message):
-    __slots__ = ["end", "expect", "fence", "id", "key", "must_be_empty", "note", "return_previous", "scope"]
+    __slots__ = ["end", "expect", "fence", "id", "key", "must_be_empty", "note", "override_rules", "return_previous", "scope"]
     class Scope(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = []
     END_FIELD_NUMBER: _ClassVar[int]
@@ -135,6 +141,7 @@ class DeleteRequest(_message.Message):
     KEY_FIELD_NUMBER: _ClassVar[int]
     MUST_BE_EMPTY_FIELD_NUMBER: _ClassVar[int]
     NOTE_FIELD_NUMBER: _ClassVar[int]
+    OVERRIDE_RULES_FIELD_NUMBER: _ClassVar[int]
     RANGE: DeleteRequest.Scope
     RETURN_PREVIOUS_FIELD_NUMBER: _ClassVar[int]
     SCOPE_FIELD_NUMBER: _ClassVar[int]
@@ -146,9 +153,10 @@ class DeleteRequest(_message.Message):
     key: bytes
     must_be_empty: bool
     note: str
+    override_rules: bool
     return_previous: bool
     scope: DeleteRequest.Scope
-    def __init__(self, id: _Optional[_Union[_common_pb2.WriteId, _Mapping]] = ..., key: _Optional[bytes] = ..., scope: _Optional[_Union[DeleteRequest.Scope, str]] = ..., end: _Optional[bytes] = ..., expect: _Optional[_Union[Expect, _Mapping]] = ..., must_be_empty: bool = ..., return_previous: bool = ..., fence: _Optional[_Union[Fence, _Mapping]] = ..., note: _Optional[str] = ...) -> None: ...
+    def __init__(self, id: _Optional[_Union[_common_pb2.WriteId, _Mapping]] = ..., key: _Optional[bytes] = ..., scope: _Optional[_Union[DeleteRequest.Scope, str]] = ..., end: _Optional[bytes] = ..., expect: _Optional[_Union[Expect, _Mapping]] = ..., must_be_empty: bool = ..., return_previous: bool = ..., fence: _Optional[_Union[Fence, _Mapping]] = ..., note: _Optional[str] = ..., override_rules: bool = ...) -> None: ...
 
 class DeleteResponse(_message.Message):
     __slots__ = ["deleted", "header", "log_index", "previous", "replayed"]
@@ -469,17 +477,19 @@ class LogResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., entries: _Optional[_Iterable[_Union[LogResponse.Entry, _Mapping]]] = ..., next_before_revision: _Optional[int] = ..., compact_revision: _Optional[int] = ...) -> None: ...
 
 class MoveRequest(_message.Message):
-    __slots__ = ["id", "keep_leases", "note", "to"]
+    __slots__ = ["id", "keep_leases", "note", "override_rules", "to"]
     FROM_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     KEEP_LEASES_FIELD_NUMBER: _ClassVar[int]
     NOTE_FIELD_NUMBER: _ClassVar[int]
+    OVERRIDE_RULES_FIELD_NUMBER: _ClassVar[int]
     TO_FIELD_NUMBER: _ClassVar[int]
     id: _common_pb2.WriteId
     keep_leases: bool
     note: str
+    override_rules: bool
     to: str
-    def __init__(self, id: _Optional[_Union[_common_pb2.WriteId, _Mapping]] = ..., to: _Optional[str] = ..., keep_leases: bool = ..., note: _Optional[str] = ..., **kwargs) -> None: ...
+    def __init__(self, id: _Optional[_Union[_common_pb2.WriteId, _Mapping]] = ..., to: _Optional[str] = ..., keep_leases: bool = ..., note: _Optional[str] = ..., override_rules: bool = ..., **kwargs) -> None: ...
 
 class MoveResponse(_message.Message):
     __slots__ = ["header", "log_index", "moved"]
@@ -514,7 +524,7 @@ class Node(_message.Message):
     def __init__(self, path: _Optional[str] = ..., data: _Optional[bytes] = ..., access: _Optional[_Iterable[_Union[AccessEntry, _Mapping]]] = ..., version: _Optional[int] = ..., access_version: _Optional[int] = ..., created_unix_ms: _Optional[int] = ..., modified_unix_ms: _Optional[int] = ..., children_created: _Optional[int] = ..., lease_id: _Optional[int] = ...) -> None: ...
 
 class PutRequest(_message.Message):
-    __slots__ = ["expect", "fence", "id", "keep_lease", "key", "lease_id", "must_have_parent", "note", "return_previous", "sequential", "ttl_ms", "value"]
+    __slots__ = ["expect", "fence", "id", "keep_lease", "key", "lease_id", "must_have_parent", "note", "override_rules", "return_previous", "sequential", "ttl_ms", "value"]
     EXPECT_FIELD_NUMBER: _ClassVar[int]
     FENCE_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
@@ -523,6 +533,7 @@ class PutRequest(_message.Message):
     LEASE_ID_FIELD_NUMBER: _ClassVar[int]
     MUST_HAVE_PARENT_FIELD_NUMBER: _ClassVar[int]
     NOTE_FIELD_NUMBER: _ClassVar[int]
+    OVERRIDE_RULES_FIELD_NUMBER: _ClassVar[int]
     RETURN_PREVIOUS_FIELD_NUMBER: _ClassVar[int]
     SEQUENTIAL_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
@@ -535,11 +546,12 @@ class PutRequest(_message.Message):
     lease_id: int
     must_have_parent: bool
     note: str
+    override_rules: bool
     return_previous: bool
     sequential: bool
     ttl_ms: int
     value: bytes
-    def __init__(self, id: _Optional[_Union[_common_pb2.WriteId, _Mapping]] = ..., key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., lease_id: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., keep_lease: bool = ..., expect: _Optional[_Union[Expect, _Mapping]] = ..., return_previous: bool = ..., must_have_parent: bool = ..., sequential: bool = ..., fence: _Optional[_Union[Fence, _Mapping]] = ..., note: _Optional[str] = ...) -> None: ...
+    def __init__(self, id: _Optional[_Union[_common_pb2.WriteId, _Mapping]] = ..., key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., lease_id: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., keep_lease: bool = ..., expect: _Optional[_Union[Expect, _Mapping]] = ..., return_previous: bool = ..., must_have_parent: bool = ..., sequential: bool = ..., fence: _Optional[_Union[Fence, _Mapping]] = ..., note: _Optional[str] = ..., override_rules: bool = ...) -> None: ...
 
 class PutResponse(_message.Message):
     __slots__ = ["header", "key", "lease_id", "log_index", "previous", "replayed"]
@@ -642,12 +654,13 @@ class TxnOpResponse(_message.Message):
     def __init__(self, get: _Optional[_Union[GetResponse, _Mapping]] = ..., range: _Optional[_Union[RangeResponse, _Mapping]] = ..., put: _Optional[_Union[PutResponse, _Mapping]] = ..., delete: _Optional[_Union[DeleteResponse, _Mapping]] = ..., txn: _Optional[_Union[TxnResponse, _Mapping]] = ...) -> None: ...
 
 class TxnRequest(_message.Message):
-    __slots__ = ["compares", "fence", "id", "note", "otherwise", "read", "then"]
+    __slots__ = ["compares", "fence", "id", "note", "otherwise", "override_rules", "read", "then"]
     COMPARES_FIELD_NUMBER: _ClassVar[int]
     FENCE_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     NOTE_FIELD_NUMBER: _ClassVar[int]
     OTHERWISE_FIELD_NUMBER: _ClassVar[int]
+    OVERRIDE_RULES_FIELD_NUMBER: _ClassVar[int]
     READ_FIELD_NUMBER: _ClassVar[int]
     THEN_FIELD_NUMBER: _ClassVar[int]
     compares: _containers.RepeatedCompositeFieldContainer[Compare]
@@ -655,9 +668,10 @@ class TxnRequest(_message.Message):
     id: _common_pb2.WriteId
     note: str
     otherwise: _containers.RepeatedCompositeFieldContainer[TxnOp]
+    override_rules: bool
     read: _common_pb2.ReadOptions
     then: _containers.RepeatedCompositeFieldContainer[TxnOp]
-    def __init__(self, id: _Optional[_Union[_common_pb2.WriteId, _Mapping]] = ..., compares: _Optional[_Iterable[_Union[Compare, _Mapping]]] = ..., then: _Optional[_Iterable[_Union[TxnOp, _Mapping]]] = ..., otherwise: _Optional[_Iterable[_Union[TxnOp, _Mapping]]] = ..., read: _Optional[_Union[_common_pb2.ReadOptions, _Mapping]] = ..., fence: _Optional[_Union[Fence, _Mapping]] = ..., note: _Optional[str] = ...) -> None: ...
+    def __init__(self, id: _Optional[_Union[_common_pb2.WriteId, _Mapping]] = ..., compares: _Optional[_Iterable[_Union[Compare, _Mapping]]] = ..., then: _Optional[_Iterable[_Union[TxnOp, _Mapping]]] = ..., otherwise: _Optional[_Iterable[_Union[TxnOp, _Mapping]]] = ..., read: _Optional[_Union[_common_pb2.ReadOptions, _Mapping]] = ..., fence: _Optional[_Union[Fence, _Mapping]] = ..., note: _Optional[str] = ..., override_rules: bool = ...) -> None: ...
 
 class TxnResponse(_message.Message):
     __slots__ = ["header", "log_index", "replayed", "responses", "succeeded"]

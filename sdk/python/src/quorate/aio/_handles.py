@@ -234,11 +234,6 @@ class Config(Mirrored[ConfigWatcher[T], ConfigChange[T]], Generic[T]):
     def _version(self) -> int:
         return self._resource.updates
 
-    def _valid(self) -> tuple[T, Tree]:
-        valid = self._resource.valid
-        assert valid
-        return valid
-
     def _value(self) -> ConfigChange[T]:
         return self._reader()()
 
@@ -247,7 +242,7 @@ class Config(Mirrored[ConfigWatcher[T], ConfigChange[T]], Generic[T]):
 
         def read() -> ConfigChange[T]:
             nonlocal last
-            before, (value, last) = last, self._valid()
+            before, (value, last) = last, self._resource.published()
             return ConfigChange(value, last.revision, differences(before, last))
 
         return read
@@ -256,7 +251,12 @@ class Config(Mirrored[ConfigWatcher[T], ConfigChange[T]], Generic[T]):
     def value(self) -> T:
         """The last valid value. Read fields that belong together from one value."""
         self._resource.require_open()
-        return self._valid()[0]
+        return self._resource.published()[0]
+
+    @property
+    def candidate(self) -> bool:
+        """True while `value` is the candidate of a rollout. The tree does not have it yet, and it may be withdrawn."""
+        return self._resource.candidate is not None
 
     @property
     def invalid(self) -> InvalidConfig | None:
