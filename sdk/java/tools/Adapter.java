@@ -141,8 +141,13 @@ public final class Adapter {
             case "state" -> Json.of("state", Json.name(q.state()));
             case "states" -> states();
             case "services" -> Json.of("names", q.services());
-            case "config" ->
-                config(q.config(r.text("path"), fields -> new Sized(fields.text("name"), fields.number("size"))));
+            case "config" -> {
+                Config.Parser<Sized> parser = fields -> new Sized(fields.text("name"), fields.number("size"));
+                yield config(
+                        r.has("reader")
+                                ? q.config(r.text("path"), r.text("reader"), parser)
+                                : q.config(r.text("path"), parser));
+            }
             case "once" -> new Background().once(job(r), r);
             case "every" -> new Background().every(job(r), r);
             case "lead" -> new Background().lead(election(r), r);
@@ -210,7 +215,9 @@ public final class Adapter {
             }
             case "value" -> {
                 var config = (Config<?>) handle;
-                return sized((Sized) config.get()).with("stale", config.isStale());
+                return sized((Sized) config.get())
+                        .with("stale", config.isStale())
+                        .with("candidate", config.isCandidate());
             }
             case "proclaim" -> ((Leadership) handle).proclaim(r.bytes("value"));
             case "report" -> ((Registration) handle).report(r.constant("health", Health.class));

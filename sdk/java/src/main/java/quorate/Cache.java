@@ -79,6 +79,11 @@ public final class Cache implements AutoCloseable {
         return trees.clusterId();
     }
 
+    /** The endpoint of the watch, or null between two attempts. Only the loop calls this. */
+    String memberAddress() {
+        return sink.entry.memberAddress();
+    }
+
     /** A tree from the copy is not written back, because another process may have stored a newer one. */
     void store(Tree tree) {
         if (tree.generation() > copiedGeneration) {

@@ -89,6 +89,11 @@ public final class ClientBuilder {
         return set("CACHE_DIR", folder);
     }
 
+    /** Sets {@code QUORATE_READER}: the name under which configurations take part in rollouts. The default is {@code HOST-PID}. */
+    public ClientBuilder reader(String name) {
+        return set("READER", name);
+    }
+
     /** Lets {@link #connect} succeed during an outage even without {@link #cacheDir}. */
     public ClientBuilder startOffline(boolean allowed) {
         startOffline = allowed;

@@ -4,10 +4,14 @@ import java.util.List;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.function.Consumer;
+import quorate.internal.v1.ReadRequest;
 import quorate.internal.v1.WatchResponse;
 
 /**
  * A key or a subtree as a value of the caller's type. It always has a valid value, made from one whole revision.
+ *
+ * <p>It is also a reader: {@code quorate readers} shows its verdicts, and {@code quorate rollout} may offer it a candidate.
+ * A valid candidate is the value until the rollout ends, or until no member confirms it any longer.
  *
  * @param <T> the type of the value, which should be immutable
  */
@@ -19,7 +23,7 @@ public final class Config<T> implements AutoCloseable {
      */
     @FunctionalInterface
     public interface Parser<T> {
-        /** Returns the value, or throws if the keys are invalid. */
+        /** Returns the value, or throws if the keys are invalid. An {@link InvalidConfigException} can say why. */
         T parse(Fields fields) throws Exception;
     }
 
@@ -28,8 +32,8 @@ public final class Config<T> implements AutoCloseable {
      *
      * @param <T> the type of the value
      * @param value the result of the parser
-     * @param revision the revision of the store that the value shows
-     * @param keys the whole keys that differ from the valid tree before, in order
+     * @param revision the revision of the store that the value shows. A candidate has the revision of the tree that it changes
+     * @param keys the whole keys that differ from the value before, in order
      */
     public record Change<T>(T value, long revision, List<String> keys) {}
 
@@ -45,36 +49,60 @@ public final class Config<T> implements AutoCloseable {
     private final String path;
     private final Parser<T> parser;
     private final Cache cache;
+    private final Reader reader;
     private final Listeners<Change<T>> changes;
     private final Listeners<Invalid> refusals;
     private volatile Change<T> current;
     private volatile Invalid invalid;
+    private volatile boolean isCandidate;
 
-    // After the constructor, only the listener of the cache writes these.
+    /** After the constructor, each write of a field holds this lock. So the parser never runs twice at once. */
+    private final Object judging = new Object();
+
     private volatile Tree valid = Tree.of(WatchResponse.getDefaultInstance());
+    private T validValue;
     private Tree seen;
     private boolean warnedOfCluster;
 
-    Config(Core core, String path, Parser<T> parser) {
+    /** The keys of {@link #current}: those of {@link #valid}, or of a candidate. */
+    private Tree published = valid;
+
+    private Reader.Offer offer = Reader.Offer.NONE;
+
+    /** Why the parser has refused {@link #offer}, or empty. */
+    private String candidateFault = "";
+
+    Config(Core core, String path, String name, Parser<T> parser) {
+        Reader.checkName(name);
         this.path = path;
         this.parser = Objects.requireNonNull(parser);
         changes = new Listeners<>(core.loop, () -> current, false);
         refusals = new Listeners<>(core.loop, () -> invalid, false);
         var copy = new Copy(core, "config", Arguments.utf8(path));
         cache = new Cache(core, path, copy, false);
+        reader = new Reader(core, cache, path, name);
         try {
             begin(copy);
+            choose();
+            report();
         } catch (RuntimeException | Error error) {
             cache.close();
             throw error;
         }
         copy.flush();
         cache.onChange(this::update);
+        reader.offers.add(this::consider);
+        reader.open();
     }
 
     /** Returns the last valid value, without a call. */
     public T get() {
         return current.value();
+    }
+
+    /** Returns true while the value is the candidate of a rollout, which may still be withdrawn. */
+    public boolean isCandidate() {
+        return isCandidate;
     }
 
     /** Returns the refusal as long as the keys in the cluster are invalid. */
@@ -108,6 +136,7 @@ public final class Config<T> implements AutoCloseable {
     /** Stops following the store. The last value stays readable. */
     @Override
     public void close() {
+        reader.close();
         cache.close();
     }
 
@@ -132,34 +161,90 @@ public final class Config<T> implements AutoCloseable {
     }
 
     private void update(Tree tree) {
-        boolean isNew =
-                tree.clusterId != seen.clusterId || !tree.differences(seen).isEmpty();
-        seen = tree;
-        if (tree.differences(valid).isEmpty()) {
-            // A restore gives the same keys a new cluster id, which the copy needs too.
-            if (tree.clusterId != valid.clusterId) {
-                cache.store(tree);
+        synchronized (judging) {
+            boolean isNew =
+                    tree.clusterId != seen.clusterId || !tree.differences(seen).isEmpty();
+            seen = tree;
+            if (tree.differences(valid).isEmpty()) {
+                // A restore gives the same keys a new cluster id, which the copy needs too.
+                if (tree.clusterId != valid.clusterId) {
+                    cache.store(tree);
+                }
                 keep(tree);
+                invalid = null;
+            } else if (isNew) {
+                accept(tree).ifPresent(this::refuse);
             }
-            invalid = null;
-        } else if (isNew) {
-            accept(tree).ifPresent(this::refuse);
+            if (isNew) {
+                choose();
+            }
+            report();
         }
     }
 
-    /** Makes the tree the present value, or returns the exception of the parser. */
+    private void consider(Reader.Offer next) {
+        synchronized (judging) {
+            if (next.id() != offer.id()) {
+                offer = next;
+                candidateFault = "";
+                choose();
+                report();
+            }
+        }
+    }
+
+    /** Publishes the candidate if there is a valid one, and otherwise the last valid tree. */
+    private void choose() {
+        if (offer.id() != 0) {
+            Tree candidate = seen.with(offer.changes());
+            try {
+                publish(parser.parse(new Fields(path, candidate)), candidate, true);
+                candidateFault = "";
+                return;
+            } catch (Exception cause) {
+                if (candidateFault.isEmpty()) {
+                    Log.warn(
+                            "refused candidate for %s with the keys %s: %s",
+                            path, candidate.differences(seen), fault(cause));
+                }
+                candidateFault = fault(cause);
+            }
+        }
+        publish(validValue, valid, false);
+    }
+
+    private void publish(T value, Tree tree, boolean ofCandidate) {
+        List<String> keys = tree.differences(published);
+        published = tree;
+        isCandidate = ofCandidate;
+        if (current == null || !keys.isEmpty()) {
+            current = new Change<>(value, tree.revision(), keys);
+            changes.changed();
+        }
+    }
+
+    private void report() {
+        // The revision of another cluster would mean nothing to this one.
+        var verdicts = ReadRequest.newBuilder()
+                .setRevision(valid.clusterId == seen.clusterId ? valid.revision() : 0)
+                .setCandidateId(offer.id())
+                .setCandidateFault(candidateFault);
+        if (invalid != null) {
+            verdicts.setRefusedRevision(seen.revision()).setFault(fault(invalid.cause()));
+        }
+        reader.report(verdicts);
+    }
+
+    /** Makes the tree the last valid one, or returns the exception of the parser. */
     private Optional<Exception> accept(Tree tree) {
-        T value;
         try {
-            value = parser.parse(new Fields(path, tree));
+            validValue = parser.parse(new Fields(path, tree));
         } catch (Exception cause) {
             return Optional.of(cause);
         }
         cache.store(tree);
         invalid = null;
-        current = new Change<>(value, tree.revision(), tree.differences(valid));
         keep(tree);
-        changes.changed();
         return Optional.empty();
     }
 
@@ -187,11 +272,15 @@ public final class Config<T> implements AutoCloseable {
         refusals.changed();
     }
 
-    /** The message of a foreign exception may quote a secret value, so only its class appears. */
     private String describe(Exception cause) {
-        String why = cause instanceof Fields.WrongField
-                ? cause.getMessage()
-                : "the parser has thrown " + cause.getClass().getName();
-        return "invalid configuration at " + path + " with the keys " + seen.differences(valid) + ": " + why;
+        return "invalid configuration at " + path + " with the keys " + seen.differences(valid) + ": " + fault(cause);
+    }
+
+    /** Never empty. The message of a foreign exception may quote a secret value, so only its class appears. */
+    private static String fault(Exception cause) {
+        String message = cause instanceof InvalidConfigException ? cause.getMessage() : null;
+        return message == null || message.isEmpty()
+                ? "the parser has thrown " + cause.getClass().getName()
+                : message;
     }
 }

@@ -57,7 +57,19 @@ final class Endpoints {
                     .min(Comparator.comparingLong(each -> each.readyAtMs))
                     .orElseThrow());
         }
-        Endpoint endpoint = all.get(current);
+        return connectionOf(all.get(current));
+    }
+
+    /** The connection to this endpoint, without a move of the client. For null, this is {@link #pick}. */
+    synchronized Connection at(String address) {
+        return all.stream()
+                .filter(each -> afterClose == null && each.address.equals(address))
+                .findAny()
+                .map(this::connectionOf)
+                .orElseGet(this::pick);
+    }
+
+    private Connection connectionOf(Endpoint endpoint) {
         if (endpoint.connection == null) {
             open.removeIf(Connection::isTerminated);
             endpoint.connection = new Connection(core, endpoint.address);

@@ -15,7 +15,6 @@ import java.util.TreeMap;
 import java.util.function.Function;
 import java.util.stream.IntStream;
 import java.util.stream.Stream;
-import quorate.Fields.WrongField;
 import quorate.internal.google.gson.JsonArray;
 import quorate.internal.google.gson.JsonElement;
 import quorate.internal.google.gson.JsonParseException;
@@ -108,10 +107,10 @@ final class Field {
 
     String text() {
         if (!hasText()) {
-            throw new WrongField(key + " is missing");
+            throw new InvalidConfigException(key + " is missing");
         }
         if (!last().isJsonPrimitive()) {
-            throw new WrongField(key + " is not a single value");
+            throw new InvalidConfigException(key + " is not a single value");
         }
         checkEncoding();
         readAsText = true;
@@ -142,7 +141,7 @@ final class Field {
                     .toList();
         }
         if (!(parsed(last()) instanceof JsonArray array)) {
-            throw new WrongField(key + " is not a JSON array");
+            throw new InvalidConfigException(key + " is not a JSON array");
         }
         return IntStream.range(0, array.size())
                 .mapToObj(at -> child(Integer.toString(at), List.of(array.get(at))))
@@ -176,7 +175,7 @@ final class Field {
             }
             // A parser that has taken the text reads the document itself, perhaps in a dialect with comments.
             if (isWrong && !(readAsText && text().strip().startsWith("{"))) {
-                throw new WrongField(key + " must have fields, but is not a JSON object");
+                throw new InvalidConfigException(key + " must have fields, but is not a JSON object");
             }
             documents = found;
         }
@@ -201,7 +200,7 @@ final class Field {
 
     private void checkEncoding() {
         if (own != null && !own.wire.getValue().isValidUtf8()) {
-            throw new WrongField(key + " is not UTF-8");
+            throw new InvalidConfigException(key + " is not UTF-8");
         }
     }
 

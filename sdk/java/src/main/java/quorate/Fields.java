@@ -15,15 +15,6 @@ import java.util.function.Function;
  * {@code _}, and the exact spelling wins.
  */
 public final class Fields {
-    /** Its message has no value, so it is safe for a log. */
-    static final class WrongField extends IllegalArgumentException {
-        private static final long serialVersionUID = 1;
-
-        WrongField(String message) {
-            super(message);
-        }
-    }
-
     private final Tree tree;
     private final Field root;
 
@@ -144,7 +135,7 @@ public final class Fields {
         try {
             return parse.apply(text);
         } catch (IllegalArgumentException | ArithmeticException quotesTheValue) {
-            throw new WrongField(field.key + " is not " + expected);
+            throw new InvalidConfigException(field.key + " is not " + expected);
         }
     }
 }

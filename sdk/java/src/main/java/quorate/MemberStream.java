@@ -60,6 +60,23 @@ abstract class MemberStream<Q, A extends MessageLite> {
         return core.endpoints.pick();
     }
 
+    /** Whether to give up an attempt before its member counts as silent. */
+    boolean shouldLeave(Connection connection) {
+        return false;
+    }
+
+    /** Lets the whole client leave a member that has failed. */
+    void blame(Connection connection, Failure failure) {
+        core.endpoints.failed(connection, failure);
+    }
+
+    long pauseMs(Failure failure) {
+        return core.endpoints.mayPass(failure) ? Loop.pauseMs(failure, failures++, pauseMaxMs) : pauseMaxMs;
+    }
+
+    /** {@link #isWritable} may have become true. */
+    void writable() {}
+
     /** The member has ended the call with OK. */
     void completed() {
         fail(Failure.unanswered(address() + ": the member has ended the stream"));
@@ -84,6 +101,11 @@ abstract class MemberStream<Q, A extends MessageLite> {
 
     final boolean isOpen() {
         return current != null && current.call != null;
+    }
+
+    /** Whether a request would leave without waiting in a queue. */
+    final boolean isWritable() {
+        return isOpen() && current.call.isReady();
     }
 
     /** Why the last call broke. Null once a member has answered again. */
@@ -120,12 +142,13 @@ abstract class MemberStream<Q, A extends MessageLite> {
     }
 
     final void fail(Failure failure) {
-        core.endpoints.failed(current.connection, failure);
+        blame(current.connection, failure);
         reconnect(failure.with(Happened.NO));
     }
 
-    private String address() {
-        return current.connection.address;
+    /** Null while the stream is stopped or pauses. */
+    final String address() {
+        return current == null ? null : current.connection.address;
     }
 
     private void reconnect(Failure failure) {
@@ -136,8 +159,7 @@ abstract class MemberStream<Q, A extends MessageLite> {
         lastFailure = failure;
         broke(failure);
         if (running) {
-            boolean mayPass = core.endpoints.mayPass(failure);
-            timer.set(mayPass ? Loop.pauseMs(failure, failures++, pauseMaxMs) : pauseMaxMs, this::connect);
+            timer.set(pauseMs(failure), this::connect);
         }
     }
 
@@ -193,6 +215,8 @@ abstract class MemberStream<Q, A extends MessageLite> {
             long newestMs = Math.max(traffic.heardAtMs, connection.transferAtMs);
             if (core.transport.nowMs() - Math.max(newestMs, heardAtMs) > SILENT_MS) {
                 silent();
+            } else if (shouldLeave(connection)) {
+                reconnect(Failure.unanswered(address() + ": the client has left the member"));
             } else {
                 timer.set(TICK_MS, this::tick);
             }
@@ -212,6 +236,11 @@ abstract class MemberStream<Q, A extends MessageLite> {
                     received(message);
                 }
             });
+        }
+
+        @Override
+        public void onReady() {
+            core.loop.run(MemberStream.this::writable);
         }
 
         @Override

@@ -8,18 +8,26 @@ import java.net.UnknownHostException;
 import java.nio.charset.StandardCharsets;
 import java.util.Objects;
 
-/** Names this process for operators, in locks and in the last run of a job. */
+/** Names this process for operators, in locks, in the last run of a job, and as a reader. */
 final class Owner {
     /** A member accepts 256 bytes. The rest is for the process id. */
     private static final int HOST_BYTES_MAX = 230;
 
-    static final String NAME = of(host(), ProcessHandle.current().pid());
+    private static final String HOST = host();
+    private static final long PID = ProcessHandle.current().pid();
+
+    static final String NAME = of(HOST, PID);
+    static final String READER = cut(HOST, Reader.NAME_BYTES_MAX - ("-" + PID).length()) + "-" + PID;
 
     private Owner() {}
 
     static String of(String host, long pid) {
+        return cut(host, HOST_BYTES_MAX) + ":" + pid;
+    }
+
+    private static String cut(String host, int bytes) {
         String ascii = host.replaceAll("\\P{Graph}", "?");
-        return ascii.substring(0, Math.min(ascii.length(), HOST_BYTES_MAX)) + ":" + pid;
+        return ascii.substring(0, Math.min(ascii.length(), bytes));
     }
 
     /** The JDK also resolves the name, which can take seconds or fail. So the kernel comes first. */

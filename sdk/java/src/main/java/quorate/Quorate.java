@@ -126,7 +126,12 @@ public final class Quorate extends Writes implements AutoCloseable {
      *     this cluster
      */
     public <T> Config<T> config(String path, Config.Parser<T> parser) {
-        return new Config<>(core, path, parser);
+        return config(path, core.settings.reader(), parser);
+    }
+
+    /** Like {@link #config(String, Config.Parser)}, with a name of 1 to 128 bytes that replaces {@link ClientBuilder#reader}. */
+    public <T> Config<T> config(String path, String reader, Config.Parser<T> parser) {
+        return new Config<>(core, path, reader, parser);
     }
 
     /**

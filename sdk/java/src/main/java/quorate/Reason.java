@@ -57,5 +57,7 @@ public enum Reason {
     /** There is no such user, role or token. */
     ACCOUNT_NOT_FOUND,
     /** Another user or role has this name. */
-    ACCOUNT_EXISTS
+    ACCOUNT_EXISTS,
+    /** A rule of the subtree refuses the change. The message names the rule and the cause. */
+    RULE
 }

@@ -16,8 +16,10 @@ import java.util.regex.Pattern;
  * @param addresses {@code host:port} of each member
  * @param tls null for plain text
  * @param cacheDir the folder for copies, or null
+ * @param reader the name of configurations that have no name of their own
  */
-record Settings(List<String> addresses, long timeoutMs, Tls tls, Login login, Path cacheDir, Lifetime lifetime) {
+record Settings(
+        List<String> addresses, long timeoutMs, Tls tls, Login login, Path cacheDir, String reader, Lifetime lifetime) {
     /** How a client starts and ends. No variable sets this. */
     record Lifetime(boolean startOffline, long shutdownWaitMs, boolean closeAtExit) {}
 
@@ -49,6 +51,7 @@ record Settings(List<String> addresses, long timeoutMs, Tls tls, Login login, Pa
                 secure ? Tls.of(values) : null,
                 Login.of(values),
                 path(values, "CACHE_DIR"),
+                values.containsKey("READER") ? values.get("READER") : Owner.READER,
                 lifetime);
     }
 

@@ -41,6 +41,19 @@ public final class Tree {
         return copy.build();
     }
 
+    /** This tree with the changes of a candidate. */
+    Tree with(List<Event> changes) {
+        var changed = new TreeMap<>(keys);
+        for (Event change : changes) {
+            if (change.getKind() == Event.Kind.DELETE) {
+                changed.remove(change.getKv().getKey());
+            } else {
+                changed.put(change.getKv().getKey(), new KeyValue(change.getKv()));
+            }
+        }
+        return new Tree(changed, clusterId, revision, generation);
+    }
+
     /** The keys that only one tree has, or whose values differ, in byte order. */
     List<String> differences(Tree other) {
         var names = new TreeSet<>(keys.navigableKeySet());

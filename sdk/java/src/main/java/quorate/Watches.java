@@ -132,6 +132,10 @@ final class Watches {
             return nextRevision > 0 && snapshot == null;
         }
 
+        String memberAddress() {
+            return stream.address();
+        }
+
         Failure lastFailure() {
             return stream.lastFailure();
         }

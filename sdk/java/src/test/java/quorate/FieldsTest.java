@@ -45,9 +45,9 @@ class FieldsTest {
     void extremeValuesAreInvalid() {
         for (String text : List.of("2147483648", "1e-999999999", "9".repeat(1_000_000), "[".repeat(100_000))) {
             Fields fields = fields("/c", Map.of("/c", text));
-            assertThrows(Fields.WrongField.class, () -> fields.integer(""));
-            assertThrows(Fields.WrongField.class, () -> fields.duration(""));
-            assertThrows(Fields.WrongField.class, () -> fields.list(""));
+            assertThrows(InvalidConfigException.class, () -> fields.integer(""));
+            assertThrows(InvalidConfigException.class, () -> fields.duration(""));
+            assertThrows(InvalidConfigException.class, () -> fields.list(""));
         }
     }
 }

@@ -34,7 +34,7 @@ class KeysTest extends WithMember {
         try {
             stalled.await();
             var read = Reads.get(core, "/k").start().result;
-            var cache = CompletableFuture.supplyAsync(() -> new Config<>(core, "/k", Fields::asMap));
+            var cache = CompletableFuture.supplyAsync(() -> new Config<>(core, "/k", "stalled", Fields::asMap));
             // The stall is the fault, and lasts longer than the timeout.
             Thread.sleep(1500);
             assertFalse(read.isDone());

@@ -47,7 +47,7 @@ class TablesTest {
             Fields fields = FieldsTest.fields("/c", keys);
             String type = text(each, "type");
             if (each.has("invalid")) {
-                String message = assertThrows(Fields.WrongField.class, () -> decode(type, fields))
+                String message = assertThrows(InvalidConfigException.class, () -> decode(type, fields))
                         .getMessage();
                 assertTrue(message.contains(text(each, "invalid")) && !message.contains("secret"), message);
             } else {
