@@ -54,10 +54,11 @@ import org.springframework.validation.FieldError;
 import org.springframework.validation.Validator;
 import org.springframework.validation.annotation.Validated;
 import org.springframework.validation.beanvalidation.OptionalValidatorFactoryBean;
+import quorate.InvalidConfigException;
 
 /**
  * Binds properties to new objects of the types that the application's beans ask for, and so finds invalid values before a
- * bean sees them. Each failure is an {@link IllegalArgumentException} without a cause, because Spring's messages quote values.
+ * bean sees them. Each failure is an {@link InvalidConfigException} without a cause, because Spring's messages quote values.
  */
 final class Bindings {
     /** An object that a {@code @Bean} method prepares is not {@code complete} here, so its constraints are not checked. */
@@ -137,7 +138,7 @@ final class Bindings {
             } catch (RuntimeException error) {
                 // For a lazy bean, only the faults of an import count.
                 if (!each.lazy() || onceValid.contains(each) || imports.hasValue(text)) {
-                    throw new IllegalArgumentException(each.expression() + " is missing or no valid "
+                    throw new InvalidConfigException(each.expression() + " is missing or no valid "
                             + each.type().getName());
                 }
             }
@@ -230,7 +231,7 @@ final class Bindings {
         }
     }
 
-    private static IllegalArgumentException describe(BindException error) {
+    private static InvalidConfigException describe(BindException error) {
         String text = "the property " + error.getName() + " is no valid "
                 + error.getTarget().getType();
         if (error.getCause() instanceof BindValidationException broken) {
@@ -241,7 +242,7 @@ final class Bindings {
         } else if (error.getOrigin() != null) {
             text += " (" + error.getOrigin() + ")";
         }
-        return new IllegalArgumentException(text);
+        return new InvalidConfigException(text);
     }
 
     /** Java parses NaN and 1e999. Only an imported text is refused, because the application's own files may intend these. */

@@ -28,7 +28,8 @@ final class Clients {
             "cert",
             "key",
             "server-name",
-            "cache-dir");
+            "cache-dir",
+            "reader");
 
     private Clients() {}
 

@@ -24,6 +24,7 @@ import org.springframework.core.env.Environment;
 import org.springframework.core.env.MapPropertySource;
 import org.springframework.core.io.ByteArrayResource;
 import org.springframework.util.StringUtils;
+import quorate.InvalidConfigException;
 import quorate.KeyValue;
 import quorate.Tree;
 
@@ -53,7 +54,7 @@ final class Documents {
         this.environment = environment;
     }
 
-    /** Each value is in an {@link OriginTrackedValue}. A malformed tree is an {@link IllegalArgumentException}. */
+    /** Each value is in an {@link OriginTrackedValue}. A malformed tree is an {@link InvalidConfigException}. */
     static Map<String, Object> read(ConfigImport source, Tree tree, Environment environment) {
         var documents = new Documents(source, environment);
         tree.get(source.path).ifPresent(documents::addDocuments);
@@ -70,7 +71,7 @@ final class Documents {
             // Spring gives this name to the content of a document that is no mapping.
             if (!text.contains("document")
                     && document.keySet().stream().anyMatch(name -> name.startsWith("document"))) {
-                throw new IllegalArgumentException("the document " + source.path + " is no mapping of names to values");
+                throw new InvalidConfigException("the document " + source.path + " is no mapping of names to values");
             }
             Map<String, Object> values = new LinkedHashMap<>();
             Set<String> replaced = new HashSet<>();
@@ -142,7 +143,7 @@ final class Documents {
         CloudPlatform wanted = Arrays.stream(CloudPlatform.values())
                 .filter(each -> uniform(each.name()).equals(uniform(platform)))
                 .findAny()
-                .orElseThrow(() -> new IllegalArgumentException(source.path + " names an unknown cloud platform"));
+                .orElseThrow(() -> new InvalidConfigException(source.path + " names an unknown cloud platform"));
         return wanted == Objects.requireNonNullElse(CloudPlatform.getActive(environment), CloudPlatform.NONE);
     }
 
@@ -181,7 +182,7 @@ final class Documents {
                             .toList();
         } catch (IOException | RuntimeException malformed) {
             // The parser's message quotes the document, which may contain secrets.
-            throw new IllegalArgumentException("the document " + source.path + " has a syntax error");
+            throw new InvalidConfigException("the document " + source.path + " has a syntax error");
         }
     }
 

@@ -33,7 +33,8 @@ import quorate.Tree;
 
 /**
  * The newest valid configuration. This bean follows the {@code quorate:} imports. A change reaches the environment only if all
- * beans can be bound to it. The library keeps the last valid tree, and reports an invalid one.
+ * beans can be bound to it. The library keeps the last valid tree, and reports an invalid one. The candidate of a rollout
+ * passes the same check.
  *
  * <p>This object's monitor keeps the events of changes in order. A manual refresh holds a lock of Spring, and so never takes it.
  */
@@ -53,6 +54,9 @@ public final class LiveProperties {
 
     /** The values that have passed the check. Two paths that change at once must be valid together. */
     private final AtomicReference<Map<ConfigImport, Map<String, Object>>> accepted = new AtomicReference<>(Map.of());
+
+    /** The values to which an import returns if its candidate is withdrawn. */
+    private final Map<ConfigImport, Map<String, Object>> beforeCandidate = new ConcurrentHashMap<>();
 
     /** The values of the last event. A manual refresh may have installed newer ones. */
     private final Map<ConfigImport, Map<String, Object>> announced = new HashMap<>();
@@ -147,24 +151,48 @@ public final class LiveProperties {
 
     private Map<String, Object> check(Bindings checks, ConfigImport source, Tree tree) {
         Map<String, Object> values = Documents.read(source, tree, environment);
+        Config<Map<String, Object>> own = configs.get(source);
+        if (own != null && !own.isCandidate()) {
+            beforeCandidate.put(source, own.get());
+        }
         accepted.updateAndGet(before -> {
             var after = Imports.merged(before, Map.of(source, values));
-            return imports.pin(after, () -> {
-                checks.check(Bindings.copy(environment));
-                return after;
-            });
+            // No check can refuse the return from a candidate, so these values must not depend on one.
+            var returns = new HashMap<>(beforeCandidate);
+            returns.keySet().removeIf(other -> other.equals(source) || !isCandidate(other));
+            if (!returns.isEmpty()) {
+                checkTogether(checks, Imports.merged(after, returns));
+            }
+            return checkTogether(checks, after);
         });
         return values;
     }
 
+    private Map<ConfigImport, Map<String, Object>> checkTogether(
+            Bindings checks, Map<ConfigImport, Map<String, Object>> all) {
+        return imports.pin(all, () -> {
+            checks.check(Bindings.copy(environment));
+            return all;
+        });
+    }
+
+    private boolean isCandidate(ConfigImport source) {
+        Config<?> config = configs.get(source);
+        return config != null && config.isCandidate();
+    }
+
     private void use(ConfigImport source, Config<Map<String, Object>> config) {
+        beforeCandidate.put(source, config.get());
         Config<?> replaced = configs.put(source, config);
         denied.remove(source);
         install(source);
         if (replaced != null) {
             replaced.close();
         }
-        // The library's warning leaves out the message of a parser. The messages of these checks have no values.
+        // The return from a candidate runs no check, so later checks learn of it here.
+        config.onChange(change -> accepted.updateAndGet(
+                all -> Imports.merged(all, Map.of(source, configs.get(source).get()))));
+        // The library's warning leaves out the messages of Spring's own exceptions.
         config.onInvalid(
                 refusal -> LOG.warn(source + " is refused: " + refusal.cause().getMessage()));
         if (started) {
@@ -264,7 +292,8 @@ public final class LiveProperties {
             return;
         }
         for (ConfigImport source : sources) {
-            if (!closed && client.state() == Quorate.State.CONNECTED) {
+            // A new configuration would drop the candidate for a moment.
+            if (!closed && client.state() == Quorate.State.CONNECTED && !isCandidate(source)) {
                 reopen(source);
             }
         }
