@@ -60,6 +60,17 @@ func (t *Tree) All() iter.Seq[KeyValue] {
 	}
 }
 
+// applyEvents is only for a tree that the program has not got.
+func (t *Tree) applyEvents(events []*pb.Event) {
+	for _, event := range events {
+		if kv := keyValue(event.Kv); event.Kind == pb.Event_DELETE {
+			delete(t.keys, kv.Key)
+		} else {
+			t.keys[kv.Key] = &kv
+		}
+	}
+}
+
 // wire returns the form of the tree in a copy.
 func (t *Tree) wire() proto.Message {
 	state := &pb.RangeResponse{Header: &pb.Header{ClusterId: t.cluster, Revision: t.revision}}
@@ -201,13 +212,7 @@ func (c *Cache) apply(u update) {
 		c.live.reloads++
 		c.live.cluster, c.live.copied = c.sub.cluster, nil
 	}
-	for _, event := range u.events {
-		if kv := keyValue(event.Kv); event.Kind == pb.Event_DELETE {
-			delete(c.live.keys, kv.Key)
-		} else {
-			c.live.keys[kv.Key] = &kv
-		}
-	}
+	c.live.applyEvents(u.events)
 	if u.snapshot || len(u.events) > 0 {
 		c.frozen = nil
 		c.changes++

@@ -58,6 +58,11 @@ func (c *Client) attempt(ctx context.Context, do request) (failure *Error) {
 			c.monitor.failed(failure, false)
 		}
 	}()
+	return c.attemptAt(ctx, cn, do)
+}
+
+// attemptAt reports its outcome neither to the pool nor to the monitor.
+func (c *Client) attemptAt(ctx context.Context, cn *conn, do request) *Error {
 	token, failure := c.prepare(ctx, cn)
 	if failure != nil {
 		failure = failure.withOutcome(HappenedNo)

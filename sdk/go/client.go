@@ -28,6 +28,7 @@ type Client struct {
 
 	shutdownWait time.Duration
 	cacheDir     string
+	readerName   string
 	copyFailed   atomic.Bool
 	progressed   atomic.Pointer[time.Time] // When a part of a large answer last arrived.
 
@@ -39,7 +40,7 @@ type Client struct {
 	closeOnce                               sync.Once
 
 	mu                   sync.Mutex     // Guards the counters, and orders additions to the wait groups before the waits of Close.
-	holdings             sync.WaitGroup // The locks, leases and registrations that exist in the cluster, or may.
+	holdings             sync.WaitGroup // The locks, leases, registrations and readers that exist in the cluster, or may.
 	goroutines           sync.WaitGroup
 	registrations, works int
 	counted              signal
@@ -82,6 +83,7 @@ func New(opts ...ClientOption) (*Client, error) {
 	if c.login, err = newLogin(s); err != nil {
 		return nil, err
 	}
+	c.readerName = s.get("READER")
 	c.pool.init(c, addresses)
 	c.keeper.client, c.keeper.leases = c, map[int64]*renewal{}
 	c.watches.client, c.monitor.client = c, c

@@ -10,9 +10,13 @@ import (
 	"iter"
 	"reflect"
 	"slices"
+	"sync"
 	"sync/atomic"
+	"time"
 
 	"google.golang.org/protobuf/proto"
+
+	pb "quorate.invalid/quorate/internal/quoratev1"
 )
 
 // ConfigUpdate is one change of a [Config].
@@ -23,23 +27,39 @@ type ConfigUpdate[T any] struct {
 }
 
 // Config is a typed value that follows a key or a subtree. An invalid change is logged once, and leaves the value as it is.
+//
+// A Config is also a reader: it reports its verdicts to the cluster, and takes the candidates of rollouts. See [WithReader].
 type Config[T any] struct {
 	cache *Cache
 	path  string
 	parse func(*Tree) (T, error)
 	file  *copyFile
 
-	seen    *Tree // The last tree, valid or not. One goroutine at a time uses it.
+	reader  *reader
+	reading sync.WaitGroup
 	states  history[configState[T]]
 	copied  atomic.Pointer[Error] // Why the value comes from the copy, until a tree of the cluster is parsed.
 	running context.Context
+
+	mu        sync.Mutex    // Guards the rest, and orders the calls of parse, the states and the reports.
+	seen      *Tree         // The last tree, valid or not.
+	lastValid parsedTree[T] // Of the cluster or the copy, never a candidate.
+	shown     *Tree         // The source of the program's value.
+	candidate candidate[T]
+	expiry    *time.Timer
+}
+
+type parsedTree[T any] struct {
+	tree  *Tree
+	value T
 }
 
 type configState[T any] struct {
-	tree           *Tree // The last valid one.
+	tree           *Tree // The last valid one, never a candidate.
 	changes        int   // Of the valid value.
 	valid, refused ConfigUpdate[T]
 	failure        *Error // Nil unless the cluster has an invalid tree, which refused describes.
+	isCandidate    bool
 }
 
 // LoadConfig reads the key or subtree at path as a T, and follows it. The type of each target decides how text is read:
@@ -57,12 +77,25 @@ type configState[T any] struct {
 //
 // If the value is invalid at the start and there is no valid copy, LoadConfig fails with [ErrInvalidArgument].
 func LoadConfig[T any](ctx context.Context, c *Client, path string) (*Config[T], error) {
-	return ParseConfig(ctx, c, path, func(tree *Tree) (T, error) { return decodeTree[T](tree, path) })
+	return LoadConfigAs[T](ctx, c, path, "")
+}
+
+// LoadConfigAs is [LoadConfig] with a reader's name for this configuration only. An empty name means that of [WithReader].
+func LoadConfigAs[T any](ctx context.Context, c *Client, path, readerName string) (*Config[T], error) {
+	return openConfig(ctx, c, path, readerName, func(tree *Tree) (T, error) { return decodeTree[T](tree, path) })
 }
 
 // ParseConfig is [LoadConfig] with the caller's own parser, which must not block.
 func ParseConfig[T any](ctx context.Context, c *Client, path string, parse func(*Tree) (T, error)) (*Config[T], error) {
-	config := &Config[T]{path: path, parse: parse, cache: &Cache{client: c}}
+	return openConfig(ctx, c, path, "", parse)
+}
+
+func openConfig[T any](ctx context.Context, c *Client, path, readerName string, parse func(*Tree) (T, error)) (*Config[T], error) {
+	reader, err := newReader(c, path, cmp.Or(readerName, c.readerName))
+	if err != nil {
+		return nil, err
+	}
+	config := &Config[T]{path: path, parse: parse, cache: &Cache{client: c}, reader: reader}
 	// A tree that is valid for one type may be invalid for another.
 	config.file = c.copyFile(func() proto.Message { return config.state().tree.wire() }, "config", path, reflect.TypeFor[T]().String())
 	if err := config.cache.open(ctx, path, config.file); err != nil {
@@ -89,6 +122,7 @@ func ParseConfig[T any](ctx context.Context, c *Client, path string, parse func(
 			config.copied.Store(tree.copied)
 		}
 	})
+	config.startReader()
 	return config, nil
 }
 
@@ -110,43 +144,80 @@ func (c *Config[T]) read(tree *Tree) (value T, failure *Error) {
 	return value, nil
 }
 
+// faultText never quotes a value. The text of the program's own parser may quote a secret, so it is left out.
+func faultText(failure *Error) string {
+	if failure == nil {
+		return ""
+	}
+	cause := decodeError("the program refuses it")
+	errors.As(failure, &cause)
+	return string(cause)
+}
+
 func (c *Config[T]) begin(tree *Tree) *Error {
 	value, failure := c.read(tree)
 	if failure == nil {
-		c.seen = tree
-		c.states.add(configState[T]{tree: tree, valid: ConfigUpdate[T]{value, tree.revision, differingKeys(new(Tree), tree)}})
+		c.seen, c.shown, c.lastValid = tree, tree, parsedTree[T]{tree, value}
+		c.publish(configState[T]{valid: ConfigUpdate[T]{value, tree.revision, differingKeys(new(Tree), tree)}})
 	}
 	return failure
 }
 
 func (c *Config[T]) take(tree *Tree) {
-	isNewCluster := tree.cluster != c.seen.cluster
-	if !isNewCluster && len(differingKeys(c.seen, tree)) == 0 {
-		return
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	state, isNewCluster := c.state(), tree.cluster != c.seen.cluster
+	differs := isNewCluster || len(differingKeys(c.seen, tree)) > 0
+	if c.seen = tree; differs {
+		state.refused, state.failure = c.judgeTree(isNewCluster)
+		c.judgeCandidate()
 	}
-	c.seen = tree
-	state := c.state()
-	keys := differingKeys(state.tree, tree)
+	if state.failure == nil {
+		c.lastValid.tree = tree
+	}
+	if c.publish(state); differs && state.failure == nil {
+		c.file.touch()
+	}
+}
+
+func (c *Config[T]) judgeTree(isNewCluster bool) (refused ConfigUpdate[T], failure *Error) {
+	keys := differingKeys(c.lastValid.tree, c.seen)
 	if len(keys) == 0 { // An invalid change was undone, or another cluster has the same tree.
-		c.states.add(configState[T]{tree: tree, changes: state.changes, valid: state.valid})
-		c.file.touch()
-		return
+		return refused, nil
 	}
-	value, failure := c.read(tree)
+	value, failure := c.read(c.seen)
 	if failure == nil {
-		c.states.add(configState[T]{tree: tree, changes: state.changes + 1, valid: ConfigUpdate[T]{value, tree.revision, keys}})
-		c.file.touch()
-		return
+		c.lastValid = parsedTree[T]{c.seen, value}
+		return refused, nil
 	}
-	if isNewCluster && tree.cluster != state.tree.cluster {
+	if isNewCluster && c.seen.cluster != c.lastValid.tree.cluster {
 		c.cache.client.logger.Warn("quorate: the value is from another cluster, and stays stale until this one has a valid tree", "path", c.path)
 	}
-	// The text of the program's own parser may quote a secret.
-	cause := decodeError("the program refuses it")
-	errors.As(failure, &cause)
-	c.cache.client.logger.Warn("quorate: invalid configuration; keeping the last valid value", "keys", keys, "cause", cause)
-	state.refused, state.failure = ConfigUpdate[T]{state.valid.Value, tree.revision, keys}, failure
+	c.cache.client.logger.Warn("quorate: invalid configuration; keeping the last valid value", "keys", keys, "cause", faultText(failure))
+	return ConfigUpdate[T]{Revision: c.seen.revision, Keys: keys}, failure
+}
+
+// publish gives the program a valid candidate, or else the last valid tree. Only then does it report to the cluster.
+func (c *Config[T]) publish(state configState[T]) {
+	next := c.lastValid
+	if state.isCandidate = c.candidate.id != 0 && c.candidate.fault == ""; state.isCandidate {
+		next = c.candidate.parsed
+	}
+	if keys := differingKeys(c.shown, next.tree); len(keys) > 0 {
+		state.changes++
+		state.valid = ConfigUpdate[T]{next.value, next.tree.revision, keys}
+	}
+	c.shown, state.tree, state.refused.Value = next.tree, c.lastValid.tree, state.valid.Value
 	c.states.add(state)
+
+	verdicts := &pb.ReadRequest{CandidateId: c.candidate.id, CandidateFault: cutText(c.candidate.fault, faultBytesMax)}
+	if state.tree.cluster == c.seen.cluster { // The revisions of two clusters are not comparable.
+		verdicts.Revision = state.tree.revision
+	}
+	if state.failure != nil {
+		verdicts.RefusedRevision, verdicts.Fault = c.seen.revision, cutText(faultText(state.failure), faultBytesMax)
+	}
+	c.reader.report(verdicts)
 }
 
 func differingKeys(before, after *Tree) (keys []string) {
@@ -168,16 +239,17 @@ func differingKeys(before, after *Tree) (keys []string) {
 func (c *Config[T]) Value() T { return c.state().valid.Value }
 
 // Updates yields the present value, and then each change. An invalid change comes with an error, and the loop goes on.
-// Quick changes may come as one. The loop ends with ctx, or at Close.
+// A candidate and the return from it are changes too. Quick changes may come as one. The loop ends with ctx, or at Close.
 func (c *Config[T]) Updates(ctx context.Context) iter.Seq2[ConfigUpdate[T], error] {
 	return func(yield func(ConfigUpdate[T], error) bool) {
-		last := -1
+		last, lastFailure := -1, (*Error)(nil)
 		c.states.latest().follow(ctx, c.running, func(state configState[T]) bool {
 			if state.changes != last && !yield(state.valid, nil) {
 				return false
 			}
-			last = state.changes
-			return state.failure == nil || yield(state.refused, state.failure)
+			isNewFailure := state.failure != nil && state.failure != lastFailure
+			last, lastFailure = state.changes, state.failure
+			return !isNewFailure || yield(state.refused, state.failure)
 		})
 	}
 }
@@ -194,10 +266,11 @@ func (c *Config[T]) Stale() error {
 	return err
 }
 
-// Close stops the updates. The last value stays readable. The result is always nil.
+// Close stops the updates. The last value stays readable, even if it is a candidate. The result is always nil.
 func (c *Config[T]) Close() error {
 	c.cache.Close()
 	<-c.running.Done()
+	c.reading.Wait()
 	c.file.flush()
 	return nil
 }

@@ -64,6 +64,7 @@ const (
 	ErrInstanceExists   Reason = "INSTANCE_EXISTS"    // Another live registration has the id.
 	ErrUnauthenticated  Reason = "UNAUTHENTICATED"    // The credentials are missing or wrong.
 	ErrPermissionDenied Reason = "PERMISSION_DENIED"  // The user or token lacks a right.
+	ErrRule             Reason = "RULE"               // A rule of the subtree refuses the change.
 )
 
 // Error returns the name of the reason.

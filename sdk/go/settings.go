@@ -125,6 +125,10 @@ func WithTokenFile(file string) ClientOption { return setCredentials("TOKEN_FILE
 // The copies are not encrypted. The default is QUORATE_CACHE_DIR, or else no copies.
 func WithCacheDir(dir string) ClientOption { return set("CACHE_DIR", dir) }
 
+// WithReader names the client's configurations in "quorate readers" and in rollouts, with at most 128 bytes.
+// The default is QUORATE_READER, or else HOST-PID.
+func WithReader(name string) ClientOption { return set("READER", name) }
+
 // WithShutdownWait sets how long [Client.Close] waits for work that holds a lock. The default is 5 s.
 func WithShutdownWait(limit time.Duration) ClientOption {
 	return func(s *settings) { s.shutdownWait = limit }

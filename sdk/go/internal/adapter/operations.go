@@ -111,11 +111,11 @@ func (a *adapter) run(ctx context.Context, r *request) (result, error) {
 		return result{}, nil
 
 	case "config":
-		return config(ctx, q, r.Path)
+		return config(ctx, q, r.Path, r.Reader)
 	case "value":
 		config := a.handle(r.Handle).(*quorate.Config[settings])
-		stale, value := config.Stale(), config.Value()
-		return result{fields: object{"name": value.Name, "size": value.Size, "stale": stale != nil}}, nil
+		stale, isCandidate, value := config.Stale(), config.IsCandidate(), config.Value()
+		return result{fields: object{"name": value.Name, "size": value.Size, "stale": stale != nil, "candidate": isCandidate}}, nil
 	case "watch":
 		watch, err := q.Watch(ctx, r.Key, optionsOf[quorate.WatchOption](a, r)...)
 		if err != nil || r.Unread {
@@ -314,8 +314,8 @@ type settings struct {
 	Size int64  `quorate:"size,required"`
 }
 
-func config(ctx context.Context, q *quorate.Client, path string) (result, error) {
-	config, err := quorate.LoadConfig[settings](ctx, q, path)
+func config(ctx context.Context, q *quorate.Client, path, reader string) (result, error) {
+	config, err := quorate.LoadConfigAs[settings](ctx, q, path, reader)
 	return result{handle: config, events: func(emit emit) {
 		for u, err := range config.Updates(ctx) {
 			if err != nil {

@@ -26,6 +26,7 @@ type request struct {
 	Permits, Count                               int
 
 	Owner, Record, Method, Body string
+	Reader                      string
 	Reentrant, Background, Fail bool
 	Steered, Fenced, Hide       bool
 	Slot                        int64 `json:"slot,string"`

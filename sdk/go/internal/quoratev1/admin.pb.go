@@ -107,7 +107,8 @@ type StatusResponse struct {
 	LastLogTerm uint64 `protobuf:"varint,24,opt,name=last_log_term,json=lastLogTerm,proto3" json:"last_log_term,omitempty"`
 	// Rises with additions that an older member would ignore without an error. 1: `fence`, `snapshot` and `cluster_id` of
 	// watches, `explicit_leave`, `adopt`, `lease_id` of Deregister, `ErrorDetail.action` and the metadata `quorate-idle-ms`.
-	// 2: `after` of List, and `after`, `limit` and `unhealthy_only` of Resolve. 3: `note` of writes.
+	// 2: `after` of List, and `after`, `limit` and `unhealthy_only` of Resolve. 3: `note` and
+	// `override_rules` of writes.
 	ApiLevel uint32 `protobuf:"varint,29,opt,name=api_level,json=apiLevel,proto3" json:"api_level,omitempty"`
 	// The highest state version that the program knows. Older programs say 0.
 	NewestStateVersion uint32 `protobuf:"varint,30,opt,name=newest_state_version,json=newestStateVersion,proto3" json:"newest_state_version,omitempty"`

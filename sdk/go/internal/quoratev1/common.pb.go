@@ -78,6 +78,8 @@ const (
 	ErrorDetail_ACCOUNT_NOT_FOUND ErrorDetail_Kind = 27
 	// Another user or role has this name.
 	ErrorDetail_ACCOUNT_EXISTS ErrorDetail_Kind = 28
+	// A rule of the subtree refuses the change. The message names the rule and the cause.
+	ErrorDetail_RULE ErrorDetail_Kind = 29
 )
 
 // Enum value maps for ErrorDetail_Kind.
@@ -112,6 +114,7 @@ var (
 		26: "PERMISSION_DENIED",
 		27: "ACCOUNT_NOT_FOUND",
 		28: "ACCOUNT_EXISTS",
+		29: "RULE",
 	}
 	ErrorDetail_Kind_value = map[string]int32{
 		"KIND_UNSPECIFIED":   0,
@@ -143,6 +146,7 @@ var (
 		"PERMISSION_DENIED":  26,
 		"ACCOUNT_NOT_FOUND":  27,
 		"ACCOUNT_EXISTS":     28,
+		"RULE":               29,
 	}
 )
 
@@ -719,14 +723,14 @@ const file_quorate_v1_common_proto_rawDesc = "" +
 	"\x0eseen_log_index\x18\x04 \x01(\x04R\fseenLogIndex\"T\n" +
 	"\vReadOptions\x12\"\n" +
 	"\fserializable\x18\x01 \x01(\bR\fserializable\x12!\n" +
-	"\fmin_revision\x18\x02 \x01(\x03R\vminRevision\"\xf4\a\n" +
+	"\fmin_revision\x18\x02 \x01(\x03R\vminRevision\"\xfe\a\n" +
 	"\vErrorDetail\x120\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x1c.quorate.v1.ErrorDetail.KindR\x04kind\x12<\n" +
 	"\bhappened\x18\x02 \x01(\x0e2 .quorate.v1.ErrorDetail.HappenedR\bhappened\x12$\n" +
 	"\x0eretry_after_ms\x18\x03 \x01(\x04R\fretryAfterMs\x12)\n" +
 	"\x10compact_revision\x18\x04 \x01(\x03R\x0fcompactRevision\x120\n" +
 	"\x14current_mod_revision\x18\x05 \x01(\x03R\x12currentModRevision\x126\n" +
-	"\x06action\x18\x06 \x01(\x0e2\x1e.quorate.v1.ErrorDetail.ActionR\x06action\"\xa2\x04\n" +
+	"\x06action\x18\x06 \x01(\x0e2\x1e.quorate.v1.ErrorDetail.ActionR\x06action\"\xac\x04\n" +
 	"\x04Kind\x12\x14\n" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\x14\n" +
 	"\x10INVALID_ARGUMENT\x10\x01\x12\x13\n" +
@@ -760,7 +764,8 @@ const file_quorate_v1_common_proto_rawDesc = "" +
 	"\x0fUNAUTHENTICATED\x10\x19\x12\x15\n" +
 	"\x11PERMISSION_DENIED\x10\x1a\x12\x15\n" +
 	"\x11ACCOUNT_NOT_FOUND\x10\x1b\x12\x12\n" +
-	"\x0eACCOUNT_EXISTS\x10\x1c\"(\n" +
+	"\x0eACCOUNT_EXISTS\x10\x1c\x12\b\n" +
+	"\x04RULE\x10\x1d\"(\n" +
 	"\bHappened\x12\v\n" +
 	"\aUNKNOWN\x10\x00\x12\x06\n" +
 	"\x02NO\x10\x01\x12\a\n" +

@@ -592,7 +592,9 @@ type PutRequest struct {
 	Sequential bool   `protobuf:"varint,10,opt,name=sequential,proto3" json:"sequential,omitempty"`
 	Fence      *Fence `protobuf:"bytes,11,opt,name=fence,proto3" json:"fence,omitempty"`
 	// Why the change is made, in at most 256 bytes. History and Log show it. It needs state version 8.
-	Note          string `protobuf:"bytes,12,opt,name=note,proto3" json:"note,omitempty"`
+	Note string `protobuf:"bytes,12,opt,name=note,proto3" json:"note,omitempty"`
+	// Pass the rules of the subtree. It needs a note and the right `cluster`, and Log shows it.
+	OverrideRules bool `protobuf:"varint,13,opt,name=override_rules,json=overrideRules,proto3" json:"override_rules,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -724,6 +726,13 @@ func (x *PutRequest) GetNote() string {
 	return ""
 }
 
+func (x *PutRequest) GetOverrideRules() bool {
+	if x != nil {
+		return x.OverrideRules
+	}
+	return false
+}
+
 type isPutRequest_Owner interface {
 	isPutRequest_Owner()
 }
@@ -850,8 +859,9 @@ type DeleteRequest struct {
 	// Return the deleted keys.
 	ReturnPrevious bool   `protobuf:"varint,7,opt,name=return_previous,json=returnPrevious,proto3" json:"return_previous,omitempty"`
 	Fence          *Fence `protobuf:"bytes,8,opt,name=fence,proto3" json:"fence,omitempty"`
-	// As in PutRequest.
+	// These two are as in PutRequest.
 	Note          string `protobuf:"bytes,9,opt,name=note,proto3" json:"note,omitempty"`
+	OverrideRules bool   `protobuf:"varint,10,opt,name=override_rules,json=overrideRules,proto3" json:"override_rules,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -947,6 +957,13 @@ func (x *DeleteRequest) GetNote() string {
 		return x.Note
 	}
 	return ""
+}
+
+func (x *DeleteRequest) GetOverrideRules() bool {
+	if x != nil {
+		return x.OverrideRules
+	}
+	return false
 }
 
 type DeleteResponse struct {
@@ -1526,7 +1543,9 @@ type Author struct {
 	Address string `protobuf:"bytes,4,opt,name=address,proto3" json:"address,omitempty"`
 	Note    string `protobuf:"bytes,5,opt,name=note,proto3" json:"note,omitempty"`
 	// The wall clock of the leader, in milliseconds since the Unix epoch.
-	MadeUnixMs    int64 `protobuf:"varint,6,opt,name=made_unix_ms,json=madeUnixMs,proto3" json:"made_unix_ms,omitempty"`
+	MadeUnixMs int64 `protobuf:"varint,6,opt,name=made_unix_ms,json=madeUnixMs,proto3" json:"made_unix_ms,omitempty"`
+	// The write was made with `override_rules`.
+	OverrodeRules bool `protobuf:"varint,7,opt,name=overrode_rules,json=overrodeRules,proto3" json:"overrode_rules,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1601,6 +1620,13 @@ func (x *Author) GetMadeUnixMs() int64 {
 		return x.MadeUnixMs
 	}
 	return 0
+}
+
+func (x *Author) GetOverrodeRules() bool {
+	if x != nil {
+		return x.OverrodeRules
+	}
+	return false
 }
 
 type LogRequest struct {
@@ -1691,7 +1717,7 @@ type LogResponse struct {
 	Entries []*LogResponse_Entry `protobuf:"bytes,2,rep,name=entries,proto3" json:"entries,omitempty"`
 	// `before_revision` of the next page. 0 on the last page.
 	NextBeforeRevision int64 `protobuf:"varint,3,opt,name=next_before_revision,json=nextBeforeRevision,proto3" json:"next_before_revision,omitempty"`
-	// The revisions up to this one are not listed.
+	// The revisions up to this one are listed only if a rule keeps them.
 	CompactRevision int64 `protobuf:"varint,4,opt,name=compact_revision,json=compactRevision,proto3" json:"compact_revision,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -2139,8 +2165,9 @@ type TxnRequest struct {
 	Read *ReadOptions `protobuf:"bytes,5,opt,name=read,proto3" json:"read,omitempty"`
 	// If the lock is lost, neither `then` nor `otherwise` runs.
 	Fence *Fence `protobuf:"bytes,6,opt,name=fence,proto3" json:"fence,omitempty"`
-	// As in PutRequest.
+	// These two are as in PutRequest.
 	Note          string `protobuf:"bytes,7,opt,name=note,proto3" json:"note,omitempty"`
+	OverrideRules bool   `protobuf:"varint,8,opt,name=override_rules,json=overrideRules,proto3" json:"override_rules,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2222,6 +2249,13 @@ func (x *TxnRequest) GetNote() string {
 		return x.Note
 	}
 	return ""
+}
+
+func (x *TxnRequest) GetOverrideRules() bool {
+	if x != nil {
+		return x.OverrideRules
+	}
+	return false
 }
 
 // An operation of a transaction. Leave out its fields `id`, `read`, `fence` and `note`.
@@ -2575,8 +2609,9 @@ type CopyRequest struct {
 	To string `protobuf:"bytes,3,opt,name=to,proto3" json:"to,omitempty"`
 	// Copies get the leases of their sources. Otherwise they have none.
 	KeepLeases bool `protobuf:"varint,4,opt,name=keep_leases,json=keepLeases,proto3" json:"keep_leases,omitempty"`
-	// As in PutRequest.
+	// These two are as in PutRequest.
 	Note          string `protobuf:"bytes,5,opt,name=note,proto3" json:"note,omitempty"`
+	OverrideRules bool   `protobuf:"varint,6,opt,name=override_rules,json=overrideRules,proto3" json:"override_rules,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2644,6 +2679,13 @@ func (x *CopyRequest) GetNote() string {
 		return x.Note
 	}
 	return ""
+}
+
+func (x *CopyRequest) GetOverrideRules() bool {
+	if x != nil {
+		return x.OverrideRules
+	}
+	return false
 }
 
 type CopyResponse struct {
@@ -2714,8 +2756,9 @@ type MoveRequest struct {
 	From       string                 `protobuf:"bytes,2,opt,name=from,proto3" json:"from,omitempty"`
 	To         string                 `protobuf:"bytes,3,opt,name=to,proto3" json:"to,omitempty"`
 	KeepLeases bool                   `protobuf:"varint,4,opt,name=keep_leases,json=keepLeases,proto3" json:"keep_leases,omitempty"`
-	// As in PutRequest.
+	// These two are as in PutRequest.
 	Note          string `protobuf:"bytes,5,opt,name=note,proto3" json:"note,omitempty"`
+	OverrideRules bool   `protobuf:"varint,6,opt,name=override_rules,json=overrideRules,proto3" json:"override_rules,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2783,6 +2826,13 @@ func (x *MoveRequest) GetNote() string {
 		return x.Note
 	}
 	return ""
+}
+
+func (x *MoveRequest) GetOverrideRules() bool {
+	if x != nil {
+		return x.OverrideRules
+	}
+	return false
 }
 
 type MoveResponse struct {
@@ -3758,8 +3808,9 @@ type ApplyRequest struct {
 	Edits []*KeyEdit `protobuf:"bytes,2,rep,name=edits,proto3" json:"edits,omitempty"`
 	// Change nothing, but fail as the request would. The space on disk is not checked.
 	DryRun bool `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
-	// As in PutRequest.
+	// These two are as in PutRequest.
 	Note          string `protobuf:"bytes,4,opt,name=note,proto3" json:"note,omitempty"`
+	OverrideRules bool   `protobuf:"varint,5,opt,name=override_rules,json=overrideRules,proto3" json:"override_rules,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3820,6 +3871,13 @@ func (x *ApplyRequest) GetNote() string {
 		return x.Note
 	}
 	return ""
+}
+
+func (x *ApplyRequest) GetOverrideRules() bool {
+	if x != nil {
+		return x.OverrideRules
+	}
+	return false
 }
 
 type KeyEdit struct {
@@ -4259,7 +4317,7 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\x04what\"/\n" +
 	"\x05Fence\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
-	"\x05token\x18\x02 \x01(\x03R\x05token\"\x95\x03\n" +
+	"\x05token\x18\x02 \x01(\x03R\x05token\"\xbc\x03\n" +
 	"\n" +
 	"PutRequest\x12#\n" +
 	"\x02id\x18\x01 \x01(\v2\x13.quorate.v1.WriteIdR\x02id\x12\x10\n" +
@@ -4277,7 +4335,8 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	" \x01(\bR\n" +
 	"sequential\x12'\n" +
 	"\x05fence\x18\v \x01(\v2\x11.quorate.v1.FenceR\x05fence\x12\x12\n" +
-	"\x04note\x18\f \x01(\tR\x04noteB\a\n" +
+	"\x04note\x18\f \x01(\tR\x04note\x12%\n" +
+	"\x0eoverride_rules\x18\r \x01(\bR\roverrideRulesB\a\n" +
 	"\x05owner\"\xe3\x01\n" +
 	"\vPutResponse\x12*\n" +
 	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12\x10\n" +
@@ -4286,7 +4345,7 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\blease_id\x18\x04 \x01(\x03R\aleaseId\x12\x1b\n" +
 	"\tlog_index\x18\x05 \x01(\x04R\blogIndex\x12\x1a\n" +
 	"\breplayed\x18\x06 \x01(\bR\breplayedB\v\n" +
-	"\t_previous\"\xef\x02\n" +
+	"\t_previous\"\x96\x03\n" +
 	"\rDeleteRequest\x12#\n" +
 	"\x02id\x18\x01 \x01(\v2\x13.quorate.v1.WriteIdR\x02id\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x125\n" +
@@ -4296,7 +4355,9 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\rmust_be_empty\x18\x06 \x01(\bR\vmustBeEmpty\x12'\n" +
 	"\x0freturn_previous\x18\a \x01(\bR\x0ereturnPrevious\x12'\n" +
 	"\x05fence\x18\b \x01(\v2\x11.quorate.v1.FenceR\x05fence\x12\x12\n" +
-	"\x04note\x18\t \x01(\tR\x04note\"(\n" +
+	"\x04note\x18\t \x01(\tR\x04note\x12%\n" +
+	"\x0eoverride_rules\x18\n" +
+	" \x01(\bR\roverrideRules\"(\n" +
 	"\x05Scope\x12\a\n" +
 	"\x03KEY\x10\x00\x12\v\n" +
 	"\aSUBTREE\x10\x01\x12\t\n" +
@@ -4362,7 +4423,7 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\adeleted\x18\x02 \x01(\bR\adeleted\x12\x1f\n" +
 	"\vvalue_bytes\x18\x03 \x01(\x04R\n" +
 	"valueBytes\x12*\n" +
-	"\x06author\x18\x04 \x01(\v2\x12.quorate.v1.AuthorR\x06author\"\xa1\x01\n" +
+	"\x06author\x18\x04 \x01(\v2\x12.quorate.v1.AuthorR\x06author\"\xc8\x01\n" +
 	"\x06Author\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x19\n" +
 	"\btoken_id\x18\x02 \x01(\x06R\atokenId\x12\x18\n" +
@@ -4370,7 +4431,8 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\aaddress\x18\x04 \x01(\tR\aaddress\x12\x12\n" +
 	"\x04note\x18\x05 \x01(\tR\x04note\x12 \n" +
 	"\fmade_unix_ms\x18\x06 \x01(\x03R\n" +
-	"madeUnixMs\"\xa2\x01\n" +
+	"madeUnixMs\x12%\n" +
+	"\x0eoverrode_rules\x18\a \x01(\bR\roverrodeRules\"\xa2\x01\n" +
 	"\n" +
 	"LogRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x16\n" +
@@ -4430,7 +4492,7 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\tNOT_EQUAL\x10\x01\x12\v\n" +
 	"\aGREATER\x10\x02\x12\b\n" +
 	"\x04LESS\x10\x03B\b\n" +
-	"\x06target\"\xa4\x02\n" +
+	"\x06target\"\xcb\x02\n" +
 	"\n" +
 	"TxnRequest\x12#\n" +
 	"\x02id\x18\x01 \x01(\v2\x13.quorate.v1.WriteIdR\x02id\x12/\n" +
@@ -4439,7 +4501,8 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\totherwise\x18\x04 \x03(\v2\x11.quorate.v1.TxnOpR\totherwise\x12+\n" +
 	"\x04read\x18\x05 \x01(\v2\x17.quorate.v1.ReadOptionsR\x04read\x12'\n" +
 	"\x05fence\x18\x06 \x01(\v2\x11.quorate.v1.FenceR\x05fence\x12\x12\n" +
-	"\x04note\x18\a \x01(\tR\x04note\"\xf8\x01\n" +
+	"\x04note\x18\a \x01(\tR\x04note\x12%\n" +
+	"\x0eoverride_rules\x18\b \x01(\bR\roverrideRules\"\xf8\x01\n" +
 	"\x05TxnOp\x12*\n" +
 	"\x03get\x18\x01 \x01(\v2\x16.quorate.v1.GetRequestH\x00R\x03get\x120\n" +
 	"\x05range\x18\x02 \x01(\v2\x18.quorate.v1.RangeRequestH\x00R\x05range\x12*\n" +
@@ -4460,25 +4523,27 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\x06delete\x18\x04 \x01(\v2\x1a.quorate.v1.DeleteResponseH\x00R\x06delete\x12+\n" +
 	"\x03txn\x18\x05 \x01(\v2\x17.quorate.v1.TxnResponseH\x00R\x03txnB\n" +
 	"\n" +
-	"\bresponse\"\x8b\x01\n" +
+	"\bresponse\"\xb2\x01\n" +
 	"\vCopyRequest\x12#\n" +
 	"\x02id\x18\x01 \x01(\v2\x13.quorate.v1.WriteIdR\x02id\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\tR\x04from\x12\x0e\n" +
 	"\x02to\x18\x03 \x01(\tR\x02to\x12\x1f\n" +
 	"\vkeep_leases\x18\x04 \x01(\bR\n" +
 	"keepLeases\x12\x12\n" +
-	"\x04note\x18\x05 \x01(\tR\x04note\"o\n" +
+	"\x04note\x18\x05 \x01(\tR\x04note\x12%\n" +
+	"\x0eoverride_rules\x18\x06 \x01(\bR\roverrideRules\"o\n" +
 	"\fCopyResponse\x12*\n" +
 	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12\x16\n" +
 	"\x06copied\x18\x02 \x01(\x03R\x06copied\x12\x1b\n" +
-	"\tlog_index\x18\x03 \x01(\x04R\blogIndex\"\x8b\x01\n" +
+	"\tlog_index\x18\x03 \x01(\x04R\blogIndex\"\xb2\x01\n" +
 	"\vMoveRequest\x12#\n" +
 	"\x02id\x18\x01 \x01(\v2\x13.quorate.v1.WriteIdR\x02id\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\tR\x04from\x12\x0e\n" +
 	"\x02to\x18\x03 \x01(\tR\x02to\x12\x1f\n" +
 	"\vkeep_leases\x18\x04 \x01(\bR\n" +
 	"keepLeases\x12\x12\n" +
-	"\x04note\x18\x05 \x01(\tR\x04note\"m\n" +
+	"\x04note\x18\x05 \x01(\tR\x04note\x12%\n" +
+	"\x0eoverride_rules\x18\x06 \x01(\bR\roverrideRules\"m\n" +
 	"\fMoveResponse\x12*\n" +
 	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05moved\x18\x02 \x01(\x03R\x05moved\x12\x1b\n" +
@@ -4561,12 +4626,13 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\vCONSUL_LOCK\x10\x03\x12\x12\n" +
 	"\x0eLOCK_CONTENDER\x10\x04\x12\x10\n" +
 	"\fREGISTRATION\x10\x05\x12\v\n" +
-	"\aCLUSTER\x10\x06\"\x8b\x01\n" +
+	"\aCLUSTER\x10\x06\"\xb2\x01\n" +
 	"\fApplyRequest\x12#\n" +
 	"\x02id\x18\x01 \x01(\v2\x13.quorate.v1.WriteIdR\x02id\x12)\n" +
 	"\x05edits\x18\x02 \x03(\v2\x13.quorate.v1.KeyEditR\x05edits\x12\x17\n" +
 	"\adry_run\x18\x03 \x01(\bR\x06dryRun\x12\x12\n" +
-	"\x04note\x18\x04 \x01(\tR\x04note\"\xda\x01\n" +
+	"\x04note\x18\x04 \x01(\tR\x04note\x12%\n" +
+	"\x0eoverride_rules\x18\x05 \x01(\bR\roverrideRules\"\xda\x01\n" +
 	"\aKeyEdit\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x16\n" +

@@ -1,0 +1,89 @@
+// The candidate of a rollout in a Config. It never changes the verdict on the tree, and never reaches the copy on disk.
+
+package quorate
+
+import (
+	"maps"
+	"time"
+
+	pb "quorate.invalid/quorate/internal/quoratev1"
+)
+
+// candidate has the id 0 while a configuration holds none.
+type candidate[T any] struct {
+	id      uint64
+	changes []*pb.Event
+	until   time.Time
+	parsed  parsedTree[T] // The newest tree with the changes.
+	fault   string        // Empty if the candidate is valid.
+}
+
+// IsCandidate reports whether the present value is the candidate of a rollout, which may still be withdrawn.
+func (c *Config[T]) IsCandidate() bool { return c.state().isCandidate }
+
+// startReader makes the Close of the client wait for the reader to leave.
+func (c *Config[T]) startReader() {
+	client := c.cache.client
+	if client.addHolding() != nil {
+		return
+	}
+	c.reader.offered = c.takeCandidate
+	c.reading.Add(1)
+	client.spawn(func() {
+		defer client.holdings.Done()
+		defer c.reading.Done()
+		c.reader.run(c.running)
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.stopExpiry()
+	})
+}
+
+func (c *Config[T]) takeCandidate(id uint64, changes []*pb.Event, until time.Time) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.running.Err() != nil {
+		return
+	}
+	if id != c.candidate.id {
+		c.candidate = candidate[T]{id: id, changes: changes}
+		c.judgeCandidate()
+		c.publish(c.state())
+	}
+	if c.stopExpiry(); id != 0 {
+		c.candidate.until, c.expiry = until, time.AfterFunc(time.Until(until), c.expireCandidate)
+	}
+}
+
+func (c *Config[T]) stopExpiry() {
+	if c.expiry != nil {
+		c.expiry.Stop()
+	}
+}
+
+func (c *Config[T]) expireCandidate() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	// A response may have prolonged the candidate while this call waited for the lock.
+	if c.running.Err() == nil && !time.Now().Before(c.candidate.until) {
+		c.candidate = candidate[T]{}
+		c.publish(c.state())
+	}
+}
+
+func (c *Config[T]) judgeCandidate() {
+	held := &c.candidate
+	if held.id == 0 {
+		return
+	}
+	tree := *c.seen
+	tree.keys = make(map[string]*KeyValue, len(c.seen.keys))
+	maps.Copy(tree.keys, c.seen.keys)
+	tree.applyEvents(held.changes)
+	value, failure := c.read(&tree)
+	if failure != nil && held.fault == "" {
+		c.cache.client.logger.Warn("quorate: refused candidate; using the last valid value of the tree",
+			"path", c.path, "keys", differingKeys(c.seen, &tree), "cause", faultText(failure))
+	}
+	held.parsed, held.fault = parsedTree[T]{&tree, value}, faultText(failure)
+}
