@@ -514,7 +514,7 @@ export type ReadResponse = Message<"quorate.v1.ReadResponse"> & {
   candidateId: bigint;
 
   /**
-   * The candidate is the newest tree with these changes. They have only `kind`, `kv.key` and `kv.value`. They are empty if
+   * The candidate is the newest tree with these changes. They have only `kind`, `kv.key` and `kv.value`. They may be empty if
    * the last response of this stream had the same `candidate_id`.
    *
    * @generated from field: repeated quorate.v1.Event changes = 3;
