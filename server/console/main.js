@@ -14,6 +14,7 @@ import * as keys from "./views/keys.js";
 import * as leases from "./views/leases.js";
 import * as load from "./views/load.js";
 import * as locks from "./views/locks.js";
+import * as rules from "./views/rules.js";
 import * as services from "./views/services.js";
 import * as users from "./views/users.js";
 
@@ -21,6 +22,7 @@ import * as users from "./views/users.js";
 const ROUTES = [
   { name: "cluster", title: "Cluster", icon: "cluster", mount: cluster.mount },
   { name: "keys", title: "Keys", icon: "key", mount: keys.mount },
+  { name: "rules", title: "Rules", icon: "shield", mount: rules.mount },
   { name: "services", title: "Services", icon: "services", mount: services.mount },
   { name: "hosts", title: "Hosts", icon: "screen", mount: hosts.mount },
   { name: "locks", title: "Locks", icon: "lock", mount: locks.mount },

@@ -1,4 +1,4 @@
-// The open key or directory: its path, its facts, its value or children, and its history.
+// The open key or directory: its path, its facts, its value or children, its rules and readers, and its history.
 //
 // Invariants:
 // - A value is requested only when its revision has changed, because it may have megabytes.
@@ -18,6 +18,7 @@ import { HistoryPanel } from "./history.js";
 import { attributeFacts, inspect, userOf } from "./inspect.js";
 import { LogPanel } from "./log.js";
 import { childOf, keyHref, parentOf, pathOf } from "./paths.js";
+import { SubtreePanels } from "./subtree.js";
 import { ValuePanel } from "./value.js";
 
 /** @typedef {import('./paths.js').KeyValue} KeyValue */
@@ -58,8 +59,9 @@ export class Detail {
     this.value = new ValuePanel(key, () => this.#live.reload());
     this.#history = new HistoryPanel(key, () => this.#live.reload());
     this.value.element.hidden = this.#history.element.hidden = true;
-    const panels = [this.#head, this.#log.element, this.value.element, this.#children, this.#history.element];
-    this.element = h("div", { class: "stack" }, panels);
+    const { freezes, rollouts, rules, readers } = new SubtreePanels(key, page, this.#life.signal);
+    const top = [this.#head, freezes, rollouts, this.#log.element, this.value.element, this.#children];
+    this.element = h("div", { class: "stack" }, top, readers, rules, this.#history.element);
     // Ages and ACLs change without a new revision.
     this.#live = page.live((signal) => this.#load(signal), { signal: this.#life.signal, everyMs: 5000 });
   }

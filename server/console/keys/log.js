@@ -9,7 +9,7 @@ import { h, render } from "../lib/dom.js";
 import { count } from "../lib/format.js";
 import { Pager } from "../lib/pager.js";
 import { userText } from "../lib/text.js";
-import { button, card, notice, table, timeAgo } from "../lib/widgets.js";
+import { badge, button, card, notice, table, timeAgo } from "../lib/widgets.js";
 import { keyHref } from "./paths.js";
 
 /**
@@ -20,6 +20,7 @@ import { keyHref } from "./paths.js";
  * @property {string} address
  * @property {string} note
  * @property {number} made_unix_ms
+ * @property {boolean} [overrode_rules]
  */
 /** @typedef {{ kind: keyof typeof KINDS, key?: string, key_base64?: string }} Change */
 /** @typedef {{ revision: number, author?: Author | null, changes: Change[], change_count: number }} Entry */
@@ -34,7 +35,11 @@ export function authorView(author) {
   if (!author) return "–";
   const name = author.user || (author.token_id && `token ${author.token_id}`);
   const text = [name, author.address].filter(Boolean).join(" at ") || (author.cluster ? "the cluster" : "a client");
-  return [userText(text), author.note && h("div", { class: "muted" }, userText(author.note))];
+  return [
+    userText(text),
+    author.overrode_rules && [" ", badge("warn", "Overrode the rules")],
+    author.note && h("div", { class: "muted" }, userText(author.note)),
+  ];
 }
 
 export class NoteField {

@@ -11,6 +11,7 @@ const PATHS = {
   services: "M4 4h16v6H4zM4 14h16v6H4zM7.5 7h.1M7.5 17h.1",
   lock: "M5 11h14v9H5zM8 11V8a4 4 0 0 1 8 0v3M12 14.5v2",
   unlock: "M5 11h14v9H5zM8 11V8a4 4 0 0 1 7.7-1.5M12 14.5v2",
+  shield: "M12 3.5 19.5 6v6c0 4-3 7-7.5 8.5C7.5 19 4.5 16 4.5 12V6z",
   clock: `${circle(12, 12, 8.5)}M12 7.5V12l3 2`,
   user: `${circle(12, 8, 4)}M4.5 20.5a7.5 6 0 0 1 15 0`,
   load: "M3 12h4l3-7.5 4 15 3-7.5h4",

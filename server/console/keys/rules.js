@@ -1,0 +1,118 @@
+// Reads and shows the rules of subtrees: their limits, usage, refusals and freezes.
+
+import { ApiError, read } from "../lib/api.js";
+import { compareBytes, toBytes } from "../lib/bytes.js";
+import { h } from "../lib/dom.js";
+import { count, duration, plural, size } from "../lib/format.js";
+import { below, covers, only } from "../lib/rights.js";
+import { userText } from "../lib/text.js";
+import { badge, notice, table, timeAgo } from "../lib/widgets.js";
+import { keyHref } from "./paths.js";
+
+/** @typedef {{ amount: number, period_ms: number }} Budget */
+/**
+ * @typedef {object} Rule
+ * @property {string} path
+ * @property {{ keys?: number, bytes?: number, value_bytes?: number, writes?: Budget, deletes?: Budget, keep?: number,
+ *   schema?: string, warn?: boolean, frozen?: boolean, freeze_note?: string }} [limits]
+ * @property {boolean} uncounted
+ * @property {number} keys
+ * @property {number} bytes
+ * @property {number} writes_spent
+ * @property {number} deletes_spent
+ * @property {number} kept_revisions
+ * @property {number} refusals
+ * @property {string} last_refusal
+ * @property {number} last_refusal_unix_ms
+ */
+
+/** An older member does not know the path of the call. Its answer has no kind, which is `other` here. */
+const UNAVAILABLE = ["permission_denied", "invalid_argument", "unimplemented", "state_version", "other"];
+
+/**
+ * Whether the service `Config` is not available to this user, for this path or at this member.
+ * @param {unknown} error
+ */
+export function isUnavailable(error) {
+  return error instanceof ApiError && UNAVAILABLE.includes(error.kind);
+}
+
+/**
+ * @param {AbortSignal} signal
+ * @param {Uint8Array} [key] Returns only the rules that cover this key.
+ */
+export async function readRules(signal, key) {
+  /** @type {Rule[]} */
+  const rules = [];
+  for (let after = "", more = true; more;) {
+    const page = await read("config/list-rules", { after }, { signal });
+    rules.push(...page.rules);
+    after = rules.at(-1)?.path ?? "";
+    // The path of a covering rule is a prefix of the key, so it never sorts after the key.
+    more = page.more && (!key || compareBytes(toBytes(after), key) < 0);
+  }
+  return rules.filter(({ path }) => !key || covers([only(toBytes(path)), below(path)], only(key)));
+}
+
+/** @param {string} path */
+export function subtreeLink(path) {
+  return h("a", { href: keyHref(path === "/" ? "" : path) }, userText(path, { mono: true }));
+}
+
+/** @param {Rule} rule */
+export function freezeNotice({ path, limits }) {
+  if (!limits?.frozen) return null;
+  const title = h("strong", null, userText(path), " is frozen.");
+  return notice("warn", title, " Its rule refuses changes.", h("div", null, userText(limits.freeze_note ?? "")));
+}
+
+/** @param {Rule[]} rules */
+export function rulesTable(rules) {
+  /** @type {import('../lib/widgets.js').Column<Rule>[]} */
+  const columns = [
+    { title: "Path", cell: pathView },
+    { title: "Usage and limits", cell: limitsView },
+    { title: "Refusals", cell: refusalsView },
+  ];
+  return table({ label: "Rules", columns, rows: rules, key: ({ path }) => path });
+}
+
+/** @param {Rule} rule */
+function pathView({ path, limits }) {
+  return [
+    h(
+      "div",
+      { class: "row" },
+      subtreeLink(path),
+      limits?.frozen && badge("warn", "Frozen"),
+      limits?.warn && badge("neutral", "Only warns"),
+    ),
+    limits?.frozen && h("div", { class: "muted" }, userText(limits.freeze_note ?? "")),
+  ];
+}
+
+/** @param {Rule} rule */
+function limitsView(rule) {
+  const { keys, bytes, value_bytes: valueBytes, writes, deletes, keep, schema } = rule.limits ?? {};
+  /** @type {(used: number, limit: number | undefined, unit: (amount: number) => string) => string} */
+  const usage = (used, limit, unit) => (limit ? `${unit(used)} of ${unit(limit)}` : unit(used));
+  const lines = [
+    `Keys: ${usage(rule.keys, keys, count)}`,
+    `Size: ${usage(rule.bytes, bytes, size)}`,
+    valueBytes && `Each value: at most ${size(valueBytes)}`,
+    writes?.period_ms && `Writes: ${usage(rule.writes_spent, writes.amount, size)} per ${duration(writes.period_ms)}`,
+    deletes?.period_ms &&
+      `Deletes: ${count(rule.deletes_spent)} of ${plural(deletes.amount, "key")} per ${duration(deletes.period_ms)}`,
+    keep && `Kept revisions: ${usage(rule.kept_revisions, keep, count)}`,
+    schema && "Values must match a schema",
+  ];
+  return [
+    lines.filter(Boolean).map((line) => h("div", { class: "nowrap" }, line)),
+    rule.uncounted && h("div", { class: "muted" }, "The first count has not ended, so keys and size are too low."),
+  ];
+}
+
+/** @param {Rule} rule */
+function refusalsView({ refusals, last_refusal: limit, last_refusal_unix_ms: at }) {
+  return [count(refusals), refusals > 0 && h("div", { class: "muted" }, "Last: ", userText(limit), ", ", timeAgo(at))];
+}
