@@ -969,7 +969,7 @@ type ReadResponse struct {
 	Header *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	// 0: the reader has no candidate, and uses the last valid tree.
 	CandidateId uint64 `protobuf:"varint,2,opt,name=candidate_id,json=candidateId,proto3" json:"candidate_id,omitempty"`
-	// The candidate is the newest tree with these changes. They have only `kind`, `kv.key` and `kv.value`. They are empty if
+	// The candidate is the newest tree with these changes. They have only `kind`, `kv.key` and `kv.value`. They may be empty if
 	// the last response of this stream had the same `candidate_id`.
 	Changes []*Event `protobuf:"bytes,3,rep,name=changes,proto3" json:"changes,omitempty"`
 	// The reader drops the candidate after this time, unless another response prolongs it.
