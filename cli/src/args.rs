@@ -9,8 +9,8 @@ use clap::{Args, Parser, Subcommand};
 
 use crate::commands::{
     agent, at, auth, cert, chaos, compact, completions, demo, diff, doctor, edit, elect, exec, export, history, host,
-    import, kv, lease, lock, log, manual, member, once, recover, reload, render, revert, role, serve, service,
-    snapshot, status, token, top, tree, txn, upgrade, user, wait, watch,
+    import, kv, lease, lock, log, manual, member, once, readers, recover, reload, render, revert, role, rollout, rule,
+    serve, service, snapshot, status, token, top, tree, txn, upgrade, user, wait, watch,
 };
 use crate::connection::Connection;
 use crate::failure::{EXIT_CODES, Failure};
@@ -112,6 +112,15 @@ pub enum Command {
     /// Restore a key or a subtree as it was at a revision
     #[command(after_help = revert::EXAMPLES)]
     Revert(revert::RevertArgs),
+    /// Give a subtree quotas, a budget of deletions, a schema or a freeze
+    #[command(subcommand, after_help = rule::EXAMPLES)]
+    Rule(rule::RuleCommand),
+    /// Show which program has which version of a subtree, and why it has refused one
+    #[command(after_help = readers::EXAMPLES)]
+    Readers(readers::ReadersArgs),
+    /// Give a file to more and more readers, and write it or go back
+    #[command(after_help = rollout::EXAMPLES)]
+    Rollout(Box<rollout::RolloutArgs>),
     /// Print changes as they happen, or run a command for each revision
     #[command(after_help = watch::EXAMPLES)]
     Watch(watch::WatchArgs),

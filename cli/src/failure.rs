@@ -24,6 +24,7 @@ Exit codes:
   8    lost: the lock or the leadership was lost: the command was ended, or a write with --fence was refused
   9    violated: chaos found a broken promise
   10   denied: the credentials are missing or wrong, or a right is missing
+  11   refused: a rule has refused the change, or a rollout went back
   130  interrupted by Ctrl-C
 lock, elect, once, exec, watch and render --once return the exit code of the command that they ran.";
 
@@ -50,6 +51,8 @@ pub enum Failure {
     Violated(String),
     #[error("{0}")]
     Denied(String),
+    #[error("{0}")]
+    Refused(String),
     /// The exit code of the user's command, which `lock`, `elect` or `service register` ran.
     #[error("the command ended with code {0}")]
     Command(u8),
@@ -79,6 +82,7 @@ impl Failure {
             Self::Lost(_) => 8,
             Self::Violated(_) => 9,
             Self::Denied(_) => DENIED,
+            Self::Refused(_) => 11,
             Self::Command(code) => *code,
             Self::Interrupted => 130,
         }
@@ -98,6 +102,7 @@ impl Failure {
             Self::Lost(_) => "lost",
             Self::Violated(_) => "violated",
             Self::Denied(_) => "denied",
+            Self::Refused(_) => "refused",
             Self::Command(_) => "command",
             Self::Interrupted => "interrupted",
         }
@@ -138,6 +143,7 @@ mod tests {
             Failure::Lost(text()),
             Failure::Violated(text()),
             Failure::Denied(text()),
+            Failure::Refused(text()),
             Failure::Interrupted,
         ];
         let codes: Vec<String> = all.iter().map(|failure| failure.exit_code().to_string()).collect();

@@ -4,10 +4,11 @@ use std::fmt::Write as _;
 
 use clap::Command;
 
-const GROUPS: [(&str, &str); 7] = [
+const GROUPS: [(&str, &str); 8] = [
     ("Commands to begin with", "serve demo"),
     ("Commands for keys", "get put delete ls tree stat cp mv edit txn watch"),
     ("Commands for history and files", "log history diff revert export import"),
+    ("Commands for safe changes", "rule readers rollout"),
     ("Commands for programs", "lock elect once service host agent lease exec render wait"),
     ("Commands for operators", "status doctor top member snapshot compact reload upgrade chaos"),
     ("Commands for security", "cert auth user role token recover"),

@@ -93,6 +93,7 @@ impl Endpoint {
     service!(cluster, cluster_client, ClusterClient);
     service!(lock, lock_client, LockClient);
     service!(election, election_client, ElectionClient);
+    service!(config, config_client, ConfigClient);
     service!(admin, admin_client, AdminClient);
     service!(batch, batch_client, BatchClient);
     service!(discovery, discovery_client, DiscoveryClient);

@@ -157,6 +157,8 @@ pub enum Reason {
     AccountNotFound,
     /// Another user or role has this name.
     AccountExists,
+    /// A rule of the subtree refuses the change.
+    Rule,
 }
 
 /// The refusal of a call, as the member sent it.
@@ -454,6 +456,7 @@ fn refusal_kind(refusal: &Refusal) -> ErrorKind {
         | Reason::Unauthenticated
         | Reason::PermissionDenied
         | Reason::AccountNotFound
+        | Reason::Rule
         | Reason::AccountExists => ErrorKind::FixRequest,
         Reason::LeaseNotFound | Reason::LockLost | Reason::InstanceNotFound => ErrorKind::Reacquire,
         Reason::LockBusy => ErrorKind::Retry,

@@ -89,6 +89,12 @@ macro_rules! noted {
                 self.request.note = note.into();
                 self
             }
+
+            /// With `true`, the change passes the rules of its subtree. That needs a note, and the right `cluster`.
+            pub fn override_rules(mut self, overrides: bool) -> Self {
+                self.request.override_rules = overrides;
+                self
+            }
         }
     };
 }

@@ -98,9 +98,11 @@ mod login;
 mod member_stream;
 mod named_file;
 mod outage;
+mod reader;
 mod received;
 mod recipes;
 mod reflector;
+pub mod rules;
 mod shutdown;
 mod staleness;
 mod tasks;
@@ -150,6 +152,7 @@ pub use lock::{
 };
 pub use outage::ConnectionState;
 pub use quorate_proto::{ApiTokenId, ClientId, Key, KeyError, LeaseId, MemberId, Path, PathError, Revision, Token};
+pub use reader::{Candidate, Reader, ReaderBuilder};
 pub use recipes::{Barrier, Counter, DoubleBarrier, MultiLock, MultiLockGuard, Queue, QueueFull};
 pub use reflector::{Change, Changes, Reflector, ReflectorBuilder, Tree};
 #[cfg(feature = "serde")]

@@ -25,7 +25,7 @@ mod owner;
 pub use describe::{Contender, ForceRelease, LockInfo, LockInfoCall};
 pub use guard::LockGuard;
 pub use list::{ListLocks, ListedLock, LockKind, LocksPage};
-use owner::default_owner;
+pub(crate) use owner::default_owner;
 
 /// The mode in which a lock is held.
 ///

@@ -267,6 +267,19 @@ impl Tree {
         self.kvs.is_empty()
     }
 
+    /// The tree as it would be with the changes of a candidate.
+    #[must_use]
+    pub fn with(&self, candidate: &crate::Candidate) -> Self {
+        let mut kvs = BTreeMap::clone(&self.kvs);
+        for (key, value) in candidate.changes.iter().filter(|(key, _)| is_path(key)) {
+            let before = kvs.remove(key).as_ref().map(KeyValue::wire).unwrap_or_default();
+            kvs.extend(
+                value.clone().map(|value| (key.clone(), v1::KeyValue { key: key.clone(), value, ..before }.into())),
+            );
+        }
+        Self { kvs: Arc::new(kvs), ..*self }
+    }
+
     fn of(wire: v1::RangeResponse) -> Self {
         let Header { revision, cluster_id, .. } = wire.header.into();
         let kvs = wire.kvs.into_iter().filter(|kv| is_path(&kv.key)).map(|kv| (kv.key.clone(), kv.into()));

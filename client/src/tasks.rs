@@ -28,6 +28,8 @@ pub(crate) enum Task {
     /// Parses the changes of a subtree. Owner: the configuration.
     #[cfg(feature = "serde")]
     Configuration,
+    /// Reports verdicts, and takes candidates. Owner: the reader.
+    Reader,
     /// Writes changed copies to the disk. Ends by itself.
     CopyWriter,
     /// Asks for a quorum after a failure. Owner: the client, until a quorum answers.

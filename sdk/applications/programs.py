@@ -67,7 +67,7 @@ class Cluster:
         self.folder, self.quorate = folder, quorate
         addresses = {f"n{i}": (f"{HOST}:{next(PORTS)}", f"{HOST}:{next(PORTS)}") for i in (1, 2, 3)}
         peers = ",".join(f"{name}={peer}" for name, (_, peer) in addresses.items())
-        self.variables, self.root, self.members = {}, {}, []
+        self.variables, self.root, self.members, self.commands = {}, {}, [], []
         self.run("cert", "ca")
         for name, (listen, peer) in addresses.items():
             self.run("cert", "member", name, "--host", HOST)
@@ -85,6 +85,18 @@ class Cluster:
             env=ENVIRONMENT | self.variables | self.root,
             text=True,
         )
+
+    def begin(self, name, *arguments):
+        """Starts a command in the background."""
+        command = [self.quorate, "--timeout", f"{PATIENCE}s", *arguments]
+        program = Program(self.folder, name, command, self.variables | self.root)
+        self.commands.append(program)
+        program.start()
+        return program
+
+    def leader(self):
+        roles = {one["name"]: one["role"] for one in json.loads(self.run("status", "--output", "json"))["members"]}
+        return next(member for member in self.members if roles[member.name] == "leader")
 
     def start(self):
         for member in self.members:
@@ -119,6 +131,7 @@ class Instance(Program):
         variables = {
             "QUORATE_TOKEN_FILE": str(cluster.folder / "token"),
             "QUORATE_CACHE_DIR": str(cluster.folder / name),
+            "QUORATE_READER": name,
             "SERVICE": service,
             "UPSTREAM": upstream,
             "ADDRESS": HOST,

@@ -1,8 +1,9 @@
-"""Two instances of each example application work together through deployments and an outage.
+"""Two instances of each example application work together through deployments, an outage and rollouts.
 
 The services form a ring, in which each calls the next by its name.
 """
 
+import json
 import os
 import re
 import threading
@@ -13,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from programs import Cluster, Instance, until
+from programs import PATIENCE, Cluster, Instance, until
 
 SERVICES = os.environ["APPLICATIONS"].split()
 OUTAGE = 60
@@ -104,14 +105,14 @@ class Ring:
 def ring(tmp_path, request):
     ring = Ring(Cluster(tmp_path, os.environ["QUORATE_BIN"]))
     yield ring
-    for program in ring.instances + ring.cluster.members:
+    for program in ring.instances + ring.cluster.members + ring.cluster.commands:
         program.kill()
         if request.session.testsfailed:
             lines = [line for line in program.log().splitlines() if not line.startswith(("tick ", "\tat "))]
             print(f"--- {program.name}", *lines[-15:], sep="\n")
 
 
-def test_applications_work_through_deployments_and_an_outage(ring):
+def test_applications_work_through_deployments_an_outage_and_rollouts(ring):
     ring.cluster.start()
     ring.cluster.secure()
     token = ring.cluster.issue_token()
@@ -131,6 +132,7 @@ def test_applications_work_through_deployments_and_an_outage(ring):
         finally:
             ring.ended.set()
             caller.result()
+    roll_out(ring)
     ring.stop(ring.instances)
     assert ring.wrong == []
     assert [slot for slot, runs in Counter(ring.slots()).items() if runs > 1] == []
@@ -195,3 +197,93 @@ def survive_an_outage(ring):
     ring.step("recovered")
     once = {one.name: 1 for one in ring.instances}
     assert (ring.logged(LOST, marks), ring.logged(BACK, marks)) == (once, once)
+
+
+class Rollouts:
+    """Changes the configuration of a ring in steps. A step chooses the instances in the order of their names."""
+
+    def __init__(self, ring):
+        self.ring, self.cluster, self.old = ring, ring.cluster, ring.valid[-1][0]
+        self.first, *self.others = sorted(ring.instances, key=lambda one: one.name)
+
+    def readers(self):
+        return json.loads(self.cluster.run("readers", "/config/greeter", "--output", "json"))
+
+    def begin(self, name, content, flags):
+        def is_ready():
+            found = self.readers()
+            present = Counter(one["name"] for one in found["readers"] if one["presence"] == "present")
+            wanted = {one.name: CLIENTS.get(one.service, 1) for one in self.ring.instances}
+            return present == wanted and not found["rollouts"]
+
+        until("all instances are readers", is_ready)
+        (self.cluster.folder / f"{name}.yaml").write_text(content)
+        return self.cluster.begin(name, "rollout", f"{name}.yaml", "--to", "/config/greeter", "--yes", *flags.split())
+
+    def until_greeting(self, greeting, instances):
+        for one in instances:
+            answer = self.ring.answer(one.service, (greeting, self.ring.valid[-1][1]))
+            until(f"{one.name} answers {answer}", lambda one=one, answer=answer: one.get("/hello") == answer)
+
+    def went_back(self, command, cause):
+        code = command.process.wait(PATIENCE)
+        assert (code, cause in command.log(), "step 2" in command.log()) == (11, True, False), command.log()
+
+
+def roll_out(ring):
+    rollouts = Rollouts(ring)
+    after = json.loads(ring.cluster.run("put", "/started", "again", "--output", "json"))["revision"]
+    watch = ring.cluster.begin("watch", "watch", "--subtree", "/config", "--from", str(after), "--count", "1")
+    refuse_a_candidate(rollouts)
+    crash_with_a_candidate(rollouts)
+    lose_the_command(rollouts)
+    lose_the_leader(rollouts)
+    assert (watch.process.wait(PATIENCE), "= in steps" in watch.log()) == (0, True), watch.log()
+
+
+def refuse_a_candidate(rollouts):
+    command = rollouts.begin("refused", "repeat: often", "--steps 1,100% --wait 1h --answer 5m")
+    began = time.monotonic()
+    rollouts.went_back(command, f"{rollouts.first.name} has refused the candidate")
+    print(f"a refused candidate is gone {time.monotonic() - began:.1f} s after the start of the command")
+
+
+def crash_with_a_candidate(rollouts):
+    command = rollouts.begin("crash", "greeting: fatal", "--steps 1,100% --wait 1h --answer 5m")
+    rollouts.until_greeting("fatal", [rollouts.first])
+    rollouts.until_greeting(rollouts.old, rollouts.others)
+    rollouts.first.kill()
+    began = time.monotonic()
+    rollouts.went_back(command, f"{rollouts.first.name} has disappeared")
+    print(f"a candidate is gone {time.monotonic() - began:.1f} s after a crash")
+    rollouts.ring.start([rollouts.first])
+
+
+def lose_the_command(rollouts):
+    """Some readers must reconnect. In the second round, all of them are cut off."""
+    for name, lost in [("leader", [rollouts.cluster.leader()]), ("cluster", rollouts.cluster.members)]:
+        command = rollouts.begin(f"without-{name}", "greeting: orphan", "--steps 100% --wait 1h --answer 5m")
+        rollouts.until_greeting("orphan", rollouts.ring.instances)
+        for program in [command, *lost]:
+            program.kill()
+        began = time.monotonic()
+        rollouts.until_greeting(rollouts.old, rollouts.ring.instances)
+        print(f"without command and {name}, a candidate with a lease of 10 s lasts {time.monotonic() - began:.1f} s")
+        for member in lost:
+            member.start()
+
+
+def lose_the_leader(rollouts):
+    check = rollouts.cluster.folder / "check"
+    check.write_text("#!/bin/sh\nuntil test -e gate; do sleep 0.1; done\n")
+    check.chmod(0o755)
+    flags = "--steps 50%,100% --wait 0s --answer 5m --ttl 1m --check ./check"
+    command = rollouts.begin("passing", "greeting: in steps", flags)
+    rollouts.until_greeting("in steps", [rollouts.first])
+    rollouts.until_greeting(rollouts.old, rollouts.others[-1:])
+    leader = rollouts.cluster.leader()
+    leader.kill()
+    (rollouts.cluster.folder / "gate").touch()
+    assert command.process.wait(PATIENCE) == 0, command.log()
+    rollouts.until_greeting("in steps", rollouts.ring.instances)
+    leader.start()

@@ -44,11 +44,12 @@ fn the_demo_checks_its_claims_and_cleans_up() {
     let status = child.wait().unwrap();
     let checked = lines.iter().filter(|line| line["kind"] == "checked").count();
     assert!(status.success(), "{status}: {lines:#?}");
-    assert_eq!(checked, 6, "{lines:#?}");
+    assert_eq!(checked, 7, "{lines:#?}");
     let said = |words: &str| lines.iter().any(|line| line["text"].as_str().unwrap().contains(words));
     assert!(said("killed n") && said("longest time between two acknowledged writes"), "{lines:#?}");
     assert!(said("docs/start/concepts.md") && !said("make example"), "{lines:#?}");
     assert!(said("read back and equal, 0 lost") && said("its lease ended"), "{lines:#?}");
+    assert!(said("the rollout went back") && said("orders-1 has refused"), "{lines:#?}");
     nothing_is_left(temp_dir.path(), &lines.iter().filter_map(process_id).collect::<Vec<_>>());
 }
 

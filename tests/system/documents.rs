@@ -155,6 +155,7 @@ pages! {
     the_readme_works: "README.md",
     the_page_concepts_works: "docs/start/concepts.md",
     the_page_configuration_works: "docs/use/configuration.md",
+    the_page_safe_changes_works: "docs/use/safe-changes.md",
     the_page_discovery_works: "docs/use/discovery.md",
     the_page_locks_works: "docs/use/locks.md",
     the_page_etcd_works: "docs/move/etcd.md",

@@ -35,6 +35,7 @@ mod one_tree;
 mod operations;
 mod recipes;
 mod released;
+mod rules;
 mod secrets;
 mod serve;
 mod settings;

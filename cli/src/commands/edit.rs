@@ -145,7 +145,7 @@ impl Edit {
         let revision = self.request(async |client| {
             let after = Some(Wanted::value(value.to_owned().into()));
             let change = Change { key: key.to_bytes(), before: self.seen.clone(), after };
-            match send(&[change], Purpose::Write, self.args.note.text(), client).await {
+            match send(&[change], Purpose::Write, &self.args.note, client).await {
                 Err(error) if matches!(error.reason(), Some(Reason::Precondition | Reason::KeyNotFound)) => Ok(None),
                 written => Ok(Some(written?)),
             }
@@ -191,6 +191,9 @@ impl Edit {
             Some(kv) => format!("--if-revision {}", kv.mod_revision),
             None => "--if-absent".to_owned(),
         };
+        if self.args.note.overrides {
+            flags = format!("{flags} --override");
+        }
         if !self.args.note.text().is_empty() {
             flags = format!("{flags} --note={}", shell_word(self.args.note.text().as_bytes()));
         }

@@ -2,18 +2,22 @@
 //!
 //! Invariants:
 //! - The program sees the keys of one revision.
+//! - The candidate of a rollout restarts the program at once, and so does its end.
 //! - A running program is only disturbed by a valid environment that differs from the last one.
 
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 use std::process::Command;
+use std::rc::Rc;
 use std::time::Duration;
 
 use clap::Args;
-use quorate::Client;
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use quorate::{Candidate, Client, KeyValue, Reader, Revision, Tree};
 use rustix::process::Signal;
 use serde_json::{Value as Json, json};
+use tokio::sync::watch;
 
 use self::variables::{Naming, Variables};
 use super::follow::{Pace, Reading, Trouble, tell};
@@ -25,6 +29,9 @@ use crate::{candidates, input, render};
 
 mod variables;
 
+/// After a candidate has come or gone, a read of the keys has this long.
+const URGENT_READ_WITHIN: Duration = Duration::from_secs(1);
+
 pub const EXAMPLES: &str = "\
 Each key below PATH becomes a variable: /config/app/db/max-size below /config/app is DB_MAX_SIZE.
 A later PATH overrides an earlier one, and keys override inherited variables. quorate leaves out
@@ -34,6 +41,7 @@ After a change, all processes of the program get SIGTERM, and SIGKILL after --gr
 program starts again. It keeps running unchanged while the cluster is away or the keys are unusable:
 none at all, two with the same name, a zero byte, a variable above 128 KiB, or all above 1 MiB.
 
+The program takes part in `quorate rollout`, unless --signal is given. QUORATE_READER names it.
 The program must stay in the foreground. quorate forwards signals, and ends when the program ends.
 With --output json, each event is a JSON object on its own line of stderr.
 
@@ -80,22 +88,43 @@ pub async fn run(args: ExecArgs, connection: &Connection, output: Output) -> Res
     let client = connection.client()?;
     let reading = Reading::new(&client, connection.timeout, !args.once && !args.dry_run);
     let (within, last, warned) = (connection.timeout, Variables::default(), BTreeSet::new());
-    let mut source = Source { args: &args, client, within, output, reading, last, warned };
-    let mut variables = source.read().await?;
+    let (trees, readers) = (Vec::new(), Vec::new());
+    let mut source =
+        Source { args: &args, client: client.clone(), within, output, reading, trees, readers, last, warned };
+    let mut run = Run { variables: source.read().await?, candidates: Vec::new() };
     let Some((name, arguments)) = args.command.split_first().filter(|_| !args.dry_run) else {
-        return print(&variables, output);
+        return print(&run.variables, output);
     };
-    source.last = variables.clone();
+    source.last = run.variables.clone();
+    source.start_readers()?;
     let changes = futures::stream::unfold(source, async |mut source| Some((source.next().await, source)));
     tokio::pin!(changes);
     let mut program = Program::new(args.grace, args.signal)?;
     loop {
         let mut command = Command::new(name);
-        command.args(arguments).envs(variables.iter().map(|(name, kv)| (name, OsStr::from_bytes(&kv.value))));
-        match program.run(command, &mut changes).await? {
-            Some(next) => variables = next,
-            None => return Ok(()),
-        }
+        command.args(arguments).envs(run.variables.iter().map(|(name, kv)| (name, OsStr::from_bytes(&kv.value))));
+        run.report();
+        run = match program.run(command, &mut changes).await {
+            Ok(Some(next)) => next,
+            // A rollout must take each other end for a crash.
+            ended @ (Ok(None) | Err(Failure::Interrupted | Failure::Command(130 | 143))) => {
+                client.close().await;
+                return ended.map(drop);
+            }
+            Err(failure) => return Err(failure),
+        };
+    }
+}
+
+/// The environment of one run of the program, and the candidates that it has.
+struct Run {
+    variables: Variables,
+    candidates: Vec<(Rc<Reader>, Option<Candidate>)>,
+}
+
+impl Run {
+    fn report(&self) {
+        self.candidates.iter().for_each(|(reader, candidate)| reader.report_candidate(candidate.as_ref(), None));
     }
 }
 
@@ -106,53 +135,117 @@ struct Source<'a> {
     within: Duration,
     output: Output,
     reading: Reading,
+    /// The last usable keys below each path.
+    trees: Vec<Vec<KeyValue>>,
+    /// One for each path.
+    readers: Vec<(Rc<Reader>, watch::Receiver<Option<Candidate>>)>,
     last: Variables,
     /// The warnings of the last read, which are not repeated.
     warned: BTreeSet<String>,
 }
 
 impl Source<'_> {
+    fn start_readers(&mut self) -> Result<(), Failure> {
+        for path in self.args.paths.iter().filter(|_| !self.args.once) {
+            let reader = self.client.reader(path);
+            let reader = if self.args.signal.is_some() { reader.passive() } else { reader }.start()?;
+            reader.report(Revision(self.reading.revision().unwrap_or_default()), None);
+            let candidate = reader.candidate();
+            self.readers.push((Rc::new(reader), candidate));
+        }
+        Ok(())
+    }
+
     /// Waits for a usable environment that differs from the last one.
-    async fn next(&mut self) -> Variables {
+    async fn next(&mut self) -> Run {
         let mut trouble = Trouble::new(self.output);
         loop {
-            self.reading.settled(self.args.pace, &trouble).await;
+            let is_urgent = tokio::select! {
+                () = self.reading.settled(self.args.pace, &trouble) => false,
+                () = candidate_changed(&mut self.readers) => true,
+            };
             self.reading = Reading::new(&self.client, self.within, true);
-            match self.read().await {
-                Err(failure) => trouble.failed(&failure, "the program keeps running with its old variables"),
-                Ok(variables) => {
-                    trouble.succeeded();
-                    let changed = variables.differences(&self.last);
-                    if !changed.is_empty() {
-                        self.announce(&changed);
-                        self.last = variables.clone();
-                        return variables;
-                    }
+            // A candidate may have ended because it was written. Without a member, the return must not wait for that.
+            let mut offers: Vec<_> = self.readers.clone();
+            offers.iter_mut().for_each(|(_, offered)| offered.mark_unchanged());
+            let impatient = async {
+                if !is_urgent {
+                    candidate_changed(&mut offers).await;
                 }
+                tokio::time::sleep(URGENT_READ_WITHIN).await;
+            };
+            let read = tokio::select! {
+                read = self.read() => read,
+                () = impatient => Err(Failure::Unavailable("the cluster does not answer in time".to_owned())),
+            };
+            match read {
+                Err(failure) => trouble.failed(&failure, "the program keeps running with its old variables"),
+                Ok(_) => trouble.succeeded(),
             }
+            let run = self.with_candidates();
+            let changed = run.variables.differences(&self.last);
+            if !changed.is_empty() {
+                self.announce(&changed);
+                self.last = run.variables.clone();
+                return run;
+            }
+            run.report();
         }
     }
 
+    /// Reads all keys, and keeps them if they are usable.
     async fn read(&mut self) -> Result<Variables, Failure> {
-        let (mut variables, mut warnings, mut has_keys) = (Variables::default(), BTreeSet::new(), false);
+        let mut trees = Vec::new();
         for path in &self.args.paths {
-            let kvs = self.reading.tree(path).await?;
-            has_keys |= !kvs.is_empty();
+            trees.push(self.reading.tree(path).await?);
+        }
+        let judged = self.variables_of(trees.clone());
+        let (revision, fault) =
+            (self.reading.revision().unwrap_or_default(), judged.as_ref().err().map(Failure::to_string));
+        self.readers.iter().for_each(|(reader, _)| reader.report(Revision(revision), fault.as_deref()));
+        let (variables, warnings) = judged?;
+        for warning in warnings.difference(&self.warned) {
+            tell(self.output, warning, &json!({"event": "warning", "warning": warning}));
+        }
+        (self.warned, self.trees) = (warnings, trees);
+        Ok(variables)
+    }
+
+    /// The last usable keys with the present candidates, unless these make them unusable.
+    fn with_candidates(&mut self) -> Run {
+        let offered =
+            self.readers.iter_mut().map(|(reader, offered)| (Rc::clone(reader), offered.borrow_and_update().clone()));
+        let mut candidates: Vec<_> = offered.collect();
+        let mut trees = self.trees.clone();
+        for ((kvs, path), (_, candidate)) in trees.iter_mut().zip(&self.args.paths).zip(&candidates) {
+            let Some(candidate) = candidate else { continue };
+            let tree = Tree::new(Revision::ZERO, kvs.drain(..).map(|kv| (kv.key, kv.value))).with(candidate);
+            kvs.extend(tree.iter().filter(|kv| kv.key != path).cloned());
+        }
+        let judged = self.variables_of(trees).or_else(|failure| {
+            for (reader, candidate) in candidates.extract_if(.., |(_, candidate)| candidate.is_some()) {
+                reader.report_candidate(candidate.as_ref(), Some(&failure.to_string()));
+            }
+            self.variables_of(self.trees.clone())
+        });
+        Run { variables: judged.map_or_else(|_| self.last.clone(), |(variables, _)| variables), candidates }
+    }
+
+    /// Also returns the warnings.
+    fn variables_of(&self, trees: Vec<Vec<KeyValue>>) -> Result<(Variables, BTreeSet<String>), Failure> {
+        let (mut variables, mut warnings) = (Variables::default(), BTreeSet::new());
+        if trees.iter().all(Vec::is_empty) && !self.args.allow_empty {
+            let paths = self.args.paths.join(" and ");
+            return Err(Failure::NotFound(format!("there are no keys below {paths} (see --allow-empty)")));
+        }
+        for (path, kvs) in self.args.paths.iter().zip(trees) {
             if kvs.is_empty() && self.args.paths.len() > 1 {
                 warnings.insert(format!("there are no keys below {path}"));
             }
             warnings.extend(variables.add(path, kvs, &self.args.naming)?);
         }
-        if !has_keys && !self.args.allow_empty {
-            let paths = self.args.paths.join(" and ");
-            return Err(Failure::NotFound(format!("there are no keys below {paths} (see --allow-empty)")));
-        }
-        for warning in warnings.difference(&self.warned) {
-            tell(self.output, warning, &json!({"event": "warning", "warning": warning}));
-        }
-        self.warned = warnings;
         variables.check()?;
-        Ok(variables)
+        Ok((variables, warnings))
     }
 
     /// The message has no values, because they may be secrets.
@@ -164,6 +257,14 @@ impl Source<'_> {
         let more = if changed.len() > NAMES_SHOWN { " and others" } else { "" };
         let event = json!({"event": event, "changed": changed, "revision": self.reading.revision()});
         tell(self.output, &format!("{shown}{more} changed; {action} the program"), &event);
+    }
+}
+
+/// Waits until a candidate comes or goes.
+async fn candidate_changed(readers: &mut [(Rc<Reader>, watch::Receiver<Option<Candidate>>)]) {
+    let mut changes: FuturesUnordered<_> = readers.iter_mut().map(|(_, offered)| offered.changed()).collect();
+    if !matches!(changes.next().await, Some(Ok(()))) {
+        std::future::pending::<()>().await;
     }
 }
 

@@ -7,6 +7,7 @@
 //! - All keys of one reading are from one revision, so it never shows a part of a transaction.
 //! - A followed reading notices each later change of all that it has read, also of keys that did not exist.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -56,11 +57,20 @@ pub struct Reading {
     revision: Option<Revision>,
     /// Each item is a change, or the failure of a watch.
     changes: SelectAll<BoxStream<'static, ()>>,
+    /// The keys and directories whose values were read.
+    pub paths: BTreeSet<String>,
 }
 
 impl Reading {
     pub fn new(client: &Client, within: Duration, is_followed: bool) -> Self {
-        Self { client: client.clone(), within, is_followed, revision: None, changes: SelectAll::new() }
+        Self {
+            client: client.clone(),
+            within,
+            is_followed,
+            revision: None,
+            changes: SelectAll::new(),
+            paths: BTreeSet::new(),
+        }
     }
 
     /// The revision of the keys, if any were read.
@@ -74,6 +84,7 @@ impl Reading {
     }
 
     pub async fn key(&mut self, key: &[u8]) -> Result<Option<KeyValue>, Failure> {
+        self.paths.extend(str::from_utf8(key).ok().and_then(|key| input::path(key).ok()));
         let key = Bytes::copy_from_slice(key);
         let answer = match self.revision {
             Some(revision) => self.client.get(&key).at(revision).await,
@@ -87,6 +98,7 @@ impl Reading {
 
     /// All keys below a directory, in byte order.
     pub async fn tree(&mut self, directory: &str) -> Result<Vec<KeyValue>, Failure> {
+        self.paths.extend(input::directory(directory));
         let revision = self.follow_below(directory).await?;
         let mut stream = self.client.prefix(prefix_below(directory)).at(revision).stream();
         let (mut kvs, mut bytes) = (Vec::new(), 0);

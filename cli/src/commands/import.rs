@@ -13,7 +13,7 @@ mod accounts;
 mod batches;
 mod consul;
 mod digest;
-mod file;
+pub mod file;
 mod keys;
 mod leases;
 mod loss;

@@ -227,7 +227,11 @@ async fn get_prefix(args: GetArgs, client: &Client, output: Output) -> Result<()
 pub async fn put(args: PutArgs, client: &Client, output: Output) -> Result<(), Failure> {
     let fences = args.fence.fences()?;
     let value = args.value.read()?;
-    let mut call = fences.into_iter().fold(client.put(&args.key, value.clone()), Put::fence).note(args.note.text());
+    let mut call = fences
+        .into_iter()
+        .fold(client.put(&args.key, value.clone()), Put::fence)
+        .note(args.note.text())
+        .override_rules(args.note.overrides);
     if let Some(lease) = args.lease {
         call = call.lease(lease);
     }
@@ -308,7 +312,7 @@ pub async fn delete(args: DeleteArgs, client: &Client, output: Output) -> Result
     if let Some(revision) = args.if_revision {
         call = call.expect_revision(Revision(revision));
     }
-    let deleted = paged::delete(call, range, &args.fence.fences()?, args.note.text(), client).await?;
+    let deleted = paged::delete(call, range, &args.fence.fences()?, &args.note, client).await?;
     let revision = deleted.revision;
     if deleted.keys == 0 && !args.ignore_missing {
         return Err(missing(&args.key, client, "--recursive deletes everything below it").await);

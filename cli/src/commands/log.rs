@@ -19,7 +19,7 @@ use crate::{candidates, input, render};
 
 pub const EXAMPLES: &str = "\
 The newest revision comes first. `+` marks a created key, `~` a changed one and `-` a deleted one.
-A cluster keeps its history for one day by default (setting compact-age-s).
+A cluster keeps its history for one day by default (setting compact-age-s). `quorate rule set --keep` keeps more.
 Exit code 3 if that history has no change of these keys.
 
 Examples:
@@ -34,11 +34,14 @@ const PAGE_REVISIONS: u32 = 10_000;
 /// The old and the new value of each key need a read of their own.
 const READS_IN_FLIGHT: usize = 16;
 
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 pub struct NoteArgs {
     /// Why you make this change, in at most 256 bytes; `quorate log` shows it
     #[arg(long = "note", id = "note", value_name = "TEXT", value_parser = parse_note)]
     text: Option<String>,
+    /// Pass the rules of the subtree, also a freeze; needs --note and the right `cluster`
+    #[arg(long = "override", id = "override", requires = "note")]
+    pub overrides: bool,
 }
 
 impl NoteArgs {
@@ -48,7 +51,7 @@ impl NoteArgs {
     }
 }
 
-fn parse_note(text: &str) -> Result<String, String> {
+pub fn parse_note(text: &str) -> Result<String, String> {
     let (text, bytes_max) = (text.trim(), command::Author::NOTE_BYTES_MAX);
     if text.len() > bytes_max {
         return Err(format!("the note has {} bytes, at most {bytes_max} are allowed; shorten it", text.len()));
@@ -73,6 +76,9 @@ pub struct LogArgs {
     /// Show the old and the new value of each key
     #[arg(long)]
     diff: bool,
+    /// Remove the changes of this path that rules keep, with all older ones; needs the right `cluster`
+    #[arg(long, conflicts_with_all = ["prefix", "limit", "before", "diff"], requires = "key")]
+    forget: bool,
 }
 
 /// The value of a key before and after a revision.
@@ -83,6 +89,9 @@ pub fn run(args: LogArgs, global: &Global, output: Output) -> Result<(), Failure
 }
 
 async fn log(args: LogArgs, client: &Client, output: Output) -> Result<(), Failure> {
+    if args.forget {
+        return forget(&args.key, client, output).await;
+    }
     if !args.prefix {
         input::key(&args.key)?;
     }
@@ -117,6 +126,14 @@ async fn log(args: LogArgs, client: &Client, output: Output) -> Result<(), Failu
         note(&format!("the history is compacted up to revision {compacted}"));
     }
     Ok(())
+}
+
+async fn forget(key: &[u8], client: &Client, output: Output) -> Result<(), Failure> {
+    let path = str::from_utf8(key).map_err(|error| error.to_string()).and_then(input::directory);
+    let path = path.map_err(|cause| Failure::Usage(format!("--forget needs a path: {cause}")))?;
+    client.forget(&path).await?;
+    note("the history until the next compaction, and backups, may still have the old values");
+    output.either(|| format!("no rule keeps changes of {path} now"), || json!({"path": path, "forgotten": true}))
 }
 
 /// Joins pages until they have as many revisions as the user has asked for.
@@ -184,7 +201,8 @@ fn row(entry: &LogEntry) -> Vec<String> {
 
 /// The author and the note, for a table.
 pub fn author_cells(author: Option<&Author>) -> [String; 2] {
-    let texts = author.map_or_else(|| ["-".to_owned(), String::new()], |it| [it.to_string(), it.note.clone()]);
+    let why = |it: &Author| format!("{}{}", if it.overrode_rules { "[overrode the rules] " } else { "" }, it.note);
+    let texts = author.map_or_else(|| ["-".to_owned(), String::new()], |it| [it.to_string(), why(it)]);
     texts.map(|text| printable(text.as_bytes()))
 }
 
@@ -201,7 +219,7 @@ pub fn author_json(author: Option<&Author>) -> Json {
     json!(author.map(|author| json!({
         "user": author.user, "token": author.token.map(|token| token.to_string()), "cluster": author.is_cluster,
         "address": author.address.map(|address| address.to_string()), "note": author.note,
-        "made_unix_ms": author.made_unix_ms,
+        "made_unix_ms": author.made_unix_ms, "overrode_rules": author.overrode_rules,
     })))
 }
 

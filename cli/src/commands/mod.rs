@@ -1,8 +1,8 @@
 //! The verbs, one file for each verb or family of verbs, and how each one runs.
 //!
 //! Invariants:
-//! - Ctrl-C ends a client verb with exit code 130. `serve`, `agent`, `demo`, `chaos`, `lock`, `elect`, `service register` and all verbs
-//!   that run a command handle signals themselves, because they must clean up.
+//! - Ctrl-C ends a client verb with exit code 130. `serve`, `agent`, `demo`, `chaos`, `lock`, `elect`, `rollout`, `service register`
+//!   and all verbs that run a command handle signals themselves, because they must clean up.
 
 pub mod agent;
 pub mod at;
@@ -33,11 +33,14 @@ pub mod manual;
 pub mod member;
 pub mod once;
 pub mod paged;
+pub mod readers;
 pub mod recover;
 pub mod reload;
 pub mod render;
 pub mod revert;
 pub mod role;
+pub mod rollout;
+pub mod rule;
 pub mod serve;
 pub mod service;
 pub mod snapshot;
@@ -102,6 +105,9 @@ pub fn run(cli: Cli) -> Result<(), Failure> {
         Command::Log(args) => log::run(args, global, output),
         Command::Diff(args) => diff::run(args, global, output),
         Command::Revert(args) => revert::run(args, global, output),
+        Command::Rule(verb) => request(global, output, async |client| rule::run(verb, client, output).await),
+        Command::Readers(args) => request(global, output, async |client| readers::run(args, client, output).await),
+        Command::Rollout(args) => run_rollout(*args, global, output),
         Command::Once(args) => run_once(*args, global, output),
         Command::Exec(args) => run_exec(args, global, output),
         Command::Render(args) => run_render(args, global, output),
@@ -141,6 +147,15 @@ fn run_register(args: service::RegisterArgs, global: &Global, output: Output) ->
     holding(!args.command.is_empty(), global, output, async |connection| {
         service::register(args, &connection.client()?, output).await
     })
+}
+
+fn run_rollout(args: rollout::RolloutArgs, global: &Global, output: Output) -> Result<(), Failure> {
+    let connection = &global.connection()?;
+    block_on(naming_silent_members(
+        async { rollout::run(args, &connection.client()?, output).await },
+        connection,
+        output,
+    ))
 }
 
 fn run_once(args: once::OnceArgs, global: &Global, output: Output) -> Result<(), Failure> {

@@ -21,6 +21,7 @@ use super::diff::owners::{
 use super::diff::send::{Purpose, hidden_attributes, is_too_old, send};
 use super::diff::subtree::{Pages, ancestors, inspect_key, inspect_parent};
 use super::diff::wanted::{Wanted, has_unknown_attributes};
+use crate::commands::log::NoteArgs;
 use crate::failure::Failure;
 use crate::output::{note, printable};
 use crate::progress::Progress;
@@ -50,12 +51,15 @@ pub async fn delete(
     delete: Delete,
     range: Range,
     fences: &[Fence],
-    why: &str,
+    why: &NoteArgs,
     client: &Client,
 ) -> Result<Changed, Failure> {
-    let guarded = |delete: Delete| fences.iter().cloned().fold(delete, Delete::fence).note(why);
+    let guarded = |delete: Delete| {
+        fences.iter().cloned().fold(delete, Delete::fence).note(why.text()).override_rules(why.overrides)
+    };
     let failure = |error: Error, keys: u64| match error.into() {
         Failure::Lost(text) if keys > 0 => Failure::Lost(format!("{keys} keys were deleted, and then {text}")),
+        Failure::Refused(text) if keys > 0 => Failure::Refused(format!("{keys} keys were deleted, and then {text}")),
         failure => failure,
     };
     let mut progress = Progress::new();
@@ -98,7 +102,7 @@ pub struct Transfer<'a> {
     /// True for a move.
     pub remove_source: bool,
     /// The note of each write.
-    pub why: &'a str,
+    pub why: &'a NoteArgs,
 }
 
 /// The keys of the source that need special care.

@@ -4,6 +4,7 @@
 //! - The file is replaced only by a complete result that has passed the check.
 //! - The reload runs only after a replacement, and again until it has succeeded.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -27,6 +28,9 @@ mod destination;
 mod functions;
 mod reads;
 mod template;
+
+/// Each path in `quorate readers` takes a stream. Those of a larger template appear only as watchers.
+const READERS_MAX: usize = 32;
 
 pub const EXAMPLES: &str = "\
 The template has the syntax of Jinja. quorate follows all that it reads with these functions:
@@ -95,6 +99,25 @@ pub async fn run(args: RenderArgs, connection: &Connection, output: Output) -> R
     renderer.follow(template, &client, Signals::listen(&hang_up)?).await
 }
 
+/// Shows the verdict of a round in `quorate readers`. A file must not get a candidate, so these readers take none.
+fn report(
+    readers: &mut BTreeMap<String, quorate::Reader>,
+    reading: &Reading,
+    failure: Option<&Failure>,
+    client: &quorate::Client,
+) {
+    let (Some(revision), None | Some(Failure::Failed(_))) = (reading.revision(), failure) else { return };
+    readers.retain(|path, _| failure.is_some() || reading.paths.contains(path));
+    for path in &reading.paths {
+        if readers.len() < READERS_MAX && !readers.contains_key(path) {
+            readers.extend(client.reader(path).passive().start().map(|reader| (path.clone(), reader)));
+        }
+    }
+    // The text of the failure may quote a value.
+    let fault = failure.map(|_| "the template, the check or the reload has failed; see the output of quorate render");
+    readers.values().for_each(|reader| reader.report(quorate::Revision(revision), fault));
+}
+
 /// A round that has failed. A later round may succeed.
 struct Setback {
     failure: Failure,
@@ -128,10 +151,14 @@ impl Renderer<'_> {
         client: &quorate::Client,
         mut hang_up: Signals,
     ) -> Result<(), Failure> {
-        let mut trouble = Trouble::new(self.output);
+        let (mut trouble, mut readers) = (Trouble::new(self.output), BTreeMap::new());
         loop {
             let mut reading = Reading::new(client, self.connection.timeout, !self.args.once);
-            match self.round(&template, &mut reading).await? {
+            let round = self.round(&template, &mut reading).await?;
+            if !self.args.once {
+                report(&mut readers, &reading, round.as_ref().err().map(|setback| &setback.failure), client);
+            }
+            match round {
                 Ok(()) if self.args.once => return Ok(()),
                 Ok(()) => trouble.succeeded(),
                 Err(Setback { failure, code: Some(code), .. }) if self.args.once => {

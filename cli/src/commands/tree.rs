@@ -341,7 +341,7 @@ pub async fn rename(args: CopyArgs, client: &Client, output: Output) -> Result<(
 }
 
 async fn copy_or_move(args: &CopyArgs, remove_source: bool, client: &Client, output: Output) -> Result<(), Failure> {
-    let (from, to, why) = (&args.from, &args.to, args.note.text());
+    let (from, to, why) = (&args.from, &args.to, &args.note);
     let paged = Transfer { client, from, to, keep_leases: args.keep_leases, remove_source, why };
     let survey = paged.survey().await?;
     survey.left_out.note();
@@ -375,7 +375,7 @@ async fn transfer(paged: Transfer<'_>, survey: &Survey) -> Result<Changed, Failu
     } else {
         let call = if remove_source { client.rename(from, to) } else { client.copy(from, to) };
         let call = if keep_leases { call.keep_leases() } else { call };
-        match call.note(why).await {
+        match call.note(why.text()).override_rules(why.overrides).await {
             Err(error) if paged::is_too_large(&error) => "there are too many keys for one transaction",
             Err(error) => return Err(error.into()),
             Ok(answer) => {

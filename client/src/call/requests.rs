@@ -221,6 +221,13 @@ calls! {
     discovery.remove_host, RemoveHostRequest => RemoveHostResponse, Same;
     discovery.set_host_alias, SetHostAliasRequest => SetHostAliasResponse, Same;
     discovery.configure_hosts, ConfigureHostsRequest => ConfigureHostsResponse, Same;
+    config.set_rule, SetRuleRequest => SetRuleResponse, Id, write;
+    config.delete_rule, DeleteRuleRequest => DeleteRuleResponse, Id, write;
+    config.list_rules, ListRulesRequest => ListRulesResponse, Read;
+    config.forget, ForgetRequest => ForgetResponse, Id, write;
+    config.readers, ReadersRequest => ReadersResponse, Read;
+    config.offer, OfferRequest => OfferResponse, Id, write;
+    config.finish, FinishRequest => FinishResponse, Id, write;
     admin.status, StatusRequest => StatusResponse, Read, header;
     admin.overview, OverviewRequest => OverviewResponse, Read;
     admin.digest, DigestRequest => DigestResponse, Read;

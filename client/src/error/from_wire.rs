@@ -122,6 +122,7 @@ fn reason_of(kind: v1::error_detail::Kind) -> Reason {
         Kind::PermissionDenied => Reason::PermissionDenied,
         Kind::AccountNotFound => Reason::AccountNotFound,
         Kind::AccountExists => Reason::AccountExists,
+        Kind::Rule => Reason::Rule,
         Kind::Internal | Kind::Unspecified => Reason::Internal,
     }
 }

@@ -57,7 +57,7 @@ impl Apply {
 /// The change of one key in [`Client::apply`].
 #[derive(Debug, Clone, PartialEq)]
 #[must_use = "an edit does nothing until a client applies it"]
-pub struct KeyEdit(v1::KeyEdit);
+pub struct KeyEdit(pub(crate) v1::KeyEdit);
 
 impl KeyEdit {
     /// Writes a value. The key keeps its attributes and its lease.

@@ -73,7 +73,7 @@ pub struct LogPage {
     pub entries: Vec<LogEntry>,
     /// For [`Log::before`]. `None` on the last page.
     pub next: Option<Revision>,
-    /// The revisions up to this one are not listed.
+    /// The revisions up to this one are listed only if a rule keeps them.
     pub compact_revision: Revision,
 }
 
@@ -121,6 +121,8 @@ pub struct Author {
     pub note: String,
     /// The wall clock of the leader, in milliseconds since the Unix epoch.
     pub made_unix_ms: i64,
+    /// The change has passed the rules of its subtree by the right `cluster`.
+    pub overrode_rules: bool,
 }
 
 impl fmt::Display for Author {
@@ -144,6 +146,7 @@ impl From<v1::Author> for Author {
             address: author.address.parse().ok(),
             note: author.note,
             made_unix_ms: author.made_unix_ms,
+            overrode_rules: author.overrode_rules,
         }
     }
 }

@@ -289,8 +289,9 @@ impl CopyTree {
     async fn run(self) -> Result<CopyTreeResponse> {
         let Self { client, request, remove_source, options } = self;
         let (header, keys) = if remove_source {
-            let v1::CopyRequest { id, from, to, keep_leases, note } = request;
-            let answer = client.run(v1::MoveRequest { id, from, to, keep_leases, note }, options).await?;
+            let v1::CopyRequest { id, from, to, keep_leases, note, override_rules } = request;
+            let answer =
+                client.run(v1::MoveRequest { id, from, to, keep_leases, note, override_rules }, options).await?;
             (answer.header, answer.moved)
         } else {
             let answer = client.run(request, options).await?;

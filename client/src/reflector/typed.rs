@@ -1,7 +1,7 @@
 //! Configuration as a type of the caller, which follows a key or a subtree.
 //!
 //! Invariants:
-//! - The value and its copy on disk are those of the last valid tree.
+//! - The value is that of the last valid tree, or of a valid candidate. The copy on disk never has a candidate.
 //! - A tree with the same values as the one before it is not reported.
 //! - A value keeps the id of the cluster that it came from, and is stale while another cluster answers.
 
@@ -19,6 +19,7 @@ use super::{Reflector, Tree};
 use crate::client::Client;
 use crate::copies::CopyFile;
 use crate::error::{Error, Result};
+use crate::reader::{Candidate, Reader, ReaderBuilder};
 use crate::tasks::{self, Task, TaskGuard};
 use crate::types::IntoBytes;
 
@@ -48,6 +49,22 @@ impl Client {
     where
         T: DeserializeOwned + Send + Sync + 'static,
     {
+        self.start_config(path, None).await
+    }
+
+    /// The same as [`Self::config`], with a name of 1 to 128 bytes for `quorate readers` and for rollouts. The default is
+    /// the variable `QUORATE_READER`, or else host and process.
+    pub async fn named_config<T>(&self, path: impl IntoBytes, reader: &str) -> Result<Configuration<T>>
+    where
+        T: DeserializeOwned + Send + Sync + 'static,
+    {
+        self.start_config(path, Some(reader)).await
+    }
+
+    async fn start_config<T>(&self, path: impl IntoBytes, name: Option<&str>) -> Result<Configuration<T>>
+    where
+        T: DeserializeOwned + Send + Sync + 'static,
+    {
         let subtree = self.reflector(path).0;
         let path = String::from_utf8_lossy(&subtree.path).into_owned();
         let copy = CopyFile::new(self, "config", &subtree.path);
@@ -61,11 +78,16 @@ impl Client {
             Ok(value) => (value, first.clone()),
             Err(error) => stored.filter(|(_, tree)| self.state().admits_copy(tree.cluster_id, &path)).ok_or(error)?,
         };
-        let Tree { revision, cluster_id, .. } = valid;
-        let first_value = Configured { value: Arc::new(value), revision, keys: Vec::new(), cluster_id };
+        let (Tree { revision, cluster_id, .. }, value) = (valid.clone(), Arc::new(value));
+        let reader = name.into_iter().fold(self.reader(&path), ReaderBuilder::name).start()?;
+        reader.report(revision, None);
+        let first_value =
+            Configured { value: value.clone(), revision, keys: Vec::new(), is_candidate: false, cluster_id };
         let (values, current) = watch::channel(first_value);
         let (faults, invalid) = watch::channel(None);
-        let mut task = ConfigurationTask { path, latest: valid.clone(), valid, values, faults, copy };
+        let (latest, shown) = (valid.clone(), valid.clone());
+        let mut task =
+            ConfigurationTask { path, latest, valid, value, shown, candidate: None, reader, values, faults, copy };
         if !is_stored && task.valid == first {
             task.store();
             task.copy.flush().await;
@@ -87,9 +109,14 @@ pub struct Configuration<T> {
 }
 
 impl<T> Configuration<T> {
-    /// The last valid value.
+    /// The last valid value, or the candidate of a rollout that has chosen this reader.
     pub fn get(&self) -> Arc<T> {
         self.current.borrow().value.clone()
+    }
+
+    /// Whether the value is a candidate. It may go back, so do not store it.
+    pub fn is_candidate(&self) -> bool {
+        self.current.borrow().is_candidate
     }
 
     /// Follows the valid changes from now on. A slow reader only sees the latest one, and only its keys.
@@ -135,6 +162,8 @@ pub struct Configured<T> {
     pub revision: Revision,
     /// The sorted keys that differ from the valid value before. The first value has none.
     pub keys: Vec<String>,
+    /// The value is the candidate of a rollout.
+    pub is_candidate: bool,
     cluster_id: u64,
 }
 
@@ -144,6 +173,7 @@ impl<T> Clone for Configured<T> {
             value: self.value.clone(),
             revision: self.revision,
             keys: self.keys.clone(),
+            is_candidate: self.is_candidate,
             cluster_id: self.cluster_id,
         }
     }
@@ -165,6 +195,12 @@ struct ConfigurationTask<T> {
     path: String,
     latest: Tree,
     valid: Tree,
+    /// The value of `valid`.
+    value: Arc<T>,
+    /// The tree of the value that the program has.
+    shown: Tree,
+    candidate: Option<Candidate>,
+    reader: Reader,
     values: watch::Sender<Configured<T>>,
     faults: watch::Sender<Option<InvalidConfig>>,
     copy: CopyFile,
@@ -173,8 +209,20 @@ struct ConfigurationTask<T> {
 impl<T: DeserializeOwned> ConfigurationTask<T> {
     /// Parses each revision, so that an invalid change does not hide a valid one just before it.
     async fn run(mut self, reflector: Reflector, mut changes: broadcast::Receiver<Published>) {
+        let mut offered = self.reader.candidate();
         loop {
-            let tree = match changes.recv().await {
+            let received = tokio::select! {
+                biased;
+                received = changes.recv() => received,
+                Ok(()) = offered.changed() => {
+                    self.candidate.clone_from(&offered.borrow_and_update());
+                    if let Some(error) = self.publish() {
+                        tracing::warn!("refused candidate: {error}; the last valid value stays");
+                    }
+                    continue;
+                }
+            };
+            let tree = match received {
                 Ok((cluster_id, change)) => {
                     let mut tree = Tree { revision: change.revision, cluster_id, kvs: self.latest.kvs.clone() };
                     tree.apply(&mut change.events.clone());
@@ -196,24 +244,19 @@ impl<T: DeserializeOwned> ConfigurationTask<T> {
         let cluster_id = self.latest.cluster_id;
         let (is_new_cluster, is_foreign) = (cluster_id != before.cluster_id, cluster_id != self.valid.cluster_id);
         if !is_new_cluster && different_keys(&before, &self.latest).is_empty() {
-            return;
+            let fault = self.faults.borrow().as_ref().map(|invalid| invalid.message.clone());
+            return self.reader.report(self.latest.revision, fault.as_deref());
         }
         let (revision, keys) = (self.latest.revision, different_keys(&self.valid, &self.latest));
         match parse(&self.latest, &self.path) {
             Ok(value) => {
                 self.faults.send_if_modified(|fault| fault.take().is_some());
                 if !keys.is_empty() || is_foreign {
-                    self.valid = self.latest.clone();
+                    (self.valid, self.value) = (self.latest.clone(), Arc::new(value));
                     self.store();
-                    self.values.send_if_modified(|current| {
-                        let has_changed = !keys.is_empty();
-                        if has_changed {
-                            *current = Configured { value: Arc::new(value), revision, keys, cluster_id };
-                        }
-                        current.cluster_id = cluster_id;
-                        has_changed
-                    });
                 }
+                self.publish();
+                self.reader.report(revision, None);
             }
             Err(error) => {
                 if is_new_cluster && is_foreign {
@@ -221,8 +264,34 @@ impl<T: DeserializeOwned> ConfigurationTask<T> {
                 }
                 tracing::warn!("{error}; the last valid value stays; changed keys: {}", keys.join(", "));
                 self.faults.send_replace(Some(InvalidConfig { revision, keys, message: error.to_string() }));
+                self.publish();
+                self.reader.report(revision, Some(&error.to_string()));
             }
         }
+    }
+
+    /// Gives the program the candidate if that is valid, and else the last valid value. Returns the fault of the candidate.
+    fn publish(&mut self) -> Option<Error> {
+        let tried = self.candidate.as_ref().map(|candidate| {
+            let tree = self.latest.with(candidate);
+            parse(&tree, &self.path).map(|value| (Arc::new(value), tree))
+        });
+        let (is_candidate, (value, tree), fault) = match tried {
+            Some(Ok(tried)) => (true, tried, None),
+            other => (false, (self.value.clone(), self.valid.clone()), other.and_then(Result::err)),
+        };
+        let (revision, cluster_id, keys) = (self.latest.revision, tree.cluster_id, different_keys(&self.shown, &tree));
+        self.shown = tree;
+        self.values.send_if_modified(|current| {
+            let has_changed = !keys.is_empty();
+            if has_changed {
+                *current = Configured { value, revision, keys, is_candidate, cluster_id };
+            }
+            (current.is_candidate, current.cluster_id) = (is_candidate, cluster_id);
+            has_changed
+        });
+        self.reader.report_candidate(self.candidate.as_ref(), fault.as_ref().map(Error::to_string).as_deref());
+        fault
     }
 
     fn store(&self) {

@@ -18,6 +18,7 @@ mod locks;
 mod loss;
 mod outages;
 mod outlast;
+mod rollout;
 mod shutdown;
 mod test_server;
 mod watches;
@@ -62,6 +63,7 @@ pub static CASES: &[Case] = &[
     case!("old-member", "12", endpoints::old_member),
     case!("certificates", "6", access::certificates),
     case!("configuration", "21, 23", configuration::configuration),
+    case!("rollout", "27", rollout::rollout),
     case!("key-forms", "6", key_forms::key_forms),
     case!("outlast-short", "16, 17, 19, 22, 23", outlast::short),
     case!("other-cluster", "21, 23", copies::other_cluster),

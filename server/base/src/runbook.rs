@@ -47,6 +47,9 @@ symptoms! {
         ShortDisk: "disk space is short",
         OverQuota: "the store is larger than quota-bytes",
     }
+    "docs/operate/runbook.md#a-subtree-is-at-its-quota" {
+        RuleQuota: "rule_quota",
+    }
     "docs/operate/runbook.md#a-member-does-not-answer" {
         NoAnswer: "no_answer",
         Failed: "member failed",

@@ -16,6 +16,8 @@ mod load;
 pub mod locks;
 mod member;
 pub mod port;
+mod readers;
+mod schema;
 pub mod watch;
 
 pub use access::meter::OpenWatches;
@@ -29,6 +31,8 @@ pub use call::needs::{Needs, SenderRights};
 pub use call::nodes::NodeWatches;
 pub use call::operator::{Operator, Reloaded, SnapshotError};
 pub use call::read::{Freshness, ReadSteps, StoreView, Weight};
+pub use call::reader::ReaderStream;
+pub use call::rules::RuleSet;
 pub use call::run::{RunResult, write_around_reads};
 pub use call::scan::scan;
 pub use call::trusted::{TrustToken, TrustedCall};

@@ -21,6 +21,7 @@ use crate::fingerprint::Origin;
 use crate::flaw::Flaw;
 use crate::nodes::{NodeEvent, PlacedReads};
 use crate::outcome::{Change, ChangeKind, Changes, Fault, LeaseChange, Outcome, Rejection, RevisionChanges};
+use crate::rules::Rules;
 use crate::store::{CachedStore, Read, Store, StoreCache, WriteBatch};
 use crate::versions::{self, STATE_VERSION};
 use crate::view;
@@ -76,6 +77,7 @@ pub struct Decided {
     batch: WriteBatch,
     pub(crate) head: records::Head,
     accounts: Arc<Accounts>,
+    rules: Arc<Rules>,
     applied: Vec<Applied>,
 }
 
@@ -86,6 +88,7 @@ pub struct Machine<S> {
     pub(crate) cache: RefCell<StoreCache>,
     pub(crate) head: records::Head,
     accounts: Arc<Accounts>,
+    rules: Arc<Rules>,
     membership: Option<(LogPosition, Bytes)>,
     window: Window,
     /// Entries were decided but not written.
@@ -110,11 +113,13 @@ impl<S: Store> Machine<S> {
         }
         let cache = RefCell::new(StoreCache::open(&store, cache_bytes)?);
         let accounts = Arc::new(Accounts::open(&store)?);
+        let rules = Arc::new(Rules::open(&store)?);
         Ok(Self {
             store,
             cache,
             head,
             accounts,
+            rules,
             membership,
             window,
             latched: false,
@@ -145,6 +150,11 @@ impl<S: Store> Machine<S> {
     /// The state of access control.
     pub fn auth(&self) -> AuthStatus {
         self.head.auth
+    }
+
+    /// The number of changes of rules and rollouts.
+    pub fn rules_revision(&self) -> u64 {
+        self.rules.revision
     }
 
     /// Users, roles and tokens, while access control is enabled.
@@ -185,7 +195,7 @@ impl<S: Store> Machine<S> {
             return Err(Fault::Latched);
         }
         let store = CachedStore { store: &self.store, cache: &self.cache };
-        let mut draft = Draft::new(&store, self.head, Arc::clone(&self.accounts));
+        let mut draft = Draft::new(&store, self.head, Arc::clone(&self.accounts), Arc::clone(&self.rules));
         draft.node_events = self.reports_node_events.then(Vec::new);
         let mut applied = Vec::with_capacity(entries.len());
         for entry in entries {
@@ -194,7 +204,7 @@ impl<S: Store> Machine<S> {
                 self.membership = Some((entry.position, members.clone()));
             }
         }
-        let (head, accounts) = (draft.head, Arc::clone(&draft.accounts));
+        let (head, accounts, rules) = (draft.head, Arc::clone(&draft.accounts), Arc::clone(&draft.rules));
         if !entries.is_empty() {
             if self.head.applied.is_none() {
                 draft.store.put(keys::FORMAT.to_vec(), records::number(u64::from(records::STORE_FORMAT)));
@@ -206,15 +216,16 @@ impl<S: Store> Machine<S> {
             };
             draft.store.put(keys::HEAD.to_vec(), stored.encode());
         }
-        Ok(Decided { batch: draft.store.into_batch(), head, accounts, applied })
+        Ok(Decided { batch: draft.store.into_batch(), head, accounts, rules, applied })
     }
 
     pub fn write(&mut self, decided: Decided) -> Result<Vec<Applied>, Fault> {
-        let Decided { batch, head, accounts, applied } = decided;
+        let Decided { batch, head, accounts, rules, applied } = decided;
         self.cache.get_mut().note(&batch);
         self.store.write(batch)?;
         self.head = head;
         self.accounts = accounts;
+        self.rules = rules;
         self.latched = false;
         Ok(applied)
     }
@@ -342,7 +353,7 @@ impl<'d, 's, S: Read> BatchRun<'d, 's, S> {
         if let (Some(reads), Some(request)) = (self.reads, &envelope.request) {
             reads.answer_before(request, self.draft)?;
         }
-        let result = self.draft.decide(&envelope.principal, &envelope.command)?;
+        let result = self.draft.decide(envelope)?;
         if !self.draft.changes.is_empty() {
             // Collected anew without spare capacity, because watchers keep the list for long.
             let changes = self.draft.changes.drain(..).collect();
@@ -360,7 +371,8 @@ impl<'d, 's, S: Read> BatchRun<'d, 's, S> {
         self.publish_nodes(applied)?;
         let outcome = Outcome { revision: self.draft.head.revision, replayed: false, result };
         let asks_for_login = matches!(&outcome.result, Err(Rejection::Access(error)) if error.asks_for_login());
-        if let Some(request) = envelope.request.as_ref().filter(|_| !asks_for_login) {
+        let is_repeated = asks_for_login || matches!(outcome.result, Err(Rejection::Unchecked));
+        if let Some(request) = envelope.request.as_ref().filter(|_| !is_repeated) {
             let answer = encode_answer(origin, &envelope.command, &outcome);
             let entry = self.window.remember(self.index, self.first_revision, request, answer);
             self.digest.request(&entry);

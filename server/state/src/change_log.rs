@@ -1,4 +1,5 @@
-//! Lists who has changed the keys of a span, when and why: the revisions after the compaction mark, the newest first.
+//! Lists who has changed the keys of a span, when and why: the newest revision first. Those up to the compaction
+//! mark are listed only if a rule keeps them.
 //!
 //! The change records (`r`) are read backwards. They pass all other changes of the store too. So if the span is quiet,
 //! its versions (`h`) name the revisions to look at.
@@ -100,7 +101,8 @@ impl<R: Read> View<R> {
         let mut at = query.before.map_or(self.head.revision, |before| earlier(before).min(self.head.revision));
         let (mut page, mut bytes, mut read) = (LogPage::default(), 0, 0);
         let (mut candidates, mut has_searched) = (None::<BTreeSet<Revision>>, false);
-        while at > self.head.compacted {
+        // No write has the first revision.
+        while at > self.head.compacted.max(Revision::FIRST) {
             if read >= effort.before_search && !std::mem::replace(&mut has_searched, true) {
                 // One more shows whether the page is the last one.
                 candidates = self.changed_at(&bounds, at, query.limit + 1, effort.search_steps)?;
@@ -118,7 +120,11 @@ impl<R: Read> View<R> {
             for (offset, entries) in record.revisions.iter().enumerate().rev() {
                 let revision = Revision(first.0.saturating_add_unsigned(offset as u64));
                 let is_asked = self.head.compacted < revision && revision <= at;
-                let Some(mut logged) = is_asked.then(|| logged(revision, entries, &bounds)).flatten() else { continue };
+                let Some(mut logged) =
+                    is_asked.then(|| logged(revision, entries.iter().map(change), &bounds)).flatten()
+                else {
+                    continue;
+                };
                 if page.revisions.len() >= query.limit || bytes >= query.bytes_max {
                     return Ok(LogPage { next: Some(revision.next()), ..page });
                 }
@@ -127,6 +133,22 @@ impl<R: Read> View<R> {
                 page.revisions.push(logged);
             }
             at = earlier(first);
+        }
+        self.add_kept(page, query, at.min(self.head.compacted), bytes)
+    }
+
+    /// Continues a page that has `bytes` with the kept revisions up to `at`.
+    fn add_kept(&self, mut page: LogPage, query: &LogQuery, at: Revision, mut bytes: usize) -> Result<LogPage, Fault> {
+        let bounds = history::bounds_of(&query.span);
+        for (revision, kept) in self.kept_revisions(&query.span, at)? {
+            let changes = kept.changes.iter().map(|change| (&change.key, change.logged()));
+            let Some(logged) = logged(revision, changes, &bounds) else { continue };
+            if page.revisions.len() >= query.limit || bytes >= query.bytes_max {
+                return Ok(LogPage { next: Some(revision.next()), ..page });
+            }
+            let logged = LoggedRevision { authorship: Some(kept.authorship), ..logged };
+            bytes += logged.bytes();
+            page.revisions.push(logged);
         }
         Ok(page)
     }
@@ -190,20 +212,24 @@ fn position(first: Revision, revision: Revision) -> u64 {
     revision.0.abs_diff(first.0)
 }
 
-/// The changes of a revision within the bounds, without its author. `None`: it has none.
-fn logged(revision: Revision, entries: &[ChangeEntry], bounds: &[Bounds]) -> Option<LoggedRevision> {
-    let is_inside = |entry: &&ChangeEntry| bounds.iter().any(|it| history::is_within(it, entry.key.as_bytes()));
-    let change = |entry: &ChangeEntry| {
-        let change = match entry.kind {
-            ChangeTag::Put if entry.previous == Revision::ZERO => LoggedChange::Created,
-            ChangeTag::Put => LoggedChange::Changed,
-            ChangeTag::Delete => LoggedChange::Deleted,
-            ChangeTag::LeaseEnded => LoggedChange::LeaseEnded,
-        };
-        (entry.key.clone(), change)
+fn change(entry: &ChangeEntry) -> (&Key, LoggedChange) {
+    let change = match entry.kind {
+        ChangeTag::Put if entry.previous == Revision::ZERO => LoggedChange::Created,
+        ChangeTag::Put => LoggedChange::Changed,
+        ChangeTag::Delete => LoggedChange::Deleted,
+        ChangeTag::LeaseEnded => LoggedChange::LeaseEnded,
     };
-    let mut inside = entries.iter().filter(is_inside);
-    let changes: Vec<_> = inside.by_ref().take(LISTED_CHANGES_MAX).map(change).collect();
+    (&entry.key, change)
+}
+
+/// The changes of a revision within the bounds, without its author. `None`: it has none.
+fn logged<'k>(
+    revision: Revision,
+    changes: impl Iterator<Item = (&'k Key, LoggedChange)>,
+    bounds: &[Bounds],
+) -> Option<LoggedRevision> {
+    let mut inside = changes.filter(|(key, _)| bounds.iter().any(|it| history::is_within(it, key.as_bytes())));
+    let changes: Vec<_> = inside.by_ref().take(LISTED_CHANGES_MAX).map(|(key, change)| (key.clone(), change)).collect();
     let change_count = changes.len() + inside.count();
     (change_count > 0).then_some(LoggedRevision { revision, authorship: None, changes, change_count })
 }

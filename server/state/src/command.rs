@@ -17,6 +17,7 @@ use crate::accounts::AccountChange;
 use crate::history;
 use crate::key::KeyEdit;
 use crate::nodes::{LeaseClaim, Nodes};
+use crate::rules::{RuleChange, SchemaVerdict};
 
 /// The commands of one log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,12 +36,14 @@ pub struct Envelope {
     pub principal: Principal,
     /// Without one, the author is the principal, with neither address nor note.
     pub author: Option<Author>,
+    /// `None`: the member knew no schema.
+    pub verdict: Option<Box<SchemaVerdict>>,
     pub command: Command,
 }
 
 impl Envelope {
     pub fn new(request: Option<RequestId>, principal: Principal, command: Command) -> Self {
-        Self { request, principal, author: None, command }
+        Self { request, principal, author: None, verdict: None, command }
     }
 }
 
@@ -51,6 +54,8 @@ pub struct Author {
     pub who: Principal,
     pub address: Option<IpAddr>,
     pub note: String,
+    /// The change passes all rules. The principal then needs the right to change the cluster.
+    pub overrides: bool,
 }
 
 impl Author {
@@ -150,6 +155,11 @@ pub enum Command {
     LeaseClaim(LeaseClaim),
     /// Write and delete keys with their attributes: all, or none.
     Edit(Vec<KeyEdit>),
+    /// Change the rule or the rollout of a path, or of `/`.
+    Rules {
+        path: Key,
+        change: RuleChange,
+    },
 }
 
 /// Identifies a command. All attempts of a request have the same one.

@@ -8,8 +8,8 @@
 //! 2. The client has acknowledged the sequence: `RequestExpired`.
 //! 3. `seen_index` < `forgotten_index`: the write may have been applied and forgotten, so `RequestExpired`.
 //! 4. Otherwise it was never applied: decide it, and remember the answer, also a rejection. Only a refusal that asks
-//!    for a new login is not remembered, so that the client can log in and repeat the request. A second copy in the log
-//!    has the same sender, so it is refused too, unless access control was disabled in between.
+//!    for a new login, or for a new check of schemas, is not remembered, so that the request can be repeated. A second copy
+//!    in the log is refused too, unless access control was disabled or the schema removed in between.
 //!
 //! Example: the window has dropped all entries up to index 500. Client 7 sends sequence 1 with `seen_index` 0. The
 //! answer is `RequestExpired`, because the write may have been at index 3. The client knows that this was its first

@@ -2,10 +2,10 @@
 //!
 //! Invariants:
 //! - The digest after an entry is the xxh3-64 of the digest before, the log index and the effects in order. Effects are
-//!   changes with metadata and values, leases, compaction mark, state version, accounts, records of nodes, authors,
+//!   changes with metadata and values, leases, compaction mark, state version, accounts, records of nodes and rules, authors,
 //!   and the remembered answers to requests.
 //! - The encoding of records, purges, and entries without commands do not change the digest. Only authors, and records of
-//!   accounts and nodes, are hashed as they are stored.
+//!   accounts, nodes and rules, are hashed as they are stored.
 //! - The digest is stored every [`MARK_INTERVAL`] log indexes. The last `MARKS_KEPT` stay.
 
 use quorate_proto::{LeaseId, Revision};
@@ -107,7 +107,7 @@ impl Digest {
         self.0.bytes(value);
     }
 
-    /// Adds a record of a node or the secret of a lease, if it does not follow from the changes of keys. A deleted record has
+    /// Adds a record of a node or a rule, or the secret of a lease, if it does not follow from the changes of keys. A deleted record has
     /// an empty value.
     pub(crate) fn node_record(&mut self, key: &[u8], value: &[u8]) {
         self.effect(12, []);

@@ -1,7 +1,7 @@
 //! Decides commands one after another. Their writes stay in an overlay until all are written to the store at once.
 //!
 //! Invariants:
-//! - A rejected command leaves no writes.
+//! - A rejected command leaves no writes, except that a rule counts its refusal.
 //! - Only this file creates, changes and deletes keys. It changes metadata (`c`), version (`h`), directories, lease and
 //!   counts together.
 //! - An overwrite of a key without a lease reads `c`, and writes `c` and `h`. It touches no other table.
@@ -13,12 +13,13 @@ use quorate_proto::{Key, LeaseId, Path, Revision};
 
 use crate::accounts::Accounts;
 use crate::codec::{DecodeError, keys, records};
-use crate::command::{Command, Delete, Expect, Owner, Principal, Put, Span};
+use crate::command::{Command, Delete, Envelope, Expect, Owner, Principal, Put, Span};
 use crate::flaw::Flaw;
 use crate::history;
 use crate::nodes::NodeEventKind;
 use crate::nodes::events::EventLists;
 use crate::outcome::{AccessError, Change, ChangeKind, DeleteDone, Done, Fault, LeaseChange, Meta, PutDone, Rejection};
+use crate::rules::{Pass, Rules};
 use crate::store::{Overlay, Read, StoreError};
 use crate::txn::Touched;
 use crate::versions::{self, STATE_VERSION};
@@ -74,9 +75,10 @@ pub(crate) struct Draft<'s, S> {
     pub(crate) store: Overlay<'s, S>,
     pub(crate) head: records::Head,
     pub(crate) accounts: Arc<Accounts>,
+    pub(crate) rules: Arc<Rules>,
     /// Records of accounts that the command being decided has written. A deleted one has an empty value.
     pub(crate) account_writes: Vec<(Vec<u8>, Bytes)>,
-    /// The same for records of nodes and secrets of leases, unless they follow from the changes of keys.
+    /// The same for records of nodes and rules, and secrets of leases, unless they follow from the changes of keys.
     pub(crate) node_writes: Vec<(Vec<u8>, Bytes)>,
     /// Node events of the command being decided. `None`: they are not collected.
     pub(crate) node_events: Option<Vec<(Key, NodeEventKind)>>,
@@ -101,11 +103,12 @@ pub(crate) enum OwnLease {
 }
 
 impl<'s, S: Read> Draft<'s, S> {
-    pub(crate) fn new(store: &'s S, head: records::Head, accounts: Arc<Accounts>) -> Self {
+    pub(crate) fn new(store: &'s S, head: records::Head, accounts: Arc<Accounts>, rules: Arc<Rules>) -> Self {
         Self {
             store: Overlay::new(store),
             head,
             accounts,
+            rules,
             account_writes: Vec::new(),
             node_writes: Vec::new(),
             node_events: None,
@@ -136,27 +139,37 @@ impl<'s, S: Read> Draft<'s, S> {
         self.head.revision.next()
     }
 
-    pub(crate) fn decide(&mut self, who: &Principal, command: &Command) -> Result<Result<Done, Rejection>, Fault> {
+    pub(crate) fn decide(&mut self, envelope: &Envelope) -> Result<Result<Done, Rejection>, Fault> {
+        let Envelope { principal: who, command, .. } = envelope;
         let (since, in_force) = (versions::since(command), self.head.state_version);
         if since > in_force {
             cov_mark::hit!(command_above_version);
             let reason = format!("the command is of state version {since}, in force is {in_force}");
             return Ok(Err(Rejection::Invalid(reason)));
         }
-        let done = Stop::split(self.authorise(who, command).and_then(|()| self.carry_out(who, command)))?;
+        let pass = Pass::of(envelope);
+        let done = Stop::split(self.authorise(envelope).and_then(|()| match command {
+            // A change of rules cannot be undone, so it judges its edits itself.
+            Command::Rules { .. } => self.carry_out(who, command, pass),
+            _ => self.ruled(pass, |draft| draft.carry_out(who, command, pass)),
+        }))?;
         let has_records = !(self.account_writes.is_empty() && self.node_writes.is_empty());
         if let Err(rejection) = &done
             && (has_records || !self.changes.is_empty() || !self.lease_changes.is_empty())
         {
             return Err(Fault::Corrupt(format!("a rejected command left changes: {rejection}")));
         }
+        if let Err(Rejection::Rule(breach)) = &done {
+            self.note_breach(breach)?;
+        }
+        self.end_rollouts_of_leases();
         if !matches!(command, Command::Nodes(_)) {
             self.drop_changes_of_vanished_nodes();
         }
         Ok(done)
     }
 
-    fn carry_out(&mut self, who: &Principal, command: &Command) -> Result<Done, Stop> {
+    fn carry_out(&mut self, who: &Principal, command: &Command, pass: Pass<'_>) -> Result<Done, Stop> {
         match command {
             Command::Put(put) => self.put(put).map(Done::Put),
             Command::Delete(delete) => self.delete(delete).map(Done::Delete),
@@ -179,6 +192,7 @@ impl<'s, S: Read> Draft<'s, S> {
             Command::Refused(_) => Err(AccessError::Denied(format!("{who} lacks a right for this request")).into()),
             Command::Nodes(nodes) => self.nodes(who, nodes).map(Done::Nodes),
             Command::LeaseClaim(claim) => self.lease_claim(claim),
+            Command::Rules { path, change } => self.change_rules(path, change, pass),
         }
     }
 

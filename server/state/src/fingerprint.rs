@@ -87,6 +87,7 @@ pub(crate) fn kind_of(command: &Command) -> u8 {
         Command::Nodes(_) => 12,
         Command::LeaseClaim(_) => 13,
         Command::Edit(_) => 14,
+        Command::Rules { .. } => 15,
         Command::Refused(fingerprint) => fingerprint.kind,
     }
 }
@@ -117,6 +118,7 @@ fn clear(command: &mut Command) {
         | Command::Nodes(_)
         | Command::LeaseClaim(_)
         | Command::Edit(_)
+        | Command::Rules { .. }
         | Command::Refused(_) => {}
     }
 }

@@ -36,6 +36,7 @@ pub mod read_cache;
 mod refine;
 pub mod restore;
 pub mod rewind;
+pub mod rules;
 mod scan;
 pub mod scrub;
 pub mod stamp;

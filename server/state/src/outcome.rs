@@ -12,6 +12,7 @@ use bytes::Bytes;
 use quorate_proto::{Key, LeaseId, Revision};
 
 use crate::nodes::{StepDone, StepFailure};
+use crate::rules::Breach;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
@@ -54,6 +55,8 @@ pub enum Done {
         holder: u64,
     },
     Edit,
+    /// The revision of the rules. An offer gets the id of its rollout.
+    Rules(u64),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -167,6 +170,11 @@ pub enum Rejection {
     Step { index: usize, reason: StepFailure },
     #[error("another connection has taken over the lease {lease}; continue there, or connect again")]
     LeaseClaimed { lease: LeaseId },
+    #[error("{0}")]
+    Rule(Box<Breach>),
+    /// The member checks the command again, and repeats it with the same request id.
+    #[error("a schema has changed while the request was checked, and nothing was written; try again")]
+    Unchecked,
     /// Invalid input, which the API should have refused before.
     #[error("{0}")]
     Invalid(String),

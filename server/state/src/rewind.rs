@@ -7,7 +7,7 @@
 //!   they were created.
 //! - A deleted key whose lease has ended does not return, because nothing would ever delete it. A key that has a lease now
 //!   and had one then keeps the present one, if the old one has ended.
-//! - Users, roles and API tokens have no history, and stay.
+//! - Users, roles, API tokens and rules have no history, and stay. The rules count the undoing, and never refuse it.
 //! - A key whose attributes are unknown keeps its present ones, or returns without any and is counted.
 //! - Records of the cluster come last, because a flags record is void if it is older than its key.
 
@@ -102,7 +102,7 @@ pub fn rewind<S: Store>(store: &S, point: Point) -> Result<Rewound, RewindError>
     }
     // From state version 7 on, each put has done this.
     if (versions::NODES..versions::ATTRIBUTES).contains(&view.state_version()) {
-        let mut draft = Draft::new(store, machine.head, Arc::default());
+        let mut draft = Draft::new(store, machine.head, Arc::default(), Arc::default());
         draft.heal_sequences()?;
         store.write(draft.store.into_batch()).map_err(Fault::from)?;
     }

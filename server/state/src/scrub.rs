@@ -12,7 +12,8 @@
 //!   their new fields. After each table come its letter and its number of entries.
 //!   From version 6 on, the revision at which that version began follows the head.
 //!   From version 7 on, `q` with the values of `p` follows `x`, and the revision at which it began comes last.
-//!   From version 8 on, the authors of a record in `r` follow its changes, as they are stored.
+//!   From version 8 on, the authors of a record in `r` follow its changes, as they are stored. The tables
+//!   `b f o y` follow `q` in the same way.
 //!   Numbers have 8 bytes, little-endian. Byte strings have their length before them.
 //! - A change of what is hashed raises [`DEFINITION`]. Hashes of different definitions are not compared.
 
@@ -36,6 +37,7 @@ pub const DEFINITION: u32 = 1;
 const MARKS_KEPT: usize = 4;
 
 const ACCOUNT_TABLES: [u8; 4] = [table::USER, table::ROLE, table::API_TOKEN, table::SESSION_KEY];
+const RULE_TABLES: [u8; 4] = [table::RULE, table::USAGE, table::ROLLOUT, table::KEPT];
 
 impl<R: Read> View<R> {
     /// Hashes the whole content. Calls `go_on` with the size of each stored entry, which may sleep to limit the load.
@@ -55,7 +57,8 @@ impl<R: Read> View<R> {
             && walk.table(&first_record, record)?
             && (self.head.state_version < versions::ACCOUNTS || walk.as_stored(&ACCOUNT_TABLES)?)
             && (!has_nodes || walk.as_stored(&[table::NODE, table::REMOVABLE])?)
-            && (self.head.state_version < versions::ATTRIBUTES || walk.past(self.head.compacted)?);
+            && (self.head.state_version < versions::ATTRIBUTES || walk.past(self.head.compacted)?)
+            && (self.head.state_version < versions::RULES || walk.as_stored(&RULE_TABLES)?);
         walk.hash.head(&self.head);
         if self.head.state_version >= versions::HOLDS {
             walk.hash.numbers([self.holds_since()?.0]);

@@ -57,23 +57,31 @@ impl<S: Read> Draft<'_, S> {
         done
     }
 
-    /// Runs a whole command, and undoes its writes if it is rejected.
+    /// Runs a whole command, and undoes its writes if it is rejected. Inside another call, that one undoes them.
     pub(crate) fn atomically<T>(&mut self, run: impl FnOnce(&mut Self) -> Result<T, Stop>) -> Result<T, Stop> {
+        if self.store.has_begun() {
+            return run(self);
+        }
         let head = self.head;
         self.store.begin();
         let done = run(self);
         if matches!(done, Err(Stop::Rejected(_))) {
             cov_mark::hit!(txn_rolled_back);
-            self.store.rollback();
-            self.head = head;
-            self.changes.clear();
-            self.lease_changes.clear();
-            self.node_writes.clear();
-            self.node_events.iter_mut().for_each(Vec::clear);
+            self.roll_back(head);
         } else {
             self.store.commit();
         }
         done
+    }
+
+    /// Undoes the writes since the overlay's transaction began, at this head.
+    pub(crate) fn roll_back(&mut self, head: Head) {
+        self.store.rollback();
+        self.head = head;
+        self.changes.clear();
+        self.lease_changes.clear();
+        self.node_writes.clear();
+        self.node_events.iter_mut().for_each(Vec::clear);
     }
 
     /// `successes` says which branch to run, here and in nested transactions.

@@ -17,12 +17,13 @@
 //! | 5 | [`Command::Nodes`] and [`Command::LeaseClaim`]. Directories count the children that they have ever had |
 //! | 6 | No command. Directories note each change of their listing. Rights cover the records of [`holds`](crate::holds) |
 //! | 7 | [`Command::Edit`], and the rules of [`key`](crate::key). The time of the store can fall. [`Right::Compact`]. A grant includes the way to its nodes |
-//! | 8 | No command. [`Envelope::author`], and the author of each revision. Members write the Raft log into segment files |
+//! | 8 | [`Command::Rules`], [`Envelope::verdict`], and the author of each revision. Members write the Raft log into segment files |
 
 use crate::accounts::{AccountChange, ApiToken, Right};
 use crate::command::{Command, Compare, CopyTree, Delete, Envelope, Put, RangeQuery, Refine, Txn, TxnOp};
 use crate::key::{Attributes, KeyEdit};
 use crate::nodes::{Create, Import, LeaseClaim, Nodes, Step};
+use crate::rules::{LimitsChange, Offer, RuleChange};
 
 /// The highest version that this program knows.
 pub const STATE_VERSION: u32 = 8;
@@ -86,14 +87,21 @@ pub const LOG_SEGMENTS: u32 = 8;
 /// The first version in which each revision has an author.
 pub const AUTHORS: u32 = 8;
 
+/// The first version with rules for subtrees, and with rollouts.
+pub const RULES: u32 = 8;
+
 /// The first release that knows a version of this program.
 pub fn first_release(version: u32) -> &'static str {
     RELEASES[version.clamp(FIRST, STATE_VERSION) as usize - 1]
 }
 
 /// The lowest version that has all parts of an envelope.
-pub fn of_envelope(Envelope { request: _, principal: _, author, command }: &Envelope) -> u32 {
-    since(command).max(if author.is_some() { AUTHORS } else { FIRST })
+pub fn of_envelope(Envelope { request: _, principal: _, author, verdict, command }: &Envelope) -> u32 {
+    since(command).max(if author.is_some() { AUTHORS } else { FIRST }).max(if verdict.is_some() {
+        RULES
+    } else {
+        FIRST
+    })
 }
 
 /// The lowest version that has all parts of a command.
@@ -109,6 +117,7 @@ pub fn since(command: &Command) -> u32 {
         | Command::Compact { revision: _, only_forward: _ }
         | Command::SetStateVersion(_) => FIRST,
         Command::Scrub => 2,
+        Command::Rules { path: _, change } => of_rule_change(change),
         Command::Edit(edits) => edits.iter().map(of_edit).max().unwrap_or(ATTRIBUTES),
         Command::Accounts(change) => of_change(change),
         Command::Refused(_) => ORIGINS,
@@ -120,6 +129,33 @@ pub fn since(command: &Command) -> u32 {
             | LeaseClaim::Resume { from: _, secret: _ }
             | LeaseClaim::Revoke(_),
         ) => NODES,
+    }
+}
+
+fn of_rule_change(change: &RuleChange) -> u32 {
+    match change {
+        RuleChange::Set(limits) => {
+            let LimitsChange {
+                keys: _,
+                bytes: _,
+                value_bytes: _,
+                writes: _,
+                deletes: _,
+                keep: _,
+                schema: _,
+                warn: _,
+                freeze: _,
+            } = **limits;
+            RULES
+        }
+        RuleChange::Offer(offer) => {
+            let Offer { lease: _, edits, readers: _, step: _ } = &**offer;
+            edits.iter().map(of_edit).fold(RULES, u32::max)
+        }
+        RuleChange::Count { at: _, keys: _, bytes: _ }
+        | RuleChange::Delete
+        | RuleChange::Forget
+        | RuleChange::Finish(_) => RULES,
     }
 }
 

@@ -28,6 +28,7 @@ mod pipelined;
 mod repeated;
 mod resumed;
 mod revoked;
+mod ruled;
 mod shared_entry;
 mod unconfirmed;
 mod unheard;
@@ -79,6 +80,7 @@ pub enum Scenario {
     Pipelined,
     Zookeeper,
     Fleet,
+    Ruled,
 }
 
 impl Scenario {
@@ -86,7 +88,7 @@ impl Scenario {
         Self::ALL.into_iter().find(|scenario| format!("{scenario:?}").eq_ignore_ascii_case(name))
     }
 
-    pub const ALL: [Self; 22] = [
+    pub const ALL: [Self; 23] = [
         Self::Unheard,
         Self::Discarded,
         Self::Overtaken,
@@ -109,6 +111,7 @@ impl Scenario {
         Self::Pipelined,
         Self::Zookeeper,
         Self::Fleet,
+        Self::Ruled,
     ];
 
     fn members(self, seed: u64) -> u64 {
@@ -152,6 +155,7 @@ impl Scenario {
             Self::Edge => edge::run(world, &mut watches).await,
             Self::Grey => watches = world.under_load(grey::run).await,
             Self::Fleet => fleet::run(world).await,
+            Self::Ruled => ruled::run(world).await,
             Self::Ill => ill::run(world).await,
             Self::Joined => joined::run(world).await,
             Self::Credited => credited::run(world).await,

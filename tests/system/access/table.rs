@@ -40,7 +40,7 @@ const fn fails(name: &'static str, needs: Needs, request: &'static str, ends: Co
 }
 
 /// The services of the client port, except health and reflection.
-pub const SERVICES: [(&str, &[Rpc]); 18] = [
+pub const SERVICES: [(&str, &[Rpc]); 19] = [
     ("quorate.v1.Kv", KV),
     ("quorate.v1.Batch", &[rpc("Execute", Write, "items { tag: 1 put { key: '/orders/a' value: 'b' } }")]),
     ("quorate.v1.Watch", &[rpc("Watch", Read, "create { watch_id: 1 key: '/orders/a' }")]),
@@ -48,6 +48,7 @@ pub const SERVICES: [(&str, &[Rpc]); 18] = [
     ("quorate.v1.Lock", LOCK),
     ("quorate.v1.Election", ELECTION),
     ("quorate.v1.Discovery", DISCOVERY),
+    ("quorate.v1.Config", CONFIG),
     ("quorate.v1.Cluster", CLUSTER),
     ("quorate.v1.Admin", ADMIN),
     ("quorate.v1.Auth", AUTH),
@@ -128,6 +129,17 @@ const DISCOVERY: &[Rpc] = &[
     rpc("RemoveHost", Root, "name: 'h'"),
     rpc("SetHostAlias", Root, "address: '10.0.0.7' name: 'other'"),
     rpc("ConfigureHosts", Root, "proxies: '10.0.9.0/24'"),
+];
+
+const CONFIG: &[Rpc] = &[
+    rpc("SetRule", Cluster, "path: '/orders/ruled' limits { keys: 5 schema: '{}' }"),
+    fails("DeleteRule", Cluster, "path: '/orders/unruled'", Code::NotFound),
+    rpc("ListRules", Login, ""),
+    rpc("Forget", Cluster, "path: '/orders'"),
+    rpc("Read", Read, "path: '/orders' name: 'reader'"),
+    rpc("Readers", Read, "path: '/orders'"),
+    rpc("Offer", Write, "path: '/orders/new-{n}' lease_id: {lease} edits { key: '/orders/new-{n}/a' value: 'b' }"),
+    fails("Finish", Write, "path: '/orders/ended' lease_id: {lease}", Code::FailedPrecondition),
 ];
 
 const CLUSTER: &[Rpc] = &[

@@ -17,18 +17,18 @@ listed!(Kind, KINDS:
     Flagged ConsulLock ConsulInstance Host HostedInstance EurekaInstance);
 
 listed!(Tool, TOOLS:
-    Traffic Copy CopyInPages Move MoveInPages Remove RemoveKey Revert Edit Export Import Prune
+    Traffic Copy CopyInPages Move MoveInPages Remove RemoveKey Revert Edit Export Import Prune Rollout
     ImportEtcd ImportZookeeper ImportConsul ConsulCopy RestoreSnapshot ConsoleSave ConsoleDelete ConsoleRestore);
 
 /// The commands that are no tools of this test. A star stands for all commands of a group.
 pub const OUTSIDE: [&str; 3] = [
     // These change no key.
-    "get ls tree stat history diff watch exec render wait* status doctor top at completions manual \
+    "get ls tree stat log readers history diff watch exec render wait* status doctor top at completions manual \
      import snapshot snapshot-save snapshot-list snapshot-verify",
     // These are clients, as `Tool::Traffic` is.
     "put txn lease* lock elect once service* host* agent",
-    // These manage members, accounts and history.
-    "serve demo chaos member* upgrade* reload cert* recover auth* user* role* token* compact",
+    // These manage members, accounts, rules and history.
+    "serve demo chaos member* upgrade* reload cert* recover auth* user* role* token* compact rule*",
 ];
 
 /// The directories of the tree. The first begins with one thing of each kind.
@@ -73,6 +73,7 @@ impl Tool {
             Self::Edit => "edit",
             Self::Export => "export",
             Self::Import | Self::Prune => "import-file",
+            Self::Rollout => "rollout",
             Self::ImportEtcd => "import-etcd",
             Self::ImportZookeeper => "import-zookeeper",
             Self::ImportConsul => "import-consul",

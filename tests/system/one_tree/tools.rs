@@ -4,6 +4,7 @@ use std::process::{Command, Stdio};
 
 use quorate::{KeyEdit, OwnerKind, Revision};
 use quorate_tests::cluster::Cluster;
+use quorate_tests::wait::until;
 use serde_json::Value as Json;
 use tempfile::TempDir;
 
@@ -124,6 +125,9 @@ impl<'a> Run<'a> {
             Tool::Prune => {
                 drop(self.after_dry_run(&format!("import file small.json --to {directory} --prune"), "--yes").await);
             }
+            Tool::Rollout => {
+                self.roll_out(&format!("rollout small.json --to {directory} {}", flag("--prune")), &directory).await
+            }
             Tool::ImportEtcd => drop(self.after_dry_run(&import(&self.source.places[0].client), "").await),
             Tool::ImportConsul => drop(self.after_dry_run(&import(self.source.consul(0)), "").await),
             Tool::ImportZookeeper => drop(self.after_dry_run(&import(self.source.zookeeper(0)), "").await),
@@ -133,6 +137,23 @@ impl<'a> Run<'a> {
                 self.console(step.tool, &path, revision).await;
             }
         }
+    }
+
+    /// Runs a rollout, with a reader that accepts each candidate.
+    async fn roll_out(&mut self, line: &str, path: &str) {
+        let client = self.clients.native.clone();
+        let reader = client.reader(path).start().unwrap();
+        let accepting = tokio::spawn(async move {
+            let mut offered = reader.candidate();
+            while offered.changed().await.is_ok() {
+                reader.report_candidate(offered.borrow_and_update().as_ref(), None);
+            }
+        });
+        until("the reader is listed", || async { client.readers(path).await.unwrap().readers.pop().ok_or("none") })
+            .await;
+        let (_, output) = self.command(&format!("{line} --yes --wait 0s"));
+        self.said.extend(keys(&output["acl_replaced"]));
+        accepting.abort();
     }
 
     /// Returns the exit code and the output. The only failures are refusals.

@@ -197,6 +197,25 @@ async fn a_restore_stops_at_a_revision_or_a_time() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn no_rule_refuses_the_restore_of_an_earlier_revision() {
+    let mut cluster = Cluster::start(1).await;
+    let file = cluster.dir().join("backup");
+    for line in ["put /c/a a-long-value", "put /c/a 1", "put /c/b 2", "put /c/c 3"] {
+        quorate(&cluster, line).await.ok();
+    }
+    for line in ["set /c --value-bytes 1 --deletes 0/1d --writes 0/1d --keep 5", "freeze /c"] {
+        quorate(&cluster, &format!("rule {line}")).await.ok();
+    }
+    quorate(&cluster, &format!("snapshot save {}", file.display())).await.ok();
+
+    restore(&mut cluster, &file, "--revision 2").await.assert(0, "the keys have their values of revision 2");
+    assert_eq!(content(&cluster).await, ["/c/a=a-long-value"]);
+    let rule = web(&cluster, 0).ok("GET /v1/rules", "").await["rules"][0].take();
+    assert_eq!((&rule["keys"], &rule["bytes"]), (&1.into(), &16.into()), "{rule}");
+    quorate(&cluster, "put /c/a 2").await.assert(11, "frozen");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_backup_with_a_wrong_date_does_not_outlast_newer_ones() {
     let dir = tempfile::tempdir().unwrap();
     let flags = ["--backup-dir", dir.path().to_str().unwrap(), "--backup-interval-s", "1", "--backup-keep", "2"];

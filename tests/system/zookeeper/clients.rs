@@ -5,7 +5,7 @@
 //! - The tests of this file use one member and no faults. `faults` has the rest.
 
 mod faults;
-mod program;
+pub mod program;
 
 use std::path::Path;
 

@@ -1,5 +1,5 @@
 //! The ZooKeeper port, compared with ZooKeeper itself and used by ZooKeeper's clients.
 
-mod clients;
+pub mod clients;
 mod differential;
 mod import;

@@ -14,6 +14,7 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::ChaosArgs;
+use crate::commands::log::NoteArgs;
 use crate::commands::paged;
 use crate::connection::Connection;
 use crate::failure::Failure;
@@ -108,7 +109,7 @@ pub async fn clean_up(prefix: &str, connection: &Connection) -> Result<(), Failu
     let below = prefix_below(prefix);
     loop {
         let delete = client.delete_range(&below, Key::prefix_end(&below).unwrap_or_default());
-        match paged::delete(delete, client.prefix(&below), &[], "", &client).await {
+        match paged::delete(delete, client.prefix(&below), &[], &NoteArgs::default(), &client).await {
             // Only this run writes these keys, so a second delete does no harm.
             Err(Failure::OutcomeUnknown(_)) => {}
             done => return done.map(drop),

@@ -7,6 +7,7 @@
 pub mod members;
 pub mod narrator;
 pub mod observer;
+mod rollout;
 mod scene;
 mod story;
 mod writer;

@@ -42,6 +42,7 @@ impl<'a> Story<'a> {
         let client = Client::builder().endpoints(self.members.endpoints()).deadline(PATIENCE).build()?;
         self.keys_and_a_watch(&client).await?;
         self.a_lease_ends(&client).await?;
+        super::rollout::goes_back(&client, self.narrator).await?;
         let killed = self.the_leader_is_killed(&client).await?;
         self.the_member_returns(killed).await?;
         self.digests_are_equal().await?;

@@ -67,23 +67,12 @@ impl ApplyArgs {
         &self,
         mut changes: Changes,
         now: &Subtree,
-        mut left_out: LeftOut,
+        left_out: LeftOut,
         client: &Client,
         output: Output,
     ) -> Result<(), Failure> {
-        let leased_kept = self.spare_keys_in_use(&mut changes, &mut left_out)?;
-        if !self.include_leased {
-            let parent = inspect_parent(&now.key(b""), client).await?;
-            let added = changes.0.iter().filter(|change| change.before.is_none());
-            refuse_below_ephemeral(added.map(|change| &change.key[..]), now.keys.values().chain(&parent))?;
-        }
-        spare_parents(&mut changes, now, &mut left_out);
-        check_keys(&changes)?;
-        self.show(&changes, output)?;
-        left_out.note();
-        let (acl_replaced, attributes_unknown) = note_attributes(&changes);
-        let (summary, mut document) =
-            (changes.summary(), if output.is_json() { changes.json(true) } else { json!({}) });
+        let mut document = self.prepare(&mut changes, now, left_out, client, output).await?;
+        let summary = changes.summary();
         let changes = in_order_of_writing(changes);
         let fits = match self.check(&changes, client).await {
             // A pipeline may show the changes of a pull request with a token that only reads.
@@ -100,7 +89,7 @@ impl ApplyArgs {
                 let no_terminal = "nothing was changed; without a terminal, --yes applies these changes";
                 ask(format!("{summary}. Apply? [y/N] "), no_terminal).await?;
             }
-            let result = written.send_all(&changes, fits, Purpose::Write, self.note.text(), client).await;
+            let result = written.send_all(&changes, fits, Purpose::Write, &self.note, client).await;
             result.map_err(|error| explained(error.into(), written.changes, changes.len()))?;
         }
         output.either(
@@ -113,14 +102,41 @@ impl ApplyArgs {
             || {
                 document["revision"] = json!(written.revision.map(Revision::get));
                 document["revisions"] = written.transactions.into();
-                document["dry_run"] = self.dry_run.into();
-                document["leased_kept"] = leased_kept.into();
-                document["left_out"] = left_out.json();
-                document["acl_replaced"] = acl_replaced;
-                document["attributes_unknown"] = attributes_unknown;
                 document
             },
         )
+    }
+
+    /// The flags of a verb that writes the changes in another way.
+    pub fn showing(yes: bool, dry_run: bool) -> Self {
+        Self { yes, dry_run, atomic: true, include_leased: false, note: NoteArgs::default() }
+    }
+
+    /// Leaves out what must not change, and shows the rest. Returns the same as a document for `--json`.
+    pub async fn prepare(
+        &self,
+        changes: &mut Changes,
+        now: &Subtree,
+        mut left_out: LeftOut,
+        client: &Client,
+        output: Output,
+    ) -> Result<Json, Failure> {
+        let leased_kept = self.spare_keys_in_use(changes, &mut left_out)?;
+        if !self.include_leased {
+            let parent = inspect_parent(&now.key(b""), client).await?;
+            let added = changes.0.iter().filter(|change| change.before.is_none());
+            refuse_below_ephemeral(added.map(|change| &change.key[..]), now.keys.values().chain(&parent))?;
+        }
+        spare_parents(changes, now, &mut left_out);
+        check_keys(changes)?;
+        self.show(changes, output)?;
+        left_out.note();
+        let mut document = if output.is_json() { changes.json(true) } else { json!({}) };
+        (document["acl_replaced"], document["attributes_unknown"]) = note_attributes(changes);
+        document["dry_run"] = self.dry_run.into();
+        document["leased_kept"] = leased_kept.into();
+        document["left_out"] = left_out.json();
+        Ok(document)
     }
 
     /// Keeps keys in use that would be deleted, and returns their number. Another change of such a key is refused.
@@ -154,14 +170,14 @@ impl ApplyArgs {
     /// fit into one revision.
     async fn check(&self, changes: &[Change], client: &Client) -> Result<bool, Failure> {
         if changes.len() <= Apply::EDITS_MAX && changes.iter().map(size).sum::<usize>() <= REVISION_BYTES_MAX {
-            match Written::default().send_all(changes, true, Purpose::Check, self.note.text(), client).await {
+            match Written::default().send_all(changes, true, Purpose::Check, &self.note, client).await {
                 Ok(()) => return Ok(true),
                 Err(error) if is_too_large(&error) => {}
                 Err(error) => return Err(refusal(error, changes)),
             }
         }
         let mut checked = Written::default();
-        let result = checked.send_all(changes, false, Purpose::CheckPage, self.note.text(), client).await;
+        let result = checked.send_all(changes, false, Purpose::CheckPage, &self.note, client).await;
         result.map_err(|error| refusal(error, &changes[checked.changes..]))?;
         let cause = format!(
             "{} do not fit into one revision (at most {} changes, or txn-ops-max below state version 7, and \
@@ -184,7 +200,7 @@ impl Written {
         changes: &[Change],
         at_once: bool,
         purpose: Purpose,
-        why: &str,
+        why: &NoteArgs,
         client: &Client,
     ) -> Result<(), Error> {
         let mut progress = Progress::new();
@@ -333,6 +349,7 @@ fn explained(failure: Failure, written: usize, total: usize) -> Failure {
         failure if written == 0 => failure,
         Failure::OutcomeUnknown(text) => Failure::OutcomeUnknown(format!("at least {state}, and then: {text}")),
         Failure::Denied(text) => Failure::Denied(format!("{state}, and then: {text}")),
+        Failure::Refused(text) => Failure::Refused(format!("{state}, and then: {text}")),
         // Not `Unavailable`, whose exit code promises that nothing was changed.
         failure => Failure::Failed(format!("{state}, and then: {failure}; repeat the command to write the rest")),
     }

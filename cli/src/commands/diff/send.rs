@@ -10,6 +10,7 @@ use quorate::{Client, Compare, Error, KeyEdit, Op, Reason, Revision, Txn};
 
 use super::changes::Change;
 use super::wanted::WantedAttributes;
+use crate::commands::log::NoteArgs;
 use crate::failure::Failure;
 use crate::output::printable;
 
@@ -26,10 +27,13 @@ pub enum Purpose {
 }
 
 /// `why` is the note of the revision.
-pub async fn send(changes: &[Change], purpose: Purpose, why: &str, client: &Client) -> Result<Revision, Error> {
+pub async fn send(changes: &[Change], purpose: Purpose, why: &NoteArgs, client: &Client) -> Result<Revision, Error> {
     let has_attributes = changes.iter().any(Change::changes_attributes);
     if has_attributes || !CLUSTER_IS_TOO_OLD.load(Ordering::Relaxed) {
-        let apply = client.apply(changes.iter().map(|change| edit(change, purpose))).note(why);
+        let apply = client
+            .apply(changes.iter().map(|change| edit(change, purpose)))
+            .note(why.text())
+            .override_rules(why.overrides);
         let apply = if purpose == Purpose::Write { apply } else { apply.dry_run() };
         match apply.await {
             Err(error) if is_too_old(&error) && !has_attributes => CLUSTER_IS_TOO_OLD.store(true, Ordering::Relaxed),
@@ -42,7 +46,7 @@ pub async fn send(changes: &[Change], purpose: Purpose, why: &str, client: &Clie
         None => Txn::new(),
     };
     let txn = changes.iter().map(|change| operation(change, client)).fold(txn, Txn::then);
-    Ok(client.txn(txn).note(why).await?.header.revision)
+    Ok(client.txn(txn).note(why.text()).override_rules(why.overrides).await?.header.revision)
 }
 
 /// Whether the cluster has refused a call because it cannot write attributes yet.
@@ -59,7 +63,7 @@ pub fn hidden_attributes(key: &[u8]) -> Failure {
     ))
 }
 
-fn edit(change: &Change, purpose: Purpose) -> KeyEdit {
+pub fn edit(change: &Change, purpose: Purpose) -> KeyEdit {
     let mut edit = KeyEdit::delete(&change.key);
     if let Some(wanted) = &change.after {
         edit = KeyEdit::put(&change.key, &wanted.value);

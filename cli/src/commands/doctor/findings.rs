@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use quorate::rules::Rule;
 use quorate::{Error, Reason, Status};
 use quorate_base::runbook::{Symptom, split_alarm};
 use serde_json::{Value as Json, json};
 
 use crate::commands::status::different_clusters;
-use crate::output::byte_count;
+use crate::output::{byte_count, printable};
 
 /// A member that lacks this many log entries is behind. A healthy one lacks a few.
 const LAG_ENTRIES: u64 = 10_000;
@@ -118,6 +119,25 @@ pub fn is_about_the_caller(error: &Error, has_leader: bool) -> bool {
         || !has_leader
             && (matches!(error.reason(), Some(Reason::NoQuorum | Reason::Deadline))
                 || matches!(error, Error::Deadline { .. }))
+}
+
+/// The quotas of subtrees that are nearly full.
+pub fn of_rules(rules: &[Rule]) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for (rule, limits) in rules.iter().filter_map(|rule| Some((rule, rule.limits.as_ref()?))) {
+        for (name, used, limit) in [("keys", rule.keys, limits.keys()), ("bytes", rule.bytes, limits.bytes())] {
+            if let Some(percent @ QUOTA_PERCENT..) = used.saturating_mul(100).checked_div(limit) {
+                let problem =
+                    format!("{} has {percent} % of the {name} that its rule allows", printable(rule.path.as_bytes()));
+                findings.push(Finding::of_cluster(
+                    Symptom::RuleQuota,
+                    problem,
+                    "Delete keys there, or raise the limit.",
+                ));
+            }
+        }
+    }
+    findings
 }
 
 pub fn of(members: &[Examined], slow_disk: Duration, clock_difference: Duration) -> Vec<Finding> {

@@ -44,11 +44,20 @@ Examples:
 
 #[derive(Debug, clap::Args)]
 pub struct FileArgs {
+    #[command(flatten)]
+    source: SourceArgs,
+    #[command(flatten)]
+    apply: ApplyArgs,
+}
+
+/// A file, and the subtree that is to match it.
+#[derive(Debug, clap::Args)]
+pub struct SourceArgs {
     /// File or folder to read, or - for stdin
     file: PathBuf,
     /// Directory that gets the keys
     #[arg(long, value_name = "PATH", value_parser = input::directory, add = candidates::keys())]
-    to: String,
+    pub to: String,
     /// Format [default: by the name of the file]
     #[arg(long)]
     format: Option<FileFormat>,
@@ -61,36 +70,42 @@ pub struct FileArgs {
     /// Delete the keys at and below PATH that the file does not have
     #[arg(long)]
     prune: bool,
-    #[command(flatten)]
-    apply: ApplyArgs,
 }
 
-pub async fn run(args: FileArgs, client: &Client, output: Output) -> Result<(), Failure> {
-    let FileArgs { file, to, format, separator, profile, prune, apply } = args;
-    let provenance = provenance_of(&file);
-    let wanted =
-        on_thread(move || read(&file, format, separator.as_deref(), &profile).and_then(with_attributes)).await?;
-    if prune && wanted.is_empty() {
-        return Err(Failure::Usage(format!(
-            "the file has no keys, so --prune would delete all of {to}; `quorate delete --recursive` does that"
-        )));
-    }
-    if wanted.is_empty() {
-        note("the file has no keys");
-    }
-    let now = Subtree::read(&to, None, client).await?;
-    let mut changes = Changes::between(&now, wanted);
-    changes.0.retain(|change| prune || change.after.is_some());
-    if prune {
-        provenance.announce();
-    }
-    let undone = changes.0.iter().filter_map(|change| change.before.as_ref());
-    let undone =
-        undone.filter(|it| it.owner.is_none() || apply.include_leased).map(|it| (&it.kv.key, it.kv.modified_unix_ms));
-    let newer = undone
-        .filter(|(_, at_ms)| provenance.last_write_ms.is_some_and(|file_ms| *at_ms - FILE_TIME_STEP_MS > file_ms));
-    described(newer).inspect(|keys| note(&format!("this cluster is newer than the file in {keys}")));
+pub async fn run(FileArgs { source, apply }: FileArgs, client: &Client, output: Output) -> Result<(), Failure> {
+    let (changes, now) = source.changes(apply.include_leased, client).await?;
     apply.run(changes, &now, LeftOut::default(), client, output).await
+}
+
+impl SourceArgs {
+    /// The changes that make the subtree match the file, and the subtree as it is.
+    pub async fn changes(self, include_leased: bool, client: &Client) -> Result<(Changes, Subtree), Failure> {
+        let Self { file, to, format, separator, profile, prune } = self;
+        let provenance = provenance_of(&file);
+        let wanted =
+            on_thread(move || read(&file, format, separator.as_deref(), &profile).and_then(with_attributes)).await?;
+        if prune && wanted.is_empty() {
+            return Err(Failure::Usage(format!(
+                "the file has no keys, so --prune would delete all of {to}; `quorate delete --recursive` does that"
+            )));
+        }
+        if wanted.is_empty() {
+            note("the file has no keys");
+        }
+        let now = Subtree::read(&to, None, client).await?;
+        let mut changes = Changes::between(&now, wanted);
+        changes.0.retain(|change| prune || change.after.is_some());
+        if prune {
+            provenance.announce();
+        }
+        let undone = changes.0.iter().filter_map(|change| change.before.as_ref());
+        let undone =
+            undone.filter(|it| it.owner.is_none() || include_leased).map(|it| (&it.kv.key, it.kv.modified_unix_ms));
+        let newer = undone
+            .filter(|(_, at_ms)| provenance.last_write_ms.is_some_and(|file_ms| *at_ms - FILE_TIME_STEP_MS > file_ms));
+        described(newer).inspect(|keys| note(&format!("this cluster is newer than the file in {keys}")));
+        Ok((changes, now))
+    }
 }
 
 /// The time of a pipe or a folder says nothing about its content.

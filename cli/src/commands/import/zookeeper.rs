@@ -13,6 +13,7 @@
 mod connect_string;
 mod copy;
 mod gaps;
+mod quotas;
 mod source;
 mod tree;
 mod walk;
@@ -141,9 +142,11 @@ async fn import<'a>(
     described(plan.undone_keys()).inspect(|keys| note(&format!("the import deletes {keys}")));
     directory.check_sizes(&tree)?;
     let bytes_max = target.settings.get("zookeeper-request-bytes-max").and_then(|bytes| bytes.parse().ok());
-    let gaps = gaps::find(source, &tree, bytes_max.unwrap_or(REQUEST_BYTES_MAX)).await?;
+    let mut gaps = gaps::find(source, &tree, bytes_max.unwrap_or(REQUEST_BYTES_MAX)).await?;
+    let rules = quotas::read(source, &tree).await?;
     let midway = |failure| args.target.failed_midway(failure);
     let counts = directory.copy(source, &mut tree, &mut plan).await.map_err(midway)?;
+    gaps.extend(source.stay_alive(quotas::set(rules, args.target.dry_run, client)).await);
     if !args.target.dry_run
         && let Some((count, example)) = tree.changes(source).await.map_err(midway)?
     {

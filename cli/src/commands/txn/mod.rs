@@ -68,7 +68,12 @@ pub async fn run(args: TxnArgs, client: &Client, output: Output) -> Result<(), F
     let text = read(&args.file)?;
     let script = language::parse(&text).map_err(|error| Failure::Usage(error.to_string()))?;
     let transaction = transaction(&script, client, args.file == "-")?;
-    let answer = fences.into_iter().fold(client.txn(transaction), TxnCall::fence).note(args.note.text()).await?;
+    let answer = fences
+        .into_iter()
+        .fold(client.txn(transaction), TxnCall::fence)
+        .note(args.note.text())
+        .override_rules(args.note.overrides)
+        .await?;
     let printed = if output.is_json() { output.json(&json_of(&answer)) } else { print(&answer, output) };
     printed?;
     if answer.succeeded {

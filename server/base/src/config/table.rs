@@ -60,6 +60,7 @@ pub const NOT_SETTINGS: &[&str] = &[
     "token",
     "token-file",
     "cache-dir",
+    "reader",
     "bin",
     "timeout",
     "output",

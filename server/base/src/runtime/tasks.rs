@@ -142,6 +142,8 @@ table! {
     NewSession,     "q-new-session",  Logged;
     /// Releases or deletes the keys of ended sessions while this member leads.
     EndedSessions,  "q-holds",        EndsMember;
+    /// Follows the rollouts and their leases, for the readers at this member.
+    Rollouts,       "q-rollouts",     Logged;
     /// Answers DNS queries over UDP.
     DnsUdp,         "q-dns-udp",      EndsMember;
     /// Starts and ends the leader's jobs.

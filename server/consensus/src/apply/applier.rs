@@ -66,6 +66,8 @@ pub struct AppliedMark {
     pub state_version: u32,
     /// The state of access control.
     pub auth: AuthStatus,
+    /// The number of changes of rules and rollouts.
+    pub rules_revision: u64,
 }
 
 pub enum ApplyJob {

@@ -252,6 +252,7 @@ fn mark_of<S: Store>(machine: &Machine<S>) -> AppliedMark {
         stamp_ms: machine.stamp_ms(),
         state_version: machine.state_version(),
         auth: machine.auth(),
+        rules_revision: machine.rules_revision(),
     }
 }
 

@@ -10,6 +10,7 @@ use quorate_base::error::{ConsensusError, Happened};
 use quorate_state::codec::{decode_envelope, encode_envelope};
 use quorate_state::command::{Command, Envelope, Put, TxnOp};
 use quorate_state::nodes::Step;
+use quorate_state::rules::RuleChange;
 use quorate_state::versions;
 
 use crate::shares::Party;
@@ -80,7 +81,7 @@ impl EncodedCommand {
 }
 
 /// Whether a command may make the store larger. When disk space is short, only the other commands are accepted. Changes
-/// of accounts are small, and an administrator must always be able to take rights away. So is a claimed lease, without
+/// of accounts and rules are small, and an administrator must always be able to take rights away. So is a claimed lease, without
 /// which its client could neither read nor delete.
 fn grows(command: &Command) -> bool {
     match command {
@@ -88,6 +89,7 @@ fn grows(command: &Command) -> bool {
         Command::Edit(edits) => edits.iter().any(|edit| edit.value.is_some()),
         Command::Nodes(nodes) => nodes.steps.iter().any(step_grows),
         Command::Txn(txn) => txn.then.iter().chain(&txn.otherwise).any(op_grows),
+        Command::Rules { change, .. } => matches!(change, RuleChange::Offer(_) | RuleChange::Finish(_)),
         Command::Delete(_)
         | Command::LeaseRevoke { .. }
         | Command::LeaseClaim(_)

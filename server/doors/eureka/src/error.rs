@@ -102,9 +102,9 @@ impl From<RequestError> for EurekaError {
             RequestError::Rejected(Rejection::Access(_)) => {
                 Self::new(StatusCode::FORBIDDEN, Code::PermissionDenied, text)
             }
+            RequestError::Rejected(Rejection::Rule(_)) | RequestError::Invalid(_) => Self::invalid(text),
             RequestError::Rejected(_) => Self { code: Code::FailedPrecondition, ..Self::unavailable(text) },
             RequestError::Unreadable(_) => Self::unavailable(text),
-            RequestError::Invalid(_) => Self::invalid(text),
             RequestError::TooLarge(_) => Self::too_large(text),
             RequestError::Limited(reached) => {
                 let header = Some(Box::new((header::RETRY_AFTER, reached.retry_after_ms.div_ceil(1_000).into())));

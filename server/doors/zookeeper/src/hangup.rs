@@ -9,6 +9,7 @@ use std::io;
 use quorate_base::error::{ConsensusError, LimitReached, RequestError};
 use quorate_member::{Call, NodeWatchEnd};
 use quorate_state::outcome::Rejection;
+use quorate_state::rules::Cause;
 use quorate_zookeeper_wire::{BadLength, ErrorCode};
 use tonic::Code;
 
@@ -51,6 +52,13 @@ pub(crate) fn refuse(call: &Call, error: RequestError) -> Result<ErrorCode, Hang
         | RequestError::Consensus(ConsensusError::TooLarge { .. })
         | RequestError::Invalid(_)
         | RequestError::TooLarge(_) => (Code::InvalidArgument, Some(ErrorCode::BadArguments)),
+        RequestError::Rejected(Rejection::Rule(breach)) => match breach.cause {
+            Cause::Freeze => (Code::InvalidArgument, Some(ErrorCode::NoAuth)),
+            Cause::Schema | Cause::ValueBytes => (Code::InvalidArgument, Some(ErrorCode::BadArguments)),
+            _ => (Code::InvalidArgument, Some(ErrorCode::QuotaExceeded)),
+        },
+        // The later writes of the session have their outcome, so this one cannot be repeated in its place.
+        RequestError::Rejected(Rejection::Unchecked) => (Code::Aborted, Some(ErrorCode::RuntimeInconsistency)),
         // The session has ended, or another connection has it.
         RequestError::Rejected(_) => (Code::Aborted, None),
         RequestError::Consensus(_) | RequestError::Unreadable(_) => (Code::Unavailable, None),

@@ -7,6 +7,8 @@
 //! | `write`, `read`, `answer`, `watches`, `changes` | uses keys |
 //! | `run`, `nodes` | serves a session whose writes, reads and events keep their order |
 //! | `rights`, `login` | checks rights, renews leases, and logs users in |
+//! | `rules`, `schemas` | sets rules, and checks values against their schemas |
+//! | `reader`, `readers` | serves a program that reads configuration, and lists all such programs |
 //! | `load` | measures who causes load |
 //! | `operator` | changes members, saves snapshots, and reloads settings |
 //!
@@ -26,10 +28,14 @@ pub(crate) mod needs;
 pub(crate) mod nodes;
 pub(crate) mod operator;
 pub(crate) mod read;
+pub(crate) mod reader;
+mod readers;
 pub(crate) mod request_ids;
 mod rights;
+pub(crate) mod rules;
 pub(crate) mod run;
 pub(crate) mod scan;
+pub(crate) mod schemas;
 pub(crate) mod trusted;
 pub(crate) mod watches;
 pub(crate) mod write;
@@ -145,6 +151,12 @@ impl Call {
     #[must_use]
     pub fn with_note(self, note: String) -> Self {
         if note.is_empty() { self } else { Self { author: Some(Arc::new(Author { note, ..self.author() })), ..self } }
+    }
+
+    /// The same call, whose writes pass the rules of subtrees. They then need the right to change the cluster.
+    #[must_use]
+    pub fn overriding_rules(self) -> Self {
+        Self { author: Some(Arc::new(Author { overrides: true, ..self.author() })), ..self }
     }
 
     fn author(&self) -> Author {

@@ -240,17 +240,23 @@ impl Call {
         let _step = self.step("read from the store");
         let done = match weight {
             Weight::Light => read(),
-            Weight::Heavy => {
-                let (answer, mut answered) = oneshot::channel();
-                if let Err(error) = self.in_turn(Box::new(move || drop(answer.send(read())))).await
-                    && error.is_panic()
-                {
-                    std::panic::resume_unwind(error.into_panic());
-                }
-                answered.try_recv().map_err(|_| ConsensusError::ShuttingDown { happened: Happened::No })?
-            }
+            Weight::Heavy => self.compute(read).await?,
         };
         Ok(done?)
+    }
+
+    /// Does long work on a blocking thread.
+    pub(super) async fn compute<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, RequestError> {
+        let (answer, mut answered) = oneshot::channel();
+        if let Err(error) = self.in_turn(Box::new(move || drop(answer.send(work())))).await
+            && error.is_panic()
+        {
+            std::panic::resume_unwind(error.into_panic());
+        }
+        Ok(answered.try_recv().map_err(|_| ConsensusError::ShuttingDown { happened: Happened::No })?)
     }
 
     /// Runs a long read on a blocking thread, as soon as the party of this call may have one. It is not generic,

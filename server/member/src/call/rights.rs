@@ -102,7 +102,7 @@ impl Call {
         }
         let command = Command::Refused(Fingerprint::of(&envelope.command));
         let stand_in = Envelope::new(envelope.request, envelope.principal.clone(), command);
-        match self.send_to_leader(stand_in).await {
+        match self.send_to_leader(self.encode(&stand_in)).await {
             Ok(_) => Ok(()),
             Err(RequestError::Rejected(Rejection::Access(AccessError::Denied(_)))) => Err(refused.into()),
             Err(error) => Err(error),

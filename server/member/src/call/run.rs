@@ -130,9 +130,9 @@ impl Run {
         }
         check_sizes(&envelope.command, &call.member.limits)?;
         let pending = call.begin_write(&envelope.command)?;
-        // Boxed, so that the futures of writes without access control do not grow.
-        if call.member.has_access_control()
-            && let Err(error) = Box::pin(authorise(&call, &mut envelope)).await
+        // Boxed, so that the futures of writes without access control and schemas do not grow.
+        if (call.member.has_access_control() || call.may_meet_schemas(&envelope))
+            && let Err(error) = Box::pin(check(&call, &mut envelope)).await
         {
             if let RequestError::Consensus(failure) = &error {
                 self.failure = Some(failure.clone());
@@ -210,11 +210,12 @@ impl Run {
     }
 }
 
-/// Refuses a write without the right before it takes room in the log. Gives it the present principal of its user.
-async fn authorise(call: &Call, envelope: &mut Envelope) -> Result<(), RequestError> {
+/// Refuses a write without the right before it takes room in the log. Gives it the present principal of its user, and
+/// the verdict of the schemas.
+async fn check(call: &Call, envelope: &mut Envelope) -> Result<(), RequestError> {
     call.authorise(envelope, Attempt::First).await?;
     envelope.principal = call.clone().with_current_rights().await?.who;
-    Ok(())
+    if call.may_meet_schemas(envelope) { call.add_verdict(envelope).await } else { Ok(()) }
 }
 
 /// Returns whether any write had another sender.

@@ -34,7 +34,11 @@ impl Call {
         let MemberFields { consensus, hub, tasks, wake_batchers, .. } = &**self.member;
         let history = Arc::new(ConsensusHistory { consensus: Arc::clone(consensus), who: self.who.clone() });
         let session = WatchSession::new(Arc::clone(hub), history, on_contact_loss, tasks.clone());
-        session.until(self.end_of_credentials()).woken_by(wake_batchers.here(tasks))
+        let client = self.meter().and_then(|meter| {
+            let api = if meter.path().starts_with("/etcdserverpb.") { "etcd" } else { "native" };
+            Some((meter.address()?.ip().to_canonical(), api)).filter(|_| meter.path().ends_with(".Watch/Watch"))
+        });
+        session.until(self.end_of_credentials()).woken_by(wake_batchers.here(tasks), client)
     }
 }
 

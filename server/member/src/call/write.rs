@@ -15,9 +15,12 @@ use quorate_base::runtime::{chance, due};
 use quorate_consensus::leader_call::EncodedCommand;
 use quorate_proto::v1::Header;
 use quorate_proto::{Key, LeaseId};
+use quorate_state::codec::decode_envelope;
 use quorate_state::command::{Command, Envelope, Principal, Put, RequestId, Txn, TxnOp};
+use quorate_state::key::KeyEdit;
 use quorate_state::nodes::{LONG_STEPS_MAX, Step};
 use quorate_state::outcome::{AccessError, Done, Outcome, Rejection};
+use quorate_state::rules::RuleChange;
 use quorate_state::versions;
 use tokio::time::Instant;
 
@@ -174,7 +177,26 @@ impl Call {
     ) -> Result<Written, RequestError> {
         let envelope = self.envelope(request, command);
         self.authorise(&envelope, attempt).await?;
-        self.send_to_leader(envelope).await
+        self.send_checked(envelope).await
+    }
+
+    /// Sends a write with the verdict of the schemas, and again if one of them has changed meanwhile.
+    async fn send_checked(&self, mut envelope: Envelope) -> Result<Written, RequestError> {
+        loop {
+            if self.may_meet_schemas(&envelope) {
+                // Boxed, so that the futures of writes without schemas do not grow.
+                Box::pin(self.add_verdict(&mut envelope)).await?;
+            }
+            let command = self.encode(&envelope);
+            let sent = command.envelope.clone();
+            drop(envelope);
+            let written = self.send_to_leader(command).await;
+            if !matches!(written, Err(RequestError::Rejected(Rejection::Unchecked))) {
+                return written;
+            }
+            envelope = decode_envelope(&sent).map_err(|_| Rejection::Unchecked)?;
+            Box::pin(self.barrier()).await?;
+        }
     }
 
     /// Before state version 8, an address is left out. A note is never dropped, so its write is refused then.
@@ -182,14 +204,13 @@ impl Call {
         let author = self.author();
         let is_in_force = || self.member.consensus.applied_now().state_version >= versions::AUTHORS;
         let is_sent = !author.note.is_empty() || (author.who != Principal::Cluster && is_in_force());
-        Envelope { request, principal: self.who.clone(), author: is_sent.then_some(author), command }
+        Envelope { request, principal: self.who.clone(), author: is_sent.then_some(author), verdict: None, command }
     }
 
-    pub(super) async fn send_to_leader(&self, envelope: Envelope) -> Result<Written, RequestError> {
+    pub(super) async fn send_to_leader(&self, command: EncodedCommand) -> Result<Written, RequestError> {
         let member = &self.member;
         let (step, _measured) = self.measure_write();
-        let command = EncodedCommand { may_wait: self.may_wait, is_vital: self.is_vital, ..self.encode(&envelope) };
-        drop(envelope);
+        let command = EncodedCommand { may_wait: self.may_wait, is_vital: self.is_vital, ..command };
         let submitted = std::pin::pin!(member.consensus.submit_encoded(command, self.deadline));
         let submitted = member.answer_of(submitted).await;
         let submitted = submitted.inspect_err(|_| member.tasks.metrics.writes_failed.inc())?;
@@ -270,10 +291,15 @@ pub(super) fn check_sizes(command: &Command, limits: &Limits) -> Result<(), Requ
     match command {
         Command::Put(put) => check_value(put, limits),
         Command::Txn(txn) => check_txn(txn, limits),
-        Command::Edit(edits) => edits.iter().try_for_each(|edit| check_bytes(&edit.key, edit.value.as_ref(), limits)),
+        Command::Edit(edits) => check_edits(edits, limits),
+        Command::Rules { change: RuleChange::Offer(offer), .. } => check_edits(&offer.edits, limits),
         Command::Nodes(nodes) => check_steps(&nodes.steps, limits),
         _ => Ok(()),
     }
+}
+
+fn check_edits(edits: &[KeyEdit], limits: &Limits) -> Result<(), RequestError> {
+    edits.iter().try_for_each(|edit| check_bytes(&edit.key, edit.value.as_ref(), limits))
 }
 
 fn check_txn(txn: &Txn, limits: &Limits) -> Result<(), RequestError> {

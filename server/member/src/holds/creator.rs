@@ -10,6 +10,7 @@ use quorate_base::error::RequestError;
 use quorate_proto::LeaseId;
 use quorate_state::command::{Command, Owner, Principal, Txn, TxnOp};
 use quorate_state::outcome::{AccessError, Fault, Rejection};
+use quorate_state::rules::RuleChange;
 use quorate_state::view::ReadError;
 use serde::{Deserialize, Serialize};
 
@@ -57,6 +58,9 @@ pub(crate) fn may_use_sessions(
         Command::LeaseRevoke { leases: revoked, .. } => leases.extend(revoked.iter().copied()),
         Command::Put(put) => leases.extend(named_lease(put.owner)),
         Command::Edit(edits) => leases.extend(edits.iter().filter_map(|edit| named_lease(edit.lease))),
+        Command::Rules { change: RuleChange::Offer(offer), .. } => {
+            leases.extend(offer.edits.iter().filter_map(|edit| named_lease(edit.lease)));
+        }
         Command::Txn(txn) => add_leases(txn, &mut leases),
         _ => {}
     }

@@ -31,8 +31,10 @@ use quorate_proto::{MemberId, Revision};
 use crate::access::Meters;
 use crate::access::authenticator::Authenticator;
 use crate::call::request_ids::RequestIds;
+use crate::call::schemas::RuleCache;
 use crate::locks::FollowedQueues;
 use crate::port::seats::Seats;
+use crate::readers::Readers;
 use crate::watch::Hub;
 use crate::watch::wake_batcher::WakeBatchers;
 use crate::{KnownMethod, Method};
@@ -68,6 +70,8 @@ pub struct MemberFields {
     extension: OnceLock<Box<dyn MemberExtension>>,
     pub(crate) node_readers: node_readers::InstanceReadAsNode,
     pub(crate) request_ids: RequestIds,
+    pub(crate) rule_cache: RuleCache,
+    pub(crate) readers: Readers,
     /// The newest revision in any response of this member. A follower may still have to apply it.
     pub(crate) newest_answered: AtomicI64,
     pub(crate) wake_batchers: WakeBatchers,

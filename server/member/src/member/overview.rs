@@ -11,6 +11,7 @@ use futures::future::join_all;
 use prost::Message as _;
 use quorate_base::error::RequestError;
 use quorate_base::telemetry::metrics::latencies;
+use quorate_proto::peer::ReadersQuestion;
 use quorate_proto::{MemberId, v1};
 
 use crate::{Call, Member, MemberRecord, Needs};
@@ -38,6 +39,8 @@ impl Member {
             Box::pin(async move {
                 if question.is_empty() {
                     Some(member?.report().encode_to_vec().into())
+                } else if let Ok(ReadersQuestion { path: Some(path) }) = ReadersQuestion::decode(question.clone()) {
+                    member?.report_readers(path).await
                 } else {
                     member?.report_load(question).await
                 }

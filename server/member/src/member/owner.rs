@@ -22,9 +22,11 @@ use crate::access::Meters;
 use crate::access::authenticator::Authenticator;
 use crate::access::sessions::SessionKey;
 use crate::call::request_ids::RequestIds;
+use crate::call::schemas::RuleCache;
 use crate::leader::compactor;
 use crate::locks::FollowedQueues;
 use crate::port::seats::Seats;
+use crate::readers::Readers;
 use crate::watch::Hub;
 use crate::watch::wake_batcher::WakeBatchers;
 use crate::{Call, Connection, HistoryGuard, Identity, MemberExtension, Reloaded, TrustToken, holds};
@@ -63,6 +65,8 @@ impl MemberOwner {
             extension: OnceLock::new(),
             node_readers: InstanceReadAsNode::default(),
             request_ids: RequestIds::default(),
+            rule_cache: RuleCache::default(),
+            readers: Readers::default(),
             newest_answered: AtomicI64::new(Revision::ZERO.get()),
             wake_batchers: WakeBatchers::default(),
             closing: latest::Sender::new(false),

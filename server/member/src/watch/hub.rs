@@ -142,6 +142,18 @@ impl Hub {
         })
     }
 
+    /// The live watches of clients that have one of the wanted spans.
+    pub(crate) fn watchers_of(&self, is_wanted: impl Fn(&Span) -> bool) -> Vec<quorate_proto::v1::Watcher> {
+        let (newest, watchers) = (self.revision().get(), self.state.lock().index.of_clients());
+        let wanted = watchers.iter().filter(|watcher| watcher.interest().scope.spans().iter().any(&is_wanted));
+        let listed = wanted.filter_map(|watcher| {
+            let (address, api) = watcher.client()?;
+            let revision = watcher.queue().pending.front().map_or(newest, |first| first.revision.get() - 1);
+            Some(quorate_proto::v1::Watcher { address: address.to_string(), api: api.to_owned(), revision })
+        });
+        listed.collect()
+    }
+
     /// Creates a watch. It gets changes after [`Hub::join`].
     pub(super) fn open(&self, tag: u64, interest: Interest, mailbox: &Arc<Mailbox>, is_internal: bool) -> Arc<Watcher> {
         self.count(is_internal).fetch_add(1, Ordering::Relaxed);

@@ -126,13 +126,17 @@ impl WatchSession {
         }
     }
 
-    /// Wakes the session from within its runtime.
+    /// Wakes the session from within its runtime. `client` has its address and its API.
     ///
     /// # Panics If the session has watches.
     #[must_use]
-    pub(crate) fn woken_by(mut self, wake_batcher: Arc<WakeBatcher>) -> Self {
+    pub(crate) fn woken_by(
+        mut self,
+        wake_batcher: Arc<WakeBatcher>,
+        client: Option<(std::net::IpAddr, &'static str)>,
+    ) -> Self {
         assert!(self.watches.is_empty(), "watches know the mailbox that they were created with");
-        self.mailbox = Arc::new(Mailbox::woken_by(Some(wake_batcher)));
+        self.mailbox = Arc::new(Mailbox::woken_by(Some(wake_batcher), client));
         self
     }
 

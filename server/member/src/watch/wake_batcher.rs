@@ -128,7 +128,7 @@ mod tests {
     #[tokio::test]
     async fn a_session_is_woken_each_time_its_empty_mailbox_fills() {
         let (tasks, wake_batchers) = (Tasks::default(), WakeBatchers::default());
-        let mailbox = Arc::new(Mailbox::woken_by(Some(wake_batchers.here(&tasks))));
+        let mailbox = Arc::new(Mailbox::woken_by(Some(wake_batchers.here(&tasks)), None));
         assert!(Arc::ptr_eq(&wake_batchers.here(&tasks), &wake_batchers.here(&tasks)), "one for each runtime");
         for round in 0..3 {
             let other = Arc::clone(&mailbox);

@@ -6,6 +6,7 @@
 //! - The watch is in its mailbox at most once.
 
 use std::collections::VecDeque;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::task::Waker;
 
@@ -64,7 +65,11 @@ impl Watcher {
         &self.interest
     }
 
-    /// Locks the queue. Only the hub calls this, while it holds its own lock, so the lock order is fixed.
+    pub fn client(&self) -> Option<(IpAddr, &'static str)> {
+        self.mailbox.client
+    }
+
+    /// Locks the queue. Only the hub calls this, and never takes its own lock afterwards.
     pub fn queue(&self) -> parking_lot::MutexGuard<'_, PendingChanges> {
         self.queue.lock()
     }
@@ -139,11 +144,13 @@ pub struct Mailbox {
     tags: Mutex<VecDeque<u64>>,
     wake_batcher: Option<Arc<WakeBatcher>>,
     session: AtomicWaker,
+    /// The address of the session's client, and the name of its API.
+    client: Option<(IpAddr, &'static str)>,
 }
 
 impl Mailbox {
-    pub fn woken_by(wake_batcher: Option<Arc<WakeBatcher>>) -> Self {
-        Self { wake_batcher, ..Self::default() }
+    pub fn woken_by(wake_batcher: Option<Arc<WakeBatcher>>, client: Option<(IpAddr, &'static str)>) -> Self {
+        Self { wake_batcher, client, ..Self::default() }
     }
 
     /// Adds a watch at the end.

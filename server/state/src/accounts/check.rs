@@ -16,7 +16,8 @@
 //! | creation of a node | also read on the parent and all below it, unless it is the root or on the way to a grant |
 //! | import of a node | the role `root` |
 //! | compaction | [`Right::Compact`], which [`Right::Cluster`] includes |
-//! | scrub | [`Right::Cluster`] |
+//! | scrub, changes of rules, and any command that overrides them | [`Right::Cluster`] |
+//! | a rollout | read and write on its subtree, and write on all keys of its lease |
 //! | changes of accounts | the role `root`, but users who have a password may replace it |
 //!
 //! Invariants:
@@ -32,12 +33,13 @@ use quorate_proto::{Key, LeaseId, Path};
 use super::rights::{Reach, Rights};
 use super::{Access, AccountChange, Right};
 use crate::codec::keys;
-use crate::command::{Command, CopyTree, Delete, Expect, LeaseEnd, Owner, Principal, Put, Span, Txn, TxnOp};
+use crate::command::{Command, CopyTree, Delete, Envelope, Expect, LeaseEnd, Owner, Principal, Put, Span, Txn, TxnOp};
 use crate::draft::{Draft, Stop};
 use crate::flaw::Flaw;
 use crate::key::KeyEdit;
 use crate::nodes::{self, Create, LeaseClaim, Step};
 use crate::outcome::AccessError;
+use crate::rules::{self, RuleChange};
 use crate::store::{Cursor, KeyRange, Read};
 use crate::{history, holds, scan, versions};
 
@@ -51,13 +53,17 @@ pub(crate) struct Check<'c, R> {
 
 impl<S: Read> Draft<'_, S> {
     /// Refuses a command if its sender lacks a right. While access control is disabled, all commands are allowed.
-    pub(crate) fn authorise(&self, who: &Principal, command: &Command) -> Result<(), Stop> {
+    pub(crate) fn authorise(&self, Envelope { principal: who, author, command, .. }: &Envelope) -> Result<(), Stop> {
         if !self.head.auth.enabled || Flaw::ChecksRightsEarly.is_planted() {
             return Ok(());
         }
         let mut rights = self.accounts.rights(who, self.head.stamp_ms)?.at_version(self.head.state_version);
         rights.own_password |= self.head.state_version < versions::FIRST_PASSWORD_BY_ROOT;
-        Check { store: Some(&self.store), who, rights: &rights }.command(command)
+        let check = Check { store: Some(&self.store), who, rights: &rights };
+        if author.as_ref().is_some_and(|author| author.overrides) {
+            check.right(&Right::Cluster)?;
+        }
+        check.command(command)
     }
 }
 
@@ -94,8 +100,17 @@ impl<R: Read> Check<'_, R> {
             Command::Compact { .. } if self.rights.state_version >= versions::COMPACT_RIGHT => {
                 self.right(&Right::Compact)
             }
-            Command::Compact { .. } | Command::Scrub => self.right(&Right::Cluster),
+            Command::Rules { path, change: RuleChange::Offer(offer) } => {
+                self.rollout(path, offer.lease).and_then(|()| self.edits(&offer.edits))
+            }
+            Command::Rules { path, change: RuleChange::Finish(lease) } => self.rollout(path, *lease),
+            Command::Compact { .. } | Command::Scrub | Command::Rules { .. } => self.right(&Right::Cluster),
         }
+    }
+
+    fn rollout(&self, path: &Key, lease: LeaseId) -> Result<(), Stop> {
+        self.keys(Access::ReadWrite, &rules::span_of(path.as_bytes()))?;
+        self.lease(lease, Access::Write)
     }
 
     fn is_user(&self, wanted: &str) -> bool {

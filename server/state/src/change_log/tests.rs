@@ -23,7 +23,8 @@ fn with_authors(mut history: History, raised_at: usize) -> History {
             }
             number += 1;
             let address = [None, Some([number; 4].into()), Some([number; 16].into())][usize::from(number % 3)];
-            let author = Author { who: envelope.principal.clone(), address, note: format!("note {number}") };
+            let author =
+                Author { who: envelope.principal.clone(), address, note: format!("note {number}"), overrides: false };
             envelope.author = (!number.is_multiple_of(4)).then_some(author);
             batch.commands.push(envelope);
         }

@@ -25,7 +25,7 @@ impl Writer {
             Some(IpAddr::V4(address)) => self.bytes(&address.octets()),
             Some(IpAddr::V6(address)) => self.bytes(&address.octets()),
         };
-        self.bytes(author.note.as_bytes())
+        self.bytes(author.note.as_bytes()).boolean(author.overrides)
     }
 }
 
@@ -35,7 +35,7 @@ pub(super) fn read_author(reader: &mut Reader<'_>) -> Result<Author, DecodeError
     if address.is_none() && !octets.is_empty() {
         return Err(DecodeError::Invalid("an address"));
     }
-    Ok(Author { who, address, note: reader.string()? })
+    Ok(Author { who, address, note: reader.string()?, overrides: reader.boolean()? })
 }
 
 /// The author of the revision at `position` in a record with these authors.
@@ -61,8 +61,8 @@ mod tests {
 
     #[test]
     fn golden_authors() {
-        let author = Author { who: Principal::Nobody, address: Some([10, 0, 0, 7].into()), note: "n".to_owned() };
-        let bytes = [0, 0, 4, 10, 0, 0, 7, 1, b'n'];
+        let author = Author { address: Some([10, 0, 0, 7].into()), note: "n".to_owned(), ..Author::default() };
+        let bytes = [0, 0, 4, 10, 0, 0, 7, 1, b'n', 0];
         let envelope =
             Envelope { author: Some(author.clone()), ..Envelope::new(None, Principal::Cluster, Command::Scrub) };
         let encoded = encode_envelope(&envelope);
@@ -71,7 +71,7 @@ mod tests {
 
         let authors = Writer::of_authors(5, 1).author(&author).finish();
         let record = ChangeRecord { authors, revisions: vec![vec![], vec![]], requests: vec![] };
-        assert_eq!(record.encode(), [&[2, 11, 10, 1][..], &bytes, &[2, 0, 0, 0]].concat());
+        assert_eq!(record.encode(), [&[2, 12, 10, 1][..], &bytes, &[2, 0, 0, 0]].concat());
         assert_eq!(ChangeRecord::decode(&record.encode()).unwrap(), record);
         let found = [0, 1].map(|position| authorship(&record.authors, position).unwrap());
         assert_eq!(found, [None, Some(Authorship { author, stamp_ms: 5 })]);

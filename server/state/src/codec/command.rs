@@ -15,6 +15,7 @@ use super::accounts::{read_api_token_id, read_change};
 use super::attributes::read_edit;
 use super::authors::read_author;
 use super::nodes::{read_lease_claim, read_nodes};
+use super::rules::{read_rule_change, read_verdict};
 use super::varint::{DecodeError, Reader, Writer};
 use crate::command::{
     Batch, Command, Compare, CopyTree, Delete, Envelope, Expect, Fingerprint, LeaseEnd, Owner, Principal, Put,
@@ -28,13 +29,16 @@ const DEPTH_MAX: usize = 32;
 
 pub fn encode_envelope(envelope: &Envelope) -> Bytes {
     let mut out = Writer::with_capacity(64);
-    out.flags(&[envelope.request.is_some(), envelope.author.is_some()]);
+    out.flags(&[envelope.request.is_some(), envelope.author.is_some(), envelope.verdict.is_some()]);
     if let Some(RequestId { client, sequence, lowest_unacknowledged, seen_index }) = envelope.request {
         out.fixed(client.get()).u64(sequence).u64(lowest_unacknowledged).u64(seen_index);
     }
     out.principal(&envelope.principal);
     if let Some(author) = &envelope.author {
         out.author(author);
+    }
+    if let Some(verdict) = &envelope.verdict {
+        out.verdict(verdict);
     }
     out.command(&envelope.command).finish().into()
 }
@@ -61,13 +65,14 @@ pub fn decode_batch(bytes: &Bytes) -> Result<Batch, DecodeError> {
 }
 
 fn read_envelope(mut reader: Reader<'_>) -> Result<Envelope, DecodeError> {
-    let [has_request, has_author] = read_flags(&mut reader)?;
+    let [has_request, has_author, has_verdict] = read_flags(&mut reader)?;
     let request = has_request.then(|| read_request_id(&mut reader)).transpose()?;
     let principal = read_principal(&mut reader)?;
     let author = has_author.then(|| read_author(&mut reader)).transpose()?;
+    let verdict = has_verdict.then(|| read_verdict(&mut reader).map(Box::new)).transpose()?;
     let command = read_command(&mut reader)?;
     reader.end()?;
-    Ok(Envelope { request, principal, author, command })
+    Ok(Envelope { request, principal, author, verdict, command })
 }
 
 fn read_request_id(reader: &mut Reader<'_>) -> Result<RequestId, DecodeError> {
@@ -125,6 +130,7 @@ impl Writer {
             Command::Nodes(nodes) => self.byte(14).nodes(nodes),
             Command::LeaseClaim(claim) => self.byte(15).lease_claim(claim),
             Command::Edit(edits) => self.byte(16).list(edits, Self::edit),
+            Command::Rules { path, change } => self.byte(17).bytes(path.as_bytes()).rule_change(change),
         }
     }
 
@@ -271,6 +277,7 @@ fn read_command(reader: &mut Reader<'_>) -> Result<Command, DecodeError> {
         14 => Command::Nodes(read_nodes(reader)?),
         15 => Command::LeaseClaim(read_lease_claim(reader)?),
         16 => Command::Edit(reader.list(read_edit)?),
+        17 => Command::Rules { path: reader.key()?, change: read_rule_change(reader)? },
         found => return Err(DecodeError::UnknownKind { what: "a command", found }),
     })
 }

@@ -11,6 +11,8 @@ use super::keys::{self, table};
 use super::{DecodeError, accounts, records};
 use crate::key::past::PastNode;
 use crate::nodes::records::NodeRecord;
+use crate::rules::kept::KeptRevision;
+use crate::rules::{Rollout, Rule, Usage};
 
 /// A stored key and its value, in one line.
 pub fn describe(key: &[u8], value: &[u8]) -> String {
@@ -57,6 +59,8 @@ fn readable_key(key: &[u8]) -> Result<String, DecodeError> {
         table::REMOVABLE => format!("x {}", text(rest)),
         table::PAST => keys::split_past(key).map(|(path, revision)| format!("p {} @{revision}", text(&path)))?,
         table::PAST_CHANGE => keys::split_past_change(key).map(|(at, path)| format!("q @{at} {}", text(path)))?,
+        table::RULE | table::USAGE | table::ROLLOUT => format!("{} {}", char::from(*first), text(rest)),
+        table::KEPT => keys::split_past(key).map(|(path, revision)| format!("y {} @{revision}", text(&path)))?,
         table::LEASE => format!("l {}", keys::split_lease(key)?),
         table::ATTACHED => {
             let user = rest.get(8..).ok_or(DecodeError::Truncated)?;
@@ -91,6 +95,10 @@ fn describe_value(key: &[u8], value: &[u8]) -> Result<String, DecodeError> {
         Some(&table::NODE) => format!("{:?}", NodeRecord::decode(value)?),
         Some(&table::PAST) => format!("{:?}", PastNode::decode(value)?),
         Some(&(table::ATTACHED | table::REMOVABLE | table::PAST_CHANGE)) if value.is_empty() => String::new(),
+        Some(&table::RULE) => format!("{:?}", Rule::decode(value)?),
+        Some(&table::USAGE) => format!("{:?}", Usage::decode(value)?),
+        Some(&table::KEPT) => format!("{:?}", KeptRevision::decode(value)?),
+        Some(&table::ROLLOUT) => format!("{:?}", Rollout::decode(value)?),
         Some(&table::USER) => format!("{:?}", accounts::read_user(value)?),
         Some(&table::ROLE) => format!("{:?}", accounts::read_role(value)?),
         Some(&table::API_TOKEN) => format!("{:?}", accounts::read_api_token(value)?),

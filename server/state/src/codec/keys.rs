@@ -45,6 +45,14 @@ pub(crate) mod table {
     pub(crate) const API_TOKEN: u8 = b't';
     /// The public keys of sessions, by the member that signs them.
     pub(crate) const SESSION_KEY: u8 = b'k';
+    /// The limits of each rule, by path.
+    pub(crate) const RULE: u8 = b'b';
+    /// The usage of each rule, by path.
+    pub(crate) const USAGE: u8 = b'f';
+    /// The revisions that rules keep, by the path of the rule and the revision.
+    pub(crate) const KEPT: u8 = b'y';
+    /// Running rollouts, by path.
+    pub(crate) const ROLLOUT: u8 = b'o';
 }
 
 pub(crate) const FORMAT: &[u8] = b"sformat";
@@ -52,6 +60,7 @@ pub(crate) const HEAD: &[u8] = b"shead";
 pub(crate) const MEMBERSHIP: &[u8] = b"smembership";
 pub(crate) const HOLDS_SINCE: &[u8] = b"sholds";
 pub(crate) const ATTRIBUTES_SINCE: &[u8] = b"sattributes";
+pub(crate) const RULES_REVISION: &[u8] = b"srules";
 pub(crate) const RESTORED_FROM: &[u8] = b"srestored-from";
 pub(crate) const RESTORED_TO: &[u8] = b"srestored-to";
 pub(crate) const RESTORED_ORIGIN: &[u8] = b"srestored-origin";
@@ -172,11 +181,20 @@ pub(crate) fn removable(path: &[u8]) -> Vec<u8> {
 }
 
 pub(crate) fn past(path: &[u8], revision: Revision) -> Vec<u8> {
-    let mut out = escaped(table::PAST, path, [0, 1], 8);
+    with_revision(table::PAST, path, revision)
+}
+
+pub(crate) fn kept(path: &[u8], revision: Revision) -> Vec<u8> {
+    with_revision(table::KEPT, path, revision)
+}
+
+fn with_revision(table: u8, path: &[u8], revision: Revision) -> Vec<u8> {
+    let mut out = escaped(table, path, [0, 1], 8);
     out.extend_from_slice(&revision.0.to_be_bytes());
     out
 }
 
+/// The path and the revision of a key of `p` or `y`.
 pub(crate) fn split_past(stored: &[u8]) -> Result<(Bytes, Revision), DecodeError> {
     split_history(stored).map(|(path, inverted)| (path, Revision(!inverted.0)))
 }
@@ -228,6 +246,18 @@ pub(crate) fn attached(lease: LeaseId, key: &[u8]) -> Vec<u8> {
     out.extend_from_slice(&lease_number(lease));
     out.extend_from_slice(key);
     out
+}
+
+pub(crate) fn rule(path: &[u8]) -> Vec<u8> {
+    with_prefix(table::RULE, path)
+}
+
+pub(crate) fn usage(path: &[u8]) -> Vec<u8> {
+    with_prefix(table::USAGE, path)
+}
+
+pub(crate) fn rollout(path: &[u8]) -> Vec<u8> {
+    with_prefix(table::ROLLOUT, path)
 }
 
 pub(crate) fn user(name: &str) -> Vec<u8> {
@@ -312,6 +342,8 @@ mod tests {
         assert_eq!(child(b"/a", b"b"), *b"e/a\0\x01b");
         assert_eq!(past(b"/a", Revision(2)), *b"p/a\0\x01\0\0\0\0\0\0\0\x02");
         assert_eq!(past_change(Revision(2), b"/a"), *b"q\0\0\0\0\0\0\0\x02/a");
+        assert_eq!(kept(b"/a", Revision(2)), *b"y/a\0\x01\0\0\0\0\0\0\0\x02");
+        assert_eq!([rule(b"/a"), usage(b"/a"), rollout(b"/a")], [b"b/a", b"f/a", b"o/a"]);
         assert_eq!(directory(b"/"), *b"d/");
         assert_eq!((node(b"/a"), removable(b"/a")), (b"n/a".to_vec(), b"x/a".to_vec()));
         assert_eq!(attached(LeaseId::new(1).unwrap(), b"k"), *b"a\x80\0\0\0\0\0\0\x01k");

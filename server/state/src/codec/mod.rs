@@ -13,6 +13,7 @@ pub(crate) mod keys;
 mod nodes;
 mod outcome;
 pub(crate) mod records;
+mod rules;
 pub(crate) mod varint;
 
 pub use command::{decode_batch, decode_envelope, encode_batch, encode_envelope};

@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::accounts::read_access_error;
 use super::nodes::{read_step_done, read_step_failure};
+use super::rules::read_breach;
 use super::varint::{DecodeError, Reader, Writer};
 use crate::outcome::{DeleteDone, Done, KeyValue, Meta, Outcome, PutDone, RangeDone, Rejection, TxnDone, TxnResult};
 
@@ -51,6 +52,7 @@ impl Writer {
             Done::Nodes(steps) => self.byte(13).list(steps, Self::step_done),
             Done::LeaseClaim { holder } => self.byte(14).u64(*holder),
             Done::Edit => self.byte(15),
+            Done::Rules(number) => self.byte(16).u64(*number),
         }
     }
 
@@ -107,6 +109,8 @@ impl Writer {
             Rejection::RequestOfOther => self.byte(0x8e),
             Rejection::Step { index, reason } => self.byte(0x8f).count(*index).step_failure(*reason),
             Rejection::LeaseClaimed { lease } => self.byte(0x90).some_lease(*lease),
+            Rejection::Rule(breach) => self.byte(0x91).breach(breach),
+            Rejection::Unchecked => self.byte(0x92),
         }
     }
 }
@@ -137,6 +141,7 @@ fn read_done(reader: &mut Reader<'_>, kind: u8) -> Result<Done, DecodeError> {
         13 => Done::Nodes(reader.list(read_step_done)?),
         14 => Done::LeaseClaim { holder: reader.u64()? },
         15 => Done::Edit,
+        16 => Done::Rules(reader.u64()?),
         found => return Err(DecodeError::UnknownKind { what: "an outcome", found }),
     })
 }
@@ -212,6 +217,8 @@ fn read_rejection(reader: &mut Reader<'_>, kind: u8) -> Result<Rejection, Decode
             reason: read_step_failure(reader)?,
         },
         0x90 => Rejection::LeaseClaimed { lease: reader.some_lease()? },
+        0x91 => Rejection::Rule(Box::new(read_breach(reader)?)),
+        0x92 => Rejection::Unchecked,
         found => return Err(DecodeError::UnknownKind { what: "a rejection", found }),
     })
 }

@@ -196,6 +196,7 @@ fn golden_batch() {
     };
     let principal = Principal::User { name: "u".into(), auth_revision: 4 };
     let first = Envelope {
+        verdict: None,
         request: Some(request),
         principal,
         author: None,

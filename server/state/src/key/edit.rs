@@ -7,7 +7,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_proto::Key;
@@ -18,7 +17,6 @@ use crate::draft::{Draft, OwnLease, Stop, check_expect};
 use crate::nodes::records;
 use crate::outcome::{Fault, Meta, Rejection};
 use crate::store::Read;
-use crate::view::View;
 use crate::{history, tree};
 
 /// A command has at most this many edits.
@@ -41,13 +39,6 @@ pub struct KeyEdit {
 impl fmt::Debug for KeyEdit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("KeyEdit").field("key", &self.key).field("attributes", &self.attributes).finish_non_exhaustive()
-    }
-}
-
-impl<R: Read> View<R> {
-    /// Decides edits as apply would, but checks neither rights nor the state version, and writes nothing.
-    pub fn try_edits(&self, edits: &[KeyEdit]) -> Result<Result<(), Rejection>, Fault> {
-        Stop::split(Draft::new(&self.read, self.head, Arc::default()).edit(edits))
     }
 }
 

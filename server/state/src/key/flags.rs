@@ -18,6 +18,8 @@ const BEFORE_FLAGS: &str = r#"{"hold":1,"flags":"#;
 const BEFORE_SESSION: &str = r#""holder":{"session":""#;
 const NEVER_HELD: &str = r#""lock_index":0}"#;
 const SESSION_ID_BYTES: usize = 36;
+/// Consul's clients give the key of a lock these flags.
+const LOCK_FLAGS: u64 = 0x2ddc_cbc0_58a5_0c18;
 
 pub(crate) struct StoredFlags {
     pub(super) flags: u64,
@@ -41,6 +43,11 @@ impl StoredFlags {
     /// The session that holds the key. It may have ended a moment ago.
     pub(super) fn holder(&self) -> Option<String> {
         session_id(self.rest.split_once(BEFORE_SESSION)?.1.as_bytes())
+    }
+
+    /// Whether the key serves as a lock, also while nobody holds it.
+    pub(crate) fn is_of_lock(&self) -> bool {
+        self.flags == LOCK_FLAGS || self.rest != NEVER_HELD
     }
 
     /// Whether the key is deleted when the session of its holder ends.

@@ -92,7 +92,7 @@ pub(crate) fn read<R: Read>(read: &R, key: &Key) -> Result<Option<(bool, NodeRec
     Ok(Some((bits.is_key, records)))
 }
 
-pub(super) fn node_record<R: Read>(read: &R, path: &[u8]) -> Result<Option<NodeRecord>, Fault> {
+pub(crate) fn node_record<R: Read>(read: &R, path: &[u8]) -> Result<Option<NodeRecord>, Fault> {
     Ok(read.get(&keys::node(path))?.map(|bytes| NodeRecord::decode(&bytes)).transpose()?)
 }
 

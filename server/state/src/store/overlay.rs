@@ -63,6 +63,10 @@ impl<'b, R: Read> Overlay<'b, R> {
         self.journal = Some(Vec::new());
     }
 
+    pub(crate) fn has_begun(&self) -> bool {
+        self.journal.is_some()
+    }
+
     pub(crate) fn commit(&mut self) {
         self.journal = None;
     }

@@ -63,8 +63,8 @@ struct CachedRecord {
 }
 
 fn is_small(key: &[u8]) -> bool {
-    use table::{ATTACHED, CHILD, CURRENT, DIRECTORY, LEASE, NODE};
-    matches!(key.first(), Some(&(CURRENT | DIRECTORY | CHILD | LEASE | ATTACHED | NODE)))
+    use table::{ATTACHED, CHILD, CURRENT, DIRECTORY, LEASE, NODE, USAGE};
+    matches!(key.first(), Some(&(CURRENT | DIRECTORY | CHILD | LEASE | ATTACHED | NODE | USAGE)))
 }
 
 fn is_version(key: &[u8]) -> bool {

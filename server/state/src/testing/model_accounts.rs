@@ -254,7 +254,7 @@ impl Accounts {
             Command::LeaseGrant { .. } | Command::Refused(_) | Command::LeaseClaim(LeaseClaim::Grant { .. }) => {}
             Command::LeaseClaim(claim) => needs.leases.extend([claim.lease()]),
             Command::LeaseRevoke { leases, .. } => needs.leases.extend(leases),
-            Command::Compact { .. } | Command::Scrub => {
+            Command::Compact { .. } | Command::Scrub | Command::Rules { .. } => {
                 allowed = rights.as_ref().is_none_or(|rights| rights.contains(&Right::Cluster));
             }
             Command::Accounts(AccountChange::UserPassword { name: changed, password: Some(_) }) => {

@@ -111,7 +111,7 @@ impl<'p> Work<'p> {
             Command::Scrub if self.state.version < 2 => return Err(Rejection::Invalid(String::new())),
             Command::Scrub => Done::Scrub,
             // The model ends at state version 6.
-            Command::Edit(_) => return invalid(),
+            Command::Edit(_) | Command::Rules { .. } => return invalid(),
             Command::Nodes(nodes) => {
                 let (is_root, may_write) = self.before.accounts.on_nodes(who, self.before.stamp_ms)?;
                 Done::Nodes(self.nodes(nodes, is_root, &may_write)?)

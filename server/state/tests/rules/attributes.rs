@@ -67,7 +67,8 @@ impl Keys {
 
     /// Each edit is also a test of the dry run.
     fn edit(&self, edits: Vec<KeyEdit>) -> Result<(), Rejection> {
-        let tried = self.view().try_edits(&edits).unwrap();
+        let tried =
+            self.view().try_edits(&edits, &Envelope::new(None, Principal::Nobody, Command::Edit(Vec::new()))).unwrap();
         assert_eq!(self.run(Command::Edit(edits)).map(drop), tried);
         tried
     }

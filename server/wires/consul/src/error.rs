@@ -175,6 +175,7 @@ impl From<Rejection> for ConsulError {
             Rejection::NotAPath { .. }
             | Rejection::DuplicateKey { .. }
             | Rejection::Overlap { .. }
+            | Rejection::Rule(_)
             | Rejection::Invalid(_) => Self::invalid(text),
             _ => Self::failed(text),
         }

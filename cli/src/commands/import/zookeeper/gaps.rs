@@ -41,7 +41,7 @@ pub async fn find(source: &mut Source, tree: &Tree, request_bytes_max: usize) ->
     Ok(gaps)
 }
 
-/// The quotas, and the nodes that clients have created in the server's own subtree.
+/// The nodes that clients have created in the server's own subtree.
 async fn reserved(source: &mut Source) -> Result<Vec<String>, Failure> {
     let (config, quota) = (format!("{RESERVED}/config"), format!("{RESERVED}/quota"));
     let mut gaps = Vec::new();
@@ -57,11 +57,9 @@ async fn reserved(source: &mut Source) -> Result<Vec<String>, Failure> {
             Err(failure) => return Err(failure),
         };
         names.retain(|name| parent != RESERVED || !["config", "quota"].contains(&name.as_str()));
-        if let Some(name) = names.iter().min() {
+        if let Some(name) = names.iter().min().filter(|_| parent != quota) {
             let (count, path) = (counted(names.len(), "subtree"), shown(&format!("{parent}/{name}")));
-            let advice =
-                if parent == quota { "Quorate has no quotas on nodes" } else { "Move them in ZooKeeper first" };
-            gaps.push(format!("left out {count} of {parent}, such as {path}. {advice}"));
+            gaps.push(format!("left out {count} of {parent}, such as {path}. Move them in ZooKeeper first"));
         }
     }
     Ok(gaps)

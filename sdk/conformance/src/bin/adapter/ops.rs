@@ -233,7 +233,8 @@ async fn apply(resource: &Resource, op: Op) -> Result<Value> {
         }
         (Resource::Configuration(configuration), Op::Value { .. }) => {
             let value = configuration.get();
-            return Ok(json!({"name": value.name, "size": value.size, "stale": configuration.stale().is_some()}));
+            let (stale, candidate) = (configuration.stale().is_some(), configuration.is_candidate());
+            return Ok(json!({"name": value.name, "size": value.size, "stale": stale, "candidate": candidate}));
         }
         (Resource::Job(work), Op::Finish { fail, .. }) => work.order(Order::Finish { fails: fail == Some(true) }),
         (Resource::Job(work), Op::Write { key, fenced, hide, .. }) => {
@@ -282,7 +283,8 @@ async fn open(client: &Client, op: Op) -> Result<Outcome> {
         Op::Once(request) => jobs::once(client, request),
         Op::Every(request) => jobs::every(client, request),
         Op::Lead(request) => jobs::lead(client, request),
-        Op::Config { path } => configuration(client.config::<Settings>(path).await?),
+        Op::Config { path, reader: Some(reader) } => configuration(client.named_config(path, &reader).await?),
+        Op::Config { path, reader: None } => configuration(client.config::<Settings>(path).await?),
         Op::Campaign { name, value, ttl_ms, wait_ms } => {
             let mut election = client.election(name);
             if let Some(ttl_ms) = ttl_ms {

@@ -33,7 +33,7 @@ pub enum Op {
     Watch(Watch),
     Cache { path: String },
     Snapshot { handle: u64, min_revision: Option<Decimal> },
-    Config { path: String },
+    Config { path: String, reader: Option<String> },
     Value { handle: u64 },
     Register(Register),
     Report { handle: u64, health: String },

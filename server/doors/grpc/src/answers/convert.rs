@@ -12,7 +12,13 @@ pub fn key_value(kv: KeyValue) -> v1::KeyValue {
 
 pub fn author(Authorship { author, stamp_ms }: Authorship) -> v1::Author {
     let address = author.address.map(|address| address.to_string()).unwrap_or_default();
-    let nobody = v1::Author { address, note: author.note, made_unix_ms: stamp_ms, ..Default::default() };
+    let nobody = v1::Author {
+        address,
+        note: author.note,
+        made_unix_ms: stamp_ms,
+        overrode_rules: author.overrides,
+        ..Default::default()
+    };
     match author.who {
         Principal::Nobody => nobody,
         Principal::User { name, .. } => v1::Author { user: name, ..nobody },

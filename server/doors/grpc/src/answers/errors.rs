@@ -109,6 +109,7 @@ fn with_action(detail: ErrorDetail) -> ErrorDetail {
         | Kind::Unauthenticated
         | Kind::PermissionDenied
         | Kind::AccountNotFound
+        | Kind::Rule
         | Kind::AccountExists => Action::FixRequest,
         Kind::LeaseNotFound | Kind::LockLost | Kind::InstanceNotFound => Action::Reacquire,
         Kind::LockBusy
@@ -228,6 +229,9 @@ impl From<Rejection> for Refusal {
             | Rejection::Overlap { .. }
             | Rejection::RequestIdReused
             | Rejection::Invalid(_) => (Code::InvalidArgument, Kind::InvalidArgument),
+            // After `FAILED_PRECONDITION`, a client that does not know this kind would read and write again, for ever.
+            Rejection::Rule(_) => (Code::InvalidArgument, Kind::Rule),
+            Rejection::Unchecked => (Code::Unavailable, Kind::MemberFailed),
             Rejection::Access(error) => for_access(error),
         };
         let happened = match rejection {

@@ -215,7 +215,9 @@ impl From<Rejection> for EtcdError {
             | Rejection::Overlap { .. }
             | Rejection::Step { .. }
             | Rejection::LeaseClaimed { .. }
+            | Rejection::Rule(_)
             | Rejection::Invalid(_) => Self::invalid(rejection),
+            Rejection::Unchecked => TOO_MANY_REQUESTS,
             Rejection::Access(error) => error.into(),
         }
     }

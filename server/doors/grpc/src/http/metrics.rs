@@ -150,7 +150,23 @@ async fn content(call: &Call) -> Vec<Reading> {
             ("quorate_leases", "Leases in the store.", count(view.counts().leases)),
         ])
     });
-    read.await.unwrap_or_default()
+    let rules = call.read(Freshness::LOCAL, Needs::Nothing, Weight::Heavy, |view| {
+        let (rules, mut fullest, mut refusals) = (view.rules()?.rules, 0, 0_u64);
+        for (path, rule) in &rules {
+            let usage = view.usage(path, &rule.limits)?;
+            for (used, limit) in [(usage.keys, rule.limits.keys), (usage.bytes, rule.limits.bytes)] {
+                fullest = fullest.max(used.saturating_mul(100).checked_div(count(limit)).unwrap_or(0));
+            }
+            refusals = refusals.saturating_add(usage.refusals);
+        }
+        // Anybody may read this page, so it names no path.
+        Ok(vec![
+            ("quorate_rules", "Rules of subtrees.", count(rules.len() as u64)),
+            ("quorate_rule_usage_percent", "The usage of the fullest quota of a rule.", fullest),
+            ("quorate_rule_refusals", "Changes that the present rules have refused, or warned of.", count(refusals)),
+        ])
+    });
+    [read.await.unwrap_or_default(), rules.await.unwrap_or_default()].concat()
 }
 
 fn resources(member: &Member, status: &MemberStatus) -> Vec<Reading> {

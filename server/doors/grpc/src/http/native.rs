@@ -114,6 +114,7 @@ fn bind(pattern: &'static str, mut path: &str) -> Option<Segments> {
         match part.trim_matches(['{', '}']) {
             // A key is a path, so it begins with a slash and does not end with one.
             "key*" => return Some(vec![("key", decoded(&format!("/{}", path.trim_matches('/'))))]),
+            "path*" => return Some(vec![("path", decoded(&format!("/{}", path.trim_matches('/'))))]),
             "name*" => return Some(vec![("name", decoded(path.trim_end_matches('/')))]),
             name if name != part && !segment.is_empty() => segments.push((name, decoded(segment))),
             _ if segment == part => {}

@@ -10,8 +10,9 @@ use quorate_proto::{Key, LeaseId, Revision, v1};
 use quorate_services::{InstanceName, ListedInstance, Registration, maintenance, reported};
 use quorate_state::command::{Command, LeaseEnd, Put, RequestId};
 use quorate_state::outcome::Meta;
+use quorate_state::rules::RuleChange;
 
-use super::{contenders, election, lease, lock, nodes, watch};
+use super::{config, contenders, election, lease, lock, nodes, watch};
 use crate::answers::errors::Refusal;
 use crate::requests::cursor::Cursor;
 use crate::requests::limits::PAGE_MAX;
@@ -24,8 +25,8 @@ fn requests_of_the_native_api() {
     let target = |input: &[u8]| {
         let Some((which, message)) = input.split_first() else { return false };
         let passed = match which {
-            0..=4 | 17 => write(&store, *which, message),
-            5..=7 => read(&store, *which, message),
+            0..=4 | 17..=19 => write(&store, *which, message),
+            5..=7 | 20 => read(&store, *which, message),
             8..=12 => contend(&store, &limits, *which, message),
             _ => discover(*which, message),
         };
@@ -62,6 +63,14 @@ fn write(store: &SmallStore, which: u8, message: &[u8]) -> Option<()> {
         17 => passed(message, |request: v1::ImportNodesRequest| {
             Ok((id(request.id.as_ref())?, nodes::importing(request)?))
         })?,
+        18 => passed(message, |request: v1::SetRuleRequest| {
+            let change = RuleChange::Set(Box::new(config::limits_change(request.limits.unwrap_or_default())?));
+            Ok((id(request.id.as_ref())?, Command::Rules { path: config::subtree(&request.path)?, change }))
+        })?,
+        19 => passed(message, |request: v1::OfferRequest| {
+            let (id, path) = (id(request.id.as_ref())?, config::subtree(&request.path)?);
+            Ok((id, Command::Rules { path, change: RuleChange::Offer(Box::new(config::offer_of(request)?)) }))
+        })?,
         _ => passed(message, |request: v1::RevokeRequest| {
             let leases = vec![validate::lease(request.lease_id)?];
             Ok((id(request.id.as_ref())?, Command::LeaseRevoke { leases, cause: LeaseEnd::Asked }))
@@ -81,6 +90,7 @@ fn read(store: &SmallStore, which: u8, message: &[u8]) -> Option<()> {
             Cursor::given(&request.cursor, &directory)
         })
         .map(drop)?,
+        20 => drop(passed(message, |request: v1::LogRequest| validate::logged_span(request.key, request.prefix))?),
         _ => drop(passed(message, watch::spec)?),
     }
     Some(())

@@ -23,7 +23,7 @@ use crate::requests::{validate, validate_txn};
 pub struct KvService;
 
 pub async fn put(call: Call, mut request: v1::PutRequest) -> Result<v1::PutResponse> {
-    let call = call.with_note(validate::note(&mut request.note)?);
+    let call = validate::authored(call, &mut request.note, request.override_rules)?;
     let id = validate::request_id(request.id.as_ref())?;
     let fence = validate::fence(request.fence.take())?;
     let put = validate::put(request)?;
@@ -37,7 +37,7 @@ pub async fn put(call: Call, mut request: v1::PutRequest) -> Result<v1::PutRespo
 }
 
 pub async fn delete(call: Call, mut request: v1::DeleteRequest) -> Result<v1::DeleteResponse> {
-    let call = call.with_note(validate::note(&mut request.note)?);
+    let call = validate::authored(call, &mut request.note, request.override_rules)?;
     let id = validate::request_id(request.id.as_ref())?;
     let fence = validate::fence(request.fence.take())?;
     let delete = validate::delete(request)?;
@@ -52,7 +52,7 @@ pub async fn delete(call: Call, mut request: v1::DeleteRequest) -> Result<v1::De
 
 /// A transaction that only reads also goes through the log. This makes it linearizable.
 pub async fn txn(call: Call, mut request: v1::TxnRequest) -> Result<v1::TxnResponse> {
-    let call = call.with_note(validate::note(&mut request.note)?);
+    let call = validate::authored(call, &mut request.note, request.override_rules)?;
     let id = validate::request_id(request.id.as_ref())?;
     if let Some(read) = request.read.filter(|read| read.min_revision != 0) {
         call.wait_until_fresh(Freshness { min_revision: read.min_revision, ..Freshness::LOCAL }).await?;
@@ -75,7 +75,7 @@ fn write_fenced(call: &Call, id: Option<RequestId>, fence: Fence, op: TxnOp) -> 
 }
 
 async fn copy(call: Call, mut request: v1::CopyRequest) -> Result<v1::CopyResponse> {
-    let call = call.with_note(validate::note(&mut request.note)?);
+    let call = validate::authored(call, &mut request.note, request.override_rules)?;
     let id = validate::request_id(request.id.as_ref())?;
     let command = validate::copy(request.from, request.to, request.keep_leases, false)?;
     let (header, copied, log_index) = copy_tree(&call, id, command).await?;
@@ -83,7 +83,7 @@ async fn copy(call: Call, mut request: v1::CopyRequest) -> Result<v1::CopyRespon
 }
 
 async fn move_tree(call: Call, mut request: v1::MoveRequest) -> Result<v1::MoveResponse> {
-    let call = call.with_note(validate::note(&mut request.note)?);
+    let call = validate::authored(call, &mut request.note, request.override_rules)?;
     let id = validate::request_id(request.id.as_ref())?;
     let command = validate::copy(request.from, request.to, request.keep_leases, true)?;
     let (header, moved, log_index) = copy_tree(&call, id, command).await?;

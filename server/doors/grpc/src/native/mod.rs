@@ -8,6 +8,7 @@ mod auth;
 mod batch;
 mod broken_streams;
 mod cluster;
+mod config;
 mod contenders;
 mod discovery;
 mod election;
@@ -69,6 +70,7 @@ pub fn routes(member: &Arc<Member>) -> Routes {
         .add_service(
             v1::election_server::ElectionServer::new(election::ElectionService).max_decoding_message_size(bytes_max),
         )
+        .add_service(v1::config_server::ConfigServer::new(config::ConfigService).max_decoding_message_size(bytes_max))
         .add_service(v1::cluster_server::ClusterServer::new(cluster::ClusterService))
         .add_service(v1::admin_server::AdminServer::new(admin::AdminService))
         .add_service(v1::auth_server::AuthServer::new(auth::AuthService))

@@ -10,7 +10,7 @@ use prost::Message as _;
 use quorate_member::{Call, Needs, StoreView, Weight};
 use quorate_proto::{Key, Path, Revision, v1};
 use quorate_state::change_log::LogQuery;
-use quorate_state::command::Span;
+use quorate_state::command::{RangeQuery, Span};
 use quorate_state::view::{Child, ListQuery, ReadError};
 
 use crate::answers::errors::{Refusal, Result};
@@ -30,7 +30,12 @@ pub async fn get(call: Call, request: v1::GetRequest) -> Result<v1::GetResponse>
     let key = Key::new(request.key)?;
     let at = validate::at_revision(request.revision)?;
     let read = call.read(request.read.into(), Needs::Keys(Span::Key(key.clone())), Weight::Light, move |view| {
-        Ok((view.get(&key, at)?, view.revision()))
+        let kept = || RangeQuery { revision: at, ..RangeQuery::all(Span::Key(key.clone())) };
+        let kv = match view.get(&key, at) {
+            Err(ReadError::Compacted { .. }) => view.kept_range(&kept())?.kvs.pop(),
+            kv => kv?,
+        };
+        Ok((kv, view.revision()))
     });
     let (kv, revision) = read.await?;
     call.count_read(kv.as_ref().map_or(0, sizes::of_key));

@@ -7,11 +7,11 @@
 use std::time::Duration;
 
 use prost::Message as _;
-use quorate_member::{Call, Freshness, Needs, StoreView, Weight};
+use quorate_member::{Call, Needs, StoreView, Weight};
 use quorate_proto::{Key, LeaseId, v1};
 use quorate_state::command::{Command, Owner, RangeQuery, Span};
 use quorate_state::key::{Attributes, EDITS_MAX, KeyEdit, KeyOwner};
-use quorate_state::outcome::Done;
+use quorate_state::outcome::{Done, RangeDone};
 use quorate_state::versions;
 use quorate_state::view::ReadError;
 
@@ -21,7 +21,7 @@ use crate::requests::limits::ANSWER_BYTES_MAX;
 use crate::requests::validate;
 
 /// A new cluster needs a moment to raise its state version.
-const VERSION_PATIENCE: Duration = Duration::from_millis(500);
+pub(super) const VERSION_PATIENCE: Duration = Duration::from_millis(500);
 
 pub async fn inspect(call: Call, request: v1::InspectRequest) -> Result<v1::InspectResponse> {
     // The end of the longest key is too long for a range.
@@ -47,7 +47,10 @@ pub async fn inspect(call: Call, request: v1::InspectRequest) -> Result<v1::Insp
 }
 
 fn page(view: &StoreView<'_>, query: &RangeQuery, shows_secrets: bool) -> Result<v1::InspectResponse, ReadError> {
-    let done = view.range(query)?;
+    let done = match view.range(query) {
+        Err(ReadError::Compacted { .. }) => return Ok(kept_page(view.kept_range(query)?)),
+        done => done?,
+    };
     let (mut page, mut bytes) = (v1::InspectResponse { more: done.more, ..Default::default() }, 0);
     let past = query.revision.filter(|at| *at < view.revision());
     for kv in done.kvs {
@@ -76,6 +79,16 @@ fn page(view: &StoreView<'_>, query: &RangeQuery, shows_secrets: bool) -> Result
     Ok(page)
 }
 
+/// Kept history has no attributes, and knows only leases as owners.
+fn kept_page(done: RangeDone) -> v1::InspectResponse {
+    let keys = done.kvs.into_iter().map(|kv| v1::InspectedKey {
+        owner: kv.meta.lease.map(|lease| owner(&KeyOwner::Lease(lease))),
+        kv: Some(convert::key_value(kv)),
+        ..Default::default()
+    });
+    v1::InspectResponse { keys: keys.collect(), more: done.more, ..Default::default() }
+}
+
 fn owner(owner: &KeyOwner) -> v1::KeyOwner {
     use v1::key_owner::Kind;
     let kind = match owner {
@@ -91,30 +104,24 @@ fn owner(owner: &KeyOwner) -> v1::KeyOwner {
 }
 
 pub async fn apply(call: Call, mut request: v1::ApplyRequest) -> Result<v1::ApplyResponse> {
-    let note = validate::note(&mut request.note)?;
-    let id = validate::request_id(request.id.as_ref())?;
-    if request.edits.len() > EDITS_MAX {
-        return Err(Refusal::too_large(format!("the request has more than {EDITS_MAX} edits; split it")));
-    }
-    let edits = request.edits.into_iter().map(edit).collect::<Result<Vec<_>>>()?;
+    let state_version = if request.note.is_empty() { versions::ATTRIBUTES } else { versions::AUTHORS };
+    let call = validate::authored(call, &mut request.note, request.override_rules)?;
+    let (id, edits) = (validate::request_id(request.id.as_ref())?, edits(request.edits)?);
     if request.dry_run {
-        return dry_run(&call, edits, if note.is_empty() { versions::ATTRIBUTES } else { versions::AUTHORS }).await;
+        call.until_state_version(state_version, VERSION_PATIENCE).await?;
+        let tried = call.try_edits(edits).await?;
+        return Ok(v1::ApplyResponse { header: Some(call.header(tried.revision)), log_index: tried.log_index });
     }
-    let written = call.with_note(note).write(id, Command::Edit(edits)).await?;
+    let written = call.write(id, Command::Edit(edits)).await?;
     let Done::Edit = written.done else { return Err(unexpected_outcome(&written.done)) };
     Ok(v1::ApplyResponse { header: Some(written.header), log_index: written.log_index })
 }
 
-async fn dry_run(call: &Call, edits: Vec<KeyEdit>, state_version: u32) -> Result<v1::ApplyResponse> {
-    let command = Box::new(Command::Edit(edits.clone()));
-    call.check_sizes(&command)?;
-    call.until_state_version(state_version, VERSION_PATIENCE).await?;
-    let read = call.read(Freshness::LINEARIZABLE, Needs::Command(command), Weight::Heavy, move |view| {
-        Ok((view.try_edits(&edits)?, view.revision(), view.log_index()))
-    });
-    let (verdict, revision, log_index) = read.await?;
-    verdict?;
-    Ok(v1::ApplyResponse { header: Some(call.header(revision)), log_index })
+pub(super) fn edits(edits: Vec<v1::KeyEdit>) -> Result<Vec<KeyEdit>> {
+    if edits.len() > EDITS_MAX {
+        return Err(Refusal::too_large(format!("the request has more than {EDITS_MAX} edits; split it")));
+    }
+    edits.into_iter().map(edit).collect()
 }
 
 fn edit(edit: v1::KeyEdit) -> Result<KeyEdit> {

@@ -29,6 +29,15 @@ pub fn note(note: &mut String) -> Result<String> {
     Ok(std::mem::take(note))
 }
 
+/// The call of a write, with its note and its wish to pass the rules.
+pub fn authored(call: quorate_member::Call, text: &mut String, overrides: bool) -> Result<quorate_member::Call> {
+    if overrides && text.trim().is_empty() {
+        return Err(Refusal::invalid("override_rules needs a note; say why the rules must not hold"));
+    }
+    let call = call.with_note(note(text)?);
+    Ok(if overrides { call.overriding_rules() } else { call })
+}
+
 /// The keys whose changes `Log` lists.
 pub fn logged_span(key: Bytes, is_prefix: bool) -> Result<Span> {
     if is_prefix || key.ends_with(b"/") {

@@ -9,6 +9,7 @@ use quorate_state::accounts::AccountChange;
 use quorate_state::command::{Command, Span, Txn, TxnOp};
 use quorate_state::nodes::{LeaseClaim, Step, StepDone};
 use quorate_state::outcome::{Done, PutDone, TxnDone, TxnResult};
+use quorate_state::rules::{RuleChange, span_of};
 
 /// The names of keys in a line. A transaction may have many more.
 const KEYS_MAX: usize = 32;
@@ -35,6 +36,7 @@ impl KeyNames {
             (Command::Nodes(nodes), Some(Done::Nodes(done))) => names.add_steps(&nodes.steps, done),
             (Command::Nodes(nodes), _) => names.add_steps(&nodes.steps, &[]),
             (Command::Edit(edits), _) => edits.iter().for_each(|edit| names.add_key(&edit.key)),
+            (Command::Rules { path, .. }, _) => names.add(&span_of(path.as_bytes())),
             (Command::CopyTree(copy), _) => {
                 names.add(&Span::Subtree(copy.to.clone()));
                 if copy.remove_source {
@@ -165,6 +167,14 @@ pub fn kind(command: &Command) -> &'static str {
         Command::SetStateVersion(_) => "raise-state-version",
         Command::Scrub => "scrub",
         Command::Accounts(_) => "accounts",
+        Command::Rules { change, .. } => match change {
+            RuleChange::Set(_) => "set-rule",
+            RuleChange::Count { .. } => "count-rule",
+            RuleChange::Delete => "delete-rule",
+            RuleChange::Forget => "forget",
+            RuleChange::Offer(_) => "offer",
+            RuleChange::Finish(_) => "finish-rollout",
+        },
         Command::Refused(_) => "refused",
     }
 }

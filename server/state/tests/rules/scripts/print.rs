@@ -80,7 +80,7 @@ fn done(done: &Done) -> String {
         Done::Compact => "compacted".into(),
         Done::StateVersion(version) => format!("state version {version}"),
         Done::Earlier => "took effect earlier".into(),
-        Done::Edit => "edited".into(),
+        Done::Edit | Done::Rules(_) => "edited".into(),
         Done::Scrub => "to be scrubbed".into(),
         Done::Accounts => "changed".into(),
         Done::Nodes(_) => "all steps".into(),

@@ -103,6 +103,8 @@ pub const ROUTES: &[Route] = &[
         .with(&[("on", "true")]),
     route("DELETE", HOST_MAINTENANCE, "Discovery/SetHostMaintenance", Shape::Needs("found"),
         "End the maintenance of a host"),
+    route("GET", "rules", "Config/ListRules", Shape::Plain, "List the rules of subtrees, with their usage"),
+    route("GET", "readers/{path*}", "Config/Readers", Shape::Plain, "List the readers and rollouts of a subtree"),
     route("GET", "members", "Cluster/MemberList", Shape::Plain, "List the members"),
     route("GET", "status", "Admin/Status", Shape::Plain, "Read the status of this member"),
 ];

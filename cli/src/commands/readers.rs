@@ -1,0 +1,94 @@
+//! `quorate readers`: shows which program has which version of a subtree, and why it has refused one.
+
+use clap::Args;
+use quorate::rules::{ListedReader, Presence, Readers, Rollout};
+use quorate::{Author, Client};
+use serde_json::{Value as Json, json};
+
+use super::diff::subtree::counted;
+use super::log::{author_json, byline};
+use crate::failure::Failure;
+use crate::output::{Output, note, printable};
+use crate::{candidates, input};
+
+pub const EXAMPLES: &str = "\
+A reader is a typed configuration of a library, `quorate exec` or `quorate render`. QUORATE_READER names it.
+REVISION is the one at which it has read its last valid value. Other watchers have no name, and report nothing.
+
+Examples:
+  quorate readers /config/orders
+  quorate readers / --output json";
+
+#[derive(Debug, Args)]
+pub struct ReadersArgs {
+    /// Path of the subtree, or /
+    #[arg(value_parser = input::directory, default_value = "/", add = candidates::keys())]
+    path: String,
+}
+
+pub async fn run(ReadersArgs { path }: ReadersArgs, client: &Client, output: Output) -> Result<(), Failure> {
+    let Readers { readers, watchers, watcher_count, missing, rollouts, .. } = client.readers(&path).await?;
+    if output.is_json() {
+        let watchers = watchers.iter().map(|it| json!({"address": it.address, "api": it.api, "revision": it.revision}));
+        return output.json(&json!({
+            "path": path, "readers": readers.iter().map(reader_json).collect::<Json>(),
+            "watchers": watchers.collect::<Json>(), "watcher_count": watcher_count, "missing": missing,
+            "rollouts": rollouts.iter().map(rollout_json).collect::<Json>(),
+        }));
+    }
+    let unnamed = watchers.iter().map(|it| {
+        vec!["-".to_owned(), it.address.clone(), "-".to_owned(), it.revision.to_string(), format!("sent ({})", it.api)]
+    });
+    let rows: Vec<_> = readers.iter().map(row).chain(unnamed).collect();
+    output.table(&["READER", "ADDRESS", "PATH", "REVISION", "STATE"], &rows)?;
+    for Rollout { path, author, step, readers, .. } in rollouts {
+        let (by, readers) = (byline(author.map(Author::from).as_ref()), counted(readers.len(), "reader"));
+        note(&printable(format!("a rollout of {path} is at step {step}, with {readers}, begun{by}").as_bytes()));
+    }
+    if let Some(more @ 1..) = usize::try_from(watcher_count).ok().map(|all| all.saturating_sub(watchers.len())) {
+        note(&format!("not listed: {}, such as those of ZooKeeper's clients", counted(more, "other watcher")));
+    }
+    for member in missing {
+        note(&format!("the readers of a member are missing: {member}"));
+    }
+    Ok(())
+}
+
+fn row(reader: &ListedReader) -> Vec<String> {
+    let state = reader.state.clone().unwrap_or_default();
+    let verdict = match reader.presence() {
+        Presence::Broken => "lost its connection while it had the candidate".to_owned(),
+        Presence::Left => "has left while it had the candidate".to_owned(),
+        Presence::Present if !state.candidate_fault.is_empty() => {
+            format!("refused the candidate: {}", state.candidate_fault)
+        }
+        Presence::Present if state.candidate_id != 0 => "has the candidate".to_owned(),
+        Presence::Present if state.refused_revision != 0 => {
+            format!("refused {}: {}", state.refused_revision, state.fault)
+        }
+        Presence::Present if state.revision == 0 => "has no value".to_owned(),
+        Presence::Present => "accepted".to_owned(),
+    };
+    let cells = [state.name, reader.address.clone(), state.path, state.revision.to_string(), verdict];
+    cells.iter().map(|cell| printable(cell.as_bytes())).collect()
+}
+
+fn reader_json(reader: &ListedReader) -> Json {
+    let state = reader.state.clone().unwrap_or_default();
+    let refused =
+        (state.refused_revision != 0).then(|| json!({"revision": state.refused_revision, "fault": state.fault}));
+    let fault = Some(&state.candidate_fault).filter(|fault| !fault.is_empty());
+    json!({
+        "name": state.name, "address": reader.address, "path": state.path, "revision": state.revision, "refused": refused,
+        "candidate": (state.candidate_id != 0).then(|| json!({"id": state.candidate_id, "fault": fault})),
+        "takes_candidates": !state.passive, "presence": reader.presence().as_str_name().to_lowercase(),
+    })
+}
+
+fn rollout_json(rollout: &Rollout) -> Json {
+    json!({
+        "path": rollout.path, "candidate_id": rollout.candidate_id, "step": rollout.step, "readers": rollout.readers,
+        "lease": crate::render::lease(quorate::LeaseId::new(rollout.lease_id)), "edits": rollout.edits,
+        "author": author_json(rollout.author.clone().map(Author::from).as_ref()),
+    })
+}

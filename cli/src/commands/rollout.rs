@@ -1,0 +1,137 @@
+//! `quorate rollout`: gives a file to more and more readers, and then writes it. It goes back by itself.
+//!
+//! Invariants:
+//! - The subtree stays as it is until the last step has passed. One revision then writes all changes.
+//! - The end of the lease is the only way back. So a command that is killed goes back too.
+
+mod chosen;
+pub mod steps;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use clap::Args;
+use quorate::{Client, KeyEdit};
+use serde_json::Value as Json;
+
+use self::steps::{Plan, Share, Steps};
+use super::diff::apply::{ApplyArgs, ask};
+use super::diff::owners::LeftOut;
+use super::diff::send::{Purpose, edit, send};
+use super::diff::subtree::counted;
+use super::hold::until_signal;
+use super::import::file::SourceArgs;
+use super::log::{NoteArgs, parse_note};
+use crate::failure::Failure;
+use crate::input;
+use crate::output::{Output, note, printable};
+use crate::signals::{self, Signals};
+
+pub const EXAMPLES: &str = "\
+The readers of a step get the file as a candidate, while everybody else sees the old keys. `quorate readers` lists them.
+A step fails if a reader refuses the candidate, does not answer or disappears, if --check fails, or if an instance of
+--service turns critical. All readers then return to the old keys. They also do so if this command dies, or if anybody
+changes or freezes the subtree. The changes have at most 1 MiB.
+Exit code 11 if a rule refuses the file or the rollout goes back, 3 if there is no reader.
+
+Examples:
+  quorate rollout orders.yaml --to /config/orders --note 'ticket 812'
+  quorate rollout orders.yaml --to /config/orders --steps 1,25%,100% --wait 10m --check ./errors-are-low
+  quorate rollout orders.yaml --to /config/orders --service orders --prune --yes";
+
+#[derive(Debug, Args)]
+pub struct RolloutArgs {
+    #[command(flatten)]
+    source: SourceArgs,
+    /// The readers that have the candidate after each step, as numbers or percentages
+    #[arg(long, value_name = "SHARES", value_delimiter = ',', default_value = "1,25%,100%")]
+    steps: Vec<Share>,
+    /// How long each step is observed, after all its readers have the candidate
+    #[arg(long, value_name = "DURATION", value_parser = input::duration, default_value = "1m")]
+    wait: Duration,
+    /// Shell command that must succeed every 10 s of a step, and at its end, each time within a minute
+    #[arg(long, value_name = "COMMAND")]
+    check: Option<String>,
+    /// No instance of this service may turn critical; may be given more than once
+    #[arg(long, value_name = "NAME")]
+    service: Vec<String>,
+    /// How long a reader may take for its verdict
+    #[arg(long, value_name = "DURATION", value_parser = input::duration, default_value = "30s")]
+    answer: Duration,
+    /// The readers go back within this time if the command dies
+    #[arg(long, value_name = "DURATION", value_parser = input::duration, default_value = "10s")]
+    ttl: Duration,
+    /// Why you make this change, in at most 256 bytes; `quorate log` shows it
+    #[arg(long, value_name = "TEXT", value_parser = parse_note, default_value = "", hide_default_value = true)]
+    note: String,
+    /// Do not ask
+    #[arg(long, short)]
+    yes: bool,
+    /// Show and check the changes, count the readers, and offer nothing
+    #[arg(long)]
+    dry_run: bool,
+}
+
+pub async fn run(args: RolloutArgs, client: &Client, output: Output) -> Result<(), Failure> {
+    let RolloutArgs { source, steps, wait, check, service, answer, ttl, note, yes, dry_run } = args;
+    let mut signals = Signals::listen(&signals::ending())?;
+    let plan = Plan { path: source.to.clone(), shares: steps, wait, check, services: service, answer, ttl, note };
+    let prepared = until_signal(&mut signals, prepare(source, &plan, yes, dry_run, client, output)).await?;
+    let Some(Prepared { edits, summary, mut document }) = prepared else { return Ok(()) };
+    let say = |text: &str| if output.is_json() { drop(output.to_stderr().line(text)) } else { drop(output.line(text)) };
+    let interrupted = async { super::hold::ended_by(signals.next().await) };
+    let revision = Steps::run(&plan, edits, client, &say, interrupted).await?;
+    document["revision"] = revision.get().into();
+    output.either(|| format!("{summary} at revision {revision}"), || document)
+}
+
+struct Prepared {
+    edits: Vec<(Bytes, KeyEdit)>,
+    summary: String,
+    /// The output of `--json`.
+    document: Json,
+}
+
+/// Shows and checks the changes, and asks. `None`: there is nothing to roll out.
+async fn prepare(
+    source: SourceArgs,
+    plan: &Plan,
+    yes: bool,
+    dry_run: bool,
+    client: &Client,
+    output: Output,
+) -> Result<Option<Prepared>, Failure> {
+    let (mut changes, now) = source.changes(false, client).await?;
+    let apply = ApplyArgs::showing(yes, dry_run);
+    let mut document = apply.prepare(&mut changes, &now, LeftOut::default(), client, output).await?;
+    document["revision"] = Json::Null;
+    let summary = changes.summary();
+    let unwritten = |text: String| output.either(|| text, || document.clone()).map(|()| None);
+    if changes.0.is_empty() {
+        return unwritten("nothing to change".to_owned());
+    }
+    send(&changes.0, Purpose::Check, &NoteArgs::default(), client).await?;
+    let edits: Vec<_> = changes.0.iter().map(|change| (change.key.clone(), edit(change, Purpose::Write))).collect();
+    let found = client.readers(&plan.path).await?;
+    let keys: Vec<_> = edits.iter().map(|(key, _)| key.clone()).collect();
+    let taking_part = chosen::taking_part(&found, &keys).len();
+    let passive = found.readers.iter().filter(|it| it.state.as_ref().is_some_and(|state| state.passive)).count();
+    if let others @ 1.. = passive + usize::try_from(found.watcher_count).unwrap_or(0) {
+        note(&format!("{} cannot take part, and will get the change at the end", counted(others, "watcher")));
+    }
+    for member in &found.missing {
+        note(&format!("the readers of a member are missing: {}", printable(member.as_bytes())));
+    }
+    let plan_text = format!("{summary}, for {}", counted(taking_part, "reader"));
+    if dry_run {
+        return unwritten(format!("dry run: {plan_text}"));
+    }
+    if !yes && taking_part > 0 {
+        ask(
+            format!("{plan_text}. Roll out? [y/N] "),
+            "nothing was changed; without a terminal, --yes begins the rollout",
+        )
+        .await?;
+    }
+    Ok(Some(Prepared { edits, summary, document }))
+}

@@ -1,0 +1,249 @@
+//! `Config`: rules, readers and rollouts.
+//!
+//! Invariants:
+//! - A reader's stream that ends without `leaving` counts as broken, however it ends.
+
+use std::time::Duration;
+
+use futures::stream;
+use prost::Message as _;
+use quorate_member::{Call, Freshness, Needs, ReaderStream, StoreView, Weight, Written};
+use quorate_proto::v1::config_server::Config;
+use quorate_proto::{Key, LeaseId, v1};
+use quorate_state::command::Command;
+use quorate_state::outcome::{Done, Rejection};
+use quorate_state::rules::{Budget, Limits, LimitsChange, OFFERED_BYTES_MAX, Offer, RuleChange, Usage, span_of};
+use quorate_state::versions;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::whole_keys::{VERSION_PATIENCE, edits};
+use super::{timed_call, unary};
+use crate::answers::convert;
+use crate::answers::errors::{Refusal, Result, relabel_too_large, unexpected_outcome};
+use crate::requests::limits::ANSWER_BYTES_MAX;
+use crate::requests::validate;
+use crate::{Reply, ReplyStream};
+
+const NAME_BYTES_MAX: usize = 128;
+/// A reader has this long for its first message.
+const FIRST_REPORT_WITHIN: Duration = Duration::from_secs(10);
+
+pub struct ConfigService;
+
+/// A path, or `/`. A slash at the end does not count.
+pub(super) fn subtree(path: &str) -> Result<Key> {
+    let path = path.strip_suffix('/').filter(|rest| !rest.is_empty()).unwrap_or(path);
+    Ok(Key::new(validate::directory(path.to_owned())?)?)
+}
+
+fn text_of(path: &[u8]) -> String {
+    String::from_utf8_lossy(path).into_owned()
+}
+
+fn lease(id: i64) -> Result<LeaseId> {
+    LeaseId::new(id).ok_or_else(|| Refusal::invalid("lease_id is 0; grant a lease for the rollout, and name it"))
+}
+
+async fn write(call: &Call, id: Option<&v1::WriteId>, path: Key, change: RuleChange) -> Result<Written> {
+    let id = validate::request_id(id)?;
+    call.until_state_version(versions::RULES, VERSION_PATIENCE).await?;
+    Ok(call.write(id, Command::Rules { path, change }).await?)
+}
+
+pub(super) fn limits_change(limits: v1::Limits) -> Result<LimitsChange> {
+    let v1::Limits { keys, bytes, value_bytes, writes, deletes, keep, schema, warn, frozen, freeze_note } = limits;
+    if freeze_note.is_some() && frozen != Some(true) {
+        return Err(Refusal::invalid("freeze_note needs frozen; set both"));
+    }
+    let note = validate::note(&mut freeze_note.unwrap_or_default())?;
+    let [writes, deletes] =
+        [writes, deletes].map(|it| it.map(|v1::Budget { amount, period_ms }| Budget { amount, period_ms }));
+    let freeze = frozen.map(|is_frozen| is_frozen.then_some(note));
+    Ok(LimitsChange { keys, bytes, value_bytes, writes, deletes, keep, schema, warn, freeze })
+}
+
+fn rule(path: &[u8], (limits, usage): (Limits, Usage)) -> v1::Rule {
+    let Limits { keys, bytes, value_bytes, writes, deletes, keep, schema, warn, freeze } = limits;
+    let [keys, bytes, value_bytes, keep] = [keys, bytes, value_bytes, keep].map(|it| (it > 0).then_some(it));
+    let [writes, deletes] = [writes, deletes]
+        .map(|Budget { amount, period_ms }| (period_ms > 0).then_some(v1::Budget { amount, period_ms }));
+    let (schema, warn) = ((!schema.is_empty()).then_some(schema), warn.then_some(true));
+    let (frozen, freeze_note) = (freeze.is_some().then_some(true), freeze);
+    v1::Rule {
+        path: text_of(path),
+        limits: Some(v1::Limits { keys, bytes, value_bytes, writes, deletes, keep, schema, warn, frozen, freeze_note }),
+        uncounted: usage.uncounted.is_some(),
+        keys: usage.keys.try_into().unwrap_or(0),
+        bytes: usage.bytes.try_into().unwrap_or(0),
+        writes_spent: usage.writes.amount,
+        deletes_spent: usage.deletes.amount,
+        kept_revisions: usage.kept_revisions,
+        refusals: usage.refusals,
+        last_refusal: usage.last_refusal.map(|(cause, _)| cause.name().to_owned()).unwrap_or_default(),
+        last_refusal_unix_ms: usage.last_refusal.map_or(0, |(_, at_ms)| at_ms),
+    }
+}
+
+async fn set_rule(call: Call, request: v1::SetRuleRequest) -> Result<v1::SetRuleResponse> {
+    let (id, path) = (validate::request_id(request.id.as_ref())?, subtree(&request.path)?);
+    let change = limits_change(request.limits.unwrap_or_default())?;
+    call.until_state_version(versions::RULES, VERSION_PATIENCE).await?;
+    let set = call.set_rule(id, path.clone(), change).await?;
+    let (Written { header, log_index, .. }, violations) = (set.written, set.violations);
+    Ok(v1::SetRuleResponse {
+        header: Some(header),
+        log_index,
+        rule: set.rule.map(|it| rule(path.as_bytes(), it)),
+        violations,
+    })
+}
+
+async fn delete_rule(call: Call, request: v1::DeleteRuleRequest) -> Result<v1::DeleteRuleResponse> {
+    let path = subtree(&request.path)?;
+    let written = write(&call, request.id.as_ref(), path.clone(), RuleChange::Delete).await.map_err(|refusal| {
+        let is_missing = refusal == Refusal::from(Rejection::KeyNotFound { key: path.clone() });
+        if is_missing { Refusal { message: format!("{path} has no rule"), ..refusal } } else { refusal }
+    })?;
+    Ok(v1::DeleteRuleResponse { header: Some(written.header), log_index: written.log_index })
+}
+
+async fn list_rules(call: Call, request: v1::ListRulesRequest) -> Result<v1::ListRulesResponse> {
+    let sender = call.sender();
+    let read = move |view: &StoreView<'_>| {
+        let (mut page, mut bytes) = (v1::ListRulesResponse::default(), 0);
+        let sees_all = sender.has(view, &Needs::CLUSTER)?;
+        for (path, known) in view.rules()?.rules.iter().filter(|(path, _)| &path[..] > request.after.as_bytes()) {
+            page.more = bytes > ANSWER_BYTES_MAX;
+            if page.more {
+                break;
+            }
+            if sees_all || sender.has(view, &Needs::Keys(span_of(path)))? {
+                let listed = rule(path, (known.limits.clone(), view.usage(path, &known.limits)?));
+                bytes += listed.encoded_len();
+                page.rules.push(listed);
+            }
+        }
+        Ok((page, view.revision()))
+    };
+    let read = call
+        .read_answer(Freshness::from(request.read), Needs::Login, Weight::Heavy, read, |(page, _)| page.encoded_len());
+    let (page, revision) = read.await?;
+    Ok(v1::ListRulesResponse { header: Some(call.header(revision)), ..page })
+}
+
+async fn forget(call: Call, request: v1::ForgetRequest) -> Result<v1::ForgetResponse> {
+    let written = write(&call, request.id.as_ref(), subtree(&request.path)?, RuleChange::Forget).await?;
+    Ok(v1::ForgetResponse { header: Some(written.header), log_index: written.log_index })
+}
+
+async fn readers(call: Call, request: v1::ReadersRequest) -> Result<v1::ReadersResponse> {
+    let (found, rollouts) = call.readers(text_of(subtree(&request.path)?.as_bytes())).await?;
+    let rollouts = rollouts.into_iter().map(|(path, rollout)| v1::Rollout {
+        path: text_of(&path),
+        candidate_id: rollout.id,
+        lease_id: rollout.offer.lease.get(),
+        author: Some(convert::author(rollout.authorship.clone())),
+        step: rollout.offer.step.clone(),
+        readers: rollout.offer.readers.iter().cloned().collect(),
+        edits: rollout.offer.edits.len() as u64,
+    });
+    Ok(v1::ReadersResponse {
+        header: Some(call.header(call.member().revision())),
+        rollouts: rollouts.collect(),
+        ..found
+    })
+}
+
+pub(super) fn offer_of(mut request: v1::OfferRequest) -> Result<Offer> {
+    if request.edits.iter().map(|edit| edit.key.len() + edit.value.len()).sum::<usize>() > OFFERED_BYTES_MAX {
+        return Err(Refusal::too_large(format!("a rollout changes at most {OFFERED_BYTES_MAX} bytes; split it")));
+    }
+    let (lease, step) = (lease(request.lease_id)?, validate::note(&mut request.step)?);
+    Ok(Offer { lease, edits: edits(request.edits)?, readers: request.readers.into_iter().collect(), step })
+}
+
+async fn offer(call: Call, mut request: v1::OfferRequest) -> Result<v1::OfferResponse> {
+    let (call, id, path) = (call.with_note(validate::note(&mut request.note)?), request.id, subtree(&request.path)?);
+    let written = write(&call, id.as_ref(), path, RuleChange::Offer(Box::new(offer_of(request)?))).await?;
+    let Done::Rules(candidate_id) = written.done else { return Err(unexpected_outcome(&written.done)) };
+    Ok(v1::OfferResponse { header: Some(written.header), log_index: written.log_index, candidate_id })
+}
+
+async fn finish(call: Call, mut request: v1::FinishRequest) -> Result<v1::FinishResponse> {
+    let (call, change) =
+        (call.with_note(validate::note(&mut request.note)?), RuleChange::Finish(lease(request.lease_id)?));
+    let written = write(&call, request.id.as_ref(), subtree(&request.path)?, change).await?;
+    Ok(v1::FinishResponse { header: Some(written.header), log_index: written.log_index })
+}
+
+async fn open_reader(call: &Call, first: Option<v1::ReadRequest>) -> Result<ReaderStream> {
+    let first = first.ok_or_else(|| Refusal::invalid("the stream has no first message; send path and name at once"))?;
+    if !(1..=NAME_BYTES_MAX).contains(&first.name.len()) {
+        return Err(Refusal::invalid(format!("the name of a reader has 1 to {NAME_BYTES_MAX} bytes; choose another")));
+    }
+    Ok(call.open_reader(v1::ReadRequest { path: text_of(subtree(&first.path)?.as_bytes()), ..first }).await?)
+}
+
+/// Takes reports until there is a response. `None` ends the stream.
+async fn serve(
+    reader: &mut ReaderStream,
+    reports: &mut Streaming<v1::ReadRequest>,
+) -> Result<Option<v1::ReadResponse>, Status> {
+    loop {
+        let report = tokio::select! {
+            biased;
+            response = reader.next() => return Ok(Some(response.map_err(Refusal::from)?)),
+            report = reports.message() => report.map_err(relabel_too_large)?,
+        };
+        let Some(report) = report else { return Ok(None) };
+        let is_last = report.leaving;
+        reader.report(report);
+        if is_last {
+            return Ok(None);
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl Config for ConfigService {
+    type ReadStream = ReplyStream<v1::ReadResponse>;
+
+    async fn read(&self, mut request: Request<Streaming<v1::ReadRequest>>) -> Reply<Self::ReadStream> {
+        let call = timed_call(&mut request)?;
+        let mut reports = request.into_inner();
+        let first = tokio::time::timeout(FIRST_REPORT_WITHIN, reports.message()).await.unwrap_or(Ok(None))?;
+        let reader = open_reader(&call, first).await?;
+        Ok(Response::new(Box::pin(stream::try_unfold((reader, reports), async |(mut reader, mut reports)| {
+            let response = serve(&mut reader, &mut reports).await?;
+            Ok::<_, Status>(response.map(|response| (response, (reader, reports))))
+        }))))
+    }
+
+    async fn set_rule(&self, request: Request<v1::SetRuleRequest>) -> Reply<v1::SetRuleResponse> {
+        unary(request, set_rule).await
+    }
+
+    async fn delete_rule(&self, request: Request<v1::DeleteRuleRequest>) -> Reply<v1::DeleteRuleResponse> {
+        unary(request, delete_rule).await
+    }
+
+    async fn list_rules(&self, request: Request<v1::ListRulesRequest>) -> Reply<v1::ListRulesResponse> {
+        unary(request, list_rules).await
+    }
+
+    async fn forget(&self, request: Request<v1::ForgetRequest>) -> Reply<v1::ForgetResponse> {
+        unary(request, forget).await
+    }
+
+    async fn readers(&self, request: Request<v1::ReadersRequest>) -> Reply<v1::ReadersResponse> {
+        unary(request, readers).await
+    }
+
+    async fn offer(&self, request: Request<v1::OfferRequest>) -> Reply<v1::OfferResponse> {
+        unary(request, offer).await
+    }
+
+    async fn finish(&self, request: Request<v1::FinishRequest>) -> Reply<v1::FinishResponse> {
+        unary(request, finish).await
+    }
+}

@@ -1,0 +1,205 @@
+//! Encodes rules, their usage, their kept revisions, rollouts, and the commands and refusals that belong to them.
+
+use super::attributes::read_edit;
+use super::authors::read_author;
+use super::outcome::read_meta;
+use super::varint::{DecodeError, Reader, Writer};
+use crate::change_log::Authorship;
+use crate::outcome::KeyValue;
+use crate::rules::kept::{KeptChange, KeptRevision};
+use crate::rules::{
+    Breach, Budget, Cause, Limits, LimitsChange, Offer, Rollout, Rule, RuleChange, SchemaVerdict, Spent, Usage,
+};
+
+const FORMAT: u8 = 1;
+
+impl Rule {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let Limits { keys, bytes, value_bytes, writes, deletes, keep, schema, warn, freeze } = &self.limits;
+        let mut out = Writer::with_capacity(64);
+        out.byte(FORMAT).u64(*keys).u64(*bytes).u64(*value_bytes).budget(*writes).budget(*deletes).u64(*keep);
+        out.string(schema).boolean(*warn).option(freeze.as_deref(), Writer::string).u64(self.schema_revision).finish()
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        Reader::new(bytes).record("b", FORMAT, |reader| {
+            let limits = Limits {
+                keys: reader.u64()?,
+                bytes: reader.u64()?,
+                value_bytes: reader.u64()?,
+                writes: read_budget(reader)?,
+                deletes: read_budget(reader)?,
+                keep: reader.u64()?,
+                schema: reader.string()?,
+                warn: reader.boolean()?,
+                freeze: reader.option(Reader::string)?,
+            };
+            Ok(Self { limits, schema_revision: reader.u64()? })
+        })
+    }
+}
+
+impl Usage {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut out = Writer::with_capacity(64);
+        out.byte(FORMAT).option(self.uncounted, Writer::revision).i64(self.keys).i64(self.bytes);
+        for Spent { amount, at_ms } in [self.writes, self.deletes] {
+            out.u64(amount).i64(at_ms);
+        }
+        out.u64(self.kept_revisions).u64(self.kept_bytes).revision(self.kept_after).u64(self.refusals);
+        out.option(self.last_refusal, |out, (cause, at_ms)| out.byte(cause as u8).i64(at_ms)).finish()
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        Reader::new(bytes).record("f", FORMAT, |reader| {
+            Ok(Self {
+                uncounted: reader.option(Reader::revision)?,
+                keys: reader.i64()?,
+                bytes: reader.i64()?,
+                writes: Spent { amount: reader.u64()?, at_ms: reader.i64()? },
+                deletes: Spent { amount: reader.u64()?, at_ms: reader.i64()? },
+                kept_revisions: reader.u64()?,
+                kept_bytes: reader.u64()?,
+                kept_after: reader.revision()?,
+                refusals: reader.u64()?,
+                last_refusal: reader.option(|reader| Ok((read_cause(reader)?, reader.i64()?)))?,
+            })
+        })
+    }
+}
+
+impl KeptRevision {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut out = Writer::with_capacity(256);
+        out.byte(FORMAT).authorship(&self.authorship).list(&self.changes, |out, change| {
+            out.bytes(change.key.as_bytes()).boolean(change.is_deletion);
+            out.option(change.before.as_ref(), |out, kv| out.bytes(&kv.value).meta(&kv.meta))
+        });
+        out.finish()
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        Reader::new(bytes).record("y", FORMAT, |reader| {
+            let authorship = read_authorship(reader)?;
+            let changes = reader.list(|reader| {
+                let (key, is_deletion) = (reader.key()?, reader.boolean()?);
+                let before = reader.option(|reader| {
+                    Ok(KeyValue { key: key.clone(), value: reader.bytes()?, meta: read_meta(reader)? })
+                })?;
+                Ok(KeptChange { key, before, is_deletion })
+            })?;
+            Ok(Self { authorship, changes })
+        })
+    }
+}
+
+impl Rollout {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut out = Writer::with_capacity(256);
+        out.byte(FORMAT).u64(self.id).revision(self.began_at).authorship(&self.authorship).offer(&self.offer).finish()
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        Reader::new(bytes).record("o", FORMAT, |reader| {
+            let (id, began_at) = (reader.u64()?, reader.revision()?);
+            Ok(Self { id, began_at, authorship: read_authorship(reader)?, offer: read_offer(reader)? })
+        })
+    }
+}
+
+impl Writer {
+    fn string(&mut self, text: &str) -> &mut Self {
+        self.bytes(text.as_bytes())
+    }
+
+    fn budget(&mut self, budget: Budget) -> &mut Self {
+        self.u64(budget.amount).u64(budget.period_ms)
+    }
+
+    fn authorship(&mut self, authorship: &Authorship) -> &mut Self {
+        self.author(&authorship.author).i64(authorship.stamp_ms)
+    }
+
+    fn offer(&mut self, Offer { lease, edits, readers, step }: &Offer) -> &mut Self {
+        self.some_lease(*lease).list(edits, Self::edit).list(readers, |out, name| out.string(name)).string(step)
+    }
+
+    pub(super) fn rule_change(&mut self, change: &RuleChange) -> &mut Self {
+        match change {
+            RuleChange::Set(change) => {
+                let LimitsChange { keys, bytes, value_bytes, writes, deletes, keep, schema, warn, freeze } = &**change;
+                self.byte(1).option(*keys, Self::u64).option(*bytes, Self::u64).option(*value_bytes, Self::u64);
+                self.option(*writes, Self::budget).option(*deletes, Self::budget).option(*keep, Self::u64);
+                self.option(schema.as_deref(), Self::string).option(*warn, Self::boolean);
+                self.option(freeze.as_ref(), |out, note| out.option(note.as_deref(), Self::string))
+            }
+            RuleChange::Count { at, keys, bytes } => self.byte(2).revision(*at).u64(*keys).u64(*bytes),
+            RuleChange::Delete => self.byte(3),
+            RuleChange::Forget => self.byte(4),
+            RuleChange::Offer(offer) => self.byte(5).offer(offer),
+            RuleChange::Finish(lease) => self.byte(6).some_lease(*lease),
+        }
+    }
+
+    pub(super) fn verdict(&mut self, SchemaVerdict { rules_revision, read_at, faults }: &SchemaVerdict) -> &mut Self {
+        self.u64(*rules_revision).revision(*read_at).list(faults, |out, (path, fault)| out.bytes(path).string(fault))
+    }
+
+    pub(super) fn breach(&mut self, Breach { path, key, cause, limit, detail }: &Breach) -> &mut Self {
+        self.bytes(path).bytes(key.as_bytes()).byte(*cause as u8).budget(*limit).string(detail)
+    }
+}
+
+fn read_budget(reader: &mut Reader<'_>) -> Result<Budget, DecodeError> {
+    Ok(Budget { amount: reader.u64()?, period_ms: reader.u64()? })
+}
+
+fn read_cause(reader: &mut Reader<'_>) -> Result<Cause, DecodeError> {
+    let found = reader.byte()?;
+    Cause::ALL.get(usize::from(found)).copied().ok_or(DecodeError::UnknownKind { what: "a limit", found })
+}
+
+fn read_authorship(reader: &mut Reader<'_>) -> Result<Authorship, DecodeError> {
+    Ok(Authorship { author: read_author(reader)?, stamp_ms: reader.i64()? })
+}
+
+fn read_offer(reader: &mut Reader<'_>) -> Result<Offer, DecodeError> {
+    let (lease, edits) = (reader.some_lease()?, reader.list(read_edit)?);
+    Ok(Offer { lease, edits, readers: reader.list(Reader::string)?.into_iter().collect(), step: reader.string()? })
+}
+
+pub(super) fn read_rule_change(reader: &mut Reader<'_>) -> Result<RuleChange, DecodeError> {
+    Ok(match reader.byte()? {
+        1 => RuleChange::Set(Box::new(LimitsChange {
+            keys: reader.option(Reader::u64)?,
+            bytes: reader.option(Reader::u64)?,
+            value_bytes: reader.option(Reader::u64)?,
+            writes: reader.option(read_budget)?,
+            deletes: reader.option(read_budget)?,
+            keep: reader.option(Reader::u64)?,
+            schema: reader.option(Reader::string)?,
+            warn: reader.option(Reader::boolean)?,
+            freeze: reader.option(|reader| reader.option(Reader::string))?,
+        })),
+        2 => RuleChange::Count { at: reader.revision()?, keys: reader.u64()?, bytes: reader.u64()? },
+        3 => RuleChange::Delete,
+        4 => RuleChange::Forget,
+        5 => RuleChange::Offer(Box::new(reader.copying(read_offer)?)),
+        6 => RuleChange::Finish(reader.some_lease()?),
+        found => return Err(DecodeError::UnknownKind { what: "a change of rules", found }),
+    })
+}
+
+pub(super) fn read_verdict(reader: &mut Reader<'_>) -> Result<SchemaVerdict, DecodeError> {
+    let (rules_revision, read_at) = (reader.u64()?, reader.revision()?);
+    Ok(SchemaVerdict {
+        rules_revision,
+        read_at,
+        faults: reader.list(|reader| Ok((reader.bytes()?, reader.string()?)))?,
+    })
+}
+
+pub(super) fn read_breach(reader: &mut Reader<'_>) -> Result<Breach, DecodeError> {
+    let (path, key, cause) = (reader.bytes()?, reader.key()?, read_cause(reader)?);
+    Ok(Breach { path, key, cause, limit: read_budget(reader)?, detail: reader.string()? })
+}

@@ -1,0 +1,204 @@
+//! The limits of a rule, how much of them is used, and the refusals that they cause.
+//!
+//! Invariants:
+//! - A budget refills by the time of the store. A clock that jumps ahead refills it once, and one that falls costs nothing.
+
+use std::fmt;
+
+use bytes::Bytes;
+use quorate_proto::{Key, Revision};
+
+/// `amount` units, which refill evenly within the period. With the period 0, there is no budget.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Budget {
+    pub amount: u64,
+    pub period_ms: u64,
+}
+
+/// 0 and an empty schema mean no limit.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Limits {
+    pub keys: u64,
+    /// Of keys and values.
+    pub bytes: u64,
+    pub value_bytes: u64,
+    /// In bytes of keys and values.
+    pub writes: Budget,
+    pub deletes: Budget,
+    /// The number of revisions that outlive a compaction.
+    pub keep: u64,
+    pub schema: String,
+    /// Only a freeze refuses. The other breaches are counted.
+    pub warn: bool,
+    /// The note of the freeze.
+    pub freeze: Option<String>,
+}
+
+/// `None` leaves a limit as it is.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct LimitsChange {
+    pub keys: Option<u64>,
+    pub bytes: Option<u64>,
+    pub value_bytes: Option<u64>,
+    pub writes: Option<Budget>,
+    pub deletes: Option<Budget>,
+    pub keep: Option<u64>,
+    pub schema: Option<String>,
+    pub warn: Option<bool>,
+    pub freeze: Option<Option<String>>,
+}
+
+impl Limits {
+    pub const KEEP_MAX: u64 = 10_000;
+    pub const SCHEMA_BYTES_MAX: usize = 64 << 10;
+
+    pub(super) fn changed(&self, change: LimitsChange) -> Self {
+        let LimitsChange { keys, bytes, value_bytes, writes, deletes, keep, schema, warn, freeze } = change;
+        Self {
+            keys: keys.unwrap_or(self.keys),
+            bytes: bytes.unwrap_or(self.bytes),
+            value_bytes: value_bytes.unwrap_or(self.value_bytes),
+            writes: writes.unwrap_or(self.writes),
+            deletes: deletes.unwrap_or(self.deletes),
+            keep: keep.unwrap_or(self.keep),
+            schema: schema.unwrap_or_else(|| self.schema.clone()),
+            warn: warn.unwrap_or(self.warn),
+            freeze: freeze.unwrap_or_else(|| self.freeze.clone()),
+        }
+    }
+}
+
+/// The part of a budget that was spent at a time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Spent {
+    pub amount: u64,
+    pub at_ms: i64,
+}
+
+impl Spent {
+    fn refilled(self, budget: Budget, now_ms: i64) -> Self {
+        let (amount, period) = (u128::from(budget.amount), u128::from(budget.period_ms));
+        if amount == 0 || period == 0 {
+            return Self::default();
+        }
+        let Ok(elapsed) = u128::try_from(now_ms.saturating_sub(self.at_ms)) else {
+            return Self { at_ms: now_ms, ..self };
+        };
+        let refill = elapsed.saturating_mul(amount) / period;
+        let spent = self.amount.min(budget.amount);
+        match u64::try_from(refill).ok().and_then(|refill| spent.checked_sub(refill)) {
+            None | Some(0) => Self { amount: 0, at_ms: now_ms },
+            // The rest of the time counts for the next unit.
+            Some(left) => {
+                let used_ms = i64::try_from((refill * period).div_ceil(amount)).unwrap_or(i64::MAX);
+                Self { amount: left, at_ms: self.at_ms.saturating_add(used_ms) }
+            }
+        }
+    }
+
+    /// Spends as much of `amount` as is left. Returns whether that was all of it.
+    pub(super) fn take(&mut self, amount: u64, budget: Budget) -> bool {
+        if budget.period_ms == 0 {
+            return true;
+        }
+        let wanted = self.amount.saturating_add(amount);
+        self.amount = wanted.min(budget.amount);
+        wanted <= budget.amount
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Usage {
+    /// The keys that existed at this revision are not yet counted. Until then, `keys` and `bytes` may be negative.
+    pub uncounted: Option<Revision>,
+    pub keys: i64,
+    pub bytes: i64,
+    pub writes: Spent,
+    pub deletes: Spent,
+    pub kept_revisions: u64,
+    pub kept_bytes: u64,
+    /// All changes after this revision are kept.
+    pub kept_after: Revision,
+    pub refusals: u64,
+    /// With its time.
+    pub last_refusal: Option<(Cause, i64)>,
+}
+
+impl Usage {
+    pub(super) fn refilled(self, limits: &Limits, now_ms: i64) -> Self {
+        let (writes, deletes) =
+            (self.writes.refilled(limits.writes, now_ms), self.deletes.refilled(limits.deletes, now_ms));
+        Self { writes, deletes, ..self }
+    }
+
+    pub(super) fn note_refusal(&mut self, cause: Cause, now_ms: i64) {
+        (self.refusals, self.last_refusal) = (self.refusals.saturating_add(1), Some((cause, now_ms)));
+    }
+}
+
+/// The limit that a command would break. The numbers are stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Cause {
+    Keys = 0,
+    Bytes = 1,
+    ValueBytes = 2,
+    Writes = 3,
+    Deletes = 4,
+    Freeze = 5,
+    Schema = 6,
+}
+
+impl Cause {
+    pub(crate) const ALL: [Self; 7] =
+        [Self::Keys, Self::Bytes, Self::ValueBytes, Self::Writes, Self::Deletes, Self::Freeze, Self::Schema];
+
+    /// As in the flags of `quorate rule set`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Keys => "keys",
+            Self::Bytes => "bytes",
+            Self::ValueBytes => "value-bytes",
+            Self::Writes => "writes",
+            Self::Deletes => "deletes",
+            Self::Freeze => "freeze",
+            Self::Schema => "schema",
+        }
+    }
+}
+
+/// Why a rule has refused a command.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Breach {
+    /// The path of the rule.
+    pub path: Bytes,
+    /// A key that the command would have changed.
+    pub key: Key,
+    pub cause: Cause,
+    /// The limit. Only a budget has a period.
+    pub limit: Budget,
+    /// The note of a freeze, or the violation of a schema.
+    pub detail: String,
+}
+
+impl fmt::Display for Breach {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { key, detail, limit: Budget { amount, period_ms }, .. } = self;
+        let (path, seconds) = (String::from_utf8_lossy(&self.path), period_ms.div_ceil(1_000));
+        // A violation names its key itself.
+        let of_key = if self.cause == Cause::Schema { String::new() } else { format!(" of {key}") };
+        write!(f, "the rule of {path} refuses the change{of_key}: ")?;
+        match self.cause {
+            Cause::Keys => write!(f, "it allows {amount} keys; delete some"),
+            Cause::Bytes => write!(f, "it allows {amount} bytes of keys and values; delete some"),
+            Cause::ValueBytes => write!(f, "it allows values of {amount} bytes; shorten the value"),
+            Cause::Writes => write!(f, "it allows {amount} written bytes in {seconds} s; write less or later"),
+            Cause::Deletes => write!(f, "it allows {amount} deletions in {seconds} s; delete less or later"),
+            Cause::Freeze if detail.is_empty() => {
+                return f.write_str("the subtree is frozen; wait until it is unfrozen");
+            }
+            Cause::Freeze => return write!(f, "the subtree is frozen ({detail}); wait until it is unfrozen"),
+            Cause::Schema => return write!(f, "{detail}; correct it to fit the schema"),
+        }?;
+        write!(f, ", or let an operator raise --{} with `quorate rule set`", self.cause.name())
+    }
+}

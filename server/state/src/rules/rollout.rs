@@ -1,0 +1,136 @@
+//! A rollout: edits that wait beside their subtree, while chosen readers try them. It is no key, so no read or watch sees it.
+//!
+//! Invariants:
+//! - While a rollout exists, its subtree is as it was at its beginning, and its edits have passed the present schemas.
+//! - It ends with its lease, with any change of its subtree, with a freeze, and with a new schema.
+//! - No rollout lies inside another.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use quorate_proto::{Key, LeaseId, Revision};
+
+use super::{Pass, covers, overlap};
+use crate::change_log::Authorship;
+use crate::codec::keys;
+use crate::command::Envelope;
+use crate::draft::{Draft, Stop};
+use crate::key::KeyEdit;
+use crate::leases;
+use crate::outcome::{Fault, LeaseChange, Rejection};
+use crate::store::Read;
+use crate::view::View;
+
+const ROLLOUTS_MAX: usize = 64;
+
+/// The keys and values of the edits of one rollout. Each chosen reader gets them in one message.
+pub const OFFERED_BYTES_MAX: usize = 1 << 20;
+
+/// Begins a rollout, or takes its next step.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Offer {
+    pub lease: LeaseId,
+    /// Empty in a later step.
+    pub edits: Vec<KeyEdit>,
+    /// The names of the chosen readers.
+    pub readers: BTreeSet<String>,
+    /// A text for people.
+    pub step: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Rollout {
+    /// No other rollout of the cluster ever has it.
+    pub id: u64,
+    /// The revision of the store at its beginning.
+    pub began_at: Revision,
+    pub authorship: Authorship,
+    /// The last one, with the edits of the first.
+    pub offer: Offer,
+}
+
+impl<R: Read> View<R> {
+    /// Decides the edits of an envelope as apply would, but checks neither rights nor the state version, and writes nothing.
+    pub fn try_edits(&self, edits: &[KeyEdit], envelope: &Envelope) -> Result<Result<(), Rejection>, Fault> {
+        let mut draft = Draft::new(&self.read, self.head, Arc::default(), Arc::new(self.rules()?));
+        Stop::split(draft.try_edits(edits, Pass::of(envelope)))
+    }
+}
+
+impl<S: Read> Draft<'_, S> {
+    fn try_edits(&mut self, edits: &[KeyEdit], pass: Pass<'_>) -> Result<(), Stop> {
+        let (head, rules) = (self.head, Arc::clone(&self.rules));
+        self.store.begin();
+        let tried = self.edit(edits).and_then(|()| self.judge(&rules, pass).map(drop));
+        self.roll_back(head);
+        tried
+    }
+
+    /// Returns the id of the rollout.
+    pub(super) fn offer(&mut self, path: &Key, offer: &Offer, pass: Pass<'_>) -> Result<u64, Stop> {
+        let rollout = if offer.edits.is_empty() {
+            let running = self.running(path, offer.lease)?;
+            Rollout { offer: Offer { edits: running.offer.edits.clone(), ..offer.clone() }, ..Rollout::clone(&running) }
+        } else {
+            self.check_offer(path, offer)?;
+            self.try_edits(&offer.edits, pass)?;
+            let authorship = Authorship { author: pass.author(), stamp_ms: self.head.stamp_ms };
+            Rollout { id: self.rules.revision + 1, began_at: self.head.revision, authorship, offer: offer.clone() }
+        };
+        let id = rollout.id;
+        self.set_record(keys::rollout(path.as_bytes()), Some(rollout.encode()));
+        self.next_rules().rollouts.insert(path.as_bytes().to_vec().into(), Arc::new(rollout));
+        Ok(id)
+    }
+
+    fn check_offer(&self, path: &Key, offer: &Offer) -> Result<(), Stop> {
+        let invalid = |reason| Err(Rejection::Invalid(reason).into());
+        if leases::lease(&self.store, offer.lease)?.is_none() {
+            return Err(Rejection::LeaseNotFound { lease: offer.lease }.into());
+        }
+        if let Some(edit) = offer.edits.iter().find(|edit| !covers(path.as_bytes(), edit.key.as_bytes())) {
+            return invalid(format!("{} is not in the subtree {path}; leave it out of the rollout", edit.key));
+        }
+        if self.rules.rollouts.keys().any(|other| overlap(other, path.as_bytes())) {
+            return Err(not_as_expected(path, "another rollout runs at, above or below it"));
+        }
+        if self.rules.rollouts.len() >= ROLLOUTS_MAX {
+            return invalid(format!("a cluster has at most {ROLLOUTS_MAX} rollouts at once; wait until one has ended"));
+        }
+        Ok(())
+    }
+
+    pub(super) fn finish(&mut self, path: &Key, lease: LeaseId, pass: Pass<'_>) -> Result<(), Stop> {
+        let running = self.running(path, lease)?;
+        self.ruled(Pass { needs_verdict: false, ..pass }, |draft| draft.edit(&running.offer.edits))?;
+        // The edits may have changed no key.
+        self.end_rollouts(|_, rollout| rollout.id == running.id);
+        Ok(())
+    }
+
+    fn running(&self, path: &Key, lease: LeaseId) -> Result<Arc<Rollout>, Stop> {
+        let running = self.rules.rollouts.get(path.as_bytes()).filter(|rollout| rollout.offer.lease == lease);
+        running.cloned().ok_or_else(|| not_as_expected(path, "its rollout has ended"))
+    }
+
+    /// Ends the rollouts whose leases the present command has ended.
+    pub(crate) fn end_rollouts_of_leases(&mut self) {
+        if !self.rules.rollouts.is_empty() {
+            let changes = std::mem::take(&mut self.lease_changes);
+            self.end_rollouts(|_, rollout| changes.contains(&LeaseChange::Ended { lease: rollout.offer.lease }));
+            self.lease_changes = changes;
+        }
+    }
+
+    pub(super) fn end_rollouts(&mut self, ends: impl Fn(&[u8], &Rollout) -> bool) {
+        let ended = self.rules.rollouts.iter().filter(|(path, rollout)| ends(path, rollout));
+        for path in ended.map(|(path, _)| path.clone()).collect::<Vec<_>>() {
+            self.set_record(keys::rollout(&path), None);
+            self.next_rules().rollouts.remove(&path);
+        }
+    }
+}
+
+fn not_as_expected(path: &Key, reason: &str) -> Stop {
+    Rejection::Precondition { key: path.clone(), reason: reason.to_owned(), current: Revision::ZERO }.into()
+}

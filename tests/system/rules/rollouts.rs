@@ -1,0 +1,113 @@
+//! `quorate rollout` with readers that come and go, a leader that is killed, and a command that is killed.
+
+use std::process::Child;
+
+use futures::StreamExt as _;
+use quorate::Client;
+use quorate_tests::cluster::Cluster;
+use quorate_tests::wait::until;
+use rustix::process::Signal;
+use serde_json::json;
+
+use super::{Operator, Program, until_pools};
+use crate::support::signal;
+
+/// Begins a rollout that never ends by itself.
+fn endless(operator: &Operator, pool: u32, flags: &str) -> Child {
+    let file = operator.file("c.yaml", &format!("pool: {pool}"));
+    operator.start(format!("rollout {file} --to /c --yes --steps 1,100% --wait 1h {flags}").trim())
+}
+
+/// The exit code and the errors of a command.
+async fn ended(child: Child) -> (Option<i32>, String) {
+    let output = tokio::task::spawn_blocking(|| child.wait_with_output().unwrap()).await.unwrap();
+    (output.status.code(), String::from_utf8(output.stderr).unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rollout_goes_back_for_each_cause_and_plain_watchers_see_no_candidate() {
+    let operator = Operator::of(Cluster::start(1).await).await;
+    operator.expect(3, &format!("rollout {} --to /c --yes", operator.file("c.yaml", "pool: 1")));
+    operator.expect(0, "put /c/pool 1");
+    let mut watch = operator.client.watch("").prefix().start().await.unwrap();
+    let programs = operator.programs("/c", 2).await;
+    assert_eq!(operator.json("readers /c")["watcher_count"], 1, "the watches of readers do not count");
+
+    let mut killed = endless(&operator, 2, "--ttl 2s --note trial");
+    until_pools(&programs, &[2, 1]).await;
+    assert!(programs[0].is_candidate() && operator.value("/c/pool").await.unwrap() == "1");
+    let rollout = operator.json("readers /c")["rollouts"][0].clone();
+    assert_eq!(
+        json!([rollout["step"], rollout["readers"], rollout["author"]["note"]]),
+        json!(["1 of 2", ["p0"], "trial"])
+    );
+    assert!(ended(endless(&operator, 3, "")).await.1.contains("another rollout"));
+    killed.kill().unwrap();
+    killed.wait().unwrap();
+    until_pools(&programs, &[1, 1]).await;
+    until("the lease has ended", || async {
+        operator.client.readers("/c").await.unwrap().rollouts.pop().map_or(Ok(()), Err)
+    })
+    .await;
+
+    let interrupted = endless(&operator, 4, "--ttl 1h");
+    until_pools(&programs, &[4, 1]).await;
+    signal(&interrupted, Signal::INT);
+    assert_eq!(ended(interrupted).await.0, Some(130));
+    until_pools(&programs, &[1, 1]).await;
+
+    for (pool, line, after) in [(5, "rule freeze /", 1), (6, "put /c/pool 7", 7)] {
+        let overtaken = endless(&operator, pool, "--ttl 1h");
+        until_pools(&programs, &[pool, 1]).await;
+        operator.expect(0, line);
+        assert_eq!(ended(overtaken).await.0, Some(11), "{line}");
+        until_pools(&programs, &[after, after]).await;
+        let _ = operator.client.delete_rule("/").await;
+    }
+    let first = watch.next().await.unwrap().unwrap().events;
+    assert_eq!((first.len(), &first[0].kv.value[..]), (1, &b"7"[..]));
+
+    let instance = quorate::Instance::new("web", "w1").address("127.0.0.1").port(80);
+    let registration = operator.client.register(instance).await.unwrap();
+    let observed = endless(&operator, 8, "--service web");
+    until_pools(&programs, &[8, 7]).await;
+    registration.report(quorate::Health::Critical, "").await.unwrap();
+    assert!(ended(observed).await.1.contains("w1 of web has turned critical"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rollout_outlasts_its_leader_and_a_reader_that_closes() {
+    let mut operator = Operator::of(Cluster::start(3).await).await;
+    operator.client.put("/c/pool", "1").await.unwrap();
+    let leader = operator.cluster.wait_for_leader().await;
+    let (mut clients, mut programs) = (Vec::new(), Vec::<Program>::new());
+    for number in 0..3 {
+        let client = Client::builder().endpoints(operator.cluster.endpoints()).connect().await.unwrap();
+        programs.push(client.named_config("/c", &format!("p{number}")).await.unwrap());
+        clients.push(client);
+    }
+    operator.until_readers("/c", 3).await;
+    let gate = operator.cluster.dir().join("gate");
+    let check = operator.file("check", &format!("until test -e {}; do sleep 0.1; done", gate.display()));
+    std::fs::set_permissions(&check, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
+    let file = operator.file("c.yaml", "pool: 2");
+    let rollout = operator.start(&format!(
+        "rollout {file} --to /c --yes --steps 1,100% --wait 0s --ttl 1m --note ticket --check {check}"
+    ));
+
+    until_pools(&programs, &[2, 1, 1]).await;
+    clients[0].close().await;
+    until_pools(&programs[1..], &[2, 1]).await;
+    let mut changes = programs[1].subscribe();
+    operator.cluster.kill(leader);
+    std::fs::write(gate, "").unwrap();
+    let (code, errors) = ended(rollout).await;
+    assert_eq!(code, Some(0), "{errors}");
+    until_pools(&programs[1..], &[2, 2]).await;
+    until("the candidate has become the value", || async {
+        if programs[1].is_candidate() { Err("not yet") } else { Ok(()) }
+    })
+    .await;
+    assert!(!changes.borrow_and_update().has_changed(), "the value went back in between");
+    assert_eq!(operator.client.log("/c").await.unwrap().entries[0].author.as_ref().unwrap().note, "ticket");
+}
