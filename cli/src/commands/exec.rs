@@ -106,12 +106,13 @@ pub async fn run(args: ExecArgs, connection: &Connection, output: Output) -> Res
         run.report();
         run = match program.run(command, &mut changes).await {
             Ok(Some(next)) => next,
-            // A rollout must take each other end for a crash.
-            ended @ (Ok(None) | Err(Failure::Interrupted | Failure::Command(130 | 143))) => {
-                client.close().await;
+            ended => {
+                // A rollout must take each other end for a crash, even one with the code 0.
+                if program.is_ending {
+                    client.close().await;
+                }
                 return ended.map(drop);
             }
-            Err(failure) => return Err(failure),
         };
     }
 }
@@ -167,7 +168,9 @@ impl Source<'_> {
             self.reading = Reading::new(&self.client, self.within, true);
             // A candidate may have ended because it was written. Without a member, the return must not wait for that.
             let mut offers: Vec<_> = self.readers.clone();
-            offers.iter_mut().for_each(|(_, offered)| offered.mark_unchanged());
+            for (_, offered) in &mut offers {
+                offered.mark_unchanged();
+            }
             let impatient = async {
                 if !is_urgent {
                     candidate_changed(&mut offers).await;

@@ -225,13 +225,9 @@ async fn get_prefix(args: GetArgs, client: &Client, output: Output) -> Result<()
 }
 
 pub async fn put(args: PutArgs, client: &Client, output: Output) -> Result<(), Failure> {
-    let fences = args.fence.fences()?;
-    let value = args.value.read()?;
-    let mut call = fences
-        .into_iter()
-        .fold(client.put(&args.key, value.clone()), Put::fence)
-        .note(args.note.text())
-        .override_rules(args.note.overrides);
+    let (fences, value) = (args.fence.fences()?, args.value.read()?);
+    let call = client.put(&args.key, value.clone()).note(args.note.text()).override_rules(args.note.overrides);
+    let mut call = fences.into_iter().fold(call, Put::fence);
     if let Some(lease) = args.lease {
         call = call.lease(lease);
     }

@@ -132,6 +132,7 @@ async fn forget(key: &[u8], client: &Client, output: Output) -> Result<(), Failu
     let path = str::from_utf8(key).map_err(|error| error.to_string()).and_then(input::directory);
     let path = path.map_err(|cause| Failure::Usage(format!("--forget needs a path: {cause}")))?;
     client.forget(&path).await?;
+    note("a rule keeps a present value when it is replaced, so delete or overwrite a secret before --forget");
     note("the history until the next compaction, and backups, may still have the old values");
     output.either(|| format!("no rule keeps changes of {path} now"), || json!({"path": path, "forgotten": true}))
 }

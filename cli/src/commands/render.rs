@@ -115,7 +115,9 @@ fn report(
     }
     // The text of the failure may quote a value.
     let fault = failure.map(|_| "the template, the check or the reload has failed; see the output of quorate render");
-    readers.values().for_each(|reader| reader.report(quorate::Revision(revision), fault));
+    for reader in readers.values() {
+        reader.report(quorate::Revision(revision), fault);
+    }
 }
 
 /// A round that has failed. A later round may succeed.

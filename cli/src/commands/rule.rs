@@ -55,7 +55,7 @@ pub enum RuleCommand {
 #[derive(Debug, Args)]
 pub struct PathArg {
     /// Path of the subtree, or /
-    #[arg(value_parser = input::directory, add = candidates::keys())]
+    #[arg(value_parser = subtree, add = candidates::keys())]
     path: String,
 }
 
@@ -85,12 +85,19 @@ pub struct SetArgs {
     /// File with a JSON Schema for the key, or for the keys below the directory
     #[arg(long, value_name = "FILE")]
     schema: Option<PathBuf>,
-    /// Only count what the limits would refuse
+    /// Only count what the limits would refuse, also those that the rule has already
     #[arg(long)]
     warn: bool,
     /// End --warn
     #[arg(long, conflicts_with = "warn")]
     enforce: bool,
+}
+
+fn subtree(text: &str) -> Result<String, String> {
+    if text.ends_with('*') {
+        return Err("a rule has no patterns, and covers all keys below its path; leave out the star".to_owned());
+    }
+    input::directory(text)
 }
 
 fn amount(text: &str, unit: &str) -> Result<u64, String> {
@@ -138,7 +145,11 @@ pub async fn run(verb: RuleCommand, client: &Client, output: Output) -> Result<(
             )
         }
     };
+    let warns = limits.warn();
     let (rule, violations) = client.set_rule(path, limits).await?;
+    if warns {
+        note("no limit of this rule refuses anything now; --enforce ends that");
+    }
     if output.is_json() {
         return output.json(&json!({"rule": rule_json(&rule), "violations": violations}));
     }

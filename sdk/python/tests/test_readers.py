@@ -118,3 +118,16 @@ def test_a_broken_stream_disturbs_nothing(rollout: Rollout, member: Member) -> N
         heir = config._resource.bequeath(q._core())
         assert (config.value, heir.published()[0]) == (1, 0)
     rollout.until(leaving=True)
+
+
+def test_a_program_that_fails_does_not_leave_in_good_order(rollout: Rollout, member: Member) -> None:
+    def fail_with_a_candidate() -> None:
+        with quorate.connect(member.endpoint, timeout=PATIENCE) as q:
+            config = q.config("/t", len)
+            rollout.offer(7, "1")
+            rollout.until(candidate_id=7)
+            raise MemoryError(config.value)
+
+    with pytest.raises(MemoryError):
+        fail_with_a_candidate()
+    assert not rollout.reports[-1].leaving

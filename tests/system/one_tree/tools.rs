@@ -126,7 +126,7 @@ impl<'a> Run<'a> {
                 drop(self.after_dry_run(&format!("import file small.json --to {directory} --prune"), "--yes").await);
             }
             Tool::Rollout => {
-                self.roll_out(&format!("rollout small.json --to {directory} {}", flag("--prune")), &directory).await
+                self.roll_out(&format!("rollout small.json --to {directory} {}", flag("--prune")), &directory).await;
             }
             Tool::ImportEtcd => drop(self.after_dry_run(&import(&self.source.places[0].client), "").await),
             Tool::ImportConsul => drop(self.after_dry_run(&import(self.source.consul(0)), "").await),

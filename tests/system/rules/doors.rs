@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate::Reason;
 use quorate_tests::cluster::Cluster;
 use quorate_tests::web::Web;
 use quorate_tests::zookeeper::{Connection, session};
@@ -114,7 +115,7 @@ async fn a_team_at_its_quota_or_in_a_freeze_stays_alive() {
     let (operator, mut zookeeper, consul) = start().await;
     let client = &operator.client;
     let session = consul.ok("PUT /v1/session/create", "{}").await["ID"].as_str().unwrap().to_owned();
-    let lock = async |verb: &str| consul.ok(&format!("PUT /v1/kv/team/leader?{verb}={session}"), verb.repeat(3)).await;
+    let lock = async |verb: &str| consul.ok(&format!("PUT /v1/kv/team/leader?{verb}={session}"), "a holder").await;
     let service = r#"{"Name": "web", "Address": "127.0.0.1", "Port": 80, "Check": {"TTL": "1h", "Status": "passing"}}"#;
     for (round, limits) in
         ["freeze", "set --keys 1 --bytes 1 --writes 0/1d --deletes 0/1d --value-bytes 1"].into_iter().enumerate()
@@ -133,6 +134,14 @@ async fn a_team_at_its_quota_or_in_a_freeze_stays_alive() {
         operator.expect(0, "put /other/new 1");
         client.lease_keep_alive(lease.id()).await.unwrap();
         assert_eq!(consul.text("PUT /v1/agent/check/fail/service:web?note=a-longer-note", "").await.0, 200, "{limits}");
+        // A key in use is no way around the rule.
+        operator.expect(11, "put /team/leased forever");
+        let instance = client.prefix("/services/web/").await.unwrap().kvs.remove(0).key;
+        assert_eq!(client.put(instance, "x".repeat(1_000)).await.unwrap_err().reason(), Some(Reason::Rule));
+        if round == 1 {
+            let release = format!("PUT /v1/kv/team/leader?release={session}");
+            assert_eq!(consul.text(&release, "a longer value").await.0, 400);
+        }
         held.release().await.unwrap();
         assert_eq!(lock("release").await, true);
         assert_eq!(ask(&mut zookeeper, delete("/team/node")).await, None);

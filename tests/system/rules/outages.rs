@@ -21,7 +21,11 @@ async fn fragile_programs(operator: &Operator) -> [Process; 2] {
     let script = "test ${#FEATURES} -le 20 && exec sleep 600";
     let programs = [0, 1].map(|number| {
         let arguments = ["exec", "/bots", "--endpoints", &operator.cluster.endpoints()[0], "--", "sh", "-c", script];
-        Process::start(&binary(), &arguments.map(str::to_owned), &operator.cluster.dir().join(format!("bot-{number}")))
+        Process::start_program(
+            &binary(),
+            &arguments.map(str::to_owned),
+            &operator.cluster.dir().join(format!("bot-{number}")),
+        )
     });
     operator.until_readers("/bots", 2).await;
     programs

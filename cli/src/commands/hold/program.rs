@@ -21,6 +21,8 @@ pub struct Program {
     grace: Duration,
     /// The signal for a change. Without one, a change ends the run.
     on_change: Option<Signal>,
+    /// A signal has asked this process to end.
+    pub is_ending: bool,
 }
 
 impl Program {
@@ -28,7 +30,7 @@ impl Program {
         let signals = Signals::listen(&[&signals::ending(), HARMLESS].concat())?;
         // A terminal stops a whole job with these. The handlers stay after the drop, so this process is not stopped.
         drop(Signals::listen(&[Signal::TTIN, Signal::TTOU])?);
-        Ok(Self { signals, grace, on_change })
+        Ok(Self { signals, grace, on_change, is_ending: false })
     }
 
     /// Runs the program until it ends, which gives `None` or its exit code, or until a change ends it.
@@ -39,11 +41,11 @@ impl Program {
     ) -> Result<Option<T>, Failure> {
         while let Some(signal) = self.signals.next().now_or_never() {
             if is_end(signal) || (signal == Signal::HUP && self.signals.is_terminal_closed()) {
+                self.is_ending = true;
                 return Err(ended_by(signal));
             }
         }
         let mut processes = start_in_front(command, self.signals.in_terminal)?;
-        let mut is_ending = false;
         let change = loop {
             tokio::select! {
                 biased;
@@ -55,10 +57,10 @@ impl Program {
                     if front::was_killed() || (signal == Signal::HUP && self.signals.is_terminal_closed()) {
                         break None;
                     }
-                    is_ending |= is_end(signal);
+                    self.is_ending |= is_end(signal);
                     forward(signal, &processes);
                 }
-                Some(change) = changes.next(), if !is_ending => match self.on_change {
+                Some(change) = changes.next(), if !self.is_ending => match self.on_change {
                     Some(signal) => processes.send_to_main(signal),
                     None => break Some(change),
                 },

@@ -34,12 +34,12 @@ pub struct Chosen {
     left: BTreeSet<String>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Standing {
     Accepted,
     Waiting,
-    /// A reader has left. Another one must take its place.
-    Incomplete,
+    /// These readers have left. Others must take their places.
+    Lost(Vec<String>),
 }
 
 /// The readers that a change of these keys concerns, and that take candidates, by name.
@@ -116,15 +116,14 @@ impl Chosen {
                 _ => {}
             }
         }
-        let has_lost_some = !gone.is_empty();
         self.names.retain(|name, _| !gone.contains(name));
-        self.left.extend(gone);
-        // A candidate that makes programs stop in good order must not pass through all of them.
-        if self.left.len() > 2 * count {
+        self.left.extend(gone.iter().cloned());
+        // A program that fails may close its client on the way out. Such a candidate must not pass from one to the next.
+        if !gone.is_empty() && self.left.len() >= count.div_ceil(2).max(2) {
             return Err(format!("{} readers have stopped while they had the candidate", self.left.len()));
         }
         Ok(match self.names.values().all(Option::is_none) {
-            _ if has_lost_some => Standing::Incomplete,
+            _ if !gone.is_empty() => Standing::Lost(gone),
             true => Standing::Accepted,
             false => Standing::Waiting,
         })
@@ -163,13 +162,25 @@ mod tests {
     }
 
     #[test]
+    fn a_candidate_is_not_passed_on_a_second_time() {
+        let (mut chosen, mut readers) =
+            (Chosen::new(vec!["/c/k".into()]), ["a", "b", "c"].map(|name| (name, 1, 0, Presence::Present)));
+        let verdicts = [0, 1].map(|number| {
+            chosen.widen(&listed(&readers), |_| 1);
+            (readers[number].2, readers[number].3) = (7, Presence::Left);
+            chosen.judge(&listed(&readers), 7, Duration::MAX, Instant::now()).is_ok()
+        });
+        assert_eq!(verdicts, [true, false]);
+    }
+
+    #[test]
     fn a_reader_that_moves_passes_and_one_that_restarts_fails() {
         use Presence::{Broken, Left, Present};
         assert_eq!(after(5, &[("a", 1, 7, Broken), ("a", 1, 7, Present)]), Ok(Standing::Accepted));
         assert!(after(1, &[("a", 1, 7, Broken), ("a", 9, 7, Present)]).unwrap_err().contains("disappeared"));
         assert_eq!(after(0, &[("a", 1, 7, Broken)]), Ok(Standing::Waiting));
         assert_eq!(after(5, &[("a", 1, 6, Broken), ("a", 9, 7, Present)]), Ok(Standing::Accepted), "another rollout");
-        assert_eq!(after(0, &[("a", 1, 7, Left)]), Ok(Standing::Incomplete));
+        assert_eq!(after(0, &[("a", 1, 7, Left)]), Ok(Standing::Lost(vec!["a".to_owned()])));
         assert_eq!(after(9, &[]), Ok(Standing::Waiting));
         assert!(after(10, &[]).unwrap_err().contains("no member"));
         assert_eq!(after(29, &[("a", 1, 7, Present), ("a", 3, 0, Present)]), Ok(Standing::Waiting));

@@ -24,7 +24,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 const CHECK_EVERY: Duration = Duration::from_secs(10);
 const CHECK_WITHIN: Duration = Duration::from_mins(1);
 const NAMES_SHOWN: usize = 5;
-const ENDED: &str = "the subtree was changed or frozen, it got a new schema, or the lease was revoked";
+const ENDED: &str = "the subtree was changed or frozen, it got a new schema, or the lease was revoked; \
+    see `quorate log` and `quorate rule list`";
 
 /// The readers that have the candidate after a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -138,9 +139,7 @@ impl<'a> Steps<'a> {
         let offer = Offer { edits, readers, step: self.step.clone(), note: self.plan.note.clone() };
         let offered = self.client.offer(&self.plan.path, self.lease, offer).await;
         self.id = if self.id == 0 { offered? } else { offered.map_err(ended)? };
-        let more = if new.len() > NAMES_SHOWN { " and others" } else { "" };
-        let names = printable(new[..new.len().min(NAMES_SHOWN)].join(", ").as_bytes());
-        (self.say)(&format!("step {}: {count}, now also {names}{more}", self.step));
+        (self.say)(&format!("step {}: {count}, now also {}", self.step, shown(&new)));
         Ok(true)
     }
 
@@ -150,7 +149,8 @@ impl<'a> Steps<'a> {
             let found = self.look().await?;
             let standing = self.chosen.judge(&found, self.id, self.plan.answer, Instant::now());
             match standing.map_err(|cause| went_back(&printable(cause.as_bytes())))? {
-                Standing::Incomplete => {
+                Standing::Lost(names) => {
+                    (self.say)(&format!("step {}: {} stopped with the candidate", self.step, shown(&names)));
                     self.widen(&found, share).await?;
                     (waiting, has_waited) = (None, false);
                 }
@@ -225,6 +225,11 @@ async fn wait(plan: &Plan) -> Result<(), Failure> {
             return Ok(());
         }
     }
+}
+
+fn shown(names: &[String]) -> String {
+    let more = if names.len() > NAMES_SHOWN { " and others" } else { "" };
+    printable(names[..names.len().min(NAMES_SHOWN)].join(", ").as_bytes()) + more
 }
 
 fn is_temporary(error: &Error) -> bool {

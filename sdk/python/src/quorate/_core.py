@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import atexit
 import os
+import sys
 import threading
 import time
 from collections.abc import Callable, Collection
@@ -76,10 +77,12 @@ class Core:
 
     async def close(self, io: Io) -> None:
         """Goes on in the background if the caller is interrupted."""
+        self.runtime.program_failed |= isinstance(sys.exc_info()[1], Exception)
         await self.runtime.submit(self._close(enclosing())).wait(io, None)
         await self.runtime.join(io)
 
     def close_at_exit(self) -> None:
+        self.runtime.program_failed |= isinstance(getattr(sys, "last_value", None), Exception)
         for scope in self.claims.scopes.copy():
             if not scope.runs_at_exit():
                 scope.end()

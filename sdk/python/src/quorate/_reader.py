@@ -139,7 +139,7 @@ class Reader(Follower[ReadResponse]):
     def leave(self) -> None:
         if self._expiry:
             self._expiry.cancel()
-        if self.stream and (self.offer or self._state.candidate_id):
+        if self.stream and (self.offer or self._state.candidate_id) and not self.caller.runtime.program_failed:
             self._state.leaving = True
             self._send()
             self.leaving = self.caller.runtime.spawn(self._stop_after(self.stream))

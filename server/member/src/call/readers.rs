@@ -4,7 +4,7 @@
 //! - An answer names only paths that its caller may read.
 //! - The watch through which a reader gets its keys is not listed as a watcher.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use quorate_base::error::{ConsensusError, Happened, RequestError};
 use quorate_base::runtime::tasks::Work;
 use quorate_proto::peer::{ReadersQuestion, ReadersReport};
 use quorate_proto::v1;
+use quorate_proto::v1::reader::Presence;
 use quorate_state::command::Span;
 use quorate_state::rules::{Rollout, covers, overlap, ranges_of, span_of};
 use tokio::time::timeout;
@@ -49,6 +50,7 @@ impl Call {
                 Err(reason) => all.missing.push(format!("{}: {reason}", other.name)),
             }
         }
+        drop_returned(&mut all.readers);
         let known = self.known_rules().await?;
         let mut rollouts: Vec<_> =
             known.rollouts.clone().into_iter().filter(|(of, _)| overlap(of, path.as_bytes())).collect();
@@ -69,6 +71,13 @@ impl Call {
         all.readers.sort_by(|a, b| a.state.as_ref().map(|it| &it.name).cmp(&b.state.as_ref().map(|it| &it.name)));
         Ok((all, rollouts))
     }
+}
+
+/// Drops the trace of a broken stream whose reader is present again.
+fn drop_returned(readers: &mut Vec<v1::Reader>) {
+    let session = |it: &v1::Reader, wanted| it.state.as_ref().filter(|_| it.presence() == wanted).map(|it| it.session);
+    let present: HashSet<u64> = readers.iter().filter_map(|it| session(it, Presence::Present)).collect();
+    readers.retain(|it| session(it, Presence::Broken).is_none_or(|session| !present.contains(&session)));
 }
 
 impl Member {
@@ -96,7 +105,7 @@ impl Member {
     fn list_readers(&self, path: &[u8]) -> v1::ReadersResponse {
         let (readers, ranges) = (self.readers.of(path), ranges_of(path));
         let mut of_readers = HashMap::<&str, usize>::new();
-        for reader in readers.iter().filter(|reader| reader.presence() == v1::reader::Presence::Present) {
+        for reader in readers.iter().filter(|reader| reader.presence() == Presence::Present) {
             *of_readers.entry(&reader.address).or_default() += 1;
         }
         let meets = |span: &Span| match span {

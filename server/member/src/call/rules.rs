@@ -56,8 +56,9 @@ impl Call {
                 .await?;
             set.rule = self.rule(path).await?;
         }
+        let (sender, needs) = (self.sender(), Needs::Keys(span_of(path.as_bytes())));
         if let Some(schema) = schema
-            && self.check(Needs::Keys(span_of(path.as_bytes()))).await.is_ok()
+            && self.read_view(Weight::Light, move |view| Ok(sender.has(view, &needs)?)).await?
         {
             set.violations = self.violations(path.to_bytes(), schema).await?;
         }

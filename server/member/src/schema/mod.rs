@@ -10,6 +10,8 @@
 mod values;
 mod weight;
 
+use std::collections::BTreeMap;
+
 use jsonschema::error::ValidationErrorKind as Kind;
 use jsonschema::{PatternOptions, ValidationError, Validator};
 use quorate_base::error::shorten::shortened;
@@ -53,6 +55,8 @@ struct Field<'v> {
 struct Violation {
     at: String,
     is_of_type: bool,
+    /// The same value may fit as text.
+    is_of_form: bool,
     text: String,
 }
 
@@ -61,7 +65,9 @@ impl JsonSchema {
         if text.len() > Limits::SCHEMA_BYTES_MAX {
             return Err(format!("the schema has more than {} bytes; shorten it", Limits::SCHEMA_BYTES_MAX));
         }
-        let schema = parse_json(text.as_bytes()).map_err(|error| format!("the schema cannot be read: {error}"))?;
+        let schema = parse_json(text.as_bytes()).map_err(|error| {
+            format!("{}; write it as JSON, not as YAML", error.to_string().replace("the body", "the schema"))
+        })?;
         let weight = SchemaWeight::of(&schema).map_err(|cause| format!("the schema {cause}"))?;
         // This engine takes linear time.
         let patterns = PatternOptions::regex().size_limit(PATTERN_BYTES_MAX).dfa_size_limit(PATTERN_BYTES_MAX);
@@ -112,12 +118,13 @@ impl JsonSchema {
         faults
     }
 
-    /// Values are stored as text, so `40` may be a number or a string. A field that fails as JSON is tried as text.
+    /// Values are stored as text, so `40` may be a number or a string. A field of the wrong form is tried as text.
     fn violations(&self, mut document: Json, fields: &[Field<'_>], extent: Extent) -> Vec<Violation> {
         let only = fields.first().filter(|_| extent != Extent::Whole).map(|field| field.at.as_str());
         let as_json = self.validate(&document, only, false);
         let mut has_changed = false;
-        for Field { at, reading } in fields.iter().filter(|field| as_json.contains_key(&field.at)) {
+        let may_fit = |violation: &Violation| violation.is_of_form || extent == Extent::Parent;
+        for Field { at, reading } in fields.iter().filter(|field| as_json.get(&field.at).is_some_and(may_fit)) {
             let other =
                 if extent == Extent::Parent { Some(Json::Object(Map::new())) } else { reading.text.map(Json::from) };
             let is_directory = |slot: &Json| slot.is_object() && !reading.is_object;
@@ -143,32 +150,55 @@ impl JsonSchema {
     }
 
     /// The first violation at each place. With `only`, the document has just this field.
-    fn validate(
-        &self,
-        document: &Json,
-        only: Option<&str>,
-        is_directory: bool,
-    ) -> std::collections::BTreeMap<String, Violation> {
-        let mut found = std::collections::BTreeMap::new();
+    fn validate(&self, document: &Json, only: Option<&str>, is_directory: bool) -> BTreeMap<String, Violation> {
+        let mut found = BTreeMap::new();
         for error in self.validator.iter_errors(document) {
-            let (at, is_of_type) = (error.instance_path().as_str(), matches!(error.kind(), Kind::Type { .. }));
-            let is_of_names = matches!(
-                error.kind(),
-                Kind::AdditionalProperties { .. } | Kind::PropertyNames { .. } | Kind::FalseSchema
-            );
-            let counts = only.is_none_or(|only| {
-                let is_inside = at.len() >= only.len() && !is_directory;
-                // A condition may depend on the missing fields.
-                let is_conditional =
-                    ["/then/", "/else/"].iter().any(|it| error.evaluation_path().as_str().contains(it));
-                (is_inside || is_of_type || is_of_names) && (only.is_empty() || !is_conditional)
-            });
-            if counts && !found.contains_key(at) {
-                let text = error.masked_with("the value").to_string();
-                found.insert(at.to_owned(), Violation { at: at.to_owned(), is_of_type, text });
+            for cause in causes(&error, only, is_directory) {
+                let at = cause.instance_path().as_str();
+                found.entry(at.to_owned()).or_insert_with(|| Violation::of(cause));
             }
         }
         found
+    }
+}
+
+impl Violation {
+    fn of(error: &ValidationError<'_>) -> Self {
+        let is_of_type = matches!(error.kind(), Kind::Type { .. });
+        let is_of_choice = matches!(
+            error.kind(),
+            Kind::Enum { .. } | Kind::Constant { .. } | Kind::AnyOf { .. } | Kind::OneOfNotValid { .. }
+        );
+        let (at, text) = (error.instance_path().to_string(), error.masked_with("the value").to_string());
+        Self { at, is_of_type, is_of_form: is_of_type || is_of_choice, text }
+    }
+}
+
+/// The violations behind an error that count for a document with `only` this field. Of alternatives that all fail, it takes
+/// the one that fails deepest.
+fn causes<'e>(error: &'e ValidationError<'e>, only: Option<&str>, is_directory: bool) -> Vec<&'e ValidationError<'e>> {
+    let depth = |error: &ValidationError<'_>| error.instance_path().as_str().len();
+    // A condition may depend on the missing fields.
+    let is_conditional = || ["/then/", "/else/"].iter().any(|it| error.evaluation_path().as_str().contains(it));
+    if only.is_some_and(|only| !only.is_empty() && is_conditional()) {
+        return Vec::new();
+    }
+    match error.kind() {
+        Kind::AnyOf { context } | Kind::OneOfNotValid { context } => {
+            let of_branch =
+                |errors: &'e Vec<_>| errors.iter().flat_map(|it| causes(it, only, is_directory)).collect::<Vec<_>>();
+            let branches: Vec<_> = context.iter().map(of_branch).collect();
+            if branches.iter().any(Vec::is_empty) {
+                return Vec::new();
+            }
+            let deepest = branches.into_iter().max_by_key(|causes| causes.iter().map(|it| depth(it)).max());
+            deepest.filter(|causes| causes.iter().any(|it| depth(it) > depth(error))).unwrap_or_else(|| vec![error])
+        }
+        Kind::Type { .. } | Kind::AdditionalProperties { .. } | Kind::PropertyNames { .. } | Kind::FalseSchema => {
+            vec![error]
+        }
+        _ if only.is_none_or(|only| depth(error) >= only.len() && !is_directory) => vec![error],
+        _ => Vec::new(),
     }
 }
 

@@ -45,6 +45,30 @@ fn a_single_key_is_checked_against_its_part() {
 }
 
 #[test]
+fn alternatives_and_limits_without_a_type_hold_for_single_keys() {
+    let database = json!({
+        "type": "object", "required": ["pool"], "additionalProperties": false,
+        "properties": {"pool": {"type": "integer", "minimum": 1}, "name": {"type": "string"}}
+    });
+    let optional = |schema: Json| json!({"anyOf": [schema, {"type": "null"}]});
+    let schema = json!({"properties": {
+        "db": optional(database), "label": optional(json!({"type": "string"})),
+        "size": {"maximum": 100}, "mode": {"not": {"const": 0}}, "level": {"enum": ["1", "2"]}
+    }});
+    let check = |keys: &[(&str, &str)], extent| faults(&schema.to_string(), "/c", keys, extent);
+    for key in [("/c/db/pool", "1"), ("/c/db/name", "7"), ("/c/db", "null"), ("/c/label", "7"), ("/c/level", "1")] {
+        assert_eq!(check(&[key], Extent::Key), "", "{key:?}");
+    }
+    for key in [("/c/db/pool", "abc"), ("/c/db/pool", "0"), ("/c/db/poool", "1"), ("/c/size", "101"), ("/c/mode", "0")]
+    {
+        assert_ne!(check(&[key], Extent::Key), "", "{key:?}");
+    }
+    assert_eq!(check(&[("/c/db", "")], Extent::Parent), "");
+    assert_eq!(check(&[("/c/db/name", "7"), ("/c/db/pool", "1")], Extent::Whole), "");
+    assert_ne!(check(&[("/c/db/name", "a")], Extent::Whole), "");
+}
+
+#[test]
 fn a_whole_subtree_or_file_needs_its_required_fields() {
     let whole = [("/c", ""), ("/c/db", ""), ("/c/db/url", "postgres://db"), ("/c/name", "true"), ("/c/pool", "1")];
     assert_eq!(faults(ORDERS, "/c", &whole, Extent::Whole), "");

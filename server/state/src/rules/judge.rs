@@ -4,7 +4,7 @@
 //!
 //! Invariants:
 //! - The end of a lease, and the jobs of the cluster, are counted but never refused. They spend no budget.
-//! - No rule refuses the release of a lock or the health of an instance. No quota refuses shrinking.
+//! - No rule refuses the release of a lock or the health of an instance, unless it brings other data. No quota refuses shrinking.
 //! - The replaced versions are the newest ones of the store, so no purge has removed them.
 
 use std::collections::BTreeMap;
@@ -22,6 +22,9 @@ use crate::key::{KeyOwner, flags, owner};
 use crate::nodes::{NodeKind, records};
 use crate::outcome::{Change, ChangeKind, Fault, Meta, Rejection};
 use crate::store::Read;
+
+/// No report of health makes the document of an instance larger than this.
+const INSTANCE_BYTES_MAX: u64 = 256 << 10;
 
 /// What the rules need to know of a command.
 #[derive(Debug, Clone, Copy)]
@@ -287,15 +290,32 @@ impl<S: Read> Draft<'_, S> {
         Ok(ends && self.purpose(effect)? == Purpose::Data)
     }
 
-    fn purpose(&self, Effect { key, before, after }: &Effect) -> Result<Purpose, Fault> {
+    /// Whether a put writes the same value again, or an empty one.
+    fn brings_no_value(&self, Effect { key, before, after }: &Effect) -> Result<bool, Fault> {
+        let value = |meta| history::value_of(&self.store, key, meta).map(|kv| kv.value);
+        match (before, after) {
+            (Some((before, _)), Some((after, 1..))) => Ok(value(before)? == value(after)?),
+            _ => Ok(true),
+        }
+    }
+
+    fn purpose(&self, effect: &Effect) -> Result<Purpose, Fault> {
         use KeyOwner::{ConsulEphemeral, ConsulLock, Contender, Lease, Registration};
+        let Effect { key, before, after } = effect;
         let owner = |version: &Option<(Meta, usize)>, at| {
             version.as_ref().map_or(Ok(None), |(meta, _)| owner::of(&self.store, key, meta, at))
         };
         Ok(match (before, owner(before, self.head.revision)?, owner(after, NEWEST)?) {
-            (_, Some(Contender | Registration), _) | (_, Some(ConsulLock(_) | ConsulEphemeral(_)), None) => {
+            (_, Some(Contender | Registration | ConsulLock(_) | ConsulEphemeral(_)), _) if after.is_none() => {
                 Purpose::Upkeep
             }
+            (_, Some(Contender), Some(Contender)) if effect.bytes_gained() <= 0 => Purpose::Upkeep,
+            (_, Some(Registration), Some(Registration)) if !effect.exceeds(INSTANCE_BYTES_MAX) => Purpose::Upkeep,
+            (_, Some(Contender | Registration), Some(Contender | Registration)) => Purpose::Arrival,
+            (_, Some(ConsulLock(_) | ConsulEphemeral(_)), None) if self.brings_no_value(effect)? => Purpose::Upkeep,
+            (_, Some(ConsulLock(_) | ConsulEphemeral(_)), None) => Purpose::InUse,
+            // The key loses its owner, and stays for good.
+            (_, Some(_), None) if after.is_some() => Purpose::Data,
             (_, Some(_), _) => Purpose::InUse,
             (None, _, Some(Lease(_))) => Purpose::Data,
             (None, _, Some(_)) => Purpose::Arrival,

@@ -43,8 +43,8 @@ fn lease(id: i64) -> LeaseId {
     LeaseId::new(id).unwrap()
 }
 
-fn per_minute(amount: u64) -> Option<Budget> {
-    Some(Budget { amount, period_ms: 60_000 })
+fn per_minute(amount: u64) -> Budget {
+    Budget { amount, period_ms: 60_000 }
 }
 
 fn frozen() -> LimitsChange {
@@ -161,7 +161,7 @@ proptest! {
         for (number, command) in commands(history).enumerate() {
             if number == set_at {
                 cluster.set("/", LimitsChange { keep: Some(keep), ..LimitsChange::default() });
-                cluster.set("/a", LimitsChange { keys: Some(keys_max), deletes: per_minute(3), ..LimitsChange::default() });
+                cluster.set("/a", LimitsChange { keys: Some(keys_max), deletes: Some(per_minute(3)), ..LimitsChange::default() });
                 cluster.set("/a/b", if is_frozen { frozen() } else { LimitsChange::default() });
             }
             let before = (cluster.view().revision(), cluster.keys("/", None), cluster.keys("/a", None).len());
@@ -205,7 +205,7 @@ fn a_budget_refills_evenly_and_survives_a_wrong_clock() {
     for number in 0..20 {
         cluster.run(put(&format!("/c/{number}"), "", Owner::None)).unwrap();
     }
-    cluster.set("/c", LimitsChange { deletes: per_minute(2), ..LimitsChange::default() });
+    cluster.set("/c", LimitsChange { deletes: Some(per_minute(2)), ..LimitsChange::default() });
     assert_eq!(cluster.cause(delete("/c")), Some(Cause::Deletes));
     let mut deleted = 0;
     // Each step has the change of the clock, and the deletions that then pass.
@@ -235,7 +235,7 @@ fn quotas_pass_shrinking_and_a_warning_only_counts() {
     cluster.set("/t", LimitsChange { warn: Some(true), ..LimitsChange::default() });
     assert_eq!(cluster.cause(put("/t/b", "", Owner::None)), None);
     assert_eq!((cluster.usage("/t").refusals, cluster.usage("/t").keys), (3, 2));
-    cluster.set("/w", LimitsChange { writes: per_minute(12), ..LimitsChange::default() });
+    cluster.set("/w", LimitsChange { writes: Some(per_minute(12)), ..LimitsChange::default() });
     let causes = [0; 3].map(|_| cluster.cause(put("/w/a", "12", Owner::None)));
     assert_eq!((causes, cluster.cause(delete("/w"))), ([None, None, Some(Cause::Writes)], None));
 }
