@@ -101,7 +101,7 @@ async fn zkcli_and_the_consul_command_meet_each_rule_and_keep_their_sessions() {
         };
         let line = if deletes { format!("delete {key}") } else { format!("create {key} \"{VALUE}\"") };
         cli.expect(&line, &format!("{reason} : {key}")).await;
-        let arguments = if deletes { &["kv", "delete", &key][..] } else { &["kv", "put", &key, VALUE] };
+        let arguments = if deletes { &["kv", "delete", &key[1..]][..] } else { &["kv", "put", &key[1..], VALUE] };
         let output = consul::command(operator.cluster.consul(0), arguments).output().await.unwrap();
         let errors = String::from_utf8_lossy(&output.stderr);
         assert!(!output.status.success() && errors.contains(words), "{flags}: {errors}");

@@ -4,7 +4,6 @@ mod doors;
 mod outages;
 mod rollouts;
 
-use std::collections::BTreeMap;
 use std::process::{Child, Stdio};
 
 use futures::future::join_all;
@@ -16,8 +15,12 @@ use serde_json::{Value as Json, json};
 
 use crate::support::{json, quorate, run};
 
-/// A program whose configuration has only numbers.
-type Program = Configuration<BTreeMap<String, u32>>;
+#[derive(Debug, PartialEq, serde::Deserialize)]
+struct Settings {
+    pool: u32,
+}
+
+type Program = Configuration<Settings>;
 
 struct Operator {
     cluster: Cluster,
@@ -81,7 +84,7 @@ impl Operator {
 /// Waits until the programs have these values of `pool`.
 async fn until_pools(programs: &[Program], wanted: &[u32]) {
     until("the programs have their values", || async {
-        let pools: Vec<u32> = programs.iter().map(|program| program.get()["pool"]).collect();
+        let pools: Vec<u32> = programs.iter().map(|program| program.get().pool).collect();
         if pools == wanted { Ok(()) } else { Err(pools) }
     })
     .await;

@@ -6,14 +6,14 @@ use std::time::Duration;
 use futures::future::join_all;
 use quorate_proto::v1;
 use quorate_proto::v1::config_client::ConfigClient;
-use quorate_proto::v1::kv_client::KvClient;
 use quorate_state::command::{RangeQuery, Span};
 use quorate_state::store::Store as _;
 use quorate_state::view::View;
-use tonic::Code;
 
 use super::{leads, roles, stuck, until};
-use crate::channel::{Channel, ask};
+use crate::channel::ask;
+use crate::clients::Client;
+use crate::guests::raise_state_version;
 use crate::world::World;
 
 const KEYS_MAX: u64 = 20;
@@ -22,23 +22,25 @@ const PATH: &str = "/ruled";
 
 pub async fn run(world: &mut World) {
     let (leader, others) = roles(world);
-    let channel = |world: &World, id: u64, member| world.client(1_020 + id).at(member, PATIENCE).channel();
-    let mut config = ConfigClient::new(channel(world, 0, others[0]));
-    let schema = Some(r#"{"additionalProperties": {"type": "integer"}}"#.to_owned());
+    raise_state_version(&world.running[&leader].consensus).await;
+    let channel = |world: &World, member| world.client(1_020).at(member, PATIENCE).channel();
+    let mut config = ConfigClient::new(channel(world, others[0]));
+    let schema = Some(r#"{"patternProperties": {"^wrong": {"type": "null"}}}"#.to_owned());
     let limits = Some(v1::Limits { keys: Some(KEYS_MAX), keep: Some(3), schema, ..Default::default() });
     let rule = v1::SetRuleRequest { id: None, path: PATH.to_owned(), limits };
     if let Err(status) = ask(PATIENCE, rule, |request| config.set_rule(request)).await {
         return stuck(world, status.message());
     }
     let members = [leader, others[0], others[1]].into_iter().cycle().zip(1..7);
-    let writers: Vec<_> = members.map(|(member, id)| tokio::spawn(write(channel(world, id, member), id))).collect();
+    let writers: Vec<_> =
+        members.map(|(member, id)| tokio::spawn(write(world.client(1_020 + id).at(member, PATIENCE), id))).collect();
     until(world, "some keys are written", || stored(world, leader).len() >= 5).await;
     crash(world, leader, &others).await;
     join_all(writers).await;
 
     let (leader, others) = roles(world);
-    let mut config = ConfigClient::new(channel(world, 0, others[0]));
-    let mut leases = v1::lease_client::LeaseClient::new(channel(world, 0, others[0]));
+    let mut config = ConfigClient::new(channel(world, others[0]));
+    let mut leases = v1::lease_client::LeaseClient::new(channel(world, others[0]));
     let grant = v1::GrantRequest { ttl_ms: 8_000, ..Default::default() };
     let Ok(v1::GrantResponse { lease_id, .. }) = ask(PATIENCE, grant, |request| leases.grant(request)).await else {
         return stuck(world, "no lease");
@@ -63,7 +65,7 @@ pub async fn run(world: &mut World) {
         let counted = View::new(store.snapshot()).unwrap().rule(PATH.as_bytes()).unwrap().map(|(_, usage)| usage.keys);
         if kvs.len() as u64 != KEYS_MAX
             || counted != Some(KEYS_MAX.cast_signed())
-            || kvs.iter().any(|kv| kv.value != "1")
+            || kvs.iter().any(|kv| kv.key.as_bytes().starts_with(b"/ruled/wrong"))
         {
             world
                 .failures
@@ -79,17 +81,11 @@ async fn crash(world: &mut World, leader: u64, others: &[u64]) {
     world.start(leader).await;
 }
 
-/// Writes valid and invalid values in turn, until the quota refuses one.
-async fn write(channel: Channel, id: u64) {
-    let mut kv = KvClient::new(channel);
-    for number in 0..200 {
-        let value = if number % 2 == 0 { "1" } else { "text" };
-        let put =
-            v1::PutRequest { key: format!("{PATH}/{id}-{number}").into(), value: value.into(), ..Default::default() };
-        let written = ask(PATIENCE, put, |request| kv.put(request)).await;
-        if value == "1" && written.is_err_and(|status| status.code() == Code::InvalidArgument) {
-            return;
-        }
+/// Writes valid and invalid keys in turn. Together, the writers have more valid ones than the quota allows.
+async fn write(mut client: Client, id: u64) {
+    for number in 0..8 {
+        client.put(&format!("{PATH}/{id}-{number}")).await;
+        client.put(&format!("{PATH}/wrong-{id}-{number}")).await;
     }
 }
 
