@@ -52,10 +52,19 @@ impl Client {
 
     /// The rules of the subtrees that the caller may read, with their usage. The right `cluster` shows all.
     pub async fn rules(&self) -> Result<Vec<Rule>> {
-        let mut rules = Vec::<Rule>::new();
+        self.list_rules(false).await
+    }
+
+    /// The same from the state of one member, which may be behind. It needs no quorum.
+    pub async fn serializable_rules(&self) -> Result<Vec<Rule>> {
+        self.list_rules(true).await
+    }
+
+    async fn list_rules(&self, serializable: bool) -> Result<Vec<Rule>> {
+        let (mut rules, read) = (Vec::<Rule>::new(), Some(v1::ReadOptions { serializable, min_revision: 0 }));
         loop {
             let after = rules.last().map(|last| last.path.clone()).unwrap_or_default();
-            let page = self.run(v1::ListRulesRequest { after, read: None }, CallOptions::default()).await?;
+            let page = self.run(v1::ListRulesRequest { after, read }, CallOptions::default()).await?;
             rules.extend(page.rules);
             if !page.more {
                 return Ok(rules);

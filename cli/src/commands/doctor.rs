@@ -60,9 +60,9 @@ pub async fn run(args: DoctorArgs, connection: &Connection, output: Output) -> R
         members.push(Examined { name: row.label(), answer: examine(&client, row, args.quiet).await });
     }
     let mut findings = findings::of(&members, args.slow_disk, args.clock_difference);
-    // Without a quorum, a right or a new program, there is no list of rules.
+    // A login would wait for a leader. A missing right or an older member only hides the rules.
     if rows.iter().any(|row| row.status.as_ref().is_ok_and(|status| status.leader.is_some())) {
-        findings.extend(findings::of_rules(&client.rules().await.unwrap_or_default()));
+        findings.extend(findings::of_rules(&client.serializable_rules().await.unwrap_or_default()));
     }
     if args.production {
         findings.extend(production::gaps(&client, &rows, &args.skip, !output.is_json()).await);
