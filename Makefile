@@ -10,7 +10,7 @@ TRIAL = $(CARGO_TARGET_DIR)/debug/examples/trial
 RELEASE = $(CARGO_TARGET_DIR)/optimised/release/quorate
 
 .DEFAULT_GOAL := help
-.PHONY: help setup build demo example check test test-slow sdk test-sdk bench-sdk test-console screenshots bench-console flaws foreign differential one-tree two-teams recoveries fuzz simulate soak pauses busy fleet buckets watchers memory verify fix restart release release-tuned package bench clean
+.PHONY: help setup build demo example check test test-slow sdk test-sdk bench-sdk test-console screenshots bench-console bench-rules flaws foreign differential one-tree two-teams recoveries fuzz simulate soak pauses busy fleet buckets watchers memory verify fix restart release release-tuned package bench clean
 .PHONY: ci docs released audit build-trial build-conformance stage-setup stage-build stage-units stage-simulation stage-alone stage-members
 .PHONY: stage-sdk-lint stage-sdk-tests stage-conformance stage-applications stage-console-lint stage-console-tests
 # Prerequisites run in their order, also with -j.
@@ -31,6 +31,7 @@ help:
 	@echo "make test-console  lint the web console, and drive it in Chromium; a part of test-slow"
 	@echo "make screenshots  renew the pictures of the console in docs/pictures"
 	@echo "make bench-console  compare the first page of a large directory with that of a small one"
+	@echo "make bench-rules  the CPU time of a put below 1 000 rules, and a list of 10 000 readers; EARLIER=/path/to/quorate adds that program"
 	@echo "make differential SEEDS=1000  compare more random requests with Debian's etcd, ZooKeeper and Consul"
 	@echo "make one-tree SEEDS=1000  run more random sequences of tools on a tree that all doors have filled"
 	@echo "make two-teams SEEDS=1000  run more random requests of two teams that choose the same names"
@@ -205,6 +206,9 @@ screenshots: build
 
 bench-console: build
 	@$(CONSOLE) bench
+
+bench-rules: build-trial release
+	QUORATE_BINARY=$(abspath $(RELEASE)) $(TRIAL) rules $(EARLIER)
 
 restart: build-trial
 	$(TRIAL) restart 1

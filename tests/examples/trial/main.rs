@@ -7,6 +7,7 @@ mod contender;
 mod pauses;
 mod put_overhead;
 mod restart;
+mod rules;
 mod soak;
 
 use std::process::{Command, ExitCode};
@@ -24,9 +25,10 @@ fn main() -> ExitCode {
         "pauses" => return pauses::run(),
         "put-overhead" => put_overhead::run(),
         "restart" => restart::run(),
+        "rules" => rules::run(),
         "soak" => soak::run(),
         _ => {
-            eprintln!("usage: trial contender|in-turn|pauses|put-overhead|restart|soak [ARGUMENT...]");
+            eprintln!("usage: trial contender|in-turn|pauses|put-overhead|restart|rules|soak [ARGUMENT...]");
             return ExitCode::from(2);
         }
     }
