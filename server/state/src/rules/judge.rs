@@ -209,13 +209,17 @@ impl<S: Read> Draft<'_, S> {
         if limits.schema.is_empty() || !pass.needs_verdict {
             return Ok(None);
         }
-        let Some(key) = self.first(effects, |_| true, &[Purpose::Data, Purpose::InUse])? else { return Ok(None) };
         let verdict = pass.verdict.filter(|verdict| verdict.rules_revision >= tally.rule.schema_revision);
+        let fault = verdict.and_then(|verdict| verdict.faults.iter().find(|(violated, _)| violated == *path));
+        // The purpose of a change costs reads of the store, and a write that fits the schema does not need it.
+        if verdict.is_some() && fault.is_none() && pass.copy.is_none() {
+            return Ok(None);
+        }
+        let Some(key) = self.first(effects, |_| true, &[Purpose::Data, Purpose::InUse])? else { return Ok(None) };
         let verdict = verdict.ok_or(Rejection::Unchecked)?;
         if let Some(copy) = pass.copy {
             self.check_source(copy, effects, verdict.read_at)?;
         }
-        let fault = verdict.faults.iter().find(|(violated, _)| violated == *path);
         Ok(fault.and_then(|(_, fault)| breach(Cause::Schema, Budget::default(), key, fault)))
     }
 
