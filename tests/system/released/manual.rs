@@ -13,18 +13,19 @@ use std::fs::{self, File};
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 
+use quorate_tests::process::releases;
 use quorate_tests::wait::PATIENCE;
 use quorate_tests::{address, turn};
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::Value;
 
 use super::command_line::{bash, shape};
-use super::{keeps_lines_of, releases_with};
+use super::keeps_lines_of;
 
 #[test]
 fn the_commands_of_each_released_manual_work_as_they_did() {
     turn::for_members(3);
-    for release in releases_with("manual.sh") {
+    for release in releases() {
         let directory = tempfile::tempdir().unwrap();
         let manual = fs::read_to_string(release.join("manual.sh")).unwrap();
         let commands = commands(&manual);
@@ -44,7 +45,7 @@ fn the_commands_of_each_released_manual_work_as_they_did() {
         }
         // The output of a test is shown only if it fails.
         println!("{}", String::from_utf8_lossy(&read("log".to_owned())));
-        keeps_lines_of(&release, "manual.txt", &lines, |_| false);
+        keeps_lines_of(&release.join("manual.txt"), &lines, |_| false);
     }
 }
 

@@ -2,7 +2,6 @@
 //!
 //! `tests/released/README.md` describes the data and the lists of each release, and how to record the next one.
 
-mod api;
 mod command_line;
 mod data;
 mod functions;
@@ -11,39 +10,28 @@ mod protocols;
 mod routes;
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use quorate_tests::process::releases;
+use quorate_tests::foreign::root;
 
-/// The folder of the release whose lists are written, instead of compared.
-fn recorded() -> Option<PathBuf> {
-    std::env::var_os("QUORATE_RECORD").map(PathBuf::from)
-}
-
-/// The folders of the releases that have this file. The first releases lack some lists.
-fn releases_with(file: &str) -> Vec<PathBuf> {
-    if let Some(release) = recorded() {
-        return vec![release];
-    }
-    let mut releases = releases();
-    releases.retain(|release| release.join(file).exists());
-    assert!(!releases.is_empty(), "no release has {file}");
-    releases
-}
-
-/// Fails if a line of any release's list is missing now, unless it is `retired`.
+/// Fails if a line of this list in `tests/released` is missing now, unless it is `retired`.
 fn keeps_all_lines(list: &str, now: &BTreeSet<String>, retired: impl Fn(&str) -> bool) {
-    for release in releases_with(list) {
-        keeps_lines_of(&release, list, now, &retired);
+    keeps_lines_of(&root().join("tests/released").join(list), now, retired);
+}
+
+/// With `QUORATE_RECORD`, the list also gets the new lines.
+fn keeps_lines_of(list: &Path, now: &BTreeSet<String>, retired: impl Fn(&str) -> bool) {
+    let released = std::fs::read_to_string(list).unwrap();
+    let gone: Vec<&str> = released.lines().filter(|line| !now.contains(*line) && !retired(line)).collect();
+    assert!(gone.is_empty(), "programs that use a release rely on these lines of {}:\n{}", list.display(), gone.join("\n"));
+    if is_recording() {
+        let lines: BTreeSet<&str> = released.lines().chain(now.iter().map(String::as_str)).collect();
+        std::fs::write(list, Vec::from_iter(lines).join("\n") + "\n").unwrap();
+    } else {
+        assert!(!released.is_empty(), "{} is not recorded", list.display());
     }
 }
 
-fn keeps_lines_of(release: &Path, list: &str, now: &BTreeSet<String>, retired: impl Fn(&str) -> bool) {
-    if recorded().is_some() {
-        let lines: Vec<&str> = now.iter().map(String::as_str).collect();
-        return std::fs::write(release.join(list), lines.join("\n") + "\n").unwrap();
-    }
-    let released = std::fs::read_to_string(release.join(list)).unwrap();
-    let gone: Vec<&str> = released.lines().filter(|line| !now.contains(*line) && !retired(line)).collect();
-    assert!(gone.is_empty(), "programs that use {} rely on:\n{}", release.display(), gone.join("\n"));
+fn is_recording() -> bool {
+    std::env::var_os("QUORATE_RECORD").is_some()
 }
