@@ -209,6 +209,16 @@ const SESSION: &[&str] = &[
     "host show missing",
     "host maintenance on missing",
     "host remove missing",
+    "rule set /ruled --keys 1",
+    "put /ruled/a 1 --note why",
+    "put /ruled/b 2",
+    "rule list -o table",
+    "log /ruled -o table",
+    "log /missing",
+    "rule delete /ruled",
+    "rule delete /ruled",
+    "once /job --per 1d -- true",
+    "once --list -o table",
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

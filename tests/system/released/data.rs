@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use quorate::{Client, LeaseId, Revision};
-use quorate_state::versions::{HOLDS, HOSTS, NODES};
+use quorate_state::versions::{HOLDS, HOSTS, NODES, RULES};
 use quorate_tests::cluster::{Cluster, Place};
 use quorate_tests::process::{binary, releases, releases_at, state_version, without_settings};
 use quorate_tests::wait::{PATIENCE, until};
@@ -14,6 +14,8 @@ use quorate_tests::web::Web;
 use quorate_tests::{eureka, zookeeper};
 use quorate_zookeeper_wire::{ClientError, Create, ErrorCode, Mode, Request, Response, Stat};
 use serde_json::{Value, json};
+
+use crate::support::{json as json_of, run};
 
 /// A restored snapshot continues at least this many revisions after the saved one.
 const RESTORED_AHEAD: i64 = 1_000_000_000;
@@ -345,4 +347,31 @@ async fn fleet(consul: &Web, eureka: &Web) -> Vec<Value> {
     let shop = &eureka.ok("GET /eureka/apps/SHOP/s1", "").await["instance"];
     let shop = json!([shop["app"], shop["status"], shop["vipAddress"], shop["port"], shop["metadata"]["zone"]]);
     entries.as_array().unwrap().iter().map(of_host).chain([shop]).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_released_member_keeps_its_rules_and_their_history() {
+    for release in releases_at(RULES..) {
+        let mut cluster = Cluster::prepare(1, &[]);
+        let data = unpack(&release, cluster.dir());
+        std::fs::rename(data.join("ruled/n1"), &cluster.places[0].data).unwrap();
+        cluster.places[0].name = "quorate".to_owned();
+        cluster.run_all().await;
+        let code = |typed: &str| run(&cluster, &typed.split(' ').collect::<Vec<_>>()).0;
+        let log = json_of(&cluster, &["log", "/config/orders"]);
+        let notes = log["revisions"].as_array().unwrap().iter().map(|it| it["author"]["note"].as_str().unwrap());
+        let puts = ["put /config/orders/pool 0", "put /team/c 3", "put /ice/a 2"];
+        let refusals = puts.map(|typed| format!("{typed} ends with {}", code(typed)));
+        let now: Vec<&str> = notes.chain(refusals.iter().map(String::as_str)).collect();
+        assert_eq!(now, Vec::from_iter(std::fs::read_to_string(data.join("expect.ruled")).unwrap().lines()));
+
+        // The kept values can be restored, the quota counts on, and the freeze can end.
+        let kept = log["revisions"][2]["revision"].to_string();
+        assert_eq!(code(&format!("revert /config/orders --recursive --revision {kept} --yes")), 0);
+        assert_eq!(run(&cluster, &["get", "/config/orders/pool"]).1, "3");
+        for typed in ["delete /team/a", "put /team/c 3", "rule unfreeze /ice", "put /ice/a 2"] {
+            assert_eq!(code(typed), 0, "{typed}");
+        }
+        assert_eq!(code("put /team/d 4"), 11);
+    }
 }

@@ -11,14 +11,19 @@ use super::keeps_all_lines;
 
 #[test]
 fn the_functions_of_the_library_stay() {
-    let lib = std::fs::read_to_string(root().join("client/src/lib.rs")).unwrap();
-    let exports = lib.split("\npub use ").skip(1).flat_map(|rest| words(rest.split_once(';').unwrap().0));
-    let exported: BTreeSet<&str> = exports.filter(|word| word.starts_with(char::is_uppercase)).collect();
+    let read = |module: &str| std::fs::read_to_string(root().join(format!("client/src/{module}.rs"))).unwrap();
+    let lib = read("lib");
+    let mut exported: BTreeSet<&str> = reexported(&lib).collect();
     let mut lines: BTreeSet<String> = exported.iter().map(|name| format!("pub use {name}")).collect();
+    let modules: Vec<_> = names_after(&lib, "\npub mod ").map(|name| (name, read(name))).collect();
+    for (module, text) in &modules {
+        let declared = || names_after(text, "\npub struct ").chain(names_after(text, "\npub enum "));
+        lines.extend(reexported(text).chain(declared()).map(|name| format!("pub use {module}::{name}")));
+        exported.extend(declared());
+    }
     let source = source(&root().join("client/src")) + &source(&root().join("proto/src"));
     let declarations = declarations(&source);
-    let private_traits: BTreeSet<&str> =
-        source.split(") trait ").skip(1).filter_map(|rest| words(rest).next()).collect();
+    let private_traits: BTreeSet<&str> = names_after(&source, ") trait ").collect();
     let mut attributes = Vec::new();
     for item in declarations.chunk_by(|_, next| next.starts_with(' ')) {
         if item[0].starts_with('#') {
@@ -34,6 +39,16 @@ fn the_functions_of_the_library_stay() {
         attributes.clear();
     }
     keeps_all_lines("rust.txt", &lines, |_| false);
+}
+
+/// The types in the `pub use` lines of a file.
+fn reexported(text: &str) -> impl Iterator<Item = &str> {
+    let names = text.split("\npub use ").skip(1).flat_map(|rest| words(rest.split_once(';').unwrap().0));
+    names.filter(|word| word.starts_with(char::is_uppercase))
+}
+
+fn names_after<'a>(text: &'a str, mark: &'a str) -> impl Iterator<Item = &'a str> {
+    text.split(mark).skip(1).filter_map(|rest| words(rest).next())
 }
 
 /// Lists the head of an item, and its public members.
