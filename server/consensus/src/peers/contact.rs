@@ -89,6 +89,12 @@ impl Contacts {
         self.answered.borrow().get(&follower.get()).copied()
     }
 
+    /// Forgets what the greetings of removed members have shown.
+    pub(super) fn keep_greetings_of(&self, is_member: impl Fn(u64) -> bool) {
+        self.round_trips.lock().retain(|id, _| is_member(*id));
+        self.avoided.lock().retain(|id, _| is_member(*id));
+    }
+
     pub fn asked_for_barrier(&self, follower: u64) {
         self.barriers.lock().insert(follower, Instant::now());
     }
@@ -203,6 +209,18 @@ mod tests {
         assert_eq!(contacts.quorum_answered(1, &membership(&[&[2, 3]])), Some(early));
         assert_eq!(contacts.quorum_answered(1, &membership(&[&[1, 2, 3], &[4, 5, 1]])), None);
         assert_eq!(contacts.quorum_answered(1, &membership(&[&[1]])), Some(Instant::now()));
+    }
+
+    #[test]
+    fn a_removed_member_leaves_no_greeting() {
+        let contacts = Contacts::default();
+        for id in [1, 2] {
+            contacts.note_round_trip(id, Some(Duration::ZERO));
+            contacts.avoided.lock().insert(id, true);
+        }
+        contacts.keep_greetings_of(|id| id == 2);
+        assert_eq!(Vec::from_iter(contacts.round_trips.lock().keys()), [&2]);
+        assert_eq!(Vec::from_iter(contacts.avoided.lock().keys()), [&2]);
     }
 
     #[test]

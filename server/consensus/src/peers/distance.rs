@@ -55,6 +55,7 @@ pub(crate) async fn measure(
         let answers = try_join_all(answers).await?;
         known.extend(answers.into_iter().flatten());
         known.retain(|id, _| members.iter().any(|member| member.id == *id));
+        consensus.contacts().keep_greetings_of(|id| members.iter().any(|member| member.id.get() == id));
         consensus.compare_clocks(&members, |id| known.get(&id)?.clock);
         let voters = members.iter().filter(|member| !member.learner);
         let heard = voters.clone().filter(|voter| voter.id == consensus.id() || known.contains_key(&voter.id)).count();
