@@ -8,6 +8,7 @@
 //! | `written.rs`, `faults.rs` | tolerant reading of JSON, and reports of documents that cannot be read |
 //! | `instance.rs`, `listed.rs` | instances in requests, and the rule for what is listed |
 //! | `probe.rs`, `check_state.rs` | makes one health check, and counts its results |
+//! | `holds.rs` | the records of Consul's sessions and flags |
 //!
 //! This crate may use `quorate-base` and `quorate-state`.
 #![deny(clippy::disallowed_macros)]
@@ -19,6 +20,7 @@ pub mod endpoints;
 pub mod error;
 pub mod eureka;
 pub mod faults;
+pub mod holds;
 pub mod hosts;
 pub mod instance;
 pub mod listed;

@@ -23,7 +23,12 @@ fn keeps_all_lines(list: &str, now: &BTreeSet<String>, retired: impl Fn(&str) ->
 fn keeps_lines_of(list: &Path, now: &BTreeSet<String>, retired: impl Fn(&str) -> bool) {
     let released = std::fs::read_to_string(list).unwrap();
     let gone: Vec<&str> = released.lines().filter(|line| !now.contains(*line) && !retired(line)).collect();
-    assert!(gone.is_empty(), "programs that use a release rely on these lines of {}:\n{}", list.display(), gone.join("\n"));
+    assert!(
+        gone.is_empty(),
+        "programs that use a release rely on these lines of {}:\n{}",
+        list.display(),
+        gone.join("\n")
+    );
     if is_recording() {
         let lines: BTreeSet<&str> = released.lines().chain(now.iter().map(String::as_str)).collect();
         std::fs::write(list, Vec::from_iter(lines).join("\n") + "\n").unwrap();

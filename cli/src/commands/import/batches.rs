@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use quorate::{Client, Compare, Key, Op, Relation, Revision, Txn};
-use quorate_member::holds::FlagsRecord;
+use quorate_services::holds::FlagsRecord;
 use quorate_state::holds::flags_key;
 
 use crate::commands::diff::apply::before_writing;

@@ -12,37 +12,26 @@ use quorate_state::command::{Command, Owner, Principal, Txn, TxnOp};
 use quorate_state::outcome::{AccessError, Fault, Rejection};
 use quorate_state::rules::RuleChange;
 use quorate_state::view::ReadError;
-use serde::{Deserialize, Serialize};
 
-use super::{SessionId, StoredSession};
+use super::{SessionCreator, SessionId, StoredSession};
 use crate::{Call, Freshness, Needs, StoreView, Weight, scan};
 
-/// The caller that has created a session.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum SessionCreator {
-    User(String),
-    /// The role of an API token, so that a program keeps its sessions when its token is replaced.
-    Role(String),
+pub(super) async fn creator_of(call: &Call) -> Result<Option<SessionCreator>, RequestError> {
+    match call.who().clone() {
+        Principal::User { name, .. } => Ok(Some(SessionCreator::User(name))),
+        Principal::ApiToken(id) => {
+            let role =
+                move |view: &StoreView<'_>| Ok(view.api_token(id)?.map(|token| SessionCreator::Role(token.role)));
+            call.read(Freshness::LOCAL, Needs::Login, Weight::Light, role).await
+        }
+        Principal::Nobody | Principal::Cluster => Ok(None),
+    }
 }
 
-impl SessionCreator {
-    pub(super) async fn of(call: &Call) -> Result<Option<Self>, RequestError> {
-        match call.who().clone() {
-            Principal::User { name, .. } => Ok(Some(Self::User(name))),
-            Principal::ApiToken(id) => {
-                let role = move |view: &StoreView<'_>| Ok(view.api_token(id)?.map(|token| Self::Role(token.role)));
-                call.read(Freshness::LOCAL, Needs::Login, Weight::Light, role).await
-            }
-            Principal::Nobody | Principal::Cluster => Ok(None),
-        }
-    }
-
-    fn includes(&self, view: &StoreView<'_>, who: &Principal) -> Result<bool, Fault> {
-        match self {
-            Self::User(user) => Ok(matches!(who, Principal::User { name, .. } if name == user)),
-            Self::Role(role) => view.has_role(who, role),
-        }
+fn includes(creator: &SessionCreator, view: &StoreView<'_>, who: &Principal) -> Result<bool, Fault> {
+    match creator {
+        SessionCreator::User(user) => Ok(matches!(who, Principal::User { name, .. } if name == user)),
+        SessionCreator::Role(role) => view.has_role(who, role),
     }
 }
 
@@ -71,7 +60,7 @@ pub(crate) fn may_use_sessions(
             creator.is_none()
         })?;
         if let Some(creator) = creator
-            && !creator.includes(view, who)?
+            && !includes(&creator, view, who)?
             && view.may_change_accounts(who)?.is_err()
         {
             let reason = format!("{who} may not use the session of the lease {lease}; only its creator and root can");

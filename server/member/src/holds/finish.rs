@@ -18,7 +18,7 @@ use quorate_state::holds::{flags_key, held_key};
 use quorate_state::outcome::{Done, TxnResult};
 use quorate_state::view::ReadError;
 
-use super::records::{FlagsRecord, KeyHolder, SessionBehavior};
+use super::{FlagsRecord, KeyHolder, SessionBehavior};
 use crate::{Freshness, Member, StoreView, Weight, new_lease_id, unexpected};
 
 /// One command finishes at most this many keys, so that other writes do not wait long for it.

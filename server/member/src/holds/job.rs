@@ -21,8 +21,8 @@ use quorate_state::versions;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::FlagsRecord;
 use super::finish::finish;
-use super::records::FlagsRecord;
 use crate::watch::{MatchedRevision, OnContactLoss, WatchNotice, WatchSpec};
 use crate::{Freshness, Member, Weight};
 

@@ -2,11 +2,12 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `records.rs` | the id of a session, and the values of the three records |
 //! | `sessions.rs` | creates, renews, destroys and lists sessions |
 //! | `creator.rs` | keeps other callers from ending a session, and from using its lease |
 //! | `finish.rs` | releases or deletes the keys of ended sessions, and starts their lock delay |
 //! | `job.rs` | the leader's job, which finds those keys |
+//!
+//! `quorate_services::holds` has the id of a session, and the values of the three records.
 //!
 //! Invariants:
 //! - It uses only keys, transactions, leases and watches. The state machine knows only the rights on the records.
@@ -22,23 +23,19 @@
 mod creator;
 mod finish;
 pub(crate) mod job;
-mod records;
 mod sessions;
 
 use bytes::Bytes;
 use quorate_proto::Key;
 
-pub use creator::SessionCreator;
 pub(crate) use creator::may_use_sessions;
-pub use records::{FlagsRecord, KeyHolder, SessionBehavior, SessionChecks, SessionId, SessionRecord};
+pub use quorate_services::holds::{
+    FlagsRecord, KeyHolder, LEASED_FLAGS, SessionBehavior, SessionChecks, SessionCreator, SessionId, SessionRecord,
+};
 pub(crate) use sessions::WITHOUT_TTL_MS;
 pub use sessions::{HoldingSessions, SessionListing, StoredSession, session, sessions_scope};
 
 use crate::watch::Scope;
-
-/// The flags that Consul's API shows for a key with a lease: `lease` in ASCII. An export of Consul keeps only values and
-/// flags. Without this mark, its import would turn a contender or an ephemeral node into a lock that never ends.
-pub const LEASED_FLAGS: u64 = 0x6c_6561_7365;
 
 /// All keys that begin with the prefix of a kind of records.
 fn bounds(prefix: &'static str) -> (Bytes, Bytes) {

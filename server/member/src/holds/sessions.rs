@@ -19,11 +19,11 @@ use quorate_state::view::ReadError;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-use super::SessionCreator;
+use super::creator::creator_of;
 use super::finish::finish;
-use super::records::{KeyHolder, SessionId, SessionRecord};
+use super::{KeyHolder, SessionId, SessionRecord};
 use crate::watch::Scope;
-use crate::{Call, Freshness, Needs, StoreView, Weight, scan};
+use crate::{Call, Freshness, Needs, StoreView, Weight, new_lease_id, scan};
 
 /// The lease of a session without a TTL: ten years, the longest lease.
 pub(crate) const WITHOUT_TTL_MS: u64 = 10 * 365 * 24 * 3_600_000;
@@ -83,7 +83,7 @@ impl Call {
 impl HoldingSessions {
     /// Creates a session of the caller that ends `lifetime` after its last renewal, or never.
     pub async fn create(&self, record: SessionRecord, lifetime: Option<Duration>) -> Result<SessionId, RequestError> {
-        let record = SessionRecord { creator: SessionCreator::of(&self.call).await?, ..record };
+        let record = SessionRecord { creator: creator_of(&self.call).await?, ..record };
         let ttl_ms = lifetime.and_then(|lifetime| u64::try_from(lifetime.as_millis()).ok()).unwrap_or(WITHOUT_TTL_MS);
         let (sessions, (answer, answered)) = (self.clone(), oneshot::channel());
         // The two writes go on if the client hangs up. A lease without a record would stay, and no list would show it.
@@ -95,7 +95,7 @@ impl HoldingSessions {
     }
 
     async fn grant_and_record(&self, record: &SessionRecord, ttl_ms: u64) -> Result<SessionId, RequestError> {
-        let id = SessionId::random();
+        let id = SessionId::random(new_lease_id());
         self.call.write_decided(Command::LeaseGrant { lease: id.lease(), ttl_ms }).await?;
         let put = Put::new(id.key(), record.encode(), Owner::Lease(id.lease()));
         let cluster = self.call.clone().of_cluster().until(due::default());

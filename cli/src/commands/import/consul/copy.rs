@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::TryStreamExt as _;
 use quorate::{Client, Key, KeyValue};
-use quorate_member::holds::FlagsRecord;
+use quorate_services::holds::FlagsRecord;
 use quorate_state::holds::{FLAGS_PREFIX, flags_key};
 use quorate_state::versions;
 use tokio::time::{Instant, sleep};

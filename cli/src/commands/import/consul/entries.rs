@@ -6,7 +6,7 @@ use std::path::Path;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use quorate::Key;
-use quorate_member::holds::{LEASED_FLAGS, SessionId};
+use quorate_services::holds::{LEASED_FLAGS, SessionId};
 use quorate_state::holds::KEY_BYTES_MAX;
 use serde::Deserialize;
 

@@ -6,7 +6,7 @@ use super::*;
 
 #[test]
 fn holds() {
-    let corpus = include_str!("../../../../../tests/corpus/holds.txt");
+    let corpus = include_str!("../../../../tests/corpus/holds.txt");
     fuzz("holds", corpus, |input| {
         let text = String::from_utf8_lossy(input);
         let (id, flags, session) = (SessionId::parse(&text), FlagsRecord::decode(input), SessionRecord::decode(input));

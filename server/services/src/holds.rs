@@ -1,4 +1,4 @@
-//! The id of a session, and the values of its records. docs/internals/formats.md describes every byte.
+//! The id of one of Consul's sessions, and the values of its records. docs/internals/formats.md describes every byte.
 //!
 //! Invariants:
 //! - A value that cannot be read is no record, and neither is one from before state version 6. It may be a user's
@@ -12,12 +12,14 @@ use quorate_base::runtime::chance;
 use quorate_proto::{Key, LeaseId};
 use quorate_state::holds::SESSIONS_PREFIX;
 use quorate_state::outcome::{KeyValue, Meta};
-use quorate_state::view::ReadError;
+use quorate_state::store::Read;
+use quorate_state::view::{ReadError, View};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::SessionCreator;
-use crate::{StoreView, new_lease_id};
+/// The flags that Consul's API shows for a key with a lease: `lease` in ASCII. An export of Consul keeps only values and
+/// flags. Without this mark, its import would turn a contender or an ephemeral node into a lock that never ends.
+pub const LEASED_FLAGS: u64 = 0x6c_6561_7365;
 
 /// The version of both JSON documents.
 const FORMAT: u32 = 1;
@@ -84,6 +86,15 @@ pub struct SessionRecord {
     pub checks: SessionChecks,
 }
 
+/// The caller that has created a session.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum SessionCreator {
+    User(String),
+    /// The role of an API token, so that a program keeps its sessions when its token is replaced.
+    Role(String),
+}
+
 /// The leader ends a session when one of these fails or is removed.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -123,8 +134,8 @@ struct Marked<T> {
 }
 
 impl SessionId {
-    pub(super) fn random() -> Self {
-        Self { lease: new_lease_id(), tail: chance::draw() }
+    pub fn random(lease: LeaseId) -> Self {
+        Self { lease, tail: chance::draw() }
     }
 
     /// Takes digits in any case. `None`: no session can have this id.
@@ -152,18 +163,18 @@ impl SessionId {
     }
 
     /// The key of the session's record.
-    pub(super) fn key(self) -> Key {
+    pub fn key(self) -> Key {
         Key::new(format!("{SESSIONS_PREFIX}{self}")).unwrap_or_else(|_| unreachable!("the key has 53 bytes"))
     }
 
     /// The range of the records of all ids with this lease.
-    pub(super) fn keys_of(lease: LeaseId) -> (Bytes, Bytes) {
+    pub fn keys_of(lease: LeaseId) -> (Bytes, Bytes) {
         let [first, last] = [0, u64::MAX].map(|tail| Self { lease, tail }.key());
         (first.to_bytes(), Key::after(last.as_bytes()).into())
     }
 
     /// The session whose record has this key.
-    pub(super) fn of_key(key: &Key) -> Option<Self> {
+    pub fn of_key(key: &Key) -> Option<Self> {
         let text = std::str::from_utf8(key.as_bytes()).ok()?.strip_prefix(SESSIONS_PREFIX)?;
         Self::parse(text).filter(|id| id.key() == *key)
     }
@@ -193,7 +204,7 @@ impl TryFrom<String> for SessionId {
 
 impl KeyHolder {
     /// The lock delay that counts. A user who may write the key may have written any number.
-    pub(super) fn bounded_delay_ms(self) -> u64 {
+    pub fn bounded_delay_ms(self) -> u64 {
         self.delay_ms.min(DELAY_MS_MAX)
     }
 }
@@ -213,13 +224,13 @@ impl FlagsRecord {
     }
 
     /// `None` also for a value from before state version 6. A user without a right on the key may have written it.
-    pub(super) fn trusted(view: &StoreView<'_>, record: &KeyValue) -> Result<Option<Self>, ReadError> {
+    pub fn trusted(view: &View<impl Read>, record: &KeyValue) -> Result<Option<Self>, ReadError> {
         let since = view.holds_since()?;
         Ok(Self::decode(&record.value).filter(|_| record.meta.mod_revision > since))
     }
 
     /// The flags of a key. `None` if the record is older than the key: another API has deleted and created the key.
-    pub fn in_force(view: &StoreView<'_>, key: &Meta, record: &KeyValue) -> Result<Option<Self>, ReadError> {
+    pub fn in_force(view: &View<impl Read>, key: &Meta, record: &KeyValue) -> Result<Option<Self>, ReadError> {
         if record.meta.mod_revision < key.create_revision { Ok(None) } else { Self::trusted(view, record) }
     }
 }
@@ -228,11 +239,11 @@ impl SessionRecord {
     /// The longest name or node. Every user may create a session, so it must not serve as storage.
     pub const TEXT_BYTES_MAX: usize = 512;
 
-    pub(super) fn encode(&self) -> Bytes {
+    pub fn encode(&self) -> Bytes {
         encode(self)
     }
 
-    pub(super) fn decode(value: &[u8]) -> Option<Self> {
+    pub fn decode(value: &[u8]) -> Option<Self> {
         decode(value)
     }
 
