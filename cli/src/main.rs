@@ -1,36 +1,20 @@
 //! The `quorate` command: the server, the demo, and all client verbs.
 //!
-//! Invariants:
-//! - Scripts can rely on the exit code: see [`failure`].
-//! - Results go to stdout, everything else (errors, progress, logs) to stderr.
+//! Only the verbs that need the server are here. The crate `quorate-verbs` has the others.
 #![deny(clippy::disallowed_macros)]
 
 mod args;
-mod candidates;
-mod clusters;
 mod commands;
-mod connection;
-mod drawing;
-mod failure;
 mod help;
-mod input;
-mod output;
-mod output_file;
-mod progress;
-mod prompt;
-mod provenance;
-mod render;
-mod signals;
-mod stderr;
-mod target;
 
 use std::process::ExitCode;
 
 use clap::parser::ValueSource;
 use clap::{CommandFactory as _, FromArgMatches as _};
+use quorate_verbs::failure::Failure;
+use quorate_verbs::{input, output, stderr};
 
 use crate::args::Cli;
-use crate::failure::Failure;
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;

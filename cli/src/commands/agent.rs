@@ -11,17 +11,17 @@ use clap::Args;
 use ipnet::IpNet;
 use quorate_agent::{Agent, AgentSettings, FileReview, Sockets};
 use quorate_base::config::{HttpAccess, LogFormat, Networks};
+use quorate_verbs::Global;
+use quorate_verbs::connection::Connection;
+use quorate_verbs::failure::Failure;
+use quorate_verbs::input;
+use quorate_verbs::output::Output;
+use quorate_verbs::signals::Signals;
 use rustix::process::Signal;
 use serde_json::json;
 use tokio::net::TcpListener;
 
 use super::serve::log;
-use crate::args::Global;
-use crate::connection::Connection;
-use crate::failure::Failure;
-use crate::input;
-use crate::output::Output;
-use crate::signals::Signals;
 
 pub const EXAMPLES: &str = "\
 The agent is optional. It reads Consul's service files, runs their checks, and serves Consul's API and DNS to the \
@@ -175,7 +175,7 @@ pub fn run(args: AgentArgs, global: &Global, output: Output) -> Result<(), Failu
     quorate_base::net::open_files::raise_limit();
     // After a failure, the agent only takes more memory.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
-    super::block_on(async {
+    quorate_verbs::block_on(async {
         tokio::select! {
             served = Box::pin(serve(args, connection)) => served,
             never = repeats.report() => match never {},

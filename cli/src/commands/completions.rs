@@ -5,9 +5,9 @@
 
 use clap::{Args, CommandFactory, ValueEnum};
 use clap_complete::env::{CompleteEnv, Shells};
+use quorate_verbs::failure::Failure;
 
 use crate::args::Cli;
-use crate::failure::Failure;
 
 /// A shell sets this variable to ask for completions.
 const VARIABLE: &str = "QUORATE_COMPLETE";

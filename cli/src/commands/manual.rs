@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use clap::{Args, CommandFactory as _};
+use quorate_verbs::failure::Failure;
 
 use crate::args::Cli;
-use crate::failure::Failure;
 
 pub const EXAMPLES: &str = "\
 Examples:

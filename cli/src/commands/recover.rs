@@ -10,10 +10,9 @@ use std::time::Duration;
 use clap::Args;
 use quorate_base::runtime::wall_clock::since_1970;
 use quorate_member::access::sessions::recover_root;
+use quorate_verbs::failure::Failure;
+use quorate_verbs::output::Output;
 use serde_json::json;
-
-use crate::failure::Failure;
-use crate::output::Output;
 
 pub const EXAMPLES: &str = "\
 Run it on the machine of a member, as the user that runs the member. The member may be running. The token is valid at \

@@ -20,12 +20,12 @@ use quorate_member::Bucket;
 use quorate_server::Server;
 use quorate_server::config::{Config, ConfigError, SETTINGS, Setting, Settings, Source};
 use quorate_server::restore::started_without_force;
+use quorate_verbs::failure::Failure;
+use quorate_verbs::output::{Output, note};
+use quorate_verbs::signals::Signals;
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::failure::Failure;
-use crate::output::{Output, note};
-use crate::signals::Signals;
 use force::{ForceArgs, ForcedStart};
 use reload::Reloader;
 

@@ -15,17 +15,17 @@ use futures::StreamExt;
 use quorate::{Client, Snapshot};
 use quorate_base::config::{BucketUrl, Recipients};
 use quorate_member::Bucket;
+use quorate_verbs::block_on;
+use quorate_verbs::ended_by;
+use quorate_verbs::failure::Failure;
+use quorate_verbs::output::{Output, byte_count, note};
+use quorate_verbs::output_file::{self, OutputFile};
+use quorate_verbs::progress::Progress;
+use quorate_verbs::signals::Signals;
 use rustix::process::Signal;
 use serde_json::json;
 use tokio::sync::SetOnce;
 
-use super::block_on;
-use super::hold::ended_by;
-use crate::failure::Failure;
-use crate::output::{Output, byte_count, note};
-use crate::output_file::{self, OutputFile};
-use crate::progress::Progress;
-use crate::signals::Signals;
 pub use restore::{RestoreArgs, clock_warning, provenance, recovery_failure, restore};
 use source::{AccessArgs, Archive, SourceArgs, bucket_url, is_prefix};
 

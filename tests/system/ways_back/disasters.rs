@@ -437,7 +437,7 @@ async fn members_with_the_same_settings_recover_and_scale() {
 #[test]
 fn no_message_advises_deleting_a_data_directory() {
     assert!(advice_to_delete("Empty the \\\n directories of all members").is_some());
-    let mut paths = ["server", "cli/src", "docs", "deploy"].map(|path| foreign::root().join(path)).to_vec();
+    let mut paths = ["server", "cli", "docs", "deploy"].map(|path| foreign::root().join(path)).to_vec();
     while let Some(path) = paths.pop() {
         if path.ends_with("tests") {
             continue;

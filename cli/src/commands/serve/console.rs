@@ -8,9 +8,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use quorate_base::net::addresses::Addresses;
 use quorate_server::Server;
 use quorate_server::config::Config;
+use quorate_verbs::output::Output;
 use serde_json::json;
-
-use crate::output::Output;
 
 /// Logs the address, unless the console is off. With `--output json`, stdout gets it too.
 pub fn announce(config: &Config, server: &Server, output: Output) {

@@ -10,13 +10,13 @@ use clap::{ArgGroup, Args};
 use quorate_consensus::data_dir::DataDir;
 use quorate_server::config::{Config, LogFormat};
 use quorate_server::restore::{Force, ForcePlan, Forced, RestoreError};
+use quorate_verbs::failure::Failure;
+use quorate_verbs::output::Output;
+use quorate_verbs::prompt;
+use quorate_verbs::provenance::Provenance;
 use serde_json::json;
 
 use crate::commands::snapshot::{clock_warning, provenance, recovery_failure};
-use crate::failure::Failure;
-use crate::output::Output;
-use crate::prompt;
-use crate::provenance::Provenance;
 
 const AGAIN: &str = "Remove the flag. It acts again after one start without it, or at a terminal without --yes.";
 const ONLY_ONCE: &str = "no new cluster is forced, because the flag acts only once, and the last start had it too";

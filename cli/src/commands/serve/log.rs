@@ -16,16 +16,15 @@ use parking_lot::Mutex;
 use quorate_base::config::log_filter::with_all_crates;
 use quorate_base::telemetry::log_queue::FLUSH_PATIENCE;
 use quorate_server::config::LogFormat;
+use quorate_verbs::failure::Failure;
+use quorate_verbs::output::note;
+use quorate_verbs::stderr::{self, LogWriter};
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::filter::Directive;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Registry, reload};
-
-use crate::failure::Failure;
-use crate::output::note;
-use crate::stderr::{self, LogWriter};
 
 /// The filter of the user comes after this one and wins.
 const DEFAULT_FILTER: &str = "openraft=off";

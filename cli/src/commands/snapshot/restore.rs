@@ -8,13 +8,13 @@ use quorate_base::config::quantity::{revision_floor, unix_ms};
 use quorate_base::net::addresses::is_usable;
 use quorate_base::runtime::wall_clock;
 use quorate_server::restore::{Point, RestoreError, RestoreOptions, Restored, SnapshotSurvey, Summary, restore_if};
+use quorate_verbs::failure::Failure;
+use quorate_verbs::output::{Output, note};
+use quorate_verbs::provenance::Provenance;
 use serde_json::json;
 use tempfile::{NamedTempFile, TempDir};
 
 use super::source::{Archive, SourceArgs};
-use crate::failure::Failure;
-use crate::output::{Output, note};
-use crate::provenance::Provenance;
 
 /// A name with this prefix counts as no content of a data directory.
 const HIDDEN: &str = ".quorate-";

@@ -16,11 +16,10 @@ use clap::Args;
 use quorate_base::config::BucketUrl;
 use quorate_base::text;
 use quorate_member::{Bucket, newer_backup_beside};
-
-use crate::commands::export::formats::folder::read_at_most;
-use crate::failure::Failure;
-use crate::output::note;
-use crate::output_file;
+use quorate_verbs::failure::Failure;
+use quorate_verbs::output::note;
+use quorate_verbs::output_file;
+use quorate_verbs::read_at_most;
 
 /// The first bytes of a file of `age`.
 const AGE: &[u8] = b"age-encryption.org/";

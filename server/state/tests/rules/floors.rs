@@ -37,7 +37,7 @@ fn reach(name: &str, found: &mut BTreeSet<String>) {
 }
 
 #[test]
-fn the_agent_and_the_model_need_no_member() {
+fn the_agent_the_model_and_the_verbs_need_no_member() {
     let upper = ["quorate-member", "quorate-consensus", "quorate-discovery", "quorate-door-"];
     let reached = |name: &str| {
         let mut found = BTreeSet::new();
@@ -45,6 +45,7 @@ fn the_agent_and_the_model_need_no_member() {
         found.into_iter().filter(|name| upper.iter().any(|start| name.starts_with(start))).collect::<Vec<_>>()
     };
     report("the agent needs", &reached("quorate-agent"));
+    report("the verbs need", &reached("quorate-verbs"));
     report("the model needs", &reached("quorate-services"));
     assert_eq!(reached("quorate-discovery"), ["quorate-consensus", "quorate-member"]);
 }

@@ -1,9 +1,9 @@
 //! The certificates that the command makes are those that a member accepts.
 
 use clap::Parser;
+use quorate_base::config::PortTls;
 use quorate_base::tls::Tls;
 use quorate_base::tls::folder::PortKind;
-use quorate_server::config::PortTls;
 
 use super::*;
 use crate::args::{Cli, Command};

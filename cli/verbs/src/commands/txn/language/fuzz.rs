@@ -7,7 +7,7 @@ use crate::output::printable;
 
 #[test]
 fn scripts() {
-    let corpus = include_str!("../../../../../tests/corpus/scripts.txt");
+    let corpus = include_str!("../../../../../../tests/corpus/scripts.txt");
     fuzz("scripts", corpus, |input| {
         let shown = printable(input);
         assert!(!shown.chars().any(char::is_control), "{shown:?}");
@@ -28,7 +28,7 @@ fn scripts() {
 
 #[test]
 fn words_of_the_command_line() {
-    let corpus = include_str!("../../../../../tests/corpus/words.txt");
+    let corpus = include_str!("../../../../../../tests/corpus/words.txt");
     fuzz("words of the command line", corpus, |input| {
         let Ok(text) = std::str::from_utf8(input) else { return false };
         let lease = input::lease_id(text).inspect(|id| assert_eq!(input::lease_id(&id.to_string()), Ok(*id)));

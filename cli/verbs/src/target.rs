@@ -164,7 +164,7 @@ fn merge(mut values: Values, flags: &Values) -> Values {
 /// Adds the files of `tls-dir` that are not given by themselves. The directory of a member has no client certificate.
 fn with_files(mut values: Values) -> Values {
     for (_, path) in values.iter_mut().filter(|(name, _)| clusters::PATHS.contains(name)) {
-        *path = quorate_server::config::with_home(Path::new(path)).display().to_string();
+        *path = quorate_base::config::with_home(Path::new(path)).display().to_string();
     }
     if let Some(dir) = values.get("tls-dir").map(PathBuf::from) {
         let file = |name: &str| dir.join(name).display().to_string();

@@ -16,8 +16,8 @@ use clap::builder::{OsStringValueParser, PathBufValueParser, TypedValueParser};
 use clap::{Arg, Command};
 use quorate::{Key, LeaseId, Path};
 use quorate_base::config::quantity;
+use quorate_base::config::with_home;
 use quorate_base::files::read_at_most;
-use quorate_server::config::with_home;
 
 use crate::failure::Failure;
 

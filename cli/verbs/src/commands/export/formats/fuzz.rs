@@ -5,7 +5,7 @@ use quorate_state::testing::fuzz::fuzz;
 use super::tests::assert_round_trip;
 use super::*;
 
-const CORPUS: &str = include_str!("../../../../../tests/corpus/files.txt");
+const CORPUS: &str = include_str!("../../../../../../tests/corpus/files.txt");
 
 #[test]
 fn files() {

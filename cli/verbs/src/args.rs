@@ -1,0 +1,192 @@
+//! The global flags, and one variant for each verb of this crate.
+//!
+//! Invariants:
+//! - The help of every verb shows an example.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+
+use crate::commands::{
+    at, auth, cert, chaos, compact, demo, diff, doctor, edit, elect, exec, export, history, host, import, kv, lease,
+    lock, log, member, once, readers, reload, render, revert, role, rollout, rule, service, status, token, top, tree,
+    txn, upgrade, user, wait, watch,
+};
+use crate::connection::Connection;
+use crate::failure::Failure;
+use crate::input;
+use crate::output::Format;
+use crate::target::TargetArgs;
+
+#[derive(Debug, Clone, Args)]
+#[command(next_help_heading = "Global options")]
+pub struct Global {
+    #[command(flatten)]
+    pub target: TargetArgs,
+
+    /// Time limit for one request, including retries
+    #[arg(long, global = true, env = "QUORATE_TIMEOUT", default_value = "10s", value_parser = input::duration)]
+    #[arg(value_name = "DURATION", hide_env_values = true)]
+    pub timeout: Duration,
+    /// Whether `timeout` is from the command line. Only then it limits a whole `wait`.
+    #[arg(skip)]
+    pub has_timeout_flag: bool,
+
+    /// Format of the results
+    #[arg(long, short, global = true, env = "QUORATE_OUTPUT", default_value = "table", value_name = "FORMAT")]
+    #[arg(hide_env_values = true)]
+    pub output: Format,
+}
+
+impl Global {
+    /// Reads the named cluster, if one is in use.
+    pub fn connection(&self) -> Result<Connection, Failure> {
+        Connection::new(&self.target, self.timeout)
+    }
+}
+
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Start a three-member cluster on this machine, show what it does, and check it
+    #[command(after_help = demo::EXAMPLES)]
+    Demo(demo::DemoArgs),
+    /// Inject faults into a test cluster, and check that it keeps every promise
+    #[command(after_help = chaos::EXAMPLES)]
+    Chaos(Box<chaos::ChaosArgs>),
+    /// Print the value of a key
+    #[command(after_help = kv::GET_EXAMPLES)]
+    Get(kv::GetArgs),
+    /// Write a key
+    #[command(after_help = kv::PUT_EXAMPLES)]
+    Put(kv::PutArgs),
+    /// Delete a key, or a path and everything below it
+    #[command(after_help = kv::DELETE_EXAMPLES, visible_alias = "rm")]
+    Delete(kv::DeleteArgs),
+    /// List the direct children of a directory
+    #[command(after_help = tree::LS_EXAMPLES)]
+    Ls(tree::LsArgs),
+    /// Show everything below a directory as a tree
+    #[command(after_help = tree::TREE_EXAMPLES)]
+    Tree(tree::TreeArgs),
+    /// Show what exists at a path: a key, a directory, or both
+    #[command(after_help = tree::STAT_EXAMPLES)]
+    Stat(tree::StatArgs),
+    /// Copy a path and everything below it
+    #[command(after_help = tree::CP_EXAMPLES)]
+    Cp(tree::CopyArgs),
+    /// Move a path and everything below it
+    #[command(after_help = tree::MV_EXAMPLES)]
+    Mv(tree::CopyArgs),
+    /// Write a subtree as JSON, YAML, TOML or a folder of files
+    #[command(after_help = export::EXAMPLES)]
+    Export(export::ExportArgs),
+    /// Change the value of a key in your editor
+    #[command(after_help = edit::EXAMPLES)]
+    Edit(edit::EditArgs),
+    /// Show who has changed a subtree, when and why
+    #[command(after_help = log::EXAMPLES)]
+    Log(log::LogArgs),
+    /// Show the earlier values of a key
+    #[command(after_help = history::EXAMPLES)]
+    History(history::HistoryArgs),
+    /// Compare a subtree with an earlier revision, or with another subtree
+    #[command(after_help = diff::EXAMPLES)]
+    Diff(diff::DiffArgs),
+    /// Restore a key or a subtree as it was at a revision
+    #[command(after_help = revert::EXAMPLES)]
+    Revert(revert::RevertArgs),
+    /// Give a subtree quotas, a budget of deletions, a schema or a freeze
+    #[command(subcommand, after_help = rule::EXAMPLES)]
+    Rule(rule::RuleCommand),
+    /// Show which program has which version of a subtree, and why it has refused one
+    #[command(after_help = readers::EXAMPLES)]
+    Readers(readers::ReadersArgs),
+    /// Give a file to more and more readers, and write it or go back
+    #[command(after_help = rollout::EXAMPLES)]
+    Rollout(Box<rollout::RolloutArgs>),
+    /// Print changes as they happen, or run a command for each revision
+    #[command(after_help = watch::EXAMPLES)]
+    Watch(watch::WatchArgs),
+    /// Run a program with its environment taken from keys, and restart it when they change
+    #[command(after_help = exec::EXAMPLES)]
+    Exec(exec::ExecArgs),
+    /// Write a file from keys and services, whenever they change
+    #[command(after_help = render::EXAMPLES)]
+    Render(render::RenderArgs),
+    /// Wait for a key, a value, healthy instances or a leader
+    #[command(after_help = wait::EXAMPLES)]
+    Wait(wait::WaitArgs),
+    /// Run a transaction, written in a small language
+    #[command(after_help = txn::EXAMPLES)]
+    Txn(txn::TxnArgs),
+    /// Manage leases: when a lease ends, the cluster deletes its keys
+    #[command(subcommand, after_help = lease::EXAMPLES)]
+    Lease(lease::LeaseCommand),
+    /// Hold a lock while a command runs, show its holders, or release it by force
+    #[command(after_help = lock::EXAMPLES)]
+    Lock(Box<lock::LockArgs>),
+    /// Lead an election while a command runs, or show the leader
+    #[command(after_help = elect::EXAMPLES)]
+    Elect(Box<elect::ElectArgs>),
+    /// Run a command on one host in each period, or show the last run of each job
+    #[command(after_help = once::EXAMPLES)]
+    Once(Box<once::OnceArgs>),
+    /// Register instances of services, find them, or take them out of service
+    #[command(subcommand, after_help = service::EXAMPLES)]
+    Service(service::ServiceCommand),
+    /// List the hosts on which instances run, take one out of service, or remove it
+    #[command(subcommand, after_help = host::EXAMPLES)]
+    Host(host::HostCommand),
+    /// List, promote or remove members, or choose the leader
+    #[command(subcommand, after_help = member::EXAMPLES)]
+    Member(member::MemberCommand),
+    /// Show each member: leader, term, revision, applied index, digest, store size
+    #[command(after_help = status::EXAMPLES)]
+    Status(status::StatusArgs),
+    /// Examine all members, and say what is wrong and what to do
+    #[command(after_help = doctor::EXAMPLES)]
+    Doctor(doctor::DoctorArgs),
+    /// Show which callers and subtrees cause load, and which subtrees are large
+    #[command(after_help = top::EXAMPLES)]
+    Top(top::TopArgs),
+    /// Finish an upgrade, after all members run the new program
+    #[command(subcommand, after_help = upgrade::EXAMPLES)]
+    Upgrade(upgrade::UpgradeCommand),
+    /// Make the members read their settings again
+    #[command(after_help = reload::EXAMPLES)]
+    Reload(reload::ReloadArgs),
+    /// Copy a file, or the data of another system, into this cluster
+    #[command(subcommand, after_help = import::EXAMPLES)]
+    Import(import::ImportCommand),
+    /// List the clusters that have a name, for --at
+    #[command(after_help = at::EXAMPLES)]
+    At,
+    /// Make certificates for TLS: a CA, and those of members and clients
+    #[command(subcommand, after_help = cert::EXAMPLES)]
+    Cert(cert::CertCommand),
+    /// Enable access control, or ask who may do what
+    #[command(subcommand, after_help = auth::EXAMPLES)]
+    Auth(auth::AuthCommand),
+    /// Manage users, their passwords and their roles
+    #[command(subcommand, after_help = user::EXAMPLES)]
+    User(user::UserCommand),
+    /// Manage roles, and what they allow
+    #[command(subcommand, after_help = role::EXAMPLES)]
+    Role(role::RoleCommand),
+    /// Manage API tokens, with which programs use the cluster
+    #[command(subcommand, after_help = token::EXAMPLES)]
+    Token(token::TokenCommand),
+    /// Delete the history before a revision, to free disk space
+    #[command(after_help = compact::EXAMPLES)]
+    Compact(compact::CompactArgs),
+}
+
+/// The command line without the verbs that need the server.
+#[cfg(test)]
+#[derive(Debug, clap::Parser)]
+pub struct Cli {
+    #[command(flatten)]
+    pub global: Global,
+    #[command(subcommand)]
+    pub command: Command,
+}

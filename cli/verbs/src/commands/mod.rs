@@ -1,0 +1,220 @@
+//! The verbs, one file for each verb or family of verbs, and how each one runs.
+//!
+//! Invariants:
+//! - Ctrl-C ends a client verb with exit code 130. `demo`, `chaos`, `lock`, `elect`, `rollout`, `service register`
+//!   and all verbs that run a command handle signals themselves, because they must clean up.
+
+pub mod at;
+pub mod auth;
+pub mod cert;
+pub mod chaos;
+pub mod compact;
+pub mod demo;
+pub mod diff;
+pub mod doctor;
+pub mod edit;
+pub mod elect;
+pub mod exec;
+pub mod export;
+pub mod fence;
+pub mod follow;
+pub mod grants;
+pub mod history;
+pub mod hold;
+pub mod host;
+pub mod import;
+pub mod kv;
+pub mod lease;
+pub mod lock;
+pub mod log;
+pub mod member;
+pub mod once;
+pub mod paged;
+pub mod readers;
+pub mod reload;
+pub mod render;
+pub mod revert;
+pub mod role;
+pub mod rollout;
+pub mod rule;
+pub mod service;
+pub mod status;
+pub mod token;
+pub mod top;
+pub mod tree;
+pub mod txn;
+pub mod upgrade;
+pub mod user;
+pub mod wait;
+pub mod watch;
+
+use quorate::Client;
+use rustix::process::{Signal, getpid};
+
+use self::service::ServiceCommand;
+use crate::args::{Command, Global};
+use crate::connection::Connection;
+use crate::failure::Failure;
+use crate::output::{Output, note};
+use crate::signals::Signals;
+
+pub fn run(command: Command, global: &Global) -> Result<(), Failure> {
+    let output = Output::new(global.output);
+    match command {
+        Command::Cert(verb) => cert::run(verb, output),
+        Command::Demo(args) => block_on(demo::run(args, output)),
+        Command::At => at::run(&global.target, output),
+        Command::Chaos(args) => block_on(chaos::run(*args, &global.connection()?, output)),
+        // These report silent members themselves.
+        Command::Status(args) => block_on(until_interrupted(status::run(args, &global.connection()?, output))),
+        Command::Doctor(args) => block_on(until_interrupted(doctor::run(args, &global.connection()?, output))),
+        Command::Reload(args) => block_on(until_interrupted(reload::run(args, &global.connection()?, output))),
+        Command::Import(verb) => block_on(until_interrupted(import::run(verb, &global.connection()?, output))),
+        Command::Lock(args) => holding(!args.command.is_empty(), global, output, async |connection| {
+            lock::run(*args, connection, output).await
+        }),
+        Command::Elect(args) => holding(!args.command.is_empty(), global, output, async |connection| {
+            elect::run(*args, connection, output).await
+        }),
+        Command::Service(ServiceCommand::Register(args)) => run_register(*args, global, output),
+        Command::Get(args) => request(global, output, async |client| kv::get(args, client, output).await),
+        Command::Put(args) => request(global, output, async |client| kv::put(args, client, output).await),
+        Command::Delete(args) => request(global, output, async |client| kv::delete(args, client, output).await),
+        Command::Ls(args) => request(global, output, async |client| tree::ls(args, client, output).await),
+        Command::Tree(args) => request(global, output, async |client| tree::tree(args, client, output).await),
+        Command::Stat(args) => request(global, output, async |client| tree::stat(args, client, output).await),
+        Command::Cp(args) => request(global, output, async |client| tree::copy(args, client, output).await),
+        Command::Mv(args) => request(global, output, async |client| tree::rename(args, client, output).await),
+        Command::Watch(args) if args.has_command() => run_watch_command(args, global, output),
+        Command::Watch(args) => request(global, output, async |client| watch::run(args, client, output).await),
+        Command::Export(args) => export::run(args, global, output),
+        Command::Edit(args) => edit::run(args, global, output),
+        Command::History(args) => history::run(args, global, output),
+        Command::Log(args) => log::run(args, global, output),
+        Command::Diff(args) => diff::run(args, global, output),
+        Command::Revert(args) => revert::run(args, global, output),
+        Command::Rule(verb) => request(global, output, async |client| rule::run(verb, client, output).await),
+        Command::Readers(args) => request(global, output, async |client| readers::run(args, client, output).await),
+        Command::Rollout(args) => run_rollout(*args, global, output),
+        Command::Once(args) => run_once(*args, global, output),
+        Command::Exec(args) => run_exec(args, global, output),
+        Command::Render(args) => run_render(args, global, output),
+        Command::Wait(args) => block_on(until_interrupted(wait::run(args, global, output))),
+        Command::Txn(args) => request(global, output, async |client| txn::run(args, client, output).await),
+        Command::Lease(verb) => request(global, output, async |client| lease::run(verb, client, output).await),
+        Command::Service(verb) => request(global, output, async |client| service::run(verb, client, output).await),
+        Command::Host(verb) => request(global, output, async |client| host::run(verb, client, output).await),
+        Command::Member(verb) => request(global, output, async |client| member::run(verb, client, output).await),
+        Command::Upgrade(verb) => request(global, output, async |client| upgrade::run(verb, client, output).await),
+        Command::Compact(args) => request(global, output, async |client| compact::run(args, client, output).await),
+        Command::Top(args) => request(global, output, async |client| top::run(args, client, output).await),
+        Command::Auth(verb) => run_auth(verb, global, output),
+        Command::User(verb) => run_user(verb, global, output),
+        Command::Role(verb) => request(global, output, async |client| role::run(verb, client, output).await),
+        Command::Token(verb) => request(global, output, async |client| token::run(verb, client, output).await),
+    }
+}
+
+fn run_watch_command(args: watch::WatchArgs, global: &Global, output: Output) -> Result<(), Failure> {
+    holding(true, global, output, async |connection| watch::run_command(args, connection, output).await)
+}
+
+fn run_register(args: service::RegisterArgs, global: &Global, output: Output) -> Result<(), Failure> {
+    holding(!args.command.is_empty(), global, output, async |connection| {
+        service::register(args, &connection.client()?, output).await
+    })
+}
+
+fn run_rollout(args: rollout::RolloutArgs, global: &Global, output: Output) -> Result<(), Failure> {
+    let connection = &global.connection()?;
+    block_on(naming_silent_members(
+        async { rollout::run(args, &connection.client()?, output).await },
+        connection,
+        output,
+    ))
+}
+
+fn run_once(args: once::OnceArgs, global: &Global, output: Output) -> Result<(), Failure> {
+    holding(!args.list, global, output, async |connection| once::run(args, connection, output).await)
+}
+
+fn run_exec(args: exec::ExecArgs, global: &Global, output: Output) -> Result<(), Failure> {
+    holding(!args.dry_run, global, output, async |connection| exec::run(args, connection, output).await)
+}
+
+fn run_render(args: render::RenderArgs, global: &Global, output: Output) -> Result<(), Failure> {
+    holding(args.has_command(), global, output, async |connection| render::run(args, connection, output).await)
+}
+
+fn run_auth(verb: auth::AuthCommand, global: &Global, output: Output) -> Result<(), Failure> {
+    let connection = &global.connection()?;
+    let caller = connection.user().map(str::to_owned);
+    request_on(connection, output, async |client| auth::run(verb, caller, client, output).await)
+}
+
+fn run_user(verb: user::UserCommand, global: &Global, output: Output) -> Result<(), Failure> {
+    let connection = &global.connection()?;
+    let password = verb.ask()?;
+    request_on(connection, output, async |client| user::run(verb, password, client, output).await)
+}
+
+/// Runs a verb that needs a client, until it ends or the user presses Ctrl-C.
+pub fn request(
+    global: &Global,
+    output: Output,
+    verb: impl AsyncFnOnce(&Client) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    request_on(&global.connection()?, output, verb)
+}
+
+fn request_on(
+    connection: &Connection,
+    output: Output,
+    verb: impl AsyncFnOnce(&Client) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let verb = async { verb(&connection.client()?).await };
+    block_on(until_interrupted(naming_silent_members(verb, connection, output)))
+}
+
+/// Runs a verb that may start a command of the user, or hold a lock, a leadership or a registration.
+fn holding(
+    has_command: bool,
+    global: &Global,
+    output: Output,
+    verb: impl AsyncFnOnce(&Connection) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    hold::in_two_processes(has_command, || {
+        let connection = &global.connection()?;
+        let verb = naming_silent_members(verb(connection), connection, output);
+        if has_command { hold::holder_runtime()?.block_on(verb) } else { block_on(verb) }
+    })
+}
+
+/// Runs a future on a new runtime of this thread.
+pub fn block_on<T>(future: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.map_err(|error| Failure::io("cannot start", &error))?.block_on(future)
+}
+
+/// Runs `verb`. If it takes long, prints which members do not answer.
+async fn naming_silent_members<T>(verb: impl Future<Output = T>, connection: &Connection, output: Output) -> T {
+    let silent_members = async {
+        tokio::time::sleep(status::SOON).await;
+        if !output.is_json() {
+            status::silent_members(connection).await.iter().for_each(|text| note(text));
+        }
+    };
+    tokio::pin!(verb);
+    tokio::select! {
+        biased;
+        done = &mut verb => return done,
+        () = silent_members => {}
+    }
+    verb.await
+}
+
+async fn until_interrupted(verb: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+    // The first process of a container gets only the signals that it handles.
+    let ending: &[Signal] = if getpid().is_init() { &[Signal::INT, Signal::TERM] } else { &[Signal::INT] };
+    hold::until_signal(&mut Signals::listen(ending)?, verb).await
+}

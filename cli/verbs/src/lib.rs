@@ -1,0 +1,30 @@
+//! The verbs of `quorate` that are clients of a cluster, and what all verbs share: input, output and failures.
+//!
+//! Invariants:
+//! - This crate uses no crate of a member above `quorate-services`. So a change of the server does not compile it again.
+//! - Scripts can rely on the exit code: see [`failure`].
+//! - Results go to stdout, everything else (errors, progress, logs) to stderr.
+#![deny(clippy::disallowed_macros)]
+
+mod args;
+mod candidates;
+mod clusters;
+mod commands;
+pub mod connection;
+mod drawing;
+pub mod failure;
+pub mod input;
+pub mod output;
+pub mod output_file;
+pub mod progress;
+pub mod prompt;
+pub mod provenance;
+mod render;
+pub mod signals;
+pub mod stderr;
+mod target;
+
+pub use args::{Command, Global};
+pub use commands::export::formats::folder::read_at_most;
+pub use commands::hold::ended_by;
+pub use commands::{block_on, request, run};
