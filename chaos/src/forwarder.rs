@@ -39,6 +39,7 @@ pub struct Forwarder {
     route: Arc<dyn Fn(SocketAddr) -> Route + Send + Sync>,
     /// The task that owns the listener, unless the forwarder refuses connections.
     listening: JoinSet<()>,
+    is_accepting: bool,
     connections: Arc<Mutex<JoinSet<io::Result<()>>>>,
     conditions: watch::Sender<Conditions>,
 }
@@ -60,7 +61,8 @@ impl Forwarder {
         route: impl Fn(SocketAddr) -> Route + Send + Sync + 'static,
     ) -> io::Result<Self> {
         let (route, listening, conditions) = (Arc::new(route), JoinSet::new(), watch::Sender::default());
-        let mut forwarder = Self { address, route, listening, connections: Arc::default(), conditions };
+        let mut forwarder =
+            Self { address, route, listening, is_accepting: false, connections: Arc::default(), conditions };
         forwarder.heal().await?;
         Ok(forwarder)
     }
@@ -81,6 +83,7 @@ impl Forwarder {
 
     /// Refuses new connections. Existing connections stay open.
     pub async fn refuse(&mut self) {
+        self.is_accepting = false;
         self.listening.shutdown().await;
     }
 
@@ -130,10 +133,14 @@ impl Forwarder {
 
     /// Ends all faults: accepts connections, and forwards their data.
     pub async fn heal(&mut self) -> io::Result<()> {
+        self.conditions.send_modify(|now| (now.is_stalled, now.is_slow, now.damages) = (false, false, None));
+        // A closed port can stay in use for a moment: a child that another thread is starting has a copy of its socket.
+        if self.is_accepting {
+            return Ok(());
+        }
         self.refuse().await;
         let listener = TcpListener::bind(self.address).await?;
-        self.address = listener.local_addr()?;
-        self.conditions.send_modify(|now| (now.is_stalled, now.is_slow, now.damages) = (false, false, None));
+        (self.address, self.is_accepting) = (listener.local_addr()?, true);
         let (route, connections, conditions) = (self.route.clone(), self.connections.clone(), self.conditions.clone());
         self.listening.spawn(async move {
             while let Ok((caller, from)) = listener.accept().await {

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use quorate::{Access, Client, Grant, KeySet};
 use quorate_tests::chaos::{Neighbour, Noise};
-use quorate_tests::cluster::{CALM_ELECTIONS, Cluster};
+use quorate_tests::cluster::{Cluster, DEFAULT_ELECTIONS};
 use quorate_tests::wait::PATIENCE;
 use quorate_tests::{turn, zookeeper};
 use quorate_zookeeper_wire::{ANY_VERSION, ConnectRequest, Create, Mode, Request};
@@ -17,8 +17,8 @@ async fn full_load_changes_no_leader_ends_no_session_and_raises_no_alarm() {
     turn::alone();
     // The short form must outlast a stall of the machine.
     let (time, sessions, timeout_ms, flags) = match std::env::var("QUORATE_MINUTES") {
-        Ok(minutes) => (Duration::from_mins(minutes.parse().unwrap()), 512, 6_000, &[][..]),
-        Err(_) => (Duration::from_secs(4), 128, 30_000, &CALM_ELECTIONS[..]),
+        Ok(minutes) => (Duration::from_mins(minutes.parse().unwrap()), 512, 6_000, &DEFAULT_ELECTIONS[..]),
+        Err(_) => (Duration::from_secs(4), 128, 30_000, &[][..]),
     };
     let cluster = Cluster::start_with_zookeeper(3, flags).await;
     let (term, end) = (cluster.status(0).await.unwrap().header.unwrap().raft_term, Instant::now() + time);
@@ -57,7 +57,7 @@ async fn write(address: String, path: String, timeout_ms: i32, end: Instant) -> 
 async fn locks_and_sessions_survive_each_neighbour() {
     turn::alone();
     let is_long = std::env::var("QUORATE_MINUTES").is_ok();
-    let (time, ttl_s, flags) = if is_long { (20, 3, &[][..]) } else { (1, 30, &CALM_ELECTIONS[..]) };
+    let (time, ttl_s, flags) = if is_long { (20, 3, &DEFAULT_ELECTIONS[..]) } else { (1, 30, &[][..]) };
     let cluster = Cluster::start_with_zookeeper(3, flags).await;
     add_teams(&cluster).await;
     let mut neighbour = Neighbour::small(cluster.endpoints(), ("loud".into(), PASSWORD.into()));

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
 use quorate::{ClientBuilder, Reason};
-use quorate_tests::cluster::{CALM_ELECTIONS, Cluster};
+use quorate_tests::cluster::{Cluster, DEFAULT_ELECTIONS};
 use quorate_tests::load::{Load, progress};
 use quorate_tests::turn;
 use quorate_tests::wait::{PATIENCE, until};
@@ -70,7 +70,7 @@ async fn a_write_without_a_majority_fails_in_time_and_reports_whether_it_may_hav
 /// The log used to lack both facts. Without a leader, a follower wrote five lines a second, with decimal ids.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_logs_each_new_leader_and_the_loss_of_the_majority_once() {
-    let mut cluster = Cluster::start_with(3, &CALM_ELECTIONS).await;
+    let mut cluster = Cluster::start(3).await;
     let first = cluster.wait_for_leader().await;
     let (left, other) = ((first + 1) % 3, (first + 2) % 3);
     let first_id = cluster.status(first).await.unwrap().leader_id;
@@ -135,7 +135,7 @@ async fn a_watch_misses_and_repeats_no_event_when_its_member_is_killed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_paused_leader_is_replaced_and_continues_as_a_follower() {
     turn::half();
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_with(3, &DEFAULT_ELECTIONS).await;
     let client = cluster.client().await;
     let load = Load::start(&client, 4);
     progress(&client, 50).await;
@@ -150,7 +150,7 @@ async fn a_paused_leader_is_replaced_and_continues_as_a_follower() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn load_causes_no_election() {
     turn::alone();
-    let cluster = Cluster::start_with(3, &CALM_ELECTIONS).await;
+    let cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     let leader = cluster.wait_for_leader().await;
     let term = cluster.status(leader).await.unwrap().header.unwrap().raft_term;

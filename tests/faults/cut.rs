@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorate_tests::cluster::Cluster;
+use quorate_tests::cluster::{Cluster, DEFAULT_ELECTIONS};
 use quorate_tests::netns::Network;
 use quorate_tests::turn;
 
@@ -14,7 +14,7 @@ use crate::histories::{Run, pass, start};
 async fn partitions_break_no_guarantee() {
     turn::half();
     let network = Network::new(3);
-    let mut cluster = Cluster::prepare(3, &[]);
+    let mut cluster = Cluster::prepare(3, &DEFAULT_ELECTIONS);
     cluster.move_into(&network);
     cluster.run_all().await;
     let run = start(&cluster, Duration::from_secs(3)).await;

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use quorate::{Client, Health, Revision};
 use quorate_tests::agent::Agent;
-use quorate_tests::cluster::{CALM_ELECTIONS, Cluster};
+use quorate_tests::cluster::Cluster;
 use quorate_tests::netns::Network;
 use quorate_tests::turn;
 use quorate_tests::wait::until;
@@ -76,7 +76,7 @@ fn program_in(namespace: &str) -> JoinSet<()> {
 impl Fleet {
     async fn start(flags: &[&str]) -> Self {
         let network = Network::new(MEMBERS + ALL.len());
-        let mut cluster = Cluster::prepare(MEMBERS, &CALM_ELECTIONS);
+        let mut cluster = Cluster::prepare(MEMBERS, &[]);
         cluster.move_into(&network);
         let cluster = cluster.started().await;
         let (mut agents, mut programs) = (Vec::new(), Vec::new());

@@ -6,7 +6,7 @@ use std::time::Instant;
 use quorate::{Client, ClientBuilder, MemberId};
 use quorate_tests::address::free;
 use quorate_tests::chaos::Forwarder;
-use quorate_tests::cluster::{CALM_ELECTIONS, Cluster, Place};
+use quorate_tests::cluster::{Cluster, DEFAULT_ELECTIONS, Place};
 use quorate_tests::copy::copy_dir;
 use quorate_tests::eureka;
 use quorate_tests::netns::Network;
@@ -63,7 +63,7 @@ async fn assert_eureka_clients_move_on(cluster: &Cluster, stalled: usize, sound:
 #[ignore = "slow: mounts file systems, which needs root"]
 async fn a_leader_whose_disk_hangs_gives_way_and_recovers() {
     let disks = [2_048; 3].map(Tmpfs::freezable);
-    let mut cluster = Cluster::prepare(3, &[]);
+    let mut cluster = Cluster::prepare(3, &DEFAULT_ELECTIONS);
     cluster.places.iter_mut().zip(&disks).for_each(|(place, disk)| place.data = disk.data());
     cluster.places.iter_mut().for_each(Place::open_eureka_port);
     let cluster = cluster.started().await;
@@ -96,7 +96,7 @@ async fn a_leader_whose_disk_hangs_gives_way_and_recovers() {
 #[ignore = "slow: makes network namespaces, which needs root"]
 async fn a_leader_whose_link_drops_large_packets_gives_way() {
     let network = Network::new(3);
-    let mut cluster = Cluster::prepare(3, &[]);
+    let mut cluster = Cluster::prepare(3, &DEFAULT_ELECTIONS);
     cluster.move_into(&network);
     let cluster = cluster.started().await;
     let [leader, follower, _] = roles(&cluster).await;
@@ -121,7 +121,7 @@ async fn a_leader_whose_link_drops_large_packets_gives_way() {
 #[ignore = "slow: mounts a file system, which needs root"]
 async fn no_change_of_members_relies_on_one_whose_disk_hangs() {
     let disk = Tmpfs::freezable(2_048);
-    let mut cluster = Cluster::prepare(3, &[]);
+    let mut cluster = Cluster::prepare(3, &DEFAULT_ELECTIONS);
     cluster.places[2].data = disk.data();
     let cluster = cluster.started().await;
     let [sound, stalled] = [id_of(&cluster, 1).await, id_of(&cluster, 2).await].map(|id| MemberId::new(id).unwrap());
@@ -162,7 +162,7 @@ async fn a_leader_that_gets_no_large_packets_serves_small_calls_and_gives_way() 
 #[ignore = "slow: makes network namespaces, which needs root"]
 async fn a_thin_link_carries_each_entry_once() {
     let network = Network::new(3);
-    let mut cluster = Cluster::prepare(3, &CALM_ELECTIONS);
+    let mut cluster = Cluster::prepare(3, &[]);
     cluster.move_into(&network);
     let mut cluster = cluster.started().await;
     let [leader, follower, _] = roles(&cluster).await;
@@ -187,7 +187,7 @@ async fn a_thin_link_carries_each_entry_once() {
 /// Such a member hung without a word, and still voted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_with_an_older_copy_of_its_disk_ends_and_says_why() {
-    let mut cluster = Cluster::start_with(3, &CALM_ELECTIONS).await;
+    let mut cluster = Cluster::start(3).await;
     let [leader, follower, third] = roles(&cluster).await;
     let (newest, older) = (cluster.places[follower].data.clone(), cluster.dir().join("older"));
     cluster.stop(follower);
@@ -216,7 +216,7 @@ async fn a_member_with_an_older_copy_of_its_disk_ends_and_says_why() {
 /// Without TLS, the changed byte was stored and served.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_changed_byte_is_not_stored_and_a_closed_way_to_the_leader_is_an_alarm() {
-    let (mut cluster, mut links) = (Cluster::prepare(3, &CALM_ELECTIONS), Vec::new());
+    let (mut cluster, mut links) = (Cluster::prepare(3, &[]), Vec::new());
     for place in &mut cluster.places {
         let link = Forwarder::direct(free().into(), place.peer.parse().unwrap()).await.unwrap();
         place.peer_listen = Some(std::mem::replace(&mut place.peer, link.address().to_string()));

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_tests::cluster::Cluster;
+use quorate_tests::cluster::{Cluster, DEFAULT_ELECTIONS};
 use quorate_tests::load::{Load, progress};
 use quorate_tests::netns::Network;
 use quorate_tests::turn;
@@ -38,7 +38,7 @@ async fn another_leader(cluster: &Cluster, among: &[usize], old: u64) -> u64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_leaders_lose_no_acknowledged_write_and_apply_none_twice() {
     turn::half();
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_with(3, &DEFAULT_ELECTIONS).await;
     let client = cluster.client().await;
     let load = Load::start(&client, 8);
     let mut moments = Vec::new();
@@ -62,7 +62,7 @@ async fn killed_leaders_lose_no_acknowledged_write_and_apply_none_twice() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_the_end_of_a_killed_leader_is_detected() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_with(3, &DEFAULT_ELECTIONS).await;
     let leader = cluster.wait_for_leader().await;
     let id = cluster.status(leader).await.unwrap().leader_id;
     let others: Vec<usize> = cluster.running().into_iter().filter(|i| *i != leader).collect();
@@ -84,7 +84,7 @@ async fn only_the_end_of_a_killed_leader_is_detected() {
 #[ignore = "slow: makes network namespaces, which needs root"]
 async fn a_leader_without_network_is_replaced_only_after_timeouts() {
     let network = Network::new(3);
-    let mut cluster = Cluster::prepare(3, &[]);
+    let mut cluster = Cluster::prepare(3, &DEFAULT_ELECTIONS);
     cluster.move_into(&network);
     cluster.run_all().await;
     let client = cluster.client().await;
@@ -115,7 +115,7 @@ async fn a_leader_without_network_is_replaced_only_after_timeouts() {
 async fn a_follower_without_network_causes_no_election() {
     turn::alone();
     let network = Network::new(3);
-    let mut cluster = Cluster::prepare(3, &[]);
+    let mut cluster = Cluster::prepare(3, &DEFAULT_ELECTIONS);
     cluster.move_into(&network);
     cluster.run_all().await;
     let leader = cluster.wait_for_leader().await;

@@ -16,7 +16,7 @@ use quorate::{Client, Error, Op};
 use quorate_tests::checkers::fencing::{FencedWrite, FencedWrites};
 use quorate_tests::checkers::history::{History, Hold, HoldMode};
 use quorate_tests::checkers::{Tolerance, check};
-use quorate_tests::cluster::Cluster;
+use quorate_tests::cluster::{Cluster, DEFAULT_ELECTIONS};
 use quorate_tests::netns::Network;
 use quorate_tests::process::example;
 use quorate_tests::turn;
@@ -155,7 +155,7 @@ fn joined(cluster: &Cluster) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_has_one_holder_while_clients_are_paused_and_leaders_killed() {
     turn::half();
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_with(3, &DEFAULT_ELECTIONS).await;
     let client = cluster.client().await;
     let contenders = Contenders::start(&joined(&cluster), cluster.dir());
     contenders.go_on(20).await;
@@ -177,7 +177,7 @@ async fn a_lock_has_one_holder_while_clients_are_paused_and_leaders_killed() {
 async fn a_lock_has_one_holder_while_leaders_are_cut_off() {
     turn::half();
     let network = Network::new(3);
-    let mut cluster = Cluster::prepare(3, &[]);
+    let mut cluster = Cluster::prepare(3, &DEFAULT_ELECTIONS);
     cluster.move_into(&network);
     cluster.run_all().await;
     let client = cluster.client().await;

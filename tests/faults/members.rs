@@ -1,7 +1,7 @@
 //! Changes of membership: removed members stop, a fourth member joins under load, and a leader is removed.
 
 use quorate::{Client, Happened, MemberId};
-use quorate_tests::cluster::Cluster;
+use quorate_tests::cluster::{Cluster, DEFAULT_ELECTIONS};
 use quorate_tests::load::{Load, progress};
 use quorate_tests::turn;
 use quorate_tests::wait::until;
@@ -34,7 +34,7 @@ const INSTRUCTIONS: &str = "move its directory aside and start it with --join";
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_member_ends_and_causes_no_election() {
     turn::alone();
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_with(3, &DEFAULT_ELECTIONS).await;
     let leader = cluster.wait_for_leader().await;
     let client = cluster.client().await;
     let (running, away) = ((leader + 1) % 3, (leader + 2) % 3);

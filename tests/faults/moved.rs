@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use etcd_client::{Client, ConnectOptions};
-use quorate_tests::cluster::Cluster;
+use quorate_tests::cluster::{Cluster, DEFAULT_ELECTIONS};
 use quorate_tests::turn;
 
 use crate::histories::pass;
@@ -12,7 +12,7 @@ use crate::histories::pass;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_at_the_old_leader_goes_on() {
     turn::alone();
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_with(3, &DEFAULT_ELECTIONS).await;
     let client = cluster.client().await;
     for _ in 0..2 {
         let old = cluster.wait_for_leader().await;

@@ -6,7 +6,7 @@ mod region;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use quorate_tests::cluster::{CALM_ELECTIONS, Cluster};
+use quorate_tests::cluster::{Cluster, DEFAULT_ELECTIONS};
 use quorate_tests::load::{Load, progress};
 use quorate_tests::turn;
 
@@ -18,7 +18,7 @@ const CONNECTIONS: usize = 120;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_observer_breaks_no_guarantee() {
     turn::half();
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_with(3, &DEFAULT_ELECTIONS).await;
     let observer = cluster.observe(0).await;
     let run = start(&cluster, Duration::from_secs(3)).await;
     for kind in run.rng.shuffled(vec![0, 1, 2, 3]) {
@@ -46,7 +46,7 @@ async fn an_observer_breaks_no_guarantee() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_go_on_while_the_observers_are_paused() {
     turn::half();
-    let mut cluster = Cluster::start_with(3, &CALM_ELECTIONS).await;
+    let mut cluster = Cluster::start(3).await;
     let observers = [cluster.observe(0).await, cluster.observe(0).await];
     let leader = cluster.wait_for_leader().await;
     cluster.kill((leader + 1) % 3);
@@ -70,7 +70,7 @@ async fn writes_go_on_while_the_observers_are_paused() {
 async fn each_watcher_gets_each_change_at_the_voters_and_at_the_observers() {
     turn::half();
     let watchers = std::env::var("QUORATE_WATCHERS").map_or(600, |count| count.parse().unwrap());
-    let mut cluster = Cluster::start_with(3, &CALM_ELECTIONS).await;
+    let mut cluster = Cluster::start(3).await;
     let observers = [cluster.observe(0).await, cluster.observe(0).await];
     let leader = cluster.wait_for_leader().await;
     let writer = quorate::Client::connect([&cluster.places[leader].client]).await.unwrap();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_tests::cluster::Cluster;
+use quorate_tests::cluster::{Cluster, DEFAULT_ELECTIONS};
 use quorate_tests::turn;
 
 use crate::histories::{pass, start};
@@ -10,7 +10,7 @@ use crate::histories::{pass, start};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn paused_members_break_no_guarantee() {
     turn::half();
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_with(3, &DEFAULT_ELECTIONS).await;
     let run = start(&cluster, Duration::from_secs(3)).await;
     while run.has_time() {
         let leader = cluster.wait_for_leader().await;

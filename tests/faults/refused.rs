@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use quorate_tests::cluster::Cluster;
+use quorate_tests::cluster::{Cluster, DEFAULT_ELECTIONS};
 use quorate_tests::process::{Process, binary};
 use quorate_tests::segments::segments;
 use quorate_tests::turn;
@@ -227,7 +227,7 @@ async fn an_empty_member_of_a_running_cluster_must_join() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_with_a_directory_of_another_cluster_is_refused() {
     turn::alone();
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_with(3, &DEFAULT_ELECTIONS).await;
     cluster.client().await.put("/of", "the first").await.unwrap();
     for i in 0..3 {
         cluster.kill(i);

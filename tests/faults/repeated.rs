@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use quorate_tests::chaos::Rng;
-use quorate_tests::cluster::Cluster;
+use quorate_tests::cluster::{Cluster, DEFAULT_ELECTIONS};
 use quorate_tests::{deposed, foreign, pauses, turn};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -13,7 +13,7 @@ use quorate_tests::{deposed, foreign, pauses, turn};
 async fn a_paused_leader_causes_no_second_write_and_no_stale_read() {
     turn::half();
     foreign::install().await;
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_with(3, &DEFAULT_ELECTIONS).await;
     let rng = Rng::from_environment();
     let mut findings = pauses::trial(&mut cluster, &rng, Duration::from_secs(20), "/pauses").await;
     findings.add(deposed::trial(&mut cluster, &rng, Duration::from_secs(5), "/deposed").await);

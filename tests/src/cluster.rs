@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! - Member `i` keeps its addresses and its directory across restarts.
+//! - In a cluster that begins with several members, each gets calm election timeouts, unless its flags name others.
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -19,8 +20,10 @@ use crate::process::{Process, binary};
 use crate::turn;
 use crate::wait::{PATIENCE, until};
 
-/// Flags with election timeouts that outlast a stall of the machine. The defaults would then cause an election.
-pub const CALM_ELECTIONS: [&str; 4] = ["--election-min-ms", "1500", "--election-max-ms", "2000"];
+/// Flags with the election timeouts of the product, for a test that wants elections or forbids needless ones.
+pub const DEFAULT_ELECTIONS: [&str; 4] = ["--election-min-ms", "250", "--election-max-ms", "500"];
+/// Flags with election timeouts that outlast a stall of the machine.
+const CALM_ELECTIONS: [&str; 4] = ["--election-min-ms", "1500", "--election-max-ms", "2000"];
 
 /// The ZooKeeper port serves once this state version is in force.
 const ZOOKEEPER_STATE_VERSION: u32 = 5;
@@ -52,6 +55,7 @@ pub struct Cluster {
     /// The process of each member; `None`: it does not run.
     pub processes: Vec<Option<Process>>,
     extra: Vec<String>,
+    is_calm: bool,
     dir: TempDir,
 }
 
@@ -104,6 +108,7 @@ impl Cluster {
             places: (0..size).map(|i| Place::new(i, &dir)).collect(),
             processes: (0..size).map(|_| None).collect(),
             extra: extra.iter().map(|flag| (*flag).to_owned()).collect(),
+            is_calm: size > 1,
             dir,
         }
     }
@@ -215,9 +220,12 @@ impl Cluster {
         self.run_with(i, &arguments);
     }
 
-    /// Starts member `i` with exactly these arguments.
+    /// Starts member `i` with these arguments in the place of its usual ones.
     pub fn run_with(&mut self, i: usize, arguments: &[String]) {
         assert!(self.processes[i].is_none(), "member {i} is already running");
+        let is_calm = self.is_calm && !arguments.iter().chain(&self.extra).any(|flag| flag.starts_with("--election-"));
+        let calm = CALM_ELECTIONS.iter().filter(|_| is_calm).map(|flag| (*flag).to_owned());
+        let arguments: &Vec<String> = &arguments.iter().cloned().chain(calm).collect();
         let output = self.dir.path().join(format!("{}.log", self.places[i].name));
         let Place { program, namespace, .. } = &self.places[i];
         self.processes[i] = Some(match namespace {

@@ -22,7 +22,7 @@ use quorate_chaos::{Forwarder, Rng, Route};
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, DEFAULT_ELECTIONS};
 use crate::netns::Network;
 use crate::process::binary;
 
@@ -90,7 +90,7 @@ impl Pods {
 
     /// A cluster of these pods, which do not run yet. The pods differ only in their names.
     pub fn cluster(&self, extra: &[&str]) -> Cluster {
-        let mut cluster = Cluster::prepare(PODS, extra);
+        let mut cluster = Cluster::prepare(PODS, &[extra, &DEFAULT_ELECTIONS].concat());
         let (resolver, program) = (cluster.dir().join("resolv.conf"), cluster.dir().join("pod"));
         std::fs::write(&resolver, format!("nameserver {}\n", self.network.host(SERVICES))).expect("write a file");
         // `ip netns exec` gives the process mounts of its own.

@@ -5,7 +5,7 @@
 
 use std::process::Stdio;
 
-use quorate_tests::cluster::{CALM_ELECTIONS, Cluster};
+use quorate_tests::cluster::Cluster;
 use quorate_tests::process::example;
 use quorate_tests::turn;
 use quorate_tests::wait::PATIENCE;
@@ -27,7 +27,7 @@ async fn run(name: &str, cluster: &Cluster) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_example_does_what_it_claims() {
     turn::half();
-    let cluster = Cluster::start_with(3, &CALM_ELECTIONS).await;
+    let cluster = Cluster::start(3).await;
     assert!(run("tour", &cluster).await.contains("pool = 20"));
     assert!(run("config_watch", &cluster).await.contains("in force: Settings"));
     assert!(run("leader_election", &cluster).await.contains("bob's late write is refused"));
@@ -38,6 +38,6 @@ async fn every_example_does_what_it_claims() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_discovery_example_has_no_failed_call() {
     turn::half();
-    let cluster = Cluster::start_with(3, &CALM_ELECTIONS).await;
+    let cluster = Cluster::start(3).await;
     assert!(run("service_discovery", &cluster).await.contains(", 0 failed;"));
 }

@@ -49,6 +49,14 @@ fn row(setting: &Setting) -> String {
 }
 
 #[test]
+fn the_harness_knows_the_default_election_timeouts() {
+    for pair in quorate_tests::cluster::DEFAULT_ELECTIONS.chunks(2) {
+        let setting = SETTINGS.iter().find(|setting| pair[0] == format!("--{}", setting.name)).unwrap();
+        assert_eq!(setting.default, pair[1]);
+    }
+}
+
+#[test]
 fn the_page_of_settings_has_the_table_of_the_code() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("docs/reference/settings.md");
     let page = std::fs::read_to_string(&path).unwrap();

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use futures::{FutureExt as _, StreamExt as _};
-use quorate_tests::cluster::{CALM_ELECTIONS, Cluster};
+use quorate_tests::cluster::Cluster;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::check::{Outcome, ensure};
@@ -87,7 +87,7 @@ async fn run_until_signal(arguments: &Arguments) -> Outcome {
 async fn run_all(runs: &[Run], jobs: usize) -> Outcome {
     quorate_tests::turn::half();
     let began = Instant::now();
-    let shared = Cluster::start_with(3, &CALM_ELECTIONS).await;
+    let shared = Cluster::start(3).await;
     let (heavy, light): (Vec<&Run>, Vec<&Run>) = runs.iter().partition(|run| run.case.name == cases::HEAVY);
     let lane = |runs, jobs| futures::stream::iter(runs).map(|run| run_one(run, &shared)).buffer_unordered(jobs);
     let results = futures::stream::select(lane(heavy, 1), lane(light, jobs));

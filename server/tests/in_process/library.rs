@@ -265,7 +265,8 @@ async fn a_reflector_follows_and_reads_its_own_writes() {
 async fn a_held_lease_outlives_its_time_and_takes_its_keys_along() {
     let (_member, client) = member().await;
     let mut watch = client.watch("/l").subtree().start().await.unwrap();
-    let ttl = Duration::from_secs(2);
+    // The guard renews after a third of this time, so its lease outlasts a stall of seconds.
+    let ttl = Duration::from_secs(6);
     let guard = client.lease(ttl).grant().await.unwrap();
     client.put("/l/held", "1").lease(&guard).await.unwrap();
     let alone = client.lease(ttl).grant_unattended().await.unwrap();
@@ -283,7 +284,8 @@ async fn a_held_lease_outlives_its_time_and_takes_its_keys_along() {
     expired.sort();
     assert_eq!(expired, ["/l/alone", "/l/own"]);
 
-    tokio::time::sleep(ttl * 2).await;
+    // With only one renewal, the lease would end within this time.
+    tokio::time::sleep(ttl / 2).await;
     guard.check().unwrap();
     let left = client.lease_time_to_live(guard.id()).with_keys().await.unwrap();
     assert!(left.remaining.is_some_and(|left| left <= ttl));

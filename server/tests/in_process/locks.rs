@@ -377,16 +377,18 @@ async fn an_implicit_lease_lives_while_the_call_waits_and_ends_with_the_contende
     let server = TestServer::single().await;
     let holder = grant(&server, 60_000).await;
     let held = acquire(&server, "l", holder, 1).await.unwrap();
-    let request = v1::AcquireRequest { ttl_ms: 600, ..lock_support::acquire_request("l", 0, 2) };
+    // The member renews after a third of this time, so the lease outlasts a stall of 4 s.
+    let ttl_ms = 6_000;
+    let request = v1::AcquireRequest { ttl_ms, ..lock_support::acquire_request("l", 0, 2) };
     let mut client = lock_support::lock(&server);
     let waiting = async move { client.acquire(request).await.map(tonic::Response::into_inner) };
     let waiting = start_waiting(&server, waiting, "l", 1).await;
-    // Three times as long as the lease would live without renewals.
-    tokio::time::sleep(Duration::from_millis(1_800)).await;
+    // Longer than the lease would live without renewals, or with only one.
+    tokio::time::sleep(Duration::from_millis(ttl_ms * 3 / 2)).await;
     assert!(release(&server, "l", holder, 1, held.token).await);
     let own = waiting.await.unwrap().unwrap();
     let ask = v1::TimeToLiveRequest { lease_id: own.lease_id, ..Default::default() };
-    assert_eq!(server.lease().time_to_live(ask.clone()).await.unwrap().into_inner().granted_ttl_ms, 600);
+    assert_eq!(server.lease().time_to_live(ask.clone()).await.unwrap().into_inner().granted_ttl_ms, ttl_ms);
     assert!(release(&server, "l", 0, 2, own.token).await);
     assert_eq!(server.lease().time_to_live(ask).await.unwrap().into_inner().granted_ttl_ms, 0);
     // A repeated call without a lease id finds its own contender.

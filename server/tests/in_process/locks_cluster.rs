@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
-use crate::harness::{Options, TestCluster, TestServer, detail, snapshots_every};
+use crate::harness::{Options, TestCluster, TestServer, detail, snapshots_every, until_true};
 use crate::lock_support::{
     Acquired, Client, acquire, acquire_once, acquire_request, acquire_with_retries, campaign, describe, election,
     grant, next_leader, observe, release, settled_cost, start_waiting, until_waiting,
@@ -51,16 +51,19 @@ impl Queue {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_retry_at_another_member_keeps_its_position_despite_a_late_clean_up() {
     let cluster = TestCluster::start().await;
+    cluster.keep_leader().await;
     let [one, two] = cluster.followers().await;
     let lease = grant(one, 60_000).await;
     let held = acquire(one, "l", lease, 1).await.unwrap();
     let client = Client::connect(one).await;
     let broken = start_waiting(one, client.acquire("l", lease, 2), "l", 1).await;
     let behind = start_waiting(one, acquire(one, "l", lease, 3), "l", 2).await;
+    // The caller repeats its acquire at another member before the first one notices the broken connection. It stays ahead
+    // of the third contender.
+    let retried = tokio::spawn(acquire(two, "l", lease, 2));
+    until_true("the retry rewrites the contender", || one.version_of(&format!("l/{lease:x}-2")) > 1).await;
     client.cut().await;
     broken.await.unwrap().unwrap_err();
-    // The caller repeats its acquire at another member at once, and stays ahead of the third contender.
-    let retried = tokio::spawn(acquire(two, "l", lease, 2));
     // The first member cleans up two seconds after the connection broke. It notices that another call uses the
     // contender key.
     sleep(Duration::from_millis(2_500)).await;

@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use quorate_tests::chaos::Rng;
-use quorate_tests::cluster::Cluster;
+use quorate_tests::cluster::{Cluster, DEFAULT_ELECTIONS};
 use quorate_tests::findings::{Findings, Tally};
 use quorate_tests::load::clear;
 use quorate_tests::{deposed, foreign, pauses, process};
@@ -25,7 +25,7 @@ pub async fn run() -> ExitCode {
     foreign::install().await;
     println!("members run {}", process::binary().display());
     // `Cluster::start` would wait for a state version that an older program does not know.
-    let mut cluster = Cluster::prepare(3, &[]);
+    let mut cluster = Cluster::prepare(3, &DEFAULT_ELECTIONS);
     cluster.run_all().await;
     let client = cluster.client().await;
     let mut all = Findings::default();

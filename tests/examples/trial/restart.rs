@@ -7,7 +7,7 @@
 //! Invariants:
 //! - Numbers are printed. Only correctness is asserted.
 
-use quorate_tests::cluster::Cluster;
+use quorate_tests::cluster::{Cluster, DEFAULT_ELECTIONS};
 use quorate_tests::restart::{fill, memory, restart};
 
 #[tokio::main]
@@ -17,7 +17,7 @@ pub async fn run() {
     let keys = arguments.next().unwrap_or(1_000_000);
     let value_bytes = usize::try_from(arguments.next().unwrap_or(256)).expect("a small number");
 
-    let mut cluster = Cluster::start(members).await;
+    let mut cluster = Cluster::start_with(members, &DEFAULT_ELECTIONS).await;
     fill(&cluster.client().await, keys, value_bytes).await;
     println!("after the load: {}", memory(&mut cluster));
     for round in 0..3 {

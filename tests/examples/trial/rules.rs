@@ -14,7 +14,7 @@ use futures::future::join_all;
 use quorate::Client;
 use quorate::rules::{Budget, Limits};
 use quorate_proto::Revision;
-use quorate_tests::cluster::{CALM_ELECTIONS, Cluster};
+use quorate_tests::cluster::Cluster;
 use quorate_tests::process::{binary, without_settings};
 use quorate_tests::wait::until;
 
@@ -78,7 +78,7 @@ pub async fn run() {
 
 impl Subject {
     async fn start(setting: Setting) -> Self {
-        let mut cluster = Cluster::prepare(3, &CALM_ELECTIONS);
+        let mut cluster = Cluster::prepare(3, &[]);
         if let Setting::Earlier(program) = &setting {
             cluster.places.iter_mut().for_each(|place| place.program.clone_from(program));
         }
@@ -143,7 +143,7 @@ async fn clients(cluster: &Cluster, count: usize) -> Vec<Client> {
 }
 
 async fn list_readers() {
-    let cluster = Cluster::start_with(3, &CALM_ELECTIONS).await;
+    let cluster = Cluster::start(3).await;
     let clients = clients(&cluster, CONNECTIONS).await;
     let mut readers = Vec::new();
     for (number, client) in clients.iter().cycle().take(READERS).enumerate() {

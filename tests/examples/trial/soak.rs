@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use quorate::Client;
 use quorate_tests::chaos::{Figures, Load, Plan, Recorder, Rng, percentile};
-use quorate_tests::cluster::Cluster;
+use quorate_tests::cluster::{Cluster, DEFAULT_ELECTIONS};
 use quorate_tests::load::clear;
 use quorate_tests::watchdog::Watchdog;
 use quorate_tests::web::{self, Collector, Web};
@@ -72,7 +72,8 @@ pub async fn run() {
     let backup_dir = backups.path().to_str().unwrap();
     let flags = ["--trace-url", &collector.url, "--trace-percent", "1", "--backup-dir", backup_dir];
     let keep = BACKUPS_KEPT.to_string();
-    let flags = [&flags[..], &EARLY_LIMITS, &["--backup-interval-s", "30", "--backup-keep", &keep]].concat();
+    let flags = [&flags[..], &EARLY_LIMITS, &DEFAULT_ELECTIONS, &["--backup-interval-s", "30", "--backup-keep", &keep]]
+        .concat();
     let mut cluster = Cluster::start_with(3, &flags).await;
     let client = cluster.client().await;
     let (scrapes, mut spans) = (Arc::new(AtomicU64::new(0)), 0);

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use futures::StreamExt as _;
 use quorate::Client;
 use quorate_tests::chaos::{Forwarder, Route};
-use quorate_tests::cluster::{Cluster, Place};
+use quorate_tests::cluster::{Cluster, DEFAULT_ELECTIONS, Place};
 use quorate_tests::load::{Load, progress};
 use quorate_tests::netns::Network;
 use quorate_tests::wait::until;
@@ -27,7 +27,7 @@ struct Regions {
 
 impl Regions {
     async fn start(round_trip: Duration) -> Self {
-        let (network, mut cluster, mut far) = (Network::new(1), Cluster::prepare(3, &[]), Vec::new());
+        let (network, mut cluster, mut far) = (Network::new(1), Cluster::prepare(3, &DEFAULT_ELECTIONS), Vec::new());
         let standby: IpAddr = network.address(0).parse().unwrap();
         // Each peer address is a forwarder, which delays all that comes from the standby or goes to it.
         let mut settle = async |place: &mut Place, host: IpAddr, front: IpAddr| {

@@ -25,7 +25,7 @@ use std::time::Instant;
 use exceptions::{EXCEPTIONS, OF_ETCD_ITSELF};
 use pair::Pair;
 use quorate_server::Ephemeral;
-use quorate_tests::cluster::{CALM_ELECTIONS, Cluster};
+use quorate_tests::cluster::Cluster;
 use quorate_tests::etcd::Etcd;
 use quorate_tests::turn;
 use scenarios::SCENARIOS;
@@ -142,7 +142,7 @@ async fn empty_servers_have_equal_responses() {
 async fn a_cluster_answers_as_etcd_does_through_any_member() {
     turn::half();
     let etcd = Etcd::start().await;
-    let cluster = Cluster::start_with(3, &CALM_ELECTIONS).await;
+    let cluster = Cluster::start(3).await;
     let right = Target::connect("cluster", &cluster.endpoints()).await;
     let mut pair = Pair::new(target("etcd", &etcd).await, right, EXCEPTIONS);
     let seeds = seeds(40, SEEDS);

@@ -4,7 +4,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use quorate_base::runtime::wall_clock::unix_ms;
 use quorate_proto::v1;
-use quorate_tests::cluster::{CALM_ELECTIONS, Cluster};
+use quorate_tests::cluster::Cluster;
 use quorate_tests::process::binary;
 use quorate_tests::wait::until;
 use quorate_tests::web::Web;
@@ -64,7 +64,7 @@ async fn an_empty_or_older_source_overwrites_only_with_consent() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_working_voter_is_not_removed_in_place_of_a_dead_one() {
-    let mut cluster = Cluster::start_with(4, &CALM_ELECTIONS).await;
+    let mut cluster = Cluster::start(4).await;
     let leader = cluster.wait_for_leader().await;
     let [dead, first, second] = [1, 2, 3].map(|step| format!("n{}", (leader + step) % 4 + 1));
     cluster.kill((leader + 1) % 4);

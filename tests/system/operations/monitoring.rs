@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use quorate_tests::certificates::Authority;
-use quorate_tests::cluster::{CALM_ELECTIONS, Cluster};
+use quorate_tests::cluster::Cluster;
 use quorate_tests::process::Process;
 use quorate_tests::wait::until;
 use quorate_tests::web::{Collector, Web, spans};
@@ -142,7 +142,7 @@ async fn requests_are_counted_by_method_and_result_on_every_way_in() {
 async fn a_trace_follows_a_write_at_a_follower_through_log_quorum_and_apply() {
     turn::half();
     let (collector, trace_id) = (Collector::start().await, "0af7651916cd43dd8448eb211c80319c");
-    let flags = [["--trace-url", &collector.url, "--trace-percent", "0"], CALM_ELECTIONS].concat();
+    let flags = ["--trace-url", &collector.url, "--trace-percent", "0"];
     let cluster = Cluster::start_with(3, &flags).await;
     let follower = web(&cluster, (cluster.wait_for_leader().await + 1) % 3);
     follower.ok("PUT /v1/keys/not-sampled", "").await;

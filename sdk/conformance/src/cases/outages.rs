@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use quorate::{Access, Grant, KeySet};
-use quorate_tests::cluster::CALM_ELECTIONS;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -68,7 +67,7 @@ impl Application {
 
 /// One member is lost, and then all. The first one that returns has no quorum.
 pub async fn outage(scene: &mut Scene) -> Outcome {
-    let mut cluster = scene.own_members(3, &CALM_ELECTIONS).await?;
+    let mut cluster = scene.own_members(3, &[]).await?;
     let adapter = scene.connect().await?;
     let application = Application::start(scene, &adapter).await?;
     one_member_changes_nothing(scene, &adapter).await?;

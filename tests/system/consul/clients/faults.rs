@@ -13,7 +13,7 @@ use std::cell::{Cell, RefCell};
 use std::path::{Path, PathBuf};
 
 use futures::future::join_all;
-use quorate_tests::cluster::Cluster;
+use quorate_tests::cluster::{Cluster, DEFAULT_ELECTIONS};
 use quorate_tests::process::without_settings;
 use quorate_tests::wait::PATIENCE;
 use quorate_tests::{consul, foreign, turn};
@@ -75,7 +75,7 @@ struct Referee<'c> {
 async fn locks_watches_and_scrapes_survive_killed_leaders_behind_a_balancer() {
     turn::half();
     foreign::install().await;
-    let mut cluster = Cluster::start_with_consul(3, &[]).await;
+    let mut cluster = Cluster::start_with_consul(3, &DEFAULT_ELECTIONS).await;
     let balancer = Balancer::start(&cluster).await;
     let prometheus = Prometheus::start(cluster.dir(), &balancer);
     let early = register_with_own_library(&cluster, &balancer, "early").await;

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 use futures::future::join_all;
 use quorate::{Client, ClientBuilder, LeaseId, Txn};
-use quorate_tests::cluster::Cluster;
+use quorate_tests::cluster::{Cluster, DEFAULT_ELECTIONS};
 use quorate_tests::wait::PATIENCE;
 use quorate_tests::{foreign, turn};
 use tokio::process::Command;
@@ -69,7 +69,7 @@ struct Referee<'c> {
 async fn locks_sessions_and_watches_survive_killed_leaders_and_paused_members() {
     turn::half();
     foreign::install().await;
-    let mut cluster = Cluster::start_with_zookeeper(3, &[]).await;
+    let mut cluster = Cluster::start_with_zookeeper(3, &DEFAULT_ELECTIONS).await;
     let mut clients = Clients::start(&cluster).await;
 
     for fault in [Fault::Kill, Fault::Pause] {
