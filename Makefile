@@ -11,8 +11,9 @@ RELEASE = $(CARGO_TARGET_DIR)/optimised/release/quorate
 
 .DEFAULT_GOAL := help
 .PHONY: help setup build demo example check test test-slow sdk test-sdk bench-sdk test-console screenshots bench-console bench-rules flaws foreign differential one-tree two-teams recoveries fuzz simulate soak pauses busy fleet buckets watchers memory verify fix restart release release-tuned package bench clean
-.PHONY: ci docs released audit build-trial build-conformance stage-setup stage-build stage-units stage-simulation stage-alone stage-members
-.PHONY: stage-sdk-lint stage-sdk-tests stage-conformance stage-applications stage-console-lint stage-console-tests
+.PHONY: gate test-affected ci docs mdbook released audit build-trial stage-tools stage-setup stage-build stage-lint stage-units stage-simulation
+.PHONY: stage-alone stage-members stage-slow stage-workflows stage-sdk-lint stage-sdk-changed stage-sdk-build stage-sdk-tests stage-conformance
+.PHONY: stage-applications stage-console-lint stage-console-tests
 # Prerequisites run in their order, also with -j.
 .NOTPARALLEL:
 
@@ -21,14 +22,16 @@ help:
 	@echo "make example NAME=leader_election  run a program of examples/ against the cluster of QUORATE_ENDPOINTS"
 	@echo "make check   the quick tests: units, rules, members in one process, a few simulated runs"
 	@echo "make test    the same, and the tests with real processes; needs only cargo and Debian's packages"
-	@echo "make test-slow  all other tests: planted bugs, full disks, partitions, packages, other languages; needs root and micromamba"
-	@echo "make ci      verify, test and test-slow in one pass, with the wall time and the CPU time of each stage"
+	@echo "make gate    the lints of all languages, and make test; .ci/run runs it in a folder that all clones share"
+	@echo "make test-affected BASE=main  the groups of slow tests whose files differ from that commit; GROUPS=\"etcd go\" names them"
+	@echo "make test-slow  all these groups: planted bugs, full disks, partitions, packages, other languages; needs root and micromamba"
+	@echo "make ci      everything, with new seeds; TEST_SEED=7 repeats those of a run"
 	@echo "make released  build the programs of released versions in $(CARGO_TARGET_DIR)/released; name it in TEST_RELEASED"
 	@echo "make audit   check the licences and advisories of the dependencies"
 	@echo "make sdk     build the crates, the wheel, the npm tarball and the jars in $(CARGO_TARGET_DIR)/sdk/*/dist"
-	@echo "make test-sdk  lint and test the client libraries (LANGUAGES=python for one); a part of test-slow"
+	@echo "make test-sdk  lint and test the client libraries (LANGUAGES=python for one)"
 	@echo "make bench-sdk  compare each library with its bare stub"
-	@echo "make test-console  lint the web console, and drive it in Chromium; a part of test-slow"
+	@echo "make test-console  lint the web console, and drive it in Chromium"
 	@echo "make screenshots  renew the pictures of the console in docs/pictures"
 	@echo "make bench-console  compare the first page of a large directory with that of a small one"
 	@echo "make bench-rules  the CPU time of a put below 1 000 rules, and a list of 10 000 readers; EARLIER=/path/to/quorate adds that program"
@@ -78,13 +81,16 @@ example: build
 	$(CARGO) build --locked --workspace --examples
 	$(CARGO_TARGET_DIR)/debug/examples/$(NAME)
 
-# The three tiers of tests: tests/README.md. `test` runs every test without `#[ignore = "slow: …"]`, and `test-slow` every
-# test with it. So each test is in exactly one of the two. `check` is the quick part of `test`.
+# The tiers of tests: tests/README.md. `test` runs every test without `#[ignore = "slow: …"]`. Each test with it is in a group of
+# tests/groups.txt. `check` is the quick part of `test`.
 TEST = $(CARGO) test --locked --workspace --no-fail-fast
-# Tests with members mostly wait. So the tests of these programs run together, as far as their turns allow.
-TOGETHER = scripts/run-tests
-# proptest cannot call `commit_seed` of the crate `chaos`, so it gets the commit's hash here.
-export PROPTEST_RNG_SEED ?= $(shell printf %d 0x0$$(git rev-parse HEAD 2>/dev/null | cut -c1-8))
+# Tests with members mostly wait. So the tests of all programs run together, as far as their turns allow.
+TOGETHER = scripts/run-tests all
+
+# Without TEST_SEED, each run tries the same cases. The targets that search for new faults draw a seed.
+NEW_SEED := $(or $(TEST_SEED),$(strip $(shell od -An -N4 -tu4 /dev/urandom)))
+ci differential one-tree two-teams recoveries simulate flaws soak pauses: export TEST_SEED = $(NEW_SEED)
+export PROPTEST_RNG_SEED ?= $(or $(TEST_SEED),1)
 
 # TEST_RELEASED names a folder with the programs of released versions. Without it, the tests that need them are left out,
 # and the last line says so.
@@ -92,26 +98,29 @@ override TEST_RELEASED := $(abspath $(TEST_RELEASED))
 export TEST_RELEASED
 RUNNABLE = $(if $(TEST_RELEASED),,--skip released_program)
 # `make foreign` must have run.
-WITH_MEMBERS = TEST_FOREIGN_INSTALLED=1 $(TOGETHER) "faults system in_process" $(RUNNABLE)
+WITH_SLOW = TEST_FOREIGN_INSTALLED=1 $(TOGETHER) $(RUNNABLE)
 NOT_RUN = $(if $(TEST_RELEASED),,@echo "warning: NOT RUN without TEST_RELEASED: the tests named *released_program*; see make released" >&2)
 
 check: setup
 	@scripts/announce-build
-	$(TEST) --lib --bins --test rules --test simulation
-	$(TOGETHER) in_process
+	TEST_ONLY='^([^ ]*/|rules|simulation|in_process) ' $(TOGETHER)
 
-# `--no-run` also builds the examples, which some tests start.
-test: check
+test:
 	@scripts/setup tests
-	$(TEST) --no-run
-	$(TOGETHER) "faults system"
+	@scripts/announce-build
+	$(TOGETHER)
 	$(TEST) --doc
 
-test-slow: foreign test-sdk test-console
-	@scripts/announce-build
-	$(TEST) --no-run
-	$(TEST) --lib --bins --test rules --test simulation -- --ignored
-	$(WITH_MEMBERS) --ignored
+gate:
+	@scripts/ci gate
+
+BASE ?= origin/main
+test-affected:
+	@groups="$(or $(GROUPS),$$(scripts/test-groups affected '$(BASE)'))" && scripts/ci groups $$groups
+	$(NOT_RUN)
+
+test-slow:
+	@scripts/ci groups $$(scripts/test-groups names)
 	$(NOT_RUN)
 
 released: setup
@@ -120,60 +129,82 @@ released: setup
 audit:
 	scripts/audit
 
-# The union of `verify`, `test` and `test-slow`, with one build and both tiers in one pass. scripts/ci runs the stages.
+# The gate and all groups in one pass, with the documentation of all crates. scripts/ci runs the stages.
 ci:
-	@scripts/ci
+	@scripts/ci all
 	$(NOT_RUN)
+
+stage-tools:
+	@scripts/setup tests && scripts/setup sdk
 
 stage-setup: foreign
 	@scripts/setup console
 
-stage-build:
+# This builds the programs and the examples too.
+stage-build: setup
 	@scripts/announce-build
-	$(CARGO) build --locked --workspace --all-targets
+	$(TEST) --no-run
+
+# Only these two crates have readers outside this repository. `verify` checks the documentation of all.
+DOCUMENTED = --package quorate --package quorate-proto
+stage-lint:
+	@scripts/setup lints
+	@scripts/announce-build
+	$(CARGO) fmt --all --check
+	shellcheck .ci/run scripts/ci scripts/run-tests scripts/sdk-check scripts/test-groups tests/released/compare
+	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
+	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --no-deps $(DOCUMENTED)
+
+stage-workflows:
+	@scripts/foreign-clients $(CARGO_TARGET_DIR)/foreign-clients actionlint
+	$(CARGO_TARGET_DIR)/foreign-clients/actionlint/bin/actionlint .github/workflows/*.yml
 
 stage-units:
-	$(TEST) --lib --bins -- --include-ignored
+	TEST_LANES=units $(WITH_SLOW) --include-ignored
 	$(TEST) --doc
 
 stage-simulation:
-	$(TEST) --test rules --test simulation -- --include-ignored
+	TEST_LANES=computing $(WITH_SLOW) --include-ignored
 
 stage-alone:
-	TEST_GROUPS=alone $(WITH_MEMBERS) --include-ignored
+	TEST_LANES=alone $(WITH_SLOW) --include-ignored
 
 stage-members:
-	TEST_GROUPS="half light" $(WITH_MEMBERS) --include-ignored
+	TEST_LANES="half light" $(WITH_SLOW) --include-ignored
+
+stage-slow:
+	$(WITH_SLOW) --ignored
 
 # Each library has a Makefile with the same targets: sdk/README.md.
 LANGUAGES ?= python go typescript java
 SDK = $(abspath $(CARGO_TARGET_DIR))/sdk
 # The starter belongs to Java, and has its application. sdk/rust packages the crate, whose tests are in the workspace.
 STARTER = $(if $(filter java,$(LANGUAGES)),spring)
+LIBRARIES = rust $(LANGUAGES) $(STARTER)
 APPLICATIONS = rust $(LANGUAGES:java=spring)
 for_folders = scripts/setup sdk && for language in $(or $(2),$(LANGUAGES)); do \
 	$(1) OUT=$(SDK)/$$language QUORATE_BIN=$(abspath $(BIN)) || exit; done
 each_library = $(call for_folders,$(MAKE) -C sdk/$$language $(1),$(2))
-each_changed_library = $(call for_folders,scripts/sdk-check $(SDK)/$$language/passed $$language $(1),$(2))
+each_changed_library = $(call for_folders,scripts/sdk-check $(SDK)/$$language/passed sdk/$$language $(1),$(2))
 
 sdk:
-	@$(call each_library,package,rust $(LANGUAGES) $(STARTER))
+	@$(call each_library,package,$(LIBRARIES))
 
-test-sdk: build-conformance stage-sdk-lint stage-sdk-tests stage-conformance stage-applications
+test-sdk: stage-build stage-sdk-lint stage-sdk-build stage-sdk-tests stage-conformance stage-applications
 
-build-conformance: setup
-	@scripts/announce-build
-	$(CARGO) build --locked --workspace --bin quorate --bin quorate-conformance --bin quorate-adapter
-
-# The adapters and the applications are built here, because they need no member either.
 stage-sdk-lint:
+	@$(call each_changed_library,verify,$(LIBRARIES) applications)
+
+stage-sdk-changed:
+	@$(call each_changed_library,test,$(LIBRARIES))
+	@$(call each_changed_library,test-released)
+
+stage-sdk-build:
 	@$(call each_library,adapter)
-	@$(call each_changed_library,verify)
 	@$(call each_library,application,$(APPLICATIONS))
-	@$(call each_library,verify,rust $(STARTER))
 
 stage-sdk-tests:
-	@$(call each_library,test,rust $(LANGUAGES) $(STARTER))
+	@$(call each_library,test,$(LIBRARIES))
 	@$(call each_changed_library,test-install)
 	@$(call each_changed_library,test-released)
 
@@ -190,12 +221,13 @@ bench-sdk: build-trial
 	$(TRIAL) put-overhead
 	@$(call each_library,bench)
 
-CONSOLE = scripts/setup console && $(MAKE) -C tests/console OUT=$(abspath $(CARGO_TARGET_DIR))/console QUORATE_BIN=$(abspath $(BIN))
+CONSOLE_OUT = $(abspath $(CARGO_TARGET_DIR))/console
+CONSOLE = scripts/setup console && $(MAKE) -C tests/console OUT=$(CONSOLE_OUT) QUORATE_BIN=$(abspath $(BIN))
 
 test-console: build stage-console-lint stage-console-tests
 
 stage-console-lint:
-	@$(CONSOLE) verify
+	@scripts/setup sdk && scripts/sdk-check $(CONSOLE_OUT)/passed tests/console verify OUT=$(CONSOLE_OUT)
 
 stage-console-tests:
 	@scripts/foreign-clients $(CARGO_TARGET_DIR)/foreign-clients consul
@@ -271,11 +303,8 @@ watchers: build release
 memory: build release
 	QUORATE_BINARY=$(abspath $(RELEASE)) QUORATE_WATCHERS=1000 $(TEST) --test system -- --ignored --nocapture memory::
 
-verify: setup
-	@scripts/announce-build
-	$(CARGO) fmt --all --check
-	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
-	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --no-deps
+verify: DOCUMENTED = --workspace
+verify: setup stage-lint
 	$(CARGO) test --locked --workspace --test rules tidy::
 
 fix:
@@ -292,8 +321,11 @@ release-tuned: setup
 docs:
 	@scripts/docs $(CARGO_TARGET_DIR)/manual
 
-# The manual comes first, so that a missing mdBook shows before the long build.
-package: docs release
+mdbook:
+	@[ -n "$$MDBOOK" ] || scripts/foreign-clients $(CARGO_TARGET_DIR)/foreign-clients mdbook
+
+# mdBook comes first, so that its absence shows before the long build.
+package: mdbook release
 	scripts/package $(RELEASE) $(CARGO_TARGET_DIR)/package
 
 bench: export AGAINST := $(AGAINST)

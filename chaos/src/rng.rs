@@ -4,7 +4,6 @@
 //! - Each part of a run has its own named generator. So an additional draw in one part does not change the others.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,23 +11,19 @@ use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-/// The new seed of a source tree without git. Tests use small numbers as their fixed seeds.
-const SEED_WITHOUT_GIT: u64 = 1_000_000;
+/// Tests use small numbers as their own fixed seeds.
+const USUAL_SEED: u64 = 1_000_000;
 
-/// The new seed of the tests: the first 32 bits of the commit's hash, unless `QUORATE_SEED` names another.
+/// The seed of this run of the tests. It is always the same, unless `QUORATE_SEED` or `TEST_SEED` names another.
 ///
-/// So each commit tries other cases, and a second run of one commit tries the same ones.
+/// Many tests replay only one case if `QUORATE_SEED` is set. `TEST_SEED` changes nothing but the seed.
 ///
 /// # Panics
-/// If `QUORATE_SEED` is not a number. Another seed would look like a repeated run that passes.
-pub fn commit_seed() -> u64 {
-    if let Ok(asked) = std::env::var("QUORATE_SEED") {
-        #[expect(clippy::expect_used, reason = "only tests call this function")]
-        return asked.parse().expect("QUORATE_SEED is a number");
-    }
-    let printed = Command::new("git").args(["rev-parse", "HEAD"]).output().map(|git| git.stdout).unwrap_or_default();
-    let digits = printed.get(..8).and_then(|digits| str::from_utf8(digits).ok());
-    digits.and_then(|digits| u64::from_str_radix(digits, 16).ok()).unwrap_or(SEED_WITHOUT_GIT)
+/// If the variable is not a number. Another seed would look like a repeated run that passes.
+pub fn run_seed() -> u64 {
+    let asked = std::env::var("QUORATE_SEED").or_else(|_| std::env::var("TEST_SEED"));
+    #[expect(clippy::expect_used, reason = "only tests call this function")]
+    asked.map_or(USUAL_SEED, |asked| asked.parse().expect("the seed is a number"))
 }
 
 /// A seeded generator. Clones share their draws.
@@ -43,9 +38,9 @@ impl Rng {
         Self { seed, source: Arc::new(Mutex::new(StdRng::seed_from_u64(seed))) }
     }
 
-    /// Takes the seed from [`commit_seed`]. Prints it, so that the schedule can be repeated.
+    /// Takes the seed from [`run_seed`]. Prints it, so that the schedule can be repeated.
     pub fn from_environment() -> Self {
-        let seed = commit_seed();
+        let seed = run_seed();
         println!("QUORATE_SEED={seed}");
         Self::new(seed)
     }

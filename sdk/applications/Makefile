@@ -8,11 +8,13 @@ export PYTHONDONTWRITEBYTECODE := 1
 PINS := ../python/tools/requirements.txt
 TOOLS := $(SDK)/applications/tools-$(shell { python3 --version; cat $(PINS); } | cksum | cut -d' ' -f1)
 
-.PHONY: test
+.PHONY: verify test
 
-test: $(TOOLS)/ready
+verify: $(TOOLS)/ready
 	$(TOOLS)/bin/ruff format --no-cache --check --quiet
 	$(TOOLS)/bin/ruff check --no-cache --quiet
+
+test: $(TOOLS)/ready
 	$(TOOLS)/bin/pytest -q -s --tb=short -p no:cacheprovider
 
 $(TOOLS)/ready:

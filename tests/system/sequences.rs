@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use quorate_chaos::rng::commit_seed;
+use quorate_chaos::rng::run_seed;
 
 /// The time limit for each phase of shortening a sequence.
 pub const SHORTENING_MAX: Duration = Duration::from_secs(10);
@@ -14,7 +14,7 @@ pub fn seeds(count: u64, usual: u64) -> Range<u64> {
     match (asked("QUORATE_SEED"), asked("QUORATE_SEEDS")) {
         (Some(seed), _) => seed..seed + 1,
         (None, Some(many)) => {
-            let first = commit_seed();
+            let first = run_seed();
             first..first + many * count / usual
         }
         (None, None) => 0..count,

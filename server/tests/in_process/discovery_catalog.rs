@@ -7,7 +7,7 @@ use quorate_member::{Freshness, Needs, Weight};
 use quorate_proto::{Key, Revision};
 use quorate_services::{DiscoveryError, Document, Health, InstanceName, Maintenance};
 use quorate_state::command::{Command, Delete, Owner, Principal, Put, Span};
-use quorate_tests::chaos::rng::commit_seed;
+use quorate_tests::chaos::rng::run_seed;
 use quorate_tests::wait::until;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -90,7 +90,7 @@ async fn change(server: &TestServer, random: &mut StdRng) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_changed_answer_has_a_higher_index_that_all_members_agree_on() {
-    let seed = commit_seed();
+    let seed = run_seed();
     println!("QUORATE_SEED={seed}");
     let mut random = StdRng::seed_from_u64(seed);
     let mut cluster = TestCluster::start().await;

@@ -12,7 +12,7 @@ use quorate_proto::Path;
 use quorate_proto::v1::{self, Health};
 use quorate_state::accounts::{Access, AccountChange, Right};
 use quorate_state::command::Span;
-use quorate_tests::chaos::rng::commit_seed;
+use quorate_tests::chaos::rng::run_seed;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -441,7 +441,7 @@ fn document(random: &mut StdRng) -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn random_queries_and_documents_do_not_break_dns() {
-    let seed = commit_seed();
+    let seed = run_seed();
     println!("QUORATE_SEED={seed}");
     let mut random = StdRng::seed_from_u64(seed);
     let server = TestServer::single().await;

@@ -11,7 +11,7 @@ use quorate_state::flaw::Flaw;
 use quorate_state::store::{Cursor as _, KeyRange, Read as _, Store as _};
 use quorate_state::testing::{check_history, histories};
 use quorate_state::view::{ListQuery, View};
-use quorate_tests::chaos::rng::commit_seed;
+use quorate_tests::chaos::rng::run_seed;
 use rocksdb::Cache;
 use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 
@@ -23,7 +23,7 @@ const WINDOW: u64 = 7;
 
 #[test]
 fn the_state_machine_on_rocksdb_matches_the_model() {
-    let seed = commit_seed();
+    let seed = run_seed();
     println!("QUORATE_SEED={seed}");
     let seed = [seed.to_be_bytes(); 4];
     let mut runner =

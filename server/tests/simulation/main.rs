@@ -44,7 +44,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 #[cfg(debug_assertions)]
 use quorate_state::flaw::Flaw;
-use quorate_tests::chaos::rng::commit_seed;
+use quorate_tests::chaos::rng::run_seed;
 #[cfg(debug_assertions)]
 use quorate_tests::checkers::zookeeper::{EVENT_FIRST, FENCED, IN_ORDER, REPLY_FIRST};
 #[cfg(debug_assertions)]
@@ -64,7 +64,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 /// The seeds of `make check`: a cluster of three, and a secured cluster of five.
 const FIRST: [u64; 2] = [1, 2];
 
-/// The seeds that `make test-slow` adds.
+/// The seeds that the slow tests add.
 const FIXED: [u64; 3] = [3, 4, 5];
 
 /// The number of further seeds, which follow from the commit.
@@ -90,7 +90,7 @@ fn complain(replay: &str, report: &Report) -> String {
 }
 
 fn new_seeds(count: u64) -> Vec<u64> {
-    let first = commit_seed();
+    let first = run_seed();
     (first..first + count).collect()
 }
 

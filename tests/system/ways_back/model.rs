@@ -13,7 +13,7 @@ mod operator;
 
 use std::sync::Mutex;
 
-use quorate_chaos::rng::commit_seed;
+use quorate_chaos::rng::run_seed;
 use quorate_tests::turn;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
@@ -78,7 +78,7 @@ fn each_kind_of_recovery_keeps_the_promises() {
 fn random_recoveries_keep_the_promises() {
     turn::for_members(4);
     let count = std::env::var("QUORATE_SEEDS").map_or(1, |count| count.parse().unwrap());
-    let first = commit_seed();
+    let first = run_seed();
     let (seeds, failed) = (Mutex::new((0..count).map(|n| first.wrapping_add(n))), Mutex::new(Vec::new()));
     let next = || seeds.lock().unwrap().next();
     std::thread::scope(|scope| {

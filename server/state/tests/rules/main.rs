@@ -5,6 +5,7 @@
 mod attributes;
 mod budget;
 mod floors;
+mod groups;
 mod limits;
 mod manual;
 mod properties;

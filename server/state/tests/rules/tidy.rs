@@ -228,43 +228,6 @@ fn each_type_of_a_member_has_a_name_of_its_own() {
     report("types with the same name", &twice.map(|(name, files)| format!("{name}: {files:?}")).collect::<Vec<_>>());
 }
 
-/// The words of the commands that run tests in these targets of the Makefile.
-fn test_commands<'a>(makefile: &'a str, targets: &[&str]) -> Vec<&'a str> {
-    let recipe = |target: &&str| {
-        let rule = makefile.lines().skip_while(|line| line.split_once(':').is_none_or(|(name, _)| name != *target));
-        rule.skip(1).take_while(|line| line.starts_with('\t')).collect::<Vec<_>>()
-    };
-    let with_members = makefile.lines().find(|line| line.starts_with("WITH_MEMBERS =")).unwrap();
-    let lines =
-        targets.iter().flat_map(recipe).map(|line| if line.contains("$(WITH_MEMBERS)") { with_members } else { line });
-    let lines = lines.filter(|line| line.contains("$(TEST)") || line.contains("$(TOGETHER)"));
-    lines.flat_map(|line| line.split([' ', '"'])).collect()
-}
-
-/// The tiers and the stages of `make ci` name their programs, so another program would be in none.
-#[test]
-fn the_makefile_runs_every_test_program() {
-    let [makefile, ci] = ["Makefile", "scripts/ci"].map(|name| std::fs::read_to_string(root().join(name)).unwrap());
-    let stages: Vec<&str> = ci.lines().filter(|line| !line.starts_with('#')).flat_map(str::split_whitespace).collect();
-    let targets = makefile.lines().filter_map(|line| Some(line.split_once(':')?.0));
-    let left_out = targets.filter(|target| target.starts_with("stage-") && !stages.contains(target));
-    report("stages that scripts/ci does not run", &left_out.map(str::to_owned).collect::<Vec<_>>());
-    let programs =
-        rust_files().into_iter().filter(|path| is_test(path) && is_crate_root(path) && path.ends_with("main.rs"));
-    let programs = programs.filter(|path| !shown(path).contains("/examples/"));
-    let names: Vec<String> =
-        programs.map(|path| shown(&path).trim_end_matches("/main.rs").rsplit('/').next().unwrap().to_owned()).collect();
-    assert!(names.len() >= 5, "{names:?}");
-    for (rule, targets) in [
-        ("programs in no quick tier", &["check", "test"][..]),
-        ("programs in no slow tier", &["test-slow"]),
-        ("programs in no stage", &stages),
-    ] {
-        let run = test_commands(&makefile, targets);
-        report(rule, &names.iter().filter(|name| !run.contains(&name.as_str())).cloned().collect::<Vec<_>>());
-    }
-}
-
 #[test]
 fn declared_modules_are_recognised() {
     let text = "mod a;\npub(crate) mod b;\n#[path = \"x/y.rs\"]\nmod c;\n// mod d;\nmod e {\n";

@@ -215,7 +215,7 @@ async fn a_changed_answer_has_a_higher_index_at_all_members() {
     let asked = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
     let (first, count) = match (asked("QUORATE_SEED"), asked("QUORATE_SEEDS")) {
         (Some(seed), _) => (seed, 1),
-        (None, Some(count)) => (quorate_tests::chaos::rng::commit_seed(), count),
+        (None, Some(count)) => (quorate_tests::chaos::rng::run_seed(), count),
         (None, None) => (1, 2),
     };
     let mut coverage = Coverage::default();

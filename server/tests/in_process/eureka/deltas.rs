@@ -4,7 +4,7 @@ use std::io::Read as _;
 
 use flate2::read::GzDecoder;
 use quorate_services::Maintenance;
-use quorate_tests::chaos::rng::commit_seed;
+use quorate_tests::chaos::rng::run_seed;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -12,8 +12,8 @@ use super::*;
 use crate::harness::{TestCluster, soon};
 
 fn seeded() -> StdRng {
-    println!("QUORATE_SEED={}", commit_seed());
-    StdRng::seed_from_u64(commit_seed())
+    println!("QUORATE_SEED={}", run_seed());
+    StdRng::seed_from_u64(run_seed())
 }
 
 /// Makes a random change through this door, or through another one.
