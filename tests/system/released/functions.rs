@@ -43,8 +43,8 @@ fn the_functions_of_the_library_stay() {
 
 /// The types in the `pub use` lines of a file.
 fn reexported(text: &str) -> impl Iterator<Item = &str> {
-    let names = text.split("\npub use ").skip(1).flat_map(|rest| words(rest.split_once(';').unwrap().0));
-    names.filter(|word| word.starts_with(char::is_uppercase))
+    let names = text.split("\npub use ").skip(1).flat_map(|rest| rest.split_once(';').unwrap().0.split(','));
+    names.filter_map(|name| words(name).last()).filter(|word| word.starts_with(char::is_uppercase))
 }
 
 fn names_after<'a>(text: &'a str, mark: &'a str) -> impl Iterator<Item = &'a str> {
