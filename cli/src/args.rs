@@ -28,6 +28,8 @@ pub enum Command {
     /// Run the agent of this host: service files, local checks, Consul's API and DNS
     #[command(after_help = agent::EXAMPLES)]
     Agent(Box<agent::AgentArgs>),
+    #[command(flatten)]
+    Client(quorate_verbs::Command),
     /// Save a snapshot of a running cluster, check one, or start a new cluster from one
     #[command(subcommand, after_help = snapshot::EXAMPLES)]
     Snapshot(snapshot::SnapshotCommand),
@@ -40,8 +42,6 @@ pub enum Command {
     /// Write the man pages into a directory
     #[command(after_help = manual::EXAMPLES)]
     Manual(manual::ManualArgs),
-    #[command(flatten)]
-    Client(quorate_verbs::Command),
 }
 
 #[cfg(test)]

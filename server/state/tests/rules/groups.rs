@@ -78,6 +78,13 @@ fn the_script_turns_modules_into_a_pattern() {
     }
 }
 
+#[test]
+fn a_run_without_a_group_passes() {
+    let output = Command::new(root().join("scripts/ci")).arg("groups").output().unwrap();
+    let said = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && said.contains("Not run: the slow groups consensus "), "{output:?}");
+}
+
 /// Cargo builds no unit tests for a library with `test = false`.
 #[test]
 fn a_library_without_a_test_program_has_no_unit_tests() {
