@@ -131,6 +131,7 @@ impl Connection {
     }
 
     /// The same cluster, with another time limit.
+    #[must_use]
     pub fn within(&self, timeout: Duration) -> Self {
         Self { timeout, ..self.clone() }
     }

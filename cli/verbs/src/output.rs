@@ -77,6 +77,7 @@ impl Output {
     }
 
     /// Prints to stderr instead, for commands that write data to stdout.
+    #[must_use]
     pub fn to_stderr(self) -> Self {
         Self { paint: Paint::for_stream(&io::stderr()), to_stderr: true, ..self }
     }
@@ -95,7 +96,6 @@ impl Output {
     }
 
     /// Prints bytes unchanged. A terminal also gets a newline, so that the prompt begins on a new line.
-    #[expect(clippy::unused_self, reason = "all printing goes through Output")]
     pub fn raw(self, bytes: &[u8]) -> Result<(), Failure> {
         let mut stdout = io::stdout().lock();
         stdout.write_all(bytes)?;

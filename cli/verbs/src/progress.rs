@@ -15,6 +15,7 @@ pub struct Progress {
 impl Progress {
     const EVERY: Duration = Duration::from_millis(100);
 
+    #[expect(clippy::new_without_default, reason = "it looks at the terminal")]
     pub fn new() -> Self {
         Self { shown_at: None, enabled: std::io::stderr().is_terminal() }
     }

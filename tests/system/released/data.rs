@@ -363,7 +363,7 @@ async fn a_released_member_keeps_its_rules_and_their_history() {
         let puts = ["put /config/orders/pool 0", "put /team/c 3", "put /ice/a 2"];
         let refusals = puts.map(|typed| format!("{typed} ends with {}", code(typed)));
         let now: Vec<&str> = notes.chain(refusals.iter().map(String::as_str)).collect();
-        assert_eq!(now, Vec::from_iter(std::fs::read_to_string(data.join("expect.ruled")).unwrap().lines()));
+        assert_eq!(now, std::fs::read_to_string(data.join("expect.ruled")).unwrap().lines().collect::<Vec<_>>());
 
         // The kept values can be restored, the quota counts on, and the freeze can end.
         let kept = log["revisions"][2]["revision"].to_string();

@@ -219,8 +219,8 @@ mod tests {
             contacts.avoided.lock().insert(id, true);
         }
         contacts.keep_greetings_of(|id| id == 2);
-        assert_eq!(Vec::from_iter(contacts.round_trips.lock().keys()), [&2]);
-        assert_eq!(Vec::from_iter(contacts.avoided.lock().keys()), [&2]);
+        assert_eq!(contacts.round_trips.lock().keys().collect::<Vec<_>>(), [&2]);
+        assert_eq!(contacts.avoided.lock().keys().collect::<Vec<_>>(), [&2]);
     }
 
     #[test]
