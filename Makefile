@@ -255,10 +255,10 @@ differential: build foreign
 	QUORATE_SEEDS=$(SEEDS) $(CARGO) test --locked --workspace --test system -- --include-ignored --nocapture as_etcd_does as_zookeeper_does as_consul_does as_eureka_does
 
 one-tree: build
-	QUORATE_SEEDS=$(SEEDS) $(TEST) --test system -- --nocapture one_tree::random
+	QUORATE_SEEDS=$(SEEDS) $(TEST) --test system -- --ignored --nocapture one_tree::random
 
 two-teams: build
-	QUORATE_SEEDS=$(SEEDS) $(TEST) --test system -- --nocapture two_teams::a_team
+	QUORATE_SEEDS=$(SEEDS) $(TEST) --test system -- --ignored --nocapture two_teams::a_team
 
 recoveries: build
 	QUORATE_SEEDS=$(SEEDS) $(TEST) --test system -- --ignored --nocapture model::random_recoveries
@@ -298,7 +298,7 @@ buckets: build release
 	QUORATE_BINARY=$(abspath $(RELEASE)) QUORATE_MEGABYTES=100,1000 $(TEST) --test system -- --ignored --nocapture buckets::
 
 watchers: build release
-	QUORATE_BINARY=$(abspath $(RELEASE)) QUORATE_WATCHERS=100000 $(TEST) --test faults -- --nocapture observers::each_watcher
+	QUORATE_BINARY=$(abspath $(RELEASE)) QUORATE_WATCHERS=100000 $(TEST) --test faults -- --ignored --nocapture observers::each_watcher
 
 memory: build release
 	QUORATE_BINARY=$(abspath $(RELEASE)) QUORATE_WATCHERS=1000 $(TEST) --test system -- --ignored --nocapture memory::

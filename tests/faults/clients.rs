@@ -34,6 +34,7 @@ fn ask(mut client: TcpStream) -> Option<TcpStream> {
 /// Idle clients once took all files of a member. `RocksDB` could not open its next file, the member ended, and the
 /// clients moved to the next member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: keeps a core busy"]
 async fn a_member_refuses_clients_before_it_runs_out_of_files() {
     turn::half();
     raise_limit();

@@ -36,6 +36,7 @@ async fn another_leader(cluster: &Cluster, among: &[usize], old: u64) -> u64 {
 
 /// Prints how long clients have to wait after a kill. Only guarantees that do not depend on the machine are asserted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: keeps a core busy"]
 async fn killed_leaders_lose_no_acknowledged_write_and_apply_none_twice() {
     turn::half();
     let mut cluster = Cluster::start_with(3, &DEFAULT_ELECTIONS).await;

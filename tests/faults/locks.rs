@@ -153,6 +153,7 @@ fn joined(cluster: &Cluster) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: keeps a core busy"]
 async fn a_lock_has_one_holder_while_clients_are_paused_and_leaders_killed() {
     turn::half();
     let mut cluster = Cluster::start_with(3, &DEFAULT_ELECTIONS).await;

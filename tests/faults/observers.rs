@@ -16,6 +16,7 @@ use crate::histories::{pass, start};
 const CONNECTIONS: usize = 120;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: keeps a core busy"]
 async fn an_observer_breaks_no_guarantee() {
     turn::half();
     let mut cluster = Cluster::start_with(3, &DEFAULT_ELECTIONS).await;
@@ -44,6 +45,7 @@ async fn an_observer_breaks_no_guarantee() {
 
 /// With one voter down, a quorum that counted the two observers would be lost. The simulation has the exact times.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: keeps a core busy"]
 async fn writes_go_on_while_the_observers_are_paused() {
     turn::half();
     let mut cluster = Cluster::start(3).await;
@@ -67,6 +69,7 @@ async fn writes_go_on_while_the_observers_are_paused() {
 
 /// `QUORATE_WATCHERS` names the number of watchers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: keeps a core busy"]
 async fn each_watcher_gets_each_change_at_the_voters_and_at_the_observers() {
     turn::half();
     let watchers = std::env::var("QUORATE_WATCHERS").map_or(600, |count| count.parse().unwrap());

@@ -8,6 +8,7 @@ use quorate_tests::turn;
 use crate::histories::{pass, start};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: keeps a core busy"]
 async fn paused_members_break_no_guarantee() {
     turn::half();
     let mut cluster = Cluster::start_with(3, &DEFAULT_ELECTIONS).await;

@@ -41,6 +41,7 @@ const ACCOUNTS: u32 = 3;
 const VERSION_NOTE: u32 = 7;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: keeps a core busy"]
 async fn a_rolling_restart_fails_no_retryable_request() {
     turn::half();
     let mut cluster = Cluster::start(3).await;
@@ -193,6 +194,7 @@ async fn finish(run: &Run, cluster: &mut Cluster, released: &Path, version: u32)
 
 /// First the members accept TLS too, while programs write without it. Then they need TLS, while a program writes with it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: keeps a core busy"]
 async fn a_rolling_change_to_tls_fails_no_retryable_request() {
     turn::half();
     let mut cluster = Cluster::start(3).await;

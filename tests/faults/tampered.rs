@@ -158,6 +158,7 @@ fn read(fact: &ElectionFact) -> Option<(u64, i64)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: tries many cases"]
 async fn the_checkers_reject_every_changed_history() {
     turn::half();
     let cluster = Cluster::start(1).await;

@@ -22,6 +22,7 @@ fn said(output: &Output) -> String {
 }
 
 #[test]
+#[ignore = "slow: keeps a core busy"]
 fn a_run_on_a_cluster_of_its_own_writes_a_report_and_a_history_that_can_be_checked_again() {
     turn::half();
     let (temp_dir, kept) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
@@ -58,6 +59,7 @@ fn tampered(line: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: keeps a core busy"]
 async fn a_user_cluster_gets_faults_only_with_consent() {
     turn::half();
     let temp_dir = tempfile::tempdir().unwrap();

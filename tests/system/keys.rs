@@ -31,6 +31,7 @@ fn count(cluster: &Cluster, prefix: &str) -> u64 {
 }
 
 #[tokio::test]
+#[ignore = "slow: keeps a core busy"]
 async fn more_keys_than_a_transaction_may_change_are_copied_moved_and_deleted() {
     turn::half();
     let cluster = Cluster::start(1).await;

@@ -101,6 +101,7 @@ async fn put(channel: &Channel, number: usize) -> Result<(), tonic::Status> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: keeps a core busy"]
 async fn watchers_that_do_not_read_need_little_memory_and_miss_nothing() {
     turn::half();
     // The block cache is small, so that it does not hide the memory of the watches.

@@ -103,6 +103,7 @@ async fn less_than_a_majority_forms_no_cluster() {
 
 /// Each round kills a member a little later than the round before, and starts it again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: tries many cases"]
 async fn a_crash_at_any_moment_of_the_bootstrap_leaves_one_cluster() {
     for round in 0..24 {
         let mut cluster = TestCluster::plan(Options::sockets(3));

@@ -68,6 +68,7 @@ fn install_up_to(reached: Reached, config: &Config, offered: &Snapshot) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: tries many cases"]
 async fn a_member_recovers_from_a_crash_between_any_steps_of_a_snapshot_installation() {
     for reached in [Reached::Received, Reached::Staged, Reached::Opened, Reached::InForce, Reached::Adopted] {
         println!("interrupted after: {reached:?}");

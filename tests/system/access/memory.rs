@@ -110,6 +110,7 @@ async fn send(wire: &Wire, method: &MethodDescriptor, message: Vec<u8>, token: O
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: keeps a core busy"]
 async fn no_message_of_any_rpc_takes_much_memory() {
     turn::half();
     let mut secured = Secured::start(&[]).await;

@@ -139,6 +139,7 @@ async fn empty_servers_have_equal_responses() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: tries many cases"]
 async fn a_cluster_answers_as_etcd_does_through_any_member() {
     turn::half();
     let etcd = Etcd::start().await;

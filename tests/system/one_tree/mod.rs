@@ -79,6 +79,7 @@ async fn run(cluster: &Cluster, source: &Cluster, steps: &[Step]) -> Result<(), 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: tries many cases"]
 async fn random_tools_respect_what_the_doors_have_stored() {
     quorate_tests::turn::half();
     let (source, seeds) = (start_source().await, seeds(SEEDS, SEEDS));

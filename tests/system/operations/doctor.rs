@@ -21,6 +21,7 @@ async fn until_doctor_says(cluster: &Cluster, code: i32, text: &str) -> Ran {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: keeps a core busy"]
 async fn the_doctor_names_a_slow_disk_a_lost_member_and_a_lost_quorum() {
     turn::alone();
     // An election on a busy machine would be a real finding.

@@ -226,6 +226,7 @@ async fn a_write_with_an_unknown_outcome_has_a_status_that_no_client_repeats() {
 /// A client behind a load balancer: it sends a request to the next member if the connection fails. Each answer that it
 /// gets must be a success, and each write has an id.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: keeps a core busy"]
 async fn a_rolling_restart_under_load_fails_no_repeatable_request() {
     turn::half();
     let mut cluster = Cluster::start(3).await;

@@ -41,6 +41,7 @@ async fn compare(site: &SharedSite, seed: u64, steps: &[TeamStep]) -> Result<BTr
 }
 
 #[tokio::test]
+#[ignore = "slow: tries many cases"]
 async fn a_team_fares_as_it_would_alone() {
     quorate_tests::turn::half();
     let (site, seeds) = (SharedSite::start(&binary()).await, seeds(SEEDS, SEEDS));

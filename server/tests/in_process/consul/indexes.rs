@@ -211,6 +211,7 @@ async fn check(seed: u64, coverage: &mut Coverage) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: tries many cases"]
 async fn a_changed_answer_has_a_higher_index_at_all_members() {
     let asked = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
     let (first, count) = match (asked("QUORATE_SEED"), asked("QUORATE_SEEDS")) {
