@@ -215,7 +215,7 @@ stage-conformance:
 		$(if $(filter python,$(LANGUAGES)),--planted python=$(SDK)/python/adapter)
 
 stage-applications:
-	$(MAKE) -C sdk/applications SDK=$(SDK) QUORATE_BIN=$(abspath $(BIN)) APPLICATIONS="$(APPLICATIONS)"
+	$(MAKE) -C sdk/applications test SDK=$(SDK) QUORATE_BIN=$(abspath $(BIN)) APPLICATIONS="$(APPLICATIONS)"
 
 bench-sdk: build-trial
 	$(TRIAL) put-overhead
