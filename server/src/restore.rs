@@ -5,12 +5,11 @@
 //! - The new cluster has its own id, and a revision from the clock. History is compacted and leases get their full
 //!   time. So no token, revision or cache of a client goes back.
 //! - The log continues after the last applied position, in a term that is not lower.
+//! - A copy gets a new origin and no proof, so it and its source never end each other.
 //! - An interrupted recovery leaves no directory from which a member would start.
 
 mod forced;
 pub(crate) mod raised;
-pub(crate) mod siblings;
-mod survey;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -23,8 +22,10 @@ use quorate_base::runtime::wall_clock::unix_ms;
 use quorate_base::tls::pem::Unusable;
 use quorate_consensus::apply::thread::state_entry;
 use quorate_consensus::archive::{self, ArchiveError};
-use quorate_consensus::cluster::replaced::Lineage;
-use quorate_consensus::data_dir::{DataDir, DataDirError, FORMAT_FILE, Mark, VersionNote, entries, is_system_entry};
+use quorate_consensus::cluster::standing::Lineage;
+use quorate_consensus::data_dir::{
+    DataDir, DataDirError, FORMAT_FILE, Mark, SnapshotSource, VersionNote, entries, is_system_entry,
+};
 use quorate_consensus::log::codec;
 use quorate_consensus::log::disk::{LogDisk as _, LogOp, MemberLog};
 use quorate_consensus::store::rocks::RocksStore;
@@ -35,16 +36,16 @@ use quorate_member::access::sessions::forget_key;
 use quorate_proto::{ClusterId, MemberId, Revision};
 use quorate_state::apply::{Entry, Machine};
 use quorate_state::outcome::Fault;
-use quorate_state::restore::{RebaseOptions, Rebased, RestoreNote, Rise, note_origin, rebase};
+use quorate_state::restore::{RebaseOptions, Rebased, RestoreNote, Rise, note_origin, note_replaced, rebase};
 use quorate_state::rewind::{RewindError, rewind};
 use quorate_state::store::{Store as _, StoreError};
 use quorate_state::view::View;
 use rocksdb::Cache;
 
 pub use forced::{Force, ForcePlan, Forced, force_once, started_without_force};
+pub use quorate_consensus::data_dir::Survey;
 pub use quorate_state::restore::Summary;
 pub use quorate_state::rewind::{Point, Rewound};
-pub use survey::Survey;
 
 /// A log is replayed in steps of this many bytes.
 const REPLAY_BYTES: u64 = 8 << 20;
@@ -133,6 +134,16 @@ pub struct SnapshotSurvey {
     pub siblings: Vec<(PathBuf, Summary)>,
 }
 
+/// Where a restore goes, and what for.
+#[derive(Debug, Clone, Copy)]
+pub struct Destination<'a> {
+    pub data_dir: &'a Path,
+    /// A dry run names this directory, which gets the result instead.
+    pub scratch: Option<&'a Path>,
+    /// The new cluster is for a rehearsal or for staging, and never takes the place of its source.
+    pub is_copy: bool,
+}
+
 /// Unpacks a snapshot archive into an empty data directory, as a new cluster of one member.
 pub fn restore(
     archive: &Path,
@@ -140,14 +151,13 @@ pub fn restore(
     first_member: Node,
     options: RestoreOptions,
 ) -> Result<Restored, RestoreError> {
-    restore_if(archive, data_dir, None, first_member, options, |_| Ok(()))
+    restore_if(archive, Destination { data_dir, scratch: None, is_copy: false }, first_member, options, |_| Ok(()))
 }
 
-/// The same, unless `approve` refuses the content. A dry run names a `scratch` directory, which gets the result instead.
+/// The same, unless `approve` refuses the content.
 pub fn restore_if(
     archive: &Path,
-    data_dir: &Path,
-    scratch: Option<&Path>,
+    Destination { data_dir, scratch, is_copy }: Destination<'_>,
     first_member: Node,
     options: RestoreOptions,
     approve: impl FnOnce(&SnapshotSurvey) -> Result<(), RestoreError>,
@@ -159,14 +169,29 @@ pub fn restore_if(
     fill(scratch.unwrap_or(data_dir), |made| {
         let dir = DataDir::open(made, &first_member.name)?;
         let store = unpack(archive, &dir)?;
-        let origin = Lineage::of(&store, cluster.unwrap_or_else(chance::draw))?.origin;
-        let siblings = siblings::surveys(data_dir, &first_member.name, |_| true).into_iter();
-        let siblings = siblings.filter(|(path, other)| other.lineage.origin == origin && !Mark::Restored.is_in(path));
+        let (origin, source) = source_of(&store, cluster.unwrap_or_else(chance::draw), is_copy)?;
+        let has_served = |path: &Path, _| !Mark::Restored.is_in(path) && !Mark::Replaced.is_in(path);
+        let siblings = Survey::beside(data_dir, &first_member.name, has_served).into_iter();
+        let siblings = siblings.filter(|(_, other)| other.lineage.origin == origin);
         let siblings = siblings.map(|(path, other)| (path, other.summary)).collect();
         approve(&SnapshotSurvey { cluster, summary: Summary::of(&store, &[])?, siblings })?;
         note_origin(&store, origin)?;
-        begin_restored(&dir, &store, first_member, options)
+        // The first start decides whose place the cluster takes.
+        note_replaced(&store, &BTreeSet::new())?;
+        let restored = begin_restored(&dir, &store, first_member, options)?;
+        dir.set_restored(&source)?;
+        Ok(restored)
     })
+}
+
+/// The origin of a new cluster with this store of `cluster`, and the place that it can take.
+fn source_of(store: &RocksStore, cluster: u64, is_copy: bool) -> Result<(u64, SnapshotSource), RestoreError> {
+    if is_copy {
+        return Ok((chance::draw(), SnapshotSource::default()));
+    }
+    let (lineage, membership) = (Lineage::of(store, cluster)?, meta_of(store)?.last_membership);
+    let members = membership.nodes().map(|(_, node)| (node.name.clone(), node.peer_address.clone())).collect();
+    Ok((lineage.origin, SnapshotSource { clusters: lineage.with_predecessors(), members }))
 }
 
 fn check_empty(data_dir: &Path) -> Result<(), RestoreError> {
@@ -226,14 +251,16 @@ fn begin_restored(
     if let (Some(behind_ms), None) = (too_far, options.revision_above) {
         return Err(RestoreError::Clock { behind_ms });
     }
-    let restored = begin_cluster(dir, store, &log, first_member, options, rewound)?;
-    dir.set(Mark::Restored)?;
-    Ok(restored)
+    begin_cluster(dir, store, &log, first_member, options, rewound)
 }
 
 /// Begins a new cluster from the data of one member. All entries of its log are applied, because any of them may have
 /// been acknowledged. [`force_once`] first checks that this splits no cluster.
 pub fn force_new_cluster(config: &Config, revision_above: Option<Revision>) -> Result<Restored, RestoreError> {
+    force_as(config, revision_above, is_rehearsal(config))
+}
+
+fn force_as(config: &Config, revision_above: Option<Revision>, is_copy: bool) -> Result<Restored, RestoreError> {
     let dir = open_member(config)?;
     let state = StateDir::open(dir.state())?;
     let store = RocksStore::open(&state.path(), &Cache::new_lru_cache(CACHE_BYTES))?;
@@ -243,14 +270,16 @@ pub fn force_new_cluster(config: &Config, revision_above: Option<Revision>) -> R
     dir.set(Mark::Forcing)?;
     replay(&mut machine, &log)?;
     drop(machine);
-    // The origin must be on disk before the old cluster id is gone. A rehearsal replaces no cluster.
-    let own = dir.identity();
-    let origin = Lineage::of(&store, own.cluster.map_or(0, ClusterId::get))?.origin;
-    note_origin(&store, if own.removed { chance::draw() } else { origin })?;
+    // The proof must be on disk before the old cluster id is gone.
+    let (origin, source) = source_of(&store, dir.identity().cluster.map_or(0, ClusterId::get), is_copy)?;
+    note_origin(&store, origin)?;
+    note_replaced(&store, &source.clusters)?;
     store.flush(true)?;
-    if own.removed {
+    if is_copy {
         dir.begin_cluster_as(chance::id(MemberId::new))?;
-        tracing::warn!("this observer was removed, so it takes a new id, and its old cluster goes on");
+        tracing::warn!(
+            "this member is a copy or a removed observer, so it takes a new id, and its old cluster goes on"
+        );
     }
     // The next start corrects the addresses if they have changed.
     let known = meta_of(&store)?.last_membership.membership().get_node(&dir.identity().member.get()).cloned();

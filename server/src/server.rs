@@ -22,8 +22,8 @@ use quorate_base::tls::pem::Unusable;
 use quorate_consensus::cluster::bootstrap::{Bootstrap, BootstrapError};
 use quorate_consensus::cluster::disk_space::DiskSpace;
 use quorate_consensus::cluster::meeting::MAY_NOT_FOUND;
-use quorate_consensus::cluster::meeting::restored::Data;
 use quorate_consensus::cluster::shared_settings::{OwnSetting, SharedSettings};
+use quorate_consensus::cluster::standing::Data;
 use quorate_consensus::data_dir::{DataDir, DataDirError};
 use quorate_consensus::start::assemble::{Assembled, Assembly};
 use quorate_consensus::store::read_cache::Caches;
@@ -41,7 +41,7 @@ use tokio::runtime::Handle;
 use tokio::time::timeout;
 
 use crate::doors::{BoundDoors, Doors, sasl_users};
-use crate::restore::{raised, siblings};
+use crate::restore::raised;
 
 /// A part that has failed reports its reason within this time.
 const REASON_TIMEOUT: Duration = Duration::from_secs(1);
@@ -395,20 +395,18 @@ fn assembly(
 async fn enter_cluster(bootstrap: Bootstrap, consensus: &Consensus, hub: &Hub) -> Result<Data, StartError> {
     // An unfinished first copy would answer that keys do not exist, and that access control is disabled.
     let has_data = consensus.has_member(consensus.id());
-    let (dir, peer_address) = (Arc::clone(&bootstrap.data_dir), bootstrap.peer_address.clone());
-    if !has_data && dir.identity().cluster.is_some() {
+    if !has_data && bootstrap.data_dir.identity().cluster.is_some() {
         tracing::info!("this member serves clients once it has its first copy of the data");
     }
-    siblings::settle(&dir, consensus, &peer_address)?;
     if bootstrap.settle_restore().await? == Data::SetAside {
         return Ok(Data::SetAside);
     }
-    bootstrap.run().await?;
+    bootstrap.clone().run().await?;
     let mut applied = consensus.applied();
     while !consensus.has_member(consensus.id()) {
         applied.changed().await.map_err(|_| BootstrapError::Stopped)?;
     }
-    siblings::settle(&dir, consensus, &peer_address)?;
+    bootstrap.mark_predecessors();
     let mut contact_lost = hub.contact_lost();
     tokio::select! {
         biased;

@@ -5,6 +5,7 @@ mod disasters;
 mod guards;
 mod holders;
 mod model;
+mod proofs;
 mod rehearsal;
 
 use std::path::Path;

@@ -15,7 +15,8 @@ use std::path::PathBuf;
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, FromArgMatches};
-use quorate_consensus::data_dir::DataDir;
+use quorate_base::runbook::Symptom;
+use quorate_consensus::data_dir::{DataDir, Mark};
 use quorate_member::Bucket;
 use quorate_server::Server;
 use quorate_server::config::{Config, ConfigError, SETTINGS, Setting, Settings, Source};
@@ -34,7 +35,8 @@ Every setting is also a variable (--peer-listen is QUORATE_PEER_LISTEN) and an e
 (peer-listen = \"127.0.0.1:2380\"). A flag wins over a variable, and a variable over the file. Durations and sizes may \
 have units: 5s, 24h, 64MiB. Unknown and contradictory settings are refused. On SIGTERM and Ctrl-C, the member transfers \
 leadership and stops (exit code 0). On SIGHUP, it reads its settings again. A member that was removed from its \
-cluster ends with exit code 3. The log names the address of the web console; with --output json, stdout has it too.
+cluster ends with exit code 3, and one whose directory is replaced or damaged with 4. \
+The log names the address of the web console; with --output json, stdout has it too.
 
 Examples:
   quorate serve                                   a single durable member on 127.0.0.1:2379
@@ -148,10 +150,11 @@ pub fn run(args: ServeArgs, output: Output) -> Result<(), Failure> {
         }
     });
     served.map_err(|failure| match failure {
-        // A code of its own, so that a supervisor does not restart the member for ever.
+        // Separate codes, so that a supervisor does not restart the member for ever.
         Failure::Failed(reason) if DataDir::identity_in(&data_dir).is_some_and(|own| own.removed) => {
             Failure::NotFound(reason)
         }
+        Failure::Failed(reason) if Symptom::of_end(&reason) != Symptom::Failed => Failure::Precondition(reason),
         failure => failure,
     })
 }
@@ -240,14 +243,16 @@ async fn serve(config: Config, force: Option<ForcedStart>, reloader: Reloader, o
         }
     }
     let mut signals = Signals::listen(&[Signal::TERM, Signal::INT, Signal::HUP, Signal::USR1, Signal::USR2])?;
-    let server = tokio::select! {
+    let opened = tokio::select! {
         biased;
         () = stop_signal(&mut signals, None) => return Ok(()),
-        opened = Server::open(config.clone()) => opened.map_err(|error| Failure::Failed(error.to_string()))?,
+        opened = Server::open(config.clone()) => opened,
     };
-    if force.is_none() {
+    // A replaced member never opens, and its way back needs the flag.
+    if force.is_none() && (opened.is_ok() || Mark::Replaced.is_in(&config.data_dir)) {
         started_without_force(&config.data_dir).map_err(|error| Failure::Failed(error.to_string()))?;
     }
+    let server = opened.map_err(|error| Failure::Failed(error.to_string()))?;
     console::announce(&config, &server, output);
     server.on_reload(move || reloader.read());
     let failed = tokio::select! {

@@ -42,6 +42,12 @@ symptoms! {
         NoQuorum: "no_quorum",
         NoLeader: "no leader was heard of lately",
     }
+    "docs/operate/runbook.md#the-majority-is-lost" {
+        HalfForced: "--force-new-cluster was interrupted",
+    }
+    "docs/operate/runbook.md#a-member-lost-its-disk" {
+        Outdated: "this is an older copy",
+    }
     "docs/operate/runbook.md#a-disk-is-full" {
         LittleSpace: "little_space",
         ShortDisk: "disk space is short",
@@ -62,6 +68,11 @@ symptoms! {
     }
     "docs/operate/runbook.md#there-are-two-clusters" {
         SeveralClusters: "several_clusters",
+        SharedAddress: "two clusters use one address",
+        RefusedRestore: "was restored, and must not begin",
+    }
+    "docs/operate/runbook.md#a-member-says-that-it-was-replaced" {
+        Replaced: "belongs to a cluster that was replaced",
     }
     "docs/operate/runbook.md#a-member-is-slow-or-cut-off" {
         SlowDisk: "slow_disk",
@@ -102,6 +113,14 @@ symptoms! {
         Connections: "connections are short",
         ZooKeeperClient: "a client of the ZooKeeper port",
         StrayReports: "is reported from several addresses",
+    }
+}
+
+impl Symptom {
+    /// The symptom of a member that has ended for this reason. With any but [`Self::Failed`], a restart does not help.
+    pub fn of_end(reason: &str) -> Self {
+        let lasting = [Self::Replaced, Self::RefusedRestore, Self::HalfForced, Self::Outdated, Self::Damaged];
+        lasting.into_iter().find(|symptom| reason.contains(symptom.link())).unwrap_or(Self::Failed)
     }
 }
 

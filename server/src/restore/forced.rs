@@ -7,9 +7,10 @@
 //! - It never acts on a member that has not caught up once. Such data may lack most keys, and access control.
 //! - It acts beside better data only if the operator accepts the loss.
 //! - An interrupted attempt is finished without these checks, because the member has left its cluster.
-//! - A rehearsal acts beside a majority: a member knows of its removal, and starts with `--observer`. The setting decides,
-//!   because the removal may have deleted the stored role. The member gets a new id, so that one which has missed the
-//!   removal does not take it for a successor, and end. This needs no answer of any member.
+//! - A copy acts beside a majority, and needs no answer of any member. It gets a new id, so that no older release takes it for
+//!   a successor.
+//! - A member that knows of its removal, and starts with `--observer`, is a copy too. The setting decides, because the
+//!   removal may have deleted the stored role.
 
 use std::io;
 use std::path::Path;
@@ -19,7 +20,7 @@ use futures::future::join_all;
 use quorate_base::config::{BucketUrl, Config, Uploads};
 use quorate_base::tls::MemberTls;
 use quorate_consensus::cluster::founding::is_starting;
-use quorate_consensus::data_dir::{DataDirError, Mark};
+use quorate_consensus::data_dir::{DataDir, DataDirError, Mark};
 use quorate_consensus::peers::links::{DISTANT_ANSWER_MAX, Links, LocalMember, reason};
 use quorate_member::{Bucket, newer_backup_in};
 use quorate_proto::Revision;
@@ -29,13 +30,15 @@ use tokio::net::TcpStream;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
 
-use super::{RestoreError, Restored, Survey, force_new_cluster, is_rehearsal, open_member, siblings};
+use super::{RestoreError, Restored, Survey, force_as, is_rehearsal, open_member};
 
 /// A request for a new cluster from the data of one member.
 #[derive(Debug, Clone, Copy)]
 pub struct Force {
     /// An operator has confirmed this very start. So the flag was not left in a unit.
     pub is_confirmed: bool,
+    /// The new cluster does not take the place of the old one.
+    pub is_copy: bool,
     /// The new revision is above this one.
     pub revision_above: Option<Revision>,
 }
@@ -57,8 +60,8 @@ pub struct ForcePlan {
     pub majority: Option<Vec<String>>,
     /// Each sign of better data, with its safe step. An operator who accepts the loss clears them.
     pub objections: Vec<String>,
-    /// A rehearsal and an interrupted attempt have left the cluster already.
-    leaves_cluster: bool,
+    /// A removed observer and an interrupted attempt have left the cluster already.
+    is_member: bool,
 }
 
 /// Begins a new cluster from the data of one member, unless that would split a cluster or lose better data.
@@ -66,7 +69,7 @@ pub async fn force_once(config: &Config, force: Force) -> Result<Forced, Restore
     ForcePlan::make(config, force).await?.map_or(Ok(Forced::Before), |plan| plan.carry_out(config, force))
 }
 
-/// Notes that the running member of this directory has started without the flag. The flag then acts again.
+/// Notes that the member of this directory has started without the flag. The flag then acts again.
 pub fn started_without_force(data_dir: &Path) -> Result<(), DataDirError> {
     Mark::Forced.clear(data_dir)
 }
@@ -79,12 +82,13 @@ impl ForcePlan {
         if Mark::Forced.is_in(path) && !force.is_confirmed && !is_interrupted {
             return Ok(None);
         }
-        let (survey, leaves_cluster) = (Survey::of(path, &config.name)?, !is_interrupted && !is_rehearsal(config));
-        if survey.identity.removed && leaves_cluster {
+        let survey = Survey::of(path, &config.name)?.ok_or_else(|| RestoreError::Nothing(path.clone()))?;
+        let is_member = !is_interrupted && !is_rehearsal(config);
+        if survey.identity.removed && is_member {
             return Err(DataDirError::Removed { path: path.clone(), id: survey.identity.member }.into());
         }
-        let mut plan = Self { survey, majority: None, objections: Vec::new(), leaves_cluster };
-        if leaves_cluster {
+        let mut plan = Self { survey, majority: None, objections: Vec::new(), is_member };
+        if is_member && !force.is_copy {
             let marks = [
                 (
                     Mark::Replaced,
@@ -103,7 +107,9 @@ impl ForcePlan {
             plan.ask_members(config).await?;
             plan.objections.extend(backup.await.map_err(io::Error::other)?);
             let own = path.canonicalize().ok();
-            for (other, found) in siblings::surveys(path, &config.name, |id| id == cluster) {
+            for (other, found) in
+                Survey::beside(path, &config.name, |other, id| id == cluster && !Mark::Replaced.is_in(other))
+            {
                 if found.log_end > plan.survey.log_end && other.canonicalize().ok() != own {
                     plan.objections.push(format!("{} has a newer log of this cluster; use it", other.display()));
                 }
@@ -114,7 +120,7 @@ impl ForcePlan {
 
     /// Fails if the member must not be forced.
     pub fn check(&self) -> Result<(), RestoreError> {
-        if self.leaves_cluster && self.survey.own.is_none() {
+        if self.is_member && self.survey.own.is_none() {
             return Err(RestoreError::Incomplete);
         }
         if self.objections.is_empty() { Ok(()) } else { Err(RestoreError::Loss(self.objections.clone())) }
@@ -127,7 +133,7 @@ impl ForcePlan {
             return Ok(Forced::Needless(names));
         }
         self.check()?;
-        force_new_cluster(config, force.revision_above).map(Forced::Now)
+        force_as(config, force.revision_above, force.is_copy || is_rehearsal(config)).map(Forced::Now)
     }
 
     async fn ask_members(&mut self, config: &Config) -> Result<(), RestoreError> {
@@ -135,11 +141,12 @@ impl ForcePlan {
         let local = LocalMember::new(own.member, own.name.clone(), String::new(), own.cluster);
         let links = Links::new(Arc::new(local), config.timing, MemberTls::open(config)?);
         let (voters, mut running): (Vec<u64>, _) = (membership.voter_ids().collect(), Vec::new());
+        let members: Vec<u64> = membership.nodes().map(|(id, _)| *id).collect();
         let others: Vec<_> = membership.nodes().filter(|(id, _)| **id != own.member.get()).collect();
         let greetings = others.iter().map(|(_, node)| greet(&links, &node.peer_address));
         for ((id, node), answer) in others.iter().zip(join_all(greetings).await) {
             match answer {
-                Ok(Some(answer)) if lineage.is_replaced_by(**id, &answer) => self
+                Ok(Some(answer)) if lineage.is_replaced_by(&members, &answer) => self
                     .objections
                     .push(format!("{} runs a cluster that has replaced this one; join that cluster", answer.name)),
                 Ok(Some(answer)) if answer.cluster_id == lineage.cluster => {
@@ -155,6 +162,15 @@ impl ForcePlan {
         }
         let present = running.len() + usize::from(voters.contains(&own.member.get()));
         self.majority = (!running.is_empty() && present > voters.len() / 2).then_some(running);
+        // A dry run also works while the member runs with this very directory.
+        if let Some(node) = self.survey.own.as_ref().filter(|_| !DataDir::is_in_use(&config.data_dir))
+            && links.hello(&node.peer_address).await.is_ok_and(|answer| answer.member_id == own.member.get())
+        {
+            self.objections.push(format!(
+                "this member runs at {}, so this directory is a clone; add --copy for a cluster that replaces none",
+                node.peer_address
+            ));
+        }
         Ok(())
     }
 }

@@ -12,10 +12,13 @@
 //! - No claimed lease can be resumed. Its client has seen changes that may be gone now, and only an expiry tells it so.
 //! - Users, roles and API tokens stay. The sessions of the old cluster are void, because their public keys are deleted.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use quorate_proto::Revision;
 
 use crate::apply::{Entry, LogPosition, Machine, check_format};
+use crate::codec::varint::{DecodeError, Reader, Writer};
 use crate::codec::{keys, records};
 use crate::digest::{self, Digest};
 use crate::outcome::Fault;
@@ -26,6 +29,7 @@ use crate::view::{LeaseRecord, View};
 /// The revision rises at least by this much if the clock is behind the store. The number is a guess.
 const BLIND_STEP: i64 = 1_000_000_000;
 const REVISIONS_PER_MS: i64 = 1_000;
+const REPLACED_FORMAT: u8 = 1;
 
 /// How far the revision of a store must rise.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -135,8 +139,10 @@ pub struct RestoreNote {
 }
 
 impl RestoreNote {
+    /// The clusters of [`note_replaced`] stay.
     pub fn write<S: Store>(self, store: &S) -> Result<(), Fault> {
         let mut batch = WriteBatch::default();
+        batch.put(keys::RESTORED_OVER, replaced(self.to, &View::new(store.snapshot())?.replaced_clusters()?));
         batch.put(keys::RESTORED_FROM, records::number(self.from.0.cast_unsigned()));
         batch.put(keys::RESTORED_TO, records::number(self.to.0.cast_unsigned()));
         Ok(store.write(batch)?)
@@ -150,7 +156,39 @@ pub fn note_origin<S: Store>(store: &S, cluster_id: u64) -> Result<(), Fault> {
     Ok(store.write(batch)?)
 }
 
+/// Notes the clusters whose place this one takes. Apply does not read it, and older releases ignore it.
+pub fn note_replaced<S: Store>(store: &S, clusters: &BTreeSet<u64>) -> Result<(), Fault> {
+    let mut batch = WriteBatch::default();
+    batch.put(keys::RESTORED_OVER, replaced(View::new(store.snapshot())?.first_revision()?, clusters));
+    Ok(store.write(batch)?)
+}
+
+fn replaced(first_revision: Revision, clusters: &BTreeSet<u64>) -> Vec<u8> {
+    Writer::with_capacity(32)
+        .byte(REPLACED_FORMAT)
+        .revision(first_revision)
+        .list(clusters, |out, id| out.fixed(*id))
+        .finish()
+}
+
+pub(crate) fn read_replaced(bytes: &[u8]) -> Result<(Revision, Vec<u64>), DecodeError> {
+    Reader::new(bytes).record("s", REPLACED_FORMAT, |input| Ok((input.revision()?, input.list(Reader::fixed)?)))
+}
+
 impl<R: Read> View<R> {
+    /// See [`note_replaced`]. A recovery by an older release keeps the note of its source, which the revision shows.
+    pub fn replaced_clusters(&self) -> Result<BTreeSet<u64>, Fault> {
+        match self.read.get(keys::RESTORED_OVER)?.map(|bytes| read_replaced(&bytes)).transpose()? {
+            Some((revision, clusters)) if revision == self.first_revision()? => Ok(clusters.into_iter().collect()),
+            _ => Ok(BTreeSet::new()),
+        }
+    }
+
+    /// The revision at which the last recovery has begun. 0 in a founded cluster.
+    pub fn first_revision(&self) -> Result<Revision, Fault> {
+        Ok(self.restore_note()?.map_or(Revision::ZERO, |note| note.to))
+    }
+
     /// See [`note_origin`]. `None`: the cluster was founded, or a release up to 0.4.0 has recovered it.
     pub fn origin(&self) -> Result<Option<u64>, Fault> {
         Ok(self.read.get(keys::RESTORED_ORIGIN)?.map(|bytes| records::read_number(&bytes)).transpose()?)
@@ -162,7 +200,7 @@ impl<R: Read> View<R> {
         if self.origin()?.is_none() {
             return Ok(Revision::ZERO);
         }
-        Ok(self.restore_note()?.map_or(Revision::ZERO, |note| note.to))
+        self.first_revision()
     }
 
     pub fn restore_note(&self) -> Result<Option<RestoreNote>, Fault> {
@@ -214,6 +252,13 @@ mod tests {
         assert_eq!(begins_at(7, NOW_MS, NOW_MS, 2 * NOW), 2 * NOW + 1);
         assert_eq!(begins_at(2 * NOW, NOW_MS, NOW_MS + 5, 0), 2 * NOW + 5_000);
         assert_eq!(begins_at(2 * NOW, NOW_MS, NOW_MS + 6, 0), 2 * NOW + 6_000);
+    }
+
+    #[test]
+    fn golden_replaced_clusters() {
+        let bytes = replaced(Revision(5), &[0x0102].into());
+        assert_eq!(bytes, [1, 5, 1, 0, 0, 0, 0, 0, 0, 1, 2]);
+        assert_eq!(read_replaced(&bytes).unwrap(), (Revision(5), vec![0x0102]));
     }
 
     #[test]

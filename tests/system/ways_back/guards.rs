@@ -20,7 +20,7 @@ use super::rehearsal::{EXISTING, FORCE, Rehearsal};
 
 /// Runs a command with the flags of member `i`. It must end with `code`, and print each text.
 #[track_caller]
-fn says(rehearsal: &Rehearsal, i: usize, command: &str, code: i32, texts: &[&str]) {
+pub fn says(rehearsal: &Rehearsal, i: usize, command: &str, code: i32, texts: &[&str]) {
     let mut program = without_settings(Command::new("timeout"));
     program.arg("60").arg(binary()).args(command.split(' ')).args(rehearsal.cluster.places[i].arguments());
     let output = program.output().unwrap();
@@ -39,7 +39,7 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
         .collect()
 }
 
-async fn single() -> Rehearsal {
+pub async fn single() -> Rehearsal {
     let rehearsal = Rehearsal { cluster: Cluster::start(1).await, token: 0 };
     rehearsal.ok(0, &["put", "/kept", "yes"]);
     rehearsal
@@ -113,11 +113,11 @@ async fn a_member_is_not_forced_beside_a_newer_log_a_newer_backup_or_a_successor
 
     // An interrupted attempt must be repeated.
     Mark::Forcing.set_in(&rehearsal.cluster.places[newer].data).unwrap();
-    says(&rehearsal, newer, "serve", 1, &["was interrupted"]);
+    says(&rehearsal, newer, "serve", 4, &["was interrupted"]);
     rehearsal.cluster.run_joining(newer, 0, &FORCE);
     rehearsal.serves(&[newer]).await;
     says(&rehearsal, older, force, 4, &["n2 runs a cluster that has replaced this one"]);
-    says(&rehearsal, older, "serve", 1, &["was replaced"]);
+    says(&rehearsal, older, "serve", 4, &["was replaced"]);
     rehearsal.kill_all();
     says(&rehearsal, older, force, 4, &["has replaced this one"]);
     rehearsal.cluster.run_joining(older, 0, &[&FORCE[..], &["--accept-loss"]].concat());
@@ -145,16 +145,15 @@ async fn only_a_restore_that_serves_at_the_old_address_replaces_the_old_director
     fs::rename(unmarked, &returned).unwrap();
     for dir in [old, returned] {
         rehearsal.cluster.places[0].data = dir;
-        says(&rehearsal, 0, "serve", 1, &["was replaced"]);
+        says(&rehearsal, 0, "serve", 4, &["was replaced"]);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restore_on_one_lost_disk_does_not_end_the_running_cluster() {
     let mut rehearsal = single().await;
-    let file = rehearsal.save(0, "backup.qsnap", &[]);
-    // The snapshot does not know this member.
     let late = rehearsal.cluster.observe(0).await;
+    let file = rehearsal.save(0, "backup.qsnap", &[]);
     rehearsal.cluster.kill(late);
     rehearsal.lose_disks(&[late]);
     rehearsal.restore(late, &file, &[]);
@@ -162,12 +161,12 @@ async fn a_restore_on_one_lost_disk_does_not_end_the_running_cluster() {
     // The member listens for an election timeout. This one outlasts a stall of the machine.
     let patient = [&alone[..], &["--election-max-ms=6000".to_owned()]].concat();
     rehearsal.cluster.run_with(late, &patient);
-    rehearsal.logs(late, "calls this peer address").await;
+    rehearsal.logs(late, "a running member of cluster").await;
     rehearsal.ok(0, &["put", "/later", "yes"]);
     rehearsal.kill_all();
     rehearsal.cluster.run_with(late, &alone);
     rehearsal.serves(&[late]).await;
-    says(&rehearsal, 0, "serve", 1, &["was replaced"]);
+    says(&rehearsal, 0, "serve", 4, &["was replaced"]);
 
     // The operator undoes the restore. Its directory lists no other member, and still ends when it comes back.
     rehearsal.kill_all();

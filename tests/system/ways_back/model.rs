@@ -1,13 +1,14 @@
-//! Random sequences of backups, restores, forced starts, joins, rollbacks and restarts. A process is killed inside each
-//! step, and old directories come back. Four promises hold after each step:
+//! Random sequences of backups, restores, forced starts, joins, rollbacks and restarts, and of the slips of people. Processes
+//! are killed inside the steps, and old directories come back. Five promises hold after each step:
 //!
 //! 1. Tokens only grow.
 //! 2. Access control stays on, and the data from before all backups stays.
-//! 3. A replaced directory does not serve beside its successor, or where it reaches the new cluster.
+//! 3. A replaced directory does not serve beside its successor, or once it has met the new cluster.
 //! 4. A holder has its lock, or its renewal is refused.
+//! 5. A cluster that no operator has replaced serves on, with all its writes.
 //!
-//! The seed chooses the steps and the times of the kills. It uses only commands of 0.4.0, so `QUORATE_BINARY` can name that
-//! release. `make recoveries` runs more seeds.
+//! The seed chooses the steps and the times of the kills. Only the steps with `--copy` need a release after 0.4.0, so
+//! `QUORATE_BINARY` can name an older one. `make recoveries` runs more seeds.
 
 mod operator;
 
@@ -19,7 +20,7 @@ use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 
-use operator::Operator;
+use operator::{FORCE, Operator};
 
 const STEPS: usize = 4;
 /// A sequence mostly waits for elections.
@@ -40,11 +41,25 @@ enum Step {
     Rollback,
     /// Two members start with old directories from another folder.
     Return,
+    /// Old voters that have a quorum meet the forced one.
+    Reunion,
+    WrongJoin,
+    ReusedAddress,
+    CopiedSettings,
+    ClonedDisk,
+    RepeatedCommand,
+    RestoredCopy,
+    ForcedCopy,
 }
 
-const KINDS: [Step; 9] = {
-    use Step::{Backup, Failover, Force, HastyFailover, Join, Restart, Restore, Return, Rollback};
-    [HastyFailover, Backup, Join, Restore, Rollback, Force, Return, Restart, Failover]
+const RECOVERIES: [Step; 10] = {
+    use Step::{Backup, Failover, Force, HastyFailover, Join, Restart, Restore, Return, Reunion, Rollback};
+    [HastyFailover, Backup, Join, Restore, Rollback, Force, Return, Restart, Failover, Reunion]
+};
+
+const SLIPS: [Step; 7] = {
+    use Step::{ClonedDisk, CopiedSettings, ForcedCopy, RepeatedCommand, RestoredCopy, ReusedAddress, WrongJoin};
+    [WrongJoin, ReusedAddress, CopiedSettings, ClonedDisk, RepeatedCommand, RestoredCopy, ForcedCopy]
 };
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 1)]
@@ -62,6 +77,14 @@ async fn run(seed: u64, steps: &[Step]) {
             Step::Restart => operator.restart().await,
             Step::Rollback => operator.roll_back().await,
             Step::Return => operator.return_copies().await,
+            Step::Reunion => operator.reunite().await,
+            Step::WrongJoin => operator.join_staging(false).await,
+            Step::ReusedAddress => operator.join_staging(true).await,
+            Step::CopiedSettings => operator.copy_settings().await,
+            Step::ClonedDisk => _ = operator.clone_disk(&["", FORCE]).await,
+            Step::RepeatedCommand => operator.repeat_command().await,
+            Step::RestoredCopy => operator.run_copy().await,
+            Step::ForcedCopy => assert!(operator.clone_disk(&[&format!("{FORCE} --copy")]).await),
         }
         operator.check_voters().await;
     }
@@ -70,7 +93,13 @@ async fn run(seed: u64, steps: &[Step]) {
 #[test]
 #[ignore = "slow: many starts and elections"]
 fn each_kind_of_recovery_keeps_the_promises() {
-    run(0, &KINDS);
+    run(0, &RECOVERIES);
+}
+
+#[test]
+#[ignore = "slow: many starts and elections"]
+fn each_kind_of_slip_keeps_the_promises() {
+    run(0, &SLIPS);
 }
 
 #[test]
@@ -78,7 +107,7 @@ fn each_kind_of_recovery_keeps_the_promises() {
 fn random_recoveries_keep_the_promises() {
     turn::for_members(4);
     let count = std::env::var("QUORATE_SEEDS").map_or(1, |count| count.parse().unwrap());
-    let first = run_seed();
+    let (first, kinds) = (run_seed(), [&RECOVERIES[..], &SLIPS].concat());
     let (seeds, failed) = (Mutex::new((0..count).map(|n| first.wrapping_add(n))), Mutex::new(Vec::new()));
     let next = || seeds.lock().unwrap().next();
     std::thread::scope(|scope| {
@@ -87,7 +116,7 @@ fn random_recoveries_keep_the_promises() {
                 turn::unscheduled();
                 while let Some(seed) = next() {
                     let mut random = StdRng::seed_from_u64(!seed);
-                    let steps = [(); STEPS].map(|()| *KINDS.choose(&mut random).unwrap());
+                    let steps = [(); STEPS].map(|()| *kinds.choose(&mut random).unwrap());
                     if std::panic::catch_unwind(|| run(seed, &steps)).is_err() {
                         println!("QUORATE_SEED={seed} has failed: {steps:?}");
                         failed.lock().unwrap().push(seed);

@@ -7,7 +7,7 @@ use std::io::IsTerminal as _;
 
 use clap::builder::FalseyValueParser;
 use clap::{ArgGroup, Args};
-use quorate_consensus::data_dir::DataDir;
+use quorate_consensus::data_dir::{DataDir, Mark};
 use quorate_server::config::{Config, LogFormat};
 use quorate_server::restore::{Force, ForcePlan, Forced, RestoreError};
 use quorate_verbs::failure::Failure;
@@ -40,6 +40,9 @@ pub struct ForceArgs {
     /// Force the new cluster although another member or a backup has newer data, or this data is replaced
     #[arg(long, env = "QUORATE_ACCEPT_LOSS", hide_env_values = true, value_parser = FalseyValueParser::new())]
     accept_loss: bool,
+    /// With --force-new-cluster on a cloned directory: begin a separate cluster, which never ends its source
+    #[arg(long, requires = "force_new_cluster")]
+    copy: bool,
     /// Print which data --force-new-cluster would take, or why it would refuse, and change nothing
     #[arg(long, requires = "forcing")]
     dry_run: bool,
@@ -66,7 +69,8 @@ impl ForceArgs {
                 "--force-member does not name this member, so it would not act".to_owned(),
             ));
         }
-        let force = Force { is_confirmed: self.force_new_cluster && !self.yes, revision_above: config.revision_above };
+        let is_confirmed = self.force_new_cluster && !self.yes;
+        let force = Force { is_confirmed, is_copy: self.copy, revision_above: config.revision_above };
         if force.is_confirmed && !self.dry_run && !std::io::stdin().is_terminal() {
             return Err(Failure::Usage(NO_TERMINAL.to_owned()));
         }
@@ -84,7 +88,7 @@ impl ForcedStart {
             announce(config, first);
             if self.force.is_confirmed && first.majority.is_none() {
                 first.check().map_err(|error| failure(&error))?;
-                confirm(config)?;
+                confirm(config, self.force.is_copy)?;
                 // The other members may have come back meanwhile.
                 plan = self.plan(config).await?;
             }
@@ -115,6 +119,10 @@ impl ForcedStart {
 fn dry_run(config: &Config, plan: Option<ForcePlan>, output: Output) -> Result<(), Failure> {
     let plan = plan.ok_or_else(|| Failure::Precondition(format!("{ONLY_ONCE}. {AGAIN}")))?;
     let source = announce(config, &plan);
+    // The real run may have --yes, although the dry run has not.
+    if Mark::Forced.is_in(&config.data_dir) && !Mark::Forcing.is_in(&config.data_dir) {
+        return Err(Failure::Precondition(format!("with --yes, {ONLY_ONCE}. {AGAIN}")));
+    }
     if let Some(names) = &plan.majority {
         return Err(Failure::Precondition(format!(
             "{NEEDLESS}: {} answered. Start this member as usual",
@@ -140,10 +148,11 @@ fn announce(config: &Config, ForcePlan { survey, .. }: &ForcePlan) -> Provenance
     source
 }
 
-fn confirm(config: &Config) -> Result<(), Failure> {
+fn confirm(config: &Config, is_copy: bool) -> Result<(), Failure> {
+    let effect = if is_copy { "go on without this directory" } else { "end when they reach it" };
     let question = format!(
         "This member becomes a new cluster of one, with the data in {}.\n\
-         Writes that this member never received are lost. The other members of the old cluster end when they reach it.\n\
+         Writes that this member never received are lost. The other members of the old cluster {effect}.\n\
          Type the name of this member ({}) to continue: ",
         config.data_dir.display(),
         config.name

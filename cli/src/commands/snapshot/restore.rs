@@ -7,7 +7,9 @@ use quorate::Revision;
 use quorate_base::config::quantity::{revision_floor, unix_ms};
 use quorate_base::net::addresses::is_usable;
 use quorate_base::runtime::wall_clock;
-use quorate_server::restore::{Point, RestoreError, RestoreOptions, Restored, SnapshotSurvey, Summary, restore_if};
+use quorate_server::restore::{
+    Destination, Point, RestoreError, RestoreOptions, Restored, SnapshotSurvey, Summary, restore_if,
+};
 use quorate_verbs::failure::Failure;
 use quorate_verbs::output::{Output, note};
 use quorate_verbs::provenance::Provenance;
@@ -29,7 +31,8 @@ Examples:
   quorate snapshot restore backup.quorate --data-dir d1 --name n1
   quorate serve --name n1 --data-dir d1
   quorate serve --name n2 --data-dir d2 --listen … --peer-listen … --join 127.0.0.1:2379
-  quorate snapshot restore backup.quorate --data-dir d1 --time 2027-01-31T12:00:00Z    undo later changes";
+  quorate snapshot restore backup.quorate --data-dir d1 --time 2027-01-31T12:00:00Z    undo later changes
+  quorate snapshot restore backup.quorate --data-dir staging --copy                    for a rehearsal or for staging";
 
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
@@ -58,6 +61,9 @@ pub struct RestoreArgs {
     /// Begin above this revision, if the clock gives a lower one: the highest token that a client can have seen
     #[arg(long, value_name = "REVISION", value_parser = revision_floor)]
     pub revision_above: Option<Revision>,
+    /// Make a separate cluster, for a rehearsal or for staging. It and its source never end each other
+    #[arg(long)]
+    pub copy: bool,
     /// Restore although a newer backup lies beside this one, or although access control would be off afterwards
     #[arg(long)]
     pub accept_loss: bool,
@@ -112,15 +118,15 @@ pub fn restore(args: &RestoreArgs, output: Output) -> Result<(), Failure> {
     let options = RestoreOptions { now_ms: wall_clock::unix_ms(), until, revision_above: args.revision_above };
     let scratch = args.dry_run.then(|| TempDir::with_prefix_in(HIDDEN, beside(&args.data_dir))).transpose();
     let (scratch, mut source) = (scratch.map_err(|error| failure(error.to_string()))?, Provenance::default());
-    let restored =
-        restore_if(file, &args.data_dir, scratch.as_ref().map(TempDir::path), first_member, options, |found| {
-            source = provenance(archive.name(), found.cluster, found.summary);
-            source.announce();
-            check_loss(args, &archive, found)
-        });
+    let to = Destination { data_dir: &args.data_dir, scratch: scratch.as_ref().map(TempDir::path), is_copy: args.copy };
+    let restored = restore_if(file, to, first_member, options, |found| {
+        source = provenance(archive.name(), found.cluster, found.summary);
+        source.announce();
+        check_loss(args, &archive, found)
+    });
     let restored = restored.map_err(|error| recovery_failure(&format!("cannot restore {}", archive.name()), &error))?;
     if !output.is_json() {
-        explain(&restored);
+        explain(&restored, args.copy);
     }
     let (data_dir, command) = (args.data_dir.display(), serve_command(args, restored.has_access_control));
     output.either(
@@ -128,13 +134,14 @@ pub fn restore(args: &RestoreArgs, output: Output) -> Result<(), Failure> {
             if args.dry_run {
                 return format!("{data_dir} would be restored; nothing was changed");
             }
-            format!("{data_dir} restored; start the member with its usual settings, or with: {command}")
+            let usual = if args.copy { "" } else { "with its usual settings, or " };
+            format!("{data_dir} restored; start the member {usual}with: {command}")
         },
         || {
             let mut document = json!({
                 "data_dir": data_dir.to_string(), "name": args.name, "revision": restored.revision.get(),
                 "leases": restored.leases, "clock_behind_ms": restored.clock_behind_ms,
-                "dry_run": args.dry_run, "provenance": source.json(),
+                "copy": args.copy, "dry_run": args.dry_run, "provenance": source.json(),
             });
             if let Some(rewound) = restored.rewound {
                 document["stopped_at_revision"] = rewound.revision.get().into();
@@ -149,7 +156,7 @@ pub fn restore(args: &RestoreArgs, output: Output) -> Result<(), Failure> {
 
 /// Refuses a snapshot beside a better one. A newer directory only gets a note, because a restore is meant to go back.
 fn check_loss(args: &RestoreArgs, archive: &Archive<'_>, found: &SnapshotSurvey) -> Result<(), RestoreError> {
-    let newer = (args.revision.is_none() && args.time.is_none()).then(|| archive.newer()).flatten();
+    let newer = (!args.copy && args.revision.is_none() && args.time.is_none()).then(|| archive.newer()).flatten();
     let mut objections =
         Vec::from_iter(newer.map(|name| format!("{name} is a newer backup of this cluster; restore that")));
     for (path, other) in &found.siblings {
@@ -171,7 +178,12 @@ fn check_loss(args: &RestoreArgs, archive: &Archive<'_>, found: &SnapshotSurvey)
 }
 
 /// Says what an operator must know before the restored cluster serves.
-fn explain(restored: &Restored) {
+fn explain(restored: &Restored, is_copy: bool) {
+    note(if is_copy {
+        "the new cluster is a copy; give it other addresses than its source, and another place for backups"
+    } else {
+        "with the name and peer address of an old member, the new cluster replaces the old one; for a rehearsal, use --copy"
+    });
     note(&format!("the new cluster begins at revision {}", restored.revision));
     if let Some(warning) = clock_warning(restored) {
         note(&warning);

@@ -60,7 +60,7 @@ table! {
     Barrier,        "q-barrier",      EndsMember;
     /// Keeps the stream of heartbeats to one follower.
     Heartbeats,     "q-heartbeat",    EndsMember;
-    /// Greets the other members: measures round trips, compares clocks and settings, and notices a forced cluster.
+    /// Greets the other members: measures round trips, and compares clocks and settings.
     Distance,       "q-distance",     EndsMember;
     /// Brings the time of the store back from the future.
     StoreTime,      "q-store-time",   EndsMember;
@@ -94,7 +94,7 @@ table! {
     Join,           "q-join",         Logged;
     /// After a restart, compares this member's addresses with those that its cluster knows.
     ComeBack,       "q-back",         Logged;
-    /// After a restart, notices that all other listed members belong to another cluster.
+    /// Looks for members of other clusters, and ends this member if one proves that its cluster was replaced.
     Strangers,      "q-strangers",    EndsMember;
     /// Notes the commit index in the log when no append does, so that a restart without a quorum finds it.
     CommitNote,     "q-commit",       Logged;
@@ -374,7 +374,7 @@ impl Tasks {
         self.failed.send_if_modified(|failed| {
             let first = failed.is_none();
             if first {
-                tracing::error!(reason, see = Symptom::Failed.link(), "member failed");
+                tracing::error!(reason, see = Symptom::of_end(&reason).link(), "member failed");
                 *failed = Some(reason);
             }
             first

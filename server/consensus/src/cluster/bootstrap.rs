@@ -107,15 +107,12 @@ impl Bootstrap {
         }
         let (tasks, runtime) = (&self.consensus.parts.tasks, &self.consensus.parts.runtime);
         if returns {
-            self.refuse_if_replaced().await?;
+            self.check_return().await?;
             tasks.spawn_until_stopped(Task::ComeBack, runtime, self.clone().come_back());
         }
-        if let Start::Cluster(listed) = &self.start
-            && belongs
-        {
-            let (bootstrap, listed) = (self.clone(), listed.clone());
-            let check = async move { bootstrap.check_cluster_of(&listed).await };
-            tasks.spawn_until_stopped(Task::Strangers, runtime, check);
+        tasks.spawn_until_stopped(Task::Strangers, runtime, self.clone().watch_strangers());
+        if belongs && matches!(self.start, Start::Cluster(_)) {
+            tasks.spawn_until_stopped(Task::Strangers, runtime, self.clone().seek_listed());
         }
         if !matches!(self.start, Start::Single) && !self.is_founder() && !self.observer {
             tasks.spawn_until_stopped(Task::Join, runtime, self.clone().ask_for_vote());

@@ -11,8 +11,6 @@
 //! - No cluster is founded while a listed member says that it is starting.
 //! - The first start ends, and clients are served, once a majority of the listed names has votes.
 
-pub mod restored;
-
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -28,7 +26,6 @@ use tonic::{Code, Status};
 use crate::cluster::bootstrap::{ATTEMPT, Bootstrap, BootstrapError, derive_cluster, refused};
 use crate::cluster::founding::{choose, is_starting, read_pledge};
 use crate::cluster::membership::MembershipLock;
-use crate::cluster::replaced;
 use crate::data_dir::DataDirError;
 use crate::peers::links::{answer_max, answered, reason};
 use crate::types::Node;
@@ -151,7 +148,7 @@ impl Bootstrap {
     }
 
     /// The listed members without this one.
-    fn others<'a>(&self, listed: &'a [(String, String)]) -> impl Iterator<Item = &'a (String, String)> {
+    pub(super) fn others<'a>(&self, listed: &'a [(String, String)]) -> impl Iterator<Item = &'a (String, String)> {
         listed.iter().filter(|(name, _)| *name != self.local().name)
     }
 
@@ -346,39 +343,5 @@ impl Bootstrap {
             _ => seen.unknown_to = Some((name.to_owned(), address.to_owned())),
         }
         Ok(())
-    }
-
-    /// Fails when all other listed members belong to another cluster: this member, or they, have the wrong directory,
-    /// and it would wait for ever. Returns once a member of its own cluster has answered.
-    pub(crate) async fn check_cluster_of(&self, listed: &[(String, String)]) -> Result<(), BootstrapError> {
-        let own = self.local().cluster();
-        let others: Vec<_> = self.others(listed).collect();
-        loop {
-            let mut strangers = Vec::new();
-            for (_, address) in &others {
-                let answer = self.links.hello(address).await.ok();
-                // Of two survivors that were forced at the same time, neither has the other in its member list.
-                if let Some(answer) = answer.as_ref().filter(|_| self.consensus.status().members.len() == 1) {
-                    replaced::check(&self.consensus, &self.data_dir, self.local().id, answer)?;
-                }
-                let removed = answer.as_ref().is_some_and(|answer| answer.asker_removed);
-                match answer.and_then(|answer| ClusterId::new(answer.cluster_id)) {
-                    Some(cluster) if Some(cluster) == own && removed => {
-                        self.local().set_removed();
-                        return Ok(());
-                    }
-                    Some(cluster) if Some(cluster) == own => return Ok(()),
-                    Some(cluster) => strangers.push(cluster),
-                    None => {}
-                }
-            }
-            if let (Some(own), Some(met)) = (own, strangers.first())
-                && strangers.len() == others.len()
-            {
-                let path = self.data_dir.path().to_owned();
-                return Err(DataDirError::OtherCluster { path, found: own, asked: *met }.into());
-            }
-            sleep(PAUSE).await;
-        }
     }
 }

@@ -1,16 +1,20 @@
-//! What a data directory remembers of a recovery: empty files, and restored data that was set aside.
+//! What a data directory remembers of a recovery: marks, and restored data that was set aside.
 //!
 //! Invariants:
 //! - Data that is set aside is moved, never deleted. It is a complete data directory afterwards.
 //! - The parts move when the directory is next opened, because no database is open then. A crash only delays that.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
 use quorate_base::files::{remove_if_exists, sync_parent};
 use quorate_base::runtime::chance;
 
-use super::{DIRECTORIES, DataDir, DataDirError, FORMAT_FILE, IDENTITY, io_error, replace, version_note};
+use super::{
+    DIRECTORIES, DataDir, DataDirError, FORMAT_FILE, IDENTITY, checked, io_error, replace, take_lock, version_note,
+    with_check,
+};
 
 /// The subdirectory into which the parts move. It gets a name of its own when it has all of them.
 const SETTING_ASIDE: &str = "set-aside.new";
@@ -29,7 +33,36 @@ pub enum Mark {
     Replaced,
 }
 
+/// The content of [`Mark::Restored`]. It is empty for a copy, and after a restore by release 0.5.0 or earlier.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct SnapshotSource {
+    /// The cluster of the snapshot, and those that it had replaced.
+    pub clusters: BTreeSet<u64>,
+    /// The name and the peer address of each of its members.
+    pub members: Vec<(String, String)>,
+}
+
+impl SnapshotSource {
+    pub(super) fn encode(&self) -> String {
+        let clusters = self.clusters.iter().map(|cluster| format!("cluster {cluster:016x}\n"));
+        let members = self.members.iter().map(|(name, address)| format!("member {address} {name}\n"));
+        with_check(clusters.chain(members).collect())
+    }
+
+    /// Damaged text proves nothing, so it counts as empty.
+    pub(super) fn decode(text: &str) -> Self {
+        let lines = checked(text).unwrap_or_default().lines();
+        let clusters = lines.clone().filter_map(|line| u64::from_str_radix(line.strip_prefix("cluster ")?, 16).ok());
+        let members = lines.filter_map(|line| line.strip_prefix("member ")?.split_once(' '));
+        let members = members.map(|(address, name)| (name.to_owned(), address.to_owned()));
+        Self { clusters: clusters.collect(), members: members.collect() }
+    }
+}
+
 impl Mark {
+    /// With one of these marks, the data may begin a new cluster, but must not vote in its old one.
+    pub(crate) const BARRING: [Self; 3] = [Self::Forcing, Self::Replaced, Self::Outdated];
+
     const fn file(self) -> &'static str {
         match self {
             Self::Restored => "restored",
@@ -47,6 +80,12 @@ impl Mark {
     /// The change is durable when this returns.
     pub fn set_in(self, path: &Path) -> Result<(), DataDirError> {
         replace(path, self.file(), b"")
+    }
+
+    /// The same for the directory of another process. Fails while that process runs.
+    pub(crate) fn set_if_unused(self, path: &Path) -> Result<(), DataDirError> {
+        let _lock = take_lock(path)?;
+        self.set_in(path)
     }
 
     /// Removes the mark from a data directory that this process has locked. The change is durable when this returns.
@@ -69,20 +108,14 @@ impl DataDir {
         mark.set_in(&self.path)
     }
 
-    /// Sets [`Mark::Replaced`]. Gives the error with which the member ends.
-    pub fn end_as_replaced(&self) -> DataDirError {
-        self.set(Mark::Replaced).err().unwrap_or_else(|| DataDirError::Replaced { path: self.path.clone() })
+    /// Sets [`Mark::Restored`]. The change is durable when this returns.
+    pub fn set_restored(&self, source: &SnapshotSource) -> Result<(), DataDirError> {
+        replace(&self.path, Mark::Restored.file(), source.encode().as_bytes())
     }
 
-    /// Outdated data may begin a new cluster, but must not vote in its old one.
-    pub(crate) fn refuse_outdated(&self) -> Result<(), DataDirError> {
-        if self.has(Mark::Forcing) {
-            return Err(DataDirError::HalfForced { path: self.path.clone() });
-        }
-        if self.has(Mark::Replaced) {
-            return Err(DataDirError::Replaced { path: self.path.clone() });
-        }
-        if self.has(Mark::Outdated) { Err(DataDirError::Outdated { path: self.path.clone() }) } else { Ok(()) }
+    pub(crate) fn snapshot_source(&self) -> Result<SnapshotSource, DataDirError> {
+        let file = self.path.join(Mark::Restored.file());
+        Ok(SnapshotSource::decode(&String::from_utf8_lossy(&fs::read(&file).map_err(io_error(&file))?)))
     }
 
     /// The next [`DataDir::open`] moves this member into a subdirectory, and finds the directory empty.

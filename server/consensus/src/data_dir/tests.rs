@@ -283,3 +283,15 @@ fn golden_identity() {
     assert!(encode_identity(&later).contains("\ncluster 000000000000beef\nname a\nremoved true\n"));
     assert_eq!(decode_identity(&encode_identity(&later)), Some(later));
 }
+
+#[test]
+fn the_source_of_a_snapshot_is_read_only_with_its_checksum() {
+    let members = vec![("n 1".to_owned(), "a:2380".to_owned()), ("n2".to_owned(), String::new())];
+    let source = SnapshotSource { clusters: [10].into(), members };
+    let text = source.encode();
+    assert!(text.starts_with("cluster 000000000000000a\nmember a:2380 n 1\nmember  n2\ncheck "), "{text}");
+    assert_eq!(SnapshotSource::decode(&text), source);
+    for empty in [String::new(), text.replace("n2", "n3"), SnapshotSource::default().encode()] {
+        assert_eq!(SnapshotSource::decode(&empty), SnapshotSource::default());
+    }
+}

@@ -5,17 +5,16 @@
 //! votes. So an election does not have to connect first, which takes several round trips.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::try_join_all;
+use futures::future::join_all;
 use quorate_base::runtime::wall_clock::Offset;
 use quorate_proto::MemberId;
 use quorate_proto::peer::{HelloRequest, SharedSetting};
 use tokio::time::{Instant, timeout};
 
-use crate::cluster::replaced;
-use crate::data_dir::{DataDir, DataDirError, Mark};
 use crate::leader_call::stream::LeaderStream;
 use crate::peers::links::Purpose;
 use crate::{Consensus, MemberRecord};
@@ -33,26 +32,19 @@ struct Greeting {
     settings: Vec<SharedSetting>,
 }
 
-/// Works until the member stops, or until a recovered cluster has replaced this one.
-pub(crate) async fn measure(
-    consensus: Consensus,
-    stream: Arc<LeaderStream>,
-    dir: Arc<DataDir>,
-) -> Result<(), DataDirError> {
+/// Works until the member stops.
+pub(crate) async fn measure(consensus: Consensus, stream: Arc<LeaderStream>) -> Result<(), Infallible> {
     let mut known = BTreeMap::<MemberId, Greeting>::new();
     let mut begun = consensus.shared_settings().has_begun();
     loop {
-        if dir.has(Mark::Replaced) {
-            return dir.refuse_outdated();
-        }
         let has_begun = *begun.borrow_and_update();
         if let Some(revoked) = stream.links.tls.revocations() {
             consensus.shared_settings().declare_revoked(revoked);
         }
         let members = consensus.status().members;
         let others = members.iter().filter(|member| member.id != consensus.id());
-        let answers = others.map(|member| ask(&consensus, &stream, &dir, member, !known.contains_key(&member.id)));
-        let answers = try_join_all(answers).await?;
+        let answers = others.map(|member| ask(&consensus, &stream, member, !known.contains_key(&member.id)));
+        let answers = join_all(answers).await;
         known.extend(answers.into_iter().flatten());
         known.retain(|id, _| members.iter().any(|member| member.id == *id));
         consensus.contacts().keep_greetings_of(|id| members.iter().any(|member| member.id.get() == id));
@@ -74,10 +66,9 @@ pub(crate) async fn measure(
 async fn ask(
     consensus: &Consensus,
     LeaderStream { links, disks, .. }: &LeaderStream,
-    dir: &DataDir,
     member: &MemberRecord,
     is_first: bool,
-) -> Result<Option<(MemberId, Greeting)>, DataDirError> {
+) -> Option<(MemberId, Greeting)> {
     let clock = &consensus.parts.tasks.clock;
     let (id, sent, sent_ms) = (member.id.get(), Instant::now(), clock.monotonic_ms());
     let request = HelloRequest { wants_revision_ages: is_first, ..links.local.hello() };
@@ -86,16 +77,15 @@ async fn ask(
         peer.hello(request).await
     });
     let mut answer = timeout(PATIENCE, answer).await.ok().and_then(Result::ok);
-    answer.iter().try_for_each(|answer| replaced::check(consensus, dir, member.id, answer))?;
-    if answer.as_ref().is_some_and(|answer| ![0, cluster_id].contains(&answer.cluster_id)) {
-        replaced::tell(consensus, links, &member.peer_address).await;
+    if let Some(answer) = &answer {
+        consensus.note_answer(links, &member.peer_address, answer).await;
     }
     if answer.take_if(|answer| answer.member_id != id).is_some() {
         links.forget(id, Purpose::Heartbeat);
     }
     consensus.contacts().note_round_trip(id, answer.is_some().then(|| sent.elapsed()));
     consensus.contacts().avoided.lock().insert(id, answer.as_ref().is_none_or(|answer| answer.stands_aside));
-    let Some(answer) = answer.filter(|answer| answer.cluster_id == cluster_id) else { return Ok(None) };
+    let answer = answer.filter(|answer| answer.cluster_id == cluster_id)?;
     if is_first {
         consensus.parts.ages.lock().add(&answer.revision_ages);
     }
@@ -103,7 +93,7 @@ async fn ask(
         disks.record(member.id, free_bytes);
     }
     let clock = answer.now_unix_ms.map(|shown_ms| clock.offset_of(shown_ms, sent_ms));
-    Ok(Some((member.id, Greeting { clock, settings: answer.settings })))
+    Some((member.id, Greeting { clock, settings: answer.settings }))
 }
 
 impl Consensus {

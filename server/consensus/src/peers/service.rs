@@ -33,7 +33,6 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::Consensus;
 use crate::cluster::founding::{Acceptor, Starting};
-use crate::cluster::replaced;
 use crate::data_dir::{DataDir, Mark};
 use crate::leader_call::server;
 use crate::leader_call::stream::LeaderStream;
@@ -176,8 +175,9 @@ impl Peer for PeerService {
         let members: Vec<u64> = nodes().map(|(id, _)| *id).collect();
         let cluster = local.cluster().map_or(0, ClusterId::get);
         let consensus = self.consensus.get();
-        if let Some((consensus, told)) = consensus.zip(asker.lineage) {
-            replaced::note_caller(consensus, &self.data_dir, told).map_err(failed)?;
+        let for_stranger = consensus.filter(|_| asker.cluster_id != cluster);
+        if let Some(consensus) = for_stranger {
+            consensus.note_caller(&asker);
         }
         let ages = consensus.filter(|_| asker.wants_revision_ages && asker.cluster_id == cluster);
         Ok(Response::new(HelloResponse {
@@ -198,7 +198,7 @@ impl Peer for PeerService {
             awaited: nodes().filter(|(_, node)| node.is_awaited()).map(|(_, node)| node.name.clone()).collect(),
             settings: consensus.map(|consensus| consensus.shared_settings().told()).unwrap_or_default(),
             restored_from: if asker.cluster_id == cluster { None } else { self.restored_from() },
-            lineage: consensus.filter(|_| asker.cluster_id != cluster).and_then(Consensus::told_lineage),
+            lineage: for_stranger.and_then(|consensus| consensus.lineage(cluster)?.told_to(asker.cluster_id)),
             log_end: consensus.map(|consensus| {
                 consensus
                     .last_log_id()

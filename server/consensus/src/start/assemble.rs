@@ -21,6 +21,7 @@ use crate::cluster::bootstrap::{Bootstrap, stop_when_removed};
 use crate::cluster::disk_space::DiskSpace;
 use crate::cluster::founding::Acceptor;
 use crate::cluster::shared_settings::OwnSetting;
+use crate::cluster::standing::check_marks;
 use crate::cluster::state_version::AllowedVersions;
 use crate::data_dir::DataDir;
 use crate::leader_call::stream::LeaderStream;
@@ -88,7 +89,7 @@ impl Assembly {
     }
 
     async fn assemble(self) -> Result<Assembled, ConsensusStartError> {
-        self.data_dir.refuse_outdated()?;
+        check_marks(&self.data_dir)?;
         let (tasks, runtime, identity) = (self.tasks.clone(), self.runtime.clone(), self.data_dir.identity());
         let mut local = LocalMember::new(identity.member, identity.name, self.client_address, identity.cluster);
         local.versions = AllowedVersions { max: self.state_version_max, unasked_max: self.state_version_unasked_max };
@@ -136,8 +137,7 @@ impl Assembly {
         tasks.spawn_until_stopped(Task::StateVersion, &runtime, self.data_dir.clone().note_versions(consensus.clone()));
         tasks.spawn(Task::RevisionAges, &runtime, self.data_dir.clone().keep_ages(consensus.clone()));
         tasks.spawn(Task::DataAge, &runtime, self.data_dir.clone().keep_data_age(consensus.clone()));
-        let greetings = distance::measure(consensus.clone(), leader_stream, self.data_dir.clone());
-        tasks.spawn_until_stopped(Task::Distance, &runtime, greetings);
+        tasks.spawn_until_stopped(Task::Distance, &runtime, distance::measure(consensus.clone(), leader_stream));
         tasks.spawn_until_stopped(Task::CommitNote, &runtime, consensus.clone().note_commits());
         consensus.run();
         let Self { data_dir, peer_address, start, observer, .. } = self;

@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use quorate_base::runbook::{SEE, Symptom};
+use quorate_base::runbook::{SEE, Symptom, split_alarm};
 use quorate_consensus::store::state_dir::free_bytes_at;
 use quorate_proto::{MemberId, Revision};
 
@@ -118,6 +118,7 @@ impl Member {
         alarms.extend(disk.is_short().then(|| Alarm::ShortOfSpace { is_over_quota: disk.is_over_quota() }));
         alarms.extend(warnings(Symptom::Backup, self.operations.backup_alarms.lock().values().cloned()));
         alarms.extend(warnings(Symptom::Distance, self.consensus.distance_alarms()));
+        alarms.extend(warnings(Symptom::SharedAddress, self.consensus.stranger_alarms()));
         alarms.extend(warnings(Symptom::WrongClock, self.consensus.clock_alarms()));
         alarms.extend(warnings(Symptom::SettingsDiffer, self.shared_settings().alarms()));
         alarms.extend(warnings(Symptom::Certificate, self.tls.certificate_alarms()));
@@ -194,7 +195,7 @@ impl Alarm {
             Self::Diverged(_) => Symptom::Diverged,
             Self::ShortOfSpace { is_over_quota: true } => Symptom::OverQuota,
             Self::ShortOfSpace { is_over_quota: false } => Symptom::ShortDisk,
-            Self::Failed(_) => Symptom::Failed,
+            Self::Failed(reason) => Symptom::of_end(reason),
             Self::Warning(symptom, _) => *symptom,
         }
     }
@@ -213,7 +214,8 @@ impl fmt::Display for Alarm {
             Self::ShortOfSpace { is_over_quota: false } => {
                 f.write_str("disk space is short; writes that grow the store are refused unless a quorum has space")
             }
-            Self::Failed(text) | Self::Warning(_, text) => f.write_str(text),
+            Self::Failed(reason) => f.write_str(split_alarm(reason).0),
+            Self::Warning(_, text) => f.write_str(text),
         }?;
         write!(f, "{SEE}{}", self.symptom().link())
     }

@@ -64,6 +64,7 @@ pub(crate) const RULES_REVISION: &[u8] = b"srules";
 pub(crate) const RESTORED_FROM: &[u8] = b"srestored-from";
 pub(crate) const RESTORED_TO: &[u8] = b"srestored-to";
 pub(crate) const RESTORED_ORIGIN: &[u8] = b"srestored-origin";
+pub(crate) const RESTORED_OVER: &[u8] = b"srestored-over";
 pub(crate) const PURGED: &[u8] = b"spurged";
 pub(crate) const DIGEST_PREFIX: &[u8] = b"sdigest/";
 /// Has the number of the scrub's definition.

@@ -1,5 +1,7 @@
 //! The steps of the model, and the checks after them. The three voters share their settings, as the pods of the chart do.
 
+mod slips;
+
 use std::future::ready;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -19,7 +21,11 @@ use rand::seq::IndexedRandom as _;
 
 const VOTERS: [usize; 3] = [0, 1, 2];
 const STANDBY: usize = 3;
-const FORCE: &str = "--force-new-cluster --yes";
+const STAGING: usize = 4;
+/// The place of rehearsals and clones.
+const SPARE: usize = 5;
+const STOPPED: &str = "BROKEN: a cluster that no operator has replaced does not serve";
+pub const FORCE: &str = "--force-new-cluster --yes";
 /// These keys of 1 kB need several appends, and about a second on the slow link to a standby.
 const KEYS: usize = 200;
 
@@ -44,19 +50,42 @@ pub struct Operator {
     /// A lease that gets its lock at the next check. So a backup can have the lease without the lock.
     idle: Option<LeaseId>,
     holders: Vec<(LeaseId, String)>,
+    /// The keys that were written since the last recovery.
+    written: Vec<String>,
+    staging: Option<slips::Staging>,
 }
 
 fn words(text: &str) -> Vec<String> {
     text.split_whitespace().map(str::to_owned).collect()
 }
 
+async fn write_and_recall(client: &Client, key: String, written: &mut Vec<String>) {
+    client.put(key.as_str(), "").await.expect(STOPPED);
+    written.push(key);
+    for key in written {
+        assert!(client.get(key.as_str()).await.unwrap().kv.is_some(), "BROKEN: {key} is lost without a recovery");
+    }
+}
+
 impl Operator {
     pub async fn start(random: StdRng) -> Self {
-        let (cluster, secret, backups, retired) = (Cluster::prepare(4, &[]), String::new(), Vec::new(), Vec::new());
+        let (mut cluster, secret, backups, retired) = (Cluster::prepare(4, &[]), String::new(), Vec::new(), Vec::new());
+        assert_eq!([cluster.add_place(), cluster.add_place()], [STAGING, SPARE]);
         let hosts: Vec<_> = cluster.places.iter().map(|place| place.peer.split_once(':').unwrap().0).collect();
         Authority::new("CA").write_member(&cluster.dir().join("tls"), &hosts);
-        let mut this =
-            Self { cluster, random, secret, names: 0, backups, retired, token: None, idle: None, holders: Vec::new() };
+        let mut this = Self {
+            cluster,
+            random,
+            secret,
+            names: 0,
+            backups,
+            retired,
+            token: None,
+            idle: None,
+            holders: Vec::new(),
+            written: Vec::new(),
+            staging: None,
+        };
         for member in VOTERS {
             this.give_new_dir(member);
             this.serve(member, "");
@@ -91,10 +120,36 @@ impl Operator {
         self.retire(&[(survivor + 1) % 3, (survivor + 2) % 3]);
         self.serve_with_kill(survivor, FORCE).await;
         assert!(self.serves(survivor).await, "{}", self.output(survivor));
-        // A start without the flag lets it act again.
+        self.restart_without_force(survivor).await;
+    }
+
+    /// The old voters return while the forced one is down, and take newer writes with their quorum. Then they meet it.
+    pub async fn reunite(&mut self) {
+        let survivor = self.any_voter();
+        let old = [(survivor + 1) % 3, (survivor + 2) % 3];
+        self.kill_all();
+        self.serve(survivor, FORCE);
+        assert!(self.serves(survivor).await, "{}", self.output(survivor));
         self.cluster.kill(survivor);
-        self.resume().await;
-        let dir = &self.cluster.places[survivor].data;
+        for member in old {
+            self.serve(member, "");
+        }
+        self.client(old[0]).put("/newer", "").await.unwrap();
+        self.serve(survivor, "");
+        for member in old {
+            let ended = until("BROKEN: a replaced cluster grants locks beside its successor", || {
+                ready(self.cluster.process(member).ended().ok_or("it runs"))
+            });
+            assert!(!ended.await.success() && self.output(member).contains("was replaced"), "{}", self.output(member));
+        }
+        self.retire(&old);
+        self.restart_without_force(survivor).await;
+    }
+
+    /// A start without the flag lets it act again.
+    async fn restart_without_force(&mut self, member: usize) {
+        self.restart().await;
+        let dir = &self.cluster.places[member].data;
         until("the end of the mark", || ready(if Mark::Forced.is_in(dir) { Err(()) } else { Ok(()) })).await;
     }
 
@@ -122,6 +177,7 @@ impl Operator {
         link.heal().await.unwrap();
         self.serve_with_kill(STANDBY, FORCE).await;
         if self.serves(STANDBY).await {
+            self.written.clear();
             self.check(STANDBY).await;
             self.assert_refused(&VOTERS.map(|member| (member, self.cluster.places[member].data.clone()))).await;
             let backup = self.back_up_at(STANDBY).await;
@@ -167,8 +223,9 @@ impl Operator {
 
     pub async fn check_voters(&mut self) {
         for member in VOTERS {
-            assert!(self.serves(member).await, "{}", self.output(member));
+            assert!(self.serves(member).await, "{STOPPED}: {}", self.output(member));
             until("a vote", || async {
+                assert!(!self.output(member).contains("member failed"), "{STOPPED}: {}", self.output(member));
                 let own = self.cluster.status(member).await?.member;
                 own.filter(|own| own.id != 0 && !own.learner).ok_or_else(|| self.output(member))
             })
@@ -177,6 +234,7 @@ impl Operator {
         for member in VOTERS {
             self.check(member).await;
         }
+        self.check_staging().await;
     }
 
     async fn check(&mut self, member: usize) {
@@ -185,6 +243,7 @@ impl Operator {
         let refusal = stranger.unwrap().get("/data/1").await.map(drop).expect_err("BROKEN: access control is off");
         assert_eq!(refusal.reason(), Some(Reason::Unauthenticated), "{refusal}");
         assert!(client.get(format!("/data/{KEYS}")).await.unwrap().kv.is_some(), "BROKEN: old data is lost");
+        write_and_recall(&client, format!("/{name}"), &mut self.written).await;
         let guard = client.lock(name.as_str()).ttl(PATIENCE).acquire().await.unwrap();
         assert!(self.token.replace(guard.token()) < self.token, "BROKEN: a token has not grown");
         guard.release().await.unwrap();
@@ -264,6 +323,7 @@ impl Operator {
     /// Kills all members, and gives these new directories beside their old ones.
     fn retire(&mut self, members: &[usize]) {
         self.kill_all();
+        self.written.clear();
         let retire = |member: &usize| {
             let dir = self.cluster.places[*member].data.clone();
             self.give_new_dir(*member);
@@ -308,14 +368,23 @@ impl Operator {
         let start = if member == STANDBY {
             format!("--observer --join {}", places[0].client)
         } else {
-            let listed = VOTERS.map(|voter| format!("{}={}", places[voter].name, places[voter].peer)).join(",");
+            let listed = self.listed();
             format!("--cluster {listed} --cluster-state {}", if self.secret.is_empty() { "new" } else { "existing" })
         };
-        // The timing of elections also sets the patience for the greetings at a start.
-        let timing = "--heartbeat-ms 200 --election-min-ms 1500 --election-max-ms 2000";
-        let flags = format!("{start} {timing} --tls-dir {}/tls --tls optional {flags}", self.cluster.dir().display());
+        let flags = format!("{start} {} {flags}", self.shared_flags());
         std::fs::write(self.log(member), "").unwrap();
         self.cluster.run_with(member, &[places[member].arguments(), words(&flags)].concat());
+    }
+
+    fn listed(&self) -> String {
+        let places = &self.cluster.places;
+        VOTERS.map(|voter| format!("{}={}", places[voter].name, places[voter].peer)).join(",")
+    }
+
+    fn shared_flags(&self) -> String {
+        // The timing of elections also sets the patience for the greetings at a start.
+        let timing = "--heartbeat-ms 200 --election-min-ms 1500 --election-max-ms 2000";
+        format!("{timing} --tls-dir {}/tls --tls optional", self.cluster.dir().display())
     }
 
     /// Waits until the member serves clients, or has ended.
@@ -354,12 +423,19 @@ impl Operator {
     }
 
     fn give_new_dir(&mut self, member: usize) {
-        let name = self.name(&format!("volume-{member}/data"));
-        self.cluster.places[member].data = self.cluster.dir().join(name);
+        self.cluster.places[member].data = self.dir_beside(member);
+    }
+
+    fn dir_beside(&mut self, member: usize) -> PathBuf {
+        self.cluster.dir().to_owned().join(self.name(&format!("volume-{member}/data")))
+    }
+
+    fn dir_elsewhere(&mut self) -> PathBuf {
+        self.cluster.dir().to_owned().join(self.name("elsewhere")).join("data")
     }
 
     fn copy_elsewhere(&mut self, dir: &Path) -> PathBuf {
-        let copy = self.cluster.dir().to_owned().join(self.name("elsewhere")).join("data");
+        let copy = self.dir_elsewhere();
         copy_dir(dir, &copy).unwrap();
         copy
     }

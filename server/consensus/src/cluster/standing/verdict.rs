@@ -1,0 +1,294 @@
+//! Decides whether a data directory may serve. [`judge`] is pure, and takes the first row that applies.
+//!
+//! | when | evidence | verdict |
+//! |---|---|---|
+//! | always | the mark `forcing`, `replaced` or `outdated` | refuse |
+//! | restored | `--join` | refuse |
+//! | restored | another process has this member's peer address, or its old directory | refuse |
+//! | restored | a later recovery has served in a directory beside this one | refuse |
+//! | restored | another restored member of `--cluster` has begun | follow, or refuse if its snapshot differs |
+//! | restored | a cluster runs that lists this address, or that the restore would replace | wait; hold without `--cluster` |
+//! | restored | a member of `--cluster` has another cluster or snapshot, or may go first | wait |
+//! | restored | it would take a place, but that address does not lead to it | wait |
+//! | start, running | a greeting or a directory beside this one has proof of a replacement | end |
+//! | start | each other member and each other name of `--cluster` answers for another cluster | refuse |
+//! | always | anything else | serve |
+//!
+//! Invariants:
+//! - Only proof ends a member. A quorum or newer writes never outweigh it.
+//! - A sign stops only a member that does not serve yet, and leaves no mark.
+//! - A restored member begins only after each listed name before its own has answered that it is empty. So of two
+//!   restored members, the later one never begins, even if they cannot reach each other.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use quorate_base::net::addresses::is_same;
+use quorate_proto::ClusterId;
+use quorate_proto::peer::HelloResponse;
+
+use super::lineage::Lineage;
+use crate::cluster::founding::Starting;
+use crate::data_dir::{Mark, SnapshotSource, is_recovered};
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Evidence {
+    pub moment: Moment,
+    pub marks: Vec<Mark>,
+    pub own: Lineage,
+    pub name: String,
+    /// The peer addresses that the settings give this member.
+    pub addresses: Vec<String>,
+    /// The ids in its member list.
+    pub members: Vec<u64>,
+    pub siblings: Vec<Sibling>,
+    pub greetings: Vec<Greeting>,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(super) enum Moment {
+    /// The first start after a restore.
+    Restored(Restore),
+    Start,
+    #[default]
+    Running,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Restore {
+    pub source: SnapshotSource,
+    /// The revision of the snapshot.
+    pub revision: Option<i64>,
+    pub joins: bool,
+    /// A running cluster that calls this peer address as that of its own member.
+    pub called_by: Option<u64>,
+    /// Such a call would have arrived by now.
+    pub has_listened: bool,
+}
+
+/// A directory in the same folder that has served with this member's name and peer address.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Sibling {
+    pub path: PathBuf,
+    pub lineage: Lineage,
+    pub is_in_use: bool,
+    pub is_replaced: bool,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Greeting {
+    pub known_as: KnownAs,
+    pub name: String,
+    pub address: String,
+    pub reply: Reply,
+}
+
+/// Why this member knows an address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum KnownAs {
+    Own,
+    /// `--cluster` has it.
+    Listed,
+    /// The member list has it, or that of the restored snapshot.
+    Member,
+    /// The other side has called. Its address is unknown.
+    Caller,
+}
+
+#[derive(Debug, Clone)]
+pub(super) enum Reply {
+    Answer(Box<HelloResponse>),
+    Starting(Starting),
+    /// No process listens at this member's own address.
+    Closed,
+    /// With the reason.
+    Silent(String),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Serve,
+    /// The member sets its restored data aside, and starts again as an empty one.
+    Follow,
+    /// The member looks again soon. The text has the obstacles, and is empty while the member only listens.
+    Wait(String),
+    /// Only a new start looks again, so that a short outage of the running cluster does not count as the operator's choice.
+    Hold(String),
+    Refuse(Refusal),
+    /// The cluster with this id has replaced the member's. The directory gets the mark `replaced`.
+    End(u64),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Refusal {
+    Marked(Mark),
+    /// The directory belongs to the cluster `found`, and the other members to `asked`.
+    OtherCluster {
+        found: ClusterId,
+        asked: ClusterId,
+    },
+    /// Why the restored data must not begin, and what to do.
+    Restored(String),
+}
+
+const FOR_A_REHEARSAL: &str =
+    "for a rehearsal, restore with --copy, and give it other addresses, also in peer-advertise and --cluster";
+
+pub(super) fn judge(evidence: &Evidence) -> Verdict {
+    if let Some(mark) = Mark::BARRING.into_iter().find(|mark| evidence.marks.contains(mark)) {
+        return Verdict::Refuse(Refusal::Marked(mark));
+    }
+    match (&evidence.moment, evidence.successor(), evidence.wrong_directory()) {
+        (Moment::Restored(restore), ..) => evidence.judge_restored(restore),
+        (_, Some(successor), _) => Verdict::End(successor),
+        (Moment::Start, None, Some(refusal)) => Verdict::Refuse(refusal),
+        _ => Verdict::Serve,
+    }
+}
+
+impl Evidence {
+    /// The clusters that a restored member replaces when it begins. It takes a place by having a member's name and peer
+    /// address, as the snapshot or an old directory shows them.
+    pub(super) fn taken_places(&self, source: &SnapshotSource) -> BTreeSet<u64> {
+        let is_own = |address: &str| !address.is_empty() && self.addresses.iter().any(|own| is_same(own, address));
+        let is_in_source = source.members.iter().any(|(name, address)| *name == self.name && is_own(address));
+        let beside = self.related_siblings().flat_map(|sibling| sibling.lineage.with_predecessors());
+        source.clusters.iter().copied().filter(|_| is_in_source).chain(beside).collect()
+    }
+
+    fn successor(&self) -> Option<u64> {
+        let beside = self.siblings.iter().find(|sibling| !sibling.is_replaced && sibling.lineage.replaces(&self.own));
+        let mut answers = self.greetings.iter().filter_map(Greeting::answer);
+        let answer = answers.find(|answer| self.own.is_replaced_by(&self.members, answer));
+        answer.map(|answer| answer.cluster_id).or(beside.map(|sibling| sibling.lineage.cluster))
+    }
+
+    fn wrong_directory(&self) -> Option<Refusal> {
+        let stranger = |greeting: &Greeting| {
+            let other = Lineage::of_answer(greeting.answer().filter(|answer| answer.name == greeting.name)?);
+            ClusterId::new(other.cluster).filter(|_| other.cluster != self.own.cluster && !self.own.replaces(&other))
+        };
+        let is_surrounded = self.greetings.iter().all(|greeting| stranger(greeting).is_some());
+        let asked = self.greeted(KnownAs::Listed).find_map(stranger).filter(|_| is_surrounded)?;
+        Some(Refusal::OtherCluster { found: ClusterId::new(self.own.cluster)?, asked })
+    }
+
+    fn judge_restored(&self, restore: &Restore) -> Verdict {
+        let refuse = |reason| Verdict::Refuse(Refusal::Restored(reason));
+        if let Some(reason) = self.misplacement(restore) {
+            return refuse(reason);
+        }
+        // Empty members that were started first may have founded a cluster. It must not replace the restored data.
+        let mut listed = self.greeted(KnownAs::Listed).filter_map(Greeting::answer);
+        if let Some(begun) =
+            listed.find(|answer| answer.awaited.contains(&self.name) && is_recovered(answer.cluster_id))
+        {
+            let difference = other_snapshot(restore.revision, begun.restored_from);
+            return difference
+                .map_or(Verdict::Follow, |it| refuse(format!("{} has begun the cluster: {it}", begun.name)));
+        }
+        let taken = self.taken_places(&restore.source);
+        let running = self.running_cluster(restore, &taken);
+        if let (Some(running), None) = (&running, self.greeted(KnownAs::Listed).next()) {
+            return Verdict::Hold(format!(
+                "{running}. If the restore replaces that cluster, stop its members, and restart this one. To join it, move \
+                 this directory aside, and use --join; {FOR_A_REHEARSAL}"
+            ));
+        }
+        let obstacles = self.greetings.iter().filter_map(|greeting| {
+            let obstacle = self.obstacle(greeting, restore.revision, !taken.is_empty())?;
+            Some(format!("{} at {}: {obstacle}", greeting.name, greeting.address))
+        });
+        let obstacles: Vec<_> = obstacles.chain(running).collect();
+        if obstacles.is_empty() && restore.has_listened { Verdict::Serve } else { Verdict::Wait(obstacles.join("; ")) }
+    }
+
+    /// Why the restored data can never begin with these settings.
+    fn misplacement(&self, restore: &Restore) -> Option<String> {
+        if restore.joins {
+            let reason = "it would be a second cluster beside that of --join; to begin the restored cluster here, start this \
+                member without --join; to join, move the directory aside";
+            return Some(reason.to_owned());
+        }
+        let in_use = self.related_siblings().find(|sibling| sibling.is_in_use).map(|it| it.path.display().to_string());
+        let answering = self.greeted(KnownAs::Own).find(|own| own.answer().is_some()).map(|own| own.address.clone());
+        if let Some(place) = in_use.or(answering) {
+            return Some(format!(
+                "the running member at {place} has the same peer address; to replace its cluster, stop that cluster first; \
+                 {FOR_A_REHEARSAL}"
+            ));
+        }
+        let is_later = |it: &&Sibling| !it.is_replaced && it.lineage.first_revision > self.own.first_revision;
+        let later = self.related_siblings().find(is_later)?;
+        Some(format!(
+            "{} has served at higher revisions, so fencing tokens would fall; restore the snapshot again, with \
+             --revision-above if that cluster had it",
+            later.path.display()
+        ))
+    }
+
+    fn running_cluster(&self, restore: &Restore, taken: &BTreeSet<u64>) -> Option<String> {
+        let calling = restore.called_by.map(|cluster| (cluster, "calls this peer address".to_owned()));
+        let answering = self.greeted(KnownAs::Member).find_map(|greeting| {
+            let other = Lineage::of_answer(greeting.answer()?);
+            let has_place = !other.with_predecessors().is_disjoint(taken);
+            has_place.then(|| (other.cluster, format!("answers at {}", greeting.address)))
+        });
+        let (cluster, sign) = calling.or(answering)?;
+        Some(format!("a running member of cluster {cluster:016x} {sign}, and may have newer data"))
+    }
+
+    /// Why a reply keeps a restored member from beginning now.
+    fn obstacle(&self, greeting: &Greeting, revision: Option<i64>, takes_a_place: bool) -> Option<String> {
+        let if_it_goes_first = |reason: &str| {
+            (greeting.name < self.name).then(|| {
+                format!(
+                    "{reason}; it goes first if it was restored too, so start it, or start this member without --cluster if \
+                     it is the only restored one"
+                )
+            })
+        };
+        match (greeting.known_as, &greeting.reply) {
+            (_, Reply::Starting(Starting::Opening)) => Some("it is starting".to_owned()),
+            (KnownAs::Own, Reply::Closed) if takes_a_place => Some(format!(
+                "this member announces that address, but does not listen there; correct the settings; {FOR_A_REHEARSAL}"
+            )),
+            // With different snapshots, both members wait. If one ended instead, the other could begin with the older data.
+            (KnownAs::Listed, Reply::Starting(Starting::Restored(other))) => {
+                other_snapshot(revision, *other).or_else(|| if_it_goes_first("it is starting from a restored snapshot"))
+            }
+            (KnownAs::Listed, Reply::Silent(reason)) => if_it_goes_first(reason),
+            (KnownAs::Listed, Reply::Answer(answer)) if answer.cluster_id != 0 => Some(format!(
+                "it belongs to cluster {:016x}; if the restore replaces that, stop it and move its directory aside",
+                answer.cluster_id
+            )),
+            _ => None,
+        }
+    }
+
+    fn related_siblings(&self) -> impl Iterator<Item = &Sibling> {
+        self.siblings.iter().filter(|sibling| sibling.lineage.origin == self.own.origin)
+    }
+
+    fn greeted(&self, known_as: KnownAs) -> impl Iterator<Item = &Greeting> {
+        self.greetings.iter().filter(move |greeting| greeting.known_as == known_as)
+    }
+}
+
+impl Greeting {
+    pub(super) fn answer(&self) -> Option<&HelloResponse> {
+        if let Reply::Answer(answer) = &self.reply { Some(answer) } else { None }
+    }
+}
+
+/// Says so if two members were restored from different revisions.
+fn other_snapshot(own: Option<i64>, other: Option<i64>) -> Option<String> {
+    let (own, other) = own.zip(other).filter(|(own, other)| own != other)?;
+    Some(format!(
+        "it was restored from revision {other}, but this member from revision {own}; choose one, usually the higher. Stop \
+         the members that have the other, move their directories aside, and start them again"
+    ))
+}
+
+#[cfg(test)]
+mod tests;

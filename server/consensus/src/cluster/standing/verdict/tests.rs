@@ -1,0 +1,165 @@
+//! The rows of the verdict, and all small families of clusters.
+
+use quorate_proto::{Revision, peer};
+
+use super::*;
+
+const PRODUCTION: u64 = 1 << 63;
+
+/// A cluster with a higher id has begun later.
+fn recovered(cluster: u64, replaced: &[u64]) -> Lineage {
+    let first_revision = Revision(100 * cluster.cast_signed());
+    Lineage { cluster, origin: PRODUCTION, first_revision, replaced: replaced.iter().copied().collect() }
+}
+
+fn founded() -> Lineage {
+    Lineage { cluster: PRODUCTION, origin: PRODUCTION, ..Lineage::default() }
+}
+
+fn answer(from: &Lineage, hearer: u64) -> HelloResponse {
+    let (name, lineage) = ("n1".to_owned(), from.told_to(hearer));
+    HelloResponse { member_id: 9, cluster_id: from.cluster, name, lineage, ..HelloResponse::default() }
+}
+
+fn member(own: Lineage, moment: Moment) -> Evidence {
+    let (name, addresses) = ("n2".to_owned(), vec!["two:2380".to_owned()]);
+    Evidence { moment, own, name, addresses, members: vec![1, 2, 3], ..Evidence::default() }
+}
+
+/// The member n2 of cluster 5, whose snapshot has n2 at this address.
+fn restored(address: &str, change: impl FnOnce(&mut Restore)) -> Evidence {
+    let source = SnapshotSource { clusters: [PRODUCTION].into(), members: vec![("n2".to_owned(), address.to_owned())] };
+    let mut restore = Restore { source, revision: Some(7), has_listened: true, ..Restore::default() };
+    change(&mut restore);
+    member(recovered(5, &[]), Moment::Restored(restore))
+}
+
+impl Evidence {
+    fn hears(mut self, known_as: KnownAs, reply: Reply) -> Self {
+        self.greetings.push(Greeting { known_as, name: "n1".to_owned(), address: "one:2380".to_owned(), reply });
+        self
+    }
+
+    fn meets(self, known_as: KnownAs, other: &Lineage) -> Self {
+        let answer = answer(other, self.own.cluster);
+        self.hears(known_as, Reply::Answer(Box::new(answer)))
+    }
+
+    fn beside(mut self, lineage: Lineage, is_in_use: bool) -> Self {
+        self.siblings.push(Sibling { lineage, is_in_use, ..Sibling::default() });
+        self
+    }
+}
+
+fn assert_verdicts(cases: &[(Evidence, &str)]) {
+    for (evidence, expected) in cases {
+        let verdict = format!("{:?}", judge(evidence));
+        assert!(expected.split(" … ").all(|part| verdict.contains(part)), "{verdict}, not {expected}: {evidence:?}");
+    }
+}
+
+#[test]
+fn a_member_with_data_ends_only_on_proof() {
+    let (running, starting) = (|| member(founded(), Moment::Running), || member(founded(), Moment::Start));
+    let (successor, staging) = (recovered(1, &[PRODUCTION]), recovered(2, &[]));
+    assert_verdicts(&[
+        (Evidence { marks: vec![Mark::Replaced], ..starting() }, "Marked(Replaced)"),
+        (Evidence { marks: vec![Mark::Outdated, Mark::Forcing], ..starting() }, "Marked(Forcing)"),
+        (Evidence { marks: vec![Mark::Forced], ..starting() }, "Serve"),
+        (running().meets(KnownAs::Member, &founded()).meets(KnownAs::Member, &successor), "End(1)"),
+        (running().meets(KnownAs::Caller, &successor), "End(1)"),
+        (starting().beside(successor.clone(), false), "End(1)"),
+        (starting().beside(staging.clone(), true), "Serve"),
+        (running().meets(KnownAs::Listed, &staging).meets(KnownAs::Caller, &staging), "Serve"),
+        (starting().meets(KnownAs::Listed, &staging).meets(KnownAs::Member, &staging), "OtherCluster"),
+        (starting().meets(KnownAs::Listed, &staging).hears(KnownAs::Member, Reply::Silent(String::new())), "Serve"),
+        (member(successor, Moment::Start).meets(KnownAs::Listed, &founded()), "Serve"),
+    ]);
+}
+
+#[test]
+fn a_restored_member_begins_only_where_it_disturbs_no_cluster() {
+    let (in_place, apart) = (|| restored("TWO:2380", |_| ()), || restored("old:2380", |_| ()));
+    let begun = |restored_from| {
+        let awaited = vec!["n2".to_owned()];
+        Reply::Answer(Box::new(HelloResponse { awaited, restored_from, ..answer(&recovered(4, &[PRODUCTION]), 5) }))
+    };
+    assert_verdicts(&[
+        (in_place(), "Serve"),
+        (restored("", |it| it.has_listened = false), "Wait(\"\")"),
+        (restored("", |it| it.joins = true), "Refuse … without --join"),
+        (restored("", |it| it.called_by = Some(PRODUCTION)), "Hold … calls this peer address"),
+        (in_place().beside(founded(), true), "Refuse … the same peer address"),
+        (apart().meets(KnownAs::Own, &founded()), "Refuse … the same peer address"),
+        (in_place().hears(KnownAs::Own, Reply::Closed), "Wait … does not listen there"),
+        (apart().hears(KnownAs::Own, Reply::Closed), "Serve"),
+        (in_place().hears(KnownAs::Own, Reply::Silent(String::new())), "Serve"),
+        (in_place().beside(recovered(6, &[]), false), "Refuse … tokens would fall"),
+        (in_place().meets(KnownAs::Member, &founded()), "Hold … answers at one:2380"),
+        (in_place().meets(KnownAs::Member, &recovered(1, &[PRODUCTION])), "Hold"),
+        (in_place().meets(KnownAs::Member, &recovered(1, &[])), "Serve"),
+        (in_place().meets(KnownAs::Listed, &founded()), "Wait … it belongs to cluster"),
+        (in_place().meets(KnownAs::Listed, &Lineage::default()), "Serve"),
+        (in_place().hears(KnownAs::Listed, Reply::Silent(String::new())), "Wait … goes first"),
+        (in_place().hears(KnownAs::Listed, Reply::Starting(Starting::Restored(Some(8)))), "Wait … revision 8"),
+        (in_place().hears(KnownAs::Listed, begun(Some(7))), "Follow"),
+        (in_place().hears(KnownAs::Listed, begun(Some(8))), "Refuse … has begun"),
+    ]);
+}
+
+#[test]
+fn a_restore_takes_a_place_only_with_the_name_and_the_address_of_a_member() {
+    let (in_place, apart) = (|| restored("two:2380", |_| ()), || restored("old:2380", |_| ()));
+    for (evidence, taken) in [
+        (in_place(), vec![PRODUCTION]),
+        (apart(), vec![]),
+        (Evidence { name: "staging".to_owned(), ..in_place() }, vec![]),
+        (Evidence { addresses: vec![String::new()], ..restored("", |_| ()) }, vec![]),
+        (apart().beside(recovered(2, &[1]), false), vec![1, 2]),
+        (apart().beside(Lineage { origin: 8, ..recovered(2, &[1]) }, false), vec![]),
+    ] {
+        let Moment::Restored(restore) = &evidence.moment else { panic!("not restored") };
+        assert_eq!(Vec::from_iter(evidence.taken_places(&restore.source)), taken, "{evidence:?}");
+    }
+}
+
+/// Each of five recoveries uses the data of any earlier cluster, and takes its place or begins a new one.
+#[test]
+fn in_each_family_of_clusters_exactly_the_earlier_ones_of_a_place_end() {
+    for mut choices in 0..2 * 4 * 6 * 8 * 10_usize {
+        let mut family = vec![(founded(), PRODUCTION)];
+        for cluster in 1..=5 {
+            let (source, place) = family[choices / 2 % family.len()].clone();
+            let heir = Lineage { replaced: source.with_predecessors(), ..recovered(cluster, &[]) };
+            let next = if choices % 2 == 0 { (heir, place) } else { (recovered(cluster, &[]), cluster) };
+            choices /= 2 * family.len();
+            family.push(next);
+        }
+        for ((own, place), (other, other_place)) in family.iter().flat_map(|a| family.iter().map(move |b| (a, b))) {
+            let is_replaced = place == other_place && other.first_revision > own.first_revision;
+            let verdict = judge(&member(own.clone(), Moment::Running).meets(KnownAs::Member, other));
+            assert_eq!(verdict, if is_replaced { Verdict::End(other.cluster) } else { Verdict::Serve }, "{family:?}");
+            let shows_origin = other.told_to(own.cluster).is_some_and(|told| told.origin == own.origin);
+            assert!(is_replaced || !shows_origin, "release 0.5.0 would end: {family:?}");
+        }
+    }
+}
+
+#[test]
+fn a_recovery_by_an_older_release_proves_itself_by_the_id_of_its_forced_member() {
+    let own = recovered(1, &[]);
+    let told = |first_revision| Some(peer::Lineage { origin: PRODUCTION, first_revision, replaced: Vec::new() });
+    // The answers come from the forced member, from a member that has joined it, and from a restored cluster.
+    for (lineage, restored_from, proofs) in [
+        (told(101), Some(100), [true, true, false]),
+        (told(99), Some(7), [false; 3]),
+        (None, Some(100), [true, true, false]),
+        (None, Some(7), [false; 3]),
+        (None, None, [true, false, false]),
+    ] {
+        let older = HelloResponse { cluster_id: 6, lineage, restored_from, ..HelloResponse::default() };
+        let proves =
+            |(member_id, members)| own.is_replaced_by(&[1, 2], &HelloResponse { member_id, members, ..older.clone() });
+        assert_eq!([(1, vec![1]), (8, vec![1, 8]), (8, vec![8])].map(proves), proofs, "{older:?}");
+    }
+}

@@ -1,0 +1,170 @@
+//! A member ends as replaced only on proof, and an operator can undo that. `model.rs` tries more slips.
+
+use std::path::Path;
+
+use quorate_consensus::data_dir::Mark;
+use quorate_tests::copy::copy_dir;
+use quorate_tests::process::{binary, released};
+use quorate_tests::wait::until;
+
+use super::guards::{says, single};
+use super::rehearsal::{FORCE, Rehearsal};
+
+async fn until_alarm(rehearsal: &Rehearsal, i: usize, is_raised: bool) {
+    until("the alarm about the address", || async {
+        let alarms = rehearsal.cluster.status(i).await?.alarms.concat();
+        if alarms.contains("two clusters use one address") == is_raised { Ok(()) } else { Err(alarms) }
+    })
+    .await;
+}
+
+fn serve_alone(rehearsal: &mut Rehearsal, i: usize, more: &[&str]) {
+    let flags = rehearsal.cluster.places[i].arguments().into_iter().chain(more.iter().map(|flag| (*flag).to_owned()));
+    rehearsal.cluster.run_with(i, &flags.collect::<Vec<_>>());
+}
+
+/// Production is member 0, and has lost member 1. Staging is member 2, and an empty member 1 joins it.
+async fn join_staging(programs: [&Path; 2], flags: &[&str]) -> Rehearsal {
+    let mut rehearsal = Rehearsal { cluster: quorate_tests::cluster::Cluster::prepare(1, &[]), token: 0 };
+    rehearsal.cluster.places[0].program = programs[0].to_owned();
+    rehearsal.cluster.run_all().await;
+    rehearsal.cluster.wait_for_state_version(quorate_state::versions::OBSERVERS).await;
+    let (lost, staging) = (rehearsal.cluster.observe(0).await, rehearsal.cluster.add_place());
+    let file = rehearsal.save(0, "backup.qsnap", &[]);
+    rehearsal.restore(staging, &file, flags);
+    rehearsal.cluster.kill(lost);
+    rehearsal.cluster.places[lost].data.set_extension("new");
+    for i in [lost, staging] {
+        rehearsal.cluster.places[i].program = programs[1].to_owned();
+    }
+    serve_alone(&mut rehearsal, staging, &[]);
+    rehearsal.cluster.run_joining(lost, staging, &["--observer"]);
+    rehearsal.ok(lost, &["put", "/of", "staging"]);
+    // A member that starts greets all others before it serves.
+    rehearsal.cluster.stop(0);
+    serve_alone(&mut rehearsal, 0, &[]);
+    rehearsal.ok(0, &["put", "/of", "production"]);
+    assert_eq!(rehearsal.ok(lost, &["get", "/of"]), "staging");
+    rehearsal
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_join_to_staging_raises_an_alarm_in_both_clusters_and_ends_none() {
+    let rehearsal = join_staging([&binary(), &binary()], &[]).await;
+    for i in [0, 1] {
+        until_alarm(&rehearsal, i, true).await;
+    }
+    rehearsal.ok(0, &["member", "remove", "n2"]);
+    for i in [0, 1] {
+        until_alarm(&rehearsal, i, false).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: needs the released programs"]
+async fn a_released_program_ends_for_a_failover_but_not_for_staging() {
+    let dir = tempfile::tempdir().unwrap();
+    let (old, new) = (&*released(dir.path(), 8..=8).remove(0), &*binary());
+    join_staging([old, old], &["--copy"]).await;
+    for programs in [[old, new], [new, old]] {
+        let mut rehearsal = join_staging(programs, &[]).await;
+        let standby = rehearsal.cluster.observe(0).await;
+        rehearsal.kill_all();
+        rehearsal.cluster.places[standby].program = programs[1].to_owned();
+        serve_alone(&mut rehearsal, standby, &FORCE);
+        rehearsal.ok(standby, &["get", "/of"]);
+        serve_alone(&mut rehearsal, 0, &[]);
+        assert!(rehearsal.cluster.ended(0).await.contains("was replaced"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rehearsal_or_a_clone_does_not_take_the_place_of_a_running_member() {
+    let mut rehearsal = single().await;
+    let (file, trial) = (rehearsal.save(0, "backup.qsnap", &[]), rehearsal.cluster.add_place());
+    let (root, peer) = (rehearsal.cluster.dir().to_owned(), rehearsal.cluster.places[0].peer.clone());
+    "n1".clone_into(&mut rehearsal.cluster.places[trial].name);
+    for dir in ["beside", "another/folder"] {
+        rehearsal.cluster.places[trial].data = root.join(dir);
+        rehearsal.restore(trial, &file, &[]);
+        says(&rehearsal, trial, &format!("serve --peer-advertise {peer}"), 4, &["the same peer address", "--copy"]);
+    }
+    rehearsal.cluster.stop(0);
+    serve_alone(&mut rehearsal, trial, &["--peer-advertise", &peer]);
+    rehearsal.logs(trial, "does not listen there").await;
+    rehearsal.kill_all();
+
+    rehearsal.cluster.places[trial].data = root.join("clone");
+    copy_dir(&root.join("n1"), &root.join("clone")).unwrap();
+    serve_alone(&mut rehearsal, 0, &[]);
+    rehearsal.serves(&[0]).await;
+    says(&rehearsal, trial, "serve --force-new-cluster --yes", 4, &["is a clone", "--copy"]);
+    serve_alone(&mut rehearsal, trial, &[&FORCE[..], &["--copy", "--peer-advertise", &peer]].concat());
+    assert_eq!(rehearsal.ok(trial, &["get", "/kept"]), "yes");
+    rehearsal.kill_all();
+    serve_alone(&mut rehearsal, 0, &[]);
+    rehearsal.serves(&[0]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_at_an_address_that_its_snapshot_lacks_only_raises_an_alarm() {
+    let mut rehearsal = single().await;
+    let file = rehearsal.save(0, "backup.qsnap", &[]);
+    let late = rehearsal.cluster.observe(0).await;
+    rehearsal.cluster.kill(late);
+    rehearsal.lose_disks(&[late]);
+    rehearsal.restore(late, &file, &[]);
+    // The member listens for an election timeout. This one outlasts a stall of the machine.
+    serve_alone(&mut rehearsal, late, &["--election-max-ms=6000"]);
+    rehearsal.logs(late, "calls this peer address").await;
+    rehearsal.kill_all();
+    for i in [late, 0] {
+        serve_alone(&mut rehearsal, i, &[]);
+        rehearsal.ok(i, &["put", "/later", "yes"]);
+    }
+    for i in [late, 0] {
+        until_alarm(&rehearsal, i, true).await;
+    }
+}
+
+/// The way back is that of the runbook. The successor is far ahead of the clock.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_meeting_ends_a_whole_cluster_and_the_way_back_keeps_its_writes_and_tokens() {
+    let mut rehearsal = Rehearsal::start().await;
+    rehearsal.kill_all();
+    // The old cluster does not know the new address of the forced member, whose list has only n2.
+    rehearsal.cluster.places[2].peer = quorate_tests::address::free().to_string();
+    let listed = [1, 2].map(|i| format!("n{}={}", i + 1, rehearsal.cluster.places[i].peer)).join(",");
+    serve_alone(&mut rehearsal, 2, &[&FORCE[..], &["--revision-above", "8000000000000000"]].concat());
+    rehearsal.serves(&[2]).await;
+    says(&rehearsal, 2, "serve --force-new-cluster --dry-run", 4, &["acts only once"]);
+    rehearsal.kill_all();
+    for i in [0, 1] {
+        serve_alone(&mut rehearsal, i, &[]);
+    }
+    rehearsal.ok(0, &["put", "/of", "the ended cluster"]);
+    serve_alone(&mut rehearsal, 2, &["--cluster", &listed]);
+    for i in [0, 1] {
+        let output = rehearsal.cluster.ended(i).await;
+        assert!(
+            output.contains("#a-member-says-that-it-was-replaced") && !output.contains("does-not-answer"),
+            "{output}"
+        );
+    }
+    rehearsal.ok(2, &["put", "/of", "the successor"]);
+    rehearsal.serves(&[2]).await;
+
+    let file = rehearsal.cluster.dir().join("successor.qsnap");
+    let saved = rehearsal.ok(2, &["snapshot", "save", file.to_str().unwrap(), "--output", "json"]);
+    let revision = serde_json::from_str::<serde_json::Value>(&saved).unwrap()["revision"].to_string();
+    rehearsal.kill_all();
+    // A flag that had stayed in the unit must not bar the way back.
+    Mark::Forced.set_in(&rehearsal.cluster.places[0].data).unwrap();
+    says(&rehearsal, 0, "serve", 4, &["was replaced"]);
+    says(&rehearsal, 0, "serve --force-new-cluster --accept-loss --dry-run", 0, &[", log "]);
+    rehearsal.serve(0, &[&FORCE[..], &["--accept-loss", "--revision-above", &revision]].concat());
+    rehearsal.serves(&[0]).await;
+    assert_eq!(rehearsal.ok(0, &["get", "/of"]), "the ended cluster");
+    serve_alone(&mut rehearsal, 2, &[]);
+    assert!(rehearsal.cluster.ended(2).await.contains("was replaced"));
+}
