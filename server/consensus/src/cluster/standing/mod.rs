@@ -31,7 +31,7 @@ use crate::types::RaftMetrics;
 pub use lineage::Lineage;
 pub use restored::Data;
 use strangers::{Strangers, tell};
-use verdict::{Evidence, Greeting, KnownAs, Moment, Refusal, Reply, Sibling, Verdict, judge};
+use verdict::{Encounter, Evidence, HelloReply, KnownAs, Moment, Ruling, Sibling, StartRefusal, judge};
 
 /// Pause between two rounds of greetings to `--cluster`.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -40,7 +40,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 pub(crate) fn check_marks(dir: &DataDir) -> Result<(), DataDirError> {
     let marks = Mark::BARRING.into_iter().filter(|mark| dir.has(*mark)).collect();
     match judge(&Evidence { marks, ..Evidence::default() }) {
-        Verdict::Refuse(refusal) => Err(error_of(refusal, dir)),
+        Ruling::Refuse(refusal) => Err(error_of(refusal, dir)),
         _ => Ok(()),
     }
 }
@@ -108,16 +108,16 @@ impl Bootstrap {
     }
 
     /// Fails if the verdict stops the member.
-    async fn obey(&self, verdict: Verdict) -> Result<(), DataDirError> {
+    async fn obey(&self, verdict: Ruling) -> Result<(), DataDirError> {
         match verdict {
-            Verdict::Refuse(refusal) => Err(error_of(refusal, &self.data_dir)),
-            Verdict::End(successor) => {
+            Ruling::Refuse(refusal) => Err(error_of(refusal, &self.data_dir)),
+            Ruling::End(successor) => {
                 tracing::error!("the restored or forced cluster {successor:016x} has taken the place of this one");
                 self.data_dir.set(Mark::Replaced)?;
                 self.pass_on(successor).await;
-                Err(error_of(Refusal::Marked(Mark::Replaced), &self.data_dir))
+                Err(error_of(StartRefusal::Marked(Mark::Replaced), &self.data_dir))
             }
-            Verdict::Serve | Verdict::Follow | Verdict::Wait(_) | Verdict::Hold(_) => Ok(()),
+            Ruling::Serve | Ruling::Follow | Ruling::Wait(_) | Ruling::Hold(_) => Ok(()),
         }
     }
 
@@ -156,21 +156,21 @@ impl Bootstrap {
         siblings.collect()
     }
 
-    async fn greet_listed(&self) -> Vec<Greeting> {
+    async fn greet_listed(&self) -> Vec<Encounter> {
         let others = self.others(self.listed());
         join_all(others.map(|(name, address)| self.greet(KnownAs::Listed, name, address, self.voter_patience()))).await
     }
 
-    async fn greet(&self, known_as: KnownAs, name: &str, address: &str, patience: Duration) -> Greeting {
+    async fn greet(&self, known_as: KnownAs, name: &str, address: &str, patience: Duration) -> Encounter {
         let reply = match self.links.hello_within(address, patience).await {
-            Ok(answer) => Reply::Answer(Box::new(answer)),
+            Ok(answer) => HelloReply::Answer(Box::new(answer)),
             Err(status) => match Starting::of(&status) {
-                Some(starting) => Reply::Starting(starting),
-                None if known_as == KnownAs::Own && is_refused(address, patience).await => Reply::Closed,
-                None => Reply::Silent(reason(&status)),
+                Some(starting) => HelloReply::Starting(starting),
+                None if known_as == KnownAs::Own && is_refused(address, patience).await => HelloReply::Closed,
+                None => HelloReply::Silent(reason(&status)),
             },
         };
-        Greeting { known_as, name: name.to_owned(), address: address.to_owned(), reply }
+        Encounter { known_as, name: name.to_owned(), address: address.to_owned(), reply }
     }
 
     /// Two round trips between voters fit into an election timeout, and a new connection takes up to four.
@@ -193,13 +193,13 @@ impl Bootstrap {
     }
 }
 
-fn error_of(refusal: Refusal, dir: &DataDir) -> DataDirError {
+fn error_of(refusal: StartRefusal, dir: &DataDir) -> DataDirError {
     let path = dir.path().to_owned();
     match refusal {
-        Refusal::Marked(Mark::Forcing) => DataDirError::HalfForced { path },
-        Refusal::Marked(Mark::Outdated) => DataDirError::Outdated { path },
-        Refusal::Marked(_) => DataDirError::Replaced { path },
-        Refusal::OtherCluster { found, asked } => DataDirError::OtherCluster { path, found, asked },
-        Refusal::Restored(reason) => DataDirError::Restored { path, reason },
+        StartRefusal::Marked(Mark::Forcing) => DataDirError::HalfForced { path },
+        StartRefusal::Marked(Mark::Outdated) => DataDirError::Outdated { path },
+        StartRefusal::Marked(_) => DataDirError::Replaced { path },
+        StartRefusal::OtherCluster { found, asked } => DataDirError::OtherCluster { path, found, asked },
+        StartRefusal::Restored(reason) => DataDirError::Restored { path, reason },
     }
 }

@@ -19,7 +19,7 @@ use quorate_base::runtime::tasks::Work;
 use quorate_state::restore::note_replaced;
 use tokio::time::{Instant, sleep};
 
-use super::verdict::{Evidence, Greeting, KnownAs, Moment, Restore, Verdict, judge};
+use super::verdict::{Encounter, Evidence, KnownAs, Moment, Restore, Ruling, judge};
 use crate::Leadership;
 use crate::cluster::bootstrap::{Bootstrap, BootstrapError};
 use crate::cluster::membership::MembershipLock;
@@ -75,13 +75,13 @@ impl Bootstrap {
             evidence.moment =
                 Moment::Restored(Restore { source: source.clone(), revision, joins, called_by, has_listened });
             match judge(&evidence) {
-                Verdict::Serve => return Ok(Some(taken)),
-                Verdict::Follow => return Ok(None),
-                Verdict::Hold(reason) => {
+                Ruling::Serve => return Ok(Some(taken)),
+                Ruling::Follow => return Ok(None),
+                Ruling::Hold(reason) => {
                     tracing::error!("this member was restored, and does not serve: {reason}");
                     return std::future::pending().await;
                 }
-                Verdict::Wait(obstacles) if !obstacles.is_empty() && obstacles != logged => {
+                Ruling::Wait(obstacles) if !obstacles.is_empty() && obstacles != logged => {
                     tracing::warn!(obstacles, "this member was restored, and waits so that no second cluster begins");
                     logged = obstacles;
                 }
@@ -91,7 +91,7 @@ impl Bootstrap {
         }
     }
 
-    async fn greet_as_restored(&self, own: &[String], old_members: &[(String, String)]) -> Vec<Greeting> {
+    async fn greet_as_restored(&self, own: &[String], old_members: &[(String, String)]) -> Vec<Encounter> {
         let own = own.iter().map(|address| (KnownAs::Own, &self.local().name, address));
         let old = self.others(old_members).map(|(name, address)| (KnownAs::Member, name, address));
         let unlisted = own.chain(old).map(|(known_as, name, at)| self.greet(known_as, name, at, self.voter_patience()));

@@ -12,7 +12,7 @@ use quorate_proto::ClusterId;
 use quorate_proto::peer::{HelloRequest, HelloResponse};
 use tokio::time::Instant;
 
-use super::verdict::{Greeting, KnownAs, Reply};
+use super::verdict::{Encounter, HelloReply, KnownAs};
 use crate::Consensus;
 use crate::peers::links::{DISTANT_ANSWER_MAX, Links, answered};
 
@@ -22,7 +22,7 @@ const MEMORY: Duration = Duration::from_secs(5);
 const MEETINGS_MAX: usize = 256;
 
 /// The last greeting for each address and cluster, with its time.
-type Meetings = BTreeMap<(String, u64), (Instant, Greeting)>;
+type Meetings = BTreeMap<(String, u64), (Instant, Encounter)>;
 
 /// Stored in Raft's extensions.
 #[derive(Clone)]
@@ -58,7 +58,7 @@ impl Consensus {
 
     /// An alarm for each peer address that two clusters use.
     pub fn stranger_alarms(&self) -> Vec<String> {
-        let alarm = |greeting: &Greeting| {
+        let alarm = |greeting: &Encounter| {
             let (name, cluster) = (&greeting.name, greeting.answer()?.cluster_id);
             let sign = match greeting.known_as {
                 KnownAs::Caller => format!("cluster {cluster:016x} lists the peer address of this member"),
@@ -71,14 +71,15 @@ impl Consensus {
         self.strangers().iter().filter_map(alarm).collect()
     }
 
-    pub(super) fn strangers(&self) -> Vec<Greeting> {
+    pub(super) fn strangers(&self) -> Vec<Encounter> {
         let Strangers(met) = self.raft().extension();
         met.borrow().values().filter(|(at, _)| at.elapsed() < MEMORY).map(|(_, greeting)| greeting.clone()).collect()
     }
 
     fn note_stranger(&self, known_as: KnownAs, address: &str, answer: HelloResponse) {
         let (name, key) = (answer.name.clone(), (address.to_owned(), answer.cluster_id));
-        let greeting = Greeting { known_as, name, address: address.to_owned(), reply: Reply::Answer(Box::new(answer)) };
+        let greeting =
+            Encounter { known_as, name, address: address.to_owned(), reply: HelloReply::Answer(Box::new(answer)) };
         self.raft().extension::<Strangers>().0.send_modify(|met| {
             met.retain(|_, (at, _)| at.elapsed() < MEMORY);
             if met.len() == MEETINGS_MAX {

@@ -42,7 +42,7 @@ pub(super) struct Evidence {
     /// The ids in its member list.
     pub members: Vec<u64>,
     pub siblings: Vec<Sibling>,
-    pub greetings: Vec<Greeting>,
+    pub greetings: Vec<Encounter>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -76,11 +76,11 @@ pub(super) struct Sibling {
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Greeting {
+pub(super) struct Encounter {
     pub known_as: KnownAs,
     pub name: String,
     pub address: String,
-    pub reply: Reply,
+    pub reply: HelloReply,
 }
 
 /// Why this member knows an address.
@@ -96,7 +96,7 @@ pub(super) enum KnownAs {
 }
 
 #[derive(Debug, Clone)]
-pub(super) enum Reply {
+pub(super) enum HelloReply {
     Answer(Box<HelloResponse>),
     Starting(Starting),
     /// No process listens at this member's own address.
@@ -106,7 +106,7 @@ pub(super) enum Reply {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum Ruling {
     Serve,
     /// The member sets its restored data aside, and starts again as an empty one.
     Follow,
@@ -114,13 +114,13 @@ pub(super) enum Verdict {
     Wait(String),
     /// Only a new start looks again, so that a short outage of the running cluster does not count as the operator's choice.
     Hold(String),
-    Refuse(Refusal),
+    Refuse(StartRefusal),
     /// The cluster with this id has replaced the member's. The directory gets the mark `replaced`.
     End(u64),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Refusal {
+pub(super) enum StartRefusal {
     Marked(Mark),
     /// The directory belongs to the cluster `found`, and the other members to `asked`.
     OtherCluster {
@@ -134,15 +134,15 @@ pub(super) enum Refusal {
 const FOR_A_REHEARSAL: &str =
     "for a rehearsal, restore with --copy, and give it other addresses, also in peer-advertise and --cluster";
 
-pub(super) fn judge(evidence: &Evidence) -> Verdict {
+pub(super) fn judge(evidence: &Evidence) -> Ruling {
     if let Some(mark) = Mark::BARRING.into_iter().find(|mark| evidence.marks.contains(mark)) {
-        return Verdict::Refuse(Refusal::Marked(mark));
+        return Ruling::Refuse(StartRefusal::Marked(mark));
     }
     match (&evidence.moment, evidence.successor(), evidence.wrong_directory()) {
         (Moment::Restored(restore), ..) => evidence.judge_restored(restore),
-        (_, Some(successor), _) => Verdict::End(successor),
-        (Moment::Start, None, Some(refusal)) => Verdict::Refuse(refusal),
-        _ => Verdict::Serve,
+        (_, Some(successor), _) => Ruling::End(successor),
+        (Moment::Start, None, Some(refusal)) => Ruling::Refuse(refusal),
+        _ => Ruling::Serve,
     }
 }
 
@@ -158,39 +158,39 @@ impl Evidence {
 
     fn successor(&self) -> Option<u64> {
         let beside = self.siblings.iter().find(|sibling| !sibling.is_replaced && sibling.lineage.replaces(&self.own));
-        let mut answers = self.greetings.iter().filter_map(Greeting::answer);
+        let mut answers = self.greetings.iter().filter_map(Encounter::answer);
         let answer = answers.find(|answer| self.own.is_replaced_by(&self.members, answer));
         answer.map(|answer| answer.cluster_id).or(beside.map(|sibling| sibling.lineage.cluster))
     }
 
-    fn wrong_directory(&self) -> Option<Refusal> {
-        let stranger = |greeting: &Greeting| {
+    fn wrong_directory(&self) -> Option<StartRefusal> {
+        let stranger = |greeting: &Encounter| {
             let other = Lineage::of_answer(greeting.answer().filter(|answer| answer.name == greeting.name)?);
             ClusterId::new(other.cluster).filter(|_| other.cluster != self.own.cluster && !self.own.replaces(&other))
         };
         let is_surrounded = self.greetings.iter().all(|greeting| stranger(greeting).is_some());
         let asked = self.greeted(KnownAs::Listed).find_map(stranger).filter(|_| is_surrounded)?;
-        Some(Refusal::OtherCluster { found: ClusterId::new(self.own.cluster)?, asked })
+        Some(StartRefusal::OtherCluster { found: ClusterId::new(self.own.cluster)?, asked })
     }
 
-    fn judge_restored(&self, restore: &Restore) -> Verdict {
-        let refuse = |reason| Verdict::Refuse(Refusal::Restored(reason));
+    fn judge_restored(&self, restore: &Restore) -> Ruling {
+        let refuse = |reason| Ruling::Refuse(StartRefusal::Restored(reason));
         if let Some(reason) = self.misplacement(restore) {
             return refuse(reason);
         }
         // Empty members that were started first may have founded a cluster. It must not replace the restored data.
-        let mut listed = self.greeted(KnownAs::Listed).filter_map(Greeting::answer);
+        let mut listed = self.greeted(KnownAs::Listed).filter_map(Encounter::answer);
         if let Some(begun) =
             listed.find(|answer| answer.awaited.contains(&self.name) && is_recovered(answer.cluster_id))
         {
             let difference = other_snapshot(restore.revision, begun.restored_from);
             return difference
-                .map_or(Verdict::Follow, |it| refuse(format!("{} has begun the cluster: {it}", begun.name)));
+                .map_or(Ruling::Follow, |it| refuse(format!("{} has begun the cluster: {it}", begun.name)));
         }
         let taken = self.taken_places(&restore.source);
         let running = self.running_cluster(restore, &taken);
         if let (Some(running), None) = (&running, self.greeted(KnownAs::Listed).next()) {
-            return Verdict::Hold(format!(
+            return Ruling::Hold(format!(
                 "{running}. If the restore replaces that cluster, stop its members, and restart this one. To join it, move \
                  this directory aside, and use --join; {FOR_A_REHEARSAL}"
             ));
@@ -200,7 +200,7 @@ impl Evidence {
             Some(format!("{} at {}: {obstacle}", greeting.name, greeting.address))
         });
         let obstacles: Vec<_> = obstacles.chain(running).collect();
-        if obstacles.is_empty() && restore.has_listened { Verdict::Serve } else { Verdict::Wait(obstacles.join("; ")) }
+        if obstacles.is_empty() && restore.has_listened { Ruling::Serve } else { Ruling::Wait(obstacles.join("; ")) }
     }
 
     /// Why the restored data can never begin with these settings.
@@ -239,7 +239,7 @@ impl Evidence {
     }
 
     /// Why a reply keeps a restored member from beginning now.
-    fn obstacle(&self, greeting: &Greeting, revision: Option<i64>, takes_a_place: bool) -> Option<String> {
+    fn obstacle(&self, greeting: &Encounter, revision: Option<i64>, takes_a_place: bool) -> Option<String> {
         let if_it_goes_first = |reason: &str| {
             (greeting.name < self.name).then(|| {
                 format!(
@@ -249,16 +249,16 @@ impl Evidence {
             })
         };
         match (greeting.known_as, &greeting.reply) {
-            (_, Reply::Starting(Starting::Opening)) => Some("it is starting".to_owned()),
-            (KnownAs::Own, Reply::Closed) if takes_a_place => Some(format!(
+            (_, HelloReply::Starting(Starting::Opening)) => Some("it is starting".to_owned()),
+            (KnownAs::Own, HelloReply::Closed) if takes_a_place => Some(format!(
                 "this member announces that address, but does not listen there; correct the settings; {FOR_A_REHEARSAL}"
             )),
             // With different snapshots, both members wait. If one ended instead, the other could begin with the older data.
-            (KnownAs::Listed, Reply::Starting(Starting::Restored(other))) => {
+            (KnownAs::Listed, HelloReply::Starting(Starting::Restored(other))) => {
                 other_snapshot(revision, *other).or_else(|| if_it_goes_first("it is starting from a restored snapshot"))
             }
-            (KnownAs::Listed, Reply::Silent(reason)) => if_it_goes_first(reason),
-            (KnownAs::Listed, Reply::Answer(answer)) if answer.cluster_id != 0 => Some(format!(
+            (KnownAs::Listed, HelloReply::Silent(reason)) => if_it_goes_first(reason),
+            (KnownAs::Listed, HelloReply::Answer(answer)) if answer.cluster_id != 0 => Some(format!(
                 "it belongs to cluster {:016x}; if the restore replaces that, stop it and move its directory aside",
                 answer.cluster_id
             )),
@@ -270,14 +270,14 @@ impl Evidence {
         self.siblings.iter().filter(|sibling| sibling.lineage.origin == self.own.origin)
     }
 
-    fn greeted(&self, known_as: KnownAs) -> impl Iterator<Item = &Greeting> {
+    fn greeted(&self, known_as: KnownAs) -> impl Iterator<Item = &Encounter> {
         self.greetings.iter().filter(move |greeting| greeting.known_as == known_as)
     }
 }
 
-impl Greeting {
+impl Encounter {
     pub(super) fn answer(&self) -> Option<&HelloResponse> {
-        if let Reply::Answer(answer) = &self.reply { Some(answer) } else { None }
+        if let HelloReply::Answer(answer) = &self.reply { Some(answer) } else { None }
     }
 }
 

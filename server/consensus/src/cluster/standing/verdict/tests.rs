@@ -35,14 +35,14 @@ fn restored(address: &str, change: impl FnOnce(&mut Restore)) -> Evidence {
 }
 
 impl Evidence {
-    fn hears(mut self, known_as: KnownAs, reply: Reply) -> Self {
-        self.greetings.push(Greeting { known_as, name: "n1".to_owned(), address: "one:2380".to_owned(), reply });
+    fn hears(mut self, known_as: KnownAs, reply: HelloReply) -> Self {
+        self.greetings.push(Encounter { known_as, name: "n1".to_owned(), address: "one:2380".to_owned(), reply });
         self
     }
 
     fn meets(self, known_as: KnownAs, other: &Lineage) -> Self {
         let answer = answer(other, self.own.cluster);
-        self.hears(known_as, Reply::Answer(Box::new(answer)))
+        self.hears(known_as, HelloReply::Answer(Box::new(answer)))
     }
 
     fn beside(mut self, lineage: Lineage, is_in_use: bool) -> Self {
@@ -72,7 +72,10 @@ fn a_member_with_data_ends_only_on_proof() {
         (starting().beside(staging.clone(), true), "Serve"),
         (running().meets(KnownAs::Listed, &staging).meets(KnownAs::Caller, &staging), "Serve"),
         (starting().meets(KnownAs::Listed, &staging).meets(KnownAs::Member, &staging), "OtherCluster"),
-        (starting().meets(KnownAs::Listed, &staging).hears(KnownAs::Member, Reply::Silent(String::new())), "Serve"),
+        (
+            starting().meets(KnownAs::Listed, &staging).hears(KnownAs::Member, HelloReply::Silent(String::new())),
+            "Serve",
+        ),
         (member(successor, Moment::Start).meets(KnownAs::Listed, &founded()), "Serve"),
     ]);
 }
@@ -82,7 +85,11 @@ fn a_restored_member_begins_only_where_it_disturbs_no_cluster() {
     let (in_place, apart) = (|| restored("TWO:2380", |_| ()), || restored("old:2380", |_| ()));
     let begun = |restored_from| {
         let awaited = vec!["n2".to_owned()];
-        Reply::Answer(Box::new(HelloResponse { awaited, restored_from, ..answer(&recovered(4, &[PRODUCTION]), 5) }))
+        HelloReply::Answer(Box::new(HelloResponse {
+            awaited,
+            restored_from,
+            ..answer(&recovered(4, &[PRODUCTION]), 5)
+        }))
     };
     assert_verdicts(&[
         (in_place(), "Serve"),
@@ -91,17 +98,17 @@ fn a_restored_member_begins_only_where_it_disturbs_no_cluster() {
         (restored("", |it| it.called_by = Some(PRODUCTION)), "Hold … calls this peer address"),
         (in_place().beside(founded(), true), "Refuse … the same peer address"),
         (apart().meets(KnownAs::Own, &founded()), "Refuse … the same peer address"),
-        (in_place().hears(KnownAs::Own, Reply::Closed), "Wait … does not listen there"),
-        (apart().hears(KnownAs::Own, Reply::Closed), "Serve"),
-        (in_place().hears(KnownAs::Own, Reply::Silent(String::new())), "Serve"),
+        (in_place().hears(KnownAs::Own, HelloReply::Closed), "Wait … does not listen there"),
+        (apart().hears(KnownAs::Own, HelloReply::Closed), "Serve"),
+        (in_place().hears(KnownAs::Own, HelloReply::Silent(String::new())), "Serve"),
         (in_place().beside(recovered(6, &[]), false), "Refuse … tokens would fall"),
         (in_place().meets(KnownAs::Member, &founded()), "Hold … answers at one:2380"),
         (in_place().meets(KnownAs::Member, &recovered(1, &[PRODUCTION])), "Hold"),
         (in_place().meets(KnownAs::Member, &recovered(1, &[])), "Serve"),
         (in_place().meets(KnownAs::Listed, &founded()), "Wait … it belongs to cluster"),
         (in_place().meets(KnownAs::Listed, &Lineage::default()), "Serve"),
-        (in_place().hears(KnownAs::Listed, Reply::Silent(String::new())), "Wait … goes first"),
-        (in_place().hears(KnownAs::Listed, Reply::Starting(Starting::Restored(Some(8)))), "Wait … revision 8"),
+        (in_place().hears(KnownAs::Listed, HelloReply::Silent(String::new())), "Wait … goes first"),
+        (in_place().hears(KnownAs::Listed, HelloReply::Starting(Starting::Restored(Some(8)))), "Wait … revision 8"),
         (in_place().hears(KnownAs::Listed, begun(Some(7))), "Follow"),
         (in_place().hears(KnownAs::Listed, begun(Some(8))), "Refuse … has begun"),
     ]);
@@ -138,7 +145,7 @@ fn in_each_family_of_clusters_exactly_the_earlier_ones_of_a_place_end() {
         for ((own, place), (other, other_place)) in family.iter().flat_map(|a| family.iter().map(move |b| (a, b))) {
             let is_replaced = place == other_place && other.first_revision > own.first_revision;
             let verdict = judge(&member(own.clone(), Moment::Running).meets(KnownAs::Member, other));
-            assert_eq!(verdict, if is_replaced { Verdict::End(other.cluster) } else { Verdict::Serve }, "{family:?}");
+            assert_eq!(verdict, if is_replaced { Ruling::End(other.cluster) } else { Ruling::Serve }, "{family:?}");
             let shows_origin = other.told_to(own.cluster).is_some_and(|told| told.origin == own.origin);
             assert!(is_replaced || !shows_origin, "release 0.5.0 would end: {family:?}");
         }
