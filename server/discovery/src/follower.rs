@@ -6,7 +6,7 @@
 //! Invariants:
 //! - It waits only for this member's store: never for a job, a write or a quorum.
 //! - Protections change under the lock of the catalog. So an instance that expires or returns is always in one of them.
-//! - Without the catalog, an instance takes memory only if members check it, or if it is lost.
+//! - Without the catalog, an instance takes only its id and a few numbers, unless members check it or it is lost.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -220,7 +220,7 @@ impl ServiceFollower<'_> {
             let mut losses = StoredLosses::load(view, now)?;
             let (mut checks, mut hosts, mut faulty) = (CheckTable::default(), HostWatch::default(), Vec::new());
             let mut visit = |change: ParsedChange| {
-                losses.apply(&change);
+                losses.apply(view, &change);
                 checks.apply(&change, now);
                 hosts.apply(&change);
                 if change.unparsed().is_some_and(|value| fault(&change.key, value).is_some()) {
@@ -262,10 +262,8 @@ impl ServiceFollower<'_> {
 
     async fn apply(&mut self, changes: &[ParsedChange]) {
         let (shared, now) = (self.discovery.shared(), Instant::now());
-        for change in changes {
-            self.revision = change.revision;
-            self.tracker.apply(change, now);
-        }
+        self.tracker.apply(changes, now).await;
+        self.revision = changes.last().map_or(self.revision, |last| last.revision);
         self.tracker.look(self.revision).await;
         let mut contents = shared.catalog.contents.write();
         self.tracker.publish();

@@ -1,8 +1,8 @@
 //! Protection against mass loss. If most instances of a service expire or fall silent at once, the cluster has probably
 //! lost contact with them, and they still run. So they stay in the list for some time.
 //!
-//! A service is protected if, within `WINDOW`, at least `LOST_MIN` of its instances were lost, and these are more
-//! than `protect_share` of all. Instances that are back do not count, and neither do those that were deregistered. The
+//! A service is protected if, within `WINDOW`, it has lost at least `LOST_MIN` instances that were alive together, and
+//! these are more than `protect_share` of all. Instances that are back, deregistered or long replaced do not count. The
 //! protection ends when enough instances exist again, or after `protect_for_s` with a quorum.
 //!
 //! Each member finds out by itself, from its follower. A [`record`] gives members that start later the same losses and the
@@ -10,11 +10,12 @@
 //!
 //! Invariants:
 //! - The document of an expired instance is read from history. If it is compacted, the instance is not listed.
-//! - Live instances take no memory here: the store counts them by directory.
 //! - A change makes the task read only its own service, because a fleet can lose instances of all services at once.
 
+mod life;
 mod losses;
 pub(super) mod record;
+mod roster;
 mod silence;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,6 +40,7 @@ use super::follower::ParsedChange;
 use super::resolve::settings;
 use losses::{Losses, Lost, is_mass_expiry};
 pub use record::StoredLosses;
+use roster::{LeaseTimes, Roster, lease_of, ttl_of};
 use silence::Silence;
 
 /// How long a read of the store waits for the follower. A member that is still loading then answers without it.
@@ -53,6 +55,7 @@ pub struct Protection {
     pub silent: Arc<BTreeSet<String>>,
     /// The revision of the first loss.
     since: Revision,
+    registered_by: Option<i64>,
 }
 
 impl PartialEq for Protection {
@@ -77,8 +80,7 @@ pub struct Protections {
 pub struct Tracker<'a> {
     discovery: &'a Services,
     losses: BTreeMap<ServiceName, Losses>,
-    /// All silent instances. A further write of their documents is no new loss.
-    silent: BTreeSet<InstanceName>,
+    roster: Roster,
     /// The services whose keys or losses have changed since their last look.
     changed: BTreeSet<ServiceName>,
     /// The result of the last look.
@@ -131,6 +133,31 @@ impl Services {
         self.shared().protections.of(service)
     }
 
+    /// The times for each change. This member's clock dates an expiry for which the store has no time.
+    async fn lease_times(&self, changes: &[ParsedChange]) -> Vec<LeaseTimes> {
+        let unknown = LeaseTimes { ttl_ms: None, expired_ms: self.call.member().tasks().wall_ms() };
+        let expiry_of = |change: &ParsedChange| (change.is_expiry && change.name.is_some()).then_some(change.revision);
+        let asked: Vec<_> = changes.iter().map(|change| (lease_of(change), expiry_of(change))).collect();
+        if asked.iter().all(|it| *it == (None, None)) {
+            return vec![unknown; changes.len()];
+        }
+        let weight = if asked.len() == 1 { Weight::Light } else { Weight::Heavy };
+        let read = self.call.read_unchecked(weight, move |view| {
+            // One revision can end thousands of leases, so its time is read once.
+            let mut stamps = BTreeMap::new();
+            for revision in asked.iter().filter_map(|(_, expiry)| *expiry).collect::<BTreeSet<_>>() {
+                stamps.extend(view.authorship(revision)?.map(|it| (revision, it.stamp_ms)));
+            }
+            let mut times = Vec::with_capacity(asked.len());
+            for (lease, expiry) in &asked {
+                let expired_ms = expiry.and_then(|it| stamps.get(&it).copied()).unwrap_or(unknown.expired_ms);
+                times.push(LeaseTimes { ttl_ms: ttl_of(view, *lease)?, expired_ms });
+            }
+            Ok(times)
+        });
+        read.await.unwrap_or_else(|_| vec![unknown; changes.len()])
+    }
+
     /// The number of instances, the revision at which it last changed, and the settings.
     async fn counted(&self, service: ServiceName) -> Result<(u64, Revision, ServiceSettings), DiscoveryError> {
         let read = self.call.read_unchecked(Weight::Light, move |view| {
@@ -144,11 +171,11 @@ impl Services {
 
 impl<'a> Tracker<'a> {
     pub fn new(discovery: &'a Services) -> Self {
-        let (losses, silent, changed, protected) = Default::default();
+        let (losses, roster, changed, protected) = Default::default();
         Self {
             discovery,
             losses,
-            silent,
+            roster,
             changed,
             protected,
             retry: None,
@@ -157,20 +184,28 @@ impl<'a> Tracker<'a> {
     }
 
     /// Goes on from the store, after a start or after missed changes.
-    pub fn resume(&mut self, StoredLosses { mut losses, silent, .. }: StoredLosses) {
+    pub fn resume(&mut self, StoredLosses { mut losses, roster, .. }: StoredLosses) {
         for (service, mut seen) in std::mem::take(&mut self.losses) {
             // The history may be compacted by now, so the expiries that this member has seen stay.
             if let Some(stored) = losses.get_mut(&service) {
                 seen.lost.retain(|_, lost| lost.is_expiry && stored.since.is_some_and(|since| since <= lost.revision));
+                seen.lost.retain(|_, lost| stored.admits(lost.life));
                 seen.lost.append(&mut stored.lost);
                 stored.lost = seen.lost;
             }
         }
         self.changed.extend(losses.keys().chain(self.protected.keys()).cloned());
-        (self.losses, self.silent) = (losses, silent);
+        (self.losses, self.roster) = (losses, roster);
     }
 
-    pub fn apply(&mut self, change: &ParsedChange, now: Instant) {
+    pub async fn apply(&mut self, changes: &[ParsedChange], now: Instant) {
+        let times = self.discovery.lease_times(changes).await;
+        for (change, times) in changes.iter().zip(times) {
+            self.apply_one(change, times, now);
+        }
+    }
+
+    fn apply_one(&mut self, change: &ParsedChange, times: LeaseTimes, now: Instant) {
         if let Some((service, since)) = protected_of(&change.key).filter(|_| change.value.is_none())
             && !Flaw::ProlongsProtection.is_planted()
             && self.losses.get(&service).is_some_and(|losses| losses.first_loss() == Some(since))
@@ -178,18 +213,12 @@ impl<'a> Tracker<'a> {
             self.losses.remove(&service);
             self.changed.insert(service);
         }
-        if let Some(name) = &change.name {
-            let silence = change.instance.as_ref().and_then(|instance| Silence::of(&instance.document));
-            if silence.is_none() {
-                self.silent.remove(name);
-                self.losses.get_mut(&name.service).map(|losses| losses.lost.remove(&name.id));
-            }
-            if change.is_expiry || silence.is_some() && self.silent.insert(name.clone()) {
-                self.losses
-                    .entry(name.service.clone())
-                    .or_default()
-                    .add(&name.id, Lost::new(change.revision, silence, now));
-            }
+        let not_silent = change.name.as_ref().filter(|_| Silence::after(change).is_none());
+        let earlier = not_silent.and_then(|name| self.losses.get_mut(&name.service)?.lost.remove(&name.id));
+        if let Some(lost) = self.roster.apply(change, times, earlier.map(|lost| lost.life.registered), now)
+            && let Some(name) = &change.name
+        {
+            self.losses.entry(name.service.clone()).or_default().add(&name.id, lost);
         }
         if let Some(HostKey::Record(host)) = HostKey::parse(&change.key) {
             for last in self.losses.values_mut().flat_map(|it| it.lost.values_mut()).filter_map(|it| it.last.as_mut()) {
@@ -250,10 +279,11 @@ impl<'a> Tracker<'a> {
     async fn decide(&mut self, service: &ServiceName, revision: Revision, now: Instant) -> Result<(), DiscoveryError> {
         let Some(losses) = self.losses.get_mut(service) else { return Ok(()) };
         let (stored, changed, settings) = self.discovery.counted(service.clone()).await?;
+        let census = self.roster.census(service, stored, losses.census_bound(now));
         // The length of an outage is added only at its end. A count that is ahead of the follower ends no protection.
         let waits =
             losses.until.is_some_and(|until| if until <= now { self.outages.is_on() } else { changed > revision });
-        if !waits && !losses.update(stored, settings, now) {
+        if !waits && !losses.update(census, settings, now) {
             // Only a member that has protected with all losses ends the protection at the others.
             if let Some(since) = losses.since.filter(|_| !losses.is_partial && self.protected.contains_key(service))
                 && !Flaw::RecordOutlivesProtection.is_planted()

@@ -29,12 +29,13 @@ use crate::world::World;
 pub const SOUND: &str = "a sound instance or its session is lost";
 pub const DEAD: &str = "a dead instance or its session stays";
 pub const UNPROTECTED: &str = "a mass loss is not protected";
+pub const NEEDLESS: &str = "a protection began without a mass loss";
 pub const DIFFERENT: &str = "the lists differ";
 pub const BUSY: &str = "an idle fleet writes";
 
 /// A service with all kinds of instances, and without protection.
 pub const MIXED: &str = "mixed";
-/// A service with four instances of one kind, three of which may fail at once.
+/// A service with instances of one kind, most of which may fail at once.
 pub const MASS: &str = "mass";
 
 /// Half of the usual heartbeats, which take much of the CPU time. The thresholds of fitness stay the same.
@@ -66,6 +67,8 @@ pub struct TrueInstance {
     pub liveness: Liveness,
     pub is_alive: bool,
     pub deaths: u32,
+    /// It started after the fleet was ready, so an early list may lack it.
+    is_late: bool,
     /// The last confirmed renewal lasts until this time.
     covered_until: Instant,
     /// It may have expired by right.
@@ -112,7 +115,7 @@ impl Liveness {
 impl TrueInstance {
     fn must_be_listed(&self, may_lapse: bool) -> bool {
         let is_covered = self.liveness == Liveness::Probe || !self.has_lapsed && Instant::now() < self.covered_until;
-        self.deaths == 0 && (is_covered || !may_lapse)
+        self.deaths == 0 && !self.is_late && (is_covered || !may_lapse)
     }
 }
 
@@ -153,6 +156,7 @@ impl Fleet {
                 liveness,
                 is_alive: true,
                 deaths: 0,
+                is_late: self.truth.rules.lock().ready_at > 0,
                 covered_until,
                 has_lapsed: false,
                 session: None,

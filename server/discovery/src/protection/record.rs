@@ -2,12 +2,12 @@
 //! the indexes of Consul's API.
 //!
 //! Invariants:
-//! - A record names only the revision of the first loss. The history from there has the instances.
+//! - A record names only the first loss, and the latest registration that is kept. The history has the instances.
 //! - A record ends with its lease, or when a member ends its protection. That ends the protection at all members.
 //! - A member that catches up after a start or a long absence does not know when losses happened. It trusts the records.
 //! - Each member raises the index after its own protection has begun or ended. So its blocking queries see the change.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -15,15 +15,17 @@ use bytes::Bytes;
 use quorate_member::{StoreView, Weight, new_lease_id, scan};
 use quorate_proto::{Key, Revision};
 use quorate_services::names::{PROTECTED_PREFIX, instance_of, protected_of, protections_key, span_of_prefix};
-use quorate_services::{DiscoveryError, InstanceName, ListedInstance, ServiceName};
+use quorate_services::{DiscoveryError, InstanceName, ServiceName};
 use quorate_state::command::{Command, Compare, Delete, Owner, Put, Span, Target, Txn, TxnOp};
 use quorate_state::flaw::Flaw;
 use quorate_state::outcome::ChangeKind;
 use quorate_state::view::ReadError;
 use tokio::time::{Instant, sleep};
 
+use super::life::Life;
 use super::losses::WINDOW;
-use super::{Losses, Lost, Protected, RETRY_PAUSE, Silence};
+use super::roster::{LeaseTimes, Roster, lease_of, ttl_of};
+use super::{Losses, Lost, Protected, RETRY_PAUSE, Silence, before};
 use crate::Services;
 use crate::follower::ParsedChange;
 use crate::resolve::settings;
@@ -32,13 +34,16 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// This much history is in memory at once.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// The revision of the first loss, for each protected service.
-type FirstLosses = BTreeMap<ServiceName, Revision>;
+/// The revision of the first loss and [`Losses::registered_by`], for each protected service.
+type FirstLosses = BTreeMap<ServiceName, (Revision, Option<i64>)>;
+/// The time of the first registration, for each instance that a protection has kept and that came back.
+type Returned = BTreeMap<InstanceName, i64>;
 
 /// The losses that a member finds when it loads the instances.
 pub struct StoredLosses {
     pub(super) losses: BTreeMap<ServiceName, Losses>,
-    pub(super) silent: BTreeSet<InstanceName>,
+    pub(super) roster: Roster,
+    returned: Returned,
     /// A protection last began or ended at this revision.
     raised: Revision,
     now: Instant,
@@ -47,22 +52,23 @@ pub struct StoredLosses {
 impl StoredLosses {
     pub fn load(view: &StoreView<'_>, now: Instant) -> Result<Self, ReadError> {
         let raised = view.get(&protections_key(), None)?.map_or(Revision::ZERO, |kv| kv.meta.mod_revision);
-        Ok(Self { losses: recorded_losses(view, now)?, silent: BTreeSet::new(), raised, now })
+        let mut returned = Returned::new();
+        let losses = recorded_losses(view, &mut returned, now)?;
+        Ok(Self { losses, roster: Roster::default(), returned, raised, now })
     }
 
-    pub fn apply(&mut self, change: &ParsedChange) {
-        let Some(ListedInstance { name, document, .. }) = change.instance.as_deref() else { return };
-        let Some(silence) = Silence::of(document) else { return };
-        self.silent.insert(name.clone());
+    pub fn apply(&mut self, view: &StoreView<'_>, change: &ParsedChange) {
+        // An unknown TTL only makes a protection more likely.
+        let times = LeaseTimes { ttl_ms: ttl_of(view, lease_of(change)).ok().flatten(), ..LeaseTimes::default() };
+        let returned = change.name.as_ref().and_then(|name| self.returned.remove(name));
+        let lost = self.roster.apply(change, times, returned, self.now);
+        let (Some(name), Some(lost), Some(silence)) = (&change.name, lost, Silence::after(change)) else { return };
         // Without a record, an older silence has outlasted its protection. It must not begin another one.
         let since = self.losses.get(&name.service).and_then(|losses| losses.since);
         if since.map_or(silence.is_kept && change.revision > self.raised, |since| {
             silence.is_kept || change.revision >= since
         }) {
-            self.losses
-                .entry(name.service.clone())
-                .or_default()
-                .add(&name.id, Lost::new(change.revision, Some(silence), self.now));
+            self.losses.entry(name.service.clone()).or_default().add(&name.id, lost);
         }
     }
 }
@@ -119,7 +125,10 @@ fn records_upto(service: &ServiceName, since: Revision) -> (Bytes, Bytes) {
 }
 
 fn first_losses(protected: &Protected) -> FirstLosses {
-    protected.iter().map(|(service, protection)| (service.clone(), protection.since)).collect()
+    protected
+        .iter()
+        .map(|(service, protection)| (service.clone(), (protection.since, protection.registered_by)))
+        .collect()
 }
 
 async fn current_losses(discovery: &Services) -> Result<FirstLosses, DiscoveryError> {
@@ -136,9 +145,9 @@ async fn update(discovery: &Services, recorded: &mut FirstLosses) -> Result<(), 
         let delete = Delete::new(Span::Range { start, end: Some(end) });
         discovery.within(PATIENCE).vital().call.write_unbounded(Command::Delete(delete)).await?;
     }
-    for (service, since) in &wanted {
-        if recorded.get(service) != Some(since) {
-            create(&discovery.within(PATIENCE).vital(), service.clone(), *since).await?;
+    for (service, first) in &wanted {
+        if recorded.get(service) != Some(first) {
+            create(&discovery.within(PATIENCE).vital(), service.clone(), *first).await?;
         }
     }
     discovery.raise_indexes().await?;
@@ -146,12 +155,17 @@ async fn update(discovery: &Services, recorded: &mut FirstLosses) -> Result<(), 
     Ok(())
 }
 
-async fn create(discovery: &Services, service: ServiceName, since: Revision) -> Result<(), DiscoveryError> {
+async fn create(
+    discovery: &Services,
+    service: ServiceName,
+    (since, registered_by): (Revision, Option<i64>),
+) -> Result<(), DiscoveryError> {
+    let value = Bytes::from(registered_by.map(|ms| ms.to_string()).unwrap_or_default());
     let key = service.protected_key(since);
     let read = discovery.call.read_unchecked(Weight::Light, move |view| settings(view, &service));
     let ttl_ms = read.await?.protect_for_s.max(1) * 1_000;
     let compares = vec![Compare::equal(key.clone(), Target::Exists(false))];
-    let then = vec![TxnOp::Put(Put::new(key, Bytes::new(), Owner::Ttl { lease: new_lease_id(), ttl_ms }))];
+    let then = vec![TxnOp::Put(Put::new(key, value, Owner::Ttl { lease: new_lease_id(), ttl_ms }))];
     discovery.call.write_if(Txn { compares, then, otherwise: Vec::new() }).await?;
     Ok(())
 }
@@ -166,20 +180,28 @@ impl Services {
 }
 
 /// The expired instances of the recorded protections that are not back, as far as the history reaches.
-fn recorded_losses(view: &StoreView<'_>, now: Instant) -> Result<BTreeMap<ServiceName, Losses>, ReadError> {
+fn recorded_losses(
+    view: &StoreView<'_>,
+    returned: &mut Returned,
+    now: Instant,
+) -> Result<BTreeMap<ServiceName, Losses>, ReadError> {
     let mut recorded = FirstLosses::new();
     // The newest record of a service comes last.
     scan(view, span_of_prefix(PROTECTED_PREFIX), None, |kv| {
-        recorded.extend(protected_of(&kv.key));
+        let registered_by = std::str::from_utf8(&kv.value).ok().and_then(|text| text.parse::<i64>().ok());
+        recorded.extend(protected_of(&kv.key).map(|(service, since)| (service, (since, registered_by))));
         true
     })?;
     let mut all = BTreeMap::<ServiceName, Losses>::new();
-    let Some(first) = recorded.values().copied().min() else { return Ok(all) };
-    for (service, since) in &recorded {
+    let Some(first) = recorded.values().map(|(since, _)| *since).min() else { return Ok(all) };
+    for (service, &(since, registered_by)) in &recorded {
         // The end of the record comes before this time.
         let until = Some(now + Duration::from_secs(settings(view, service)?.protect_for_s));
-        let is_partial = *since <= view.compact_revision();
-        all.insert(service.clone(), Losses { until, since: Some(*since), is_partial, ..Losses::default() });
+        let is_partial = since <= view.compact_revision();
+        all.insert(
+            service.clone(),
+            Losses { until, since: Some(since), registered_by, is_partial, ..Losses::default() },
+        );
     }
     let is_wanted = |key: &Key| instance_of(key).is_some_and(|name| recorded.contains_key(&name.service));
     let mut from = first.max(view.compact_revision().next());
@@ -191,10 +213,16 @@ fn recorded_losses(view: &StoreView<'_>, now: Instant) -> Result<BTreeMap<Servic
             for change in item.changes {
                 let Some(name) = instance_of(&change.key) else { continue };
                 let Some(losses) = all.get_mut(&name.service).filter(|it| it.since <= revision) else { continue };
-                if matches!(change.kind, ChangeKind::Delete { lease_ended: true }) {
-                    losses.add(&name.id, Lost::new(item.revision, None, now));
-                } else {
-                    losses.lost.remove(&name.id);
+                let earlier = losses.lost.remove(&name.id).map(|lost| lost.life.registered).or(returned.remove(&name));
+                match change.kind {
+                    ChangeKind::Put { .. } => returned.extend(earlier.map(|registered| (name, registered))),
+                    ChangeKind::Delete { lease_ended: false } => {}
+                    ChangeKind::Delete { lease_ended: true } => {
+                        let created = before(view, &name, item.revision)?.map_or(i64::MIN, |it| it.meta.created_ms);
+                        let lost = view.authorship(item.revision)?.map_or(i64::MAX, |it| it.stamp_ms);
+                        let life = Life::of_lease(earlier.unwrap_or(created), lost, None);
+                        losses.add(&name.id, Lost::new(item.revision, life, None, now));
+                    }
                 }
             }
         }

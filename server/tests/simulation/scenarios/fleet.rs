@@ -1,5 +1,7 @@
 //! A fleet registers, and lives through one episode of faults and deaths. Then it must be listed as it is, and rest.
 
+mod turnover;
+
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -18,6 +20,7 @@ use crate::fleet::{BUSY, DIFFERENT, Fleet, Liveness, MASS, MIXED, TTL, UNPROTECT
 use crate::guests::raise_state_version;
 use crate::trace::Keep;
 use crate::world::World;
+use turnover::Turnover;
 
 const SECOND: Duration = Duration::from_secs(1);
 const PROTECTION: Duration = Duration::from_secs(10);
@@ -43,6 +46,7 @@ pub enum Episode {
     Protection,
     /// A member misses losses that are too far apart for a protection.
     Absence,
+    Turnover(Turnover),
 }
 
 struct FleetRun<'a> {
@@ -62,6 +66,9 @@ impl Episode {
             3 => Self::DeafFollower,
             4 | 20 => Self::Outage,
             5 => Self::Absence,
+            9 => Self::Turnover(Turnover::CrashLoops),
+            17 => Self::Turnover(Turnover::Deployment),
+            25 => Self::Turnover(Turnover::CutBesideLoop),
             even if even % 2 == 0 => Self::Grey,
             _ => Self::Random,
         }
@@ -88,6 +95,7 @@ pub async fn run(world: &mut World) {
         Episode::Outage => run.outage().await,
         Episode::Protection => run.protection().await,
         Episode::Absence => run.absence().await,
+        Episode::Turnover(turnover) => run.turnover(turnover).await,
     }
     run.until_true(HEALED_BOUND).await;
     run.rest().await;
@@ -117,8 +125,13 @@ impl FleetRun<'_> {
     async fn register(&mut self, episode: Episode) {
         let (fleet, at) = (&self.fleet, &self.world.running[&1].consensus);
         raise_state_version(at).await;
+        let (protection, mass) = match episode {
+            Episode::Turnover(turnover) => (turnover::PROTECTION, turnover.replicas()),
+            Episode::Random | Episode::Protection | Episode::Absence => (PROTECTION, 3),
+            _ => (PROTECTION, 0),
+        };
         for (service, share) in [(MIXED, 1.0), (MASS, 0.5)] {
-            let settings = format!(r#"{{"protect_share": {share}, "protect_for_s": {}}}"#, PROTECTION.as_secs());
+            let settings = format!(r#"{{"protect_share": {share}, "protect_for_s": {}}}"#, protection.as_secs());
             let put = Put::new(ServiceName::new(service).unwrap().key(), settings.into(), Owner::None);
             assert!(submit(at, Command::Put(put), STEP_MAX).await);
         }
@@ -130,11 +143,8 @@ impl FleetRun<'_> {
         let doomed = fleet.rng.shuffled(Liveness::ALL.to_vec()).into_iter().take(3);
         let doomed = doomed.chain(probes(matches!(episode, Episode::HungFollower | Episode::DeafFollower)));
         self.doomed = doomed.map(|liveness| fleet.add(MIXED, liveness)).collect();
-        let liveness = Liveness::ALL[self.world.plan.seed as usize % Liveness::ALL.len()];
-        fleet.add(MASS, liveness);
-        if matches!(episode, Episode::Random | Episode::Protection | Episode::Absence) {
-            self.mass = (0..3).map(|_| fleet.add(MASS, liveness)).collect();
-        }
+        fleet.add(MASS, self.liveness());
+        self.mass = (0..mass).map(|_| fleet.add(MASS, self.liveness())).collect();
         let mut sessions = Vec::new();
         for (port, instance) in fleet.truth.instances.lock().iter() {
             self.tasks.spawn(fleet.clone().run_instance(*port));
@@ -145,6 +155,18 @@ impl FleetRun<'_> {
         self.until_true(2 * TTL).await;
         fleet.truth.rules.lock().ready_at =
             self.world.running.keys().map(|id| revision(self.world, *id)).max().unwrap();
+    }
+
+    /// The kind of the instances of [`MASS`].
+    fn liveness(&self) -> Liveness {
+        Liveness::ALL[self.world.plan.seed as usize % Liveness::ALL.len()]
+    }
+
+    /// The member keeps its store, so it learns of earlier losses only from the records.
+    async fn restart(&mut self, id: u64) {
+        self.world.running[&id].consensus.store().flush(true).unwrap();
+        self.world.crash(id);
+        self.world.start(id).await;
     }
 
     /// The sound members must list exactly the living instances within this time.
@@ -215,7 +237,7 @@ impl FleetRun<'_> {
     }
 
     async fn protection(&mut self) {
-        let (fleet, (leader, others)) = (&self.fleet, roles(self.world));
+        let (fleet, (leader, others)) = (self.fleet.clone(), roles(self.world));
         // The first two losses are normal, and leave the lists until the third one.
         fleet.truth.rules.lock().mass_min = 2;
         // Slow reads keep the protection behind the store, and the doors read right after each change.
@@ -241,9 +263,7 @@ impl FleetRun<'_> {
         fleet.truth.rules.lock().mass_min = 4;
         sleep(4 * SECOND).await;
         let restarted = if self.world.plan.seed.is_multiple_of(16) { leader } else { others[0] };
-        self.world.running[&restarted].consensus.store().flush(true).unwrap();
-        self.world.crash(restarted);
-        self.world.start(restarted).await;
+        self.restart(restarted).await;
         sleep_until(end - SECOND).await;
         if join_all(ListDoor::ALL.map(|door| fleet.list(restarted, door, MASS))).await.contains(&None) {
             stuck(self.world, "the restarted member does not answer");
@@ -321,7 +341,8 @@ impl FleetRun<'_> {
 #[ignore = "slow: simulates many runs"]
 fn a_fleet_passes_each_episode_and_gives_the_same_trace_twice() {
     // In 555, the put of an agent succeeds without an answer. In 1231, all members crash before they record a protection.
-    crate::assert_scenarios_pass(Some(Scenario::Fleet), &[0, 3, 4, 5, 6, 8, 555, 1231], Keep::Tail);
+    // In 1 001 753, an instance registers in the middle of a mass loss.
+    crate::assert_scenarios_pass(Some(Scenario::Fleet), &[0, 3, 4, 5, 6, 8, 555, 1231, 1_001_753], Keep::Tail);
     let [one, two] = [(); 2].map(|()| super::run(Scenario::Fleet, 7, Keep::All, None));
     crate::assert_same_trace(7, &one.trace.kept(), &two.trace.kept());
 }
