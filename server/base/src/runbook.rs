@@ -108,6 +108,9 @@ symptoms! {
         Learner: "learner",
         SettingsDiffer: "give all members the same value",
     }
+    "docs/operate/runbook.md#a-service-is-protected" {
+        ProtectedService: "protected_service",
+    }
     "docs/operate/runbook.md#a-client-needs-attention" {
         SlowWatch: "slow_watch",
         Connections: "connections are short",

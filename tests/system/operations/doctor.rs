@@ -1,6 +1,7 @@
 //! `quorate doctor` with real problems. Its unit tests have the rules for clocks, versions and space.
 
 use std::path::Path;
+use std::time::Duration;
 
 use quorate_tests::certificates::{Authority, wanted};
 use quorate_tests::cluster::Cluster;
@@ -94,9 +95,35 @@ async fn the_doctor_names_an_even_number_of_voters_and_frequent_elections() {
     .await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_doctor_and_the_list_of_services_show_a_protection_until_an_operator_ends_it() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client().await;
+    let lease = client.lease(Duration::from_hours(1)).grant_unattended().await.unwrap().id;
+    for name in ["web/a", "web/b", "web/c"] {
+        client.put(format!("/services/{name}"), r#"{"address":"192.0.2.1","port":80}"#).lease(lease).await.unwrap();
+    }
+    quorate(&cluster, "service register db a --address 192.0.2.2 --port 80 --permanent").await.assert(0, "registered");
+    quorate(&cluster, &format!("lease revoke {lease}")).await.assert(0, "");
+
+    let link = "docs/operate/runbook.md#a-service-is-protected";
+    until_doctor_says(&cluster, 1, "cluster: the service web is protected").await.assert(1, link);
+    for verb in ["service list", "service list web"] {
+        let ran = quorate(&cluster, verb).await;
+        assert!(ran.code == 0 && ran.err.contains("instances of web expired") && ran.err.contains(link), "{ran:?}");
+    }
+    let listed: serde_json::Value = serde_json::from_str(&quorate(&cluster, "service list -o json").await.out).unwrap();
+    assert_eq!([0, 1].map(|at| listed["services"][at]["protected"].as_bool()), [Some(false), Some(true)]);
+
+    quorate(&cluster, "service configure web --protect-share 1").await.assert(0, "");
+    until_doctor_says(&cluster, 0, "no problem was found").await;
+    quorate(&cluster, "service configure web --protect-share 0.5").await.assert(0, "");
+    quorate(&cluster, "service resolve web").await.assert(3, "");
+}
+
 fn write_certificate_of_three_days(dir: &Path, address: &str) {
     let (authority, mut certificate) = (Authority::new("CA"), wanted("n1", &[address.split_once(':').unwrap().0]));
-    certificate.not_after = (std::time::SystemTime::now() + std::time::Duration::from_hours(72)).into();
+    certificate.not_after = (std::time::SystemTime::now() + Duration::from_hours(72)).into();
     authority.sign(&certificate).write(dir, &authority.certificate());
 }
 

@@ -1,7 +1,7 @@
 //! `quorate doctor`: examines all members, and says what is wrong and what to do.
 //!
 //! Invariants:
-//! - It needs no quorum, and changes nothing.
+//! - It changes nothing. Without a quorum, it leaves out only the rules and the services.
 //! - The exit code is 0 only if nothing was found.
 
 mod consul_keys;
@@ -23,7 +23,7 @@ use crate::output::{Output, note};
 use findings::{Answer, Examined, Facts};
 
 pub const EXAMPLES: &str = "\
-Checks the quorum, elections, disks, free space, clocks, versions, certificates, backups and watches. Exit code 0: nothing was \
+Checks the quorum, elections, disks, free space, clocks, versions, certificates, backups, watches and services. Exit code 0: nothing was \
 found; 1: something needs attention; 5: the cluster has no quorum. The disks are measured only for a caller with the \
 right `cluster`.
 
@@ -31,6 +31,9 @@ Examples:
   quorate doctor
   quorate doctor --quiet          for cron: prints nothing while all is well
   quorate doctor --production --skip no_standby    also the checklist for production, without one of its items";
+
+/// The list of services needs a quorum, which a member that still knows a leader may just have lost.
+const SERVICES_DEADLINE: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
 pub struct DoctorArgs {
@@ -60,9 +63,12 @@ pub async fn run(args: DoctorArgs, connection: &Connection, output: Output) -> R
         members.push(Examined { name: row.label(), answer: examine(&client, row, args.quiet).await });
     }
     let mut findings = findings::of(&members, args.slow_disk, args.clock_difference);
-    // A login would wait for a leader. A missing right or an older member only hides the rules.
+    // A login would wait for a leader. A missing right or an older member only hides the rules and the services.
     if rows.iter().any(|row| row.status.as_ref().is_ok_and(|status| status.leader.is_some())) {
         findings.extend(findings::of_rules(&client.serializable_rules().await.unwrap_or_default()));
+        let services = client.services().deadline(SERVICES_DEADLINE).await.unwrap_or_default();
+        let protected = super::service::protected_among(&services, &client).await.unwrap_or_default();
+        findings.extend(protected.iter().map(|service| findings::of_protection(service)));
     }
     if args.production {
         findings.extend(production::gaps(&client, &rows, &args.skip, !output.is_json()).await);

@@ -7,6 +7,7 @@ use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser, TypedValueP
 use clap::{Args, Subcommand, ValueEnum};
 use futures::StreamExt as _;
 use quorate::{Client, Health, Instance, ServiceChange, ServiceSummary};
+use quorate_base::runbook::Symptom;
 use serde_json::{Value as Json, json};
 
 use crate::candidates;
@@ -14,9 +15,11 @@ use crate::failure::Failure;
 use crate::output::{Output, Style, note, printable};
 
 mod configure;
+mod protected;
 mod register;
 
 pub use configure::ConfigureArgs;
+pub use protected::protected_among;
 pub use register::{RegisterArgs, run as register};
 
 pub const EXAMPLES: &str = "\
@@ -178,11 +181,17 @@ async fn list(args: ListArgs, client: &Client, output: Output) -> Result<(), Fai
         let (name, count) = (&each.name, each.unreadable);
         note(&format!("{count} of the instances of {name} cannot be read; quorate service list {name} shows why"));
     }
+    // The list is still of use without this, for example to a caller at the limit of its request rate.
+    let protected = protected_among(&services, client).await;
+    let protected = protected.inspect_err(|error| note(&format!("protections are not shown: {error}"))).ok();
+    for service in protected.iter().flatten() {
+        note_protection(service);
+    }
     if output.is_json() {
         let json_of = |each: &ServiceSummary| {
             json!({
                 "service": each.name, "instances": each.instances, "healthy": each.healthy,
-                "unreadable": each.unreadable,
+                "unreadable": each.unreadable, "protected": protected.as_ref().map(|all| all.contains(&each.name)),
             })
         };
         let services: Vec<Json> = services.iter().map(json_of).collect();
@@ -203,7 +212,7 @@ async fn show(service: &str, filter: &FilterArgs, client: &Client, output: Outpu
         )));
     }
     if resolved.protected {
-        note(&format!("too many instances of {service} expired at once, or fell silent; they are kept for a while"));
+        note_protection(service);
     }
     if output.is_json() {
         let instances: Vec<Json> = resolved.instances.iter().map(json_of).collect();
@@ -220,6 +229,13 @@ async fn show(service: &str, filter: &FilterArgs, client: &Client, output: Outpu
         }
     }
     output.table(&columns, &rows)
+}
+
+fn note_protection(service: &str) {
+    note(&format!(
+        "too many instances of {service} expired at once, or fell silent; they are kept for a while. See {}",
+        Symptom::ProtectedService.link()
+    ));
 }
 
 fn filtered(service: &str, filter: &FilterArgs, client: &Client) -> quorate::Service {

@@ -140,6 +140,13 @@ pub fn of_rules(rules: &[Rule]) -> Vec<Finding> {
     findings
 }
 
+pub fn of_protection(service: &str) -> Finding {
+    let problem =
+        format!("the service {service} is protected: it has lost many instances at once, and they stay listed");
+    let advice = "Check the network between these instances and the cluster. If they are dead, deregister them.";
+    Finding::of_cluster(Symptom::ProtectedService, problem, advice)
+}
+
 pub fn of(members: &[Examined], slow_disk: Duration, clock_difference: Duration) -> Vec<Finding> {
     let answers: Vec<(&str, &Facts)> =
         members.iter().filter_map(|member| Some((member.name.as_str(), member.answer.as_ref().ok()?))).collect();
