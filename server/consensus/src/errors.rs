@@ -45,3 +45,37 @@ pub(super) fn is_passing(error: &ConsensusError) -> bool {
 pub(super) fn copy_result(result: &io::Result<()>) -> io::Result<()> {
     result.as_ref().copied().map_err(|error| io::Error::new(error.kind(), error.to_string()))
 }
+
+/// The text of a fatal error without the steps and type names that openraft puts before it, such as `when Read Logs: `.
+pub(super) fn cause_of(mut text: &str) -> &str {
+    loop {
+        // A step may have a colon within its parentheses.
+        let is_outside = |at: &usize| text[..*at].matches('(').count() == text[..*at].matches(')').count();
+        let Some(at) = text.match_indices(": ").map(|(at, _)| at).find(is_outside) else { return text };
+        let prefix = &text[..at];
+        let is_inner = prefix.starts_with("when ") || (prefix.contains("::") && !prefix.contains(' '));
+        if !is_inner {
+            return text;
+        }
+        text = &text[at + ": ".len()..];
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::{ErrorSubject, ErrorVerb, StorageError};
+
+    use super::*;
+    use crate::types::{TypeConfig, log_id};
+
+    #[test]
+    fn a_fatal_error_gives_only_its_cause() {
+        let cause = "the store failed: a bad disk";
+        let mut text = cause.to_owned();
+        for subject in [ErrorSubject::Logs, ErrorSubject::Apply(log_id(2, 7))] {
+            text =
+                StorageError::<TypeConfig>::from_io_error(subject, ErrorVerb::Read, io::Error::other(text)).to_string();
+            assert_eq!(cause_of(&text), cause);
+        }
+    }
+}

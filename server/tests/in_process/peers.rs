@@ -252,7 +252,7 @@ async fn a_member_whose_digest_differs_from_the_majority_stops() {
         peer.compare().await;
     }
     let reason = cluster[wrong].failure().await;
-    assert!(reason.contains("2048") && reason.contains("join again"), "{reason}");
+    assert!(reason.contains("2048") && reason.contains("--join"), "{reason}");
     cluster[right].put("/b", "1", soon()).await.unwrap();
 }
 
@@ -373,7 +373,7 @@ async fn a_scrub_detects_a_corrupted_store() {
         peer.compare().await;
     }
     let reason = cluster[wrong].failure().await;
-    for part in ["scrub", &log_index.to_string(), &cluster[wrong].id().to_string(), "join again"] {
+    for part in ["scrub", &log_index.to_string(), &cluster[wrong].id().to_string(), "--join"] {
         assert!(reason.contains(part), "{part}: {reason}");
     }
     for other in cluster.others(wrong) {

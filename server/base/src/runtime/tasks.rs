@@ -387,9 +387,9 @@ impl Tasks {
     }
 
     fn report(&self, task: Task, error: &str) {
-        match task.on_error() {
-            OnError::EndsMember => self.fail(format!("{}: {error}", task.name())),
-            OnError::Logged => tracing::debug!(task = task.name(), error, "task ended"),
+        tracing::debug!(task = task.name(), error, "task ended");
+        if task.on_error() == OnError::EndsMember {
+            self.fail(error.to_owned());
         }
     }
 }
@@ -429,7 +429,7 @@ struct PanicGuard {
 impl Drop for PanicGuard {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.tasks.report(self.task, "panicked");
+            self.tasks.report(self.task, "a part of this member has panicked; start it again, and report its log");
         }
     }
 }

@@ -28,6 +28,7 @@ use tokio::time::Instant;
 use crate::MemberRecord;
 use crate::handle::Consensus;
 use crate::peers::links::{Links, Purpose};
+use crate::store::state_dir::REJOIN_ADVICE;
 
 const INTERVAL: Duration = Duration::from_secs(30);
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -145,7 +146,7 @@ impl Comparison {
             Verdict::Minority { log_index, members } if members.contains(&self.consensus.id()) => {
                 self.tasks.fail(format!(
                     "{what} at log index {log_index} differs from the majority's: the data of this member, {}, is wrong; \
-                     remove the member, move its directory aside and let it join again",
+                     {REJOIN_ADVICE}",
                     self.consensus.id()
                 ));
                 None

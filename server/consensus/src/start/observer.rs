@@ -11,6 +11,7 @@ use quorate_proto::MemberId;
 
 use crate::Leadership;
 use crate::apply::applier::{AppliedMark, Raft};
+use crate::errors::cause_of;
 
 pub struct RaftObserver {
     pub id: MemberId,
@@ -50,7 +51,7 @@ impl RaftObserver {
             };
             if let Some(fatal) = seen.fatal {
                 self.leadership.send_replace(Leadership::Following { leader: None });
-                return if tasks.is_stopping() { Ok(()) } else { Err(fatal) };
+                return if tasks.is_stopping() { Ok(()) } else { Err(cause_of(&fatal).to_owned()) };
             }
             let mark = *self.applied.borrow_and_update();
             let leads = seen.is_leader && mark.term == seen.term;
@@ -70,7 +71,7 @@ impl RaftObserver {
                 // Needed only while this leader waits for the first entry of its term.
                 changed = self.applied.changed(), if seen.is_leader && !leads => changed.map_err(|e| e.to_string())?,
                 changed = metrics.changed() => if changed.is_err() && !tasks.is_stopping() {
-                    return Err("openraft ended".to_owned());
+                    return Err("replication has ended unexpectedly; start the member again".to_owned());
                 } else if changed.is_err() {
                     return Ok(());
                 },

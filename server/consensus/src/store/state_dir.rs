@@ -27,18 +27,29 @@ const CURRENT: &str = "CURRENT";
 /// The names of the checkpoints of exports begin with this.
 pub const EXPORT_PREFIX: &str = "export-";
 
-/// Part of error texts: what to do with a damaged member.
-pub const REJOIN_ADVICE: &str = "do not repair it by hand: move the directory aside and keep it. If the others have a \
-    quorum, remove this member from the cluster, then start it with --join; otherwise restore a snapshot";
+/// Part of error texts: what to do with a damaged member. The cure that loses least comes first.
+pub const REJOIN_ADVICE: &str = "do not repair it by hand, and keep the directory. If the others have a quorum without \
+    it, remove this member from the cluster, then start it with --join and an empty directory. If not, first bring back \
+    or replace the missing members. If no quorum can return, use --force-new-cluster at the sound member with the newest \
+    log. Only without a sound member, restore a snapshot";
 
 /// Part of error texts: what to do when the disk is completely full.
 const NEEDS_SPACE: &str = "give the member more disk, or remove what else is on it, then start it again: it goes on \
     where it was. To have it refuse growth in time, raise --disk-reserve-bytes";
 
-/// Adds advice to the error of a full disk. The databases give such an error only as text.
+/// The words for damage of `RocksDB`, of the decoders, and of openraft's checks at the start.
+const DAMAGE_WORDS: [&str; 4] = ["Corruption: ", " is damaged: ", "store is corrupted", "are lost on this node"];
+
+/// Adds advice to the error of a full disk or of damaged data. The databases and openraft give such errors only as text.
 pub fn with_advice(error: &str) -> String {
-    let is_full = error.contains("No space left on device") && !error.contains(NEEDS_SPACE);
-    if is_full { format!("{error}; {NEEDS_SPACE}") } else { error.to_owned() }
+    let advice = if error.contains("No space left on device") {
+        Some(NEEDS_SPACE)
+    } else {
+        DAMAGE_WORDS.iter().any(|words| error.contains(words)).then_some(REJOIN_ADVICE)
+    };
+    advice
+        .filter(|advice| !error.contains(advice))
+        .map_or_else(|| error.to_owned(), |advice| format!("{error}; {advice}"))
 }
 
 #[derive(Debug)]
@@ -215,6 +226,19 @@ mod fuzz;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_damage_gets_the_advice_to_join_again() {
+        let undecodable = quorate_state::outcome::Fault::Corrupt("a record".to_owned()).to_string();
+        for (error, count) in [
+            ("the store failed: Corruption: block checksum mismatch", 1),
+            (undecodable.as_str(), 1),
+            ("the log cannot be written: No space left on device", 0),
+            ("Too many open files", 0),
+        ] {
+            assert_eq!(with_advice(&with_advice(error)).matches(REJOIN_ADVICE).count(), count, "{error}");
+        }
+    }
 
     #[test]
     fn a_staged_epoch_counts_only_once_the_pointer_names_it() {
