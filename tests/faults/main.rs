@@ -20,6 +20,7 @@ mod killed;
 mod kubernetes;
 mod leader_end;
 mod locks;
+mod log_disks;
 mod many;
 mod members;
 mod moved;

@@ -62,6 +62,9 @@ async fn unfinished_record(version: u32) {
         let (torn, offset) = if version < LOG_SEGMENTS {
             // The header of a record (checksum, length 200, complete) and its first bytes.
             ([&[0x5a, 0xa5, 0x12, 0x34, 200, 0, 1][..], &[7; 60]].concat(), fs::metadata(&file).unwrap().len())
+        } else if member == 0 {
+            // The start of a record, which is the salt of its segment. An earlier unsynced one has not arrived.
+            (fs::read(&file).unwrap()[..12].to_vec(), used_bytes(&file) + 64)
         } else {
             // A later block of a record, without the first one. The margin spares zeros that end the last whole record.
             (vec![7; 4_096], (used_bytes(&file) + 64).next_multiple_of(4_096))
@@ -71,6 +74,7 @@ async fn unfinished_record(version: u32) {
         cluster.run(member);
         cluster.wait_for_leader().await;
     }
+    assert_eq!(cluster.process(0).output().contains("an unfinished write, which is dropped"), version >= LOG_SEGMENTS);
     load.verify(&cluster, &client).await;
 }
 

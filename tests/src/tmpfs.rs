@@ -1,4 +1,4 @@
-//! Small file systems, to test disks that are full or hang.
+//! Small file systems, to test disks that are full, hang, or have large sectors.
 //!
 //! Invariants:
 //! - Dropping the value unmounts it, also when the test fails. Declare it before the cluster whose members use it.
@@ -27,6 +27,27 @@ impl Tmpfs {
         let mounted = run(Command::new("mount").args(["-o", "loop"]).args([image.path(), dir.path()]));
         mounted.expect("this test mounts a loop device, which takes root");
         Self { dir }
+    }
+
+    /// Mounts ext4 from a loop device with sectors of this size. `None` if the kernel is too old for such sectors.
+    pub fn with_sectors(mib: u64, sector_bytes: u32) -> Option<Self> {
+        if !Path::new("/sys/fs/ext4/features/blocksize_gt_pagesize").exists() {
+            eprintln!("not tested: the ext4 of this kernel has no blocks that are larger than a page");
+            return None;
+        }
+        let (dir, image) = (tempfile::tempdir().expect("a directory"), tempfile::NamedTempFile::new().expect("a file"));
+        image.as_file().set_len(mib << 20).expect("a sparse file");
+        let size = sector_bytes.to_string();
+        run(Command::new("mkfs.ext4").args(["-q", "-F", "-b", &size]).arg(image.path())).expect("make a file system");
+        let made =
+            Command::new("losetup").args(["--find", "--show", "--sector-size", &size]).arg(image.path()).output();
+        let made = made.expect("run losetup");
+        assert!(made.status.success(), "this test makes a loop device, which takes root: {made:?}");
+        let device = String::from_utf8_lossy(&made.stdout).trim().to_owned();
+        let mounted = run(Command::new("mount").arg(&device).arg(dir.path())).map(|()| Self { dir });
+        // The kernel keeps a mounted device until it is unmounted.
+        run(Command::new("losetup").args(["--detach", &device])).expect("detach the loop device");
+        Some(mounted.expect("mount the loop device"))
     }
 
     pub fn freeze(&self) -> Frozen<'_> {

@@ -4,14 +4,16 @@
 //! - Synced writes survive a crash. Of the others a crash keeps the first ones, at random how many.
 //! - A crashed process writes nothing, although its tasks may still run for a moment.
 //! - After an error every write fails, as on a real disk.
+//! - Each read of a damaged entry fails, also after a restart, until the entry is purged or written again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_consensus::log::codec;
+use quorate_consensus::log::damage::LogDamage;
 use quorate_consensus::log::disk::{LogDisk, LogLoad, LogOp};
 use quorate_consensus::types::{Entry, LogId, Vote};
 use quorate_tests::chaos::Rng;
@@ -37,6 +39,7 @@ struct Content {
     committed: Option<LogId>,
     purged: Option<LogId>,
     entries: BTreeMap<u64, Bytes>,
+    damaged: BTreeSet<u64>,
 }
 
 /// The log as one process has opened it.
@@ -96,6 +99,14 @@ impl StoredLog {
         self.0.lock().seen.purged
     }
 
+    /// Changes the stored bytes of an entry, so that its checksum is wrong.
+    pub fn damage(&self, index: u64) {
+        let mut log = self.0.lock();
+        assert!(log.synced.entries.contains_key(&index), "entry {index} is not on disk");
+        log.synced.damaged.insert(index);
+        log.seen.damaged.insert(index);
+    }
+
     /// Lets every write fail until the log is opened again.
     pub fn fail(&self) {
         self.0.lock().fails = true;
@@ -114,6 +125,7 @@ impl Content {
     fn apply(&mut self, op: &LogOp) {
         match op {
             LogOp::Append { index, entry } => {
+                self.damaged.remove(index);
                 self.entries.insert(*index, entry.clone());
             }
             LogOp::TruncateFrom(index) => drop(self.entries.split_off(index)),
@@ -168,6 +180,9 @@ impl LogDisk for SimDisk {
         for (found, wanted) in seen.entries.range(start..end).zip(start..) {
             if *found.0 != wanted {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, "an entry is missing"));
+            }
+            if seen.damaged.contains(&wanted) {
+                return Err(LogDamage { what: format!("entry {wanted} has a wrong checksum"), end: wanted + 1 }.into());
             }
             bytes += found.1.len() as u64;
             entries.push(codec::decode_entry(found.1.clone())?);

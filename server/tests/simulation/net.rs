@@ -31,6 +31,7 @@ use quorate_consensus::Consensus;
 use quorate_consensus::leader_call::{LeaderAnswer, LeaderCall, Peers};
 use quorate_consensus::peers::contact::Contacts;
 use quorate_consensus::peers::heartbeats::Heartbeats;
+use quorate_consensus::store::snapshotter::PurgeMark;
 use quorate_consensus::types::{Entry, EntryPayload, Node, Snapshot, SnapshotDir, TypeConfig, Vote};
 use quorate_door_zookeeper::ZooKeeperDoor;
 use quorate_proto::MemberId;
@@ -355,6 +356,7 @@ pub struct Link {
     from: ProcessId,
     to: u64,
     heartbeats: Option<Heartbeats>,
+    carries_entries: bool,
 }
 
 #[derive(Clone)]
@@ -369,11 +371,11 @@ impl RaftNetworkFactory<TypeConfig> for Links {
     type Network = Link;
     async fn new_client(&mut self, target: u64, _node: &Node) -> Link {
         let (net, contacts) = (Arc::clone(&self.net), Arc::clone(&self.contacts));
-        Link { net, contacts, from: self.from, to: target, heartbeats: None }
+        Link { net, contacts, from: self.from, to: target, heartbeats: None, carries_entries: true }
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &Node) -> Link {
-        let link = self.new_client(target, node).await;
+        let link = Link { carries_entries: false, ..self.new_client(target, node).await };
         // No scenario promotes an observer.
         let (interval, is_observer) = (Timing::default().heartbeat, node.observer);
         Link { heartbeats: Some(Heartbeats::start(link.clone(), interval, move || is_observer, &self.tasks)), ..link }
@@ -395,6 +397,10 @@ fn ended(error: impl ToString) -> RPCError<TypeConfig> {
 impl Link {
     async fn append(self, fifo: Fifo, rpc: AppendEntriesRequest<TypeConfig>) -> AppendAnswer {
         let from = MemberId::new(self.from.member).unwrap();
+        let mark = self.net.endpoint(from.get()).map(|own| own.consensus.raft().extension::<PurgeMark>());
+        if self.carries_entries && mark.is_some_and(|mark| mark.is_after(rpc.prev_log_id.as_ref())) {
+            return Err(ended("its next entries are being purged"));
+        }
         let index = |id: Option<quorate_consensus::types::LogId>| id.map_or(-1, |id| id.index as i64);
         let (after, committed) = (index(rpc.prev_log_id), index(rpc.leader_commit));
         let what =

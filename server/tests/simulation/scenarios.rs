@@ -3,7 +3,7 @@
 //! clients of ZooKeeper's protocol, and `grey` and `fleet`, which have random faults. In `ill`, the seed selects a case of a table.
 //!
 //! Invariants:
-//! - The checkers judge the recorded history. A history shows no liveness, so `grey`, `ill` and `outage` check that themselves.
+//! - The checkers judge the recorded history. A history shows no liveness, so `grey`, `ill`, `rotten` and `outage` check that themselves.
 //! - Each step waits for the state that the next one needs. Only steps that are about time wait for time to pass.
 //! - A scenario that does not reach its end has failed, but found no bug.
 
@@ -28,6 +28,7 @@ mod pipelined;
 mod repeated;
 mod resumed;
 mod revoked;
+mod rotten;
 mod ruled;
 mod shared_entry;
 mod unconfirmed;
@@ -81,6 +82,7 @@ pub enum Scenario {
     Zookeeper,
     Fleet,
     Ruled,
+    Rotten,
 }
 
 impl Scenario {
@@ -88,7 +90,7 @@ impl Scenario {
         Self::ALL.into_iter().find(|scenario| format!("{scenario:?}").eq_ignore_ascii_case(name))
     }
 
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 24] = [
         Self::Unheard,
         Self::Discarded,
         Self::Overtaken,
@@ -112,6 +114,7 @@ impl Scenario {
         Self::Zookeeper,
         Self::Fleet,
         Self::Ruled,
+        Self::Rotten,
     ];
 
     fn members(self, seed: u64) -> u64 {
@@ -156,6 +159,7 @@ impl Scenario {
             Self::Grey => watches = world.under_load(grey::run).await,
             Self::Fleet => fleet::run(world).await,
             Self::Ruled => ruled::run(world).await,
+            Self::Rotten => rotten::run(world).await,
             Self::Ill => ill::run(world).await,
             Self::Joined => joined::run(world).await,
             Self::Credited => credited::run(world).await,

@@ -86,6 +86,12 @@ pub enum ApplyJob {
     },
 }
 
+impl AppliedState {
+    pub(crate) fn last_log_id(&self) -> Option<LogId> {
+        self.positions.lock().0
+    }
+}
+
 impl Applier {
     async fn run(&self, job: impl FnOnce(oneshot::Sender<io::Result<()>>) -> ApplyJob) -> io::Result<()> {
         let (done, answer) = oneshot::channel();

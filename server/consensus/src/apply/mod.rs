@@ -8,15 +8,13 @@ pub mod thread;
 use std::io;
 use std::sync::Arc;
 
-use quorate_base::runtime::tasks::{Task, Tasks};
-use tokio::runtime::Handle;
+use quorate_base::runtime::tasks::Task;
 use tokio::sync::mpsc;
 
 use crate::ApplySink;
 use crate::apply::applier::{AppliedState, Applier};
 use crate::apply::scrub::Scrubber;
 use crate::apply::thread::ApplyThread;
-use crate::cluster::disk_space::DiskSpace;
 use crate::store::read_cache::Caches;
 use crate::store::snapshot::Snapshots;
 use crate::store::state_dir::StateDir;
@@ -30,14 +28,12 @@ pub(crate) fn start(
     snapshots: Arc<Snapshots>,
     caches: Caches,
     sink: Arc<dyn ApplySink>,
-    disk: Arc<DiskSpace>,
-    tasks: &Tasks,
-    runtime: &Handle,
+    scrubber: Scrubber,
 ) -> io::Result<(Arc<AppliedState>, Applier)> {
-    let scrubber = Scrubber { scrubs: Arc::default(), disk, tasks: tasks.clone(), runtime: runtime.clone() };
+    let (tasks, runtime) = (scrubber.tasks.clone(), scrubber.runtime.clone());
     let thread = ApplyThread::open(dir, snapshots.clone(), caches, sink, scrubber)?;
     let shared = thread.shared.clone();
     let (jobs, queued) = mpsc::channel(JOBS_MAX);
-    tasks.spawn_thread(Task::Apply, runtime, thread.run(queued, tasks.clone()))?;
-    Ok((shared.clone(), Applier { jobs, shared, snapshots, tasks: tasks.clone() }))
+    tasks.spawn_thread(Task::Apply, &runtime, thread.run(queued, tasks.clone()))?;
+    Ok((shared.clone(), Applier { jobs, shared, snapshots, tasks }))
 }

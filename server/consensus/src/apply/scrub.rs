@@ -2,7 +2,7 @@
 //! running digest (`digests.rs`). It finds what that cannot: a store that changed without a command.
 //!
 //! A `Scrub` command in the log (`leader/scrub.rs`) starts it. After the entry, the apply thread waits until the scan
-//! has its snapshot, which takes microseconds. The scan itself delays no other work.
+//! has its snapshot, which takes microseconds. The scan itself delays no other work. After the store, it reads the log.
 //!
 //! Invariants:
 //! - The snapshot shows the store exactly after the entry, so that all members hash the same content.
@@ -25,6 +25,7 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use crate::cluster::disk_space::DiskSpace;
+use crate::log::LogReader;
 use crate::store::rocks::RocksStore;
 use crate::store::state_dir::{CurrentStore, REJOIN_ADVICE};
 
@@ -44,6 +45,7 @@ const SLEEP_MAX: Duration = Duration::from_millis(50);
 pub struct Scrubber {
     pub scrubs: Arc<ScrubStatus>,
     pub disk: Arc<DiskSpace>,
+    pub log: LogReader,
     pub tasks: Tasks,
     pub runtime: Handle,
 }
@@ -80,7 +82,7 @@ impl Scrubber {
         let _ = waiting.await;
     }
 
-    /// An error reports damage.
+    /// An error reports content that makes no sense. A wrong checksum makes the member unfit instead.
     fn scan(&self, current: &CurrentStore, log_index: u64, pinned: oneshot::Sender<()>) -> Result<(), String> {
         // In the simulation, a scan delays no other work, and a pause would never end.
         let pause_factor = if self.tasks.is_simulated() { 0 } else { PAUSE_FACTOR };
@@ -90,7 +92,18 @@ impl Scrubber {
         let scanned = scan(&store, pinned, pause_factor, may_go_on);
         let kept = scanned.and_then(|mark| mark.map_or(Ok(()), |mark| keep(store.as_ref(), mark)));
         *self.scrubs.running.lock() = None;
-        kept.map_err(|fault| format!("the scrub at log index {log_index} found damage: {fault}; {REJOIN_ADVICE}"))
+        match kept {
+            Err(fault @ Fault::Corrupt(_)) => {
+                return Err(format!("the scrub at log index {log_index} found damage: {fault}; {REJOIN_ADVICE}"));
+            }
+            Err(fault) if store.damage().is_none() => {
+                return Err(format!("the scrub at log index {log_index} failed: {fault}"));
+            }
+            _ => drop(store),
+        }
+        let mut pace = ScrubPace::new(pause_factor);
+        self.log.scrub(|| pace.pause(|| !self.tasks.is_stopping()));
+        Ok(())
     }
 }
 

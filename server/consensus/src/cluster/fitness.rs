@@ -50,7 +50,7 @@ pub enum Fitness {
     OneWay = 1,
     ShortDisk = 2,
     Backlog = 3,
-    /// A block of its store has a wrong checksum.
+    /// A block of its store or a record of its log has a wrong checksum.
     Damaged = 4,
     /// The calls of most followers did not reach this leader. This one and all later ones are stalls.
     Unreached = 5,
@@ -109,7 +109,7 @@ struct Finding {
     waits: bool,
     /// If this member leads, a fitter one should.
     gives_way: bool,
-    /// Its store is damaged, and the cluster can do without it.
+    /// Its store or its log is damaged, and the cluster can do without it.
     ends: bool,
 }
 
@@ -169,7 +169,7 @@ impl Fitness {
             Self::OneWay => "cannot call the leader",
             Self::ShortDisk => "is short of disk space",
             Self::Backlog => "has not caught up for seconds",
-            Self::Damaged => "has a damaged store",
+            Self::Damaged => "has a damaged store or log",
             Self::Unreached | Self::Undelivered | Self::Unreceived | Self::HungApply | Self::HungDisk => "has stalled",
         }
     }
@@ -277,7 +277,7 @@ impl fmt::Display for Fitness {
                 "this member lacks entries that the others applied seconds ago; check its disk, its CPU and the speed \
                  of its link"
             }
-            Self::Damaged => "this member's store is damaged; replace the member",
+            Self::Damaged => "this member's log or store is damaged; replace the member",
             Self::HungDisk => "a write to this member's log does not end; check its disk",
             Self::HungApply => {
                 "this member does not finish entries that the others have applied; check its disk and memory"

@@ -76,7 +76,10 @@ impl Consensus {
             let reason = match answer {
                 Ok(AllowedVersions { max, .. }) if max >= newest => return None,
                 Ok(AllowedVersions { max, .. }) => {
-                    format!("allows only state version {max}; upgrade its program, or remove its state-version-max")
+                    format!(
+                        "allows only state version {max}; upgrade its program, or remove its state-version-max. If \
+                     neither applies, its log says why its disk refuses the new format"
+                    )
                 }
                 Err(why) => format!("does not answer ({why}); start it, or remove it if it will not return"),
             };

@@ -20,10 +20,10 @@ use rocksdb::{
     BlockBasedOptions, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DEFAULT_COLUMN_FAMILY_NAME,
     ErrorKind, FlushOptions, Options, ReadOptions, WriteBatch, WriteOptions,
 };
-use rustix::fs::{Mode, OFlags};
 
 use crate::log::codec;
 use crate::log::disk::{LogLoad, LogOp, damaged, purged_error};
+use crate::log::segments::takes_direct_io;
 use crate::store::merges::MergeControl;
 use crate::store::rocks::TABLE_FORMAT;
 use crate::types::{Entry, LogId};
@@ -89,7 +89,7 @@ impl LogDatabase {
         } else {
             DB::open_cf_descriptors_read_only(&options, path, families, false)
         };
-        Ok(Self { db: db.map_err(|error| open_error(path, &error))?, merges })
+        Ok(Self { db: db.map_err(|error| explain(path, &error))?, merges })
     }
 
     /// `RocksDB` would silently create a new database if this file were missing.
@@ -230,7 +230,7 @@ impl LogDatabase {
             }
             cursor.next();
         }
-        cursor.status().map_err(io::Error::other)?;
+        cursor.status().map_err(|error| explain(self.db.path(), &error))?;
         Ok(entries)
     }
 
@@ -267,20 +267,14 @@ impl LogDatabase {
     }
 }
 
-/// Whether files in this directory can bypass the page cache. Not every file system supports it.
-fn takes_direct_io(directory: &Path) -> bool {
-    let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::DIRECT;
-    rustix::fs::open(directory, flags, Mode::RUSR | Mode::WUSR).is_ok()
-}
-
 fn entry_key(index: u64) -> [u8; 9] {
     let mut key = [b'e'; 9];
     key[1..].copy_from_slice(&index.to_be_bytes());
     key
 }
 
-/// Explains why the log was not opened. For a damaged log, also says what to do.
-fn open_error(path: &Path, error: &rocksdb::Error) -> io::Error {
+/// Explains why the log was not opened or read. For a damaged log, also says what to do.
+fn explain(path: &Path, error: &rocksdb::Error) -> io::Error {
     if error.kind() == ErrorKind::Corruption {
         return damaged(error.as_ref());
     }

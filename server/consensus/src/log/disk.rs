@@ -19,11 +19,14 @@ use parking_lot::{Mutex, RwLock};
 use quorate_state::versions;
 
 use crate::data_dir::DataDir;
+use crate::log::damage::LogDamage;
 use crate::log::database::LogDatabase;
 use crate::log::segments::{self, LogSegments};
 use crate::log::synced::SyncedNote;
-use crate::store::state_dir::REJOIN_ADVICE;
 use crate::types::{Entry, EntryPayload, LogId, Vote};
+
+/// Outside of segments, the scrub reads this many bytes of entries between two pauses.
+const VERIFY_BYTES: u64 = 1 << 20;
 
 /// One change of the log. The changes of a write take effect in order.
 #[derive(Debug, Clone)]
@@ -69,6 +72,10 @@ pub trait LogDisk: Send + Sync + 'static {
     fn write(&self, ops: &[LogOp], sync: bool) -> io::Result<()>;
     /// Entries of `[start, end)` in order, until `bytes_max` is passed; at least the first.
     fn read(&self, start: u64, end: u64, bytes_max: u64) -> io::Result<Vec<Entry>>;
+    /// Checks the part of the log that has this entry. Gives the index after that part, or `start` at the end of the log.
+    fn verify(&self, start: u64) -> io::Result<u64> {
+        Ok(start + self.read(start, u64::MAX, VERIFY_BYTES)?.len() as u64)
+    }
     /// Approximate disk space of the log.
     fn bytes(&self) -> u64;
     /// Bytes in memory that will take disk space again when they are written to tables.
@@ -105,6 +112,25 @@ impl MemberLog {
         Ok(Self { data_dir: Some(data_dir), ..log })
     }
 
+    /// Lowers a state version to the highest one whose log works on this disk. Call this before the log is opened.
+    pub(crate) fn usable_version(data_dir: &DataDir, wanted: u32) -> u32 {
+        if wanted < versions::LOG_SEGMENTS || data_dir.state_version() >= versions::LOG_SEGMENTS {
+            return wanted;
+        }
+        match segments::try_format(&data_dir.log()) {
+            // A full disk says nothing about the format, and has its own alarm.
+            Err(error) if !matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
+                tracing::warn!(
+                    %error,
+                    "the disk refuses the new format of the log, so this member holds the state version back; repair \
+                     or change the disk, and restart the member"
+                );
+                versions::LOG_SEGMENTS - 1
+            }
+            _ => wanted,
+        }
+    }
+
     /// Opens or creates the log in `path`.
     pub fn open(path: &Path) -> io::Result<Self> {
         Self::open_as(path, true)
@@ -122,7 +148,8 @@ impl MemberLog {
         })?;
 
         let segments = LogSegments::open(path)?;
-        let database = segments.needs_database().map(|position| open_database(path, position, writes)).transpose()?;
+        let continued = segments.needs_database().filter(|_| !segments.has_gap());
+        let database = continued.map(|position| open_database(path, position, writes)).transpose()?;
         let found = segments.position().or(database.as_ref().map(LogDatabase::position)).unwrap_or(0);
         match noted {
             Some(noted) if noted > found => {
@@ -136,7 +163,7 @@ impl MemberLog {
         if writes {
             segments.resume()?;
             // Only now is the purge of its entries certain to be on disk.
-            if database.is_none() {
+            if segments.needs_database().is_none() {
                 LogDatabase::remove(path)?;
             }
         }
@@ -223,7 +250,7 @@ fn open_database(path: &Path, position: u64, writes: bool) -> io::Result<LogData
 
 impl LogDisk for MemberLog {
     fn load(&self) -> io::Result<LogLoad> {
-        let earlier = self.database().map(|database| database.load()).transpose()?;
+        let earlier = self.database_in_use().map(|database| database.load()).transpose()?;
         let Some((notes, last)) = self.segments.load() else { return Ok(earlier.unwrap_or_default()) };
         let id_of = |index| Ok(self.read(index, index + 1, 1)?.first().ok_or_else(|| damaged("a hole"))?.log_id);
         Ok(LogLoad { last: last.map::<io::Result<_>, _>(id_of).transpose()?, ..notes })
@@ -267,6 +294,10 @@ impl LogDisk for MemberLog {
         }
     }
 
+    fn verify(&self, start: u64) -> io::Result<u64> {
+        self.segments.verify(start, |end| self.read(start, end, VERIFY_BYTES))
+    }
+
     fn bytes(&self) -> u64 {
         self.segments.bytes() + self.database().map_or(0, |database| database.bytes())
     }
@@ -293,7 +324,7 @@ impl LogDisk for MemberLog {
 }
 
 pub(super) fn damaged(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("the log is damaged ({what}); {REJOIN_ADVICE}"))
+    LogDamage { what: what.to_owned(), end: u64::MAX }.into()
 }
 
 pub(super) fn purged_error(index: u64) -> io::Error {

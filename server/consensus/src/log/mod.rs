@@ -8,6 +8,7 @@
 //! - Nothing is written after a failed write. The callbacks get the error, and the member stops.
 
 pub mod codec;
+pub mod damage;
 pub(crate) mod database;
 pub mod disk;
 mod segments;
@@ -213,8 +214,8 @@ impl LogReader {
         if start >= on_disk_end {
             return Ok(tail);
         }
-        let shared = self.shared.clone();
-        let on_disk = move || shared.disk.read(start, on_disk_end, bytes_max);
+        let reader = self.clone();
+        let on_disk = move || reader.read_disk(start, on_disk_end, bytes_max);
         let mut entries = self.shared.tasks.blocking(Work::LogRead, on_disk).await.map_err(io::Error::other)??;
         if entries.first().map(|entry| entry.log_id.index) != Some(start) {
             return Err(io::Error::new(io::ErrorKind::NotFound, format!("log entry {start} is not there")));
@@ -260,6 +261,8 @@ impl LogWriter {
         self.shared.write_steps.fetch_add(1, Ordering::Relaxed);
         self.shared.tasks.takes(Work::LogWrite).await;
         let result = if ops.is_empty() { Ok(()) } else { self.shared.disk.write(&ops, sync) };
+        let result =
+            result.map_err(|error| io::Error::new(error.kind(), format!("the log cannot be written: {error}")));
         if sync {
             self.shared.tasks.metrics.log_synced(began);
         }
@@ -310,7 +313,11 @@ impl RaftLogReader<TypeConfig> for LogReader {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        let entries = self.read(start, end, REPLICATE_BYTES_MAX).await?;
+        let entries = match self.read(start, end, REPLICATE_BYTES_MAX).await {
+            // An error would end Raft. Without entries, openraft sends a heartbeat, and asks again after 10 ms.
+            Err(error) if self.awaits_snapshot(start, &error) => return Ok(Vec::new()),
+            read => read?,
+        };
         if entries.is_empty() && start < end {
             return Err(io::Error::new(io::ErrorKind::NotFound, format!("log entry {start} is not there")));
         }

@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 use std::io;
 
+use crate::log::damage::LogDamage;
 use crate::log::disk::LogLoad;
 use crate::log::size::LogSize;
 use crate::types::{Entry, EntryPayload, LogId, Vote};
@@ -32,6 +33,7 @@ pub(super) struct Tail {
     pub appends_queued: u64,
     pub appends_written: u64,
     pub size: LogSize,
+    pub damage: Option<LogDamage>,
 }
 
 struct TailEntry {
@@ -60,6 +62,7 @@ impl Tail {
             appends_queued: 0,
             appends_written: 0,
             size: LogSize::estimated(start, next, bytes),
+            damage: None,
         }
     }
 

@@ -174,7 +174,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
             if Pin::new(&mut input).peek().await.is_none() {
                 // After an error, openraft checks again what this follower needs.
                 if needs_snapshot.load(Ordering::Relaxed) {
-                    return Err(unreachable("its next entries are purged, as disk space is short; it gets a snapshot"));
+                    return Err(unreachable("its next entries are being purged; it gets a snapshot"));
                 }
                 return Ok(futures::stream::empty().boxed());
             }

@@ -92,7 +92,8 @@ impl Assembly {
         check_marks(&self.data_dir)?;
         let (tasks, runtime, identity) = (self.tasks.clone(), self.runtime.clone(), self.data_dir.identity());
         let mut local = LocalMember::new(identity.member, identity.name, self.client_address, identity.cluster);
-        local.versions = AllowedVersions { max: self.state_version_max, unasked_max: self.state_version_unasked_max };
+        let max = MemberLog::usable_version(&self.data_dir, self.state_version_max);
+        local.versions = AllowedVersions { max, unasked_max: self.state_version_unasked_max };
         let local = Arc::new(local);
         let links = Arc::new(Links::new(local.clone(), self.timing, self.tls));
         let disk = Arc::new(DiskSpace::new(self.data_dir.path().to_owned(), self.disk_reserve_bytes));

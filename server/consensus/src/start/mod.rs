@@ -26,9 +26,10 @@ use quorate_proto::MemberId;
 use tokio::runtime::Handle;
 
 use crate::apply::applier::Raft;
+use crate::apply::scrub::Scrubber;
 use crate::cluster::disk_space::{Databases, DiskSpace};
 use crate::data_dir::DataDirError;
-use crate::errors::no_quorum;
+use crate::errors::{cause_of, no_quorum};
 use crate::handle::{Consensus, Parts};
 use crate::leader_call::Peers;
 use crate::log::disk::LogDisk;
@@ -81,7 +82,7 @@ pub enum ConsensusStartError {
     DataDir(#[from] DataDirError),
     #[error("the timing of heartbeats and elections cannot work: {0}")]
     Timing(#[from] openraft::ConfigError),
-    #[error("consensus cannot start: {0}")]
+    #[error("the member cannot start: {0}")]
     Raft(String),
 }
 
@@ -97,10 +98,11 @@ impl Consensus {
         let config = Arc::new(config(&params.timing).validate()?);
         let snapshots = Arc::new(Snapshots::open(params.snapshots, params.caches.blocks.clone())?);
         let (dir, disk) = (StateDir::open(params.state)?, params.disk.clone());
-        let (applied, state_machine) =
-            apply::start(dir, snapshots.clone(), params.caches, params.sink, disk, &tasks, &runtime)?;
         let (log_store, writer) = LogStore::open(params.log, TAIL_BYTES_MAX, tasks.clone())?;
-        let log = log_store.reader();
+        let (log, scrubs) = (log_store.reader(), Arc::default());
+        let scrubber = Scrubber { scrubs, disk, log: log.clone(), tasks: tasks.clone(), runtime: runtime.clone() };
+        let (applied, state_machine) = apply::start(dir, snapshots.clone(), params.caches, params.sink, scrubber)?;
+        log_store.drop_damaged(applied.last_log_id()).await?;
         tasks.spawn_thread(Task::LogWriter, &runtime, writer.run())?;
 
         let build = runtime.spawn(Raft::build(id.get(), config, params.network, log_store, state_machine));
@@ -233,7 +235,7 @@ impl Consensus {
 }
 
 fn raft_error(error: impl std::fmt::Display) -> ConsensusStartError {
-    ConsensusStartError::Raft(error.to_string())
+    ConsensusStartError::Raft(with_advice(cause_of(&error.to_string())))
 }
 
 fn config(timing: &Timing) -> Config {

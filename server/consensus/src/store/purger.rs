@@ -39,7 +39,11 @@ pub async fn purge(store: Arc<CurrentStore>, disk: Arc<DiskSpace>, tasks: Tasks)
                 Purge::Done => Ok(None),
             }
         });
-        let left = step.await.map_err(|error| error.to_string())?.map_err(|fault| fault.to_string())?;
+        let left = match step.await.map_err(|error| error.to_string())? {
+            // The member is unfit now, and stays while the quorum needs it.
+            Err(_) if store.get().damage().is_some() => None,
+            left => left.map_err(|fault| fault.to_string())?,
+        };
         let pause = pace.pause(left, disk.is_nearly_short());
         if tokio::time::timeout(pause, tasks.stopped()).await.is_ok() {
             return Ok(());

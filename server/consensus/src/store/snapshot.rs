@@ -57,7 +57,13 @@ impl Snapshots {
                 newest = newest.max(Some(number));
             }
         }
-        let current = newest.map(|number| Self::load(&root, number)).transpose()?;
+        let current = match newest.map(|number| Self::load(&root, number)).transpose() {
+            Err(error) if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::NotFound) => {
+                tracing::warn!(%error, "the newest snapshot is unreadable; the store gives a new one when it is needed");
+                None
+            }
+            loaded => loaded?,
+        };
         let this =
             Self { root, cache, current: Mutex::new(current), next: Mutex::new(newest.map_or(1, |newest| newest + 1)) };
         this.remove_old(newest)?;
@@ -220,6 +226,11 @@ mod tests {
         snapshots.build(&current).unwrap();
         assert_eq!(fs::read_dir(&root).unwrap().count(), 2, "the newer one and its meta, nothing else");
         drop(snapshots);
-        assert_eq!(Snapshots::open(root, cache).unwrap().current().unwrap().meta, meta);
+        assert_eq!(Snapshots::open(root.clone(), cache.clone()).unwrap().current().unwrap().meta, meta);
+
+        fs::write(root.join(meta_name(2)), []).unwrap();
+        let snapshots = Snapshots::open(root, cache).expect("an unreadable snapshot prevents no start");
+        assert!(snapshots.current().is_none());
+        assert_eq!(snapshots.build(&current).unwrap().meta, meta);
     }
 }

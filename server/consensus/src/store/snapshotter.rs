@@ -6,6 +6,7 @@
 //! - Much of the log stays, so that a follower that was away for a while gets entries, not a snapshot.
 //! - While disk space is short, little stays. A slow member then gets a snapshot.
 //! - The entries after a snapshot stay until its receiver has caught up, if the disk has room for them.
+//! - Damaged entries are purged as soon as a snapshot has them, whichever member still needs them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -123,9 +124,18 @@ impl Snapshotter {
         let [snapshot, applied, purged] = [now.snapshot, now.last_applied, now.purged].map(|id| id.map(|id| id.index));
         let Some(applied) = applied else { return Ok(()) };
         let rules = self.rules_now(now.last_log_index.unwrap_or(applied));
+        let damaged = self.log.last_damaged().map(|last| last.min(applied));
+        let is_urgent = damaged.is_some() || rules.keep_bytes < self.rules.keep_bytes;
         // openraft keeps entries that it is still sending to a slow member.
-        let is_kept = purged.map_or(0, |index| index + 1) < *asked && rules.keep_bytes < self.rules.keep_bytes;
+        let is_kept = purged.map_or(0, |index| index + 1) < *asked && is_urgent;
         self.raft.extension::<PurgeMark>().0.store(if is_kept { *asked } else { 0 }, Ordering::Relaxed);
+        if let Some(upto) = damaged {
+            if snapshot < damaged {
+                return self.raft.trigger().snapshot().await;
+            }
+            *asked = (*asked).max(upto + 1);
+            return self.raft.trigger().purge_log(upto).await;
+        }
         let entries = (applied + 1).saturating_sub(snapshot.map_or(0, |index| index + 1));
         if entries > 0 && (entries >= rules.every_entries || self.log.bytes_after(snapshot) >= rules.every_bytes) {
             // openraft ignores this while it is building a snapshot.

@@ -308,7 +308,7 @@ impl Operation {
 }
 
 /// Attempts at an ill leader fail until it has given way. So this repeats them for `PATIENCE`, as a client does.
-async fn keep_trying(attempt: impl AsyncFn() -> bool) -> bool {
+pub(super) async fn keep_trying(attempt: impl AsyncFn() -> bool) -> bool {
     let end = Instant::now() + PATIENCE;
     loop {
         let is_last = Instant::now() >= end;
@@ -354,7 +354,7 @@ async fn probe(net: Arc<Net>, ill: u64, lease: LeaseId, pause_max: Duration, end
     complaints.into_iter().flatten().collect()
 }
 
-fn put(name: &str, value: &[u8]) -> Command {
+pub(super) fn put(name: &str, value: &[u8]) -> Command {
     Command::Put(Put::new(Key::new(format!("{DIRECTORY}/{name}")).unwrap(), value.to_vec().into(), Owner::None))
 }
 

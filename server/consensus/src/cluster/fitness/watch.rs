@@ -3,7 +3,8 @@
 //!
 //! Invariants:
 //! - An unfit member campaigns again if no other member leads, because it may have the only complete log.
-//! - A member with a damaged store ends only while the others are a quorum without it.
+//! - A member with a damaged store or log ends only while the others are a quorum without it.
+//! - It first purges the damaged entries of its log, so that its next start does not meet them.
 
 use std::convert::Infallible;
 use std::sync::atomic::Ordering;
@@ -18,6 +19,7 @@ use tokio::time::sleep;
 
 use super::{Condition, Finding, Fitness, Judge, Look, threshold};
 use crate::Consensus;
+use crate::cluster::membership::matched;
 use crate::store::state_dir::REJOIN_ADVICE;
 
 impl Consensus {
@@ -63,7 +65,9 @@ impl Consensus {
     }
 
     fn damage(&self) -> Option<String> {
-        self.store().damage().map(|what| format!("this member's store is damaged ({what}); {REJOIN_ADVICE}"))
+        let of_store = self.store().damage().map(|what| ("store", what.to_owned()));
+        let (part, what) = of_store.or_else(|| Some(("log", self.parts.log.damage()?.what)))?;
+        Some(format!("this member's {part} is damaged ({what}); {REJOIN_ADVICE}"))
     }
 
     /// Works until the member stops.
@@ -90,6 +94,7 @@ impl Consensus {
                 let _ = raft.trigger().transfer_leader(to).now_or_never();
             }
             if finding.ends
+                && self.parts.log.last_damaged().is_none()
                 && let Some(damage) = self.damage()
             {
                 self.parts.tasks.fail(damage);
@@ -125,8 +130,14 @@ impl Consensus {
             let free_bytes = MemberId::new(voter).and_then(|voter| self.free_bytes_of(voter));
             free_bytes.is_some_and(|free| self.disk().is_ample(free)) && !Flaw::ShortLeaderStays.is_planted()
         };
+        // A voter that waits for a snapshot in the place of damaged entries cannot win. Each attempt would stop the writes.
+        let can_win = || {
+            let now = self.raft().metrics().borrow().clone();
+            matched(&now, voter) >= now.local_committed.map(|id| id.index)
+        };
         self.fitness_of(voter).is_some_and(|other| other < own && !other.is_stall())
             && (own != Fitness::ShortDisk || has_room())
+            && (own != Fitness::Damaged || self.parts.log.damage().is_none() || can_win())
     }
 
     fn had_leader_within(&self, time: Duration) -> bool {
@@ -137,7 +148,7 @@ impl Consensus {
 
     fn look(&self, pause: Duration) -> Look {
         // These borrow Raft's metrics too.
-        let (misses_leader, is_damaged) = (self.one_way_failure().is_some(), self.store().damage().is_some());
+        let (misses_leader, is_damaged) = (self.one_way_failure().is_some(), self.damage().is_some());
         let (progress, metrics) = (&self.contacts().progress, self.raft().metrics());
         let now = metrics.borrow();
         let (membership, committed) = (now.membership_config.membership(), now.local_committed.map(|id| id.index));

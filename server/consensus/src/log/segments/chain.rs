@@ -20,6 +20,8 @@ pub(super) struct SegmentChain {
     pub notes: LogLoad,
     /// The index after the last entry.
     pub next: u64,
+    /// The highest number of a segment in which a read has met damage.
+    pub damaged: Option<u64>,
 }
 
 pub(super) struct Segment {
@@ -36,9 +38,16 @@ pub(super) struct Segment {
 pub(super) struct EntryOffsets {
     first: u64,
     records: Vec<Range<usize>>,
+    /// The offset of the last invalid record.
+    pub damaged_at: Option<usize>,
 }
 
 impl EntryOffsets {
+    /// Forgets the earlier entries, because the invalid record may have replaced them.
+    pub fn note_damage(&mut self, at: usize) {
+        *self = Self { damaged_at: Some(at), ..Self::default() };
+    }
+
     pub fn note(&mut self, record: &Range<usize>, ops: &[LogOp]) {
         for op in ops {
             let LogOp::Append { index, .. } = op else { continue };

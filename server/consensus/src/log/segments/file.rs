@@ -4,6 +4,7 @@
 //! Invariants:
 //! - A write repeats the earlier bytes of its first block unchanged. So whichever of its sectors reach the disk, earlier
 //!   records stay whole.
+//! - Nothing depends on direct I/O. If the disk refuses a block, the same call is repeated through the page cache.
 
 use std::fs::File;
 use std::io;
@@ -12,11 +13,11 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use bytes::Bytes;
-use rustix::fs::{OFlags, fcntl_setfl};
+use rustix::fs::{Mode, OFlags, fcntl_setfl};
 
 use super::record::frame;
 
-/// Direct I/O needs offsets, lengths and memory that are aligned to the disk's sectors, which are not larger.
+/// Direct I/O needs offsets, lengths and memory that are aligned to the disk's sectors. Few disks have larger ones.
 pub(super) const BLOCK_BYTES: usize = 4 << 10;
 /// A file grows by this many zeros at a time. Syncs of later writes into them have no metadata to wait for.
 const GROWTH_BYTES: usize = 256 << 10;
@@ -59,7 +60,7 @@ impl SegmentWriter {
         memory.extend_from_slice(&record);
         self.last_block = memory[memory.len() - end % BLOCK_BYTES..].to_vec();
         memory.resize(start + to - from, 0);
-        self.file.write_all_at(&memory[start..], from as u64)?;
+        or_buffered(&self.file, |file| file.write_all_at(&memory[start..], from as u64))?;
         self.length = self.length.max(to);
         Ok(std::mem::replace(&mut self.end, end)..end)
     }
@@ -83,7 +84,7 @@ pub(super) fn read(path: &Path, wanted: Range<usize>) -> io::Result<Bytes> {
     memory.resize(start + count.next_multiple_of(BLOCK_BYTES), 0);
     let mut filled = 0;
     while filled < count {
-        match file.read_at(&mut memory[start + filled..], (from + filled) as u64) {
+        match or_buffered(&file, |file| file.read_at(&mut memory[start + filled..], (from + filled) as u64)) {
             Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
             Ok(bytes) => filled += bytes,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -91,6 +92,25 @@ pub(super) fn read(path: &Path, wanted: Range<usize>) -> io::Result<Bytes> {
         }
     }
     Ok(Bytes::from(memory).slice(start + skipped.min(count)..start + count))
+}
+
+/// Whether a block in this directory can bypass the page cache. A file system may accept the flag, and refuse the write.
+pub(in crate::log) fn takes_direct_io(directory: &Path) -> bool {
+    let (mut memory, start) = aligned(BLOCK_BYTES);
+    memory.resize(start + BLOCK_BYTES, 0);
+    let file = rustix::fs::open(directory, OFlags::TMPFILE | OFlags::RDWR | OFlags::DIRECT, Mode::RUSR | Mode::WUSR);
+    file.is_ok_and(|file| File::from(file).write_all_at(&memory[start..], 0).is_ok())
+}
+
+/// Turns direct I/O off for this file if a call needs another alignment, as with larger sectors or pages.
+fn or_buffered<T>(file: &File, mut call: impl FnMut(&File) -> io::Result<T>) -> io::Result<T> {
+    match call(file) {
+        Err(error) if matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported) => {
+            fcntl_setfl(file, OFlags::empty())?;
+            call(file)
+        }
+        done => done,
+    }
 }
 
 fn direct(file: File) -> File {

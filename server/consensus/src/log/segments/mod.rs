@@ -7,6 +7,8 @@
 //! - A segment gets its name only when its head, its first write and all earlier segments are synced.
 //! - So only the newest segment can have an unfinished end. An invalid record anywhere else is damage. So is one that a
 //!   later record knows as synced.
+//! - Damage in a closed segment fails only the reads of its entries, because each head repeats the vote. So a running
+//!   member closes a segment in which it finds damage.
 //! - A truncation below the newest segment begins a new one. So the heads alone tell which segment has an entry.
 //! - No segment is changed before all checks of a start have passed.
 //! - Lock order: the writer, then the chain. No thread waits for the disk while it holds the chain.
@@ -22,12 +24,15 @@ use std::{fs, io};
 use parking_lot::Mutex;
 use quorate_base::files::sync_parent;
 use quorate_base::runtime::chance;
+use rustix::io::Errno;
 
 use self::chain::{EntryOffsets, Segment, SegmentChain};
+pub(super) use self::file::takes_direct_io;
 use self::file::{BLOCK_BYTES, SegmentWriter};
 use self::record::{SegmentHead, SegmentRecords, decode_ops, encode_ops};
 use crate::data_dir::entries;
 use crate::log::codec::decode_entry;
+use crate::log::damage::LogDamage;
 use crate::log::disk::{LogLoad, LogOp, damaged, purged_error};
 use crate::types::Entry;
 
@@ -43,6 +48,9 @@ pub(super) struct LogSegments {
     segment_bytes: usize,
     writer: Mutex<Option<SegmentWriter>>,
     chain: Mutex<SegmentChain>,
+    /// Why the segment before the chain is unusable. All earlier entries count as damaged.
+    gap: Option<String>,
+    has_unfinished_end: bool,
 }
 
 fn name(number: u64) -> String {
@@ -58,6 +66,32 @@ pub(super) fn numbers(path: &Path) -> io::Result<Vec<u64>> {
     Ok(numbers)
 }
 
+/// Writes, continues and reads a file as if it were a segment, and removes it.
+pub(super) fn try_format(directory: &Path) -> io::Result<()> {
+    let (path, salt, body) = (directory.join(UNFINISHED), chance::draw(), [1; BLOCK_BYTES]);
+    let trial = || {
+        let first = SegmentWriter::begin(&path, salt)?.append(&body)?;
+        let mut writer = SegmentWriter::resume(&path, salt, first.end)?;
+        // One write lets the file grow, and the other one overwrites its zeros.
+        let written = [first, writer.append(&body)?, writer.append(&body)?];
+        writer.sync()?;
+        let found = SegmentRecords { salt, at: 0, rest: file::read(&path, 0..usize::MAX)? }.map(|(record, _)| record);
+        if found.eq(written) {
+            Ok(())
+        } else {
+            Err(io::Error::other("a file does not have the bytes that were written"))
+        }
+    };
+    trial().and(fs::remove_file(&path))
+}
+
+/// Describes an error of a read if it means lost bytes. Other errors, such as a lack of file descriptors, may pass.
+fn loss_in(number: u64, error: &io::Error) -> Option<String> {
+    let is_lost = matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::NOENT | Errno::BADMSG));
+    let of_disk = is_lost.then(|| format!("{} cannot be read: {error}", name(number)));
+    of_disk.or_else(|| Some(LogDamage::of(error)?.what.clone()))
+}
+
 fn bad_record(number: u64, at: usize) -> io::Error {
     damaged(&format!("{} has no valid record at byte {at}", name(number)))
 }
@@ -65,8 +99,8 @@ fn bad_record(number: u64, at: usize) -> io::Error {
 impl LogSegments {
     /// Reads the segments in a directory, which may have none. Changes no file.
     pub fn open(path: &Path) -> io::Result<Self> {
-        let (writer, chain) = Default::default();
-        let this = Self { path: path.to_owned(), segment_bytes: SEGMENT_BYTES, writer, chain };
+        let (writer, chain, gap, has_unfinished_end) = Default::default();
+        let this = Self { path: path.to_owned(), segment_bytes: SEGMENT_BYTES, writer, chain, gap, has_unfinished_end };
         let mut chain = SegmentChain { spares: numbers(path)?, ..SegmentChain::default() };
         let Some(mut number) = chain.spares.pop() else { return Ok(this) };
         let (newest, mut records) = this.read_segment(number, usize::MAX)?;
@@ -86,20 +120,32 @@ impl LogSegments {
             // The log may belong to a running member, which has written both records during the read.
             records.rest = file::read(&this.file(number), records.at..usize::MAX)?;
         }
-        while chain.place_of(chain.start()).is_none() && number > 1 {
+        let mut gap = None;
+        while chain.place_of(chain.start()).is_none() && number > 1 && gap.is_none() {
             number -= 1;
-            if chain.spares.pop() != Some(number) {
-                return Err(damaged(&format!("{} is missing", name(number))));
+            match this.read_closed(number, end) {
+                Ok(older) => {
+                    end = older.head.previous_end;
+                    chain.spares.pop();
+                    chain.segments.push_front(older);
+                }
+                Err(error) => gap = Some(loss_in(number, &error).ok_or(error)?),
             }
-            let (mut older, _) = this.read_segment(number, BLOCK_BYTES)?;
-            if this.file(number).metadata()?.len() < end {
-                return Err(damaged(&format!("the end of {} is gone", name(number))));
-            }
-            older.end = usize::try_from(end).map_err(io::Error::other)?;
-            end = older.head.previous_end;
-            chain.segments.push_front(older);
         }
-        Ok(Self { chain: Mutex::new(chain), ..this })
+        Ok(Self { chain: Mutex::new(chain), gap, has_unfinished_end: records.has_begun_record(), ..this })
+    }
+
+    /// Checks the head and the length of a segment whose records end at this offset.
+    fn read_closed(&self, number: u64, end: u64) -> io::Result<Segment> {
+        let (segment, _) = self.read_segment(number, BLOCK_BYTES)?;
+        if self.file(number).metadata()?.len() < end {
+            return Err(damaged(&format!("the end of {} is gone", name(number))));
+        }
+        Ok(Segment { end: usize::try_from(end).map_err(io::Error::other)?, ..segment })
+    }
+
+    pub fn has_gap(&self) -> bool {
+        self.gap.is_some()
     }
 
     fn file(&self, number: u64) -> PathBuf {
@@ -120,6 +166,13 @@ impl LogSegments {
     pub fn resume(&self) -> io::Result<()> {
         let newest = self.chain.lock().segments.back().map(|newest| (newest.head.number, newest.salt, newest.end));
         let Some((number, salt, end)) = newest else { return Ok(()) };
+        if self.has_unfinished_end {
+            tracing::warn!(
+                file = name(number),
+                from_byte = end,
+                "the log ends with an unfinished write, which is dropped; a crash or a power cut leaves such an end"
+            );
+        }
         *self.writer.lock() = Some(SegmentWriter::resume(&self.file(number), salt, end)?);
         sync_parent(&self.file(number))
     }
@@ -174,7 +227,7 @@ impl LogSegments {
         let cuts = ops.iter().filter_map(|op| if let LogOp::TruncateFrom(index) = op { Some(*index) } else { None });
         let (first, notes) = (cuts.fold(chain.next, u64::min), chain.notes.clone());
         let next = SegmentHead { number: head.number + 1, first, previous_end: *end as u64, notes };
-        (*end >= self.segment_bytes || first < head.first).then_some(next)
+        (*end >= self.segment_bytes || first < head.first || chain.damaged == Some(head.number)).then_some(next)
     }
 
     fn add_segment(&self, writer: &mut Option<SegmentWriter>, head: SegmentHead, ops: &[LogOp]) -> io::Result<u64> {
@@ -207,10 +260,58 @@ impl LogSegments {
         let entries = match number {
             _ if wanted.is_empty() => Ok(Vec::new()),
             Some(number) => self.read_entries(number, &wanted, bytes_max),
-            None => of_database(wanted.end),
+            None => self.gap.as_ref().map_or_else(|| of_database(wanted.end), |gap| Err(damaged(gap))),
         };
+        self.judge_read(wanted.start, number, entries)
+    }
+
+    /// Checks all records of the segment that has this entry, and gives the index after its entries. `of_database` is
+    /// as for [`Self::read`].
+    pub fn verify(&self, start: u64, of_database: impl FnOnce(u64) -> io::Result<Vec<Entry>>) -> io::Result<u64> {
+        let chain = self.chain.lock();
+        let place = chain.place_of(start);
+        let after = chain.end_of(place).max(start);
+        let segment = place.map(|place| (chain.segments[place].head.number, chain.segments[place].end));
+        drop(chain);
+        let Some((number, end)) = segment else { return Ok(start + of_database(after)?.len() as u64) };
+        let checked = self.read_segment(number, end).and_then(|(_, records)| visit(number, records, end, |_, _| {}));
+        self.judge_read(start, Some(number), checked).map(|()| after)
+    }
+
+    /// Tells a purge from damage, and says how far the damage reaches. `number` is `None` for the database.
+    fn judge_read<T>(&self, start: u64, number: Option<u64>, read: io::Result<T>) -> io::Result<T> {
+        let mut chain = self.chain.lock();
         // The file of a purged entry may have been overwritten during the read.
-        if wanted.start < self.chain.lock().start() { Err(purged_error(wanted.start)) } else { entries }
+        if start < chain.start() {
+            return Err(purged_error(start));
+        }
+        let place = chain.place_of(start);
+        // So may a file whose entries were truncated.
+        let is_in_use = place.map(|place| chain.segments[place].head.number) == number;
+        read.map_err(|error| match loss_in(number.unwrap_or(0), &error) {
+            Some(what) if is_in_use => {
+                chain.damaged = chain.damaged.max(number);
+                LogDamage { what, end: chain.end_of(place) }.into()
+            }
+            Some(_) => purged_error(start),
+            None => error,
+        })
+    }
+
+    /// Finds the entries of a closed segment. Those behind its last invalid record stay readable.
+    fn read_offsets(&self, number: u64, end: usize) -> io::Result<EntryOffsets> {
+        let (mut offsets, mut records) = (EntryOffsets::default(), self.read_segment(number, end)?.1);
+        loop {
+            for (record, body) in &mut records {
+                offsets.note(&record, &decode_ops(body)?);
+            }
+            if records.at < end {
+                offsets.note_damage(records.at);
+            }
+            if !records.skip_damage() {
+                return Ok(offsets);
+            }
+        }
     }
 
     fn with_segment<T>(&self, number: u64, look: impl FnOnce(&mut Segment) -> Option<T>) -> Option<T> {
@@ -219,12 +320,14 @@ impl LogSegments {
 
     fn read_entries(&self, number: u64, wanted: &Range<u64>, bytes_max: u64) -> io::Result<Vec<Entry>> {
         if let Some(end) = self.with_segment(number, |segment| segment.offsets.is_none().then_some(segment.end)) {
-            let mut offsets = EntryOffsets::default();
-            visit(number, self.read_segment(number, end)?.1, end, |record, ops| offsets.note(record, &ops))?;
+            let offsets = self.read_offsets(number, end)?;
             self.with_segment(number, |segment| segment.offsets.replace(offsets));
         }
         let found = self.with_segment(number, |it| Some((it.salt, it.offsets.as_ref()?.span(wanted, bytes_max)?)));
-        let (salt, (span, count)) = found.ok_or_else(|| damaged("a hole"))?;
+        let Some((salt, (span, count))) = found else {
+            let at = self.with_segment(number, |segment| segment.offsets.as_ref()?.damaged_at);
+            return Err(at.map_or_else(|| damaged("a hole"), |at| bad_record(number, at)));
+        };
         let records = SegmentRecords { salt, at: span.start, rest: file::read(&self.file(number), span.clone())? };
         let mut entries = vec![bytes::Bytes::new(); count];
         // Records in between may have entries that were truncated. The last one with an index counts.

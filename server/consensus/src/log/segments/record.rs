@@ -113,9 +113,27 @@ impl SegmentRecords {
 
     /// Whether a later record shows that the bytes at this offset were synced.
     pub fn was_synced(&self) -> bool {
-        let [first, ..] = self.salt.to_be_bytes();
-        let starts = self.rest.iter().enumerate().filter(|(_, byte)| **byte == first);
-        starts.filter_map(|(skipped, _)| self.record_after(skipped)).any(|(_, synced)| synced > self.at)
+        self.starts().filter_map(|skipped| self.record_after(skipped)).any(|(_, synced)| synced > self.at)
+    }
+
+    /// Whether a write has begun in the remaining bytes. Without its salt, it looks like the old bytes of a reused file.
+    pub fn has_begun_record(&self) -> bool {
+        self.starts().next().is_some()
+    }
+
+    /// Moves to the next valid record. False if there is none.
+    pub fn skip_damage(&mut self) -> bool {
+        let Some(skipped) = self.starts().find(|skipped| self.record_after(*skipped).is_some()) else { return false };
+        self.at += skipped;
+        self.rest = self.rest.slice(skipped..);
+        true
+    }
+
+    /// The places of the salt in the remaining bytes.
+    fn starts(&self) -> impl Iterator<Item = usize> {
+        let salt = self.salt.to_be_bytes();
+        let candidates = self.rest.iter().enumerate().filter(move |(_, byte)| **byte == salt[0]);
+        candidates.map(|(skipped, _)| skipped).filter(move |skipped| self.rest[*skipped..].starts_with(&salt))
     }
 }
 

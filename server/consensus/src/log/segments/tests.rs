@@ -2,11 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::sync::Arc;
 
+use quorate_base::runtime::tasks::Tasks;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
+use crate::log::LogStore;
 use crate::log::codec::encode_entry;
 use crate::log::disk::{LogDisk as _, MemberLog};
 use crate::types::{EncodedBatch, EntryPayload, Vote, log_id};
@@ -225,7 +228,8 @@ fn a_missing_cut_or_exchanged_file_is_damage() {
         let good = fs::read(file).unwrap();
         for bad in [&good[..0], &good[..100], &fs::read(other).unwrap()] {
             fs::write(file, bad).unwrap();
-            assert!(MemberLog::open_read_only(dir.path()).is_err(), "the start finds it");
+            let first = MemberLog::open_read_only(dir.path()).and_then(|log| log.read(0, 1, 1));
+            assert!(first.is_err(), "a start reads the first entry, and so finds it");
             assert!(is_damaged(dir.path()), "{} with {} bytes", file.display(), bad.len());
         }
         fs::write(file, good).unwrap();
@@ -241,6 +245,118 @@ fn a_missing_cut_or_exchanged_file_is_damage() {
         }
     }
     assert_eq!(found(dir.path()).unwrap().indexes(), 0..4);
+}
+
+/// The bytes of each segment by its inode, which stays when the file is reused.
+fn files_by_inode(log: &MemberLog) -> BTreeMap<u64, (PathBuf, Vec<u8>)> {
+    let files = numbers(&log.segments.path).unwrap().into_iter().map(|number| log.segments.file(number));
+    files.map(|file| (file.metadata().unwrap().ino(), (file.clone(), fs::read(file).unwrap()))).collect()
+}
+
+/// Each sector of a write arrives whole, not at all, or up to some byte.
+fn tear(random: &mut StdRng, mut old: Vec<u8>, new: &[u8], sector_bytes: usize) -> Vec<u8> {
+    old.resize(new.len(), 0);
+    for (old, new) in old.chunks_mut(sector_bytes).zip(new.chunks(sector_bytes)) {
+        let arrived = [0, random.random_range(0..new.len()), new.len()][random.random_range(0..3)];
+        old[..arrived].copy_from_slice(&new[..arrived]);
+    }
+    old
+}
+
+#[test]
+fn power_cuts_that_tear_sectors_of_reused_segments_lose_no_synced_write() {
+    for sector_bytes in [512, 4 << 10, 16 << 10] {
+        let mut random = StdRng::seed_from_u64(sector_bytes as u64);
+        let ((dir, mut log), mut model) = (filled(9000, 0, 0), Content::default());
+        let (mut torn_heads, mut unfinished_ends) = (0, 0);
+        for step in 0..300 {
+            let (before, mut files) = (model.clone(), files_by_inode(&log));
+            let ops = [(); 3].map(|()| {
+                let op = random_op(&mut random, model.indexes());
+                model.apply(&op);
+                op
+            });
+            let position = log.segments.position().unwrap();
+            log.write(&ops, true).unwrap();
+            if random.random() {
+                continue;
+            }
+            let file = newest(&log).0;
+            let old = files.remove(&file.metadata().unwrap().ino());
+            torn_heads += usize::from(old.as_ref().is_some_and(|(name, _)| *name != file));
+            // A file gets its new name only after the sync.
+            let (old_name, old) = old.unwrap_or_else(|| (dir.path().join(UNFINISHED), Vec::new()));
+            drop(log);
+            fs::write(&file, tear(&mut random, old, &fs::read(&file).unwrap(), sector_bytes)).unwrap();
+            fs::rename(&file, old_name).unwrap();
+            crate::log::synced::SyncedNote::open(dir.path()).unwrap().set(position).unwrap();
+
+            log = open(dir.path(), 9000);
+            let left = Content::of(&log).unwrap();
+            let is_whole = left == model && !log.segments.has_unfinished_end;
+            assert!(is_whole || left == before, "sectors of {sector_bytes} bytes, step {step}");
+            unfinished_ends += usize::from(log.segments.has_unfinished_end);
+            model = left;
+        }
+        assert!(torn_heads > 0 && unfinished_ends > 0, "{torn_heads} heads, {unfinished_ends} ends");
+    }
+}
+
+/// Three reused segments with three entries each, from index 13 on.
+fn reused() -> (tempfile::TempDir, MemberLog) {
+    let (dir, log) = filled(3000, 12, 1000);
+    log.write(&[append(1, 12, 3000), LogOp::PurgeThrough(log_id(1, 12)), LogOp::Vote(Vote::new(2, 7))], true).unwrap();
+    let files = numbers(dir.path()).unwrap().len();
+    (13..22).for_each(|index| log.write(&[append(1, index, 1000)], true).unwrap());
+    assert_eq!(numbers(dir.path()).unwrap().len(), files);
+    (dir, log)
+}
+
+fn flip_bit(log: &MemberLog, place: usize, at: usize) {
+    let file = log.segments.file(log.segments.chain.lock().segments[place].head.number);
+    overwrite(&file, at, &[fs::read(&file).unwrap()[at] ^ 1]);
+}
+
+fn store_of(log: MemberLog) -> LogStore {
+    LogStore::open(Arc::new(log), 0, Tasks::default()).unwrap().0
+}
+
+#[test]
+fn the_scrub_finds_damage_in_each_segment_and_a_purge_removes_it() {
+    for (place, last) in [(0, 15), (1, 18), (2, 21)] {
+        // In the head, and in an entry.
+        for at in [3, 1500] {
+            let (dir, mut log) = reused();
+            log.segments.segment_bytes = SEGMENT_BYTES;
+            let (mut model, purge) = (Content::of(&log).unwrap(), LogOp::PurgeThrough(log_id(1, last)));
+            flip_bit(&log, place, at);
+            let reader = store_of(log).reader();
+            reader.scrub(|| true);
+            assert_eq!(reader.last_damaged(), Some(last));
+            model.apply(&purge);
+            reader.disk().write(&[purge], true).unwrap();
+            assert_eq!(found(dir.path()).unwrap(), model);
+            let reader = store_of(open(dir.path(), 3000)).reader();
+            reader.scrub(|| true);
+            assert!(reader.damage().is_none());
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_start_drops_damaged_entries_only_if_the_store_has_them() {
+    // The segment, the offset, and the last entry that is lost.
+    for (place, at, lost) in [(0, 3, 15), (0, 1500, 14), (1, 3, 18)] {
+        let (dir, log) = reused();
+        let mut model = Content::of(&log).unwrap();
+        flip_bit(&log, place, at);
+        let start = async |applied| store_of(open(dir.path(), 3000)).drop_damaged(Some(log_id(1, applied))).await;
+        assert!(LogDamage::of(&start(lost - 1).await.unwrap_err()).is_some());
+        assert_eq!(open(dir.path(), 3000).load().unwrap(), model.0);
+        start(lost).await.unwrap();
+        model.apply(&LogOp::PurgeThrough(log_id(1, lost)));
+        assert_eq!(found(dir.path()).unwrap(), model);
+    }
 }
 
 #[test]
