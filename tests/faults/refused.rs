@@ -40,6 +40,7 @@ async fn refuses(arguments: &[String], parts: &[&str]) {
     let output = process.output();
     println!("{}", output.lines().last().unwrap_or_default());
     assert!(!status.success(), "the member ended without an error:\n{output}");
+    assert_eq!(status.code() == Some(4), output.contains("do not repair it by hand"), "{status}:\n{output}");
     for part in parts {
         assert!(output.contains(part), "{part:?} is missing in:\n{output}");
     }

@@ -120,7 +120,7 @@ symptoms! {
 }
 
 impl Symptom {
-    /// The symptom of a member that has ended for this reason. With any but [`Self::Failed`], a restart does not help.
+    /// The symptom of a member that has ended for this reason. Any but [`Self::Failed`] needs an operator, not a restart.
     pub fn of_end(reason: &str) -> Self {
         let lasting = [Self::Replaced, Self::RefusedRestore, Self::HalfForced, Self::Outdated, Self::Damaged];
         lasting.into_iter().find(|symptom| reason.contains(symptom.link())).unwrap_or(Self::Failed)

@@ -27,11 +27,12 @@ const CURRENT: &str = "CURRENT";
 /// The names of the checkpoints of exports begin with this.
 pub const EXPORT_PREFIX: &str = "export-";
 
-/// Part of error texts: what to do with a damaged member. The cure that loses least comes first.
+/// Part of error texts: what to do with a damaged member. The cure that loses least comes first. The link also
+/// decides the exit code.
 pub const REJOIN_ADVICE: &str = "do not repair it by hand, and keep the directory. If the others have a quorum without \
     it, remove this member from the cluster, then start it with --join and an empty directory. If not, first bring back \
     or replace the missing members. If no quorum can return, use --force-new-cluster at the sound member with the newest \
-    log. Only without a sound member, restore a snapshot";
+    log. Only without a sound member, restore a snapshot; see docs/operate/runbook.md#a-member-is-damaged";
 
 /// Part of error texts: what to do when the disk is completely full.
 const NEEDS_SPACE: &str = "give the member more disk, or remove what else is on it, then start it again: it goes on \

@@ -214,8 +214,7 @@ impl fmt::Display for Alarm {
             Self::ShortOfSpace { is_over_quota: false } => {
                 f.write_str("disk space is short; writes that grow the store are refused unless a quorum has space")
             }
-            Self::Failed(reason) => f.write_str(split_alarm(reason).0),
-            Self::Warning(_, text) => f.write_str(text),
+            Self::Failed(text) | Self::Warning(_, text) => f.write_str(split_alarm(text).0),
         }?;
         write!(f, "{SEE}{}", self.symptom().link())
     }
