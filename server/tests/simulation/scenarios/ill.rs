@@ -418,3 +418,24 @@ fn the_log_stays_for_the_receiver_of_a_snapshot_or_an_alarm_says_why_not() {
         assert_eq!(report.wrong, [""; 0]);
     }
 }
+
+/// The scrub ended the member at once.
+#[test]
+fn a_member_whose_scrub_meets_a_damaged_table_stays_while_the_quorum_needs_it() {
+    let report = run_as(Plan { faults: false, ..crate::plan(1) }, None, async |world| {
+        world.settle().await;
+        let (first, others) = roles(world);
+        let [at, ill] = [first, others[0]].map(|id| Arc::clone(&world.running[&id].consensus));
+        assert!(submit(&at, Command::SetStateVersion(STATE_VERSION), PATIENCE).await);
+        prepare(world, first).await;
+        world.crash(others[1]);
+        flip_bit(ill.store().path(), false);
+        assert!(submit(&at, Command::Scrub, PATIENCE).await);
+        until(world, "the member is unfit", || ill.unfitness().is_some_and(|why| why.contains("damaged"))).await;
+        sleep(PAUSE_MAX).await;
+        assert!(submit(&at, put("later", &[1]), PATIENCE).await);
+        flip_bit(ill.store().path(), false);
+        Watches::begin()
+    });
+    assert_eq!(report.wrong, [""; 0]);
+}

@@ -74,7 +74,9 @@ fn found(path: &Path) -> io::Result<Content> {
 }
 
 fn is_damaged(path: &Path) -> bool {
-    found(path).is_err_and(|error| error.to_string().contains("the log is damaged"))
+    // Only the scrub needs a record before the first entry of a closed segment.
+    let verified = found(path).and_then(|content| MemberLog::open_read_only(path)?.verify(content.indexes().start));
+    verified.is_err_and(|error| error.to_string().contains("the log is damaged"))
 }
 
 fn overwrite(file: &Path, at: usize, bytes: &[u8]) {
