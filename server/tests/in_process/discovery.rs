@@ -384,8 +384,8 @@ async fn when_most_instances_expire_at_once_they_stay_listed_until_enough_are_ba
     for stream in &mut streams[..2] {
         assert!(stream.heartbeat().await.renewed);
     }
-    let known = watch.until(|_, protected| !protected).await;
-    assert!(known.values().all(|instance| !instance.expired), "{known:?}");
+    // The end of the protection can reach a watch one update before the registration that has caused it.
+    watch.until(|known, protected| !protected && known.values().all(|instance| !instance.expired)).await;
     let found = resolve(&server, all).await;
     assert!(!found.protected && found.instances.iter().all(|instance| !instance.expired), "{found:?}");
     server.stop().await;
