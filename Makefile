@@ -96,10 +96,13 @@ export PROPTEST_RNG_SEED ?= $(or $(TEST_SEED),1)
 # and the last line says so.
 override TEST_RELEASED := $(abspath $(TEST_RELEASED))
 export TEST_RELEASED
-RUNNABLE = $(if $(TEST_RELEASED),,--skip released_program)
+# The same holds for a test that older kernels cannot run.
+LARGE_SECTORS = $(wildcard /sys/fs/ext4/features/blocksize_gt_pagesize)
+RUNNABLE = $(if $(TEST_RELEASED),,--skip released_program) $(if $(LARGE_SECTORS),,--skip sectors_of_16_kib)
 # `make foreign` must have run.
 WITH_SLOW = TEST_FOREIGN_INSTALLED=1 $(TOGETHER) $(RUNNABLE)
-NOT_RUN = $(if $(TEST_RELEASED),,@echo "warning: NOT RUN without TEST_RELEASED: the tests named *released_program*; see make released" >&2)
+NOT_RUN = @$(if $(LARGE_SECTORS),,echo "warning: NOT RUN with this kernel: the test with sectors of 16 KiB" >&2;) \
+	$(if $(TEST_RELEASED),true,echo "warning: NOT RUN without TEST_RELEASED: the tests named *released_program*; see make released" >&2)
 
 check: setup
 	@scripts/announce-build

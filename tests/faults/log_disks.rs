@@ -195,7 +195,7 @@ async fn kill_and_start(cluster: &mut Cluster) {
 #[ignore = "slow: needs root for a loop device"]
 async fn the_log_moves_into_segments_on_a_disk_with_sectors_of_16_kib() {
     turn::half();
-    let Some(disk) = Tmpfs::with_sectors(4_096, 16 << 10) else { return };
+    let disk = Tmpfs::with_sectors(4_096, 16 << 10);
     let mut cluster = Cluster::prepare(1, &[]);
     cluster.places[0].data = disk.data();
     start_before_segments(&mut cluster).await;

@@ -29,12 +29,8 @@ impl Tmpfs {
         Self { dir }
     }
 
-    /// Mounts ext4 from a loop device with sectors of this size. `None` if the kernel is too old for such sectors.
-    pub fn with_sectors(mib: u64, sector_bytes: u32) -> Option<Self> {
-        if !Path::new("/sys/fs/ext4/features/blocksize_gt_pagesize").exists() {
-            eprintln!("not tested: the ext4 of this kernel has no blocks that are larger than a page");
-            return None;
-        }
+    /// Mounts ext4 from a loop device with sectors of this size.
+    pub fn with_sectors(mib: u64, sector_bytes: u32) -> Self {
         let (dir, image) = (tempfile::tempdir().expect("a directory"), tempfile::NamedTempFile::new().expect("a file"));
         image.as_file().set_len(mib << 20).expect("a sparse file");
         let size = sector_bytes.to_string();
@@ -47,7 +43,7 @@ impl Tmpfs {
         let mounted = run(Command::new("mount").arg(&device).arg(dir.path())).map(|()| Self { dir });
         // The kernel keeps a mounted device until it is unmounted.
         run(Command::new("losetup").args(["--detach", &device])).expect("detach the loop device");
-        Some(mounted.expect("mount the loop device"))
+        mounted.expect("mount the loop device; the ext4 of older kernels has no blocks above the size of a page")
     }
 
     pub fn freeze(&self) -> Frozen<'_> {
