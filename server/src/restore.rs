@@ -36,7 +36,7 @@ use quorate_member::access::sessions::forget_key;
 use quorate_proto::{ClusterId, MemberId, Revision};
 use quorate_state::apply::{Entry, Machine};
 use quorate_state::outcome::Fault;
-use quorate_state::restore::{RebaseOptions, Rebased, RestoreNote, Rise, note_origin, note_replaced, rebase};
+use quorate_state::restore::{RebaseOptions, Rebased, RestoreNote, Rise, Succession, note_origin, rebase};
 use quorate_state::rewind::{RewindError, rewind};
 use quorate_state::store::{Store as _, StoreError};
 use quorate_state::view::View;
@@ -83,6 +83,13 @@ pub enum RestoreError {
          all data, or restore a backup"
     )]
     Incomplete,
+    #[error("this member runs at {0}, so this directory is a clone; add --copy for a cluster that replaces none")]
+    Clone(String),
+    #[error(
+        "the last start has made this directory a copy already; remove both flags to go on with it, or confirm a further copy \
+         at a terminal, without --yes"
+    )]
+    CopiedBefore,
     /// Each text names better data, and the safe step.
     #[error("{}. Nothing was changed; --accept-loss goes on with this data", .0.join(". Also, "))]
     Loss(Vec<String>),
@@ -177,7 +184,7 @@ pub fn restore_if(
         approve(&SnapshotSurvey { cluster, summary: Summary::of(&store, &[])?, siblings })?;
         note_origin(&store, origin)?;
         // The first start decides whose place the cluster takes.
-        note_replaced(&store, &BTreeSet::new())?;
+        Succession::default().write(&store)?;
         let restored = begin_restored(&dir, &store, first_member, options)?;
         dir.set_restored(&source)?;
         Ok(restored)
@@ -271,9 +278,10 @@ fn force_as(config: &Config, revision_above: Option<Revision>, is_copy: bool) ->
     replay(&mut machine, &log)?;
     drop(machine);
     // The proof must be on disk before the old cluster id is gone.
-    let (origin, source) = source_of(&store, dir.identity().cluster.map_or(0, ClusterId::get), is_copy)?;
+    let cluster = dir.identity().cluster.map_or(0, ClusterId::get);
+    let (origin, source) = source_of(&store, cluster, is_copy)?;
     note_origin(&store, origin)?;
-    note_replaced(&store, &source.clusters)?;
+    Succession { replaced: source.clusters, place: cluster }.write(&store)?;
     store.flush(true)?;
     if is_copy {
         dir.begin_cluster_as(chance::id(MemberId::new))?;
@@ -289,6 +297,9 @@ fn force_as(config: &Config, revision_above: Option<Revision>, is_copy: bool) ->
     let restored = begin_cluster(&dir, &store, &log, node, options, None)?;
     [Mark::Restored, Mark::Outdated, Mark::Replaced].into_iter().try_for_each(|mark| mark.clear(dir.path()))?;
     dir.set(Mark::Forced)?;
+    if is_copy {
+        dir.set(Mark::Copied)?;
+    }
     Mark::Forcing.clear(dir.path())?;
     Ok(restored)
 }

@@ -19,16 +19,14 @@ use std::sync::Arc;
 use futures::future::join_all;
 use quorate_base::config::{BucketUrl, Config, Uploads};
 use quorate_base::tls::MemberTls;
-use quorate_consensus::cluster::founding::is_starting;
 use quorate_consensus::data_dir::{DataDir, DataDirError, Mark};
-use quorate_consensus::peers::links::{DISTANT_ANSWER_MAX, Links, LocalMember, reason};
+use quorate_consensus::peers::greeting::HelloReply;
+use quorate_consensus::peers::links::{DISTANT_ANSWER_MAX, Links, LocalMember};
 use quorate_member::{Bucket, newer_backup_in};
 use quorate_proto::Revision;
 use quorate_proto::peer::HelloResponse;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 use super::{RestoreError, Restored, Survey, force_as, is_rehearsal, open_member};
 
@@ -71,6 +69,7 @@ pub async fn force_once(config: &Config, force: Force) -> Result<Forced, Restore
 
 /// Notes that the member of this directory has started without the flag. The flag then acts again.
 pub fn started_without_force(data_dir: &Path) -> Result<(), DataDirError> {
+    Mark::Copied.clear(data_dir)?;
     Mark::Forced.clear(data_dir)
 }
 
@@ -80,7 +79,13 @@ impl ForcePlan {
         let path = &config.data_dir;
         let is_interrupted = Mark::Forcing.is_in(path);
         if Mark::Forced.is_in(path) && !force.is_confirmed && !is_interrupted {
-            return Ok(None);
+            // A clone has the marks of its source. It must never start as usual, because it would enter that cluster.
+            if !force.is_copy {
+                return Ok(None);
+            }
+            if Mark::Copied.is_in(path) {
+                return Err(RestoreError::CopiedBefore);
+            }
         }
         let survey = Survey::of(path, &config.name)?.ok_or_else(|| RestoreError::Nothing(path.clone()))?;
         let is_member = !is_interrupted && !is_rehearsal(config);
@@ -166,10 +171,7 @@ impl ForcePlan {
         if let Some(node) = self.survey.own.as_ref().filter(|_| !DataDir::is_in_use(&config.data_dir))
             && links.hello(&node.peer_address).await.is_ok_and(|answer| answer.member_id == own.member.get())
         {
-            self.objections.push(format!(
-                "this member runs at {}, so this directory is a clone; add --copy for a cluster that replaces none",
-                node.peer_address
-            ));
+            return Err(RestoreError::Clone(node.peer_address.clone()));
         }
         Ok(())
     }
@@ -177,23 +179,16 @@ impl ForcePlan {
 
 /// `None`: no member runs there. An error: one runs, but does not tell what it has.
 async fn greet(links: &Links, address: &str) -> Result<Option<HelloResponse>, String> {
-    let deadline = Instant::now() + DISTANT_ANSWER_MAX;
-    let failure = match links.hello_within(address, DISTANT_ANSWER_MAX).await {
-        Ok(answer) => return Ok(Some(answer)),
-        Err(failure) => failure,
-    };
-    // A member answers the preface of HTTP/2 whatever its TLS. A proxy in front of a dead one only closes the connection.
-    let first_byte = async {
-        let mut stream = TcpStream::connect(address).await?;
-        stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await?;
-        stream.read_u8().await
-    };
-    if is_starting(&failure) || matches!(timeout_at(deadline, first_byte).await, Ok(Ok(_))) {
-        // It may have opened its port just now.
-        return links.hello_within(address, DISTANT_ANSWER_MAX).await.map(Some).map_err(|failure| reason(&failure));
+    match links.greet(address, DISTANT_ANSWER_MAX).await {
+        HelloReply::Answer(answer) => Ok(Some(*answer)),
+        HelloReply::Starting(_) => Err("it is starting".to_owned()),
+        HelloReply::Unaskable(reason) => Err(reason),
+        HelloReply::Closed => Ok(None),
+        HelloReply::Silent(reason) => {
+            tracing::info!(address, reason, "a member does not answer");
+            Ok(None)
+        }
     }
-    tracing::info!(address, reason = reason(&failure), "a member does not answer");
-    Ok(None)
 }
 
 /// Says so if another member of the cluster has a newer log, or may have one.

@@ -29,7 +29,7 @@ use crate::view::{LeaseRecord, View};
 /// The revision rises at least by this much if the clock is behind the store. The number is a guess.
 const BLIND_STEP: i64 = 1_000_000_000;
 const REVISIONS_PER_MS: i64 = 1_000;
-const REPLACED_FORMAT: u8 = 1;
+const SUCCESSION_FORMAT: u8 = 1;
 
 /// How far the revision of a store must rise.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -139,10 +139,10 @@ pub struct RestoreNote {
 }
 
 impl RestoreNote {
-    /// The clusters of [`note_replaced`] stay.
+    /// The [`Succession`] stays.
     pub fn write<S: Store>(self, store: &S) -> Result<(), Fault> {
         let mut batch = WriteBatch::default();
-        batch.put(keys::RESTORED_OVER, replaced(self.to, &View::new(store.snapshot())?.replaced_clusters()?));
+        batch.put(keys::RESTORED_OVER, View::new(store.snapshot())?.succession()?.encode(self.to));
         batch.put(keys::RESTORED_FROM, records::number(self.from.0.cast_unsigned()));
         batch.put(keys::RESTORED_TO, records::number(self.to.0.cast_unsigned()));
         Ok(store.write(batch)?)
@@ -156,31 +156,41 @@ pub fn note_origin<S: Store>(store: &S, cluster_id: u64) -> Result<(), Fault> {
     Ok(store.write(batch)?)
 }
 
-/// Notes the clusters whose place this one takes. Apply does not read it, and older releases ignore it.
-pub fn note_replaced<S: Store>(store: &S, clusters: &BTreeSet<u64>) -> Result<(), Fault> {
-    let mut batch = WriteBatch::default();
-    batch.put(keys::RESTORED_OVER, replaced(View::new(store.snapshot())?.first_revision()?, clusters));
-    Ok(store.write(batch)?)
+/// Whose place a recovery has taken. Apply does not read it, and older releases ignore it.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Succession {
+    pub replaced: BTreeSet<u64>,
+    /// Consensus gives each place a number.
+    pub place: u64,
 }
 
-fn replaced(first_revision: Revision, clusters: &BTreeSet<u64>) -> Vec<u8> {
-    Writer::with_capacity(32)
-        .byte(REPLACED_FORMAT)
-        .revision(first_revision)
-        .list(clusters, |out, id| out.fixed(*id))
-        .finish()
-}
+impl Succession {
+    pub fn write<S: Store>(&self, store: &S) -> Result<(), Fault> {
+        let mut batch = WriteBatch::default();
+        batch.put(keys::RESTORED_OVER, self.encode(View::new(store.snapshot())?.first_revision()?));
+        Ok(store.write(batch)?)
+    }
 
-pub(crate) fn read_replaced(bytes: &[u8]) -> Result<(Revision, Vec<u64>), DecodeError> {
-    Reader::new(bytes).record("s", REPLACED_FORMAT, |input| Ok((input.revision()?, input.list(Reader::fixed)?)))
+    fn encode(&self, first_revision: Revision) -> Vec<u8> {
+        let mut out = Writer::with_capacity(32);
+        out.byte(SUCCESSION_FORMAT).revision(first_revision).fixed(self.place);
+        out.list(&self.replaced, |out, id| out.fixed(*id)).finish()
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<(Revision, Self), DecodeError> {
+        Reader::new(bytes).record("s", SUCCESSION_FORMAT, |input| {
+            let (first_revision, place) = (input.revision()?, input.fixed()?);
+            Ok((first_revision, Self { replaced: input.list(Reader::fixed)?.into_iter().collect(), place }))
+        })
+    }
 }
 
 impl<R: Read> View<R> {
-    /// See [`note_replaced`]. A recovery by an older release keeps the note of its source, which the revision shows.
-    pub fn replaced_clusters(&self) -> Result<BTreeSet<u64>, Fault> {
-        match self.read.get(keys::RESTORED_OVER)?.map(|bytes| read_replaced(&bytes)).transpose()? {
-            Some((revision, clusters)) if revision == self.first_revision()? => Ok(clusters.into_iter().collect()),
-            _ => Ok(BTreeSet::new()),
+    /// A recovery by an older release keeps the record of its source, which the revision shows.
+    pub fn succession(&self) -> Result<Succession, Fault> {
+        match self.read.get(keys::RESTORED_OVER)?.map(|bytes| Succession::decode(&bytes)).transpose()? {
+            Some((revision, succession)) if revision == self.first_revision()? => Ok(succession),
+            _ => Ok(Succession::default()),
         }
     }
 
@@ -255,10 +265,11 @@ mod tests {
     }
 
     #[test]
-    fn golden_replaced_clusters() {
-        let bytes = replaced(Revision(5), &[0x0102].into());
-        assert_eq!(bytes, [1, 5, 1, 0, 0, 0, 0, 0, 0, 1, 2]);
-        assert_eq!(read_replaced(&bytes).unwrap(), (Revision(5), vec![0x0102]));
+    fn golden_succession() {
+        let succession = Succession { replaced: [0x0102].into(), place: 7 };
+        let bytes = succession.encode(Revision(5));
+        assert_eq!(bytes, [1, 5, 0, 0, 0, 0, 0, 0, 0, 7, 1, 0, 0, 0, 0, 0, 0, 1, 2]);
+        assert_eq!(Succession::decode(&bytes).unwrap(), (Revision(5), succession));
     }
 
     #[test]

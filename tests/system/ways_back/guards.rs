@@ -184,6 +184,7 @@ async fn a_restore_on_one_lost_disk_does_not_end_the_running_cluster() {
 async fn a_member_that_cannot_be_asked_for_lack_of_tls_does_not_count_as_lost() {
     let mut rehearsal = single().await;
     let standby = rehearsal.cluster.observe(0).await;
+    let file = rehearsal.save(0, "backup.qsnap", &[]);
     rehearsal.logs(0, "serving").await;
     rehearsal.kill_all();
     let hosts: Vec<_> = rehearsal.cluster.places.iter().map(|place| place.peer.split_once(':').unwrap().0).collect();
@@ -197,6 +198,11 @@ async fn a_member_that_cannot_be_asked_for_lack_of_tls_does_not_count_as_lost() 
     for (flag, text) in [("--yes", "cannot be asked"), (&foreign, "cannot be asked"), (&own, "is not lost")] {
         says(&rehearsal, standby, &format!("serve --force-new-cluster --dry-run {flag}"), 4, &[text]);
     }
+    rehearsal.lose_disks(&[standby]);
+    rehearsal.restore(standby, &file, &[]);
+    let alone = rehearsal.cluster.places[standby].arguments();
+    rehearsal.cluster.run_with(standby, &alone);
+    rehearsal.logs(standby, "cannot be asked").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -99,9 +99,12 @@ async fn a_rehearsal_or_a_clone_does_not_take_the_place_of_a_running_member() {
     serve_alone(&mut rehearsal, 0, &[]);
     rehearsal.serves(&[0]).await;
     says(&rehearsal, trial, "serve --force-new-cluster --yes", 4, &["is a clone", "--copy"]);
+    Mark::Forced.set_in(&root.join("clone")).unwrap();
     serve_alone(&mut rehearsal, trial, &[&FORCE[..], &["--copy", "--peer-advertise", &peer]].concat());
     assert_eq!(rehearsal.ok(trial, &["get", "/kept"]), "yes");
+    assert_ne!(rehearsal.row(trial).await["id"], rehearsal.row(0).await["id"]);
     rehearsal.kill_all();
+    says(&rehearsal, trial, "serve --force-new-cluster --yes --copy", 4, &["a copy already"]);
     serve_alone(&mut rehearsal, 0, &[]);
     rehearsal.serves(&[0]).await;
 }
@@ -124,6 +127,31 @@ async fn a_restore_at_an_address_that_its_snapshot_lacks_only_raises_an_alarm() 
     }
     for i in [late, 0] {
         until_alarm(&rehearsal, i, true).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_from_before_a_failover_replaces_the_new_cluster_only_at_one_of_its_addresses() {
+    let mut rehearsal = single().await;
+    let standby = rehearsal.cluster.observe(0).await;
+    let file = rehearsal.save(0, "backup.qsnap", &[]);
+    rehearsal.kill_all();
+    serve_alone(&mut rehearsal, standby, &FORCE);
+    let (added, stray) = (rehearsal.cluster.observe(standby).await, rehearsal.cluster.observe(standby).await);
+    rehearsal.ok(added, &["get", "/kept"]);
+    for restored in [0, standby] {
+        rehearsal.kill_all();
+        rehearsal.lose_disks(&[restored, stray]);
+        rehearsal.restore(restored, &file, &[]);
+        serve_alone(&mut rehearsal, restored, &[]);
+        rehearsal.cluster.run_joining(stray, restored, &["--observer"]);
+        rehearsal.cluster.wait_for_observer(stray).await;
+        serve_alone(&mut rehearsal, added, &[]);
+        if restored == standby {
+            assert!(rehearsal.cluster.ended(added).await.contains("was replaced"));
+        } else {
+            until_alarm(&rehearsal, added, true).await;
+        }
     }
 }
 

@@ -82,7 +82,7 @@ impl ForcedStart {
     pub async fn run(self, config: &Config, output: Output) -> Result<(), Failure> {
         let mut plan = self.plan(config).await?;
         if self.is_dry_run {
-            return dry_run(config, plan, output);
+            return dry_run(config, plan, self.force.is_copy, output);
         }
         if let Some(first) = &plan {
             announce(config, first);
@@ -116,11 +116,12 @@ impl ForcedStart {
     }
 }
 
-fn dry_run(config: &Config, plan: Option<ForcePlan>, output: Output) -> Result<(), Failure> {
+fn dry_run(config: &Config, plan: Option<ForcePlan>, is_copy: bool, output: Output) -> Result<(), Failure> {
     let plan = plan.ok_or_else(|| Failure::Precondition(format!("{ONLY_ONCE}. {AGAIN}")))?;
     let source = announce(config, &plan);
     // The real run may have --yes, although the dry run has not.
-    if Mark::Forced.is_in(&config.data_dir) && !Mark::Forcing.is_in(&config.data_dir) {
+    let spent = if is_copy { Mark::Copied } else { Mark::Forced };
+    if spent.is_in(&config.data_dir) && !Mark::Forcing.is_in(&config.data_dir) {
         return Err(Failure::Precondition(format!("with --yes, {ONLY_ONCE}. {AGAIN}")));
     }
     if let Some(names) = &plan.majority {

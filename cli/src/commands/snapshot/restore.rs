@@ -85,7 +85,10 @@ pub fn provenance(source: String, cluster: Option<u64>, summary: Summary) -> Pro
 /// A refusal that protects data has its own exit code.
 pub fn recovery_failure(what: &str, error: &RestoreError) -> Failure {
     let text = format!("{what}: {error}");
-    if matches!(error, RestoreError::Loss(_) | RestoreError::Incomplete) {
+    if matches!(
+        error,
+        RestoreError::Loss(_) | RestoreError::Incomplete | RestoreError::Clone(_) | RestoreError::CopiedBefore
+    ) {
         Failure::Precondition(text)
     } else {
         Failure::Failed(text)
@@ -182,7 +185,8 @@ fn explain(restored: &Restored, is_copy: bool) {
     note(if is_copy {
         "the new cluster is a copy; give it other addresses than its source, and another place for backups"
     } else {
-        "with the name and peer address of an old member, the new cluster replaces the old one; for a rehearsal, use --copy"
+        "the new cluster replaces the old one only if it starts with the name and peer address of an old member; for a \
+         rehearsal, use --copy"
     });
     note(&format!("the new cluster begins at revision {}", restored.revision));
     if let Some(warning) = clock_warning(restored) {

@@ -25,6 +25,8 @@ pub enum Mark {
     Restored,
     /// `--force-new-cluster` has had its turn, and the member has not started without the flag since.
     Forced,
+    /// The same start has made a copy.
+    Copied,
     /// `--force-new-cluster` has begun to change the directory, and has not finished.
     Forcing,
     /// The log lacks entries that this member has acknowledged.
@@ -67,6 +69,7 @@ impl Mark {
         match self {
             Self::Restored => "restored",
             Self::Forced => "forced",
+            Self::Copied => "copied",
             Self::Forcing => "forcing",
             Self::Outdated => "outdated",
             Self::Replaced => "replaced",

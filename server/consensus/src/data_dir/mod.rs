@@ -8,6 +8,7 @@
 //! founding    this member's answers to members that want to form a cluster; removed after the first start
 //! restored    marks data that comes from a snapshot, and has never been served
 //! forced      marks that `--force-new-cluster` has had its turn
+//! copied      marks that it has made a copy
 //! forcing     marks that it was interrupted
 //! replaced    marks data of a cluster that a recovered one has replaced
 //! outdated    marks an older copy of the data, which must not vote

@@ -12,7 +12,7 @@ use rocksdb::Cache;
 
 use super::{DataDir, StoredIdentity};
 use crate::apply::thread::state_entry;
-use crate::cluster::standing::Lineage;
+use crate::cluster::standing::{Lineage, place_of};
 use crate::log::disk::{LogDisk as _, MemberLog};
 use crate::store::rocks::RocksStore;
 use crate::store::snapshot::meta_of;
@@ -72,7 +72,8 @@ impl Survey {
         }
         let (membership, own) = (membership.clone(), own.cloned());
         let entries = entries.into_iter().map(state_entry).collect::<io::Result<Vec<_>>>()?;
-        let lineage = Lineage::of(&store, cluster.get()).map_err(io::Error::other)?;
+        let mut lineage = Lineage::of(&store, cluster.get()).map_err(io::Error::other)?;
+        lineage.member_places = membership.nodes().map(|(_, node)| place_of(&node.name, &node.peer_address)).collect();
         let summary = Summary::of(&store, &entries).map_err(io::Error::other)?;
         Ok(Some(Self { identity, lineage, summary, log_end, membership, own }))
     }

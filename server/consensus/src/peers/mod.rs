@@ -4,6 +4,7 @@ mod appends;
 pub(crate) mod commit_notice;
 pub mod contact;
 pub(crate) mod distance;
+pub mod greeting;
 pub mod heartbeats;
 pub mod leader_end;
 pub mod links;

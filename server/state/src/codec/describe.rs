@@ -106,7 +106,7 @@ fn describe_value(key: &[u8], value: &[u8]) -> Result<String, DecodeError> {
         Some(&table::SINGLETON) => match key {
             keys::HEAD => format!("{:?}", records::Head::decode(value)?),
             keys::MEMBERSHIP => format!("{:?}", records::read_membership(&Bytes::copy_from_slice(value))?),
-            keys::RESTORED_OVER => format!("{:?}", crate::restore::read_replaced(value)?),
+            keys::RESTORED_OVER => format!("{:?}", crate::restore::Succession::decode(value)?),
             keys::PURGED => format!("{:?}", records::Purged::decode(value)?),
             _ => records::read_number(value)?.to_string(),
         },

@@ -23,15 +23,16 @@ use quorate_proto::peer::{self, HelloRequest};
 use tokio::time::sleep;
 
 use crate::cluster::bootstrap::{Bootstrap, BootstrapError};
-use crate::cluster::founding::Starting;
 use crate::data_dir::{DataDir, DataDirError, Mark, Survey, is_recovered};
+use crate::peers::greeting::HelloReply;
 use crate::peers::leader_end::is_refused;
-use crate::peers::links::{ANSWER_MAX, DISTANT_ANSWER_MAX, reason};
+use crate::peers::links::{ANSWER_MAX, DISTANT_ANSWER_MAX};
 use crate::types::RaftMetrics;
 pub use lineage::Lineage;
+pub(crate) use lineage::place_of;
 pub use restored::Data;
 use strangers::{Strangers, tell};
-use verdict::{Encounter, Evidence, HelloReply, KnownAs, Moment, Ruling, Sibling, StartRefusal, judge};
+use verdict::{Encounter, Evidence, KnownAs, Moment, Ruling, Sibling, StartRefusal, judge};
 
 /// Pause between two rounds of greetings to `--cluster`.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -130,12 +131,14 @@ impl Bootstrap {
     }
 
     fn own_evidence(&self) -> Evidence {
-        let cluster = self.cluster();
+        let (cluster, members) = (self.cluster(), self.consensus.status().members);
+        let mut own = self.consensus.lineage(cluster).unwrap_or(Lineage { cluster, ..Lineage::default() });
+        own.member_places = members.iter().map(|member| place_of(&member.name, &member.peer_address)).collect();
         Evidence {
-            own: self.consensus.lineage(cluster).unwrap_or(Lineage { cluster, ..Lineage::default() }),
+            own,
             name: self.local().name.clone(),
             addresses: self.own_addresses(),
-            members: self.consensus.status().members.iter().map(|member| member.id.get()).collect(),
+            members: members.iter().map(|member| member.id.get()).collect(),
             ..Evidence::default()
         }
     }
@@ -162,13 +165,11 @@ impl Bootstrap {
     }
 
     async fn greet(&self, known_as: KnownAs, name: &str, address: &str, patience: Duration) -> Encounter {
-        let reply = match self.links.hello_within(address, patience).await {
-            Ok(answer) => HelloReply::Answer(Box::new(answer)),
-            Err(status) => match Starting::of(&status) {
-                Some(starting) => HelloReply::Starting(starting),
-                None if known_as == KnownAs::Own && is_refused(address, patience).await => HelloReply::Closed,
-                None => HelloReply::Silent(reason(&status)),
-            },
+        let reply = match self.links.greet(address, patience).await {
+            HelloReply::Silent(_) if known_as == KnownAs::Own && is_refused(address, patience).await => {
+                HelloReply::Closed
+            }
+            reply => reply,
         };
         Encounter { known_as, name: name.to_owned(), address: address.to_owned(), reply }
     }

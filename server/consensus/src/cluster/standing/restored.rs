@@ -16,9 +16,10 @@ use std::time::Duration;
 use futures::future::join_all;
 use quorate_base::config::Start;
 use quorate_base::runtime::tasks::Work;
-use quorate_state::restore::note_replaced;
+use quorate_state::restore::Succession;
 use tokio::time::{Instant, sleep};
 
+use super::place_of;
 use super::verdict::{Encounter, Evidence, KnownAs, Moment, Restore, Ruling, judge};
 use crate::Leadership;
 use crate::cluster::bootstrap::{Bootstrap, BootstrapError};
@@ -82,7 +83,11 @@ impl Bootstrap {
                     return std::future::pending().await;
                 }
                 Ruling::Wait(obstacles) if !obstacles.is_empty() && obstacles != logged => {
-                    tracing::warn!(obstacles, "this member was restored, and waits so that no second cluster begins");
+                    tracing::warn!(
+                        obstacles,
+                        "this member was restored, and waits so that no second cluster begins. It begins once the \
+                         obstacles are gone, so stop it now if the restore was a mistake"
+                    );
                     logged = obstacles;
                 }
                 verdict => self.obey(verdict).await?,
@@ -102,14 +107,15 @@ impl Bootstrap {
     /// Puts the proof into the store, and into the snapshot that new members get. It is durable when this returns.
     async fn record_proof(&self, taken: BTreeSet<u64>) -> Result<(), DataDirError> {
         if taken.is_empty() {
-            tracing::info!("this restored cluster runs apart, and replaces no other one");
+            tracing::warn!("this restored cluster runs apart, and replaces no other one");
         } else {
             let clusters = taken.iter().map(|cluster| format!("{cluster:016x}")).collect::<Vec<_>>().join(",");
             tracing::warn!(clusters, "this restored cluster replaces others, whose members end when they meet it");
         }
+        let succession = Succession { replaced: taken, place: place_of(&self.local().name, &self.peer_address) };
         let parts = self.consensus.parts.clone();
         let record = move || {
-            note_replaced(&*parts.applied.store.get(), &taken).map_err(io::Error::other)?;
+            succession.write(&*parts.applied.store.get()).map_err(io::Error::other)?;
             parts.snapshots.build(&parts.applied.store).map(drop)
         };
         let recorded = self.consensus.parts.tasks.blocking(Work::Snapshot, record).await.map_err(io::Error::other);

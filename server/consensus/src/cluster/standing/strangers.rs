@@ -12,8 +12,9 @@ use quorate_proto::ClusterId;
 use quorate_proto::peer::{HelloRequest, HelloResponse};
 use tokio::time::Instant;
 
-use super::verdict::{Encounter, HelloReply, KnownAs};
+use super::verdict::{Encounter, KnownAs};
 use crate::Consensus;
+use crate::peers::greeting::HelloReply;
 use crate::peers::links::{DISTANT_ANSWER_MAX, Links, answered};
 
 /// An alarm outlasts the longest round of greetings, which takes 4 s beside a silent member.

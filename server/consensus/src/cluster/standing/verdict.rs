@@ -7,7 +7,7 @@
 //! | restored | another process has this member's peer address, or its old directory | refuse |
 //! | restored | a later recovery has served in a directory beside this one | refuse |
 //! | restored | another restored member of `--cluster` has begun | follow, or refuse if its snapshot differs |
-//! | restored | a cluster runs that lists this address, or that the restore would replace | wait; hold without `--cluster` |
+//! | restored | a cluster runs that lists this address, or that the restore may replace | wait; hold without `--cluster` |
 //! | restored | a member of `--cluster` has another cluster or snapshot, or may go first | wait |
 //! | restored | it would take a place, but that address does not lead to it | wait |
 //! | start, running | a greeting or a directory beside this one has proof of a replacement | end |
@@ -30,6 +30,7 @@ use quorate_proto::peer::HelloResponse;
 use super::lineage::Lineage;
 use crate::cluster::founding::Starting;
 use crate::data_dir::{Mark, SnapshotSource, is_recovered};
+use crate::peers::greeting::HelloReply;
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Evidence {
@@ -95,16 +96,6 @@ pub(super) enum KnownAs {
     Caller,
 }
 
-#[derive(Debug, Clone)]
-pub(super) enum HelloReply {
-    Answer(Box<HelloResponse>),
-    Starting(Starting),
-    /// No process listens at this member's own address.
-    Closed,
-    /// With the reason.
-    Silent(String),
-}
-
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Ruling {
     Serve,
@@ -132,7 +123,7 @@ pub(super) enum StartRefusal {
 }
 
 const FOR_A_REHEARSAL: &str =
-    "for a rehearsal, restore with --copy, and give it other addresses, also in peer-advertise and --cluster";
+    "a rehearsal needs a restore with --copy, and other addresses, also in peer-advertise and --cluster";
 
 pub(super) fn judge(evidence: &Evidence) -> Ruling {
     if let Some(mark) = Mark::BARRING.into_iter().find(|mark| evidence.marks.contains(mark)) {
@@ -234,7 +225,12 @@ impl Evidence {
             let has_place = !other.with_predecessors().is_disjoint(taken);
             has_place.then(|| (other.cluster, format!("answers at {}", greeting.address)))
         });
-        let (cluster, sign) = calling.or(answering)?;
+        let Some((cluster, sign)) = calling.or(answering) else {
+            return self.greeted(KnownAs::Member).find_map(|Encounter { name, address, reply, .. }| {
+                let HelloReply::Unaskable(reason) = reply else { return None };
+                Some(format!("the old member {name} at {address} runs, but cannot be asked ({reason}); check tls-dir"))
+            });
+        };
         Some(format!("a running member of cluster {cluster:016x} {sign}, and may have newer data"))
     }
 
@@ -251,13 +247,14 @@ impl Evidence {
         match (greeting.known_as, &greeting.reply) {
             (_, HelloReply::Starting(Starting::Opening)) => Some("it is starting".to_owned()),
             (KnownAs::Own, HelloReply::Closed) if takes_a_place => Some(format!(
-                "this member announces that address, but does not listen there; correct the settings; {FOR_A_REHEARSAL}"
+                "this member announces that address, but does not listen there; correct the settings, or leave the \
+                 address out for one start, so that it replaces no cluster; {FOR_A_REHEARSAL}"
             )),
             // With different snapshots, both members wait. If one ended instead, the other could begin with the older data.
             (KnownAs::Listed, HelloReply::Starting(Starting::Restored(other))) => {
                 other_snapshot(revision, *other).or_else(|| if_it_goes_first("it is starting from a restored snapshot"))
             }
-            (KnownAs::Listed, HelloReply::Silent(reason)) => if_it_goes_first(reason),
+            (KnownAs::Listed, HelloReply::Silent(reason) | HelloReply::Unaskable(reason)) => if_it_goes_first(reason),
             (KnownAs::Listed, HelloReply::Answer(answer)) if answer.cluster_id != 0 => Some(format!(
                 "it belongs to cluster {:016x}; if the restore replaces that, stop it and move its directory aside",
                 answer.cluster_id

@@ -9,7 +9,13 @@ const PRODUCTION: u64 = 1 << 63;
 /// A cluster with a higher id has begun later.
 fn recovered(cluster: u64, replaced: &[u64]) -> Lineage {
     let first_revision = Revision(100 * cluster.cast_signed());
-    Lineage { cluster, origin: PRODUCTION, first_revision, replaced: replaced.iter().copied().collect() }
+    Lineage {
+        cluster,
+        origin: PRODUCTION,
+        first_revision,
+        replaced: replaced.iter().copied().collect(),
+        ..Lineage::default()
+    }
 }
 
 fn founded() -> Lineage {
@@ -105,6 +111,7 @@ fn a_restored_member_begins_only_where_it_disturbs_no_cluster() {
         (in_place().meets(KnownAs::Member, &founded()), "Hold … answers at one:2380"),
         (in_place().meets(KnownAs::Member, &recovered(1, &[PRODUCTION])), "Hold"),
         (in_place().meets(KnownAs::Member, &recovered(1, &[])), "Serve"),
+        (in_place().hears(KnownAs::Member, HelloReply::Unaskable(String::new())), "Hold … check tls-dir"),
         (in_place().meets(KnownAs::Listed, &founded()), "Wait … it belongs to cluster"),
         (in_place().meets(KnownAs::Listed, &Lineage::default()), "Serve"),
         (in_place().hears(KnownAs::Listed, HelloReply::Silent(String::new())), "Wait … goes first"),
@@ -130,14 +137,35 @@ fn a_restore_takes_a_place_only_with_the_name_and_the_address_of_a_member() {
     }
 }
 
-/// Each of five recoveries uses the data of any earlier cluster, and takes its place or begins a new one.
+#[test]
+fn of_two_successors_the_earlier_ends_only_if_the_later_has_taken_its_place() {
+    let (listed, freed) = (77, 88);
+    let failover = Lineage { member_places: vec![listed], ..recovered(1, &[PRODUCTION]) };
+    let meets = |place, replaced: &[u64]| {
+        member(failover.clone(), Moment::Running).meets(KnownAs::Caller, &Lineage { place, ..recovered(3, replaced) })
+    };
+    assert_verdicts(&[
+        (meets(PRODUCTION, &[PRODUCTION]), "End(3)"),
+        (meets(listed, &[PRODUCTION]), "End(3)"),
+        (meets(listed, &[2]), "Serve"),
+        (meets(freed, &[PRODUCTION]), "Serve"),
+        (meets(2, &[PRODUCTION, 2]), "Serve"),
+    ]);
+}
+
+/// Each of five restores uses the data of any earlier cluster, and takes its place or begins a new one.
 #[test]
 fn in_each_family_of_clusters_exactly_the_earlier_ones_of_a_place_end() {
     for mut choices in 0..2 * 4 * 6 * 8 * 10_usize {
         let mut family = vec![(founded(), PRODUCTION)];
         for cluster in 1..=5 {
             let (source, place) = family[choices / 2 % family.len()].clone();
-            let heir = Lineage { replaced: source.with_predecessors(), ..recovered(cluster, &[]) };
+            let heir = Lineage {
+                replaced: source.with_predecessors(),
+                place: !place,
+                member_places: vec![!place],
+                ..recovered(cluster, &[])
+            };
             let next = if choices % 2 == 0 { (heir, place) } else { (recovered(cluster, &[]), cluster) };
             choices /= 2 * family.len();
             family.push(next);
@@ -155,7 +183,7 @@ fn in_each_family_of_clusters_exactly_the_earlier_ones_of_a_place_end() {
 #[test]
 fn a_recovery_by_an_older_release_proves_itself_by_the_id_of_its_forced_member() {
     let own = recovered(1, &[]);
-    let told = |first_revision| Some(peer::Lineage { origin: PRODUCTION, first_revision, replaced: Vec::new() });
+    let told = |first_revision| Some(peer::Lineage { origin: PRODUCTION, first_revision, ..peer::Lineage::default() });
     // The answers come from the forced member, from a member that has joined it, and from a restored cluster.
     for (lineage, restored_from, proofs) in [
         (told(101), Some(100), [true, true, false]),
