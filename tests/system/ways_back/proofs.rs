@@ -26,7 +26,7 @@ fn serve_alone(rehearsal: &mut Rehearsal, i: usize, more: &[&str]) {
 /// Production is member 0, and has lost member 1. Staging is member 2, and an empty member 1 joins it.
 async fn join_staging(programs: [&Path; 2], flags: &[&str]) -> Rehearsal {
     let mut rehearsal = Rehearsal { cluster: quorate_tests::cluster::Cluster::prepare(1, &[]), token: 0 };
-    rehearsal.cluster.places[0].program = programs[0].to_owned();
+    rehearsal.cluster.places[0].program = programs[0].into();
     rehearsal.cluster.run_all().await;
     rehearsal.cluster.wait_for_state_version(quorate_state::versions::OBSERVERS).await;
     let (lost, staging) = (rehearsal.cluster.observe(0).await, rehearsal.cluster.add_place());
@@ -35,7 +35,7 @@ async fn join_staging(programs: [&Path; 2], flags: &[&str]) -> Rehearsal {
     rehearsal.cluster.kill(lost);
     rehearsal.cluster.places[lost].data.set_extension("new");
     for i in [lost, staging] {
-        rehearsal.cluster.places[i].program = programs[1].to_owned();
+        rehearsal.cluster.places[i].program = programs[1].into();
     }
     serve_alone(&mut rehearsal, staging, &[]);
     rehearsal.cluster.run_joining(lost, staging, &["--observer"]);
@@ -70,7 +70,7 @@ async fn a_released_program_ends_for_a_failover_but_not_for_staging() {
         let mut rehearsal = join_staging(programs, &[]).await;
         let standby = rehearsal.cluster.observe(0).await;
         rehearsal.kill_all();
-        rehearsal.cluster.places[standby].program = programs[1].to_owned();
+        rehearsal.cluster.places[standby].program = programs[1].into();
         serve_alone(&mut rehearsal, standby, &FORCE);
         rehearsal.ok(standby, &["get", "/of"]);
         serve_alone(&mut rehearsal, 0, &[]);

@@ -97,9 +97,9 @@ impl Consensus {
         let (id, tasks, runtime) = (params.id, params.tasks.clone(), params.runtime.clone());
         let config = Arc::new(config(&params.timing).validate()?);
         let snapshots = Arc::new(Snapshots::open(params.snapshots, params.caches.blocks.clone())?);
-        let (dir, disk) = (StateDir::open(params.state)?, params.disk.clone());
+        let (dir, disk, scrubs) = (StateDir::open(params.state)?, params.disk.clone(), Arc::default());
         let (log_store, writer) = LogStore::open(params.log, TAIL_BYTES_MAX, tasks.clone())?;
-        let (log, scrubs) = (log_store.reader(), Arc::default());
+        let log = log_store.reader();
         let scrubber = Scrubber { scrubs, disk, log: log.clone(), tasks: tasks.clone(), runtime: runtime.clone() };
         let (applied, state_machine) = apply::start(dir, snapshots.clone(), params.caches, params.sink, scrubber)?;
         log_store.drop_damaged(applied.last_log_id()).await?;
@@ -153,14 +153,12 @@ impl Consensus {
             tasks,
             runtime,
         };
-        let this = Self { parts: Arc::new(Opaque::new(parts)) };
-        this.start_upkeep(params.snapshot_rules);
-        Ok(this)
+        Ok(Self { parts: Arc::new(Opaque::new(parts)) }.with_upkeep(params.snapshot_rules))
     }
 
     /// Starts the tasks that take snapshots, purge old history, watch and free the disk, finish changes of the
     /// membership, and judge this member's fitness.
-    fn start_upkeep(&self, rules: SnapshotRules) {
+    fn with_upkeep(self, rules: SnapshotRules) -> Self {
         let Parts { raft, log, applied, snapshots, disk, contacts, tasks, runtime, .. } = &**self.parts;
         let store = &applied.store;
         disk.share_among(Databases { state: store.clone(), log: log.clone() });
@@ -177,6 +175,7 @@ impl Consensus {
         tasks.spawn_until_stopped(Task::SnapshotRepair, runtime, self.clone().replace_refused_snapshots());
         tasks.spawn_until_stopped(Task::RevisionAges, runtime, self.clone().note_ages());
         tasks.spawn_until_stopped(Task::StoreTime, runtime, self.clone().correct_store_time());
+        self
     }
 
     /// Takes part in the cluster from now on. Call this once the peer service can pass messages to [`Consensus::raft`].
