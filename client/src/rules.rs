@@ -4,10 +4,12 @@
 
 use std::time::Duration;
 
+pub use quorate_proto::v1::log_response::Event as LogEvent;
+pub use quorate_proto::v1::log_response::event::Kind as LogEventKind;
 pub use quorate_proto::v1::reader::Presence;
 pub use quorate_proto::v1::{
-    Budget, Limits, ReadRequest as ReaderState, Reader as ListedReader, ReadersResponse as Readers, Rollout, Rule,
-    Watcher,
+    Budget, Limits, ReadRequest as ReaderState, Reader as ListedReader, ReadersResponse as Readers, Rollout,
+    RolloutChange, Rule, Watcher,
 };
 use quorate_proto::{LeaseId, v1};
 
@@ -100,5 +102,34 @@ impl Client {
     ) -> Result<Header> {
         let request = v1::FinishRequest { id: None, path: path.into(), lease_id: lease.get(), note: note.into() };
         Ok(self.run(request, CallOptions::default()).await?.header.into())
+    }
+
+    /// The running rollouts at, below and above a path, with their changes. It leaves out those whose subtree the caller may
+    /// not read. Members older than 0.6.0 refuse this call.
+    pub async fn rollouts(&self, path: impl Into<String>) -> Result<Vec<Rollout>> {
+        Ok(self.run(v1::ListRolloutsRequest { path: path.into() }, CallOptions::default()).await?.rollouts)
+    }
+
+    /// Ends a rollout, whose readers then go back. The id 0 means the one that runs at the path. It needs state version 9, and
+    /// fails with [`Reason::Precondition`](crate::Reason::Precondition) if the rollout has ended.
+    pub async fn abort_rollout(
+        &self,
+        path: impl Into<String>,
+        candidate_id: u64,
+        note: impl Into<String>,
+    ) -> Result<()> {
+        let request = v1::AbortRequest { id: None, path: path.into(), candidate_id, note: note.into(), failed: false };
+        self.run(request, CallOptions::default()).await.map(drop)
+    }
+
+    /// The same for the program that runs the rollout, after a failed step. The log shows the note as the reason.
+    pub async fn fail_rollout(
+        &self,
+        path: impl Into<String>,
+        candidate_id: u64,
+        note: impl Into<String>,
+    ) -> Result<()> {
+        let request = v1::AbortRequest { id: None, path: path.into(), candidate_id, note: note.into(), failed: true };
+        self.run(request, CallOptions::default()).await.map(drop)
     }
 }

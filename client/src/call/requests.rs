@@ -228,6 +228,8 @@ calls! {
     config.readers, ReadersRequest => ReadersResponse, Read;
     config.offer, OfferRequest => OfferResponse, Id, write;
     config.finish, FinishRequest => FinishResponse, Id, write;
+    config.list_rollouts, ListRolloutsRequest => ListRolloutsResponse, Read;
+    config.abort, AbortRequest => AbortResponse, Id, write;
     admin.status, StatusRequest => StatusResponse, Read, header;
     admin.overview, OverviewRequest => OverviewResponse, Read;
     admin.digest, DigestRequest => DigestResponse, Read;

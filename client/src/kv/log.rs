@@ -10,6 +10,7 @@ use quorate_proto::{ApiTokenId, Revision, v1};
 use super::{fresh, single_request};
 use crate::call::CallOptions;
 use crate::client::Client;
+use crate::rules::LogEvent;
 use crate::types::{Header, IntoBytes};
 
 impl Client {
@@ -50,6 +51,12 @@ impl Log {
         self
     }
 
+    /// Also fills [`LogPage::events`]. The cluster has them from state version 9 on.
+    pub fn events(mut self) -> Self {
+        self.request.events = true;
+        self
+    }
+
     /// Returns only revisions before this one. For the next page, pass [`LogPage::next`].
     pub fn before(mut self, revision: Revision) -> Self {
         self.request.before_revision = revision.get();
@@ -75,6 +82,10 @@ pub struct LogPage {
     pub next: Option<Revision>,
     /// The revisions up to this one are listed only if a rule keeps them.
     pub compact_revision: Revision,
+    /// With [`Log::events`]: the ends of rollouts and the changes of rules in the time of this page, the newest first.
+    pub events: Vec<LogEvent>,
+    /// Older events of this page are missing, because they have ended at [`Log::limit`], or at 512 KiB.
+    pub events_omitted: bool,
 }
 
 /// One revision that has changed the subtree.
@@ -173,6 +184,8 @@ impl From<v1::LogResponse> for LogPage {
             entries: entries.collect(),
             next: Some(Revision(answer.next_before_revision)).filter(|next| *next > Revision::ZERO),
             compact_revision: Revision(answer.compact_revision),
+            events: answer.events,
+            events_omitted: answer.events_omitted,
         }
     }
 }

@@ -36,7 +36,7 @@ use crate::propose::proposer::ProposerHandle;
 use crate::store::rocks::RocksStore;
 use crate::store::snapshot::Snapshots;
 use crate::store::state_dir::CachedStore;
-use crate::{Committed, CommittedRun, Leadership, LeaseClock};
+use crate::{Committed, CommittedRun, Leadership, LeaseClock, LeaseCountdown};
 
 /// A refused call waits this long for a change of leadership, then it is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -174,8 +174,7 @@ impl Consensus {
                 LeaderAnswer::Renewed(self.lease_clock()?.keep_alive(lease, deadline).await?)
             }
             LeaderCall::TimeToLive(lease) => {
-                let (granted_ms, remaining_ms) = self.lease_clock()?.time_to_live(lease, deadline).await?;
-                LeaderAnswer::TimeToLive(granted_ms, remaining_ms)
+                LeaderAnswer::TimeToLive(self.lease_clock()?.time_to_live(lease, deadline).await?)
             }
             LeaderCall::ChangeMembers(change) => {
                 LeaderAnswer::MembersChanged(self.change_as_leader(change, deadline).await?)
@@ -308,10 +307,9 @@ impl Consensus {
         }
     }
 
-    /// `(granted, remaining)` of a lease in ms, by the leader's clock; `(0, 0)` when the lease does not exist.
-    pub async fn time_to_live(&self, lease: LeaseId, deadline: Instant) -> Result<(u64, u64), ConsensusError> {
+    pub async fn time_to_live(&self, lease: LeaseId, deadline: Instant) -> Result<LeaseCountdown, ConsensusError> {
         match self.ask_leader(LeaderCall::TimeToLive(lease), deadline).await? {
-            LeaderAnswer::TimeToLive(granted_ms, remaining_ms) => Ok((granted_ms, remaining_ms)),
+            LeaderAnswer::TimeToLive(times) => Ok(times),
             other => Err(wrong_answer(&other)),
         }
     }

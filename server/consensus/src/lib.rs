@@ -81,8 +81,16 @@ pub trait ApplySink: Send + Sync + 'static {
 pub trait LeaseClock: Send + Sync + 'static {
     /// Renews after a quorum round that began after this call. Gives the TTL in ms, 0 when the lease does not exist.
     fn keep_alive(&self, lease: LeaseId, deadline: Instant) -> BoxFuture<'_, Result<u64, ConsensusError>>;
-    /// `(granted, remaining)` in ms; `(0, 0)` when the lease does not exist.
-    fn time_to_live(&self, lease: LeaseId, deadline: Instant) -> BoxFuture<'_, Result<(u64, u64), ConsensusError>>;
+    fn time_to_live(&self, lease: LeaseId, deadline: Instant) -> BoxFuture<'_, Result<LeaseCountdown, ConsensusError>>;
+}
+
+/// A lease by the leader's clock. All times are 0 when it does not exist.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct LeaseCountdown {
+    pub granted_ms: u64,
+    pub remaining_ms: u64,
+    /// The part of the remaining time that an election or an outage has added. It does not show that the holder lives.
+    pub grace_ms: u64,
 }
 
 /// Whether this member leads. The leader's jobs start on `Leading`, and are stopped and awaited on any other value.

@@ -162,7 +162,7 @@ impl<'s, S: Read> Draft<'s, S> {
         if let Err(Rejection::Rule(breach)) = &done {
             self.note_breach(breach)?;
         }
-        self.end_rollouts_of_leases();
+        self.end_rollouts_of_leases(pass)?;
         if !matches!(command, Command::Nodes(_)) {
             self.drop_changes_of_vanished_nodes();
         }

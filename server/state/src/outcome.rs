@@ -12,7 +12,7 @@ use bytes::Bytes;
 use quorate_proto::{Key, LeaseId, Revision};
 
 use crate::nodes::{StepDone, StepFailure};
-use crate::rules::Breach;
+use crate::rules::{Breach, advice};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
@@ -126,7 +126,7 @@ pub struct Meta {
 /// Why a command was rejected. It changed nothing.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Rejection {
-    #[error("{key} is not as expected: {reason}; read it again and decide anew")]
+    #[error("{key} is not as expected: {reason}; {}", advice(.reason).unwrap_or("read it again and decide anew"))]
     Precondition {
         key: Key,
         /// The expected and the actual state.

@@ -13,7 +13,7 @@
 //!   From version 6 on, the revision at which that version began follows the head.
 //!   From version 7 on, `q` with the values of `p` follows `x`, and the revision at which it began comes last.
 //!   From version 8 on, the authors of a record in `r` follow its changes, as they are stored. The tables
-//!   `b f o y` follow `q` in the same way.
+//!   `b f o y` follow `q` in the same way. From version 9 on, `j` follows them.
 //!   Numbers have 8 bytes, little-endian. Byte strings have their length before them.
 //! - A change of what is hashed raises [`DEFINITION`]. Hashes of different definitions are not compared.
 
@@ -58,7 +58,8 @@ impl<R: Read> View<R> {
             && (self.head.state_version < versions::ACCOUNTS || walk.as_stored(&ACCOUNT_TABLES)?)
             && (!has_nodes || walk.as_stored(&[table::NODE, table::REMOVABLE])?)
             && (self.head.state_version < versions::ATTRIBUTES || walk.past(self.head.compacted)?)
-            && (self.head.state_version < versions::RULES || walk.as_stored(&RULE_TABLES)?);
+            && (self.head.state_version < versions::RULES || walk.as_stored(&RULE_TABLES)?)
+            && (self.head.state_version < versions::RULE_EVENTS || walk.as_stored(&[table::EVENT])?);
         walk.hash.head(&self.head);
         if self.head.state_version >= versions::HOLDS {
             walk.hash.numbers([self.holds_since()?.0]);

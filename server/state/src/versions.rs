@@ -18,6 +18,7 @@
 //! | 6 | No command. Directories note each change of their listing. Rights cover the records of [`holds`](crate::holds) |
 //! | 7 | [`Command::Edit`], and the rules of [`key`](crate::key). The time of the store can fall. [`Right::Compact`]. A grant includes the way to its nodes |
 //! | 8 | [`Command::Rules`], [`Envelope::verdict`], and the author of each revision. Members write the Raft log into segment files |
+//! | 9 | [`RuleChange::Abort`]. The ends of rollouts and the changes of rules are stored as events |
 
 use crate::accounts::{AccountChange, ApiToken, Right};
 use crate::command::{Command, Compare, CopyTree, Delete, Envelope, Put, RangeQuery, Refine, Txn, TxnOp};
@@ -26,11 +27,11 @@ use crate::nodes::{Create, Import, LeaseClaim, Nodes, Step};
 use crate::rules::{LimitsChange, Offer, RuleChange};
 
 /// The highest version that this program knows.
-pub const STATE_VERSION: u32 = 8;
+pub const STATE_VERSION: u32 = 9;
 
 /// For each version, the first release that knows it.
 const RELEASES: [&str; STATE_VERSION as usize] =
-    ["0.1.0", "0.1.0", "0.2.0", "0.3.0", "0.3.0", "0.3.0", "0.4.0", "0.5.0"];
+    ["0.1.0", "0.1.0", "0.2.0", "0.3.0", "0.3.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"];
 
 /// By default, a running cluster rises to this version by itself, as it did in release 0.3.0. Higher ones wait for an
 /// operator.
@@ -89,6 +90,9 @@ pub const AUTHORS: u32 = 8;
 
 /// The first version with rules for subtrees, and with rollouts.
 pub const RULES: u32 = 8;
+
+/// The first version in which rules and rollouts leave events, and a rollout can be aborted.
+pub const RULE_EVENTS: u32 = 9;
 
 /// The first release that knows a version of this program.
 pub fn first_release(version: u32) -> &'static str {
@@ -156,6 +160,7 @@ fn of_rule_change(change: &RuleChange) -> u32 {
         | RuleChange::Delete
         | RuleChange::Forget
         | RuleChange::Finish(_) => RULES,
+        RuleChange::Abort { id: _, has_failed: _ } => RULE_EVENTS,
     }
 }
 

@@ -80,7 +80,8 @@ async fn a_report_at_a_stale_member_is_not_lost_and_renews_while_it_waits() {
     let began = tokio::time::Instant::now();
     let is_renewed = async || {
         let waited_ms = u64::try_from(began.elapsed().as_millis()).unwrap();
-        let (ttl_ms, left_ms) = leader.consensus.time_to_live(lease, soon()).await.unwrap();
+        let times = leader.consensus.time_to_live(lease, soon()).await.unwrap();
+        let (ttl_ms, left_ms) = (times.granted_ms, times.remaining_ms);
         (left_ms + waited_ms >= ttl_ms + 200).then_some(()).ok_or(left_ms)
     };
     let heal = async {

@@ -140,6 +140,8 @@ const CONFIG: &[Rpc] = &[
     rpc("Readers", Read, "path: '/orders'"),
     rpc("Offer", Write, "path: '/orders/new-{n}' lease_id: {lease} edits { key: '/orders/new-{n}/a' value: 'b' }"),
     fails("Finish", Write, "path: '/orders/ended' lease_id: {lease}", Code::FailedPrecondition),
+    rpc("ListRollouts", Login, "path: '/orders'"),
+    fails("Abort", Write, "path: '/orders/ended'", Code::FailedPrecondition),
 ];
 
 const CLUSTER: &[Rpc] = &[

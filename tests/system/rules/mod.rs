@@ -2,6 +2,7 @@
 
 mod doors;
 mod outages;
+mod oversight;
 mod rollouts;
 
 use std::process::{Child, Stdio};

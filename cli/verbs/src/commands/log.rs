@@ -3,9 +3,11 @@
 //! Invariants:
 //! - The newest revision comes first.
 //! - The command says so if older revisions exist, or if compaction may have removed some.
+//! - Each row on stdout is a revision. Rollouts and rules have a table on stderr, and do not change the exit code.
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use quorate::rules::{LogEvent, LogEventKind};
 use quorate::{Author, ChangeKind, Client, Error, LogEntry, LogPage, Reason, Revision};
 use quorate_state::command;
 use serde_json::{Value as Json, json};
@@ -21,6 +23,7 @@ pub const EXAMPLES: &str = "\
 The newest revision comes first. `+` marks a created key, `~` a changed one and `-` a deleted one.
 A cluster keeps its history for one day by default (setting compact-age-s). `quorate rule set --keep` keeps more.
 Exit code 3 if that history has no change of these keys.
+The verdicts of rollouts and the changes of rules follow on stderr. In JSON, they are `events`.
 
 Examples:
   quorate put /config/db/pool 40 --note 'ticket 812'
@@ -95,7 +98,14 @@ async fn log(args: LogArgs, client: &Client, output: Output) -> Result<(), Failu
     if !args.prefix {
         input::key(&args.key)?;
     }
-    let LogPage { entries, next, compact_revision: compacted, .. } = read(&args, client).await.map_err(explained)?;
+    let page = read(&args, client).await.map_err(explained)?;
+    if !output.is_json() {
+        print_revisions(&page.entries, args.diff, client, output).await?;
+        print_events(&page, output.to_stderr())?;
+    } else if !(page.entries.is_empty() && page.events.is_empty()) {
+        output.json(&page_json(&page, &args, client).await?)?;
+    }
+    let LogPage { entries, next, compact_revision: compacted, .. } = page;
     if entries.is_empty() {
         let before = args.before.map(|before| format!(" before revision {before}")).unwrap_or_default();
         let since = Some(compacted).filter(|compacted| *compacted > Revision::ZERO);
@@ -103,22 +113,7 @@ async fn log(args: LogArgs, client: &Client, output: Output) -> Result<(), Failu
         return Err(Failure::NotFound(format!("{} has no changes{before}{since}", printable(&args.key))));
     }
     if output.is_json() {
-        let mut revisions = Vec::new();
-        for entry in &entries {
-            let values = if args.diff { values(entry, client).await? } else { Vec::new() };
-            revisions.push(entry_json(entry, &values));
-        }
-        let document = json!({
-            "revisions": revisions, "next_before": next.map(Revision::get), "compact_revision": compacted.get(),
-        });
-        return output.json(&render::with_bytes([("key", &args.key[..])], document));
-    }
-    if args.diff {
-        for entry in &entries {
-            print_diff(entry, &values(entry, client).await?, output)?;
-        }
-    } else {
-        output.table(&["REVISION", "TIME", "AUTHOR", "KEYS", "NOTE"], &entries.iter().map(row).collect::<Vec<_>>())?;
+        return Ok(());
     }
     if let Some(next) = next {
         note(&format!("older changes may exist; --before {next} or a higher --limit shows them"));
@@ -126,6 +121,86 @@ async fn log(args: LogArgs, client: &Client, output: Output) -> Result<(), Failu
         note(&format!("the history is compacted up to revision {compacted}"));
     }
     Ok(())
+}
+
+async fn page_json(page: &LogPage, args: &LogArgs, client: &Client) -> Result<Json, Error> {
+    let mut revisions = Vec::new();
+    for entry in &page.entries {
+        let values = if args.diff { values(entry, client).await? } else { Vec::new() };
+        revisions.push(entry_json(entry, &values));
+    }
+    let document = json!({
+        "revisions": revisions, "next_before": page.next.map(Revision::get),
+        "compact_revision": page.compact_revision.get(),
+        "events": page.events.iter().map(event_json).collect::<Json>(), "events_omitted": page.events_omitted,
+    });
+    Ok(render::with_bytes([("key", &args.key[..])], document))
+}
+
+async fn print_revisions(entries: &[LogEntry], diff: bool, client: &Client, output: Output) -> Result<(), Failure> {
+    if diff {
+        for entry in entries {
+            print_diff(entry, &values(entry, client).await?, output)?;
+        }
+    } else if !entries.is_empty() {
+        output.table(&["REVISION", "TIME", "AUTHOR", "KEYS", "NOTE"], &entries.iter().map(row).collect::<Vec<_>>())?;
+    }
+    Ok(())
+}
+
+fn print_events(page: &LogPage, output: Output) -> Result<(), Failure> {
+    if !page.events.is_empty() {
+        output.line("")?;
+        let rows: Vec<_> = page.events.iter().map(event_row).collect();
+        output.table(&["AT", "TIME", "AUTHOR", "PATH", "EVENT"], &rows)?;
+    }
+    if page.events_omitted {
+        note("older rollouts and changes of rules are left out; --before or a higher --limit shows them");
+    }
+    Ok(())
+}
+
+/// The author of a rollout is its starter. The verdict names the caller who has ended it.
+fn event_row(event: &LogEvent) -> Vec<String> {
+    let time = render::time(event.author.as_ref().map_or(0, |author| author.made_unix_ms));
+    let [author, why] =
+        author_cells(event.starter.as_ref().or(event.author.as_ref()).cloned().map(Author::from).as_ref());
+    let detail = printable(event.detail.as_bytes());
+    let text = match verdict_text(event) {
+        Some(verdict) if why.is_empty() => format!("rollout, step {detail}: {verdict}"),
+        Some(verdict) => format!("rollout ({why}), step {detail}: {verdict}"),
+        None if event.kind() == LogEventKind::RuleDeleted => "rule deleted".to_owned(),
+        None if detail.is_empty() => "rule without limits".to_owned(),
+        None => format!("rule: {detail}"),
+    };
+    vec![event.revision.to_string(), time, author, printable(event.path.as_bytes()), text]
+}
+
+/// How a rollout has ended, such as `it was aborted by ada: too slow`. `None` for the change of a rule.
+pub fn verdict_text(event: &LogEvent) -> Option<String> {
+    let author = event.author.clone().map(Author::from);
+    let (by, [_, why]) = (byline(author.as_ref()), author_cells(author.as_ref()));
+    Some(match event.kind() {
+        LogEventKind::Written => "it was written".to_owned(),
+        LogEventKind::Failed => format!("it went back: {why}"),
+        LogEventKind::Aborted => format!("it was aborted{by}"),
+        LogEventKind::LeaseEnded if author.is_some_and(|it| it.is_cluster) => "its lease has expired".to_owned(),
+        LogEventKind::LeaseEnded => format!("its lease was revoked{by}"),
+        LogEventKind::OvertakenByChange => format!("the subtree was changed{by}"),
+        LogEventKind::OvertakenByFreeze => format!("the subtree was frozen{by}"),
+        LogEventKind::OvertakenBySchema => format!("the subtree was given a new schema{by}"),
+        _ => return event.starter.is_some().then(|| format!("it was ended{by}")),
+    })
+}
+
+fn event_json(event: &LogEvent) -> Json {
+    let [author, starter] =
+        [&event.author, &event.starter].map(|it| author_json(it.clone().map(Author::from).as_ref()));
+    json!({
+        "kind": event.kind().as_str_name().to_lowercase(), "revision": event.revision, "path": event.path,
+        "author": author, "detail": event.detail, "starter": starter,
+        "candidate_id": (event.candidate_id != 0).then_some(event.candidate_id),
+    })
 }
 
 async fn forget(key: &[u8], client: &Client, output: Output) -> Result<(), Failure> {
@@ -141,12 +216,17 @@ async fn forget(key: &[u8], client: &Client, output: Output) -> Result<(), Failu
 async fn read(args: &LogArgs, client: &Client) -> Result<LogPage, Error> {
     let query = if args.prefix { client.log(&args.key).prefix() } else { client.log(&args.key) };
     let (mut entries, mut before) = (Vec::new(), Revision(args.before.unwrap_or_default()));
+    let (mut events, mut events_omitted) = (Vec::new(), false);
     loop {
         let left = args.limit - u32::try_from(entries.len()).unwrap_or(args.limit);
-        let mut page = query.clone().before(before).limit(left.min(PAGE_REVISIONS)).await?;
+        let mut page = query.clone().events().before(before).limit(left.min(PAGE_REVISIONS)).await?;
         entries.append(&mut page.entries);
+        if !events_omitted {
+            events.append(&mut page.events);
+            events_omitted = page.events_omitted;
+        }
         let Some(next) = page.next.filter(|_| entries.len() < args.limit as usize) else {
-            page.entries = entries;
+            (page.entries, page.events, page.events_omitted) = (entries, events, events_omitted);
             return Ok(page);
         };
         before = next;

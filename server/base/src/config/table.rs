@@ -61,6 +61,7 @@ pub const NOT_SETTINGS: &[&str] = &[
     "token-file",
     "cache-dir",
     "reader",
+    "program",
     "bin",
     "timeout",
     "output",

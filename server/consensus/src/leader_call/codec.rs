@@ -19,7 +19,7 @@ use quorate_state::codec::{decode_outcome, encode_outcome};
 
 use super::{EncodedCommand, GuardedRenewal, KeepAliveGuard, LeaderAnswer, LeaderCall};
 use crate::errors::{no_quorum, unconfirmed};
-use crate::{Committed, CommittedRun};
+use crate::{Committed, CommittedRun, LeaseCountdown};
 
 pub fn encode_call(call: &LeaderCall) -> Request {
     match call {
@@ -84,8 +84,8 @@ pub fn encode_answer(tag: u64, answer: Result<LeaderAnswer, ConsensusError>) -> 
             Response::GuardedKeepAlive(peer::GuardedKeepAliveDone { ttl_ms, compares_hold, applied_index })
         }
         Ok(LeaderAnswer::NeedsRights) => Response::NeedsRights(true),
-        Ok(LeaderAnswer::TimeToLive(granted_ms, remaining_ms)) => {
-            Response::TimeToLive(TimeToLiveDone { granted_ms, remaining_ms })
+        Ok(LeaderAnswer::TimeToLive(LeaseCountdown { granted_ms, remaining_ms, grace_ms })) => {
+            Response::TimeToLive(TimeToLiveDone { granted_ms, remaining_ms, grace_ms })
         }
         Ok(LeaderAnswer::MembersChanged(index)) => Response::MembershipDone(index),
         Ok(LeaderAnswer::StateVersion(version)) => Response::StateVersion(version),
@@ -113,7 +113,9 @@ pub fn decode_answer(response: ForwardResponse) -> Result<LeaderAnswer, Consensu
             LeaderAnswer::RenewedGuarded(GuardedRenewal { ttl_ms, compares_hold, applied_index: Some(applied_index) })
         }
         Some(Response::NeedsRights(_)) => LeaderAnswer::NeedsRights,
-        Some(Response::TimeToLive(done)) => LeaderAnswer::TimeToLive(done.granted_ms, done.remaining_ms),
+        Some(Response::TimeToLive(TimeToLiveDone { granted_ms, remaining_ms, grace_ms })) => {
+            LeaderAnswer::TimeToLive(LeaseCountdown { granted_ms, remaining_ms, grace_ms })
+        }
         Some(Response::MembershipDone(index)) => LeaderAnswer::MembersChanged(index),
         Some(Response::StateVersion(version)) => LeaderAnswer::StateVersion(version),
         Some(Response::Failure(failure)) => return Err(decode_failure(failure)),

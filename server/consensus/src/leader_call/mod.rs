@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use crate::cluster::state_version::AllowedVersions;
 use crate::errors::unconfirmed;
 use crate::shares::Party;
-use crate::{Committed, CommittedRun};
+use crate::{Committed, CommittedRun, LeaseCountdown};
 pub use command::EncodedCommand;
 pub(crate) use renewal::GuardThreads;
 pub use renewal::{GuardedRenewal, KeepAliveGuard};
@@ -56,8 +56,7 @@ pub enum LeaderAnswer {
     RenewedGuarded(GuardedRenewal),
     /// Access control is enabled, and no guard has shown the right. So the lease was not renewed.
     NeedsRights,
-    /// Granted and remaining time of the lease in ms; both 0 when the lease does not exist.
-    TimeToLive(u64, u64),
+    TimeToLive(LeaseCountdown),
     /// Index of the log entry with the new membership. For a transfer, the id of the new leader.
     MembersChanged(u64),
     /// The state version in force.

@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - The first response follows a read barrier, so a reader that was away learns of the end of its candidate.
-//! - A candidate is valid no longer than its lease has lasted when the leader was last asked.
+//! - A candidate is valid for one TTL after the last known renewal of its lease. An election or an outage adds no time.
+//! - A member that knows of no such renewal neither offers the candidate, nor takes it from a reader that brings it.
 //! - The right to read is checked before each candidate.
 
 use std::sync::Arc;
@@ -23,8 +24,13 @@ use crate::readers::{Offered, Offers};
 use crate::{Call, Freshness, Member, Needs, OpenWatches, Weight};
 
 const FAULT_BYTES_MAX: usize = 256;
+const PROGRAM_BYTES_MAX: usize = 128;
 /// While a rollout runs, its lease is looked up this often.
 const REFRESH_EVERY: Duration = Duration::from_secs(1);
+/// The same while the leader knows of no renewal. The readers' time runs out meanwhile.
+const RETRY_EVERY: Duration = Duration::from_millis(200);
+/// A reader answers each response with a pulse. So a candidate is repeated after this time, even if no refresh has changed it.
+const REPEAT_AFTER: Duration = Duration::from_millis(1_200);
 /// The wait for the leader delays the end of other rollouts.
 const LEASE_PATIENCE: Duration = Duration::from_millis(500);
 /// After a success, the watch of a reader has this long to bring the new values.
@@ -37,6 +43,7 @@ pub struct ReaderStream {
     offers: latest::Receiver<Arc<Offers>>,
     /// The candidate and its end in the last response. `None` before the first one.
     sent: Option<(u64, Option<Instant>)>,
+    sent_at: Instant,
     /// Completes when this member ends the stream.
     over: BoxFuture<'static, RequestError>,
     /// How the reader goes if this value is dropped. `None`: this member has sent it away.
@@ -63,8 +70,17 @@ impl Call {
         let address = self.meter().and_then(|meter| meter.address()).map(|from| from.ip().to_canonical().to_string());
         let id = member.readers.add(v1::Reader { address: address.unwrap_or_default(), ..Default::default() });
         let (call, over, going) = (self.clone(), self.clone().until_over(needs).boxed(), Some(Presence::Broken));
-        let mut stream =
-            ReaderStream { call, id, state: first.clone(), offers, sent: None, over, going, _counted: counted };
+        let mut stream = ReaderStream {
+            call,
+            id,
+            state: first.clone(),
+            offers,
+            sent: None,
+            sent_at: Instant::now(),
+            over,
+            going,
+            _counted: counted,
+        };
         stream.report(first);
         Ok(stream)
     }
@@ -91,7 +107,9 @@ impl ReaderStream {
         let v1::ReadRequest { path, name, session, .. } = std::mem::take(&mut self.state);
         let [fault, candidate_fault] = [&mut report.fault, &mut report.candidate_fault]
             .map(|text| shortened(std::mem::take(text), FAULT_BYTES_MAX));
-        self.state = v1::ReadRequest { path, name, session, fault, candidate_fault, ..report };
+        let [program, executable] = [&report.program, &report.executable]
+            .map(|text| text[..text.floor_char_boundary(PROGRAM_BYTES_MAX)].to_owned());
+        self.state = v1::ReadRequest { path, name, session, fault, candidate_fault, program, executable, ..report };
         self.call.member.readers.update(self.id, self.state.clone());
     }
 
@@ -101,9 +119,11 @@ impl ReaderStream {
             let offers = Arc::clone(&self.offers.borrow_and_update());
             let offered = offers.for_reader(&self.state, self.held());
             let news = Some((offered.map_or(0, |it| it.rollout.id), offered.map(|it| it.valid_until)));
-            if news != self.sent {
+            let repeat_at = self.sent_at + REPEAT_AFTER;
+            let is_due = news != self.sent || (offered.is_some() && repeat_at <= Instant::now());
+            if is_due && !self.awaits_renewal(&offers) {
                 let response = self.response(offered).await.inspect_err(|_| self.going = None)?;
-                self.sent = news;
+                (self.sent, self.sent_at) = (news, Instant::now());
                 return Ok(response);
             }
             tokio::select! {
@@ -113,9 +133,15 @@ impl ReaderStream {
                     return Err(error);
                 }
                 _ = self.offers.changed() => {}
-                () = due::at(offered.map(|it| it.valid_until)) => {}
+                () = due::at(offered.map(|it| it.valid_until.min(repeat_at))) => {}
             }
         }
+    }
+
+    /// Whether the reader brings a candidate of whose command this member knows nothing. The reader's own timer then decides.
+    fn awaits_renewal(&self, offers: &Offers) -> bool {
+        let is_brought = |it: &&Offered| it.rollout.id == self.state.candidate_id && !it.is_written;
+        self.sent.is_none() && offers.all.iter().find(is_brought).is_some_and(|it| it.valid_until <= Instant::now())
     }
 
     fn held(&self) -> u64 {
@@ -152,12 +178,12 @@ async fn follow_rollouts(member: Arc<Member>) -> Result<(), std::convert::Infall
     let mut applied = member.consensus.applied();
     loop {
         let before = Arc::clone(&member.readers.offers.borrow());
-        let Ok(offers) = next_offers(&member, &before).await else {
+        let Ok((offers, pause)) = next_offers(&member, &before).await else {
             // A snapshot replaces the store.
             sleep(LEASE_PATIENCE).await;
             continue;
         };
-        let (revision, refresh) = (offers.revision, (!offers.all.is_empty()).then(|| Instant::now() + REFRESH_EVERY));
+        let (revision, refresh) = (offers.revision, (!offers.all.is_empty()).then(|| Instant::now() + pause));
         member.readers.publish(offers);
         tokio::select! {
             biased;
@@ -167,16 +193,20 @@ async fn follow_rollouts(member: Arc<Member>) -> Result<(), std::convert::Infall
     }
 }
 
-async fn next_offers(member: &Arc<Member>, before: &Offers) -> Result<Offers, RequestError> {
+/// The offers, and the time until their refresh.
+async fn next_offers(member: &Arc<Member>, before: &Offers) -> Result<(Offers, Duration), RequestError> {
     let (known, asked) = (member.own_call().known_rules().await?, Instant::now());
     let with_lease = async |rollout: Arc<Rollout>| {
         let last = before.all.iter().find(|it| it.rollout.id == rollout.id).map_or(asked, |it| it.valid_until);
         let lease = member.consensus.time_to_live(rollout.offer.lease, asked + LEASE_PATIENCE).await;
-        // A lease that has just ended may belong to a success, which this member will apply in a moment.
-        let valid_until = lease.map_or(last, |(_, left_ms)| {
-            (asked + Duration::from_millis(left_ms)).max(last.min(asked + LEASE_PATIENCE))
-        });
-        Offered { rollout, valid_until, is_written: false }
+        let renewed_ms = lease.as_ref().map_or(0, |times| times.remaining_ms.saturating_sub(times.grace_ms));
+        let valid_until = match lease {
+            // A lease that has just ended may belong to a success, which this member will apply in a moment.
+            Ok(times) if times.remaining_ms == 0 => last.min(asked + LEASE_PATIENCE),
+            _ if renewed_ms == 0 => last,
+            _ => asked + Duration::from_millis(renewed_ms),
+        };
+        (Offered { rollout, valid_until, is_written: false }, renewed_ms > 0)
     };
     let mut all = Vec::new();
     for ended in before.all.iter().filter(|it| known.rollouts.values().all(|now| now.id != it.rollout.id)) {
@@ -187,8 +217,10 @@ async fn next_offers(member: &Arc<Member>, before: &Offers) -> Result<Offers, Re
         }
     }
     let running: Vec<_> = known.rollouts.values().cloned().map(with_lease).collect();
-    all.extend(join_all(running).await);
-    Ok(Offers { revision: known.revision, all })
+    let running = join_all(running).await;
+    let pause = if running.iter().all(|(_, is_renewed)| *is_renewed) { REFRESH_EVERY } else { RETRY_EVERY };
+    all.extend(running.into_iter().map(|(offered, _)| offered));
+    Ok((Offers { revision: known.revision, all }, pause))
 }
 
 /// Whether the store has all values of a rollout.

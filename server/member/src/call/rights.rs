@@ -222,6 +222,7 @@ impl Call {
             .consensus
             .time_to_live(lease, self.deadline)
             .await
+            .map(|times| (times.granted_ms, times.remaining_ms))
             .map_err(|error| self.member.explain(error))?)
     }
 }

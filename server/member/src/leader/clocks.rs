@@ -17,6 +17,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
+use quorate_consensus::LeaseCountdown;
 use quorate_proto::LeaseId;
 use quorate_state::flaw::Flaw;
 use tokio::time::Instant;
@@ -55,6 +56,8 @@ struct Clock {
     generation: u64,
     ttl: Duration,
     deadline: Instant,
+    /// When this leader has granted the lease or received its last keep-alive, in real time.
+    heard_at: Option<Instant>,
     expiring: bool,
     /// The lease keeps its deadline, but is not renewed.
     runs_out: bool,
@@ -134,6 +137,7 @@ impl Clocks {
             generation: self.generations,
             ttl,
             deadline: at + left,
+            heard_at: taken_over.is_none().then_some(at + self.late),
             expiring: false,
             runs_out: false,
             checkpointed: remaining_ms.is_some(),
@@ -176,22 +180,27 @@ impl Clocks {
         }
     }
 
-    /// The granted and the remaining time in ms.
-    pub fn remaining(&self, lease: LeaseId, now: Instant) -> Option<(u64, u64)> {
+    pub fn remaining(&self, lease: LeaseId, now: Instant) -> Option<LeaseCountdown> {
         let clock = self.leases.get(&lease)?;
         let left = clock.deadline.saturating_duration_since(self.lease_time(now));
-        Some((millis(clock.ttl), millis(left)))
+        let renewed = clock.heard_at.map_or(Duration::ZERO, |at| (at + clock.ttl).saturating_duration_since(now));
+        Some(LeaseCountdown {
+            granted_ms: millis(clock.ttl),
+            remaining_ms: millis(left),
+            grace_ms: millis(left.saturating_sub(renewed)),
+        })
     }
 
     /// Call it when a keep-alive is received. The holder has done its part, even if no answer follows.
     pub fn begin_renewal(&mut self, lease: LeaseId, received: Instant) -> Option<Renewal> {
-        let received = self.lease_time(received);
+        let (heard_at, received) = (Some(received), self.lease_time(received));
         let may_be_renewed = |clock: &&mut Clock| !(clock.expiring || clock.runs_out) || Flaw::RenewsEnded.is_planted();
         let clock = self.leases.get_mut(&lease).filter(may_be_renewed)?;
         self.deadlines.remove(&(clock.deadline, lease));
         clock.deadline = clock.deadline.max(received + clock.ttl);
         clock.checkpointed_at = clock.checkpointed_at.max(received);
         clock.taken_over = None;
+        clock.heard_at = clock.heard_at.max(heard_at);
         if !clock.expiring && !Flaw::Immortal.is_planted() {
             self.deadlines.insert((clock.deadline, lease));
         }
@@ -384,8 +393,22 @@ mod tests {
         clocks.ran_late(3 * S);
         assert!(clocks.take_due(zero + 12 * S, 10).is_empty());
         assert_eq!(clocks.next_due(), Some(zero + 13 * S));
-        assert_eq!(clocks.remaining(lease(1), zero + 12 * S), Some((10_000, 1_000)));
+        let times = LeaseCountdown { granted_ms: 10_000, remaining_ms: 1_000, grace_ms: 1_000 };
+        assert_eq!(clocks.remaining(lease(1), zero + 12 * S), Some(times));
         assert_eq!(clocks.take_due(zero + 13 * S, 10), [lease(1)]);
+    }
+
+    #[test]
+    fn the_time_that_an_election_or_an_outage_adds_is_grace_until_a_renewal() {
+        let zero = Instant::now();
+        let mut clocks = Clocks::default();
+        let grace_ms = |clocks: &Clocks, now| [1, 2].map(|id| clocks.remaining(lease(id), now).unwrap().grace_ms);
+        clocks.take_over(lease(1), 10_000, None, zero);
+        clocks.start(lease(2), 10_000, zero);
+        assert_eq!(grace_ms(&clocks, zero + S), [9_000, 0]);
+        clocks.ran_late(3 * S);
+        clocks.begin_renewal(lease(1), zero + 5 * S).unwrap();
+        assert_eq!(grace_ms(&clocks, zero + 6 * S), [0, 3_000]);
     }
 
     #[test]

@@ -16,7 +16,7 @@ use futures::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
 use quorate_base::error::{ConsensusError, Happened};
 use quorate_base::runtime::latest;
-use quorate_consensus::LeaseClock;
+use quorate_consensus::{LeaseClock, LeaseCountdown};
 use quorate_proto::LeaseId;
 use quorate_state::flaw::Flaw;
 use quorate_state::outcome::LeaseChange;
@@ -207,14 +207,14 @@ impl Lessor {
         let clocks = self.in_term(term).ok_or_else(not_leading)?;
         // The lease was granted after the receipt, so the caller could not have counted on a longer time.
         let granted = clocks.remaining(lease, Instant::now());
-        Ok(granted.filter(|_| !clocks.is_ending(lease)).map_or(0, |(_, remaining_ms)| remaining_ms))
+        Ok(granted.filter(|_| !clocks.is_ending(lease)).map_or(0, |times| times.remaining_ms))
     }
 
-    async fn remaining(&self, lease: LeaseId, deadline: Instant) -> Result<(u64, u64), ConsensusError> {
+    async fn remaining(&self, lease: LeaseId, deadline: Instant) -> Result<LeaseCountdown, ConsensusError> {
         let term = self.leading(deadline).await?;
         self.quorum()?.confirm(term, deadline).await?;
         let clocks = self.in_term(term).ok_or_else(not_leading)?;
-        Ok(clocks.remaining(lease, Instant::now()).unwrap_or((0, 0)))
+        Ok(clocks.remaining(lease, Instant::now()).unwrap_or_default())
     }
 }
 
@@ -223,7 +223,7 @@ impl LeaseClock for Lessor {
         Box::pin(self.renew(lease, deadline))
     }
 
-    fn time_to_live(&self, lease: LeaseId, deadline: Instant) -> BoxFuture<'_, Result<(u64, u64), ConsensusError>> {
+    fn time_to_live(&self, lease: LeaseId, deadline: Instant) -> BoxFuture<'_, Result<LeaseCountdown, ConsensusError>> {
         Box::pin(self.remaining(lease, deadline))
     }
 }

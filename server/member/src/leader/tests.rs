@@ -195,7 +195,8 @@ async fn leases_a_keep_alive_waits_for_the_quorum_and_counts_from_receipt() {
     assert_eq!(answer.await.unwrap().unwrap(), 1_000);
     *quorum.hold_confirm.lock() = None;
     // Received at 800 ms, so until 1800 ms; it is 1700 ms now.
-    assert_eq!(lessor.time_to_live(lease(1), soon()).await.unwrap(), (1_000, 100));
+    let times = lessor.time_to_live(lease(1), soon()).await.unwrap();
+    assert_eq!((times.granted_ms, times.remaining_ms), (1_000, 100));
     sleep(Duration::from_millis(120)).await;
     assert_eq!(quorum.commands().len(), 1);
 }
@@ -341,7 +342,7 @@ async fn leases_end_even_if_proposing_fails_at_first() {
     assert_eq!(lessor.keep_alive(lease(1), soon()).await.unwrap(), 0, "the lease may have ended");
     sleep(Duration::from_secs(3)).await;
     assert_eq!(quorum.commands().len(), 3);
-    assert_eq!(lessor.time_to_live(lease(1), soon()).await.unwrap(), (0, 0));
+    assert_eq!(lessor.time_to_live(lease(1), soon()).await.unwrap(), quorate_consensus::LeaseCountdown::default());
 }
 
 #[tokio::test(start_paused = true)]

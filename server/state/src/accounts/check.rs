@@ -18,6 +18,7 @@
 //! | compaction | [`Right::Compact`], which [`Right::Cluster`] includes |
 //! | scrub, changes of rules, and any command that overrides them | [`Right::Cluster`] |
 //! | a rollout | read and write on its subtree, and write on all keys of its lease |
+//! | the abort of a rollout | read and write on its subtree |
 //! | changes of accounts | the role `root`, but users who have a password may replace it |
 //!
 //! Invariants:
@@ -104,6 +105,9 @@ impl<R: Read> Check<'_, R> {
                 self.rollout(path, offer.lease).and_then(|()| self.edits(&offer.edits))
             }
             Command::Rules { path, change: RuleChange::Finish(lease) } => self.rollout(path, *lease),
+            Command::Rules { path, change: RuleChange::Abort { .. } } => {
+                self.keys(Access::ReadWrite, &rules::span_of(path.as_bytes()))
+            }
             Command::Compact { .. } | Command::Scrub | Command::Rules { .. } => self.right(&Right::Cluster),
         }
     }

@@ -53,6 +53,8 @@ pub(crate) mod table {
     pub(crate) const KEPT: u8 = b'y';
     /// Running rollouts, by path.
     pub(crate) const ROLLOUT: u8 = b'o';
+    /// The last events of rules and rollouts, by their numbers.
+    pub(crate) const EVENT: u8 = b'j';
 }
 
 pub(crate) const FORMAT: &[u8] = b"sformat";
@@ -61,6 +63,8 @@ pub(crate) const MEMBERSHIP: &[u8] = b"smembership";
 pub(crate) const HOLDS_SINCE: &[u8] = b"sholds";
 pub(crate) const ATTRIBUTES_SINCE: &[u8] = b"sattributes";
 pub(crate) const RULES_REVISION: &[u8] = b"srules";
+/// It lies in the table of the events, so that the scrub covers it.
+pub(crate) const EVENT_COUNTS: &[u8] = &[table::EVENT];
 pub(crate) const RESTORED_FROM: &[u8] = b"srestored-from";
 pub(crate) const RESTORED_TO: &[u8] = b"srestored-to";
 pub(crate) const RESTORED_ORIGIN: &[u8] = b"srestored-origin";
@@ -261,6 +265,14 @@ pub(crate) fn rollout(path: &[u8]) -> Vec<u8> {
     with_prefix(table::ROLLOUT, path)
 }
 
+pub(crate) fn event(number: u64) -> Vec<u8> {
+    with_prefix(table::EVENT, &number.to_be_bytes())
+}
+
+pub(crate) fn split_event(stored: &[u8]) -> Result<u64, DecodeError> {
+    split_id(stored).ok_or(DecodeError::Invalid("the number of an event"))
+}
+
 pub(crate) fn user(name: &str) -> Vec<u8> {
     with_prefix(table::USER, name.as_bytes())
 }
@@ -345,6 +357,7 @@ mod tests {
         assert_eq!(past_change(Revision(2), b"/a"), *b"q\0\0\0\0\0\0\0\x02/a");
         assert_eq!(kept(b"/a", Revision(2)), *b"y/a\0\x01\0\0\0\0\0\0\0\x02");
         assert_eq!([rule(b"/a"), usage(b"/a"), rollout(b"/a")], [b"b/a", b"f/a", b"o/a"]);
+        assert_eq!(event(2), *b"j\0\0\0\0\0\0\0\x02");
         assert_eq!(directory(b"/"), *b"d/");
         assert_eq!((node(b"/a"), removable(b"/a")), (b"n/a".to_vec(), b"x/a".to_vec()));
         assert_eq!(attached(LeaseId::new(1).unwrap(), b"k"), *b"a\x80\0\0\0\0\0\0\x01k");

@@ -1,4 +1,4 @@
-//! Encodes rules, their usage, their kept revisions, rollouts, and the commands and refusals that belong to them.
+//! Encodes rules, their usage, their kept revisions, rollouts, events, and the commands and refusals that belong to them.
 
 use super::attributes::read_edit;
 use super::authors::read_author;
@@ -8,7 +8,8 @@ use crate::change_log::Authorship;
 use crate::outcome::KeyValue;
 use crate::rules::kept::{KeptChange, KeptRevision};
 use crate::rules::{
-    Breach, Budget, Cause, Limits, LimitsChange, Offer, Rollout, Rule, RuleChange, SchemaVerdict, Spent, Usage,
+    Breach, Budget, Cause, EventCounts, Limits, LimitsChange, Offer, Rollout, RolloutEnd, Rule, RuleChange, RuleEvent,
+    RuleEventKind, SchemaVerdict, Spent, Usage,
 };
 
 const FORMAT: u8 = 1;
@@ -107,6 +108,52 @@ impl Rollout {
     }
 }
 
+impl RuleEvent {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut out = Writer::with_capacity(256);
+        out.byte(FORMAT).revision(self.revision).bytes(&self.path).authorship(&self.authorship);
+        match &self.kind {
+            RuleEventKind::Set(change) => out.byte(1).limits_change(change),
+            RuleEventKind::Deleted => out.byte(2),
+            RuleEventKind::RolloutEnded { end, id, starter, step } => {
+                out.byte(3).byte(*end as u8).u64(*id).authorship(starter).string(step)
+            }
+        };
+        out.finish()
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        Reader::new(bytes).record("j", FORMAT, |reader| {
+            let (revision, path, authorship) = (reader.revision()?, reader.bytes()?, read_authorship(reader)?);
+            let kind = match reader.byte()? {
+                1 => RuleEventKind::Set(read_limits_change(reader)?),
+                2 => RuleEventKind::Deleted,
+                3 => RuleEventKind::RolloutEnded {
+                    end: read_rollout_end(reader)?,
+                    id: reader.u64()?,
+                    starter: read_authorship(reader)?,
+                    step: reader.string()?,
+                },
+                found => return Err(DecodeError::UnknownKind { what: "an event", found }),
+            };
+            Ok(Self { revision, path, authorship, kind })
+        })
+    }
+}
+
+impl EventCounts {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        Writer::with_capacity(32).byte(FORMAT).u64(self.all).list(self.rollouts, Writer::u64).finish()
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        Reader::new(bytes).record("j", FORMAT, |reader| {
+            let (all, rollouts) = (reader.u64()?, reader.list(Reader::u64)?);
+            Ok(Self { all, rollouts: rollouts.try_into().map_err(|_| DecodeError::Invalid("the counts of verdicts"))? })
+        })
+    }
+}
+
 impl Writer {
     fn string(&mut self, text: &str) -> &mut Self {
         self.bytes(text.as_bytes())
@@ -124,20 +171,23 @@ impl Writer {
         self.some_lease(*lease).list(edits, Self::edit).list(readers, |out, name| out.string(name)).string(step)
     }
 
+    fn limits_change(&mut self, change: &LimitsChange) -> &mut Self {
+        let LimitsChange { keys, bytes, value_bytes, writes, deletes, keep, schema, warn, freeze } = change;
+        self.option(*keys, Self::u64).option(*bytes, Self::u64).option(*value_bytes, Self::u64);
+        self.option(*writes, Self::budget).option(*deletes, Self::budget).option(*keep, Self::u64);
+        self.option(schema.as_deref(), Self::string).option(*warn, Self::boolean);
+        self.option(freeze.as_ref(), |out, note| out.option(note.as_deref(), Self::string))
+    }
+
     pub(super) fn rule_change(&mut self, change: &RuleChange) -> &mut Self {
         match change {
-            RuleChange::Set(change) => {
-                let LimitsChange { keys, bytes, value_bytes, writes, deletes, keep, schema, warn, freeze } = &**change;
-                self.byte(1).option(*keys, Self::u64).option(*bytes, Self::u64).option(*value_bytes, Self::u64);
-                self.option(*writes, Self::budget).option(*deletes, Self::budget).option(*keep, Self::u64);
-                self.option(schema.as_deref(), Self::string).option(*warn, Self::boolean);
-                self.option(freeze.as_ref(), |out, note| out.option(note.as_deref(), Self::string))
-            }
+            RuleChange::Set(change) => self.byte(1).limits_change(change),
             RuleChange::Count { at, keys, bytes } => self.byte(2).revision(*at).u64(*keys).u64(*bytes),
             RuleChange::Delete => self.byte(3),
             RuleChange::Forget => self.byte(4),
             RuleChange::Offer(offer) => self.byte(5).offer(offer),
             RuleChange::Finish(lease) => self.byte(6).some_lease(*lease),
+            RuleChange::Abort { id, has_failed } => self.byte(7).u64(*id).boolean(*has_failed),
         }
     }
 
@@ -168,24 +218,34 @@ fn read_offer(reader: &mut Reader<'_>) -> Result<Offer, DecodeError> {
     Ok(Offer { lease, edits, readers: reader.list(Reader::string)?.into_iter().collect(), step: reader.string()? })
 }
 
+fn read_limits_change(reader: &mut Reader<'_>) -> Result<LimitsChange, DecodeError> {
+    Ok(LimitsChange {
+        keys: reader.option(Reader::u64)?,
+        bytes: reader.option(Reader::u64)?,
+        value_bytes: reader.option(Reader::u64)?,
+        writes: reader.option(read_budget)?,
+        deletes: reader.option(read_budget)?,
+        keep: reader.option(Reader::u64)?,
+        schema: reader.option(Reader::string)?,
+        warn: reader.option(Reader::boolean)?,
+        freeze: reader.option(|reader| reader.option(Reader::string))?,
+    })
+}
+
+fn read_rollout_end(reader: &mut Reader<'_>) -> Result<RolloutEnd, DecodeError> {
+    let found = reader.byte()?;
+    RolloutEnd::ALL.get(usize::from(found)).copied().ok_or(DecodeError::UnknownKind { what: "a verdict", found })
+}
+
 pub(super) fn read_rule_change(reader: &mut Reader<'_>) -> Result<RuleChange, DecodeError> {
     Ok(match reader.byte()? {
-        1 => RuleChange::Set(Box::new(LimitsChange {
-            keys: reader.option(Reader::u64)?,
-            bytes: reader.option(Reader::u64)?,
-            value_bytes: reader.option(Reader::u64)?,
-            writes: reader.option(read_budget)?,
-            deletes: reader.option(read_budget)?,
-            keep: reader.option(Reader::u64)?,
-            schema: reader.option(Reader::string)?,
-            warn: reader.option(Reader::boolean)?,
-            freeze: reader.option(|reader| reader.option(Reader::string))?,
-        })),
+        1 => RuleChange::Set(Box::new(read_limits_change(reader)?)),
         2 => RuleChange::Count { at: reader.revision()?, keys: reader.u64()?, bytes: reader.u64()? },
         3 => RuleChange::Delete,
         4 => RuleChange::Forget,
         5 => RuleChange::Offer(Box::new(reader.copying(read_offer)?)),
         6 => RuleChange::Finish(reader.some_lease()?),
+        7 => RuleChange::Abort { id: reader.u64()?, has_failed: reader.boolean()? },
         found => return Err(DecodeError::UnknownKind { what: "a change of rules", found }),
     })
 }

@@ -11,7 +11,9 @@ use std::sync::Arc;
 
 use quorate_proto::{Key, LeaseId, Revision};
 
-use super::{Limits, LimitsChange, Offer, Pass, RULES_MAX, Rule, Usage, is_subtree, overlap, usage};
+use super::{
+    Limits, LimitsChange, Offer, Pass, RULES_MAX, RolloutEnd, Rule, RuleEventKind, Usage, is_subtree, overlap, usage,
+};
 use crate::codec::keys;
 use crate::draft::{Draft, Stop};
 use crate::outcome::{Done, Fault, Rejection};
@@ -33,6 +35,12 @@ pub enum RuleChange {
     Offer(Box<Offer>),
     /// Writes the edits of the rollout with this lease.
     Finish(LeaseId),
+    /// Ends the rollout with this id, or with 0 the one that runs at the path.
+    Abort {
+        id: u64,
+        /// The rollout's own command asks for it.
+        has_failed: bool,
+    },
 }
 
 impl<S: Read> Draft<'_, S> {
@@ -41,17 +49,18 @@ impl<S: Read> Draft<'_, S> {
             return Err(Rejection::NotAPath { key: path.clone() }.into());
         }
         match change {
-            RuleChange::Set(change) => self.set_rule(path, change)?,
+            RuleChange::Set(change) => self.set_rule(path, change, pass)?,
             RuleChange::Count { at, keys, bytes } => self.add_count(path, *at, *keys, *bytes)?,
-            RuleChange::Delete => self.delete_rule(path)?,
+            RuleChange::Delete => self.delete_rule(path, pass)?,
             RuleChange::Forget => self.forget(path)?,
             RuleChange::Offer(offer) => return self.offer(path, offer, pass).map(Done::Rules),
             RuleChange::Finish(lease) => self.finish(path, *lease, pass)?,
+            RuleChange::Abort { id, has_failed } => self.abort(path, *id, *has_failed, pass)?,
         }
         Ok(Done::Rules(self.rules.revision))
     }
 
-    fn set_rule(&mut self, path: &Key, change: &LimitsChange) -> Result<(), Stop> {
+    fn set_rule(&mut self, path: &Key, change: &LimitsChange, pass: Pass<'_>) -> Result<(), Stop> {
         let before = self.rules.rules.get(path.as_bytes()).cloned();
         if before.is_none() && self.rules.rules.len() >= RULES_MAX {
             return Err(Rejection::Invalid(format!("a cluster has at most {RULES_MAX} rules; delete one")).into());
@@ -71,9 +80,15 @@ impl<S: Read> Draft<'_, S> {
         }
         self.trim_kept(path.as_bytes(), &mut usage, limits.keep, Revision::ZERO)?;
         self.set_record(keys::usage(path.as_bytes()), Some(usage.encode()));
+        // A job that sets the same rules again and again must not push other events out.
+        if before.is_none() || limits != old.limits {
+            self.add_event(path.to_bytes(), RuleEventKind::Set(limits.difference(&old.limits)), pass)?;
+        }
         let has_new_schema = limits.schema != old.limits.schema;
         if limits.freeze.is_some() || (has_new_schema && !limits.schema.is_empty()) {
-            self.end_rollouts(|rollout_path, _| overlap(rollout_path, path.as_bytes()));
+            let end =
+                if limits.freeze.is_some() { RolloutEnd::OvertakenByFreeze } else { RolloutEnd::OvertakenBySchema };
+            self.end_rollouts(end, pass, |_, rollout_path, _| overlap(rollout_path, path.as_bytes()))?;
         }
         let schema_revision = if has_new_schema { self.rules.revision + 1 } else { old.schema_revision };
         let rule = Rule { limits, schema_revision };
@@ -94,7 +109,7 @@ impl<S: Read> Draft<'_, S> {
         Ok(())
     }
 
-    fn delete_rule(&mut self, path: &Key) -> Result<(), Stop> {
+    fn delete_rule(&mut self, path: &Key, pass: Pass<'_>) -> Result<(), Stop> {
         if !self.rules.rules.contains_key(path.as_bytes()) {
             return Err(Rejection::KeyNotFound { key: path.clone() }.into());
         }
@@ -103,6 +118,6 @@ impl<S: Read> Draft<'_, S> {
         self.set_record(keys::usage(path.as_bytes()), None);
         self.set_record(keys::rule(path.as_bytes()), None);
         self.next_rules().rules.remove(path.as_bytes());
-        Ok(())
+        Ok(self.add_event(path.to_bytes(), RuleEventKind::Deleted, pass)?)
     }
 }

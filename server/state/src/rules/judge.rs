@@ -13,7 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_proto::{Key, Revision};
 
-use super::{Breach, Budget, Cause, Limits, Rule, Rules, SchemaVerdict, Usage, covers, paths_above, usage};
+use super::{Breach, Budget, Cause, Limits, RolloutEnd, Rule, Rules, SchemaVerdict, Usage, covers, paths_above, usage};
 use crate::codec::keys;
 use crate::command::{Author, Command, CopyTree, Envelope, Principal};
 use crate::draft::{Draft, Stop};
@@ -37,6 +37,8 @@ pub(crate) struct Pass<'e> {
     /// False if the schemas were checked earlier, or say nothing about such a command.
     pub(super) needs_verdict: bool,
     pub(super) copy: Option<&'e CopyTree>,
+    /// The verdict of a rollout whose subtree the command changes.
+    pub(super) rollout_end: RolloutEnd,
 }
 
 impl<'e> Pass<'e> {
@@ -51,6 +53,7 @@ impl<'e> Pass<'e> {
             verdict: verdict.as_deref(),
             needs_verdict: !matches!(command, Command::Delete(_)),
             copy: if let Command::CopyTree(copy) = command { Some(copy) } else { None },
+            rollout_end: RolloutEnd::OvertakenByChange,
         }
     }
 
@@ -125,11 +128,9 @@ impl<S: Read> Draft<'_, S> {
             self.keep(path, rule.limits.keep, &effects, &mut usage, pass)?;
             self.set_record(keys::usage(path), Some(usage.encode()));
         }
-        if !rules.rollouts.is_empty() {
-            let changes = std::mem::take(&mut self.changes);
-            self.end_rollouts(|path, _| changes.iter().any(|change| covers(path, change.key.as_bytes())));
-            self.changes = changes;
-        }
+        self.end_rollouts(pass.rollout_end, pass, |draft, path, _| {
+            draft.changes.iter().any(|change| covers(path, change.key.as_bytes()))
+        })?;
         Ok(done)
     }
 

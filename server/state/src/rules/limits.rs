@@ -66,6 +66,49 @@ impl Limits {
             freeze: freeze.unwrap_or_else(|| self.freeze.clone()),
         }
     }
+
+    /// The limits that differ from `old`. A `*` stands for a new schema, which may be large.
+    pub(super) fn difference(&self, old: &Self) -> LimitsChange {
+        fn new<T: PartialEq + Clone>(now: &T, old: &T) -> Option<T> {
+            (now != old).then(|| now.clone())
+        }
+        LimitsChange {
+            keys: new(&self.keys, &old.keys),
+            bytes: new(&self.bytes, &old.bytes),
+            value_bytes: new(&self.value_bytes, &old.value_bytes),
+            writes: new(&self.writes, &old.writes),
+            deletes: new(&self.deletes, &old.deletes),
+            keep: new(&self.keep, &old.keep),
+            schema: new(&self.schema, &old.schema).map(|text| if text.is_empty() { text } else { "*".to_owned() }),
+            warn: new(&self.warn, &old.warn),
+            freeze: new(&self.freeze, &old.freeze),
+        }
+    }
+}
+
+/// For the log and the audit log, as in `keys 100, new schema`. It quotes no schema.
+impl fmt::Display for LimitsChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { keys, bytes, value_bytes, writes, deletes, keep, schema, warn, freeze } = self;
+        let mut parts = Vec::new();
+        for (name, limit) in [("keys", keys), ("bytes", bytes), ("value-bytes", value_bytes), ("keep", keep)] {
+            parts.extend(limit.map(|it| if it == 0 { format!("{name} none") } else { format!("{name} {it}") }));
+        }
+        for (name, budget) in [("writes", writes), ("deletes", deletes)] {
+            parts.extend(budget.map(|Budget { amount, period_ms }| match period_ms.div_ceil(1_000) {
+                0 => format!("{name} none"),
+                seconds => format!("{name} {amount}/{seconds}s"),
+            }));
+        }
+        parts.extend(schema.as_ref().map(|it| if it.is_empty() { "schema none" } else { "new schema" }.to_owned()));
+        parts.extend(warn.map(|warns| if warns { "warn" } else { "enforce" }.to_owned()));
+        parts.extend(freeze.as_ref().map(|note| match note.as_deref() {
+            None => "unfreeze".to_owned(),
+            Some("") => "freeze".to_owned(),
+            Some(note) => format!("freeze ({note})"),
+        }));
+        f.write_str(&parts.join(", "))
+    }
 }
 
 /// The part of a budget that was spent at a time.

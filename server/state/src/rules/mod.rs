@@ -3,6 +3,7 @@
 //! | file | content |
 //! |---|---|
 //! | `change.rs` | the commands that set, count and delete rules |
+//! | `events.rs` | the last ends of rollouts and changes of rules |
 //! | `judge.rs` | counts the changes of each command, and refuses it if it breaks a rule |
 //! | `limits.rs` | the limits of a rule, its usage, and its refusals |
 //! | `kept.rs` | the history that a rule keeps, and the reads of it |
@@ -14,6 +15,7 @@
 //! - Apply never evaluates a schema, so two versions of a validator cannot make members differ.
 
 mod change;
+mod events;
 mod judge;
 pub(crate) mod kept;
 mod limits;
@@ -26,8 +28,10 @@ use bytes::Bytes;
 use quorate_proto::{Key, Path, Revision};
 
 pub use change::RuleChange;
+pub use events::{EventCounts, RolloutEnd, RuleEvent, RuleEventKind};
 pub(crate) use judge::Pass;
 pub use limits::{Breach, Budget, Cause, Limits, LimitsChange, Spent, Usage};
+pub(crate) use rollout::advice;
 pub use rollout::{OFFERED_BYTES_MAX, Offer, Rollout};
 
 use crate::codec::keys::{self, table};

@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - While a rollout exists, its subtree is as it was at its beginning, and its edits have passed the present schemas.
-//! - It ends with its lease, with any change of its subtree, with a freeze, and with a new schema.
+//! - It ends with its lease, with any change of its subtree, with a freeze, with a new schema, and with an abort.
+//! - Each end goes through `end_rollouts`, which records its verdict.
 //! - No rollout lies inside another.
 
 use std::collections::BTreeSet;
@@ -10,7 +11,7 @@ use std::sync::Arc;
 
 use quorate_proto::{Key, LeaseId, Revision};
 
-use super::{Pass, covers, overlap};
+use super::{Pass, RolloutEnd, RuleEventKind, covers, overlap};
 use crate::change_log::Authorship;
 use crate::codec::keys;
 use crate::command::Envelope;
@@ -22,6 +23,8 @@ use crate::store::Read;
 use crate::view::View;
 
 const ROLLOUTS_MAX: usize = 64;
+const OVERLAPS: &str = "another rollout runs at, above or below it";
+const HAS_ENDED: &str = "its rollout has ended";
 
 /// The keys and values of the edits of one rollout. Each chosen reader gets them in one message.
 pub const OFFERED_BYTES_MAX: usize = 1 << 20;
@@ -92,7 +95,7 @@ impl<S: Read> Draft<'_, S> {
             return invalid(format!("{} is not in the subtree {path}; leave it out of the rollout", edit.key));
         }
         if self.rules.rollouts.keys().any(|other| overlap(other, path.as_bytes())) {
-            return Err(not_as_expected(path, "another rollout runs at, above or below it"));
+            return Err(not_as_expected(path, OVERLAPS));
         }
         if self.rules.rollouts.len() >= ROLLOUTS_MAX {
             return invalid(format!("a cluster has at most {ROLLOUTS_MAX} rollouts at once; wait until one has ended"));
@@ -102,32 +105,60 @@ impl<S: Read> Draft<'_, S> {
 
     pub(super) fn finish(&mut self, path: &Key, lease: LeaseId, pass: Pass<'_>) -> Result<(), Stop> {
         let running = self.running(path, lease)?;
-        self.ruled(Pass { needs_verdict: false, ..pass }, |draft| draft.edit(&running.offer.edits))?;
+        let pass = Pass { needs_verdict: false, rollout_end: RolloutEnd::Written, ..pass };
+        self.ruled(pass, |draft| draft.edit(&running.offer.edits))?;
         // The edits may have changed no key.
-        self.end_rollouts(|_, rollout| rollout.id == running.id);
-        Ok(())
+        Ok(self.end_rollouts(RolloutEnd::Written, pass, |_, _, rollout| rollout.id == running.id)?)
+    }
+
+    pub(super) fn abort(&mut self, path: &Key, id: u64, has_failed: bool, pass: Pass<'_>) -> Result<(), Stop> {
+        if !self.rules.rollouts.get(path.as_bytes()).is_some_and(|rollout| id == 0 || id == rollout.id) {
+            return Err(not_as_expected(path, HAS_ENDED));
+        }
+        let end = if has_failed { RolloutEnd::Failed } else { RolloutEnd::Aborted };
+        Ok(self.end_rollouts(end, pass, |_, rollout_path, _| rollout_path == path.as_bytes())?)
     }
 
     fn running(&self, path: &Key, lease: LeaseId) -> Result<Arc<Rollout>, Stop> {
         let running = self.rules.rollouts.get(path.as_bytes()).filter(|rollout| rollout.offer.lease == lease);
-        running.cloned().ok_or_else(|| not_as_expected(path, "its rollout has ended"))
+        running.cloned().ok_or_else(|| not_as_expected(path, HAS_ENDED))
     }
 
     /// Ends the rollouts whose leases the present command has ended.
-    pub(crate) fn end_rollouts_of_leases(&mut self) {
-        if !self.rules.rollouts.is_empty() {
-            let changes = std::mem::take(&mut self.lease_changes);
-            self.end_rollouts(|_, rollout| changes.contains(&LeaseChange::Ended { lease: rollout.offer.lease }));
-            self.lease_changes = changes;
-        }
+    pub(crate) fn end_rollouts_of_leases(&mut self, pass: Pass<'_>) -> Result<(), Fault> {
+        self.end_rollouts(RolloutEnd::LeaseEnded, pass, |draft, _, rollout| {
+            draft.lease_changes.contains(&LeaseChange::Ended { lease: rollout.offer.lease })
+        })
     }
 
-    pub(super) fn end_rollouts(&mut self, ends: impl Fn(&[u8], &Rollout) -> bool) {
-        let ended = self.rules.rollouts.iter().filter(|(path, rollout)| ends(path, rollout));
-        for path in ended.map(|(path, _)| path.clone()).collect::<Vec<_>>() {
+    pub(super) fn end_rollouts(
+        &mut self,
+        end: RolloutEnd,
+        pass: Pass<'_>,
+        ends: impl Fn(&Self, &[u8], &Rollout) -> bool,
+    ) -> Result<(), Fault> {
+        if self.rules.rollouts.is_empty() {
+            return Ok(());
+        }
+        let ended = self.rules.rollouts.iter().filter(|(path, rollout)| ends(self, path, rollout));
+        for (path, rollout) in ended.map(|(path, rollout)| (path.clone(), Arc::clone(rollout))).collect::<Vec<_>>() {
             self.set_record(keys::rollout(&path), None);
             self.next_rules().rollouts.remove(&path);
+            let (id, starter, step) = (rollout.id, rollout.authorship.clone(), rollout.offer.step.clone());
+            self.add_event(path, RuleEventKind::RolloutEnded { end, id, starter, step }, pass)?;
         }
+        Ok(())
+    }
+}
+
+/// The next step after a failed precondition of a rollout. It follows from the reason, because an older leader sends only that.
+pub(crate) fn advice(reason: &str) -> Option<&'static str> {
+    match reason {
+        OVERLAPS => {
+            Some("wait for its end, see it with `quorate rollout status`, or end it with `quorate rollout abort`")
+        }
+        HAS_ENDED => Some("see `quorate log`"),
+        _ => None,
     }
 }
 

@@ -1,5 +1,7 @@
 //! Random histories under rules, and the cases that such histories rarely reach.
 
+mod events;
+
 use proptest::prelude::*;
 use quorate_proto::{ClientId, LeaseId};
 

@@ -1,5 +1,5 @@
-//! Writers at all members fill a subtree that has a quota and a schema, while the leader crashes. A rollout then outlasts
-//! another crash, and ends with its lease.
+//! Writers at all members fill a subtree that has a quota and a schema, while the leader crashes. One rollout is then aborted.
+//! The next outlasts another crash, and ends with its lease. All members record both verdicts.
 
 use std::time::Duration;
 
@@ -7,6 +7,7 @@ use futures::future::join_all;
 use quorate_proto::v1;
 use quorate_proto::v1::config_client::ConfigClient;
 use quorate_state::command::{RangeQuery, Span};
+use quorate_state::rules::RolloutEnd;
 use quorate_state::store::Store as _;
 use quorate_state::view::View;
 
@@ -23,8 +24,7 @@ const PATH: &str = "/ruled";
 pub async fn run(world: &mut World) {
     let (leader, others) = roles(world);
     raise_state_version(&world.running[&leader].consensus).await;
-    let channel = |world: &World, member| world.client(1_020).at(member, PATIENCE).channel();
-    let mut config = ConfigClient::new(channel(world, others[0]));
+    let mut config = ConfigClient::new(world.client(1_020).at(others[0], PATIENCE).channel());
     let schema = Some(r#"{"patternProperties": {"^wrong": {"type": "null"}}}"#.to_owned());
     let limits = Some(v1::Limits { keys: Some(KEYS_MAX), keep: Some(3), schema, ..Default::default() });
     let rule = v1::SetRuleRequest { id: None, path: PATH.to_owned(), limits };
@@ -39,25 +39,16 @@ pub async fn run(world: &mut World) {
     join_all(writers).await;
 
     let (leader, others) = roles(world);
-    let mut config = ConfigClient::new(channel(world, others[0]));
-    let mut leases = v1::lease_client::LeaseClient::new(channel(world, others[0]));
-    let grant = v1::GrantRequest { ttl_ms: 8_000, ..Default::default() };
-    let Ok(v1::GrantResponse { lease_id, .. }) = ask(PATIENCE, grant, |request| leases.grant(request)).await else {
-        return stuck(world, "no lease");
-    };
-    let edits = stored(world, leader).into_iter().map(|kv| v1::KeyEdit {
-        key: kv.key.into_bytes(),
-        remove: true,
-        ..Default::default()
-    });
-    let offer = v1::OfferRequest { path: PATH.to_owned(), lease_id, edits: edits.collect(), ..Default::default() };
-    if let Err(status) = ask(PATIENCE, offer, |request| config.offer(request)).await {
+    if let Err(status) = roll_out_twice(world, leader, others[0]).await {
         return stuck(world, status.message());
     }
     crash(world, leader, &others).await;
     let has_ended = |id: &u64| {
-        let rules = View::new(world.running[id].consensus.store().snapshot()).unwrap().rules().unwrap();
-        rules.revision == 3 && rules.rollouts.is_empty()
+        let store = world.running[id].consensus.store();
+        let view = View::new(store.snapshot()).unwrap();
+        let verdicts =
+            RolloutEnd::ALL.map(|end| u64::from(matches!(end, RolloutEnd::Aborted | RolloutEnd::LeaseEnded)));
+        view.event_counts().unwrap().rollouts == verdicts && view.rules().unwrap().rollouts.is_empty()
     };
     until(world, "the rollout has ended at all members", || world.running.keys().all(has_ended)).await;
     for id in world.running.keys() {
@@ -73,6 +64,24 @@ pub async fn run(world: &mut World) {
                 .push(format!("member {id} has {} keys under the rule, and counts {counted:?}", kvs.len()));
         }
     }
+}
+
+/// Aborts the first rollout, and leaves the second one running.
+async fn roll_out_twice(world: &World, leader: u64, follower: u64) -> Result<(), tonic::Status> {
+    let channel = || world.client(1_020).at(follower, PATIENCE).channel();
+    let (mut config, mut leases) = (ConfigClient::new(channel()), v1::lease_client::LeaseClient::new(channel()));
+    let grant = v1::GrantRequest { ttl_ms: 8_000, ..Default::default() };
+    let lease_id = ask(PATIENCE, grant, |request| leases.grant(request)).await?.lease_id;
+    let edits = stored(world, leader).into_iter().map(|kv| v1::KeyEdit {
+        key: kv.key.into_bytes(),
+        remove: true,
+        ..Default::default()
+    });
+    let offer = v1::OfferRequest { path: PATH.to_owned(), lease_id, edits: edits.collect(), ..Default::default() };
+    let candidate_id = ask(PATIENCE, offer.clone(), |request| config.offer(request)).await?.candidate_id;
+    let abort = v1::AbortRequest { path: PATH.to_owned(), candidate_id, ..Default::default() };
+    ask(PATIENCE, abort, |request| config.abort(request)).await?;
+    ask(PATIENCE, offer, |request| config.offer(request)).await.map(drop)
 }
 
 async fn crash(world: &mut World, leader: u64, others: &[u64]) {

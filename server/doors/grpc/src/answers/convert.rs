@@ -1,10 +1,12 @@
 //! Converts results of the state machine to messages of the native API.
 
 use quorate_member::MemberRecord;
+use quorate_proto::v1::log_response::event::Kind as EventKind;
 use quorate_proto::{Key, LeaseId, Revision, v1};
 use quorate_state::change_log::{Authorship, LoggedChange, LoggedRevision};
 use quorate_state::command::{Principal, RangeQuery, Span, Txn, TxnOp};
 use quorate_state::outcome::{Change, ChangeKind, DeleteDone, KeyValue, Meta, PutDone, RangeDone, TxnDone, TxnResult};
+use quorate_state::rules::{RolloutEnd, RuleEvent, RuleEventKind};
 
 pub fn key_value(kv: KeyValue) -> v1::KeyValue {
     v1::KeyValue { value: kv.value, ..meta(kv.key, &kv.meta) }
@@ -24,6 +26,35 @@ pub fn author(Authorship { author, stamp_ms }: Authorship) -> v1::Author {
         Principal::User { name, .. } => v1::Author { user: name, ..nobody },
         Principal::ApiToken(id) => v1::Author { token_id: id.get(), ..nobody },
         Principal::Cluster => v1::Author { cluster: true, ..nobody },
+    }
+}
+
+pub fn log_event(RuleEvent { revision, path, authorship, kind }: RuleEvent) -> v1::log_response::Event {
+    let (kind, detail, candidate_id, starter) = match kind {
+        RuleEventKind::Set(change) => {
+            let kind = match change.freeze {
+                Some(Some(_)) => EventKind::Frozen,
+                Some(None) => EventKind::Unfrozen,
+                None => EventKind::RuleSet,
+            };
+            (kind, change.to_string(), 0, None)
+        }
+        RuleEventKind::Deleted => (EventKind::RuleDeleted, String::new(), 0, None),
+        RuleEventKind::RolloutEnded { end, id, starter, step } => (verdict(end), step, id, Some(author(starter))),
+    };
+    let (path, author) = (String::from_utf8_lossy(&path).into_owned(), Some(author(authorship)));
+    v1::log_response::Event { kind: kind.into(), revision: revision.get(), path, author, detail, candidate_id, starter }
+}
+
+pub fn verdict(end: RolloutEnd) -> EventKind {
+    match end {
+        RolloutEnd::Written => EventKind::Written,
+        RolloutEnd::Failed => EventKind::Failed,
+        RolloutEnd::Aborted => EventKind::Aborted,
+        RolloutEnd::LeaseEnded => EventKind::LeaseEnded,
+        RolloutEnd::OvertakenByChange => EventKind::OvertakenByChange,
+        RolloutEnd::OvertakenByFreeze => EventKind::OvertakenByFreeze,
+        RolloutEnd::OvertakenBySchema => EventKind::OvertakenBySchema,
     }
 }
 

@@ -10,14 +10,15 @@ use http::{Response, StatusCode};
 use prometheus::core::Collector as _;
 use prometheus::process_collector::ProcessCollector;
 use prometheus::proto::MetricFamily;
-use prometheus::{IntCounter, IntGauge, Opts, TEXT_FORMAT, TextEncoder};
+use prometheus::{IntCounter, IntCounterVec, IntGauge, Opts, TEXT_FORMAT, TextEncoder};
 use quorate_base::runtime::tasks::Work;
 use quorate_member::{Call, Freshness, Member, MemberStatus, Needs, Weight};
+use quorate_state::rules::{EventCounts, RolloutEnd, Rules};
 use tokio::sync::Semaphore;
 use tonic::body::Body;
 
 use super::{response, text, whole};
-use crate::answers::convert::count;
+use crate::answers::convert::{count, verdict};
 use crate::etcd::WIRE_VERSION;
 
 /// Our name, and etcd's name for the same values.
@@ -57,18 +58,20 @@ pub async fn serve(call: &Call) -> Response<Body> {
     let (_turn, measured) = (SCRAPES.acquire().await, Arc::clone(call.member()));
     measured.note_scrape();
     let content = content(call).await;
+    let events = call.read(Freshness::LOCAL, Needs::Nothing, Weight::Light, |view| Ok(view.event_counts()?)).await.ok();
     // Counting the open files and asking the disk can take long.
-    match call.member().tasks().blocking(Work::Look, move || page(&measured, content)).await {
+    match call.member().tasks().blocking(Work::Look, move || page(&measured, content, events)).await {
         Ok(Ok(page)) => response(StatusCode::OK, TEXT_FORMAT, whole(page)),
         Ok(Err(error)) => text(StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")),
         Err(_) => text(StatusCode::SERVICE_UNAVAILABLE, "the member is stopping\n"),
     }
 }
 
-fn page(member: &Member, content: Vec<Reading>) -> prometheus::Result<String> {
+fn page(member: &Member, content: Vec<Reading>, events: Option<EventCounts>) -> prometheus::Result<String> {
     let (mut families, status) = (member.tasks().metrics.gather(), member.status());
     families.extend(ProcessCollector::for_self().collect());
     families.extend(info(member)?);
+    families.extend(events.map(verdicts).transpose()?.into_iter().flatten());
     for (name, help, value) in consensus(&status).into_iter().chain(content).chain(resources(member, &status)) {
         families.extend(single(Opts::new(name, help), value)?);
     }
@@ -91,6 +94,15 @@ fn single(options: Opts, value: i64) -> prometheus::Result<Vec<MetricFamily>> {
     let gauge = IntGauge::with_opts(options)?;
     gauge.set(value);
     Ok(gauge.collect())
+}
+
+fn verdicts(events: EventCounts) -> prometheus::Result<Vec<MetricFamily>> {
+    let options = Opts::new("quorate_rollouts_ended_total", "Rollouts that have ended in the whole cluster.");
+    let counters = IntCounterVec::new(options, &["verdict"])?;
+    for (end, ended) in RolloutEnd::ALL.into_iter().zip(events.rollouts) {
+        counters.get_metric_with_label_values(&[verdict(end).as_str_name().to_lowercase().as_str()])?.inc_by(ended);
+    }
+    Ok(counters.collect())
 }
 
 fn info(member: &Member) -> prometheus::Result<Vec<MetricFamily>> {
@@ -151,7 +163,7 @@ async fn content(call: &Call) -> Vec<Reading> {
         ])
     });
     let rules = call.read(Freshness::LOCAL, Needs::Nothing, Weight::Heavy, |view| {
-        let (rules, mut fullest, mut refusals) = (view.rules()?.rules, 0, 0_u64);
+        let (Rules { rules, rollouts, .. }, mut fullest, mut refusals) = (view.rules()?, 0, 0_u64);
         for (path, rule) in &rules {
             let usage = view.usage(path, &rule.limits)?;
             for (used, limit) in [(usage.keys, rule.limits.keys), (usage.bytes, rule.limits.bytes)] {
@@ -164,6 +176,7 @@ async fn content(call: &Call) -> Vec<Reading> {
             ("quorate_rules", "Rules of subtrees.", count(rules.len() as u64)),
             ("quorate_rule_usage_percent", "The usage of the fullest quota of a rule.", fullest),
             ("quorate_rule_refusals", "Changes that the present rules have refused, or warned of.", count(refusals)),
+            ("quorate_rollouts", "Running rollouts.", count(rollouts.len() as u64)),
         ])
     });
     [read.await.unwrap_or_default(), rules.await.unwrap_or_default()].concat()

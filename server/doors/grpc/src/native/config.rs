@@ -12,8 +12,11 @@ use quorate_proto::v1::config_server::Config;
 use quorate_proto::{Key, LeaseId, v1};
 use quorate_state::command::Command;
 use quorate_state::outcome::{Done, Rejection};
-use quorate_state::rules::{Budget, Limits, LimitsChange, OFFERED_BYTES_MAX, Offer, RuleChange, Usage, span_of};
+use quorate_state::rules::{
+    Budget, Limits, LimitsChange, OFFERED_BYTES_MAX, Offer, Rollout, RuleChange, Usage, overlap, span_of,
+};
 use quorate_state::versions;
+use quorate_state::view::ReadError;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::whole_keys::{VERSION_PATIENCE, edits};
@@ -25,6 +28,8 @@ use crate::requests::validate;
 use crate::{Reply, ReplyStream};
 
 const NAME_BYTES_MAX: usize = 128;
+/// The tag and the length of a field take at most this much of an answer.
+const FIELD_BYTES: usize = 5;
 /// A reader has this long for its first message.
 const FIRST_REPORT_WITHIN: Duration = Duration::from_secs(10);
 
@@ -45,9 +50,9 @@ fn lease(id: i64) -> Result<LeaseId> {
 }
 
 async fn write(call: &Call, id: Option<&v1::WriteId>, path: Key, change: RuleChange) -> Result<Written> {
-    let id = validate::request_id(id)?;
-    call.until_state_version(versions::RULES, VERSION_PATIENCE).await?;
-    Ok(call.write(id, Command::Rules { path, change }).await?)
+    let (id, command) = (validate::request_id(id)?, Command::Rules { path, change });
+    call.until_state_version(versions::since(&command), VERSION_PATIENCE).await?;
+    Ok(call.write(id, command).await?)
 }
 
 pub(super) fn limits_change(limits: v1::Limits) -> Result<LimitsChange> {
@@ -136,17 +141,62 @@ async fn forget(call: Call, request: v1::ForgetRequest) -> Result<v1::ForgetResp
     Ok(v1::ForgetResponse { header: Some(written.header), log_index: written.log_index })
 }
 
+fn rollout(path: &[u8], running: &Rollout) -> v1::Rollout {
+    v1::Rollout {
+        path: text_of(path),
+        candidate_id: running.id,
+        lease_id: running.offer.lease.get(),
+        author: Some(convert::author(running.authorship.clone())),
+        step: running.offer.step.clone(),
+        readers: running.offer.readers.iter().cloned().collect(),
+        edits: running.offer.edits.len() as u64,
+        ..Default::default()
+    }
+}
+
+/// A rollout with as many of its readers and changes as fit into `room_bytes`, which they use up.
+fn with_changes(
+    view: &StoreView<'_>,
+    path: &[u8],
+    running: &Rollout,
+    room_bytes: &mut usize,
+) -> Result<v1::Rollout, ReadError> {
+    let mut fits = |bytes: usize| room_bytes.checked_sub(bytes + FIELD_BYTES).map(|left| *room_bytes = left).is_some();
+    let mut listed = rollout(path, running);
+    listed.readers.retain(|name| fits(name.len()));
+    for edit in &running.offer.edits {
+        let before = view.get(&edit.key, None)?.map(|kv| kv.value);
+        let change = v1::RolloutChange { key: edit.key.to_bytes(), before, after: edit.value.clone() };
+        if !fits(change.encoded_len()) {
+            break;
+        }
+        listed.changes.push(change);
+    }
+    listed.changes_omitted =
+        listed.changes.len() < running.offer.edits.len() || listed.readers.len() < running.offer.readers.len();
+    Ok(listed)
+}
+
+async fn list_rollouts(call: Call, request: v1::ListRolloutsRequest) -> Result<v1::ListRolloutsResponse> {
+    let (sender, asked) = (call.sender(), subtree(&request.path)?);
+    let read = move |view: &StoreView<'_>| {
+        let (mut list, mut room_bytes) = (v1::ListRolloutsResponse::default(), ANSWER_BYTES_MAX);
+        for (path, running) in &view.rules()?.rollouts {
+            if overlap(path, asked.as_bytes()) && sender.has(view, &Needs::Keys(span_of(path)))? {
+                list.rollouts.push(with_changes(view, path, running, &mut room_bytes)?);
+            }
+        }
+        Ok((list, view.revision()))
+    };
+    let read =
+        call.read_answer(Freshness::LINEARIZABLE, Needs::Login, Weight::Heavy, read, |(list, _)| list.encoded_len());
+    let (list, revision) = read.await?;
+    Ok(v1::ListRolloutsResponse { header: Some(call.header(revision)), ..list })
+}
+
 async fn readers(call: Call, request: v1::ReadersRequest) -> Result<v1::ReadersResponse> {
     let (found, rollouts) = call.readers(text_of(subtree(&request.path)?.as_bytes())).await?;
-    let rollouts = rollouts.into_iter().map(|(path, rollout)| v1::Rollout {
-        path: text_of(&path),
-        candidate_id: rollout.id,
-        lease_id: rollout.offer.lease.get(),
-        author: Some(convert::author(rollout.authorship.clone())),
-        step: rollout.offer.step.clone(),
-        readers: rollout.offer.readers.iter().cloned().collect(),
-        edits: rollout.offer.edits.len() as u64,
-    });
+    let rollouts = rollouts.into_iter().map(|(path, running)| rollout(&path, &running));
     Ok(v1::ReadersResponse {
         header: Some(call.header(call.member().revision())),
         rollouts: rollouts.collect(),
@@ -174,6 +224,13 @@ async fn finish(call: Call, mut request: v1::FinishRequest) -> Result<v1::Finish
         (call.with_note(validate::note(&mut request.note)?), RuleChange::Finish(lease(request.lease_id)?));
     let written = write(&call, request.id.as_ref(), subtree(&request.path)?, change).await?;
     Ok(v1::FinishResponse { header: Some(written.header), log_index: written.log_index })
+}
+
+async fn abort(call: Call, mut request: v1::AbortRequest) -> Result<v1::AbortResponse> {
+    let call = call.with_note(validate::note(&mut request.note)?);
+    let change = RuleChange::Abort { id: request.candidate_id, has_failed: request.failed };
+    let written = write(&call, request.id.as_ref(), subtree(&request.path)?, change).await?;
+    Ok(v1::AbortResponse { header: Some(written.header), log_index: written.log_index })
 }
 
 async fn open_reader(call: &Call, first: Option<v1::ReadRequest>) -> Result<ReaderStream> {
@@ -245,5 +302,13 @@ impl Config for ConfigService {
 
     async fn finish(&self, request: Request<v1::FinishRequest>) -> Reply<v1::FinishResponse> {
         unary(request, finish).await
+    }
+
+    async fn list_rollouts(&self, request: Request<v1::ListRolloutsRequest>) -> Reply<v1::ListRolloutsResponse> {
+        unary(request, list_rollouts).await
+    }
+
+    async fn abort(&self, request: Request<v1::AbortRequest>) -> Reply<v1::AbortResponse> {
+        unary(request, abort).await
     }
 }

@@ -25,7 +25,7 @@ fn requests_of_the_native_api() {
     let target = |input: &[u8]| {
         let Some((which, message)) = input.split_first() else { return false };
         let passed = match which {
-            0..=4 | 17..=19 => write(&store, *which, message),
+            0..=4 | 17..=19 | 21 => write(&store, *which, message),
             5..=7 | 20 => read(&store, *which, message),
             8..=12 => contend(&store, &limits, *which, message),
             _ => discover(*which, message),
@@ -70,6 +70,10 @@ fn write(store: &SmallStore, which: u8, message: &[u8]) -> Option<()> {
         19 => passed(message, |request: v1::OfferRequest| {
             let (id, path) = (id(request.id.as_ref())?, config::subtree(&request.path)?);
             Ok((id, Command::Rules { path, change: RuleChange::Offer(Box::new(config::offer_of(request)?)) }))
+        })?,
+        21 => passed(message, |request: v1::AbortRequest| {
+            let change = RuleChange::Abort { id: request.candidate_id, has_failed: request.failed };
+            Ok((id(request.id.as_ref())?, Command::Rules { path: config::subtree(&request.path)?, change }))
         })?,
         _ => passed(message, |request: v1::RevokeRequest| {
             let leases = vec![validate::lease(request.lease_id)?];

@@ -7,10 +7,11 @@
 
 use bytes::Bytes;
 use prost::Message as _;
-use quorate_member::{Call, Needs, StoreView, Weight};
+use quorate_member::{Call, Needs, SenderRights, StoreView, Weight};
 use quorate_proto::{Key, Path, Revision, v1};
 use quorate_state::change_log::LogQuery;
 use quorate_state::command::{RangeQuery, Span};
+use quorate_state::rules::span_of;
 use quorate_state::view::{Child, ListQuery, ReadError};
 
 use crate::answers::errors::{Refusal, Result};
@@ -23,6 +24,8 @@ use crate::requests::validate;
 const LIGHT_MAX: usize = 100;
 /// If values are wanted, this many children are read at a time.
 const CHILDREN_STEP: usize = 256;
+/// With a full page of the log, its events stay below the 4 MiB that gRPC accepts by default.
+const EVENTS_BYTES_MAX: usize = 512 << 10;
 /// The room in a page for the author of a version.
 const AUTHOR_BYTES: usize = 300;
 
@@ -216,18 +219,42 @@ pub async fn log(call: Call, request: v1::LogRequest) -> Result<v1::LogResponse>
         limit: validate::page(request.limit)?,
         bytes_max: ANSWER_BYTES_MAX,
     };
-    let needs = Needs::Keys(query.span.clone());
+    let (needs, sender) = (Needs::Keys(query.span.clone()), call.sender());
     let read = move |view: &StoreView<'_>| {
         let page = view.log(&query)?;
-        let page = v1::LogResponse {
+        let mut page = v1::LogResponse {
             header: None,
             entries: page.revisions.into_iter().map(convert::log_entry).collect(),
             next_before_revision: page.next.unwrap_or_default().get(),
             compact_revision: view.compact_revision().get(),
+            ..Default::default()
         };
+        if request.events {
+            add_events(&mut page, &query, &sender, view)?;
+        }
         Ok((page, view.revision()))
     };
     let (page, revision) =
         call.read_answer(request.read.into(), needs, Weight::Heavy, read, |(page, _)| page.encoded_len()).await?;
     Ok(v1::LogResponse { header: Some(call.header(revision)), ..page })
+}
+
+/// Adds the events between the bounds of a page, so that each event belongs to one page.
+fn add_events(
+    page: &mut v1::LogResponse,
+    query: &LogQuery,
+    sender: &SenderRights,
+    view: &StoreView<'_>,
+) -> Result<(), ReadError> {
+    let revisions = Revision(page.next_before_revision)..query.before.unwrap_or(view.revision().next());
+    let mut bytes = 0;
+    Ok(view.rule_events(&query.span, revisions, |event| {
+        if sender.has(view, &Needs::Keys(span_of(&event.path)))? {
+            let event = convert::log_event(event);
+            bytes += event.encoded_len();
+            page.events_omitted = page.events.len() >= query.limit || bytes > EVENTS_BYTES_MAX;
+            page.events.extend((!page.events_omitted).then_some(event));
+        }
+        Ok(!page.events_omitted)
+    })?)
 }

@@ -174,6 +174,8 @@ pub fn kind(command: &Command) -> &'static str {
             RuleChange::Forget => "forget",
             RuleChange::Offer(_) => "offer",
             RuleChange::Finish(_) => "finish-rollout",
+            RuleChange::Abort { has_failed: true, .. } => "fail-rollout",
+            RuleChange::Abort { .. } => "abort-rollout",
         },
         Command::Refused(_) => "refused",
     }
@@ -202,6 +204,7 @@ pub fn detail(command: &Command) -> Option<String> {
         }
         Command::Compact { revision, .. } => format!("up to revision {revision}"),
         Command::Accounts(change) => account(change),
+        Command::Rules { change: RuleChange::Set(change), .. } => change.to_string(),
         _ => return None,
     })
 }

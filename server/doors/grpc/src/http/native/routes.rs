@@ -61,6 +61,7 @@ const HEALTH: &str = "services/{service}/{id}/health";
 const MAINTENANCE: &str = "services/{service}/{id}/maintenance";
 const HOST: &str = "hosts/{name}";
 const HOST_MAINTENANCE: &str = "hosts/{name}/maintenance";
+const ROLLOUT: &str = "rollouts/{path*}";
 
 #[rustfmt::skip]
 pub const ROUTES: &[Route] = &[
@@ -105,6 +106,8 @@ pub const ROUTES: &[Route] = &[
         "End the maintenance of a host"),
     route("GET", "rules", "Config/ListRules", Shape::Plain, "List the rules of subtrees, with their usage"),
     route("GET", "readers/{path*}", "Config/Readers", Shape::Plain, "List the readers and rollouts of a subtree"),
+    route("GET", ROLLOUT, "Config/ListRollouts", Shape::Plain, "List the running rollouts, with their changes"),
+    route("DELETE", ROLLOUT, "Config/Abort", Shape::Plain, "End a rollout, whose readers then go back"),
     route("GET", "members", "Cluster/MemberList", Shape::Plain, "List the members"),
     route("GET", "status", "Admin/Status", Shape::Plain, "Read the status of this member"),
 ];
