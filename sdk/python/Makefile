@@ -64,9 +64,10 @@ $(APP_READY): | $(READY)
 	rm -rf $(APP) && mkdir $(APP) && cp examples/greeter/*.py $(APP)
 	$(WHEEL) $(APP)
 	$(TOOLS)/bin/pip install --quiet --no-compile --no-index --no-deps --target $(APP)/packages $(APP)/*.whl
-	printf '#!/bin/sh\nPYTHONPATH=%s exec %s -X pycache_prefix=%s -m gunicorn -c %s "$$@"\n' \
-		$(APP):$(APP)/packages $(TOOLS)/bin/python $(PYTHONPYCACHEPREFIX) $(APP)/gunicorn.conf.py >$(APP)/run
-	chmod +x $(APP)/run
+	printf '#!/bin/sh\nPYTHONPATH=%s exec %s -X pycache_prefix=%s "$$@"\n' \
+		$(APP):$(APP)/packages $(TOOLS)/bin/python $(PYTHONPYCACHEPREFIX) >$(APP)/python
+	printf '#!/bin/sh\nexec %s -m gunicorn -c %s "$$@"\n' $(APP)/python $(APP)/gunicorn.conf.py >$(APP)/run
+	chmod +x $(APP)/python $(APP)/run
 	$(APP)/run --check-config
 	touch $@
 

@@ -81,9 +81,7 @@ class Callback(Generic[T]):
                     return
                 self._seen = version
             try:
-                result = self._function(self._value())
-                if self._loop and inspect.isawaitable(result):
-                    await result
+                await self._call(self._value())
             except asyncio.CancelledError:
                 # The function may have awaited a task that it has cancelled. It must still get later versions.
                 log.debug("a callback was cancelled", exc_info=True)
@@ -92,3 +90,8 @@ class Callback(Generic[T]):
                     self._running = False
                     raise
                 log.exception("a callback has raised an exception")
+
+    async def _call(self, value: T) -> None:
+        result = self._function(value)
+        if self._loop and inspect.isawaitable(result):
+            await result

@@ -100,7 +100,7 @@ class Caller:
 
     def __init__(self, settings: Settings) -> None:
         self.timeout = settings.timeout
-        self.default_reader = settings.reader
+        self.default_reader, self.default_program = settings.reader, settings.program
         self.endpoints = Endpoints(settings)
         self.login = Login(settings)
         self.ids = WriteIds()

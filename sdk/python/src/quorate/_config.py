@@ -1,19 +1,21 @@
 """A cache that is read as a type. Its copy on disk is always that of the last valid tree.
 
 So is its value, unless it holds a valid candidate. One task judges trees and candidates, publishes, and then reports.
+A candidate is accepted once all callbacks have returned from it. A refusal by the program is final.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from quorate._caches import CacheWatcher, tree_of
+from quorate._callbacks import Callback
 from quorate._decode import Mismatch, parser_of
 from quorate._errors import Failure, InvalidConfig, Kind
-from quorate._io import log
-from quorate._reader import Offer, Reader, reader_name
+from quorate._io import log, post
+from quorate._reader import Offer, Reader, identity
 from quorate._types import Tree
 from quorate._watches import Watches
 
@@ -37,10 +39,47 @@ def _fault_of(cause: Exception) -> str:
     return str(cause) if isinstance(cause, Mismatch) else f"the parser has raised {type(cause).__name__}"
 
 
+class ChangeCallback(Callback[T]):
+    """A callback of a configuration. The verdict on a candidate waits for it, and its exception is a refusal."""
+
+    _resource: ConfigWatcher[Any]
+
+    def start(self) -> None:
+        # The last update from which the function has returned. It is not None in the child of a fork.
+        self._applied = cast("int | None", self._seen)
+        self._resource.callbacks.append(self)
+        super().start()
+
+    def is_behind(self, update: int) -> bool:
+        if self._loop and self._loop.is_closed():
+            return False
+        return self._applied is None or self._applied < update
+
+    async def _call(self, value: T) -> None:
+        # The value may be newer than `_seen`.
+        watcher, newest = self._resource, self._resource.newest_update()
+        try:
+            await super()._call(value)
+        except BaseException as error:
+            if not isinstance(error, asyncio.CancelledError):
+                watcher.refuse(f"a callback has raised {type(error).__name__}", newest)
+            raise
+        finally:
+            # The loop gets this after any refusal by the function.
+            post(watcher.runtime.loop, self._returned, self._seen)
+
+    def _returned(self, update: int) -> None:
+        self._applied = update
+        self._resource.callback_returned()
+
+
 class ConfigWatcher(CacheWatcher, Generic[T]):
-    def __init__(self, watches: Watches, path: str, target: Callable[..., T], reader: str | None) -> None:
+    def __init__(
+        self, watches: Watches, path: str, target: Callable[..., T], reader: str | None, program: str | None
+    ) -> None:
         self._given_name = watches.caller.default_reader if reader is None else reader
-        name = reader_name(self._given_name)
+        self._program = watches.caller.default_program if program is None else program
+        who = identity(self._given_name, self._program)
         self._target, self._parse = target, parser_of(path, target)
         super().__init__(watches, path)
         self.label = f"the configuration {path}"
@@ -59,18 +98,43 @@ class ConfigWatcher(CacheWatcher, Generic[T]):
         self._judged_version = 0
         self._judging: asyncio.Task[None] | None = None
         self.candidate: tuple[T, Tree] | None = None
-        self._reader = Reader(watches, self.path, name, self._took_offer)
+        self._reader = Reader(watches, self.path, who, self._took_offer)
         # The revisions of the newest valid tree and of the newest tree, and the text for `invalid`.
         self._valid_revision = self._judged_revision = 0
         self._fault = ""
         # The id of the judged candidate, and its fault.
         self._verdict = 0, ""
         self._warned_candidate = 0
+        self.callbacks: list[ChangeCallback[Any]] = []
+        # The first update with the candidate, and whether a callback has yet to return from it.
+        self._candidate_since, self._is_applying = 0, False
+        # The last candidate that the program has refused, and the reason.
+        self._refusal = 0, ""
+        self.closed_by_failure = False
 
     def published(self) -> tuple[T, Tree]:
         published = self.candidate or self.valid
         assert published
         return published
+
+    def newest_update(self) -> int:
+        """No value that any thread has read is newer, even while the loop publishes a candidate."""
+        return max(self.updates, self._candidate_since)
+
+    def refuse(self, fault: str, update: int) -> None:
+        """Refuses the candidate, unless it came after that update. Any thread may call this."""
+        post(self.runtime.loop, self._refuse, fault, update)
+
+    def _refuse(self, fault: str, update: int) -> None:
+        candidate_id, earlier_fault = self._verdict
+        if candidate_id and not earlier_fault and update >= self._candidate_since and not (self.closed or self.error):
+            self._refusal = self._verdict = candidate_id, fault
+            self._report()
+            self.took_tree()
+
+    def callback_returned(self) -> None:
+        if self._is_applying:
+            self._report()
 
     async def begin(self) -> None:
         await super().begin()
@@ -89,11 +153,13 @@ class ConfigWatcher(CacheWatcher, Generic[T]):
 
     def _report(self) -> None:
         refused = (self._judged_revision, self._fault) if self.invalid else (0, "")
+        self._is_applying &= any(each.is_behind(self._candidate_since) for each in self.callbacks)
+        verdict = (0, "") if self._is_applying and not self._verdict[1] else self._verdict
         # The revision of another cluster means nothing to this one.
-        self._reader.report(0 if self._foreign else self._valid_revision, refused, self._verdict)
+        self._reader.report(0 if self._foreign else self._valid_revision, refused, verdict)
 
     def stop(self) -> None:
-        self._reader.leave()
+        self._reader.leave(orderly=not (self.closed_by_failure or self.runtime.program_failed))
         super().stop()
 
     async def release(self) -> None:
@@ -115,13 +181,15 @@ class ConfigWatcher(CacheWatcher, Generic[T]):
             super().caught_up()
 
     async def _judge_all(self) -> None:
-        version, offer = None, None
-        while (version != self.version or offer is not self._reader.offer) and not (self.closed or self.error):
+        version, offer, refusal = None, None, None
+        while version != self.version or offer is not self._reader.offer or refusal != self._refusal:
+            if self.closed or self.error:
+                break
             version, tree = self.version, self.tree()
             if version != self._judged_version:
                 await self._judge(tree, self.create.cluster_id)
                 self._judged_version = version
-            offer = self._reader.offer
+            offer, refusal = self._reader.offer, self._refusal
             await self._judge_offer(offer, tree)
             self._report()
             if version == self.version and self.is_current and not self._foreign:
@@ -151,8 +219,10 @@ class ConfigWatcher(CacheWatcher, Generic[T]):
     async def _judge_offer(self, offer: Offer | None, tree: Tree) -> None:
         if not self.valid:
             return
-        candidate, fault = None, ""
-        if offer:
+        candidate, fault, refusal = None, "", self._refusal
+        if offer and offer.id == refusal[0]:
+            fault = refusal[1]
+        elif offer:
             changed = await self.runtime.off_loop(lambda: offer.applied_to(tree))
             try:
                 candidate = await self.runtime.off_loop(lambda: self._parse(changed)), changed
@@ -160,9 +230,11 @@ class ConfigWatcher(CacheWatcher, Generic[T]):
                 fault = _fault_of(cause)
         old, new = self.published(), candidate or self.valid
         differs = old is not new and await self._differences(old[1], new[1])
-        # A candidate that was withdrawn meanwhile must not reach the program.
-        if offer is not self._reader.offer or self.closed or self.error:
+        # A candidate that was withdrawn or refused meanwhile must not reach the program.
+        if offer is not self._reader.offer or refusal != self._refusal or self.closed or self.error:
             return
+        if offer and candidate and self._verdict != (offer.id, ""):
+            self._candidate_since, self._is_applying = self.updates + bool(differs), True
         self.candidate, self._verdict = candidate, (offer.id if offer else 0, fault)
         if differs:
             self.updates += 1
@@ -214,7 +286,7 @@ class ConfigWatcher(CacheWatcher, Generic[T]):
                 self._valid_revision = tree.revision
 
     def bequeath(self, core: Core) -> ConfigWatcher[T]:
-        heir = ConfigWatcher(core.watches, self.path, self._target, self._given_name)
+        heir = ConfigWatcher(core.watches, self.path, self._target, self._given_name, self._program)
         heir.valid, heir.updates, heir._judged = self.valid, self.updates, self._judged
         heir.invalid, heir.last_invalid = self.invalid, self.last_invalid
         heir._origin, heir._foreign = self._origin, self._foreign

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import atexit
 import os
-import sys
 import threading
 import time
 from collections.abc import Callable, Collection
@@ -21,6 +20,7 @@ from quorate._io import BLOCKING, Io, complete, log, post
 from quorate._jobs import Runner
 from quorate._leases import Keeper
 from quorate._mirror import Mirror
+from quorate._reader import is_failing
 from quorate._runtime import Resource
 from quorate._scopes import Scope, enclosing
 from quorate._settings import Settings
@@ -77,12 +77,13 @@ class Core:
 
     async def close(self, io: Io) -> None:
         """Goes on in the background if the caller is interrupted."""
-        self.runtime.program_failed |= isinstance(sys.exc_info()[1], Exception)
+        self.runtime.program_failed |= is_failing()
         await self.runtime.submit(self._close(enclosing())).wait(io, None)
         await self.runtime.join(io)
 
     def close_at_exit(self) -> None:
-        self.runtime.program_failed |= isinstance(getattr(sys, "last_value", None), Exception)
+        # Python does not tell an exit handler the exit code.
+        self.runtime.program_failed = True
         for scope in self.claims.scopes.copy():
             if not scope.runs_at_exit():
                 scope.end()

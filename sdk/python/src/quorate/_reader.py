@@ -8,8 +8,10 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
+import sys
 from collections.abc import Callable
 from dataclasses import dataclass
+from pathlib import PurePath
 
 from quorate._connection import Connection, Method
 from quorate._endpoints import entropy
@@ -33,7 +35,37 @@ def _cut(text: str, size: int | None) -> str:
     return text.encode(errors="replace")[:size].decode(errors="ignore")
 
 
-def reader_name(given: str | None) -> str:
+def is_failing() -> bool:
+    """Whether the caller runs because of an exception, or of an exit with another code than 0."""
+    error = sys.exc_info()[1]
+    # `asyncio.run` cancels the other tasks when one exits.
+    while isinstance(error, asyncio.CancelledError):
+        error = error.__context__
+    return error.code not in (None, 0) if isinstance(error, SystemExit) else isinstance(error, Exception)
+
+
+def identity(name: str | None, program: str | None) -> ReadRequest:
+    """The fields by which a rollout chooses and groups its readers."""
+    if not isinstance(program, str | None):
+        raise InvalidArgument(f"the program must be a str, not {type(program).__name__}")
+    return ReadRequest(
+        name=_reader_name(name),
+        has_default_name=name is None,
+        program=_cut(program or "", _NAME_BYTES),
+        executable=_cut(_executable(), _NAME_BYTES),
+    )
+
+
+def _executable() -> str:
+    """The module of `python -m`, or the script. `python -c` and the prompt have neither."""
+    spec = getattr(sys.modules.get("__main__"), "__spec__", None)
+    if spec and spec.name != "__main__":
+        return str(spec.name).removesuffix(".__main__")
+    script = sys.argv[0] if sys.argv else ""
+    return "" if script.startswith("-") else PurePath(script).name
+
+
+def _reader_name(given: str | None) -> str:
     """The default is not cached, because a fork changes it."""
     if given is None:
         pid = f"-{os.getpid()}"
@@ -65,10 +97,11 @@ class Reader(Follower[ReadResponse]):
     method = Method("Config/Read", ReadResponse)
     large, needs_quorum, auxiliary = True, False, True
 
-    def __init__(self, watches: Watches, path: str, name: str, offer_changed: Callable[[], None]) -> None:
+    def __init__(self, watches: Watches, path: str, who: ReadRequest, offer_changed: Callable[[], None]) -> None:
         super().__init__(watches.caller)
         self._watches, self._offer_changed = watches, offer_changed
-        self._state = ReadRequest(path=_cut(path, None), name=name, session=entropy.randrange(1, 1 << 64))
+        self._state = ReadRequest(path=_cut(path, None), session=entropy.randrange(1, 1 << 64), pulse=1)
+        self._state.MergeFrom(who)
         # The candidate that is neither withdrawn nor expired.
         self.offer: Offer | None = None
         # A member sends the changes once on each stream, and may prolong a candidate that has expired here.
@@ -125,6 +158,8 @@ class Reader(Follower[ReadResponse]):
             if message.changes or not self._last_sent or self._last_sent.id != message.candidate_id:
                 self._last_sent = Offer(message.candidate_id, tuple(map(change_of, message.changes)))
             self._expiry = self.caller.runtime.loop.call_later(message.valid_ms / 1000, self._hold, None)
+            self._state.pulse += 1
+            self._send()
         self._hold(self._last_sent)
 
     def _hold(self, offer: Offer | None) -> None:
@@ -136,10 +171,10 @@ class Reader(Follower[ReadResponse]):
         if self.leaving:
             self.stop()
 
-    def leave(self) -> None:
+    def leave(self, *, orderly: bool) -> None:
         if self._expiry:
             self._expiry.cancel()
-        if self.stream and (self.offer or self._state.candidate_id) and not self.caller.runtime.program_failed:
+        if self.stream and (self.offer or self._state.candidate_id) and orderly:
             self._state.leaving = True
             self._send()
             self.leaving = self.caller.runtime.spawn(self._stop_after(self.stream))

@@ -52,7 +52,7 @@ class Runtime:
         self.cleanups: set[asyncio.Task[Any]] = set()
         self._background: set[asyncio.Task[Any]] = set()
         self.closing = False
-        # An exception ends the program, so a rollout must not take the close for an orderly one.
+        # The program may end with a failure, so a rollout must not take the close for an orderly one.
         self.program_failed = False
         self._stopped = False
         self._lock = threading.Lock()

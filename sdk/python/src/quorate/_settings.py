@@ -23,7 +23,7 @@ _TIMEOUT_MAX_S = 10_000 * 86400
 _UNITS_S = {"ms": 0.001, "s": 1, "m": 60, "h": 3600, "d": 86400}
 _NAMES = (
     "endpoints at timeout tls tls_dir ca cert key server_name user password password_file token token_file cache_dir "
-    "reader"
+    "reader program"
 )
 VARIABLES = {name: f"QUORATE_{name.upper()}" for name in _NAMES.split()}
 # An argument also replaces the variables that belong to the old value.
@@ -109,6 +109,7 @@ class Settings:
     secret: Secret | None
     cache_dir: Path | None = None
     reader: str | None = None
+    program: str | None = None
 
 
 def resolve(
@@ -149,6 +150,7 @@ def resolve(
         secret=_secret(values),
         cache_dir=_path(values, "cache_dir") if values.get("cache_dir") else None,
         reader=values.get("reader"),
+        program=values.get("program"),
     )
 
 

@@ -176,20 +176,25 @@ class Client(Jobs, Closing):
         """Keeps a path and all keys below it in memory, and returns once they are loaded."""
         return Cache(self._load(lambda core: CacheWatcher(core.watches, path)), self._cores)
 
-    def config(self, path: str, target: Callable[..., T], *, reader: str | None = None) -> Config[T]:
+    def config(
+        self, path: str, target: Callable[..., T], *, reader: str | None = None, program: str | None = None
+    ) -> Config[T]:
         """Keeps a key or a subtree in memory as a typed value, and returns once it has a valid one.
 
         Args:
             path: A key with JSON or a single value, or a directory whose relative paths are nested fields.
             target: A dataclass, a model of pydantic, or a type such as `int` or `list[str]`. Or a function that takes
                 the `Tree`, and raises an exception if that is invalid.
-            reader: The name in `quorate readers`, by which a rollout chooses this program. It has at most 128 bytes.
+            reader: The name in `quorate readers`, by which a rollout chooses this process. It has at most 128 bytes.
                 The default is `QUORATE_READER`, or else "HOST-PID".
+            program: The program to which the reader belongs. Each step of a rollout tries each program. The default is
+                `QUORATE_PROGRAM`. Without both, the cluster goes by the reader's name or the script.
 
         Raises:
             InvalidConfig: The keys do not fit, and there is no valid copy in `cache_dir`.
         """
-        return Config(self._load(lambda core: ConfigWatcher(core.watches, path, target, reader)), self._cores)
+        watcher = self._load(lambda core: ConfigWatcher(core.watches, path, target, reader, program))
+        return Config(watcher, self._cores)
 
     def lease(self, ttl: Duration = 10) -> Lease:
         """Creates a lease, and renews it until it is closed. Without renewals, it ends after `ttl`, at least 0.5 s."""

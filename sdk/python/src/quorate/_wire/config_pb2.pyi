@@ -10,6 +10,28 @@ from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Map
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
+class AbortRequest(_message.Message):
+    __slots__ = ["candidate_id", "failed", "id", "note", "path"]
+    CANDIDATE_ID_FIELD_NUMBER: _ClassVar[int]
+    FAILED_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
+    NOTE_FIELD_NUMBER: _ClassVar[int]
+    PATH_FIELD_NUMBER: _ClassVar[int]
+    candidate_id: int
+    failed: bool
+    id: _common_pb2.WriteId
+    note: str
+    path: str
+    def __init__(self, id: _Optional[_Union[_common_pb2.WriteId, _Mapping]] = ..., path: _Optional[str] = ..., candidate_id: _Optional[int] = ..., note: _Optional[str] = ..., failed: bool = ...) -> None: ...
+
+class AbortResponse(_message.Message):
+    __slots__ = ["header", "log_index"]
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    LOG_INDEX_FIELD_NUMBER: _ClassVar[int]
+    header: _common_pb2.Header
+    log_index: int
+    def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., log_index: _Optional[int] = ...) -> None: ...
+
 class Budget(_message.Message):
     __slots__ = ["amount", "period_ms"]
     AMOUNT_FIELD_NUMBER: _ClassVar[int]
@@ -94,6 +116,20 @@ class Limits(_message.Message):
     writes: Budget
     def __init__(self, keys: _Optional[int] = ..., bytes: _Optional[int] = ..., value_bytes: _Optional[int] = ..., writes: _Optional[_Union[Budget, _Mapping]] = ..., deletes: _Optional[_Union[Budget, _Mapping]] = ..., keep: _Optional[int] = ..., schema: _Optional[str] = ..., warn: bool = ..., frozen: bool = ..., freeze_note: _Optional[str] = ...) -> None: ...
 
+class ListRolloutsRequest(_message.Message):
+    __slots__ = ["path"]
+    PATH_FIELD_NUMBER: _ClassVar[int]
+    path: str
+    def __init__(self, path: _Optional[str] = ...) -> None: ...
+
+class ListRolloutsResponse(_message.Message):
+    __slots__ = ["header", "rollouts"]
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    ROLLOUTS_FIELD_NUMBER: _ClassVar[int]
+    header: _common_pb2.Header
+    rollouts: _containers.RepeatedCompositeFieldContainer[Rollout]
+    def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., rollouts: _Optional[_Iterable[_Union[Rollout, _Mapping]]] = ...) -> None: ...
+
 class ListRulesRequest(_message.Message):
     __slots__ = ["after", "read"]
     AFTER_FIELD_NUMBER: _ClassVar[int]
@@ -141,28 +177,38 @@ class OfferResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., log_index: _Optional[int] = ..., candidate_id: _Optional[int] = ...) -> None: ...
 
 class ReadRequest(_message.Message):
-    __slots__ = ["candidate_fault", "candidate_id", "fault", "leaving", "name", "passive", "path", "refused_revision", "revision", "session"]
+    __slots__ = ["candidate_fault", "candidate_id", "executable", "fault", "has_default_name", "leaving", "name", "passive", "path", "program", "pulse", "refused_revision", "revision", "session", "splay_ms"]
     CANDIDATE_FAULT_FIELD_NUMBER: _ClassVar[int]
     CANDIDATE_ID_FIELD_NUMBER: _ClassVar[int]
+    EXECUTABLE_FIELD_NUMBER: _ClassVar[int]
     FAULT_FIELD_NUMBER: _ClassVar[int]
+    HAS_DEFAULT_NAME_FIELD_NUMBER: _ClassVar[int]
     LEAVING_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     PASSIVE_FIELD_NUMBER: _ClassVar[int]
     PATH_FIELD_NUMBER: _ClassVar[int]
+    PROGRAM_FIELD_NUMBER: _ClassVar[int]
+    PULSE_FIELD_NUMBER: _ClassVar[int]
     REFUSED_REVISION_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
     SESSION_FIELD_NUMBER: _ClassVar[int]
+    SPLAY_MS_FIELD_NUMBER: _ClassVar[int]
     candidate_fault: str
     candidate_id: int
+    executable: str
     fault: str
+    has_default_name: bool
     leaving: bool
     name: str
     passive: bool
     path: str
+    program: str
+    pulse: int
     refused_revision: int
     revision: int
     session: int
-    def __init__(self, path: _Optional[str] = ..., name: _Optional[str] = ..., session: _Optional[int] = ..., passive: bool = ..., revision: _Optional[int] = ..., refused_revision: _Optional[int] = ..., fault: _Optional[str] = ..., candidate_id: _Optional[int] = ..., candidate_fault: _Optional[str] = ..., leaving: bool = ...) -> None: ...
+    splay_ms: int
+    def __init__(self, path: _Optional[str] = ..., name: _Optional[str] = ..., session: _Optional[int] = ..., passive: bool = ..., revision: _Optional[int] = ..., refused_revision: _Optional[int] = ..., fault: _Optional[str] = ..., candidate_id: _Optional[int] = ..., candidate_fault: _Optional[str] = ..., leaving: bool = ..., program: _Optional[str] = ..., executable: _Optional[str] = ..., has_default_name: bool = ..., splay_ms: _Optional[int] = ..., pulse: _Optional[int] = ...) -> None: ...
 
 class ReadResponse(_message.Message):
     __slots__ = ["candidate_id", "changes", "header", "valid_ms"]
@@ -177,7 +223,7 @@ class ReadResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., candidate_id: _Optional[int] = ..., changes: _Optional[_Iterable[_Union[_watch_pb2.Event, _Mapping]]] = ..., valid_ms: _Optional[int] = ...) -> None: ...
 
 class Reader(_message.Message):
-    __slots__ = ["address", "presence", "state"]
+    __slots__ = ["address", "presence", "program", "state"]
     class Presence(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = []
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
@@ -185,11 +231,13 @@ class Reader(_message.Message):
     LEFT: Reader.Presence
     PRESENCE_FIELD_NUMBER: _ClassVar[int]
     PRESENT: Reader.Presence
+    PROGRAM_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     address: str
     presence: Reader.Presence
+    program: str
     state: ReadRequest
-    def __init__(self, state: _Optional[_Union[ReadRequest, _Mapping]] = ..., address: _Optional[str] = ..., presence: _Optional[_Union[Reader.Presence, str]] = ...) -> None: ...
+    def __init__(self, state: _Optional[_Union[ReadRequest, _Mapping]] = ..., address: _Optional[str] = ..., presence: _Optional[_Union[Reader.Presence, str]] = ..., program: _Optional[str] = ...) -> None: ...
 
 class ReadersRequest(_message.Message):
     __slots__ = ["path"]
@@ -214,9 +262,11 @@ class ReadersResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., readers: _Optional[_Iterable[_Union[Reader, _Mapping]]] = ..., watchers: _Optional[_Iterable[_Union[Watcher, _Mapping]]] = ..., watcher_count: _Optional[int] = ..., missing: _Optional[_Iterable[str]] = ..., rollouts: _Optional[_Iterable[_Union[Rollout, _Mapping]]] = ...) -> None: ...
 
 class Rollout(_message.Message):
-    __slots__ = ["author", "candidate_id", "edits", "lease_id", "path", "readers", "step"]
+    __slots__ = ["author", "candidate_id", "changes", "changes_omitted", "edits", "lease_id", "path", "readers", "step"]
     AUTHOR_FIELD_NUMBER: _ClassVar[int]
     CANDIDATE_ID_FIELD_NUMBER: _ClassVar[int]
+    CHANGES_FIELD_NUMBER: _ClassVar[int]
+    CHANGES_OMITTED_FIELD_NUMBER: _ClassVar[int]
     EDITS_FIELD_NUMBER: _ClassVar[int]
     LEASE_ID_FIELD_NUMBER: _ClassVar[int]
     PATH_FIELD_NUMBER: _ClassVar[int]
@@ -224,12 +274,24 @@ class Rollout(_message.Message):
     STEP_FIELD_NUMBER: _ClassVar[int]
     author: _kv_pb2.Author
     candidate_id: int
+    changes: _containers.RepeatedCompositeFieldContainer[RolloutChange]
+    changes_omitted: bool
     edits: int
     lease_id: int
     path: str
     readers: _containers.RepeatedScalarFieldContainer[str]
     step: str
-    def __init__(self, path: _Optional[str] = ..., candidate_id: _Optional[int] = ..., lease_id: _Optional[int] = ..., author: _Optional[_Union[_kv_pb2.Author, _Mapping]] = ..., step: _Optional[str] = ..., readers: _Optional[_Iterable[str]] = ..., edits: _Optional[int] = ...) -> None: ...
+    def __init__(self, path: _Optional[str] = ..., candidate_id: _Optional[int] = ..., lease_id: _Optional[int] = ..., author: _Optional[_Union[_kv_pb2.Author, _Mapping]] = ..., step: _Optional[str] = ..., readers: _Optional[_Iterable[str]] = ..., edits: _Optional[int] = ..., changes: _Optional[_Iterable[_Union[RolloutChange, _Mapping]]] = ..., changes_omitted: bool = ...) -> None: ...
+
+class RolloutChange(_message.Message):
+    __slots__ = ["after", "before", "key"]
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    BEFORE_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    after: bytes
+    before: bytes
+    key: bytes
+    def __init__(self, key: _Optional[bytes] = ..., before: _Optional[bytes] = ..., after: _Optional[bytes] = ...) -> None: ...
 
 class Rule(_message.Message):
     __slots__ = ["bytes", "deletes_spent", "kept_revisions", "keys", "last_refusal", "last_refusal_unix_ms", "limits", "path", "refusals", "uncounted", "writes_spent"]

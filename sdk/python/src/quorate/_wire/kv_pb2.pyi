@@ -426,21 +426,23 @@ class ListResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., children: _Optional[_Iterable[_Union[ListResponse.Child, _Mapping]]] = ..., next_cursor: _Optional[bytes] = ...) -> None: ...
 
 class LogRequest(_message.Message):
-    __slots__ = ["before_revision", "key", "limit", "prefix", "read"]
+    __slots__ = ["before_revision", "events", "key", "limit", "prefix", "read"]
     BEFORE_REVISION_FIELD_NUMBER: _ClassVar[int]
+    EVENTS_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     READ_FIELD_NUMBER: _ClassVar[int]
     before_revision: int
+    events: bool
     key: bytes
     limit: int
     prefix: bool
     read: _common_pb2.ReadOptions
-    def __init__(self, key: _Optional[bytes] = ..., prefix: bool = ..., before_revision: _Optional[int] = ..., limit: _Optional[int] = ..., read: _Optional[_Union[_common_pb2.ReadOptions, _Mapping]] = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., prefix: bool = ..., before_revision: _Optional[int] = ..., limit: _Optional[int] = ..., read: _Optional[_Union[_common_pb2.ReadOptions, _Mapping]] = ..., events: bool = ...) -> None: ...
 
 class LogResponse(_message.Message):
-    __slots__ = ["compact_revision", "entries", "header", "next_before_revision"]
+    __slots__ = ["compact_revision", "entries", "events", "events_omitted", "header", "next_before_revision"]
     class Change(_message.Message):
         __slots__ = ["key", "kind"]
         class Kind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
@@ -466,15 +468,50 @@ class LogResponse(_message.Message):
         changes: _containers.RepeatedCompositeFieldContainer[LogResponse.Change]
         revision: int
         def __init__(self, revision: _Optional[int] = ..., author: _Optional[_Union[Author, _Mapping]] = ..., changes: _Optional[_Iterable[_Union[LogResponse.Change, _Mapping]]] = ..., change_count: _Optional[int] = ...) -> None: ...
+    class Event(_message.Message):
+        __slots__ = ["author", "candidate_id", "detail", "kind", "path", "revision", "starter"]
+        class Kind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+            __slots__ = []
+        ABORTED: LogResponse.Event.Kind
+        AUTHOR_FIELD_NUMBER: _ClassVar[int]
+        CANDIDATE_ID_FIELD_NUMBER: _ClassVar[int]
+        DETAIL_FIELD_NUMBER: _ClassVar[int]
+        FAILED: LogResponse.Event.Kind
+        FROZEN: LogResponse.Event.Kind
+        KIND_FIELD_NUMBER: _ClassVar[int]
+        KIND_UNSPECIFIED: LogResponse.Event.Kind
+        LEASE_ENDED: LogResponse.Event.Kind
+        OVERTAKEN_BY_CHANGE: LogResponse.Event.Kind
+        OVERTAKEN_BY_FREEZE: LogResponse.Event.Kind
+        OVERTAKEN_BY_SCHEMA: LogResponse.Event.Kind
+        PATH_FIELD_NUMBER: _ClassVar[int]
+        REVISION_FIELD_NUMBER: _ClassVar[int]
+        RULE_DELETED: LogResponse.Event.Kind
+        RULE_SET: LogResponse.Event.Kind
+        STARTER_FIELD_NUMBER: _ClassVar[int]
+        UNFROZEN: LogResponse.Event.Kind
+        WRITTEN: LogResponse.Event.Kind
+        author: Author
+        candidate_id: int
+        detail: str
+        kind: LogResponse.Event.Kind
+        path: str
+        revision: int
+        starter: Author
+        def __init__(self, kind: _Optional[_Union[LogResponse.Event.Kind, str]] = ..., revision: _Optional[int] = ..., path: _Optional[str] = ..., author: _Optional[_Union[Author, _Mapping]] = ..., detail: _Optional[str] = ..., candidate_id: _Optional[int] = ..., starter: _Optional[_Union[Author, _Mapping]] = ...) -> None: ...
     COMPACT_REVISION_FIELD_NUMBER: _ClassVar[int]
     ENTRIES_FIELD_NUMBER: _ClassVar[int]
+    EVENTS_FIELD_NUMBER: _ClassVar[int]
+    EVENTS_OMITTED_FIELD_NUMBER: _ClassVar[int]
     HEADER_FIELD_NUMBER: _ClassVar[int]
     NEXT_BEFORE_REVISION_FIELD_NUMBER: _ClassVar[int]
     compact_revision: int
     entries: _containers.RepeatedCompositeFieldContainer[LogResponse.Entry]
+    events: _containers.RepeatedCompositeFieldContainer[LogResponse.Event]
+    events_omitted: bool
     header: _common_pb2.Header
     next_before_revision: int
-    def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., entries: _Optional[_Iterable[_Union[LogResponse.Entry, _Mapping]]] = ..., next_before_revision: _Optional[int] = ..., compact_revision: _Optional[int] = ...) -> None: ...
+    def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., entries: _Optional[_Iterable[_Union[LogResponse.Entry, _Mapping]]] = ..., next_before_revision: _Optional[int] = ..., compact_revision: _Optional[int] = ..., events: _Optional[_Iterable[_Union[LogResponse.Event, _Mapping]]] = ..., events_omitted: bool = ...) -> None: ...
 
 class MoveRequest(_message.Message):
     __slots__ = ["id", "keep_leases", "note", "override_rules", "to"]

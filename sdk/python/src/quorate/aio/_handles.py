@@ -12,12 +12,13 @@ from typing import Any, Generic, TypeVar, cast
 from quorate._balance import Attempt
 from quorate._caches import CacheWatcher
 from quorate._callbacks import Callback
-from quorate._config import EMPTY, ConfigWatcher, differences
+from quorate._config import EMPTY, ChangeCallback, ConfigWatcher, differences
 from quorate._core import Cores
 from quorate._discovery import Registrar, Resolver
 from quorate._elections import Observer
 from quorate._errors import Closed, InvalidArgument, InvalidConfig, QuorateError, checked_arguments
 from quorate._mirror import Mirror
+from quorate._reader import is_failing
 from quorate._runtime import Resource
 from quorate._streams import read_error
 from quorate._types import (
@@ -150,6 +151,8 @@ class Observation(Queue[Observer, Leader | None]):
 
 
 class Live(Handle[R], Generic[R, T]):
+    _callback: type[Callback[Any]] = Callback
+
     @abstractmethod
     def _version(self) -> object:
         """Differs after each change, and is never None."""
@@ -165,10 +168,11 @@ class Live(Handle[R], Generic[R, T]):
         """Calls a function with the current state, and again after each change. A slow function skips states.
 
         In `quorate`, the function runs on a thread of its own. In `quorate.aio`, it runs on the caller's event loop,
-        and may be a coroutine function. Its exceptions are logged.
+        and may be a coroutine function. Its exceptions are logged. A `Config` accepts a candidate when the function has
+        returned, and refuses it after an exception.
         """
         self._resource.require_open()
-        Callback(IO, self._resource, callback, self._version, self._reader()).start()
+        self._callback(IO, self._resource, callback, self._version, self._reader()).start()
 
     async def changes(self) -> AsyncIterator[T]:
         """Yields the current state, and again after each change, until `close`. A slow reader skips states."""
@@ -231,6 +235,8 @@ class Mirrored(Live[M, T]):
 class Config(Mirrored[ConfigWatcher[T], ConfigChange[T]], Generic[T]):
     """A key or a subtree as a typed value. An invalid change leaves the last valid value in place."""
 
+    _callback = ChangeCallback
+
     def _version(self) -> int:
         return self._resource.updates
 
@@ -257,6 +263,20 @@ class Config(Mirrored[ConfigWatcher[T], ConfigChange[T]], Generic[T]):
     def candidate(self) -> bool:
         """True while `value` is the candidate of a rollout. The tree does not have it yet, and it may be withdrawn."""
         return self._resource.candidate is not None
+
+    def refuse(self, reason: str) -> None:
+        """Refuses the candidate, also an accepted one, so its rollout goes back. Without one, this does nothing.
+
+        The call does not wait: the last valid value returns like any other change. All who may read the path see
+        `reason`, so it must not quote a secret.
+        """
+        if self.candidate:
+            self._resource.refuse(str(reason) or "the program refuses it", self._resource.newest_update())
+
+    async def close(self) -> None:
+        """Ends the use of this handle in this process. A second call does nothing."""
+        self._newest().closed_by_failure |= is_failing()
+        await super().close()
 
     @property
     def invalid(self) -> InvalidConfig | None:
