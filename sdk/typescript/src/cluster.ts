@@ -95,6 +95,7 @@ export class Cluster {
   readonly copies: Copies | undefined;
   /** The name under which configurations report to the cluster. */
   readonly reader: string;
+  readonly program: string;
   /** The ends of the works that run under a lock. */
   readonly works = new Set<Promise<void>>();
   readonly #timeoutMs: number;
@@ -112,6 +113,7 @@ export class Cluster {
 
   constructor(settings: Settings, { onError, logger }: ConnectOptions) {
     this.reader = settings.reader;
+    this.program = settings.program;
     this.#timeoutMs = settings.timeoutMs;
     this.#shutdownWaitMs = settings.shutdownWaitMs;
     // `console.info` would write into the program's own output.

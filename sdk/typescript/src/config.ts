@@ -2,13 +2,15 @@
 //
 // Invariants:
 // - The value comes from a valid candidate while there is one, and otherwise from the last valid tree.
+// - A candidate counts as accepted only after the listeners have returned. A refused candidate stays refused.
 // - The copy on disk always comes from the last valid tree, and has its cluster id.
 // - Messages name keys and never values, which may be secrets.
 
+import { stringOf } from "./arguments.js";
 import { Cache, Tree } from "./cache.js";
 import type { Cluster } from "./cluster.js";
 import type { Copy } from "./copies.js";
-import { invalid, type QuorateError } from "./errors.js";
+import { invalid, isError, type QuorateError } from "./errors.js";
 import { Feed, Listeners } from "./inbox.js";
 import { checkParser, type Parser, parseTree } from "./parser.js";
 import { type Candidate, Reader, type Verdicts } from "./reader.js";
@@ -35,6 +37,8 @@ interface JudgedCandidate<T> extends Candidate {
   readonly valid?: { value: T };
   /** Empty if the candidate is valid. */
   readonly fault: string;
+  /** The listeners that have not yet returned from their call with the candidate. */
+  readonly awaited?: Set<symbol>;
 }
 
 interface Source {
@@ -51,6 +55,7 @@ export class Config<T> implements Disposable {
   readonly #parser: Parser<T>;
   readonly #copy: Copy | undefined;
   readonly #feed = new Feed(() => this.#published);
+  readonly #listeners = new Set<symbol>();
   readonly #reader: Reader;
   readonly #onInvalid: Listeners<InvalidChange>;
   readonly #disown: () => void;
@@ -61,8 +66,8 @@ export class Config<T> implements Disposable {
   /** The newest tree that was valid. Unlike `#valid`, it also moves with a write of equal values. */
   #lastAccepted: Tree;
   #candidate: JudgedCandidate<T> | undefined;
-  /** The last candidate whose refusal was logged. */
-  #warnedId = 0n;
+  /** The last refusal. It outlasts its candidate, which may expire and return. */
+  #refusal: { id: bigint; fault: string } | undefined;
 
   /** @internal */
   private constructor(cluster: Cluster, cache: Cache, source: Source, parser: Parser<T>, copy: Copy | undefined) {
@@ -139,15 +144,45 @@ export class Config<T> implements Disposable {
   /**
    * Calls `listener` with the current value, and again after each valid change. An async listener is awaited, and quick
    * changes become one call with all their keys. Errors go to the client's `onError`.
+   *
+   * A rollout waits until the listener has returned from its candidate. An exception or a rejection refuses that candidate.
    * @returns A function that removes the listener.
    */
   onChange(listener: (value: T, change: ConfigChange) => unknown): () => void {
     let last: Tree | undefined;
-    return this.#feed.listen(this.#cluster, ({ value, tree }) => {
+    const self = Symbol();
+    this.#listeners.add(self);
+    const stop = this.#feed.listen(this.#cluster, async ({ value, tree, candidate }) => {
       const [isFirst, keys] = [!last, tree.differences(last)];
       last = tree;
-      return isFirst || keys.length > 0 ? listener(value, { revision: tree.revision, keys }) : undefined;
+      try {
+        if (isFirst || keys.length > 0) await listener(value, { revision: tree.revision, keys });
+      } catch (error) {
+        // A slow call may fail after its values have been replaced, and then says nothing about the candidate.
+        if (tree.differences(this.#published.tree).length === 0) this.refuse(`a listener has thrown ${typeOf(error)}`);
+        throw error;
+      } finally {
+        this.#stopAwaiting(self, candidate);
+      }
     });
+    return () => {
+      stop();
+      this.#listeners.delete(self);
+      this.#stopAwaiting(self, this.#candidate);
+    };
+  }
+
+  /**
+   * Refuses the candidate, also after it was accepted, and so sends its rollout back. The last valid value returns at once,
+   * and listeners get it. Without a candidate, this does nothing.
+   * @param reason Operators see its first 256 bytes, so it must not quote secrets.
+   */
+  refuse(reason: string): void {
+    const fault = stringOf("the reason", reason) || "the program has given no reason";
+    if (!this.#candidate?.valid) return;
+    this.#noteRefusal(this.#candidate.id, fault);
+    this.#judge(this.#candidate);
+    this.#reader.report();
   }
 
   /**
@@ -174,9 +209,9 @@ export class Config<T> implements Disposable {
     this.close();
   }
 
-  get #published(): { value: T; tree: Tree } {
+  get #published(): { value: T; tree: Tree; candidate?: JudgedCandidate<T> } {
     const candidate = this.#candidate;
-    return candidate?.valid ? { value: candidate.valid.value, tree: candidate.tree } : this.#valid;
+    return candidate?.valid ? { value: candidate.valid.value, tree: candidate.tree, candidate } : this.#valid;
   }
 
   #firstValid(tree: Tree): { value: T; tree: Tree } {
@@ -234,13 +269,22 @@ export class Config<T> implements Disposable {
 
   #judged({ id, changes }: Candidate): JudgedCandidate<T> {
     const [tree, before] = [this.#seen.withChanges(changes), this.#candidate];
+    if (this.#refusal?.id === id) return { id, changes, tree, fault: this.#refusal.fault };
     if (before?.id === id && tree.differences(before.tree).length === 0) return { ...before, tree };
     const parsed = parseTree(this.#parser, this.#path, tree);
-    if ("value" in parsed) return { id, changes, tree, valid: parsed, fault: "" };
+    if ("value" in parsed) return { id, changes, tree, valid: parsed, fault: "", awaited: new Set(this.#listeners) };
     const fault = faultOf(tree.differences(this.#valid.tree));
-    if (this.#warnedId !== id) this.#cluster.warn(`refused candidate for ${this.#path}: ${fault}`);
-    this.#warnedId = id;
+    this.#noteRefusal(id, fault);
     return { id, changes, tree, fault };
+  }
+
+  #noteRefusal(id: bigint, fault: string): void {
+    this.#refusal = { id, fault };
+    this.#cluster.warn(`refused candidate for ${this.#path}: ${fault}`);
+  }
+
+  #stopAwaiting(listener: symbol, candidate: JudgedCandidate<T> | undefined): void {
+    if (candidate?.awaited?.delete(listener) && candidate.awaited.size === 0) this.#reader.report();
   }
 
   #verdicts(): Verdicts {
@@ -249,10 +293,15 @@ export class Config<T> implements Disposable {
       revision: this.#lastAccepted.hasClusterOf(this.#seen) ? this.#lastAccepted.revision : 0n,
       refusedRevision: this.#invalid ? this.#seen.revision : 0n,
       fault: this.#invalid ? faultOf(this.#invalid.keys) : "",
-      candidateId: this.#candidate?.id ?? 0n,
+      candidateId: this.#candidate && !this.#candidate.awaited?.size ? this.#candidate.id : 0n,
       candidateFault: this.#candidate?.fault ?? "",
     };
   }
+}
+
+/** The message of an error may quote values. Many subclasses keep the `name` "Error". */
+function typeOf(error: unknown): string {
+  return isError(error) ? error.constructor.name || "Error" : `a value of the type ${typeof error}`;
 }
 
 /** The parser's own message may quote values, so a fault names only the changed keys. */

@@ -39,8 +39,10 @@ export interface ConnectOptions {
   tokenFile?: string | undefined;
   /** A folder for copies of caches and services, with which the program starts during an outage. `QUORATE_CACHE_DIR`. */
   cacheDir?: string | undefined;
-  /** The name of this program in `quorate readers` and in rollouts, in at most 128 bytes. `QUORATE_READER`, else `HOST-PID`. */
+  /** The name of this process in `quorate readers` and in rollouts, in at most 128 bytes. `QUORATE_READER`, else `HOST-PID`. */
   reader?: string | undefined;
+  /** The program to which the reader belongs. Each step of a rollout tries each program. `QUORATE_PROGRAM`. */
+  program?: string | undefined;
   /** `close` waits this long for the works of `withLock`, `once`, `every` and `lead`. The default is 5 000. */
   shutdownWaitMs?: number | undefined;
   /** Receives warnings, such as the start and the end of an outage. By default `console`. Its `info` gets skipped slots. */
@@ -77,11 +79,16 @@ export interface Settings {
   readonly login: LoginSettings;
   readonly cacheDir: string | undefined;
   readonly reader: string;
+  readonly program: string;
   readonly shutdownWaitMs: number;
 }
 
+/** @internal The limit for the names of a reader, its program and its script. */
+export const READER_MAX_BYTES = 128;
+/** @internal */
+export const READER_DEFAULT = cutText(`${hostname()}-${process.pid}`, READER_MAX_BYTES);
+
 const PORT_DEFAULT = 2379;
-const READER_MAX_BYTES = 128;
 const SHUTDOWN_WAIT_DEFAULT_MS = 5000;
 const TIMEOUT_MAX_MS = 10_000 * 86_400_000;
 const UNITS_MS: Record<string, number> = { ms: 1, s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000 };
@@ -98,6 +105,7 @@ const VARIABLES = {
   token: "QUORATE_TOKEN",
   tokenFile: "QUORATE_TOKEN_FILE",
   cacheDir: "QUORATE_CACHE_DIR",
+  program: "QUORATE_PROGRAM",
 } as const;
 type Name = keyof typeof VARIABLES;
 type Values = Partial<Record<Name, string>>;
@@ -158,6 +166,7 @@ export function settingsOf(options: ConnectOptions): Settings {
     login: loginOf(values),
     cacheDir: pathOf(values.cacheDir),
     reader: readerOf(nonEmpty(options.reader), variable("QUORATE_READER")),
+    program: cutText(values.program ?? "", READER_MAX_BYTES),
     shutdownWaitMs: millisecondsOf("shutdownWaitMs", options.shutdownWaitMs ?? SHUTDOWN_WAIT_DEFAULT_MS, 0),
   };
 }
@@ -222,7 +231,7 @@ function loginOf({ user, password, passwordFile, token, tokenFile }: Values): Lo
 }
 
 function readerOf(given: string | undefined, variable: string | undefined): string {
-  if (given === undefined) return cutText(variable ?? `${hostname()}-${process.pid}`, READER_MAX_BYTES);
+  if (given === undefined) return cutText(variable ?? READER_DEFAULT, READER_MAX_BYTES);
   if (Buffer.byteLength(stringOf("reader", given)) <= READER_MAX_BYTES) return given;
   throw invalid(`the name of the reader has more than ${READER_MAX_BYTES} bytes`);
 }

@@ -7,7 +7,7 @@ import { promisify } from "node:util";
 
 import { fromBinary } from "@bufbuild/protobuf";
 import * as grpc from "@grpc/grpc-js";
-import { connect } from "quorate";
+import { connect, type ConnectOptions } from "quorate";
 import { z } from "zod";
 
 import { encode } from "../src/connection.js";
@@ -15,6 +15,8 @@ import { StatusResponseSchema } from "../src/gen/quorate/v1/admin_pb.js";
 import { type ReadRequest, ReadRequestSchema, ReadResponseSchema } from "../src/gen/quorate/v1/config_pb.js";
 import { WatchResponseSchema } from "../src/gen/quorate/v1/watch_pb.js";
 import { Inbox } from "../src/inbox.js";
+import { scriptOf } from "../src/reader.js";
+import { deferred, ignore } from "../src/time.js";
 import { PATIENT } from "./support.js";
 
 type Stream = grpc.ServerDuplexStream<Buffer, Buffer>;
@@ -25,7 +27,7 @@ const sizeIs = (size: string, modRevision = 0n) => [
 ];
 
 /** Opens a configuration with the size 1. The member sends nothing else by itself, except signs of life. */
-async function startReader() {
+async function startReader(options: ConnectOptions = {}) {
   const server = new grpc.Server();
   const same = (bytes: Buffer): Buffer => bytes;
   const streams: { watch?: Stream; read?: Stream } = {};
@@ -60,10 +62,15 @@ async function startReader() {
 
   const [warnings, sizes]: [string[], number[]] = [[], []];
   const logger = { warn: (message: string) => warnings.push(message) };
-  const q = await connect({ ...PATIENT, env: {}, endpoints: `127.0.0.1:${port}`, reader: "r", logger });
+  const q = await connect({ ...PATIENT, env: {}, endpoints: `127.0.0.1:${port}`, reader: "r", logger, ...options });
   const config = await q.config("/c", z.object({ size: z.int() }));
   config.onChange(({ size }) => sizes.push(size));
   const report = async (): Promise<ReadRequest> => (await reports.next()).value ?? assert.fail();
+  const until = async (matches: (state: ReadRequest) => boolean): Promise<ReadRequest> => {
+    const state = await report();
+    return matches(state) ? state : until(matches);
+  };
+  const verdict = (id: bigint): Promise<ReadRequest> => until(({ candidateId }) => candidateId === id);
   const write = (size: string, revision: bigint): unknown =>
     streams.watch?.write(encode(WatchResponseSchema, { header, watchId: 1n, events: sizeIs(size, revision) }));
   const stop = async (): Promise<void> => {
@@ -72,7 +79,20 @@ async function startReader() {
     server.forceShutdown();
   };
   const first = await report();
-  return { q, config, streams, first, report, offer, write, warnings, sizes, [Symbol.asyncDispose]: stop };
+  return {
+    q,
+    config,
+    streams,
+    first,
+    report,
+    until,
+    verdict,
+    offer,
+    write,
+    warnings,
+    sizes,
+    [Symbol.asyncDispose]: stop,
+  };
 }
 
 test("a reader reports its verdict on each tree, without values", async () => {
@@ -88,10 +108,12 @@ test("a reader reports its verdict on each tree, without values", async () => {
 
 test("a candidate expires, returns with a late prolongation, and becomes the tree without another change", async () => {
   await using r = await startReader();
-  r.offer(7n, "2", 50n);
-  assert.deepEqual([(await r.report()).candidateId, (await r.report()).candidateId], [7n, 0n]);
+  r.offer(7n, "2");
+  await r.verdict(7n);
+  r.offer(7n, "", 1n);
+  await r.verdict(0n);
   r.offer(7n);
-  await r.report();
+  await r.verdict(7n);
   assert.deepEqual([r.config.value, r.config.isCandidate], [{ size: 2 }, true]);
   r.write("2", 2n);
   await r.report();
@@ -111,6 +133,82 @@ test("an invalid candidate is logged once, and a closing client says that it lea
   await r.q.close();
   const { leaving, candidateId } = await r.report();
   assert.deepEqual([leaving, candidateId], [true, 7n]);
+});
+
+test("a reader names its program and its script", async () => {
+  await using named = await startReader({ program: "orders" });
+  await using plain = await startReader({ reader: undefined });
+  assert.deepEqual([named.first.program, named.first.hasDefaultName], ["orders", false]);
+  assert.deepEqual([plain.first.program, plain.first.hasDefaultName], ["", true]);
+  assert.deepEqual([plain.first.executable, plain.first.pulse], ["reader.test.js", 1n]);
+  assert.equal(scriptOf({ argv: ["node", "/hunter2"], execArgv: ["-e", "main()"] }), "");
+  assert.equal(scriptOf({ argv: ["node", "-"], execArgv: [] }), "");
+});
+
+test("a candidate has a pulse but no verdict until each listener has returned or is removed", async () => {
+  await using r = await startReader();
+  const applied = deferred();
+  r.config.onChange(({ size }) => size === 2 && applied.promise);
+  const remove = r.config.onChange(({ size }) => size === 3 && deferred().promise);
+  for (const [id, pulse, release] of [
+    [2n, 2n, () => applied.resolve()],
+    [3n, 4n, remove],
+  ] as const) {
+    for (const expected of [pulse, pulse + 1n]) {
+      r.offer(id, String(id));
+      const state = await r.report();
+      assert.deepEqual([state.pulse, state.candidateId], [expected, 0n]);
+    }
+    release();
+    assert.equal((await r.verdict(id)).candidateFault, "");
+  }
+});
+
+test("an exception or a rejection of a listener refuses the candidate, and only its type is reported", async () => {
+  class PoolError extends Error {}
+  const errors: Error[] = [];
+  await using r = await startReader({ onError: (error) => errors.push(error) });
+  r.config.onChange(({ size }) => {
+    if (size === 2) throw new RangeError("hunter2");
+    return size === 3 && Promise.reject(new PoolError("hunter2"));
+  });
+  r.offer(7n, "2");
+  assert.equal((await r.verdict(7n)).candidateFault, "a listener has thrown RangeError");
+  r.offer(8n, "3");
+  assert.equal((await r.verdict(8n)).candidateFault, "a listener has thrown PoolError");
+  assert.deepEqual([r.sizes, r.config.isCandidate, errors.length], [[1, 2, 1, 3, 1], false, 2]);
+});
+
+test("a late failure with an earlier value does not refuse the candidate", async () => {
+  await using r = await startReader({ onError: ignore });
+  const gate = deferred();
+  r.config.onChange(({ size }) => size === 1 && gate.promise.then(() => assert.fail()));
+  r.offer(7n, "2");
+  await r.report();
+  gate.resolve();
+  assert.equal((await r.verdict(7n)).candidateFault, "");
+});
+
+test("a program refuses an accepted candidate, which stays refused after it has expired", async () => {
+  await using r = await startReader();
+  r.config.refuse("there is no candidate");
+  r.offer(7n, "2");
+  assert.equal((await r.verdict(7n)).candidateFault, "");
+  r.config.refuse("no pool");
+  r.config.refuse("a second reason");
+  assert.deepEqual([r.config.value, r.config.isCandidate], [{ size: 1 }, false]);
+  assert.equal((await r.report()).candidateFault, "no pool");
+  r.offer(7n, "", 1n);
+  await r.verdict(0n);
+  r.offer(7n);
+  assert.equal((await r.verdict(7n)).candidateFault, "no pool");
+  assert.deepEqual([r.sizes, r.warnings], [[1, 2, 1], ["refused candidate for /c: no pool"]]);
+
+  r.offer(8n, "2");
+  assert.equal((await r.verdict(8n)).candidateFault, "");
+  r.config.refuse("");
+  await r.q.close();
+  assert.equal((await r.until(({ leaving }) => leaving)).candidateFault, "the program has given no reason");
 });
 
 test("a reader opens a broken stream again, but not soon after a denial, and the program notices neither", async () => {

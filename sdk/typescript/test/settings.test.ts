@@ -17,6 +17,7 @@ test("empty variables give the defaults of the command line", () => {
     login: { secret: undefined, secretFile: undefined },
     cacheDir: undefined,
     reader: `${hostname()}-${process.pid}`,
+    program: "",
     shutdownWaitMs: 5000,
   });
 });
@@ -48,6 +49,8 @@ test("an option replaces its variable and those that belong to it", () => {
   assert.equal(settingsOf({ env, timeoutMs: 7 }).timeoutMs, 7);
   assert.equal(settingsOf({ env: { QUORATE_READER: "a" }, reader: "b" }).reader, "b");
   assert.equal(settingsOf({ env: { QUORATE_READER: "€".repeat(50) } }).reader, "€".repeat(42));
+  assert.equal(settingsOf({ env: { QUORATE_PROGRAM: "a" }, program: "b" }).program, "b");
+  assert.equal(settingsOf({ env: { QUORATE_PROGRAM: "€".repeat(50) } }).program, "€".repeat(42));
 });
 
 test("a wrong setting is refused with its cause, and without its secret", () => {

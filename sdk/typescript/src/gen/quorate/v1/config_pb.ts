@@ -20,7 +20,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file quorate/v1/config.proto.
  */
 export const file_quorate_v1_config: GenFile = /*@__PURE__*/
-  fileDesc("ChdxdW9yYXRlL3YxL2NvbmZpZy5wcm90bxIKcXVvcmF0ZS52MSIrCgZCdWRnZXQSDgoGYW1vdW50GAEgASgEEhEKCXBlcmlvZF9tcxgCIAEoBCLXAgoGTGltaXRzEhEKBGtleXMYASABKARIAIgBARISCgVieXRlcxgCIAEoBEgBiAEBEhgKC3ZhbHVlX2J5dGVzGAMgASgESAKIAQESIgoGd3JpdGVzGAQgASgLMhIucXVvcmF0ZS52MS5CdWRnZXQSIwoHZGVsZXRlcxgFIAEoCzISLnF1b3JhdGUudjEuQnVkZ2V0EhEKBGtlZXAYBiABKARIA4gBARITCgZzY2hlbWEYByABKAlIBIgBARIRCgR3YXJuGAggASgISAWIAQESEwoGZnJvemVuGAkgASgISAaIAQESGAoLZnJlZXplX25vdGUYCiABKAlIB4gBAUIHCgVfa2V5c0IICgZfYnl0ZXNCDgoMX3ZhbHVlX2J5dGVzQgcKBV9rZWVwQgkKB19zY2hlbWFCBwoFX3dhcm5CCQoHX2Zyb3plbkIOCgxfZnJlZXplX25vdGUi8wEKBFJ1bGUSDAoEcGF0aBgBIAEoCRIiCgZsaW1pdHMYAiABKAsyEi5xdW9yYXRlLnYxLkxpbWl0cxIRCgl1bmNvdW50ZWQYAyABKAgSDAoEa2V5cxgEIAEoBBINCgVieXRlcxgFIAEoBBIUCgx3cml0ZXNfc3BlbnQYBiABKAQSFQoNZGVsZXRlc19zcGVudBgHIAEoBBIWCg5rZXB0X3JldmlzaW9ucxgIIAEoBBIQCghyZWZ1c2FscxgJIAEoBBIUCgxsYXN0X3JlZnVzYWwYCiABKAkSHAoUbGFzdF9yZWZ1c2FsX3VuaXhfbXMYCyABKAMiYwoOU2V0UnVsZVJlcXVlc3QSHwoCaWQYASABKAsyEy5xdW9yYXRlLnYxLldyaXRlSWQSDAoEcGF0aBgCIAEoCRIiCgZsaW1pdHMYAyABKAsyEi5xdW9yYXRlLnYxLkxpbWl0cyJ8Cg9TZXRSdWxlUmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISEQoJbG9nX2luZGV4GAIgASgEEh4KBHJ1bGUYAyABKAsyEC5xdW9yYXRlLnYxLlJ1bGUSEgoKdmlvbGF0aW9ucxgEIAMoCSJCChFEZWxldGVSdWxlUmVxdWVzdBIfCgJpZBgBIAEoCzITLnF1b3JhdGUudjEuV3JpdGVJZBIMCgRwYXRoGAIgASgJIksKEkRlbGV0ZVJ1bGVSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIRCglsb2dfaW5kZXgYAiABKAQiSAoQTGlzdFJ1bGVzUmVxdWVzdBINCgVhZnRlchgBIAEoCRIlCgRyZWFkGAIgASgLMhcucXVvcmF0ZS52MS5SZWFkT3B0aW9ucyJmChFMaXN0UnVsZXNSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIfCgVydWxlcxgCIAMoCzIQLnF1b3JhdGUudjEuUnVsZRIMCgRtb3JlGAMgASgIIj4KDUZvcmdldFJlcXVlc3QSHwoCaWQYASABKAsyEy5xdW9yYXRlLnYxLldyaXRlSWQSDAoEcGF0aBgCIAEoCSJHCg5Gb3JnZXRSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIRCglsb2dfaW5kZXgYAiABKAQixgEKC1JlYWRSZXF1ZXN0EgwKBHBhdGgYASABKAkSDAoEbmFtZRgCIAEoCRIPCgdzZXNzaW9uGAMgASgGEg8KB3Bhc3NpdmUYBCABKAgSEAoIcmV2aXNpb24YBSABKAMSGAoQcmVmdXNlZF9yZXZpc2lvbhgGIAEoAxINCgVmYXVsdBgHIAEoCRIUCgxjYW5kaWRhdGVfaWQYCCABKAQSFwoPY2FuZGlkYXRlX2ZhdWx0GAkgASgJEg8KB2xlYXZpbmcYCiABKAgifgoMUmVhZFJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEhQKDGNhbmRpZGF0ZV9pZBgCIAEoBBIiCgdjaGFuZ2VzGAMgAygLMhEucXVvcmF0ZS52MS5FdmVudBIQCgh2YWxpZF9tcxgEIAEoBCIeCg5SZWFkZXJzUmVxdWVzdBIMCgRwYXRoGAEgASgJIp8BCgZSZWFkZXISJgoFc3RhdGUYASABKAsyFy5xdW9yYXRlLnYxLlJlYWRSZXF1ZXN0Eg8KB2FkZHJlc3MYAiABKAkSLQoIcHJlc2VuY2UYAyABKA4yGy5xdW9yYXRlLnYxLlJlYWRlci5QcmVzZW5jZSItCghQcmVzZW5jZRILCgdQUkVTRU5UEAASCAoETEVGVBABEgoKBkJST0tFThACIjkKB1dhdGNoZXISDwoHYWRkcmVzcxgBIAEoCRILCgNhcGkYAiABKAkSEAoIcmV2aXNpb24YAyABKAMikQEKB1JvbGxvdXQSDAoEcGF0aBgBIAEoCRIUCgxjYW5kaWRhdGVfaWQYAiABKAQSEAoIbGVhc2VfaWQYAyABKAMSIgoGYXV0aG9yGAQgASgLMhIucXVvcmF0ZS52MS5BdXRob3ISDAoEc3RlcBgFIAEoCRIPCgdyZWFkZXJzGAYgAygJEg0KBWVkaXRzGAcgASgEItABCg9SZWFkZXJzUmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISIwoHcmVhZGVycxgCIAMoCzISLnF1b3JhdGUudjEuUmVhZGVyEiUKCHdhdGNoZXJzGAMgAygLMhMucXVvcmF0ZS52MS5XYXRjaGVyEhUKDXdhdGNoZXJfY291bnQYBCABKAQSDwoHbWlzc2luZxgFIAMoCRIlCghyb2xsb3V0cxgGIAMoCzITLnF1b3JhdGUudjEuUm9sbG91dCKgAQoMT2ZmZXJSZXF1ZXN0Eh8KAmlkGAEgASgLMhMucXVvcmF0ZS52MS5Xcml0ZUlkEgwKBHBhdGgYAiABKAkSEAoIbGVhc2VfaWQYAyABKAMSIgoFZWRpdHMYBCADKAsyEy5xdW9yYXRlLnYxLktleUVkaXQSDwoHcmVhZGVycxgFIAMoCRIMCgRzdGVwGAYgASgJEgwKBG5vdGUYByABKAkiXAoNT2ZmZXJSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIRCglsb2dfaW5kZXgYAiABKAQSFAoMY2FuZGlkYXRlX2lkGAMgASgEIl4KDUZpbmlzaFJlcXVlc3QSHwoCaWQYASABKAsyEy5xdW9yYXRlLnYxLldyaXRlSWQSDAoEcGF0aBgCIAEoCRIQCghsZWFzZV9pZBgDIAEoAxIMCgRub3RlGAQgASgJIkcKDkZpbmlzaFJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEhEKCWxvZ19pbmRleBgCIAEoBDKmBAoGQ29uZmlnEkIKB1NldFJ1bGUSGi5xdW9yYXRlLnYxLlNldFJ1bGVSZXF1ZXN0GhsucXVvcmF0ZS52MS5TZXRSdWxlUmVzcG9uc2USSwoKRGVsZXRlUnVsZRIdLnF1b3JhdGUudjEuRGVsZXRlUnVsZVJlcXVlc3QaHi5xdW9yYXRlLnYxLkRlbGV0ZVJ1bGVSZXNwb25zZRJICglMaXN0UnVsZXMSHC5xdW9yYXRlLnYxLkxpc3RSdWxlc1JlcXVlc3QaHS5xdW9yYXRlLnYxLkxpc3RSdWxlc1Jlc3BvbnNlEj8KBkZvcmdldBIZLnF1b3JhdGUudjEuRm9yZ2V0UmVxdWVzdBoaLnF1b3JhdGUudjEuRm9yZ2V0UmVzcG9uc2USPQoEUmVhZBIXLnF1b3JhdGUudjEuUmVhZFJlcXVlc3QaGC5xdW9yYXRlLnYxLlJlYWRSZXNwb25zZSgBMAESQgoHUmVhZGVycxIaLnF1b3JhdGUudjEuUmVhZGVyc1JlcXVlc3QaGy5xdW9yYXRlLnYxLlJlYWRlcnNSZXNwb25zZRI8CgVPZmZlchIYLnF1b3JhdGUudjEuT2ZmZXJSZXF1ZXN0GhkucXVvcmF0ZS52MS5PZmZlclJlc3BvbnNlEj8KBkZpbmlzaBIZLnF1b3JhdGUudjEuRmluaXNoUmVxdWVzdBoaLnF1b3JhdGUudjEuRmluaXNoUmVzcG9uc2VCOgoKcXVvcmF0ZS52MVABWipxdW9yYXRlLmludmFsaWQvcXVvcmF0ZS9pbnRlcm5hbC9xdW9yYXRldjFiBnByb3RvMw", [file_quorate_v1_common, file_quorate_v1_kv, file_quorate_v1_watch]);
+  fileDesc("ChdxdW9yYXRlL3YxL2NvbmZpZy5wcm90bxIKcXVvcmF0ZS52MSIrCgZCdWRnZXQSDgoGYW1vdW50GAEgASgEEhEKCXBlcmlvZF9tcxgCIAEoBCLXAgoGTGltaXRzEhEKBGtleXMYASABKARIAIgBARISCgVieXRlcxgCIAEoBEgBiAEBEhgKC3ZhbHVlX2J5dGVzGAMgASgESAKIAQESIgoGd3JpdGVzGAQgASgLMhIucXVvcmF0ZS52MS5CdWRnZXQSIwoHZGVsZXRlcxgFIAEoCzISLnF1b3JhdGUudjEuQnVkZ2V0EhEKBGtlZXAYBiABKARIA4gBARITCgZzY2hlbWEYByABKAlIBIgBARIRCgR3YXJuGAggASgISAWIAQESEwoGZnJvemVuGAkgASgISAaIAQESGAoLZnJlZXplX25vdGUYCiABKAlIB4gBAUIHCgVfa2V5c0IICgZfYnl0ZXNCDgoMX3ZhbHVlX2J5dGVzQgcKBV9rZWVwQgkKB19zY2hlbWFCBwoFX3dhcm5CCQoHX2Zyb3plbkIOCgxfZnJlZXplX25vdGUi8wEKBFJ1bGUSDAoEcGF0aBgBIAEoCRIiCgZsaW1pdHMYAiABKAsyEi5xdW9yYXRlLnYxLkxpbWl0cxIRCgl1bmNvdW50ZWQYAyABKAgSDAoEa2V5cxgEIAEoBBINCgVieXRlcxgFIAEoBBIUCgx3cml0ZXNfc3BlbnQYBiABKAQSFQoNZGVsZXRlc19zcGVudBgHIAEoBBIWCg5rZXB0X3JldmlzaW9ucxgIIAEoBBIQCghyZWZ1c2FscxgJIAEoBBIUCgxsYXN0X3JlZnVzYWwYCiABKAkSHAoUbGFzdF9yZWZ1c2FsX3VuaXhfbXMYCyABKAMiYwoOU2V0UnVsZVJlcXVlc3QSHwoCaWQYASABKAsyEy5xdW9yYXRlLnYxLldyaXRlSWQSDAoEcGF0aBgCIAEoCRIiCgZsaW1pdHMYAyABKAsyEi5xdW9yYXRlLnYxLkxpbWl0cyJ8Cg9TZXRSdWxlUmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISEQoJbG9nX2luZGV4GAIgASgEEh4KBHJ1bGUYAyABKAsyEC5xdW9yYXRlLnYxLlJ1bGUSEgoKdmlvbGF0aW9ucxgEIAMoCSJCChFEZWxldGVSdWxlUmVxdWVzdBIfCgJpZBgBIAEoCzITLnF1b3JhdGUudjEuV3JpdGVJZBIMCgRwYXRoGAIgASgJIksKEkRlbGV0ZVJ1bGVSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIRCglsb2dfaW5kZXgYAiABKAQiSAoQTGlzdFJ1bGVzUmVxdWVzdBINCgVhZnRlchgBIAEoCRIlCgRyZWFkGAIgASgLMhcucXVvcmF0ZS52MS5SZWFkT3B0aW9ucyJmChFMaXN0UnVsZXNSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIfCgVydWxlcxgCIAMoCzIQLnF1b3JhdGUudjEuUnVsZRIMCgRtb3JlGAMgASgIIj4KDUZvcmdldFJlcXVlc3QSHwoCaWQYASABKAsyEy5xdW9yYXRlLnYxLldyaXRlSWQSDAoEcGF0aBgCIAEoCSJHCg5Gb3JnZXRSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIRCglsb2dfaW5kZXgYAiABKAQipgIKC1JlYWRSZXF1ZXN0EgwKBHBhdGgYASABKAkSDAoEbmFtZRgCIAEoCRIPCgdzZXNzaW9uGAMgASgGEg8KB3Bhc3NpdmUYBCABKAgSEAoIcmV2aXNpb24YBSABKAMSGAoQcmVmdXNlZF9yZXZpc2lvbhgGIAEoAxINCgVmYXVsdBgHIAEoCRIUCgxjYW5kaWRhdGVfaWQYCCABKAQSFwoPY2FuZGlkYXRlX2ZhdWx0GAkgASgJEg8KB2xlYXZpbmcYCiABKAgSDwoHcHJvZ3JhbRgLIAEoCRISCgpleGVjdXRhYmxlGAwgASgJEhgKEGhhc19kZWZhdWx0X25hbWUYDSABKAgSEAoIc3BsYXlfbXMYDiABKAQSDQoFcHVsc2UYDyABKAQifgoMUmVhZFJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEhQKDGNhbmRpZGF0ZV9pZBgCIAEoBBIiCgdjaGFuZ2VzGAMgAygLMhEucXVvcmF0ZS52MS5FdmVudBIQCgh2YWxpZF9tcxgEIAEoBCIeCg5SZWFkZXJzUmVxdWVzdBIMCgRwYXRoGAEgASgJIrABCgZSZWFkZXISJgoFc3RhdGUYASABKAsyFy5xdW9yYXRlLnYxLlJlYWRSZXF1ZXN0Eg8KB2FkZHJlc3MYAiABKAkSLQoIcHJlc2VuY2UYAyABKA4yGy5xdW9yYXRlLnYxLlJlYWRlci5QcmVzZW5jZRIPCgdwcm9ncmFtGAQgASgJIi0KCFByZXNlbmNlEgsKB1BSRVNFTlQQABIICgRMRUZUEAESCgoGQlJPS0VOEAIiOQoHV2F0Y2hlchIPCgdhZGRyZXNzGAEgASgJEgsKA2FwaRgCIAEoCRIQCghyZXZpc2lvbhgDIAEoAyLWAQoHUm9sbG91dBIMCgRwYXRoGAEgASgJEhQKDGNhbmRpZGF0ZV9pZBgCIAEoBBIQCghsZWFzZV9pZBgDIAEoAxIiCgZhdXRob3IYBCABKAsyEi5xdW9yYXRlLnYxLkF1dGhvchIMCgRzdGVwGAUgASgJEg8KB3JlYWRlcnMYBiADKAkSDQoFZWRpdHMYByABKAQSKgoHY2hhbmdlcxgIIAMoCzIZLnF1b3JhdGUudjEuUm9sbG91dENoYW5nZRIXCg9jaGFuZ2VzX29taXR0ZWQYCSABKAgiWgoNUm9sbG91dENoYW5nZRILCgNrZXkYASABKAwSEwoGYmVmb3JlGAIgASgMSACIAQESEgoFYWZ0ZXIYAyABKAxIAYgBAUIJCgdfYmVmb3JlQggKBl9hZnRlciIjChNMaXN0Um9sbG91dHNSZXF1ZXN0EgwKBHBhdGgYASABKAkiYQoUTGlzdFJvbGxvdXRzUmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISJQoIcm9sbG91dHMYAiADKAsyEy5xdW9yYXRlLnYxLlJvbGxvdXQicQoMQWJvcnRSZXF1ZXN0Eh8KAmlkGAEgASgLMhMucXVvcmF0ZS52MS5Xcml0ZUlkEgwKBHBhdGgYAiABKAkSFAoMY2FuZGlkYXRlX2lkGAMgASgEEgwKBG5vdGUYBCABKAkSDgoGZmFpbGVkGAUgASgIIkYKDUFib3J0UmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISEQoJbG9nX2luZGV4GAIgASgEItABCg9SZWFkZXJzUmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISIwoHcmVhZGVycxgCIAMoCzISLnF1b3JhdGUudjEuUmVhZGVyEiUKCHdhdGNoZXJzGAMgAygLMhMucXVvcmF0ZS52MS5XYXRjaGVyEhUKDXdhdGNoZXJfY291bnQYBCABKAQSDwoHbWlzc2luZxgFIAMoCRIlCghyb2xsb3V0cxgGIAMoCzITLnF1b3JhdGUudjEuUm9sbG91dCKgAQoMT2ZmZXJSZXF1ZXN0Eh8KAmlkGAEgASgLMhMucXVvcmF0ZS52MS5Xcml0ZUlkEgwKBHBhdGgYAiABKAkSEAoIbGVhc2VfaWQYAyABKAMSIgoFZWRpdHMYBCADKAsyEy5xdW9yYXRlLnYxLktleUVkaXQSDwoHcmVhZGVycxgFIAMoCRIMCgRzdGVwGAYgASgJEgwKBG5vdGUYByABKAkiXAoNT2ZmZXJSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIRCglsb2dfaW5kZXgYAiABKAQSFAoMY2FuZGlkYXRlX2lkGAMgASgEIl4KDUZpbmlzaFJlcXVlc3QSHwoCaWQYASABKAsyEy5xdW9yYXRlLnYxLldyaXRlSWQSDAoEcGF0aBgCIAEoCRIQCghsZWFzZV9pZBgDIAEoAxIMCgRub3RlGAQgASgJIkcKDkZpbmlzaFJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEhEKCWxvZ19pbmRleBgCIAEoBDK3BQoGQ29uZmlnEkIKB1NldFJ1bGUSGi5xdW9yYXRlLnYxLlNldFJ1bGVSZXF1ZXN0GhsucXVvcmF0ZS52MS5TZXRSdWxlUmVzcG9uc2USSwoKRGVsZXRlUnVsZRIdLnF1b3JhdGUudjEuRGVsZXRlUnVsZVJlcXVlc3QaHi5xdW9yYXRlLnYxLkRlbGV0ZVJ1bGVSZXNwb25zZRJICglMaXN0UnVsZXMSHC5xdW9yYXRlLnYxLkxpc3RSdWxlc1JlcXVlc3QaHS5xdW9yYXRlLnYxLkxpc3RSdWxlc1Jlc3BvbnNlEj8KBkZvcmdldBIZLnF1b3JhdGUudjEuRm9yZ2V0UmVxdWVzdBoaLnF1b3JhdGUudjEuRm9yZ2V0UmVzcG9uc2USPQoEUmVhZBIXLnF1b3JhdGUudjEuUmVhZFJlcXVlc3QaGC5xdW9yYXRlLnYxLlJlYWRSZXNwb25zZSgBMAESQgoHUmVhZGVycxIaLnF1b3JhdGUudjEuUmVhZGVyc1JlcXVlc3QaGy5xdW9yYXRlLnYxLlJlYWRlcnNSZXNwb25zZRI8CgVPZmZlchIYLnF1b3JhdGUudjEuT2ZmZXJSZXF1ZXN0GhkucXVvcmF0ZS52MS5PZmZlclJlc3BvbnNlEj8KBkZpbmlzaBIZLnF1b3JhdGUudjEuRmluaXNoUmVxdWVzdBoaLnF1b3JhdGUudjEuRmluaXNoUmVzcG9uc2USUQoMTGlzdFJvbGxvdXRzEh8ucXVvcmF0ZS52MS5MaXN0Um9sbG91dHNSZXF1ZXN0GiAucXVvcmF0ZS52MS5MaXN0Um9sbG91dHNSZXNwb25zZRI8CgVBYm9ydBIYLnF1b3JhdGUudjEuQWJvcnRSZXF1ZXN0GhkucXVvcmF0ZS52MS5BYm9ydFJlc3BvbnNlQjoKCnF1b3JhdGUudjFQAVoqcXVvcmF0ZS5pbnZhbGlkL3F1b3JhdGUvaW50ZXJuYWwvcXVvcmF0ZXYxYgZwcm90bzM", [file_quorate_v1_common, file_quorate_v1_kv, file_quorate_v1_watch]);
 
 /**
  * A budget of `amount`, which refills evenly within `period_ms`. With the period 0, there is no budget.
@@ -481,11 +481,47 @@ export type ReadRequest = Message<"quorate.v1.ReadRequest"> & {
   candidateFault: string;
 
   /**
-   * The reader closes in good order, and the member ends the stream. Any other end counts as a crash.
+   * The reader closes in good order, and the member ends the stream.
    *
    * @generated from field: bool leaving = 10;
    */
   leaving: boolean;
+
+  /**
+   * The program to which the reader belongs, if its user or its framework has named one. The member keeps 128 bytes.
+   *
+   * @generated from field: string program = 11;
+   */
+  program: string;
+
+  /**
+   * The name of its script or executable, without a folder. The member keeps 128 bytes.
+   *
+   * @generated from field: string executable = 12;
+   */
+  executable: string;
+
+  /**
+   * The library has made up `name`, from host and process.
+   *
+   * @generated from field: bool has_default_name = 13;
+   */
+  hasDefaultName: boolean;
+
+  /**
+   * The reader may wait this long before it takes or drops a candidate.
+   *
+   * @generated from field: uint64 splay_ms = 14;
+   */
+  splayMs: bigint;
+
+  /**
+   * It begins at 1, and grows with each response that has a candidate. So a rollout notices a process that hangs. Older
+   * libraries leave it at 0.
+   *
+   * @generated from field: uint64 pulse = 15;
+   */
+  pulse: bigint;
 };
 
 /**
@@ -497,6 +533,7 @@ export const ReadRequestSchema: GenMessage<ReadRequest> = /*@__PURE__*/
 
 /**
  * The first response comes at once. So a reader that was away cannot miss the end of its candidate.
+ * Only if the reader holds a candidate whose lease was not renewed since an election, the response waits for that renewal.
  *
  * @generated from message quorate.v1.ReadResponse
  */
@@ -573,6 +610,13 @@ export type Reader = Message<"quorate.v1.Reader"> & {
    * @generated from field: quorate.v1.Reader.Presence presence = 3;
    */
   presence: Reader_Presence;
+
+  /**
+   * Its program, by the best evidence. The readers without clear evidence have none, and count as one program.
+   *
+   * @generated from field: string program = 4;
+   */
+  program: string;
 };
 
 /**
@@ -689,6 +733,20 @@ export type Rollout = Message<"quorate.v1.Rollout"> & {
    * @generated from field: uint64 edits = 7;
    */
   edits: bigint;
+
+  /**
+   * Only in ListRollouts.
+   *
+   * @generated from field: repeated quorate.v1.RolloutChange changes = 8;
+   */
+  changes: RolloutChange[];
+
+  /**
+   * The size of the response has no room for all changes and readers. Ask for the path of this rollout.
+   *
+   * @generated from field: bool changes_omitted = 9;
+   */
+  changesOmitted: boolean;
 };
 
 /**
@@ -697,6 +755,145 @@ export type Rollout = Message<"quorate.v1.Rollout"> & {
  */
 export const RolloutSchema: GenMessage<Rollout> = /*@__PURE__*/
   messageDesc(file_quorate_v1_config, 16);
+
+/**
+ * @generated from message quorate.v1.RolloutChange
+ */
+export type RolloutChange = Message<"quorate.v1.RolloutChange"> & {
+  /**
+   * @generated from field: bytes key = 1;
+   */
+  key: Uint8Array;
+
+  /**
+   * Missing for a new key.
+   *
+   * @generated from field: optional bytes before = 2;
+   */
+  before?: Uint8Array | undefined;
+
+  /**
+   * Missing for a deletion.
+   *
+   * @generated from field: optional bytes after = 3;
+   */
+  after?: Uint8Array | undefined;
+};
+
+/**
+ * Describes the message quorate.v1.RolloutChange.
+ * Use `create(RolloutChangeSchema)` to create a new message.
+ */
+export const RolloutChangeSchema: GenMessage<RolloutChange> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_config, 17);
+
+/**
+ * @generated from message quorate.v1.ListRolloutsRequest
+ */
+export type ListRolloutsRequest = Message<"quorate.v1.ListRolloutsRequest"> & {
+  /**
+   * @generated from field: string path = 1;
+   */
+  path: string;
+};
+
+/**
+ * Describes the message quorate.v1.ListRolloutsRequest.
+ * Use `create(ListRolloutsRequestSchema)` to create a new message.
+ */
+export const ListRolloutsRequestSchema: GenMessage<ListRolloutsRequest> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_config, 18);
+
+/**
+ * @generated from message quorate.v1.ListRolloutsResponse
+ */
+export type ListRolloutsResponse = Message<"quorate.v1.ListRolloutsResponse"> & {
+  /**
+   * @generated from field: quorate.v1.Header header = 1;
+   */
+  header?: Header | undefined;
+
+  /**
+   * In byte order of their paths.
+   *
+   * @generated from field: repeated quorate.v1.Rollout rollouts = 2;
+   */
+  rollouts: Rollout[];
+};
+
+/**
+ * Describes the message quorate.v1.ListRolloutsResponse.
+ * Use `create(ListRolloutsResponseSchema)` to create a new message.
+ */
+export const ListRolloutsResponseSchema: GenMessage<ListRolloutsResponse> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_config, 19);
+
+/**
+ * @generated from message quorate.v1.AbortRequest
+ */
+export type AbortRequest = Message<"quorate.v1.AbortRequest"> & {
+  /**
+   * @generated from field: quorate.v1.WriteId id = 1;
+   */
+  id?: WriteId | undefined;
+
+  /**
+   * The path of the rollout.
+   *
+   * @generated from field: string path = 2;
+   */
+  path: string;
+
+  /**
+   * Only this rollout ends. 0: the one that runs at the path.
+   *
+   * @generated from field: uint64 candidate_id = 3;
+   */
+  candidateId: bigint;
+
+  /**
+   * The reason, as in PutRequest. The log shows it.
+   *
+   * @generated from field: string note = 4;
+   */
+  note: string;
+
+  /**
+   * The rollout's own command ends it, because a step has failed.
+   *
+   * @generated from field: bool failed = 5;
+   */
+  failed: boolean;
+};
+
+/**
+ * Describes the message quorate.v1.AbortRequest.
+ * Use `create(AbortRequestSchema)` to create a new message.
+ */
+export const AbortRequestSchema: GenMessage<AbortRequest> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_config, 20);
+
+/**
+ * @generated from message quorate.v1.AbortResponse
+ */
+export type AbortResponse = Message<"quorate.v1.AbortResponse"> & {
+  /**
+   * @generated from field: quorate.v1.Header header = 1;
+   */
+  header?: Header | undefined;
+
+  /**
+   * @generated from field: uint64 log_index = 2;
+   */
+  logIndex: bigint;
+};
+
+/**
+ * Describes the message quorate.v1.AbortResponse.
+ * Use `create(AbortResponseSchema)` to create a new message.
+ */
+export const AbortResponseSchema: GenMessage<AbortResponse> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_config, 21);
 
 /**
  * @generated from message quorate.v1.ReadersResponse
@@ -748,7 +945,7 @@ export type ReadersResponse = Message<"quorate.v1.ReadersResponse"> & {
  * Use `create(ReadersResponseSchema)` to create a new message.
  */
 export const ReadersResponseSchema: GenMessage<ReadersResponse> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_config, 17);
+  messageDesc(file_quorate_v1_config, 22);
 
 /**
  * @generated from message quorate.v1.OfferRequest
@@ -805,7 +1002,7 @@ export type OfferRequest = Message<"quorate.v1.OfferRequest"> & {
  * Use `create(OfferRequestSchema)` to create a new message.
  */
 export const OfferRequestSchema: GenMessage<OfferRequest> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_config, 18);
+  messageDesc(file_quorate_v1_config, 23);
 
 /**
  * @generated from message quorate.v1.OfferResponse
@@ -832,7 +1029,7 @@ export type OfferResponse = Message<"quorate.v1.OfferResponse"> & {
  * Use `create(OfferResponseSchema)` to create a new message.
  */
 export const OfferResponseSchema: GenMessage<OfferResponse> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_config, 19);
+  messageDesc(file_quorate_v1_config, 24);
 
 /**
  * @generated from message quorate.v1.FinishRequest
@@ -866,7 +1063,7 @@ export type FinishRequest = Message<"quorate.v1.FinishRequest"> & {
  * Use `create(FinishRequestSchema)` to create a new message.
  */
 export const FinishRequestSchema: GenMessage<FinishRequest> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_config, 20);
+  messageDesc(file_quorate_v1_config, 25);
 
 /**
  * @generated from message quorate.v1.FinishResponse
@@ -888,7 +1085,7 @@ export type FinishResponse = Message<"quorate.v1.FinishResponse"> & {
  * Use `create(FinishResponseSchema)` to create a new message.
  */
 export const FinishResponseSchema: GenMessage<FinishResponse> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_config, 21);
+  messageDesc(file_quorate_v1_config, 26);
 
 /**
  * @generated from service quorate.v1.Config
@@ -976,6 +1173,28 @@ export const Config: GenService<{
     methodKind: "unary";
     input: typeof FinishRequestSchema;
     output: typeof FinishResponseSchema;
+  },
+  /**
+   * Lists the running rollouts at, below and above a path, with their changes. It leaves out those whose subtree the caller
+   * may not read.
+   *
+   * @generated from rpc quorate.v1.Config.ListRollouts
+   */
+  listRollouts: {
+    methodKind: "unary";
+    input: typeof ListRolloutsRequestSchema;
+    output: typeof ListRolloutsResponseSchema;
+  },
+  /**
+   * Ends a rollout, whose readers then go back. It needs the rights to read and write the subtree, and state version 9. It
+   * fails with PRECONDITION if the rollout has ended.
+   *
+   * @generated from rpc quorate.v1.Config.Abort
+   */
+  abort: {
+    methodKind: "unary";
+    input: typeof AbortRequestSchema;
+    output: typeof AbortResponseSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_quorate_v1_config, 0);
