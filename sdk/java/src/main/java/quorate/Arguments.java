@@ -1,5 +1,9 @@
 package quorate;
 
+import java.nio.ByteBuffer;
+import java.nio.CharBuffer;
+import java.nio.charset.CodingErrorAction;
+import java.nio.charset.StandardCharsets;
 import java.time.Duration;
 import quorate.internal.google.protobuf.ByteString;
 
@@ -20,6 +24,16 @@ final class Arguments {
             at += Character.charCount(point);
         }
         return ByteString.copyFromUtf8(text);
+    }
+
+    /** Shortens a text for people to whole characters that fit into this many bytes of UTF-8. */
+    static String cut(String text, int bytesMax) {
+        var bytes = ByteBuffer.allocate(bytesMax);
+        StandardCharsets.UTF_8
+                .newEncoder()
+                .onMalformedInput(CodingErrorAction.REPLACE)
+                .encode(CharBuffer.wrap(text), bytes, true);
+        return StandardCharsets.UTF_8.decode(bytes.flip()).toString();
     }
 
     /** The first key after all keys with this prefix. UTF-8 has no byte 0xff, so the last byte can always grow. */

@@ -94,6 +94,11 @@ public final class ClientBuilder {
         return set("READER", name);
     }
 
+    /** Sets {@code QUORATE_PROGRAM}: the program to which the readers belong. Each step of a rollout tries each program. */
+    public ClientBuilder program(String name) {
+        return set("PROGRAM", name);
+    }
+
     /** Lets {@link #connect} succeed during an outage even without {@link #cacheDir}. */
     public ClientBuilder startOffline(boolean allowed) {
         startOffline = allowed;

@@ -3,6 +3,7 @@ package quorate;
 import java.util.List;
 import java.util.Objects;
 import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
 import java.util.function.Consumer;
 import quorate.internal.v1.ReadRequest;
 import quorate.internal.v1.WatchResponse;
@@ -11,7 +12,7 @@ import quorate.internal.v1.WatchResponse;
  * A key or a subtree as a value of the caller's type. It always has a valid value, made from one whole revision.
  *
  * <p>It is also a reader: {@code quorate readers} shows its verdicts, and {@code quorate rollout} may offer it a candidate.
- * A valid candidate is the value until the rollout ends, or until no member confirms it any longer.
+ * A valid candidate is the value until the rollout ends, the program refuses it, or no member confirms it any longer.
  *
  * @param <T> the type of the value, which should be immutable
  */
@@ -69,8 +70,13 @@ public final class Config<T> implements AutoCloseable {
 
     private Reader.Offer offer = Reader.Offer.NONE;
 
-    /** Why the parser has refused {@link #offer}, or empty. */
+    /** The last refused candidate. It stays refused if it expires and returns. */
+    private long refusedId;
+
     private String candidateFault = "";
+
+    /** Completes when the listeners have returned from the last candidate. Until then, the reader does not accept it. */
+    private CompletableFuture<Void> applied = CompletableFuture.completedFuture(null);
 
     Config(Core core, String path, String name, Parser<T> parser) {
         Reader.checkName(name);
@@ -123,9 +129,41 @@ public final class Config<T> implements AutoCloseable {
         return cache.staleCause().or(() -> isForeign() ? Optional.of(foreign().exception()) : Optional.empty());
     }
 
-    /** Calls the listener with the present value, and with each later one. Quick changes may come as one. */
+    /**
+     * Calls the listener with the present value, and with each later one. Quick changes may come as one. A rollout waits
+     * until the listener has returned from its candidate, and an exception refuses that candidate.
+     */
     public void onChange(Consumer<? super Change<T>> listener) {
-        changes.add(listener);
+        Objects.requireNonNull(listener);
+        changes.add(change -> {
+            try {
+                listener.accept(change);
+            } catch (Throwable error) {
+                synchronized (judging) {
+                    // A slow call may fail after its value has been replaced.
+                    if (change.equals(current)) {
+                        refuse("a listener has thrown " + error.getClass().getName());
+                    }
+                }
+                throw error;
+            }
+        });
+    }
+
+    /**
+     * Refuses the candidate, also after it was accepted, and so sends its rollout back. The last valid value returns at
+     * once, and listeners get it. Without a candidate, this does nothing.
+     *
+     * @param reason operators see its first 256 bytes, so it must not quote secrets. It may be null
+     */
+    public void refuse(String reason) {
+        synchronized (judging) {
+            if (isCandidate) {
+                noteRefusal(published, reason == null || reason.isEmpty() ? "the program has given no reason" : reason);
+                choose();
+                report();
+            }
+        }
     }
 
     /** Calls the listener once for each invalid tree, also for the present one. */
@@ -156,7 +194,7 @@ public final class Config<T> implements AutoCloseable {
                                 cause)
                         .exception();
             }
-            refuse(cause);
+            refuseTree(cause);
         });
     }
 
@@ -173,7 +211,7 @@ public final class Config<T> implements AutoCloseable {
                 keep(tree);
                 invalid = null;
             } else if (isNew) {
-                accept(tree).ifPresent(this::refuse);
+                accept(tree).ifPresent(this::refuseTree);
             }
             if (isNew) {
                 choose();
@@ -186,7 +224,6 @@ public final class Config<T> implements AutoCloseable {
         synchronized (judging) {
             if (next.id() != offer.id()) {
                 offer = next;
-                candidateFault = "";
                 choose();
                 report();
             }
@@ -195,22 +232,22 @@ public final class Config<T> implements AutoCloseable {
 
     /** Publishes the candidate if there is a valid one, and otherwise the last valid tree. */
     private void choose() {
-        if (offer.id() != 0) {
+        if (offer.id() != 0 && offer.id() != refusedId) {
             Tree candidate = seen.with(offer.changes());
             try {
                 publish(parser.parse(new Fields(path, candidate)), candidate, true);
-                candidateFault = "";
                 return;
             } catch (Exception cause) {
-                if (candidateFault.isEmpty()) {
-                    Log.warn(
-                            "refused candidate for %s with the keys %s: %s",
-                            path, candidate.differences(seen), fault(cause));
-                }
-                candidateFault = fault(cause);
+                noteRefusal(candidate, fault(cause));
             }
         }
         publish(validValue, valid, false);
+    }
+
+    private void noteRefusal(Tree candidate, String fault) {
+        refusedId = offer.id();
+        candidateFault = Arguments.cut(fault, Reader.FAULT_BYTES_MAX);
+        Log.warn("refused candidate for %s with the keys %s: %s", path, candidate.differences(seen), fault);
     }
 
     private void publish(T value, Tree tree, boolean ofCandidate) {
@@ -220,15 +257,29 @@ public final class Config<T> implements AutoCloseable {
         if (current == null || !keys.isEmpty()) {
             current = new Change<>(value, tree.revision(), keys);
             changes.changed();
+            if (ofCandidate) {
+                reportAfterListeners();
+            }
         }
+    }
+
+    private void reportAfterListeners() {
+        applied = changes.drained();
+        var unused = applied.thenRun(() -> {
+            synchronized (judging) {
+                report();
+            }
+        });
     }
 
     private void report() {
         // The revision of another cluster would mean nothing to this one.
-        var verdicts = ReadRequest.newBuilder()
-                .setRevision(valid.clusterId == seen.clusterId ? valid.revision() : 0)
-                .setCandidateId(offer.id())
-                .setCandidateFault(candidateFault);
+        var verdicts = ReadRequest.newBuilder().setRevision(valid.clusterId == seen.clusterId ? valid.revision() : 0);
+        if (offer.id() == refusedId) {
+            verdicts.setCandidateId(refusedId).setCandidateFault(candidateFault);
+        } else if (applied.isDone()) {
+            verdicts.setCandidateId(offer.id());
+        }
         if (invalid != null) {
             verdicts.setRefusedRevision(seen.revision()).setFault(fault(invalid.cause()));
         }
@@ -262,7 +313,7 @@ public final class Config<T> implements AutoCloseable {
         return Failure.local(QuorateException.Kind.FIX_REQUEST, Reason.PRECONDITION, text);
     }
 
-    private void refuse(Exception cause) {
+    private void refuseTree(Exception cause) {
         if (seen.clusterId != valid.clusterId && !warnedOfCluster) {
             warnedOfCluster = true;
             Log.warn("%s", foreign().message());

@@ -4,6 +4,7 @@ import java.util.ArrayDeque;
 import java.util.List;
 import java.util.Objects;
 import java.util.Queue;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.function.Consumer;
 import java.util.function.Supplier;
@@ -36,6 +37,11 @@ final class Listeners<T> {
         all.forEach(Listener::schedule);
     }
 
+    /** Completes when all calls that are scheduled now have returned. Only for listeners that skip no value. */
+    CompletableFuture<Void> drained() {
+        return CompletableFuture.allOf(all.stream().map(Listener::drained).toArray(CompletableFuture<?>[]::new));
+    }
+
     /** Calls that are already scheduled still run. */
     void clear() {
         all.clear();
@@ -62,6 +68,18 @@ final class Listeners<T> {
                 running = true;
                 loop.callback(this::run);
             }
+        }
+
+        synchronized CompletableFuture<Void> drained() {
+            if (!running) {
+                return CompletableFuture.completedFuture(null);
+            }
+            var reached = new CompletableFuture<Void>();
+            pending.add(() -> {
+                reached.complete(null);
+                return null;
+            });
+            return reached;
         }
 
         private synchronized Supplier<T> next() {

@@ -18,11 +18,23 @@ final class Owner {
 
     static final String NAME = of(HOST, PID);
     static final String READER = cut(HOST, Reader.NAME_BYTES_MAX - ("-" + PID).length()) + "-" + PID;
+    static final String EXECUTABLE =
+            executable(System.getProperty("sun.java.command", ""), System.getProperty("java.class.path", ""));
 
     private Owner() {}
 
     static String of(String host, long pid) {
         return cut(host, HOST_BYTES_MAX) + ":" + pid;
+    }
+
+    /** The jar, main class or source file of the launcher's command. The arguments after it may be secrets. */
+    static String executable(String command, String classPath) {
+        // With -jar, the class path is the jar, whose path may have spaces.
+        String main = (command + " ").startsWith(classPath + " ")
+                ? classPath
+                : command.replaceFirst("^jdk\\.compiler/\\S+\\.launcher\\.\\S+ ", "")
+                        .split(" ", 2)[0];
+        return Arguments.cut(main.replaceFirst(".*[/\\\\]", ""), Reader.NAME_BYTES_MAX);
     }
 
     private static String cut(String host, int bytes) {

@@ -21,6 +21,9 @@ final class Reader extends MemberStream<ReadRequest, ReadResponse> implements Co
 
     static final int NAME_BYTES_MAX = 128;
 
+    /** A member keeps only this many bytes of a fault. */
+    static final int FAULT_BYTES_MAX = 256;
+
     /** Only people can upgrade a member or grant a right, so the next attempt waits this long. */
     private static final long REFUSAL_PAUSE_MS = 30_000;
 
@@ -37,6 +40,9 @@ final class Reader extends MemberStream<ReadRequest, ReadResponse> implements Co
     private ReadRequest sent;
     private boolean leaving;
 
+    /** Grows with each response that has a candidate, so that a rollout notices a process that hangs. */
+    private long pulse = 1;
+
     /** The offer of the last response. It outlasts its expiry, because a late response prolongs it without the changes. */
     private Offer lastOffered = Offer.NONE;
 
@@ -47,6 +53,9 @@ final class Reader extends MemberStream<ReadRequest, ReadResponse> implements Co
                 .setPath(path)
                 .setName(name)
                 .setSession(Core.randomId())
+                .setProgram(core.settings.program())
+                .setExecutable(Owner.EXECUTABLE)
+                .setHasDefaultName(name.equals(Owner.READER))
                 .build();
         state = identity;
         offers = new Listeners<>(core.loop, () -> offer, true);
@@ -79,16 +88,21 @@ final class Reader extends MemberStream<ReadRequest, ReadResponse> implements Co
     @Override
     void opened(Connection connection) {
         lastOffered = Offer.NONE;
-        sent = state;
+        sent = request();
         send(sent);
     }
 
     @Override
     void writable() {
-        if (!leaving && isWritable() && !state.equals(sent)) {
-            sent = state;
+        ReadRequest request = request();
+        if (!leaving && isWritable() && !request.equals(sent)) {
+            sent = request;
             send(sent);
         }
+    }
+
+    ReadRequest request() {
+        return state.toBuilder().setPulse(pulse).build();
     }
 
     @Override
@@ -102,6 +116,8 @@ final class Reader extends MemberStream<ReadRequest, ReadResponse> implements Co
         hold(lastOffered);
         if (offer.id() != 0) {
             expiry.set(message.getValidMs(), () -> hold(Offer.NONE));
+            pulse++;
+            writable();
         }
     }
 
@@ -167,7 +183,7 @@ final class Reader extends MemberStream<ReadRequest, ReadResponse> implements Co
         leaving = true;
         offers.clear();
         if (isOpen() && (offer.id() != 0 || sent.getCandidateId() != 0)) {
-            send(state.toBuilder().setLeaving(true).build());
+            send(request().toBuilder().setLeaving(true).build());
             expiry.set(LEAVE_MS, this::end);
         } else {
             end();

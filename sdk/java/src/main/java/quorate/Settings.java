@@ -17,9 +17,17 @@ import java.util.regex.Pattern;
  * @param tls null for plain text
  * @param cacheDir the folder for copies, or null
  * @param reader the name of configurations that have no name of their own
+ * @param program the program of all readers, or empty
  */
 record Settings(
-        List<String> addresses, long timeoutMs, Tls tls, Login login, Path cacheDir, String reader, Lifetime lifetime) {
+        List<String> addresses,
+        long timeoutMs,
+        Tls tls,
+        Login login,
+        Path cacheDir,
+        String reader,
+        String program,
+        Lifetime lifetime) {
     /** How a client starts and ends. No variable sets this. */
     record Lifetime(boolean startOffline, long shutdownWaitMs, boolean closeAtExit) {}
 
@@ -52,6 +60,7 @@ record Settings(
                 Login.of(values),
                 path(values, "CACHE_DIR"),
                 values.containsKey("READER") ? values.get("READER") : Owner.READER,
+                Arguments.cut(values.getOrDefault("PROGRAM", ""), Reader.NAME_BYTES_MAX),
                 lifetime);
     }
 
