@@ -29,6 +29,7 @@ type Client struct {
 	shutdownWait time.Duration
 	cacheDir     string
 	readerName   string
+	program      string
 	copyFailed   atomic.Bool
 	progressed   atomic.Pointer[time.Time] // When a part of a large answer last arrived.
 
@@ -83,7 +84,7 @@ func New(opts ...ClientOption) (*Client, error) {
 	if c.login, err = newLogin(s); err != nil {
 		return nil, err
 	}
-	c.readerName = s.get("READER")
+	c.readerName, c.program = s.get("READER"), s.get("PROGRAM")
 	c.pool.init(c, addresses)
 	c.keeper.client, c.keeper.leases = c, map[int64]*renewal{}
 	c.watches.client, c.monitor.client = c, c

@@ -7,7 +7,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"iter"
 	"reflect"
 	"slices"
 	"sync"
@@ -47,6 +46,8 @@ type Config[T any] struct {
 	shown     *Tree         // The source of the program's value.
 	candidate candidate[T]
 	expiry    *time.Timer
+	refusal   refusal
+	listeners []*listener[T]
 }
 
 type parsedTree[T any] struct {
@@ -149,7 +150,7 @@ func faultText(failure *Error) string {
 	if failure == nil {
 		return ""
 	}
-	cause := decodeError("the program refuses it")
+	cause := decodeError(unexplainedFault)
 	errors.As(failure, &cause)
 	return string(cause)
 }
@@ -208,16 +209,29 @@ func (c *Config[T]) publish(state configState[T]) {
 		state.valid = ConfigUpdate[T]{next.value, next.tree.revision, keys}
 	}
 	c.shown, state.tree, state.refused.Value = next.tree, c.lastValid.tree, state.valid.Value
+	if state.isCandidate && !c.candidate.isShown {
+		c.candidate.isShown, c.candidate.since = true, state.changes
+	}
 	c.states.add(state)
+	c.report()
+}
 
-	verdicts := &pb.ReadRequest{CandidateId: c.candidate.id, CandidateFault: cutText(c.candidate.fault, faultBytesMax)}
+func (c *Config[T]) report() {
+	state, held, verdicts := c.state(), &c.candidate, new(pb.ReadRequest)
+	isBehind := func(l *listener[T]) bool { return l.applied < held.since }
+	if state.isCandidate && !slices.ContainsFunc(c.listeners, isBehind) {
+		held.isAccepted = true
+	}
+	if held.isAccepted || held.fault != "" {
+		verdicts.CandidateId, verdicts.CandidateFault = held.id, cutText(held.fault, faultBytesMax)
+	}
 	if state.tree.cluster == c.seen.cluster { // The revisions of two clusters are not comparable.
 		verdicts.Revision = state.tree.revision
 	}
 	if state.failure != nil {
 		verdicts.RefusedRevision, verdicts.Fault = c.seen.revision, cutText(faultText(state.failure), faultBytesMax)
 	}
-	c.reader.report(verdicts)
+	c.reader.report(verdicts, held.id != 0)
 }
 
 func differingKeys(before, after *Tree) (keys []string) {
@@ -237,22 +251,6 @@ func differingKeys(before, after *Tree) (keys []string) {
 
 // Value returns the last valid value. All callers share its maps, slices and pointers, so do not change them.
 func (c *Config[T]) Value() T { return c.state().valid.Value }
-
-// Updates yields the present value, and then each change. An invalid change comes with an error, and the loop goes on.
-// A candidate and the return from it are changes too. Quick changes may come as one. The loop ends with ctx, or at Close.
-func (c *Config[T]) Updates(ctx context.Context) iter.Seq2[ConfigUpdate[T], error] {
-	return func(yield func(ConfigUpdate[T], error) bool) {
-		last, lastFailure := -1, (*Error)(nil)
-		c.states.latest().follow(ctx, c.running, func(state configState[T]) bool {
-			if state.changes != last && !yield(state.valid, nil) {
-				return false
-			}
-			isNewFailure := state.failure != nil && state.failure != lastFailure
-			last, lastFailure = state.changes, state.failure
-			return !isNewFailure || yield(state.refused, state.failure)
-		})
-	}
-}
 
 // Invalid returns why the cluster's present value is not used, or nil.
 func (c *Config[T]) Invalid() error { return c.state().failure.orNil() }

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"path/filepath"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -31,24 +32,33 @@ const (
 )
 
 type reader struct {
-	client     *Client
-	path, name string
-	session    uint64
-	offered    func(id uint64, changes []*pb.Event, until time.Time) // Called for each response.
+	client   *Client
+	identity *pb.ReadRequest                                       // The fields that never change.
+	offered  func(id uint64, changes []*pb.Event, until time.Time) // Called for each response.
 
-	verdicts atomic.Pointer[pb.ReadRequest]
-	changed  chan struct{}
+	verdicts     atomic.Pointer[pb.ReadRequest]
+	offers       atomic.Uint64 // Counts the responses with a candidate.
+	hasCandidate atomic.Bool   // Also before the verdict.
+	changed      chan struct{}
 }
 
 func newReader(c *Client, path, name string) (*reader, error) {
-	if name == "" {
+	hasDefaultName := name == ""
+	if hasDefaultName {
 		host, _ := os.Hostname() // Without a host name, the process id remains.
 		name = cutText(fmt.Sprintf("%s-%d", host, os.Getpid()), readerNameBytesMax)
 	}
 	if len(name) > readerNameBytesMax || !utf8.ValidString(name) {
 		return nil, invalid("the name of a reader must be UTF-8 of at most %d bytes; choose another", readerNameBytesMax)
 	}
-	return &reader{client: c, path: path, name: name, session: rand.Uint64(), changed: make(chan struct{}, 1)}, nil
+	identity := &pb.ReadRequest{
+		Path: path, Name: name, HasDefaultName: hasDefaultName, Session: rand.Uint64(),
+		Program: cutText(c.program, readerNameBytesMax),
+	}
+	if len(os.Args) > 0 {
+		identity.Executable = cutText(filepath.Base(os.Args[0]), readerNameBytesMax)
+	}
+	return &reader{client: c, identity: identity, changed: make(chan struct{}, 1)}, nil
 }
 
 // cutText returns valid UTF-8, because gRPC sends no other string.
@@ -57,8 +67,8 @@ func cutText(text string, bytesMax int) string {
 }
 
 // report does not block.
-func (r *reader) report(verdicts *pb.ReadRequest) {
-	verdicts.Path, verdicts.Name, verdicts.Session = r.path, r.name, r.session
+func (r *reader) report(verdicts *pb.ReadRequest, hasCandidate bool) {
+	r.hasCandidate.Store(hasCandidate)
 	r.verdicts.Store(verdicts)
 	offer(r.changed, struct{}{})
 }
@@ -70,7 +80,7 @@ func (r *reader) run(running context.Context) {
 	defer cancel()
 	c.spawn(func() {
 		defer cancel()
-		if <-running.Done(); r.verdicts.Load().CandidateId != 0 {
+		if <-running.Done(); r.hasCandidate.Load() {
 			c.sleep(ctx, leaveWait)
 		}
 	})
@@ -81,7 +91,7 @@ func (r *reader) run(running context.Context) {
 		if running.Err() != nil {
 			return
 		}
-		c.logger.Debug("quorate: opening a new stream for a reader", "path", r.path, "error", failure.Message)
+		c.logger.Debug("quorate: opening a new stream for a reader", "path", r.identity.Path, "error", failure.Message)
 		switch failure.Reason {
 		case ErrUnimplemented, ErrPermissionDenied, ErrInvalidArgument:
 			c.sleep(running, refusedReaderPause)
@@ -112,6 +122,10 @@ func (r *reader) serve(ctx, running context.Context, cn *conn, pauses *backoff) 
 		}
 		valid := time.Duration(min(message.ValidMs, milliseconds(timeoutMax))) * time.Millisecond
 		r.offered(first.CandidateId, first.Changes, time.Now().Add(valid))
+		if first.CandidateId != 0 {
+			r.offers.Add(1)
+			offer(r.changed, struct{}{})
+		}
 		pauses.failures = 0
 	}
 }
@@ -119,8 +133,10 @@ func (r *reader) serve(ctx, running context.Context, cn *conn, pauses *backoff) 
 // sendReports leaves the cause of a failure to the receiver.
 func (r *reader) sendReports(running context.Context, s *stream) {
 	for {
-		message := proto.CloneOf(r.verdicts.Load())
-		message.Leaving = running.Err() != nil
+		message := proto.CloneOf(r.identity)
+		// The verdicts are read last, so that the final message has a refusal that came just before Close.
+		message.Leaving, message.Pulse = running.Err() != nil, 1+r.offers.Load()
+		proto.Merge(message, r.verdicts.Load())
 		if s.grpc.SendMsg(message) != nil || message.Leaving {
 			return
 		}

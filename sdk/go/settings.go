@@ -129,6 +129,10 @@ func WithCacheDir(dir string) ClientOption { return set("CACHE_DIR", dir) }
 // The default is QUORATE_READER, or else HOST-PID.
 func WithReader(name string) ClientOption { return set("READER", name) }
 
+// WithProgram names the program to which the client's readers belong. Each step of a rollout tries each program.
+// The default is QUORATE_PROGRAM. Without both, the cluster goes by the reader's name or the executable.
+func WithProgram(name string) ClientOption { return set("PROGRAM", name) }
+
 // WithShutdownWait sets how long [Client.Close] waits for work that holds a lock. The default is 5 s.
 func WithShutdownWait(limit time.Duration) ClientOption {
 	return func(s *settings) { s.shutdownWait = limit }

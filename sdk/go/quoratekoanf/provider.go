@@ -68,17 +68,20 @@ func text(kv quorate.KeyValue) string { return strings.TrimPrefix(kv.Value, "\uF
 
 // Watch calls changed after each change since the last read, in a goroutine that ends at Close. The event is the []string
 // of the changed keys. Load the provider into a new Koanf then, because Load removes no keys. All errors are nil.
+// A panic refuses a candidate, as in [quorate.Config.OnChange].
 func (p *Provider) Watch(changed func(event any, err error)) error {
 	known := p.read.Load()
-	go func() {
-		for update := range p.trees.Updates(context.Background()) {
-			if update.Value != known {
-				changed(update.Keys, nil)
-			}
+	p.trees.OnChange(func(update quorate.ConfigUpdate[*quorate.Tree]) {
+		if update.Value != known {
+			known = update.Value // The first tree comes again after a candidate.
+			changed(update.Keys, nil)
 		}
-	}()
+	})
 	return nil
 }
+
+// Refuse is like [quorate.Config.Refuse].
+func (p *Provider) Refuse(reason string) { p.trees.Refuse(reason) }
 
 // Stale is like [quorate.Cache.Stale].
 func (p *Provider) Stale() error { return p.trees.Stale() }

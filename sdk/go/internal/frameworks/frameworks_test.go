@@ -3,10 +3,15 @@
 package frameworks_test
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
+	"os"
+	"os/exec"
+	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -64,6 +69,35 @@ func TestKoanf(t *testing.T) {
 	keys := (<-events).([]string)
 	if check(k.Load(provider, nil)); k.Int("db.pool") != 30 || !slices.Equal(keys, []string{"/app/db/pool"}) {
 		t.Fatalf("got %v after a change of %v", k.All(), keys)
+	}
+}
+
+func TestKoanfHearsTheReturnFromACandidate(t *testing.T) {
+	t.Parallel()
+	ctx, member := t.Context(), quoratetest.Start(t)
+	run := func(arguments ...string) string {
+		command := exec.CommandContext(ctx, cmp.Or(os.Getenv("QUORATE_BIN"), "quorate"), arguments...)
+		command.Env = []string{"QUORATE_ENDPOINTS=" + member.Endpoint, "QUORATE_TIMEOUT=1m"}
+		output, _ := command.CombinedOutput() // The output shows a failure.
+		return string(output)
+	}
+	q := member.Connect(t, quorate.WithTimeout(time.Minute), quorate.WithReader("koanf"))
+	must(q.Put(ctx, "/app/pool", "20"))
+	provider, pools := must(quoratekoanf.New(ctx, q, "/app")), make(chan any, 2)
+	check(provider.Watch(func(any, error) {
+		pools <- must(provider.Read())["pool"]
+		provider.Refuse("too small")
+	}))
+	for !strings.Contains(run("readers", "/app"), "koanf") {
+		time.Sleep(50 * time.Millisecond)
+	}
+	file := filepath.Join(t.TempDir(), "app.yaml")
+	check(os.WriteFile(file, []byte("pool: 0"), 0o600))
+	if output := run("rollout", file, "--to", "/app", "--yes"); !strings.Contains(output, "too small") {
+		t.Fatal(output)
+	}
+	if first, second := <-pools, <-pools; first != "0" || second != "20" {
+		t.Fatalf("got %v, then %v", first, second)
 	}
 }
 

@@ -857,8 +857,19 @@ type ReadRequest struct {
 	CandidateId uint64 `protobuf:"varint,8,opt,name=candidate_id,json=candidateId,proto3" json:"candidate_id,omitempty"`
 	// Why the reader has refused it, as in `fault`. Empty if the program has the candidate.
 	CandidateFault string `protobuf:"bytes,9,opt,name=candidate_fault,json=candidateFault,proto3" json:"candidate_fault,omitempty"`
-	// The reader closes in good order, and the member ends the stream. Any other end counts as a crash.
-	Leaving       bool `protobuf:"varint,10,opt,name=leaving,proto3" json:"leaving,omitempty"`
+	// The reader closes in good order, and the member ends the stream.
+	Leaving bool `protobuf:"varint,10,opt,name=leaving,proto3" json:"leaving,omitempty"`
+	// The program to which the reader belongs, if its user or its framework has named one. The member keeps 128 bytes.
+	Program string `protobuf:"bytes,11,opt,name=program,proto3" json:"program,omitempty"`
+	// The name of its script or executable, without a folder. The member keeps 128 bytes.
+	Executable string `protobuf:"bytes,12,opt,name=executable,proto3" json:"executable,omitempty"`
+	// The library has made up `name`, from host and process.
+	HasDefaultName bool `protobuf:"varint,13,opt,name=has_default_name,json=hasDefaultName,proto3" json:"has_default_name,omitempty"`
+	// The reader may wait this long before it takes or drops a candidate.
+	SplayMs uint64 `protobuf:"varint,14,opt,name=splay_ms,json=splayMs,proto3" json:"splay_ms,omitempty"`
+	// It begins at 1, and grows with each response that has a candidate. So a rollout notices a process that hangs. Older
+	// libraries leave it at 0.
+	Pulse         uint64 `protobuf:"varint,15,opt,name=pulse,proto3" json:"pulse,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -963,7 +974,43 @@ func (x *ReadRequest) GetLeaving() bool {
 	return false
 }
 
+func (x *ReadRequest) GetProgram() string {
+	if x != nil {
+		return x.Program
+	}
+	return ""
+}
+
+func (x *ReadRequest) GetExecutable() string {
+	if x != nil {
+		return x.Executable
+	}
+	return ""
+}
+
+func (x *ReadRequest) GetHasDefaultName() bool {
+	if x != nil {
+		return x.HasDefaultName
+	}
+	return false
+}
+
+func (x *ReadRequest) GetSplayMs() uint64 {
+	if x != nil {
+		return x.SplayMs
+	}
+	return 0
+}
+
+func (x *ReadRequest) GetPulse() uint64 {
+	if x != nil {
+		return x.Pulse
+	}
+	return 0
+}
+
 // The first response comes at once. So a reader that was away cannot miss the end of its candidate.
+// Only if the reader holds a candidate whose lease was not renewed since an election, the response waits for that renewal.
 type ReadResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Header *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -1083,9 +1130,11 @@ func (x *ReadersRequest) GetPath() string {
 type Reader struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The last message of the reader.
-	State         *ReadRequest    `protobuf:"bytes,1,opt,name=state,proto3" json:"state,omitempty"`
-	Address       string          `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
-	Presence      Reader_Presence `protobuf:"varint,3,opt,name=presence,proto3,enum=quorate.v1.Reader_Presence" json:"presence,omitempty"`
+	State    *ReadRequest    `protobuf:"bytes,1,opt,name=state,proto3" json:"state,omitempty"`
+	Address  string          `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
+	Presence Reader_Presence `protobuf:"varint,3,opt,name=presence,proto3,enum=quorate.v1.Reader_Presence" json:"presence,omitempty"`
+	// Its program, by the best evidence. The readers without clear evidence have none, and count as one program.
+	Program       string `protobuf:"bytes,4,opt,name=program,proto3" json:"program,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1139,6 +1188,13 @@ func (x *Reader) GetPresence() Reader_Presence {
 		return x.Presence
 	}
 	return Reader_PRESENT
+}
+
+func (x *Reader) GetProgram() string {
+	if x != nil {
+		return x.Program
+	}
+	return ""
 }
 
 // A watch of some keys of the subtree that belongs to no reader. It never sees a candidate.
@@ -1215,9 +1271,13 @@ type Rollout struct {
 	Step    string   `protobuf:"bytes,5,opt,name=step,proto3" json:"step,omitempty"`
 	Readers []string `protobuf:"bytes,6,rep,name=readers,proto3" json:"readers,omitempty"`
 	// The number of its edits.
-	Edits         uint64 `protobuf:"varint,7,opt,name=edits,proto3" json:"edits,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Edits uint64 `protobuf:"varint,7,opt,name=edits,proto3" json:"edits,omitempty"`
+	// Only in ListRollouts.
+	Changes []*RolloutChange `protobuf:"bytes,8,rep,name=changes,proto3" json:"changes,omitempty"`
+	// The size of the response has no room for all changes and readers. Ask for the path of this rollout.
+	ChangesOmitted bool `protobuf:"varint,9,opt,name=changes_omitted,json=changesOmitted,proto3" json:"changes_omitted,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Rollout) Reset() {
@@ -1299,6 +1359,311 @@ func (x *Rollout) GetEdits() uint64 {
 	return 0
 }
 
+func (x *Rollout) GetChanges() []*RolloutChange {
+	if x != nil {
+		return x.Changes
+	}
+	return nil
+}
+
+func (x *Rollout) GetChangesOmitted() bool {
+	if x != nil {
+		return x.ChangesOmitted
+	}
+	return false
+}
+
+type RolloutChange struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Key   []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// Missing for a new key.
+	Before []byte `protobuf:"bytes,2,opt,name=before,proto3,oneof" json:"before,omitempty"`
+	// Missing for a deletion.
+	After         []byte `protobuf:"bytes,3,opt,name=after,proto3,oneof" json:"after,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RolloutChange) Reset() {
+	*x = RolloutChange{}
+	mi := &file_quorate_v1_config_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RolloutChange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RolloutChange) ProtoMessage() {}
+
+func (x *RolloutChange) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_config_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RolloutChange.ProtoReflect.Descriptor instead.
+func (*RolloutChange) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_config_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *RolloutChange) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *RolloutChange) GetBefore() []byte {
+	if x != nil {
+		return x.Before
+	}
+	return nil
+}
+
+func (x *RolloutChange) GetAfter() []byte {
+	if x != nil {
+		return x.After
+	}
+	return nil
+}
+
+type ListRolloutsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Path          string                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListRolloutsRequest) Reset() {
+	*x = ListRolloutsRequest{}
+	mi := &file_quorate_v1_config_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListRolloutsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListRolloutsRequest) ProtoMessage() {}
+
+func (x *ListRolloutsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_config_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListRolloutsRequest.ProtoReflect.Descriptor instead.
+func (*ListRolloutsRequest) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_config_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *ListRolloutsRequest) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+type ListRolloutsResponse struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Header *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	// In byte order of their paths.
+	Rollouts      []*Rollout `protobuf:"bytes,2,rep,name=rollouts,proto3" json:"rollouts,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListRolloutsResponse) Reset() {
+	*x = ListRolloutsResponse{}
+	mi := &file_quorate_v1_config_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListRolloutsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListRolloutsResponse) ProtoMessage() {}
+
+func (x *ListRolloutsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_config_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListRolloutsResponse.ProtoReflect.Descriptor instead.
+func (*ListRolloutsResponse) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_config_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *ListRolloutsResponse) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *ListRolloutsResponse) GetRollouts() []*Rollout {
+	if x != nil {
+		return x.Rollouts
+	}
+	return nil
+}
+
+type AbortRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Id    *WriteId               `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The path of the rollout.
+	Path string `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	// Only this rollout ends. 0: the one that runs at the path.
+	CandidateId uint64 `protobuf:"varint,3,opt,name=candidate_id,json=candidateId,proto3" json:"candidate_id,omitempty"`
+	// The reason, as in PutRequest. The log shows it.
+	Note string `protobuf:"bytes,4,opt,name=note,proto3" json:"note,omitempty"`
+	// The rollout's own command ends it, because a step has failed.
+	Failed        bool `protobuf:"varint,5,opt,name=failed,proto3" json:"failed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AbortRequest) Reset() {
+	*x = AbortRequest{}
+	mi := &file_quorate_v1_config_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AbortRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AbortRequest) ProtoMessage() {}
+
+func (x *AbortRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_config_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AbortRequest.ProtoReflect.Descriptor instead.
+func (*AbortRequest) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_config_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *AbortRequest) GetId() *WriteId {
+	if x != nil {
+		return x.Id
+	}
+	return nil
+}
+
+func (x *AbortRequest) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *AbortRequest) GetCandidateId() uint64 {
+	if x != nil {
+		return x.CandidateId
+	}
+	return 0
+}
+
+func (x *AbortRequest) GetNote() string {
+	if x != nil {
+		return x.Note
+	}
+	return ""
+}
+
+func (x *AbortRequest) GetFailed() bool {
+	if x != nil {
+		return x.Failed
+	}
+	return false
+}
+
+type AbortResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	LogIndex      uint64                 `protobuf:"varint,2,opt,name=log_index,json=logIndex,proto3" json:"log_index,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AbortResponse) Reset() {
+	*x = AbortResponse{}
+	mi := &file_quorate_v1_config_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AbortResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AbortResponse) ProtoMessage() {}
+
+func (x *AbortResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_config_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AbortResponse.ProtoReflect.Descriptor instead.
+func (*AbortResponse) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_config_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *AbortResponse) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *AbortResponse) GetLogIndex() uint64 {
+	if x != nil {
+		return x.LogIndex
+	}
+	return 0
+}
+
 type ReadersResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Header *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -1318,7 +1683,7 @@ type ReadersResponse struct {
 
 func (x *ReadersResponse) Reset() {
 	*x = ReadersResponse{}
-	mi := &file_quorate_v1_config_proto_msgTypes[17]
+	mi := &file_quorate_v1_config_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1330,7 +1695,7 @@ func (x *ReadersResponse) String() string {
 func (*ReadersResponse) ProtoMessage() {}
 
 func (x *ReadersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_config_proto_msgTypes[17]
+	mi := &file_quorate_v1_config_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1343,7 +1708,7 @@ func (x *ReadersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadersResponse.ProtoReflect.Descriptor instead.
 func (*ReadersResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_config_proto_rawDescGZIP(), []int{17}
+	return file_quorate_v1_config_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ReadersResponse) GetHeader() *Header {
@@ -1408,7 +1773,7 @@ type OfferRequest struct {
 
 func (x *OfferRequest) Reset() {
 	*x = OfferRequest{}
-	mi := &file_quorate_v1_config_proto_msgTypes[18]
+	mi := &file_quorate_v1_config_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1420,7 +1785,7 @@ func (x *OfferRequest) String() string {
 func (*OfferRequest) ProtoMessage() {}
 
 func (x *OfferRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_config_proto_msgTypes[18]
+	mi := &file_quorate_v1_config_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1433,7 +1798,7 @@ func (x *OfferRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfferRequest.ProtoReflect.Descriptor instead.
 func (*OfferRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_config_proto_rawDescGZIP(), []int{18}
+	return file_quorate_v1_config_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *OfferRequest) GetId() *WriteId {
@@ -1496,7 +1861,7 @@ type OfferResponse struct {
 
 func (x *OfferResponse) Reset() {
 	*x = OfferResponse{}
-	mi := &file_quorate_v1_config_proto_msgTypes[19]
+	mi := &file_quorate_v1_config_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1508,7 +1873,7 @@ func (x *OfferResponse) String() string {
 func (*OfferResponse) ProtoMessage() {}
 
 func (x *OfferResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_config_proto_msgTypes[19]
+	mi := &file_quorate_v1_config_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1521,7 +1886,7 @@ func (x *OfferResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfferResponse.ProtoReflect.Descriptor instead.
 func (*OfferResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_config_proto_rawDescGZIP(), []int{19}
+	return file_quorate_v1_config_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *OfferResponse) GetHeader() *Header {
@@ -1558,7 +1923,7 @@ type FinishRequest struct {
 
 func (x *FinishRequest) Reset() {
 	*x = FinishRequest{}
-	mi := &file_quorate_v1_config_proto_msgTypes[20]
+	mi := &file_quorate_v1_config_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1570,7 +1935,7 @@ func (x *FinishRequest) String() string {
 func (*FinishRequest) ProtoMessage() {}
 
 func (x *FinishRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_config_proto_msgTypes[20]
+	mi := &file_quorate_v1_config_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1583,7 +1948,7 @@ func (x *FinishRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishRequest.ProtoReflect.Descriptor instead.
 func (*FinishRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_config_proto_rawDescGZIP(), []int{20}
+	return file_quorate_v1_config_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *FinishRequest) GetId() *WriteId {
@@ -1624,7 +1989,7 @@ type FinishResponse struct {
 
 func (x *FinishResponse) Reset() {
 	*x = FinishResponse{}
-	mi := &file_quorate_v1_config_proto_msgTypes[21]
+	mi := &file_quorate_v1_config_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1636,7 +2001,7 @@ func (x *FinishResponse) String() string {
 func (*FinishResponse) ProtoMessage() {}
 
 func (x *FinishResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_config_proto_msgTypes[21]
+	mi := &file_quorate_v1_config_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1649,7 +2014,7 @@ func (x *FinishResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishResponse.ProtoReflect.Descriptor instead.
 func (*FinishResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_config_proto_rawDescGZIP(), []int{21}
+	return file_quorate_v1_config_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *FinishResponse) GetHeader() *Header {
@@ -1739,7 +2104,7 @@ const file_quorate_v1_config_proto_rawDesc = "" +
 	"\x04path\x18\x02 \x01(\tR\x04path\"Y\n" +
 	"\x0eForgetResponse\x12*\n" +
 	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12\x1b\n" +
-	"\tlog_index\x18\x02 \x01(\x04R\blogIndex\"\xac\x02\n" +
+	"\tlog_index\x18\x02 \x01(\x04R\blogIndex\"\xc1\x03\n" +
 	"\vReadRequest\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -1751,18 +2116,26 @@ const file_quorate_v1_config_proto_rawDesc = "" +
 	"\fcandidate_id\x18\b \x01(\x04R\vcandidateId\x12'\n" +
 	"\x0fcandidate_fault\x18\t \x01(\tR\x0ecandidateFault\x12\x18\n" +
 	"\aleaving\x18\n" +
-	" \x01(\bR\aleaving\"\xa5\x01\n" +
+	" \x01(\bR\aleaving\x12\x18\n" +
+	"\aprogram\x18\v \x01(\tR\aprogram\x12\x1e\n" +
+	"\n" +
+	"executable\x18\f \x01(\tR\n" +
+	"executable\x12(\n" +
+	"\x10has_default_name\x18\r \x01(\bR\x0ehasDefaultName\x12\x19\n" +
+	"\bsplay_ms\x18\x0e \x01(\x04R\asplayMs\x12\x14\n" +
+	"\x05pulse\x18\x0f \x01(\x04R\x05pulse\"\xa5\x01\n" +
 	"\fReadResponse\x12*\n" +
 	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12!\n" +
 	"\fcandidate_id\x18\x02 \x01(\x04R\vcandidateId\x12+\n" +
 	"\achanges\x18\x03 \x03(\v2\x11.quorate.v1.EventR\achanges\x12\x19\n" +
 	"\bvalid_ms\x18\x04 \x01(\x04R\avalidMs\"$\n" +
 	"\x0eReadersRequest\x12\x12\n" +
-	"\x04path\x18\x01 \x01(\tR\x04path\"\xb9\x01\n" +
+	"\x04path\x18\x01 \x01(\tR\x04path\"\xd3\x01\n" +
 	"\x06Reader\x12-\n" +
 	"\x05state\x18\x01 \x01(\v2\x17.quorate.v1.ReadRequestR\x05state\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x127\n" +
-	"\bpresence\x18\x03 \x01(\x0e2\x1b.quorate.v1.Reader.PresenceR\bpresence\"-\n" +
+	"\bpresence\x18\x03 \x01(\x0e2\x1b.quorate.v1.Reader.PresenceR\bpresence\x12\x18\n" +
+	"\aprogram\x18\x04 \x01(\tR\aprogram\"-\n" +
 	"\bPresence\x12\v\n" +
 	"\aPRESENT\x10\x00\x12\b\n" +
 	"\x04LEFT\x10\x01\x12\n" +
@@ -1771,7 +2144,7 @@ const file_quorate_v1_config_proto_rawDesc = "" +
 	"\aWatcher\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x10\n" +
 	"\x03api\x18\x02 \x01(\tR\x03api\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x03R\brevision\"\xcb\x01\n" +
+	"\brevision\x18\x03 \x01(\x03R\brevision\"\xa9\x02\n" +
 	"\aRollout\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12!\n" +
 	"\fcandidate_id\x18\x02 \x01(\x04R\vcandidateId\x12\x19\n" +
@@ -1779,7 +2152,29 @@ const file_quorate_v1_config_proto_rawDesc = "" +
 	"\x06author\x18\x04 \x01(\v2\x12.quorate.v1.AuthorR\x06author\x12\x12\n" +
 	"\x04step\x18\x05 \x01(\tR\x04step\x12\x18\n" +
 	"\areaders\x18\x06 \x03(\tR\areaders\x12\x14\n" +
-	"\x05edits\x18\a \x01(\x04R\x05edits\"\x8c\x02\n" +
+	"\x05edits\x18\a \x01(\x04R\x05edits\x123\n" +
+	"\achanges\x18\b \x03(\v2\x19.quorate.v1.RolloutChangeR\achanges\x12'\n" +
+	"\x0fchanges_omitted\x18\t \x01(\bR\x0echangesOmitted\"n\n" +
+	"\rRolloutChange\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
+	"\x06before\x18\x02 \x01(\fH\x00R\x06before\x88\x01\x01\x12\x19\n" +
+	"\x05after\x18\x03 \x01(\fH\x01R\x05after\x88\x01\x01B\t\n" +
+	"\a_beforeB\b\n" +
+	"\x06_after\")\n" +
+	"\x13ListRolloutsRequest\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\tR\x04path\"s\n" +
+	"\x14ListRolloutsResponse\x12*\n" +
+	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12/\n" +
+	"\brollouts\x18\x02 \x03(\v2\x13.quorate.v1.RolloutR\brollouts\"\x96\x01\n" +
+	"\fAbortRequest\x12#\n" +
+	"\x02id\x18\x01 \x01(\v2\x13.quorate.v1.WriteIdR\x02id\x12\x12\n" +
+	"\x04path\x18\x02 \x01(\tR\x04path\x12!\n" +
+	"\fcandidate_id\x18\x03 \x01(\x04R\vcandidateId\x12\x12\n" +
+	"\x04note\x18\x04 \x01(\tR\x04note\x12\x16\n" +
+	"\x06failed\x18\x05 \x01(\bR\x06failed\"X\n" +
+	"\rAbortResponse\x12*\n" +
+	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12\x1b\n" +
+	"\tlog_index\x18\x02 \x01(\x04R\blogIndex\"\x8c\x02\n" +
 	"\x0fReadersResponse\x12*\n" +
 	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12,\n" +
 	"\areaders\x18\x02 \x03(\v2\x12.quorate.v1.ReaderR\areaders\x12/\n" +
@@ -1806,7 +2201,7 @@ const file_quorate_v1_config_proto_rawDesc = "" +
 	"\x04note\x18\x04 \x01(\tR\x04note\"Y\n" +
 	"\x0eFinishResponse\x12*\n" +
 	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12\x1b\n" +
-	"\tlog_index\x18\x02 \x01(\x04R\blogIndex2\xa6\x04\n" +
+	"\tlog_index\x18\x02 \x01(\x04R\blogIndex2\xb7\x05\n" +
 	"\x06Config\x12B\n" +
 	"\aSetRule\x12\x1a.quorate.v1.SetRuleRequest\x1a\x1b.quorate.v1.SetRuleResponse\x12K\n" +
 	"\n" +
@@ -1816,7 +2211,9 @@ const file_quorate_v1_config_proto_rawDesc = "" +
 	"\x04Read\x12\x17.quorate.v1.ReadRequest\x1a\x18.quorate.v1.ReadResponse(\x010\x01\x12B\n" +
 	"\aReaders\x12\x1a.quorate.v1.ReadersRequest\x1a\x1b.quorate.v1.ReadersResponse\x12<\n" +
 	"\x05Offer\x12\x18.quorate.v1.OfferRequest\x1a\x19.quorate.v1.OfferResponse\x12?\n" +
-	"\x06Finish\x12\x19.quorate.v1.FinishRequest\x1a\x1a.quorate.v1.FinishResponseB:\n" +
+	"\x06Finish\x12\x19.quorate.v1.FinishRequest\x1a\x1a.quorate.v1.FinishResponse\x12Q\n" +
+	"\fListRollouts\x12\x1f.quorate.v1.ListRolloutsRequest\x1a .quorate.v1.ListRolloutsResponse\x12<\n" +
+	"\x05Abort\x12\x18.quorate.v1.AbortRequest\x1a\x19.quorate.v1.AbortResponseB:\n" +
 	"\n" +
 	"quorate.v1P\x01Z*quorate.invalid/quorate/internal/quoratev1b\x06proto3"
 
@@ -1833,88 +2230,102 @@ func file_quorate_v1_config_proto_rawDescGZIP() []byte {
 }
 
 var file_quorate_v1_config_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_quorate_v1_config_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
+var file_quorate_v1_config_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
 var file_quorate_v1_config_proto_goTypes = []any{
-	(Reader_Presence)(0),       // 0: quorate.v1.Reader.Presence
-	(*Budget)(nil),             // 1: quorate.v1.Budget
-	(*Limits)(nil),             // 2: quorate.v1.Limits
-	(*Rule)(nil),               // 3: quorate.v1.Rule
-	(*SetRuleRequest)(nil),     // 4: quorate.v1.SetRuleRequest
-	(*SetRuleResponse)(nil),    // 5: quorate.v1.SetRuleResponse
-	(*DeleteRuleRequest)(nil),  // 6: quorate.v1.DeleteRuleRequest
-	(*DeleteRuleResponse)(nil), // 7: quorate.v1.DeleteRuleResponse
-	(*ListRulesRequest)(nil),   // 8: quorate.v1.ListRulesRequest
-	(*ListRulesResponse)(nil),  // 9: quorate.v1.ListRulesResponse
-	(*ForgetRequest)(nil),      // 10: quorate.v1.ForgetRequest
-	(*ForgetResponse)(nil),     // 11: quorate.v1.ForgetResponse
-	(*ReadRequest)(nil),        // 12: quorate.v1.ReadRequest
-	(*ReadResponse)(nil),       // 13: quorate.v1.ReadResponse
-	(*ReadersRequest)(nil),     // 14: quorate.v1.ReadersRequest
-	(*Reader)(nil),             // 15: quorate.v1.Reader
-	(*Watcher)(nil),            // 16: quorate.v1.Watcher
-	(*Rollout)(nil),            // 17: quorate.v1.Rollout
-	(*ReadersResponse)(nil),    // 18: quorate.v1.ReadersResponse
-	(*OfferRequest)(nil),       // 19: quorate.v1.OfferRequest
-	(*OfferResponse)(nil),      // 20: quorate.v1.OfferResponse
-	(*FinishRequest)(nil),      // 21: quorate.v1.FinishRequest
-	(*FinishResponse)(nil),     // 22: quorate.v1.FinishResponse
-	(*WriteId)(nil),            // 23: quorate.v1.WriteId
-	(*Header)(nil),             // 24: quorate.v1.Header
-	(*ReadOptions)(nil),        // 25: quorate.v1.ReadOptions
-	(*Event)(nil),              // 26: quorate.v1.Event
-	(*Author)(nil),             // 27: quorate.v1.Author
-	(*KeyEdit)(nil),            // 28: quorate.v1.KeyEdit
+	(Reader_Presence)(0),         // 0: quorate.v1.Reader.Presence
+	(*Budget)(nil),               // 1: quorate.v1.Budget
+	(*Limits)(nil),               // 2: quorate.v1.Limits
+	(*Rule)(nil),                 // 3: quorate.v1.Rule
+	(*SetRuleRequest)(nil),       // 4: quorate.v1.SetRuleRequest
+	(*SetRuleResponse)(nil),      // 5: quorate.v1.SetRuleResponse
+	(*DeleteRuleRequest)(nil),    // 6: quorate.v1.DeleteRuleRequest
+	(*DeleteRuleResponse)(nil),   // 7: quorate.v1.DeleteRuleResponse
+	(*ListRulesRequest)(nil),     // 8: quorate.v1.ListRulesRequest
+	(*ListRulesResponse)(nil),    // 9: quorate.v1.ListRulesResponse
+	(*ForgetRequest)(nil),        // 10: quorate.v1.ForgetRequest
+	(*ForgetResponse)(nil),       // 11: quorate.v1.ForgetResponse
+	(*ReadRequest)(nil),          // 12: quorate.v1.ReadRequest
+	(*ReadResponse)(nil),         // 13: quorate.v1.ReadResponse
+	(*ReadersRequest)(nil),       // 14: quorate.v1.ReadersRequest
+	(*Reader)(nil),               // 15: quorate.v1.Reader
+	(*Watcher)(nil),              // 16: quorate.v1.Watcher
+	(*Rollout)(nil),              // 17: quorate.v1.Rollout
+	(*RolloutChange)(nil),        // 18: quorate.v1.RolloutChange
+	(*ListRolloutsRequest)(nil),  // 19: quorate.v1.ListRolloutsRequest
+	(*ListRolloutsResponse)(nil), // 20: quorate.v1.ListRolloutsResponse
+	(*AbortRequest)(nil),         // 21: quorate.v1.AbortRequest
+	(*AbortResponse)(nil),        // 22: quorate.v1.AbortResponse
+	(*ReadersResponse)(nil),      // 23: quorate.v1.ReadersResponse
+	(*OfferRequest)(nil),         // 24: quorate.v1.OfferRequest
+	(*OfferResponse)(nil),        // 25: quorate.v1.OfferResponse
+	(*FinishRequest)(nil),        // 26: quorate.v1.FinishRequest
+	(*FinishResponse)(nil),       // 27: quorate.v1.FinishResponse
+	(*WriteId)(nil),              // 28: quorate.v1.WriteId
+	(*Header)(nil),               // 29: quorate.v1.Header
+	(*ReadOptions)(nil),          // 30: quorate.v1.ReadOptions
+	(*Event)(nil),                // 31: quorate.v1.Event
+	(*Author)(nil),               // 32: quorate.v1.Author
+	(*KeyEdit)(nil),              // 33: quorate.v1.KeyEdit
 }
 var file_quorate_v1_config_proto_depIdxs = []int32{
 	1,  // 0: quorate.v1.Limits.writes:type_name -> quorate.v1.Budget
 	1,  // 1: quorate.v1.Limits.deletes:type_name -> quorate.v1.Budget
 	2,  // 2: quorate.v1.Rule.limits:type_name -> quorate.v1.Limits
-	23, // 3: quorate.v1.SetRuleRequest.id:type_name -> quorate.v1.WriteId
+	28, // 3: quorate.v1.SetRuleRequest.id:type_name -> quorate.v1.WriteId
 	2,  // 4: quorate.v1.SetRuleRequest.limits:type_name -> quorate.v1.Limits
-	24, // 5: quorate.v1.SetRuleResponse.header:type_name -> quorate.v1.Header
+	29, // 5: quorate.v1.SetRuleResponse.header:type_name -> quorate.v1.Header
 	3,  // 6: quorate.v1.SetRuleResponse.rule:type_name -> quorate.v1.Rule
-	23, // 7: quorate.v1.DeleteRuleRequest.id:type_name -> quorate.v1.WriteId
-	24, // 8: quorate.v1.DeleteRuleResponse.header:type_name -> quorate.v1.Header
-	25, // 9: quorate.v1.ListRulesRequest.read:type_name -> quorate.v1.ReadOptions
-	24, // 10: quorate.v1.ListRulesResponse.header:type_name -> quorate.v1.Header
+	28, // 7: quorate.v1.DeleteRuleRequest.id:type_name -> quorate.v1.WriteId
+	29, // 8: quorate.v1.DeleteRuleResponse.header:type_name -> quorate.v1.Header
+	30, // 9: quorate.v1.ListRulesRequest.read:type_name -> quorate.v1.ReadOptions
+	29, // 10: quorate.v1.ListRulesResponse.header:type_name -> quorate.v1.Header
 	3,  // 11: quorate.v1.ListRulesResponse.rules:type_name -> quorate.v1.Rule
-	23, // 12: quorate.v1.ForgetRequest.id:type_name -> quorate.v1.WriteId
-	24, // 13: quorate.v1.ForgetResponse.header:type_name -> quorate.v1.Header
-	24, // 14: quorate.v1.ReadResponse.header:type_name -> quorate.v1.Header
-	26, // 15: quorate.v1.ReadResponse.changes:type_name -> quorate.v1.Event
+	28, // 12: quorate.v1.ForgetRequest.id:type_name -> quorate.v1.WriteId
+	29, // 13: quorate.v1.ForgetResponse.header:type_name -> quorate.v1.Header
+	29, // 14: quorate.v1.ReadResponse.header:type_name -> quorate.v1.Header
+	31, // 15: quorate.v1.ReadResponse.changes:type_name -> quorate.v1.Event
 	12, // 16: quorate.v1.Reader.state:type_name -> quorate.v1.ReadRequest
 	0,  // 17: quorate.v1.Reader.presence:type_name -> quorate.v1.Reader.Presence
-	27, // 18: quorate.v1.Rollout.author:type_name -> quorate.v1.Author
-	24, // 19: quorate.v1.ReadersResponse.header:type_name -> quorate.v1.Header
-	15, // 20: quorate.v1.ReadersResponse.readers:type_name -> quorate.v1.Reader
-	16, // 21: quorate.v1.ReadersResponse.watchers:type_name -> quorate.v1.Watcher
-	17, // 22: quorate.v1.ReadersResponse.rollouts:type_name -> quorate.v1.Rollout
-	23, // 23: quorate.v1.OfferRequest.id:type_name -> quorate.v1.WriteId
-	28, // 24: quorate.v1.OfferRequest.edits:type_name -> quorate.v1.KeyEdit
-	24, // 25: quorate.v1.OfferResponse.header:type_name -> quorate.v1.Header
-	23, // 26: quorate.v1.FinishRequest.id:type_name -> quorate.v1.WriteId
-	24, // 27: quorate.v1.FinishResponse.header:type_name -> quorate.v1.Header
-	4,  // 28: quorate.v1.Config.SetRule:input_type -> quorate.v1.SetRuleRequest
-	6,  // 29: quorate.v1.Config.DeleteRule:input_type -> quorate.v1.DeleteRuleRequest
-	8,  // 30: quorate.v1.Config.ListRules:input_type -> quorate.v1.ListRulesRequest
-	10, // 31: quorate.v1.Config.Forget:input_type -> quorate.v1.ForgetRequest
-	12, // 32: quorate.v1.Config.Read:input_type -> quorate.v1.ReadRequest
-	14, // 33: quorate.v1.Config.Readers:input_type -> quorate.v1.ReadersRequest
-	19, // 34: quorate.v1.Config.Offer:input_type -> quorate.v1.OfferRequest
-	21, // 35: quorate.v1.Config.Finish:input_type -> quorate.v1.FinishRequest
-	5,  // 36: quorate.v1.Config.SetRule:output_type -> quorate.v1.SetRuleResponse
-	7,  // 37: quorate.v1.Config.DeleteRule:output_type -> quorate.v1.DeleteRuleResponse
-	9,  // 38: quorate.v1.Config.ListRules:output_type -> quorate.v1.ListRulesResponse
-	11, // 39: quorate.v1.Config.Forget:output_type -> quorate.v1.ForgetResponse
-	13, // 40: quorate.v1.Config.Read:output_type -> quorate.v1.ReadResponse
-	18, // 41: quorate.v1.Config.Readers:output_type -> quorate.v1.ReadersResponse
-	20, // 42: quorate.v1.Config.Offer:output_type -> quorate.v1.OfferResponse
-	22, // 43: quorate.v1.Config.Finish:output_type -> quorate.v1.FinishResponse
-	36, // [36:44] is the sub-list for method output_type
-	28, // [28:36] is the sub-list for method input_type
-	28, // [28:28] is the sub-list for extension type_name
-	28, // [28:28] is the sub-list for extension extendee
-	0,  // [0:28] is the sub-list for field type_name
+	32, // 18: quorate.v1.Rollout.author:type_name -> quorate.v1.Author
+	18, // 19: quorate.v1.Rollout.changes:type_name -> quorate.v1.RolloutChange
+	29, // 20: quorate.v1.ListRolloutsResponse.header:type_name -> quorate.v1.Header
+	17, // 21: quorate.v1.ListRolloutsResponse.rollouts:type_name -> quorate.v1.Rollout
+	28, // 22: quorate.v1.AbortRequest.id:type_name -> quorate.v1.WriteId
+	29, // 23: quorate.v1.AbortResponse.header:type_name -> quorate.v1.Header
+	29, // 24: quorate.v1.ReadersResponse.header:type_name -> quorate.v1.Header
+	15, // 25: quorate.v1.ReadersResponse.readers:type_name -> quorate.v1.Reader
+	16, // 26: quorate.v1.ReadersResponse.watchers:type_name -> quorate.v1.Watcher
+	17, // 27: quorate.v1.ReadersResponse.rollouts:type_name -> quorate.v1.Rollout
+	28, // 28: quorate.v1.OfferRequest.id:type_name -> quorate.v1.WriteId
+	33, // 29: quorate.v1.OfferRequest.edits:type_name -> quorate.v1.KeyEdit
+	29, // 30: quorate.v1.OfferResponse.header:type_name -> quorate.v1.Header
+	28, // 31: quorate.v1.FinishRequest.id:type_name -> quorate.v1.WriteId
+	29, // 32: quorate.v1.FinishResponse.header:type_name -> quorate.v1.Header
+	4,  // 33: quorate.v1.Config.SetRule:input_type -> quorate.v1.SetRuleRequest
+	6,  // 34: quorate.v1.Config.DeleteRule:input_type -> quorate.v1.DeleteRuleRequest
+	8,  // 35: quorate.v1.Config.ListRules:input_type -> quorate.v1.ListRulesRequest
+	10, // 36: quorate.v1.Config.Forget:input_type -> quorate.v1.ForgetRequest
+	12, // 37: quorate.v1.Config.Read:input_type -> quorate.v1.ReadRequest
+	14, // 38: quorate.v1.Config.Readers:input_type -> quorate.v1.ReadersRequest
+	24, // 39: quorate.v1.Config.Offer:input_type -> quorate.v1.OfferRequest
+	26, // 40: quorate.v1.Config.Finish:input_type -> quorate.v1.FinishRequest
+	19, // 41: quorate.v1.Config.ListRollouts:input_type -> quorate.v1.ListRolloutsRequest
+	21, // 42: quorate.v1.Config.Abort:input_type -> quorate.v1.AbortRequest
+	5,  // 43: quorate.v1.Config.SetRule:output_type -> quorate.v1.SetRuleResponse
+	7,  // 44: quorate.v1.Config.DeleteRule:output_type -> quorate.v1.DeleteRuleResponse
+	9,  // 45: quorate.v1.Config.ListRules:output_type -> quorate.v1.ListRulesResponse
+	11, // 46: quorate.v1.Config.Forget:output_type -> quorate.v1.ForgetResponse
+	13, // 47: quorate.v1.Config.Read:output_type -> quorate.v1.ReadResponse
+	23, // 48: quorate.v1.Config.Readers:output_type -> quorate.v1.ReadersResponse
+	25, // 49: quorate.v1.Config.Offer:output_type -> quorate.v1.OfferResponse
+	27, // 50: quorate.v1.Config.Finish:output_type -> quorate.v1.FinishResponse
+	20, // 51: quorate.v1.Config.ListRollouts:output_type -> quorate.v1.ListRolloutsResponse
+	22, // 52: quorate.v1.Config.Abort:output_type -> quorate.v1.AbortResponse
+	43, // [43:53] is the sub-list for method output_type
+	33, // [33:43] is the sub-list for method input_type
+	33, // [33:33] is the sub-list for extension type_name
+	33, // [33:33] is the sub-list for extension extendee
+	0,  // [0:33] is the sub-list for field type_name
 }
 
 func init() { file_quorate_v1_config_proto_init() }
@@ -1926,6 +2337,7 @@ func file_quorate_v1_config_proto_init() {
 	file_quorate_v1_kv_proto_init()
 	file_quorate_v1_watch_proto_init()
 	file_quorate_v1_config_proto_msgTypes[1].OneofWrappers = []any{}
+	file_quorate_v1_config_proto_msgTypes[17].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		TypeRegistry: &types,
@@ -1934,7 +2346,7 @@ func file_quorate_v1_config_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quorate_v1_config_proto_rawDesc), len(file_quorate_v1_config_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   22,
+			NumMessages:   27,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

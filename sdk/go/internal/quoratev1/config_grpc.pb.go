@@ -22,14 +22,16 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Config_SetRule_FullMethodName    = "/quorate.v1.Config/SetRule"
-	Config_DeleteRule_FullMethodName = "/quorate.v1.Config/DeleteRule"
-	Config_ListRules_FullMethodName  = "/quorate.v1.Config/ListRules"
-	Config_Forget_FullMethodName     = "/quorate.v1.Config/Forget"
-	Config_Read_FullMethodName       = "/quorate.v1.Config/Read"
-	Config_Readers_FullMethodName    = "/quorate.v1.Config/Readers"
-	Config_Offer_FullMethodName      = "/quorate.v1.Config/Offer"
-	Config_Finish_FullMethodName     = "/quorate.v1.Config/Finish"
+	Config_SetRule_FullMethodName      = "/quorate.v1.Config/SetRule"
+	Config_DeleteRule_FullMethodName   = "/quorate.v1.Config/DeleteRule"
+	Config_ListRules_FullMethodName    = "/quorate.v1.Config/ListRules"
+	Config_Forget_FullMethodName       = "/quorate.v1.Config/Forget"
+	Config_Read_FullMethodName         = "/quorate.v1.Config/Read"
+	Config_Readers_FullMethodName      = "/quorate.v1.Config/Readers"
+	Config_Offer_FullMethodName        = "/quorate.v1.Config/Offer"
+	Config_Finish_FullMethodName       = "/quorate.v1.Config/Finish"
+	Config_ListRollouts_FullMethodName = "/quorate.v1.Config/ListRollouts"
+	Config_Abort_FullMethodName        = "/quorate.v1.Config/Abort"
 )
 
 // ConfigClient is the client API for Config service.
@@ -55,6 +57,12 @@ type ConfigClient interface {
 	Offer(ctx context.Context, in *OfferRequest, opts ...grpc.CallOption) (*OfferResponse, error)
 	// Writes the edits of a rollout in one revision. It fails with PRECONDITION if the rollout has ended.
 	Finish(ctx context.Context, in *FinishRequest, opts ...grpc.CallOption) (*FinishResponse, error)
+	// Lists the running rollouts at, below and above a path, with their changes. It leaves out those whose subtree the caller
+	// may not read.
+	ListRollouts(ctx context.Context, in *ListRolloutsRequest, opts ...grpc.CallOption) (*ListRolloutsResponse, error)
+	// Ends a rollout, whose readers then go back. It needs the rights to read and write the subtree, and state version 9. It
+	// fails with PRECONDITION if the rollout has ended.
+	Abort(ctx context.Context, in *AbortRequest, opts ...grpc.CallOption) (*AbortResponse, error)
 }
 
 type configClient struct {
@@ -148,6 +156,26 @@ func (c *configClient) Finish(ctx context.Context, in *FinishRequest, opts ...gr
 	return out, nil
 }
 
+func (c *configClient) ListRollouts(ctx context.Context, in *ListRolloutsRequest, opts ...grpc.CallOption) (*ListRolloutsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListRolloutsResponse)
+	err := c.cc.Invoke(ctx, Config_ListRollouts_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *configClient) Abort(ctx context.Context, in *AbortRequest, opts ...grpc.CallOption) (*AbortResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AbortResponse)
+	err := c.cc.Invoke(ctx, Config_Abort_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // ConfigServer is the server API for Config service.
 // All implementations must embed UnimplementedConfigServer
 // for forward compatibility.
@@ -171,6 +199,12 @@ type ConfigServer interface {
 	Offer(context.Context, *OfferRequest) (*OfferResponse, error)
 	// Writes the edits of a rollout in one revision. It fails with PRECONDITION if the rollout has ended.
 	Finish(context.Context, *FinishRequest) (*FinishResponse, error)
+	// Lists the running rollouts at, below and above a path, with their changes. It leaves out those whose subtree the caller
+	// may not read.
+	ListRollouts(context.Context, *ListRolloutsRequest) (*ListRolloutsResponse, error)
+	// Ends a rollout, whose readers then go back. It needs the rights to read and write the subtree, and state version 9. It
+	// fails with PRECONDITION if the rollout has ended.
+	Abort(context.Context, *AbortRequest) (*AbortResponse, error)
 	mustEmbedUnimplementedConfigServer()
 }
 
@@ -204,6 +238,12 @@ func (UnimplementedConfigServer) Offer(context.Context, *OfferRequest) (*OfferRe
 }
 func (UnimplementedConfigServer) Finish(context.Context, *FinishRequest) (*FinishResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Finish not implemented")
+}
+func (UnimplementedConfigServer) ListRollouts(context.Context, *ListRolloutsRequest) (*ListRolloutsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListRollouts not implemented")
+}
+func (UnimplementedConfigServer) Abort(context.Context, *AbortRequest) (*AbortResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Abort not implemented")
 }
 func (UnimplementedConfigServer) mustEmbedUnimplementedConfigServer() {}
 func (UnimplementedConfigServer) testEmbeddedByValue()                {}
@@ -359,6 +399,42 @@ func _Config_Finish_Handler(srv interface{}, ctx context.Context, dec func(inter
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Config_ListRollouts_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListRolloutsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ConfigServer).ListRollouts(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Config_ListRollouts_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ConfigServer).ListRollouts(ctx, req.(*ListRolloutsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Config_Abort_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AbortRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ConfigServer).Abort(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Config_Abort_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ConfigServer).Abort(ctx, req.(*AbortRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Config_ServiceDesc is the grpc.ServiceDesc for Config service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -393,6 +469,14 @@ var Config_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Finish",
 			Handler:    _Config_Finish_Handler,
+		},
+		{
+			MethodName: "ListRollouts",
+			Handler:    _Config_ListRollouts_Handler,
+		},
+		{
+			MethodName: "Abort",
+			Handler:    _Config_Abort_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

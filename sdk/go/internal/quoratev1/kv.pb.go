@@ -179,6 +179,84 @@ func (LogResponse_Change_Kind) EnumDescriptor() ([]byte, []int) {
 	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{16, 0, 0}
 }
 
+type LogResponse_Event_Kind int32
+
+const (
+	LogResponse_Event_KIND_UNSPECIFIED LogResponse_Event_Kind = 0
+	LogResponse_Event_RULE_SET         LogResponse_Event_Kind = 1
+	LogResponse_Event_RULE_DELETED     LogResponse_Event_Kind = 2
+	LogResponse_Event_FROZEN           LogResponse_Event_Kind = 3
+	LogResponse_Event_UNFROZEN         LogResponse_Event_Kind = 4
+	// The other kinds are the verdicts of rollouts.
+	LogResponse_Event_WRITTEN LogResponse_Event_Kind = 5
+	// Its own command has ended it. The note of the author has the reason.
+	LogResponse_Event_FAILED              LogResponse_Event_Kind = 6
+	LogResponse_Event_ABORTED             LogResponse_Event_Kind = 7
+	LogResponse_Event_LEASE_ENDED         LogResponse_Event_Kind = 8
+	LogResponse_Event_OVERTAKEN_BY_CHANGE LogResponse_Event_Kind = 9
+	LogResponse_Event_OVERTAKEN_BY_FREEZE LogResponse_Event_Kind = 10
+	LogResponse_Event_OVERTAKEN_BY_SCHEMA LogResponse_Event_Kind = 11
+)
+
+// Enum value maps for LogResponse_Event_Kind.
+var (
+	LogResponse_Event_Kind_name = map[int32]string{
+		0:  "KIND_UNSPECIFIED",
+		1:  "RULE_SET",
+		2:  "RULE_DELETED",
+		3:  "FROZEN",
+		4:  "UNFROZEN",
+		5:  "WRITTEN",
+		6:  "FAILED",
+		7:  "ABORTED",
+		8:  "LEASE_ENDED",
+		9:  "OVERTAKEN_BY_CHANGE",
+		10: "OVERTAKEN_BY_FREEZE",
+		11: "OVERTAKEN_BY_SCHEMA",
+	}
+	LogResponse_Event_Kind_value = map[string]int32{
+		"KIND_UNSPECIFIED":    0,
+		"RULE_SET":            1,
+		"RULE_DELETED":        2,
+		"FROZEN":              3,
+		"UNFROZEN":            4,
+		"WRITTEN":             5,
+		"FAILED":              6,
+		"ABORTED":             7,
+		"LEASE_ENDED":         8,
+		"OVERTAKEN_BY_CHANGE": 9,
+		"OVERTAKEN_BY_FREEZE": 10,
+		"OVERTAKEN_BY_SCHEMA": 11,
+	}
+)
+
+func (x LogResponse_Event_Kind) Enum() *LogResponse_Event_Kind {
+	p := new(LogResponse_Event_Kind)
+	*p = x
+	return p
+}
+
+func (x LogResponse_Event_Kind) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (LogResponse_Event_Kind) Descriptor() protoreflect.EnumDescriptor {
+	return file_quorate_v1_kv_proto_enumTypes[3].Descriptor()
+}
+
+func (LogResponse_Event_Kind) Type() protoreflect.EnumType {
+	return &file_quorate_v1_kv_proto_enumTypes[3]
+}
+
+func (x LogResponse_Event_Kind) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use LogResponse_Event_Kind.Descriptor instead.
+func (LogResponse_Event_Kind) EnumDescriptor() ([]byte, []int) {
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{16, 2, 0}
+}
+
 type Compare_Relation int32
 
 const (
@@ -215,11 +293,11 @@ func (x Compare_Relation) String() string {
 }
 
 func (Compare_Relation) Descriptor() protoreflect.EnumDescriptor {
-	return file_quorate_v1_kv_proto_enumTypes[3].Descriptor()
+	return file_quorate_v1_kv_proto_enumTypes[4].Descriptor()
 }
 
 func (Compare_Relation) Type() protoreflect.EnumType {
-	return &file_quorate_v1_kv_proto_enumTypes[3]
+	return &file_quorate_v1_kv_proto_enumTypes[4]
 }
 
 func (x Compare_Relation) Number() protoreflect.EnumNumber {
@@ -281,11 +359,11 @@ func (x KeyOwner_Kind) String() string {
 }
 
 func (KeyOwner_Kind) Descriptor() protoreflect.EnumDescriptor {
-	return file_quorate_v1_kv_proto_enumTypes[4].Descriptor()
+	return file_quorate_v1_kv_proto_enumTypes[5].Descriptor()
 }
 
 func (KeyOwner_Kind) Type() protoreflect.EnumType {
-	return &file_quorate_v1_kv_proto_enumTypes[4]
+	return &file_quorate_v1_kv_proto_enumTypes[5]
 }
 
 func (x KeyOwner_Kind) Number() protoreflect.EnumNumber {
@@ -1639,8 +1717,10 @@ type LogRequest struct {
 	// Only revisions before this one. 0 begins with the newest.
 	BeforeRevision int64 `protobuf:"varint,3,opt,name=before_revision,json=beforeRevision,proto3" json:"before_revision,omitempty"`
 	// The largest number of revisions, at most 10 000. 0 means 1 000. The response also ends at 3 MiB.
-	Limit         uint32       `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`
-	Read          *ReadOptions `protobuf:"bytes,5,opt,name=read,proto3" json:"read,omitempty"`
+	Limit uint32       `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`
+	Read  *ReadOptions `protobuf:"bytes,5,opt,name=read,proto3" json:"read,omitempty"`
+	// Also list the ends of rollouts and the changes of rules. Members older than 0.6.0 ignore it.
+	Events        bool `protobuf:"varint,6,opt,name=events,proto3" json:"events,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1710,6 +1790,13 @@ func (x *LogRequest) GetRead() *ReadOptions {
 	return nil
 }
 
+func (x *LogRequest) GetEvents() bool {
+	if x != nil {
+		return x.Events
+	}
+	return false
+}
+
 type LogResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Header *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -1719,8 +1806,13 @@ type LogResponse struct {
 	NextBeforeRevision int64 `protobuf:"varint,3,opt,name=next_before_revision,json=nextBeforeRevision,proto3" json:"next_before_revision,omitempty"`
 	// The revisions up to this one are listed only if a rule keeps them.
 	CompactRevision int64 `protobuf:"varint,4,opt,name=compact_revision,json=compactRevision,proto3" json:"compact_revision,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The events from `next_before_revision` up to `before_revision`, the newest first. Each has a subtree that overlaps the
+	// requested keys, and that the caller may read.
+	Events []*LogResponse_Event `protobuf:"bytes,5,rep,name=events,proto3" json:"events,omitempty"`
+	// Older events of this page are missing, because `events` has ended at `limit`, or at 512 KiB.
+	EventsOmitted bool `protobuf:"varint,6,opt,name=events_omitted,json=eventsOmitted,proto3" json:"events_omitted,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *LogResponse) Reset() {
@@ -1779,6 +1871,20 @@ func (x *LogResponse) GetCompactRevision() int64 {
 		return x.CompactRevision
 	}
 	return 0
+}
+
+func (x *LogResponse) GetEvents() []*LogResponse_Event {
+	if x != nil {
+		return x.Events
+	}
+	return nil
+}
+
+func (x *LogResponse) GetEventsOmitted() bool {
+	if x != nil {
+		return x.EventsOmitted
+	}
+	return false
 }
 
 type StatRequest struct {
@@ -4295,6 +4401,104 @@ func (x *LogResponse_Entry) GetChangeCount() int64 {
 	return 0
 }
 
+// The end of a rollout, or a change of a rule. The cluster keeps the last 5 000, from state version 9 on.
+type LogResponse_Event struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Kind  LogResponse_Event_Kind `protobuf:"varint,1,opt,name=kind,proto3,enum=quorate.v1.LogResponse_Event_Kind" json:"kind,omitempty"`
+	// The revision of the store just after the event. An event makes no revision, so several can have the same one.
+	Revision int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	// The path of the rule or of the rollout.
+	Path string `protobuf:"bytes,3,opt,name=path,proto3" json:"path,omitempty"`
+	// Who has caused the event, when and why.
+	Author *Author `protobuf:"bytes,4,opt,name=author,proto3" json:"author,omitempty"`
+	// A text for people: the limits that were set, or the last step of the rollout.
+	Detail string `protobuf:"bytes,5,opt,name=detail,proto3" json:"detail,omitempty"`
+	// Only for a rollout: its id, and who has begun it, when and why.
+	CandidateId   uint64  `protobuf:"varint,6,opt,name=candidate_id,json=candidateId,proto3" json:"candidate_id,omitempty"`
+	Starter       *Author `protobuf:"bytes,7,opt,name=starter,proto3" json:"starter,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LogResponse_Event) Reset() {
+	*x = LogResponse_Event{}
+	mi := &file_quorate_v1_kv_proto_msgTypes[49]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LogResponse_Event) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LogResponse_Event) ProtoMessage() {}
+
+func (x *LogResponse_Event) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_kv_proto_msgTypes[49]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LogResponse_Event.ProtoReflect.Descriptor instead.
+func (*LogResponse_Event) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{16, 2}
+}
+
+func (x *LogResponse_Event) GetKind() LogResponse_Event_Kind {
+	if x != nil {
+		return x.Kind
+	}
+	return LogResponse_Event_KIND_UNSPECIFIED
+}
+
+func (x *LogResponse_Event) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *LogResponse_Event) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *LogResponse_Event) GetAuthor() *Author {
+	if x != nil {
+		return x.Author
+	}
+	return nil
+}
+
+func (x *LogResponse_Event) GetDetail() string {
+	if x != nil {
+		return x.Detail
+	}
+	return ""
+}
+
+func (x *LogResponse_Event) GetCandidateId() uint64 {
+	if x != nil {
+		return x.CandidateId
+	}
+	return 0
+}
+
+func (x *LogResponse_Event) GetStarter() *Author {
+	if x != nil {
+		return x.Starter
+	}
+	return nil
+}
+
 var File_quorate_v1_kv_proto protoreflect.FileDescriptor
 
 const file_quorate_v1_kv_proto_rawDesc = "" +
@@ -4432,19 +4636,22 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\x04note\x18\x05 \x01(\tR\x04note\x12 \n" +
 	"\fmade_unix_ms\x18\x06 \x01(\x03R\n" +
 	"madeUnixMs\x12%\n" +
-	"\x0eoverrode_rules\x18\a \x01(\bR\roverrodeRules\"\xa2\x01\n" +
+	"\x0eoverrode_rules\x18\a \x01(\bR\roverrodeRules\"\xba\x01\n" +
 	"\n" +
 	"LogRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\bR\x06prefix\x12'\n" +
 	"\x0fbefore_revision\x18\x03 \x01(\x03R\x0ebeforeRevision\x12\x14\n" +
 	"\x05limit\x18\x04 \x01(\rR\x05limit\x12+\n" +
-	"\x04read\x18\x05 \x01(\v2\x17.quorate.v1.ReadOptionsR\x04read\"\xaa\x04\n" +
+	"\x04read\x18\x05 \x01(\v2\x17.quorate.v1.ReadOptionsR\x04read\x12\x16\n" +
+	"\x06events\x18\x06 \x01(\bR\x06events\"\xea\b\n" +
 	"\vLogResponse\x12*\n" +
 	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x127\n" +
 	"\aentries\x18\x02 \x03(\v2\x1d.quorate.v1.LogResponse.EntryR\aentries\x120\n" +
 	"\x14next_before_revision\x18\x03 \x01(\x03R\x12nextBeforeRevision\x12)\n" +
-	"\x10compact_revision\x18\x04 \x01(\x03R\x0fcompactRevision\x1a\xa9\x01\n" +
+	"\x10compact_revision\x18\x04 \x01(\x03R\x0fcompactRevision\x125\n" +
+	"\x06events\x18\x05 \x03(\v2\x1d.quorate.v1.LogResponse.EventR\x06events\x12%\n" +
+	"\x0eevents_omitted\x18\x06 \x01(\bR\reventsOmitted\x1a\xa9\x01\n" +
 	"\x06Change\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x127\n" +
 	"\x04kind\x18\x02 \x01(\x0e2#.quorate.v1.LogResponse.Change.KindR\x04kind\"T\n" +
@@ -4458,7 +4665,31 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\brevision\x18\x01 \x01(\x03R\brevision\x12*\n" +
 	"\x06author\x18\x02 \x01(\v2\x12.quorate.v1.AuthorR\x06author\x128\n" +
 	"\achanges\x18\x03 \x03(\v2\x1e.quorate.v1.LogResponse.ChangeR\achanges\x12!\n" +
-	"\fchange_count\x18\x04 \x01(\x03R\vchangeCount\"N\n" +
+	"\fchange_count\x18\x04 \x01(\x03R\vchangeCount\x1a\xdf\x03\n" +
+	"\x05Event\x126\n" +
+	"\x04kind\x18\x01 \x01(\x0e2\".quorate.v1.LogResponse.Event.KindR\x04kind\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x12\n" +
+	"\x04path\x18\x03 \x01(\tR\x04path\x12*\n" +
+	"\x06author\x18\x04 \x01(\v2\x12.quorate.v1.AuthorR\x06author\x12\x16\n" +
+	"\x06detail\x18\x05 \x01(\tR\x06detail\x12!\n" +
+	"\fcandidate_id\x18\x06 \x01(\x04R\vcandidateId\x12,\n" +
+	"\astarter\x18\a \x01(\v2\x12.quorate.v1.AuthorR\astarter\"\xd8\x01\n" +
+	"\x04Kind\x12\x14\n" +
+	"\x10KIND_UNSPECIFIED\x10\x00\x12\f\n" +
+	"\bRULE_SET\x10\x01\x12\x10\n" +
+	"\fRULE_DELETED\x10\x02\x12\n" +
+	"\n" +
+	"\x06FROZEN\x10\x03\x12\f\n" +
+	"\bUNFROZEN\x10\x04\x12\v\n" +
+	"\aWRITTEN\x10\x05\x12\n" +
+	"\n" +
+	"\x06FAILED\x10\x06\x12\v\n" +
+	"\aABORTED\x10\a\x12\x0f\n" +
+	"\vLEASE_ENDED\x10\b\x12\x17\n" +
+	"\x13OVERTAKEN_BY_CHANGE\x10\t\x12\x17\n" +
+	"\x13OVERTAKEN_BY_FREEZE\x10\n" +
+	"\x12\x17\n" +
+	"\x13OVERTAKEN_BY_SCHEMA\x10\v\"N\n" +
 	"\vStatRequest\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12+\n" +
 	"\x04read\x18\x02 \x01(\v2\x17.quorate.v1.ReadOptionsR\x04read\"\xd5\x01\n" +
@@ -4679,185 +4910,191 @@ func file_quorate_v1_kv_proto_rawDescGZIP() []byte {
 	return file_quorate_v1_kv_proto_rawDescData
 }
 
-var file_quorate_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_quorate_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 49)
+var file_quorate_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
+var file_quorate_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 50)
 var file_quorate_v1_kv_proto_goTypes = []any{
 	(DeleteRequest_Scope)(0),        // 0: quorate.v1.DeleteRequest.Scope
 	(RangeRequest_Order)(0),         // 1: quorate.v1.RangeRequest.Order
 	(LogResponse_Change_Kind)(0),    // 2: quorate.v1.LogResponse.Change.Kind
-	(Compare_Relation)(0),           // 3: quorate.v1.Compare.Relation
-	(KeyOwner_Kind)(0),              // 4: quorate.v1.KeyOwner.Kind
-	(*GetRequest)(nil),              // 5: quorate.v1.GetRequest
-	(*GetResponse)(nil),             // 6: quorate.v1.GetResponse
-	(*Expect)(nil),                  // 7: quorate.v1.Expect
-	(*Fence)(nil),                   // 8: quorate.v1.Fence
-	(*PutRequest)(nil),              // 9: quorate.v1.PutRequest
-	(*PutResponse)(nil),             // 10: quorate.v1.PutResponse
-	(*DeleteRequest)(nil),           // 11: quorate.v1.DeleteRequest
-	(*DeleteResponse)(nil),          // 12: quorate.v1.DeleteResponse
-	(*RangeRequest)(nil),            // 13: quorate.v1.RangeRequest
-	(*RangeResponse)(nil),           // 14: quorate.v1.RangeResponse
-	(*ListRequest)(nil),             // 15: quorate.v1.ListRequest
-	(*ListResponse)(nil),            // 16: quorate.v1.ListResponse
-	(*HistoryRequest)(nil),          // 17: quorate.v1.HistoryRequest
-	(*HistoryResponse)(nil),         // 18: quorate.v1.HistoryResponse
-	(*Author)(nil),                  // 19: quorate.v1.Author
-	(*LogRequest)(nil),              // 20: quorate.v1.LogRequest
-	(*LogResponse)(nil),             // 21: quorate.v1.LogResponse
-	(*StatRequest)(nil),             // 22: quorate.v1.StatRequest
-	(*StatResponse)(nil),            // 23: quorate.v1.StatResponse
-	(*Directory)(nil),               // 24: quorate.v1.Directory
-	(*Compare)(nil),                 // 25: quorate.v1.Compare
-	(*TxnRequest)(nil),              // 26: quorate.v1.TxnRequest
-	(*TxnOp)(nil),                   // 27: quorate.v1.TxnOp
-	(*TxnResponse)(nil),             // 28: quorate.v1.TxnResponse
-	(*TxnOpResponse)(nil),           // 29: quorate.v1.TxnOpResponse
-	(*CopyRequest)(nil),             // 30: quorate.v1.CopyRequest
-	(*CopyResponse)(nil),            // 31: quorate.v1.CopyResponse
-	(*MoveRequest)(nil),             // 32: quorate.v1.MoveRequest
-	(*MoveResponse)(nil),            // 33: quorate.v1.MoveResponse
-	(*CompactRequest)(nil),          // 34: quorate.v1.CompactRequest
-	(*CompactResponse)(nil),         // 35: quorate.v1.CompactResponse
-	(*Node)(nil),                    // 36: quorate.v1.Node
-	(*AccessEntry)(nil),             // 37: quorate.v1.AccessEntry
-	(*ImportNodesRequest)(nil),      // 38: quorate.v1.ImportNodesRequest
-	(*ImportNodesResponse)(nil),     // 39: quorate.v1.ImportNodesResponse
-	(*ListNodesRequest)(nil),        // 40: quorate.v1.ListNodesRequest
-	(*ListNodesResponse)(nil),       // 41: quorate.v1.ListNodesResponse
-	(*InspectRequest)(nil),          // 42: quorate.v1.InspectRequest
-	(*InspectResponse)(nil),         // 43: quorate.v1.InspectResponse
-	(*InspectedKey)(nil),            // 44: quorate.v1.InspectedKey
-	(*KeyDetail)(nil),               // 45: quorate.v1.KeyDetail
-	(*KeyOwner)(nil),                // 46: quorate.v1.KeyOwner
-	(*ApplyRequest)(nil),            // 47: quorate.v1.ApplyRequest
-	(*KeyEdit)(nil),                 // 48: quorate.v1.KeyEdit
-	(*ApplyResponse)(nil),           // 49: quorate.v1.ApplyResponse
-	(*ListResponse_Child)(nil),      // 50: quorate.v1.ListResponse.Child
-	(*HistoryResponse_Version)(nil), // 51: quorate.v1.HistoryResponse.Version
-	(*LogResponse_Change)(nil),      // 52: quorate.v1.LogResponse.Change
-	(*LogResponse_Entry)(nil),       // 53: quorate.v1.LogResponse.Entry
-	(*ReadOptions)(nil),             // 54: quorate.v1.ReadOptions
-	(*Header)(nil),                  // 55: quorate.v1.Header
-	(*KeyValue)(nil),                // 56: quorate.v1.KeyValue
-	(*WriteId)(nil),                 // 57: quorate.v1.WriteId
+	(LogResponse_Event_Kind)(0),     // 3: quorate.v1.LogResponse.Event.Kind
+	(Compare_Relation)(0),           // 4: quorate.v1.Compare.Relation
+	(KeyOwner_Kind)(0),              // 5: quorate.v1.KeyOwner.Kind
+	(*GetRequest)(nil),              // 6: quorate.v1.GetRequest
+	(*GetResponse)(nil),             // 7: quorate.v1.GetResponse
+	(*Expect)(nil),                  // 8: quorate.v1.Expect
+	(*Fence)(nil),                   // 9: quorate.v1.Fence
+	(*PutRequest)(nil),              // 10: quorate.v1.PutRequest
+	(*PutResponse)(nil),             // 11: quorate.v1.PutResponse
+	(*DeleteRequest)(nil),           // 12: quorate.v1.DeleteRequest
+	(*DeleteResponse)(nil),          // 13: quorate.v1.DeleteResponse
+	(*RangeRequest)(nil),            // 14: quorate.v1.RangeRequest
+	(*RangeResponse)(nil),           // 15: quorate.v1.RangeResponse
+	(*ListRequest)(nil),             // 16: quorate.v1.ListRequest
+	(*ListResponse)(nil),            // 17: quorate.v1.ListResponse
+	(*HistoryRequest)(nil),          // 18: quorate.v1.HistoryRequest
+	(*HistoryResponse)(nil),         // 19: quorate.v1.HistoryResponse
+	(*Author)(nil),                  // 20: quorate.v1.Author
+	(*LogRequest)(nil),              // 21: quorate.v1.LogRequest
+	(*LogResponse)(nil),             // 22: quorate.v1.LogResponse
+	(*StatRequest)(nil),             // 23: quorate.v1.StatRequest
+	(*StatResponse)(nil),            // 24: quorate.v1.StatResponse
+	(*Directory)(nil),               // 25: quorate.v1.Directory
+	(*Compare)(nil),                 // 26: quorate.v1.Compare
+	(*TxnRequest)(nil),              // 27: quorate.v1.TxnRequest
+	(*TxnOp)(nil),                   // 28: quorate.v1.TxnOp
+	(*TxnResponse)(nil),             // 29: quorate.v1.TxnResponse
+	(*TxnOpResponse)(nil),           // 30: quorate.v1.TxnOpResponse
+	(*CopyRequest)(nil),             // 31: quorate.v1.CopyRequest
+	(*CopyResponse)(nil),            // 32: quorate.v1.CopyResponse
+	(*MoveRequest)(nil),             // 33: quorate.v1.MoveRequest
+	(*MoveResponse)(nil),            // 34: quorate.v1.MoveResponse
+	(*CompactRequest)(nil),          // 35: quorate.v1.CompactRequest
+	(*CompactResponse)(nil),         // 36: quorate.v1.CompactResponse
+	(*Node)(nil),                    // 37: quorate.v1.Node
+	(*AccessEntry)(nil),             // 38: quorate.v1.AccessEntry
+	(*ImportNodesRequest)(nil),      // 39: quorate.v1.ImportNodesRequest
+	(*ImportNodesResponse)(nil),     // 40: quorate.v1.ImportNodesResponse
+	(*ListNodesRequest)(nil),        // 41: quorate.v1.ListNodesRequest
+	(*ListNodesResponse)(nil),       // 42: quorate.v1.ListNodesResponse
+	(*InspectRequest)(nil),          // 43: quorate.v1.InspectRequest
+	(*InspectResponse)(nil),         // 44: quorate.v1.InspectResponse
+	(*InspectedKey)(nil),            // 45: quorate.v1.InspectedKey
+	(*KeyDetail)(nil),               // 46: quorate.v1.KeyDetail
+	(*KeyOwner)(nil),                // 47: quorate.v1.KeyOwner
+	(*ApplyRequest)(nil),            // 48: quorate.v1.ApplyRequest
+	(*KeyEdit)(nil),                 // 49: quorate.v1.KeyEdit
+	(*ApplyResponse)(nil),           // 50: quorate.v1.ApplyResponse
+	(*ListResponse_Child)(nil),      // 51: quorate.v1.ListResponse.Child
+	(*HistoryResponse_Version)(nil), // 52: quorate.v1.HistoryResponse.Version
+	(*LogResponse_Change)(nil),      // 53: quorate.v1.LogResponse.Change
+	(*LogResponse_Entry)(nil),       // 54: quorate.v1.LogResponse.Entry
+	(*LogResponse_Event)(nil),       // 55: quorate.v1.LogResponse.Event
+	(*ReadOptions)(nil),             // 56: quorate.v1.ReadOptions
+	(*Header)(nil),                  // 57: quorate.v1.Header
+	(*KeyValue)(nil),                // 58: quorate.v1.KeyValue
+	(*WriteId)(nil),                 // 59: quorate.v1.WriteId
 }
 var file_quorate_v1_kv_proto_depIdxs = []int32{
-	54, // 0: quorate.v1.GetRequest.read:type_name -> quorate.v1.ReadOptions
-	55, // 1: quorate.v1.GetResponse.header:type_name -> quorate.v1.Header
-	56, // 2: quorate.v1.GetResponse.kv:type_name -> quorate.v1.KeyValue
-	57, // 3: quorate.v1.PutRequest.id:type_name -> quorate.v1.WriteId
-	7,  // 4: quorate.v1.PutRequest.expect:type_name -> quorate.v1.Expect
-	8,  // 5: quorate.v1.PutRequest.fence:type_name -> quorate.v1.Fence
-	55, // 6: quorate.v1.PutResponse.header:type_name -> quorate.v1.Header
-	56, // 7: quorate.v1.PutResponse.previous:type_name -> quorate.v1.KeyValue
-	57, // 8: quorate.v1.DeleteRequest.id:type_name -> quorate.v1.WriteId
+	56, // 0: quorate.v1.GetRequest.read:type_name -> quorate.v1.ReadOptions
+	57, // 1: quorate.v1.GetResponse.header:type_name -> quorate.v1.Header
+	58, // 2: quorate.v1.GetResponse.kv:type_name -> quorate.v1.KeyValue
+	59, // 3: quorate.v1.PutRequest.id:type_name -> quorate.v1.WriteId
+	8,  // 4: quorate.v1.PutRequest.expect:type_name -> quorate.v1.Expect
+	9,  // 5: quorate.v1.PutRequest.fence:type_name -> quorate.v1.Fence
+	57, // 6: quorate.v1.PutResponse.header:type_name -> quorate.v1.Header
+	58, // 7: quorate.v1.PutResponse.previous:type_name -> quorate.v1.KeyValue
+	59, // 8: quorate.v1.DeleteRequest.id:type_name -> quorate.v1.WriteId
 	0,  // 9: quorate.v1.DeleteRequest.scope:type_name -> quorate.v1.DeleteRequest.Scope
-	7,  // 10: quorate.v1.DeleteRequest.expect:type_name -> quorate.v1.Expect
-	8,  // 11: quorate.v1.DeleteRequest.fence:type_name -> quorate.v1.Fence
-	55, // 12: quorate.v1.DeleteResponse.header:type_name -> quorate.v1.Header
-	56, // 13: quorate.v1.DeleteResponse.previous:type_name -> quorate.v1.KeyValue
+	8,  // 10: quorate.v1.DeleteRequest.expect:type_name -> quorate.v1.Expect
+	9,  // 11: quorate.v1.DeleteRequest.fence:type_name -> quorate.v1.Fence
+	57, // 12: quorate.v1.DeleteResponse.header:type_name -> quorate.v1.Header
+	58, // 13: quorate.v1.DeleteResponse.previous:type_name -> quorate.v1.KeyValue
 	1,  // 14: quorate.v1.RangeRequest.order:type_name -> quorate.v1.RangeRequest.Order
-	54, // 15: quorate.v1.RangeRequest.read:type_name -> quorate.v1.ReadOptions
-	55, // 16: quorate.v1.RangeResponse.header:type_name -> quorate.v1.Header
-	56, // 17: quorate.v1.RangeResponse.kvs:type_name -> quorate.v1.KeyValue
-	54, // 18: quorate.v1.ListRequest.read:type_name -> quorate.v1.ReadOptions
-	55, // 19: quorate.v1.ListResponse.header:type_name -> quorate.v1.Header
-	50, // 20: quorate.v1.ListResponse.children:type_name -> quorate.v1.ListResponse.Child
-	54, // 21: quorate.v1.HistoryRequest.read:type_name -> quorate.v1.ReadOptions
-	55, // 22: quorate.v1.HistoryResponse.header:type_name -> quorate.v1.Header
-	51, // 23: quorate.v1.HistoryResponse.versions:type_name -> quorate.v1.HistoryResponse.Version
-	54, // 24: quorate.v1.LogRequest.read:type_name -> quorate.v1.ReadOptions
-	55, // 25: quorate.v1.LogResponse.header:type_name -> quorate.v1.Header
-	53, // 26: quorate.v1.LogResponse.entries:type_name -> quorate.v1.LogResponse.Entry
-	54, // 27: quorate.v1.StatRequest.read:type_name -> quorate.v1.ReadOptions
-	55, // 28: quorate.v1.StatResponse.header:type_name -> quorate.v1.Header
-	56, // 29: quorate.v1.StatResponse.kv:type_name -> quorate.v1.KeyValue
-	24, // 30: quorate.v1.StatResponse.directory:type_name -> quorate.v1.Directory
-	3,  // 31: quorate.v1.Compare.relation:type_name -> quorate.v1.Compare.Relation
-	57, // 32: quorate.v1.TxnRequest.id:type_name -> quorate.v1.WriteId
-	25, // 33: quorate.v1.TxnRequest.compares:type_name -> quorate.v1.Compare
-	27, // 34: quorate.v1.TxnRequest.then:type_name -> quorate.v1.TxnOp
-	27, // 35: quorate.v1.TxnRequest.otherwise:type_name -> quorate.v1.TxnOp
-	54, // 36: quorate.v1.TxnRequest.read:type_name -> quorate.v1.ReadOptions
-	8,  // 37: quorate.v1.TxnRequest.fence:type_name -> quorate.v1.Fence
-	5,  // 38: quorate.v1.TxnOp.get:type_name -> quorate.v1.GetRequest
-	13, // 39: quorate.v1.TxnOp.range:type_name -> quorate.v1.RangeRequest
-	9,  // 40: quorate.v1.TxnOp.put:type_name -> quorate.v1.PutRequest
-	11, // 41: quorate.v1.TxnOp.delete:type_name -> quorate.v1.DeleteRequest
-	26, // 42: quorate.v1.TxnOp.txn:type_name -> quorate.v1.TxnRequest
-	55, // 43: quorate.v1.TxnResponse.header:type_name -> quorate.v1.Header
-	29, // 44: quorate.v1.TxnResponse.responses:type_name -> quorate.v1.TxnOpResponse
-	6,  // 45: quorate.v1.TxnOpResponse.get:type_name -> quorate.v1.GetResponse
-	14, // 46: quorate.v1.TxnOpResponse.range:type_name -> quorate.v1.RangeResponse
-	10, // 47: quorate.v1.TxnOpResponse.put:type_name -> quorate.v1.PutResponse
-	12, // 48: quorate.v1.TxnOpResponse.delete:type_name -> quorate.v1.DeleteResponse
-	28, // 49: quorate.v1.TxnOpResponse.txn:type_name -> quorate.v1.TxnResponse
-	57, // 50: quorate.v1.CopyRequest.id:type_name -> quorate.v1.WriteId
-	55, // 51: quorate.v1.CopyResponse.header:type_name -> quorate.v1.Header
-	57, // 52: quorate.v1.MoveRequest.id:type_name -> quorate.v1.WriteId
-	55, // 53: quorate.v1.MoveResponse.header:type_name -> quorate.v1.Header
-	57, // 54: quorate.v1.CompactRequest.id:type_name -> quorate.v1.WriteId
-	55, // 55: quorate.v1.CompactResponse.header:type_name -> quorate.v1.Header
-	37, // 56: quorate.v1.Node.access:type_name -> quorate.v1.AccessEntry
-	57, // 57: quorate.v1.ImportNodesRequest.id:type_name -> quorate.v1.WriteId
-	36, // 58: quorate.v1.ImportNodesRequest.nodes:type_name -> quorate.v1.Node
-	55, // 59: quorate.v1.ImportNodesResponse.header:type_name -> quorate.v1.Header
-	55, // 60: quorate.v1.ListNodesResponse.header:type_name -> quorate.v1.Header
-	36, // 61: quorate.v1.ListNodesResponse.nodes:type_name -> quorate.v1.Node
-	54, // 62: quorate.v1.InspectRequest.read:type_name -> quorate.v1.ReadOptions
-	55, // 63: quorate.v1.InspectResponse.header:type_name -> quorate.v1.Header
-	44, // 64: quorate.v1.InspectResponse.keys:type_name -> quorate.v1.InspectedKey
-	56, // 65: quorate.v1.InspectedKey.kv:type_name -> quorate.v1.KeyValue
-	45, // 66: quorate.v1.InspectedKey.details:type_name -> quorate.v1.KeyDetail
-	46, // 67: quorate.v1.InspectedKey.owner:type_name -> quorate.v1.KeyOwner
-	4,  // 68: quorate.v1.KeyOwner.kind:type_name -> quorate.v1.KeyOwner.Kind
-	57, // 69: quorate.v1.ApplyRequest.id:type_name -> quorate.v1.WriteId
-	48, // 70: quorate.v1.ApplyRequest.edits:type_name -> quorate.v1.KeyEdit
-	7,  // 71: quorate.v1.KeyEdit.expect:type_name -> quorate.v1.Expect
-	55, // 72: quorate.v1.ApplyResponse.header:type_name -> quorate.v1.Header
-	56, // 73: quorate.v1.ListResponse.Child.kv:type_name -> quorate.v1.KeyValue
-	56, // 74: quorate.v1.HistoryResponse.Version.kv:type_name -> quorate.v1.KeyValue
-	19, // 75: quorate.v1.HistoryResponse.Version.author:type_name -> quorate.v1.Author
-	2,  // 76: quorate.v1.LogResponse.Change.kind:type_name -> quorate.v1.LogResponse.Change.Kind
-	19, // 77: quorate.v1.LogResponse.Entry.author:type_name -> quorate.v1.Author
-	52, // 78: quorate.v1.LogResponse.Entry.changes:type_name -> quorate.v1.LogResponse.Change
-	5,  // 79: quorate.v1.Kv.Get:input_type -> quorate.v1.GetRequest
-	9,  // 80: quorate.v1.Kv.Put:input_type -> quorate.v1.PutRequest
-	11, // 81: quorate.v1.Kv.Delete:input_type -> quorate.v1.DeleteRequest
-	13, // 82: quorate.v1.Kv.Range:input_type -> quorate.v1.RangeRequest
-	15, // 83: quorate.v1.Kv.List:input_type -> quorate.v1.ListRequest
-	22, // 84: quorate.v1.Kv.Stat:input_type -> quorate.v1.StatRequest
-	26, // 85: quorate.v1.Kv.Txn:input_type -> quorate.v1.TxnRequest
-	30, // 86: quorate.v1.Kv.Copy:input_type -> quorate.v1.CopyRequest
-	32, // 87: quorate.v1.Kv.Move:input_type -> quorate.v1.MoveRequest
-	17, // 88: quorate.v1.Kv.History:input_type -> quorate.v1.HistoryRequest
-	20, // 89: quorate.v1.Kv.Log:input_type -> quorate.v1.LogRequest
-	34, // 90: quorate.v1.Kv.Compact:input_type -> quorate.v1.CompactRequest
-	38, // 91: quorate.v1.Kv.ImportNodes:input_type -> quorate.v1.ImportNodesRequest
-	40, // 92: quorate.v1.Kv.ListNodes:input_type -> quorate.v1.ListNodesRequest
-	42, // 93: quorate.v1.Kv.Inspect:input_type -> quorate.v1.InspectRequest
-	47, // 94: quorate.v1.Kv.Apply:input_type -> quorate.v1.ApplyRequest
-	6,  // 95: quorate.v1.Kv.Get:output_type -> quorate.v1.GetResponse
-	10, // 96: quorate.v1.Kv.Put:output_type -> quorate.v1.PutResponse
-	12, // 97: quorate.v1.Kv.Delete:output_type -> quorate.v1.DeleteResponse
-	14, // 98: quorate.v1.Kv.Range:output_type -> quorate.v1.RangeResponse
-	16, // 99: quorate.v1.Kv.List:output_type -> quorate.v1.ListResponse
-	23, // 100: quorate.v1.Kv.Stat:output_type -> quorate.v1.StatResponse
-	28, // 101: quorate.v1.Kv.Txn:output_type -> quorate.v1.TxnResponse
-	31, // 102: quorate.v1.Kv.Copy:output_type -> quorate.v1.CopyResponse
-	33, // 103: quorate.v1.Kv.Move:output_type -> quorate.v1.MoveResponse
-	18, // 104: quorate.v1.Kv.History:output_type -> quorate.v1.HistoryResponse
-	21, // 105: quorate.v1.Kv.Log:output_type -> quorate.v1.LogResponse
-	35, // 106: quorate.v1.Kv.Compact:output_type -> quorate.v1.CompactResponse
-	39, // 107: quorate.v1.Kv.ImportNodes:output_type -> quorate.v1.ImportNodesResponse
-	41, // 108: quorate.v1.Kv.ListNodes:output_type -> quorate.v1.ListNodesResponse
-	43, // 109: quorate.v1.Kv.Inspect:output_type -> quorate.v1.InspectResponse
-	49, // 110: quorate.v1.Kv.Apply:output_type -> quorate.v1.ApplyResponse
-	95, // [95:111] is the sub-list for method output_type
-	79, // [79:95] is the sub-list for method input_type
-	79, // [79:79] is the sub-list for extension type_name
-	79, // [79:79] is the sub-list for extension extendee
-	0,  // [0:79] is the sub-list for field type_name
+	56, // 15: quorate.v1.RangeRequest.read:type_name -> quorate.v1.ReadOptions
+	57, // 16: quorate.v1.RangeResponse.header:type_name -> quorate.v1.Header
+	58, // 17: quorate.v1.RangeResponse.kvs:type_name -> quorate.v1.KeyValue
+	56, // 18: quorate.v1.ListRequest.read:type_name -> quorate.v1.ReadOptions
+	57, // 19: quorate.v1.ListResponse.header:type_name -> quorate.v1.Header
+	51, // 20: quorate.v1.ListResponse.children:type_name -> quorate.v1.ListResponse.Child
+	56, // 21: quorate.v1.HistoryRequest.read:type_name -> quorate.v1.ReadOptions
+	57, // 22: quorate.v1.HistoryResponse.header:type_name -> quorate.v1.Header
+	52, // 23: quorate.v1.HistoryResponse.versions:type_name -> quorate.v1.HistoryResponse.Version
+	56, // 24: quorate.v1.LogRequest.read:type_name -> quorate.v1.ReadOptions
+	57, // 25: quorate.v1.LogResponse.header:type_name -> quorate.v1.Header
+	54, // 26: quorate.v1.LogResponse.entries:type_name -> quorate.v1.LogResponse.Entry
+	55, // 27: quorate.v1.LogResponse.events:type_name -> quorate.v1.LogResponse.Event
+	56, // 28: quorate.v1.StatRequest.read:type_name -> quorate.v1.ReadOptions
+	57, // 29: quorate.v1.StatResponse.header:type_name -> quorate.v1.Header
+	58, // 30: quorate.v1.StatResponse.kv:type_name -> quorate.v1.KeyValue
+	25, // 31: quorate.v1.StatResponse.directory:type_name -> quorate.v1.Directory
+	4,  // 32: quorate.v1.Compare.relation:type_name -> quorate.v1.Compare.Relation
+	59, // 33: quorate.v1.TxnRequest.id:type_name -> quorate.v1.WriteId
+	26, // 34: quorate.v1.TxnRequest.compares:type_name -> quorate.v1.Compare
+	28, // 35: quorate.v1.TxnRequest.then:type_name -> quorate.v1.TxnOp
+	28, // 36: quorate.v1.TxnRequest.otherwise:type_name -> quorate.v1.TxnOp
+	56, // 37: quorate.v1.TxnRequest.read:type_name -> quorate.v1.ReadOptions
+	9,  // 38: quorate.v1.TxnRequest.fence:type_name -> quorate.v1.Fence
+	6,  // 39: quorate.v1.TxnOp.get:type_name -> quorate.v1.GetRequest
+	14, // 40: quorate.v1.TxnOp.range:type_name -> quorate.v1.RangeRequest
+	10, // 41: quorate.v1.TxnOp.put:type_name -> quorate.v1.PutRequest
+	12, // 42: quorate.v1.TxnOp.delete:type_name -> quorate.v1.DeleteRequest
+	27, // 43: quorate.v1.TxnOp.txn:type_name -> quorate.v1.TxnRequest
+	57, // 44: quorate.v1.TxnResponse.header:type_name -> quorate.v1.Header
+	30, // 45: quorate.v1.TxnResponse.responses:type_name -> quorate.v1.TxnOpResponse
+	7,  // 46: quorate.v1.TxnOpResponse.get:type_name -> quorate.v1.GetResponse
+	15, // 47: quorate.v1.TxnOpResponse.range:type_name -> quorate.v1.RangeResponse
+	11, // 48: quorate.v1.TxnOpResponse.put:type_name -> quorate.v1.PutResponse
+	13, // 49: quorate.v1.TxnOpResponse.delete:type_name -> quorate.v1.DeleteResponse
+	29, // 50: quorate.v1.TxnOpResponse.txn:type_name -> quorate.v1.TxnResponse
+	59, // 51: quorate.v1.CopyRequest.id:type_name -> quorate.v1.WriteId
+	57, // 52: quorate.v1.CopyResponse.header:type_name -> quorate.v1.Header
+	59, // 53: quorate.v1.MoveRequest.id:type_name -> quorate.v1.WriteId
+	57, // 54: quorate.v1.MoveResponse.header:type_name -> quorate.v1.Header
+	59, // 55: quorate.v1.CompactRequest.id:type_name -> quorate.v1.WriteId
+	57, // 56: quorate.v1.CompactResponse.header:type_name -> quorate.v1.Header
+	38, // 57: quorate.v1.Node.access:type_name -> quorate.v1.AccessEntry
+	59, // 58: quorate.v1.ImportNodesRequest.id:type_name -> quorate.v1.WriteId
+	37, // 59: quorate.v1.ImportNodesRequest.nodes:type_name -> quorate.v1.Node
+	57, // 60: quorate.v1.ImportNodesResponse.header:type_name -> quorate.v1.Header
+	57, // 61: quorate.v1.ListNodesResponse.header:type_name -> quorate.v1.Header
+	37, // 62: quorate.v1.ListNodesResponse.nodes:type_name -> quorate.v1.Node
+	56, // 63: quorate.v1.InspectRequest.read:type_name -> quorate.v1.ReadOptions
+	57, // 64: quorate.v1.InspectResponse.header:type_name -> quorate.v1.Header
+	45, // 65: quorate.v1.InspectResponse.keys:type_name -> quorate.v1.InspectedKey
+	58, // 66: quorate.v1.InspectedKey.kv:type_name -> quorate.v1.KeyValue
+	46, // 67: quorate.v1.InspectedKey.details:type_name -> quorate.v1.KeyDetail
+	47, // 68: quorate.v1.InspectedKey.owner:type_name -> quorate.v1.KeyOwner
+	5,  // 69: quorate.v1.KeyOwner.kind:type_name -> quorate.v1.KeyOwner.Kind
+	59, // 70: quorate.v1.ApplyRequest.id:type_name -> quorate.v1.WriteId
+	49, // 71: quorate.v1.ApplyRequest.edits:type_name -> quorate.v1.KeyEdit
+	8,  // 72: quorate.v1.KeyEdit.expect:type_name -> quorate.v1.Expect
+	57, // 73: quorate.v1.ApplyResponse.header:type_name -> quorate.v1.Header
+	58, // 74: quorate.v1.ListResponse.Child.kv:type_name -> quorate.v1.KeyValue
+	58, // 75: quorate.v1.HistoryResponse.Version.kv:type_name -> quorate.v1.KeyValue
+	20, // 76: quorate.v1.HistoryResponse.Version.author:type_name -> quorate.v1.Author
+	2,  // 77: quorate.v1.LogResponse.Change.kind:type_name -> quorate.v1.LogResponse.Change.Kind
+	20, // 78: quorate.v1.LogResponse.Entry.author:type_name -> quorate.v1.Author
+	53, // 79: quorate.v1.LogResponse.Entry.changes:type_name -> quorate.v1.LogResponse.Change
+	3,  // 80: quorate.v1.LogResponse.Event.kind:type_name -> quorate.v1.LogResponse.Event.Kind
+	20, // 81: quorate.v1.LogResponse.Event.author:type_name -> quorate.v1.Author
+	20, // 82: quorate.v1.LogResponse.Event.starter:type_name -> quorate.v1.Author
+	6,  // 83: quorate.v1.Kv.Get:input_type -> quorate.v1.GetRequest
+	10, // 84: quorate.v1.Kv.Put:input_type -> quorate.v1.PutRequest
+	12, // 85: quorate.v1.Kv.Delete:input_type -> quorate.v1.DeleteRequest
+	14, // 86: quorate.v1.Kv.Range:input_type -> quorate.v1.RangeRequest
+	16, // 87: quorate.v1.Kv.List:input_type -> quorate.v1.ListRequest
+	23, // 88: quorate.v1.Kv.Stat:input_type -> quorate.v1.StatRequest
+	27, // 89: quorate.v1.Kv.Txn:input_type -> quorate.v1.TxnRequest
+	31, // 90: quorate.v1.Kv.Copy:input_type -> quorate.v1.CopyRequest
+	33, // 91: quorate.v1.Kv.Move:input_type -> quorate.v1.MoveRequest
+	18, // 92: quorate.v1.Kv.History:input_type -> quorate.v1.HistoryRequest
+	21, // 93: quorate.v1.Kv.Log:input_type -> quorate.v1.LogRequest
+	35, // 94: quorate.v1.Kv.Compact:input_type -> quorate.v1.CompactRequest
+	39, // 95: quorate.v1.Kv.ImportNodes:input_type -> quorate.v1.ImportNodesRequest
+	41, // 96: quorate.v1.Kv.ListNodes:input_type -> quorate.v1.ListNodesRequest
+	43, // 97: quorate.v1.Kv.Inspect:input_type -> quorate.v1.InspectRequest
+	48, // 98: quorate.v1.Kv.Apply:input_type -> quorate.v1.ApplyRequest
+	7,  // 99: quorate.v1.Kv.Get:output_type -> quorate.v1.GetResponse
+	11, // 100: quorate.v1.Kv.Put:output_type -> quorate.v1.PutResponse
+	13, // 101: quorate.v1.Kv.Delete:output_type -> quorate.v1.DeleteResponse
+	15, // 102: quorate.v1.Kv.Range:output_type -> quorate.v1.RangeResponse
+	17, // 103: quorate.v1.Kv.List:output_type -> quorate.v1.ListResponse
+	24, // 104: quorate.v1.Kv.Stat:output_type -> quorate.v1.StatResponse
+	29, // 105: quorate.v1.Kv.Txn:output_type -> quorate.v1.TxnResponse
+	32, // 106: quorate.v1.Kv.Copy:output_type -> quorate.v1.CopyResponse
+	34, // 107: quorate.v1.Kv.Move:output_type -> quorate.v1.MoveResponse
+	19, // 108: quorate.v1.Kv.History:output_type -> quorate.v1.HistoryResponse
+	22, // 109: quorate.v1.Kv.Log:output_type -> quorate.v1.LogResponse
+	36, // 110: quorate.v1.Kv.Compact:output_type -> quorate.v1.CompactResponse
+	40, // 111: quorate.v1.Kv.ImportNodes:output_type -> quorate.v1.ImportNodesResponse
+	42, // 112: quorate.v1.Kv.ListNodes:output_type -> quorate.v1.ListNodesResponse
+	44, // 113: quorate.v1.Kv.Inspect:output_type -> quorate.v1.InspectResponse
+	50, // 114: quorate.v1.Kv.Apply:output_type -> quorate.v1.ApplyResponse
+	99, // [99:115] is the sub-list for method output_type
+	83, // [83:99] is the sub-list for method input_type
+	83, // [83:83] is the sub-list for extension type_name
+	83, // [83:83] is the sub-list for extension extendee
+	0,  // [0:83] is the sub-list for field type_name
 }
 
 func init() { file_quorate_v1_kv_proto_init() }
@@ -4912,8 +5149,8 @@ func file_quorate_v1_kv_proto_init() {
 			FileRegistry:  &files,
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quorate_v1_kv_proto_rawDesc), len(file_quorate_v1_kv_proto_rawDesc)),
-			NumEnums:      5,
-			NumMessages:   49,
+			NumEnums:      6,
+			NumMessages:   50,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -1,0 +1,99 @@
+// The loops and callbacks that follow a Config. They run without its lock, and the verdict on a candidate waits for them.
+
+package quorate
+
+import (
+	"context"
+	"fmt"
+	"iter"
+	"runtime/debug"
+	"slices"
+)
+
+// Updates yields the present value, and then each change. An invalid change comes with an error, and the loop goes on.
+// A candidate and the return from it are changes too. Quick changes may come as one. The loop ends with ctx, or at Close.
+//
+// A candidate is accepted when the body of the loop has finished with it. A panic in the body refuses the candidate, and goes on.
+func (c *Config[T]) Updates(ctx context.Context) iter.Seq2[ConfigUpdate[T], error] {
+	return func(yield func(ConfigUpdate[T], error) bool) {
+		l := &listener[T]{config: c, yield: yield}
+		l.follow(ctx, l.join())
+	}
+}
+
+// OnChange calls apply with the present value, and then with each valid change, in a goroutine that ends at Close.
+//
+// A candidate is accepted when apply has returned. If apply panics, the candidate is refused, and apply gets the last valid
+// value again. A panic with any other value ends the program.
+func (c *Config[T]) OnChange(apply func(ConfigUpdate[T])) {
+	l := &listener[T]{config: c, recovers: true, yield: func(update ConfigUpdate[T], err error) bool {
+		if err == nil {
+			apply(update)
+		}
+		return true
+	}}
+	go l.follow(context.Background(), l.join())
+}
+
+type listener[T any] struct {
+	config   *Config[T]
+	yield    func(ConfigUpdate[T], error) bool
+	recovers bool // Go does not let an iterator stop the panic of a loop's body.
+	applied  int  // The last change from which yield has returned. Only follow changes it, with the lock.
+}
+
+// join returns the first state that the listener gets.
+func (l *listener[T]) join() *link[configState[T]] {
+	c := l.config
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	l.applied, c.listeners = -1, append(c.listeners, l)
+	return c.states.latest()
+}
+
+func (l *listener[T]) follow(ctx context.Context, first *link[configState[T]]) {
+	c, lastFailure := l.config, (*Error)(nil)
+	defer l.record(func() {
+		c.listeners = slices.DeleteFunc(c.listeners, func(other *listener[T]) bool { return other == l })
+	})
+	first.follow(ctx, c.running, func(state configState[T]) bool {
+		if state.changes != l.applied {
+			if !l.apply(state) {
+				return false
+			}
+			l.record(func() { l.applied = state.changes })
+		}
+		isNewFailure := state.failure != nil && state.failure != lastFailure
+		lastFailure = state.failure
+		return !isNewFailure || l.yield(state.refused, state.failure)
+	})
+}
+
+func (l *listener[T]) apply(state configState[T]) (goesOn bool) {
+	if c := l.config; state.isCandidate {
+		defer func() {
+			cause := recover()
+			if cause == nil {
+				return
+			}
+			// The value of the panic may quote a secret.
+			c.refuse(state, fmt.Sprintf("a callback has panicked with %T", cause))
+			if !l.recovers {
+				panic(cause)
+			}
+			c.cache.client.logger.Error("quorate: a callback has panicked", "path", c.path, "stack", string(debug.Stack()))
+			goesOn = true
+		}()
+	}
+	return l.yield(state.valid, nil)
+}
+
+// record runs progress with the lock, and reports an acceptance that has waited for it.
+func (l *listener[T]) record(progress func()) {
+	c := l.config
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if progress(); c.IsCandidate() && !c.candidate.isAccepted {
+		c.report()
+	}
+}
