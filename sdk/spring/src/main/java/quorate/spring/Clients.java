@@ -29,7 +29,8 @@ final class Clients {
             "key",
             "server-name",
             "cache-dir",
-            "reader");
+            "reader",
+            "program");
 
     private Clients() {}
 
@@ -48,6 +49,10 @@ final class Clients {
         for (String name : SETTINGS) {
             String variable = "QUORATE_" + name.replace('-', '_').toUpperCase(Locale.ROOT);
             binder.bind("quorate." + name, String.class).ifBound(value -> variables.put(variable, value));
+        }
+        if (variables.getOrDefault("QUORATE_PROGRAM", "").isEmpty()) {
+            binder.bind("spring.application.name", String.class)
+                    .ifBound(name -> variables.put("QUORATE_PROGRAM", name));
         }
         binder.bind("quorate.endpoints", String[].class)
                 .ifBound(list -> variables.put("QUORATE_ENDPOINTS", String.join(",", list)));

@@ -21,6 +21,7 @@ import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.context.event.ContextClosedEvent;
 import org.springframework.context.event.ContextRefreshedEvent;
 import org.springframework.context.event.EventListener;
+import org.springframework.core.NestedExceptionUtils;
 import org.springframework.core.Ordered;
 import org.springframework.core.annotation.Order;
 import org.springframework.core.env.ConfigurableEnvironment;
@@ -34,7 +35,7 @@ import quorate.Tree;
 /**
  * The newest valid configuration. This bean follows the {@code quorate:} imports. A change reaches the environment only if all
  * beans can be bound to it. The library keeps the last valid tree, and reports an invalid one. The candidate of a rollout
- * passes the same check.
+ * passes the same check, and is also refused if a bean or a listener fails with it.
  *
  * <p>This object's monitor keeps the events of changes in order. A manual refresh holds a lock of Spring, and so never takes it.
  */
@@ -89,6 +90,16 @@ public final class LiveProperties {
     public <T> T get(Class<T> type) {
         Supplier<Object> create = () -> bindings.get().create(Bindings.copy(environment), type);
         return type.cast(bound.computeIfAbsent(type, missing -> withClasses(() -> imports.pin(Map.of(), create))));
+    }
+
+    /**
+     * Refuses the candidate of each import that has one, also after it was accepted, and so sends its rollout back. The last
+     * valid values return like any change. Without a candidate, this does nothing.
+     *
+     * @param reason operators see its first 256 bytes, so it must not quote secrets
+     */
+    public void refuse(String reason) {
+        configs.values().forEach(config -> config.refuse(reason));
     }
 
     /** Replaces the unchecked values of {@link FirstRead}, before any bean is bound to them. */
@@ -260,16 +271,45 @@ public final class LiveProperties {
             return;
         }
         LOG.info(source + " has changed the properties " + changed);
-        withClasses(() -> {
-            try {
-                context.publishEvent(new EnvironmentChangeEvent(context, changed));
-            } finally {
-                // A wrapper may have had decrypted values in a cache until the event.
-                bound = new ConcurrentHashMap<>();
-                context.getBeanProvider(RefreshScope.class).ifAvailable(RefreshScope::refreshAll);
+        try {
+            withClasses(() -> {
+                announce(changed);
+                if (isCandidate(source)) {
+                    createRefreshedBeans();
+                }
+                return null;
+            });
+        } catch (Throwable error) {
+            // The library would blame the change of this call, but the installed values may be newer.
+            Config<Map<String, Object>> config = configs.get(source);
+            if (config.get().equals(values)) {
+                Throwable cause = NestedExceptionUtils.getMostSpecificCause(error);
+                config.refuse(
+                        "a bean or a listener has thrown " + cause.getClass().getName());
             }
-            return null;
-        });
+            throw error;
+        }
+    }
+
+    private void announce(Set<String> changed) {
+        try {
+            context.publishEvent(new EnvironmentChangeEvent(context, changed));
+        } finally {
+            // A wrapper may have had decrypted values in a cache until the event.
+            bound = new ConcurrentHashMap<>();
+            context.getBeanProvider(RefreshScope.class).ifAvailable(RefreshScope::refreshAll);
+        }
+    }
+
+    /** Spring would create these beans at their next use, where a failure could not refuse the candidate. */
+    private void createRefreshedBeans() {
+        var beans = context.getBeanFactory();
+        for (String name : beans.getBeanDefinitionNames()) {
+            var definition = beans.getBeanDefinition(name);
+            if ("refresh".equals(definition.getScope()) && !definition.isLazyInit()) {
+                beans.getBean(name);
+            }
+        }
     }
 
     /** A thread of the library may not know the classes and resources of an executable jar. */
