@@ -4,7 +4,9 @@
 //! - A failure of its stream reaches neither the program nor the other calls of the client.
 //! - A candidate ends at the time that the member has named, also without a member.
 //! - Only a client that is closed leaves in good order. A drop may be the end of a program that has failed.
+//! - A reader that has refused its candidate never leaves in good order. Older rollouts would overlook the refusal.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,6 +29,10 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The pause after a member that is too old, or a missing right.
 const REFUSED_PAUSE: Duration = Duration::from_secs(30);
 const LEAVE_WITHIN: Duration = Duration::from_secs(1);
+/// A reader that closes has this long to deliver its refusal, perhaps at another member.
+const REFUSE_WITHIN: Duration = Duration::from_secs(3);
+/// A reader remembers this many refusals, because the rollouts below its path can take turns.
+const REFUSALS_MAX: usize = 16;
 
 /// A change that a rollout offers to this reader before it is written.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,8 +48,8 @@ pub struct Candidate {
 #[derive(Debug, Clone)]
 #[must_use = "a reader does nothing until started"]
 pub struct ReaderBuilder {
-    client: Client,
-    first: v1::ReadRequest,
+    pub(crate) client: Client,
+    pub(crate) first: v1::ReadRequest,
     name: Option<String>,
 }
 
@@ -52,6 +58,8 @@ pub struct ReaderBuilder {
 pub struct Reader {
     state: watch::Sender<v1::ReadRequest>,
     candidate: watch::Receiver<Option<Candidate>>,
+    /// The ids of the candidates that the program has refused, with the reasons.
+    pub(crate) refusals: watch::Sender<VecDeque<(u64, String)>>,
     _task: TaskGuard,
     _hook: Hook,
 }
@@ -59,8 +67,10 @@ pub struct Reader {
 impl Client {
     /// Lists this program as a reader of a path. It reads no keys.
     pub fn reader(&self, path: impl Into<String>) -> ReaderBuilder {
-        let first = v1::ReadRequest { path: path.into(), session: rand::random(), ..Default::default() };
+        let first = v1::ReadRequest { path: path.into(), session: rand::random(), pulse: 1, ..Default::default() };
+        let executable = std::path::PathBuf::from(std::env::args_os().next().unwrap_or_default());
         ReaderBuilder { client: self.clone(), first, name: None }
+            .executable(&executable.file_name().unwrap_or_default().to_string_lossy())
     }
 }
 
@@ -68,6 +78,25 @@ impl ReaderBuilder {
     /// A name of 1 to 128 bytes. The default is the variable `QUORATE_READER`, or else host and process.
     pub fn name(self, name: impl Into<String>) -> Self {
         Self { name: Some(name.into()), ..self }
+    }
+
+    /// The program to which the reader belongs, cut to 128 bytes. Each step of a rollout tries each program. The default
+    /// is the variable `QUORATE_PROGRAM`. Without that, the cluster derives it from the name or the executable.
+    pub fn program(mut self, program: &str) -> Self {
+        self.first.program = cut(program, NAME_BYTES_MAX);
+        self
+    }
+
+    /// The name of the script or executable, for a process that reads on behalf of another one.
+    pub fn executable(mut self, name: &str) -> Self {
+        self.first.executable = cut(name, NAME_BYTES_MAX);
+        self
+    }
+
+    /// Tells rollouts that the program may wait this long before it takes or drops a candidate. It delays nothing itself.
+    pub fn splay(mut self, splay: Duration) -> Self {
+        self.first.splay_ms = splay.as_millis().try_into().unwrap_or(u64::MAX);
+        self
     }
 
     /// The reader takes no candidates.
@@ -78,20 +107,27 @@ impl ReaderBuilder {
 
     /// Starts in the background, and never waits for the cluster.
     pub fn start(self) -> Result<Reader> {
-        let Self { client, first, name } = self;
-        let name = name.unwrap_or_else(default_name);
+        let Self { client, mut first, name } = self;
+        if first.program.is_empty() {
+            first.program = cut(&std::env::var("QUORATE_PROGRAM").unwrap_or_default(), NAME_BYTES_MAX);
+        }
+        let name =
+            name.or_else(|| std::env::var("QUORATE_READER").ok().filter(|it| !it.is_empty()).map(|it| end_of(&it)));
+        first.has_default_name = name.is_none();
+        let name = name.unwrap_or_else(|| end_of(&crate::lock::default_owner().replace(':', "-")));
         if !(1..=NAME_BYTES_MAX).contains(&name.len()) {
             return Err(Error::invalid(format!(
                 "the name of a reader has 1 to {NAME_BYTES_MAX} bytes; choose another"
             )));
         }
-        let (state, reports) = watch::channel(v1::ReadRequest { name, ..first });
+        let state = watch::Sender::new(v1::ReadRequest { name, ..first });
         let (offered, candidate) = watch::channel(None);
         let (shared, leaving) = (client.state().clone(), (state.clone(), candidate.clone()));
         let hook = shared.shutdown.on(Step::Deregister, move || leave(leaving.0, leaving.1));
-        let following = shared.shutdown.until_closed(ReaderTask { client, reports, offered, until: None }.run());
+        let following =
+            shared.shutdown.until_closed(ReaderTask { client, state: state.clone(), offered, until: None }.run());
         let task = tasks::spawn(&shared.runtime, Task::Reader, async move { drop(following.await) });
-        Ok(Reader { state, candidate, _task: task, _hook: hook })
+        Ok(Reader { state, candidate, refusals: watch::Sender::default(), _task: task, _hook: hook })
     }
 }
 
@@ -106,42 +142,76 @@ impl Reader {
 
     /// Reports that the program has a candidate, or why it has refused it. `None`: it has dropped the last one.
     pub fn report_candidate(&self, candidate: Option<&Candidate>, fault: Option<&str>) {
-        let verdict = (candidate.map_or(0, |it| it.id), fault.map(text_of).unwrap_or_default());
+        let id = candidate.map_or(0, |it| it.id);
         self.state.send_if_modified(|state| {
-            let is_news = (state.candidate_id, &state.candidate_fault) != (verdict.0, &verdict.1);
-            (state.candidate_id, state.candidate_fault) = verdict;
+            let fault = self.refusal_of(id).or_else(|| fault.map(text_of)).unwrap_or_default();
+            let is_news = (state.candidate_id, &state.candidate_fault) != (id, &fault);
+            (state.candidate_id, state.candidate_fault) = (id, fault);
             is_news
         });
+    }
+
+    /// Refuses the candidate that was last reported as accepted, if there is one. No later report accepts it again.
+    /// The reason must not quote values.
+    pub fn refuse(&self, reason: &str) {
+        let accepted = Some(self.state.borrow()).filter(|it| it.candidate_fault.is_empty()).map(|it| it.candidate_id);
+        self.refuse_id(accepted.unwrap_or_default(), reason);
     }
 
     /// Follows the candidate. With `None`, the program must return to the keys of the cluster.
     pub fn candidate(&self) -> watch::Receiver<Option<Candidate>> {
         self.candidate.clone()
     }
+
+    pub(crate) fn refuse_id(&self, id: u64, reason: &str) {
+        // The lock of the state orders a refusal and a concurrent report.
+        self.state.send_if_modified(|state| {
+            let is_news = id != 0 && self.refusal_of(id).is_none();
+            if is_news {
+                (state.candidate_id, state.candidate_fault) = (id, text_of(reason));
+                self.refusals.send_modify(|refusals| {
+                    refusals.push_front((id, text_of(reason)));
+                    refusals.truncate(REFUSALS_MAX);
+                });
+            }
+            is_news
+        });
+    }
+
+    pub(crate) fn refusal_of(&self, id: u64) -> Option<String> {
+        self.refusals.borrow().iter().find(|(refused, _)| *refused == id).map(|(_, reason)| reason.clone())
+    }
 }
 
-fn default_name() -> String {
-    let given = std::env::var("QUORATE_READER").ok().filter(|name| !name.is_empty());
-    let name = given.unwrap_or_else(|| crate::lock::default_owner().replace(':', "-"));
-    // The end has the id of the process.
+/// Shortens a name. Its end has the id of the process.
+fn end_of(name: &str) -> String {
     name[name.ceil_char_boundary(name.len().saturating_sub(NAME_BYTES_MAX))..].to_owned()
 }
 
-fn text_of(fault: &str) -> String {
-    if fault.is_empty() { "refused".to_owned() } else { fault[..fault.floor_char_boundary(FAULT_BYTES_MAX)].to_owned() }
+fn cut(text: &str, bytes: usize) -> String {
+    text[..text.floor_char_boundary(bytes)].to_owned()
 }
 
-/// Tells a rollout that the end of this reader is no crash, and waits for the end of the task.
+fn text_of(fault: &str) -> String {
+    cut(if fault.is_empty() { "refused" } else { fault }, FAULT_BYTES_MAX)
+}
+
+fn has_refused(state: &v1::ReadRequest) -> bool {
+    !state.candidate_fault.is_empty()
+}
+
+/// Tells a rollout how this reader ends, and waits for the end of the task.
 async fn leave(state: watch::Sender<v1::ReadRequest>, mut candidate: watch::Receiver<Option<Candidate>>) {
     if candidate.borrow().is_some() {
         state.send_modify(|state| state.leaving = true);
-        let _ = timeout(LEAVE_WITHIN, async { while candidate.changed().await.is_ok() {} }).await;
+        let within = if has_refused(&state.borrow()) { REFUSE_WITHIN } else { LEAVE_WITHIN };
+        let _ = timeout(within, async { while candidate.changed().await.is_ok() {} }).await;
     }
 }
 
 struct ReaderTask {
     client: Client,
-    reports: watch::Receiver<v1::ReadRequest>,
+    state: watch::Sender<v1::ReadRequest>,
     offered: watch::Sender<Option<Candidate>>,
     /// The end of the candidate.
     until: Option<Instant>,
@@ -153,7 +223,8 @@ impl ReaderTask {
         loop {
             let endpoint = shared.endpoints.pick();
             let ended = self.serve(&endpoint, &mut failures).await;
-            if self.reports.borrow().leaving {
+            let owes_refusal = ended.is_err() && has_refused(&self.state.borrow());
+            if self.state.borrow().leaving && !owes_refusal {
                 return;
             }
             failures = failures.saturating_add(1);
@@ -171,12 +242,16 @@ impl ReaderTask {
 
     /// Serves one stream until it ends.
     async fn serve(&mut self, endpoint: &Endpoint, failures: &mut u32) -> Result<()> {
-        let mut reports = self.reports.clone();
+        let mut reports = self.state.subscribe();
         reports.mark_changed();
-        let reports = futures::stream::unfold(reports, |mut reports| async move {
+        let reports = futures::stream::unfold(Some(reports), |reports| async move {
+            let mut reports = reports?;
             reports.changed().await.ok()?;
-            let report = reports.borrow_and_update().clone();
-            Some((report, reports))
+            let mut report = reports.borrow_and_update().clone();
+            // The member answers a half-close with the end of the stream, which confirms the refusal.
+            let is_last = report.leaving && has_refused(&report);
+            report.leaving &= !is_last;
+            Some((report, (!is_last).then_some(reports)))
         });
         let mut config = endpoint.config();
         let opening: futures::future::BoxFuture<'_, _> = Box::pin(config.read(reports));
@@ -195,6 +270,9 @@ impl ReaderTask {
 
     fn take(&mut self, v1::ReadResponse { candidate_id: id, changes, valid_ms, .. }: v1::ReadResponse) {
         self.until = Instant::now().checked_add(Duration::from_millis(valid_ms)).filter(|_| id != 0);
+        if id != 0 {
+            self.state.send_modify(|state| state.pulse += 1);
+        }
         let change = |event: v1::Event| {
             let is_put = event.kind() == v1::event::Kind::Put;
             event.kv.map(|kv| (kv.key, is_put.then_some(kv.value)))

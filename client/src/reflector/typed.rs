@@ -49,7 +49,7 @@ impl Client {
     where
         T: DeserializeOwned + Send + Sync + 'static,
     {
-        self.start_config(path, None).await
+        self.start_config(path, self.reader("")).await
     }
 
     /// The same as [`Self::config`], with a name of 1 to 128 bytes for `quorate readers` and for rollouts. The default is
@@ -58,10 +58,11 @@ impl Client {
     where
         T: DeserializeOwned + Send + Sync + 'static,
     {
-        self.start_config(path, Some(reader)).await
+        self.start_config(path, self.reader("").name(reader)).await
     }
 
-    async fn start_config<T>(&self, path: impl IntoBytes, name: Option<&str>) -> Result<Configuration<T>>
+    /// `path` replaces that of `reader`.
+    async fn start_config<T>(&self, path: impl IntoBytes, mut reader: ReaderBuilder) -> Result<Configuration<T>>
     where
         T: DeserializeOwned + Send + Sync + 'static,
     {
@@ -79,10 +80,17 @@ impl Client {
             Err(error) => stored.filter(|(_, tree)| self.state().admits_copy(tree.cluster_id, &path)).ok_or(error)?,
         };
         let (Tree { revision, cluster_id, .. }, value) = (valid.clone(), Arc::new(value));
-        let reader = name.into_iter().fold(self.reader(&path), ReaderBuilder::name).start()?;
+        reader.first.path.clone_from(&path);
+        let reader = Arc::new(reader.start()?);
         reader.report(revision, None);
-        let first_value =
-            Configured { value: value.clone(), revision, keys: Vec::new(), is_candidate: false, cluster_id };
+        let first_value = Configured {
+            value: value.clone(),
+            revision,
+            keys: Vec::new(),
+            is_candidate: false,
+            candidate_id: 0,
+            cluster_id,
+        };
         let (values, current) = watch::channel(first_value);
         let (faults, invalid) = watch::channel(None);
         let (latest, shown) = (valid.clone(), valid.clone());
@@ -93,8 +101,25 @@ impl Client {
             task.copy.flush().await;
         }
         task.take(first);
+        let reader = task.reader.clone();
         let task = tasks::spawn(&self.state().runtime, Task::Configuration, task.run(reflector.clone(), changes));
-        Ok(Configuration { reflector, current, invalid, task: Arc::new(task) })
+        Ok(Configuration { reflector, current, invalid, reader, task: Arc::new(task) })
+    }
+}
+
+impl ReaderBuilder {
+    /// The same as [`Client::config`], with the path and the settings of this reader.
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
+    /// let size = client.reader("/config/pool/size").program("orders").config::<u32>().await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn config<T>(self) -> Result<Configuration<T>>
+    where
+        T: DeserializeOwned + Send + Sync + 'static,
+    {
+        self.client.clone().start_config(self.first.path.clone(), self).await
     }
 }
 
@@ -105,6 +130,7 @@ pub struct Configuration<T> {
     reflector: Reflector,
     current: watch::Receiver<Configured<T>>,
     invalid: watch::Receiver<Option<InvalidConfig>>,
+    reader: Arc<Reader>,
     task: Arc<TaskGuard>,
 }
 
@@ -117,6 +143,14 @@ impl<T> Configuration<T> {
     /// Whether the value is a candidate. It may go back, so do not store it.
     pub fn is_candidate(&self) -> bool {
         self.current.borrow().is_candidate
+    }
+
+    /// Refuses the candidate, because the program could not apply it. Without a candidate, it does nothing.
+    ///
+    /// The last valid value arrives as the next change, and the rollout goes back. The reason must not quote values.
+    pub fn refuse(&self, reason: &str) {
+        let id = self.current.borrow().candidate_id;
+        self.reader.refuse_id(id, reason);
     }
 
     /// Follows the valid changes from now on. A slow reader only sees the latest one, and only its keys.
@@ -147,8 +181,14 @@ impl<T> Configuration<T> {
 
 impl<T> Clone for Configuration<T> {
     fn clone(&self) -> Self {
-        let Self { reflector, current, invalid, task } = self;
-        Self { reflector: reflector.clone(), current: current.clone(), invalid: invalid.clone(), task: task.clone() }
+        let Self { reflector, current, invalid, reader, task } = self;
+        Self {
+            reflector: reflector.clone(),
+            current: current.clone(),
+            invalid: invalid.clone(),
+            reader: reader.clone(),
+            task: task.clone(),
+        }
     }
 }
 
@@ -164,6 +204,7 @@ pub struct Configured<T> {
     pub keys: Vec<String>,
     /// The value is the candidate of a rollout.
     pub is_candidate: bool,
+    candidate_id: u64,
     cluster_id: u64,
 }
 
@@ -174,6 +215,7 @@ impl<T> Clone for Configured<T> {
             revision: self.revision,
             keys: self.keys.clone(),
             is_candidate: self.is_candidate,
+            candidate_id: self.candidate_id,
             cluster_id: self.cluster_id,
         }
     }
@@ -200,7 +242,7 @@ struct ConfigurationTask<T> {
     /// The tree of the value that the program has.
     shown: Tree,
     candidate: Option<Candidate>,
-    reader: Reader,
+    reader: Arc<Reader>,
     values: watch::Sender<Configured<T>>,
     faults: watch::Sender<Option<InvalidConfig>>,
     copy: CopyFile,
@@ -209,10 +251,14 @@ struct ConfigurationTask<T> {
 impl<T: DeserializeOwned> ConfigurationTask<T> {
     /// Parses each revision, so that an invalid change does not hide a valid one just before it.
     async fn run(mut self, reflector: Reflector, mut changes: broadcast::Receiver<Published>) {
-        let mut offered = self.reader.candidate();
+        let (mut offered, mut refusals) = (self.reader.candidate(), self.reader.refusals.subscribe());
         loop {
             let received = tokio::select! {
                 biased;
+                Ok(()) = refusals.changed() => {
+                    self.publish();
+                    continue;
+                }
                 received = changes.recv() => received,
                 Ok(()) = offered.changed() => {
                     self.candidate.clone_from(&offered.borrow_and_update());
@@ -272,7 +318,8 @@ impl<T: DeserializeOwned> ConfigurationTask<T> {
 
     /// Gives the program the candidate if that is valid, and else the last valid value. Returns the fault of the candidate.
     fn publish(&mut self) -> Option<Error> {
-        let tried = self.candidate.as_ref().map(|candidate| {
+        let candidate = self.candidate.as_ref().filter(|it| self.reader.refusal_of(it.id).is_none());
+        let tried = candidate.map(|candidate| {
             let tree = self.latest.with(candidate);
             parse(&tree, &self.path).map(|value| (Arc::new(value), tree))
         });
@@ -281,13 +328,14 @@ impl<T: DeserializeOwned> ConfigurationTask<T> {
             other => (false, (self.value.clone(), self.valid.clone()), other.and_then(Result::err)),
         };
         let (revision, cluster_id, keys) = (self.latest.revision, tree.cluster_id, different_keys(&self.shown, &tree));
+        let candidate_id = candidate.filter(|_| is_candidate).map_or(0, |it| it.id);
         self.shown = tree;
         self.values.send_if_modified(|current| {
             let has_changed = !keys.is_empty();
             if has_changed {
-                *current = Configured { value, revision, keys, is_candidate, cluster_id };
+                *current = Configured { value, revision, keys, is_candidate, candidate_id, cluster_id };
             }
-            (current.is_candidate, current.cluster_id) = (is_candidate, cluster_id);
+            (current.is_candidate, current.candidate_id, current.cluster_id) = (is_candidate, candidate_id, cluster_id);
             has_changed
         });
         self.reader.report_candidate(self.candidate.as_ref(), fault.as_ref().map(Error::to_string).as_deref());
