@@ -15,6 +15,8 @@ use quorate_proto::v1::reader::Presence;
 use quorate_state::rules::{Rollout, covers, overlap};
 use tokio::time::Instant;
 
+pub(crate) mod program;
+
 /// Further readers that have gone are not listed. Their rollout then misses them.
 const GONE_MAX: usize = 10_000;
 
@@ -78,7 +80,9 @@ impl Readers {
         {
             reader.set_presence(presence);
             let state = reader.state.get_or_insert_default();
-            state.candidate_id = candidate;
+            if state.candidate_id != candidate {
+                (state.candidate_id, state.candidate_fault) = (candidate, String::new());
+            }
             table.gone.insert((candidate, state.session), reader);
         }
     }
@@ -121,5 +125,25 @@ impl Offered {
             let kv = v1::KeyValue { key: edit.key.to_bytes(), value, ..Default::default() };
             v1::Event { kind: kind.into(), kv: Some(kv), ..Default::default() }
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_trace_keeps_only_the_fault_of_its_own_candidate() {
+        for (sent, fault) in [(7, "too small"), (8, "")] {
+            let (readers, candidate_fault) = (Readers::default(), "too small".to_owned());
+            let id = readers.add(v1::Reader::default());
+            readers.update(
+                id,
+                v1::ReadRequest { path: "/c".into(), candidate_id: 7, candidate_fault, ..Default::default() },
+            );
+            readers.remove(id, Some((sent, Presence::Left)));
+            let trace = readers.of(b"/c").remove(0).state.unwrap();
+            assert_eq!((trace.candidate_id, trace.candidate_fault.as_str()), (sent, fault));
+        }
     }
 }

@@ -20,6 +20,7 @@ use quorate_state::command::Span;
 use quorate_state::rules::{Rollout, covers, overlap, ranges_of, span_of};
 use tokio::time::timeout;
 
+use crate::readers::program::program_of;
 use crate::{Call, Freshness, Member, MemberRecord, Needs, Weight};
 
 /// A silent member delays the answer by this time.
@@ -69,6 +70,9 @@ impl Call {
         rollouts.retain(|(of, _)| !hidden.contains(&of[..]));
         all.readers.retain(|reader| reader.state.as_ref().is_some_and(|state| !hidden.contains(state.path.as_bytes())));
         all.readers.sort_by(|a, b| a.state.as_ref().map(|it| &it.name).cmp(&b.state.as_ref().map(|it| &it.name)));
+        for reader in &mut all.readers {
+            reader.program = reader.state.as_ref().map(program_of).unwrap_or_default().into();
+        }
         Ok((all, rollouts))
     }
 }
