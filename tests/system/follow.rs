@@ -13,6 +13,7 @@ use rustix::process::Signal;
 
 use crate::support::{quorate, signal};
 
+mod candidates;
 mod exec;
 mod render;
 mod wait;

@@ -2,9 +2,11 @@
 //!
 //! Invariants:
 //! - The program sees the keys of one revision.
-//! - The candidate of a rollout restarts the program at once, and so does its end.
+//! - The splay delays a candidate and its end like any change. The first start never waits, and has no candidate.
+//! - The keys are read after the end of a candidate. So a candidate that was written causes no second restart.
 //! - A running program is only disturbed by a valid environment that differs from the last one.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
@@ -19,6 +21,7 @@ use rustix::process::Signal;
 use serde_json::{Value as Json, json};
 use tokio::sync::watch;
 
+use self::executable::executable_of;
 use self::variables::{Naming, Variables};
 use super::follow::{Pace, Reading, Trouble, tell};
 use super::hold::Program;
@@ -27,6 +30,7 @@ use crate::failure::Failure;
 use crate::output::{Output, printable};
 use crate::{candidates, input, render};
 
+mod executable;
 mod variables;
 
 /// After a candidate has come or gone, a read of the keys has this long.
@@ -41,7 +45,9 @@ After a change, all processes of the program get SIGTERM, and SIGKILL after --gr
 program starts again. It keeps running unchanged while the cluster is away or the keys are unusable:
 none at all, two with the same name, a zero byte, a variable above 128 KiB, or all above 1 MiB.
 
-The program takes part in `quorate rollout`, unless --signal is given. QUORATE_READER names it.
+The program takes part in `quorate rollout`, unless --signal is given. QUORATE_READER names the
+reader, and QUORATE_PROGRAM its program. --splay also delays a candidate, and the way back.
+A program that ends by itself while it has a candidate has refused it, even with the code 0.
 The program must stay in the foreground. quorate forwards signals, and ends when the program ends.
 With --output json, each event is a JSON object on its own line of stderr.
 
@@ -97,6 +103,15 @@ pub async fn run(args: ExecArgs, connection: &Connection, output: Output) -> Res
     };
     source.last = run.variables.clone();
     source.start_readers()?;
+    let readers: Vec<_> = source.readers.iter().map(|(reader, _)| Rc::clone(reader)).collect();
+    let has_failed = Cell::new(false);
+    let refuse = |fault: &str| {
+        has_failed.set(true);
+        for reader in &readers {
+            reader.refuse(fault);
+        }
+    };
+    let on_fault = (!args.once && args.signal.is_none()).then_some(&refuse);
     let changes = futures::stream::unfold(source, async |mut source| Some((source.next().await, source)));
     tokio::pin!(changes);
     let mut program = Program::new(args.grace, args.signal)?;
@@ -104,11 +119,11 @@ pub async fn run(args: ExecArgs, connection: &Connection, output: Output) -> Res
         let mut command = Command::new(name);
         command.args(arguments).envs(run.variables.iter().map(|(name, kv)| (name, OsStr::from_bytes(&kv.value))));
         run.report();
-        run = match program.run(command, &mut changes).await {
+        run = match program.run(command, &mut changes, on_fault).await {
             Ok(Some(next)) => next,
             ended => {
-                // A rollout must take each other end for a crash, even one with the code 0.
-                if program.is_ending {
+                // Closing waits until the member knows how the program has ended.
+                if program.is_ending || has_failed.get() {
                     client.close().await;
                 }
                 return ended.map(drop);
@@ -147,8 +162,10 @@ struct Source<'a> {
 
 impl Source<'_> {
     fn start_readers(&mut self) -> Result<(), Failure> {
+        // The verdict on a candidate also waits for the end of the old run.
+        let delay = self.args.pace.splay.saturating_add(self.args.grace);
         for path in self.args.paths.iter().filter(|_| !self.args.once) {
-            let reader = self.client.reader(path);
+            let reader = self.client.reader(path).executable(executable_of(&self.args.command)).splay(delay);
             let reader = if self.args.signal.is_some() { reader.passive() } else { reader }.start()?;
             reader.report(Revision(self.reading.revision().unwrap_or_default()), None);
             let candidate = reader.candidate();
@@ -161,31 +178,37 @@ impl Source<'_> {
     async fn next(&mut self) -> Run {
         let mut trouble = Trouble::new(self.output);
         loop {
-            let is_urgent = tokio::select! {
-                () = self.reading.settled(self.args.pace, &trouble) => false,
-                () = candidate_changed(&mut self.readers) => true,
-            };
+            let (pace, mut offers) = (self.args.pace, self.offers());
+            let is_urgent = next_round(self.reading.settled(pace, &trouble), &mut offers, pace.splay).await;
             self.reading = Reading::new(&self.client, self.within, true);
+            // A candidate that comes or goes during the read belongs to the next round, with its own splay.
+            let offered = self
+                .readers
+                .iter_mut()
+                .map(|(reader, offered)| (Rc::clone(reader), offered.borrow_and_update().clone()));
+            let candidates = offered.collect();
             // A candidate may have ended because it was written. Without a member, the return must not wait for that.
-            let mut offers: Vec<_> = self.readers.clone();
-            for (_, offered) in &mut offers {
-                offered.mark_unchanged();
-            }
+            let mut offers = self.offers();
             let impatient = async {
-                if !is_urgent {
-                    candidate_changed(&mut offers).await;
+                if is_urgent {
+                    tokio::time::sleep(URGENT_READ_WITHIN).await
+                } else {
+                    candidate_changed(&mut offers).await
                 }
-                tokio::time::sleep(URGENT_READ_WITHIN).await;
             };
             let read = tokio::select! {
                 read = self.read() => read,
-                () = impatient => Err(Failure::Unavailable("the cluster does not answer in time".to_owned())),
+                () = impatient => if is_urgent {
+                    Err(Failure::Unavailable("the cluster does not answer in time".to_owned()))
+                } else {
+                    continue;
+                },
             };
             match read {
                 Err(failure) => trouble.failed(&failure, "the program keeps running with its old variables"),
                 Ok(_) => trouble.succeeded(),
             }
-            let run = self.with_candidates();
+            let run = self.with_candidates(candidates);
             let changed = run.variables.differences(&self.last);
             if !changed.is_empty() {
                 self.announce(&changed);
@@ -194,6 +217,10 @@ impl Source<'_> {
             }
             run.report();
         }
+    }
+
+    fn offers(&self) -> Vec<watch::Receiver<Option<Candidate>>> {
+        self.readers.iter().map(|(_, offered)| offered.clone()).collect()
     }
 
     /// Reads all keys, and keeps them if they are usable.
@@ -214,11 +241,8 @@ impl Source<'_> {
         Ok(variables)
     }
 
-    /// The last usable keys with the present candidates, unless these make them unusable.
-    fn with_candidates(&mut self) -> Run {
-        let offered =
-            self.readers.iter_mut().map(|(reader, offered)| (Rc::clone(reader), offered.borrow_and_update().clone()));
-        let mut candidates: Vec<_> = offered.collect();
+    /// The last usable keys with the candidates, unless these make them unusable.
+    fn with_candidates(&self, mut candidates: Vec<(Rc<Reader>, Option<Candidate>)>) -> Run {
         let mut trees = self.trees.clone();
         for ((kvs, path), (_, candidate)) in trees.iter_mut().zip(&self.args.paths).zip(&candidates) {
             let Some(candidate) = candidate else { continue };
@@ -263,9 +287,24 @@ impl Source<'_> {
     }
 }
 
+/// Waits for `settled`, or until a candidate has come or gone and the splay has passed. Returns true for the latter.
+async fn next_round(
+    settled: impl Future<Output = ()>,
+    offers: &mut [watch::Receiver<Option<Candidate>>],
+    splay: Duration,
+) -> bool {
+    tokio::select! {
+        biased;
+        () = candidate_changed(offers) => {}
+        () = settled => return false,
+    }
+    tokio::time::sleep(rand::random_range(Duration::ZERO..=splay)).await;
+    true
+}
+
 /// Waits until a candidate comes or goes.
-async fn candidate_changed(readers: &mut [(Rc<Reader>, watch::Receiver<Option<Candidate>>)]) {
-    let mut changes: FuturesUnordered<_> = readers.iter_mut().map(|(_, offered)| offered.changed()).collect();
+async fn candidate_changed(offers: &mut [watch::Receiver<Option<Candidate>>]) {
+    let mut changes: FuturesUnordered<_> = offers.iter_mut().map(watch::Receiver::changed).collect();
     if !matches!(changes.next().await, Some(Ok(()))) {
         std::future::pending::<()>().await;
     }
@@ -292,6 +331,18 @@ fn signal(text: &str) -> Result<Signal, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_way_back_is_spread_over_the_splay() {
+        let (start, (offered, offer)) = (tokio::time::Instant::now(), watch::channel(None));
+        offered.send_replace(None);
+        let waits = (0..100).map(|_| async {
+            assert!(next_round(std::future::pending(), &mut [offer.clone()], Duration::from_secs(20)).await);
+            start.elapsed().as_secs()
+        });
+        let seconds: BTreeSet<_> = futures::future::join_all(waits).await.into_iter().collect();
+        assert!(seconds.len() > 10 && seconds.last() <= Some(&20), "{seconds:?}");
+    }
 
     #[test]
     fn a_signal_is_named_as_for_kill() {

@@ -26,6 +26,8 @@ use super::{HARMLESS, result_of};
 use crate::failure::Failure;
 use crate::signals;
 
+/// Tells the holder that the terminal has asked the command to end. A process ignores this signal unless it listens.
+pub const INTERRUPTED: Signal = Signal::URG;
 /// The program name of a holder is this prefix and the process id of its front.
 const HOLDER: &str = "quorate-holder-of-";
 /// Killed processes may take this long to end.
@@ -107,6 +109,8 @@ fn forward(signal: Signal, is_from_terminal: bool, holder: Pid) {
     if !is_from_terminal || matches!(signal, Signal::HUP | Signal::CONT) {
         // This fails if the holder has ended.
         let _ = kill_process(holder, signal);
+    } else if matches!(signal, Signal::INT | Signal::QUIT) {
+        let _ = kill_process(holder, INTERRUPTED);
     }
     if signal == Signal::TSTP && is_job_of_shell() {
         let _ = kill_process(getpid(), Signal::STOP);
