@@ -11,6 +11,7 @@ import { Pager } from "../lib/pager.js";
 import { userText } from "../lib/text.js";
 import { badge, button, card, notice, table, timeAgo } from "../lib/widgets.js";
 import { keyHref } from "./paths.js";
+import { subtreeLink } from "./rules.js";
 
 /**
  * @typedef {object} Author
@@ -24,11 +25,33 @@ import { keyHref } from "./paths.js";
  */
 /** @typedef {{ kind: keyof typeof KINDS, key?: string, key_base64?: string }} Change */
 /** @typedef {{ revision: number, author?: Author | null, changes: Change[], change_count: number }} Entry */
-/** @typedef {{ entries: Entry[], next_before_revision: number, compact_revision: number }} Page */
+/** @typedef {{ kind: string, revision: number, path: string, author?: Author | null, detail: string }} LogEvent */
+/**
+ * @typedef {object} Page
+ * @property {Entry[]} entries
+ * @property {LogEvent[]} [events]
+ * @property {boolean} [events_omitted]
+ * @property {number} next_before_revision
+ * @property {number} compact_revision
+ */
 
 const PAGE_SIZE = 10;
 const NOTE_BYTES_MAX = 256;
 const KINDS = { created: "Created", changed: "Changed", deleted: "Deleted", lease_ended: "Lease ended" };
+/** @type {Record<string, string>} */
+const EVENTS = {
+  rule_set: "Rule set",
+  rule_deleted: "Rule deleted",
+  frozen: "Frozen",
+  unfrozen: "Unfrozen",
+  written: "Rollout written",
+  failed: "Rollout failed",
+  aborted: "Rollout aborted",
+  lease_ended: "Rollout ended with its lease",
+  overtaken_by_change: "Rollout ended by a change",
+  overtaken_by_freeze: "Rollout ended by a freeze",
+  overtaken_by_schema: "Rollout ended by a schema",
+};
 
 /** @param {Author | null | undefined} author */
 export function authorView(author) {
@@ -95,31 +118,53 @@ export class LogPanel {
     /** @type {Page} */
     let page = { entries: [], next_before_revision: this.#pager.after ?? 0, compact_revision: 0 };
     do {
-      const { entries, next_before_revision: before } = page;
-      const request = { key: this.#key, before_revision: before, limit: PAGE_SIZE - entries.length };
+      const { entries, events = [], events_omitted: omitted, next_before_revision: before } = page;
+      const request = { key: this.#key, before_revision: before, limit: PAGE_SIZE - entries.length, events: true };
       page = await read("kv/log", request, { signal });
       page.entries.unshift(...entries);
+      page.events?.unshift(...events);
+      if (omitted) page.events_omitted = true;
     } while (page.next_before_revision > 0 && page.entries.length < PAGE_SIZE);
     return page;
   }
 
   /** @param {Page} page */
-  #view({ entries, next_before_revision: next, compact_revision: compacted }) {
-    /** @type {import('../lib/widgets.js').Column<Entry>[]} */
+  #view({ entries, events = [], events_omitted: omitted, next_before_revision: next, compact_revision: compacted }) {
+    /** @type {import('../lib/widgets.js').Column<Entry | LogEvent>[]} */
     const columns = [
       { title: "Revision", cell: ({ revision }) => revision },
       { title: "When", class: "nowrap", cell: ({ author }) => timeAgo(author?.made_unix_ms ?? 0) },
       { title: "Author", cell: ({ author }) => authorView(author) },
-      { title: "Keys", cell: changesView },
+      { title: "Change", cell: (row) => ("kind" in row ? eventView(row) : changesView(row)) },
     ];
+    // An event is later than the change that has made its revision.
+    const rows = [...events, ...entries].sort((a, b) => b.revision - a.revision);
     return [
-      entries.length > 0 && table({ label: "Log", columns, rows: entries, key: ({ revision }) => revision }),
+      rows.length > 0 && table({ label: "Log", columns, rows, key: ({ revision }) => revision }),
+      omitted &&
+        h(
+          "p",
+          { class: "pager muted" },
+          "This page lacks older rollouts and changes of rules. See ",
+          h("code", null, "quorate log"),
+          ".",
+        ),
       this.#pager.controls({ shown: entries.length, next: next || null }),
       !next &&
         compacted > 0 &&
         h("p", { class: "pager muted" }, `The changes up to revision ${compacted} were compacted.`),
     ];
   }
+}
+
+/** @param {LogEvent} event */
+function eventView({ kind, path, detail }) {
+  return [
+    badge("neutral", EVENTS[kind] ?? kind),
+    " ",
+    subtreeLink(path),
+    h("div", { class: "muted" }, userText(detail)),
+  ];
 }
 
 /** @param {Entry} entry */

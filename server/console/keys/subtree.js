@@ -6,22 +6,23 @@
 
 import { call } from "../lib/api.js";
 import { h, render } from "../lib/dom.js";
-import { count, plural } from "../lib/format.js";
+import { plural } from "../lib/format.js";
 import { Pager } from "../lib/pager.js";
 import { userText } from "../lib/text.js";
-import { badge, card, facts, notice, table, timeAgo } from "../lib/widgets.js";
-import { authorView } from "./log.js";
+import { badge, card, notice, table } from "../lib/widgets.js";
 import { pathOf } from "./paths.js";
-import { freezeNotice, isUnavailable, readRules, rulesTable, subtreeLink } from "./rules.js";
+import { readChanges, rolloutView } from "./rollout.js";
+import { freezeNotice, isUnavailable, readRules, rulesTable } from "./rules.js";
 
 /**
  * @typedef {object} Reader
  * @property {{ path: string, name: string, session: string | null, revision: number, refused_revision: number,
- *   fault: string, candidate_id: number, candidate_fault: string }} state
+ *   fault: string, candidate_id: number, candidate_fault: string, passive: boolean }} state
+ * @property {string} [program]
  * @property {string} address
  * @property {'present' | 'left' | 'broken'} presence
  */
-/** @typedef {{ path: string, candidate_id: number, author?: import('./log.js').Author, step: string, readers: string[] }} Rollout */
+/** @typedef {import('./rollout.js').Rollout} Rollout */
 /** @typedef {{ readers: Reader[], watcher_count: number, missing: string[], rollouts: Rollout[] }} Audience */
 
 const PAGE_SIZE = 15;
@@ -58,6 +59,11 @@ export class SubtreePanels {
     poll(page, life, async (signal) => {
       /** @type {Audience | null} */
       const answer = await call("config/readers", { path }, { signal }).catch(orNull);
+      for (const rollout of answer?.rollouts ?? []) {
+        // The changes of a rollout stay the same, and may be large.
+        const known = this.#audience.rollouts.find((it) => it.candidate_id === rollout.candidate_id);
+        rollout.changes = known?.changes ?? (await readChanges(rollout, signal).catch(orNull)) ?? [];
+      }
       const { readers, rollouts } = (this.#audience = answer ?? NO_AUDIENCE);
       readers.sort((a, b) => rank(a) - rank(b));
       show(
@@ -141,6 +147,7 @@ function readersTable(rows) {
       title: "Reader",
       cell: ({ state }) => [userText(state.name), h("div", { class: "detail" }, userText(state.path))],
     },
+    { title: "Program", class: "wide-only", cell: ({ program }) => userText(program || "–") },
     { title: "Address", class: "wide-only", cell: ({ address }) => userText(address) },
     { title: "Revision", cell: ({ state }) => state.revision || "–" },
     { title: "State", cell: verdictView },
@@ -152,6 +159,7 @@ function readersTable(rows) {
 function verdictView({ state, presence }) {
   /** @type {(label: string, fault: string) => import('../lib/dom.js').Content} */
   const refused = (label, fault) => [badge("bad", label), h("div", { class: "muted" }, userText(fault))];
+  if (presence !== "present" && state.candidate_fault) return refused("Refused, and has gone", state.candidate_fault);
   if (presence === "left") return badge("neutral", "Left");
   if (presence === "broken") return badge("bad", "Connection broken");
   // A reader judges the tree and the candidate separately, so it may have a verdict on each.
@@ -164,30 +172,4 @@ function verdictView({ state, presence }) {
   ];
   if (verdicts.some(Boolean)) return verdicts;
   return state.revision > 0 ? badge("ok", "Accepted") : badge("neutral", "No value yet");
-}
-
-/**
- * @param {Rollout} rollout
- * @param {Reader[]} readers
- * @param {string} openPath
- */
-function rolloutView({ path, candidate_id: id, author, step, readers: chosen }, readers, openPath) {
-  const holders = readers.filter(
-    ({ state, presence }) => presence === "present" && state.candidate_id === id && !state.candidate_fault,
-  );
-  const names = new Set(holders.map(({ state }) => state.name));
-  const reached = chosen.filter((name) => names.has(name)).length;
-  // A rollout above the open path may have chosen readers of other paths, and the answer lacks those.
-  const isComplete = path.length >= openPath.length;
-  return card(
-    { title: ["Rollout to ", subtreeLink(path)], key: path },
-    facts([
-      ["Step", userText(step || "–")],
-      isComplete
-        ? ["Chosen readers with the candidate", `${count(reached)} of ${count(chosen.length)}`]
-        : ["Chosen readers", count(chosen.length)],
-      ["Started", timeAgo(author?.made_unix_ms ?? 0)],
-      ["Author", authorView(author)],
-    ]),
-  );
 }
