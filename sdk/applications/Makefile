@@ -1,8 +1,10 @@
-# Runs the example applications together. `make test-sdk` in the root folder builds them first.
+# Runs the example applications together, and readers that fail. `make test-sdk` in the root folder builds them first.
 SDK ?= $(abspath ../../target/sdk)
 QUORATE_BIN ?= quorate
 APPLICATIONS ?= rust python go typescript spring
-export SDK QUORATE_BIN APPLICATIONS
+# It has the reader in Rust.
+TRIAL ?= $(abspath $(SDK)/../debug/examples/trial)
+export SDK QUORATE_BIN TRIAL APPLICATIONS
 export PYTHONDONTWRITEBYTECODE := 1
 
 PINS := ../python/tools/requirements.txt
@@ -15,7 +17,7 @@ verify: $(TOOLS)/ready
 	$(TOOLS)/bin/ruff check --no-cache --quiet
 
 test: $(TOOLS)/ready
-	$(TOOLS)/bin/pytest -q -s --tb=short -p no:cacheprovider
+	$(TOOLS)/bin/pytest -q -s --tb=short -p no:cacheprovider $(TESTS)
 
 $(TOOLS)/ready:
 	rm -rf $(TOOLS) && python3 -m venv $(TOOLS)

@@ -1,4 +1,4 @@
-"""The processes of the test: a secured cluster, and instances of the example applications."""
+"""The processes of the tests: a secured cluster, and instances of the example applications."""
 
 import http.client
 import itertools
@@ -63,9 +63,9 @@ class Program:
 
 
 class Cluster:
-    def __init__(self, folder, quorate):
+    def __init__(self, folder, quorate, size=3):
         self.folder, self.quorate = folder, quorate
-        addresses = {f"n{i}": (f"{HOST}:{next(PORTS)}", f"{HOST}:{next(PORTS)}") for i in (1, 2, 3)}
+        addresses = {f"n{i}": (f"{HOST}:{next(PORTS)}", f"{HOST}:{next(PORTS)}") for i in range(1, size + 1)}
         peers = ",".join(f"{name}={peer}" for name, (_, peer) in addresses.items())
         self.variables, self.root, self.members, self.commands = {}, {}, [], []
         self.run("cert", "ca")

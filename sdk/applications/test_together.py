@@ -200,11 +200,11 @@ def survive_an_outage(ring):
 
 
 class Rollouts:
-    """Changes the configuration of a ring in steps. A step chooses the instances in the order of their names."""
+    """Changes the configuration of a ring in steps. Each service is a program, whose first instance goes first."""
 
     def __init__(self, ring):
         self.ring, self.cluster, self.old = ring, ring.cluster, ring.valid[-1][0]
-        self.first, *self.others = sorted(ring.instances, key=lambda one: one.name)
+        self.firsts, self.seconds = ring.instances[::2], ring.instances[1::2]
 
     def readers(self):
         return json.loads(self.cluster.run("readers", "/config/greeter", "--output", "json"))
@@ -227,7 +227,8 @@ class Rollouts:
 
     def went_back(self, command, cause):
         code = command.process.wait(PATIENCE)
-        assert (code, cause in command.log(), "step 2" in command.log()) == (11, True, False), command.log()
+        assert (code, "step 2" in command.log()) == (11, False), command.log()
+        assert re.search(cause, command.log()), command.log()
 
 
 def roll_out(ring):
@@ -242,27 +243,30 @@ def roll_out(ring):
 
 
 def refuse_a_candidate(rollouts):
-    command = rollouts.begin("refused", "repeat: often", "--steps 1,100% --wait 1h --answer 5m")
+    command = rollouts.begin("refused", "repeat: often", "--steps 1,100% --wait 1h --answer 5m --replace 5m")
     began = time.monotonic()
-    rollouts.went_back(command, f"{rollouts.first.name} has refused the candidate")
+    rollouts.went_back(command, "|".join(f"{one.name} has refused the candidate" for one in rollouts.firsts))
     print(f"a refused candidate is gone {time.monotonic() - began:.1f} s after the start of the command")
 
 
 def crash_with_a_candidate(rollouts):
-    command = rollouts.begin("crash", "greeting: fatal", "--steps 1,100% --wait 1h --answer 5m")
-    rollouts.until_greeting("fatal", [rollouts.first])
-    rollouts.until_greeting(rollouts.old, rollouts.others)
-    rollouts.first.kill()
+    command = rollouts.begin("crash", "greeting: fatal", "--steps 1,100% --wait 1h --answer 5m --replace 5s")
+    rollouts.until_greeting("fatal", rollouts.firsts)
+    rollouts.until_greeting(rollouts.old, rollouts.seconds)
+    crashed = rollouts.firsts[0]
+    crashed.kill()
     began = time.monotonic()
-    rollouts.went_back(command, f"{rollouts.first.name} has disappeared")
+    rollouts.went_back(command, f"{crashed.name} has disappeared|the service {crashed.service} has lost")
     print(f"a candidate is gone {time.monotonic() - began:.1f} s after a crash")
-    rollouts.ring.start([rollouts.first])
+    rollouts.ring.start([crashed])
+    rollouts.until_greeting(rollouts.old, rollouts.firsts)
 
 
 def lose_the_command(rollouts):
     """Some readers must reconnect. In the second round, all of them are cut off."""
+    flags = "--steps 100% --at-once 100% --wait 1h --answer 5m --replace 5m"
     for name, lost in [("leader", [rollouts.cluster.leader()]), ("cluster", rollouts.cluster.members)]:
-        command = rollouts.begin(f"without-{name}", "greeting: orphan", "--steps 100% --wait 1h --answer 5m")
+        command = rollouts.begin(f"without-{name}", "greeting: orphan", flags)
         rollouts.until_greeting("orphan", rollouts.ring.instances)
         for program in [command, *lost]:
             program.kill()
@@ -277,10 +281,10 @@ def lose_the_leader(rollouts):
     check = rollouts.cluster.folder / "check"
     check.write_text("#!/bin/sh\nuntil test -e gate; do sleep 0.1; done\n")
     check.chmod(0o755)
-    flags = "--steps 50%,100% --wait 0s --answer 5m --ttl 1m --check ./check"
+    flags = "--steps 50%,100% --wait 0s --answer 5m --replace 5m --ttl 1m --check ./check"
     command = rollouts.begin("passing", "greeting: in steps", flags)
-    rollouts.until_greeting("in steps", [rollouts.first])
-    rollouts.until_greeting(rollouts.old, rollouts.others[-1:])
+    rollouts.until_greeting("in steps", rollouts.firsts)
+    rollouts.until_greeting(rollouts.old, rollouts.seconds)
     leader = rollouts.cluster.leader()
     leader.kill()
     (rollouts.cluster.folder / "gate").touch()

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests fail by panicking")]
 
 mod contender;
+mod fragile;
 mod pauses;
 mod put_overhead;
 mod restart;
@@ -22,13 +23,14 @@ fn main() -> ExitCode {
     turn::unscheduled();
     match name.as_str() {
         "contender" => contender::run(),
+        "fragile" => fragile::run(),
         "pauses" => return pauses::run(),
         "put-overhead" => put_overhead::run(),
         "restart" => restart::run(),
         "rules" => rules::run(),
         "soak" => soak::run(),
         _ => {
-            eprintln!("usage: trial contender|in-turn|pauses|put-overhead|restart|rules|soak [ARGUMENT...]");
+            eprintln!("usage: trial contender|fragile|in-turn|pauses|put-overhead|restart|rules|soak [ARGUMENT...]");
             return ExitCode::from(2);
         }
     }
