@@ -10,7 +10,7 @@ TRIAL = $(CARGO_TARGET_DIR)/debug/examples/trial
 RELEASE = $(CARGO_TARGET_DIR)/optimised/release/quorate
 
 .DEFAULT_GOAL := help
-.PHONY: help setup build demo example check test test-slow sdk test-sdk bench-sdk test-console screenshots bench-console bench-rules flaws foreign differential one-tree two-teams recoveries fuzz simulate soak pauses busy fleet buckets watchers memory verify fix restart release release-tuned package bench clean
+.PHONY: help setup build demo example check test test-slow sdk test-sdk bench-sdk test-console screenshots bench-console bench-rules flaws foreign differential one-tree two-teams recoveries rollouts fuzz simulate soak pauses busy fleet buckets watchers memory verify fix restart release release-tuned package bench clean
 .PHONY: gate test-affected ci docs mdbook released audit build-trial stage-tools stage-setup stage-build stage-lint stage-units stage-simulation
 .PHONY: stage-alone stage-members stage-slow stage-workflows stage-sdk-lint stage-sdk-changed stage-sdk-build stage-sdk-tests stage-conformance
 .PHONY: stage-applications stage-console-lint stage-console-tests
@@ -39,6 +39,7 @@ help:
 	@echo "make one-tree SEEDS=1000  run more random sequences of tools on a tree that all doors have filled"
 	@echo "make two-teams SEEDS=1000  run more random requests of two teams that choose the same names"
 	@echo "make recoveries SEEDS=200  run more random sequences of backups, restores, failovers and rollbacks"
+	@echo "make rollouts SEEDS=10000  judge good and bad values in more generated fleets"
 	@echo "make fuzz SECONDS=60  give damaged bytes to each decoder for this time"
 	@echo "make simulate SEEDS=1000  run more clusters under simulated faults; SEED=7 replays one"
 	@echo "make flaws SEEDS=20  plant one bug after the other, and count the seeds until each is found"
@@ -89,7 +90,7 @@ TOGETHER = scripts/run-tests all
 
 # Without TEST_SEED, each run tries the same cases. The targets that search for new faults draw a seed.
 NEW_SEED := $(or $(TEST_SEED),$(strip $(shell od -An -N4 -tu4 /dev/urandom)))
-ci differential one-tree two-teams recoveries simulate flaws soak pauses: export TEST_SEED = $(NEW_SEED)
+ci differential one-tree two-teams recoveries rollouts simulate flaws soak pauses: export TEST_SEED = $(NEW_SEED)
 export PROPTEST_RNG_SEED ?= $(or $(TEST_SEED),1)
 
 # TEST_RELEASED names a folder with the programs of released versions. Without it, the tests that need them are left out,
@@ -265,6 +266,9 @@ two-teams: build
 
 recoveries: build
 	QUORATE_SEEDS=$(SEEDS) $(TEST) --test system -- --ignored --nocapture model::random_recoveries
+
+rollouts: build
+	QUORATE_SEEDS=$(SEEDS) $(TEST) --lib -- --nocapture judge::tests::generated
 
 SECONDS ?= 60
 fuzz: setup

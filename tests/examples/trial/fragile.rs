@@ -29,7 +29,7 @@ pub async fn run() {
             _ => {}
         }
         tokio::select! {
-            changed = changes.changed() => changed.unwrap(),
+            next = changes.changed() => next.unwrap(),
             _ = terminate.recv() => break,
         }
     }

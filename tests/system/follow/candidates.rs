@@ -58,9 +58,12 @@ async fn exec_waits_for_its_splay_and_keeps_its_pulse() {
     let stage = Stage::start().await;
     let exec = stage.exec("1000h", SOUND).await;
     let _lease = stage.offer("2").await;
-    let state = stage.reader(Presence::Present, |it| it.pulse > 3).await;
-    assert!(state.candidate_id == 0 && state.splay_ms >= 3_600_000_000 && state.has_default_name, "{state:?}");
-    assert_eq!(state.executable, "orders.sh");
+    let reported = stage.reader(Presence::Present, |it| it.pulse > 3).await;
+    assert!(
+        reported.candidate_id == 0 && reported.splay_ms >= 3_600_000_000 && reported.has_default_name,
+        "{reported:?}"
+    );
+    assert_eq!(reported.executable, "orders.sh");
     assert_eq!(exec.lines("run "), ["1."]);
 }
 
@@ -121,7 +124,7 @@ async fn a_configuration_refuses_a_candidate_that_it_has_accepted() {
     let client = Client::builder().endpoints(stage.cluster.endpoints()).connect().await.unwrap();
     let config = client.reader("/c").name("p0").program("orders").config::<BTreeMap<String, u32>>().await.unwrap();
     let has = async |value| {
-        until("the value", || async { Some(config.get()["a"]).filter(|it| *it != value).map_or(Ok(()), Err) }).await
+        until("the value", || async { Some(config.get()["a"]).filter(|it| *it != value).map_or(Ok(()), Err) }).await;
     };
     config.refuse("there is no candidate");
     let lease = stage.offer("2").await;

@@ -47,7 +47,7 @@ async fn a_generated_file_exceeds_the_limit_of_its_readers(operator: &Operator) 
         "rollout {} --to /bots --yes --steps 1,100% --wait 5m",
         operator.file("bots.yaml", &format!("features: {large}"))
     );
-    assert!(operator.expect(11, &rollout).contains("has disappeared"));
+    assert!(operator.expect(11, &rollout).contains("the program has ended"));
     operator.until_readers("/bots", 1).await;
     // The process that has lost its stream may take a moment to end.
     let ended = std::cell::RefCell::new(&mut programs);

@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use super::{Operator, Program, until_pools};
-use crate::support::signal;
+use crate::support::{quorate, signal};
 
 /// Begins a rollout that never ends by itself.
 fn endless(operator: &Operator, pool: u32, flags: &str) -> Child {
@@ -28,6 +28,8 @@ async fn ended(child: Child) -> (Option<i32>, String) {
 async fn a_rollout_goes_back_for_each_cause_and_plain_watchers_see_no_candidate() {
     let operator = Operator::of(Cluster::start(1).await).await;
     operator.expect(3, &format!("rollout {} --to /c --yes", operator.file("c.yaml", "pool: 1")));
+    let dry_run = format!("rollout {} --to /c --dry-run", operator.file("c.yaml", "pool: 1"));
+    assert!(operator.expect(0, &dry_run).contains("would end with exit code 3"));
     operator.expect(0, "put /c/pool 1");
     let mut watch = operator.client.watch("").prefix().start().await.unwrap();
     let programs = operator.programs("/c", 2).await;
@@ -76,7 +78,7 @@ async fn a_rollout_goes_back_for_each_cause_and_plain_watchers_see_no_candidate(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rollout_outlasts_its_leader_and_a_reader_that_closes() {
+async fn a_rollout_outlasts_its_leader_and_a_reader_that_is_replaced() {
     let mut operator = Operator::of(Cluster::start(3).await).await;
     operator.client.put("/c/pool", "1").await.unwrap();
     let leader = operator.cluster.wait_for_leader().await;
@@ -97,17 +99,60 @@ async fn a_rollout_outlasts_its_leader_and_a_reader_that_closes() {
 
     until_pools(&programs, &[2, 1, 1]).await;
     clients[0].close().await;
-    until_pools(&programs[1..], &[2, 1]).await;
-    let mut changes = programs[1].subscribe();
+    programs[0] = clients[1].named_config("/c", "p3").await.unwrap();
+    until_pools(&programs, &[2, 1, 1]).await;
+    let mut changes = programs[0].subscribe();
     operator.cluster.kill(leader);
     std::fs::write(gate, "").unwrap();
     let (code, errors) = ended(rollout).await;
     assert_eq!(code, Some(0), "{errors}");
-    until_pools(&programs[1..], &[2, 2]).await;
+    until_pools(&programs, &[2, 2, 2]).await;
     until("the candidate has become the value", || async {
-        if programs[1].is_candidate() { Err("not yet") } else { Ok(()) }
+        if programs[0].is_candidate() { Err("not yet") } else { Ok(()) }
     })
     .await;
     assert!(!changes.borrow_and_update().has_changed(), "the value went back in between");
     assert_eq!(operator.client.log("/c").await.unwrap().entries[0].author.as_ref().unwrap().note, "ticket");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_step_tries_each_program_and_goes_back_for_a_reader_or_an_instance_that_is_not_replaced() {
+    let operator = Operator::of(Cluster::start(1).await).await;
+    operator.expect(0, "put /c/pool 1");
+    let (mut clients, mut programs, mut instances) = (Vec::new(), Vec::<Program>::new(), Vec::new());
+    for (program, name) in
+        [("billing", "billing-1"), ("billing", "billing-2"), ("orders", "orders-1"), ("orders", "orders-2")]
+    {
+        let client = operator.cluster.client().await;
+        programs.push(client.named_config("/c", name).await.unwrap());
+        let instance = quorate::Instance::new(program, name).address("127.0.0.1").port(80);
+        instances.push(operator.client.register(instance).await.unwrap());
+        clients.push(client);
+    }
+    operator.until_readers("/c", 4).await;
+
+    let deregistered = endless(&operator, 2, "--replace 1s");
+    until_pools(&programs, &[2, 1, 2, 1]).await;
+    instances.remove(2).deregister().await.unwrap();
+    let (code, errors) = ended(deregistered).await;
+    assert!(code == Some(11) && errors.contains("the service orders has lost 1 of 2"), "{errors}");
+    until("no reader has a candidate", || async {
+        let shown = operator.expect(0, "readers /c");
+        if shown.contains("candidate") { Err(shown) } else { Ok(()) }
+    })
+    .await;
+
+    let closed = endless(&operator, 3, "--replace 1s");
+    until_pools(&programs, &[3, 1, 3, 1]).await;
+    clients[0].close().await;
+    let (code, errors) = ended(closed).await;
+    assert!(code == Some(11) && errors.contains("billing-1 has disappeared"), "{errors}");
+
+    operator.file("status", "pool: 4");
+    let line = ["rollout", "status", "--to", "/c", "--format", "yaml", "--yes", "--wait", "0s"];
+    assert!(quorate(&operator.cluster, &line).current_dir(operator.cluster.dir()).status().unwrap().success());
+    assert_eq!(operator.value("/c/pool").await.unwrap(), "4");
+    for wrong in ["rollout c.yaml", "rollout abort", "rollout abort /c --dry-run", "rollout c.yaml /c --to /c"] {
+        operator.expect(2, wrong);
+    }
 }

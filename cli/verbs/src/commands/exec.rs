@@ -191,9 +191,9 @@ impl Source<'_> {
             let mut offers = self.offers();
             let impatient = async {
                 if is_urgent {
-                    tokio::time::sleep(URGENT_READ_WITHIN).await
+                    tokio::time::sleep(URGENT_READ_WITHIN).await;
                 } else {
-                    candidate_changed(&mut offers).await
+                    candidate_changed(&mut offers).await;
                 }
             };
             let read = tokio::select! {

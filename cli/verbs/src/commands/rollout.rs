@@ -2,9 +2,12 @@
 //!
 //! Invariants:
 //! - The subtree stays as it is until the last step has passed. One revision then writes all changes.
-//! - The end of the lease is the only way back. So a command that is killed goes back too.
+//! - The end of the lease is always a way back. So a command that is killed goes back too.
+//! - With `--to`, the first argument is a file, even if its name is `status` or `abort`.
 
-mod chosen;
+pub mod judge;
+mod look;
+mod status;
 pub mod steps;
 
 use std::time::Duration;
@@ -14,7 +17,8 @@ use clap::Args;
 use quorate::{Client, KeyEdit};
 use serde_json::Value as Json;
 
-use self::steps::{Plan, Share, Steps};
+use self::judge::{Share, Terms};
+use self::steps::{Plan, Steps};
 use super::diff::apply::{ApplyArgs, ask};
 use super::diff::owners::LeftOut;
 use super::diff::send::{Purpose, edit, send};
@@ -22,42 +26,60 @@ use super::diff::subtree::counted;
 use super::hold::until_signal;
 use super::import::file::SourceArgs;
 use super::log::{NoteArgs, parse_note};
+use super::readers::shared_names;
 use crate::failure::Failure;
-use crate::input;
 use crate::output::{Output, note, printable};
 use crate::signals::{self, Signals};
+use crate::{candidates, input};
 
 pub const EXAMPLES: &str = "\
 The readers of a step get the file as a candidate, while everybody else sees the old keys. `quorate readers` lists them.
-A step fails if a reader refuses the candidate, does not answer or disappears, if --check fails, or if an instance of
---service turns critical. All readers then return to the old keys. They also do so if this command dies, or if anybody
-changes or freezes the subtree. The changes have at most 1 MiB.
+Each step takes its share of each program. It fails if a reader refuses the candidate or does not answer, if readers or
+their instances disappear without sound replacements, or if --check fails. All readers then return to the old keys. They
+also do so if this command dies, or if anybody changes or freezes the subtree. The changes have at most 1 MiB.
 Exit code 11 if a rule refuses the file or the rollout goes back, 3 if there is no reader.
 
 Examples:
   quorate rollout orders.yaml --to /config/orders --note 'ticket 812'
   quorate rollout orders.yaml --to /config/orders --steps 1,25%,100% --wait 10m --check ./errors-are-low
-  quorate rollout orders.yaml --to /config/orders --service orders --prune --yes";
+  quorate rollout orders.yaml --to /config/orders --service orders --prune --yes
+  quorate rollout status /config                      the running rollouts, with their steps, readers and changes
+  quorate rollout abort /config/orders --note 'errors rise'";
+
+const USAGE: &str = "quorate rollout [OPTIONS] <FILE> --to <PATH>
+       quorate rollout status [PATH]
+       quorate rollout abort <PATH> [--note <TEXT>]";
 
 #[derive(Debug, Args)]
+// `status` and `abort` have no `--to`. They are no subcommands, because those would hide files with these names.
+#[command(override_usage = USAGE, mut_arg("to", |to| to.required(false).default_value("").hide_default_value(true).value_parser(target)))]
 pub struct RolloutArgs {
     #[command(flatten)]
     source: SourceArgs,
-    /// The readers that have the candidate after each step, as numbers or percentages
+    /// After `status` or `abort`: the subtree
+    #[arg(value_parser = input::directory, conflicts_with_all = ["to", "dry_run"], add = candidates::keys())]
+    path: Option<String>,
+    /// The readers of each program that have the candidate after each step, as numbers or percentages
     #[arg(long, value_name = "SHARES", value_delimiter = ',', default_value = "1,25%,100%")]
     steps: Vec<Share>,
+    /// The most readers of a program that are between offer and verdict at a time; at least one
+    #[arg(long, value_name = "SHARE", default_value = "25%")]
+    at_once: Share,
     /// How long each step is observed, after all its readers have the candidate
     #[arg(long, value_name = "DURATION", value_parser = input::duration, default_value = "1m")]
     wait: Duration,
     /// Shell command that must succeed every 10 s of a step, and at its end, each time within a minute
     #[arg(long, value_name = "COMMAND")]
     check: Option<String>,
-    /// No instance of this service may turn critical; may be given more than once
+    /// No instance of this service may turn critical, or go without a replacement; may be given more than once
     #[arg(long, value_name = "NAME")]
     service: Vec<String>,
-    /// How long a reader may take for its verdict
+    /// How long a reader may take for its verdict, after its --splay
     #[arg(long, value_name = "DURATION", value_parser = input::duration, default_value = "30s")]
     answer: Duration,
+    /// How long the replacement of a reader or of an instance may take
+    #[arg(long, value_name = "DURATION", value_parser = input::duration, default_value = "1m")]
+    replace: Duration,
     /// The readers go back within this time if the command dies
     #[arg(long, value_name = "DURATION", value_parser = input::duration, default_value = "10s")]
     ttl: Duration,
@@ -72,10 +94,29 @@ pub struct RolloutArgs {
     dry_run: bool,
 }
 
+/// Empty without `--to`.
+fn target(text: &str) -> Result<String, String> {
+    if text.is_empty() { Ok(String::new()) } else { input::directory(text) }
+}
+
 pub async fn run(args: RolloutArgs, client: &Client, output: Output) -> Result<(), Failure> {
-    let RolloutArgs { source, steps, wait, check, service, answer, ttl, note, yes, dry_run } = args;
+    let RolloutArgs { source, path, steps, at_once, wait, check, service, answer, replace, ttl, note, yes, dry_run } =
+        args;
     let mut signals = Signals::listen(&signals::ending())?;
-    let plan = Plan { path: source.to.clone(), shares: steps, wait, check, services: service, answer, ttl, note };
+    if source.to.is_empty() {
+        return match (source.file.to_str(), path.as_deref()) {
+            (Some("status"), path) => {
+                until_signal(&mut signals, status::status(path.unwrap_or("/"), client, output)).await
+            }
+            (Some("abort"), Some(path)) => until_signal(&mut signals, status::abort(path, &note, client, output)).await,
+            (Some("abort"), None) => {
+                Err(Failure::Usage("name the path of the rollout; `quorate rollout status` lists them".to_owned()))
+            }
+            _ => Err(Failure::Usage("name the directory that gets the keys with --to PATH".to_owned())),
+        };
+    }
+    let terms = Terms { at_once, wait, answer, replace, services: service };
+    let plan = Plan { path: source.to.clone(), shares: steps, terms, check, ttl, note };
     let prepared = until_signal(&mut signals, prepare(source, &plan, yes, dry_run, client, output)).await?;
     let Some(Prepared { edits, summary, mut document }) = prepared else { return Ok(()) };
     let say = |text: &str| if output.is_json() { drop(output.to_stderr().line(text)) } else { drop(output.line(text)) };
@@ -114,7 +155,11 @@ async fn prepare(
     let edits: Vec<_> = changes.0.iter().map(|change| (change.key.clone(), edit(change, Purpose::Write))).collect();
     let found = client.readers(&plan.path).await?;
     let keys: Vec<_> = edits.iter().map(|(key, _)| key.clone()).collect();
-    let taking_part = chosen::taking_part(&found, &keys).len();
+    let programs = look::look_at(&found, &keys, 0).programs;
+    let taking_part = programs.values().map(judge::Streams::len).sum();
+    for warning in shared_names(&found.readers) {
+        note(&warning);
+    }
     let passive = found.readers.iter().filter(|it| it.state.as_ref().is_some_and(|state| state.passive)).count();
     if let others @ 1.. = passive + usize::try_from(found.watcher_count).unwrap_or(0) {
         note(&format!("{} cannot take part, and will get the change at the end", counted(others, "watcher")));
@@ -122,8 +167,12 @@ async fn prepare(
     for member in &found.missing {
         note(&format!("the readers of a member are missing: {}", printable(member.as_bytes())));
     }
-    let plan_text = format!("{summary}, for {}", counted(taking_part, "reader"));
+    let plan_text =
+        format!("{summary}, for {} of {}", counted(taking_part, "reader"), counted(programs.len(), "program"));
     if dry_run {
+        if taking_part == 0 {
+            note("no reader can try these changes, so the rollout would end with exit code 3");
+        }
         return unwritten(format!("dry run: {plan_text}"));
     }
     if !yes && taking_part > 0 {

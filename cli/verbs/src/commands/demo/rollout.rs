@@ -7,7 +7,8 @@ use quorate::{Client, KeyEdit};
 
 use super::narrator::Narrator;
 use super::observer::{PATIENCE, until};
-use crate::commands::rollout::steps::{Plan, Share, Steps};
+use crate::commands::rollout::judge::{Share, Terms};
+use crate::commands::rollout::steps::{Plan, Steps};
 use crate::failure::Failure;
 
 const PATH: &str = "/config/orders";
@@ -26,10 +27,14 @@ pub async fn goes_back(client: &Client, narrator: Narrator) -> Result<(), Failur
     let plan = Plan {
         path: PATH.to_owned(),
         shares: vec![Share::Count(1), Share::Percent(100)],
-        wait: Duration::ZERO,
+        terms: Terms {
+            at_once: Share::Count(1),
+            wait: Duration::ZERO,
+            answer: PATIENCE,
+            replace: PATIENCE,
+            services: Vec::new(),
+        },
         check: None,
-        services: Vec::new(),
-        answer: PATIENCE,
         ttl: PATIENCE,
         note: "a larger pool".to_owned(),
     };

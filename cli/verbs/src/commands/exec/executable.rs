@@ -33,11 +33,17 @@ pub fn executable_of(command: &[OsString]) -> &str {
             match INTERPRETERS.iter().find(|(names, ..)| names.split(' ').any(|it| it == versionless)) {
                 Some(interpreter) => (_, with_value, with_code) = *interpreter,
                 None if word.contains(char::is_whitespace) => break,
+                // As in `quorate service register orders o1 -- ./orders`.
+                None if is_quorate(name) && words.any(|word| word == "--") => (with_value, with_code) = ("", ""),
                 None => return name,
             }
         }
     }
     ""
+}
+
+fn is_quorate(name: &str) -> bool {
+    name == "quorate" || std::env::current_exe().is_ok_and(|own| own.ends_with(name))
 }
 
 /// A short flag may be the last of up to four, as in `-euxc`.
@@ -63,6 +69,7 @@ mod tests {
             ("bash -euo pipefail run.sh", "run.sh"),
             ("sh -ec secret", ""),
             ("python3", ""),
+            ("quorate service register orders o1 -- quorate lock x -- sh orders.sh", "orders.sh"),
         ] {
             assert_eq!(executable_of(&line.split(' ').map(OsString::from).collect::<Vec<_>>()), executable, "{line}");
         }

@@ -54,7 +54,7 @@ pub struct FileArgs {
 #[derive(Debug, clap::Args)]
 pub struct SourceArgs {
     /// File or folder to read, or - for stdin
-    file: PathBuf,
+    pub file: PathBuf,
     /// Directory that gets the keys
     #[arg(long, value_name = "PATH", value_parser = input::directory, add = candidates::keys())]
     pub to: String,

@@ -1,21 +1,24 @@
 //! Takes the steps of a rollout, observes each one, and then writes the change or goes back.
 //!
 //! Invariants:
-//! - A step passes only with a list in which all its readers have the candidate, taken after its wait and its last check.
+//! - A step passes only with a list of readers that was taken after its last check.
 //! - An outage of the cluster only delays a step, until the lease is lost.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::process::Stdio;
-use std::str::FromStr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{LocalBoxFuture, OptionFuture};
 use quorate::rules::{Offer, Readers};
-use quorate::{Client, Error, ErrorKind, Health, KeyEdit, LeaseId, Reason, Revision};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use quorate::{Client, Error, ErrorKind, KeyEdit, LeaseId, Reason, Revision};
+use quorate_state::command::Author;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
 
-use super::chosen::{Chosen, Standing};
+use super::judge::{Holding, Judge, Look, Share, Terms};
+use super::look::{Services, look_at};
+use super::status::why_ended;
 use crate::commands::diff::subtree::counted;
 use crate::failure::Failure;
 use crate::output::printable;
@@ -23,46 +26,19 @@ use crate::output::printable;
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 const CHECK_EVERY: Duration = Duration::from_secs(10);
 const CHECK_WITHIN: Duration = Duration::from_mins(1);
+/// The reason for the log must not delay the way back.
+const RECORD_WITHIN: Duration = Duration::from_secs(3);
+const WENT_BACK: &str = "the rollout went back, and has written nothing: ";
 const NAMES_SHOWN: usize = 5;
 const ENDED: &str = "the subtree was changed or frozen, it got a new schema, or the lease was revoked; \
     see `quorate log` and `quorate rule list`";
-
-/// The readers that have the candidate after a step.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Share {
-    Count(usize),
-    Percent(usize),
-}
-
-impl FromStr for Share {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let share = match text.trim().strip_suffix('%') {
-            Some(percent) => percent.trim().parse().ok().filter(|it| (1..=100).contains(it)).map(Self::Percent),
-            None => text.trim().parse().ok().filter(|count| *count > 0).map(Self::Count),
-        };
-        share.ok_or("a step is a number of readers, or 1% to 100%")
-    }
-}
-
-impl Share {
-    fn of(self, all: usize) -> usize {
-        match self {
-            Self::Count(count) => count,
-            Self::Percent(percent) => (all * percent).div_ceil(100),
-        }
-    }
-}
 
 /// The flags of `quorate rollout`.
 pub struct Plan {
     pub path: String,
     pub shares: Vec<Share>,
-    pub wait: Duration,
+    pub terms: Terms,
     pub check: Option<String>,
-    pub services: Vec<String>,
-    pub answer: Duration,
     pub ttl: Duration,
     pub note: String,
 }
@@ -72,13 +48,17 @@ pub struct Steps<'a> {
     client: &'a Client,
     say: &'a dyn Fn(&str),
     lease: LeaseId,
+    keys: Vec<Bytes>,
     /// Empty after the first offer.
     edits: Vec<KeyEdit>,
-    chosen: Chosen,
+    /// 0 before the first offer.
     id: u64,
+    offered: BTreeSet<String>,
     step: String,
-    /// The instances that were critical at the beginning, with their services.
-    ill: BTreeSet<(String, String)>,
+    services: Services,
+    judge: Judge,
+    began: Instant,
+    is_beside_another: bool,
 }
 
 impl<'a> Steps<'a> {
@@ -90,136 +70,163 @@ impl<'a> Steps<'a> {
         say: &'a dyn Fn(&str),
         interrupted: impl Future<Output = Failure>,
     ) -> Result<Revision, Failure> {
-        let (keys, edits) = edits.into_iter().unzip();
-        let ill = critical(&plan.services, true, client).await?;
+        let (keys, edits): (Vec<_>, _) = edits.into_iter().unzip();
+        let (path, found) = (&plan.path, client.readers(&plan.path).await?);
+        let first = look_at(&found, &keys, 0);
+        if first.programs.is_empty() {
+            return Err(Failure::NotFound(format!(
+                "no reader of {path} can try these changes, so nothing was changed; `quorate import file` writes them at once"
+            )));
+        }
+        let services = Services::find(&plan.terms.services, &first, client).await?;
         let lease = client.lease(plan.ttl).grant().await?;
-        let chosen = Chosen::new(keys);
-        let mut steps = Self { plan, client, say, lease: lease.id(), edits, chosen, id: 0, step: String::new(), ill };
+        let mut steps = Self {
+            plan,
+            client,
+            say,
+            lease: lease.id(),
+            keys,
+            edits,
+            id: 0,
+            offered: BTreeSet::new(),
+            step: String::new(),
+            services,
+            judge: Judge::new(plan.terms.clone()),
+            began: Instant::now(),
+            is_beside_another: false,
+        };
         let passed = tokio::select! {
             passed = steps.take_all() => passed,
             failure = interrupted => Err(failure),
             _ = lease.lost() => Err(went_back("its lease is lost")),
         };
         let written = match passed {
-            Ok(()) => client.finish_rollout(&plan.path, lease.id(), &plan.note).await.map_err(ended),
+            Ok(()) => client.finish_rollout(path, lease.id(), &plan.note).await.map_err(ended),
             Err(failure) => Err(failure),
+        };
+        let explained = match &written {
+            Err(failure) if steps.id != 0 => timeout(RECORD_WITHIN, steps.record(failure)).await.ok().flatten(),
+            _ => None,
         };
         if lease.revoke().await.is_err_and(|error| is_temporary(&error)) && written.is_err() {
             say(&format!("the lease could not be revoked, so the readers go back within {:?}", plan.ttl));
         }
-        Ok(written?.revision)
+        Ok(written.map_err(|failure| explained.unwrap_or(failure))?.revision)
+    }
+
+    /// Puts the reason into the log. If the rollout has ended already, the result has the log's reason instead.
+    async fn record(&self, failure: &Failure) -> Option<Failure> {
+        let (path, text) = (&self.plan.path, failure.to_string());
+        if failure.is_silent() {
+            // The end of the lease goes back anyway.
+            let _ = self.client.abort_rollout(path, self.id, "its command was interrupted").await;
+            return None;
+        }
+        let cause = text.strip_prefix(WENT_BACK).unwrap_or(&text);
+        self.client
+            .fail_rollout(path, self.id, &cause[..cause.floor_char_boundary(Author::NOTE_BYTES_MAX)])
+            .await
+            .err()?;
+        let logged = why_ended(path, self.id, self.client).await.filter(|_| text.starts_with(WENT_BACK))?;
+        Some(went_back(&logged))
     }
 
     async fn take_all(&mut self) -> Result<(), Failure> {
-        for (share, number) in self.plan.shares.iter().zip(1..) {
-            self.step = format!("{number} of {}", self.plan.shares.len());
-            let found = self.look().await?;
-            if self.widen(&found, *share).await? {
-                self.observe(*share).await?;
+        let plan = self.plan;
+        for (share, number) in plan.shares.iter().zip(1..) {
+            self.step = format!("{number} of {}", plan.shares.len());
+            self.judge.begin_step(*share, number == plan.shares.len());
+            // A step that adds no reader needs no check.
+            if self.advance().await? {
+                continue;
             }
+            let (passed, is_checked) = (Notify::new(), Cell::new(plan.check.is_none()));
+            let checks = async { run_checks(plan.check.as_deref(), &passed).await.map(|()| is_checked.set(true)) };
+            tokio::try_join!(checks, self.observe(&passed, &is_checked))?;
         }
         Ok(())
     }
 
-    /// Offers the candidate to further readers. Returns whether there were any.
-    async fn widen(&mut self, found: &Readers, share: Share) -> Result<bool, Failure> {
-        let (new, readers) = (self.chosen.widen(found, |all| share.of(all)), self.chosen.names());
-        match (readers.len(), new.len()) {
-            (0, _) if self.id != 0 => return Err(went_back("no reader is left")),
-            (0, _) => {
-                let path = &self.plan.path;
-                return Err(Failure::NotFound(format!(
-                    "no reader of {path} can try these changes, so nothing was changed; `quorate import file` writes them at once"
-                )));
-            }
-            (_, 0) => return Ok(false),
-            _ => {}
-        }
-        let (count, edits) = (counted(readers.len(), "reader"), std::mem::take(&mut self.edits));
-        let offer = Offer { edits, readers, step: self.step.clone(), note: self.plan.note.clone() };
-        let offered = self.client.offer(&self.plan.path, self.lease, offer).await;
-        self.id = if self.id == 0 { offered? } else { offered.map_err(ended)? };
-        (self.say)(&format!("step {}: {count}, now also {}", self.step, shown(&new)));
-        Ok(true)
-    }
-
-    async fn observe(&mut self, share: Share) -> Result<(), Failure> {
-        let (mut waiting, mut has_waited) = (None::<LocalBoxFuture<'a, Result<(), Failure>>>, false);
+    async fn observe(&mut self, passed: &Notify, is_checked: &Cell<bool>) -> Result<(), Failure> {
         loop {
-            let found = self.look().await?;
-            let standing = self.chosen.judge(&found, self.id, self.plan.answer, Instant::now());
-            match standing.map_err(|cause| went_back(&printable(cause.as_bytes())))? {
-                Standing::Lost(names) => {
-                    (self.say)(&format!("step {}: {} stopped with the candidate", self.step, shown(&names)));
-                    self.widen(&found, share).await?;
-                    (waiting, has_waited) = (None, false);
-                }
-                Standing::Accepted if waiting.is_none() && !has_waited => waiting = Some(Box::pin(wait(self.plan))),
-                Standing::Accepted if self.are_services_well().await? && has_waited => return Ok(()),
-                Standing::Accepted | Standing::Waiting => {}
-            }
-            tokio::select! {
-                Some(waited) = OptionFuture::from(waiting.as_mut()) => (waiting, has_waited) = (None, waited.map(|()| true)?),
-                () = sleep(LOOK_EVERY) => {}
+            sleep(LOOK_EVERY).await;
+            match (is_checked.get(), self.advance().await?) {
+                (true, true) => return Ok(()),
+                (false, true) => passed.notify_one(),
+                (_, false) => {}
             }
         }
     }
 
-    /// The readers now. It fails if the rollout has ended.
-    async fn look(&self) -> Result<Readers, Failure> {
+    /// Shows the fleet to the judge, and offers the candidate to the readers of its choice. True: the step has passed.
+    async fn advance(&mut self) -> Result<bool, Failure> {
+        let found = self.look().await?;
+        let look = Look { instances: self.services.counts(), ..look_at(&found, &self.keys, self.id) };
+        let has_passed = self.judge.judge(&look, self.began.elapsed()).map_err(|cause| went_back(&cause))?;
+        let mut streams = look.programs.values().flat_map(|readers| readers.values().flatten());
+        let is_beside_another = streams.any(|stream| stream.has == Holding::OtherCandidate);
+        let chosen: BTreeSet<_> = self.judge.chosen().map(str::to_owned).collect();
+        if chosen != self.offered || self.id == 0 {
+            self.offer(chosen).await?;
+        }
+        if is_beside_another && !std::mem::replace(&mut self.is_beside_another, true) {
+            (self.say)("some readers still have the candidate of an older rollout, so their programs wait");
+        }
+        Ok(has_passed)
+    }
+
+    async fn offer(&mut self, chosen: BTreeSet<String>) -> Result<(), Failure> {
+        let (edits, readers) = (std::mem::take(&mut self.edits), chosen.iter().cloned().collect());
+        let offer = Offer { edits, readers, step: self.step.clone(), note: self.plan.note.clone() };
+        match self.client.offer(&self.plan.path, self.lease, offer).await {
+            Ok(id) => self.id = id,
+            Err(error) if self.id == 0 => return Err(error.into()),
+            // The next look repeats it.
+            Err(error) if is_temporary(&error) => return Ok(()),
+            Err(error) => return Err(ended(error)),
+        }
+        let [gone, new]: [Vec<_>; 2] = [&self.offered - &chosen, &chosen - &self.offered].map(Vec::from_iter);
+        if !gone.is_empty() {
+            (self.say)(&format!("step {}: {} stopped with the candidate", self.step, shown(&gone)));
+        }
+        if !new.is_empty() {
+            (self.say)(&format!("step {}: {}, now also {}", self.step, counted(chosen.len(), "reader"), shown(&new)));
+        }
+        self.offered = chosen;
+        Ok(())
+    }
+
+    /// Reads the readers and the services. It fails if the rollout has ended.
+    async fn look(&mut self) -> Result<Readers, Failure> {
         loop {
             match self.client.readers(&self.plan.path).await {
                 Ok(found) if self.id == 0 || found.rollouts.iter().any(|it| it.candidate_id == self.id) => {
-                    return Ok(found);
+                    match self.services.refresh(self.client).await {
+                        Err(Failure::Unavailable(_)) => {}
+                        refreshed => return refreshed.map(|()| found),
+                    }
                 }
                 Ok(_) => return Err(went_back(ENDED)),
-                Err(error) if is_temporary(&error) => sleep(LOOK_EVERY).await,
+                Err(error) if is_temporary(&error) => {}
                 Err(error) => return Err(error.into()),
             }
-        }
-    }
-
-    /// False: the cluster does not answer now.
-    async fn are_services_well(&self) -> Result<bool, Failure> {
-        match critical(&self.plan.services, false, self.client).await {
-            Err(Failure::Unavailable(_)) => Ok(false),
-            now => match now?.difference(&self.ill).next() {
-                Some((service, id)) => Err(went_back(&format!("the instance {id} of {service} has turned critical"))),
-                None => Ok(true),
-            },
+            sleep(LOOK_EVERY).await;
         }
     }
 }
 
-/// The critical instances of services. At the beginning, a service without instances is taken for a wrong name.
-async fn critical(services: &[String], is_first: bool, client: &Client) -> Result<BTreeSet<(String, String)>, Failure> {
-    let mut found = BTreeSet::new();
-    for service in services {
-        let instances = client.service(service).worst(Health::Maintenance).resolve().await?.instances;
-        if is_first && instances.is_empty() {
-            return Err(Failure::NotFound(format!("the service {service} has no instances, so nothing was changed")));
-        }
-        let ill = instances.into_iter().filter(|instance| instance.health == Health::Critical);
-        found.extend(ill.map(|instance| (service.clone(), instance.id)));
-    }
-    Ok(found)
-}
-
-/// Waits for the time of a step, with its checks.
-async fn wait(plan: &Plan) -> Result<(), Failure> {
-    let began = Instant::now();
+/// Runs the check regularly, and a last time once the step has passed.
+async fn run_checks(check: Option<&str>, passed: &Notify) -> Result<(), Failure> {
+    let Some(check) = check else { return Ok(()) };
     loop {
-        sleep_until(Instant::now() + plan.wait.saturating_sub(began.elapsed()).min(CHECK_EVERY)).await;
-        let is_last = began.elapsed() >= plan.wait;
-        if let Some(check) = &plan.check {
-            let mut command = tokio::process::Command::new("/bin/sh");
-            command.args(["-c", check]).stdin(Stdio::null()).stdout(std::io::stderr()).kill_on_drop(true);
-            match timeout(CHECK_WITHIN, command.status()).await {
-                Ok(Ok(status)) if status.success() => {}
-                Ok(Ok(status)) => return Err(went_back(&format!("the check has failed with {status}"))),
-                Ok(Err(error)) => return Err(went_back(&format!("the check cannot be started: {error}"))),
-                Err(_) => return Err(went_back("the check has taken longer than a minute")),
-            }
+        let is_last = timeout(CHECK_EVERY, passed.notified()).await.is_ok();
+        let mut command = tokio::process::Command::new("/bin/sh");
+        command.args(["-c", check]).stdin(Stdio::null()).stdout(std::io::stderr()).kill_on_drop(true);
+        match timeout(CHECK_WITHIN, command.status()).await {
+            Ok(Ok(status)) if status.success() => {}
+            Ok(Ok(status)) => return Err(went_back(&format!("the check has failed with {status}"))),
+            Ok(Err(error)) => return Err(went_back(&format!("the check cannot be started: {error}"))),
+            Err(_) => return Err(went_back("the check has taken longer than a minute")),
         }
         if is_last {
             return Ok(());
@@ -236,8 +243,8 @@ fn is_temporary(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::Retry | ErrorKind::RetrySameId)
 }
 
-fn went_back(cause: &str) -> Failure {
-    Failure::Refused(format!("the rollout went back, and has written nothing: {cause}"))
+pub(super) fn went_back(cause: &str) -> Failure {
+    Failure::Refused(format!("{WENT_BACK}{}", printable(cause.as_bytes())))
 }
 
 /// The failure of a call that needs the rollout.
