@@ -199,6 +199,8 @@ impl<'a> Steps<'a> {
     /// Reads the readers and the services. It fails if the rollout has ended.
     async fn look(&mut self) -> Result<Readers, Failure> {
         loop {
+            // A new leader confirms the candidate only after a renewal, which a long --ttl would delay. The guard reports a loss.
+            let _ = self.client.lease_keep_alive(self.lease).await;
             match self.client.readers(&self.plan.path).await {
                 Ok(found) if self.id == 0 || found.rollouts.iter().any(|it| it.candidate_id == self.id) => {
                     match self.services.refresh(self.client).await {

@@ -3,14 +3,14 @@
 //! Invariants:
 //! - A seat whose reader has gone stays empty until a replacement has arrived. So a bad candidate does not pass from one
 //!   sound reader to the next.
-//! - While an older rollout has a reader, the program has no seats. That rollout would take their readers, and give all back at
-//!   once, with values that none has tried together with this candidate.
+//! - While an older rollout has a reader, the program gives up its seats. That rollout would take their readers, and give all
+//!   back at once, with values that none has tried together with this candidate.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::headcount::Headcount;
-use super::seat::{SILENCE_MIN, Seat, live};
+use super::seat::{Holder, SILENCE_MIN, Seat, live};
 use super::{Holding, Streams, Terms};
 
 /// Repeated losses send the rollout back if churn causes them in fewer than one of 10 000 programs. A fleet has several
@@ -77,15 +77,18 @@ impl Program {
     /// A reader that hangs shows the candidate of another rollout for ever, but without a pulse.
     fn give_way(&mut self, streams: &Streams<'_>, terms: &Terms, now: Duration) -> Result<(), String> {
         let all = streams.iter().flat_map(|(name, own)| own.iter().map(move |stream| (name, stream)));
-        let mut busy = all.filter(|(_, stream)| stream.has == Holding::OtherCandidate);
+        let busy = all.filter(|(_, stream)| stream.has == Holding::OtherCandidate);
         let pulses = busy.clone().fold(0, |sum: u64, (_, stream)| sum.wrapping_add(stream.pulse));
         let unchanged = self.busy.take().filter(|(last, _)| *last == pulses && pulses != 0);
-        let Some((name, stream)) = busy.next() else { return Ok(()) };
+        let Some((name, stream)) = busy.clone().next() else { return Ok(()) };
         let (_, since) = *self.busy.insert(unchanged.unwrap_or((pulses, now)));
         if now.saturating_sub(since) >= terms.answer.max(SILENCE_MIN).saturating_add(stream.splay) {
             return Err(format!("{name} has not answered, and still has the candidate of another rollout"));
         }
-        self.free.extend(self.seats.drain(..).filter_map(|seat| Some((seat.holder?.name, Duration::ZERO))));
+        // A reader without a verdict may be harmed, so it stays under observation.
+        let stays = |holder: &Holder| !holder.has_verdict && busy.clone().all(|(name, _)| **name != holder.name);
+        let given_up = self.seats.extract_if(.., |seat| !seat.holder.as_ref().is_some_and(stays));
+        self.free.extend(given_up.filter_map(|seat| Some((seat.holder?.name, Duration::ZERO))));
         Ok(())
     }
 

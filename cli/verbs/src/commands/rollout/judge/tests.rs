@@ -14,7 +14,7 @@ fn seeds() -> std::ops::Range<u64> {
 
 #[test]
 fn generated_fleets_write_no_bad_value_and_lose_at_most_a_quarter() {
-    let (mut at_once, mut by_surges) = (0, 0);
+    let (mut at_once, mut excesses) = (0, 0);
     for fleet in seeds().map(|seed| Fleet::random(seed, true)) {
         let outcome = fleet.roll_out();
         assert!(outcome.verdict.is_err(), "{fleet:?}: {outcome:?}");
@@ -22,14 +22,16 @@ fn generated_fleets_write_no_bad_value_and_lose_at_most_a_quarter() {
             fleet.programs.iter().zip(&outcome.harmed).filter(|(it, _)| matches!(it.harm, Some((_, 0, _))))
         {
             let is_excess = *harmed > (program.size / 4).max(1);
-            // The early replacement of another reader looks like that of the harmed one.
-            assert!(!is_excess || program.renewal == Renewal::Surge, "{fleet:?}: {outcome:?}");
+            // The early replacement of another reader looks like that of the harmed one. So does a reader that the first
+            // look has missed.
+            let begins_blind = fleet.member_outage.contains(&0) || fleet.cluster_outage.contains(&0);
+            assert!(!is_excess || program.renewal == Renewal::Surge || begins_blind, "{fleet:?}: {outcome:?}");
             at_once += 1;
-            by_surges += usize::from(is_excess);
+            excesses += usize::from(is_excess);
         }
     }
     println!(
-        "no bad value was written; of {at_once} programs that failed at once, {by_surges} lost more than their share"
+        "no bad value was written; of {at_once} programs that failed at once, {excesses} lost more than their share"
     );
 }
 
