@@ -144,7 +144,7 @@ stage-tools:
 stage-setup: foreign
 	@scripts/setup console
 
-# This builds the programs and the examples too.
+# This builds `quorate` and the examples too.
 stage-build: setup
 	@scripts/announce-build
 	$(TEST) --no-run
@@ -203,7 +203,9 @@ stage-sdk-changed:
 	@$(call each_changed_library,test,$(LIBRARIES))
 	@$(call each_changed_library,test-released)
 
+# `cargo test` leaves out the programs of the conformance suite. With --tests, the dependencies have the same features as there.
 stage-sdk-build:
+	$(CARGO) build --locked --workspace --bins --tests
 	@$(call each_library,adapter)
 	@$(call each_library,application,$(APPLICATIONS))
 
