@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use quorate_consensus::data_dir::Mark;
+use quorate_tests::cluster::Cluster;
 use quorate_tests::copy::copy_dir;
 use quorate_tests::process::{binary, released};
 use quorate_tests::wait::until;
@@ -25,7 +26,8 @@ fn serve_alone(rehearsal: &mut Rehearsal, i: usize, more: &[&str]) {
 
 /// Production is member 0, and has lost member 1. Staging is member 2, and an empty member 1 joins it.
 async fn join_staging(programs: [&Path; 2], flags: &[&str]) -> Rehearsal {
-    let mut rehearsal = Rehearsal { cluster: quorate_tests::cluster::Cluster::prepare(1, &[]), token: 0 };
+    // Release 0.5.0 knows this state version.
+    let mut rehearsal = Rehearsal { cluster: Cluster::prepare(1, &["--state-version-max=8"]), token: 0 };
     rehearsal.cluster.places[0].program = programs[0].into();
     rehearsal.cluster.run_all().await;
     rehearsal.cluster.wait_for_state_version(quorate_state::versions::OBSERVERS).await;
