@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate::rules::{Presence, Readers};
-use quorate::{Client, Health};
+use quorate::{Client, Health, Reason};
 use quorate_state::rules::covers;
 
 use super::judge::{Holding, Look, Stream};
@@ -63,8 +63,12 @@ impl Services {
                 )));
             }
         }
-        // A rollout needs no right to read services.
-        let all = client.services().await.unwrap_or_default().into_iter().map(|service| service.name);
+        let all = match client.services().await {
+            // A rollout needs no right to read services.
+            Err(error) if error.reason() == Some(Reason::PermissionDenied) => Vec::new(),
+            listed => listed?,
+        };
+        let all = all.into_iter().map(|service| service.name);
         let observed = all.filter(|name| look.programs.contains_key(name.as_str())).chain(named.iter().cloned());
         Ok(Self { named: named.to_vec(), sound: observed.map(|name| (name, BTreeSet::new())).collect() })
     }
