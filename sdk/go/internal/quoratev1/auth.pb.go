@@ -32,7 +32,7 @@ const (
 type Grant_Access int32
 
 const (
-	// For `cluster`, `snapshot` and `compact`.
+	// For `cluster`, `snapshot`, `compact` and `rules`.
 	Grant_ACCESS_UNSPECIFIED Grant_Access = 0
 	Grant_READ               Grant_Access = 1
 	Grant_WRITE              Grant_Access = 2
@@ -96,6 +96,7 @@ type Grant struct {
 	//	*Grant_Cluster
 	//	*Grant_Snapshot
 	//	*Grant_Compact
+	//	*Grant_Rules
 	What          isGrant_What `protobuf_oneof:"what"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -208,6 +209,15 @@ func (x *Grant) GetCompact() bool {
 	return false
 }
 
+func (x *Grant) GetRules() bool {
+	if x != nil {
+		if x, ok := x.What.(*Grant_Rules); ok {
+			return x.Rules
+		}
+	}
+	return false
+}
+
 type isGrant_What interface {
 	isGrant_What()
 }
@@ -246,6 +256,11 @@ type Grant_Compact struct {
 	Compact bool `protobuf:"varint,35,opt,name=compact,proto3,oneof"`
 }
 
+type Grant_Rules struct {
+	// True: change the team's rules of each subtree that the caller may read and write. It needs state version 9.
+	Rules bool `protobuf:"varint,36,opt,name=rules,proto3,oneof"`
+}
+
 func (*Grant_Key) isGrant_What() {}
 
 func (*Grant_Subtree) isGrant_What() {}
@@ -259,6 +274,8 @@ func (*Grant_Cluster) isGrant_What() {}
 func (*Grant_Snapshot) isGrant_What() {}
 
 func (*Grant_Compact) isGrant_What() {}
+
+func (*Grant_Rules) isGrant_What() {}
 
 type KeyRange struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2715,7 +2732,7 @@ var File_quorate_v1_auth_proto protoreflect.FileDescriptor
 const file_quorate_v1_auth_proto_rawDesc = "" +
 	"\n" +
 	"\x15quorate/v1/auth.proto\x12\n" +
-	"quorate.v1\x1a\x17quorate/v1/common.proto\"\xd6\x02\n" +
+	"quorate.v1\x1a\x17quorate/v1/common.proto\"\xee\x02\n" +
 	"\x05Grant\x120\n" +
 	"\x06access\x18\x01 \x01(\x0e2\x18.quorate.v1.Grant.AccessR\x06access\x12\x12\n" +
 	"\x03key\x18\x02 \x01(\fH\x00R\x03key\x12\x1a\n" +
@@ -2724,7 +2741,8 @@ const file_quorate_v1_auth_proto_rawDesc = "" +
 	"\x05range\x18\x05 \x01(\v2\x14.quorate.v1.KeyRangeH\x00R\x05range\x12\x1a\n" +
 	"\acluster\x18\x06 \x01(\bH\x00R\acluster\x12\x1c\n" +
 	"\bsnapshot\x18\a \x01(\bH\x00R\bsnapshot\x12\x1a\n" +
-	"\acompact\x18# \x01(\bH\x00R\acompact\"E\n" +
+	"\acompact\x18# \x01(\bH\x00R\acompact\x12\x16\n" +
+	"\x05rules\x18$ \x01(\bH\x00R\x05rules\"E\n" +
 	"\x06Access\x12\x16\n" +
 	"\x12ACCESS_UNSPECIFIED\x10\x00\x12\b\n" +
 	"\x04READ\x10\x01\x12\t\n" +
@@ -3079,6 +3097,7 @@ func file_quorate_v1_auth_proto_init() {
 		(*Grant_Cluster)(nil),
 		(*Grant_Snapshot)(nil),
 		(*Grant_Compact)(nil),
+		(*Grant_Rules)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

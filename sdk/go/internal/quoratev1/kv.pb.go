@@ -1624,6 +1624,8 @@ type Author struct {
 	MadeUnixMs int64 `protobuf:"varint,6,opt,name=made_unix_ms,json=madeUnixMs,proto3" json:"made_unix_ms,omitempty"`
 	// The write was made with `override_rules`.
 	OverrodeRules bool `protobuf:"varint,7,opt,name=overrode_rules,json=overrodeRules,proto3" json:"overrode_rules,omitempty"`
+	// The note of the API token, as long as the token exists.
+	TokenNote     string `protobuf:"bytes,8,opt,name=token_note,json=tokenNote,proto3" json:"token_note,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1705,6 +1707,13 @@ func (x *Author) GetOverrodeRules() bool {
 		return x.OverrodeRules
 	}
 	return false
+}
+
+func (x *Author) GetTokenNote() string {
+	if x != nil {
+		return x.TokenNote
+	}
+	return ""
 }
 
 type LogRequest struct {
@@ -1807,7 +1816,7 @@ type LogResponse struct {
 	// The revisions up to this one are listed only if a rule keeps them.
 	CompactRevision int64 `protobuf:"varint,4,opt,name=compact_revision,json=compactRevision,proto3" json:"compact_revision,omitempty"`
 	// The events from `next_before_revision` up to `before_revision`, the newest first. Each has a subtree that overlaps the
-	// requested keys, and that the caller may read.
+	// requested keys, and that the caller may read. For a rule, the right to write one of its keys is enough.
 	Events []*LogResponse_Event `protobuf:"bytes,5,rep,name=events,proto3" json:"events,omitempty"`
 	// Older events of this page are missing, because `events` has ended at `limit`, or at 512 KiB.
 	EventsOmitted bool `protobuf:"varint,6,opt,name=events_omitted,json=eventsOmitted,proto3" json:"events_omitted,omitempty"`
@@ -4085,9 +4094,11 @@ func (x *KeyEdit) GetForce() bool {
 }
 
 type ApplyResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	LogIndex      uint64                 `protobuf:"varint,2,opt,name=log_index,json=logIndex,proto3" json:"log_index,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Header   *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	LogIndex uint64                 `protobuf:"varint,2,opt,name=log_index,json=logIndex,proto3" json:"log_index,omitempty"`
+	// Only in a dry run: the violations of rules that only warn.
+	Warnings      []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4134,6 +4145,13 @@ func (x *ApplyResponse) GetLogIndex() uint64 {
 		return x.LogIndex
 	}
 	return 0
+}
+
+func (x *ApplyResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
 }
 
 // A child may be a key, a directory, or both.
@@ -4401,7 +4419,7 @@ func (x *LogResponse_Entry) GetChangeCount() int64 {
 	return 0
 }
 
-// The end of a rollout, or a change of a rule. The cluster keeps the last 5 000, from state version 9 on.
+// The end of a rollout, or a change of a rule. The cluster keeps at least 5 000, from state version 9 on.
 type LogResponse_Event struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Kind  LogResponse_Event_Kind `protobuf:"varint,1,opt,name=kind,proto3,enum=quorate.v1.LogResponse_Event_Kind" json:"kind,omitempty"`
@@ -4414,8 +4432,10 @@ type LogResponse_Event struct {
 	// A text for people: the limits that were set, or the last step of the rollout.
 	Detail string `protobuf:"bytes,5,opt,name=detail,proto3" json:"detail,omitempty"`
 	// Only for a rollout: its id, and who has begun it, when and why.
-	CandidateId   uint64  `protobuf:"varint,6,opt,name=candidate_id,json=candidateId,proto3" json:"candidate_id,omitempty"`
-	Starter       *Author `protobuf:"bytes,7,opt,name=starter,proto3" json:"starter,omitempty"`
+	CandidateId uint64  `protobuf:"varint,6,opt,name=candidate_id,json=candidateId,proto3" json:"candidate_id,omitempty"`
+	Starter     *Author `protobuf:"bytes,7,opt,name=starter,proto3" json:"starter,omitempty"`
+	// The rule is that of a team.
+	Team          bool `protobuf:"varint,8,opt,name=team,proto3" json:"team,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4497,6 +4517,13 @@ func (x *LogResponse_Event) GetStarter() *Author {
 		return x.Starter
 	}
 	return nil
+}
+
+func (x *LogResponse_Event) GetTeam() bool {
+	if x != nil {
+		return x.Team
+	}
+	return false
 }
 
 var File_quorate_v1_kv_proto protoreflect.FileDescriptor
@@ -4627,7 +4654,7 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\adeleted\x18\x02 \x01(\bR\adeleted\x12\x1f\n" +
 	"\vvalue_bytes\x18\x03 \x01(\x04R\n" +
 	"valueBytes\x12*\n" +
-	"\x06author\x18\x04 \x01(\v2\x12.quorate.v1.AuthorR\x06author\"\xc8\x01\n" +
+	"\x06author\x18\x04 \x01(\v2\x12.quorate.v1.AuthorR\x06author\"\xe7\x01\n" +
 	"\x06Author\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x19\n" +
 	"\btoken_id\x18\x02 \x01(\x06R\atokenId\x12\x18\n" +
@@ -4636,7 +4663,9 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\x04note\x18\x05 \x01(\tR\x04note\x12 \n" +
 	"\fmade_unix_ms\x18\x06 \x01(\x03R\n" +
 	"madeUnixMs\x12%\n" +
-	"\x0eoverrode_rules\x18\a \x01(\bR\roverrodeRules\"\xba\x01\n" +
+	"\x0eoverrode_rules\x18\a \x01(\bR\roverrodeRules\x12\x1d\n" +
+	"\n" +
+	"token_note\x18\b \x01(\tR\ttokenNote\"\xba\x01\n" +
 	"\n" +
 	"LogRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x16\n" +
@@ -4644,7 +4673,7 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\x0fbefore_revision\x18\x03 \x01(\x03R\x0ebeforeRevision\x12\x14\n" +
 	"\x05limit\x18\x04 \x01(\rR\x05limit\x12+\n" +
 	"\x04read\x18\x05 \x01(\v2\x17.quorate.v1.ReadOptionsR\x04read\x12\x16\n" +
-	"\x06events\x18\x06 \x01(\bR\x06events\"\xea\b\n" +
+	"\x06events\x18\x06 \x01(\bR\x06events\"\xfe\b\n" +
 	"\vLogResponse\x12*\n" +
 	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x127\n" +
 	"\aentries\x18\x02 \x03(\v2\x1d.quorate.v1.LogResponse.EntryR\aentries\x120\n" +
@@ -4665,7 +4694,7 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\brevision\x18\x01 \x01(\x03R\brevision\x12*\n" +
 	"\x06author\x18\x02 \x01(\v2\x12.quorate.v1.AuthorR\x06author\x128\n" +
 	"\achanges\x18\x03 \x03(\v2\x1e.quorate.v1.LogResponse.ChangeR\achanges\x12!\n" +
-	"\fchange_count\x18\x04 \x01(\x03R\vchangeCount\x1a\xdf\x03\n" +
+	"\fchange_count\x18\x04 \x01(\x03R\vchangeCount\x1a\xf3\x03\n" +
 	"\x05Event\x126\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\".quorate.v1.LogResponse.Event.KindR\x04kind\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x12\n" +
@@ -4673,7 +4702,8 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\x06author\x18\x04 \x01(\v2\x12.quorate.v1.AuthorR\x06author\x12\x16\n" +
 	"\x06detail\x18\x05 \x01(\tR\x06detail\x12!\n" +
 	"\fcandidate_id\x18\x06 \x01(\x04R\vcandidateId\x12,\n" +
-	"\astarter\x18\a \x01(\v2\x12.quorate.v1.AuthorR\astarter\"\xd8\x01\n" +
+	"\astarter\x18\a \x01(\v2\x12.quorate.v1.AuthorR\astarter\x12\x12\n" +
+	"\x04team\x18\b \x01(\bR\x04team\"\xd8\x01\n" +
 	"\x04Kind\x12\x14\n" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\f\n" +
 	"\bRULE_SET\x10\x01\x12\x10\n" +
@@ -4874,10 +4904,11 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\x06expect\x18\x05 \x01(\v2\x12.quorate.v1.ExpectR\x06expect\x12\x19\n" +
 	"\blease_id\x18\x06 \x01(\x03R\aleaseId\x12\x14\n" +
 	"\x05force\x18\a \x01(\bR\x05forceB\r\n" +
-	"\v_attributes\"X\n" +
+	"\v_attributes\"t\n" +
 	"\rApplyResponse\x12*\n" +
 	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12\x1b\n" +
-	"\tlog_index\x18\x02 \x01(\x04R\blogIndex2\xf3\a\n" +
+	"\tlog_index\x18\x02 \x01(\x04R\blogIndex\x12\x1a\n" +
+	"\bwarnings\x18\x03 \x03(\tR\bwarnings2\xf3\a\n" +
 	"\x02Kv\x126\n" +
 	"\x03Get\x12\x16.quorate.v1.GetRequest\x1a\x17.quorate.v1.GetResponse\x126\n" +
 	"\x03Put\x12\x16.quorate.v1.PutRequest\x1a\x17.quorate.v1.PutResponse\x12?\n" +

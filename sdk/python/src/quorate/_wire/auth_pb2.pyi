@@ -85,7 +85,7 @@ class CanResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., allowed: bool = ..., reason: _Optional[str] = ...) -> None: ...
 
 class Grant(_message.Message):
-    __slots__ = ["access", "cluster", "compact", "key", "prefix", "range", "snapshot", "subtree"]
+    __slots__ = ["access", "cluster", "compact", "key", "prefix", "range", "rules", "snapshot", "subtree"]
     class Access(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = []
     ACCESS_FIELD_NUMBER: _ClassVar[int]
@@ -97,6 +97,7 @@ class Grant(_message.Message):
     RANGE_FIELD_NUMBER: _ClassVar[int]
     READ: Grant.Access
     READ_WRITE: Grant.Access
+    RULES_FIELD_NUMBER: _ClassVar[int]
     SNAPSHOT_FIELD_NUMBER: _ClassVar[int]
     SUBTREE_FIELD_NUMBER: _ClassVar[int]
     WRITE: Grant.Access
@@ -106,9 +107,10 @@ class Grant(_message.Message):
     key: bytes
     prefix: bytes
     range: KeyRange
+    rules: bool
     snapshot: bool
     subtree: str
-    def __init__(self, access: _Optional[_Union[Grant.Access, str]] = ..., key: _Optional[bytes] = ..., subtree: _Optional[str] = ..., prefix: _Optional[bytes] = ..., range: _Optional[_Union[KeyRange, _Mapping]] = ..., cluster: bool = ..., snapshot: bool = ..., compact: bool = ...) -> None: ...
+    def __init__(self, access: _Optional[_Union[Grant.Access, str]] = ..., key: _Optional[bytes] = ..., subtree: _Optional[str] = ..., prefix: _Optional[bytes] = ..., range: _Optional[_Union[KeyRange, _Mapping]] = ..., cluster: bool = ..., snapshot: bool = ..., compact: bool = ..., rules: bool = ...) -> None: ...
 
 class GrantRoleRequest(_message.Message):
     __slots__ = ["id", "role", "user"]

@@ -41,12 +41,18 @@ class Budget(_message.Message):
     def __init__(self, amount: _Optional[int] = ..., period_ms: _Optional[int] = ...) -> None: ...
 
 class DeleteRuleRequest(_message.Message):
-    __slots__ = ["id", "path"]
+    __slots__ = ["id", "note", "path", "team", "unless_frozen"]
     ID_FIELD_NUMBER: _ClassVar[int]
+    NOTE_FIELD_NUMBER: _ClassVar[int]
     PATH_FIELD_NUMBER: _ClassVar[int]
+    TEAM_FIELD_NUMBER: _ClassVar[int]
+    UNLESS_FROZEN_FIELD_NUMBER: _ClassVar[int]
     id: _common_pb2.WriteId
+    note: str
     path: str
-    def __init__(self, id: _Optional[_Union[_common_pb2.WriteId, _Mapping]] = ..., path: _Optional[str] = ...) -> None: ...
+    team: bool
+    unless_frozen: bool
+    def __init__(self, id: _Optional[_Union[_common_pb2.WriteId, _Mapping]] = ..., path: _Optional[str] = ..., team: bool = ..., note: _Optional[str] = ..., unless_frozen: bool = ...) -> None: ...
 
 class DeleteRuleResponse(_message.Message):
     __slots__ = ["header", "log_index"]
@@ -139,14 +145,18 @@ class ListRulesRequest(_message.Message):
     def __init__(self, after: _Optional[str] = ..., read: _Optional[_Union[_common_pb2.ReadOptions, _Mapping]] = ...) -> None: ...
 
 class ListRulesResponse(_message.Message):
-    __slots__ = ["header", "more", "rules"]
+    __slots__ = ["caller_is_team", "header", "more", "rules", "team_rules"]
+    CALLER_IS_TEAM_FIELD_NUMBER: _ClassVar[int]
     HEADER_FIELD_NUMBER: _ClassVar[int]
     MORE_FIELD_NUMBER: _ClassVar[int]
     RULES_FIELD_NUMBER: _ClassVar[int]
+    TEAM_RULES_FIELD_NUMBER: _ClassVar[int]
+    caller_is_team: bool
     header: _common_pb2.Header
     more: bool
     rules: _containers.RepeatedCompositeFieldContainer[Rule]
-    def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., rules: _Optional[_Iterable[_Union[Rule, _Mapping]]] = ..., more: bool = ...) -> None: ...
+    team_rules: bool
+    def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., rules: _Optional[_Iterable[_Union[Rule, _Mapping]]] = ..., more: bool = ..., team_rules: bool = ..., caller_is_team: bool = ...) -> None: ...
 
 class OfferRequest(_message.Message):
     __slots__ = ["edits", "id", "lease_id", "note", "path", "readers", "step"]
@@ -294,7 +304,7 @@ class RolloutChange(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., before: _Optional[bytes] = ..., after: _Optional[bytes] = ...) -> None: ...
 
 class Rule(_message.Message):
-    __slots__ = ["bytes", "deletes_spent", "kept_revisions", "keys", "last_refusal", "last_refusal_unix_ms", "limits", "path", "refusals", "uncounted", "writes_spent"]
+    __slots__ = ["bytes", "deletes_spent", "kept_revisions", "keys", "last_refusal", "last_refusal_unix_ms", "limits", "path", "refusals", "role", "team", "uncounted", "usage_hidden", "violations", "writes_spent"]
     BYTES_FIELD_NUMBER: _ClassVar[int]
     DELETES_SPENT_FIELD_NUMBER: _ClassVar[int]
     KEPT_REVISIONS_FIELD_NUMBER: _ClassVar[int]
@@ -304,7 +314,11 @@ class Rule(_message.Message):
     LIMITS_FIELD_NUMBER: _ClassVar[int]
     PATH_FIELD_NUMBER: _ClassVar[int]
     REFUSALS_FIELD_NUMBER: _ClassVar[int]
+    ROLE_FIELD_NUMBER: _ClassVar[int]
+    TEAM_FIELD_NUMBER: _ClassVar[int]
     UNCOUNTED_FIELD_NUMBER: _ClassVar[int]
+    USAGE_HIDDEN_FIELD_NUMBER: _ClassVar[int]
+    VIOLATIONS_FIELD_NUMBER: _ClassVar[int]
     WRITES_SPENT_FIELD_NUMBER: _ClassVar[int]
     bytes: int
     deletes_spent: int
@@ -315,19 +329,41 @@ class Rule(_message.Message):
     limits: Limits
     path: str
     refusals: int
+    role: str
+    team: bool
     uncounted: bool
+    usage_hidden: bool
+    violations: _containers.RepeatedCompositeFieldContainer[RuleViolation]
     writes_spent: int
-    def __init__(self, path: _Optional[str] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ..., uncounted: bool = ..., keys: _Optional[int] = ..., bytes: _Optional[int] = ..., writes_spent: _Optional[int] = ..., deletes_spent: _Optional[int] = ..., kept_revisions: _Optional[int] = ..., refusals: _Optional[int] = ..., last_refusal: _Optional[str] = ..., last_refusal_unix_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, path: _Optional[str] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ..., uncounted: bool = ..., keys: _Optional[int] = ..., bytes: _Optional[int] = ..., writes_spent: _Optional[int] = ..., deletes_spent: _Optional[int] = ..., kept_revisions: _Optional[int] = ..., refusals: _Optional[int] = ..., last_refusal: _Optional[str] = ..., last_refusal_unix_ms: _Optional[int] = ..., team: bool = ..., role: _Optional[str] = ..., usage_hidden: bool = ..., violations: _Optional[_Iterable[_Union[RuleViolation, _Mapping]]] = ...) -> None: ...
+
+class RuleViolation(_message.Message):
+    __slots__ = ["author", "key", "limit", "refused", "text"]
+    AUTHOR_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    REFUSED_FIELD_NUMBER: _ClassVar[int]
+    TEXT_FIELD_NUMBER: _ClassVar[int]
+    author: _kv_pb2.Author
+    key: bytes
+    limit: str
+    refused: bool
+    text: str
+    def __init__(self, key: _Optional[bytes] = ..., limit: _Optional[str] = ..., text: _Optional[str] = ..., author: _Optional[_Union[_kv_pb2.Author, _Mapping]] = ..., refused: bool = ...) -> None: ...
 
 class SetRuleRequest(_message.Message):
-    __slots__ = ["id", "limits", "path"]
+    __slots__ = ["id", "limits", "note", "path", "team"]
     ID_FIELD_NUMBER: _ClassVar[int]
     LIMITS_FIELD_NUMBER: _ClassVar[int]
+    NOTE_FIELD_NUMBER: _ClassVar[int]
     PATH_FIELD_NUMBER: _ClassVar[int]
+    TEAM_FIELD_NUMBER: _ClassVar[int]
     id: _common_pb2.WriteId
     limits: Limits
+    note: str
     path: str
-    def __init__(self, id: _Optional[_Union[_common_pb2.WriteId, _Mapping]] = ..., path: _Optional[str] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ...) -> None: ...
+    team: bool
+    def __init__(self, id: _Optional[_Union[_common_pb2.WriteId, _Mapping]] = ..., path: _Optional[str] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ..., team: bool = ..., note: _Optional[str] = ...) -> None: ...
 
 class SetRuleResponse(_message.Message):
     __slots__ = ["header", "log_index", "rule", "violations"]
@@ -340,6 +376,24 @@ class SetRuleResponse(_message.Message):
     rule: Rule
     violations: _containers.RepeatedScalarFieldContainer[str]
     def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., log_index: _Optional[int] = ..., rule: _Optional[_Union[Rule, _Mapping]] = ..., violations: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class TryRuleRequest(_message.Message):
+    __slots__ = ["limits", "path", "team"]
+    LIMITS_FIELD_NUMBER: _ClassVar[int]
+    PATH_FIELD_NUMBER: _ClassVar[int]
+    TEAM_FIELD_NUMBER: _ClassVar[int]
+    limits: Limits
+    path: str
+    team: bool
+    def __init__(self, path: _Optional[str] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ..., team: bool = ...) -> None: ...
+
+class TryRuleResponse(_message.Message):
+    __slots__ = ["header", "violations"]
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    VIOLATIONS_FIELD_NUMBER: _ClassVar[int]
+    header: _common_pb2.Header
+    violations: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., violations: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Watcher(_message.Message):
     __slots__ = ["address", "api", "revision"]

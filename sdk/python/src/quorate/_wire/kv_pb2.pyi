@@ -33,21 +33,24 @@ class ApplyRequest(_message.Message):
     def __init__(self, id: _Optional[_Union[_common_pb2.WriteId, _Mapping]] = ..., edits: _Optional[_Iterable[_Union[KeyEdit, _Mapping]]] = ..., dry_run: bool = ..., note: _Optional[str] = ..., override_rules: bool = ...) -> None: ...
 
 class ApplyResponse(_message.Message):
-    __slots__ = ["header", "log_index"]
+    __slots__ = ["header", "log_index", "warnings"]
     HEADER_FIELD_NUMBER: _ClassVar[int]
     LOG_INDEX_FIELD_NUMBER: _ClassVar[int]
+    WARNINGS_FIELD_NUMBER: _ClassVar[int]
     header: _common_pb2.Header
     log_index: int
-    def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., log_index: _Optional[int] = ...) -> None: ...
+    warnings: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., log_index: _Optional[int] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Author(_message.Message):
-    __slots__ = ["address", "cluster", "made_unix_ms", "note", "overrode_rules", "token_id", "user"]
+    __slots__ = ["address", "cluster", "made_unix_ms", "note", "overrode_rules", "token_id", "token_note", "user"]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     MADE_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
     NOTE_FIELD_NUMBER: _ClassVar[int]
     OVERRODE_RULES_FIELD_NUMBER: _ClassVar[int]
     TOKEN_ID_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_NOTE_FIELD_NUMBER: _ClassVar[int]
     USER_FIELD_NUMBER: _ClassVar[int]
     address: str
     cluster: bool
@@ -55,8 +58,9 @@ class Author(_message.Message):
     note: str
     overrode_rules: bool
     token_id: int
+    token_note: str
     user: str
-    def __init__(self, user: _Optional[str] = ..., token_id: _Optional[int] = ..., cluster: bool = ..., address: _Optional[str] = ..., note: _Optional[str] = ..., made_unix_ms: _Optional[int] = ..., overrode_rules: bool = ...) -> None: ...
+    def __init__(self, user: _Optional[str] = ..., token_id: _Optional[int] = ..., cluster: bool = ..., address: _Optional[str] = ..., note: _Optional[str] = ..., made_unix_ms: _Optional[int] = ..., overrode_rules: bool = ..., token_note: _Optional[str] = ...) -> None: ...
 
 class CompactRequest(_message.Message):
     __slots__ = ["id", "revision"]
@@ -469,7 +473,7 @@ class LogResponse(_message.Message):
         revision: int
         def __init__(self, revision: _Optional[int] = ..., author: _Optional[_Union[Author, _Mapping]] = ..., changes: _Optional[_Iterable[_Union[LogResponse.Change, _Mapping]]] = ..., change_count: _Optional[int] = ...) -> None: ...
     class Event(_message.Message):
-        __slots__ = ["author", "candidate_id", "detail", "kind", "path", "revision", "starter"]
+        __slots__ = ["author", "candidate_id", "detail", "kind", "path", "revision", "starter", "team"]
         class Kind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
             __slots__ = []
         ABORTED: LogResponse.Event.Kind
@@ -489,6 +493,7 @@ class LogResponse(_message.Message):
         RULE_DELETED: LogResponse.Event.Kind
         RULE_SET: LogResponse.Event.Kind
         STARTER_FIELD_NUMBER: _ClassVar[int]
+        TEAM_FIELD_NUMBER: _ClassVar[int]
         UNFROZEN: LogResponse.Event.Kind
         WRITTEN: LogResponse.Event.Kind
         author: Author
@@ -498,7 +503,8 @@ class LogResponse(_message.Message):
         path: str
         revision: int
         starter: Author
-        def __init__(self, kind: _Optional[_Union[LogResponse.Event.Kind, str]] = ..., revision: _Optional[int] = ..., path: _Optional[str] = ..., author: _Optional[_Union[Author, _Mapping]] = ..., detail: _Optional[str] = ..., candidate_id: _Optional[int] = ..., starter: _Optional[_Union[Author, _Mapping]] = ...) -> None: ...
+        team: bool
+        def __init__(self, kind: _Optional[_Union[LogResponse.Event.Kind, str]] = ..., revision: _Optional[int] = ..., path: _Optional[str] = ..., author: _Optional[_Union[Author, _Mapping]] = ..., detail: _Optional[str] = ..., candidate_id: _Optional[int] = ..., starter: _Optional[_Union[Author, _Mapping]] = ..., team: bool = ...) -> None: ...
     COMPACT_REVISION_FIELD_NUMBER: _ClassVar[int]
     ENTRIES_FIELD_NUMBER: _ClassVar[int]
     EVENTS_FIELD_NUMBER: _ClassVar[int]
