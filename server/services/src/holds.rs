@@ -55,6 +55,9 @@ pub struct KeyHolder {
     pub session: SessionId,
     pub behavior: SessionBehavior,
     pub delay_ms: u64,
+    /// The session has given the key its first value during a freeze.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub in_freeze: bool,
 }
 
 /// What Consul's API stores about a key besides its value.
@@ -203,6 +206,11 @@ impl TryFrom<String> for SessionId {
 }
 
 impl KeyHolder {
+    /// Whether a release during a freeze empties the key. Otherwise a value that has passed the freeze would last.
+    pub fn has_passing_value(self) -> bool {
+        self.in_freeze || self.behavior == SessionBehavior::Delete
+    }
+
     /// The lock delay that counts. A user who may write the key may have written any number.
     pub fn bounded_delay_ms(self) -> u64 {
         self.delay_ms.min(DELAY_MS_MAX)
@@ -249,7 +257,7 @@ impl SessionRecord {
 
     pub fn holder(&self, session: SessionId) -> KeyHolder {
         let delay_ms = self.lock_delay_ns.div_ceil(1_000_000).min(DELAY_MS_MAX);
-        KeyHolder { session, behavior: self.behavior, delay_ms }
+        KeyHolder { session, behavior: self.behavior, delay_ms, in_freeze: false }
     }
 }
 

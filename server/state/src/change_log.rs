@@ -140,7 +140,7 @@ impl<R: Read> View<R> {
     /// Continues a page that has `bytes` with the kept revisions up to `at`.
     fn add_kept(&self, mut page: LogPage, query: &LogQuery, at: Revision, mut bytes: usize) -> Result<LogPage, Fault> {
         let bounds = history::bounds_of(&query.span);
-        for (revision, kept) in self.kept_revisions(&query.span, at)? {
+        for (revision, kept) in self.kept_revisions(&query.span, at)?.into_iter().rev() {
             let changes = kept.changes.iter().map(|change| (&change.key, change.logged()));
             let Some(logged) = logged(revision, changes, &bounds) else { continue };
             if page.revisions.len() >= query.limit || bytes >= query.bytes_max {

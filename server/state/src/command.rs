@@ -17,7 +17,7 @@ use crate::accounts::AccountChange;
 use crate::history;
 use crate::key::KeyEdit;
 use crate::nodes::{LeaseClaim, Nodes};
-use crate::rules::{RuleChange, SchemaVerdict};
+use crate::rules::{RuleChange, RuleOwner, SchemaVerdict};
 
 /// The commands of one log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -158,6 +158,8 @@ pub enum Command {
     /// Change the rule or the rollout of a path, or of `/`.
     Rules {
         path: Key,
+        /// A rollout ignores it.
+        owner: RuleOwner,
         change: RuleChange,
     },
 }

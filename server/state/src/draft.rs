@@ -160,7 +160,7 @@ impl<'s, S: Read> Draft<'s, S> {
             return Err(Fault::Corrupt(format!("a rejected command left changes: {rejection}")));
         }
         if let Err(Rejection::Rule(breach)) = &done {
-            self.note_breach(breach)?;
+            self.note_breach(breach, pass)?;
         }
         self.end_rollouts_of_leases(pass)?;
         if !matches!(command, Command::Nodes(_)) {
@@ -192,7 +192,7 @@ impl<'s, S: Read> Draft<'s, S> {
             Command::Refused(_) => Err(AccessError::Denied(format!("{who} lacks a right for this request")).into()),
             Command::Nodes(nodes) => self.nodes(who, nodes).map(Done::Nodes),
             Command::LeaseClaim(claim) => self.lease_claim(claim),
-            Command::Rules { path, change } => self.change_rules(path, change, pass),
+            Command::Rules { path, owner, change } => self.change_rules(path, *owner, change, pass),
         }
     }
 

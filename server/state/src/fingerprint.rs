@@ -16,6 +16,7 @@ use crate::accounts::{AccountChange, SecretHash};
 use crate::codec::Writer;
 use crate::codec::records::Head;
 use crate::command::{Command, Envelope, Fingerprint, Owner, Principal, Put, Txn, TxnOp};
+use crate::rules::RuleOwner;
 use crate::versions;
 
 /// Most commands are not longer.
@@ -109,6 +110,8 @@ fn clear(command: &mut Command) {
             *id = ApiTokenId::new(1).unwrap_or(*id);
             (token.hash, token.expires_ms) = (SecretHash(Bytes::new()), None);
         }
+        // The member chooses it by the rights of the sender, which may change between two attempts.
+        Command::Rules { owner, .. } => *owner = RuleOwner::Operator,
         Command::Accounts(_)
         | Command::LeaseRevoke { .. }
         | Command::LeaseCheckpoint(_)
@@ -118,7 +121,6 @@ fn clear(command: &mut Command) {
         | Command::Nodes(_)
         | Command::LeaseClaim(_)
         | Command::Edit(_)
-        | Command::Rules { .. }
         | Command::Refused(_) => {}
     }
 }

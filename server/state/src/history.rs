@@ -100,6 +100,10 @@ pub(crate) fn is_within((start, end): &Bounds, key: &[u8]) -> bool {
     key >= &start[..] && end.as_ref().is_none_or(|end| key < &end[..])
 }
 
+pub(crate) fn intersect((start, end): &Bounds, (first, after): &Bounds) -> bool {
+    after.as_ref().is_none_or(|after| start < after) && end.as_ref().is_none_or(|end| first < end)
+}
+
 /// Checks a key that was read from the store.
 pub(crate) fn key_of(bytes: Bytes) -> Result<Key, Fault> {
     Ok(Key::new(bytes).map_err(|_| DecodeError::Invalid("a stored key"))?)

@@ -59,7 +59,8 @@ impl<R: Read> View<R> {
             && (!has_nodes || walk.as_stored(&[table::NODE, table::REMOVABLE])?)
             && (self.head.state_version < versions::ATTRIBUTES || walk.past(self.head.compacted)?)
             && (self.head.state_version < versions::RULES || walk.as_stored(&RULE_TABLES)?)
-            && (self.head.state_version < versions::RULE_EVENTS || walk.as_stored(&[table::EVENT])?);
+            && (self.head.state_version < versions::RULE_EVENTS
+                || walk.as_stored(&[table::EVENT, table::VIOLATION])?);
         walk.hash.head(&self.head);
         if self.head.state_version >= versions::HOLDS {
             walk.hash.numbers([self.holds_since()?.0]);

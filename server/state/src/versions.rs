@@ -18,13 +18,13 @@
 //! | 6 | No command. Directories note each change of their listing. Rights cover the records of [`holds`](crate::holds) |
 //! | 7 | [`Command::Edit`], and the rules of [`key`](crate::key). The time of the store can fall. [`Right::Compact`]. A grant includes the way to its nodes |
 //! | 8 | [`Command::Rules`], [`Envelope::verdict`], and the author of each revision. Members write the Raft log into segment files |
-//! | 9 | [`RuleChange::Abort`]. The ends of rollouts and the changes of rules are stored as events |
+//! | 9 | [`RuleChange::Abort`]. The ends of rollouts and the changes of rules are stored as events. [`RuleOwner::Team`], [`Right::Rules`], larger schemas, the last violations, and another judge |
 
 use crate::accounts::{AccountChange, ApiToken, Right};
 use crate::command::{Command, Compare, CopyTree, Delete, Envelope, Put, RangeQuery, Refine, Txn, TxnOp};
 use crate::key::{Attributes, KeyEdit};
 use crate::nodes::{Create, Import, LeaseClaim, Nodes, Step};
-use crate::rules::{LimitsChange, Offer, RuleChange};
+use crate::rules::{Limits, LimitsChange, Offer, RuleChange, RuleOwner};
 
 /// The highest version that this program knows.
 pub const STATE_VERSION: u32 = 9;
@@ -94,6 +94,9 @@ pub const RULES: u32 = 8;
 /// The first version in which rules and rollouts leave events, and a rollout can be aborted.
 pub const RULE_EVENTS: u32 = 9;
 
+/// The first version in which teams have rules, a freeze stops only keys that last, and more schemas are accepted.
+pub const TEAM_RULES: u32 = 9;
+
 /// The first release that knows a version of this program.
 pub fn first_release(version: u32) -> &'static str {
     RELEASES[version.clamp(FIRST, STATE_VERSION) as usize - 1]
@@ -121,7 +124,8 @@ pub fn since(command: &Command) -> u32 {
         | Command::Compact { revision: _, only_forward: _ }
         | Command::SetStateVersion(_) => FIRST,
         Command::Scrub => 2,
-        Command::Rules { path: _, change } => of_rule_change(change),
+        Command::Rules { path: _, owner: RuleOwner::Operator, change } => of_rule_change(change),
+        Command::Rules { path: _, owner: RuleOwner::Team, change } => of_rule_change(change).max(TEAM_RULES),
         Command::Edit(edits) => edits.iter().map(of_edit).max().unwrap_or(ATTRIBUTES),
         Command::Accounts(change) => of_change(change),
         Command::Refused(_) => ORIGINS,
@@ -146,11 +150,12 @@ fn of_rule_change(change: &RuleChange) -> u32 {
                 writes: _,
                 deletes: _,
                 keep: _,
-                schema: _,
+                schema,
                 warn: _,
                 freeze: _,
-            } = **limits;
-            RULES
+            } = &**limits;
+            let is_large = schema.as_ref().is_some_and(|text| text.len() > Limits::EARLIER_SCHEMA_BYTES_MAX);
+            if is_large { TEAM_RULES } else { RULES }
         }
         RuleChange::Offer(offer) => {
             let Offer { lease: _, edits, readers: _, step: _ } = &**offer;
@@ -161,6 +166,7 @@ fn of_rule_change(change: &RuleChange) -> u32 {
         | RuleChange::Forget
         | RuleChange::Finish(_) => RULES,
         RuleChange::Abort { id: _, has_failed: _ } => RULE_EVENTS,
+        RuleChange::DeleteUnlessFrozen => TEAM_RULES,
     }
 }
 
@@ -209,6 +215,7 @@ fn of_change(change: &AccountChange) -> u32 {
         AccountChange::RoleGrant { name: _, right } | AccountChange::RoleRevoke { name: _, right } => match right {
             Right::Keys { span: _, access: _ } | Right::Cluster | Right::Snapshot => ACCOUNTS,
             Right::Compact => COMPACT_RIGHT,
+            Right::Rules => TEAM_RULES,
         },
     }
 }

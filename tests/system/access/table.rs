@@ -133,6 +133,7 @@ const DISCOVERY: &[Rpc] = &[
 
 const CONFIG: &[Rpc] = &[
     rpc("SetRule", Cluster, "path: '/orders/ruled' limits { keys: 5 schema: '{}' }"),
+    rpc("TryRule", Cluster, "path: '/orders/ruled' limits { keys: 5 schema: '{}' }"),
     fails("DeleteRule", Cluster, "path: '/orders/unruled'", Code::NotFound),
     rpc("ListRules", Login, ""),
     rpc("Forget", Cluster, "path: '/orders'"),

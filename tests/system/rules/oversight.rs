@@ -150,7 +150,7 @@ async fn a_team_sees_and_aborts_only_its_own_rollouts() {
     for (code, path) in [(10, "/b"), (10, "/c"), (3, "/c/part"), (0, "/a")] {
         operator.expect(code, &format!("rollout abort {path} {team}"));
     }
-    assert_eq!(column(&operator.json(&format!("log /a {team}"))["events"], "path"), json!(["/a"]));
+    assert_eq!(column(&operator.json(&format!("log /a {team}"))["events"], "path"), json!(["/a", "/"]));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -71,6 +71,11 @@ impl SenderRights {
         Ok(self.verdict(view, needs)?.is_ok())
     }
 
+    /// Whether the rules of this path bind the sender, because it may write a key there.
+    pub fn writes_below(&self, view: &StoreView<'_>, path: &[u8]) -> Result<bool, Fault> {
+        view.writes_below(&self.who, path)
+    }
+
     pub(super) fn verdict(&self, view: &StoreView<'_>, needs: &Needs) -> Verdict {
         let who = &self.who;
         match needs {

@@ -1,8 +1,10 @@
-//! Sets a rule with its first count, and tries edits against the rules.
+//! Sets a rule with its first count, and tries rules and edits.
 //!
 //! Invariants:
-//! - A schema reaches the log only if this member can compile it.
+//! - A schema reaches the log only if this member can compile it. Below state version 9, release 0.5.0 must accept it too.
 //! - The first count reads pages at one revision, so it delays no write.
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_base::error::RequestError;
@@ -10,9 +12,10 @@ use quorate_proto::{Key, Revision};
 use quorate_state::command::{Command, RangeQuery, RequestId, Span};
 use quorate_state::key::KeyEdit;
 use quorate_state::outcome::Rejection;
-use quorate_state::rules::{Limits, LimitsChange, RuleChange, Usage, ranges_of, span_of};
+use quorate_state::rules::{Breach, LimitsChange, Rule, RuleChange, RuleName, RuleOwner, Usage, ranges_of, span_of};
+use quorate_state::versions;
 
-use crate::schema::JsonSchema;
+use crate::schema::{JsonSchema, refusal_of_version_8};
 use crate::{Call, Freshness, Needs, Position, Weight, Written};
 
 /// One step of a count reads this much, which takes some milliseconds.
@@ -23,52 +26,118 @@ const PAGE_BYTES: usize = 8 << 20;
 pub struct RuleSet {
     pub written: Written,
     /// `None`: another caller has deleted the rule.
-    pub rule: Option<(Limits, Usage)>,
+    pub rule: Option<(Rule, Usage)>,
     /// Empty unless a schema was set, and the sender may read the subtree.
     pub violations: Vec<String>,
 }
 
 impl Call {
+    /// The kind of rule that the sender changes. Below state version 9, only the operator has rules.
+    pub async fn rule_owner(&self) -> Result<RuleOwner, RequestError> {
+        self.barrier().await?;
+        let sender = self.sender();
+        let is_team = self.read_view(Weight::Light, move |view| {
+            Ok(view.state_version() >= versions::TEAM_RULES && !sender.has(view, &Needs::CLUSTER)?)
+        });
+        Ok(if is_team.await? { RuleOwner::Team } else { RuleOwner::Operator })
+    }
+
     pub async fn set_rule(
         &self,
         id: Option<RequestId>,
         path: Key,
+        owner: RuleOwner,
         change: LimitsChange,
     ) -> Result<RuleSet, RequestError> {
-        let mut schema = None;
-        if let Some(text) = change.schema.clone().filter(|text| !text.is_empty()) {
-            self.read(Freshness::LINEARIZABLE, Needs::CLUSTER, Weight::Light, |_| Ok(())).await?;
-            schema = Some(self.compute(move || JsonSchema::compile(&text)).await?.map_err(Rejection::Invalid)?);
-        }
-        let written =
-            self.write(id, Command::Rules { path: path.clone(), change: RuleChange::Set(Box::new(change)) }).await?;
+        let schema = self.checked_schema(&path, owner, &change).await?;
+        let command = Command::Rules { path: path.clone(), owner, change: RuleChange::Set(Box::new(change)) };
+        let written = self.write(id, command).await?;
         // The rule is set, so a later failure must not say that nothing has happened.
         let mut set = RuleSet { written, rule: None, violations: Vec::new() };
-        self.complete(&path, schema, &mut set).await.map_err(|error| unfinished(&error))?;
+        self.complete(&path, owner, schema, &mut set).await.map_err(|error| unfinished(&error))?;
         Ok(set)
     }
 
-    async fn complete(&self, path: &Key, schema: Option<JsonSchema>, set: &mut RuleSet) -> Result<(), RequestError> {
-        set.rule = self.rule(path).await?;
+    /// Fails as [`Self::set_rule`] would, and writes nothing. Returns its violations.
+    pub async fn try_rule(
+        &self,
+        path: Key,
+        owner: RuleOwner,
+        change: LimitsChange,
+    ) -> Result<Vec<String>, RequestError> {
+        let schema = self.checked_schema(&path, owner, &change).await?;
+        let (who, name) = (self.who.clone(), owner.at(path.to_bytes()));
+        let tried = self.read(Freshness::LINEARIZABLE, to_change(&path, owner), Weight::Heavy, move |view| {
+            Ok(view.try_rule(&who, &name, &change)?)
+        });
+        tried.await??;
+        self.readable_violations(&path, schema).await
+    }
+
+    /// The change that deletes a rule without a freeze. Below state version 9, only this read looks at the freeze.
+    pub async fn delete_unless_frozen(&self, path: Key) -> Result<RuleChange, RequestError> {
+        if self.member.state_version() >= versions::TEAM_RULES {
+            return Ok(RuleChange::DeleteUnlessFrozen);
+        }
+        let name = RuleOwner::Operator.at(path.to_bytes());
+        let read = self.read(Freshness::LINEARIZABLE, Needs::CLUSTER, Weight::Light, move |view| Ok(view.rule(&name)?));
+        read.await?.map_or(Ok(()), |(rule, _)| rule.check_not_frozen(&path))?;
+        Ok(RuleChange::Delete)
+    }
+
+    async fn checked_schema(
+        &self,
+        path: &Key,
+        owner: RuleOwner,
+        change: &LimitsChange,
+    ) -> Result<Option<JsonSchema>, RequestError> {
+        let Some(text) = change.schema.clone().filter(|text| !text.is_empty()) else { return Ok(None) };
+        let version =
+            self.read(Freshness::LINEARIZABLE, to_change(path, owner), Weight::Light, |view| Ok(view.state_version()));
+        let is_version_8 = version.await? < versions::TEAM_RULES;
+        let compile = move || {
+            let schema = JsonSchema::compile(&text).map_err(Rejection::Invalid)?;
+            Ok::<_, Rejection>((schema, is_version_8 && refusal_of_version_8(&text).is_some()))
+        };
+        let (schema, is_new) = self.compute(compile).await??;
+        if is_new {
+            self.until_state_version(versions::TEAM_RULES, Duration::ZERO).await?;
+        }
+        Ok(Some(schema))
+    }
+
+    async fn complete(
+        &self,
+        path: &Key,
+        owner: RuleOwner,
+        schema: Option<JsonSchema>,
+        set: &mut RuleSet,
+    ) -> Result<(), RequestError> {
+        let name = owner.at(path.to_bytes());
+        set.rule = self.rule(name.clone()).await?;
         if let Some(at) = set.rule.as_ref().and_then(|(_, usage)| usage.uncounted) {
             let (keys, bytes) = self.count(path, at).await?;
-            self.write(None, Command::Rules { path: path.clone(), change: RuleChange::Count { at, keys, bytes } })
-                .await?;
-            set.rule = self.rule(path).await?;
+            let change = RuleChange::Count { at, keys, bytes };
+            self.write(None, Command::Rules { path: path.clone(), owner, change }).await?;
+            set.rule = self.rule(name).await?;
         }
+        set.violations = self.readable_violations(path, schema).await?;
+        Ok(())
+    }
+
+    async fn readable_violations(&self, path: &Key, schema: Option<JsonSchema>) -> Result<Vec<String>, RequestError> {
         let (sender, needs) = (self.sender(), Needs::Keys(span_of(path.as_bytes())));
         if let Some(schema) = schema
             && self.read_view(Weight::Light, move |view| Ok(sender.has(view, &needs)?)).await?
         {
-            set.violations = self.violations(path.to_bytes(), schema).await?;
+            return self.violations(path.to_bytes(), schema).await;
         }
-        Ok(())
+        Ok(Vec::new())
     }
 
-    async fn rule(&self, path: &Key) -> Result<Option<(Limits, Usage)>, RequestError> {
+    async fn rule(&self, name: RuleName) -> Result<Option<(Rule, Usage)>, RequestError> {
         self.barrier().await?;
-        let path = path.clone();
-        self.read_view(Weight::Light, move |view| Ok(view.rule(path.as_bytes())?)).await
+        self.read_view(Weight::Light, move |view| Ok(view.rule(&name)?)).await
     }
 
     /// The keys of a subtree at a revision, and their size.
@@ -89,8 +158,8 @@ impl Call {
         Ok((keys, bytes))
     }
 
-    /// Fails as the edits would, and writes nothing. Returns the state that they were tried on.
-    pub async fn try_edits(&self, edits: Vec<KeyEdit>) -> Result<Position, RequestError> {
+    /// Fails as the edits would, and writes nothing. Returns the state that they were tried on, and the warnings of rules.
+    pub async fn try_edits(&self, edits: Vec<KeyEdit>) -> Result<(Position, Vec<String>), RequestError> {
         let mut envelope = self.envelope(None, Command::Edit(edits.clone()));
         self.check_sizes(&envelope.command)?;
         let overrides = envelope.author.as_ref().is_some_and(|author| author.overrides);
@@ -101,8 +170,13 @@ impl Call {
         self.add_verdict(&mut envelope).await?;
         let tried = steps.read(Weight::Heavy, move |view| Ok((view.try_edits(&edits, &envelope)?, Position::of(view))));
         let (verdict, position) = tried.await?;
-        Ok(verdict.map(|()| position)?)
+        Ok((position, verdict?.iter().map(Breach::warning).collect()))
     }
+}
+
+/// All changes of a rule need the same rights.
+fn to_change(path: &Key, owner: RuleOwner) -> Needs {
+    Needs::Command(Box::new(Command::Rules { path: path.clone(), owner, change: RuleChange::Delete }))
 }
 
 fn unfinished(error: &RequestError) -> RequestError {

@@ -2,28 +2,33 @@
 //!
 //! Invariants:
 //! - The verdict names the revision of the rules that it knows. Apply rejects one that is older than a schema.
-//! - Both branches of a transaction are checked. Edits, copies and rollouts are checked with the whole subtree.
+//! - Edits, copies and rollouts are checked with the whole subtree. Only the violations that they cause count.
+//! - A verdict names no key that its sender may not read, except those that the sender writes, and their parents.
 //! - Schemas are compiled and evaluated on blocking threads, at which the parties take turns.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_base::error::RequestError;
-use quorate_proto::Revision;
-use quorate_state::command::{Command, CopyTree, Envelope, Principal, Put, RangeQuery, Txn, TxnOp};
-use quorate_state::key::KeyEdit;
-use quorate_state::nodes::Step;
-use quorate_state::rules::{Rollout, RuleChange, SchemaVerdict, covers, overlap, paths_above, span_of};
+use quorate_proto::{Key, Revision};
+use quorate_state::command::{CopyTree, Envelope, Principal, RangeQuery, Span};
+use quorate_state::rules::{
+    Rollout, RuleName, RuleOwner, SchemaVerdict, Written, WrittenValue, covers, overlap, paths_above, span_of,
+};
 use quorate_state::view::ReadError;
 
-use crate::schema::{Allowance, Extent, JsonSchema};
-use crate::{Call, StoreView, Weight};
+use crate::schema::{Allowance, Extent, JsonSchema, SchemaFault};
+use crate::{Call, Needs, StoreView, Weight};
 
 /// A larger subtree is no document. Its keys are checked one by one.
 const DOCUMENT_KEYS_MAX: usize = 10_000;
 const DOCUMENT_BYTES_MAX: usize = 8 << 20;
+/// The memory of all compiled schemas. Beyond it, the largest ones are compiled again when a write needs them.
+const COMPILED_BYTES_MAX: usize = 256 << 20;
+
+const HIDDEN_FAULT: &str = "it would make a key that the sender may not read violate the schema";
 
 /// The schemas and rollouts as this member has read them last.
 #[derive(Default)]
@@ -36,21 +41,28 @@ pub(crate) struct RuleCache {
 pub(super) struct KnownRules {
     pub revision: u64,
     pub rollouts: BTreeMap<Bytes, Arc<Rollout>>,
-    schemas: BTreeMap<Bytes, Arc<KnownSchema>>,
+    /// By the paths of their rules.
+    schemas: BTreeMap<Bytes, BTreeMap<RuleOwner, Arc<KnownSchema>>>,
 }
 
 struct KnownSchema {
     text: String,
-    compiled: OnceLock<Result<JsonSchema, String>>,
+    compiled: Mutex<Option<Result<Arc<JsonSchema>, String>>>,
 }
 
 /// New values by their keys. `None` deletes a key.
 type Values = BTreeMap<Bytes, Option<Bytes>>;
 
-/// What is checked for one rule.
+/// What is checked for the rules of one path.
 enum Subject {
     Keys(Vec<(Bytes, Bytes, Extent)>),
-    Document(Values),
+    Document { stored: BTreeMap<Bytes, Bytes>, changes: Values },
+}
+
+/// A violation, and whether it is at or above a written key. The sender knows such a name.
+struct Finding {
+    fault: SchemaFault,
+    is_own: bool,
 }
 
 impl Call {
@@ -67,13 +79,16 @@ impl Call {
         }
         let rules = self.member.read_unchecked(Weight::Heavy, |view| Ok(view.rules()?)).await?;
         let before = Arc::clone(&cache.known.lock());
-        let schemas = rules.rules.iter().filter(|(_, rule)| !rule.limits.schema.is_empty()).map(|(path, rule)| {
-            let same = before.schemas.get(path).filter(|known| known.text == rule.limits.schema).cloned();
-            let new = || Arc::new(KnownSchema { text: rule.limits.schema.clone(), compiled: OnceLock::new() });
-            (path.clone(), same.unwrap_or_else(new))
-        });
-        let known =
-            Arc::new(KnownRules { revision: rules.revision, schemas: schemas.collect(), rollouts: rules.rollouts });
+        let mut schemas = BTreeMap::<_, BTreeMap<_, _>>::new();
+        for (RuleName { path, owner }, rule) in rules.all() {
+            let text = &rule.limits.schema;
+            if !text.is_empty() {
+                let same = before.schemas.get(&path).and_then(|it| it.get(&owner)).filter(|known| known.text == *text);
+                let new = || Arc::new(KnownSchema { text: text.clone(), compiled: Mutex::default() });
+                schemas.entry(path).or_default().insert(owner, same.cloned().unwrap_or_else(new));
+            }
+        }
+        let known = Arc::new(KnownRules { revision: rules.revision, schemas, rollouts: rules.rollouts });
         *cache.known.lock() = Arc::clone(&known);
         Ok(known)
     }
@@ -93,20 +108,39 @@ impl Call {
         if known.schemas.is_empty() {
             return Ok(());
         }
-        let (read_at, subjects) = match &envelope.command {
-            Command::Edit(edits) => self.documents(&known, values_of(edits), None).await?,
-            Command::Rules { change: RuleChange::Offer(offer), .. } => {
-                self.documents(&known, values_of(&offer.edits), None).await?
+        let (read_at, subjects) = match Written::of(&envelope.command) {
+            Written::Values(values) => (Revision::ZERO, single_keys(&known, values)),
+            Written::Edits(edits) => {
+                let values = edits.iter().map(|edit| (edit.key.to_bytes(), edit.value.clone())).collect();
+                self.documents(&known, values, None).await?
             }
-            Command::CopyTree(copy) => self.documents(&known, Values::new(), Some(copy.clone())).await?,
-            command => (Revision::ZERO, single_keys(&known, command)),
+            Written::Copy(copy) => self.documents(&known, Values::new(), Some(copy.clone())).await?,
         };
         let (rules_revision, mut faults) = (known.revision, Vec::new());
         if !subjects.is_empty() {
-            faults = self.compute(move || first_faults(&known, &subjects)).await?;
+            for (rule, findings) in self.compute(move || known.findings(&subjects)).await? {
+                faults.extend(self.first_shown(findings).await?.map(|fault| (rule, fault)));
+            }
         }
         envelope.verdict = Some(Box::new(SchemaVerdict { rules_revision, read_at, faults }));
         Ok(())
+    }
+
+    /// The violation to tell the sender. A missing key that it may not read is not its fault.
+    async fn first_shown(&self, findings: Vec<Finding>) -> Result<Option<String>, RequestError> {
+        let sender = self.sender();
+        let first = self.read_view(Weight::Light, move |view| {
+            let mut hidden = None;
+            for Finding { fault, is_own } in &findings {
+                let needs = Key::new(fault.key.clone()).map_or(Needs::Root, |key| Needs::Keys(Span::Key(key)));
+                if *is_own || sender.has(view, &needs)? {
+                    return Ok(Some(fault.to_string()));
+                }
+                hidden = hidden.or((!fault.is_missing).then_some(HIDDEN_FAULT));
+            }
+            Ok(hidden.map(str::to_owned))
+        });
+        first.await
     }
 
     /// The subtrees with a schema as they would be after edits, or after a copy.
@@ -137,7 +171,7 @@ impl Call {
                 let edits =
                     edits.iter().filter(|(key, _)| covers(path, key)).map(|(key, it)| (key.clone(), it.clone()));
                 let subject = match document(view, path, &mut room)? {
-                    Some(stored) => Subject::Document(stored.into_iter().chain(edits).collect()),
+                    Some(stored) => Subject::Document { stored, changes: edits.collect() },
                     None => Subject::Keys(edits.filter_map(|(key, value)| Some((key, value?, Extent::Key))).collect()),
                 };
                 subjects.insert(path.clone(), subject);
@@ -157,12 +191,73 @@ impl Call {
                 "the stored keys were not checked: they are over {DOCUMENT_KEYS_MAX}, or {mebibytes} MiB"
             )]);
         };
-        self.compute(move || faults(&schema, &path, &Subject::Document(stored), &mut Allowance::default())).await
+        let faults = self.compute(move || {
+            let keys = stored.iter().map(|(key, value)| (&key[..], &value[..]));
+            schema.faults(&path, keys, Extent::Whole, &mut Allowance::default())
+        });
+        Ok(faults.await?.iter().map(SchemaFault::to_string).collect())
     }
 }
 
-fn values_of(edits: &[KeyEdit]) -> Values {
-    edits.iter().map(|edit| (edit.key.to_bytes(), edit.value.clone())).collect()
+impl KnownRules {
+    /// The violated rules, each with its violations.
+    fn findings(&self, subjects: &BTreeMap<Bytes, Subject>) -> Vec<(RuleName, Vec<Finding>)> {
+        let (mut allowance, mut violated) = (Allowance::default(), Vec::new());
+        for (path, subject) in subjects {
+            for (owner, known) in self.schemas.get(path).into_iter().flatten() {
+                let findings = match self.compiled(known) {
+                    Ok(schema) => subject.findings(&schema, path, &mut allowance),
+                    Err(text) => {
+                        vec![Finding {
+                            fault: SchemaFault { key: path.clone(), is_missing: false, text },
+                            is_own: true,
+                        }]
+                    }
+                };
+                violated.extend((!findings.is_empty()).then(|| (owner.at(path.clone()), findings)));
+            }
+        }
+        violated
+    }
+
+    fn compiled(&self, known: &KnownSchema) -> Result<Arc<JsonSchema>, String> {
+        let compile = || {
+            self.make_room();
+            JsonSchema::compile(&known.text).map(Arc::new)
+        };
+        known.compiled.lock().get_or_insert_with(compile).clone()
+    }
+
+    fn make_room(&self) {
+        let slots = self.schemas.values().flat_map(BTreeMap::values).filter_map(|known| known.compiled.try_lock());
+        let sized = slots.filter_map(|slot| Some((slot.as_ref()?.as_ref().ok()?.memory_bytes(), slot)));
+        let (mut sized, mut total) = (sized.collect::<Vec<_>>(), 0);
+        sized.sort_by_key(|(bytes, _)| *bytes);
+        for (bytes, mut slot) in sized {
+            total += bytes;
+            if total > COMPILED_BYTES_MAX {
+                *slot = None;
+            }
+        }
+    }
+}
+
+impl Subject {
+    fn findings(&self, schema: &JsonSchema, path: &[u8], allowance: &mut Allowance) -> Vec<Finding> {
+        match self {
+            Self::Document { stored, changes } => {
+                let finding =
+                    |fault: SchemaFault| Finding { is_own: changes.keys().any(|key| covers(&fault.key, key)), fault };
+                schema.new_faults(path, stored, changes, allowance).into_iter().map(finding).collect()
+            }
+            Self::Keys(keys) => {
+                let of_key = |(key, value, extent): &(Bytes, Bytes, Extent)| {
+                    schema.faults(path, [(&key[..], &value[..])], *extent, allowance).into_iter().next()
+                };
+                keys.iter().find_map(of_key).map(|fault| Finding { fault, is_own: true }).into_iter().collect()
+            }
+        }
+    }
 }
 
 fn schemas_above<'a>(known: &'a KnownRules, key: &'a [u8]) -> impl Iterator<Item = Bytes> + 'a {
@@ -170,12 +265,12 @@ fn schemas_above<'a>(known: &'a KnownRules, key: &'a [u8]) -> impl Iterator<Item
 }
 
 /// The keys of a subtree that have no lease. `None`: they are too many, or take more than `room`.
-fn document(view: &StoreView<'_>, path: &[u8], room: &mut usize) -> Result<Option<Values>, ReadError> {
+fn document(view: &StoreView<'_>, path: &[u8], room: &mut usize) -> Result<Option<BTreeMap<Bytes, Bytes>>, ReadError> {
     let query = RangeQuery { limit: Some(DOCUMENT_KEYS_MAX), bytes_max: Some(*room), ..RangeQuery::all(span_of(path)) };
     let done = view.range(&query)?;
     *room = room.saturating_sub(done.kvs.iter().map(|kv| kv.key.as_bytes().len() + kv.value.len()).sum());
     let plain = done.kvs.into_iter().filter(|kv| kv.meta.lease.is_none());
-    Ok((!done.more).then(|| plain.map(|kv| (kv.key.into_bytes(), Some(kv.value))).collect()))
+    Ok((!done.more).then(|| plain.map(|kv| (kv.key.into_bytes(), kv.value)).collect()))
 }
 
 /// A copy as edits. A source that is too large is rejected by apply.
@@ -192,77 +287,14 @@ fn copied(view: &StoreView<'_>, copy: &CopyTree) -> Result<Values, ReadError> {
     Ok(edits)
 }
 
-/// The values that a command may write below schemas.
-fn single_keys(known: &KnownRules, command: &Command) -> BTreeMap<Bytes, Subject> {
-    let mut by_rule = BTreeMap::<Bytes, Vec<_>>::new();
-    let mut add = |key: Bytes, value: Bytes, extent| {
+/// Those of the values that lie below schemas.
+fn single_keys(known: &KnownRules, values: Vec<WrittenValue>) -> BTreeMap<Bytes, Subject> {
+    let mut by_path = BTreeMap::<Bytes, Vec<_>>::new();
+    for WrittenValue { key, value, is_parent } in values {
+        let extent = if is_parent { Extent::Parent } else { Extent::Key };
         for path in schemas_above(known, &key) {
-            by_rule.entry(path).or_default().push((key.clone(), value.clone(), extent));
-        }
-    };
-    let mut puts = Vec::new();
-    match command {
-        Command::Put(put) => puts.push(put),
-        Command::Txn(txn) => add_puts(txn, &mut puts),
-        Command::Nodes(nodes) => {
-            for (step, path) in nodes.steps.iter().filter_map(|step| Some((step, step.path()?.to_bytes()))) {
-                let data = step.data().cloned().unwrap_or_default();
-                let extent = if data.is_empty() { Extent::Parent } else { Extent::Key };
-                match step {
-                    Step::Create(create) if create.sequential => {
-                        add([&path[..], &[b'0'; 10]].concat().into(), data, extent);
-                    }
-                    Step::Create(_) | Step::Import(_) => add(path, data, extent),
-                    Step::Set { .. } => add(path, data, Extent::Key),
-                    _ => {}
-                }
-            }
-        }
-        _ => {}
-    }
-    for (put, value) in puts.into_iter().filter_map(|put| Some((put, put.value.clone()?))) {
-        let numbered = || [put.key.as_bytes(), b"/", &[b'0'; 20]].concat().into();
-        // Consul's clients write a directory as an empty key with a slash at its end.
-        let extent = if value.is_empty() && put.key.as_bytes().ends_with(b"/") { Extent::Parent } else { Extent::Key };
-        add(if put.sequential { numbered() } else { put.key.to_bytes() }, value, extent);
-    }
-    by_rule.into_iter().map(|(path, keys)| (path, Subject::Keys(keys))).collect()
-}
-
-fn add_puts<'t>(txn: &'t Txn, puts: &mut Vec<&'t Put>) {
-    for op in txn.then.iter().chain(&txn.otherwise) {
-        match op {
-            TxnOp::Put(put) => puts.push(put),
-            TxnOp::Txn(nested) => add_puts(nested, puts),
-            TxnOp::Range(_) | TxnOp::Delete(_) => {}
+            by_path.entry(path).or_default().push((key.clone(), value.clone(), extent));
         }
     }
-}
-
-fn first_faults(known: &KnownRules, subjects: &BTreeMap<Bytes, Subject>) -> Vec<(Bytes, String)> {
-    let mut allowance = Allowance::default();
-    let first = |(path, subject): (&Bytes, &Subject)| {
-        let KnownSchema { text, compiled } = &**known.schemas.get(path)?;
-        let fault = match compiled.get_or_init(|| JsonSchema::compile(text)) {
-            Ok(schema) => faults(schema, path, subject, &mut allowance).into_iter().next()?,
-            Err(cause) => cause.clone(),
-        };
-        Some((path.clone(), fault))
-    };
-    subjects.iter().filter_map(first).collect()
-}
-
-fn faults(schema: &JsonSchema, path: &[u8], subject: &Subject, allowance: &mut Allowance) -> Vec<String> {
-    match subject {
-        Subject::Document(values) => {
-            let keys = values.iter().filter_map(|(key, value)| Some((&key[..], &value.as_ref()?[..])));
-            schema.faults(path, keys, Extent::Whole, allowance)
-        }
-        Subject::Keys(keys) => {
-            let of_key = |(key, value, extent): &(Bytes, Bytes, Extent)| {
-                schema.faults(path, [(&key[..], &value[..])], *extent, allowance)
-            };
-            keys.iter().map(of_key).find(|faults| !faults.is_empty()).unwrap_or_default()
-        }
-    }
+    by_path.into_iter().map(|(path, keys)| (path, Subject::Keys(keys))).collect()
 }

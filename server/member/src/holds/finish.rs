@@ -133,7 +133,10 @@ fn ending(view: &StoreView<'_>, key: &Key) -> Result<Option<Ending>, ReadError> 
             compares.push(Compare::equal(held_key.clone(), Target::ModRevision(held_revision)));
             let [first, second] = match holder.behavior {
                 SessionBehavior::Delete => [delete(key.clone()), delete(flags_key)],
-                SessionBehavior::Release => release(key.clone(), flags_key, record),
+                SessionBehavior::Release => {
+                    let emptied = (holder.has_passing_value() && view.is_frozen(key)?).then(Bytes::new);
+                    release(key.clone(), emptied, flags_key, record)
+                }
             };
             (vec![first, second, delay(held_key, holder)], kv.map_or(0, |kv| kv.value.len()))
         }
@@ -141,9 +144,9 @@ fn ending(view: &StoreView<'_>, key: &Key) -> Result<Option<Ending>, ReadError> 
     Ok(Some(Ending { key: key.clone(), txn: Txn { compares, then, otherwise: Vec::new() }, bytes }))
 }
 
-/// The put raises the key's mod revision, which wakes the contenders.
-fn release(key: Key, flags_key: Key, record: FlagsRecord) -> [TxnOp; 2] {
-    let touch = Put { value: None, ..Put::new(key, Bytes::new(), Owner::Keep) };
+/// The put raises the key's mod revision, which wakes the contenders. Without a value, the key keeps its own.
+fn release(key: Key, value: Option<Bytes>, flags_key: Key, record: FlagsRecord) -> [TxnOp; 2] {
+    let touch = Put { value, ..Put::new(key, Bytes::new(), Owner::Keep) };
     let released = FlagsRecord { holder: None, ..record };
     [TxnOp::Put(touch), TxnOp::Put(Put::new(flags_key, released.encode(), Owner::None))]
 }

@@ -16,7 +16,8 @@
 //! | creation of a node | also read on the parent and all below it, unless it is the root or on the way to a grant |
 //! | import of a node | the role `root` |
 //! | compaction | [`Right::Compact`], which [`Right::Cluster`] includes |
-//! | scrub, changes of rules, and any command that overrides them | [`Right::Cluster`] |
+//! | scrub, changes of the operator's rules, and any command that overrides rules | [`Right::Cluster`] |
+//! | changes of a team's rule | [`Right::Cluster`], or [`Right::Rules`] with read and write on the subtree |
 //! | a rollout | read and write on its subtree, and write on all keys of its lease |
 //! | the abort of a rollout | read and write on its subtree |
 //! | changes of accounts | the role `root`, but users who have a password may replace it |
@@ -40,7 +41,7 @@ use crate::flaw::Flaw;
 use crate::key::KeyEdit;
 use crate::nodes::{self, Create, LeaseClaim, Step};
 use crate::outcome::AccessError;
-use crate::rules::{self, RuleChange};
+use crate::rules::{self, RuleChange, RuleOwner};
 use crate::store::{Cursor, KeyRange, Read};
 use crate::{history, holds, scan, versions};
 
@@ -65,6 +66,12 @@ impl<S: Read> Draft<'_, S> {
             check.right(&Right::Cluster)?;
         }
         check.command(command)
+    }
+
+    /// The rights of an authorised sender. `None`: access control is disabled.
+    pub(crate) fn rights_in_force(&self, who: &Principal) -> Option<Rights> {
+        let rights = self.head.auth.enabled.then(|| self.accounts.rights(who, self.head.stamp_ms).unwrap_or_default());
+        rights.map(|rights| rights.at_version(self.head.state_version))
     }
 }
 
@@ -101,11 +108,15 @@ impl<R: Read> Check<'_, R> {
             Command::Compact { .. } if self.rights.state_version >= versions::COMPACT_RIGHT => {
                 self.right(&Right::Compact)
             }
-            Command::Rules { path, change: RuleChange::Offer(offer) } => {
+            Command::Rules { path, change: RuleChange::Offer(offer), .. } => {
                 self.rollout(path, offer.lease).and_then(|()| self.edits(&offer.edits))
             }
-            Command::Rules { path, change: RuleChange::Finish(lease) } => self.rollout(path, *lease),
-            Command::Rules { path, change: RuleChange::Abort { .. } } => {
+            Command::Rules { path, change: RuleChange::Finish(lease), .. } => self.rollout(path, *lease),
+            Command::Rules { path, change: RuleChange::Abort { .. }, .. } => {
+                self.keys(Access::ReadWrite, &rules::span_of(path.as_bytes()))
+            }
+            Command::Rules { path, owner: RuleOwner::Team, .. } if !self.rights.has(&Right::Cluster) => {
+                self.right(&Right::Rules)?;
                 self.keys(Access::ReadWrite, &rules::span_of(path.as_bytes()))
             }
             Command::Compact { .. } | Command::Scrub | Command::Rules { .. } => self.right(&Right::Cluster),

@@ -107,6 +107,8 @@ pub enum Right {
     Snapshot,
     /// Compact history. [`Right::Cluster`] includes it.
     Compact,
+    /// Change the team's rules of each subtree that the principal may read and write. [`Right::Cluster`] includes it.
+    Rules,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -222,6 +224,7 @@ impl Right {
             Self::Cluster => return Some("cluster".to_owned()),
             Self::Snapshot => return Some("snapshot".to_owned()),
             Self::Compact => return Some("compact".to_owned()),
+            Self::Rules => return Some("rules".to_owned()),
             Self::Keys { span, access: Access::Read } => (span, "read"),
             Self::Keys { span, access: Access::Write } => (span, "write"),
             Self::Keys { span, access: Access::ReadWrite } => (span, "read-write"),
@@ -259,6 +262,7 @@ impl Right {
             Self::Cluster => (1, EMPTY, None),
             Self::Snapshot => (2, EMPTY, None),
             Self::Compact => (3, EMPTY, None),
+            Self::Rules => (4, EMPTY, None),
         }
     }
 }
@@ -326,6 +330,7 @@ impl fmt::Display for Right {
             Self::Cluster => f.write_str("change the cluster"),
             Self::Snapshot => f.write_str("save snapshots"),
             Self::Compact => f.write_str("compact history"),
+            Self::Rules => f.write_str("change the rules of its subtrees"),
         }
     }
 }

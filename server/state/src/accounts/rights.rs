@@ -19,7 +19,7 @@ use quorate_proto::Key;
 use super::{Access, FIRST_KEY, Right, Role, is_empty, text};
 use crate::command::{Principal, Span};
 use crate::history::{self, Bounds};
-use crate::{holds, versions};
+use crate::{holds, rules, versions};
 
 /// The instances of all services, and the records beside them.
 const INSTANCES: &[u8] = b"/services/";
@@ -153,6 +153,24 @@ impl Rights {
         self.reach_of_changes(key.as_bytes()) != Reach::Nowhere
     }
 
+    /// Whether the principal may read and write the whole subtree of a rule.
+    pub(crate) fn may_own(&self, path: &[u8]) -> bool {
+        self.allow(Access::ReadWrite, &rules::span_of(path))
+    }
+
+    /// Whether the principal may write any key in the subtree of a rule.
+    pub(super) fn writes_below(&self, path: &[u8]) -> bool {
+        let (covered, mut granted) = (rules::ranges_of(path), self.roles.iter().flat_map(|role| &role.writable.0));
+        self.everything || granted.any(|granted| covered.iter().any(|covered| history::intersect(granted, covered)))
+    }
+
+    /// The role whose room a new rule of this path takes. Teams with separate grants never get the same one. `None`: the
+    /// principal is an operator.
+    pub(crate) fn role_of_team(&self, path: &[u8]) -> Option<String> {
+        let role = self.roles.iter().find(|role| role.writable.reach(path) != Reach::Nowhere);
+        role.filter(|_| !self.has(&Right::Cluster)).map(|role| role.name.clone())
+    }
+
     /// Whether a node is above the keys of a grant, and is not the principal's to create. Clients of nodes
     /// create each parent of a node. For them, such a node always exists, and it comes into being with its first child.
     pub(crate) fn is_on_the_way(&self, path: &Key) -> bool {
@@ -267,7 +285,8 @@ impl Rights {
 
 impl KnownRole {
     fn has(&self, right: &Right) -> bool {
-        self.role.rights.contains(right) || (*right == Right::Compact && self.has(&Right::Cluster))
+        self.role.rights.contains(right)
+            || (matches!(right, Right::Compact | Right::Rules) && self.has(&Right::Cluster))
     }
 
     fn may(&self, right: &Right) -> String {

@@ -53,6 +53,16 @@ impl<R: Read> View<R> {
         Ok(self.head.auth.enabled && Stop::split(self.rights(who))?.is_ok_and(|rights| rights.is_on_the_way(path)))
     }
 
+    /// Whether a principal may write any key in the subtree of a rule, so that the rule binds it.
+    pub fn writes_below(&self, who: &Principal, path: &[u8]) -> Result<bool, Fault> {
+        Ok(self.rights_in_force(who)?.is_none_or(|rights| rights.writes_below(path)))
+    }
+
+    /// `None`: access control is disabled.
+    pub(crate) fn rights_in_force(&self, who: &Principal) -> Result<Option<Rights>, Fault> {
+        self.head.auth.enabled.then(|| Ok(Stop::split(self.rights(who))?.unwrap_or_default())).transpose()
+    }
+
     /// Whether access lists do not bind a principal: access control is enabled, and it has the role `root`.
     pub fn passes_access_lists(&self, who: &Principal) -> Result<bool, Fault> {
         Ok(self.head.auth.enabled && Stop::split(self.rights(who))?.is_ok_and(|rights| rights.everything))

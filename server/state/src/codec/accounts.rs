@@ -89,6 +89,7 @@ impl Writer {
             Right::Cluster => self.byte(3),
             Right::Snapshot => self.byte(4),
             Right::Compact => self.byte(5),
+            Right::Rules => self.byte(6),
         }
     }
 
@@ -165,6 +166,7 @@ fn read_right(reader: &mut Reader<'_>) -> Result<Right, DecodeError> {
         3 => return Ok(Right::Cluster),
         4 => return Ok(Right::Snapshot),
         5 => return Ok(Right::Compact),
+        6 => return Ok(Right::Rules),
         found => return Err(DecodeError::UnknownKind { what: "a right", found }),
     };
     Ok(Right::Keys { span: read_span(reader)?, access })

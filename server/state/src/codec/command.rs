@@ -21,6 +21,7 @@ use crate::command::{
     Batch, Command, Compare, CopyTree, Delete, Envelope, Expect, Fingerprint, LeaseEnd, Owner, Principal, Put,
     RangeQuery, Refine, Relation, RequestId, SortBy, Span, Target, Txn, TxnOp,
 };
+use crate::rules::RuleOwner;
 
 const FORMAT: u8 = 1;
 
@@ -130,7 +131,9 @@ impl Writer {
             Command::Nodes(nodes) => self.byte(14).nodes(nodes),
             Command::LeaseClaim(claim) => self.byte(15).lease_claim(claim),
             Command::Edit(edits) => self.byte(16).list(edits, Self::edit),
-            Command::Rules { path, change } => self.byte(17).bytes(path.as_bytes()).rule_change(change),
+            Command::Rules { path, owner, change } => {
+                self.byte(if *owner == RuleOwner::Team { 18 } else { 17 }).bytes(path.as_bytes()).rule_change(change)
+            }
         }
     }
 
@@ -277,7 +280,8 @@ fn read_command(reader: &mut Reader<'_>) -> Result<Command, DecodeError> {
         14 => Command::Nodes(read_nodes(reader)?),
         15 => Command::LeaseClaim(read_lease_claim(reader)?),
         16 => Command::Edit(reader.list(read_edit)?),
-        17 => Command::Rules { path: reader.key()?, change: read_rule_change(reader)? },
+        17 => Command::Rules { path: reader.key()?, owner: RuleOwner::Operator, change: read_rule_change(reader)? },
+        18 => Command::Rules { path: reader.key()?, owner: RuleOwner::Team, change: read_rule_change(reader)? },
         found => return Err(DecodeError::UnknownKind { what: "a command", found }),
     })
 }

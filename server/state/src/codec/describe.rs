@@ -12,7 +12,7 @@ use super::{DecodeError, accounts, records};
 use crate::key::past::PastNode;
 use crate::nodes::records::NodeRecord;
 use crate::rules::kept::KeptRevision;
-use crate::rules::{EventCounts, Rollout, Rule, RuleEvent, Usage};
+use crate::rules::{EventCounts, Rollout, Rule, RuleEvent, Usage, Violation};
 
 /// A stored key and its value, in one line.
 pub fn describe(key: &[u8], value: &[u8]) -> String {
@@ -63,6 +63,7 @@ fn readable_key(key: &[u8]) -> Result<String, DecodeError> {
         table::KEPT => keys::split_past(key).map(|(path, revision)| format!("y {} @{revision}", text(&path)))?,
         table::EVENT if key == keys::EVENT_COUNTS => "j".to_owned(),
         table::EVENT => format!("j {}", keys::split_event(key)?),
+        table::VIOLATION => keys::split_violation(key).map(|(path, slot)| format!("v {} {slot}", text(&path)))?,
         table::LEASE => format!("l {}", keys::split_lease(key)?),
         table::ATTACHED => {
             let user = rest.get(8..).ok_or(DecodeError::Truncated)?;
@@ -103,6 +104,7 @@ fn describe_value(key: &[u8], value: &[u8]) -> Result<String, DecodeError> {
         Some(&table::ROLLOUT) => format!("{:?}", Rollout::decode(value)?),
         Some(&table::EVENT) if key == keys::EVENT_COUNTS => format!("{:?}", EventCounts::decode(value)?),
         Some(&table::EVENT) => format!("{:?}", RuleEvent::decode(value)?),
+        Some(&table::VIOLATION) => format!("{:?}", Violation::decode(value)?),
         Some(&table::USER) => format!("{:?}", accounts::read_user(value)?),
         Some(&table::ROLE) => format!("{:?}", accounts::read_role(value)?),
         Some(&table::API_TOKEN) => format!("{:?}", accounts::read_api_token(value)?),

@@ -55,6 +55,8 @@ pub(crate) mod table {
     pub(crate) const ROLLOUT: u8 = b'o';
     /// The last events of rules and rollouts, by their numbers.
     pub(crate) const EVENT: u8 = b'j';
+    /// The last violations of each rule, by its path and their slots.
+    pub(crate) const VIOLATION: u8 = b'v';
 }
 
 pub(crate) const FORMAT: &[u8] = b"sformat";
@@ -191,6 +193,20 @@ pub(crate) fn past(path: &[u8], revision: Revision) -> Vec<u8> {
 
 pub(crate) fn kept(path: &[u8], revision: Revision) -> Vec<u8> {
     with_revision(table::KEPT, path, revision)
+}
+
+pub(crate) fn violation(path: &[u8], slot: u8) -> Vec<u8> {
+    let mut out = escaped(table::VIOLATION, path, [0, 1], 1);
+    out.push(slot);
+    out
+}
+
+pub(crate) fn split_violation(stored: &[u8]) -> Result<(Vec<u8>, u8), DecodeError> {
+    let mut path = Vec::new();
+    let [slot] = *unescape_into(&mut path, stored.get(1..).ok_or(DecodeError::Truncated)?)? else {
+        return Err(DecodeError::Invalid("the slot of a violation"));
+    };
+    Ok((path, slot))
 }
 
 fn with_revision(table: u8, path: &[u8], revision: Revision) -> Vec<u8> {

@@ -9,21 +9,31 @@ use crate::outcome::KeyValue;
 use crate::rules::kept::{KeptChange, KeptRevision};
 use crate::rules::{
     Breach, Budget, Cause, EventCounts, Limits, LimitsChange, Offer, Rollout, RolloutEnd, Rule, RuleChange, RuleEvent,
-    RuleEventKind, SchemaVerdict, Spent, Usage,
+    RuleEventKind, RuleName, SchemaVerdict, Spent, Usage, Violation,
 };
 
 const FORMAT: u8 = 1;
+/// A rule with a role, which follows the other fields.
+const FORMAT_WITH_ROLE: u8 = 2;
+/// It stands for the flag of a deletion in a kept change.
+const FORGOTTEN: u8 = 2;
 
 impl Rule {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let Limits { keys, bytes, value_bytes, writes, deletes, keep, schema, warn, freeze } = &self.limits;
         let mut out = Writer::with_capacity(64);
-        out.byte(FORMAT).u64(*keys).u64(*bytes).u64(*value_bytes).budget(*writes).budget(*deletes).u64(*keep);
-        out.string(schema).boolean(*warn).option(freeze.as_deref(), Writer::string).u64(self.schema_revision).finish()
+        out.byte(if self.role.is_some() { FORMAT_WITH_ROLE } else { FORMAT });
+        out.u64(*keys).u64(*bytes).u64(*value_bytes).budget(*writes).budget(*deletes).u64(*keep);
+        out.string(schema).boolean(*warn).option(freeze.as_deref(), Writer::string).u64(self.schema_revision);
+        if let Some(role) = &self.role {
+            out.string(role);
+        }
+        out.finish()
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        Reader::new(bytes).record("b", FORMAT, |reader| {
+        let has_role = bytes.first() == Some(&FORMAT_WITH_ROLE);
+        Reader::new(bytes).record("b", if has_role { FORMAT_WITH_ROLE } else { FORMAT }, |reader| {
             let limits = Limits {
                 keys: reader.u64()?,
                 bytes: reader.u64()?,
@@ -35,7 +45,7 @@ impl Rule {
                 warn: reader.boolean()?,
                 freeze: reader.option(Reader::string)?,
             };
-            Ok(Self { limits, schema_revision: reader.u64()? })
+            Ok(Self { limits, schema_revision: reader.u64()?, role: has_role.then(|| reader.string()).transpose()? })
         })
     }
 }
@@ -73,7 +83,11 @@ impl KeptRevision {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Writer::with_capacity(256);
         out.byte(FORMAT).authorship(&self.authorship).list(&self.changes, |out, change| {
-            out.bytes(change.key.as_bytes()).boolean(change.is_deletion);
+            out.bytes(change.key.as_bytes()).byte(if change.is_forgotten {
+                FORGOTTEN
+            } else {
+                change.is_deletion.into()
+            });
             out.option(change.before.as_ref(), |out, kv| out.bytes(&kv.value).meta(&kv.meta))
         });
         out.finish()
@@ -83,11 +97,14 @@ impl KeptRevision {
         Reader::new(bytes).record("y", FORMAT, |reader| {
             let authorship = read_authorship(reader)?;
             let changes = reader.list(|reader| {
-                let (key, is_deletion) = (reader.key()?, reader.boolean()?);
+                let (key, kind) = (reader.key()?, reader.byte()?);
+                if kind > FORGOTTEN {
+                    return Err(DecodeError::UnknownKind { what: "a kept change", found: kind });
+                }
                 let before = reader.option(|reader| {
                     Ok(KeyValue { key: key.clone(), value: reader.bytes()?, meta: read_meta(reader)? })
                 })?;
-                Ok(KeptChange { key, before, is_deletion })
+                Ok(KeptChange { key, before, is_deletion: kind == 1, is_forgotten: kind == FORGOTTEN })
             })?;
             Ok(Self { authorship, changes })
         })
@@ -111,7 +128,7 @@ impl Rollout {
 impl RuleEvent {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Writer::with_capacity(256);
-        out.byte(FORMAT).revision(self.revision).bytes(&self.path).authorship(&self.authorship);
+        out.byte(FORMAT).revision(self.revision).bytes(&self.subject.stored()).authorship(&self.authorship);
         match &self.kind {
             RuleEventKind::Set(change) => out.byte(1).limits_change(change),
             RuleEventKind::Deleted => out.byte(2),
@@ -124,7 +141,7 @@ impl RuleEvent {
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         Reader::new(bytes).record("j", FORMAT, |reader| {
-            let (revision, path, authorship) = (reader.revision()?, reader.bytes()?, read_authorship(reader)?);
+            let (revision, subject, authorship) = (reader.revision()?, read_name(reader)?, read_authorship(reader)?);
             let kind = match reader.byte()? {
                 1 => RuleEventKind::Set(read_limits_change(reader)?),
                 2 => RuleEventKind::Deleted,
@@ -136,7 +153,22 @@ impl RuleEvent {
                 },
                 found => return Err(DecodeError::UnknownKind { what: "an event", found }),
             };
-            Ok(Self { revision, path, authorship, kind })
+            Ok(Self { revision, subject, authorship, kind })
+        })
+    }
+}
+
+impl Violation {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut out = Writer::with_capacity(256);
+        out.byte(FORMAT).u64(self.number).authorship(&self.authorship).breach(&self.breach);
+        out.boolean(self.was_refused).finish()
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        Reader::new(bytes).record("v", FORMAT, |reader| {
+            let (number, authorship) = (reader.u64()?, read_authorship(reader)?);
+            Ok(Self { number, authorship, breach: read_breach(reader)?, was_refused: reader.boolean()? })
         })
     }
 }
@@ -188,16 +220,23 @@ impl Writer {
             RuleChange::Offer(offer) => self.byte(5).offer(offer),
             RuleChange::Finish(lease) => self.byte(6).some_lease(*lease),
             RuleChange::Abort { id, has_failed } => self.byte(7).u64(*id).boolean(*has_failed),
+            RuleChange::DeleteUnlessFrozen => self.byte(8),
         }
     }
 
     pub(super) fn verdict(&mut self, SchemaVerdict { rules_revision, read_at, faults }: &SchemaVerdict) -> &mut Self {
-        self.u64(*rules_revision).revision(*read_at).list(faults, |out, (path, fault)| out.bytes(path).string(fault))
+        self.u64(*rules_revision)
+            .revision(*read_at)
+            .list(faults, |out, (rule, fault)| out.bytes(&rule.stored()).string(fault))
     }
 
-    pub(super) fn breach(&mut self, Breach { path, key, cause, limit, detail }: &Breach) -> &mut Self {
-        self.bytes(path).bytes(key.as_bytes()).byte(*cause as u8).budget(*limit).string(detail)
+    pub(super) fn breach(&mut self, Breach { rule, key, cause, limit, detail }: &Breach) -> &mut Self {
+        self.bytes(&rule.stored()).bytes(key.as_bytes()).byte(*cause as u8).budget(*limit).string(detail)
     }
+}
+
+fn read_name(reader: &mut Reader<'_>) -> Result<RuleName, DecodeError> {
+    reader.slice().map(RuleName::of_stored)
 }
 
 fn read_budget(reader: &mut Reader<'_>) -> Result<Budget, DecodeError> {
@@ -246,6 +285,7 @@ pub(super) fn read_rule_change(reader: &mut Reader<'_>) -> Result<RuleChange, De
         5 => RuleChange::Offer(Box::new(reader.copying(read_offer)?)),
         6 => RuleChange::Finish(reader.some_lease()?),
         7 => RuleChange::Abort { id: reader.u64()?, has_failed: reader.boolean()? },
+        8 => RuleChange::DeleteUnlessFrozen,
         found => return Err(DecodeError::UnknownKind { what: "a change of rules", found }),
     })
 }
@@ -255,11 +295,11 @@ pub(super) fn read_verdict(reader: &mut Reader<'_>) -> Result<SchemaVerdict, Dec
     Ok(SchemaVerdict {
         rules_revision,
         read_at,
-        faults: reader.list(|reader| Ok((reader.bytes()?, reader.string()?)))?,
+        faults: reader.list(|reader| Ok((read_name(reader)?, reader.string()?)))?,
     })
 }
 
 pub(super) fn read_breach(reader: &mut Reader<'_>) -> Result<Breach, DecodeError> {
-    let (path, key, cause) = (reader.bytes()?, reader.key()?, read_cause(reader)?);
-    Ok(Breach { path, key, cause, limit: read_budget(reader)?, detail: reader.string()? })
+    let (rule, key, cause) = (read_name(reader)?, reader.key()?, read_cause(reader)?);
+    Ok(Breach { rule, key, cause, limit: read_budget(reader)?, detail: reader.string()? })
 }

@@ -2,10 +2,19 @@
 //!
 //! The command has run by then, inside a transaction of the overlay. So the net effect is judged, whatever the API was.
 //!
+//! | file | content |
+//! |---|---|
+//! | `judge/breach.rs` | finds the first limit that the changes break |
+//! | `judge/uses.rs` | says what a key is used for, and which limits therefore hold for its change |
+//! | `judge/version_8.rs` | both, as long as state version 8 is in force |
+//!
 //! Invariants:
 //! - The end of a lease, and the jobs of the cluster, are counted but never refused. They spend no budget.
-//! - No rule refuses the release of a lock or the health of an instance, unless it brings other data. No quota refuses shrinking.
 //! - The replaced versions are the newest ones of the store, so no purge has removed them.
+
+mod breach;
+mod uses;
+mod version_8;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,18 +22,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_proto::{Key, Revision};
 
-use super::{Breach, Budget, Cause, Limits, RolloutEnd, Rule, Rules, SchemaVerdict, Usage, covers, paths_above, usage};
-use crate::codec::keys;
+use super::{Breach, Cause, RolloutEnd, Rule, RuleName, Rules, SchemaVerdict, Usage, covers, usage};
 use crate::command::{Author, Command, CopyTree, Envelope, Principal};
 use crate::draft::{Draft, Stop};
-use crate::history::{self, NEWEST};
-use crate::key::{KeyOwner, flags, owner};
-use crate::nodes::{NodeKind, records};
 use crate::outcome::{Change, ChangeKind, Fault, Meta, Rejection};
 use crate::store::Read;
-
-/// No report of health makes the document of an instance larger than this.
-const INSTANCE_BYTES_MAX: u64 = 256 << 10;
+use crate::{history, versions};
 
 /// What the rules need to know of a command.
 #[derive(Debug, Clone, Copy)]
@@ -36,7 +39,7 @@ pub(crate) struct Pass<'e> {
     pub(super) verdict: Option<&'e SchemaVerdict>,
     /// False if the schemas were checked earlier, or say nothing about such a command.
     pub(super) needs_verdict: bool,
-    pub(super) copy: Option<&'e CopyTree>,
+    command: &'e Command,
     /// The verdict of a rollout whose subtree the command changes.
     pub(super) rollout_end: RolloutEnd,
 }
@@ -52,9 +55,14 @@ impl<'e> Pass<'e> {
             is_judged: is_of_client && !ends_lease && !author.is_some_and(|author| author.overrides),
             verdict: verdict.as_deref(),
             needs_verdict: !matches!(command, Command::Delete(_)),
-            copy: if let Command::CopyTree(copy) = command { Some(copy) } else { None },
+            command,
             rollout_end: RolloutEnd::OvertakenByChange,
         }
+    }
+
+    /// For the end of a rollout, whose edits have passed the schemas.
+    pub(super) fn finishing(self) -> Self {
+        Self { needs_verdict: false, rollout_end: RolloutEnd::Written, ..self }
     }
 
     pub(super) fn author(&self) -> Author {
@@ -68,30 +76,18 @@ pub(super) struct Effect {
     pub(super) key: Key,
     pub(super) before: Option<(Meta, usize)>,
     pub(super) after: Option<(Meta, usize)>,
-}
-
-/// Says whether a change has a part in the breach of a quota.
-type Blame<'a> = &'a dyn Fn(&Effect) -> bool;
-
-/// What a change means for the programs that use its key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Purpose {
-    /// All limits hold.
-    Data,
-    /// The key was in use, as one with a lease is. The freeze and the budget of deletions do not hold.
-    InUse,
-    /// A contender or an instance arrives. The schema does not hold either.
-    Arrival,
-    /// A lock is released or passed on, or an instance reports. No limit holds.
-    Upkeep,
+    /// The new value. It is empty after a deletion.
+    pub(super) value: Bytes,
 }
 
 /// The changes of a command below one rule, and the usage of the rule after them.
 pub(super) struct Tally<'r> {
-    path: &'r Bytes,
+    name: RuleName,
     rule: &'r Rule,
     effects: Vec<Effect>,
     usage: Usage,
+    /// The breach of a rule that only warns.
+    pub(super) warning: Option<Breach>,
 }
 
 impl Effect {
@@ -124,9 +120,12 @@ impl<S: Read> Draft<'_, S> {
         }
         let rules = Arc::clone(&self.rules);
         let (done, tallies) = self.atomically(|draft| Ok((run(draft)?, draft.judge(&rules, pass)?)))?;
-        for Tally { path, rule, effects, mut usage } in tallies {
-            self.keep(path, rule.limits.keep, &effects, &mut usage, pass)?;
-            self.set_record(keys::usage(path), Some(usage.encode()));
+        for Tally { name, rule, effects, mut usage, warning } in tallies {
+            self.keep(&name, rule.limits.keep, &effects, &mut usage, pass)?;
+            if let Some(breach) = warning {
+                self.note_violation(&mut usage, breach, false, pass);
+            }
+            self.set_usage(&name, &usage);
         }
         self.end_rollouts(pass.rollout_end, pass, |draft, path, _| {
             draft.changes.iter().any(|change| covers(path, change.key.as_bytes()))
@@ -135,38 +134,43 @@ impl<S: Read> Draft<'_, S> {
     }
 
     /// Counts a refusal. It is the only write that a rejected command leaves.
-    pub(crate) fn note_breach(&mut self, breach: &Breach) -> Result<(), Fault> {
-        let mut usage = usage(&self.store, &breach.path)?;
-        usage.note_refusal(breach.cause, self.head.stamp_ms);
-        self.set_record(keys::usage(&breach.path), Some(usage.encode()));
+    pub(crate) fn note_breach(&mut self, breach: &Breach, pass: Pass<'_>) -> Result<(), Fault> {
+        let mut usage = usage(&self.store, &breach.rule)?;
+        self.note_violation(&mut usage, breach.clone(), true, pass);
+        self.set_usage(&breach.rule, &usage);
         Ok(())
     }
 
     /// Judges the changes of the command so far, and writes nothing.
     pub(super) fn judge<'r>(&self, rules: &'r Rules, pass: Pass<'_>) -> Result<Vec<Tally<'r>>, Stop> {
-        let mut by_rule = BTreeMap::<&Bytes, (&Rule, Vec<Effect>)>::new();
+        let is_version_8 = self.head.state_version < versions::TEAM_RULES;
+        let mut by_rule = BTreeMap::<RuleName, (&Rule, Vec<Effect>)>::new();
         for change in &self.changes {
-            let mut above =
-                paths_above(change.key.as_bytes()).filter_map(|it| rules.rules.get_key_value(it)).peekable();
+            let mut above = rules.above(change.key.as_bytes()).peekable();
             if above.peek().is_some() {
                 let effect = self.effect_of(change)?;
-                above.for_each(|(path, rule)| by_rule.entry(path).or_insert((rule, Vec::new())).1.push(effect.clone()));
+                above.for_each(|(name, rule)| by_rule.entry(name).or_insert((rule, Vec::new())).1.push(effect.clone()));
+            } else if pass.is_judged && !is_version_8 {
+                self.check_flags_record(rules, change)?;
             }
         }
         let mut tallies = Vec::with_capacity(by_rule.len());
-        for (path, (rule, effects)) in by_rule {
-            let mut usage = usage(&self.store, path)?.refilled(&rule.limits, self.head.stamp_ms);
+        for (name, (rule, effects)) in by_rule {
+            let mut usage = usage(&self.store, &name)?.refilled(&rule.limits, self.head.stamp_ms);
             usage.keys = usage.keys.saturating_add(effects.iter().map(Effect::keys_gained).sum());
             usage.bytes = usage.bytes.saturating_add(effects.iter().map(Effect::bytes_gained).sum());
-            let mut tally = Tally { path, rule, effects, usage };
-            match pass.is_judged.then(|| self.breach(&mut tally, pass)).transpose()?.flatten() {
-                Some(breach) if rule.limits.warn && breach.cause != Cause::Freeze => {
-                    tally.usage.note_refusal(breach.cause, self.head.stamp_ms);
+            let mut tally = Tally { name, rule, effects, usage, warning: None };
+            let breach = match (pass.is_judged, is_version_8) {
+                (false, _) => None,
+                (true, true) => self.breach_of_version_8(&mut tally, pass)?,
+                (true, false) => self.breach(&mut tally, pass)?,
+            };
+            match breach {
+                Some(breach) if !rule.limits.warn || breach.cause == Cause::Freeze => {
+                    return Err(Rejection::Rule(Box::new(breach)).into());
                 }
-                Some(breach) => return Err(Rejection::Rule(Box::new(breach)).into()),
-                None => {}
+                warning => tallies.push(Tally { warning, ..tally }),
             }
-            tallies.push(tally);
         }
         Ok(tallies)
     }
@@ -178,83 +182,11 @@ impl<S: Read> Draft<'_, S> {
             let kv = history::version(&self.store, key, *previous)?.ok_or_else(missing)?;
             before = Some((kv.meta, kv.value.len()));
         }
-        let after = if let ChangeKind::Put { meta, value } = kind { Some((*meta, value.len())) } else { None };
-        Ok(Effect { key: key.clone(), before, after })
-    }
-
-    /// Spends the budgets, and returns the first limit that the changes break.
-    fn breach(&self, tally: &mut Tally<'_>, pass: Pass<'_>) -> Result<Option<Breach>, Stop> {
-        let Tally { path, rule: Rule { limits, .. }, effects, usage } = tally;
-        let breach = |cause, limit, key: &Key, detail: &str| {
-            Some(Breach { path: Bytes::clone(path), key: key.clone(), cause, limit, detail: detail.to_owned() })
+        let (after, value) = match kind {
+            ChangeKind::Put { meta, value } => (Some((*meta, value.len())), value.clone()),
+            ChangeKind::Delete { .. } => (None, Bytes::new()),
         };
-        if let Some(note) = &limits.freeze
-            && let Some(key) = self.first(effects, |_| true, &[Purpose::Data])?
-        {
-            return Ok(breach(Cause::Freeze, Budget::default(), key, note));
-        }
-        let (mut deletions, mut deleted) = (0, None);
-        for effect in effects.iter().filter(|effect| limits.deletes.period_ms > 0 && effect.before.is_some()) {
-            if self.is_deletion(effect)? {
-                (deletions, deleted) = (deletions + 1, deleted.or(Some(&effect.key)));
-            }
-        }
-        let may_delete = usage.deletes.take(deletions, limits.deletes);
-        let may_write = usage.writes.take(effects.iter().map(|it| it.bytes(it.after)).sum(), limits.writes);
-        if let (false, Some(key)) = (may_delete, deleted) {
-            return Ok(breach(Cause::Deletes, limits.deletes, key, ""));
-        }
-        if let Some((cause, limit, key)) = self.quota_breach(limits, effects, usage, may_write)? {
-            return Ok(breach(cause, limit, key, ""));
-        }
-        if limits.schema.is_empty() || !pass.needs_verdict {
-            return Ok(None);
-        }
-        let verdict = pass.verdict.filter(|verdict| verdict.rules_revision >= tally.rule.schema_revision);
-        let fault = verdict.and_then(|verdict| verdict.faults.iter().find(|(violated, _)| violated == *path));
-        // The purpose of a change costs reads of the store, and a write that fits the schema does not need it.
-        if verdict.is_some() && fault.is_none() && pass.copy.is_none() {
-            return Ok(None);
-        }
-        let Some(key) = self.first(effects, |_| true, &[Purpose::Data, Purpose::InUse])? else { return Ok(None) };
-        let verdict = verdict.ok_or(Rejection::Unchecked)?;
-        if let Some(copy) = pass.copy {
-            self.check_source(copy, effects, verdict.read_at)?;
-        }
-        Ok(fault.and_then(|(_, fault)| breach(Cause::Schema, Budget::default(), key, fault)))
-    }
-
-    fn quota_breach<'e>(
-        &self,
-        limits: &Limits,
-        effects: &'e [Effect],
-        usage: &Usage,
-        may_write: bool,
-    ) -> Result<Option<(Cause, Budget, &'e Key)>, Fault> {
-        let quota = |amount| Budget { amount, period_ms: 0 };
-        let is_over = |used: i64, limit: u64, gained: fn(&Effect) -> i64| {
-            limit > 0
-                && u64::try_from(used).is_ok_and(|used| used > limit)
-                && effects.iter().map(gained).sum::<i64>() > 0
-        };
-        let (has_many, is_large) = (
-            is_over(usage.keys, limits.keys, Effect::keys_gained),
-            is_over(usage.bytes, limits.bytes, Effect::bytes_gained),
-        );
-        let checks: [(_, _, _, Blame<'_>); 4] = [
-            (Cause::ValueBytes, quota(limits.value_bytes), limits.value_bytes > 0, &|it| {
-                it.exceeds(limits.value_bytes)
-            }),
-            (Cause::Keys, quota(limits.keys), has_many, &|it| it.keys_gained() > 0),
-            (Cause::Bytes, quota(limits.bytes), is_large, &|it| it.bytes_gained() > 0),
-            (Cause::Writes, limits.writes, !may_write, &|it| it.after.is_some()),
-        ];
-        for (cause, limit, _, is_guilty) in checks.into_iter().filter(|(_, _, is_broken, _)| *is_broken) {
-            if let Some(key) = self.first(effects, is_guilty, &[Purpose::Data, Purpose::InUse, Purpose::Arrival])? {
-                return Ok(Some((cause, limit, key)));
-            }
-        }
-        Ok(None)
+        Ok(Effect { key: key.clone(), before, after, value })
     }
 
     /// Rejects a copy whose source has changed since the member has checked it.
@@ -266,78 +198,5 @@ impl<S: Read> Draft<'_, S> {
             }
         }
         Ok(())
-    }
-
-    /// The first key whose change is wanted, and has one of these purposes.
-    fn first<'e>(
-        &self,
-        effects: &'e [Effect],
-        is_wanted: impl Fn(&Effect) -> bool,
-        purposes: &[Purpose],
-    ) -> Result<Option<&'e Key>, Fault> {
-        for effect in effects.iter().filter(|effect| is_wanted(effect)) {
-            if purposes.contains(&self.purpose(effect)?) {
-                return Ok(Some(&effect.key));
-            }
-        }
-        Ok(None)
-    }
-
-    /// Whether data is deleted, or will be when a lease or a session ends.
-    fn is_deletion(&self, effect: &Effect) -> Result<bool, Fault> {
-        let ends = match &effect.after {
-            None => true,
-            Some((meta, _)) if meta.lease.is_some() => true,
-            Some((meta, _)) => {
-                matches!(owner::of(&self.store, &effect.key, meta, NEWEST)?, Some(KeyOwner::ConsulEphemeral(_)))
-            }
-        };
-        Ok(ends && self.purpose(effect)? == Purpose::Data)
-    }
-
-    /// Whether a put writes the same value again, or an empty one.
-    fn brings_no_value(&self, Effect { key, before, after }: &Effect) -> Result<bool, Fault> {
-        let value = |meta| history::value_of(&self.store, key, meta).map(|kv| kv.value);
-        match (before, after) {
-            (Some((before, _)), Some((after, 1..))) => Ok(value(before)? == value(after)?),
-            _ => Ok(true),
-        }
-    }
-
-    fn purpose(&self, effect: &Effect) -> Result<Purpose, Fault> {
-        use KeyOwner::{ConsulEphemeral, ConsulLock, Contender, Lease, Registration};
-        let Effect { key, before, after } = effect;
-        let owner = |version: &Option<(Meta, usize)>, at| {
-            version.as_ref().map_or(Ok(None), |(meta, _)| owner::of(&self.store, key, meta, at))
-        };
-        Ok(match (before, owner(before, self.head.revision)?, owner(after, NEWEST)?) {
-            (_, Some(Contender | Registration | ConsulLock(_) | ConsulEphemeral(_)), _) if after.is_none() => {
-                Purpose::Upkeep
-            }
-            (_, Some(Contender), Some(Contender)) if effect.bytes_gained() <= 0 => Purpose::Upkeep,
-            (_, Some(Registration), Some(Registration)) if !effect.exceeds(INSTANCE_BYTES_MAX) => Purpose::Upkeep,
-            (_, Some(Contender | Registration), Some(Contender | Registration)) => Purpose::Arrival,
-            (_, Some(ConsulLock(_) | ConsulEphemeral(_)), None) if self.brings_no_value(effect)? => Purpose::Upkeep,
-            (_, Some(ConsulLock(_) | ConsulEphemeral(_)), None) => Purpose::InUse,
-            // The key loses its owner, and stays for good.
-            (_, Some(_), None) if after.is_some() => Purpose::Data,
-            (_, Some(_), _) => Purpose::InUse,
-            (None, _, Some(Lease(_))) => Purpose::Data,
-            (None, _, Some(_)) => Purpose::Arrival,
-            // The locks of ZooKeeper's clients make containers for their queues.
-            (None, _, None) => {
-                let record = records::node_record(&self.store, key.as_bytes())?;
-                let is_queue = record.is_some_and(|record| record.removal == NodeKind::Container);
-                if is_queue && after.is_some_and(|(_, bytes)| bytes == 0) { Purpose::Arrival } else { Purpose::Data }
-            }
-            // The key of a Consul lock stays when it is released.
-            (Some((meta, _)), None, now) => {
-                let stored = flags::in_force(&self.store, key, meta, self.head.revision)?;
-                match (stored.is_some_and(|stored| stored.is_of_lock()), now) {
-                    (true, Some(ConsulLock(_) | ConsulEphemeral(_))) => Purpose::Arrival,
-                    _ => Purpose::Data,
-                }
-            }
-        })
     }
 }

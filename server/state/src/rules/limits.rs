@@ -5,8 +5,9 @@
 
 use std::fmt;
 
-use bytes::Bytes;
 use quorate_proto::{Key, Revision};
+
+use super::{RuleName, RuleOwner};
 
 /// `amount` units, which refill evenly within the period. With the period 0, there is no budget.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -50,7 +51,9 @@ pub struct LimitsChange {
 
 impl Limits {
     pub const KEEP_MAX: u64 = 10_000;
-    pub const SCHEMA_BYTES_MAX: usize = 64 << 10;
+    pub const SCHEMA_BYTES_MAX: usize = 512 << 10;
+    /// The same below state version 9.
+    pub const EARLIER_SCHEMA_BYTES_MAX: usize = 64 << 10;
 
     pub(super) fn changed(&self, change: LimitsChange) -> Self {
         let LimitsChange { keys, bytes, value_bytes, writes, deletes, keep, schema, warn, freeze } = change;
@@ -212,8 +215,7 @@ impl Cause {
 /// Why a rule has refused a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Breach {
-    /// The path of the rule.
-    pub path: Bytes,
+    pub rule: RuleName,
     /// A key that the command would have changed.
     pub key: Key,
     pub cause: Cause,
@@ -225,23 +227,62 @@ pub struct Breach {
 
 impl fmt::Display for Breach {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { key, detail, limit: Budget { amount, period_ms }, .. } = self;
-        let (path, seconds) = (String::from_utf8_lossy(&self.path), period_ms.div_ceil(1_000));
-        // A violation names its key itself.
-        let of_key = if self.cause == Cause::Schema { String::new() } else { format!(" of {key}") };
-        write!(f, "the rule of {path} refuses the change{of_key}: ")?;
-        match self.cause {
-            Cause::Keys => write!(f, "it allows {amount} keys; delete some"),
-            Cause::Bytes => write!(f, "it allows {amount} bytes of keys and values; delete some"),
-            Cause::ValueBytes => write!(f, "it allows values of {amount} bytes; shorten the value"),
-            Cause::Writes => write!(f, "it allows {amount} written bytes in {seconds} s; write less or later"),
-            Cause::Deletes => write!(f, "it allows {amount} deletions in {seconds} s; delete less or later"),
-            Cause::Freeze if detail.is_empty() => {
-                return f.write_str("the subtree is frozen; wait until it is unfrozen");
-            }
-            Cause::Freeze => return write!(f, "the subtree is frozen ({detail}); wait until it is unfrozen"),
-            Cause::Schema => return write!(f, "{detail}; correct it to fit the schema"),
-        }?;
-        write!(f, ", or let an operator raise --{} with `quorate rule set`", self.cause.name())
+        f.write_str(&self.worded("refuses"))
     }
+}
+
+impl Breach {
+    /// The text for a rule that only warns.
+    pub fn warning(&self) -> String {
+        self.worded("would refuse")
+    }
+
+    /// Whether the violation of a schema names this key, or a place in its value.
+    pub fn is_about(violation: &str, key: &Key) -> bool {
+        violation.as_bytes().strip_prefix(key.as_bytes()).is_some_and(|rest| matches!(rest, [b':' | b'/', ..]))
+    }
+
+    fn worded(&self, verb: &str) -> String {
+        // A violation names its key itself.
+        let of_key = if self.cause == Cause::Schema { String::new() } else { format!(" of {}", self.key) };
+        format!("{} {verb} the change{of_key}: {}; {}", self.rule, self.fault(), self.advice())
+    }
+
+    /// What is wrong, without the rule and the next step.
+    pub fn fault(&self) -> String {
+        let Budget { amount, period_ms } = self.limit;
+        let (detail, seconds) = (escaped(&self.detail), period_ms.div_ceil(1_000));
+        match self.cause {
+            Cause::Keys => format!("it allows {amount} keys"),
+            Cause::Bytes => format!("it allows {amount} bytes of keys and values"),
+            Cause::ValueBytes => format!("it allows values of {amount} bytes"),
+            Cause::Writes => format!("it allows {amount} written bytes in {seconds} s"),
+            Cause::Deletes => format!("it allows {amount} deletions in {seconds} s"),
+            Cause::Freeze if detail.is_empty() => "the subtree is frozen".to_owned(),
+            Cause::Freeze => format!("the subtree is frozen ({detail})"),
+            Cause::Schema => detail,
+        }
+    }
+
+    fn advice(&self) -> String {
+        let own_step = match self.cause {
+            Cause::Keys | Cause::Bytes => "delete some",
+            Cause::ValueBytes => "shorten the value",
+            Cause::Writes => "write less or later",
+            Cause::Deletes => "delete less or later",
+            Cause::Freeze => return "wait until it is unfrozen".to_owned(),
+            Cause::Schema => return "correct it to fit the schema".to_owned(),
+        };
+        let owner = if self.rule.owner == RuleOwner::Team { "the team" } else { "an operator" };
+        format!("{own_step}, or let {owner} raise --{} with `quorate rule set`", self.cause.name())
+    }
+}
+
+/// The clients of other APIs print a refusal as it is, so it has no control characters.
+pub(super) fn escaped(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for letter in text.chars() {
+        if letter.is_control() { escaped.extend(letter.escape_default()) } else { escaped.push(letter) }
+    }
+    escaped
 }

@@ -5,6 +5,9 @@
 //! | `change.rs` | the commands that set, count and delete rules |
 //! | `events.rs` | the last ends of rollouts and changes of rules |
 //! | `judge.rs` | counts the changes of each command, and refuses it if it breaks a rule |
+//! | `room.rs` | how many rules, schemas and histories the operator and each team may have |
+//! | `violations.rs` | the last commands that a rule has refused, or warned of |
+//! | `written.rs` | the values that a command may write, for the schemas |
 //! | `limits.rs` | the limits of a rule, its usage, and its refusals |
 //! | `kept.rs` | the history that a rule keeps, and the reads of it |
 //! | `rollout.rs` | a change that waits beside its subtree |
@@ -12,6 +15,7 @@
 //! Invariants:
 //! - Without rules and rollouts, a command reads and writes nothing for them.
 //! - The path `/` covers all keys that begin with `/`. Any other path covers itself, and the keys that begin with it and `/`.
+//! - A path can have a rule of the operator and one of a team. They share no record, and both hold.
 //! - Apply never evaluates a schema, so two versions of a validator cannot make members differ.
 
 mod change;
@@ -20,8 +24,13 @@ mod judge;
 pub(crate) mod kept;
 mod limits;
 mod rollout;
+mod room;
+mod violations;
+mod written;
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -33,23 +42,43 @@ pub(crate) use judge::Pass;
 pub use limits::{Breach, Budget, Cause, Limits, LimitsChange, Spent, Usage};
 pub(crate) use rollout::advice;
 pub use rollout::{OFFERED_BYTES_MAX, Offer, Rollout};
+pub use violations::Violation;
+pub use written::{Written, WrittenValue};
 
 use crate::codec::keys::{self, table};
 use crate::codec::records;
 use crate::command::Span;
 use crate::draft::Draft;
-use crate::history;
 use crate::outcome::Fault;
 use crate::store::{Read, visit_prefix};
 use crate::view::View;
+use crate::{history, versions};
 
-pub const RULES_MAX: usize = 1_000;
+/// It precedes the path wherever the rule of a team is stored. No path begins with it.
+const TEAM_MARK: &[u8] = b"+";
+
+/// Who may change a rule. The right `cluster` changes both kinds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RuleOwner {
+    Operator,
+    /// Each caller with the right `rules` who may read and write the subtree.
+    Team,
+}
+
+/// Identifies a rule.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RuleName {
+    pub path: Bytes,
+    pub owner: RuleOwner,
+}
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Rule {
     pub limits: Limits,
     /// The [`Rules::revision`] that has set the schema.
     pub schema_revision: u64,
+    /// The role whose room a team's rule takes. `None` if the operator has made the rule.
+    pub role: Option<String>,
 }
 
 /// All rules and rollouts, by their paths.
@@ -57,7 +86,8 @@ pub struct Rule {
 pub struct Rules {
     /// The number of their changes.
     pub revision: u64,
-    pub rules: BTreeMap<Bytes, Arc<Rule>>,
+    /// In the order of [`RuleOwner::ALL`].
+    by_owner: [BTreeMap<Bytes, Arc<Rule>>; 2],
     pub rollouts: BTreeMap<Bytes, Arc<Rollout>>,
 }
 
@@ -68,8 +98,38 @@ pub struct SchemaVerdict {
     pub rules_revision: u64,
     /// It has read the source of a copy at this revision.
     pub read_at: Revision,
-    /// The paths of the violated rules, each with its first violation.
-    pub faults: Vec<(Bytes, String)>,
+    /// The violated rules, each with its first violation.
+    pub faults: Vec<(RuleName, String)>,
+}
+
+impl RuleOwner {
+    pub const ALL: [Self; 2] = [Self::Operator, Self::Team];
+
+    pub fn at(self, path: Bytes) -> RuleName {
+        RuleName { path, owner: self }
+    }
+}
+
+impl RuleName {
+    pub(crate) fn stored(&self) -> Cow<'_, [u8]> {
+        match self.owner {
+            RuleOwner::Operator => Cow::Borrowed(&self.path[..]),
+            RuleOwner::Team => [TEAM_MARK, &self.path[..]].concat().into(),
+        }
+    }
+
+    pub(crate) fn of_stored(stored: &[u8]) -> Self {
+        let of_team = stored.strip_prefix(TEAM_MARK).map(|path| (RuleOwner::Team, path));
+        let (owner, path) = of_team.unwrap_or((RuleOwner::Operator, stored));
+        owner.at(Bytes::copy_from_slice(path))
+    }
+}
+
+impl fmt::Display for RuleName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let whose = if self.owner == RuleOwner::Team { "team's " } else { "" };
+        write!(f, "the {whose}rule of {}", limits::escaped(&String::from_utf8_lossy(&self.path)))
+    }
 }
 
 impl Rules {
@@ -77,7 +137,8 @@ impl Rules {
         let Some(revision) = read.get(keys::RULES_REVISION)? else { return Ok(Self::default()) };
         let mut all = Self { revision: records::read_number(&revision)?, ..Self::default() };
         visit_prefix(read, &[table::RULE], &[table::RULE], |key, value| {
-            all.rules.insert(Bytes::copy_from_slice(&key[1..]), Arc::new(Rule::decode(value)?));
+            let RuleName { path, owner } = RuleName::of_stored(&key[1..]);
+            all.by_owner[owner as usize].insert(path, Arc::new(Rule::decode(value)?));
             Ok(true)
         })?;
         visit_prefix(read, &[table::ROLLOUT], &[table::ROLLOUT], |key, value| {
@@ -88,7 +149,29 @@ impl Rules {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.rules.is_empty() && self.rollouts.is_empty()
+        self.by_owner.iter().all(BTreeMap::is_empty) && self.rollouts.is_empty()
+    }
+
+    pub fn get(&self, name: &RuleName) -> Option<&Rule> {
+        self.by_owner[name.owner as usize].get(&name.path).map(|rule| &**rule)
+    }
+
+    /// In the order of their names.
+    pub fn all(&self) -> BTreeMap<RuleName, &Rule> {
+        let of = |owner: RuleOwner| {
+            self.by_owner[owner as usize].iter().map(move |(path, rule)| (owner.at(path.clone()), &**rule))
+        };
+        RuleOwner::ALL.into_iter().flat_map(of).collect()
+    }
+
+    /// The rules that cover a key, the widest first.
+    fn above<'r>(&'r self, key: &[u8]) -> impl Iterator<Item = (RuleName, &'r Rule)> {
+        paths_above(key).flat_map(move |path| {
+            RuleOwner::ALL.into_iter().filter_map(move |owner| {
+                let (path, rule) = self.by_owner[owner as usize].get_key_value(path)?;
+                Some((owner.at(path.clone()), &**rule))
+            })
+        })
     }
 }
 
@@ -98,21 +181,37 @@ impl<R: Read> View<R> {
         Rules::open(&self.read)
     }
 
-    pub fn rule(&self, path: &[u8]) -> Result<Option<(Limits, Usage)>, Fault> {
-        let Some(stored) = self.read.get(&keys::rule(path))? else { return Ok(None) };
-        let Rule { limits, .. } = Rule::decode(&stored)?;
-        let usage = self.usage(path, &limits)?;
-        Ok(Some((limits, usage)))
+    pub fn rule(&self, name: &RuleName) -> Result<Option<(Rule, Usage)>, Fault> {
+        let Some(rule) = self.stored_rule(name)? else { return Ok(None) };
+        let usage = self.usage(name, &rule.limits)?;
+        Ok(Some((rule, usage)))
+    }
+
+    /// Whether a freeze of state version 9 or later covers a key.
+    pub fn is_frozen(&self, key: &Key) -> Result<bool, Fault> {
+        if self.head.state_version < versions::TEAM_RULES || self.read.get(keys::RULES_REVISION)?.is_none() {
+            return Ok(false);
+        }
+        for name in names_above(key.as_bytes()) {
+            if self.stored_rule(&name)?.is_some_and(|rule| rule.limits.freeze.is_some()) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn stored_rule(&self, name: &RuleName) -> Result<Option<Rule>, Fault> {
+        Ok(self.read.get(&keys::rule(&name.stored()))?.map(|stored| Rule::decode(&stored)).transpose()?)
     }
 
     /// The usage of a rule now. Its budgets have refilled up to the time of this view.
-    pub fn usage(&self, path: &[u8], limits: &Limits) -> Result<Usage, Fault> {
-        Ok(usage(&self.read, path)?.refilled(limits, self.head.stamp_ms))
+    pub fn usage(&self, name: &RuleName, limits: &Limits) -> Result<Usage, Fault> {
+        Ok(usage(&self.read, name)?.refilled(limits, self.head.stamp_ms))
     }
 }
 
-fn usage<R: Read>(read: &R, path: &[u8]) -> Result<Usage, Fault> {
-    Ok(read.get(&keys::usage(path))?.map(|bytes| Usage::decode(&bytes)).transpose()?.unwrap_or_default())
+fn usage<R: Read>(read: &R, name: &RuleName) -> Result<Usage, Fault> {
+    Ok(read.get(&keys::usage(&name.stored()))?.map(|bytes| Usage::decode(&bytes)).transpose()?.unwrap_or_default())
 }
 
 impl<S: Read> Draft<'_, S> {
@@ -124,6 +223,10 @@ impl<S: Read> Draft<'_, S> {
             Some(value) => self.store.put(key, value),
             None => self.store.delete(key),
         }
+    }
+
+    fn set_usage(&mut self, name: &RuleName, usage: &Usage) {
+        self.set_record(keys::usage(&name.stored()), Some(usage.encode()));
     }
 
     /// Begins a change of the rules in memory. Nothing may be rejected afterwards.
@@ -141,6 +244,11 @@ pub fn paths_above(key: &[u8]) -> impl Iterator<Item = &[u8]> {
     let ends = (2..=key.len()).filter(|end| key.get(*end).is_none_or(|byte| *byte == b'/'));
     let all = key.starts_with(b"/").then(|| std::iter::once(1).chain(ends));
     all.into_iter().flatten().map(|end| &key[..end])
+}
+
+/// The names of all rules that would cover a key.
+fn names_above(key: &[u8]) -> impl Iterator<Item = RuleName> {
+    paths_above(key).flat_map(|path| RuleOwner::ALL.map(|owner| owner.at(Bytes::copy_from_slice(path))))
 }
 
 pub fn covers(path: &[u8], key: &[u8]) -> bool {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use quorate_proto::{Key, LeaseId, Revision};
 
-use super::{Pass, RolloutEnd, RuleEventKind, covers, overlap};
+use super::{Breach, Pass, RolloutEnd, RuleEventKind, RuleOwner, covers, overlap};
 use crate::change_log::Authorship;
 use crate::codec::keys;
 use crate::command::Envelope;
@@ -25,6 +25,7 @@ use crate::view::View;
 const ROLLOUTS_MAX: usize = 64;
 const OVERLAPS: &str = "another rollout runs at, above or below it";
 const HAS_ENDED: &str = "its rollout has ended";
+pub(super) const IS_FROZEN: &str = "its rule has a freeze";
 
 /// The keys and values of the edits of one rollout. Each chosen reader gets them in one message.
 pub const OFFERED_BYTES_MAX: usize = 1 << 20;
@@ -54,19 +55,20 @@ pub struct Rollout {
 
 impl<R: Read> View<R> {
     /// Decides the edits of an envelope as apply would, but checks neither rights nor the state version, and writes nothing.
-    pub fn try_edits(&self, edits: &[KeyEdit], envelope: &Envelope) -> Result<Result<(), Rejection>, Fault> {
+    /// Returns the breaches of the rules that only warn.
+    pub fn try_edits(&self, edits: &[KeyEdit], envelope: &Envelope) -> Result<Result<Vec<Breach>, Rejection>, Fault> {
         let mut draft = Draft::new(&self.read, self.head, Arc::default(), Arc::new(self.rules()?));
         Stop::split(draft.try_edits(edits, Pass::of(envelope)))
     }
 }
 
 impl<S: Read> Draft<'_, S> {
-    fn try_edits(&mut self, edits: &[KeyEdit], pass: Pass<'_>) -> Result<(), Stop> {
+    fn try_edits(&mut self, edits: &[KeyEdit], pass: Pass<'_>) -> Result<Vec<Breach>, Stop> {
         let (head, rules) = (self.head, Arc::clone(&self.rules));
         self.store.begin();
-        let tried = self.edit(edits).and_then(|()| self.judge(&rules, pass).map(drop));
+        let tried = self.edit(edits).and_then(|()| self.judge(&rules, pass));
         self.roll_back(head);
-        tried
+        Ok(tried?.into_iter().filter_map(|tally| tally.warning).collect())
     }
 
     /// Returns the id of the rollout.
@@ -95,7 +97,7 @@ impl<S: Read> Draft<'_, S> {
             return invalid(format!("{} is not in the subtree {path}; leave it out of the rollout", edit.key));
         }
         if self.rules.rollouts.keys().any(|other| overlap(other, path.as_bytes())) {
-            return Err(not_as_expected(path, OVERLAPS));
+            return Err(not_as_expected(path, OVERLAPS).into());
         }
         if self.rules.rollouts.len() >= ROLLOUTS_MAX {
             return invalid(format!("a cluster has at most {ROLLOUTS_MAX} rollouts at once; wait until one has ended"));
@@ -105,7 +107,7 @@ impl<S: Read> Draft<'_, S> {
 
     pub(super) fn finish(&mut self, path: &Key, lease: LeaseId, pass: Pass<'_>) -> Result<(), Stop> {
         let running = self.running(path, lease)?;
-        let pass = Pass { needs_verdict: false, rollout_end: RolloutEnd::Written, ..pass };
+        let pass = pass.finishing();
         self.ruled(pass, |draft| draft.edit(&running.offer.edits))?;
         // The edits may have changed no key.
         Ok(self.end_rollouts(RolloutEnd::Written, pass, |_, _, rollout| rollout.id == running.id)?)
@@ -113,7 +115,7 @@ impl<S: Read> Draft<'_, S> {
 
     pub(super) fn abort(&mut self, path: &Key, id: u64, has_failed: bool, pass: Pass<'_>) -> Result<(), Stop> {
         if !self.rules.rollouts.get(path.as_bytes()).is_some_and(|rollout| id == 0 || id == rollout.id) {
-            return Err(not_as_expected(path, HAS_ENDED));
+            return Err(not_as_expected(path, HAS_ENDED).into());
         }
         let end = if has_failed { RolloutEnd::Failed } else { RolloutEnd::Aborted };
         Ok(self.end_rollouts(end, pass, |_, rollout_path, _| rollout_path == path.as_bytes())?)
@@ -121,7 +123,7 @@ impl<S: Read> Draft<'_, S> {
 
     fn running(&self, path: &Key, lease: LeaseId) -> Result<Arc<Rollout>, Stop> {
         let running = self.rules.rollouts.get(path.as_bytes()).filter(|rollout| rollout.offer.lease == lease);
-        running.cloned().ok_or_else(|| not_as_expected(path, HAS_ENDED))
+        running.cloned().ok_or_else(|| not_as_expected(path, HAS_ENDED).into())
     }
 
     /// Ends the rollouts whose leases the present command has ended.
@@ -145,23 +147,25 @@ impl<S: Read> Draft<'_, S> {
             self.set_record(keys::rollout(&path), None);
             self.next_rules().rollouts.remove(&path);
             let (id, starter, step) = (rollout.id, rollout.authorship.clone(), rollout.offer.step.clone());
-            self.add_event(path, RuleEventKind::RolloutEnded { end, id, starter, step }, pass)?;
+            self.add_event(RuleOwner::Operator.at(path), RuleEventKind::RolloutEnded { end, id, starter, step }, pass)?;
         }
         Ok(())
     }
 }
 
-/// The next step after a failed precondition of a rollout. It follows from the reason, because an older leader sends only that.
+/// The next step after a failed precondition of a rule or a rollout. It follows from the reason, because an older leader
+/// sends only that.
 pub(crate) fn advice(reason: &str) -> Option<&'static str> {
     match reason {
         OVERLAPS => {
             Some("wait for its end, see it with `quorate rollout status`, or end it with `quorate rollout abort`")
         }
         HAS_ENDED => Some("see `quorate log`"),
+        IS_FROZEN => Some("wait until it is unfrozen"),
         _ => None,
     }
 }
 
-fn not_as_expected(path: &Key, reason: &str) -> Stop {
-    Rejection::Precondition { key: path.clone(), reason: reason.to_owned(), current: Revision::ZERO }.into()
+pub(super) fn not_as_expected(path: &Key, reason: &str) -> Rejection {
+    Rejection::Precondition { key: path.clone(), reason: reason.to_owned(), current: Revision::ZERO }
 }

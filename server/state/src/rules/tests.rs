@@ -1,13 +1,15 @@
 //! Random histories under rules, and the cases that such histories rarely reach.
 
 mod events;
+mod teams;
+mod uses;
 
 use proptest::prelude::*;
 use quorate_proto::{ClientId, LeaseId};
 
 use super::*;
 use crate::apply::{Entry, LogPosition, Machine, Payload};
-use crate::change_log::LogQuery;
+use crate::change_log::{Authorship, LogQuery};
 use crate::codec::{decode_envelope, decode_outcome, describe, encode_envelope, encode_outcome};
 use crate::command::{
     Author, Batch, Command, CopyTree, Delete, Envelope, Expect, LeaseEnd, Owner, Principal, Put, RangeQuery, RequestId,
@@ -18,7 +20,7 @@ use crate::outcome::{Done, KeyValue, Rejection};
 use crate::rewind::{Point, rewind};
 use crate::store::MemoryStore;
 use crate::testing::{History, dump, histories, hold_histories, node_histories};
-use crate::versions::RULES;
+use crate::versions::{RULES, TEAM_RULES};
 
 struct Cluster {
     store: MemoryStore,
@@ -35,6 +37,14 @@ fn put(name: &str, value: &str, owner: Owner) -> Command {
 
 fn delete(path: &str) -> Command {
     Command::Delete(Delete::new(span_of(path.as_bytes())))
+}
+
+fn of_operator(path: &str, change: RuleChange) -> Command {
+    Command::Rules { path: key(path), owner: RuleOwner::Operator, change }
+}
+
+fn name(path: &str) -> RuleName {
+    RuleOwner::Operator.at(path.to_owned().into())
 }
 
 fn of_client(command: Command) -> Envelope {
@@ -55,8 +65,12 @@ fn frozen() -> LimitsChange {
 
 impl Cluster {
     fn new() -> Self {
+        Self::at(RULES)
+    }
+
+    fn at(state_version: u32) -> Self {
         let cluster = Self { store: MemoryStore::new(), now_ms: 1_000_000 };
-        cluster.run(Command::SetStateVersion(RULES)).unwrap();
+        cluster.run(Command::SetStateVersion(state_version)).unwrap();
         cluster
     }
 
@@ -86,7 +100,7 @@ impl Cluster {
     }
 
     fn change(&self, path: &str, change: RuleChange) -> Result<Done, Rejection> {
-        self.run(Command::Rules { path: key(path), change })
+        self.run(of_operator(path, change))
     }
 
     fn set(&self, path: &str, limits: LimitsChange) {
@@ -104,7 +118,7 @@ impl Cluster {
     }
 
     fn usage(&self, path: &str) -> Usage {
-        self.view().rule(path.as_bytes()).unwrap().unwrap().1
+        self.view().rule(&name(path)).unwrap().unwrap().1
     }
 
     fn offer(&self, path: &str, id: i64) -> Result<Done, Rejection> {
@@ -126,7 +140,10 @@ fn commands(history: History) -> impl Iterator<Item = Command> {
         Payload::Batch(batch) => Some(batch.commands),
         _ => None,
     });
-    batches.flatten().map(|envelope| envelope.command).filter(|command| !matches!(command, Command::Accounts(_)))
+    batches
+        .flatten()
+        .map(|envelope| envelope.command)
+        .filter(|command| !matches!(command, Command::Accounts(_) | Command::SetStateVersion(_)))
 }
 
 /// Reads all keys of a path from the kept history, in pages.
@@ -156,9 +173,9 @@ proptest! {
         history in prop_oneof![histories(16), node_histories(16), hold_histories(16)],
         set_at in 0_usize..10,
         (keys_max, keep, page) in (1_u64..5, 1_u64..6, 1_usize..4),
-        is_frozen in any::<bool>(),
+        (is_frozen, state_version) in (any::<bool>(), RULES..=TEAM_RULES),
     ) {
-        let (cluster, mut past) = (Cluster::new(), BTreeMap::new());
+        let (cluster, mut past) = (Cluster::at(state_version), BTreeMap::new());
         let plain = |kvs: Vec<KeyValue>| kvs.into_iter().filter(|kv| kv.meta.lease.is_none()).collect::<Vec<_>>();
         for (number, command) in commands(history).enumerate() {
             if number == set_at {
@@ -179,7 +196,7 @@ proptest! {
                 prop_assert!(cluster.keys("/a", None).len() <= before.2.max(usize::try_from(keys_max).unwrap()));
             }
         }
-        let Some((_, usage)) = cluster.view().rule(b"/").unwrap() else { return Ok(()) };
+        let Some((_, usage)) = cluster.view().rule(&name("/")).unwrap() else { return Ok(()) };
         cluster.run(Command::Compact { revision: cluster.view().revision(), only_forward: false }).unwrap();
         purge_at_most(&cluster.store, 1_000).unwrap();
         let view = cluster.view();
@@ -243,7 +260,7 @@ fn quotas_pass_shrinking_and_a_warning_only_counts() {
 }
 
 #[test]
-fn a_freeze_passes_locks_leases_an_override_and_a_restore() {
+fn a_freeze_of_version_8_passes_locks_leases_an_override_and_a_restore() {
     let cluster = Cluster::new();
     cluster.run(Command::LeaseGrant { lease: lease(7), ttl_ms: 1_000 }).unwrap();
     cluster.run(put("/f/leased", "1", Owner::Lease(lease(7)))).unwrap();
@@ -284,7 +301,7 @@ fn an_outdated_verdict_is_rejected_and_not_remembered() {
     assert_eq!(cluster.run(put("/s/a", "1", Owner::None)), Err(Rejection::Unchecked));
     assert_eq!(cluster.send(&write(0)), Err(Rejection::Unchecked));
     cluster.send(&write(1)).unwrap();
-    let refused = cluster.send(&checked(put("/s/a", "x", Owner::None), 1, vec![("/s".into(), "no number".to_owned())]));
+    let refused = cluster.send(&checked(put("/s/a", "x", Owner::None), 1, vec![(name("/s"), "no number".to_owned())]));
     assert!(refused.unwrap_err().to_string().starts_with("the rule of /s refuses the change: no number"));
 
     let copy = |to: &str| {
@@ -299,7 +316,7 @@ fn an_outdated_verdict_is_rejected_and_not_remembered() {
 #[test]
 fn a_rollout_ends_with_its_lease_a_change_a_freeze_or_a_schema() {
     let schema = LimitsChange { schema: Some("{}".to_owned()), ..LimitsChange::default() };
-    let set = |path, limits| Command::Rules { path: key(path), change: RuleChange::Set(Box::new(limits)) };
+    let set = |path, limits| of_operator(path, RuleChange::Set(Box::new(limits)));
     for (command, ends) in [
         (put("/r-other", "", Owner::None), false),
         (set("/r", LimitsChange { keys: Some(5), ..LimitsChange::default() }), false),
@@ -325,7 +342,7 @@ fn a_rollout_ends_with_its_lease_a_change_a_freeze_or_a_schema() {
 }
 
 #[test]
-fn a_count_is_added_once_and_forgetting_drops_the_older_revisions() {
+fn a_count_is_added_once_and_forgetting_in_version_8_drops_the_older_revisions() {
     let cluster = Cluster::new();
     cluster.run(put("/k/old", "", Owner::None)).unwrap();
     let at = cluster.view().revision();
@@ -346,9 +363,20 @@ fn a_count_is_added_once_and_forgetting_drops_the_older_revisions() {
 fn golden_records() {
     let limits =
         Limits { keys: 1, deletes: Budget { amount: 2, period_ms: 3 }, freeze: Some("n".into()), ..Limits::default() };
-    assert_eq!(Rule { limits, schema_revision: 4 }.encode(), [1, 1, 0, 0, 0, 0, 2, 3, 0, 0, 0, 1, 1, b'n', 4]);
+    let rule = Rule { limits, schema_revision: 4, role: None };
+    assert_eq!(rule.encode(), [1, 1, 0, 0, 0, 0, 2, 3, 0, 0, 0, 1, 1, b'n', 4]);
+    let of_team = Rule { role: Some("a".to_owned()), ..rule };
+    assert_eq!(of_team.encode(), [2, 1, 0, 0, 0, 0, 2, 3, 0, 0, 0, 1, 1, b'n', 4, 1, b'a']);
     let usage = Usage { keys: 1, bytes: 2, refusals: 3, last_refusal: Some((Cause::Freeze, 4)), ..Usage::default() };
     assert_eq!(usage.encode(), [1, 0, 2, 4, 0, 0, 0, 0, 0, 0, 0, 3, 1, 5, 8]);
-    let command = Command::Rules { path: key("/"), change: RuleChange::Finish(lease(7)) };
+    let command = of_operator("/", RuleChange::Finish(lease(7)));
     assert_eq!(encode_envelope(&of_client(command))[..], [0, 0, 0, 17, 1, b'/', 6, 7]);
+    let command = Command::Rules { path: key("/"), owner: RuleOwner::Team, change: RuleChange::DeleteUnlessFrozen };
+    assert_eq!(encode_envelope(&of_client(command))[..], [0, 0, 0, 18, 1, b'/', 8]);
+    let (rule, limit) = (RuleOwner::Team.at("/".into()), Budget::default());
+    let breach = Breach { rule, key: key("/k"), cause: Cause::Freeze, limit, detail: "n".to_owned() };
+    let authorship = Authorship { author: Author::default(), stamp_ms: 1 };
+    let bytes = [1, 3, 0, 0, 0, 0, 0, 2, 2, b'+', b'/', 2, b'/', b'k', 5, 0, 0, 1, b'n', 1];
+    assert_eq!(Violation { number: 3, authorship, breach, was_refused: true }.encode(), bytes);
+    assert_eq!(keys::violation(b"+/", 3), b"v+/\x00\x01\x03");
 }

@@ -69,6 +69,7 @@ impl Keys {
     fn edit(&self, edits: Vec<KeyEdit>) -> Result<(), Rejection> {
         let tried =
             self.view().try_edits(&edits, &Envelope::new(None, Principal::Nobody, Command::Edit(Vec::new()))).unwrap();
+        let tried = tried.map(drop);
         assert_eq!(self.run(Command::Edit(edits)).map(drop), tried);
         tried
     }

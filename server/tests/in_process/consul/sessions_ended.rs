@@ -40,7 +40,12 @@ async fn delay_ms(server: &TestServer, key: &str) -> Option<u64> {
 }
 
 fn forged(delay_ms: u64) -> Bytes {
-    let holder = KeyHolder { session: SessionId::parse(UNKNOWN).unwrap(), behavior: SessionBehavior::Delete, delay_ms };
+    let holder = KeyHolder {
+        session: SessionId::parse(UNKNOWN).unwrap(),
+        behavior: SessionBehavior::Delete,
+        delay_ms,
+        in_freeze: false,
+    };
     FlagsRecord { flags: 9, lock_index: 1, holder: Some(holder) }.encode()
 }
 

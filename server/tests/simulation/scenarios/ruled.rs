@@ -7,7 +7,7 @@ use futures::future::join_all;
 use quorate_proto::v1;
 use quorate_proto::v1::config_client::ConfigClient;
 use quorate_state::command::{RangeQuery, Span};
-use quorate_state::rules::RolloutEnd;
+use quorate_state::rules::{RolloutEnd, RuleOwner};
 use quorate_state::store::Store as _;
 use quorate_state::view::View;
 
@@ -27,7 +27,7 @@ pub async fn run(world: &mut World) {
     let mut config = ConfigClient::new(world.client(1_020).at(others[0], PATIENCE).channel());
     let schema = Some(r#"{"patternProperties": {"^wrong": {"type": "null"}}}"#.to_owned());
     let limits = Some(v1::Limits { keys: Some(KEYS_MAX), keep: Some(3), schema, ..Default::default() });
-    let rule = v1::SetRuleRequest { id: None, path: PATH.to_owned(), limits };
+    let rule = v1::SetRuleRequest { path: PATH.to_owned(), limits, ..Default::default() };
     if let Err(status) = ask(PATIENCE, rule, |request| config.set_rule(request)).await {
         return stuck(world, status.message());
     }
@@ -53,7 +53,11 @@ pub async fn run(world: &mut World) {
     until(world, "the rollout has ended at all members", || world.running.keys().all(has_ended)).await;
     for id in world.running.keys() {
         let (kvs, store) = (stored(world, *id), world.running[id].consensus.store());
-        let counted = View::new(store.snapshot()).unwrap().rule(PATH.as_bytes()).unwrap().map(|(_, usage)| usage.keys);
+        let counted = View::new(store.snapshot())
+            .unwrap()
+            .rule(&RuleOwner::Operator.at(PATH.into()))
+            .unwrap()
+            .map(|(_, usage)| usage.keys);
         if kvs.len() as u64 != KEYS_MAX
             || counted != Some(KEYS_MAX.cast_signed())
             || kvs.iter().any(|kv| kv.key.as_bytes().starts_with(b"/ruled/wrong"))

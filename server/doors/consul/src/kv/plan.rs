@@ -10,7 +10,7 @@ use std::collections::btree_map::Entry;
 
 use bytes::Bytes;
 use quorate_member::StoreView;
-use quorate_member::holds::{self, FlagsRecord, LEASED_FLAGS, SessionId};
+use quorate_member::holds::{self, FlagsRecord, KeyHolder, LEASED_FLAGS, SessionId};
 use quorate_proto::{Key, Revision};
 use quorate_state::holds::{flags_key, held_key};
 use quorate_state::outcome::KeyValue;
@@ -260,6 +260,7 @@ impl PlannedKey {
             flags => flags,
         };
         let before = self.look(Reliance::Lifetime).map(|entry| entry.record).unwrap_or_default();
+        let mut value = write.value.clone();
         let record = match &write.condition {
             KeyCondition::Always => Ok(before),
             KeyCondition::Index(index) => match self.look(Reliance::Content) {
@@ -274,6 +275,9 @@ impl PlannedKey {
             KeyCondition::Release(session) => match self.live_holder(view, key)? {
                 Some(holder) if Some(holder) == session.id => {
                     self.was_acquired = false;
+                    if before.holder.is_some_and(KeyHolder::has_passing_value) && view.is_frozen(key)? {
+                        value.clear();
+                    }
                     Ok(FlagsRecord { holder: None, ..before })
                 }
                 _ => Err(OpRefusal::Unmet(format!(
@@ -282,7 +286,7 @@ impl PlannedKey {
                 ))),
             },
         };
-        Ok(record.map(|record| Some(self.put(&write.value, FlagsRecord { flags, ..record }))))
+        Ok(record.map(|record| Some(self.put(&value, FlagsRecord { flags, ..record }))))
     }
 
     /// Returns the record after the acquisition.
@@ -308,9 +312,10 @@ impl PlannedKey {
             return Ok(Err(OpRefusal::Unmet(format!("failed to lock key {:?}, lock is already held", self.name))));
         }
         self.was_acquired = true;
+        let in_freeze = self.stored.as_ref().is_none_or(|stored| stored.value.is_empty()) && view.is_frozen(key)?;
         Ok(Ok(FlagsRecord {
             lock_index: before.lock_index.saturating_add(1),
-            holder: Some(session.holder()),
+            holder: Some(KeyHolder { in_freeze, ..session.holder() }),
             ..before
         }))
     }

@@ -1,12 +1,14 @@
 //! Converts results of the state machine to messages of the native API.
 
-use quorate_member::MemberRecord;
+use quorate_member::{MemberRecord, StoreView};
 use quorate_proto::v1::log_response::event::Kind as EventKind;
-use quorate_proto::{Key, LeaseId, Revision, v1};
+use quorate_proto::{ApiTokenId, Key, LeaseId, Revision, v1};
 use quorate_state::change_log::{Authorship, LoggedChange, LoggedRevision};
 use quorate_state::command::{Principal, RangeQuery, Span, Txn, TxnOp};
-use quorate_state::outcome::{Change, ChangeKind, DeleteDone, KeyValue, Meta, PutDone, RangeDone, TxnDone, TxnResult};
-use quorate_state::rules::{RolloutEnd, RuleEvent, RuleEventKind};
+use quorate_state::outcome::{
+    Change, ChangeKind, DeleteDone, Fault, KeyValue, Meta, PutDone, RangeDone, TxnDone, TxnResult,
+};
+use quorate_state::rules::{RolloutEnd, RuleEvent, RuleEventKind, RuleOwner};
 
 pub fn key_value(kv: KeyValue) -> v1::KeyValue {
     v1::KeyValue { value: kv.value, ..meta(kv.key, &kv.meta) }
@@ -29,7 +31,20 @@ pub fn author(Authorship { author, stamp_ms }: Authorship) -> v1::Author {
     }
 }
 
-pub fn log_event(RuleEvent { revision, path, authorship, kind }: RuleEvent) -> v1::log_response::Event {
+/// Adds the notes of the authors' API tokens.
+pub fn name_tokens<'a>(
+    view: &StoreView<'_>,
+    authors: impl IntoIterator<Item = &'a mut Option<v1::Author>>,
+) -> Result<(), Fault> {
+    for author in authors.into_iter().flatten() {
+        if let Some(id) = ApiTokenId::new(author.token_id) {
+            author.token_note = view.api_token(id)?.map(|token| token.note).unwrap_or_default();
+        }
+    }
+    Ok(())
+}
+
+pub fn log_event(RuleEvent { revision, subject, authorship, kind }: RuleEvent) -> v1::log_response::Event {
     let (kind, detail, candidate_id, starter) = match kind {
         RuleEventKind::Set(change) => {
             let kind = match change.freeze {
@@ -42,8 +57,9 @@ pub fn log_event(RuleEvent { revision, path, authorship, kind }: RuleEvent) -> v
         RuleEventKind::Deleted => (EventKind::RuleDeleted, String::new(), 0, None),
         RuleEventKind::RolloutEnded { end, id, starter, step } => (verdict(end), step, id, Some(author(starter))),
     };
-    let (path, author) = (String::from_utf8_lossy(&path).into_owned(), Some(author(authorship)));
-    v1::log_response::Event { kind: kind.into(), revision: revision.get(), path, author, detail, candidate_id, starter }
+    let (path, author) = (String::from_utf8_lossy(&subject.path).into_owned(), Some(author(authorship)));
+    let (kind, revision, team) = (kind.into(), revision.get(), subject.owner == RuleOwner::Team);
+    v1::log_response::Event { kind, revision, path, author, detail, candidate_id, starter, team }
 }
 
 pub fn verdict(end: RolloutEnd) -> EventKind {

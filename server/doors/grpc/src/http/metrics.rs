@@ -13,7 +13,7 @@ use prometheus::proto::MetricFamily;
 use prometheus::{IntCounter, IntCounterVec, IntGauge, Opts, TEXT_FORMAT, TextEncoder};
 use quorate_base::runtime::tasks::Work;
 use quorate_member::{Call, Freshness, Member, MemberStatus, Needs, Weight};
-use quorate_state::rules::{EventCounts, RolloutEnd, Rules};
+use quorate_state::rules::{EventCounts, RolloutEnd};
 use tokio::sync::Semaphore;
 use tonic::body::Body;
 
@@ -163,9 +163,10 @@ async fn content(call: &Call) -> Vec<Reading> {
         ])
     });
     let rules = call.read(Freshness::LOCAL, Needs::Nothing, Weight::Heavy, |view| {
-        let (Rules { rules, rollouts, .. }, mut fullest, mut refusals) = (view.rules()?, 0, 0_u64);
-        for (path, rule) in &rules {
-            let usage = view.usage(path, &rule.limits)?;
+        let (known, mut fullest, mut refusals) = (view.rules()?, 0, 0_u64);
+        let (rules, rollouts) = (known.all(), &known.rollouts);
+        for (name, rule) in &rules {
+            let usage = view.usage(name, &rule.limits)?;
             for (used, limit) in [(usage.keys, rule.limits.keys), (usage.bytes, rule.limits.bytes)] {
                 fullest = fullest.max(used.saturating_mul(100).checked_div(count(limit)).unwrap_or(0));
             }

@@ -1,4 +1,4 @@
-//! `Config`: rules, readers and rollouts.
+//! `Config`: readers and rollouts. `rules.rs` has its calls for rules.
 //!
 //! Invariants:
 //! - A reader's stream that ends without `leaving` counts as broken, however it ends.
@@ -11,14 +11,13 @@ use quorate_member::{Call, Freshness, Needs, ReaderStream, StoreView, Weight, Wr
 use quorate_proto::v1::config_server::Config;
 use quorate_proto::{Key, LeaseId, v1};
 use quorate_state::command::Command;
-use quorate_state::outcome::{Done, Rejection};
-use quorate_state::rules::{
-    Budget, Limits, LimitsChange, OFFERED_BYTES_MAX, Offer, Rollout, RuleChange, Usage, overlap, span_of,
-};
+use quorate_state::outcome::Done;
+use quorate_state::rules::{OFFERED_BYTES_MAX, Offer, Rollout, RuleChange, RuleOwner, overlap, span_of};
 use quorate_state::versions;
 use quorate_state::view::ReadError;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::rules::{delete_rule, forget, list_rules, set_rule, try_rule};
 use super::whole_keys::{VERSION_PATIENCE, edits};
 use super::{timed_call, unary};
 use crate::answers::convert;
@@ -41,7 +40,7 @@ pub(super) fn subtree(path: &str) -> Result<Key> {
     Ok(Key::new(validate::directory(path.to_owned())?)?)
 }
 
-fn text_of(path: &[u8]) -> String {
+pub(super) fn text_of(path: &[u8]) -> String {
     String::from_utf8_lossy(path).into_owned()
 }
 
@@ -50,95 +49,13 @@ fn lease(id: i64) -> Result<LeaseId> {
 }
 
 async fn write(call: &Call, id: Option<&v1::WriteId>, path: Key, change: RuleChange) -> Result<Written> {
-    let (id, command) = (validate::request_id(id)?, Command::Rules { path, change });
+    submit(call, id, Command::Rules { path, owner: RuleOwner::Operator, change }).await
+}
+
+pub(super) async fn submit(call: &Call, id: Option<&v1::WriteId>, command: Command) -> Result<Written> {
+    let id = validate::request_id(id)?;
     call.until_state_version(versions::since(&command), VERSION_PATIENCE).await?;
     Ok(call.write(id, command).await?)
-}
-
-pub(super) fn limits_change(limits: v1::Limits) -> Result<LimitsChange> {
-    let v1::Limits { keys, bytes, value_bytes, writes, deletes, keep, schema, warn, frozen, freeze_note } = limits;
-    if freeze_note.is_some() && frozen != Some(true) {
-        return Err(Refusal::invalid("freeze_note needs frozen; set both"));
-    }
-    let note = validate::note(&mut freeze_note.unwrap_or_default())?;
-    let [writes, deletes] =
-        [writes, deletes].map(|it| it.map(|v1::Budget { amount, period_ms }| Budget { amount, period_ms }));
-    let freeze = frozen.map(|is_frozen| is_frozen.then_some(note));
-    Ok(LimitsChange { keys, bytes, value_bytes, writes, deletes, keep, schema, warn, freeze })
-}
-
-fn rule(path: &[u8], (limits, usage): (Limits, Usage)) -> v1::Rule {
-    let Limits { keys, bytes, value_bytes, writes, deletes, keep, schema, warn, freeze } = limits;
-    let [keys, bytes, value_bytes, keep] = [keys, bytes, value_bytes, keep].map(|it| (it > 0).then_some(it));
-    let [writes, deletes] = [writes, deletes]
-        .map(|Budget { amount, period_ms }| (period_ms > 0).then_some(v1::Budget { amount, period_ms }));
-    let (schema, warn) = ((!schema.is_empty()).then_some(schema), warn.then_some(true));
-    let (frozen, freeze_note) = (freeze.is_some().then_some(true), freeze);
-    v1::Rule {
-        path: text_of(path),
-        limits: Some(v1::Limits { keys, bytes, value_bytes, writes, deletes, keep, schema, warn, frozen, freeze_note }),
-        uncounted: usage.uncounted.is_some(),
-        keys: usage.keys.try_into().unwrap_or(0),
-        bytes: usage.bytes.try_into().unwrap_or(0),
-        writes_spent: usage.writes.amount,
-        deletes_spent: usage.deletes.amount,
-        kept_revisions: usage.kept_revisions,
-        refusals: usage.refusals,
-        last_refusal: usage.last_refusal.map(|(cause, _)| cause.name().to_owned()).unwrap_or_default(),
-        last_refusal_unix_ms: usage.last_refusal.map_or(0, |(_, at_ms)| at_ms),
-    }
-}
-
-async fn set_rule(call: Call, request: v1::SetRuleRequest) -> Result<v1::SetRuleResponse> {
-    let (id, path) = (validate::request_id(request.id.as_ref())?, subtree(&request.path)?);
-    let change = limits_change(request.limits.unwrap_or_default())?;
-    call.until_state_version(versions::RULES, VERSION_PATIENCE).await?;
-    let set = call.set_rule(id, path.clone(), change).await?;
-    let (Written { header, log_index, .. }, violations) = (set.written, set.violations);
-    Ok(v1::SetRuleResponse {
-        header: Some(header),
-        log_index,
-        rule: set.rule.map(|it| rule(path.as_bytes(), it)),
-        violations,
-    })
-}
-
-async fn delete_rule(call: Call, request: v1::DeleteRuleRequest) -> Result<v1::DeleteRuleResponse> {
-    let path = subtree(&request.path)?;
-    let written = write(&call, request.id.as_ref(), path.clone(), RuleChange::Delete).await.map_err(|refusal| {
-        let is_missing = refusal == Refusal::from(Rejection::KeyNotFound { key: path.clone() });
-        if is_missing { Refusal { message: format!("{path} has no rule"), ..refusal } } else { refusal }
-    })?;
-    Ok(v1::DeleteRuleResponse { header: Some(written.header), log_index: written.log_index })
-}
-
-async fn list_rules(call: Call, request: v1::ListRulesRequest) -> Result<v1::ListRulesResponse> {
-    let sender = call.sender();
-    let read = move |view: &StoreView<'_>| {
-        let (mut page, mut bytes) = (v1::ListRulesResponse::default(), 0);
-        let sees_all = sender.has(view, &Needs::CLUSTER)?;
-        for (path, known) in view.rules()?.rules.iter().filter(|(path, _)| &path[..] > request.after.as_bytes()) {
-            page.more = bytes > ANSWER_BYTES_MAX;
-            if page.more {
-                break;
-            }
-            if sees_all || sender.has(view, &Needs::Keys(span_of(path)))? {
-                let listed = rule(path, (known.limits.clone(), view.usage(path, &known.limits)?));
-                bytes += listed.encoded_len();
-                page.rules.push(listed);
-            }
-        }
-        Ok((page, view.revision()))
-    };
-    let read = call
-        .read_answer(Freshness::from(request.read), Needs::Login, Weight::Heavy, read, |(page, _)| page.encoded_len());
-    let (page, revision) = read.await?;
-    Ok(v1::ListRulesResponse { header: Some(call.header(revision)), ..page })
-}
-
-async fn forget(call: Call, request: v1::ForgetRequest) -> Result<v1::ForgetResponse> {
-    let written = write(&call, request.id.as_ref(), subtree(&request.path)?, RuleChange::Forget).await?;
-    Ok(v1::ForgetResponse { header: Some(written.header), log_index: written.log_index })
 }
 
 fn rollout(path: &[u8], running: &Rollout) -> v1::Rollout {
@@ -163,6 +80,7 @@ fn with_changes(
 ) -> Result<v1::Rollout, ReadError> {
     let mut fits = |bytes: usize| room_bytes.checked_sub(bytes + FIELD_BYTES).map(|left| *room_bytes = left).is_some();
     let mut listed = rollout(path, running);
+    convert::name_tokens(view, [&mut listed.author])?;
     listed.readers.retain(|name| fits(name.len()));
     for edit in &running.offer.edits {
         let before = view.get(&edit.key, None)?.map(|kv| kv.value);
@@ -278,6 +196,10 @@ impl Config for ConfigService {
 
     async fn set_rule(&self, request: Request<v1::SetRuleRequest>) -> Reply<v1::SetRuleResponse> {
         unary(request, set_rule).await
+    }
+
+    async fn try_rule(&self, request: Request<v1::TryRuleRequest>) -> Reply<v1::TryRuleResponse> {
+        unary(request, try_rule).await
     }
 
     async fn delete_rule(&self, request: Request<v1::DeleteRuleRequest>) -> Reply<v1::DeleteRuleResponse> {

@@ -10,9 +10,9 @@ use quorate_proto::{Key, LeaseId, Revision, v1};
 use quorate_services::{InstanceName, ListedInstance, Registration, maintenance, reported};
 use quorate_state::command::{Command, LeaseEnd, Put, RequestId};
 use quorate_state::outcome::Meta;
-use quorate_state::rules::RuleChange;
+use quorate_state::rules::{RuleChange, RuleOwner};
 
-use super::{config, contenders, election, lease, lock, nodes, watch};
+use super::{config, contenders, election, lease, lock, nodes, rules, watch};
 use crate::answers::errors::Refusal;
 use crate::requests::cursor::Cursor;
 use crate::requests::limits::PAGE_MAX;
@@ -64,16 +64,19 @@ fn write(store: &SmallStore, which: u8, message: &[u8]) -> Option<()> {
             Ok((id(request.id.as_ref())?, nodes::importing(request)?))
         })?,
         18 => passed(message, |request: v1::SetRuleRequest| {
-            let change = RuleChange::Set(Box::new(config::limits_change(request.limits.unwrap_or_default())?));
-            Ok((id(request.id.as_ref())?, Command::Rules { path: config::subtree(&request.path)?, change }))
+            let change = RuleChange::Set(Box::new(rules::limits_change(request.limits.unwrap_or_default())?));
+            let owner = RuleOwner::ALL[usize::from(request.team)];
+            Ok((id(request.id.as_ref())?, Command::Rules { path: config::subtree(&request.path)?, owner, change }))
         })?,
         19 => passed(message, |request: v1::OfferRequest| {
             let (id, path) = (id(request.id.as_ref())?, config::subtree(&request.path)?);
-            Ok((id, Command::Rules { path, change: RuleChange::Offer(Box::new(config::offer_of(request)?)) }))
+            let change = RuleChange::Offer(Box::new(config::offer_of(request)?));
+            Ok((id, Command::Rules { path, owner: RuleOwner::Operator, change }))
         })?,
         21 => passed(message, |request: v1::AbortRequest| {
             let change = RuleChange::Abort { id: request.candidate_id, has_failed: request.failed };
-            Ok((id(request.id.as_ref())?, Command::Rules { path: config::subtree(&request.path)?, change }))
+            let (id, path) = (id(request.id.as_ref())?, config::subtree(&request.path)?);
+            Ok((id, Command::Rules { path, owner: RuleOwner::Operator, change }))
         })?,
         _ => passed(message, |request: v1::RevokeRequest| {
             let leases = vec![validate::lease(request.lease_id)?];

@@ -24,6 +24,8 @@ pub fn right(grant: Option<v1::Grant>) -> Result<Right> {
         What::Cluster(true) => return Ok(Right::Cluster),
         What::Snapshot(true) => return Ok(Right::Snapshot),
         What::Compact(true) => return Ok(Right::Compact),
+        What::Rules(true) => return Ok(Right::Rules),
+        What::Rules(false) => return Err(Refusal::invalid("rules is true or left out")),
         What::Cluster(false) | What::Snapshot(false) | What::Compact(false) => {
             return Err(Refusal::invalid("compact, cluster and snapshot are true or left out"));
         }
@@ -56,6 +58,7 @@ pub fn wire(right: Right) -> v1::Grant {
         Right::Cluster => return v1::Grant { access: 0, what: Some(What::Cluster(true)) },
         Right::Snapshot => return v1::Grant { access: 0, what: Some(What::Snapshot(true)) },
         Right::Compact => return v1::Grant { access: 0, what: Some(What::Compact(true)) },
+        Right::Rules => return v1::Grant { access: 0, what: Some(What::Rules(true)) },
         Right::Keys { span, access } => (span, access),
     };
     let access = match access {
@@ -118,7 +121,7 @@ mod tests {
             let read = |what| grant(WireAccess::Read, what);
             assert_eq!(wire(right(Some(read(made))).unwrap()), read(shown));
         }
-        for what in [What::Cluster(true), What::Snapshot(true), What::Compact(true)] {
+        for what in [What::Cluster(true), What::Snapshot(true), What::Compact(true), What::Rules(true)] {
             let made = grant(WireAccess::Unspecified, what);
             assert_eq!(wire(right(Some(made.clone())).unwrap()), made);
         }

@@ -23,6 +23,7 @@ mod lock;
 mod nodes;
 mod reads;
 mod register_stream;
+mod rules;
 mod watch;
 mod watch_snapshots;
 mod whole_keys;

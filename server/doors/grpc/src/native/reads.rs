@@ -11,7 +11,7 @@ use quorate_member::{Call, Needs, SenderRights, StoreView, Weight};
 use quorate_proto::{Key, Path, Revision, v1};
 use quorate_state::change_log::LogQuery;
 use quorate_state::command::{RangeQuery, Span};
-use quorate_state::rules::span_of;
+use quorate_state::rules::{RuleEventKind, span_of};
 use quorate_state::view::{Child, ListQuery, ReadError};
 
 use crate::answers::errors::{Refusal, Result};
@@ -204,6 +204,7 @@ pub async fn history(call: Call, request: v1::HistoryRequest) -> Result<v1::Hist
             let revision = Revision(version.kv.as_ref().map_or(0, |kv| kv.mod_revision));
             version.author = view.authorship(revision)?.map(convert::author);
         }
+        convert::name_tokens(view, page.versions.iter_mut().map(|version| &mut version.author))?;
         Ok((page, view.revision()))
     };
     let (page, revision) =
@@ -229,6 +230,7 @@ pub async fn log(call: Call, request: v1::LogRequest) -> Result<v1::LogResponse>
             compact_revision: view.compact_revision().get(),
             ..Default::default()
         };
+        convert::name_tokens(view, page.entries.iter_mut().map(|entry| &mut entry.author))?;
         if request.events {
             add_events(&mut page, &query, &sender, view)?;
         }
@@ -249,8 +251,10 @@ fn add_events(
     let revisions = Revision(page.next_before_revision)..query.before.unwrap_or(view.revision().next());
     let mut bytes = 0;
     Ok(view.rule_events(&query.span, revisions, |event| {
-        if sender.has(view, &Needs::Keys(span_of(&event.path)))? {
-            let event = convert::log_event(event);
+        let (path, is_of_rule) = (&event.subject.path, !matches!(event.kind, RuleEventKind::RolloutEnded { .. }));
+        if sender.has(view, &Needs::Keys(span_of(path)))? || is_of_rule && sender.writes_below(view, path)? {
+            let mut event = convert::log_event(event);
+            convert::name_tokens(view, [&mut event.author, &mut event.starter])?;
             bytes += event.encoded_len();
             page.events_omitted = page.events.len() >= query.limit || bytes > EVENTS_BYTES_MAX;
             page.events.extend((!page.events_omitted).then_some(event));

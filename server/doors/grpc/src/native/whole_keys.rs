@@ -109,12 +109,16 @@ pub async fn apply(call: Call, mut request: v1::ApplyRequest) -> Result<v1::Appl
     let (id, edits) = (validate::request_id(request.id.as_ref())?, edits(request.edits)?);
     if request.dry_run {
         call.until_state_version(state_version, VERSION_PATIENCE).await?;
-        let tried = call.try_edits(edits).await?;
-        return Ok(v1::ApplyResponse { header: Some(call.header(tried.revision)), log_index: tried.log_index });
+        let (tried, warnings) = call.try_edits(edits).await?;
+        return Ok(v1::ApplyResponse {
+            header: Some(call.header(tried.revision)),
+            log_index: tried.log_index,
+            warnings,
+        });
     }
     let written = call.write(id, Command::Edit(edits)).await?;
     let Done::Edit = written.done else { return Err(unexpected_outcome(&written.done)) };
-    Ok(v1::ApplyResponse { header: Some(written.header), log_index: written.log_index })
+    Ok(v1::ApplyResponse { header: Some(written.header), log_index: written.log_index, warnings: Vec::new() })
 }
 
 pub(super) fn edits(edits: Vec<v1::KeyEdit>) -> Result<Vec<KeyEdit>> {

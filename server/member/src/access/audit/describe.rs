@@ -9,7 +9,7 @@ use quorate_state::accounts::AccountChange;
 use quorate_state::command::{Command, Span, Txn, TxnOp};
 use quorate_state::nodes::{LeaseClaim, Step, StepDone};
 use quorate_state::outcome::{Done, PutDone, TxnDone, TxnResult};
-use quorate_state::rules::{RuleChange, span_of};
+use quorate_state::rules::{RuleChange, RuleOwner, span_of};
 
 /// The names of keys in a line. A transaction may have many more.
 const KEYS_MAX: usize = 32;
@@ -170,7 +170,7 @@ pub fn kind(command: &Command) -> &'static str {
         Command::Rules { change, .. } => match change {
             RuleChange::Set(_) => "set-rule",
             RuleChange::Count { .. } => "count-rule",
-            RuleChange::Delete => "delete-rule",
+            RuleChange::Delete | RuleChange::DeleteUnlessFrozen => "delete-rule",
             RuleChange::Forget => "forget",
             RuleChange::Offer(_) => "offer",
             RuleChange::Finish(_) => "finish-rollout",
@@ -204,6 +204,10 @@ pub fn detail(command: &Command) -> Option<String> {
         }
         Command::Compact { revision, .. } => format!("up to revision {revision}"),
         Command::Accounts(change) => account(change),
+        Command::Rules { owner: RuleOwner::Team, change: RuleChange::Set(change), .. } => {
+            format!("of a team: {change}")
+        }
+        Command::Rules { owner: RuleOwner::Team, .. } => "of a team".to_owned(),
         Command::Rules { change: RuleChange::Set(change), .. } => change.to_string(),
         _ => return None,
     })

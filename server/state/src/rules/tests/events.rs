@@ -1,9 +1,8 @@
 //! The events that rules and rollouts leave.
 
 use super::*;
-use crate::change_log::Authorship;
 use crate::restore::{RebaseOptions, rebase};
-use crate::rules::events::EVENTS_MAX;
+use crate::rules::events::{DROP_EVERY, EVENTS_KEPT};
 use crate::store::{Store as _, WriteBatch};
 use crate::versions::RULE_EVENTS;
 
@@ -24,7 +23,7 @@ fn events(cluster: &Cluster, path: &str) -> Vec<RuleEvent> {
 }
 
 fn change(change: RuleChange) -> Command {
-    Command::Rules { path: key("/r"), change }
+    of_operator("/r", change)
 }
 
 fn set(limits: LimitsChange) -> Command {
@@ -67,14 +66,18 @@ fn each_end_of_a_rollout_leaves_one_verdict_from_state_version_9_on() {
 }
 
 #[test]
-fn the_last_events_stay_and_a_repeated_rule_adds_none() {
+fn a_busy_author_pushes_out_only_its_own_events_and_a_repeated_rule_adds_none() {
     let cluster = with_events();
     let quota = |keys| LimitsChange { keys: Some(keys), ..LimitsChange::default() };
-    let commands = (0..=EVENTS_MAX).chain([EVENTS_MAX]).map(|keys| of_client(set(quota(keys)))).collect();
+    let last = EVENTS_KEPT as u64 + DROP_EVERY - 1;
+    let of_other = Envelope::new(None, Principal::Cluster, set(quota(0)));
+    let commands =
+        [of_other].into_iter().chain((1..=last).chain([last]).map(|keys| of_client(set(quota(keys))))).collect();
     let payload = Payload::Batch(Batch { stamp_ms: cluster.now_ms, commands });
     let entry = Entry { position: LogPosition { term: 1, index: 3 }, payload };
     Machine::open(&cluster.store).unwrap().apply(&[entry]).unwrap();
-    let wanted = (1..=EVENTS_MAX).rev().map(|keys| RuleEventKind::Set(quota(keys)));
+    let of_busy = (DROP_EVERY + 1..=last).rev().map(quota);
+    let wanted = of_busy.chain([LimitsChange::default()]).map(RuleEventKind::Set);
     assert!(events(&cluster, "/").into_iter().map(|event| event.kind).eq(wanted));
 }
 
@@ -109,7 +112,7 @@ fn golden_events() {
         (RuleEventKind::Deleted, vec![2]),
         (ended, vec![3, 2, 7, 0, 0, 0, 0, 0, 2, 1, b'1']),
     ] {
-        let event = RuleEvent { revision: Revision(2), path: "/".into(), authorship: author(), kind };
+        let event = RuleEvent { revision: Revision(2), subject: name("/"), authorship: author(), kind };
         assert_eq!(event.encode(), [vec![1, 2, 1, b'/', 0, 0, 0, 0, 0, 2], bytes].concat());
         assert_eq!(RuleEvent::decode(&event.encode()), Ok(event));
     }

@@ -61,6 +61,7 @@ fn of_right(right: &Right) -> Permission {
         Right::Cluster => permission(Access::ReadWrite, Bytes::from_static(b"cluster"), no_key()),
         Right::Snapshot => permission(Access::Read, Bytes::from_static(b"snapshot"), no_key()),
         Right::Compact => permission(Access::Write, Bytes::from_static(b"compact"), no_key()),
+        Right::Rules => permission(Access::Write, Bytes::from_static(b"rules"), no_key()),
         Right::Keys { span: Span::Range { start, end }, access } => {
             let range_end = end.clone().unwrap_or_else(|| Bytes::from_static(OPEN_END));
             permission(*access, start.clone(), range_end)
@@ -84,7 +85,7 @@ fn permission(access: Access, key: Bytes, range_end: Bytes) -> Permission {
 
 /// Finds a right that is not on keys by its permission.
 fn not_about_keys(is_asked: impl Fn(&Permission) -> bool) -> Option<Right> {
-    [Right::Cluster, Right::Snapshot, Right::Compact].into_iter().find(|right| is_asked(&of_right(right)))
+    [Right::Cluster, Right::Snapshot, Right::Compact, Right::Rules].into_iter().find(|right| is_asked(&of_right(right)))
 }
 
 fn on_keys(access: Access, key: Bytes, range_end: Bytes) -> Right {
@@ -121,6 +122,7 @@ mod tests {
             (asked(2, "cluster", "(no key)"), Right::Cluster),
             (asked(0, "snapshot", "(no key)"), Right::Snapshot),
             (asked(1, "compact", "(no key)"), Right::Compact),
+            (asked(1, "rules", "(no key)"), Right::Rules),
         ] {
             assert_eq!(granted(permission.clone()), right);
             assert_eq!(of_right(&right), permission);
