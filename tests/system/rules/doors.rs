@@ -7,7 +7,7 @@ use quorate_tests::cluster::Cluster;
 use quorate_tests::web::Web;
 use quorate_tests::zookeeper::{Connection, session};
 use quorate_tests::{consul, foreign, turn};
-use quorate_zookeeper_wire::{ANY_VERSION, Create, ErrorCode, Mode, Request};
+use quorate_zookeeper_wire::{ANY_VERSION, Create, ErrorCode, ItemResult, Mode, Request, Response, WriteItem};
 
 use super::Operator;
 use crate::zookeeper::clients::program::ZkCli;
@@ -15,11 +15,11 @@ use crate::zookeeper::clients::program::ZkCli;
 /// The flags of a rule whose subtree has the keys `a` and `b`, whether the refused change is a deletion, the words of the
 /// refusal, and ZooKeeper's code.
 const RULES: [(&str, bool, &str, ErrorCode); 7] = [
-    ("set --keys 2", false, "allows 2 keys", ErrorCode::QuotaExceeded),
-    ("set --bytes 20", false, "allows 20 bytes", ErrorCode::QuotaExceeded),
+    ("set --keys 2", false, "allows 2 keys", ErrorCode::BadArguments),
+    ("set --bytes 20", false, "allows 20 bytes", ErrorCode::BadArguments),
     ("set --value-bytes 3", false, "values of 3 bytes", ErrorCode::BadArguments),
-    ("set --writes 5/1d", false, "5 written bytes", ErrorCode::QuotaExceeded),
-    ("set --deletes 0/1d", true, "0 deletions", ErrorCode::QuotaExceeded),
+    ("set --writes 5/1d", false, "5 written bytes", ErrorCode::BadArguments),
+    ("set --deletes 0/1d", true, "0 deletions", ErrorCode::BadArguments),
     ("set --schema SCHEMA", false, "\"integer\"", ErrorCode::BadArguments),
     ("freeze --note incident", true, "frozen (incident)", ErrorCode::NoAuth),
 ];
@@ -75,6 +75,13 @@ async fn each_rule_holds_at_each_door() {
             Request::Create(Create::new(&key, Some(VALUE.into()), Mode::Persistent))
         };
         assert_eq!(ask(&mut zookeeper, request).await, Some(code), "{flags}");
+        let item = if deletes {
+            WriteItem::Delete { path: key, version: ANY_VERSION }
+        } else {
+            WriteItem::Create(Create::new(key, Some(VALUE.into()), Mode::Persistent))
+        };
+        let reply = zookeeper.call(&Request::Multi(vec![item])).await.unwrap();
+        assert_eq!(reply.result, Ok(Response::Multi(vec![ItemResult::Failed(code)])), "{flags}");
         assert_eq!(operator.client.get("/").await.unwrap().header.revision, before, "{flags}");
     }
 }
@@ -94,11 +101,7 @@ async fn zkcli_and_the_consul_command_meet_each_rule_and_keep_their_sessions() {
         operator.client.put(format!("{path}/a"), "1").await.unwrap();
         operator.expect(0, &format!("rule {} {path}", flags.replace("SCHEMA", &schema)));
         let key = format!("{path}/{}", if deletes { "a" } else { "new" });
-        let reason = match code {
-            ErrorCode::QuotaExceeded => "Quota has exceeded",
-            ErrorCode::NoAuth => "Insufficient permission",
-            _ => "Arguments are not valid",
-        };
+        let reason = if code == ErrorCode::NoAuth { "Insufficient permission" } else { "Arguments are not valid" };
         let line = if deletes { format!("delete {key}") } else { format!("create {key} \"{VALUE}\"") };
         cli.expect(&line, &format!("{reason} : {key}")).await;
         let arguments = if deletes { &["kv", "delete", &key[1..]][..] } else { &["kv", "put", &key[1..], VALUE] };

@@ -3,6 +3,8 @@
 //! Invariants:
 //! - An error code says that the request had no effect. The wire has no code for an unknown outcome, so that closes the
 //!   connection. The client then resumes its session, at this member or another.
+//! - A refusal has a code of ZooKeeper 3.4. A later one, such as `QuotaExceeded`, ends the connection thread of kazoo 2.8 and
+//!   with it the session. Java's clients before 3.7 throw an unchecked exception.
 
 use std::io;
 
@@ -12,6 +14,10 @@ use quorate_state::outcome::Rejection;
 use quorate_state::rules::Cause;
 use quorate_zookeeper_wire::{BadLength, ErrorCode};
 use tonic::Code;
+
+/// The code for each limit of size, number or rate. Clients repeat no request after it. Some take `NoAuth` to mean that the
+/// node exists.
+const OVER_LIMIT: ErrorCode = ErrorCode::BadArguments;
 
 /// Why a connection closes. Its session lives on.
 #[derive(Debug, thiserror::Error)]
@@ -46,7 +52,7 @@ pub(crate) fn refuse(call: &Call, error: RequestError) -> Result<ErrorCode, Hang
         RequestError::Rejected(Rejection::Access(refused)) if refused.asks_for_login() => (Code::Unauthenticated, None),
         RequestError::Rejected(Rejection::Access(_)) => (Code::PermissionDenied, Some(ErrorCode::NoAuth)),
         RequestError::Consensus(ConsensusError::DiskSpace { .. }) | RequestError::Limited(_) => {
-            (Code::ResourceExhausted, Some(ErrorCode::QuotaExceeded))
+            (Code::ResourceExhausted, Some(OVER_LIMIT))
         }
         RequestError::Rejected(Rejection::TooManyChanges { .. } | Rejection::Invalid(_))
         | RequestError::Consensus(ConsensusError::TooLarge { .. })
@@ -54,8 +60,7 @@ pub(crate) fn refuse(call: &Call, error: RequestError) -> Result<ErrorCode, Hang
         | RequestError::TooLarge(_) => (Code::InvalidArgument, Some(ErrorCode::BadArguments)),
         RequestError::Rejected(Rejection::Rule(breach)) => match breach.cause {
             Cause::Freeze => (Code::InvalidArgument, Some(ErrorCode::NoAuth)),
-            Cause::Schema | Cause::ValueBytes => (Code::InvalidArgument, Some(ErrorCode::BadArguments)),
-            _ => (Code::InvalidArgument, Some(ErrorCode::QuotaExceeded)),
+            _ => (Code::InvalidArgument, Some(OVER_LIMIT)),
         },
         // The later writes of the session have their outcome, so this one cannot be repeated in its place.
         RequestError::Rejected(Rejection::Unchecked) => (Code::Aborted, Some(ErrorCode::RuntimeInconsistency)),
@@ -77,7 +82,7 @@ pub(crate) fn end(call: &Call, code: Option<ErrorCode>) {
         Some(ErrorCode::BadVersion | ErrorCode::NotEmpty | ErrorCode::NoChildrenForEphemerals) => {
             Code::FailedPrecondition
         }
-        Some(ErrorCode::Unimplemented | ErrorCode::ReconfigDisabled) => Code::Unimplemented,
+        Some(ErrorCode::Unimplemented) => Code::Unimplemented,
         Some(_) => Code::InvalidArgument,
     };
     call.end(status, if status == Code::PermissionDenied { "the ACL of the node does not allow it" } else { "" });

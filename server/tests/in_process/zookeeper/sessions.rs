@@ -156,7 +156,7 @@ async fn a_new_session_can_read_and_delete_while_the_disk_is_full() {
     put(&server, "/old", "data").await;
     server.consensus.disk().pretend(Some(0));
     let mut session = Session::new(&port).await;
-    assert_eq!(session.ask(create("/new")).await, Err(ErrorCode::QuotaExceeded));
+    assert_eq!(session.ask(create("/new")).await, Err(ErrorCode::BadArguments));
     session.ok(get("/old")).await;
     session.ok(delete("/old")).await;
     server.stop().await;

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, ControlFlow};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use quorate_zookeeper_wire::{ItemResult, Reply, Request, Response, Stat};
+use quorate_zookeeper_wire::{ErrorCode, ItemResult, Reply, Request, Response, Stat};
 
 use super::exceptions::{Exception, History, differs_by_bad_path, forget_creation, names_root};
 use super::step::{Outcome, Seen, Step};
@@ -78,6 +78,10 @@ impl Comparison {
             self.excused.insert(Exception::BadPaths);
             got.result.clone_from(&expected.result);
             return Ok(());
+        }
+        if expected.result == Err(ErrorCode::ReconfigDisabled) && got.result == Err(ErrorCode::NoAuth) {
+            self.excused.insert(Exception::Reconfig);
+            got.result.clone_from(&expected.result);
         }
         if let (Ok(expected), Ok(got)) = (&mut expected.result, &mut got.result) {
             if let (Response::Acl { acl: expected, .. }, Response::Acl { acl: got, .. }) = (&mut *expected, &mut *got)

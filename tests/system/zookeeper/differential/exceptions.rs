@@ -19,6 +19,8 @@ pub enum Exception {
     RootBecomesKey,
     /// Quorate keeps no watch on a path that no node can have, and does not look for the parent when it is deleted.
     BadPaths,
+    /// ZooKeeper's code would end the session of an old kazoo.
+    Reconfig,
 }
 
 impl Exception {
@@ -28,6 +30,7 @@ impl Exception {
         (Self::OrderOfLists, "Lists have another order"),
         (Self::RootBecomesKey, "The root gets a `czxid`"),
         (Self::BadPaths, "A path with bad syntax"),
+        (Self::Reconfig, "`reconfig` gets `NoAuth`"),
     ];
 }
 

@@ -65,7 +65,8 @@ impl<'d, S: Stream> SessionConnection<'_, 'd, S> {
                 let identities = self.logins.who_am_i().into_iter().map(|(scheme, user)| Identity { scheme, user });
                 Ok(Response::Identities(identities.collect()))
             }
-            Some(Request::Reconfig { .. }) => Err(ErrorCode::ReconfigDisabled),
+            // kazoo 2.8 can send this request, but does not know the code `ReconfigDisabled`.
+            Some(Request::Reconfig { .. }) => Err(ErrorCode::NoAuth),
             Some(Request::Multi(items)) if items.len() > LONG_STEPS_MAX => Err(ErrorCode::BadArguments),
             Some(Request::Exists { .. }) => Err(ErrorCode::BadArguments),
             Some(Request::Check { .. } | Request::Unknown { .. }) => Err(ErrorCode::Unimplemented),
