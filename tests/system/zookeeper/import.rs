@@ -235,6 +235,29 @@ async fn assert_differences_are_named(cluster: &Cluster, from: &str, theirs: &mu
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: runs ZooKeeper"]
+async fn a_hard_quota_refuses_nothing_until_the_operator_enforces_it() {
+    let (cluster, zookeeper) = (Cluster::start_with_zookeeper(1, &[]).await, Reference::start().await);
+    let (mut theirs, keys) = (Session::open(zookeeper.address()).await, cluster.client().await);
+    let nodes = [
+        ("/app", None),
+        ("/zookeeper/quota/app", None),
+        ("/zookeeper/quota/app/zookeeper_limits", Some("count=-1,bytes=-1=;byteHardLimit=-1;countHardLimit=1")),
+        ("/zookeeper/quota/app/zookeeper_stats", Some("count=0,bytes=0")),
+        ("/app/beyond-the-quota", None),
+    ];
+    theirs.all(nodes.map(|(path, data)| create(path, data, Mode::Persistent))).await;
+    let flags = format!("--from {} --overwrite", zookeeper.address());
+    assert_ends(&import(&cluster, &flags).await, 0, "the quota of /app becomes a rule that only warns");
+    keys.put("/app/more", "").await.unwrap();
+    keys.delete("/app/more").await.unwrap();
+
+    assert_ends(&shell(&cluster, cluster.dir(), "quorate rule set /app --enforce").await, 0, "");
+    assert_ends(&import(&cluster, &flags).await, 0, "the path has a rule that refuses");
+    assert_eq!(keys.put("/app/more", "").await.unwrap_err().reason(), Some(quorate::Reason::Rule));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_import_checks_first_and_a_repetition_writes_only_the_differences() {
     let flags = ["--zookeeper-root", "/zk", "--value-bytes-max", "4096"];
     let (target, source) =

@@ -1,7 +1,10 @@
-//! Turns the quotas of ZooKeeper into rules. A hard limit refuses, and a soft one only warns.
+//! Turns the quotas of ZooKeeper into rules that only warn.
 //!
 //! Invariants:
 //! - ZooKeeper counts only data, and a rule counts keys too. So a limit of bytes grows by the keys that are copied.
+//! - The import makes no write fail that ZooKeeper has accepted. ZooKeeper enforces a hard limit only with `enforceQuota`, which is
+//!   off by default, and which no client can read.
+//! - A rule that refuses stays as it is, because `warn` would apply to all its limits.
 
 use quorate::Client;
 use quorate::rules::Limits;
@@ -55,29 +58,42 @@ async fn ask(source: &mut Source, request: Request) -> Result<Option<Response>, 
     }
 }
 
-/// Reads `count=10,bytes=-1=;countHardLimit=20`. A rule has one mode, so a hard limit displaces the soft ones.
+/// Reads `count=10,bytes=-1=;countHardLimit=20`. A hard limit displaces the soft ones.
 fn limits(text: &str, key_bytes: u64) -> Option<Limits> {
     let number = |name: &str| {
         let value = text.split([',', ';']).find_map(|field| field.strip_prefix(name)?.strip_prefix('='))?;
         value.trim_end_matches('=').parse::<u64>().ok()
     };
     let (hard, soft) = ((number("countHardLimit"), number("byteHardLimit")), (number("count"), number("bytes")));
-    let is_soft = hard == (None, None);
-    let (keys, bytes) = if is_soft { soft } else { hard };
+    let (keys, bytes) = if hard == (None, None) { soft } else { hard };
     let (keys, bytes) = (keys.map(|keys| keys.max(1)), bytes.map(|bytes| bytes.saturating_add(key_bytes)));
-    keys.or(bytes).map(|_| Limits { keys, bytes, warn: Some(is_soft), ..Limits::default() })
+    keys.or(bytes).map(|_| Limits { keys, bytes, warn: Some(true), ..Limits::default() })
 }
 
 /// Returns a sentence for each quota that is left out.
 pub async fn set(rules: Vec<(String, Limits)>, dry_run: bool, client: &Client) -> Vec<String> {
     let mut gaps = Vec::new();
     for (path, limits) in rules {
-        match if dry_run { Ok(()) } else { client.set_rule(&path, limits).await.map(drop) } {
-            Ok(()) => note(&format!("the quota of {} becomes a rule; see `quorate rule list`", shown(&path))),
-            Err(error) => gaps.push(format!("left out the quota of {}: {error}. Use `quorate rule set`", shown(&path))),
+        let (set, path) = (set_one(&path, limits, dry_run, client).await, shown(&path));
+        match set {
+            Ok(()) => note(&format!(
+                "the quota of {path} becomes a rule that only warns; `quorate rule set {path} --enforce` makes it refuse"
+            )),
+            Err(reason) => gaps.push(format!("left out the quota of {path}: {reason}. Use `quorate rule set`")),
         }
     }
     gaps
+}
+
+async fn set_one(path: &str, limits: Limits, dry_run: bool, client: &Client) -> Result<(), String> {
+    let rules = client.rules().await.map_err(|error| error.to_string())?;
+    if rules.iter().any(|rule| rule.path == path && !rule.team && !rule.limits.as_ref().is_some_and(Limits::warn)) {
+        return Err("the path has a rule that refuses".to_owned());
+    }
+    if !dry_run {
+        client.set_rule(path, limits).await.map_err(|error| error.to_string())?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -85,10 +101,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn soft_limits_warn_and_hard_ones_refuse() {
+    fn soft_and_hard_limits_only_warn() {
         let read = |text| limits(text, 5).map(|it| (it.keys, it.bytes, it.warn()));
         assert_eq!(read("count=10,bytes=-1"), Some((Some(10), None, true)));
-        assert_eq!(read("count=10,bytes=70=;byteHardLimit=100;countHardLimit=-1"), Some((None, Some(105), false)));
+        assert_eq!(read("count=10,bytes=70=;byteHardLimit=100;countHardLimit=-1"), Some((None, Some(105), true)));
         assert_eq!(read("count=-1,bytes=-1"), None);
     }
 }
