@@ -9,13 +9,13 @@ pub use quorate_proto::v1::log_response::event::Kind as LogEventKind;
 pub use quorate_proto::v1::reader::Presence;
 pub use quorate_proto::v1::{
     Budget, Limits, ReadRequest as ReaderState, Reader as ListedReader, ReadersResponse as Readers, Rollout,
-    RolloutChange, Rule, Watcher,
+    RolloutChange, Rule, RuleViolation, Watcher,
 };
 use quorate_proto::{LeaseId, v1};
 
 use crate::call::CallOptions;
 use crate::client::Client;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::kv::KeyEdit;
 use crate::types::Header;
 
@@ -35,46 +35,123 @@ pub struct Offer {
     pub note: String,
 }
 
+/// How a rule is changed, for [`Client::set_rule_with`], [`Client::try_rule`] and [`Client::delete_rule_with`].
+#[derive(Debug, Clone, Default)]
+pub struct RuleOptions {
+    /// Means the rule of a team, even if the caller has the right `cluster`. It needs state version 9.
+    pub team: bool,
+    /// Why the rule is changed, in at most 256 bytes. Members older than 0.6.0 ignore it.
+    pub note: String,
+    /// A delete fails with [`Reason::Precondition`](crate::Reason::Precondition) if the rule has a freeze. Members older
+    /// than 0.6.0 ignore it.
+    pub unless_frozen: bool,
+}
+
+/// The answer of [`Client::rule_list`].
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct RuleList {
+    /// In byte order of their paths. The operator's rule of a path comes before the team's.
+    pub rules: Vec<Rule>,
+    /// The state version in force has rules of teams.
+    pub team_rules: bool,
+    /// The caller lacks the right `cluster`, so it can change only the rules of teams.
+    pub caller_is_team: bool,
+}
+
 impl Client {
-    /// Creates the rule of a path, or changes the limits that are given. It needs the right `cluster`. Returns the rule,
-    /// and how the stored keys violate a new schema.
+    /// Creates the rule of a path, or changes the limits that are given. Returns the rule, and how the stored keys violate
+    /// a new schema.
+    ///
+    /// A caller with the right `cluster` changes the operator's rule. Any other caller changes the team's rule. It needs
+    /// [`Grant::Rules`](crate::Grant::Rules), and the rights to read and write the subtree.
     pub async fn set_rule(&self, path: impl Into<String>, limits: Limits) -> Result<(Rule, Vec<String>)> {
-        // A quick call first, so that an outage does not take the long deadline.
-        self.run(v1::ListRulesRequest { after: "0".to_owned(), read: None }, CallOptions::default()).await?;
-        let request = v1::SetRuleRequest { id: None, path: path.into(), limits: Some(limits) };
-        let deadline = Some(self.state().config.deadline.max(COUNT_WITHIN));
-        let answer = self.run(request, CallOptions { deadline, write_id: None }).await?;
+        self.set_rule_with(path, limits, RuleOptions::default()).await
+    }
+
+    /// The same with a note, or for the rule of a team.
+    pub async fn set_rule_with(
+        &self,
+        path: impl Into<String>,
+        limits: Limits,
+        options: RuleOptions,
+    ) -> Result<(Rule, Vec<String>)> {
+        let RuleOptions { team, note, .. } = options;
+        self.check_kind(team).await?;
+        let request = v1::SetRuleRequest { id: None, path: path.into(), limits: Some(limits), team, note };
+        let answer = self.run(request, self.long_call()).await?;
         Ok((answer.rule.unwrap_or_default(), answer.violations))
     }
 
-    /// Deletes the rule of a path, with its kept history. It needs the right `cluster`.
-    pub async fn delete_rule(&self, path: impl Into<String>) -> Result<()> {
-        self.run(v1::DeleteRuleRequest { id: None, path: path.into() }, CallOptions::default()).await.map(drop)
+    /// Fails as [`Client::set_rule_with`] would, and changes nothing. Returns how the stored keys violate the schema.
+    /// Members older than 0.6.0 refuse this call.
+    pub async fn try_rule(&self, path: impl Into<String>, limits: Limits, options: RuleOptions) -> Result<Vec<String>> {
+        self.check_kind(options.team).await?;
+        let request = v1::TryRuleRequest { path: path.into(), limits: Some(limits), team: options.team };
+        Ok(self.run(request, self.long_call()).await?.violations)
     }
 
-    /// The rules of the subtrees that the caller may read, with their usage. The right `cluster` shows all.
+    /// Deletes the caller's kind of rule of a path, with its kept history. It needs the same rights as [`Client::set_rule`].
+    pub async fn delete_rule(&self, path: impl Into<String>) -> Result<()> {
+        self.delete_rule_with(path, RuleOptions::default()).await
+    }
+
+    /// The same with a note, for the rule of a team, or only without a freeze.
+    pub async fn delete_rule_with(&self, path: impl Into<String>, options: RuleOptions) -> Result<()> {
+        let RuleOptions { team, note, unless_frozen } = options;
+        if team {
+            self.check_kind(team).await?;
+        }
+        let request = v1::DeleteRuleRequest { id: None, path: path.into(), team, note, unless_frozen };
+        self.run(request, CallOptions::default()).await.map(drop)
+    }
+
+    /// A member of release 0.5.0 ignores `team`, and would change the operator's rule. This call is also quick, so an outage
+    /// does not take the long deadline of the next one.
+    async fn check_kind(&self, team: bool) -> Result<()> {
+        // No path sorts after `0`.
+        let page = self.run(v1::ListRulesRequest { after: "0".to_owned(), read: None }, CallOptions::default()).await?;
+        if team && !page.team_rules {
+            let cause = "rules of teams need state version 9; upgrade all members, and run `quorate upgrade finish`";
+            return Err(Error::invalid(cause));
+        }
+        Ok(())
+    }
+
+    fn long_call(&self) -> CallOptions {
+        CallOptions { deadline: Some(self.state().config.deadline.max(COUNT_WITHIN)), write_id: None }
+    }
+
+    /// The rules of the subtrees that the caller may read, or in which it may write a key. The right `cluster` shows all.
+    /// A path can have two rules, and a rule with `usage_hidden` lacks its usage.
     pub async fn rules(&self) -> Result<Vec<Rule>> {
-        self.list_rules(false).await
+        Ok(self.list_rules(false).await?.rules)
     }
 
     /// The same from the state of one member, which may be behind. It needs no quorum.
     pub async fn serializable_rules(&self) -> Result<Vec<Rule>> {
-        self.list_rules(true).await
+        Ok(self.list_rules(true).await?.rules)
     }
 
-    async fn list_rules(&self, serializable: bool) -> Result<Vec<Rule>> {
+    /// Like [`Client::rules`], and also says which kind of rule the caller changes.
+    pub async fn rule_list(&self) -> Result<RuleList> {
+        self.list_rules(false).await
+    }
+
+    async fn list_rules(&self, serializable: bool) -> Result<RuleList> {
         let (mut rules, read) = (Vec::<Rule>::new(), Some(v1::ReadOptions { serializable, min_revision: 0 }));
         loop {
             let after = rules.last().map(|last| last.path.clone()).unwrap_or_default();
             let page = self.run(v1::ListRulesRequest { after, read }, CallOptions::default()).await?;
             rules.extend(page.rules);
             if !page.more {
-                return Ok(rules);
+                return Ok(RuleList { rules, team_rules: page.team_rules, caller_is_team: page.caller_is_team });
             }
         }
     }
 
-    /// Removes the kept changes of a subtree, and all that were kept before them. It needs the right `cluster`.
+    /// Removes the kept changes of a subtree: with the right `cluster` from all rules, and for a team from its own. Below
+    /// state version 9, it also removes all changes that were kept before them.
     pub async fn forget(&self, path: impl Into<String>) -> Result<()> {
         self.run(v1::ForgetRequest { id: None, path: path.into() }, CallOptions::default()).await.map(drop)
     }

@@ -105,6 +105,8 @@ pub enum Grant {
     Snapshot,
     /// Compact history. [`Grant::Cluster`] includes it.
     Compact,
+    /// Change the team's rules of each subtree that the role may read and write. It needs state version 9.
+    Rules,
 }
 
 /// What a role may do with keys.
@@ -177,6 +179,7 @@ impl Grant {
             What::Cluster(_) => return Some(Self::Cluster),
             What::Snapshot(_) => return Some(Self::Snapshot),
             What::Compact(_) => return Some(Self::Compact),
+            What::Rules(_) => return Some(Self::Rules),
             What::Key(key) => KeySet::Key(key),
             What::Subtree(path) => KeySet::Subtree(path),
             What::Prefix(prefix) => KeySet::Prefix(prefix),
@@ -192,6 +195,7 @@ impl From<Grant> for v1::Grant {
             Grant::Cluster => (WireAccess::Unspecified, What::Cluster(true)),
             Grant::Snapshot => (WireAccess::Unspecified, What::Snapshot(true)),
             Grant::Compact => (WireAccess::Unspecified, What::Compact(true)),
+            Grant::Rules => (WireAccess::Unspecified, What::Rules(true)),
             Grant::Keys(access, keys) => {
                 let access = match access {
                     Access::Read => WireAccess::Read,
@@ -296,7 +300,7 @@ mod tests {
         let sets = [KeySet::key("/a"), KeySet::subtree("/a"), KeySet::prefix("/a"), KeySet::range("/a", "")];
         let accesses = [Access::Read, Access::Write, Access::ReadWrite];
         let keys = sets.iter().flat_map(|set| accesses.map(|access| Grant::keys(access, set.clone())));
-        for grant in keys.chain([Grant::Cluster, Grant::Snapshot, Grant::Compact]) {
+        for grant in keys.chain([Grant::Cluster, Grant::Snapshot, Grant::Compact, Grant::Rules]) {
             assert_eq!(Grant::of(grant.clone().into()), Some(grant));
         }
         let newer = v1::Grant { access: 77, what: Some(What::Key("/a".into())) };

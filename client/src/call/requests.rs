@@ -222,6 +222,7 @@ calls! {
     discovery.set_host_alias, SetHostAliasRequest => SetHostAliasResponse, Same;
     discovery.configure_hosts, ConfigureHostsRequest => ConfigureHostsResponse, Same;
     config.set_rule, SetRuleRequest => SetRuleResponse, Id, write;
+    config.try_rule, TryRuleRequest => TryRuleResponse, Read;
     config.delete_rule, DeleteRuleRequest => DeleteRuleResponse, Id, write;
     config.list_rules, ListRulesRequest => ListRulesResponse, Read;
     config.forget, ForgetRequest => ForgetResponse, Id, write;

@@ -49,6 +49,14 @@ impl Apply {
         self
     }
 
+    /// Makes a [dry run](Self::dry_run), and also returns the violations of rules that only warn. Members older than 0.6.0
+    /// report none.
+    pub async fn warnings(self) -> Result<(Header, Vec<String>)> {
+        let Self { client, request, options } = self.dry_run();
+        let answer = client.run(request, options).await?;
+        Ok((answer.header.into(), answer.warnings))
+    }
+
     async fn run(self) -> Result<Header> {
         Ok(self.client.run(self.request, self.options).await?.header.into())
     }

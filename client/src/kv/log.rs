@@ -117,6 +117,7 @@ pub enum ChangeKind {
 }
 
 /// Who has made a revision, when and why. It displays the name and the address, as in `alice at 10.0.0.7`.
+/// The note of an API token follows its id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Author {
@@ -124,6 +125,8 @@ pub struct Author {
     pub user: Option<String>,
     /// The API token.
     pub token: Option<ApiTokenId>,
+    /// The note of the API token. Empty if it has none, or if it was revoked.
+    pub token_note: String,
     /// The cluster has made the change by itself, as when a lease expires.
     pub is_cluster: bool,
     /// Where the request came from. It may be the address of a proxy or an agent.
@@ -138,7 +141,8 @@ pub struct Author {
 
 impl fmt::Display for Author {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = self.user.clone().or_else(|| self.token.map(|token| format!("token {token}")));
+        let purpose = if self.token_note.is_empty() { String::new() } else { format!(" ({})", self.token_note) };
+        let name = self.user.clone().or_else(|| self.token.map(|token| format!("token {token}{purpose}")));
         match (name, self.address) {
             (Some(name), Some(address)) => write!(f, "{name} at {address}"),
             (Some(name), None) => f.write_str(&name),
@@ -153,6 +157,7 @@ impl From<v1::Author> for Author {
         Self {
             user: Some(author.user).filter(|user| !user.is_empty()),
             token: ApiTokenId::new(author.token_id),
+            token_note: author.token_note,
             is_cluster: author.cluster,
             address: author.address.parse().ok(),
             note: author.note,
