@@ -95,7 +95,7 @@ pub enum Command {
     /// Restore a key or a subtree as it was at a revision
     #[command(after_help = revert::EXAMPLES)]
     Revert(revert::RevertArgs),
-    /// Give a subtree quotas, a budget of deletions, a schema or a freeze
+    /// Give a subtree quotas, a budget of deletions, a schema or a freeze, also from a file
     #[command(subcommand, after_help = rule::EXAMPLES)]
     Rule(rule::RuleCommand),
     /// Show which program has which version of a subtree, and why it has refused one

@@ -284,7 +284,7 @@ impl From<Error> for Failure {
             ) => Self::NotFound(text),
             (_, Some(Reason::Unauthenticated)) => Self::Denied(format!("{text} (--user, --token or --cert)")),
             (_, Some(Reason::PermissionDenied)) => Self::Denied(text),
-            (_, Some(Reason::Rule)) => Self::Refused(text),
+            (_, Some(Reason::Rule)) => Self::Refused(crate::output::without_controls(&text)),
             (_, Some(Reason::LockBusy)) => Self::Busy(text),
             (_, Some(Reason::Unimplemented)) => Self::Failed(format!(
                 "{text}; check that --endpoints names the client address of the member, not its peer address, and that \

@@ -16,7 +16,9 @@ use crate::stderr;
 
 /// Prints a message for people on stderr. If stderr cannot be written, the message is lost.
 pub fn note(text: &str) {
-    stderr::print(format_args!("quorate: {text}\n"));
+    // A message may quote a member, and so the keys and notes of other callers.
+    let lines: Vec<String> = text.split('\n').map(without_controls).collect();
+    stderr::print(format_args!("quorate: {}\n", lines.join("\n")));
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -168,14 +170,30 @@ pub fn json_bytes(object: &mut Map<String, Json>, name: &str, bytes: &[u8]) {
 
 /// Makes bytes safe for one line on a terminal. Text with control characters and bytes that are not UTF-8 are escaped.
 pub fn printable(bytes: &[u8]) -> String {
-    // A bidirectional control in a name would reverse the columns behind it.
-    let is_bidi =
-        |c| matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     match std::str::from_utf8(bytes) {
-        Ok(text) if !text.chars().any(|c| c.is_control() || is_bidi(c)) => text.to_owned(),
+        Ok(text) if !text.chars().any(is_control) => text.to_owned(),
         Ok(text) => text.escape_debug().to_string(),
         Err(_) => bytes.escape_ascii().to_string(),
     }
+}
+
+/// Escapes the control characters of a sentence, except tabs. Unlike [`printable`], it leaves quotes and backslashes alone.
+pub fn without_controls(text: &str) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for character in text.chars() {
+        if is_control(character) && character != '\t' {
+            shown.extend(character.escape_default());
+        } else {
+            shown.push(character);
+        }
+    }
+    shown
+}
+
+/// A bidirectional control counts too: in a name, it would reverse the columns behind it.
+fn is_control(character: char) -> bool {
+    character.is_control()
+        || matches!(character, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// Formats a size, as in `1.5 MiB`.
@@ -218,6 +236,7 @@ mod tests {
         assert_eq!(printable("ä b".as_bytes()), "ä b");
         assert_eq!(printable(b"a\nb\x1b[2J"), "a\\nb\\u{1b}[2J");
         assert_eq!(printable(&[0xff]), "\\xff");
+        assert_eq!(without_controls("\"ä\" \x1b[2J\r\u{9b}\u{202e}"), "\"ä\" \\u{1b}[2J\\r\\u{9b}\\u{202e}");
     }
 
     #[test]

@@ -43,6 +43,8 @@ pub enum Right {
     Snapshot,
     /// Compact history
     Compact,
+    /// Change the team's rules of each subtree that the role may read and write
+    Rules,
 }
 
 #[derive(Debug, Args)]
@@ -84,14 +86,15 @@ impl GrantArgs {
 
     pub fn grant(self) -> Result<Grant, Failure> {
         let access = match self.right {
-            Right::Cluster | Right::Snapshot | Right::Compact if self.keys.is_some() => {
+            Right::Cluster | Right::Snapshot | Right::Compact | Right::Rules if self.keys.is_some() => {
                 return Err(Failure::Usage(
-                    "compact, cluster and snapshot are rights without keys; leave out KEYS".to_owned(),
+                    "compact, cluster, rules and snapshot are rights without keys; leave out KEYS".to_owned(),
                 ));
             }
             Right::Cluster => return Ok(Grant::Cluster),
             Right::Snapshot => return Ok(Grant::Snapshot),
             Right::Compact => return Ok(Grant::Compact),
+            Right::Rules => return Ok(Grant::Rules),
             Right::Read => Access::Read,
             Right::Write => Access::Write,
             Right::ReadWrite => Access::ReadWrite,
@@ -143,6 +146,7 @@ pub fn texts(grant: &Grant) -> (&'static str, String) {
         Grant::Cluster => ("cluster", "-".to_owned()),
         Grant::Snapshot => ("snapshot", "-".to_owned()),
         Grant::Compact => ("compact", "-".to_owned()),
+        Grant::Rules => ("rules", "-".to_owned()),
         _ => ("unknown", "-".to_owned()),
     }
 }
@@ -227,6 +231,8 @@ mod tests {
     fn only_rights_on_keys_have_keys() {
         assert_eq!(grant(Right::Cluster, None, false).unwrap(), Grant::Cluster);
         assert_eq!(grant(Right::Snapshot, None, false).unwrap(), Grant::Snapshot);
+        assert_eq!(texts(&grant(Right::Rules, None, false).unwrap()), ("rules", "-".to_owned()));
+        assert_eq!(grant(Right::Rules, Some("/a/"), false).unwrap_err().exit_code(), 2);
         for (right, keys) in
             [(Right::Cluster, Some("/a")), (Right::Read, None), (Right::Read, Some("")), (Right::Read, Some("/a//"))]
         {

@@ -5,6 +5,8 @@
 //! - The command says so if older revisions exist, or if compaction may have removed some.
 //! - Each row on stdout is a revision. Rollouts and rules have a table on stderr, and do not change the exit code.
 
+mod forget;
+
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use quorate::rules::{LogEvent, LogEventKind};
@@ -25,6 +27,9 @@ A cluster keeps its history for one day by default (setting compact-age-s). `quo
 Exit code 3 if that history has no change of these keys.
 The verdicts of rollouts and the changes of rules follow on stderr. In JSON, they are `events`.
 
+--forget removes the changes of a path from the history that rules keep. Below state version 9, it also removes all earlier
+revisions of other paths. Change a secret that has leaked: the Raft log and backups still have it in clear.
+
 Examples:
   quorate put /config/db/pool 40 --note 'ticket 812'
   quorate log /config/db                  the path and everything below it
@@ -36,6 +41,8 @@ Examples:
 const PAGE_REVISIONS: u32 = 10_000;
 /// The old and the new value of each key need a read of their own.
 const READS_IN_FLIGHT: usize = 16;
+/// Stands before the note of a change with `--override`.
+const OVERRIDE_MARK: &str = "[overrode the rules]";
 
 #[derive(Debug, Default, clap::Args)]
 pub struct NoteArgs {
@@ -63,6 +70,7 @@ pub fn parse_note(text: &str) -> Result<String, String> {
 }
 
 #[derive(Debug, clap::Args)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
 pub struct LogArgs {
     /// Path or key whose changes are shown; it may be deleted
     #[arg(value_parser = input::prefix_parser(), default_value = "/", add = candidates::keys())]
@@ -79,9 +87,12 @@ pub struct LogArgs {
     /// Show the old and the new value of each key
     #[arg(long)]
     diff: bool,
-    /// Remove the changes of this path that rules keep, with all older ones; needs the right `cluster`
+    /// Remove the changes of this path that rules keep; needs the right `cluster`, or `rules` for a team's rules
     #[arg(long, conflicts_with_all = ["prefix", "limit", "before", "diff"], requires = "key")]
     forget: bool,
+    /// With --forget: do not ask
+    #[arg(long, short, requires = "forget")]
+    yes: bool,
 }
 
 /// The value of a key before and after a revision.
@@ -93,7 +104,7 @@ pub fn run(args: LogArgs, global: &Global, output: Output) -> Result<(), Failure
 
 async fn log(args: LogArgs, client: &Client, output: Output) -> Result<(), Failure> {
     if args.forget {
-        return forget(&args.key, client, output).await;
+        return forget::run(&args.key, args.yes, client, output).await;
     }
     if !args.prefix {
         input::key(&args.key)?;
@@ -165,13 +176,15 @@ fn event_row(event: &LogEvent) -> Vec<String> {
     let time = render::time(event.author.as_ref().map_or(0, |author| author.made_unix_ms));
     let [author, why] =
         author_cells(event.starter.as_ref().or(event.author.as_ref()).cloned().map(Author::from).as_ref());
-    let detail = printable(event.detail.as_bytes());
+    let detail = without_mark(&event.detail);
+    let rule = if event.team { "team's rule" } else { "rule" };
+    let rule = if why.is_empty() { rule.to_owned() } else { format!("{rule} ({why})") };
     let text = match verdict_text(event) {
         Some(verdict) if why.is_empty() => format!("rollout, step {detail}: {verdict}"),
         Some(verdict) => format!("rollout ({why}), step {detail}: {verdict}"),
-        None if event.kind() == LogEventKind::RuleDeleted => "rule deleted".to_owned(),
-        None if detail.is_empty() => "rule without limits".to_owned(),
-        None => format!("rule: {detail}"),
+        None if event.kind() == LogEventKind::RuleDeleted => format!("{rule} deleted"),
+        None if detail.is_empty() => format!("{rule} without limits"),
+        None => format!("{rule}: {detail}"),
     };
     vec![event.revision.to_string(), time, author, printable(event.path.as_bytes()), text]
 }
@@ -198,18 +211,9 @@ fn event_json(event: &LogEvent) -> Json {
         [&event.author, &event.starter].map(|it| author_json(it.clone().map(Author::from).as_ref()));
     json!({
         "kind": event.kind().as_str_name().to_lowercase(), "revision": event.revision, "path": event.path,
-        "author": author, "detail": event.detail, "starter": starter,
+        "author": author, "detail": event.detail, "starter": starter, "team": event.team,
         "candidate_id": (event.candidate_id != 0).then_some(event.candidate_id),
     })
-}
-
-async fn forget(key: &[u8], client: &Client, output: Output) -> Result<(), Failure> {
-    let path = str::from_utf8(key).map_err(|error| error.to_string()).and_then(input::directory);
-    let path = path.map_err(|cause| Failure::Usage(format!("--forget needs a path: {cause}")))?;
-    client.forget(&path).await?;
-    note("a rule keeps a present value when it is replaced, so delete or overwrite a secret before --forget");
-    note("the history until the next compaction, and backups, may still have the old values");
-    output.either(|| format!("no rule keeps changes of {path} now"), || json!({"path": path, "forgotten": true}))
 }
 
 /// Joins pages until they have as many revisions as the user has asked for.
@@ -282,9 +286,18 @@ fn row(entry: &LogEntry) -> Vec<String> {
 
 /// The author and the note, for a table.
 pub fn author_cells(author: Option<&Author>) -> [String; 2] {
-    let why = |it: &Author| format!("{}{}", if it.overrode_rules { "[overrode the rules] " } else { "" }, it.note);
-    let texts = author.map_or_else(|| ["-".to_owned(), String::new()], |it| [it.to_string(), why(it)]);
-    texts.map(|text| printable(text.as_bytes()))
+    let Some(author) = author else { return ["-".to_owned(), String::new()] };
+    let mut why = without_mark(&author.note);
+    // The quotes also expose a mark that is spelled with similar letters.
+    if why.chars().take_while(|c| !c.is_ascii_alphanumeric()).any(|c| c == '[') {
+        why = format!("\"{why}\"");
+    }
+    [without_mark(&author.to_string()), if author.overrode_rules { format!("{OVERRIDE_MARK} {why}") } else { why }]
+}
+
+/// Makes the text of a caller printable. A search for the mark of an override does not find it.
+fn without_mark(text: &str) -> String {
+    printable(text.as_bytes()).replace(OVERRIDE_MARK, "\\[overrode the rules\\]")
 }
 
 /// The end of a line that names a revision.
@@ -301,6 +314,7 @@ pub fn author_json(author: Option<&Author>) -> Json {
         "user": author.user, "token": author.token.map(|token| token.to_string()), "cluster": author.is_cluster,
         "address": author.address.map(|address| address.to_string()), "note": author.note,
         "made_unix_ms": author.made_unix_ms, "overrode_rules": author.overrode_rules,
+        "token_note": Some(&author.token_note).filter(|note| !note.is_empty()),
     })))
 }
 

@@ -21,7 +21,7 @@ use self::judge::{Share, Terms};
 use self::steps::{Plan, Steps};
 use super::diff::apply::{ApplyArgs, ask};
 use super::diff::owners::LeftOut;
-use super::diff::send::{Purpose, edit, send};
+use super::diff::send::{Purpose, edit, note_warnings, send_for_warnings};
 use super::diff::subtree::counted;
 use super::hold::until_signal;
 use super::import::file::SourceArgs;
@@ -147,11 +147,15 @@ async fn prepare(
     let mut document = apply.prepare(&mut changes, &now, LeftOut::default(), client, output).await?;
     document["revision"] = Json::Null;
     let summary = changes.summary();
+    let mut warnings = Vec::new();
+    if !changes.0.is_empty() {
+        warnings = send_for_warnings(&changes.0, Purpose::Check, &NoteArgs::default(), client).await?.1;
+    }
+    document["warnings"] = note_warnings(warnings);
     let unwritten = |text: String| output.either(|| text, || document.clone()).map(|()| None);
     if changes.0.is_empty() {
         return unwritten("nothing to change".to_owned());
     }
-    send(&changes.0, Purpose::Check, &NoteArgs::default(), client).await?;
     let edits: Vec<_> = changes.0.iter().map(|change| (change.key.clone(), edit(change, Purpose::Write))).collect();
     let found = client.readers(&plan.path).await?;
     let keys: Vec<_> = edits.iter().map(|(key, _)| key.clone()).collect();

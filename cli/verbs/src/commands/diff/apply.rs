@@ -15,7 +15,7 @@ use serde_json::{Value as Json, json};
 
 use super::changes::{Change, Changes};
 use super::owners::{LeftOut, in_use, is_never_copied, note_keys, refuse_below_ephemeral, unknown_attributes};
-use super::send::{Purpose, hidden_attributes, is_too_old, send};
+use super::send::{Purpose, hidden_attributes, is_too_old, note_warnings, send_for_warnings};
 use super::subtree::{Subtree, ancestors, counted, inspect_parent};
 use super::wanted::{WantedAttributes, has_unknown_attributes};
 use crate::commands::log::NoteArgs;
@@ -59,6 +59,8 @@ struct Written {
     changes: usize,
     transactions: usize,
     revision: Option<Revision>,
+    /// Only a check has them.
+    warnings: Vec<String>,
 }
 
 impl ApplyArgs {
@@ -74,15 +76,16 @@ impl ApplyArgs {
         let mut document = self.prepare(&mut changes, now, left_out, client, output).await?;
         let summary = changes.summary();
         let changes = in_order_of_writing(changes);
-        let fits = match self.check(&changes, client).await {
+        let (fits, warnings) = match self.check(&changes, client).await {
             // A pipeline may show the changes of a pull request with a token that only reads.
             Err(Failure::Denied(cause)) if self.dry_run && !self.atomic => {
                 note(&format!("the real run would be refused, so the cluster has checked nothing else: {cause}"));
                 document["denied"] = cause.into();
-                false
+                (false, Vec::new())
             }
             checked => checked?,
         };
+        document["warnings"] = note_warnings(warnings);
         let mut written = Written::default();
         if !self.dry_run && !changes.is_empty() {
             if !self.yes {
@@ -167,16 +170,16 @@ impl ApplyArgs {
     }
 
     /// Fails if the cluster would refuse a change, so that the command does not stop halfway. Returns whether all changes
-    /// fit into one revision.
-    async fn check(&self, changes: &[Change], client: &Client) -> Result<bool, Failure> {
+    /// fit into one revision, and the violations of rules that only warn.
+    async fn check(&self, changes: &[Change], client: &Client) -> Result<(bool, Vec<String>), Failure> {
+        let mut checked = Written::default();
         if changes.len() <= Apply::EDITS_MAX && changes.iter().map(size).sum::<usize>() <= REVISION_BYTES_MAX {
-            match Written::default().send_all(changes, true, Purpose::Check, &self.note, client).await {
-                Ok(()) => return Ok(true),
+            match checked.send_all(changes, true, Purpose::Check, &self.note, client).await {
+                Ok(()) => return Ok((true, checked.warnings)),
                 Err(error) if is_too_large(&error) => {}
                 Err(error) => return Err(refusal(error, changes)),
             }
         }
-        let mut checked = Written::default();
         let result = checked.send_all(changes, false, Purpose::CheckPage, &self.note, client).await;
         result.map_err(|error| refusal(error, &changes[checked.changes..]))?;
         let cause = format!(
@@ -189,7 +192,7 @@ impl ApplyArgs {
             return Err(Failure::Failed(format!("{cause}; nothing was changed")));
         }
         note(&format!("{cause}, so other clients may see a part of them; if the command is interrupted, repeat it"));
-        Ok(false)
+        Ok((false, checked.warnings))
     }
 }
 
@@ -208,8 +211,10 @@ impl Written {
         let mut count_max = PAGE_CHANGES;
         while self.changes < changes.len() {
             let page = if at_once { changes } else { first_page(&changes[self.changes..], count_max) };
-            match send(page, purpose, why, client).await {
-                Ok(revision) => {
+            match send_for_warnings(page, purpose, why, client).await {
+                Ok((revision, mut warnings)) => {
+                    warnings.retain(|warning| !self.warnings.contains(warning));
+                    self.warnings.append(&mut warnings);
                     self.changes += page.len();
                     self.transactions += 1;
                     self.revision = Some(revision);

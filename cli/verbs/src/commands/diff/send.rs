@@ -7,12 +7,13 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate::{Client, Compare, Error, KeyEdit, Op, Reason, Revision, Txn};
+use serde_json::Value as Json;
 
 use super::changes::Change;
 use super::wanted::WantedAttributes;
 use crate::commands::log::NoteArgs;
 use crate::failure::Failure;
-use crate::output::printable;
+use crate::output::{note, printable, without_controls};
 
 /// A member waits half a second for state version 7 before it refuses. A command with many pages pays that only once.
 static CLUSTER_IS_TOO_OLD: AtomicBool = AtomicBool::new(false);
@@ -28,16 +29,29 @@ pub enum Purpose {
 
 /// `why` is the note of the revision.
 pub async fn send(changes: &[Change], purpose: Purpose, why: &NoteArgs, client: &Client) -> Result<Revision, Error> {
+    Ok(send_for_warnings(changes, purpose, why, client).await?.0)
+}
+
+/// A check also returns the violations of rules that only warn.
+pub async fn send_for_warnings(
+    changes: &[Change],
+    purpose: Purpose,
+    why: &NoteArgs,
+    client: &Client,
+) -> Result<(Revision, Vec<String>), Error> {
     let has_attributes = changes.iter().any(Change::changes_attributes);
     if has_attributes || !CLUSTER_IS_TOO_OLD.load(Ordering::Relaxed) {
         let apply = client
             .apply(changes.iter().map(|change| edit(change, purpose)))
             .note(why.text())
             .override_rules(why.overrides);
-        let apply = if purpose == Purpose::Write { apply } else { apply.dry_run() };
-        match apply.await {
+        let answer = match purpose {
+            Purpose::Write => apply.await.map(|header| (header, Vec::new())),
+            Purpose::Check | Purpose::CheckPage => Box::pin(apply.warnings()).await,
+        };
+        match answer {
             Err(error) if is_too_old(&error) && !has_attributes => CLUSTER_IS_TOO_OLD.store(true, Ordering::Relaxed),
-            answer => return Ok(answer?.revision),
+            answer => return answer.map(|(header, warnings)| (header.revision, warnings)),
         }
     }
     let txn = match changes.first().filter(|_| purpose != Purpose::Write) {
@@ -46,7 +60,15 @@ pub async fn send(changes: &[Change], purpose: Purpose, why: &NoteArgs, client: 
         None => Txn::new(),
     };
     let txn = changes.iter().map(|change| operation(change, client)).fold(txn, Txn::then);
-    Ok(client.txn(txn).note(why.text()).override_rules(why.overrides).await?.header.revision)
+    Ok((client.txn(txn).note(why.text()).override_rules(why.overrides).await?.header.revision, Vec::new()))
+}
+
+/// Prints the warnings of a check, and returns them as JSON.
+pub fn note_warnings(warnings: Vec<String>) -> Json {
+    for warning in &warnings {
+        note(&format!("warning: {}", without_controls(warning)));
+    }
+    warnings.into()
 }
 
 /// Whether the cluster has refused a call because it cannot write attributes yet.

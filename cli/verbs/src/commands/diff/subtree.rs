@@ -8,7 +8,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate::{Client, Error, InspectResponse, InspectedKey, Key, OwnerKind, Range, Reason, Revision};
+use quorate::{
+    Access, Client, Error, Grant, InspectResponse, InspectedKey, Key, KeySet, OwnerKind, Range, Reason, Revision,
+};
 
 use super::wanted::Wanted;
 use crate::input::prefix_below;
@@ -170,6 +172,11 @@ async fn newest_revision(path: &str, client: &Client) -> Result<Revision, Error>
 /// The key above a path, if the user may read it.
 pub async fn inspect_parent(path: &[u8], client: &Client) -> Result<Option<InspectedKey>, Error> {
     let Some(parent) = ancestors(path).skip(1).last() else { return Ok(None) };
+    // A refused read would leave a line in the audit log, at each import of a team.
+    let may_read = Grant::keys(Access::Read, KeySet::key(parent));
+    if Box::pin(client.auth().can("", may_read)).await.is_ok_and(|decision| !decision.allowed) {
+        return Ok(None);
+    }
     unless_denied(Box::pin(inspect_key(parent, None, client)).await)
 }
 

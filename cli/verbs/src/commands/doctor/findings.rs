@@ -124,11 +124,12 @@ pub fn is_about_the_caller(error: &Error, has_leader: bool) -> bool {
 /// The quotas of subtrees that are nearly full.
 pub fn of_rules(rules: &[Rule]) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for (rule, limits) in rules.iter().filter_map(|rule| Some((rule, rule.limits.as_ref()?))) {
+    let counted = rules.iter().filter(|rule| !rule.usage_hidden);
+    for (rule, limits) in counted.filter_map(|rule| Some((rule, rule.limits.as_ref()?))) {
+        let (path, kind) = (printable(rule.path.as_bytes()), if rule.team { "team's rule" } else { "rule" });
         for (name, used, limit) in [("keys", rule.keys, limits.keys()), ("bytes", rule.bytes, limits.bytes())] {
             if let Some(percent @ QUOTA_PERCENT..) = used.saturating_mul(100).checked_div(limit) {
-                let problem =
-                    format!("{} has {percent} % of the {name} that its rule allows", printable(rule.path.as_bytes()));
+                let problem = format!("{path} has {percent} % of the {name} that its {kind} allows");
                 findings.push(Finding::of_cluster(
                     Symptom::RuleQuota,
                     problem,

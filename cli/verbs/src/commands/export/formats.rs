@@ -13,6 +13,7 @@
 //! - A value keeps its spelling: `no` is not `false`, and `010` is not `8`.
 //! - A reader refuses input past the limits below, and each fault names its line.
 
+pub mod document;
 pub mod folder;
 #[cfg(test)]
 mod fuzz;
@@ -69,7 +70,7 @@ pub struct Fault {
 }
 
 impl Fault {
-    fn new(line: usize, cause: impl Into<String>) -> Self {
+    pub fn new(line: usize, cause: impl Into<String>) -> Self {
         Self { line, cause: cause.into() }
     }
 

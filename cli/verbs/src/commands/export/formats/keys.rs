@@ -109,7 +109,7 @@ fn value(node: &Node) -> Result<Vec<u8>, Fault> {
     })
 }
 
-fn as_json(node: &Node) -> Result<String, Fault> {
+pub(super) fn as_json(node: &Node) -> Result<String, Fault> {
     Ok(match &node.content {
         Content::Null => "null".to_owned(),
         Content::Text(text) => quoted(text),

@@ -169,7 +169,7 @@ impl<'a> Tree<'a> {
 }
 
 /// Leaves out the quotes only if every version of YAML reads the text as this string.
-fn yaml_scalar(text: &str) -> String {
+pub fn yaml_scalar(text: &str) -> String {
     const TYPED: [&str; 9] = ["y", "n", "yes", "no", "on", "off", "true", "false", "null"];
     let is_plain = text.starts_with(|c: char| c.is_alphabetic() || "/$".contains(c))
         && text.chars().all(|c| c.is_alphanumeric() || " _-./:@$=+".contains(c))

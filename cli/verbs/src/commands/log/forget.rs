@@ -1,0 +1,56 @@
+//! `quorate log --forget`: removes the changes of a path from the history that rules keep.
+//!
+//! Invariants:
+//! - Only a person at a terminal is asked, and only if other paths would lose history too.
+//! - The command names each rule that still keeps the path.
+
+use std::io::{self, IsTerminal as _};
+
+use quorate::rules::{Rule, RuleList};
+use quorate::{Access, Client, Grant, KeySet};
+use quorate_state::rules::{covers, overlap};
+use serde_json::{Value as Json, json};
+
+use crate::commands::diff::apply::ask;
+use crate::commands::rule::name_of;
+use crate::failure::Failure;
+use crate::input;
+use crate::output::{Output, note, printable};
+
+pub async fn run(key: &[u8], yes: bool, client: &Client, output: Output) -> Result<(), Failure> {
+    let path = str::from_utf8(key).map_err(|error| error.to_string()).and_then(input::directory);
+    let path = path.map_err(|cause| Failure::Usage(format!("--forget needs a path: {cause}")))?;
+    let shown = printable(path.as_bytes());
+    let RuleList { rules: mut keeping, team_rules, caller_is_team, .. } = client.rule_list().await?;
+    keeping.retain(|rule| rule.limits.as_ref().is_some_and(|limits| limits.keep() > 0));
+    keeping.retain(|rule| overlap(rule.path.as_bytes(), path.as_bytes()));
+    let wider = keeping.iter().find(|rule| !covers(path.as_bytes(), rule.path.as_bytes()));
+    if let Some(wider) = wider.filter(|_| !team_rules && !caller_is_team) {
+        let wider = printable(wider.path.as_bytes());
+        note(&format!("below state version 9, this also removes the earlier revisions of all other keys in {wider}"));
+        if !yes && io::stdin().is_terminal() && io::stdout().is_terminal() {
+            ask("Forget them too? [y/N] ".to_owned(), "nothing was changed; --yes does not ask").await?;
+        }
+    }
+    client.forget(&path).await?;
+    let mut others = Vec::new();
+    for rule in keeping.iter().filter(|_| caller_is_team) {
+        if !may_change(rule, client).await {
+            note(&format!("{} still keeps changes of {shown}; ask the operator to run this command", name_of(rule)));
+            others.push(json!({"path": rule.path, "team": rule.team}));
+        }
+    }
+    note("a rule keeps a present value when it is replaced, so delete or overwrite a secret before --forget");
+    note("change a leaked secret: the history until the next compaction, the Raft log and backups have it in clear");
+    let whose = if others.is_empty() { "" } else { " of yours" };
+    output.either(
+        || format!("no rule{whose} keeps changes of {shown} now"),
+        || json!({"path": path, "forgotten": true, "still_kept_by": Json::from(others)}),
+    )
+}
+
+/// Whether a team may change the rule. If the member does not answer, a needless warning does less harm than none.
+async fn may_change(rule: &Rule, client: &Client) -> bool {
+    let keys = if rule.path == "/" { KeySet::prefix("/") } else { KeySet::subtree(rule.path.clone()) };
+    rule.team && client.auth().can("", Grant::keys(Access::ReadWrite, keys)).await.is_ok_and(|it| it.allowed)
+}
