@@ -61,9 +61,36 @@ describe("rules and readers", () => {
 
       await page.getByRole("link", { name: "Rules", exact: true }).click();
       await rules.getByRole("row", { name: "/app/po" }).getByText("Only warns").waitFor();
-      await rules.getByRole("row", { name: "Frozen" }).getByText(MARKUP).waitFor();
+      await rules.getByRole("row", { name: "Frozen" }).getByText(MARKUP, { exact: true }).waitFor();
       await page.setViewportSize(NARROW.viewport);
       await assertFits(page);
+    });
+  });
+
+  it("tells the two rules of a path apart, with their violations and without hidden usage", async () => {
+    await setRule("/shop --keys 7");
+    await setRule("/shop --team --value-bytes 2 --warn");
+    await cluster.cli(["put", "/shop/pool", "1000", "--note", "Overrode the rules"]);
+    await cluster.cli(["role", "add", "shop"]);
+    await cluster.cli(["role", "grant", "shop", "rules"]);
+    await visit(cluster, "/ui/keys?key=/shop", async (page) => {
+      const row = (/** @type {string} */ name) => table(page, "Rules").getByRole("row", { name });
+      await row("Operator").getByText("Keys: 1 of 7").waitFor();
+      for (const text of ["Warned", "/shop/pool"]) await row("Team").getByText(text, { exact: true }).waitFor();
+      await button(page, "Show the log").click();
+      await table(page, "Log").getByRole("row", { name: "Rule set Team" }).waitFor();
+      await table(page, "Log").locator("q").getByText("Overrode the rules").waitFor();
+      await assertAccessible(page);
+      await page.setViewportSize(NARROW.viewport);
+      await assertFits(page);
+
+      const hidden = { path: "/shop", limits: { keys: 7 }, keys: 0, bytes: 0, refusals: 0, usage_hidden: true };
+      await page.route("**/v1/config/list-rules", (route) => route.fulfill({ json: { rules: [hidden] } }));
+      await row("Keys: at most 7").getByText("Unknown").waitFor();
+      assert.doesNotMatch(await row("Operator").innerText(), /\b0\b/);
+
+      await page.goto(`${cluster.url}/ui/users`);
+      await page.getByText("Change the team's rules").waitFor();
     });
   });
 

@@ -9,11 +9,12 @@ import { Pager } from "../lib/pager.js";
 import { badge, button, card, notice, table, timeAgo, toast } from "../lib/widgets.js";
 import { compareAndSet } from "./changes.js";
 import { diffView } from "./diff.js";
-import { authorView, NoteField } from "./log.js";
+import { authorView } from "./author.js";
+import { NoteField } from "./log.js";
 import { planRestore, planView } from "./restore.js";
 
 /** @typedef {import('./paths.js').KeyValue} KeyValue */
-/** @typedef {{ kv: KeyValue, deleted: boolean, value_bytes: number, author?: import('./log.js').Author }} Version */
+/** @typedef {{ kv: KeyValue, deleted: boolean, value_bytes: number, author?: import('./author.js').Author }} Version */
 
 const PAGE_SIZE = 10;
 

@@ -10,22 +10,17 @@ import { count } from "../lib/format.js";
 import { Pager } from "../lib/pager.js";
 import { userText } from "../lib/text.js";
 import { badge, button, card, notice, table, timeAgo } from "../lib/widgets.js";
+import { authorView } from "./author.js";
 import { keyHref } from "./paths.js";
 import { subtreeLink } from "./rules.js";
 
-/**
- * @typedef {object} Author
- * @property {string} user
- * @property {string | null} token_id
- * @property {boolean} cluster
- * @property {string} address
- * @property {string} note
- * @property {number} made_unix_ms
- * @property {boolean} [overrode_rules]
- */
+/** @typedef {import("./author.js").Author} Author */
 /** @typedef {{ kind: keyof typeof KINDS, key?: string, key_base64?: string }} Change */
 /** @typedef {{ revision: number, author?: Author | null, changes: Change[], change_count: number }} Entry */
-/** @typedef {{ kind: string, revision: number, path: string, author?: Author | null, detail: string }} LogEvent */
+/**
+ * @typedef {{ kind: string, revision: number, path: string, author?: Author | null, detail: string,
+ *   team?: boolean }} LogEvent
+ */
 /**
  * @typedef {object} Page
  * @property {Entry[]} entries
@@ -52,18 +47,6 @@ const EVENTS = {
   overtaken_by_freeze: "Rollout ended by a freeze",
   overtaken_by_schema: "Rollout ended by a schema",
 };
-
-/** @param {Author | null | undefined} author */
-export function authorView(author) {
-  if (!author) return "–";
-  const name = author.user || (author.token_id && `token ${author.token_id}`);
-  const text = [name, author.address].filter(Boolean).join(" at ") || (author.cluster ? "the cluster" : "a client");
-  return [
-    userText(text),
-    author.overrode_rules && [" ", badge("warn", "Overrode the rules")],
-    author.note && h("div", { class: "muted" }, userText(author.note)),
-  ];
-}
 
 export class NoteField {
   #input = h("input", { placeholder: "Why you make this change", autocomplete: "off" });
@@ -158,10 +141,11 @@ export class LogPanel {
 }
 
 /** @param {LogEvent} event */
-function eventView({ kind, path, detail }) {
+function eventView({ kind, path, detail, team }) {
   return [
     badge("neutral", EVENTS[kind] ?? kind),
     " ",
+    team && [badge("info", "Team"), " "],
     subtreeLink(path),
     h("div", { class: "muted" }, userText(detail)),
   ];

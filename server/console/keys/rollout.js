@@ -11,7 +11,8 @@ import { count, plural } from "../lib/format.js";
 import { userText } from "../lib/text.js";
 import { badge, button, card, facts, table, timeAgo, toast } from "../lib/widgets.js";
 import { diffView } from "./diff.js";
-import { authorView, NoteField } from "./log.js";
+import { authorView } from "./author.js";
+import { NoteField } from "./log.js";
 import { subtreeLink } from "./rules.js";
 
 /** @typedef {import('./subtree.js').Reader} Reader */
@@ -20,7 +21,7 @@ import { subtreeLink } from "./rules.js";
  * @typedef {object} Rollout
  * @property {string} path
  * @property {number} candidate_id
- * @property {import('./log.js').Author} [author]
+ * @property {import('./author.js').Author} [author]
  * @property {string} step
  * @property {string[]} readers
  * @property {number} edits

@@ -13,7 +13,7 @@ import { badge, card, emptyState, loading, notice, pageHeader, searchBox, table 
 /**
  * @typedef {{ name: string, roles: string[], has_password: boolean }} User
  * @typedef {{ access: string, subtree?: string, range?: object, cluster?: boolean, snapshot?: boolean,
- *   compact?: boolean }} Grant
+ *   compact?: boolean, rules?: boolean }} Grant
  * @typedef {{ name: string, grants: Grant[] }} Role
  * @typedef {{ id: string, role: string, expires_ms: number, note: string }} Token
  * @typedef {{ users: User[], roles: Role[], tokens: Token[] }} Accounts
@@ -185,7 +185,7 @@ function grants(role) {
     "ul",
     { class: "grants" },
     role.grants.map((grant) => {
-      const keyless = grant.cluster ? "cluster" : grant.snapshot ? "snapshot" : grant.compact ? "compact" : undefined;
+      const keyless = /** @type {const} */ (["cluster", "snapshot", "compact", "rules"]).find((name) => grant[name]);
       const right = keyless ?? grant.access.replace("_", "-");
       return h(
         "li",
@@ -205,6 +205,7 @@ function subject(grant) {
   if (grant.cluster) return "Change members and settings, and compact history";
   if (grant.snapshot) return "Save snapshots, which have all keys";
   if (grant.compact) return "Compact history";
+  if (grant.rules) return "Change the team's rules of the subtrees that it may read and write";
   if (grant.subtree !== undefined) return [shown(grant.subtree), words(" and everything below it")];
   if (grant.range) {
     const [start, end] = [bytesOf(grant.range, "start"), bytesOf(grant.range, "end")];
