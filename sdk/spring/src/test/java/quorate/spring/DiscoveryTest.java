@@ -5,7 +5,6 @@ import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import java.net.URI;
-import java.nio.charset.StandardCharsets;
 import java.time.Duration;
 import java.util.List;
 import java.util.Map;
@@ -179,23 +178,6 @@ class DiscoveryTest extends WithMember {
             register(registrar, "fresh");
             await(true, () -> listener.names.contains("fresh"));
         }
-    }
-
-    private static String command(TestMember target, String words) throws Exception {
-        var builder =
-                new ProcessBuilder(System.getenv("QUORATE_BIN"), "--endpoints", target.endpoint(), "--timeout", "1m");
-        builder.command().addAll(List.of(words.split(" ")));
-        builder.environment().clear();
-        Process process = builder.start();
-        try (var input = process.outputWriter()) {
-            if (words.startsWith("user add")) {
-                input.write("a password for the test");
-            }
-        }
-        String output = new String(process.getInputStream().readAllBytes(), StandardCharsets.UTF_8);
-        String errors = new String(process.getErrorStream().readAllBytes(), StandardCharsets.UTF_8);
-        assertEquals(0, process.waitFor(), errors);
-        return output.strip();
     }
 
     @Test

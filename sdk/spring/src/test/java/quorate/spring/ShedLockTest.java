@@ -76,6 +76,22 @@ class ShedLockTest extends WithMember {
     }
 
     @Test
+    void aFreezeLetsTheLockPassOnUnderAnOldNameAndANewOne() throws Exception {
+        var provider = new QuorateLockProvider(q, "/frozen");
+        SimpleLock held = provider.lock(times("old", LONG, Duration.ZERO)).orElseThrow();
+        command(member, "rule freeze /frozen");
+        held.unlock();
+        for (String name : List.of("old", "new")) {
+            provider.lock(times(name, LONG, SHORT))
+                    .orElseThrow()
+                    .extend(LONG, SHORT)
+                    .orElseThrow()
+                    .unlock();
+            await(true, () -> provider.lock(times(name, LONG, Duration.ZERO)).isPresent());
+        }
+    }
+
+    @Test
     void bothTimesEndAndALateHolderLeavesItsSuccessorAlone() throws Exception {
         lock("least", LONG, SHORT).orElseThrow().unlock();
         SimpleLock late = lock("most", SHORT, Duration.ZERO).orElseThrow();

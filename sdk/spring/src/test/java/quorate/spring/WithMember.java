@@ -1,8 +1,11 @@
 package quorate.spring;
 
+import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import java.nio.charset.StandardCharsets;
 import java.time.Duration;
+import java.util.List;
 import java.util.function.Supplier;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
@@ -46,6 +49,23 @@ abstract class WithMember {
                         "logging.level.root=warn")
                 .properties(properties)
                 .run();
+    }
+
+    static String command(TestMember target, String words) throws Exception {
+        var builder =
+                new ProcessBuilder(System.getenv("QUORATE_BIN"), "--endpoints", target.endpoint(), "--timeout", "1m");
+        builder.command().addAll(List.of(words.split(" ")));
+        builder.environment().clear();
+        Process process = builder.start();
+        try (var input = process.outputWriter()) {
+            if (words.startsWith("user add")) {
+                input.write("a password for the test");
+            }
+        }
+        String output = new String(process.getInputStream().readAllBytes(), StandardCharsets.UTF_8);
+        String errors = new String(process.getErrorStream().readAllBytes(), StandardCharsets.UTF_8);
+        assertEquals(0, process.waitFor(), errors);
+        return output.strip();
     }
 
     static void await(Object expected, Supplier<?> actual) throws InterruptedException {
