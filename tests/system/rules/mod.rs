@@ -1,9 +1,12 @@
 //! Rules, readers and rollouts, with the command line of an operator and the clients of all APIs.
 
+mod clients;
 mod doors;
+mod files;
 mod outages;
 mod oversight;
 mod rollouts;
+mod teams;
 
 use std::process::{Child, Stdio};
 

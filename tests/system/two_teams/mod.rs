@@ -1,10 +1,11 @@
 //! The model of rights. Two teams act through all doors, and draw all names and ids from one small set. A team must get
-//! the same results as without the other, and callers must find the same under its names.
+//! the same results as without the other, and callers must find the same under its names. Each team also sets rules.
 //!
 //! There is one exception. An agent refuses an id that the other team holds there, so the run alone omits that request.
 //!
 //! `QUORATE_SEED=7` repeats one sequence, and `make two-teams SEEDS=1000` runs more of them.
 
+mod rules;
 mod run;
 mod site;
 mod steps;
@@ -14,9 +15,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_state::versions::HOSTS;
 use quorate_tests::process::{binary, released};
 
+use self::rules::sequence;
 use self::run::{Promise, TeamRun};
 use self::site::SharedSite;
-use self::steps::{TeamStep, sequence};
+use self::steps::TeamStep;
 use crate::sequences::{seeds, shorten};
 
 const SEEDS: u64 = 16;
@@ -78,7 +80,7 @@ async fn the_model_finds_the_faults_of_a_released_program() {
     let site = SharedSite::start(&released(dir.path(), HOSTS..=HOSTS).remove(0)).await;
     let mut missed = vec![Promise::Aliases, Promise::Results, Promise::Sessions, Promise::Renewals];
     for seed in 0..100 {
-        if let Err(found) = compare(&site, seed, &sequence(seed)).await {
+        if let Err(found) = compare(&site, seed, &steps::sequence(seed)).await {
             missed.retain(|promise| !found.broken.contains_key(promise));
         }
         if missed.is_empty() {

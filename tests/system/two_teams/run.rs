@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value as Json, json};
 
+use super::rules::RULED;
 use super::site::SharedSite;
 use super::steps::{AGENT_HOST, IDS, MEDDLING, SERVICES, TeamDoor, TeamStep, main_host, observed};
 
@@ -21,6 +22,8 @@ pub enum Promise {
     Sessions,
     /// It may renew them.
     Renewals,
+    /// Rules answer it in the same words, and it sees the same limits and usage.
+    Rules,
 }
 
 pub struct TeamRun<'a> {
@@ -68,6 +71,9 @@ impl<'a> TeamRun<'a> {
         run.look_at_ids().await;
         run.look_at_aliases().await;
         run.look_at_sessions().await;
+        if site.has_rules {
+            run.look_at_rules().await;
+        }
         for id in created {
             site.as_root(TeamDoor::Consul, &format!("PUT /v1/session/destroy/{id}"), "").await;
         }
@@ -94,6 +100,11 @@ impl<'a> TeamRun<'a> {
         let at = self.own_steps.len();
         // An id that only a stranger has may get 403, where an unknown one gets 404, or 200 from the catalog.
         self.note(Promise::Results, &line, json!(status < 300 || status == 403 && step.kind == "catalog removal"));
+        if step.kind.starts_with(RULED) {
+            let words = if status < 300 { json!([answer["violations"], answer["warnings"]]) } else { answer };
+            self.note(Promise::Rules, &line, words);
+            return None;
+        }
         if let Some(id) = &session {
             self.sessions.insert(at, id.clone());
             // The other sessions have no key whose rights would protect their leases.
@@ -186,6 +197,20 @@ impl<'a> TeamRun<'a> {
                 && self.ask(false, TeamDoor::Consul, &format!("GET {}", self.lock(at))).await.1[0]["Session"] == id;
             self.note(Promise::Sessions, &name, json!({"lives": lives, "holds": holds}));
             self.note(Promise::Renewals, &name, json!(status != 403));
+        }
+    }
+
+    async fn look_at_rules(&mut self) {
+        let (_, listed) = self.ask(false, TeamDoor::Client, "GET /v1/rules").await;
+        assert_eq!(listed["rules"][0]["path"], "/config", "the operator's rule binds both teams");
+        let seen = fields(items(&listed["rules"]), &["path", "team", "limits", "usage_hidden", "keys", "refusals"]);
+        self.note(Promise::Rules, "rules", seen);
+        // These lists also have the entries of earlier runs, so no run can be compared with another.
+        let log = format!("GET /v1/keys/config/{}?log&events", SERVICES[self.team][0]);
+        let (_, log) = self.ask(false, TeamDoor::Client, &log).await;
+        assert!(log["events"].is_array(), "{log}");
+        for foreign in SERVICES[1 - self.team] {
+            assert!(!format!("{listed}{log}").contains(&format!("/{foreign}")), "{listed}\n{log}");
         }
     }
 

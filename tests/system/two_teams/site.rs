@@ -4,11 +4,13 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use quorate::rules::Limits;
 use quorate::{Access, Client, Grant, KeySet};
 use quorate_tests::address::{at, loopback};
 use quorate_tests::agent::Agent;
 use quorate_tests::cluster::Cluster;
 use quorate_tests::eureka;
+use quorate_tests::process::binary;
 use quorate_tests::wait::{PATIENCE, until};
 use quorate_tests::web::Web;
 use quorate_tests::zookeeper::session;
@@ -17,10 +19,13 @@ use serde_json::{Value as Json, json};
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 
+use super::rules::shared_schema;
 use super::steps::{AGENT_HOST, HOSTS, IDS, SERVICES, TeamDoor};
 
 pub struct SharedSite {
     pub root: String,
+    /// A released program has no rules of teams.
+    pub has_rules: bool,
     /// Of each team: without and with the right to read all services.
     pub tokens: [[String; 2]; 2],
     client: Web,
@@ -35,7 +40,7 @@ pub struct SharedSite {
 async fn token(client: &Client, role: &str, services: &[&str], reads_all: bool) -> String {
     let auth = client.auth();
     auth.role_add(role).await.unwrap();
-    for path in services.iter().flat_map(|service| [format!("/services/{service}"), format!("/locks/{service}")]) {
+    for path in services.iter().flat_map(|it| ["services", "locks", "config"].map(|top| format!("/{top}/{it}"))) {
         auth.grant(role, Grant::keys(Access::ReadWrite, KeySet::subtree(path))).await.unwrap();
     }
     if reads_all {
@@ -59,6 +64,13 @@ impl SharedSite {
         for (team, kind) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
             tokens[team][kind] = token(&client, &format!("team{team}-{kind}"), &SERVICES[team], kind == 1).await;
         }
+        let has_rules = program == binary();
+        if has_rules {
+            for role in ["team0-0", "team1-0"] {
+                client.auth().grant(role, Grant::Rules).await.unwrap();
+            }
+            client.set_rule("/config", Limits { schema: Some(shared_schema()), ..Limits::default() }).await.unwrap();
+        }
         token(&client, "dns", &[], true).await;
         let mut agent = Agent::new(AGENT_HOST, &cluster.endpoints());
         program.clone_into(&mut agent.program);
@@ -71,6 +83,7 @@ impl SharedSite {
         client.auth().enable().await.unwrap();
         let mut site = Self {
             root,
+            has_rules,
             tokens,
             client: Web::new(&cluster.places[0].client),
             consul: Web::new(cluster.consul(0)),
@@ -154,14 +167,21 @@ impl SharedSite {
         .await;
     }
 
-    /// Removes the instances and the locks of both teams.
+    /// Removes the rules, the configuration, the instances and the locks of both teams.
     pub async fn clear(&self, host: &'static str) {
+        if self.has_rules {
+            let listed = self.as_root(TeamDoor::Client, "GET /v1/rules", "").await;
+            for rule in listed["rules"].as_array().unwrap().iter().filter(|rule| rule["team"] == true) {
+                let body = json!({"path": rule["path"], "team": true}).to_string();
+                self.as_root(TeamDoor::Client, "POST /v1/config/delete-rule", &body).await;
+            }
+        }
         for [token, _] in self.tokens.iter().filter(|_| host == AGENT_HOST) {
             for id in IDS {
                 self.send(token, TeamDoor::Host(host), &format!("PUT /v1/agent/service/deregister/{id}"), "").await;
             }
         }
-        let deletes = ["/services/", "/locks/", "quorate.ttl/", "quorate.maintenance/"].map(|prefix| {
+        let deletes = ["/services/", "/locks/", "/config/", "quorate.ttl/", "quorate.maintenance/"].map(|prefix| {
             let [key, end] = ["a", "~"].map(|bound| STANDARD.encode(format!("{prefix}{bound}")));
             json!({"request_delete_range": {"key": key, "range_end": end}})
         });
