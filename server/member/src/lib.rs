@@ -17,7 +17,7 @@ pub mod locks;
 mod member;
 pub mod port;
 mod readers;
-mod schema;
+pub mod schema;
 pub mod watch;
 
 pub use access::meter::OpenWatches;

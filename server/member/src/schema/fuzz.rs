@@ -15,7 +15,7 @@ fn schemas_and_values() {
         let key = [b"/c/", key].concat();
         let passes = |extent| {
             let faults = schema.faults(b"/c", [(&key[..], value)], extent, &mut Allowance::default());
-            assert!(faults.iter().all(|fault| fault.starts_with("/c") && fault.len() <= FAULT_BYTES_MAX));
+            assert!(faults.iter().all(|fault| fault.text.starts_with("/c") && fault.text.len() <= FAULT_BYTES_MAX));
             faults.is_empty()
         };
         [Extent::Key, Extent::Parent, Extent::Whole].map(passes).contains(&true)

@@ -3,34 +3,66 @@
 //! The keys of a subtree form one document: each directory is an object, and each key a field. A single key is checked as a
 //! document that has only this field, so what the other fields would have to be does not count.
 //!
+//! The crate `jsonschema` checks only the schema itself, and formats. Its validator cannot be interrupted, and knows only one
+//! reading of a value. So [`compile`] and [`check`] implement the keywords, and a test compares their verdicts with the crate's.
+//!
 //! Invariants:
 //! - No fault quotes a value.
-//! - The work is estimated before a check, and too much of it is a fault. So time and memory have a bound.
+//! - A check counts its work, and too much of it is a fault. So time and memory have a bound.
 
-mod values;
-mod weight;
+mod allowance;
+mod check;
+mod compile;
+mod document;
+mod formats;
+mod keyword;
+mod number;
+mod pattern;
+mod references;
+mod value;
+mod version_8;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
+use std::fmt;
 
-use jsonschema::error::ValidationErrorKind as Kind;
-use jsonschema::{PatternOptions, ValidationError, Validator};
+use bytes::Bytes;
+use jsonschema::Draft;
 use quorate_base::error::shorten::shortened;
 use quorate_base::inbound::json::parse_json;
-use quorate_state::rules::Limits;
-use serde_json::{Map, Value as Json};
+use quorate_state::rules::{Limits, paths_above};
+use serde_json::Value as Json;
 
-use values::{DEPTH_MAX, ValueForms};
-pub use weight::Allowance;
-use weight::SchemaWeight;
+pub use allowance::Allowance;
+use allowance::{Excess, Steps};
+use check::{Check, Violation};
+use document::DocumentBuilder;
+use keyword::SchemaGraph;
+pub use version_8::refusal_of_version_8;
 
 const FAULTS_MAX: usize = 100;
 const FAULT_BYTES_MAX: usize = 400;
-/// The memory of one compiled pattern.
-const PATTERN_BYTES_MAX: usize = 256 << 10;
+/// The memory for finding the place at which a schema is not valid.
+const ERROR_BYTES_MAX: usize = 24 << 20;
 
 pub struct JsonSchema {
-    validator: Validator,
-    weight: SchemaWeight,
+    graph: SchemaGraph,
+}
+
+/// A violation of a schema. It quotes no value, and names no key but `key` and its parents.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SchemaFault {
+    /// The key or directory at fault. For a place inside a value, it is the key of that value.
+    pub key: Bytes,
+    /// The schema requires `key`, which does not exist.
+    pub is_missing: bool,
+    /// The whole message, which begins with a path.
+    pub text: String,
+}
+
+impl fmt::Display for SchemaFault {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.text)
+    }
 }
 
 /// What the keys of a check stand for.
@@ -44,186 +76,144 @@ pub enum Extent {
     Parent,
 }
 
-/// A key in the document.
-struct Field<'v> {
-    /// A JSON pointer.
-    at: String,
-    reading: ValueForms<'v>,
-}
-
-/// A violation at a JSON pointer.
-struct Violation {
-    at: String,
-    is_of_type: bool,
-    /// The same value may fit as text.
-    is_of_form: bool,
-    text: String,
-}
-
 impl JsonSchema {
     pub fn compile(text: &str) -> Result<Self, String> {
         if text.len() > Limits::SCHEMA_BYTES_MAX {
             return Err(format!("the schema has more than {} bytes; shorten it", Limits::SCHEMA_BYTES_MAX));
         }
         let schema = parse_json(text.as_bytes()).map_err(|error| {
-            format!("{}; write it as JSON, not as YAML", error.to_string().replace("the body", "the schema"))
+            let error = error.to_string().replace("the body", "the schema").replace("the request", "the schema");
+            if error.contains("not JSON") { format!("{error}; write it as JSON, not as YAML") } else { error }
         })?;
-        let weight = SchemaWeight::of(&schema).map_err(|cause| format!("the schema {cause}"))?;
-        // This engine takes linear time.
-        let patterns = PatternOptions::regex().size_limit(PATTERN_BYTES_MAX).dfa_size_limit(PATTERN_BYTES_MAX);
-        let validator = jsonschema::options().with_pattern_options(patterns).offline().build(&schema);
-        let invalid = |error: ValidationError<'_>| {
-            let hint = "a pattern may have no look-around, no backreference and no large count";
-            let hint = if matches!(error.kind(), Kind::Format { .. }) { hint } else { "correct it" };
-            shortened(
-                format!("the schema is not valid at #{}: {error}; {hint}", error.instance_path()),
-                FAULT_BYTES_MAX,
-            )
-        };
-        Ok(Self { validator: validator.map_err(invalid)?, weight })
+        let draft = Draft::default().detect(&schema);
+        let graph = check_form(&schema, draft).and_then(|()| compile::compile(&schema, draft, false));
+        // A stored schema must go on working, even where release 0.5.0 had wider limits.
+        let graph = graph.or_else(|cause| match refusal_of_version_8(text) {
+            None => compile::compile(&schema, draft, true),
+            Some(_) => Err(cause),
+        });
+        let mut graph = graph.map_err(|cause| shortened(format!("the schema {cause}"), FAULT_BYTES_MAX))?;
+        // Names and patterns are copied from the text.
+        graph.memory_bytes += 3 * text.len();
+        Ok(Self { graph })
     }
 
-    /// How keys at and below `path` violate the schema. The keys are in byte order.
+    /// A rough upper estimate.
+    pub fn memory_bytes(&self) -> usize {
+        self.graph.memory_bytes
+    }
+
+    /// How keys at and below `path` violate the schema.
     pub fn faults<'v>(
         &self,
         path: &[u8],
         keys: impl IntoIterator<Item = (&'v [u8], &'v [u8])>,
         extent: Extent,
         allowance: &mut Allowance,
-    ) -> Vec<String> {
-        let base = path.strip_suffix(b"/").unwrap_or(path);
-        let named = |at: &str, text: &str| {
-            let key = String::from_utf8_lossy(base).into_owned() + &at.replace("~1", "/").replace("~0", "~");
-            shortened(format!("{}: {text}", if key.is_empty() { "/" } else { &key }), FAULT_BYTES_MAX)
-        };
-        let (mut document, mut fields, mut faults) = (Json::Null, Vec::new(), Vec::new());
-        for (key, value) in keys {
-            let rest = String::from_utf8_lossy(&key[base.len().min(key.len())..]);
-            let at = rest.strip_suffix('/').unwrap_or(&rest).replace('~', "~0");
-            let read =
-                allowance.take_bytes(self.weight, key.len() + value.len()).and_then(|()| ValueForms::of(key, value));
-            match read
-                .and_then(|(json, reading)| insert(&mut document, &at, json, self.weight, allowance).map(|()| reading))
-            {
-                Ok(reading) => fields.push(Field { at, reading }),
-                Err(cause) => faults.push(named(&at, &cause)),
-            }
-            if faults.len() >= FAULTS_MAX || allowance.is_spent() {
-                return faults;
-            }
+    ) -> Vec<SchemaFault> {
+        let mut keys = keys.into_iter().peekable();
+        let subject = keys.peek().filter(|_| extent != Extent::Whole).map_or(path, |(key, _)| key);
+        let mut violations = Vec::new();
+        if let Err(excess) = self.check(path, keys, extent, &mut allowance.of_keys, &mut violations)
+            && violations.is_empty()
+        {
+            let text = shortened(format!("{}: {excess}", String::from_utf8_lossy(subject)), FAULT_BYTES_MAX);
+            return vec![SchemaFault { key: Bytes::copy_from_slice(subject), is_missing: false, text }];
         }
-        if faults.is_empty() && !fields.is_empty() {
-            faults.extend(self.violations(document, &fields, extent).iter().map(|it| named(&it.at, &it.text)));
+        to_faults(violations)
+    }
+
+    /// The faults that `changes` add to the `stored` keys at and below `path`. `None` deletes a key.
+    ///
+    /// A fault of a written key always counts. If the whole document is too much work, each written key is checked alone.
+    pub fn new_faults(
+        &self,
+        path: &[u8],
+        stored: &BTreeMap<Bytes, Bytes>,
+        changes: &BTreeMap<Bytes, Option<Bytes>>,
+        allowance: &mut Allowance,
+    ) -> Vec<SchemaFault> {
+        let written = || changes.iter().filter_map(|(key, value)| Some((&key[..], &value.as_ref()?[..])));
+        let before = || stored.iter().map(|(key, value)| (&key[..], &value[..]));
+        let after = before().filter(|(key, _)| !changes.contains_key(*key)).chain(written());
+        let (mut old, mut new, steps) = (Vec::new(), Vec::new(), &mut allowance.of_documents);
+        let mut checked = self.check(path, after, Extent::Whole, steps, &mut new);
+        let is_written = |violation: &Violation| changes.get(&*violation.key).is_some_and(Option::is_some);
+        if checked.is_ok() && !new.iter().all(is_written) {
+            checked = self.check(path, before(), Extent::Whole, steps, &mut old);
+        }
+        let known: HashSet<_> = old.iter().map(|old| (&old.key, &old.place, &old.text)).collect();
+        let (new, kept): (Vec<_>, Vec<_>) = new
+            .into_iter()
+            .partition(|it| checked.is_ok() && (is_written(it) || !known.contains(&(&it.key, &it.place, &it.text))));
+        let mut faults = to_faults(new);
+        // An old fault of a directory, such as a forbidden name, may hide the faults of the keys in it.
+        let wrong: HashSet<&[u8]> = kept.iter().map(|violation| &*violation.key).collect();
+        let may_be_hidden =
+            |key| checked.is_err() || !wrong.is_empty() && paths_above(key).any(|it| wrong.contains(it));
+        for (key, value) in written().filter(|(key, _)| may_be_hidden(key)) {
+            if faults.len() >= FAULTS_MAX || !faults.is_empty() && allowance.of_keys.are_spent() {
+                break;
+            }
+            let extent = if value.is_empty() { Extent::Parent } else { Extent::Key };
+            for fault in self.faults(path, [(key, value)], extent, allowance) {
+                if faults.len() < FAULTS_MAX && !faults.contains(&fault) {
+                    faults.push(fault);
+                }
+            }
         }
         faults
     }
 
-    /// Values are stored as text, so `40` may be a number or a string. A field of the wrong form is tried as text.
-    fn violations(&self, mut document: Json, fields: &[Field<'_>], extent: Extent) -> Vec<Violation> {
-        let only = fields.first().filter(|_| extent != Extent::Whole).map(|field| field.at.as_str());
-        let as_json = self.validate(&document, only, false);
-        let mut has_changed = false;
-        let may_fit = |violation: &Violation| violation.is_of_form || extent == Extent::Parent;
-        for Field { at, reading } in fields.iter().filter(|field| as_json.get(&field.at).is_some_and(may_fit)) {
-            let other =
-                if extent == Extent::Parent { Some(Json::Object(Map::new())) } else { reading.text.map(Json::from) };
-            let is_directory = |slot: &Json| slot.is_object() && !reading.is_object;
-            if let (Some(other), Some(slot)) = (other, document.pointer_mut(at).filter(|slot| !is_directory(slot))) {
-                (*slot, has_changed) = (other, true);
-            }
-        }
-        let mut found = as_json;
-        if has_changed {
-            let mut as_json = std::mem::replace(&mut found, self.validate(&document, only, extent == Extent::Parent));
-            for (at, violation) in &mut found {
-                if let Some(first) = as_json.remove(at).filter(|first| !first.is_of_type) {
-                    *violation = first;
-                }
-            }
-        }
-        for Field { at, reading } in fields {
-            if let (Some(violation), Some(syntax)) = (found.get_mut(at).filter(|it| it.is_of_type), &reading.syntax) {
-                violation.text.clone_from(syntax);
-            }
-        }
-        found.into_values().take(FAULTS_MAX).collect()
-    }
-
-    /// The first violation at each place. With `only`, the document has just this field.
-    fn validate(&self, document: &Json, only: Option<&str>, is_directory: bool) -> BTreeMap<String, Violation> {
-        let mut found = BTreeMap::new();
-        for error in self.validator.iter_errors(document) {
-            for cause in causes(&error, only, is_directory) {
-                let at = cause.instance_path().as_str();
-                found.entry(at.to_owned()).or_insert_with(|| Violation::of(cause));
-            }
-        }
-        found
+    fn check<'v>(
+        &self,
+        path: &[u8],
+        keys: impl IntoIterator<Item = (&'v [u8], &'v [u8])>,
+        extent: Extent,
+        steps: &mut Steps,
+        violations: &mut Vec<Violation>,
+    ) -> Result<(), Excess> {
+        let document = DocumentBuilder { path, extent, steps, violations }.build(keys)?;
+        document.map_or(Ok(()), |document| Check::run(&self.graph, &document, steps, violations))
     }
 }
 
-impl Violation {
-    fn of(error: &ValidationError<'_>) -> Self {
-        let is_of_type = matches!(error.kind(), Kind::Type { .. });
-        let is_of_choice = matches!(
-            error.kind(),
-            Kind::Enum { .. } | Kind::Constant { .. } | Kind::AnyOf { .. } | Kind::OneOfNotValid { .. }
-        );
-        let (at, text) = (error.instance_path().to_string(), error.masked_with("the value").to_string());
-        Self { at, is_of_type, is_of_form: is_of_type || is_of_choice, text }
+/// Checks a schema against the schema of its draft. The error continues the words "the schema".
+fn check_form(schema: &Json, draft: Draft) -> Result<(), String> {
+    if draft == Draft::Unknown {
+        return Err("has an unknown $schema; name a draft from 4 to 2020-12".to_owned());
     }
+    if jsonschema::meta::is_valid(schema) {
+        return Ok(());
+    }
+    if error_bytes(schema, 1, 0) > ERROR_BYTES_MAX {
+        return Err("is not valid for its draft; an editor can show the place".to_owned());
+    }
+    jsonschema::meta::validate(schema).map_err(|error| {
+        format!("is not valid at #{}: {}; correct it", error.instance_path(), error.masked_with("this part"))
+    })
 }
 
-/// The violations behind an error that count for a document with `only` this field. Of alternatives that all fail, it takes
-/// the one that fails deepest.
-fn causes<'e>(error: &'e ValidationError<'e>, only: Option<&str>, is_directory: bool) -> Vec<&'e ValidationError<'e>> {
-    let depth = |error: &ValidationError<'_>| error.instance_path().as_str().len();
-    // A condition may depend on the missing fields.
-    let is_conditional = || ["/then/", "/else/"].iter().any(|it| error.evaluation_path().as_str().contains(it));
-    if only.is_some_and(|only| !only.is_empty() && is_conditional()) {
-        return Vec::new();
-    }
-    match error.kind() {
-        Kind::AnyOf { context } | Kind::OneOfNotValid { context } => {
-            let of_branch =
-                |errors: &'e Vec<_>| errors.iter().flat_map(|it| causes(it, only, is_directory)).collect::<Vec<_>>();
-            let branches: Vec<_> = context.iter().map(of_branch).collect();
-            if branches.iter().any(Vec::is_empty) {
-                return Vec::new();
-            }
-            let deepest = branches.into_iter().max_by_key(|causes| causes.iter().map(|it| depth(it)).max());
-            deepest.filter(|causes| causes.iter().any(|it| depth(it) > depth(error))).unwrap_or_else(|| vec![error])
+/// At worst, the error of a wrong schema has the path of each part, and a copy of it for each level above.
+fn error_bytes(part: &Json, depth: usize, path_bytes: usize) -> usize {
+    let inner = |name: &str, part| depth * name.len() + error_bytes(part, depth + 1, path_bytes + name.len());
+    path_bytes
+        + match part {
+            Json::Object(fields) => depth * 600 + fields.iter().map(|(name, field)| inner(name, field)).sum::<usize>(),
+            Json::Array(items) => depth * 64 + items.iter().map(|item| inner("/0", item)).sum::<usize>(),
+            _ => depth * (64 + part.as_str().map_or(0, str::len)),
         }
-        Kind::Type { .. } | Kind::AdditionalProperties { .. } | Kind::PropertyNames { .. } | Kind::FalseSchema => {
-            vec![error]
-        }
-        _ if only.is_none_or(|only| depth(error) >= only.len() && !is_directory) => vec![error],
-        _ => Vec::new(),
-    }
 }
 
-/// Puts a value at a pointer. A directory replaces the value of its own key.
-fn insert(
-    document: &mut Json,
-    at: &str,
-    value: Json,
-    weight: SchemaWeight,
-    allowance: &mut Allowance,
-) -> Result<(), String> {
-    let depth = at.matches('/').count();
-    if depth > DEPTH_MAX {
-        return Err(format!("the key lies more than {DEPTH_MAX} levels below the rule"));
-    }
-    allowance.take_values(weight, values::count(&value) + depth)?;
-    let mut slot = document;
-    for name in at.split('/').skip(1) {
-        if !slot.is_object() {
-            *slot = Json::Object(Map::new());
-        }
-        slot = &mut slot[name.replace("~0", "~")];
-    }
-    *slot = value;
-    Ok(())
+fn to_faults(mut violations: Vec<Violation>) -> Vec<SchemaFault> {
+    violations
+        .sort_by(|left, right| (&left.place, &left.text, &left.key).cmp(&(&right.place, &right.text, &right.key)));
+    violations.dedup_by(|left, right| (&left.place, &left.text, &left.key) == (&right.place, &right.text, &right.key));
+    let fault = |Violation { key, is_missing, place, text, .. }| {
+        let text = shortened(format!("{place}: {text}"), FAULT_BYTES_MAX);
+        SchemaFault { key: Bytes::copy_from_slice(&key), is_missing, text }
+    };
+    violations.into_iter().take(FAULTS_MAX).map(fault).collect()
 }
 
 #[cfg(test)]

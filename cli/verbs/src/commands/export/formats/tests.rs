@@ -38,6 +38,25 @@ fn awkward_values() -> Values {
     values
 }
 
+/// The libraries and the schemas of rules read the same trees.
+#[test]
+fn the_files_of_the_shared_table_give_its_trees() {
+    let table = include_str!("../../../../../../sdk/conformance/tables/decoding.json");
+    let mut files = 0;
+    for case in serde_json::from_str::<Vec<serde_json::Value>>(table).unwrap() {
+        for (format, name) in [(Yaml, "yaml"), (Toml, "toml")] {
+            let Some(file) = case[name].as_str() else { continue };
+            let tree = case["tree"].as_object().unwrap().iter();
+            let mut expected: Vec<_> =
+                tree.map(|(key, it)| format!("{}={}", &key[2..], it.as_str().unwrap())).collect();
+            expected.sort();
+            assert_eq!(pairs(format, file), expected, "{}", case["name"]);
+            files += 1;
+        }
+    }
+    assert!(files > 40, "{files}");
+}
+
 #[test]
 fn documents_keep_every_name_and_value() {
     let mut values = awkward_values();

@@ -1,0 +1,133 @@
+//! The keywords that choose between subschemas: `anyOf`, `oneOf`, `not`, `if` and the dependencies.
+//!
+//! Invariants:
+//! - A branch that fails leaves no marks.
+//! - Only exact fits count against `oneOf`. So `40` is not refused for being both a number and a string.
+
+use std::cmp::Reverse;
+
+use super::{Check, Fit, Verdict, Violation};
+use crate::schema::keyword::SubschemaId;
+use crate::schema::value::{Kinds, Value};
+
+impl Check<'_> {
+    pub(super) fn any_of(&mut self, parts: &[SubschemaId], value: &Value) -> Verdict {
+        let needs_all = self.graph.has_unevaluated && value.kind().meets(Kinds::LIST | Kinds::OBJECT);
+        let mut best = Fit::WrongType;
+        for part in parts {
+            let start = self.marks.len();
+            let fit = self.branch(*part, value)?;
+            if fit == Fit::Assumed && best > fit {
+                self.marks.truncate(start);
+            }
+            best = best.max(fit);
+            if !needs_all && (best == Fit::Exact || best.passes() && !self.is_condition) {
+                break;
+            }
+        }
+        if best.passes() { Ok(best) } else { self.report_branches(parts, "anyOf", value) }
+    }
+
+    pub(super) fn one_of(&mut self, parts: &[SubschemaId], value: &Value) -> Verdict {
+        let mut best = Fit::WrongType;
+        for part in parts {
+            let start = self.marks.len();
+            let fit = self.branch(*part, value)?;
+            if fit == Fit::Exact && best == Fit::Exact {
+                return self.report(value, || {
+                    "the value is valid under more than one of the schemas listed in the 'oneOf' keyword".to_owned()
+                });
+            }
+            if fit < best && fit != Fit::Unknown {
+                self.marks.truncate(start);
+            }
+            best = best.max(fit);
+        }
+        if best.passes() { Ok(best) } else { self.report_branches(parts, "oneOf", value) }
+    }
+
+    pub(super) fn not(&mut self, part: SubschemaId, value: &Value) -> Verdict {
+        let start = self.marks.len();
+        let fit = self.condition(part, value)?;
+        self.marks.truncate(start);
+        match fit {
+            Fit::WrongType | Fit::Wrong => Ok(Fit::Exact),
+            Fit::Unknown | Fit::Assumed | Fit::AsText => Ok(fit),
+            Fit::Converted | Fit::Exact => self.report(value, || "the value fits the schema after 'not'".to_owned()),
+        }
+    }
+
+    pub(super) fn conditional(
+        &mut self,
+        condition: SubschemaId,
+        then: Option<SubschemaId>,
+        otherwise: Option<SubschemaId>,
+        value: &Value,
+    ) -> Verdict {
+        let fit = self.condition(condition, value)?;
+        if fit != Fit::Unknown {
+            let chosen = if fit.passes() { then } else { otherwise };
+            return chosen.map_or(Ok(Fit::Exact), |chosen| self.subschema(chosen, value));
+        }
+        let mut fit_of = |part: Option<SubschemaId>| part.map_or(Ok(Fit::Exact), |part| self.branch(part, value));
+        match (fit_of(then)?.max(fit_of(otherwise)?), then) {
+            (fit, Some(then)) if !fit.passes() && self.is_reporting => self.subschema(then, value),
+            (fit, _) => Ok(fit.min(Fit::Unknown)),
+        }
+    }
+
+    pub(super) fn dependent(&mut self, name: &str, dependent: SubschemaId, value: &Value) -> Verdict {
+        self.steps.take(5 + name.len())?;
+        if value.member(name).is_some() {
+            return self.subschema(dependent, value).map(Fit::of_part);
+        }
+        // The member may be among the keys that the check does not see.
+        if value.is_partial && self.graph.has_unevaluated {
+            self.branch(dependent, value)?;
+        }
+        Ok(Fit::Exact)
+    }
+
+    fn condition(&mut self, part: SubschemaId, value: &Value) -> Verdict {
+        let is_condition = std::mem::replace(&mut self.is_condition, true);
+        let fit = self.branch(part, value);
+        self.is_condition = is_condition;
+        fit
+    }
+
+    fn branch(&mut self, part: SubschemaId, value: &Value) -> Verdict {
+        let (start, is_reporting) = (self.marks.len(), std::mem::replace(&mut self.is_reporting, false));
+        let fit = self.subschema(part, value)?;
+        self.is_reporting = is_reporting;
+        if !fit.passes() {
+            self.marks.truncate(start);
+        }
+        Ok(fit)
+    }
+
+    /// Of branches that all fail, this reports the only one for the value's type, or else the one that fails deepest.
+    fn report_branches(&mut self, parts: &[SubschemaId], keyword: &str, value: &Value) -> Verdict {
+        if !self.is_reporting {
+            return Ok(Fit::WrongType);
+        }
+        let (start, mut branches) = (self.violations.len(), Vec::new());
+        for part in parts {
+            if self.branch(*part, value)? == Fit::Wrong {
+                let checked = self.subschema(*part, value);
+                branches.push(self.violations.split_off(start));
+                checked?;
+            }
+        }
+        let level = |violations: &[Violation]| violations.iter().map(|violation| violation.level).max();
+        let is_only = branches.len() == 1;
+        let deepest = branches.into_iter().min_by_key(|violations| (Reverse(level(violations)), violations.len()));
+        if let Some(violations) = deepest.filter(|violations| is_only || level(violations) > Some(self.level)) {
+            self.violations.extend(violations);
+        } else {
+            self.report(value, || {
+                format!("the value is not valid under any of the schemas listed in the '{keyword}' keyword")
+            })?;
+        }
+        Ok(Fit::WrongType)
+    }
+}

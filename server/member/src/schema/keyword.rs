@@ -1,0 +1,134 @@
+//! The compiled form of a schema: a graph of subschemas, each with its keywords.
+//!
+//! Invariants:
+//! - A subschema comes back to itself only through a part of the value. So a check of a finite value ends.
+//! - The keywords for the type come first in a subschema, and `unevaluatedProperties` and `unevaluatedItems` last.
+
+use std::cmp::Ordering;
+use std::collections::{BTreeMap, HashMap, HashSet};
+
+use jsonschema::Validator;
+
+use super::number::Number;
+use super::pattern::Pattern;
+use super::value::Kinds;
+
+/// A position in [`SchemaGraph::subschemas`].
+pub(super) type SubschemaId = usize;
+
+#[derive(Default)]
+pub(super) struct SchemaGraph {
+    /// The first is the whole schema.
+    pub subschemas: Vec<Subschema>,
+    pub patterns: Vec<Pattern>,
+    /// The keywords that the crate `jsonschema` checks, each alone: formats, encodings and division.
+    pub validators: Vec<Validator>,
+    /// A check must note which parts of a value it has evaluated.
+    pub has_unevaluated: bool,
+    pub memory_bytes: usize,
+}
+
+#[derive(Default)]
+pub(super) struct Subschema {
+    pub keywords: Vec<Keyword>,
+    /// The types that `type`, `enum` and `const` name, also in branches and references.
+    pub named: Kinds,
+    /// The types for which it has other keywords.
+    pub implied: Kinds,
+}
+
+impl Subschema {
+    pub(super) fn is_false(&self) -> bool {
+        matches!(self.keywords[..], [Keyword::False])
+    }
+}
+
+pub(super) enum Keyword {
+    False,
+    /// A keyword without subschemas, and what a fault says after the words "the value".
+    Assert(Box<Assertion>, String),
+    Items {
+        first: Vec<SubschemaId>,
+        rest: Option<SubschemaId>,
+    },
+    Contains {
+        item: SubschemaId,
+        min: usize,
+        max: usize,
+        evaluates: bool,
+    },
+    Properties(Box<Properties>),
+    Required(Vec<String>),
+    PropertyNames(SubschemaId),
+    /// The subschema holds for an object that has this member.
+    Dependent(String, SubschemaId),
+    /// Also a reference.
+    AllOf(Vec<SubschemaId>),
+    AnyOf(Vec<SubschemaId>),
+    OneOf(Vec<SubschemaId>),
+    Not(SubschemaId),
+    If {
+        condition: SubschemaId,
+        then: Option<SubschemaId>,
+        otherwise: Option<SubschemaId>,
+    },
+    /// For the members of an object, or the items of a list.
+    Unevaluated(Kinds, SubschemaId),
+}
+
+impl Keyword {
+    /// The subschemas that check the same value. Conditions and negations are `hidden`: they name no type for it.
+    pub(super) fn in_place(&self, with_hidden: bool) -> Vec<SubschemaId> {
+        match self {
+            Self::AllOf(parts) | Self::AnyOf(parts) | Self::OneOf(parts) => parts.clone(),
+            Self::Dependent(_, part) => vec![*part],
+            Self::Not(part) if with_hidden => vec![*part],
+            Self::If { condition, then, otherwise } => {
+                [with_hidden.then_some(*condition), *then, *otherwise].into_iter().flatten().collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+}
+
+pub(super) enum Assertion {
+    Type(Kinds),
+    /// The values of `enum` or `const`. No identity is longer than `bytes_max`.
+    Among {
+        kinds: Kinds,
+        identities: HashSet<String>,
+        bytes_max: usize,
+    },
+    /// A number may not lie on this side of the limit.
+    Bound {
+        limit: Number,
+        side: Ordering,
+        is_exclusive: bool,
+    },
+    /// The characters, items or members of a value may not lie on this side of the limit.
+    Count {
+        of: Kinds,
+        limit: usize,
+        side: Ordering,
+    },
+    MultipleOf {
+        divisor: Number,
+        validator: usize,
+    },
+    Pattern(usize),
+    Format {
+        validator: usize,
+    },
+    Unique,
+}
+
+#[derive(Default)]
+pub(super) struct Properties {
+    pub declared: BTreeMap<String, SubschemaId>,
+    /// The declared names by their folded spelling. It is empty if `additional` judges all other spellings.
+    pub spellings: HashMap<String, String>,
+    pub patterns: Vec<(usize, SubschemaId)>,
+    pub additional: Option<SubschemaId>,
+    /// A name or a pattern begins with a slash, which the importer drops.
+    pub has_absolute_names: bool,
+}
