@@ -10,7 +10,7 @@ TRIAL = $(CARGO_TARGET_DIR)/debug/examples/trial
 RELEASE = $(CARGO_TARGET_DIR)/optimised/release/quorate
 
 .DEFAULT_GOAL := help
-.PHONY: help setup build demo example check test test-slow sdk test-sdk bench-sdk test-console screenshots bench-console bench-rules flaws foreign differential one-tree two-teams recoveries rollouts fuzz simulate soak pauses busy fleet buckets watchers memory verify fix restart release release-tuned package bench clean
+.PHONY: help setup build demo example check test test-slow sdk test-sdk bench-sdk test-console screenshots bench-console bench-rules flaws foreign differential one-tree two-teams recoveries rollouts schemas fuzz simulate soak pauses busy fleet buckets watchers memory verify fix restart release release-tuned package bench clean
 .PHONY: gate test-affected ci docs mdbook released audit build-trial stage-tools stage-setup stage-build stage-lint stage-units stage-simulation
 .PHONY: stage-alone stage-members stage-slow stage-workflows stage-sdk-lint stage-sdk-changed stage-sdk-build stage-sdk-tests stage-conformance
 .PHONY: stage-applications stage-console-lint stage-console-tests
@@ -40,6 +40,7 @@ help:
 	@echo "make two-teams SEEDS=1000  run more random requests of two teams that choose the same names"
 	@echo "make recoveries SEEDS=200  run more random sequences of backups, restores, failovers and rollbacks"
 	@echo "make rollouts SEEDS=10000  judge good and bad values in more generated fleets"
+	@echo "make schemas STORE=FOLDER SUITE=FOLDER  try the schemas of rules on copies of SchemaStore and of JSON Schema's test suite"
 	@echo "make fuzz SECONDS=60  give damaged bytes to each decoder for this time"
 	@echo "make simulate SEEDS=1000  run more clusters under simulated faults; SEED=7 replays one"
 	@echo "make flaws SEEDS=20  plant one bug after the other, and count the seeds until each is found"
@@ -271,6 +272,11 @@ recoveries: build
 
 rollouts: build
 	QUORATE_SEEDS=$(SEEDS) $(TEST) --lib -- --nocapture judge::tests::generated
+
+schemas: setup
+	@scripts/announce-build
+	$(CARGO) build --locked --workspace --example schemas
+	$(CARGO_TARGET_DIR)/debug/examples/schemas $(STORE) $(SUITE)
 
 SECONDS ?= 60
 fuzz: setup
