@@ -156,7 +156,7 @@ stage-lint:
 	@scripts/setup lints
 	@scripts/announce-build
 	$(CARGO) fmt --all --check
-	shellcheck .ci/run scripts/ci scripts/run-tests scripts/sdk-check scripts/test-groups tests/released/compare
+	shellcheck .ci/run scripts/ci scripts/run-tests scripts/sdk-check scripts/test-groups tests/released/compare tests/conformance/rules/build
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --no-deps $(DOCUMENTED)
 

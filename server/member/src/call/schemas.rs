@@ -60,7 +60,7 @@ enum Subject {
 }
 
 /// A violation, and whether it is at or above a written key. The sender knows such a name.
-struct Finding {
+struct PlacedFault {
     fault: SchemaFault,
     is_own: bool,
 }
@@ -127,11 +127,11 @@ impl Call {
     }
 
     /// The violation to tell the sender. A missing key that it may not read is not its fault.
-    async fn first_shown(&self, findings: Vec<Finding>) -> Result<Option<String>, RequestError> {
+    async fn first_shown(&self, findings: Vec<PlacedFault>) -> Result<Option<String>, RequestError> {
         let sender = self.sender();
         let first = self.read_view(Weight::Light, move |view| {
             let mut hidden = None;
-            for Finding { fault, is_own } in &findings {
+            for PlacedFault { fault, is_own } in &findings {
                 let needs = Key::new(fault.key.clone()).map_or(Needs::Root, |key| Needs::Keys(Span::Key(key)));
                 if *is_own || sender.has(view, &needs)? {
                     return Ok(Some(fault.to_string()));
@@ -201,14 +201,14 @@ impl Call {
 
 impl KnownRules {
     /// The violated rules, each with its violations.
-    fn findings(&self, subjects: &BTreeMap<Bytes, Subject>) -> Vec<(RuleName, Vec<Finding>)> {
+    fn findings(&self, subjects: &BTreeMap<Bytes, Subject>) -> Vec<(RuleName, Vec<PlacedFault>)> {
         let (mut allowance, mut violated) = (Allowance::default(), Vec::new());
         for (path, subject) in subjects {
             for (owner, known) in self.schemas.get(path).into_iter().flatten() {
                 let findings = match self.compiled(known) {
                     Ok(schema) => subject.findings(&schema, path, &mut allowance),
                     Err(text) => {
-                        vec![Finding {
+                        vec![PlacedFault {
                             fault: SchemaFault { key: path.clone(), is_missing: false, text },
                             is_own: true,
                         }]
@@ -243,18 +243,20 @@ impl KnownRules {
 }
 
 impl Subject {
-    fn findings(&self, schema: &JsonSchema, path: &[u8], allowance: &mut Allowance) -> Vec<Finding> {
+    fn findings(&self, schema: &JsonSchema, path: &[u8], allowance: &mut Allowance) -> Vec<PlacedFault> {
         match self {
             Self::Document { stored, changes } => {
-                let finding =
-                    |fault: SchemaFault| Finding { is_own: changes.keys().any(|key| covers(&fault.key, key)), fault };
+                let finding = |fault: SchemaFault| PlacedFault {
+                    is_own: changes.keys().any(|key| covers(&fault.key, key)),
+                    fault,
+                };
                 schema.new_faults(path, stored, changes, allowance).into_iter().map(finding).collect()
             }
             Self::Keys(keys) => {
                 let of_key = |(key, value, extent): &(Bytes, Bytes, Extent)| {
                     schema.faults(path, [(&key[..], &value[..])], *extent, allowance).into_iter().next()
                 };
-                keys.iter().find_map(of_key).map(|fault| Finding { fault, is_own: true }).into_iter().collect()
+                keys.iter().find_map(of_key).map(|fault| PlacedFault { fault, is_own: true }).into_iter().collect()
             }
         }
     }

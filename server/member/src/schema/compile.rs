@@ -18,7 +18,7 @@ use super::keyword::{Assertion, Keyword, Properties, SchemaGraph, Subschema, Sub
 use super::number::Number;
 use super::pattern::Pattern;
 use super::references::References;
-use super::value::{Kinds, folded};
+use super::value::{JsonTypes, folded};
 
 /// The patterns of a schema. The largest public schemas take 3.5 MB with all their keywords.
 const PATTERNS_BYTES_MAX: usize = 8 << 20;
@@ -91,7 +91,7 @@ fn summarize(
              refer back only from a property or an item"
         ));
     }
-    let (mut size, mut named, mut implied) = (1, Kinds::NONE, Kinds::NONE);
+    let (mut size, mut named, mut implied) = (1, JsonTypes::NONE, JsonTypes::NONE);
     for at in 0..subschemas[id].keywords.len() {
         for part in subschemas[id].keywords[at].in_place(true) {
             size += summarize(subschemas, sizes, part, depth + 1)?;
@@ -103,11 +103,15 @@ fn summarize(
         match keyword {
             Keyword::Assert(assertion, _) => match **assertion {
                 Assertion::Type(kinds) | Assertion::Among { kinds, .. } => named = named | kinds,
-                Assertion::Bound { .. } | Assertion::MultipleOf { .. } => implied = implied | Kinds::NUMBER,
-                Assertion::Pattern(_) | Assertion::Count { of: Kinds::TEXT, .. } => implied = implied | Kinds::TEXT,
+                Assertion::Bound { .. } | Assertion::MultipleOf { .. } => implied = implied | JsonTypes::NUMBER,
+                Assertion::Pattern(_) | Assertion::Count { of: JsonTypes::TEXT, .. } => {
+                    implied = implied | JsonTypes::TEXT
+                }
                 _ => {}
             },
-            Keyword::Properties(_) | Keyword::Required(_) | Keyword::Dependent(..) => implied = implied | Kinds::OBJECT,
+            Keyword::Properties(_) | Keyword::Required(_) | Keyword::Dependent(..) => {
+                implied = implied | JsonTypes::OBJECT
+            }
             _ => {}
         }
     }
@@ -231,7 +235,7 @@ impl<'s> Compiler<'s> {
             ("unevaluatedProperties" | "unevaluatedItems", _) => {
                 self.graph.has_unevaluated = true;
                 Keyword::Unevaluated(
-                    if name.ends_with("Items") { Kinds::LIST } else { Kinds::OBJECT },
+                    if name.ends_with("Items") { JsonTypes::LIST } else { JsonTypes::OBJECT },
                     self.id_of(value),
                 )
             }
@@ -325,17 +329,17 @@ impl<'s> Compiler<'s> {
     }
 
     fn among(&mut self, allowed: &[Json]) -> Result<(Assertion, String), String> {
-        let (mut kinds, mut identities) = (Kinds::NONE, HashSet::new());
+        let (mut kinds, mut identities) = (JsonTypes::NONE, HashSet::new());
         let (key, mut steps) = (Rc::from(&b""[..]), Allowance::default().of_keys);
         for json in allowed {
             let value = ValueReader::new(&key, &mut steps).json(&json.to_string(), false)?;
-            kinds = kinds | if value.kind().meets(Kinds::NUMBER) { Kinds::NUMBER } else { value.kind() };
+            kinds = kinds | if value.kind().meets(JsonTypes::NUMBER) { JsonTypes::NUMBER } else { value.kind() };
             let identity = value.identity(&mut steps)?;
             self.graph.memory_bytes += 96 + 2 * identity.len();
             identities.insert(identity);
         }
         // The names in an object would be those of other keys.
-        let is_shown = !kinds.meets(Kinds::OBJECT | Kinds::LIST);
+        let is_shown = !kinds.meets(JsonTypes::OBJECT | JsonTypes::LIST);
         let shown = is_shown.then(|| allowed.iter().map(Json::to_string).collect::<Vec<_>>().join(", "));
         let text = match shown.filter(|shown| shown.len() <= SHOWN_BYTES_MAX) {
             Some(shown) if allowed.len() == 1 => format!("is not {shown}"),
@@ -392,17 +396,17 @@ fn wrong(keyword: &str) -> String {
 fn types(value: &Json, is_old: bool) -> Result<(Assertion, String), String> {
     let names = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
     let kind = |name: &Json| match name.as_str() {
-        Some("null") => Ok(Kinds::NULL),
-        Some("boolean") => Ok(Kinds::BOOLEAN),
-        Some("integer") if is_old => Ok(Kinds::INTEGER),
-        Some("integer") => Ok(Kinds::INTEGER | Kinds::WHOLE_FLOAT),
-        Some("number") => Ok(Kinds::NUMBER),
-        Some("string") => Ok(Kinds::TEXT),
-        Some("array") => Ok(Kinds::LIST),
-        Some("object") => Ok(Kinds::OBJECT),
+        Some("null") => Ok(JsonTypes::NULL),
+        Some("boolean") => Ok(JsonTypes::BOOLEAN),
+        Some("integer") if is_old => Ok(JsonTypes::INTEGER),
+        Some("integer") => Ok(JsonTypes::INTEGER | JsonTypes::WHOLE_FLOAT),
+        Some("number") => Ok(JsonTypes::NUMBER),
+        Some("string") => Ok(JsonTypes::TEXT),
+        Some("array") => Ok(JsonTypes::LIST),
+        Some("object") => Ok(JsonTypes::OBJECT),
         _ => Err(wrong("type")),
     };
-    let kinds = names.iter().try_fold(Kinds::NONE, |kinds, name| kind(name).map(|kind| kinds | kind))?;
+    let kinds = names.iter().try_fold(JsonTypes::NONE, |kinds, name| kind(name).map(|kind| kinds | kind))?;
     let shown = names.iter().map(Json::to_string).collect::<Vec<_>>().join(", ");
     Ok((Assertion::Type(kinds), format!("is not of type{} {shown}", if names.len() == 1 { "" } else { "s" })))
 }
@@ -415,9 +419,9 @@ fn bound(limit: Number, side: Ordering, is_exclusive: bool) -> (Assertion, Strin
 
 fn count(keyword: &str, limit: usize, side: Ordering) -> (Assertion, String) {
     let (of, relations, nouns) = match &keyword[3..] {
-        "Length" => (Kinds::TEXT, ["is shorter", "is longer"], ["character", "characters"]),
-        "Items" => (Kinds::LIST, ["has less", "has more"], ["item", "items"]),
-        _ => (Kinds::OBJECT, ["has less", "has more"], ["property", "properties"]),
+        "Length" => (JsonTypes::TEXT, ["is shorter", "is longer"], ["character", "characters"]),
+        "Items" => (JsonTypes::LIST, ["has less", "has more"], ["item", "items"]),
+        _ => (JsonTypes::OBJECT, ["has less", "has more"], ["property", "properties"]),
     };
     let (relation, noun) = (relations[usize::from(side == Greater)], nouns[usize::from(limit != 1)]);
     (Assertion::Count { of, limit, side }, format!("{relation} than {limit} {noun}"))

@@ -16,7 +16,7 @@ use super::Extent;
 use super::allowance::{Excess, Steps};
 use super::check::Violation;
 use super::formats::{DEPTH_MAX, VALUE_STEPS, ValueReader};
-use super::value::{Content, NamedValue, Value};
+use super::value::{NamedValue, Value, ValueContent};
 
 /// A key, and the part of it that lies below the current directory.
 struct StoredKey<'v> {
@@ -78,10 +78,12 @@ impl DocumentBuilder<'_> {
         };
         let own = match own {
             Some(own) if below.is_empty() => return Ok(own),
-            own => own.filter(|own| !own.is_unset && !matches!(own.content, Content::Null | Content::Unreadable)),
+            own => {
+                own.filter(|own| !own.is_unset && !matches!(own.content, ValueContent::Null | ValueContent::Unreadable))
+            }
         };
         let mut parts: BTreeMap<_, _> = own.iter().filter_map(Value::members).flatten().cloned().collect();
-        let mut items = if let Some(Content::List(items)) = own.as_ref().map(|own| &own.content) {
+        let mut items = if let Some(ValueContent::List(items)) = own.as_ref().map(|own| &own.content) {
             items.to_vec()
         } else {
             Vec::new()
@@ -105,7 +107,7 @@ impl DocumentBuilder<'_> {
         members.extend(parts);
         members.sort_by(|left, right| left.0.cmp(&right.0));
         let own = own.filter(|own| own.members().is_none()).map(|own| match own.content {
-            Content::List(_) => Rc::new(Value { content: Content::List(items.into()), ..own }),
+            ValueContent::List(_) => Rc::new(Value { content: ValueContent::List(items.into()), ..own }),
             _ => Rc::new(own),
         });
         Ok(Value { is_partial: self.extent != Extent::Whole, ..Value::directory(path.into(), members.into(), own) })
@@ -125,7 +127,7 @@ impl DocumentBuilder<'_> {
             (Err(cause), _) => {
                 let spelling = text();
                 self.refuse(&key, cause);
-                Ok(Value { is_key: true, spelling, ..Value::exact(Content::Unreadable, &key) })
+                Ok(Value { is_key: true, spelling, ..Value::exact(ValueContent::Unreadable, &key) })
             }
             // Other APIs store a directory as an empty key.
             (_, Some(inherited)) if stored.value.is_empty() && inherited.members().is_some() => Ok(inherited),
@@ -142,7 +144,7 @@ impl DocumentBuilder<'_> {
             let member = if let Some(under) = members.get(&name) { self.merged(under, member)? } else { member };
             members.insert(name, member);
         }
-        Ok(Value { content: Content::Object(members.into_iter().collect()), ..over })
+        Ok(Value { content: ValueContent::Object(members.into_iter().collect()), ..over })
     }
 
     fn refuse(&mut self, key: &Rc<[u8]>, text: String) {

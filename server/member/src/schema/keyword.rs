@@ -11,7 +11,7 @@ use jsonschema::Validator;
 
 use super::number::Number;
 use super::pattern::Pattern;
-use super::value::Kinds;
+use super::value::JsonTypes;
 
 /// A position in [`SchemaGraph::subschemas`].
 pub(super) type SubschemaId = usize;
@@ -32,9 +32,9 @@ pub(super) struct SchemaGraph {
 pub(super) struct Subschema {
     pub keywords: Vec<Keyword>,
     /// The types that `type`, `enum` and `const` name, also in branches and references.
-    pub named: Kinds,
+    pub named: JsonTypes,
     /// The types for which it has other keywords.
-    pub implied: Kinds,
+    pub implied: JsonTypes,
 }
 
 impl Subschema {
@@ -73,7 +73,7 @@ pub(super) enum Keyword {
         otherwise: Option<SubschemaId>,
     },
     /// For the members of an object, or the items of a list.
-    Unevaluated(Kinds, SubschemaId),
+    Unevaluated(JsonTypes, SubschemaId),
 }
 
 impl Keyword {
@@ -92,10 +92,10 @@ impl Keyword {
 }
 
 pub(super) enum Assertion {
-    Type(Kinds),
+    Type(JsonTypes),
     /// The values of `enum` or `const`. No identity is longer than `bytes_max`.
     Among {
-        kinds: Kinds,
+        kinds: JsonTypes,
         identities: HashSet<String>,
         bytes_max: usize,
     },
@@ -107,7 +107,7 @@ pub(super) enum Assertion {
     },
     /// The characters, items or members of a value may not lie on this side of the limit.
     Count {
-        of: Kinds,
+        of: JsonTypes,
         limit: usize,
         side: Ordering,
     },

@@ -34,7 +34,7 @@ use serde_json::Value as Json;
 
 pub use allowance::Allowance;
 use allowance::{Excess, Steps};
-use check::{Check, Violation};
+use check::{Evaluation, Violation};
 use document::DocumentBuilder;
 use keyword::SchemaGraph;
 pub use version_8::refusal_of_version_8;
@@ -174,7 +174,7 @@ impl JsonSchema {
         violations: &mut Vec<Violation>,
     ) -> Result<(), Excess> {
         let document = DocumentBuilder { path, extent, steps, violations }.build(keys)?;
-        document.map_or(Ok(()), |document| Check::run(&self.graph, &document, steps, violations))
+        document.map_or(Ok(()), |document| Evaluation::run(&self.graph, &document, steps, violations))
     }
 }
 

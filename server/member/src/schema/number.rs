@@ -8,7 +8,7 @@ use std::fmt;
 
 use serde_json::Value as Json;
 
-use super::value::Kinds;
+use super::value::JsonTypes;
 
 /// Larger integers are compared as floats, as the parser of a schema reads them.
 const EXACT_MAX: i128 = u64::MAX as i128;
@@ -17,7 +17,7 @@ const EXACT_MAX: i128 = u64::MAX as i128;
 pub(super) struct Number {
     exact: Option<i128>,
     float: f64,
-    pub kind: Kinds,
+    pub kind: JsonTypes,
 }
 
 impl Number {
@@ -44,9 +44,9 @@ impl Number {
         let exact = exact.filter(|exact| (-EXACT_MAX..=EXACT_MAX).contains(exact));
         // Programs write an integer beyond 64 bits with an exponent.
         let kind = match is_zero || zeros.is_some() {
-            true if whole.len() == text.len() || exact.is_none() => Kinds::INTEGER,
-            true => Kinds::WHOLE_FLOAT,
-            false => Kinds::FRACTION,
+            true if whole.len() == text.len() || exact.is_none() => JsonTypes::INTEGER,
+            true => JsonTypes::WHOLE_FLOAT,
+            false => JsonTypes::FRACTION,
         };
         Some(Self { exact, float, kind })
     }
@@ -54,7 +54,7 @@ impl Number {
     /// For the libraries, `4.0` is an integer like `4`.
     pub(super) fn parse_as_libraries(text: &str) -> Option<Self> {
         let number = Self::parse(text.trim())?;
-        Some(if number.kind == Kinds::WHOLE_FLOAT { Self { kind: Kinds::INTEGER, ..number } } else { number })
+        Some(if number.kind == JsonTypes::WHOLE_FLOAT { Self { kind: JsonTypes::INTEGER, ..number } } else { number })
     }
 
     pub(super) fn of_json(json: &Json) -> Option<Self> {
@@ -78,7 +78,7 @@ impl Number {
     }
 
     pub(super) fn to_count(self) -> Option<usize> {
-        let is_count = self.kind != Kinds::FRACTION && self.float >= 0.0;
+        let is_count = self.kind != JsonTypes::FRACTION && self.float >= 0.0;
         is_count.then(|| self.exact.and_then(|exact| exact.try_into().ok()).unwrap_or(usize::MAX))
     }
 }

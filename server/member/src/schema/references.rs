@@ -21,7 +21,7 @@ const WITH_SUBSCHEMAS: &str = "allOf anyOf oneOf not if then else items prefixIt
                                additionalProperties propertyNames unevaluatedItems unevaluatedProperties contentSchema";
 
 /// A part of the schema with an `$id` of its own, or the whole schema.
-struct Resource<'s> {
+struct SchemaResource<'s> {
     root: &'s Json,
     /// `None` if the `$id` is no URI, or is too long.
     base: Option<Uri<String>>,
@@ -29,7 +29,7 @@ struct Resource<'s> {
 
 pub(super) struct References<'s> {
     draft: Draft,
-    resources: Vec<Resource<'s>>,
+    resources: Vec<SchemaResource<'s>>,
     by_uri: HashMap<String, usize>,
     /// The resource around each object, by the object's address.
     owners: HashMap<*const Json, usize>,
@@ -38,7 +38,7 @@ pub(super) struct References<'s> {
 
 impl<'s> References<'s> {
     pub(super) fn of(schema: &'s Json, draft: Draft) -> Self {
-        let resources = vec![Resource { root: schema, base: uri::from_str(DEFAULT_BASE).ok() }];
+        let resources = vec![SchemaResource { root: schema, base: uri::from_str(DEFAULT_BASE).ok() }];
         let (by_uri, owners, anchors) = Default::default();
         let mut references = Self { draft, resources, by_uri, owners, anchors };
         references.scan(schema, 0, true);
@@ -101,7 +101,7 @@ impl<'s> References<'s> {
             if let Some(base) = &base {
                 self.by_uri.entry(base.as_str().to_owned()).or_insert(owner);
             }
-            self.resources.push(Resource { root: part, base });
+            self.resources.push(SchemaResource { root: part, base });
         }
         for anchor in [Some(fragment), text("$anchor"), text("$dynamicAnchor")].into_iter().flatten() {
             if !anchor.is_empty() {

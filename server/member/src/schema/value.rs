@@ -16,9 +16,9 @@ use super::number::Number;
 
 /// A set of the types of JSON.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Kinds(u8);
+pub(super) struct JsonTypes(u8);
 
-impl Kinds {
+impl JsonTypes {
     pub(super) const NONE: Self = Self(0);
     pub(super) const NULL: Self = Self(1);
     pub(super) const BOOLEAN: Self = Self(2);
@@ -36,7 +36,7 @@ impl Kinds {
     }
 }
 
-impl BitOr for Kinds {
+impl BitOr for JsonTypes {
     type Output = Self;
 
     fn bitor(self, other: Self) -> Self {
@@ -49,7 +49,7 @@ pub(super) type NamedValue = (Rc<str>, Value);
 #[derive(Debug, Clone)]
 #[expect(clippy::struct_excessive_bools, reason = "the four facts are independent")]
 pub(super) struct Value {
-    pub content: Content,
+    pub content: ValueContent,
     /// The text from which other types may be read.
     pub spelling: Option<Rc<str>>,
     /// The key that stores this value, or the path of a directory.
@@ -65,7 +65,7 @@ pub(super) struct Value {
 }
 
 #[derive(Debug, Clone)]
-pub(super) enum Content {
+pub(super) enum ValueContent {
     Null,
     Boolean(bool),
     Number(Number),
@@ -83,31 +83,31 @@ pub(super) enum Content {
 
 impl Value {
     /// A part of a file.
-    pub(super) fn exact(content: Content, key: &Rc<[u8]>) -> Self {
+    pub(super) fn exact(content: ValueContent, key: &Rc<[u8]>) -> Self {
         let key = Rc::clone(key);
         Self { content, spelling: None, key, is_key: false, is_loose: false, is_unset: false, is_partial: false }
     }
 
     pub(super) fn directory(key: Rc<[u8]>, members: Rc<[NamedValue]>, own: Option<Rc<Self>>) -> Self {
-        let content = Content::Directory { members, own };
+        let content = ValueContent::Directory { members, own };
         Self { content, spelling: None, key, is_key: true, is_loose: true, is_unset: false, is_partial: false }
     }
 
-    pub(super) fn kind(&self) -> Kinds {
+    pub(super) fn kind(&self) -> JsonTypes {
         match &self.content {
-            Content::Null => Kinds::NULL,
-            Content::Boolean(_) => Kinds::BOOLEAN,
-            Content::Number(number) => number.kind,
-            Content::Text(_) => Kinds::TEXT,
-            Content::List(_) => Kinds::LIST,
-            Content::Object(_) | Content::Directory { .. } => Kinds::OBJECT,
-            Content::Unreadable => Kinds::NONE,
+            ValueContent::Null => JsonTypes::NULL,
+            ValueContent::Boolean(_) => JsonTypes::BOOLEAN,
+            ValueContent::Number(number) => number.kind,
+            ValueContent::Text(_) => JsonTypes::TEXT,
+            ValueContent::List(_) => JsonTypes::LIST,
+            ValueContent::Object(_) | ValueContent::Directory { .. } => JsonTypes::OBJECT,
+            ValueContent::Unreadable => JsonTypes::NONE,
         }
     }
 
     pub(super) fn members(&self) -> Option<&[NamedValue]> {
         match &self.content {
-            Content::Object(members) | Content::Directory { members, .. } => Some(members),
+            ValueContent::Object(members) | ValueContent::Directory { members, .. } => Some(members),
             _ => None,
         }
     }
@@ -121,30 +121,32 @@ impl Value {
     /// The members of a directory that has no value of its own.
     pub(super) fn keys_below(&self) -> Option<&[NamedValue]> {
         match &self.content {
-            Content::Directory { members, own: None } => Some(members),
+            ValueContent::Directory { members, own: None } => Some(members),
             _ => None,
         }
     }
 
     /// The value as one of another `kind`, if programs can read it so.
-    pub(super) fn read_as(&self, kind: Kinds, steps: &mut Steps) -> Result<Option<Self>, Excess> {
-        if let Content::Directory { members, own } = &self.content {
+    pub(super) fn read_as(&self, kind: JsonTypes, steps: &mut Steps) -> Result<Option<Self>, Excess> {
+        if let ValueContent::Directory { members, own } = &self.content {
             return match own {
                 Some(own) if own.kind().meets(kind) => Ok(Some(Self::clone(own))),
                 Some(own) => own.read_as(kind, steps),
-                None if kind == Kinds::LIST => self.keys_as_list(members, steps).map(Some),
+                None if kind == JsonTypes::LIST => self.keys_as_list(members, steps).map(Some),
                 None => Ok(None),
             };
         }
         steps.take(5 + self.spelling.as_ref().map_or(0, |text| text.len() / 2))?;
         let content = match (kind, &self.spelling) {
-            (Kinds::NULL, _) if self.is_unset => Some(Content::Null),
-            (Kinds::LIST, _) if self.is_unset => Some(Content::List(Rc::new([]))),
-            (Kinds::OBJECT, _) if self.is_unset => Some(Content::Directory { members: Rc::new([]), own: None }),
-            (Kinds::TEXT, Some(text)) => Some(Content::Text(Rc::clone(text))),
-            (Kinds::NUMBER, Some(text)) => Number::parse_as_libraries(text).map(Content::Number),
-            (Kinds::BOOLEAN, Some(text)) => boolean(text).map(Content::Boolean),
-            (Kinds::LIST | Kinds::OBJECT, Some(text)) if self.is_loose && !self.is_key => {
+            (JsonTypes::NULL, _) if self.is_unset => Some(ValueContent::Null),
+            (JsonTypes::LIST, _) if self.is_unset => Some(ValueContent::List(Rc::new([]))),
+            (JsonTypes::OBJECT, _) if self.is_unset => {
+                Some(ValueContent::Directory { members: Rc::new([]), own: None })
+            }
+            (JsonTypes::TEXT, Some(text)) => Some(ValueContent::Text(Rc::clone(text))),
+            (JsonTypes::NUMBER, Some(text)) => Number::parse_as_libraries(text).map(ValueContent::Number),
+            (JsonTypes::BOOLEAN, Some(text)) => boolean(text).map(ValueContent::Boolean),
+            (JsonTypes::LIST | JsonTypes::OBJECT, Some(text)) if self.is_loose && !self.is_key => {
                 let json = ValueReader::new(&self.key, steps).json(text, true).ok();
                 steps.take(1)?;
                 json.filter(|json| json.kind() == kind).map(|json| json.content)
@@ -160,7 +162,7 @@ impl Value {
         let mut sorted: Vec<_> = members.iter().collect();
         sorted.sort_by_cached_key(|(name, _)| name.parse::<u64>().ok());
         let items = sorted.into_iter().map(|(_, item)| item.clone()).collect();
-        Ok(Self { content: Content::List(items), ..self.clone() })
+        Ok(Self { content: ValueContent::List(items), ..self.clone() })
     }
 
     /// A text that only equal values share.
@@ -173,16 +175,18 @@ impl Value {
     fn write_identity(&self, identity: &mut String, steps: &mut Steps) -> Result<(), Excess> {
         let before = identity.len();
         let _ = match &self.content {
-            Content::Null => write!(identity, "n"),
-            Content::Boolean(truth) => write!(identity, "{truth}"),
-            Content::Number(number) => write!(identity, "#{number};"),
-            Content::Text(text) => write!(identity, "\"{}:{text}", text.len()),
-            Content::List(items) => write!(identity, "[{}:", items.len()),
-            Content::Object(members) | Content::Directory { members, .. } => write!(identity, "{{{}:", members.len()),
-            Content::Unreadable => write!(identity, "?{}", self.key.escape_ascii()),
+            ValueContent::Null => write!(identity, "n"),
+            ValueContent::Boolean(truth) => write!(identity, "{truth}"),
+            ValueContent::Number(number) => write!(identity, "#{number};"),
+            ValueContent::Text(text) => write!(identity, "\"{}:{text}", text.len()),
+            ValueContent::List(items) => write!(identity, "[{}:", items.len()),
+            ValueContent::Object(members) | ValueContent::Directory { members, .. } => {
+                write!(identity, "{{{}:", members.len())
+            }
+            ValueContent::Unreadable => write!(identity, "?{}", self.key.escape_ascii()),
         };
         steps.take(10 + identity.len() - before)?;
-        if let Content::List(items) = &self.content {
+        if let ValueContent::List(items) = &self.content {
             items.iter().try_for_each(|item| item.write_identity(identity, steps))?;
         }
         self.members().into_iter().flatten().try_for_each(|(name, member)| {

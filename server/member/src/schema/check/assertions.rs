@@ -5,19 +5,19 @@ use std::collections::HashSet;
 
 use serde_json::Value as Json;
 
-use super::{Check, Fit, Verdict};
+use super::{Evaluation, Fit, Validity};
 use crate::schema::allowance::Excess;
 use crate::schema::formats::ValueReader;
 use crate::schema::keyword::Assertion;
-use crate::schema::value::{Content, Kinds, Value};
+use crate::schema::value::{JsonTypes, Value, ValueContent};
 
 /// `multipleOf` computes with fractions of any length.
 const DIVISION_STEPS: usize = 1_000;
 /// For each byte that a format parses.
 const FORMAT_STEPS: usize = 8;
 
-impl Check<'_> {
-    pub(super) fn assert(&mut self, assertion: &Assertion, text: &str, value: &Value) -> Verdict {
+impl Evaluation<'_> {
+    pub(super) fn assert(&mut self, assertion: &Assertion, text: &str, value: &Value) -> Validity {
         if self.holds(assertion, value)? {
             return Ok(Fit::Exact);
         }
@@ -29,43 +29,45 @@ impl Check<'_> {
     }
 
     fn holds(&mut self, assertion: &Assertion, value: &Value) -> Result<bool, Excess> {
-        let is_partial = value.is_partial && value.kind().meets(Kinds::LIST | Kinds::OBJECT);
+        let is_partial = value.is_partial && value.kind().meets(JsonTypes::LIST | JsonTypes::OBJECT);
         Ok(match (assertion, &value.content) {
             // The libraries read no object from a key with text, whatever lies below it.
-            (Assertion::Type(_), Content::Directory { own: Some(_), .. }) => false,
+            (Assertion::Type(_), ValueContent::Directory { own: Some(_), .. }) => false,
             (Assertion::Type(kinds), _) => kinds.meets(value.kind()),
-            (Assertion::Among { bytes_max, .. }, Content::Text(text)) if text.len() > *bytes_max => false,
+            (Assertion::Among { bytes_max, .. }, ValueContent::Text(text)) if text.len() > *bytes_max => false,
             (Assertion::Among { kinds, identities, .. }, _) => {
                 kinds.meets(value.kind()) && (is_partial || identities.contains(&value.identity(self.steps)?))
             }
-            (Assertion::Bound { limit, side, is_exclusive }, Content::Number(number)) => match number.compare(*limit) {
-                Ordering::Equal => !is_exclusive,
-                order => order != *side,
-            },
+            (Assertion::Bound { limit, side, is_exclusive }, ValueContent::Number(number)) => {
+                match number.compare(*limit) {
+                    Ordering::Equal => !is_exclusive,
+                    order => order != *side,
+                }
+            }
             (Assertion::Count { side: Ordering::Less, .. }, _) if is_partial => true,
             (Assertion::Count { of, limit, side }, content) if *of == value.kind() => {
                 let count = match content {
-                    Content::Text(text) => self.steps.take_bytes(text.len()).map(|()| text.chars().count())?,
-                    Content::List(items) => items.len(),
+                    ValueContent::Text(text) => self.steps.take_bytes(text.len()).map(|()| text.chars().count())?,
+                    ValueContent::List(items) => items.len(),
                     _ => value.members().map_or(0, <[_]>::len),
                 };
                 count.cmp(limit) != *side
             }
-            (Assertion::MultipleOf { divisor, validator }, Content::Number(number)) => {
+            (Assertion::MultipleOf { divisor, validator }, ValueContent::Number(number)) => {
                 if let Some(is_multiple) = number.is_multiple_of(*divisor) {
                     return Ok(is_multiple);
                 }
                 self.steps.take(DIVISION_STEPS)?;
                 self.graph.validators[*validator].is_valid(&number.to_json())
             }
-            (Assertion::Pattern(pattern), Content::Text(text)) => {
+            (Assertion::Pattern(pattern), ValueContent::Text(text)) => {
                 self.matcher.finds(&self.graph.patterns[*pattern], text, self.steps)?
             }
-            (Assertion::Format { validator }, Content::Text(text)) => {
+            (Assertion::Format { validator }, ValueContent::Text(text)) => {
                 self.steps.take(FORMAT_STEPS * (4 + text.len()))?;
                 self.graph.validators[*validator].is_valid(&Json::from(&**text))
             }
-            (Assertion::Unique, Content::List(items)) => {
+            (Assertion::Unique, ValueContent::List(items)) => {
                 let identities = items.iter().map(|item| item.identity(self.steps));
                 identities.collect::<Result<HashSet<_>, _>>()?.len() == items.len()
             }
@@ -75,7 +77,7 @@ impl Check<'_> {
 
     /// A key that begins with a bracket was probably meant as JSON.
     fn syntax_error(&mut self, assertion: &Assertion, value: &Value) -> Option<String> {
-        let (Assertion::Type(_), Content::Text(text)) = (assertion, &value.content) else { return None };
+        let (Assertion::Type(_), ValueContent::Text(text)) = (assertion, &value.content) else { return None };
         self.steps.take(text.len() / 2).ok()?;
         let is_meant = value.is_key && value.is_loose && text.trim_start().starts_with(['{', '[']);
         is_meant.then(|| ValueReader::new(&value.key, self.steps).json(text, true).err())?

@@ -6,13 +6,13 @@
 
 use std::cmp::Reverse;
 
-use super::{Check, Fit, Verdict, Violation};
+use super::{Evaluation, Fit, Validity, Violation};
 use crate::schema::keyword::SubschemaId;
-use crate::schema::value::{Kinds, Value};
+use crate::schema::value::{JsonTypes, Value};
 
-impl Check<'_> {
-    pub(super) fn any_of(&mut self, parts: &[SubschemaId], value: &Value) -> Verdict {
-        let needs_all = self.graph.has_unevaluated && value.kind().meets(Kinds::LIST | Kinds::OBJECT);
+impl Evaluation<'_> {
+    pub(super) fn any_of(&mut self, parts: &[SubschemaId], value: &Value) -> Validity {
+        let needs_all = self.graph.has_unevaluated && value.kind().meets(JsonTypes::LIST | JsonTypes::OBJECT);
         let mut best = Fit::WrongType;
         for part in parts {
             let start = self.marks.len();
@@ -28,7 +28,7 @@ impl Check<'_> {
         if best.passes() { Ok(best) } else { self.report_branches(parts, "anyOf", value) }
     }
 
-    pub(super) fn one_of(&mut self, parts: &[SubschemaId], value: &Value) -> Verdict {
+    pub(super) fn one_of(&mut self, parts: &[SubschemaId], value: &Value) -> Validity {
         let mut best = Fit::WrongType;
         for part in parts {
             let start = self.marks.len();
@@ -46,7 +46,7 @@ impl Check<'_> {
         if best.passes() { Ok(best) } else { self.report_branches(parts, "oneOf", value) }
     }
 
-    pub(super) fn not(&mut self, part: SubschemaId, value: &Value) -> Verdict {
+    pub(super) fn not(&mut self, part: SubschemaId, value: &Value) -> Validity {
         let start = self.marks.len();
         let fit = self.condition(part, value)?;
         self.marks.truncate(start);
@@ -63,7 +63,7 @@ impl Check<'_> {
         then: Option<SubschemaId>,
         otherwise: Option<SubschemaId>,
         value: &Value,
-    ) -> Verdict {
+    ) -> Validity {
         let fit = self.condition(condition, value)?;
         if fit != Fit::Unknown {
             let chosen = if fit.passes() { then } else { otherwise };
@@ -76,7 +76,7 @@ impl Check<'_> {
         }
     }
 
-    pub(super) fn dependent(&mut self, name: &str, dependent: SubschemaId, value: &Value) -> Verdict {
+    pub(super) fn dependent(&mut self, name: &str, dependent: SubschemaId, value: &Value) -> Validity {
         self.steps.take(5 + name.len())?;
         if value.member(name).is_some() {
             return self.subschema(dependent, value).map(Fit::of_part);
@@ -88,14 +88,14 @@ impl Check<'_> {
         Ok(Fit::Exact)
     }
 
-    fn condition(&mut self, part: SubschemaId, value: &Value) -> Verdict {
+    fn condition(&mut self, part: SubschemaId, value: &Value) -> Validity {
         let is_condition = std::mem::replace(&mut self.is_condition, true);
         let fit = self.branch(part, value);
         self.is_condition = is_condition;
         fit
     }
 
-    fn branch(&mut self, part: SubschemaId, value: &Value) -> Verdict {
+    fn branch(&mut self, part: SubschemaId, value: &Value) -> Validity {
         let (start, is_reporting) = (self.marks.len(), std::mem::replace(&mut self.is_reporting, false));
         let fit = self.subschema(part, value)?;
         self.is_reporting = is_reporting;
@@ -106,7 +106,7 @@ impl Check<'_> {
     }
 
     /// Of branches that all fail, this reports the only one for the value's type, or else the one that fails deepest.
-    fn report_branches(&mut self, parts: &[SubschemaId], keyword: &str, value: &Value) -> Verdict {
+    fn report_branches(&mut self, parts: &[SubschemaId], keyword: &str, value: &Value) -> Validity {
         if !self.is_reporting {
             return Ok(Fit::WrongType);
         }

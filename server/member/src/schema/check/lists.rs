@@ -2,13 +2,13 @@
 
 use std::ops::RangeInclusive;
 
-use super::{Check, Fit, Mark, Verdict};
+use super::{Annotation, Evaluation, Fit, Validity};
 use crate::schema::keyword::SubschemaId;
-use crate::schema::value::{Content, Value};
+use crate::schema::value::{Value, ValueContent};
 
-impl Check<'_> {
-    pub(super) fn items(&mut self, first: &[SubschemaId], rest: Option<SubschemaId>, value: &Value) -> Verdict {
-        let Content::List(items) = &value.content else { return Ok(Fit::Exact) };
+impl Evaluation<'_> {
+    pub(super) fn items(&mut self, first: &[SubschemaId], rest: Option<SubschemaId>, value: &Value) -> Validity {
+        let ValueContent::List(items) = &value.content else { return Ok(Fit::Exact) };
         self.all(items.iter().enumerate(), |check, (at, item)| {
             let Some(id) = first.get(at).copied().or(rest) else { return Ok(Fit::Exact) };
             check.mark_evaluated(at)?;
@@ -26,8 +26,8 @@ impl Check<'_> {
         allowed: RangeInclusive<usize>,
         evaluates: bool,
         value: &Value,
-    ) -> Verdict {
-        let Content::List(items) = &value.content else { return Ok(Fit::Exact) };
+    ) -> Validity {
+        let ValueContent::List(items) = &value.content else { return Ok(Fit::Exact) };
         let (mut exact, mut possible, mut worst) = (0, 0, Fit::Exact);
         for (at, item) in items.iter().enumerate() {
             self.steps.take(2)?;
@@ -49,13 +49,13 @@ impl Check<'_> {
     }
 
     /// Checks the members or items that have no mark from `start` on.
-    pub(super) fn unevaluated(&mut self, id: SubschemaId, start: usize, value: &Value) -> Verdict {
-        let items = if let Content::List(items) = &value.content { &items[..] } else { &[] };
+    pub(super) fn unevaluated(&mut self, id: SubschemaId, start: usize, value: &Value) -> Validity {
+        let items = if let ValueContent::List(items) = &value.content { &items[..] } else { &[] };
         let members = value.members().unwrap_or_default();
         self.steps.take(items.len() + members.len() + self.marks.len() - start)?;
         let mut is_evaluated = vec![false; items.len() + members.len()];
         for mark in &self.marks[start..] {
-            if let Mark::Evaluated(at) = mark {
+            if let Annotation::Evaluated(at) = mark {
                 is_evaluated[*at] = true;
             }
         }

@@ -19,7 +19,7 @@ use std::rc::Rc;
 use super::allowance::{Excess, Steps};
 use super::keyword::{Keyword, SchemaGraph, SubschemaId};
 use super::pattern::Matcher;
-use super::value::{Content, Kinds, Value};
+use super::value::{JsonTypes, Value, ValueContent};
 
 /// Nested subschemas. A recursive schema needs about four for each level of the value.
 const NESTING_MAX: usize = 400;
@@ -27,7 +27,8 @@ const SUBSCHEMA_STEPS: usize = 5;
 /// The steps for a violation, beside those for its text. They keep the violations of a check below 40 MB.
 const VIOLATION_STEPS: usize = 200;
 /// Text comes last, because each value can be read so.
-const READINGS: [Kinds; 6] = [Kinds::NULL, Kinds::BOOLEAN, Kinds::NUMBER, Kinds::LIST, Kinds::OBJECT, Kinds::TEXT];
+const READINGS: [JsonTypes; 6] =
+    [JsonTypes::NULL, JsonTypes::BOOLEAN, JsonTypes::NUMBER, JsonTypes::LIST, JsonTypes::OBJECT, JsonTypes::TEXT];
 
 #[derive(Debug, Clone)]
 pub(super) struct Violation {
@@ -68,18 +69,18 @@ impl Fit {
     }
 }
 
-type Verdict = Result<Fit, Excess>;
+type Validity = Result<Fit, Excess>;
 
 /// What a keyword has noted about the member or item at a position.
 #[derive(Clone, Copy)]
-enum Mark {
+enum Annotation {
     Evaluated(usize),
     /// The member is null, which this subschema does not allow. So it counts as missing.
     Unset(usize, SubschemaId),
     Required(usize),
 }
 
-pub(super) struct Check<'c> {
+pub(super) struct Evaluation<'c> {
     graph: &'c SchemaGraph,
     steps: &'c mut Steps,
     violations: &'c mut Vec<Violation>,
@@ -95,12 +96,12 @@ pub(super) struct Check<'c> {
     assumed_levels: usize,
     /// The subschema with which the check of the current value began.
     entry: SubschemaId,
-    marks: Vec<Mark>,
+    marks: Vec<Annotation>,
     /// The unreadable files that fit as strings.
     keys_with_text: HashSet<Rc<[u8]>>,
 }
 
-impl<'c> Check<'c> {
+impl<'c> Evaluation<'c> {
     /// Adds the violations of a document. After an error, they may be incomplete.
     pub(super) fn run(
         graph: &'c SchemaGraph,
@@ -135,7 +136,7 @@ impl<'c> Check<'c> {
     }
 
     /// Checks the member or item `name` of the current value.
-    fn part(&mut self, id: SubschemaId, name: &dyn std::fmt::Display, value: &Value) -> Verdict {
+    fn part(&mut self, id: SubschemaId, name: &dyn std::fmt::Display, value: &Value) -> Validity {
         let is_reporting = std::mem::replace(&mut self.is_reporting, false);
         let (fit, reading) = self.best_reading(id, value)?;
         self.is_reporting = is_reporting;
@@ -158,14 +159,16 @@ impl<'c> Check<'c> {
     /// If no reading fits, this also gives the one whose violations say most.
     fn best_reading(&mut self, id: SubschemaId, value: &Value) -> Result<(Fit, Option<Box<Value>>), Excess> {
         let (subschema, kind) = (&self.graph.subschemas[id], value.kind());
-        if matches!(value.content, Content::Unreadable) && !subschema.is_false() {
+        if matches!(value.content, ValueContent::Unreadable) && !subschema.is_false() {
             return self.unreadable(id, value).map(|fit| (fit, None));
         }
         // Without a type, `maximum` must not miss `+101`, nor `maxLength` miss `1234`.
         let implied = match subschema.implied {
-            _ if subschema.named != Kinds::NONE || !value.is_loose => None,
-            Kinds::NUMBER if kind == Kinds::TEXT => value.read_as(Kinds::NUMBER, self.steps)?,
-            Kinds::TEXT if kind.meets(Kinds::NUMBER) && value.is_key => value.read_as(Kinds::TEXT, self.steps)?,
+            _ if subschema.named != JsonTypes::NONE || !value.is_loose => None,
+            JsonTypes::NUMBER if kind == JsonTypes::TEXT => value.read_as(JsonTypes::NUMBER, self.steps)?,
+            JsonTypes::TEXT if kind.meets(JsonTypes::NUMBER) && value.is_key => {
+                value.read_as(JsonTypes::TEXT, self.steps)?
+            }
             _ => None,
         };
         if let Some(reading) = implied.map(Box::new) {
@@ -173,17 +176,20 @@ impl<'c> Check<'c> {
         }
         let mut best = (self.reading(id, value)?, None);
         // A number beyond its limit must not pass as text, nor a list with a wrong item.
-        let is_meant = matches!(value.content, Content::List(_) | Content::Object(_)) && kind.meets(subschema.named);
-        if best.0.passes() || is_meant || best.0 == Fit::Wrong && kind != Kinds::TEXT {
+        let is_meant =
+            matches!(value.content, ValueContent::List(_) | ValueContent::Object(_)) && kind.meets(subschema.named);
+        if best.0.passes() || is_meant || best.0 == Fit::Wrong && kind != JsonTypes::TEXT {
             return Ok(best);
         }
         for other in READINGS.into_iter().filter(|other| other.meets(subschema.named) && !other.meets(kind)) {
-            let is_for_object = other == Kinds::LIST && (subschema.named | subschema.implied).meets(Kinds::OBJECT);
+            let is_for_object =
+                other == JsonTypes::LIST && (subschema.named | subschema.implied).meets(JsonTypes::OBJECT);
             if is_for_object && value.keys_below().is_some() {
                 continue;
             }
             let Some(reading) = value.read_as(other, self.steps)?.map(Box::new) else { continue };
-            let fit = self.reading(id, &reading)?.min(if other == Kinds::TEXT { Fit::AsText } else { Fit::Converted });
+            let fit =
+                self.reading(id, &reading)?.min(if other == JsonTypes::TEXT { Fit::AsText } else { Fit::Converted });
             if fit > best.0 {
                 best = (fit, Some(reading));
             }
@@ -195,9 +201,9 @@ impl<'c> Check<'c> {
     }
 
     /// A key such as `Newtonsoft.Json` only looks like a file. Its syntax is no fault where the schema asks for a string.
-    fn unreadable(&mut self, id: SubschemaId, value: &Value) -> Verdict {
-        if self.graph.subschemas[id].named.meets(Kinds::TEXT)
-            && let Some(text) = value.read_as(Kinds::TEXT, self.steps)?
+    fn unreadable(&mut self, id: SubschemaId, value: &Value) -> Validity {
+        if self.graph.subschemas[id].named.meets(JsonTypes::TEXT)
+            && let Some(text) = value.read_as(JsonTypes::TEXT, self.steps)?
             && self.reading(id, &text)?.passes()
         {
             self.steps.take_bytes(value.key.len())?;
@@ -207,7 +213,7 @@ impl<'c> Check<'c> {
         Ok(Fit::Unknown)
     }
 
-    fn reading(&mut self, id: SubschemaId, value: &Value) -> Verdict {
+    fn reading(&mut self, id: SubschemaId, value: &Value) -> Validity {
         let (start, outer) = (self.marks.len(), std::mem::replace(&mut self.entry, id));
         let mut fit = self.subschema(id, value)?;
         if self.marks.len() > start && !self.is_decided(fit) {
@@ -218,13 +224,13 @@ impl<'c> Check<'c> {
         Ok(fit)
     }
 
-    fn subschema(&mut self, id: SubschemaId, value: &Value) -> Verdict {
+    fn subschema(&mut self, id: SubschemaId, value: &Value) -> Validity {
         self.steps.take(SUBSCHEMA_STEPS)?;
         self.nesting += 1;
         if self.nesting > NESTING_MAX {
             return Err(Excess::Depth);
         }
-        let (start, has_parts) = (self.marks.len(), value.kind().meets(Kinds::LIST | Kinds::OBJECT));
+        let (start, has_parts) = (self.marks.len(), value.kind().meets(JsonTypes::LIST | JsonTypes::OBJECT));
         let mut fit = if value.is_partial && has_parts { Fit::Unknown } else { Fit::Exact };
         for keyword in &self.graph.subschemas[id].keywords {
             self.steps.take(2)?;
@@ -240,7 +246,7 @@ impl<'c> Check<'c> {
     }
 
     /// The marks of the subschema `id` begin at `start`.
-    fn keyword(&mut self, keyword: &'c Keyword, id: SubschemaId, start: usize, value: &Value) -> Verdict {
+    fn keyword(&mut self, keyword: &'c Keyword, id: SubschemaId, start: usize, value: &Value) -> Validity {
         match keyword {
             Keyword::False => self.report(value, || "the schema allows no value here".to_owned()),
             Keyword::Assert(assertion, text) => self.assert(assertion, text, value),
@@ -264,8 +270,8 @@ impl<'c> Check<'c> {
     fn all<T>(
         &mut self,
         parts: impl IntoIterator<Item = T>,
-        mut fit_of: impl FnMut(&mut Self, T) -> Verdict,
-    ) -> Verdict {
+        mut fit_of: impl FnMut(&mut Self, T) -> Validity,
+    ) -> Validity {
         let mut fit = Fit::Exact;
         for part in parts {
             self.steps.take(2)?;
@@ -289,16 +295,16 @@ impl<'c> Check<'c> {
     }
 
     fn mark_evaluated(&mut self, at: usize) -> Result<(), Excess> {
-        if self.graph.has_unevaluated { self.mark(Mark::Evaluated(at)) } else { Ok(()) }
+        if self.graph.has_unevaluated { self.mark(Annotation::Evaluated(at)) } else { Ok(()) }
     }
 
-    fn mark(&mut self, mark: Mark) -> Result<(), Excess> {
+    fn mark(&mut self, mark: Annotation) -> Result<(), Excess> {
         self.marks.push(mark);
-        self.steps.take(size_of::<Mark>())
+        self.steps.take(size_of::<Annotation>())
     }
 
     /// Reports a violation at the current place. `value` is that place, or its member at fault.
-    fn report(&mut self, value: &Value, text: impl FnOnce() -> String) -> Verdict {
+    fn report(&mut self, value: &Value, text: impl FnOnce() -> String) -> Validity {
         if self.is_reporting {
             self.add_violation(Rc::clone(&value.key), false, text())?;
         }

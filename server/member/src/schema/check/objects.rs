@@ -11,24 +11,24 @@
 use std::collections::HashSet;
 use std::rc::Rc;
 
-use super::{Check, Fit, Mark, Verdict};
+use super::{Annotation, Evaluation, Fit, Validity};
 use crate::schema::allowance::Excess;
 use crate::schema::keyword::{Keyword, Properties, SubschemaId};
-use crate::schema::value::{Content, Kinds, Value, folded};
+use crate::schema::value::{JsonTypes, Value, ValueContent, folded};
 
 /// Missing directories may nest this deep. A recursive schema could require them without end.
 const ASSUMED_LEVELS_MAX: usize = 8;
 /// For a search among the names of an object, beside the steps for the name's bytes.
 const NAME_STEPS: usize = 8;
 
-impl<'c> Check<'c> {
-    pub(super) fn properties(&mut self, properties: &Properties, object: &Value) -> Verdict {
+impl<'c> Evaluation<'c> {
+    pub(super) fn properties(&mut self, properties: &Properties, object: &Value) -> Validity {
         self.all(object.members().into_iter().flatten().enumerate(), |check, (at, (name, member))| {
             check.member(properties, object, at, name, member)
         })
     }
 
-    fn member(&mut self, properties: &Properties, object: &Value, at: usize, name: &str, member: &Value) -> Verdict {
+    fn member(&mut self, properties: &Properties, object: &Value, at: usize, name: &str, member: &Value) -> Validity {
         let mut ids = self.subschemas_of(properties, name)?;
         let is_declared = properties.declared.contains_key(name);
         let keys_below = member.keys_below().filter(|_| begins_a_name(properties, name));
@@ -65,16 +65,16 @@ impl<'c> Check<'c> {
         }
     }
 
-    pub(super) fn member_value(&mut self, id: SubschemaId, at: usize, name: &str, member: &Value) -> Verdict {
+    pub(super) fn member_value(&mut self, id: SubschemaId, at: usize, name: &str, member: &Value) -> Validity {
         let subschema = &self.graph.subschemas[id];
         if subschema.is_false() {
             return self.report(member, || format!("Additional properties are not allowed ('{name}' was unexpected)"));
         }
         // A string keeps the text of its key, even if that looks like null.
-        let is_text = member.is_key && subschema.named.meets(Kinds::TEXT);
-        let may_be_missing = member.is_unset && !is_text && subschema.named != Kinds::NONE && !self.is_condition;
+        let is_text = member.is_key && subschema.named.meets(JsonTypes::TEXT);
+        let may_be_missing = member.is_unset && !is_text && subschema.named != JsonTypes::NONE && !self.is_condition;
         if may_be_missing && !self.quietly(|check| check.part(id, &name, member))?.passes() {
-            return self.mark(Mark::Unset(at, id)).map(|()| Fit::Assumed);
+            return self.mark(Annotation::Unset(at, id)).map(|()| Fit::Assumed);
         }
         self.part(id, &name, member).map(Fit::of_part)
     }
@@ -130,7 +130,7 @@ impl<'c> Check<'c> {
             let name = joined(name, inner);
             let mut ids = self.subschemas_of(properties, &name)?;
             if ids.is_empty() {
-                ids.extend(properties.additional.filter(|id| self.graph.subschemas[*id].named != Kinds::NONE));
+                ids.extend(properties.additional.filter(|id| self.graph.subschemas[*id].named != JsonTypes::NONE));
             }
             let fits = !ids.is_empty() && self.all(&ids, |check, id| check.part(*id, &name, key))?.passes();
             if !fits && !self.fits_joined(properties, &ids, &name, key)? {
@@ -142,7 +142,7 @@ impl<'c> Check<'c> {
 
     fn takes_object(&self, id: SubschemaId) -> bool {
         let subschema = &self.graph.subschemas[id];
-        if subschema.named == Kinds::NONE { subschema.implied } else { subschema.named }.meets(Kinds::OBJECT)
+        if subschema.named == JsonTypes::NONE { subschema.implied } else { subschema.named }.meets(JsonTypes::OBJECT)
     }
 
     fn properties_of(&mut self, id: SubschemaId, with_branches: bool) -> Result<Vec<&'c Properties>, Excess> {
@@ -166,7 +166,7 @@ impl<'c> Check<'c> {
     }
 
     /// `id` is the subschema that has the keyword.
-    pub(super) fn required(&mut self, id: SubschemaId, names: &[String], object: &Value) -> Verdict {
+    pub(super) fn required(&mut self, id: SubschemaId, names: &[String], object: &Value) -> Validity {
         if object.members().is_none() {
             return Ok(Fit::Exact);
         }
@@ -174,14 +174,14 @@ impl<'c> Check<'c> {
             check.steps.take(NAME_STEPS + name.len() / 4)?;
             if let Some((at, member)) = check.find(object, name)? {
                 if member.is_unset {
-                    check.mark(Mark::Required(at))?;
+                    check.mark(Annotation::Required(at))?;
                 }
                 return Ok(if object.member(name).is_some() { Fit::Exact } else { Fit::Converted });
             }
             if object.is_partial {
                 return Ok(Fit::Unknown);
             }
-            let is_directory = matches!(object.content, Content::Directory { .. });
+            let is_directory = matches!(object.content, ValueContent::Directory { .. });
             if is_directory && !check.is_condition && check.may_be_empty(id, name, object)? {
                 return Ok(Fit::Assumed);
             }
@@ -241,13 +241,13 @@ impl<'c> Check<'c> {
     }
 
     /// A null that counts as missing fails if any keyword from `start` on requires its member.
-    pub(super) fn required_but_unset(&mut self, start: usize, object: &Value) -> Verdict {
+    pub(super) fn required_but_unset(&mut self, start: usize, object: &Value) -> Validity {
         let (mut required, mut unset) = (HashSet::new(), Vec::new());
         for mark in &self.marks[start..] {
             match *mark {
-                Mark::Required(at) => drop(required.insert(at)),
-                Mark::Unset(at, id) => unset.push((at, id)),
-                Mark::Evaluated(_) => {}
+                Annotation::Required(at) => drop(required.insert(at)),
+                Annotation::Unset(at, id) => unset.push((at, id)),
+                Annotation::Evaluated(_) => {}
             }
         }
         self.all(unset.into_iter().filter(|(at, _)| required.contains(at)), |check, (at, id)| {
@@ -259,7 +259,7 @@ impl<'c> Check<'c> {
         })
     }
 
-    pub(super) fn property_names(&mut self, id: SubschemaId, object: &Value) -> Verdict {
+    pub(super) fn property_names(&mut self, id: SubschemaId, object: &Value) -> Validity {
         self.all(object.members().into_iter().flatten(), |check, (name, member)| {
             if check.quietly(|check| check.name_fits(id, name, member))? {
                 return Ok(Fit::Exact);
@@ -271,7 +271,7 @@ impl<'c> Check<'c> {
     /// The name of a directory may be the first part of names with a slash.
     fn name_fits(&mut self, id: SubschemaId, name: &str, member: &Value) -> Result<bool, Excess> {
         self.steps.take(NAME_STEPS + name.len() / 4)?;
-        let mut fits = |name: &str| self.reading(id, &Value::exact(Content::Text(name.into()), &member.key));
+        let mut fits = |name: &str| self.reading(id, &Value::exact(ValueContent::Text(name.into()), &member.key));
         if fits(name)?.passes() {
             return Ok(true);
         }

@@ -12,7 +12,7 @@ use serde::de::{self, DeserializeSeed, MapAccess, SeqAccess, Visitor};
 
 use super::{ValueReader, object};
 use crate::schema::number::Number;
-use crate::schema::value::{Content, Value};
+use crate::schema::value::{Value, ValueContent};
 
 impl ValueReader<'_> {
     pub(in crate::schema) fn json(&mut self, text: &str, is_loose: bool) -> Result<Value, String> {
@@ -33,8 +33,8 @@ struct JsonBuilder<'b, 'r> {
 }
 
 impl JsonBuilder<'_, '_> {
-    fn value(&self, content: Content, spelling: impl FnOnce() -> Option<Rc<str>>) -> Value {
-        let is_unset = self.is_loose && matches!(content, Content::Null);
+    fn value(&self, content: ValueContent, spelling: impl FnOnce() -> Option<Rc<str>>) -> Value {
+        let is_unset = self.is_loose && matches!(content, ValueContent::Null);
         let spelling = if self.is_loose { spelling() } else { None };
         Value { spelling, is_loose: self.is_loose, is_unset, ..Value::exact(content, self.reader.key) }
     }
@@ -52,7 +52,7 @@ impl JsonBuilder<'_, '_> {
         let text;
         (text, self.rest) = rest.split_at(end.unwrap_or(rest.len()));
         let number = if self.is_loose { Number::parse_as_libraries(text) } else { Number::parse(text) };
-        Ok(self.value(Content::Number(number.ok_or_else(|| E::custom("invalid number"))?), || Some(text.into())))
+        Ok(self.value(ValueContent::Number(number.ok_or_else(|| E::custom("invalid number"))?), || Some(text.into())))
     }
 }
 
@@ -73,11 +73,11 @@ impl<'de> Visitor<'de> for &mut JsonBuilder<'_, '_> {
     }
 
     fn visit_unit<E>(self) -> Result<Value, E> {
-        Ok(self.value(Content::Null, || None))
+        Ok(self.value(ValueContent::Null, || None))
     }
 
     fn visit_bool<E>(self, truth: bool) -> Result<Value, E> {
-        Ok(self.value(Content::Boolean(truth), || Some(truth.to_string().into())))
+        Ok(self.value(ValueContent::Boolean(truth), || Some(truth.to_string().into())))
     }
 
     fn visit_i64<E: de::Error>(self, _: i64) -> Result<Value, E> {
@@ -94,7 +94,7 @@ impl<'de> Visitor<'de> for &mut JsonBuilder<'_, '_> {
 
     fn visit_str<E>(self, text: &str) -> Result<Value, E> {
         let text = Rc::from(text);
-        Ok(self.value(Content::Text(Rc::clone(&text)), || Some(text)))
+        Ok(self.value(ValueContent::Text(Rc::clone(&text)), || Some(text)))
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
@@ -102,7 +102,7 @@ impl<'de> Visitor<'de> for &mut JsonBuilder<'_, '_> {
         while let Some(item) = access.next_element_seed(&mut *self)? {
             items.push(item);
         }
-        Ok(self.value(Content::List(items.into()), || None))
+        Ok(self.value(ValueContent::List(items.into()), || None))
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {

@@ -15,7 +15,7 @@ use quorate_base::text::line_at;
 
 use super::allowance::Steps;
 use super::number::Number;
-use super::value::{Content, Value};
+use super::value::{Value, ValueContent};
 
 pub(super) const DEPTH_MAX: usize = 64;
 /// A part takes about 200 bytes, so the values of one check take at most 100 MB.
@@ -46,7 +46,7 @@ impl<'r> ValueReader<'r> {
         let value = match &extension[..] {
             b"yaml" | b"yml" => self.yaml(bounded(text)?)?,
             b"toml" => self.toml(bounded(text)?)?,
-            b"json" if text.trim().is_empty() => Value::exact(Content::Null, self.key),
+            b"json" if text.trim().is_empty() => Value::exact(ValueContent::Null, self.key),
             b"json" => self.json(text, false)?,
             _ => self.plain(text)?,
         };
@@ -62,7 +62,7 @@ impl<'r> ValueReader<'r> {
             Some(Ok(json)) => json.content,
             // As text, a large document would escape the schema of its parts.
             Some(Err(cause)) if self.is_too_large => return Err(cause),
-            _ => Content::Text(Rc::clone(&spelling)),
+            _ => ValueContent::Text(Rc::clone(&spelling)),
         };
         Ok(Value { spelling: Some(spelling), is_loose: true, is_unset, ..Value::exact(content, self.key) })
     }
@@ -79,16 +79,17 @@ impl<'r> ValueReader<'r> {
     fn toml_part(&mut self, part: toml::Value, depth: usize) -> Result<Value, String> {
         self.count(1, depth)?;
         // As for the importer, `inf` and `nan` are text.
-        let number = |text: String| Number::parse(&text).map_or_else(|| Content::Text(text.into()), Content::Number);
+        let number =
+            |text: String| Number::parse(&text).map_or_else(|| ValueContent::Text(text.into()), ValueContent::Number);
         let content = match part {
-            toml::Value::String(text) => Content::Text(text.into()),
+            toml::Value::String(text) => ValueContent::Text(text.into()),
             toml::Value::Integer(integer) => number(integer.to_string()),
             toml::Value::Float(float) => number(format!("{float:?}").to_lowercase()),
-            toml::Value::Boolean(truth) => Content::Boolean(truth),
-            toml::Value::Datetime(time) => Content::Text(time.to_string().into()),
-            toml::Value::Array(items) => {
-                Content::List(items.into_iter().map(|item| self.toml_part(item, depth + 1)).collect::<Result<_, _>>()?)
-            }
+            toml::Value::Boolean(truth) => ValueContent::Boolean(truth),
+            toml::Value::Datetime(time) => ValueContent::Text(time.to_string().into()),
+            toml::Value::Array(items) => ValueContent::List(
+                items.into_iter().map(|item| self.toml_part(item, depth + 1)).collect::<Result<_, _>>()?,
+            ),
             toml::Value::Table(fields) => {
                 let member = |(name, field): (String, _)| Ok((name.into(), self.toml_part(field, depth + 1)?));
                 object(fields.into_iter().map(member).collect::<Result<_, String>>()?)
@@ -109,8 +110,8 @@ impl<'r> ValueReader<'r> {
     }
 }
 
-fn object(members: BTreeMap<Rc<str>, Value>) -> Content {
-    Content::Object(members.into_iter().collect())
+fn object(members: BTreeMap<Rc<str>, Value>) -> ValueContent {
+    ValueContent::Object(members.into_iter().collect())
 }
 
 fn too_large() -> String {

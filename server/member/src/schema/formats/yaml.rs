@@ -12,7 +12,7 @@ use saphyr_parser::{Event, Parser, ScalarStyle, StrInput, Tag};
 
 use super::{DEPTH_MAX, PARSER_STEPS, ValueReader, object};
 use crate::schema::number::Number;
-use crate::schema::value::{Content, Value};
+use crate::schema::value::{Value, ValueContent};
 
 impl ValueReader<'_> {
     /// YAML 1.2 wants the lines between brackets indented. Most programs do not, so such a line gets its blanks.
@@ -51,7 +51,7 @@ struct YamlBuilder<'b, 'r, 't> {
 impl<'t> YamlBuilder<'_, '_, 't> {
     /// Empty documents do not count.
     fn document(&mut self) -> Result<Value, String> {
-        let mut document = Value::exact(Content::Null, self.reader.key);
+        let mut document = Value::exact(ValueContent::Null, self.reader.key);
         loop {
             let next = match self.next()? {
                 Event::StreamEnd => return Ok(document),
@@ -59,8 +59,8 @@ impl<'t> YamlBuilder<'_, '_, 't> {
                 event => self.value(event, 0)?,
             };
             match (&document.content, &next.content) {
-                (_, Content::Null) => {}
-                (Content::Null, _) => document = next,
+                (_, ValueContent::Null) => {}
+                (ValueContent::Null, _) => document = next,
                 _ => return Err("the value has several documents of YAML".to_owned()),
             }
         }
@@ -102,18 +102,18 @@ impl<'t> YamlBuilder<'_, '_, 't> {
         Ok(value)
     }
 
-    fn list(&mut self, depth: usize) -> Result<Content, String> {
+    fn list(&mut self, depth: usize) -> Result<ValueContent, String> {
         let mut items = Vec::new();
         loop {
             match self.next()? {
-                Event::SequenceEnd => return Ok(Content::List(items.into())),
+                Event::SequenceEnd => return Ok(ValueContent::List(items.into())),
                 event => items.push(self.value(event, depth)?),
             }
         }
     }
 
     /// The fields of merged mappings replace none.
-    fn mapping(&mut self, depth: usize) -> Result<Content, String> {
+    fn mapping(&mut self, depth: usize) -> Result<ValueContent, String> {
         let (mut fields, mut merged) = (BTreeMap::new(), None);
         loop {
             let name = match self.next()? {
@@ -133,7 +133,7 @@ impl<'t> YamlBuilder<'_, '_, 't> {
             }
         }
         let sources = match &merged {
-            Some(Value { content: Content::List(sources), .. }) => sources,
+            Some(Value { content: ValueContent::List(sources), .. }) => sources,
             _ => merged.as_slice(),
         };
         for source in sources {
@@ -148,9 +148,9 @@ impl<'t> YamlBuilder<'_, '_, 't> {
     fn name(&mut self, event: Event<'t>, depth: usize) -> Result<Rc<str>, String> {
         let name = self.value(event, depth)?;
         let name = match (name.spelling, name.content) {
-            (Some(text), _) | (_, Content::Text(text)) => text,
-            (_, Content::Number(number)) => number.to_string().into(),
-            (_, Content::Boolean(truth)) => truth.to_string().into(),
+            (Some(text), _) | (_, ValueContent::Text(text)) => text,
+            (_, ValueContent::Number(number)) => number.to_string().into(),
+            (_, ValueContent::Boolean(truth)) => truth.to_string().into(),
             _ => return Err(format!("the value has a name that is not text in line {}", self.line)),
         };
         self.reader.steps.take(name.len())?;
@@ -158,7 +158,7 @@ impl<'t> YamlBuilder<'_, '_, 't> {
     }
 
     fn count_parts(&mut self, value: &Value, depth: usize) -> Result<(), String> {
-        let items = if let Content::List(items) = &value.content { &items[..] } else { &[] };
+        let items = if let ValueContent::List(items) = &value.content { &items[..] } else { &[] };
         for part in items.iter().chain(value.members().into_iter().flatten().map(|(_, member)| member)) {
             self.reader.count(1, depth)?;
             self.count_parts(part, depth + 1)?;
@@ -171,16 +171,16 @@ impl<'t> YamlBuilder<'_, '_, 't> {
 fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>, key: &Rc<[u8]>) -> Value {
     let is_typed = |tag: &Tag| tag.is_yaml_core_schema() && ["int", "float", "bool", "null"].contains(&&*tag.suffix);
     if !tag.map_or(style == ScalarStyle::Plain, is_typed) {
-        return Value::exact(Content::Text(text.into()), key);
+        return Value::exact(ValueContent::Text(text.into()), key);
     }
     let content = match text {
-        "" | "~" | "null" | "Null" | "NULL" => return Value::exact(Content::Null, key),
-        "true" | "True" | "TRUE" => Content::Boolean(true),
-        "false" | "False" | "FALSE" => Content::Boolean(false),
-        _ => number(text).map_or_else(|| Content::Text(text.into()), Content::Number),
+        "" | "~" | "null" | "Null" | "NULL" => return Value::exact(ValueContent::Null, key),
+        "true" | "True" | "TRUE" => ValueContent::Boolean(true),
+        "false" | "False" | "FALSE" => ValueContent::Boolean(false),
+        _ => number(text).map_or_else(|| ValueContent::Text(text.into()), ValueContent::Number),
     };
     let spelling = match &content {
-        Content::Text(text) => Some(Rc::clone(text)),
+        ValueContent::Text(text) => Some(Rc::clone(text)),
         _ if matches!(text, "true" | "false") || text.parse::<serde_json::Number>().is_ok() => None,
         _ => Some(text.into()),
     };
