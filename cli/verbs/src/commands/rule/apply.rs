@@ -193,6 +193,8 @@ fn explained(failure: Failure, path: &str, done: usize, total: usize) -> Failure
         // This exit code promises that nothing was changed.
         Failure::Unavailable(text) if done == 0 => Failure::Unavailable(text),
         failure if done == 0 => Failure::Failed(format!("{rule}: {failure}; {state}")),
-        failure => Failure::Failed(format!("{rule}: {failure}; {state}. Repeat the command for the rest")),
+        failure => {
+            Failure::Failed(format!("{rule}: {failure}; {state}. Mend that, and repeat the command for the rest"))
+        }
     }
 }

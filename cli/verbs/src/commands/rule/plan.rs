@@ -25,6 +25,8 @@ pub struct RuleChange {
     after: Limits,
     /// The kept revisions that the change removes.
     dropped_revisions: u64,
+    /// The role that has made the rule. It may be that of another team.
+    role: String,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -73,7 +75,8 @@ impl RuleChange {
         let before = rule.and_then(|rule| rule.limits.clone()).unwrap_or_default();
         let dropped_revisions = rule.map_or(0, |rule| rule.kept_revisions.saturating_sub(after.keep()));
         let request = difference(&before, &after);
-        Self { path: path.to_owned(), action, request, violations: Vec::new(), before, after, dropped_revisions }
+        let role = rule.map(|rule| rule.role.clone()).unwrap_or_default();
+        Self { path: path.to_owned(), action, request, violations: Vec::new(), before, after, dropped_revisions, role }
     }
 
     /// The name, the old and the new value of each limit that changes, except the schema.
@@ -105,6 +108,9 @@ impl RuleChange {
         }
         if self.action == Action::Change && self.request == Limits::default() {
             lines.push("    its keys are counted again".to_owned());
+        }
+        if self.action == Action::Delete && !self.role.is_empty() {
+            lines.push(format!("    the role {} has made it", printable(self.role.as_bytes())));
         }
         if self.before.frozen() {
             lines.push("    its freeze stays".to_owned());
