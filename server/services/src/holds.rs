@@ -55,7 +55,7 @@ pub struct KeyHolder {
     pub session: SessionId,
     pub behavior: SessionBehavior,
     pub delay_ms: u64,
-    /// The session has given the key its first value during a freeze.
+    /// The key has got its value during a freeze.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub in_freeze: bool,
 }

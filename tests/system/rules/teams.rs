@@ -43,6 +43,7 @@ async fn an_old_violation_of_another_team_neither_stops_an_import_nor_shows_its_
     import(0, "pool: 1");
     assert!(import(11, "pool: text").contains("/config/a/pool: the value is not of type"));
     assert!(import(11, "strict: 1").contains("a key that the sender may not read"));
+    operator.expect(11, &format!("put /config/a/pool text --token {token}"));
 
     let web = Web::new(&operator.cluster.endpoints()[0]).with_header("authorization", &format!("Bearer {token}"));
     let rule = &web.ok("GET /v1/rules", "").await["rules"][0];
@@ -65,12 +66,20 @@ async fn no_value_that_consul_acquires_in_a_freeze_lasts() {
     let write = async |key: &str, query: &str| consul.text(&format!("PUT /v1/kv/c/{key}?{query}"), "any").await.0;
     assert_eq!(write("old", &format!("acquire={first}")).await, 200);
     assert_eq!(write("passing", &format!("acquire={ephemeral}")).await, 200);
+    for (key, verb) in [("used", "acquire"), ("used", "release"), ("data", "acquire"), ("data", "release")] {
+        consul.ok(&format!("PUT /v1/kv/c/{key}?{verb}={first}"), "earlier").await;
+    }
+    operator.expect(0, "put /c/data 1");
     operator.expect(0, "put /c/pool 1");
     operator.expect(0, "rule freeze /c");
 
-    assert_eq!(write("pool", &format!("acquire={first}")).await, 400);
+    for key in ["pool", "data"] {
+        assert_eq!(write(key, &format!("acquire={first}")).await, 400);
+    }
+    consul.ok(&format!("PUT /v1/kv/c/old?release={first}"), "another").await;
     for (key, query) in [
-        ("old", format!("release={first}")),
+        ("used", format!("acquire={first}")),
+        ("used", format!("release={first}")),
         ("passing", format!("release={ephemeral}")),
         ("new", format!("acquire={first}")),
         ("new", format!("release={first}")),
@@ -86,7 +95,7 @@ async fn no_value_that_consul_acquires_in_a_freeze_lasts() {
         if found[0]["Session"].is_null() { Ok(()) } else { Err(found) }
     })
     .await;
-    for (key, value) in [("old", "any"), ("passing", ""), ("new", ""), ("ended", "")] {
+    for (key, value) in [("old", "any"), ("used", ""), ("passing", ""), ("new", ""), ("ended", "")] {
         assert_eq!(operator.value(&format!("/c/{key}")).await.as_deref(), Some(value), "{key}");
     }
 
@@ -96,6 +105,9 @@ async fn no_value_that_consul_acquires_in_a_freeze_lasts() {
     }
     assert_eq!(write("other", &format!("acquire={first}")).await, 400);
     operator.expect(0, &format!("import file {} --to /c --yes", operator.file("c.yaml", "pool: 2")));
+    consul.ok(&format!("PUT /v1/kv/c/pool?acquire={first}"), "3").await;
+    consul.ok(&format!("PUT /v1/kv/c/pool?release={first}"), "").await;
+    assert_eq!(operator.value("/c/pool").await.as_deref(), Some("3"));
 }
 
 /// Meets each limit at each member. Returns the statuses, which depend on the state version alone.
@@ -156,7 +168,7 @@ async fn a_released_program_judges_alike_until_the_upgrade_is_finished() {
     }
     operator.expect(0, "role add a");
     assert!(operator.expect(1, "role grant a rules").contains("state version 9"));
-    operator.expect(0, "upgrade finish --yes");
+    operator.expect(0, "upgrade finish");
     operator.cluster.wait_for_state_version(TEAM_RULES).await;
     wanted[8..].fill(200);
     assert_eq!(meet_rules(&operator, 9).await, wanted);

@@ -134,7 +134,7 @@ fn ending(view: &StoreView<'_>, key: &Key) -> Result<Option<Ending>, ReadError> 
             let [first, second] = match holder.behavior {
                 SessionBehavior::Delete => [delete(key.clone()), delete(flags_key)],
                 SessionBehavior::Release => {
-                    let emptied = (holder.has_passing_value() && view.is_frozen(key)?).then(Bytes::new);
+                    let emptied = (holder.has_passing_value() && view.guards(key)?.is_frozen).then(Bytes::new);
                     release(key.clone(), emptied, flags_key, record)
                 }
             };

@@ -25,6 +25,7 @@ pub(crate) struct StoredFlags {
     pub(super) flags: u64,
     /// The fields after the flags.
     rest: String,
+    written_at: Revision,
 }
 
 impl StoredFlags {
@@ -32,12 +33,12 @@ impl StoredFlags {
     pub(crate) fn of<R: Read>(read: &R, record: &KeyValue) -> Result<Option<Self>, Fault> {
         let since = read.get(keys::HOLDS_SINCE)?.map(|bytes| records::read_number(&bytes)).transpose()?;
         let is_trusted = since.is_some_and(|since| record.meta.mod_revision.0 > since.cast_signed());
-        Ok(Self::parse(&record.value).filter(|_| is_trusted))
+        Ok(Self::parse(record).filter(|_| is_trusted))
     }
 
-    fn parse(value: &[u8]) -> Option<Self> {
-        let (flags, rest) = std::str::from_utf8(value).ok()?.strip_prefix(BEFORE_FLAGS)?.split_once(',')?;
-        Some(Self { flags: flags.parse().ok()?, rest: rest.to_owned() })
+    fn parse(record: &KeyValue) -> Option<Self> {
+        let (flags, rest) = std::str::from_utf8(&record.value).ok()?.strip_prefix(BEFORE_FLAGS)?.split_once(',')?;
+        Some(Self { flags: flags.parse().ok()?, rest: rest.to_owned(), written_at: record.meta.mod_revision })
     }
 
     /// The session that holds the key. It may have ended a moment ago.
@@ -48,6 +49,11 @@ impl StoredFlags {
     /// Whether the key serves as a lock, also while nobody holds it.
     pub(crate) fn is_of_lock(&self) -> bool {
         self.flags == LOCK_FLAGS || self.rest != NEVER_HELD
+    }
+
+    /// The same, unless a plain put has written the key since its last release.
+    pub(crate) fn is_only_of_lock(&self, key: &Meta) -> bool {
+        self.is_of_lock() && self.written_at >= key.mod_revision
     }
 
     /// Whether the key is deleted when the session of its holder ends.

@@ -102,6 +102,13 @@ pub struct SchemaVerdict {
     pub faults: Vec<(RuleName, String)>,
 }
 
+/// The rules above a key that decide which value the release of a Consul lock leaves in it.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct KeyGuards {
+    pub is_frozen: bool,
+    pub has_schema: bool,
+}
+
 impl RuleOwner {
     pub const ALL: [Self; 2] = [Self::Operator, Self::Team];
 
@@ -187,17 +194,17 @@ impl<R: Read> View<R> {
         Ok(Some((rule, usage)))
     }
 
-    /// Whether a freeze of state version 9 or later covers a key.
-    pub fn is_frozen(&self, key: &Key) -> Result<bool, Fault> {
-        if self.head.state_version < versions::TEAM_RULES || self.read.get(keys::RULES_REVISION)?.is_none() {
-            return Ok(false);
-        }
-        for name in names_above(key.as_bytes()) {
-            if self.stored_rule(&name)?.is_some_and(|rule| rule.limits.freeze.is_some()) {
-                return Ok(true);
+    /// Below state version 9, a key has no guards.
+    pub fn guards(&self, key: &Key) -> Result<KeyGuards, Fault> {
+        let mut guards = KeyGuards::default();
+        if self.head.state_version >= versions::TEAM_RULES && self.read.get(keys::RULES_REVISION)?.is_some() {
+            for name in names_above(key.as_bytes()) {
+                let limits = self.stored_rule(&name)?.unwrap_or_default().limits;
+                guards.is_frozen |= limits.freeze.is_some();
+                guards.has_schema |= !limits.schema.is_empty() && !limits.warn;
             }
         }
-        Ok(false)
+        Ok(guards)
     }
 
     fn stored_rule(&self, name: &RuleName) -> Result<Option<Rule>, Fault> {

@@ -10,7 +10,7 @@ use std::collections::btree_map::Entry;
 
 use bytes::Bytes;
 use quorate_member::StoreView;
-use quorate_member::holds::{self, FlagsRecord, KeyHolder, LEASED_FLAGS, SessionId};
+use quorate_member::holds::{self, FlagsRecord, LEASED_FLAGS, SessionId};
 use quorate_proto::{Key, Revision};
 use quorate_state::holds::{flags_key, held_key};
 use quorate_state::outcome::KeyValue;
@@ -260,7 +260,6 @@ impl PlannedKey {
             flags => flags,
         };
         let before = self.look(Reliance::Lifetime).map(|entry| entry.record).unwrap_or_default();
-        let mut value = write.value.clone();
         let record = match &write.condition {
             KeyCondition::Always => Ok(before),
             KeyCondition::Index(index) => match self.look(Reliance::Content) {
@@ -275,9 +274,6 @@ impl PlannedKey {
             KeyCondition::Release(session) => match self.live_holder(view, key)? {
                 Some(holder) if Some(holder) == session.id => {
                     self.was_acquired = false;
-                    if before.holder.is_some_and(KeyHolder::has_passing_value) && view.is_frozen(key)? {
-                        value.clear();
-                    }
                     Ok(FlagsRecord { holder: None, ..before })
                 }
                 _ => Err(OpRefusal::Unmet(format!(
@@ -286,7 +282,42 @@ impl PlannedKey {
                 ))),
             },
         };
-        Ok(record.map(|record| Some(self.put(&value, FlagsRecord { flags, ..record }))))
+        let mut record = match record {
+            Ok(record) => FlagsRecord { flags, ..record },
+            Err(refusal) => return Ok(Err(refusal)),
+        };
+        let value = self.guarded_value(view, key, &write.value, before, &mut record)?;
+        Ok(Ok(Some(self.put(&value, record))))
+    }
+
+    /// The value that a write leaves in the key of a lock. No value that it gets during a freeze outlasts its release, and a
+    /// release without a value does not empty a key below a schema.
+    fn guarded_value(
+        &mut self,
+        view: &StoreView<'_>,
+        key: &Key,
+        asked: &Bytes,
+        before: FlagsRecord,
+        after: &mut FlagsRecord,
+    ) -> Result<Bytes, ReadError> {
+        let present = self.current.as_ref().map(|entry| entry.value.clone()).unwrap_or_default();
+        match (before.holder, &mut after.holder) {
+            (_, Some(holder)) if *asked != present || present.is_empty() => {
+                holder.in_freeze = view.guards(key)?.is_frozen
+            }
+            (Some(holder), None) if *asked != present || holder.has_passing_value() => {
+                let guards = view.guards(key)?;
+                if guards.is_frozen && holder.has_passing_value() {
+                    return Ok(Bytes::new());
+                }
+                if guards.is_frozen || guards.has_schema && asked.is_empty() {
+                    self.look(Reliance::Content);
+                    return Ok(present);
+                }
+            }
+            _ => {}
+        }
+        Ok(asked.clone())
     }
 
     /// Returns the record after the acquisition.
@@ -312,10 +343,9 @@ impl PlannedKey {
             return Ok(Err(OpRefusal::Unmet(format!("failed to lock key {:?}, lock is already held", self.name))));
         }
         self.was_acquired = true;
-        let in_freeze = self.stored.as_ref().is_none_or(|stored| stored.value.is_empty()) && view.is_frozen(key)?;
         Ok(Ok(FlagsRecord {
             lock_index: before.lock_index.saturating_add(1),
-            holder: Some(KeyHolder { in_freeze, ..session.holder() }),
+            holder: Some(session.holder()),
             ..before
         }))
     }

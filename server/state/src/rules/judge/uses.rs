@@ -41,7 +41,7 @@ enum KeyUse {
     Queued,
     /// A session of Consul holds it.
     Held,
-    /// A session of Consul has held it, and it stays.
+    /// A session of Consul has held it, and its release was its last change.
     Released,
     /// The key `.lock` of Consul's clients: empty, or the list of a semaphore's holders.
     LockFile,
@@ -175,7 +175,9 @@ impl<S: Read> Draft<'_, S> {
             Some(KeyOwner::ConsulLock(_) | KeyOwner::ConsulEphemeral(_)) => KeyUse::Held,
             Some(KeyOwner::Registration) => KeyUse::Instance,
             None if self.is_of_running_job(key.as_bytes(), value)? => KeyUse::JobRecord,
-            None if flags::in_force(&self.store, key, meta, at)?.is_some_and(|it| it.is_of_lock()) => KeyUse::Released,
+            None if flags::in_force(&self.store, key, meta, at)?.is_some_and(|it| it.is_only_of_lock(meta)) => {
+                KeyUse::Released
+            }
             None | Some(KeyOwner::Cluster) => KeyUse::Lasting,
         })
     }

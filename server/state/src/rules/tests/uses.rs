@@ -95,6 +95,8 @@ fn cases() -> Vec<(Vec<Command>, Command, &'static str)> {
         (vec![consul("a", false)], consul("b", true), "WS"),
         (vec![consul("a", false)], plain("/k", "b"), "FWS"),
         (vec![consul("a", false)], delete("/k"), ""),
+        (vec![consul("a", false), plain("/k", "b")], delete("/k"), "FD"),
+        (vec![consul("a", false), plain("/k", "b")], consul("b", true), "FWS"),
         (vec![], lock(r#"{"Limit":1,"Holders":{"a":true}}"#), "W"),
         (vec![lock(r#"{"Limit":1,"Holders":{"a":true}}"#)], lock(r#"{"Limit":1,"Holders":{}}"#), ""),
         (vec![lock("")], delete("/s/.lock"), ""),
