@@ -2,7 +2,8 @@
 //! because a member of that release may have to compile them.
 //!
 //! Invariants:
-//! - These checks never change. Only their estimate of a schema's work is left out, which refused no schema.
+//! - These checks never accept more. Only their estimate of a schema's work is left out, which refused no schema.
+//! - They also refuse patterns whose translation would take that release seconds, because each team can send a schema.
 
 use jsonschema::PatternOptions;
 use quorate_base::error::shorten::shortened;
@@ -18,6 +19,8 @@ const DEPTH_MAX: usize = 64;
 const PATTERNS_MAX: usize = 100;
 /// The memory of one compiled pattern.
 const PATTERN_BYTES_MAX: usize = 256 << 10;
+/// The crate `jsonschema` parses a pattern again for each escape in it. This many bytes take less than a second.
+const PARSED_BYTES_MAX: usize = 1 << 20;
 const UNSUPPORTED: [&str; 4] = ["$dynamicRef", "$recursiveRef", "unevaluatedProperties", "unevaluatedItems"];
 
 /// Why release 0.5.0 would refuse this schema.
@@ -32,7 +35,8 @@ fn check(text: &str) -> Result<(), String> {
     }
     let schema = parse_json(text.as_bytes()).map_err(|_| "is not JSON")?;
     let is_old = schema.get("$schema").and_then(Json::as_str).is_some_and(|uri| uri.contains("draft-04"));
-    Expansion { root: &schema, id: if is_old { "id" } else { "$id" }, values: 0, patterns: 0 }.part(&schema, 0)?;
+    let id = if is_old { "id" } else { "$id" };
+    Expansion { root: &schema, id, values: 0, patterns: 0, parsed_bytes: 0 }.part(&schema, 0)?;
     let patterns = PatternOptions::regex().size_limit(PATTERN_BYTES_MAX).dfa_size_limit(PATTERN_BYTES_MAX);
     let validator = jsonschema::options().with_pattern_options(patterns).offline().build(&schema);
     validator.map(drop).map_err(|error| format!("is not valid at #{}: {error}", error.instance_path()))
@@ -45,6 +49,7 @@ struct Expansion<'s> {
     id: &'static str,
     values: usize,
     patterns: usize,
+    parsed_bytes: usize,
 }
 
 impl Expansion<'_> {
@@ -70,21 +75,25 @@ impl Expansion<'_> {
                 let part = pointer.and_then(|pointer| self.root.pointer(pointer));
                 self.part(part.ok_or_else(|| format!("refers to {target}"))?, depth)
             }
-            ("pattern", Json::String(_)) => self.count_pattern(),
+            ("pattern", Json::String(pattern)) => self.count_pattern(pattern),
             ("multipleOf", Json::Number(_)) => Ok(()),
             (
                 "properties" | "patternProperties" | "$defs" | "definitions" | "dependentSchemas" | "dependencies",
                 Json::Object(parts),
-            ) => parts.values().try_for_each(|part| {
+            ) => parts.iter().try_for_each(|(pattern, part)| {
                 self.part(part, depth + 1)?;
-                if name == "patternProperties" { self.count_pattern() } else { Ok(()) }
+                if name == "patternProperties" { self.count_pattern(pattern) } else { Ok(()) }
             }),
             _ => self.part(value, depth),
         }
     }
 
-    fn count_pattern(&mut self) -> Result<(), String> {
+    fn count_pattern(&mut self, pattern: &str) -> Result<(), String> {
         self.patterns += 1;
+        self.parsed_bytes += pattern.len() * pattern.matches('\\').count();
+        if self.parsed_bytes > PARSED_BYTES_MAX {
+            return Err("has too many escapes in its patterns".to_owned());
+        }
         if self.patterns > PATTERNS_MAX {
             return Err(format!("has more than {PATTERNS_MAX} patterns with its references"));
         }
