@@ -105,12 +105,12 @@ fn summarize(
                 Assertion::Type(kinds) | Assertion::Among { kinds, .. } => named = named | kinds,
                 Assertion::Bound { .. } | Assertion::MultipleOf { .. } => implied = implied | JsonTypes::NUMBER,
                 Assertion::Pattern(_) | Assertion::Count { of: JsonTypes::TEXT, .. } => {
-                    implied = implied | JsonTypes::TEXT
+                    implied = implied | JsonTypes::TEXT;
                 }
                 _ => {}
             },
             Keyword::Properties(_) | Keyword::Required(_) | Keyword::Dependent(..) => {
-                implied = implied | JsonTypes::OBJECT
+                implied = implied | JsonTypes::OBJECT;
             }
             _ => {}
         }

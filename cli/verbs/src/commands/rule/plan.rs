@@ -26,7 +26,7 @@ pub struct RuleChange {
     /// The kept revisions that the change removes.
     dropped_revisions: u64,
     /// The role that has made the rule. It may be that of another team.
-    role: String,
+    team: String,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -75,8 +75,8 @@ impl RuleChange {
         let before = rule.and_then(|rule| rule.limits.clone()).unwrap_or_default();
         let dropped_revisions = rule.map_or(0, |rule| rule.kept_revisions.saturating_sub(after.keep()));
         let request = difference(&before, &after);
-        let role = rule.map(|rule| rule.role.clone()).unwrap_or_default();
-        Self { path: path.to_owned(), action, request, violations: Vec::new(), before, after, dropped_revisions, role }
+        let team = rule.map(|rule| rule.role.clone()).unwrap_or_default();
+        Self { path: path.to_owned(), action, request, violations: Vec::new(), before, after, dropped_revisions, team }
     }
 
     /// The name, the old and the new value of each limit that changes, except the schema.
@@ -109,8 +109,8 @@ impl RuleChange {
         if self.action == Action::Change && self.request == Limits::default() {
             lines.push("    its keys are counted again".to_owned());
         }
-        if self.action == Action::Delete && !self.role.is_empty() {
-            lines.push(format!("    the role {} has made it", printable(self.role.as_bytes())));
+        if self.action == Action::Delete && !self.team.is_empty() {
+            lines.push(format!("    the role {} has made it", printable(self.team.as_bytes())));
         }
         if self.before.frozen() {
             lines.push("    its freeze stays".to_owned());
