@@ -303,7 +303,7 @@ impl PlannedKey {
         let present = self.current.as_ref().map(|entry| entry.value.clone()).unwrap_or_default();
         match (before.holder, &mut after.holder) {
             (_, Some(holder)) if *asked != present || present.is_empty() => {
-                holder.in_freeze = view.guards(key)?.is_frozen
+                holder.in_freeze = view.guards(key)?.is_frozen;
             }
             (Some(holder), None) if *asked != present || holder.has_passing_value() => {
                 let guards = view.guards(key)?;
