@@ -1,7 +1,9 @@
 //! `quorate import quorate` and `quorate at --status` as an operator runs them: the whole move, and each refusal.
 
 use std::fs::Permissions;
+use std::io::{BufRead as _, BufReader};
 use std::os::unix::fs::PermissionsExt as _;
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use quorate_state::versions::MOVES;
@@ -251,6 +253,37 @@ async fn holders_that_never_let_go_are_named_and_nothing_is_copied() {
     consul.ok(&format!("PUT /v1/session/destroy/{id}"), "").await;
     run_each(&both, &[IMPORT]);
     assert_eq!(keys_below(&both.shard, "/").await, ["/k", "/k/a", "/k/b", "/k/leader"]);
+}
+
+#[tokio::test]
+async fn rules_that_change_while_the_import_waits_move_as_they_are_at_its_end() {
+    let both = start().await;
+    let lock = both.main.client().await.lock("/k/lock").ttl(HOUR).acquire().await.unwrap();
+    run_each(&both, &["--at main rule set /k/gone --keys 1", "--at main rule set /k/changed --keys 1", CLOSE]);
+    let mut import = both.command(IMPORT).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut notes = BufReader::new(import.stderr.take().unwrap()).lines();
+    assert!(notes.any(|line| line.unwrap().contains("waiting for")));
+    run_each(&both, &["--at main rule set /k --keys 7", "--at main rule set /k/changed --keys 2"]);
+    run_each(&both, &["--at main rule delete /k/gone"]);
+    lock.release().await.unwrap();
+
+    let said = String::from_utf8(import.wait_with_output().unwrap().stdout).unwrap();
+    assert!(said.contains("1 key and 2 rules"), "{said}");
+    let rules = both.shard.client().await.rules().await.unwrap();
+    let quotas: Vec<_> = rules.iter().map(|rule| (&*rule.path, rule.limits.as_ref().unwrap().keys)).collect();
+    assert_eq!(quotas, [("/k", Some(7)), ("/k/changed", Some(2))]);
+}
+
+#[tokio::test]
+async fn the_whole_tree_moves_with_a_warning_and_so_does_the_longest_path() {
+    let both = start().await;
+    run_each(&both, &["--at main put /.slot 5", "--at main rule close /"]);
+    expect(&both, "--at shard import quorate / --from-at main", 0, &["2 keys", "do not begin with /"]);
+    expect(&both, "--at shard rule delete /", 0, &["the record of an import"]);
+
+    let (both, path) = (start().await, format!("/{}", "p".repeat(quorate::Key::BYTES_MAX - 1)));
+    run_each(&both, &[&format!("--at main put {path} 1"), &format!("--at main rule close {path}")]);
+    expect(&both, &format!("--at shard import quorate {path} --from-at main"), 0, &["1 key"]);
 }
 
 #[tokio::test]

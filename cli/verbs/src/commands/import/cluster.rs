@@ -12,7 +12,7 @@ mod hints;
 use std::time::{Duration, Instant};
 
 use quorate::rules::{Limits, OtherCluster, Rule, RuleList, RuleOptions};
-use quorate::{Client, Reason};
+use quorate::{Client, Key, Reason};
 use quorate_proto::v1::move_subtree_request::Step;
 use quorate_proto::v1::{MoveSubtreeRequest, ReadSubtreeRequest};
 use quorate_state::rules::covers;
@@ -92,10 +92,14 @@ pub async fn run(args: ClusterArgs, connection: &Connection, output: Output) -> 
     }
     moving.check().await?;
     let hints = Hints::read(&moving).await?;
-    let (counts, digest) = if dry_run { (moving.survey().await?, None) } else { moving.carry_out().await? };
+    let (counts, rules, digest) = if dry_run {
+        (moving.survey().await?, moving.moved_rules().await?.len(), None)
+    } else {
+        moving.carry_out().await?
+    };
     moving.confirm().await;
     let Counts { keys, leased, instances, in_use, in_use_count } = &counts;
-    let (rules, took_ms) = (moving.moved_rules().count(), began.elapsed().as_millis());
+    let took_ms = began.elapsed().as_millis();
     let digest = digest.map(|digest| format!("{digest:016x}"));
     let moved = format!("{} and {}", counted(*keys, "key"), counted(rules, "rule"));
     let first = match &digest {
@@ -182,6 +186,9 @@ impl SubtreeMove {
     /// A job whose lock has the path itself as its name keeps its slot beside the subtree.
     async fn check_slot(&self) -> Result<(), Failure> {
         let key = format!("{}.slot", self.args.path);
+        if covers(self.args.path.as_bytes(), key.as_bytes()) || key.len() > Key::BYTES_MAX {
+            return Ok(());
+        }
         let slot = async |side: &MoveSide| {
             let found = side.client.get(key.clone()).await.map_err(|error| side.failure(error))?;
             Ok::<_, Failure>(found.kv.and_then(|kv| str::from_utf8(&kv.value).ok()?.parse::<i64>().ok()))
@@ -213,17 +220,17 @@ impl SubtreeMove {
         )))
     }
 
-    /// Returns the counts, and the digest of the copy.
-    async fn carry_out(&self) -> Result<(Counts, Option<u64>), Failure> {
+    /// Returns the counts, the number of rules, and the digest of the copy.
+    async fn carry_out(&self) -> Result<(Counts, usize, Option<u64>), Failure> {
         let steps = async {
             self.step(Step::Expect, false).await?;
             let counts = self.wait_until_unused().await?;
             tokio::try_join!(self.check_revision(), self.check_slot())?;
             self.step(Step::Promise, false).await?;
             let digest = self.copy_and_compare(counts.keys).await?;
-            self.copy_rules().await?;
+            let rules = self.copy_rules().await?;
             self.step(Step::Complete, false).await?;
-            Ok((counts, Some(digest)))
+            Ok((counts, rules, Some(digest)))
         };
         steps.await.map_err(|failure| match failure {
             Failure::Busy(_) | Failure::Precondition(_) => failure,
@@ -268,19 +275,22 @@ impl SubtreeMove {
         ReadSubtreeRequest { path, close_id, skip_leased, ..Default::default() }
     }
 
-    /// The rules at and below the path that have limits.
-    fn moved_rules(&self) -> impl Iterator<Item = &Rule> {
-        let below = self.source.rules.rules.iter().filter(|it| covers(self.args.path.as_bytes(), it.path.as_bytes()));
-        below.filter(|rule| rule.limits.clone().unwrap_or_default() != Limits::default())
+    /// The rules at and below the path that have limits now. A close does not stop changes of rules.
+    async fn moved_rules(&self) -> Result<Vec<Rule>, Failure> {
+        let mut rules = self.source.client.rules().await.map_err(|error| self.source.failure(error))?;
+        rules.retain(|rule| covers(self.args.path.as_bytes(), rule.path.as_bytes()));
+        rules.retain(|rule| rule.limits.as_ref().is_some_and(|limits| *limits != Limits::default()));
+        Ok(rules)
     }
 
-    async fn copy_rules(&self) -> Result<(), Failure> {
-        for Rule { path, limits, team, .. } in self.moved_rules() {
+    async fn copy_rules(&self) -> Result<usize, Failure> {
+        let rules = self.moved_rules().await?;
+        for Rule { path, limits, team, .. } in &rules {
             let options = RuleOptions { team: *team, note: "imported".to_owned(), ..RuleOptions::default() };
             let set = self.here.client.set_rule_with(path, limits.clone().unwrap_or_default(), options).await;
             set.map_err(|error| self.here.failure(error))?;
         }
-        Ok(())
+        Ok(rules.len())
     }
 }
 
