@@ -10,7 +10,7 @@ TRIAL = $(CARGO_TARGET_DIR)/debug/examples/trial
 RELEASE = $(CARGO_TARGET_DIR)/optimised/release/quorate
 
 .DEFAULT_GOAL := help
-.PHONY: help setup build demo example check test test-slow sdk test-sdk growth bench-sdk test-console screenshots bench-console bench-rules bench-logins split flaws foreign differential one-tree two-teams recoveries rollouts schemas fuzz simulate soak pauses busy fleet buckets watchers memory verify fix restart release release-tuned package bench clean
+.PHONY: help setup build demo example check test test-slow sdk test-sdk growth bench-sdk test-console screenshots bench-console bench-rules bench-logins split flaws foreign differential one-tree two-teams recoveries rollouts schemas fuzz simulate soak pauses busy fleet buckets watchers memory verify fix restart release release-tuned package bench cost clean
 .PHONY: gate test-affected ci docs mdbook released audit build-trial stage-tools stage-setup stage-build stage-lint stage-units stage-simulation
 .PHONY: stage-alone stage-members stage-slow stage-workflows stage-sdk-lint stage-sdk-changed stage-sdk-build stage-sdk-tests stage-conformance
 .PHONY: test-arm64 check-macos test-portable stage-arm64 stage-macos stage-portable stage-applications stage-console-lint stage-console-tests
@@ -410,6 +410,14 @@ else
 package:
 	$(error ARCH is "$(ARCH)", but this machine builds only for $(sort $(OWN_ARCH) arm64))
 endif
+
+# The program is not that of `make release`, whose build takes too long after each edit: bench/README.md.
+COST = $(CARGO_TARGET_DIR)/optimised/cost
+cost:
+	@scripts/setup cost
+	scripts/optimised build --locked --profile cost --package quorate-cli --package quorate-bench
+	$(COST)/quorate-bench --quorate $(COST)/quorate --cost bench/cost.txt --out $(CARGO_TARGET_DIR)/cost \
+		$(if $(WORKS),--works $(WORKS)) $(if $(RECORD),--record)
 
 bench: export AGAINST := $(AGAINST)
 bench: export QUICK := $(QUICK)

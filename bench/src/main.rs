@@ -3,7 +3,7 @@
 //! A comparison starts a cluster of each system, with data on the same disk. It then drives them alternately in short rounds, with
 //! callers in a closed loop, and reads the CPU time and memory of the members from /proc. A measured workload is called a
 //! work. `works/` has those for etcd, and `zookeeper/`, `consul/` and `eureka/` the others. `plan.rs` has all numbers that
-//! define them, and `targets.rs` the targets.
+//! define them, and `targets.rs` the targets. `cost.rs` counts instructions instead of time.
 //!
 //! Invariants:
 //! - An error ends the run. Its table names the error, and has the figures of all works that were complete before.
@@ -13,6 +13,7 @@
 mod cluster;
 mod comparison;
 mod consul;
+mod cost;
 mod eureka;
 mod failure;
 mod figures;
@@ -97,6 +98,12 @@ struct Args {
     /// Use short windows and small stores, as a test of the bench; the figures mean little
     #[arg(long)]
     quick: bool,
+    /// Count Quorate's instructions and allocations under valgrind instead, and compare them with those in this file
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["earlier", "against", "secured"])]
+    cost: Option<PathBuf>,
+    /// Write the counts into that file
+    #[arg(long, requires = "cost")]
+    record: bool,
     /// Directory for the results, as Markdown and JSON
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
@@ -124,7 +131,6 @@ fn run(args: Args) -> Result<()> {
     let subjects =
         if against_itself && args.subjects.is_empty() { Subject::SAME_CLIENT.to_vec() } else { args.subjects };
     let comparisons = if args.secured { vec![Comparison::Secured] } else { args.against };
-    let selection = Selection::new(&comparisons, &args.works, subjects)?;
     let peer = Some(args.peer).filter(|_| !args.secured);
     let paths = Paths {
         peer,
@@ -137,6 +143,10 @@ fn run(args: Args) -> Result<()> {
     };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(THREADS).enable_all().build();
     let runtime = runtime.map_err(io("cannot start"))?;
+    if let Some(file) = &args.cost {
+        return runtime.block_on(unless_stopped(cost::run(&paths, &args.works, file, args.record, &args.out)));
+    }
+    let selection = Selection::new(&comparisons, &args.works, subjects)?;
     for comparison in comparisons {
         let mut figures = Figures::default();
         let result = runtime.block_on(unless_stopped(comparison.run(&paths, &plan, &selection, &mut figures)));

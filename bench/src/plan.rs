@@ -96,6 +96,10 @@ pub const VISIBILITY_PAUSE: Duration = Duration::from_millis(300);
 pub const FLEET_GROUP: usize = 100;
 /// All members are down for this time. It is longer than the lease of an agent, so each agent has to join again.
 pub const FLEET_OUTAGE: Duration = Duration::from_secs(20);
+/// Keys of the works that count instructions.
+pub const COST_KEYS: u64 = 128;
+/// A count may be this multiple of its recorded value.
+pub const COST_TOLERANCE: f64 = 1.1;
 
 /// The numbers that differ between a full and a quick run.
 #[derive(Debug, Clone, Copy, serde::Serialize)]

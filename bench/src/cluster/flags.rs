@@ -3,7 +3,7 @@
 //! Invariants:
 //! - All other settings keep their defaults, including fsync.
 
-use super::{Member, Paths, System, consul, eureka, secure, zookeeper};
+use super::{Member, Paths, System, callgrind, consul, eureka, secure, zookeeper};
 use crate::plan::PEER_QUOTA_BYTES;
 
 /// The arguments of member `i`.
@@ -33,7 +33,8 @@ pub fn of(system: System, paths: &Paths, members: &[Member], i: usize) -> Vec<St
         | System::Secured
         | System::QuorateForZooKeeper
         | System::QuorateForConsul
-        | System::QuorateForEureka => {
+        | System::QuorateForEureka
+        | System::Counted(_) => {
             arguments.insert(0, "serve".to_owned());
             arguments.extend([
                 format!("--listen={client}"),
@@ -46,7 +47,13 @@ pub fn of(system: System, paths: &Paths, members: &[Member], i: usize) -> Vec<St
     if system == System::Secured {
         arguments.push(secure::argument(member));
     }
-    if system == System::QuorateForZooKeeper {
+    if let System::Counted(_) = system {
+        // The members are fifty times slower than usual. Their threads must not depend on the machine.
+        let settings = ["--heartbeat-ms=1000", "--election-min-ms=4000", "--election-max-ms=6000", "--door-threads=2"];
+        arguments.extend(settings.map(str::to_owned));
+        arguments.splice(..0, callgrind::arguments(&paths.quorate, member));
+    }
+    if matches!(system, System::QuorateForZooKeeper | System::Counted(_)) {
         arguments.push(format!("--zookeeper-listen={}", member.zookeeper_address()));
     }
     if system == System::QuorateForConsul {

@@ -1,9 +1,10 @@
-//! A cluster of three local processes, of any system.
+//! A cluster of local processes, of any system.
 //!
 //! Invariants:
 //! - Each member has its own loopback address and its own directory, and keeps both when it restarts.
 //! - The data is on a disk. A file system in memory is refused, because fsync costs nothing there.
 
+pub mod callgrind;
 mod consul;
 pub mod eureka;
 mod flags;
@@ -18,6 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use quorate::Tls;
 use quorate_chaos::{Forwarder, Route};
 use tempfile::TempDir;
@@ -48,6 +50,8 @@ pub enum System {
     Eureka,
     /// Quorate with a port for Eureka's clients.
     QuorateForEureka,
+    /// This many members of Quorate under callgrind, with a port for ZooKeeper's clients.
+    Counted(usize),
 }
 
 #[derive(Debug, Clone)]
@@ -140,7 +144,7 @@ fn must_be_a_disk(dir: &Path) -> Result<()> {
 }
 
 impl Cluster {
-    /// Starts three members with empty directories, and waits for a leader. `round_trip` makes them distant.
+    /// Starts the members with empty directories, and waits for a leader. `round_trip` makes them distant.
     ///
     /// The subject chooses one of the two systems of its comparison.
     pub async fn start(
@@ -158,7 +162,8 @@ impl Cluster {
             let name = format!("n{}", i + 1);
             Member { address: loopback(), link: None, data: dir.path().join(&name), name, process: None }
         };
-        let mut members: Vec<Member> = (0..MEMBERS).map(member).collect();
+        let size = if let System::Counted(size) = system { size } else { MEMBERS };
+        let mut members: Vec<Member> = (0..size).map(member).collect();
         if let Some(round_trip) = round_trip {
             for member in &mut members {
                 member.move_away(round_trip).await?;
@@ -168,6 +173,7 @@ impl Cluster {
             (System::Peer, Some(etcd)) => etcd.clone(),
             (System::ZooKeeper | System::Eureka, _) => zookeeper::JAVA.into(),
             (System::Consul, _) => paths.consul.clone(),
+            (System::Counted(_), _) => callgrind::LAUNCHER.into(),
             _ => earlier.unwrap_or(&paths.quorate).clone(),
         };
         if system == System::ZooKeeper {
@@ -176,7 +182,7 @@ impl Cluster {
         let is_secured = system == System::Secured;
         let tls = is_secured.then(|| secure::make_certificates(&program, dir.path(), &members)).transpose()?;
         let mut cluster = Self { system, program, paths: paths.clone(), members, tls, dir };
-        for i in 0..MEMBERS {
+        for i in 0..size {
             cluster.run(i)?;
         }
         let leader = cluster.wait_for_leader().await?;
@@ -245,6 +251,11 @@ impl Cluster {
 
     fn running(&self) -> impl Iterator<Item = &Process> {
         self.members.iter().filter_map(|member| member.process.as_ref())
+    }
+
+    /// Gives the same command to the callgrind of each member.
+    pub async fn tell_callgrind(&self, command: &str) -> Result<()> {
+        try_join_all(self.running().map(|process| callgrind::tell(process.id(), command))).await.map(drop)
     }
 
     /// The CPU time that all members have used so far.

@@ -8,7 +8,7 @@
 
 mod create;
 mod mixed;
-mod session;
+pub mod session;
 mod side;
 
 use std::time::{Duration, Instant};
