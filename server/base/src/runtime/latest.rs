@@ -1,6 +1,9 @@
 //! A value that tasks can wait on, like tokio's `watch` channel. The difference is the order of the wakes: tokio wakes
-//! its receivers in random order, this channel wakes them in the order in which they began to wait, as [`Notify`] does.
+//! its receivers in random order, this channel wakes them in the order in which they began to wait.
 //! A simulated cluster needs this, because each run of a seed must wake the same tasks in the same order.
+//!
+//! A receiver keeps its place among the waiting ones until the next change, also if its wait is cancelled. So a busy task
+//! that waits for a rare change beside its work pays almost nothing for that.
 //!
 //! Invariants:
 //! - No receiver misses a change. A sender counts the change before it wakes the receivers, and a receiver begins to
@@ -9,14 +12,16 @@
 //! - A borrowed value blocks senders. Never hold it across an await, and never borrow twice.
 //! - A task that polls a closed channel in a loop lets other tasks run in between, as with tokio's channels.
 
+use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::task::{Context, Poll, Waker, ready};
 
 use futures::Stream;
-use parking_lot::{RwLock, RwLockReadGuard};
-use tokio::sync::Notify;
-use tokio::task::coop::cooperative;
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
+use tokio::task::coop::poll_proceed;
 
 /// A borrowed value.
 #[derive(Debug)]
@@ -35,6 +40,8 @@ pub struct Sender<T>(Arc<Channel<T>>);
 pub struct Receiver<T> {
     channel: Arc<Channel<T>>,
     seen: u64,
+    /// Its last place among the waiting receivers, and the waker that it has left there.
+    place: Option<(u64, Waker)>,
 }
 
 #[derive(Debug)]
@@ -43,7 +50,15 @@ struct Channel<T> {
     /// The number of changes.
     version: AtomicU64,
     senders: AtomicUsize,
-    wake: Notify,
+    waiting: WaitingReceivers,
+}
+
+#[derive(Debug, Default)]
+struct WaitingReceivers {
+    /// The next free place, and the wakers by their places.
+    wakers: Mutex<(u64, BTreeMap<u64, Waker>)>,
+    /// The wakers of all lower places were taken. It changes only under the lock.
+    woken_below: AtomicU64,
 }
 
 /// A channel that holds `value`. The receiver counts it as seen.
@@ -68,7 +83,7 @@ impl<T> Sender<T> {
             value: RwLock::new(value),
             version: AtomicU64::new(0),
             senders: AtomicUsize::new(1),
-            wake: Notify::new(),
+            waiting: WaitingReceivers::default(),
         }))
     }
 
@@ -76,7 +91,7 @@ impl<T> Sender<T> {
     pub fn subscribe(&self) -> Receiver<T> {
         // Without the lock, a change that is in progress could count as seen.
         let _value = self.0.value.read();
-        Receiver { channel: Arc::clone(&self.0), seen: self.0.version() }
+        Receiver { channel: Arc::clone(&self.0), seen: self.0.version(), place: None }
     }
 
     /// Replaces the value. Returns the old one.
@@ -104,7 +119,7 @@ impl<T> Sender<T> {
             modified
         };
         if modified {
-            self.0.wake.notify_waiters();
+            self.0.waiting.wake_all();
         }
         modified
     }
@@ -130,7 +145,7 @@ impl<T> Clone for Sender<T> {
 impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
         if self.0.senders.fetch_sub(1, Ordering::AcqRel) == 1 {
-            self.0.wake.notify_waiters();
+            self.0.waiting.wake_all();
         }
     }
 }
@@ -150,7 +165,7 @@ impl<T> Receiver<T> {
 
     /// Waits until there is a value that was not seen, and counts it as seen. Safe to cancel.
     pub async fn changed(&mut self) -> Result<(), Closed> {
-        cooperative(self.channel.changed(&mut self.seen)).await
+        poll_fn(|context| self.channel.poll_changed(&mut self.seen, &mut self.place, context)).await
     }
 
     /// Waits until `wanted` accepts the value. All values until then count as seen. Safe to cancel.
@@ -163,7 +178,7 @@ impl<T> Receiver<T> {
                     return Ok(Ref(value));
                 }
             }
-            cooperative(self.channel.changed(&mut self.seen)).await?;
+            poll_fn(|context| self.channel.poll_changed(&mut self.seen, &mut self.place, context)).await?;
         }
     }
 
@@ -182,7 +197,13 @@ impl<T> Receiver<T> {
 
 impl<T> Clone for Receiver<T> {
     fn clone(&self) -> Self {
-        Self { channel: Arc::clone(&self.channel), seen: self.seen }
+        Self { channel: Arc::clone(&self.channel), seen: self.seen, place: None }
+    }
+}
+
+impl<T> Drop for Receiver<T> {
+    fn drop(&mut self) {
+        self.place.take().inspect(|(place, _)| self.channel.waiting.leave(*place));
     }
 }
 
@@ -191,20 +212,52 @@ impl<T> Channel<T> {
         self.version.load(Ordering::Acquire)
     }
 
-    async fn changed(&self, seen: &mut u64) -> Result<(), Closed> {
-        loop {
-            // It hears of each change from now on, even before it is polled.
-            let woken = self.wake.notified();
-            let is_closed = self.senders.load(Ordering::Acquire) == 0;
-            let version = self.version();
-            if version != *seen {
-                *seen = version;
-                return Ok(());
-            }
-            if is_closed {
-                return Err(Closed);
-            }
-            woken.await;
+    fn poll_changed(
+        &self,
+        seen: &mut u64,
+        place: &mut Option<(u64, Waker)>,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<(), Closed>> {
+        let listens =
+            place.as_ref().is_some_and(|(place, waker)| self.waiting.has(*place) && waker.will_wake(context.waker()));
+        let has_news = || self.senders.load(Ordering::Acquire) == 0 || self.version() != *seen;
+        if !listens && !has_news() {
+            place.take().inspect(|(place, _)| self.waiting.leave(*place));
+            *place = Some((self.waiting.enter(context.waker().clone()), context.waker().clone()));
+        }
+        if !has_news() {
+            return Poll::Pending;
+        }
+        ready!(poll_proceed(context)).made_progress();
+        let version = self.version();
+        Poll::Ready(if std::mem::replace(seen, version) == version { Err(Closed) } else { Ok(()) })
+    }
+}
+
+/// Wakers are woken and dropped outside the lock, because that may drop a receiver.
+impl WaitingReceivers {
+    fn has(&self, place: u64) -> bool {
+        place >= self.woken_below.load(Ordering::Acquire)
+    }
+
+    fn enter(&self, waker: Waker) -> u64 {
+        let (next, wakers) = &mut *self.wakers.lock();
+        wakers.insert(*next, waker);
+        std::mem::replace(next, *next + 1)
+    }
+
+    fn leave(&self, place: u64) {
+        let waker = self.has(place).then(|| self.wakers.lock().1.remove(&place));
+        drop(waker);
+    }
+
+    fn wake_all(&self) {
+        let mut waiting = self.wakers.lock();
+        if !waiting.1.is_empty() {
+            self.woken_below.store(waiting.0, Ordering::Release);
+            let wakers = std::mem::take(&mut waiting.1);
+            drop(waiting);
+            wakers.into_values().for_each(Waker::wake);
         }
     }
 }
@@ -288,6 +341,20 @@ mod tests {
         assert_eq!(waiting.await.unwrap(), Err(Closed));
         assert_eq!(receiver.changed().await, Ok(()));
         assert_eq!(receiver.changed().await, Err(Closed));
+    }
+
+    #[tokio::test]
+    async fn a_receiver_leaves_one_waker_behind_and_only_while_it_lives() {
+        let (sender, mut receiver) = channel(0);
+        let wakers = || sender.0.waiting.wakers.lock().1.len();
+        assert_eq!(receiver.changed().now_or_never(), None);
+        assert!(futures::poll!(std::pin::pin!(receiver.changed())).is_pending());
+        assert_eq!(sender.subscribe().changed().now_or_never(), None);
+        assert_eq!(wakers(), 1);
+        let moved = tokio::spawn(async move { receiver.changed().await });
+        tokio::task::yield_now().await;
+        sender.send_replace(1);
+        assert_eq!((moved.await.unwrap(), wakers()), (Ok(()), 0));
     }
 
     #[tokio::test]

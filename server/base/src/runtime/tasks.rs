@@ -11,9 +11,11 @@ use std::io;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use futures::TryFutureExt as _;
+use futures::future::BoxFuture;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
-use tokio::task::JoinError;
+use tokio::task::{JoinError, JoinHandle};
 use tokio_util::task::TaskTracker;
 
 use crate::runbook::Symptom;
@@ -226,13 +228,17 @@ impl Tasks {
         task: Task,
         runtime: &Handle,
         future: impl Future<Output = Result<(), E>> + Send + 'static,
-    ) -> tokio::task::JoinHandle<()> {
-        let tasks = self.clone();
+    ) -> JoinHandle<()> {
+        self.spawn_boxed(task, runtime, boxed(future))
+    }
+
+    /// Not generic, so that the program has the code of a task once. The box also keeps a large future from being copied.
+    fn spawn_boxed(&self, task: Task, runtime: &Handle, future: TaskFuture) -> JoinHandle<()> {
         let guard = PanicGuard { tasks: self.clone(), task };
         runtime.spawn(self.tracker.track_future(async move {
-            let _guard = guard;
+            let guard = guard;
             if let Err(error) = future.await {
-                tasks.report(task, &error.to_string());
+                guard.tasks.report(task, &error);
             }
         }))
     }
@@ -244,14 +250,18 @@ impl Tasks {
         runtime: &Handle,
         future: impl Future<Output = Result<(), E>> + Send + 'static,
     ) {
+        self.spawn_boxed(task, runtime, self.until_stopped(boxed(future)));
+    }
+
+    fn until_stopped(&self, future: TaskFuture) -> TaskFuture {
         let tasks = self.clone();
-        self.spawn(task, runtime, async move {
+        Box::pin(async move {
             tokio::select! {
                 biased;
                 () = tasks.stopped() => Ok(()),
                 done = future => done,
             }
-        });
+        })
     }
 
     /// Runs `body` on a thread of its own, where it may block. A simulated member runs it as a task of `runtime`.
@@ -394,6 +404,12 @@ impl Tasks {
             self.fail(error.to_owned());
         }
     }
+}
+
+type TaskFuture = BoxFuture<'static, Result<(), String>>;
+
+fn boxed<E: std::fmt::Display>(future: impl Future<Output = Result<(), E>> + Send + 'static) -> TaskFuture {
+    Box::pin(future.map_err(|error| error.to_string()))
 }
 
 /// The runtime of Raft, on its own thread. Dropping it stops all tasks of the member and waits until they have ended,
