@@ -100,7 +100,7 @@ impl Consensus {
         self.check_state_version(command.state_version, deadline).await?;
         // A leader from before this version does not know runs.
         command.may_join &= self.applied_now().state_version >= versions::NODES;
-        match self.ask_leader(LeaderCall::Write(command), deadline).await? {
+        match self.ask_leader(&LeaderCall::Write(command), deadline).await? {
             LeaderAnswer::Written(committed) => Ok(committed),
             other => Err(wrong_answer(&other)),
         }
@@ -117,7 +117,7 @@ impl Consensus {
         let needed = commands.iter().map(|command| command.state_version).fold(versions::NODES, u32::max);
         self.check_state_version(needed, deadline).await?;
         let count = commands.len();
-        match self.ask_leader(LeaderCall::WriteAll(commands), deadline).await? {
+        match self.ask_leader(&LeaderCall::WriteAll(commands), deadline).await? {
             LeaderAnswer::WrittenAll(run) if run.outcomes.len() == count => Ok(run),
             other => Err(wrong_answer(&other)),
         }
@@ -133,18 +133,16 @@ impl Consensus {
         self.parts.proposer.enqueue(EncodedCommand::new(&envelope), Some(term), deadline).await
     }
 
-    async fn submit_as_leader(
-        &self,
-        mut command: EncodedCommand,
-        deadline: Instant,
-    ) -> Result<Committed, ConsensusError> {
+    /// A command as the leader queues it.
+    fn admitted(&self, command: &EncodedCommand) -> Result<EncodedCommand, ConsensusError> {
         self.refuse_if_diverged()?;
+        let mut command = command.clone();
         if command.is_vital {
             let members = self.parts.raft.server_metrics().borrow().membership_config.clone();
             command.grows &=
                 !self.parts.disk.takes_vital(self.parts.id, members.membership(), self.parts.peers.as_ref());
         }
-        self.parts.proposer.enqueue(command, None, deadline).await
+        Ok(command)
     }
 
     fn refuse_if_diverged(&self) -> Result<(), ConsensusError> {
@@ -155,10 +153,12 @@ impl Consensus {
         Ok(())
     }
 
-    /// Answers a call at this member, which must lead.
-    pub async fn answer(&self, call: LeaderCall, deadline: Instant) -> Result<LeaderAnswer, ConsensusError> {
+    /// Answers a call at this member, which must lead. Rare calls are boxed, so that the future of each write stays small.
+    pub async fn answer(&self, call: &LeaderCall, deadline: Instant) -> Result<LeaderAnswer, ConsensusError> {
         Ok(match call {
-            LeaderCall::Write(command) => LeaderAnswer::Written(self.submit_as_leader(command, deadline).await?),
+            LeaderCall::Write(command) => {
+                LeaderAnswer::Written(self.parts.proposer.enqueue(self.admitted(command)?, None, deadline).await?)
+            }
             LeaderCall::WriteAll(commands) => {
                 self.refuse_if_diverged()?;
                 LeaderAnswer::WrittenAll(self.parts.proposer.enqueue_run(commands, None, deadline).await?)
@@ -167,32 +167,35 @@ impl Consensus {
                 LeaderAnswer::ReadIndex(self.parts.barrier_here.round(Target::Here, deadline).await?.read_index)
             }
             LeaderCall::UncheckedKeepAlive(lease, Some(guard)) => {
-                Box::pin(self.renew_as_leader(lease, guard, deadline)).await?
+                Box::pin(self.renew_as_leader(*lease, guard.clone(), deadline)).await?
             }
             LeaderCall::UncheckedKeepAlive(_, None) if self.applied_now().auth.enabled => LeaderAnswer::NeedsRights,
             LeaderCall::KeepAlive(lease) | LeaderCall::UncheckedKeepAlive(lease, None) => {
-                LeaderAnswer::Renewed(self.lease_clock()?.keep_alive(lease, deadline).await?)
+                LeaderAnswer::Renewed(self.lease_clock()?.keep_alive(*lease, deadline).await?)
             }
             LeaderCall::TimeToLive(lease) => {
-                LeaderAnswer::TimeToLive(self.lease_clock()?.time_to_live(lease, deadline).await?)
+                LeaderAnswer::TimeToLive(self.lease_clock()?.time_to_live(*lease, deadline).await?)
             }
             LeaderCall::ChangeMembers(change) => {
-                LeaderAnswer::MembersChanged(self.change_as_leader(change, deadline).await?)
+                LeaderAnswer::MembersChanged(Box::pin(self.change_as_leader(change.clone(), deadline)).await?)
             }
-            // Boxed, so that the future of each write stays small.
             LeaderCall::RaiseStateVersion(wanted) => {
-                LeaderAnswer::StateVersion(Box::pin(self.raise_as_leader(wanted, deadline)).await?)
+                LeaderAnswer::StateVersion(Box::pin(self.raise_as_leader(*wanted, deadline)).await?)
             }
         })
     }
 
     /// Asks the leader, wherever it is. Repeats the call until the deadline, as long as that does no harm.
-    pub(super) async fn ask_leader(&self, call: LeaderCall, deadline: Instant) -> Result<LeaderAnswer, ConsensusError> {
+    pub(super) async fn ask_leader(
+        &self,
+        call: &LeaderCall,
+        deadline: Instant,
+    ) -> Result<LeaderAnswer, ConsensusError> {
         let mut leadership = self.parts.leadership.clone();
         let mut may_have_happened = false;
         loop {
             let now = *leadership.borrow_and_update();
-            let error = match self.ask_once(now, call.clone(), deadline).await {
+            let error = match self.ask_once(now, call, deadline).await {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };
@@ -220,7 +223,7 @@ impl Consensus {
     async fn ask_once(
         &self,
         leadership: Leadership,
-        call: LeaderCall,
+        call: &LeaderCall,
         deadline: Instant,
     ) -> Result<LeaderAnswer, ConsensusError> {
         match (leadership, call) {
@@ -236,7 +239,7 @@ impl Consensus {
                 Ok(LeaderAnswer::ReadIndex(round.read_index))
             }
             (Leadership::Following { leader: Some(leader) }, call) => {
-                self.parts.peers.ask(leader, call, deadline).await
+                self.parts.peers.ask(leader, call.clone(), deadline).await
             }
         }
     }
@@ -246,7 +249,7 @@ impl Consensus {
         if Flaw::NoBarrier.is_planted() {
             return Ok(());
         }
-        let read_index = match self.ask_leader(LeaderCall::ReadBarrier, deadline).await? {
+        let read_index = match self.ask_leader(&LeaderCall::ReadBarrier, deadline).await? {
             LeaderAnswer::ReadIndex(read_index) => read_index,
             other => return Err(wrong_answer(&other)),
         };
@@ -301,14 +304,14 @@ impl Consensus {
 
     /// Renews a lease. Gives its TTL in ms, 0 when the lease does not exist.
     pub async fn keep_alive(&self, lease: LeaseId, deadline: Instant) -> Result<u64, ConsensusError> {
-        match self.ask_leader(LeaderCall::KeepAlive(lease), deadline).await? {
+        match self.ask_leader(&LeaderCall::KeepAlive(lease), deadline).await? {
             LeaderAnswer::Renewed(ttl_ms) => Ok(ttl_ms),
             other => Err(wrong_answer(&other)),
         }
     }
 
     pub async fn time_to_live(&self, lease: LeaseId, deadline: Instant) -> Result<LeaseCountdown, ConsensusError> {
-        match self.ask_leader(LeaderCall::TimeToLive(lease), deadline).await? {
+        match self.ask_leader(&LeaderCall::TimeToLive(lease), deadline).await? {
             LeaderAnswer::TimeToLive(times) => Ok(times),
             other => Err(wrong_answer(&other)),
         }

@@ -608,7 +608,7 @@ impl Peers for SimPeers {
                 net.commands.notify_waiters();
             }
             let call = call.clone();
-            async move { target.answer(call, Instant::now() + left).await }
+            async move { target.answer(&call, Instant::now() + left).await }
         };
         self.forward(leader, deadline, what, ask).boxed()
     }

@@ -116,7 +116,7 @@ impl Consensus {
     }
 
     async fn change_at_leader(&self, change: MembershipChange, deadline: Instant) -> Result<u64, ConsensusError> {
-        match self.ask_leader(LeaderCall::ChangeMembers(change), deadline).await? {
+        match self.ask_leader(&LeaderCall::ChangeMembers(change), deadline).await? {
             LeaderAnswer::MembersChanged(index) => Ok(index),
             other => Err(wrong_answer(&other)),
         }

@@ -89,7 +89,7 @@ impl Consensus {
         if !held_back_by.is_empty() {
             return Ok(Upgraded { before, in_force: before, held_back_by });
         }
-        let in_force = match self.ask_leader(LeaderCall::RaiseStateVersion(newest), deadline).await? {
+        let in_force = match self.ask_leader(&LeaderCall::RaiseStateVersion(newest), deadline).await? {
             LeaderAnswer::StateVersion(version) => version,
             other => return Err(wrong_answer(&other)),
         };
@@ -175,17 +175,20 @@ impl Consensus {
     /// nor say so.
     pub(crate) async fn check_state_version(&self, needed: u32, deadline: Instant) -> Result<(), ConsensusError> {
         if needed > FIRST && needed > self.applied_now().state_version {
-            // This member may lag behind. Boxed, because few commands need this.
-            Box::pin(self.read_barrier(deadline)).await?;
-            // The refusal must also reach a distant caller in time, or its outcome would be unknown.
-            let now = Instant::now();
-            let deadline = now + RAISE_PATIENCE.min(deadline.saturating_duration_since(now) * 3 / 4);
-            let raised =
-                self.wait_applied(deadline, "the state version to rise", |mark| mark.state_version >= needed).await;
-            if raised.is_err() {
-                return Err(ConsensusError::StateVersion { needed, in_force: self.applied_now().state_version });
-            }
+            // Boxed, because few commands need this.
+            return Box::pin(self.wait_for_state_version(needed, deadline)).await;
         }
         Ok(())
+    }
+
+    async fn wait_for_state_version(&self, needed: u32, deadline: Instant) -> Result<(), ConsensusError> {
+        // This member may lag behind.
+        self.read_barrier(deadline).await?;
+        // The refusal must also reach a distant caller in time, or its outcome would be unknown.
+        let now = Instant::now();
+        let deadline = now + RAISE_PATIENCE.min(deadline.saturating_duration_since(now) * 3 / 4);
+        let raised =
+            self.wait_applied(deadline, "the state version to rise", |mark| mark.state_version >= needed).await;
+        raised.map_err(|_| ConsensusError::StateVersion { needed, in_force: self.applied_now().state_version })
     }
 }

@@ -95,7 +95,7 @@ impl Consensus {
         guard: KeepAliveGuard,
         deadline: Instant,
     ) -> Result<Option<GuardedRenewal>, ConsensusError> {
-        match self.ask_leader(LeaderCall::UncheckedKeepAlive(lease, Some(guard)), deadline).await? {
+        match self.ask_leader(&LeaderCall::UncheckedKeepAlive(lease, Some(guard)), deadline).await? {
             LeaderAnswer::RenewedGuarded(renewal) => Ok(Some(renewal)),
             LeaderAnswer::Renewed(ttl_ms) => Ok(Some(GuardedRenewal::unguarded(ttl_ms))),
             LeaderAnswer::NeedsRights => Ok(None),

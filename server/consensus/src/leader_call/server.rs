@@ -82,7 +82,7 @@ async fn answer(consensus: Consensus, request: ForwardRequest) -> ForwardRespons
             if request.party != 0 {
                 call.set_party(Party(request.party));
             }
-            consensus.answer(call, deadline).await
+            consensus.answer(&call, deadline).await
         }
         Err(error) => Err(error),
     };

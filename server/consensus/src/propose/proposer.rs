@@ -77,9 +77,10 @@ pub struct Proposer {
 /// Where the outcomes of a run go.
 pub(crate) struct WriteAnswer {
     pub commands: usize,
-    pub caller: oneshot::Sender<Result<CommittedRun, ConsensusError>>,
+    pub caller: oneshot::Sender<RunOutcome>,
 }
 
+type RunOutcome = Result<CommittedRun, ConsensusError>;
 type WriteResult = ClientWriteResult<TypeConfig>;
 
 /// A run in the queue.
@@ -143,7 +144,7 @@ impl ProposerHandle {
         deadline: Instant,
     ) -> Result<Committed, ConsensusError> {
         let CommittedRun { mut outcomes, log_index, term, stages } =
-            self.enqueue_run(vec![command], term, deadline).await?;
+            self.enqueue_run(std::slice::from_ref(&command), term, deadline).await?;
         let outcome = outcomes.pop().ok_or_else(|| failed("apply gave no outcome for a command"))?;
         Ok(Committed { outcome, log_index, term, stages })
     }
@@ -151,10 +152,29 @@ impl ProposerHandle {
     /// The same for a run of commands.
     pub async fn enqueue_run(
         &self,
-        commands: Vec<EncodedCommand>,
+        commands: &[EncodedCommand],
         term: Option<u64>,
         deadline: Instant,
     ) -> Result<CommittedRun, ConsensusError> {
+        let (claimed, answered) = self.queue_run(commands, term)?;
+        let result = tokio::time::timeout_at(deadline, answered).await;
+        if let Ok(Ok(result)) = result {
+            return result;
+        }
+        let claimed_by_proposer = claimed.swap(true, Ordering::AcqRel);
+        let happened = if claimed_by_proposer { Happened::Unknown } else { Happened::No };
+        Err(match result {
+            Err(_) => ConsensusError::Deadline { waiting_for: "the write to be committed", happened },
+            Ok(_) => ConsensusError::ShuttingDown { happened },
+        })
+    }
+
+    /// Returns [`Waiting::claimed`], and the receiver of the outcomes.
+    fn queue_run(
+        &self,
+        commands: &[EncodedCommand],
+        term: Option<u64>,
+    ) -> Result<(Arc<AtomicBool>, oneshot::Receiver<RunOutcome>), ConsensusError> {
         let count = commands.len();
         if !(1..=RUN_COMMANDS_MAX).contains(&count) {
             let reason =
@@ -179,19 +199,10 @@ impl ProposerHandle {
         let grows = commands.iter().any(|command| command.grows);
         let until = commands.iter().all(|command| command.may_wait).then(|| Instant::now() + UNHURRIED_MAX);
         let party = commands[0].party;
-        let envelopes = commands.into_iter().map(|command| command.envelope).collect();
+        let envelopes = commands.iter().map(|command| command.envelope.clone()).collect();
         let waiting = Waiting { envelopes, bytes, grows, term, until, claimed: claimed.clone(), answer };
         self.queue.try_send_run(party, waiting, bytes, count)?;
-        let result = tokio::time::timeout_at(deadline, answered).await;
-        if let Ok(Ok(result)) = result {
-            return result;
-        }
-        let claimed_by_proposer = claimed.swap(true, Ordering::AcqRel);
-        let happened = if claimed_by_proposer { Happened::Unknown } else { Happened::No };
-        Err(match result {
-            Err(_) => ConsensusError::Deadline { waiting_for: "the write to be committed", happened },
-            Ok(_) => ConsensusError::ShuttingDown { happened },
-        })
+        Ok((claimed, answered))
     }
 }
 

@@ -15,7 +15,7 @@ use quorate_base::runtime::{chance, due};
 use quorate_consensus::leader_call::EncodedCommand;
 use quorate_proto::v1::Header;
 use quorate_proto::{Key, LeaseId};
-use quorate_state::codec::decode_envelope;
+use quorate_state::codec::{decode_envelope, encode_envelope};
 use quorate_state::command::{Command, Envelope, Principal, Put, RequestId, Txn, TxnOp};
 use quorate_state::key::KeyEdit;
 use quorate_state::nodes::{LONG_STEPS_MAX, Step};
@@ -94,9 +94,12 @@ impl Attempts {
 
 impl Call {
     /// Submits a command and waits for its result. A write without an id gets one here.
-    pub async fn write(&self, id: Option<RequestId>, command: Command) -> Result<Written, RequestError> {
-        check_sizes(&command, &self.member.limits)?;
-        self.write_unbounded(id, command).await
+    pub fn write(
+        &self,
+        id: Option<RequestId>,
+        command: Command,
+    ) -> impl Future<Output = Result<Written, RequestError>> {
+        self.write_within(Some(&self.member.limits), id, command)
     }
 
     /// Refuses a command that is too large for [`Self::write`]. A dry run needs this.
@@ -105,20 +108,29 @@ impl Call {
     }
 
     /// A write of documents of locks and services, which have limits of their own.
-    pub(crate) async fn write_unbounded(
+    pub(crate) fn write_unbounded(
         &self,
         id: Option<RequestId>,
         command: Command,
+    ) -> impl Future<Output = Result<Written, RequestError>> {
+        self.write_within(None, id, command)
+    }
+
+    /// Each level of async functions copies the futures below it. So this has few levels, and boxes its rare steps.
+    async fn write_within(
+        &self,
+        limits: Option<&Limits>,
+        id: Option<RequestId>,
+        command: Command,
     ) -> Result<Written, RequestError> {
+        limits.map_or(Ok(()), |limits| check_sizes(&command, limits))?;
         let minted = id.is_none().then(|| self.member.request_ids.mint(self.member.seen_index()));
         let request = id.or_else(|| minted.as_ref().map(|minted| minted.id));
         let pending = self.begin_write(&command)?;
-        let again = matches!(self.who, Principal::User { .. }).then(|| command.clone());
         let attempt = if id.is_some() { Attempt::MayBeRepeated } else { Attempt::First };
-        let mut written = self.submit(request, command, attempt).await;
-        if let Some(command) = again.filter(|_| is_of_old_user(&written)) {
-            // Boxed, so that the futures of all other writes do not grow.
-            written = Box::pin(self.write_renewed(request, command, attempt)).await;
+        let (mut written, sent) = self.submit(request, command, attempt).await;
+        if self.must_repeat(&written) {
+            written = Box::pin(self.write_again(sent, written, attempt)).await;
         }
         self.end_write(pending, written.as_ref());
         written
@@ -154,49 +166,52 @@ impl Call {
             .end(written.inspect_err(|error| self.met(error)).map(|written| (written.header.revision, &written.done)));
     }
 
-    /// Repeats a write that was rejected because the roles of its user have changed since this member recognised it.
-    async fn write_renewed(
-        &self,
-        request: Option<RequestId>,
-        command: Command,
-        attempt: Attempt,
-    ) -> Result<Written, RequestError> {
-        loop {
-            let written = self.with_changed_user().await?.submit(request, command.clone(), attempt).await;
-            if !is_of_old_user(&written) {
-                return written;
-            }
-        }
-    }
-
+    /// Checks the right, adds the verdict of the schemas, and sends the write. Also returns its encoded envelope.
     async fn submit(
         &self,
         request: Option<RequestId>,
         command: Command,
         attempt: Attempt,
-    ) -> Result<Written, RequestError> {
-        let envelope = self.envelope(request, command);
-        self.authorise(&envelope, attempt).await?;
-        self.send_checked(envelope).await
+    ) -> (Result<Written, RequestError>, Bytes) {
+        let command = {
+            let mut envelope = self.envelope(request, command);
+            let mut checked = self.authorise(&envelope, attempt).await;
+            if checked.is_ok() && self.may_meet_schemas(&envelope) {
+                checked = Box::pin(self.add_verdict(&mut envelope)).await;
+            }
+            if let Err(error) = checked {
+                return (Err(error), encode_envelope(&envelope));
+            }
+            self.encode(&envelope)
+        };
+        let sent = command.envelope.clone();
+        (self.send_to_leader(command).await, sent)
     }
 
-    /// Sends a write with the verdict of the schemas, and again if one of them has changed meanwhile.
-    async fn send_checked(&self, mut envelope: Envelope) -> Result<Written, RequestError> {
-        loop {
-            if self.may_meet_schemas(&envelope) {
-                // Boxed, so that the futures of writes without schemas do not grow.
-                Box::pin(self.add_verdict(&mut envelope)).await?;
+    /// Whether a schema or the roles of the user have changed since this member has checked the write. It then had no
+    /// effect, and its id is still free.
+    fn must_repeat(&self, written: &Result<Written, RequestError>) -> bool {
+        match written {
+            Err(RequestError::Rejected(Rejection::Unchecked)) => true,
+            Err(RequestError::Rejected(Rejection::Access(AccessError::OldRevision))) => {
+                matches!(self.who, Principal::User { .. })
             }
-            let command = self.encode(&envelope);
-            let sent = command.envelope.clone();
-            drop(envelope);
-            let written = self.send_to_leader(command).await;
-            if !matches!(written, Err(RequestError::Rejected(Rejection::Unchecked))) {
-                return written;
-            }
-            envelope = decode_envelope(&sent).map_err(|_| Rejection::Unchecked)?;
-            Box::pin(self.barrier()).await?;
+            _ => false,
         }
+    }
+
+    async fn write_again(
+        &self,
+        sent: Bytes,
+        mut written: Result<Written, RequestError>,
+        attempt: Attempt,
+    ) -> Result<Written, RequestError> {
+        while self.must_repeat(&written)
+            && let Ok(Envelope { request, command, .. }) = decode_envelope(&sent)
+        {
+            (written, _) = self.with_changed_user().await?.submit(request, command, attempt).await;
+        }
+        written
     }
 
     /// Before state version 8, an address is left out. A note is never dropped, so its write is refused then.
@@ -345,11 +360,6 @@ fn check_bytes(key: &Key, value: Option<&Bytes>, limits: &Limits) -> Result<(), 
         )));
     }
     Ok(())
-}
-
-/// Whether a write was rejected because its user has changed. It had no effect, and its id is still free.
-fn is_of_old_user(written: &Result<Written, RequestError>) -> bool {
-    matches!(written, Err(RequestError::Rejected(Rejection::Access(AccessError::OldRevision))))
 }
 
 /// The error for an outcome of another command. What the command did is then unknown.

@@ -251,7 +251,7 @@ impl Peers for Link {
         deadline: Instant,
     ) -> BoxFuture<'_, Result<LeaderAnswer, ConsensusError>> {
         let no_quorum = |happened| ConsensusError::NoQuorum { reason: "the leader was not reached".into(), happened };
-        let call = move |target: Consensus| async move { target.answer(call, deadline).await };
+        let call = move |target: Consensus| async move { target.answer(&call, deadline).await };
         let asked = tokio::time::timeout_at(deadline, self.net.call(self.from, leader.get(), call));
         Box::pin(asked.map(move |answer| match answer {
             Ok(Ok(result)) => result,
