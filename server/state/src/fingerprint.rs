@@ -19,9 +19,6 @@ use crate::command::{Command, Envelope, Fingerprint, Owner, Principal, Put, Txn,
 use crate::rules::RuleOwner;
 use crate::versions;
 
-/// Most commands are not longer.
-const COMMAND_BYTES: usize = 512;
-
 /// The sender of a request while access control is disabled.
 const ANYBODY: u64 = 0;
 
@@ -64,10 +61,10 @@ impl Fingerprint {
         }
         let mut asked = Cow::Borrowed(command);
         // The most frequent commands have nothing to clear.
-        if !matches!(command, Command::Nodes(_) | Command::Put(Put { owner: Owner::None, .. })) {
+        if !matches!(command, Command::Nodes(_) | Command::Put(Put { owner: Owner::None | Owner::Lease(_), .. })) {
             clear(asked.to_mut());
         }
-        let hash = xxh3_64(&Writer::with_capacity(COMMAND_BYTES).command(&asked).finish());
+        let hash = xxh3_64(&Writer::for_command(command).command(&asked).finish());
         Self { kind: kind_of(command), hash }
     }
 }

@@ -40,7 +40,17 @@ impl From<CodecError> for std::io::Error {
 
 /// Encodes a value: its format, then what `write` adds.
 pub fn encode(write: impl FnOnce(&mut Writer) -> &mut Writer) -> Bytes {
-    write(Writer::with_capacity(32).byte(FORMAT)).finish().into()
+    encode_with(0, write)
+}
+
+/// The same for a value that has this many bytes besides a few numbers.
+pub fn encode_with(bytes: usize, write: impl FnOnce(&mut Writer) -> &mut Writer) -> Bytes {
+    write(Writer::with_capacity(64 + bytes).byte(FORMAT)).finish().into()
+}
+
+/// About the encoded size of an entry, unless it is a membership.
+pub fn entry_bytes(entry: &Entry) -> usize {
+    32 + if let EntryPayload::Normal(batch) = &entry.payload { batch.0.len() } else { 0 }
 }
 
 /// Decodes a value of [`encode`]. `what` names it in errors.
@@ -125,7 +135,7 @@ pub fn read_snapshot_meta(reader: &mut Reader<'_>) -> Result<SnapshotMeta, Decod
 
 /// The log and the members use the same encoding of an entry.
 pub fn encode_entry(entry: &Entry) -> Bytes {
-    encode(|writer| match &entry.payload {
+    encode_with(entry_bytes(entry), |writer| match &entry.payload {
         EntryPayload::Blank => put_log_id(writer.byte(KIND_BLANK), &entry.log_id),
         EntryPayload::Normal(batch) => put_log_id(writer.byte(KIND_BATCH), &entry.log_id).rest(&batch.0),
         EntryPayload::Membership(membership) => {

@@ -15,8 +15,8 @@ use quorate_state::codec::{DecodeError, Reader};
 
 use crate::archive::is_plain;
 use crate::log::codec::{
-    CodecError, decode, decode_entry, encode, encode_entry, put_log_id, put_snapshot_meta, put_vote, read_log_id,
-    read_snapshot_meta, read_vote,
+    CodecError, decode, decode_entry, encode, encode_entry, encode_with, entry_bytes, put_log_id, put_snapshot_meta,
+    put_vote, read_log_id, read_snapshot_meta, read_vote,
 };
 use crate::types::{SnapshotFile, SnapshotMeta, TypeConfig, Vote};
 
@@ -59,7 +59,7 @@ pub enum SnapshotPart {
 }
 
 pub fn encode_append(request: &AppendEntriesRequest<TypeConfig>) -> Bytes {
-    encode(|writer| {
+    encode_with(request.entries.iter().map(entry_bytes).sum(), |writer| {
         put_vote(writer, &request.vote)
             .option(request.prev_log_id.as_ref(), put_log_id)
             .option(request.leader_commit.as_ref(), put_log_id)

@@ -21,6 +21,7 @@ use crate::command::{
     Batch, Command, Compare, CopyTree, Delete, Envelope, Expect, Fingerprint, LeaseEnd, Owner, Principal, Put,
     RangeQuery, Refine, Relation, RequestId, SortBy, Span, Target, Txn, TxnOp,
 };
+use crate::nodes::Step;
 use crate::rules::RuleOwner;
 
 const FORMAT: u8 = 1;
@@ -29,7 +30,7 @@ const FORMAT: u8 = 1;
 const DEPTH_MAX: usize = 32;
 
 pub fn encode_envelope(envelope: &Envelope) -> Bytes {
-    let mut out = Writer::with_capacity(64);
+    let mut out = Writer::for_command(&envelope.command);
     out.flags(&[envelope.request.is_some(), envelope.author.is_some(), envelope.verdict.is_some()]);
     if let Some(RequestId { client, sequence, lowest_unacknowledged, seen_index }) = envelope.request {
         out.fixed(client.get()).u64(sequence).u64(lowest_unacknowledged).u64(seen_index);
@@ -88,7 +89,39 @@ fn read_request_id(reader: &mut Reader<'_>) -> Result<RequestId, DecodeError> {
 /// Added to a relation: [`Compare::empty_as_missing`].
 const EMPTY_AS_MISSING: u8 = 4;
 
+/// Mostly enough for an envelope without its command, and for an operation without its key and value.
+const ENVELOPE_BYTES: usize = 128;
+const OPERATION_BYTES: usize = 32;
+
+fn put_bytes(put: &Put) -> usize {
+    OPERATION_BYTES + put.key.as_bytes().len() + put.value.as_ref().map_or(0, Bytes::len)
+}
+
+fn step_bytes(step: &Step) -> usize {
+    OPERATION_BYTES + step.path().map_or(0, |path| path.as_bytes().len()) + step.data().map_or(0, Bytes::len)
+}
+
+fn txn_bytes(txn: &Txn) -> usize {
+    let op_bytes = |op: &TxnOp| match op {
+        TxnOp::Put(put) => put_bytes(put),
+        TxnOp::Txn(txn) => txn_bytes(txn),
+        TxnOp::Range(_) | TxnOp::Delete(_) => 3 * OPERATION_BYTES,
+    };
+    3 * OPERATION_BYTES * txn.compares.len() + txn.then.iter().chain(&txn.otherwise).map(op_bytes).sum::<usize>()
+}
+
 impl Writer {
+    /// Has room for the frequent commands, so that their values are not copied again while it grows.
+    pub(crate) fn for_command(command: &Command) -> Self {
+        let bytes = match command {
+            Command::Put(put) => put_bytes(put),
+            Command::Nodes(nodes) => nodes.steps.iter().map(step_bytes).sum(),
+            Command::Txn(txn) => txn_bytes(txn),
+            _ => 0,
+        };
+        Self::with_capacity(ENVELOPE_BYTES + bytes)
+    }
+
     /// Writes the name of a user and its auth revision. Other principals have an empty name, and then a kind. So no
     /// user is mistaken for another principal, whatever its name. Older programs read the kinds 0 and 1 too.
     pub(super) fn principal(&mut self, principal: &Principal) -> &mut Self {

@@ -62,7 +62,7 @@ impl Store for MemoryStore {
         for write in batch.writes {
             match write {
                 Write::Put { key, value } => {
-                    map.insert(key, value);
+                    map.insert(key, value.into());
                 }
                 Write::Delete { key } => {
                     map.remove(&key);

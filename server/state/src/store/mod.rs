@@ -141,7 +141,7 @@ pub struct WriteBatch {
 pub enum Write {
     Put {
         key: Vec<u8>,
-        value: Bytes,
+        value: Vec<u8>,
     },
     Delete {
         key: Vec<u8>,
@@ -174,7 +174,7 @@ impl WriteBatch {
         })
     }
 
-    pub fn put(&mut self, key: impl Into<Vec<u8>>, value: impl Into<Bytes>) {
+    pub fn put(&mut self, key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) {
         self.writes.push(Write::Put { key: key.into(), value: value.into() });
     }
 

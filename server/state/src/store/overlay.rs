@@ -14,7 +14,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::{Cursor, KeyRange, Read, StoreError, WriteBatch};
 
 /// The new value, or `None` for a delete.
-type Pending = Option<Bytes>;
+type Pending = Option<Vec<u8>>;
 
 type Writes = BTreeMap<Vec<u8>, Pending>;
 
@@ -39,7 +39,7 @@ impl<'b, R: Read> Overlay<'b, R> {
         Self { base, writes: Writes::new(), filter: Box::new([0; 256]), journal: None }
     }
 
-    pub(crate) fn put(&mut self, key: Vec<u8>, value: impl Into<Bytes>) {
+    pub(crate) fn put(&mut self, key: Vec<u8>, value: impl Into<Vec<u8>>) {
         self.set(key, Some(value.into()));
     }
 
@@ -47,7 +47,7 @@ impl<'b, R: Read> Overlay<'b, R> {
         self.set(key, None);
     }
 
-    fn set(&mut self, key: Vec<u8>, value: Option<Bytes>) {
+    fn set(&mut self, key: Vec<u8>, value: Pending) {
         let (word, bit) = filter_bit(&key);
         self.filter[word] |= bit;
         if let Some(journal) = &mut self.journal {
@@ -102,7 +102,7 @@ impl<R: Read> Read for Overlay<'_, R> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let (word, bit) = filter_bit(key);
         match (self.filter[word] & bit != 0).then(|| self.writes.get(key)).flatten() {
-            Some(value) => Ok(value.clone()),
+            Some(value) => Ok(value.as_deref().map(Bytes::copy_from_slice)),
             None => self.base.get(key),
         }
     }
@@ -133,17 +133,17 @@ pub(crate) struct OverlayCursor<'a, R: Read + 'a> {
     base: R::Cursor<'a>,
     range: KeyRange,
     writes: &'a Writes,
-    pending: Option<(&'a [u8], &'a Option<Bytes>)>,
+    pending: Option<(&'a [u8], &'a Pending)>,
     here: Here,
     backward: bool,
 }
 
 impl<'a, R: Read> OverlayCursor<'a, R> {
-    fn pending_from(&self, key: Bound<&[u8]>) -> Option<(&'a [u8], &'a Option<Bytes>)> {
+    fn pending_from(&self, key: Bound<&[u8]>) -> Option<(&'a [u8], &'a Pending)> {
         self.range.first_in(self.writes, key).map(|(key, value)| (&key[..], value))
     }
 
-    fn pending_until(&self, key: Bound<&[u8]>) -> Option<(&'a [u8], &'a Option<Bytes>)> {
+    fn pending_until(&self, key: Bound<&[u8]>) -> Option<(&'a [u8], &'a Pending)> {
         self.range.last_in(self.writes, key).map(|(key, value)| (&key[..], value))
     }
 

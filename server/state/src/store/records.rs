@@ -235,7 +235,7 @@ mod tests {
     use crate::codec::records::tombstone;
     use crate::store::{KeyRange, MemoryCursor, MemoryStore, Store};
 
-    fn put(key: impl Into<Vec<u8>>, value: impl Into<Bytes>) -> WriteBatch {
+    fn put(key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> WriteBatch {
         let mut batch = WriteBatch::default();
         batch.put(key, value);
         batch

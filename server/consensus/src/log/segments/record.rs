@@ -56,7 +56,8 @@ impl SegmentHead {
 }
 
 pub(super) fn encode_ops(ops: &[LogOp]) -> Bytes {
-    codec::encode(|out| {
+    let bytes = |op: &LogOp| 32 + if let LogOp::Append { entry, .. } = op { entry.len() } else { 0 };
+    codec::encode_with(ops.iter().map(bytes).sum(), |out| {
         out.list(ops, |out, op| match op {
             LogOp::Append { index, entry } => out.byte(APPEND).u64(*index).bytes(entry),
             LogOp::TruncateFrom(index) => out.byte(TRUNCATE).u64(*index),
