@@ -347,8 +347,12 @@ impl<R: Read> View<R> {
         }
         while let Some((key, value)) = cursor.entry() {
             let (first, _) = keys::split_record(key)?;
-            let record = records::ChangeRecord::decode(value)?;
-            for (entries, revision) in record.revisions.iter().zip(first.0..).map(|(e, r)| (e, Revision(r))) {
+            // Most keys are not wanted. They share one copy of the record.
+            let record = Bytes::copy_from_slice(value);
+            let mut wanted = |key: &[u8]| Key::new(record.slice_ref(key)).map_or(true, |key| wanted(&key));
+            let mut revisions = records::RecordRevisions::new(&record)?;
+            for revision in (first.0..).map(Revision) {
+                let Some(entries) = revisions.next_changes()? else { break };
                 if revision < from {
                     continue;
                 }
@@ -372,32 +376,35 @@ impl<R: Read> View<R> {
     fn fill(
         &self,
         revision: Revision,
-        entries: &[records::ChangeEntry],
-        wanted: &mut impl FnMut(&Key) -> bool,
+        entries: &[records::ChangeRef<'_>],
+        wanted: &mut impl FnMut(&[u8]) -> bool,
         budget: &mut Budget,
     ) -> Result<Vec<Change>, ReadError> {
         budget.changes = budget.changes.saturating_sub(entries.len());
-        let entries: Vec<_> = entries.iter().filter(|entry| wanted(&entry.key)).collect();
+        let entries: Vec<_> = entries.iter().filter(|entry| wanted(entry.key)).collect();
+        if entries.is_empty() {
+            return Ok(Vec::new());
+        }
         let puts = entries.iter().filter(|entry| entry.kind == records::ChangeTag::Put);
-        let stored: Vec<_> = puts.map(|entry| keys::history(entry.key.as_bytes(), revision)).collect();
+        let stored: Vec<_> = puts.map(|entry| keys::history(entry.key, revision)).collect();
         let mut versions = self.read.multi_get(&stored)?.into_iter();
         let mut changes = Vec::with_capacity(entries.len());
         for entry in entries {
+            let key = history::key_of(Bytes::copy_from_slice(entry.key))?;
             let kind = match entry.kind {
                 records::ChangeTag::Delete => ChangeKind::Delete { lease_ended: false },
                 records::ChangeTag::LeaseEnded => ChangeKind::Delete { lease_ended: true },
                 records::ChangeTag::Put => {
                     let version = versions.next().flatten().map(|bytes| records::read_version(&bytes)).transpose()?;
                     let Some((meta, value)) = version.flatten() else {
-                        let key = &entry.key;
                         return Err(Fault::Corrupt(format!("key {key} has no version at revision {revision}")).into());
                     };
                     budget.bytes = budget.bytes.saturating_sub(value.len());
                     ChangeKind::Put { meta, value }
                 }
             };
-            budget.bytes = budget.bytes.saturating_sub(entry.key.as_bytes().len() + CHANGE_OVERHEAD_BYTES);
-            changes.push(Change { kind, key: entry.key.clone(), previous: entry.previous });
+            budget.bytes = budget.bytes.saturating_sub(entry.key.len() + CHANGE_OVERHEAD_BYTES);
+            changes.push(Change { kind, key, previous: entry.previous });
         }
         Ok(changes)
     }

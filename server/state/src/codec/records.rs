@@ -297,6 +297,31 @@ impl ChangeEntry {
     }
 }
 
+/// Reads a value of `r`, one revision at a time.
+pub(crate) struct RecordRevisions<'a> {
+    reader: Reader<'a>,
+    left: usize,
+    changes: Vec<ChangeRef<'a>>,
+}
+
+impl<'a> RecordRevisions<'a> {
+    pub(crate) fn new(bytes: &'a [u8]) -> Result<Self, DecodeError> {
+        let (_, mut reader) = split_authors(bytes)?;
+        Ok(Self { left: reader.count()?, reader, changes: Vec::new() })
+    }
+
+    /// `None` after the last revision.
+    pub(crate) fn next_changes(&mut self) -> Result<Option<&[ChangeRef<'a>]>, DecodeError> {
+        let Some(left) = self.left.checked_sub(1) else { return Ok(None) };
+        self.left = left;
+        self.changes.clear();
+        for _ in 0..self.reader.count()? {
+            self.changes.push(ChangeRef::read(&mut self.reader)?);
+        }
+        Ok(Some(&self.changes))
+    }
+}
+
 /// Visits the changes of a value of `r`, with their revision and their position in it, until `visit` returns false.
 /// Nothing is copied, because a revision may have very many changes.
 pub(crate) fn visit_changes(

@@ -41,11 +41,14 @@ impl<S: Read> Draft<'_, S> {
     /// Moves the events of the last command to the end of `taken`.
     pub(crate) fn take_node_events(&mut self, taken: &mut Vec<NodeEvent>) -> Result<(), Fault> {
         let Some(events) = &mut self.node_events else { return Ok(()) };
-        let EventLists { of_steps, ended: mut known } = std::mem::take(&mut self.event_lists);
-        let (store, mut of_steps) = (&self.store, of_steps.into_iter());
+        let mut known = std::mem::take(&mut self.event_lists.ended);
+        let (store, mut of_steps) = (&self.store, self.event_lists.of_steps.drain(..));
         let mut list_of = |path: &[u8], exists: bool| -> Result<AccessList, Fault> {
-            if exists && !known.contains_key(path) {
-                known.insert(path.to_vec(), records::node_record(store, path)?.unwrap_or_default().access);
+            if exists
+                && !known.contains_key(path)
+                && let Some(record) = records::node_record(store, path)?
+            {
+                known.insert(path.to_vec(), record.access);
             }
             Ok(known.get(path).cloned().unwrap_or_default())
         };

@@ -93,7 +93,7 @@ impl StoreCache {
         }
         self.add_range(start, end);
         if let Some((key, value)) = found {
-            self.keep(key, value);
+            self.keep(key, Some(value));
         }
     }
 
@@ -107,8 +107,8 @@ impl StoreCache {
         self.records.get(key).ok().or_else(|| self.range_around(key).map(|_| None))
     }
 
-    fn keep(&self, key: &[u8], value: &[u8]) {
-        self.records.keep(self.records.state(), key, Some(value));
+    fn keep(&self, key: &[u8], value: Option<&[u8]>) {
+        self.records.keep(self.records.state(), key, value);
     }
 
     /// The empty range that `key` lies in.
@@ -168,9 +168,9 @@ impl<S: Read> Read for CachedStore<'_, S> {
             return Ok(known);
         }
         let value = self.store.get(key)?;
-        // A missing record is mostly about to be written.
-        if let Some(value) = &value {
-            self.cache.borrow().keep(key, value);
+        // A missing record is mostly about to be written. But most keys never get the record of a node.
+        if value.is_some() || key.first() == Some(&table::NODE) {
+            self.cache.borrow().keep(key, value.as_deref());
         }
         Ok(value)
     }
