@@ -7,7 +7,7 @@ use quorate_proto::{Key, Revision};
 use quorate_server::config::{AutoCompaction, Config};
 use quorate_state::accounts::{AccountChange, ROOT};
 use quorate_state::command::{Command, Principal};
-use quorate_state::nodes::{AccessList, Create, NodeKind, Nodes, Step};
+use quorate_state::nodes::{AccessList, CallerIdentities, Create, NodeKind, Nodes, Step};
 use quorate_state::versions::FALLING_TIME;
 
 use crate::authentication::{change, run, secure};
@@ -35,8 +35,16 @@ async fn writes(server: &TestServer, who: &Principal) -> bool {
 async fn create_with_ttl(server: &TestServer, path: &'static str, ttl_ms: u64) {
     let (path, kind, access) = (Key::new(path).unwrap(), NodeKind::Ttl { ttl_ms }, AccessList::open());
     let steps = vec![Step::Create(Create { path, has_bad_name: false, sequential: false, kind, data: None, access })];
-    run(server, Command::Nodes(Nodes { root: Key::new("/").unwrap(), session: None, identities: Vec::new(), steps }))
-        .await;
+    run(
+        server,
+        Command::Nodes(Nodes {
+            root: Key::new("/").unwrap(),
+            session: None,
+            identities: CallerIdentities::default(),
+            steps,
+        }),
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

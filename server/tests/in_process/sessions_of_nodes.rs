@@ -9,7 +9,9 @@ use quorate_member::{
 use quorate_proto::{Key, LeaseId, Path};
 use quorate_state::accounts::{Access, AccountChange, Right};
 use quorate_state::command::{Command, Principal, Span};
-use quorate_state::nodes::{Claim, Create, LeaseClaim, LeaseSecret, NodeKind, Nodes, Step, StepFailure};
+use quorate_state::nodes::{
+    CallerIdentities, Claim, Create, LeaseClaim, LeaseSecret, NodeKind, Nodes, Step, StepFailure,
+};
 use quorate_state::outcome::{AccessError, Rejection};
 use quorate_tests::wait::until;
 
@@ -23,7 +25,7 @@ fn key(path: &str) -> Key {
 }
 
 fn nodes(steps: Vec<Step>) -> Command {
-    Command::Nodes(Nodes { root: key("/"), session: None, identities: Vec::new(), steps })
+    Command::Nodes(Nodes { root: key("/"), session: None, identities: CallerIdentities::default(), steps })
 }
 
 fn create_as(path: &str, kind: NodeKind) -> Command {

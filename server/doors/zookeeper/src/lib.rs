@@ -204,7 +204,8 @@ impl ZooKeeperDoor {
     }
 
     fn reader(&self, logins: &Logins) -> Arc<NodeReader> {
-        Arc::new(NodeReader { root: Arc::clone(&self.root), identities: logins.identities() })
+        let identities = logins.identities();
+        Arc::new(NodeReader { root: Arc::clone(&self.root), encoded: identities.iter().cloned().collect(), identities })
     }
 }
 

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use quorate_base::error::RequestError;
 use quorate_member::{Call, Needs, Position, StoreView, Weight};
 use quorate_proto::{Key, LeaseId};
-use quorate_state::nodes::{Identity, Node, PlacedNode, permission};
+use quorate_state::nodes::{CallerIdentities, Identity, Node, PlacedNode, permission};
 use quorate_state::outcome::Rejection;
 use quorate_state::view::ReadError;
 use quorate_zookeeper_wire::{ErrorCode, Response};
@@ -29,6 +29,8 @@ const REPLY_BYTES_MAX: usize = 32 << 20;
 pub(crate) struct NodeReader {
     pub root: Arc<Root>,
     pub identities: Vec<Identity>,
+    /// The same for writes.
+    pub encoded: CallerIdentities,
 }
 
 /// What a request wants to know of one node.

@@ -379,7 +379,7 @@ pub fn new_lease_id() -> LeaseId {
 #[cfg(test)]
 mod tests {
     use quorate_state::command::Owner;
-    use quorate_state::nodes::Nodes;
+    use quorate_state::nodes::{CallerIdentities, Nodes};
     use quorate_state::outcome::Fault;
 
     use super::*;
@@ -415,7 +415,9 @@ mod tests {
 
         let set = |bytes| Step::Set { path: Key::new("/a").unwrap(), data: Some(vec![0; bytes].into()), version: None };
         let root = Key::new("/").unwrap();
-        let nodes = |steps| Command::Nodes(Nodes { root: root.clone(), session: None, identities: Vec::new(), steps });
+        let nodes = |steps| {
+            Command::Nodes(Nodes { root: root.clone(), session: None, identities: CallerIdentities::default(), steps })
+        };
         check_sizes(&nodes(vec![set(1); LONG_STEPS_MAX]), &limits).unwrap();
         assert!(refusal(nodes(vec![set(1), set(limits.value_bytes_max + 1)])).contains("value-bytes-max"));
         assert!(refusal(nodes(vec![set(1); LONG_STEPS_MAX + 1])).contains("steps"));

@@ -10,8 +10,8 @@ use super::command::read_flags;
 use super::varint::{DecodeError, Reader, Writer};
 use crate::nodes::records::NodeRecord;
 use crate::nodes::{
-    AccessEntry, AccessList, Claim, ClaimRecord, Create, Identity, Import, LeaseClaim, LeaseSecret, NodeKind, NodeStat,
-    Nodes, Step, StepDone, StepFailure,
+    AccessEntry, AccessList, CallerIdentities, Claim, ClaimRecord, Create, Identity, Import, LeaseClaim, LeaseSecret,
+    NodeKind, NodeStat, Nodes, Step, StepDone, StepFailure,
 };
 
 const FORMAT: u8 = 1;
@@ -47,11 +47,36 @@ impl NodeRecord {
     }
 }
 
+impl FromIterator<Identity> for CallerIdentities {
+    fn from_iter<I: IntoIterator<Item = Identity>>(identities: I) -> Self {
+        let (mut out, mut count) = (Writer::with_capacity(0), 0);
+        for Identity { scheme, id } in identities {
+            out.bytes(scheme.as_bytes()).bytes(id.as_bytes());
+            count += 1;
+        }
+        Self { count, encoded: out.finish().into() }
+    }
+}
+
+impl CallerIdentities {
+    pub fn decoded(&self) -> Vec<Identity> {
+        let mut reader = Reader::new(&self.encoded);
+        std::iter::from_fn(|| Some(Identity { scheme: reader.string().ok()?, id: reader.string().ok()? })).collect()
+    }
+}
+
+fn read_identities(reader: &mut Reader<'_>) -> Result<CallerIdentities, DecodeError> {
+    let count = reader.count()?;
+    let encoded = reader.passed(|reader| (0..2 * count).try_for_each(|_| reader.str().map(drop)))?;
+    Ok(CallerIdentities { count, encoded })
+}
+
 impl Writer {
     pub(super) fn nodes(&mut self, nodes: &Nodes) -> &mut Self {
         self.bytes(nodes.root.as_bytes())
             .option(nodes.session, Self::claim)
-            .list(&nodes.identities, |out, who| out.bytes(who.scheme.as_bytes()).bytes(who.id.as_bytes()))
+            .count(nodes.identities.count)
+            .rest(&nodes.identities.encoded)
             .list(&nodes.steps, Self::step)
     }
 
@@ -162,7 +187,7 @@ pub(super) fn read_nodes(reader: &mut Reader<'_>) -> Result<Nodes, DecodeError> 
     Ok(Nodes {
         root: reader.key()?,
         session: reader.option(read_claim)?,
-        identities: reader.list(|reader| Ok(Identity { scheme: reader.string()?, id: reader.string()? }))?,
+        identities: read_identities(reader)?,
         steps: reader.list(read_step)?,
     })
 }

@@ -12,8 +12,8 @@ use crate::apply::{LogPosition, Machine, Payload};
 use crate::command::*;
 use crate::nodes::records::NodeRecord;
 use crate::nodes::{
-    AccessEntry, AccessList, Claim, ClaimRecord, Create, Identity, Import, LeaseClaim, LeaseSecret, NodeKind, NodeStat,
-    Nodes, Step, StepDone, StepFailure,
+    AccessEntry, AccessList, CallerIdentities, Claim, ClaimRecord, Create, Identity, Import, LeaseClaim, LeaseSecret,
+    NodeKind, NodeStat, Nodes, Step, StepDone, StepFailure,
 };
 use crate::outcome::*;
 use crate::store::MemoryStore;
@@ -411,11 +411,11 @@ fn golden_commands_on_nodes() {
         (Step::Import(import), "06 022f61 010176 00 02 01 04 06 ac02"),
         (Step::Fail(StepFailure::NoNode), "07 02"),
     ] {
-        let nodes = Nodes { root: key("/"), session: None, identities: Vec::new(), steps: vec![step] };
+        let nodes = Nodes { root: key("/"), session: None, identities: CallerIdentities::default(), steps: vec![step] };
         golden_command(Command::Nodes(nodes), &format!("0e 012f 00 00 01 {bytes}").replace(' ', ""));
     }
     let (claim, secret) = (Claim { lease: lease(5), holder: 2 }, LeaseSecret([7; 32]));
-    let identities = vec![Identity { scheme: "s".into(), id: "i".into() }];
+    let identities = [Identity { scheme: "s".into(), id: "i".into() }].into_iter().collect();
     let nodes = Nodes { root: path(), session: Some(claim), identities, steps: Vec::new() };
     golden_command(Command::Nodes(nodes), "0e022f61010502010173016900");
     let hash = "07".repeat(32);

@@ -232,8 +232,21 @@ impl<'a> Reader<'a> {
     }
 
     pub fn string(&mut self) -> Result<String, DecodeError> {
-        let text = std::str::from_utf8(self.slice()?).map_err(|_| DecodeError::Invalid("a text"))?;
-        Ok(text.to_owned())
+        self.str().map(str::to_owned)
+    }
+
+    pub(crate) fn str(&mut self) -> Result<&'a str, DecodeError> {
+        std::str::from_utf8(self.slice()?).map_err(|_| DecodeError::Invalid("a text"))
+    }
+
+    /// The bytes that `read` passes.
+    pub(crate) fn passed(
+        &mut self,
+        read: impl FnOnce(&mut Self) -> Result<(), DecodeError>,
+    ) -> Result<Bytes, DecodeError> {
+        let before = self.rest;
+        read(self)?;
+        Ok(self.own(&before[..before.len() - self.rest.len()]))
     }
 
     pub fn boolean(&mut self) -> Result<bool, DecodeError> {

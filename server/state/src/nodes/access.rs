@@ -8,6 +8,8 @@ use std::fmt;
 use std::net::IpAddr;
 use std::sync::{Arc, LazyLock};
 
+use bytes::Bytes;
+
 /// The bits of [`AccessEntry::permissions`].
 pub mod permission {
     pub const READ: i32 = 1;
@@ -23,6 +25,13 @@ pub mod permission {
 pub struct Identity {
     pub scheme: String,
     pub id: String,
+}
+
+/// The identities in a command, as the log has them. Most commands meet only open lists, and never decode them.
+#[derive(Clone, PartialEq, Eq, Default)]
+pub struct CallerIdentities {
+    pub(crate) count: usize,
+    pub(crate) encoded: Bytes,
 }
 
 /// Permissions for some callers. `world` with `anyone` matches all callers. `ip` matches the addresses of a network. Any
@@ -123,6 +132,12 @@ impl fmt::Debug for Identity {
     }
 }
 
+impl fmt::Debug for CallerIdentities {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.decoded().fmt(f)
+    }
+}
+
 impl fmt::Debug for AccessEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}:{:?}:{}", self.scheme, shown(&self.scheme, &self.id), self.permissions)
@@ -169,7 +184,11 @@ mod tests {
 
     #[test]
     fn debug_output_has_no_digest() {
-        let shown = format!("{:?} {:?}", list(ALL, "digest", "a:hash"), caller("digest", "a:hash"));
+        let shown = format!(
+            "{:?} {:?}",
+            list(ALL, "digest", "a:hash"),
+            CallerIdentities::from_iter(caller("digest", "a:hash"))
+        );
         assert!(shown.contains("digest") && !shown.contains("hash"), "{shown}");
     }
 }

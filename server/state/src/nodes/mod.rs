@@ -35,7 +35,7 @@ use quorate_proto::{Key, LeaseId, Path, Revision};
 
 use crate::command::Span;
 
-pub use access::{AccessEntry, AccessList, Identity, is_network, permission};
+pub use access::{AccessEntry, AccessList, CallerIdentities, Identity, is_network, permission};
 pub use claim::{Claim, ClaimRecord, LeaseClaim, LeaseSecret};
 pub use events::EventAccess;
 pub use placed::{PlacedNode, PlacedRead, PlacedReads, Placement};
@@ -64,7 +64,7 @@ pub struct Nodes {
     /// An ephemeral node needs a session.
     pub session: Option<Claim>,
     /// Access lists are compared with these. While access control is enabled, the role `root` passes all lists.
-    pub identities: Vec<Identity>,
+    pub identities: CallerIdentities,
     pub steps: Vec<Step>,
 }
 

@@ -337,7 +337,12 @@ impl<R: Read> Run<'_, R> {
     fn allowed(&mut self, path: &Key, wanted: i32) -> Result<&mut Scratch, Failed> {
         let (passes_all, command) = (self.rights.as_ref().is_some_and(Rights::has_everything), self.command);
         let node = self.existing(path)?;
-        if passes_all || node.granted & wanted != 0 || node.records.node.access.allows(wanted, &command.identities) {
+        let access = &node.records.node.access;
+        if passes_all
+            || node.granted & wanted != 0
+            || access.is_open()
+            || access.allows(wanted, &command.identities.decoded())
+        {
             node.granted |= wanted;
             return Ok(node);
         }

@@ -100,7 +100,7 @@ pub(super) fn command() -> BoxedStrategy<Command> {
     let steps = prop_oneof![3 => steps(), 2 => vec(steps(), 0..4).prop_map(|parts| parts.concat())];
     let nodes =
         (root, option::weighted(0.3, claim()), identities, steps).prop_map(|(root, session, identity, steps)| {
-            Command::Nodes(Nodes { root, session, identities: Vec::from_iter(identity), steps })
+            Command::Nodes(Nodes { root, session, identities: identity.into_iter().collect(), steps })
         });
     let secret = || prop::bool::weighted(0.2).prop_map(|is_other| LeaseSecret([u8::from(is_other); 32]));
     let lease_claim = prop_oneof![

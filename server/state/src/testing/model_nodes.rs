@@ -134,7 +134,10 @@ impl Steps<'_> {
 
     fn allowed(&self, path: &Key, wanted: i32) -> Result<NodeStat, StepFailure> {
         let node = self.node(path)?;
-        require(self.passes_all || node.access.allows(wanted, &self.command.identities), StepFailure::NotAllowed)?;
+        require(
+            self.passes_all || node.access.allows(wanted, &self.command.identities.decoded()),
+            StepFailure::NotAllowed,
+        )?;
         Ok(node.stat)
     }
 

@@ -50,7 +50,12 @@ impl Keys {
     }
 
     fn create(&self, create: Create, session: Option<Claim>) -> Key {
-        let nodes = Nodes { root: key("/"), session, identities: Vec::new(), steps: vec![Step::Create(create)] };
+        let nodes = Nodes {
+            root: key("/"),
+            session,
+            identities: CallerIdentities::default(),
+            steps: vec![Step::Create(create)],
+        };
         let Ok(Done::Nodes(mut done)) = self.run(Command::Nodes(nodes)) else { panic!("the create has failed") };
         let StepDone::Created { path, .. } = done.remove(0) else { panic!("no create") };
         path

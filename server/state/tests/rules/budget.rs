@@ -7,7 +7,7 @@ use quorate_proto::{Key, LeaseId, Path, Revision};
 use quorate_state::accounts::{Access, AccountChange, ROOT, Right};
 use quorate_state::apply::{Entry, LogPosition, Machine, Payload};
 use quorate_state::command::*;
-use quorate_state::nodes::{Claim, Create, LeaseClaim, LeaseSecret, Nodes, Step};
+use quorate_state::nodes::{CallerIdentities, Claim, Create, LeaseClaim, LeaseSecret, Nodes, Step};
 use quorate_state::range_counts::RangeCounts;
 use quorate_state::read_cache::ReadCache;
 use quorate_state::store::{Cursor, KeyRange, MemoryCursor, MemoryStore, Pinned, Read, Store, StoreError, WriteBatch};
@@ -149,7 +149,7 @@ fn a_session_reads_its_lease_and_a_parent_once_and_a_cached_node_needs_no_store(
     let (lease, key) = (LeaseId::new(1).unwrap(), |path: &str| put(path).key);
     let nodes = |index, step| {
         let session = Some(Claim { lease, holder: Claim::FIRST_HOLDER });
-        let nodes = Nodes { root: key("/"), session, identities: Vec::new(), steps: vec![step] };
+        let nodes = Nodes { root: key("/"), session, identities: CallerIdentities::default(), steps: vec![step] };
         entry(index, None, [Command::Nodes(nodes)].into_iter())
     };
     let create = |index, path| nodes(index, Step::Create(Create::new(key(path), Some(Bytes::new()))));

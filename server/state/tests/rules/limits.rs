@@ -16,7 +16,7 @@ fn key(path: &'static str) -> Key {
 }
 
 fn nodes(steps: Vec<Step>) -> Command {
-    Command::Nodes(Nodes { root: key("/"), session: None, identities: Vec::new(), steps })
+    Command::Nodes(Nodes { root: key("/"), session: None, identities: CallerIdentities::default(), steps })
 }
 
 /// Opens the store anew for each command, as after a restart.

@@ -9,7 +9,7 @@ use quorate_base::error::ConsensusError;
 use quorate_member::{Call, Freshness, Needs, StoreView, Weight};
 use quorate_proto::{Key, LeaseId, Path, v1};
 use quorate_state::command::{Command, RangeQuery, Span};
-use quorate_state::nodes::{AccessEntry, AccessList, Import, Node, Nodes, STEPS_MAX, Step};
+use quorate_state::nodes::{AccessEntry, AccessList, CallerIdentities, Import, Node, Nodes, STEPS_MAX, Step};
 use quorate_state::outcome::Done;
 use quorate_state::versions::NODES;
 use quorate_state::view::ReadError;
@@ -33,7 +33,7 @@ pub(super) fn importing(request: v1::ImportNodesRequest) -> Result<Command> {
         return Err(Refusal::invalid(format!("the request has {count} nodes; send 1 to {STEPS_MAX}")));
     }
     let steps = request.nodes.into_iter().map(|node| step(&root, node)).collect::<Result<_>>()?;
-    Ok(Command::Nodes(Nodes { root, session: None, identities: Vec::new(), steps }))
+    Ok(Command::Nodes(Nodes { root, session: None, identities: CallerIdentities::default(), steps }))
 }
 
 fn step(root: &Key, node: v1::Node) -> Result<Step> {

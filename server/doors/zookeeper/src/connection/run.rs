@@ -54,7 +54,7 @@ impl<'d, S: Stream> SessionConnection<'_, 'd, S> {
                 reads.push((writes.len(), asked));
             } else {
                 let (steps, form) = translator.steps(asked.request);
-                let (root, identities) = (reader.root.key().clone(), reader.identities.clone());
+                let (root, identities) = (reader.root.key().clone(), reader.encoded.clone());
                 writes.push((asked.call.clone(), Command::Nodes(Nodes { root, session, identities, steps })));
                 waiting.push((asked.ticket, asked.call, form));
             }

@@ -174,8 +174,12 @@ fn a_line_of_nodes_has_their_paths_but_no_data_and_no_identities() {
     let access = AccessList::new(vec![AccessEntry { permissions: 1, scheme: scheme.clone(), id: id.clone() }]);
     let create = Create { sequential: true, access, ..Create::new(key("/q/n-"), Some(SECRET.into())) };
     let steps = vec![Step::Check { path: key("/q"), version: None }, Step::Create(create)];
-    let command =
-        Command::Nodes(Nodes { root: key("/"), session: None, identities: vec![Identity { scheme, id }], steps });
+    let command = Command::Nodes(Nodes {
+        root: key("/"),
+        session: None,
+        identities: [Identity { scheme, id }].into_iter().collect(),
+        steps,
+    });
     let created = StepDone::Created { path: key("/q/n-0000000007"), stat: NodeStat::default() };
     let line = told(&Event::write(&command, Ok((9, &Done::Nodes(vec![StepDone::Passed, created])))));
     assert_eq!(line, json!({"write": "nodes", "keys": ["/q/n-0000000007"], "result": "ok", "revision": 9}));

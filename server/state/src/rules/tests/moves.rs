@@ -2,7 +2,7 @@
 
 use super::uses::{INSTANCE, consul, flags_record, leased, node, plain, txn, with_leases};
 use super::*;
-use crate::nodes::{AccessEntry, AccessList, NodeKind, Nodes, Step};
+use crate::nodes::{AccessEntry, AccessList, CallerIdentities, NodeKind, Nodes, Step};
 use crate::versions::MOVES;
 
 fn other(id: u64) -> OtherCluster {
@@ -10,7 +10,7 @@ fn other(id: u64) -> OtherCluster {
 }
 
 fn of_nodes(steps: Vec<Step>) -> Command {
-    Command::Nodes(Nodes { root: key("/"), session: None, identities: Vec::new(), steps })
+    Command::Nodes(Nodes { root: key("/"), session: None, identities: CallerIdentities::default(), steps })
 }
 
 impl Cluster {

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::command::{Txn, TxnOp};
-use crate::nodes::{AccessList, Claim, Create, LeaseClaim, LeaseSecret, NodeKind, Nodes, Step};
+use crate::nodes::{AccessList, CallerIdentities, Claim, Create, LeaseClaim, LeaseSecret, NodeKind, Nodes, Step};
 
 const SESSION: &str = "00000000-0000-0000-0000-000000000001";
 pub(super) const INSTANCE: &str = "/services/web/a";
@@ -38,7 +38,12 @@ pub(super) fn node(path: &str, kind: NodeKind, data: &'static str) -> Command {
     let (path, data, sequential) = (key(path), Some(data.into()), path.ends_with('-'));
     let create = Create { path, has_bad_name: false, sequential, kind, data, access: AccessList::default() };
     let session = Some(Claim { lease: lease(8), holder: 1 });
-    Command::Nodes(Nodes { root: key("/"), session, identities: Vec::new(), steps: vec![Step::Create(create)] })
+    Command::Nodes(Nodes {
+        root: key("/"),
+        session,
+        identities: CallerIdentities::default(),
+        steps: vec![Step::Create(create)],
+    })
 }
 
 /// A member has found these violations of the schema at `/`.

@@ -21,14 +21,15 @@ use super::parse::{Words, bytes, key, lease, number, options, principal};
 use super::print::text;
 
 pub fn command(words: &mut Words) -> Nodes {
-    let mut nodes = Nodes { root: key("/"), session: None, identities: Vec::new(), steps: Vec::new() };
+    let mut nodes = Nodes { root: key("/"), session: None, identities: CallerIdentities::default(), steps: Vec::new() };
     while let Some(word) = words.next_if(|word| word.contains('=')) {
         match word.split_once('=').unwrap() {
             ("root", path) => nodes.root = key(path),
             ("session", both) => nodes.session = Some(claim(both)),
             ("id", both) => {
                 let (scheme, id) = both.split_once(':').unwrap();
-                nodes.identities.push(Identity { scheme: scheme.into(), id: id.into() });
+                let identity = Identity { scheme: scheme.into(), id: id.into() };
+                nodes.identities = nodes.identities.decoded().into_iter().chain([identity]).collect();
             }
             _ => panic!("unknown option {word}"),
         }
