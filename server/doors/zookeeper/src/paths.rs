@@ -116,8 +116,10 @@ pub(crate) fn is_valid(path: &str, sequential: bool) -> bool {
     let is_forbidden =
         |character: char| character.is_control() || matches!(character, '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..);
     let Some(segments) = path.strip_prefix('/') else { return false };
-    let mut checked = segments.rsplit('/').skip(usize::from(sequential));
-    !path.contains(is_forbidden) && (segments.is_empty() || checked.all(|segment| !matches!(segment, "" | "." | "..")))
+    let is_plain = path.bytes().all(|byte| matches!(byte, b' '..=b'~'));
+    let mut checked = segments.as_bytes().rsplit(|byte| *byte == b'/').skip(usize::from(sequential));
+    (is_plain || !path.contains(is_forbidden))
+        && (segments.is_empty() || checked.all(|segment| !matches!(segment, b"" | b"." | b"..")))
 }
 
 impl BuiltIn {

@@ -21,13 +21,13 @@ use crate::paths::{BuiltIn, Root, is_hidden, is_valid, stat};
 const TTL_MS_MAX: u64 = (1 << 40) - 1;
 
 /// What the reply to a write needs besides the outcome.
-pub(crate) struct ReplyForm {
-    is_multi: bool,
-    items: Vec<ItemForm>,
+pub(crate) enum ReplyForm {
+    One(ItemForm),
+    Multi(Vec<ItemForm>),
 }
 
 #[derive(Clone, Copy)]
-enum ItemForm {
+pub(crate) enum ItemForm {
     Create { with_stat: bool },
     Change { is_root: bool },
     Delete,
@@ -57,19 +57,21 @@ pub(crate) fn is_write(request: &Request) -> bool {
 impl Translator<'_> {
     /// The steps of a request for which [`is_write`] holds.
     pub fn steps(&self, request: Request) -> (Vec<Step>, ReplyForm) {
-        let is_multi = matches!(request, Request::Multi(_));
-        let items = match request {
-            Request::Create(create) => vec![self.item(WriteItem::Create(create))],
-            Request::Delete { path, version } => vec![self.item(WriteItem::Delete { path, version })],
-            Request::SetData { path, data, version } => vec![self.item(WriteItem::SetData { path, data, version })],
+        let (step, form) = match request {
+            Request::Create(create) => self.item(WriteItem::Create(create)),
+            Request::Delete { path, version } => self.item(WriteItem::Delete { path, version }),
+            Request::SetData { path, data, version } => self.item(WriteItem::SetData { path, data, version }),
             Request::SetAcl { path, acl, aversion } => {
-                vec![(self.set_acl(&path, &acl, aversion), ItemForm::Change { is_root: path == "/" })]
+                (self.set_acl(&path, &acl, aversion), ItemForm::Change { is_root: path == "/" })
             }
-            Request::Multi(items) => items.into_iter().map(|item| self.item(as_in_multi(item))).collect(),
-            _ => Vec::new(),
+            Request::Multi(items) => {
+                let items = items.into_iter().map(|item| self.item(as_in_multi(item)));
+                let (steps, forms) = items.map(|(step, form)| (step.unwrap_or_else(Step::Fail), form)).unzip();
+                return (steps, ReplyForm::Multi(forms));
+            }
+            _ => return (Vec::new(), ReplyForm::Multi(Vec::new())),
         };
-        let (steps, items) = items.into_iter().map(|(step, form)| (step.unwrap_or_else(Step::Fail), form)).unzip();
-        (steps, ReplyForm { is_multi, items })
+        (vec![step.unwrap_or_else(Step::Fail)], ReplyForm::One(form))
     }
 
     fn item(&self, item: WriteItem) -> (Result<Step, StepFailure>, ItemForm) {
@@ -159,18 +161,25 @@ impl ReplyForm {
             // Roles and limits refuse a whole command. Clients expect a failed item, so the first one fails.
             Err(error) => (0, refuse(call, error)?),
         };
-        let items = || Response::Multi(ItemResult::failure(self.items.len(), index, code));
-        Ok((self.is_multi && !self.items.is_empty()).then(items).ok_or(code))
+        Ok(match self {
+            Self::Multi(items) if !items.is_empty() => {
+                Ok(Response::Multi(ItemResult::failure(items.len(), index, code)))
+            }
+            _ => Err(code),
+        })
     }
 
     /// `None`: the outcome belongs to another command.
     fn response(&self, root: &Root, done: &Done) -> Option<Response> {
         let Done::Nodes(steps) = done else { return None };
-        let mut results = self.items.iter().zip(steps).map(|(form, step)| form.result(root, step));
-        if self.is_multi {
-            return results.collect::<Option<_>>().map(Response::Multi);
-        }
-        Some(match results.next()?? {
+        let form = match self {
+            Self::One(form) => form,
+            Self::Multi(forms) => {
+                let results = forms.iter().zip(steps).map(|(form, step)| form.result(root, step));
+                return results.collect::<Option<_>>().map(Response::Multi);
+            }
+        };
+        Some(match form.result(root, steps.first()?)? {
             ItemResult::Path(path) => Response::Path(path),
             ItemResult::Created { path, stat } => Response::Created { path, stat },
             ItemResult::DataSet(stat) => Response::Stat(stat),

@@ -17,6 +17,7 @@ use futures::future::join_all;
 use quorate_base::error::{ConsensusError, Happened, RequestError};
 use quorate_consensus::leader_call::EncodedCommand;
 use quorate_consensus::{CommittedRun, RUN_COMMANDS_MAX};
+use quorate_state::codec::decode_envelope;
 use quorate_state::command::{Command, Envelope, Principal};
 use quorate_state::flaw::Flaw;
 use quorate_state::nodes::{PlacedRead, Placement};
@@ -85,13 +86,14 @@ async fn run(
             run.send(std::mem::take(&mut part)).await;
             bytes = 0;
         }
-        let envelope = call.envelope(Some(minted.nth(offset)), command);
-        let prepared = run.prepare(call.until(end), envelope, offset).await;
-        let write = prepared.map(|write| {
-            bytes += write.encoded.envelope.len();
-            part.push(write);
+        let call = call.until(end);
+        let mut envelope = call.envelope(Some(minted.nth(offset)), command);
+        let checked = run.check(&call, &mut envelope).await.map(|pending| {
+            let encoded = call.encode(&envelope);
+            bytes += encoded.envelope.len();
+            part.push(RunWrite { offset, call, sender: envelope.principal, encoded, pending });
         });
-        run.results.push(write.err().map(|error| RunResult { result: Err(error), at: member.position() }));
+        run.results.push(checked.err().map(|error| RunResult { result: Err(error), at: member.position() }));
     }
     run.send(part).await;
     let mut newest = Position::default();
@@ -117,22 +119,23 @@ struct Run {
 struct RunWrite {
     offset: usize,
     call: Call,
-    envelope: Envelope,
+    /// The principal of its envelope.
+    sender: Principal,
     encoded: EncodedCommand,
     pending: PendingWrite,
 }
 
 impl Run {
     /// Checks the size, the limits and the rights of a write.
-    async fn prepare(&mut self, call: Call, mut envelope: Envelope, offset: usize) -> Result<RunWrite, RequestError> {
+    async fn check(&mut self, call: &Call, envelope: &mut Envelope) -> Result<PendingWrite, RequestError> {
         if let Some(failure) = &self.failure {
             return Err(failure.clone().into());
         }
         check_sizes(&envelope.command, &call.member.limits)?;
         let pending = call.begin_write(&envelope.command)?;
         // Boxed, so that the futures of writes without access control and schemas do not grow.
-        if (call.member.has_access_control() || call.may_meet_schemas(&envelope))
-            && let Err(error) = Box::pin(check(&call, &mut envelope)).await
+        if (call.member.has_access_control() || call.may_meet_schemas(envelope))
+            && let Err(error) = Box::pin(check(call, envelope)).await
         {
             if let RequestError::Consensus(failure) = &error {
                 self.failure = Some(failure.clone());
@@ -140,14 +143,14 @@ impl Run {
             call.end_write(pending, Err(&error));
             return Err(error);
         }
-        Ok(RunWrite { offset, encoded: call.encode(&envelope), call, envelope, pending })
+        Ok(pending)
     }
 
     /// Submits a part until its outcome is known, and notes the results.
     async fn send(&mut self, mut part: Vec<RunWrite>) {
         self.attempts.unknown = None;
         // The writes were checked one by one, so the first one has the oldest principal.
-        if let Some(who) = part.first().map(|first| first.envelope.principal.clone()) {
+        if let Some(who) = part.first().map(|first| first.sender.clone()) {
             set_sender(&mut part, &who);
         }
         while let Some(call) = part.first().map(|first| first.call.clone().until(self.attempts.deadline())) {
@@ -221,10 +224,10 @@ async fn check(call: &Call, envelope: &mut Envelope) -> Result<(), RequestError>
 /// Returns whether any write had another sender.
 fn set_sender(part: &mut [RunWrite], who: &Principal) -> bool {
     let mut has_changed = false;
-    for write in part.iter_mut().filter(|write| write.envelope.principal != *who) {
-        write.envelope.principal = who.clone();
-        write.encoded = write.call.encode(&write.envelope);
-        has_changed = true;
+    for write in part.iter_mut().filter(|write| write.sender != *who) {
+        let Ok(envelope) = decode_envelope(&write.encoded.envelope) else { unreachable!("this member has encoded it") };
+        write.encoded = write.call.encode(&Envelope { principal: who.clone(), ..envelope });
+        (write.sender, has_changed) = (who.clone(), true);
     }
     has_changed
 }

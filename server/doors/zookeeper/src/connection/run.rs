@@ -64,13 +64,12 @@ impl<'d, S: Stream> SessionConnection<'_, 'd, S> {
         self.flush().await?;
         let (results, placement) = self.alive_during(pin!(write_around_reads(writes, places, STALL_MAX))).await?;
         // Each call gets its result for the audit log, also if the connection closes before its reply.
-        let replies: Vec<_> = (waiting.into_iter().zip(results))
-            .map(|((ticket, call, form), RunResult { result, at })| {
-                let has_happened = result.is_ok();
-                let result = form.reply(&call, &reader.root, result);
-                WriteReply { may_have_happened: has_happened || result.is_err(), ticket, result, at }
-            })
-            .collect();
+        let mut replies = Vec::with_capacity(results.len());
+        for ((ticket, call, form), RunResult { result, at }) in waiting.into_iter().zip(results) {
+            let has_happened = result.is_ok();
+            let result = form.reply(&call, &reader.root, result);
+            replies.push(WriteReply { may_have_happened: has_happened || result.is_err(), ticket, result, at });
+        }
         self.answer_run(replies, reads, placement).await
     }
 
