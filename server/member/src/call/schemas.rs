@@ -4,7 +4,7 @@
 //! - The verdict names the revision of the rules that it knows. Apply rejects one that is older than a schema.
 //! - Edits, copies and rollouts are checked with the whole subtree. Only the violations that they cause count.
 //! - A verdict names no key that its sender may not read, except those that the sender writes, and their parents.
-//! - Schemas are compiled and evaluated on blocking threads, at which the parties take turns.
+//! - Schemas are compiled and evaluated on blocking threads, at which the parties take turns. Only small valid values need none.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -117,7 +117,7 @@ impl Call {
             Written::Copy(copy) => self.documents(&known, Values::new(), Some(copy.clone())).await?,
         };
         let (rules_revision, mut faults) = (known.revision, Vec::new());
-        if !subjects.is_empty() {
+        if !known.allows_quickly(&subjects) {
             for (rule, findings) in self.compute(move || known.findings(&subjects)).await? {
                 faults.extend(self.first_shown(findings).await?.map(|fault| (rule, fault)));
             }
@@ -200,6 +200,20 @@ impl Call {
 }
 
 impl KnownRules {
+    /// Whether a little work proves that nothing is violated. The way to another thread would cost more.
+    fn allows_quickly(&self, subjects: &BTreeMap<Bytes, Subject>) -> bool {
+        let mut allowance = Allowance::quick();
+        subjects.iter().all(|(path, subject)| {
+            let mut schemas = self.schemas.get(path).into_iter().flat_map(BTreeMap::values);
+            matches!(subject, Subject::Keys(_))
+                && schemas.all(|known| {
+                    let schema = known.compiled.try_lock().and_then(|slot| slot.as_ref()?.as_ref().ok().cloned());
+                    schema.is_some_and(|it| subject.findings(&it, path, &mut allowance).is_empty())
+                        && !allowance.is_spent()
+                })
+        })
+    }
+
     /// The violated rules, each with its violations.
     fn findings(&self, subjects: &BTreeMap<Bytes, Subject>) -> Vec<(RuleName, Vec<PlacedFault>)> {
         let (mut allowance, mut violated) = (Allowance::default(), Vec::new());

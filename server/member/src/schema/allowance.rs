@@ -8,6 +8,8 @@ use std::fmt;
 
 /// Less than a second in an optimised build.
 const STEPS_MAX: usize = 30_000_000;
+/// As long as a few calls take. A client runtime may do this much itself.
+const QUICK_STEPS_MAX: usize = 2_000;
 
 /// The work that is left for the checks of one command.
 #[derive(Debug, Clone)]
@@ -21,6 +23,16 @@ pub struct Allowance {
 impl Default for Allowance {
     fn default() -> Self {
         Self { of_keys: Steps(STEPS_MAX), of_documents: Steps(STEPS_MAX) }
+    }
+}
+
+impl Allowance {
+    pub fn quick() -> Self {
+        Self { of_keys: Steps(QUICK_STEPS_MAX), of_documents: Steps(0) }
+    }
+
+    pub fn is_spent(&self) -> bool {
+        self.of_keys.are_spent()
     }
 }
 

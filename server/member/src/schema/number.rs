@@ -23,6 +23,10 @@ pub(super) struct Number {
 impl Number {
     /// Also reads `+4`, `010`, `.5` and `1_000`.
     pub(super) fn parse(text: &str) -> Option<Self> {
+        // Such an integer is also exact as a float.
+        if let Ok(small) = text.parse::<u32>() {
+            return Some(Self { exact: Some(small.into()), float: small.into(), kind: JsonTypes::INTEGER });
+        }
         let is_digit = |letter: char| letter.is_ascii_digit();
         let is_between = |at: usize| text[..at].ends_with(is_digit) && text[at + 1..].starts_with(is_digit);
         if !text.match_indices('_').all(|(at, _)| is_between(at)) {

@@ -27,6 +27,18 @@ fn list(count: usize, item: &str) -> String {
 }
 
 #[test]
+fn a_quick_check_judges_a_small_value_and_never_passes_one_that_it_has_not_finished() {
+    let schema = JsonSchema::compile(&json!({"not": {"contains": {"const": 1}}}).to_string()).unwrap();
+    let check = |count: usize, last: &str| {
+        let (value, mut allowance) = (format!("[{}{last}]", "0,".repeat(count)), Allowance::quick());
+        let faults = schema.faults(b"/c", [(&b"/c"[..], value.as_bytes())], Extent::Key, &mut allowance);
+        (faults.is_empty(), allowance.is_spent())
+    };
+    assert_eq!([check(3, "0"), check(3, "1"), check(1_000, "0")], [(true, false), (false, false), (false, true)]);
+    assert!((0..100).all(|count| !check(count, "1").0));
+}
+
+#[test]
 fn a_schema_without_a_bound_on_its_work_is_refused() {
     let wrong = json!({"type": 1, "default": vec![0; 50_000]});
     let mut deep_and_wrong = (0..120).fold(wrong, |inner, _| json!({"items": inner}));
