@@ -65,7 +65,7 @@ pub fn serve(
         check: tokio::time::interval(CHECK_INTERVAL),
         ended: false,
     };
-    futures::stream::try_unfold(session, async |mut session| {
+    futures::stream::try_unfold(Box::new(session), async |mut session| {
         let answer = session.next_answer().await?;
         Ok::<_, Status>(answer.map(|answer| (answer, session)))
     })

@@ -184,7 +184,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
             };
             let (input, sent, notices) = (Some(input), VecDeque::new(), CommitNotices::default());
             let call = AppendCall { network: self, stream, input, notices, sent, progressed: None, answer_ttl };
-            Ok(futures::stream::unfold(Some(call), next_answer).boxed())
+            Ok(futures::stream::unfold(Some(Box::new(call)), next_answer).boxed())
         })
     }
 
@@ -296,8 +296,8 @@ struct AppendCall<'s, S> {
     answer_ttl: Duration,
 }
 
-/// The next answer. Also gives the call back, unless it is over.
-async fn next_answer<S>(call: Option<AppendCall<'_, S>>) -> Option<(AppendAnswer, Option<AppendCall<'_, S>>)>
+/// The next answer. Also gives the call back, unless it is over. The box saves copies of it.
+async fn next_answer<S>(call: Option<Box<AppendCall<'_, S>>>) -> Option<(AppendAnswer, Option<Box<AppendCall<'_, S>>>)>
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
 {

@@ -61,7 +61,7 @@ impl Batch for BatchService {
             failure: None,
             in_flight: FuturesUnordered::new(),
         };
-        let answers = futures::stream::unfold(pipeline, |mut pipeline| async move {
+        let answers = futures::stream::unfold(Box::new(pipeline), |mut pipeline| async move {
             let answer = pipeline.next().await?;
             Some((answer, pipeline))
         });
