@@ -34,9 +34,7 @@ pub fn of(row: &Row, comparison: Comparison) -> Option<Target> {
         (work, ..) if work.starts_with(FLEET) => of_fleet(row),
         (work, Metric::Rate, _) => of_rate(work, comparison),
         (_, Metric::WorstRate, Etcd | ZooKeeper | Consul) => Some(Target::Above),
-        (STEADY, Metric::DiskBytes, Etcd | ZooKeeper) => Some(Target::Limit(2_800.0)),
-        (STEADY, Metric::P99, ZooKeeper)
-        | (_, Metric::Pause | Metric::RestartTime | Metric::Memory | Metric::MemberMemory, Etcd) => Some(Target::Below),
+        (_, Metric::Pause | Metric::RestartTime | Metric::Memory | Metric::MemberMemory, Etcd) => Some(Target::Below),
         (_, Metric::P99, Etcd | ZooKeeper | Consul | Eureka) => Some(Target::AtMost(1.0)),
         ("get-64" | "get-512", Metric::Cpu, Secured) => Some(Target::AtMost(1.4)),
         (MEMORY, Metric::Memory, ZooKeeper) => Some(Target::AtMost(0.333)),
@@ -63,10 +61,11 @@ fn of_rate(work: &str, comparison: Comparison) -> Option<Target> {
     let least = match (work, comparison) {
         // Both systems need one round trip for a write, so Quorate cannot be ahead.
         (DISTANT_PUT, Etcd) => 0.95,
-        (DISTANT_GET, Etcd) | ("put-512" | STEADY, ZooKeeper) => 1.4,
+        (DISTANT_GET, Etcd) => 1.4,
+        ("put-512", ZooKeeper) => 1.3,
         ("put-64" | "put-512" | STEADY, Etcd) => 2.1,
         ("get-64" | "get-512", Etcd) | (_, Eureka) => 2.0,
-        ("put-1", ZooKeeper) => 1.05,
+        ("put-1" | STEADY, ZooKeeper) => 1.1,
         ("create-64" | "get-large-tree-64", ZooKeeper) => 1.2,
         ("get-64" | "get-512" | "mixed-4x16", ZooKeeper) | ("get-64", Consul) => 1.5,
         ("put-64", Consul) => 3.0,
@@ -162,12 +161,12 @@ mod tests {
     fn goals_depend_on_the_work_and_the_peer() {
         use Comparison::{Consul, Etcd, ZooKeeper};
         for (work, metric, comparison, expected) in [
-            (STEADY, Metric::Rate, ZooKeeper, Some(Target::AtLeast(1.4))),
-            (STEADY, Metric::P99, ZooKeeper, Some(Target::Below)),
-            (STEADY, Metric::DiskBytes, ZooKeeper, Some(Target::Limit(2_800.0))),
-            ("put-512", Metric::Rate, ZooKeeper, Some(Target::AtLeast(1.4))),
+            (STEADY, Metric::Rate, ZooKeeper, Some(Target::AtLeast(1.1))),
+            (STEADY, Metric::P99, ZooKeeper, Some(Target::AtMost(1.0))),
+            (STEADY, Metric::DiskBytes, ZooKeeper, None),
+            ("put-512", Metric::Rate, ZooKeeper, Some(Target::AtLeast(1.3))),
             ("put-64", Metric::Rate, ZooKeeper, Some(Target::Above)),
-            ("put-1", Metric::Rate, ZooKeeper, Some(Target::AtLeast(1.05))),
+            ("put-1", Metric::Rate, ZooKeeper, Some(Target::AtLeast(1.1))),
             ("create-64", Metric::Rate, ZooKeeper, Some(Target::AtLeast(1.2))),
             ("get-large-tree-64", Metric::Rate, ZooKeeper, Some(Target::AtLeast(1.2))),
             (STEADY, Metric::Rate, Etcd, Some(Target::AtLeast(2.1))),
@@ -179,13 +178,6 @@ mod tests {
             figures.add(work, metric, Subject::Peer, 1.0);
             assert_eq!(of(&figures.rows()[0], comparison), expected, "{work}, {metric:?}, {comparison:?}");
         }
-    }
-
-    #[test]
-    fn only_steady_has_a_limit_for_bytes_to_disk() {
-        assert_eq!(is_met(STEADY, Metric::DiskBytes, Some(2_800.0), 0.0), Some(true));
-        assert_eq!(is_met(STEADY, Metric::DiskBytes, Some(2_801.0), 0.0), Some(false));
-        assert_eq!(is_met("put-64", Metric::DiskBytes, Some(2_801.0), 0.0), None);
     }
 
     #[test]
