@@ -68,6 +68,7 @@ help:
 	@echo "make bench   compare with etcd, ZooKeeper, Consul and Eureka (AGAINST=consul, QUICK=1, WORKS=put-64,get-64, PEER=/path/to/etcd, OUT=DIR)"
 	@echo "             SECURED=1 compares Quorate with TLS and users with Quorate without them"
 	@echo "             EARLIER=/path/to/quorate compares with that program; ROUNDS=3 and SUBJECTS=quorate-same-client shorten a run"
+	@echo "make cost    count the instructions and allocations of frequent operations (WORKS=set-data); RECORD=1 accepts the counts"
 
 setup:
 	@scripts/setup
@@ -167,7 +168,7 @@ stage-lint:
 	@scripts/setup lints
 	@scripts/announce-build
 	$(CARGO) fmt --all --check
-	shellcheck .ci/run scripts/ci scripts/cross scripts/run-tests scripts/sdk-check scripts/test-groups tests/released/compare tests/conformance/rules/build
+	shellcheck .ci/run scripts/ci scripts/cross scripts/release-tuned scripts/run-tests scripts/sdk-check scripts/test-groups tests/released/compare tests/conformance/rules/build
 	shellcheck $(addprefix tests/package/,containers.sh debian.sh engine.sh image.sh run.sh)
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --no-deps $(DOCUMENTED)

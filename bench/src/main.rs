@@ -26,6 +26,7 @@ mod report;
 mod stage;
 mod steady;
 mod targets;
+mod training;
 mod wire;
 mod works;
 mod zookeeper;
@@ -55,6 +56,7 @@ const THREADS: usize = 2;
 
 /// Compares Quorate with etcd, ZooKeeper, Consul and Eureka on this machine
 #[derive(Debug, Parser)]
+#[expect(clippy::struct_excessive_bools, reason = "flags")]
 struct Args {
     /// The quorate binary
     #[arg(long, value_name = "FILE")]
@@ -104,6 +106,9 @@ struct Args {
     /// Write the counts into that file
     #[arg(long, requires = "cost")]
     record: bool,
+    /// Measure nothing, and run the load for profile-guided optimisation
+    #[arg(long, conflicts_with_all = ["earlier", "against", "secured", "cost"])]
+    train: bool,
     /// Directory for the results, as Markdown and JSON
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
@@ -145,6 +150,9 @@ fn run(args: Args) -> Result<()> {
     let runtime = runtime.map_err(io("cannot start"))?;
     if let Some(file) = &args.cost {
         return runtime.block_on(unless_stopped(cost::run(&paths, &args.works, file, args.record, &args.out)));
+    }
+    if args.train {
+        return runtime.block_on(unless_stopped(training::run(&paths)));
     }
     let selection = Selection::new(&comparisons, &args.works, subjects)?;
     for comparison in comparisons {

@@ -34,6 +34,7 @@ pub fn of(system: System, paths: &Paths, members: &[Member], i: usize) -> Vec<St
         | System::QuorateForZooKeeper
         | System::QuorateForConsul
         | System::QuorateForEureka
+        | System::QuorateForAll
         | System::Counted(_) => {
             arguments.insert(0, "serve".to_owned());
             arguments.extend([
@@ -53,14 +54,17 @@ pub fn of(system: System, paths: &Paths, members: &[Member], i: usize) -> Vec<St
         arguments.extend(settings.map(str::to_owned));
         arguments.splice(..0, callgrind::arguments(&paths.quorate, member));
     }
-    if matches!(system, System::QuorateForZooKeeper | System::Counted(_)) {
+    if matches!(system, System::QuorateForZooKeeper | System::QuorateForAll | System::Counted(_)) {
         arguments.push(format!("--zookeeper-listen={}", member.zookeeper_address()));
     }
-    if system == System::QuorateForConsul {
+    if matches!(system, System::QuorateForConsul | System::QuorateForAll) {
         arguments.push(format!("--consul-listen={}", member.consul_address()));
     }
-    if system == System::QuorateForEureka {
+    if matches!(system, System::QuorateForEureka | System::QuorateForAll) {
         arguments.push(format!("--eureka-listen={}", member.eureka_address()));
+    }
+    if system == System::QuorateForAll {
+        arguments.push(format!("--dns-listen={}", member.dns_address()));
     }
     arguments
 }

@@ -50,6 +50,8 @@ pub enum System {
     Eureka,
     /// Quorate with a port for Eureka's clients.
     QuorateForEureka,
+    /// Quorate with all these ports, and one for DNS.
+    QuorateForAll,
     /// This many members of Quorate under callgrind, with a port for ZooKeeper's clients.
     Counted(usize),
 }
@@ -106,6 +108,10 @@ impl Member {
 
     pub fn eureka_address(&self) -> SocketAddrV4 {
         SocketAddrV4::new(self.address, 8761)
+    }
+
+    pub fn dns_address(&self) -> SocketAddrV4 {
+        SocketAddrV4::new(self.address, 8600)
     }
 
     fn peer_address(&self) -> SocketAddrV4 {
