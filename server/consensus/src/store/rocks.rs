@@ -209,8 +209,9 @@ fn options(cache: &Cache) -> Result<(Options, MergeControl), rocksdb::Error> {
     table.set_format_version(TABLE_FORMAT);
 
     // Each new table would reserve the size of the largest, 140 MB, even if it stays small. A nearly full disk has no
-    // such room.
-    let mut options = Options::default().get_options_from_string("allow_fallocate=false")?;
+    // such room. A batch is sorted, so the place of a key is searched from the last key with the same first byte.
+    let mut options = Options::default()
+        .get_options_from_string("allow_fallocate=false;memtable_insert_with_hint_prefix_extractor=fixed:1")?;
     options.set_block_based_table_factory(&table);
     let merges = MergeControl::set_up(&mut options);
     // A write searches its position in the table in memory, and most steps miss the processor's cache if the table is
