@@ -44,6 +44,16 @@ async fn held_cluster(size: usize) -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_new_cluster_takes_the_state_version_of_its_oldest_member_whoever_begins_it() {
+    for oldest in 0..3 {
+        let mut cluster = Cluster::prepare(3, &[]);
+        (0..3).for_each(|i| start(&mut cluster, i, if i == oldest { HELD } else { "" }));
+        cluster.wait_for_voters(3).await;
+        until_version(&cluster, 3).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_state_version_waits_for_the_operator_who_learns_which_members_hold_it_back() {
     let mut cluster = held_cluster(3).await;
     restart(&mut cluster, 0, "--upgrade auto").await;

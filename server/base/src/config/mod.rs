@@ -187,6 +187,13 @@ pub enum Start {
     Join(String),
 }
 
+impl Start {
+    /// The names and peer addresses of `--cluster`, if any.
+    pub fn listed(&self) -> &[(String, String)] {
+        if let Self::Cluster(listed) = self { listed } else { &[] }
+    }
+}
+
 /// The intervals of heartbeats and elections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {

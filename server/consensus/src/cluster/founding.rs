@@ -151,10 +151,7 @@ pub struct Acceptor {
 impl Acceptor {
     /// Reads the pledge of an earlier start.
     pub fn open(data_dir: Arc<DataDir>, start: &Start, may_found: bool) -> Result<Self, DataDirError> {
-        let mut names: Vec<String> = match start {
-            Start::Cluster(listed) => listed.iter().map(|(name, _)| name.clone()).collect(),
-            Start::Single | Start::Join(_) => Vec::new(),
-        };
+        let mut names: Vec<String> = start.listed().iter().map(|(name, _)| name.clone()).collect();
         names.sort();
         let note = data_dir.founding(Note::decode)?;
         let binds = |note: &&Note| note.pledge.accepted.is_some() && data_dir.identity().cluster.is_none();

@@ -112,8 +112,9 @@ impl Consensus {
         Ok(in_force)
     }
 
-    /// Raises the version as far as it may rise unasked. Works until Raft has ended.
-    pub(crate) async fn raise_unasked(self, own: AllowedVersions) -> Result<(), Infallible> {
+    /// Raises the version as far as it may rise unasked. Works until Raft has ended. `listed` counts the names of
+    /// `--cluster`, which a founder records only when it leads already.
+    pub(crate) async fn raise_unasked(self, own: AllowedVersions, listed: usize) -> Result<(), Infallible> {
         let mut leadership = self.leadership();
         let began = Instant::now();
         loop {
@@ -122,7 +123,9 @@ impl Consensus {
             match now {
                 Leadership::Leading { term } if in_force < own.unasked(in_force) => {
                     let is_new = began.elapsed() < AWAITED_MAX;
-                    let waits = is_new && self.status().members.iter().any(|member| member.client_address.is_empty());
+                    let members = self.status().members;
+                    let waits = is_new
+                        && (members.len() < listed || members.iter().any(|member| member.client_address.is_empty()));
                     if !waits && let Err(error) = self.raise(term, |allowed| allowed.unasked(in_force)).await {
                         tracing::debug!(%error, "the state version was not raised; it will be tried again");
                     }

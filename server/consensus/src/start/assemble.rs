@@ -134,7 +134,8 @@ impl Assembly {
         tasks.spawn(Task::Removal, &runtime, removal);
         let comparison = Comparison { consensus: consensus.clone(), links: links.clone(), tasks: tasks.clone() };
         tasks.spawn_until_stopped(Task::DigestCompare, &runtime, comparison.clone().run());
-        tasks.spawn_until_stopped(Task::StateVersion, &runtime, consensus.clone().raise_unasked(local.versions));
+        let raise = consensus.clone().raise_unasked(local.versions, self.start.listed().len());
+        tasks.spawn_until_stopped(Task::StateVersion, &runtime, raise);
         tasks.spawn_until_stopped(Task::StateVersion, &runtime, self.data_dir.clone().note_versions(consensus.clone()));
         tasks.spawn(Task::RevisionAges, &runtime, self.data_dir.clone().keep_ages(consensus.clone()));
         tasks.spawn(Task::DataAge, &runtime, self.data_dir.clone().keep_data_age(consensus.clone()));

@@ -16,7 +16,6 @@ mod verdict;
 use std::time::Duration;
 
 use futures::future::join_all;
-use quorate_base::config::Start;
 use quorate_base::net::addresses::is_same;
 use quorate_proto::ClusterId;
 use quorate_proto::peer::{self, HelloRequest};
@@ -160,7 +159,7 @@ impl Bootstrap {
     }
 
     async fn greet_listed(&self) -> Vec<Encounter> {
-        let others = self.others(self.listed());
+        let others = self.others(self.start.listed());
         join_all(others.map(|(name, address)| self.greet(KnownAs::Listed, name, address, self.voter_patience()))).await
     }
 
@@ -181,12 +180,9 @@ impl Bootstrap {
 
     /// The others may know this member by the address that it announces, or by that in `--cluster`.
     fn own_addresses(&self) -> Vec<String> {
-        let listed = self.listed().iter().filter(|(name, at)| *name == self.local().name && *at != self.peer_address);
+        let listed =
+            self.start.listed().iter().filter(|(name, at)| *name == self.local().name && *at != self.peer_address);
         listed.map(|(_, address)| address).chain([&self.peer_address]).cloned().collect()
-    }
-
-    fn listed(&self) -> &[(String, String)] {
-        if let Start::Cluster(listed) = &self.start { listed } else { &[] }
     }
 
     fn cluster(&self) -> u64 {
