@@ -61,8 +61,8 @@ help:
 	@echo "make restart measure restarts of one and of three members with a million keys"
 	@echo "make build   only build; the binary is $(BIN)"
 	@echo "make release build the optimised binary, $(RELEASE)"
-	@echo "             LTO=fat builds a faster one, as package and bench do; LTO=thin shortens their build"
-	@echo "make release-tuned  the same with less CPU for each request; it builds twice, and needs llvm-profdata"
+	@echo "             LTO=fat builds a faster one"
+	@echo "make release-tuned  the fastest one, for package and bench; it builds twice, which their LTO=thin or LTO=fat avoids"
 	@echo "make docs    build the manual as a site with a search, in $(CARGO_TARGET_DIR)/manual/html; needs micromamba"
 	@echo "make package build a Debian package and a tarball in $(CARGO_TARGET_DIR)/package; ARCH=arm64 builds them for arm64"
 	@echo "make bench   compare with etcd, ZooKeeper, Consul and Eureka (AGAINST=consul, QUICK=1, WORKS=put-64,get-64, PEER=/path/to/etcd, OUT=DIR)"
@@ -383,7 +383,8 @@ fix:
 	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 
-package bench: LTO = fat
+# Packages and benchmarks have the tuned program, unless LTO names a quicker build.
+OPTIMISED = $(if $(LTO),release,release-tuned)
 release: setup
 	LTO=$(LTO) scripts/optimised build --locked --release --package quorate-cli --package quorate-bench
 
@@ -401,11 +402,11 @@ ARCH = $(OWN_ARCH)
 WANTED_ARCH = $(subst x86_64,amd64,$(subst aarch64,arm64,$(ARCH)))
 # mdBook comes first, so that its absence shows before the long build.
 ifeq ($(WANTED_ARCH),$(OWN_ARCH))
-package: mdbook release
+package: mdbook $(OPTIMISED)
 	scripts/package $(RELEASE) $(CARGO_TARGET_DIR)/package
 else ifeq ($(WANTED_ARCH),arm64)
 package: mdbook
-	scripts/cross arm64 $(MAKE) release LTO=$(LTO)
+	scripts/cross arm64 $(MAKE) release LTO=$(or $(LTO),fat)
 	scripts/package $(CARGO_TARGET_DIR)/arm64/optimised/$(ARM64_TARGET)/release/quorate $(CARGO_TARGET_DIR)/package
 else
 package:
@@ -431,7 +432,7 @@ bench: export STEADY_SECONDS := $(STEADY_SECONDS)
 bench: export PEER := $(PEER)
 bench: export OUT := $(OUT)
 bench: export DATA := $(DATA)
-bench: release
+bench: $(OPTIMISED)
 	scripts/bench
 
 clean:
