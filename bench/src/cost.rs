@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - Each work has a new cluster, so its counts do not depend on other works.
-//! - The callers go in step: a round begins when all have their answers. So the size of batches hardly depends on the machine.
+//! - The callers go in step: a round begins when all have their answers. So batches have similar sizes in each quiet run.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
