@@ -12,7 +12,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
-use quorate::rules::Limits;
+use quorate::rules::{Budget, Limits};
 
 use crate::cluster::callgrind::{self, Counted};
 use crate::cluster::{Cluster, Paths, System};
@@ -32,8 +32,24 @@ enum Operation {
     SetData,
     Put(Subject),
     SchemaPut,
+    QuotaPut,
     Get,
     Lock,
+}
+
+impl Operation {
+    /// The rule above the keys.
+    fn limits(self) -> Option<Limits> {
+        let (quota, budget) = (Some(1 << 30), Some(Budget { amount: 1 << 30, period_ms: 3_600_000 }));
+        let none = Limits::default();
+        match self {
+            Self::SchemaPut => Some(Limits { schema: Some(SCHEMA.to_owned()), ..none }),
+            Self::QuotaPut => {
+                Some(Limits { keys: quota, bytes: quota, value_bytes: quota, writes: budget, deletes: budget, ..none })
+            }
+            _ => None,
+        }
+    }
 }
 
 struct CostWork {
@@ -44,7 +60,7 @@ struct CostWork {
     rounds: u64,
 }
 
-const WORKS: [CostWork; 8] = {
+const WORKS: [CostWork; 9] = {
     const fn alone(name: &'static str, operation: Operation, rounds: u64) -> CostWork {
         CostWork { name, operation, members: 1, callers: 64, rounds }
     }
@@ -53,6 +69,7 @@ const WORKS: [CostWork; 8] = {
         alone("etcd-put", Operation::Put(Subject::QuorateSameClient), 20),
         alone("native-put", Operation::Put(Subject::QuorateNative), 30),
         alone("schema-put", Operation::SchemaPut, 30),
+        alone("quota-put", Operation::QuotaPut, 30),
         alone("etcd-get", Operation::Get, 30),
         alone("lock", Operation::Lock, 8),
         CostWork { name: "three-lone", operation: Operation::SetData, members: MEMBERS, callers: 1, rounds: 300 },
@@ -158,9 +175,8 @@ impl CostWork {
         let address = cluster.members()[leader].client_address();
         let client = wire::native(address, None)?;
         Connection::Native(client.clone()).fill((0..COST_KEYS).map(|n| (keys::key(n), value(0))).collect()).await?;
-        if self.operation == Operation::SchemaPut {
-            let limits = Limits { schema: Some(SCHEMA.to_owned()), ..Limits::default() };
-            client.set_rule(keys::directory(0), limits).await.map_err(call("setting a schema"))?;
+        if let Some(limits) = self.operation.limits() {
+            client.set_rule(keys::directory(0), limits).await.map_err(call("setting a rule"))?;
         }
         let subject = match self.operation {
             Operation::Put(subject) => subject,
@@ -174,7 +190,7 @@ impl CostWork {
             let member = &cluster.members()[(leader + 1 + number) % self.members];
             Ok(match self.operation {
                 Operation::SetData => CostCaller::Node(Box::new(Session::new(member.zookeeper_address()))),
-                Operation::Put(_) | Operation::SchemaPut => CostCaller::Put(connection),
+                Operation::Put(_) | Operation::SchemaPut | Operation::QuotaPut => CostCaller::Put(connection),
                 Operation::Get => CostCaller::Get(connection),
                 Operation::Lock => CostCaller::Lock(connection.clone(), connection.lock_session().await?),
             })

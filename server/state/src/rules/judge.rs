@@ -28,6 +28,7 @@ use quorate_proto::{Key, Revision};
 use super::{Breach, Cause, RolloutEnd, Rule, RuleName, Rules, SchemaVerdict, Usage, covers, usage};
 use crate::command::{Author, Command, CopyTree, Delete, Envelope, Principal};
 use crate::draft::{Draft, Stop};
+use crate::key::owner;
 use crate::outcome::{Change, ChangeKind, Fault, Meta, Rejection};
 use crate::store::Read;
 use crate::{history, versions};
@@ -169,6 +170,7 @@ impl<S: Read> Draft<'_, S> {
                 self.check_flags_record(rules, change)?;
             }
         }
+        let changes_records = self.changes.iter().any(|change| owner::is_of_cluster(change.key.as_bytes()));
         let mut tallies = Vec::with_capacity(by_rule.len());
         for (name, (rule, effects)) in by_rule {
             let mut usage = usage(&self.store, &name)?.refilled(&rule.limits, self.head.stamp_ms);
@@ -178,7 +180,7 @@ impl<S: Read> Draft<'_, S> {
             let breach = match (pass.is_judged, is_version_8) {
                 (false, _) => None,
                 (true, true) => self.breach_of_version_8(&mut tally, pass)?,
-                (true, false) => self.breach(&mut tally, pass)?,
+                (true, false) => self.breach(&mut tally, pass, changes_records)?,
             };
             match breach {
                 Some(breach) if !rule.limits.warn || breach.cause == Cause::Freeze => {

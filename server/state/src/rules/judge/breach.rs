@@ -1,7 +1,7 @@
 //! Finds the first limit of a rule that the changes of a command break. [`KeyChange`] says which limits hold for each.
 //!
 //! Invariants:
-//! - A change that breaks no limit costs no read for the use of its key.
+//! - A plain write that breaks no limit costs no read for the use of its key.
 //! - No quota refuses shrinking.
 
 use quorate_proto::Key;
@@ -25,8 +25,14 @@ impl Tally<'_> {
 }
 
 impl<S: Read> Draft<'_, S> {
-    /// Spends the budgets, and returns the first limit that the changes break.
-    pub(super) fn breach(&self, tally: &mut Tally<'_>, pass: Pass<'_>) -> Result<Option<Breach>, Stop> {
+    /// Spends the budgets, and returns the first limit that the changes break. A Consul session can only take a key in a
+    /// command that `changes_records` of the members.
+    pub(super) fn breach(
+        &self,
+        tally: &mut Tally<'_>,
+        pass: Pass<'_>,
+        changes_records: bool,
+    ) -> Result<Option<Breach>, Stop> {
         let rule = tally.rule;
         let limits = &rule.limits;
         if let Some(note) = &limits.freeze
@@ -36,7 +42,8 @@ impl<S: Read> Draft<'_, S> {
         }
         let (mut deletions, mut deleted) = (0, None);
         for effect in tally.effects.iter().filter(|effect| limits.deletes.period_ms > 0 && effect.before.is_some()) {
-            if self.key_change(effect, pass)?.is_deletion() {
+            let may_end = changes_records || effect.after.is_none_or(|(meta, _)| meta.lease.is_some());
+            if may_end && self.key_change(effect, pass)?.is_deletion() {
                 (deletions, deleted) = (deletions + 1, deleted.or(Some(&effect.key)));
             }
         }

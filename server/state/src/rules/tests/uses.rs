@@ -70,8 +70,11 @@ fn any_schema() -> LimitsChange {
 fn cases() -> Vec<(Vec<Command>, Command, &'static str)> {
     let (contender, lock) = (|value| txn([leased("/l/7-1", value)]), |value| txn([plain("/s/.lock", value)]));
     let ill = r#"{"address":"h","port":1,"health":"critical","health_note":"a \"b\"","reported":{"note":"c"}}"#;
+    let ends_with_holder =
+        format!(r#"{{"hold":1,"flags":0,"lock_index":1,"holder":{{"session":"{SESSION}","behavior":"delete"}}}}"#);
     vec![
         (vec![], plain("/k", "1"), "FWS"),
+        (vec![plain("/k", "1")], plain("/k", "2"), "FWS"),
         (vec![], plain("/k", ""), "FWS"),
         (vec![plain("/k", "1")], delete("/k"), "FD"),
         (vec![plain("/k", "1")], leased("/k", "1"), "FWDS"),
@@ -93,6 +96,7 @@ fn cases() -> Vec<(Vec<Command>, Command, &'static str)> {
         (vec![], consul("a", true), "WS"),
         (vec![], consul("a", false), "FWS"),
         (vec![plain("/k", "a")], consul("a", true), "FWS"),
+        (vec![plain("/k", "a")], txn([plain("/k", "a"), plain("quorate.flags/k", &ends_with_holder)]), "FWDS"),
         (vec![plain("/k", "a")], flags_record(true), "F"),
         (vec![consul("a", true)], consul("a", false), ""),
         (vec![consul("a", true)], consul("", false), ""),
