@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate::rules::{ListedReader, Offer, Presence, ReaderState};
-use quorate::{Client, KeyEdit, LeaseGuard};
+use quorate::{Client, KeyEdit, LeaseGuard, Op, Txn};
 use quorate_tests::cluster::Cluster;
 use quorate_tests::wait::until;
 use rustix::process::{Pid, Signal, kill_process};
@@ -84,6 +84,38 @@ async fn a_candidate_goes_back_or_is_written_without_a_second_restart() {
     stage.client.put("/c/a", "4").await.unwrap();
     exec.says("back 4.").await;
     assert_eq!(exec.lines("back "), ["2.", "1.", "3.", "4."]);
+}
+
+#[tokio::test]
+async fn an_unusable_change_after_a_rollout_does_not_undo_it_and_does_not_write_it() {
+    for (is_written, key, runs) in [
+        (true, "/c/b", &["1.", "2.", "4."][..]),
+        (true, "/c/a", &["1.", "2.", "4."]),
+        (false, "/c/b", &["1.", "2.", "1.", "4."]),
+    ] {
+        let stage = Stage::start().await;
+        let exec = stage.exec("0s", &format!("echo parent $PPID; {SOUND}")).await;
+        let parent = Pid::from_raw(exec.lines("parent ")[0].parse().unwrap()).unwrap();
+        let lease = stage.offer("2").await;
+        exec.says("run 2.").await;
+        stage.reader(Presence::Present, |it| it.candidate_id != 0).await;
+        // So `exec` sees both changes in one round.
+        kill_process(parent, Signal::STOP).unwrap();
+        if is_written {
+            stage.client.finish_rollout("/c", lease.id(), "").await.unwrap();
+        }
+        stage.client.put(key, "a zero byte: \0").await.unwrap();
+        kill_process(parent, Signal::CONT).unwrap();
+        let listed = stage.reader(Presence::Present, |it| it.candidate_id == 0 && it.refused_revision != 0).await;
+        assert_eq!(listed.revision, listed.refused_revision - 1, "{key}");
+        until("the runs before the mend", || async {
+            if exec.lines("run ").len() == runs.len() - 1 { Ok(()) } else { Err(exec.lines("run ")) }
+        })
+        .await;
+        stage.client.txn(Txn::new().then(Op::put("/c/a", "4")).then(Op::put("/c/b", ""))).await.unwrap();
+        exec.says("run 4.").await;
+        assert_eq!(exec.lines("run "), runs, "{key}");
+    }
 }
 
 #[tokio::test]

@@ -4,12 +4,13 @@
 //! - The program sees the keys of one revision.
 //! - The splay delays a candidate and its end like any change. The first start never waits, and has no candidate.
 //! - The keys are read after the end of a candidate. So a candidate that was written causes no second restart.
+//!   That also holds if a later change has made the keys unusable meanwhile.
 //! - A running program is only disturbed by a valid environment that differs from the last one. Plain values are compared, so
 //!   sealing a value again disturbs nothing.
 //! - Only the program gets the plain value of a sealed one.
 
 use std::cell::Cell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 use std::process::Command;
@@ -102,9 +103,9 @@ pub async fn run(args: ExecArgs, connection: &Connection, output: Output) -> Res
     let (client, opener) = (connection.client()?, args.identity.read()?);
     let reading = Reading::new(&client, connection.timeout, !args.once && !args.dry_run);
     let (within, last, warned) = (connection.timeout, Variables::default(), BTreeSet::new());
-    let (trees, readers) = (Vec::new(), Vec::new());
+    let (usable, readers) = (UsableKeys::default(), Vec::new());
     let mut source =
-        Source { args: &args, client: client.clone(), opener, within, output, reading, trees, readers, last, warned };
+        Source { args: &args, client: client.clone(), opener, within, output, reading, usable, readers, last, warned };
     let mut run = Run { variables: source.read().await?, candidates: Vec::new() };
     let Some((name, arguments)) = args.command.split_first().filter(|_| !args.dry_run) else {
         return print(&run.variables, output);
@@ -153,6 +154,16 @@ impl Run {
     }
 }
 
+/// The last usable keys.
+#[derive(Default)]
+struct UsableKeys {
+    /// The keys below each path.
+    trees: Vec<Vec<KeyValue>>,
+    revision: Revision,
+    /// The last candidate that the program has got for each path, by the number of that path.
+    tried: BTreeMap<usize, Candidate>,
+}
+
 /// Follows the keys of the environment.
 struct Source<'a> {
     args: &'a ExecArgs,
@@ -161,8 +172,7 @@ struct Source<'a> {
     within: Duration,
     output: Output,
     reading: Reading,
-    /// The last usable keys below each path.
-    trees: Vec<Vec<KeyValue>>,
+    usable: UsableKeys,
     /// One for each path.
     readers: Vec<(Rc<Reader>, watch::Receiver<Option<Candidate>>)>,
     last: Variables,
@@ -219,6 +229,10 @@ impl Source<'_> {
                 Ok(_) => trouble.succeeded(),
             }
             let run = self.with_candidates(candidates);
+            for (reader, candidate) in &run.candidates {
+                let path = self.readers.iter().position(|(each, _)| Rc::ptr_eq(each, reader));
+                self.usable.tried.extend(path.zip(candidate.clone()));
+            }
             let changed = run.variables.differences(&self.last);
             if !changed.is_empty() {
                 self.announce(&changed);
@@ -235,11 +249,14 @@ impl Source<'_> {
 
     /// Reads all keys, and keeps them if they are usable.
     async fn read(&mut self) -> Result<Variables, Failure> {
-        let mut trees = Vec::new();
-        for path in &self.args.paths {
-            trees.push(self.reading.tree(path).await?);
-        }
+        let trees = self.reading.trees(&self.args.paths).await?;
         let judged = self.variables_of(trees.clone());
+        if judged.is_err() {
+            for candidate in self.usable.tried.clone().values() {
+                // A failure leaves the older keys, and the next round tries again.
+                let _ = self.keep_if_written(candidate).await;
+            }
+        }
         let (revision, fault) =
             (self.reading.revision().unwrap_or_default(), judged.as_ref().err().map(Failure::to_string));
         self.readers.iter().for_each(|(reader, _)| reader.report(Revision(revision), fault.as_deref()));
@@ -247,13 +264,27 @@ impl Source<'_> {
         for warning in warnings.difference(&self.warned) {
             tell(self.output, warning, &json!({"event": "warning", "warning": warning}));
         }
-        (self.warned, self.trees) = (warnings, trees);
+        (self.warned, self.usable.trees, self.usable.revision) = (warnings, trees, Revision(revision));
         Ok(variables)
+    }
+
+    /// Keeps the keys of the revision that has written a candidate. A round may have skipped that revision.
+    async fn keep_if_written(&mut self, candidate: &Candidate) -> Result<(), Failure> {
+        let Some((key, value)) = candidate.changes.first() else { return Ok(()) };
+        let versions = self.client.history(key).await?.versions;
+        let mut newer = versions.iter().filter(|version| version.revision > self.usable.revision);
+        if let Some(written) = newer.rfind(|version| version.kv.as_ref().map(|kv| &kv.value) == value.as_ref()) {
+            let trees = Reading::at(&self.client, written.revision).trees(&self.args.paths).await?;
+            self.variables_of(trees.clone())?;
+            self.readers.iter().for_each(|(reader, _)| reader.report(written.revision, None));
+            (self.usable.trees, self.usable.revision) = (trees, written.revision);
+        }
+        Ok(())
     }
 
     /// The last usable keys with the candidates, unless these make them unusable.
     fn with_candidates(&self, mut candidates: Vec<(Rc<Reader>, Option<Candidate>)>) -> Run {
-        let mut trees = self.trees.clone();
+        let mut trees = self.usable.trees.clone();
         for ((kvs, path), (_, candidate)) in trees.iter_mut().zip(&self.args.paths).zip(&candidates) {
             let Some(candidate) = candidate else { continue };
             let tree = Tree::new(Revision::ZERO, kvs.drain(..).map(|kv| (kv.key, kv.value))).with(candidate);
@@ -263,7 +294,7 @@ impl Source<'_> {
             for (reader, candidate) in candidates.extract_if(.., |(_, candidate)| candidate.is_some()) {
                 reader.report_candidate(candidate.as_ref(), Some(&failure.to_string()));
             }
-            self.variables_of(self.trees.clone())
+            self.variables_of(self.usable.trees.clone())
         });
         Run { variables: judged.map_or_else(|_| self.last.clone(), |(variables, _)| variables), candidates }
     }

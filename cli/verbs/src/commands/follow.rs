@@ -73,6 +73,11 @@ impl Reading {
         }
     }
 
+    /// Reads the keys of an earlier revision, and follows nothing.
+    pub fn at(client: &Client, revision: Revision) -> Self {
+        Self { revision: Some(revision), ..Self::new(client, Duration::ZERO, false) }
+    }
+
     /// The revision of the keys, if any were read.
     pub fn revision(&self) -> Option<i64> {
         self.revision.map(Revision::get)
@@ -108,6 +113,14 @@ impl Reading {
             check_size(directory, kvs.len(), bytes)?;
         }
         Ok(kvs)
+    }
+
+    pub async fn trees(&mut self, directories: &[String]) -> Result<Vec<Vec<KeyValue>>, Failure> {
+        let mut trees = Vec::new();
+        for directory in directories {
+            trees.push(self.tree(directory).await?);
+        }
+        Ok(trees)
     }
 
     /// The names of the keys and directories in a directory.
