@@ -1,4 +1,4 @@
-//! What the verbs need for sealed values: files of identities, recipients, and the opening of values.
+//! Sealed values in the verbs: files of identities, recipients, and the opening of values.
 //!
 //! Invariants:
 //! - No message quotes a plain value or a secret key.
@@ -91,6 +91,8 @@ impl Opening<'_> {
         if let Some(text) = sealed::alone(value) {
             return self.text(key, text).map(Bytes::from);
         }
+        let is_file = [&b".yaml"[..], b".yml", b".toml"].iter().any(|ending| key.ends_with(ending));
+        let value = &if is_file { value.split_inclusive('\n').map(double_quoted).collect() } else { value.to_owned() };
         let field = |span: Range<usize>| {
             if !value[..span.start].ends_with('"') || !value[span.end..].starts_with('"') {
                 let cause =
@@ -126,6 +128,23 @@ impl Opening<'_> {
     }
 }
 
+/// Puts a sealed text into double quotes if it is the whole value of a line of YAML or TOML, bare or in single quotes.
+fn double_quoted(line: &str) -> String {
+    let quoted = sealed::spans(line).next().and_then(|span| {
+        let (before, after) = (&line[..span.start], &line[span.end..]);
+        let (before, after) = before.strip_suffix('\'').zip(after.strip_prefix('\'')).unwrap_or((before, after));
+        let is_value = match before.split_whitespace().skip_while(|word| *word == "-").collect::<Vec<_>>()[..] {
+            [] => before.ends_with("- "),
+            [name] => name.ends_with(':') && before.ends_with([' ', '\t']),
+            [name, "="] => !name.ends_with(':') && before.len() < span.start,
+            _ => false,
+        };
+        let ends_line = after.trim().is_empty() || after.starts_with([' ', '\t']) && after.trim().starts_with('#');
+        (is_value && ends_line).then(|| format!("{before}\"{}\"{after}", &line[span]))
+    });
+    quoted.unwrap_or_else(|| line.to_owned())
+}
+
 /// Reads files with secret keys. `advice` ends the refusal of another kind of file.
 pub fn read_identities(files: &[PathBuf], advice: &str) -> Result<Identities, Failure> {
     let mut identities = Identities::default();
@@ -156,7 +175,7 @@ pub(crate) fn recipients(arguments: &[String]) -> Result<Recipients, Failure> {
             }
             None => argument.clone(),
         };
-        let lines = text.trim_start_matches('\u{feff}').lines().filter_map(|line| line.split('#').next());
+        let lines = text.lines().filter_map(|line| line.split('#').next());
         let listed = lines.collect::<Vec<_>>().join(" ");
         // An unset variable must not leave a recipient out.
         if listed.trim().is_empty() {
@@ -189,11 +208,15 @@ mod tests {
 
     /// Opens a value, in which each `$` is a sealed text of `plain`.
     fn opened(value: &str, plain: &[u8]) -> Result<Bytes, String> {
+        opened_in("/k", value, plain)
+    }
+
+    fn opened_in(name: &str, value: &str, plain: &[u8]) -> Result<Bytes, String> {
         let (key, file) = (sealed::generate(false), tempfile::NamedTempFile::new().unwrap());
         std::fs::write(&file, key.file).unwrap();
         let text = sealed::seal(plain, &recipients(&[key.recipient]).unwrap()).unwrap();
         let opener = IdentityArgs { identity: vec![file.path().to_owned()] }.read().unwrap();
-        opener.begin().value(b"/k", &value.replace('$', &text).into()).map_err(|failure| failure.to_string())
+        opener.begin().value(name.as_bytes(), &value.replace('$', &text).into()).map_err(|failure| failure.to_string())
     }
 
     #[test]
@@ -205,6 +228,24 @@ mod tests {
         assert_eq!(json, serde_json::json!([plain, plain]));
         let toml = opened("a = \"$\"", plain.as_bytes()).unwrap();
         assert_eq!(str::from_utf8(&toml).unwrap().parse::<toml::Table>().unwrap()["a"].as_str(), Some(plain));
+    }
+
+    #[test]
+    fn the_whole_value_of_a_line_in_a_file_needs_no_double_quotes() {
+        for (name, line) in [
+            ("/a.yaml", "a: $"),
+            ("/a.yaml", "a:\r\n  - b:  '$' # why\r\n  - $\r\n"),
+            ("/a.yml", "- - $\n"),
+            ("/a.toml", "[a]\nb = '$'\n"),
+        ] {
+            let expected = line.replace("'$'", "$").replace('$', r#""x\": \n""#);
+            assert_eq!(opened_in(name, line, b"x\": \n").unwrap(), expected);
+        }
+        for line in
+            ["a: u:$", "a: b - $", "a: $@db", "a: $#", "a: '$", "a: \"b: '$'\"", "a: = '$'", "a = $", "a: |\n $\n"]
+        {
+            assert!(opened_in("/a.yaml", line, b"x").unwrap_err().contains("double quotes"), "{line}");
+        }
     }
 
     #[test]
