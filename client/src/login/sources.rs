@@ -65,7 +65,7 @@ impl ClientBuilder {
     }
 }
 
-/// Returns a function that reads the first line of a file, without the byte order mark of some editors.
+/// Returns a function that reads the first line of a file.
 fn first_line(file: PathBuf) -> impl Fn() -> io::Result<String> + Send + Sync + 'static {
     // A pipe gives its secret only once, and a second read might block.
     let of_pipe = OnceLock::<String>::new();
@@ -74,9 +74,8 @@ fn first_line(file: PathBuf) -> impl Fn() -> io::Result<String> + Send + Sync + 
             return Ok(line.clone());
         }
         let failed = |cause: &str| io::Error::other(format!("{}: {cause}", file.display()));
-        let text = crate::named_file::read(&file).and_then(|bytes| io::read_to_string(bytes.as_slice()));
-        let text = text.map_err(|error| failed(&error.to_string()))?;
-        let line = text.trim_start_matches('\u{feff}').lines().next().filter(|line| !line.is_empty());
+        let text = crate::named_file::read_text(&file).map_err(|error| failed(&error.to_string()))?;
+        let line = text.lines().next().filter(|line| !line.is_empty());
         let line = line.ok_or_else(|| failed("its first line is empty"))?.to_owned();
         if std::fs::metadata(&file).is_ok_and(|metadata| !metadata.is_file()) {
             let _ = of_pipe.set(line.clone());

@@ -24,9 +24,14 @@ pub fn read_named(path: &Path) -> io::Result<Vec<u8>> {
     read_at_most(File::open(path)?, NAMED_BYTES_MAX)?.ok_or_else(too_large)
 }
 
-/// Like [`read_named`], for UTF-8.
+/// Like [`read_named`], for text in UTF-8, or in UTF-16 as Windows PowerShell writes it. A byte order mark is removed.
 pub fn read_named_text(path: &Path) -> io::Result<String> {
-    io::read_to_string(read_named(path)?.as_slice())
+    match String::from_utf8(read_named(path)?) {
+        Ok(text) => Ok(text.trim_start_matches('\u{feff}').to_owned()),
+        // The cause would quote a byte of a secret.
+        Err(error) => crate::text::decode(error.as_bytes())
+            .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "it is not text in UTF-8; save it as UTF-8")),
+    }
 }
 
 /// Reads a small file. `None`: it does not exist.

@@ -203,6 +203,10 @@ async fn a_name_with_a_colon_is_managed_and_logs_in() {
     let (with_file, with_variable) =
         (format!("--user system:master --password-file {}", file.display()), anybody.with("QUORATE_PASSWORD", "pw\n"));
     assert_eq!(anybody.json(&format!("{with_file} auth status"))["user"], "system:master");
+    for unit in [u16::to_le_bytes, u16::to_be_bytes] {
+        std::fs::write(&file, content.encode_utf16().flat_map(unit).collect::<Vec<_>>()).unwrap();
+        assert_eq!(anybody.json(&format!("{with_file} auth status"))["user"], "system:master");
+    }
     assert_eq!(with_variable.json("--user system:master auth status")["user"], "system:master");
     let as_in_etcdctl = with_variable.with("QUORATE_USER", &format!("alice:{ALICE_PASSWORD}"));
     assert_eq!(as_in_etcdctl.json("auth status")["user"], "alice");
