@@ -111,6 +111,7 @@ async fn holders_read_new_credentials_from_their_files_or_name_the_cause() {
     let cluster = Cluster::start(1).await;
     let anybody = Shell::new(&cluster);
     let token = set_up(&anybody);
+    anybody.ok("role grant config read-write /services/web/");
     anybody.ok("auth enable");
     let root = anybody.user("root", ROOT_PASSWORD);
     let (password_file, token_file) = (cluster.dir().join("password"), cluster.dir().join("token"));
@@ -123,6 +124,9 @@ async fn holders_read_new_credentials_from_their_files_or_name_the_cause() {
         ),
         Job::start(&anybody, &format!("--token-file {} lock /config/b --ttl 8s", token_file.display())),
     ];
+    let register = "service register web w1 --address 127.0.0.1 --port 80 --ttl 8s";
+    let mut registered = Job::start(&anybody, &format!("--token-file {} {register}", token_file.display()));
+    until_keys(&root, "/services/web", 1).await;
     // This lease outlasts the others, if they are not renewed.
     let mut without_file = Job::start(&anybody.user("alice", ALICE_PASSWORD), "lock /config/c --ttl 17s");
     for job in with_files.iter_mut().chain([&mut without_file]) {
@@ -140,4 +144,8 @@ async fn holders_read_new_credentials_from_their_files_or_name_the_cause() {
     for job in &mut with_files {
         assert_eq!(job.0.try_wait().unwrap(), None);
     }
+    root.ok("get /services/web/w1");
+    crate::support::signal(&registered.0, rustix::process::Signal::TERM);
+    let (_, said) = registered.end().await;
+    assert!(!said.contains("registered again"), "a new token is no interruption: {said}");
 }

@@ -44,7 +44,7 @@ pub(super) enum Command {
     Stop(oneshot::Sender<Leftover>),
 }
 
-/// What a stopped task may have left in the cluster.
+/// The traces that a stopped task may have left in the cluster.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Leftover {
     Nothing,
@@ -293,11 +293,14 @@ impl RegistrationTask {
             pause = pause.min(PAUSE_MAX);
         }
         let lost = self.confirmed.is_some_and(|confirmed| confirmed.elapsed() >= self.ttl) && !self.permanent;
+        // The lease outlasts the token, and the next stream has the new one.
+        let has_new_token = error.reason() == Some(Reason::Unauthenticated) && is_temporary(&error);
         self.status.send_modify(|status| {
             status.last_error = Some(error);
             status.state = match status.state {
                 RegistrationState::Registering => RegistrationState::Registering,
                 _ if lost => RegistrationState::Lost,
+                state if has_new_token => state,
                 _ => RegistrationState::Interrupted,
             };
         });
