@@ -153,6 +153,7 @@ async fn a_released_program_judges_alike_until_the_upgrade_is_finished() {
     let mut operator = Operator::of(cluster).await;
     let mut wanted = [200, 200, 200, 200, 400, 200, 200, 400, 400, 400];
     assert_eq!(meet_rules(&operator, 0).await, wanted);
+    assert!(operator.expect(1, "role grant a rules").contains("too old for this right"));
     // A mixed cluster, a new one, the way back, and a new one again.
     for (round, (members, program)) in
         [(0..1, binary()), (1..3, binary()), (0..3, old), (0..3, binary())].into_iter().enumerate()

@@ -126,12 +126,9 @@ async fn inspect_version(
 }
 
 fn explained(error: Error) -> Failure {
-    if error.reason() != Some(Reason::Unimplemented) {
-        return error.into();
-    }
     let text = "this member is too old to list the history of a key; upgrade it. Until then, \
                 `quorate get KEY --revision REVISION` reads an old value, and diff and revert work";
-    Failure::Failed(text.to_owned())
+    Failure::or_too_old(error, text)
 }
 
 fn change(version: &KeyVersion) -> &'static str {

@@ -10,7 +10,7 @@ use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args, Subcommand};
-use quorate::{Client, Error, JwtCheck, NewIssuer, Reason};
+use quorate::{Client, Error, JwtCheck, NewIssuer};
 use quorate_base::files::{read_at_most, read_named_text};
 use serde_json::{Value as Json, json};
 
@@ -158,12 +158,9 @@ pub async fn run(command: IssuerCommand, client: &Client, output: Output) -> Res
 }
 
 fn explained(error: Error) -> Failure {
-    if error.reason() != Some(Reason::Unimplemented) {
-        return error.into();
-    }
     let text =
         "this member is too old for issuers of JWTs; upgrade all members first, then run `quorate upgrade finish`";
-    Failure::Failed(text.to_owned())
+    Failure::or_too_old(error, text)
 }
 
 async fn add(args: AddArgs, client: &Client, output: Output) -> Result<(), Failure> {
@@ -179,7 +176,9 @@ async fn add(args: AddArgs, client: &Client, output: Output) -> Result<(), Failu
     client.auth().issuer_add(if replace { issuer.replace() } else { issuer }).await.map_err(explained)?;
     let text = || {
         if replace {
-            return format!("the issuer {name} is stored; its bindings stay");
+            return format!(
+                "the issuer {name} is stored; its bindings stay, and so do open streams until `issuer unbind`"
+            );
         }
         format!(
             "the issuer {name} is added; give its tokens a user: quorate issuer bind {name} --claim sub=SUBJECT --as USER"
@@ -192,7 +191,7 @@ async fn add(args: AddArgs, client: &Client, output: Output) -> Result<(), Failu
 fn public_text(file: &Path) -> Result<String, Failure> {
     let name = file.display();
     let text = read_named_text(file).map_err(|error| Failure::io(&format!("cannot read {name}"), &error))?;
-    match text.trim_start_matches('\u{feff}').trim() {
+    match text.trim() {
         "" => Err(Failure::Usage(format!("{name} is empty; it needs public keys or certificates"))),
         text if has_private_key(text) => Err(Failure::Usage(format!(
             "{name} has a private key, which members must not get; give only the public part, as `openssl pkey -pubout` prints it"

@@ -10,7 +10,7 @@ mod forget;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use quorate::rules::{LogEvent, LogEventKind};
-use quorate::{Author, ChangeKind, Client, Error, LogEntry, LogPage, Reason, Revision};
+use quorate::{Author, ChangeKind, Client, Error, LogEntry, LogPage, Revision};
 use quorate_state::command;
 use serde_json::{Value as Json, json};
 
@@ -239,10 +239,7 @@ async fn read(args: &LogArgs, client: &Client) -> Result<LogPage, Error> {
 }
 
 fn explained(error: Error) -> Failure {
-    if error.reason() != Some(Reason::Unimplemented) {
-        return error.into();
-    }
-    Failure::Failed("this member is too old to list changes; upgrade it. Until then, use history and diff".to_owned())
+    Failure::or_too_old(error, "this member is too old to list changes; upgrade it. Until then, use history and diff")
 }
 
 async fn values(entry: &LogEntry, client: &Client) -> Result<Vec<Values>, Error> {

@@ -1,7 +1,7 @@
 //! `quorate upgrade finish`: raises the state version, which ends the way back to the previous release.
 
 use clap::Subcommand;
-use quorate::{Client, Reason, Upgraded};
+use quorate::{Client, Upgraded};
 use quorate_state::versions::{FIRST, first_release};
 use serde_json::json;
 
@@ -25,14 +25,9 @@ pub enum UpgradeCommand {
 }
 
 pub async fn run(UpgradeCommand::Finish: UpgradeCommand, client: &Client, output: Output) -> Result<(), Failure> {
-    let upgraded = client.finish_upgrade().await.map_err(|error| match error.reason() {
-        Some(Reason::Unimplemented) => Failure::Failed(
-            "the member that was asked runs an older program, or --endpoints names its peer address; restart all members \
-             with the new program first"
-                .to_owned(),
-        ),
-        _ => error.into(),
-    });
+    let too_old = "the member that was asked runs an older program, or --endpoints names its peer address; restart all \
+                   members with the new program first";
+    let upgraded = client.finish_upgrade().await.map_err(|error| Failure::or_too_old(error, too_old));
     let Upgraded { previous_state_version: before, state_version: now, held_back_by, .. } = upgraded?;
     let obstacles: Vec<_> =
         held_back_by.iter().map(|(member, reason)| json!({"member": member.name, "reason": reason})).collect();

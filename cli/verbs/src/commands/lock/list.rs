@@ -6,7 +6,7 @@
 
 use std::time::SystemTime;
 
-use quorate::{Client, Contender, ListedLock, LockKind, Reason};
+use quorate::{Client, Contender, ListedLock, LockKind};
 use serde_json::{Value as Json, json};
 
 use super::{json_of, mode_text};
@@ -20,14 +20,9 @@ const PAGE_LOCKS: u32 = 1000;
 const WAITERS_NAMED: usize = 3;
 
 pub async fn run(prefix: &[u8], client: &Client, output: Output) -> Result<(), Failure> {
-    let locks = all_pages(prefix, client).await.map_err(|error| match error.reason() {
-        Some(Reason::Unimplemented) => Failure::Failed(
-            "this member cannot list locks: it is older than 0.3.0, or --endpoints names its peer address. \
-             `quorate lock NAME --who` shows one lock at a member of any version"
-                .to_owned(),
-        ),
-        _ => error.into(),
-    })?;
+    let too_old = "this member cannot list locks: it is older than 0.3.0, or --endpoints names its peer address. \
+                   `quorate lock NAME --who` shows one lock at a member of any version";
+    let locks = all_pages(prefix, client).await.map_err(|error| Failure::or_too_old(error, too_old))?;
     if output.is_json() {
         return output.json(&json!({"locks": locks.iter().map(lock_json).collect::<Vec<_>>()}));
     }

@@ -57,12 +57,7 @@ pub async fn why_ended(path: &str, candidate_id: u64, client: &Client) -> Option
 
 fn explained(error: Error) -> Failure {
     let advice = "`quorate readers` lists rollouts, and `quorate rule freeze` ends them";
-    match error.reason() {
-        Some(Reason::Unimplemented) => {
-            Failure::Failed(format!("this member is too old for this command; upgrade it. Until then, {advice}"))
-        }
-        _ => error.into(),
-    }
+    Failure::or_too_old(error, &format!("this member is too old for this command; upgrade it. Until then, {advice}"))
 }
 
 #[derive(Default)]
