@@ -98,7 +98,7 @@ async fn the_log_has_verdicts_and_changes_of_rules_beside_its_revisions() {
         operator.expect(0, line);
     }
     operator.expect(0, "rule unfreeze /c");
-    operator.expect(0, "rule delete /c");
+    assert!(!operator.expect(0, "rule delete /c").contains("freeze"));
 
     let newer = [
         "rule_deleted",

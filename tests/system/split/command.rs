@@ -361,6 +361,36 @@ async fn the_status_shows_a_dead_cluster_and_a_source_that_has_lost_its_close() 
     assert_refused(&both, IMPORT, 4, &["it was imported earlier"]);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn after_a_move_the_old_cluster_a_copy_and_a_restored_destination_say_where_the_subtree_is() {
+    let mut both = start().await;
+    let [before, after, rules] = ["before", "after", "rules.yaml"].map(|name| both.main.dir().join(name));
+    let save = |file: &std::path::Path| format!("--at shard snapshot save {}", file.display());
+    run_each(&both, &[&save(&before), CLOSE, IMPORT, &save(&after)]);
+    std::fs::write(&rules, "path: /k\nrules: {/k/a: {keys: 5}}").unwrap();
+    for line in ["rule freeze /k/a".to_owned(), format!("rule apply {} --yes", rules.display())] {
+        expect(&both, &format!("--at main {line}"), 0, &["/k has moved to shard; a rule of this cluster"]);
+    }
+
+    both.shard.kill(0);
+    let copy = Cluster::prepare(1, &[]);
+    run_each(
+        &both,
+        &[&format!("snapshot restore {} --copy {}", after.display(), copy.places[0].arguments().join(" "))],
+    );
+    both.shard = copy.started().await;
+    both.name_them("");
+    assert_eq!(both.run(IMPORT), (0, "/k has already moved here from main\n".to_owned()));
+
+    both.shard.kill(0);
+    both.shard = restored(&before).await;
+    both.name_them("");
+    expect(&both, "at --status", 0, &["/k has moved from main to shard, which has no record of that"]);
+    assert_refused(&both, IMPORT, 4, &["has moved to this cluster, which has no record"]);
+    run_each(&both, &["--at shard rule close /k", "--at main rule open /k --accept-loss", CLOSE, IMPORT]);
+    assert_eq!(keys_below(&both.shard, "/").await, ["/k/a"]);
+}
+
 #[tokio::test]
 #[ignore = "slow: needs the programs of released versions"]
 async fn a_cluster_with_a_released_program_gives_a_clear_refusal() {

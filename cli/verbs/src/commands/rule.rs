@@ -224,6 +224,16 @@ pub fn name_of(rule: &Rule) -> String {
     format!("{} rule of {}", whose(rule), printable(rule.path.as_bytes()))
 }
 
+/// A pipeline may still have the endpoints of the old cluster.
+fn note_if_moved(path: &str, rules: &[Rule]) {
+    for rule in rules.iter().filter(|rule| overlap(rule.path.as_bytes(), path.as_bytes())) {
+        if let Some(destination) = rule.close.as_ref().and_then(|close| close.destination.as_ref()) {
+            let [moved, name] = [&rule.path, &destination.name].map(|text| printable(text.as_bytes()));
+            note(&format!("{moved} has moved to {name}; a rule of this cluster has no effect there"));
+        }
+    }
+}
+
 fn whose(rule: &Rule) -> &'static str {
     if rule.team { "the team's" } else { "the operator's" }
 }
@@ -231,6 +241,7 @@ fn whose(rule: &Rule) -> &'static str {
 async fn set(path: &str, limits: Limits, why: &WhyArgs, client: &Client, output: Output) -> Result<(), Failure> {
     let warns = limits.warn();
     let (rule, violations) = client.set_rule_with(path, limits, why.options()).await?;
+    note_if_moved(path, &client.rules().await.unwrap_or_default());
     if warns {
         note("no limit of this rule refuses anything now; --enforce ends that");
     }
@@ -239,15 +250,22 @@ async fn set(path: &str, limits: Limits, why: &WhyArgs, client: &Client, output:
     }
     list::print(&[rule], output)?;
     for violation in violations {
-        note(&format!("a stored key violates the schema: {}", without_controls(&violation)));
+        note_violation(&violation);
     }
     Ok(())
 }
 
+/// The member also says in this way that it has not checked the keys.
+fn note_violation(violation: &str) {
+    let start = if violation.starts_with("the stored keys ") { "" } else { "a stored key violates the schema: " };
+    note(&format!("{start}{}", without_controls(violation)));
+}
+
 async fn delete(path: &str, why: &WhyArgs, client: &Client, output: Output) -> Result<(), Failure> {
-    let has_arrival = |rules: Vec<Rule>| rules.iter().any(|rule| rule.path == path && rule.arrival.is_some());
-    let ends_arrival =
-        !why.kind.team && client.rule_list().await.is_ok_and(|it| !it.caller_is_team && has_arrival(it.rules));
+    let before = client.rule_list().await.ok().and_then(|list| {
+        let team = why.kind.team || list.caller_is_team;
+        list.rules.into_iter().find(|rule| rule.path == path && rule.team == team)
+    });
     if let Err(error) = client.delete_rule_with(path, why.options()).await {
         if error.reason() == Some(Reason::KeyNotFound)
             && let Ok(list) = client.rule_list().await
@@ -257,7 +275,10 @@ async fn delete(path: &str, why: &WhyArgs, client: &Client, output: Output) -> R
         }
         return Err(error.into());
     }
-    if ends_arrival {
+    if before.as_ref().is_some_and(is_frozen) {
+        note("the rule had a freeze, which has ended with it");
+    }
+    if before.is_some_and(|rule| rule.arrival.is_some()) {
         note(
             "the rule had the record of an import, so `quorate at --status` no longer notices a source that is restored open",
         );
@@ -304,7 +325,7 @@ async fn open(path: &str, accept_loss: bool, why: String, client: &Client, outpu
 fn too_old(error: quorate::Error) -> Failure {
     let text =
         "this member is too old to close a subtree; upgrade all members first, then run `quorate upgrade finish`";
-    if error.reason() == Some(Reason::Unimplemented) { Failure::Failed(text.to_owned()) } else { error.into() }
+    Failure::or_too_old(error, text)
 }
 
 /// The failure if a path has the `thing` only in the kind of rule that the command does not mean.

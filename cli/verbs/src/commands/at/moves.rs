@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate::rules::RuleList;
+use quorate::rules::{Rule, RuleList};
 use quorate_state::rules::covers;
 
 use crate::output::printable;
@@ -28,6 +28,7 @@ pub fn check(clusters: &[(&str, &RuleList)]) -> MoveFindings {
         for rule in &list.rules {
             if let Some(destination) = rule.close.as_ref().and_then(|close| close.destination.as_ref()) {
                 moves.push((&rule.path, list.origin_id, destination.id));
+                found.notes.extend(forgotten(name, rule, destination.id, clusters));
             }
             if let Some((arrival, source)) = rule.arrival.as_ref().and_then(|it| Some((it, it.source.as_ref()?))) {
                 moves.push((&rule.path, source.id, list.origin_id));
@@ -70,6 +71,16 @@ pub fn check(clusters: &[(&str, &RuleList)]) -> MoveFindings {
     found
 }
 
+/// The note for a complete move of which its destination has no record. That is no danger by itself, as after `rule delete`.
+fn forgotten(source: &str, rule: &Rule, destination: u64, clusters: &[(&str, &RuleList)]) -> Option<String> {
+    let (name, list) = clusters.iter().find(|(_, list)| list.origin_id == destination)?;
+    let is_recorded = list.rules.iter().any(|it| it.path == rule.path && it.arrival.is_some());
+    (rule.close.as_ref()?.confirmed && !is_recorded).then(|| {
+        let path = printable(rule.path.as_bytes());
+        format!("{path} has moved from {source} to {name}, which has no record of that; if {name} was restored, it lacks the keys")
+    })
+}
+
 /// The clusters that have had a subtree, beginning with one of them.
 fn connected(moves: &[RecordedMove<'_>], path: &str, first: u64) -> BTreeSet<u64> {
     let (mut ids, mut open) = (BTreeSet::new(), vec![first]);
@@ -84,7 +95,7 @@ fn connected(moves: &[RecordedMove<'_>], path: &str, first: u64) -> BTreeSet<u64
 
 #[cfg(test)]
 mod tests {
-    use quorate::rules::{OtherCluster, Rule, RuleArrival, RuleClose};
+    use quorate::rules::{OtherCluster, RuleArrival, RuleClose};
 
     use super::*;
 

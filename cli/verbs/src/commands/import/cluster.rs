@@ -15,6 +15,7 @@ use quorate::rules::{Limits, OtherCluster, Rule, RuleList, RuleOptions};
 use quorate::{Client, Key, Reason};
 use quorate_proto::v1::move_subtree_request::Step;
 use quorate_proto::v1::{MoveSubtreeRequest, ReadSubtreeRequest};
+use quorate_state::command::Author;
 use quorate_state::rules::covers;
 use serde_json::json;
 
@@ -38,9 +39,6 @@ Examples:
   quorate --at kafka import quorate /kafka --from-at main --dry-run
   quorate --at main rule close /kafka --note 'now at kafka-1:2379'
   quorate --at kafka import quorate /kafka --from-at main --wait 2m";
-
-/// A member stores this much of the name of another cluster.
-const NAME_BYTES_MAX: usize = 256;
 
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("source").required(true))]
@@ -129,7 +127,7 @@ impl MoveSide {
                 "the {role} {name} lacks state version 9; upgrade all its members, and run `quorate upgrade finish`"
             )));
         }
-        let name = name[..name.floor_char_boundary(NAME_BYTES_MAX)].to_owned();
+        let name = name[..name.floor_char_boundary(Author::NOTE_BYTES_MAX)].to_owned();
         Ok(Self { client, cluster: OtherCluster { id: rules.origin_id, name }, rules, has_access_control })
     }
 
@@ -159,8 +157,20 @@ impl SubtreeMove {
         of_source.is_some_and(|arrival| arrival.complete && arrival.close_id == self.close_id)
     }
 
+    /// The id of the cluster to which the source has handed over the subtree.
+    fn confirmed_destination(&self) -> Option<u64> {
+        let close = self.source.rule(&self.args.path)?.close.as_ref().filter(|close| close.confirmed)?;
+        close.destination.as_ref().map(|destination| destination.id)
+    }
+
     async fn check(&self) -> Result<(), Failure> {
         let (path, from) = (printable(self.args.path.as_bytes()), &self.source.cluster.name);
+        if self.confirmed_destination() == Some(self.here.cluster.id) {
+            return Err(Failure::Precondition(format!(
+                "{from} says that {path} has moved to this cluster, which has no record of a complete import. If this \
+                 cluster was restored, use a later backup, or see docs/operate/split.md"
+            )));
+        }
         if self.close_id == 0 {
             if !self.args.dry_run {
                 let text = format!("{path} is not closed at {from}; run `quorate rule close {path}` there first");
@@ -243,6 +253,7 @@ impl SubtreeMove {
     /// The subtree is open here, so a failure of this step is only a note.
     async fn confirm(&self) {
         if !self.args.dry_run
+            && self.confirmed_destination().is_none()
             && let Err(failure) = self.step(Step::Confirm, false).await
         {
             note(&format!(

@@ -18,7 +18,7 @@ use super::{KindArgs, WhyArgs};
 use crate::commands::diff::apply::{ask, on_thread};
 use crate::commands::diff::subtree::counted;
 use crate::failure::Failure;
-use crate::output::{Output, note, printable, without_controls};
+use crate::output::{Output, note, printable};
 
 pub const HELP: &str = "\
 Shows the changes and asks. A limit that the file lacks is removed from its rule. A freeze or a close always stays.
@@ -75,6 +75,7 @@ pub async fn run(args: ApplyArgs, client: &Client, output: Output) -> Result<(),
     let file = on_thread(move || RulesFile::read(&file)).await?;
     let list = client.rule_list().await?;
     let (team, has_team_rules) = (why.kind.is_team(&list)?, list.team_rules);
+    super::note_if_moved(&file.path, &list.rules);
     let present = governed(list, &file.path, team);
     let mut changes = plan::changes(&file, &present, prune);
     if !((yes || dry_run) && output.is_json()) {
@@ -171,7 +172,7 @@ async fn make(
 fn add_violations(change: &mut RuleChange, violations: Vec<String>) {
     for violation in violations {
         if !change.violations.contains(&violation) {
-            note(&format!("a stored key violates the schema: {}", without_controls(&violation)));
+            super::note_violation(&violation);
             change.violations.push(violation);
         }
     }

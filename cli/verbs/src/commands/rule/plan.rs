@@ -122,7 +122,7 @@ impl RuleChange {
         }
         if self.dropped_revisions > 0 {
             let dropped = counted(usize::try_from(self.dropped_revisions).unwrap_or(usize::MAX), "kept revision");
-            lines.push(paint.paint(Style::Red, &format!("    ! this drops {dropped} for ever")));
+            lines.push(paint.paint(Style::Red, &format!("    ! this drops {dropped} of this rule for ever")));
         }
         lines.join("\n")
     }

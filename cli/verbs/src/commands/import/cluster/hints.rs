@@ -1,4 +1,4 @@
-//! What a move leaves to the operator: roles, settings of ports, wider rules, and instances.
+//! The things that a move leaves to the operator: roles, settings of ports, wider rules, and instances.
 
 use bytes::Bytes;
 use quorate::{Grant, Key, KeySet, Role};
@@ -56,7 +56,9 @@ impl Hints {
         }
         if !self.roles.is_empty() {
             let roles = printable(self.roles.join(", ").as_bytes());
-            note(&format!("accounts do not move; these roles of the source have grants on the subtree: {roles}"));
+            note(&format!(
+                "accounts and issuers do not move; these roles of the source have grants on the subtree: {roles}"
+            ));
         }
         self.warnings.iter().for_each(|warning| note(warning));
     }
