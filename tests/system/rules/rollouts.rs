@@ -64,7 +64,9 @@ async fn a_rollout_goes_back_for_each_cause_and_plain_watchers_see_no_candidate(
         operator.expect(0, line);
         assert_eq!(ended(overtaken).await.0, Some(11), "{line}");
         until_pools(&programs, &[after, after]).await;
-        let _ = operator.client.delete_rule("/").await;
+        if line == "rule freeze /" {
+            assert!(operator.expect(0, "rule delete /").contains("the rule had a freeze"));
+        }
     }
     let first = watch.next().await.unwrap().unwrap().events;
     assert_eq!((first.len(), &first[0].kv.value[..]), (1, &b"7"[..]));
@@ -75,6 +77,27 @@ async fn a_rollout_goes_back_for_each_cause_and_plain_watchers_see_no_candidate(
     until_pools(&programs, &[8, 7]).await;
     registration.report(quorate::Health::Critical, "").await.unwrap();
     assert!(ended(observed).await.1.contains("w1 of web has turned critical"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rollout_that_ends_during_a_check_leaves_no_process_with_its_output() {
+    let operator = Operator::of(Cluster::start(1).await).await;
+    operator.expect(0, "put /c/pool 1");
+    let _programs = operator.programs("/c", 1).await;
+    let (file, begun) = (operator.file("c.yaml", "pool: 2"), operator.cluster.dir().join("begun"));
+    let check = operator.file("check", &format!("sleep 200 & touch {}; wait", begun.display()));
+    std::fs::set_permissions(&check, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
+    for code in [11, 130] {
+        let rollout = operator.start(&format!("rollout {file} --to /c --yes --wait 0s --check {check}"));
+        until("the check has begun", || async { std::fs::remove_file(&begun) }).await;
+        if code == 11 {
+            operator.expect(0, "rollout abort /c");
+        } else {
+            signal(&rollout, Signal::INT);
+        }
+        let ended = tokio::time::timeout(quorate_tests::wait::PATIENCE, ended(rollout)).await;
+        assert_eq!(ended.expect("a process of the check has kept the pipe open").0, Some(code));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -22,7 +22,6 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::time::{Instant, sleep_until};
 
 use self::hooks::HookFailure;
-use self::processes::Processes;
 use crate::failure::Failure;
 use crate::output::note;
 use crate::platform::Process;
@@ -37,6 +36,7 @@ mod program;
 
 pub use front::in_two_processes;
 pub use hooks::Hooks;
+pub use processes::Processes;
 pub use program::Program;
 
 /// Before it ends, this process waits at most this long for the release of the hold.

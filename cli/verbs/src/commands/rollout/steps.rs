@@ -3,10 +3,11 @@
 //! Invariants:
 //! - A step passes only with a list of readers that was taken after its last check.
 //! - An outage of the cluster only delays a step, until the lease is lost.
+//! - A check that is not awaited to its end is killed with all its processes.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,6 +21,7 @@ use super::judge::{Holding, Judge, Look, Share, Terms};
 use super::look::{Services, look_at};
 use super::status::why_ended;
 use crate::commands::diff::subtree::counted;
+use crate::commands::hold::Processes;
 use crate::failure::Failure;
 use crate::output::printable;
 
@@ -108,7 +110,8 @@ impl<'a> Steps<'a> {
             Err(failure) if steps.id != 0 => timeout(RECORD_WITHIN, steps.record(failure)).await.ok().flatten(),
             _ => None,
         };
-        if lease.revoke().await.is_err_and(|error| is_temporary(&error)) && written.is_err() {
+        let stays = |error: Error| is_temporary(&error) || error.reason() == Some(Reason::Unauthenticated);
+        if lease.revoke().await.is_err_and(stays) && written.is_err() {
             say(&format!("the lease could not be revoked, so the readers go back within {:?}", plan.ttl));
         }
         Ok(written.map_err(|failure| explained.unwrap_or(failure))?.revision)
@@ -222,12 +225,13 @@ async fn run_checks(check: Option<&str>, passed: &Notify) -> Result<(), Failure>
     let Some(check) = check else { return Ok(()) };
     loop {
         let is_last = timeout(CHECK_EVERY, passed.notified()).await.is_ok();
-        let mut command = tokio::process::Command::new("/bin/sh");
-        command.args(["-c", check]).stdin(Stdio::null()).stdout(std::io::stderr()).kill_on_drop(true);
-        match timeout(CHECK_WITHIN, command.status()).await {
-            Ok(Ok(status)) if status.success() => {}
-            Ok(Ok(status)) => return Err(went_back(&format!("the check has failed with {status}"))),
-            Ok(Err(error)) => return Err(went_back(&format!("the check cannot be started: {error}"))),
+        let mut command = Command::new("/bin/sh");
+        command.args(["-c", check]).stdin(Stdio::null()).stdout(std::io::stderr());
+        let started = Processes::start(command, false);
+        let mut processes = started.map_err(|error| went_back(&format!("the check cannot be started: {error}")))?;
+        match timeout(CHECK_WITHIN, processes.ended(false)).await {
+            Ok(status) if status.success() => {}
+            Ok(status) => return Err(went_back(&format!("the check has failed with {status}"))),
             Err(_) => return Err(went_back("the check has taken longer than a minute")),
         }
         if is_last {
