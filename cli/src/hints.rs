@@ -41,6 +41,8 @@ impl TypedLine {
                 if flag.get_action().takes_values() && !has_value {
                     words.next();
                 }
+            } else if word == "help" && typed.verb.is_empty() && typed.names.is_empty() {
+                // The words after it are verbs, as without it.
             } else if let Some(below) = command.find_subcommand(&*word).filter(|_| typed.names.is_empty()) {
                 let blank = if typed.verb.is_empty() { "" } else { " " };
                 typed.verb.extend([blank, below.get_name()]);
@@ -50,6 +52,14 @@ impl TypedLine {
             }
         }
         typed
+    }
+
+    /// The hint for an unknown verb or flag.
+    fn for_word(&self, root: &Command, word: &str) -> Option<String> {
+        let verb = &self.verb;
+        let has_list = || root.find_subcommand(verb).is_some_and(|it| it.find_subcommand("list").is_some());
+        find(WORDS, verb, word)
+            .or_else(|| (word == "ls" && has_list()).then(|| format!("to list: quorate {verb} list")))
     }
 
     fn missing_dashes(&self) -> Option<String> {
@@ -89,7 +99,7 @@ fn tip_for(error: &Error, root: &mut Command, arguments: &[OsString]) -> Option<
     let typed = TypedLine::read(root, arguments);
     let has_dashes = arguments.iter().any(|word| word == "--");
     unknown
-        .and_then(|word| find(WORDS, &typed.verb, &word.to_string()))
+        .and_then(|word| typed.for_word(root, &word.to_string()))
         .or_else(|| find(NAMES, &typed.verb, typed.names.first().filter(|_| !has_dashes || unknown.is_some())?))
         .or_else(|| typed.missing_dashes().filter(|_| !has_dashes))
 }

@@ -20,6 +20,10 @@ const MISTAKES: &[(&str, i32, &str)] = &[
     ("version", 2, "quorate --version"),
     ("kv get a", 2, "quorate get "),
     ("service health web", 2, "quorate service list "),
+    ("service ls", 2, "quorate service list"),
+    ("member ls", 2, "quorate member list"),
+    ("help set", 2, "to write a key: quorate put "),
+    ("help service add", 2, "quorate service register "),
     ("stauts", 2, "similar subcommand"),
     ("once j --every 1h -- true", 2, "use --per"),
     ("once j --every=1h -- true", 2, "use --per"),
@@ -53,8 +57,10 @@ const MISTAKES: &[(&str, i32, &str)] = &[
     ("REGISTER 0:0:0:0:0:0:0:0", 0, "other hosts cannot connect to "),
     ("REGISTER ::ffff:0.0.0.0", 0, "other hosts cannot connect to "),
     ("REGISTER 10.0.0.7", 0, ""),
+    ("REGISTER 10.0.0.7 --meta port.admin=:81", 0, "the metadata \"port.admin\" is no number of a port"),
     ("cert ca", 0, ""),
     ("cert member n1 --host 0.0.0.0", 0, "other hosts cannot connect to 0.0.0.0"),
+    ("member add 0.0.0.0:0", 0, "other hosts cannot connect to 0.0.0.0"),
 ];
 
 #[tokio::test]

@@ -130,4 +130,6 @@ async fn a_job_without_the_right_on_its_last_run_warns_and_runs_once() {
         let (code, stdout, said) = run(&cluster, &once("/a", &["--token", &token], "echo ran"));
         assert!(code == 0 && stdout == printed && said.contains(noted), "{code} {stdout} {said}");
     }
+    let (code, _, said) = run(&cluster, &once("/b", &["--token", &token], "echo ran"));
+    assert!(code == 10 && said.contains("needs read-write on '/b*'"), "{code} {said}");
 }

@@ -36,24 +36,24 @@ A URL such as s3://BUCKET/NAME can stand for a file. The server, the region and 
 AWS_REGION, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or from --credentials.
 
 Examples:
-  quorate snapshot save backup.quorate
-  quorate snapshot save - | gzip > backup.quorate.gz
-  quorate snapshot verify backup.quorate
-  quorate snapshot restore backup.quorate --data-dir d1
+  quorate snapshot save backup.qsnap
+  quorate snapshot save - | gzip > backup.qsnap.gz
+  quorate snapshot verify backup.qsnap
+  quorate snapshot restore backup.qsnap --data-dir d1
   quorate snapshot list s3://backups/quorate
   quorate snapshot restore s3://backups/quorate/ --identity identity.txt --data-dir d1    the newest scheduled backup";
 
 #[derive(Debug, Subcommand)]
 pub enum SnapshotCommand {
     /// Save the state of a running cluster to a file, including all writes acknowledged before
-    #[command(after_help = "Examples:\n  quorate snapshot save backup.quorate")]
+    #[command(after_help = "Examples:\n  quorate snapshot save backup.qsnap")]
     Save(SaveArgs),
     /// List the scheduled backups in a bucket; needs no running cluster
     #[command(after_help = "Examples:\n  quorate snapshot list s3://backups/quorate")]
     List(ListArgs),
     /// Check that a snapshot file is complete and undamaged; needs no running cluster
     #[command(
-        after_help = "Examples:\n  quorate snapshot verify backup.quorate\n  zcat backup.gz | quorate snapshot verify -"
+        after_help = "Examples:\n  quorate snapshot verify backup.qsnap\n  zcat backup.gz | quorate snapshot verify -"
     )]
     Verify(SourceArgs),
     /// Create a data directory from a snapshot file; needs no running cluster

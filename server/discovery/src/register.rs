@@ -8,9 +8,12 @@
 //! - Every write compares that the keys are as they were read.
 //! - An instance in maintenance is registered in maintenance, even if its earlier registration has ended.
 
+use std::num::NonZeroU16;
+
 use quorate_base::error::RequestError;
 use quorate_member::{Freshness, Needs, Weight, new_lease_id};
 use quorate_proto::{LeaseId, Revision, v1};
+use quorate_services::endpoints::PORT_METADATA_PREFIX;
 use quorate_services::instance::{StoredInstance, new_meta};
 use quorate_services::maintenance::Record;
 use quorate_services::{Check, DiscoveryError, Document, HostRecord, InstanceName, Registration};
@@ -150,9 +153,15 @@ impl Services {
         }
     }
 
-    /// The problems of a valid registration: checks that the cluster will never make.
+    /// The problems of a valid registration: checks that the cluster will never make, and ports that DNS will not offer.
     pub async fn warnings(&self, asked: &Registration) -> Vec<String> {
-        self.shared().networks.refused(&asked.document.checks).await
+        let mut warnings = self.shared().networks.refused(&asked.document.checks).await;
+        for (name, value) in &asked.document.metadata {
+            if name.starts_with(PORT_METADATA_PREFIX) && value.parse::<NonZeroU16>().is_err() {
+                warnings.push(format!("the metadata {name:?} is no number of a port, so DNS does not offer it"));
+            }
+        }
+        warnings
     }
 
     /// Removes an instance, whatever lease owns it, or whether only a protection lists it.

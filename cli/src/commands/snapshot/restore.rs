@@ -28,11 +28,11 @@ full time to live, and keep their locks until then. Start the member with its us
 The other members of its --cluster then follow it, whether they are empty or restored too. Or let them join:
 
 Examples:
-  quorate snapshot restore backup.quorate --data-dir d1 --name n1
+  quorate snapshot restore backup.qsnap --data-dir d1 --name n1
   quorate serve --name n1 --data-dir d1
   quorate serve --name n2 --data-dir d2 --listen … --peer-listen … --join 127.0.0.1:2379
-  quorate snapshot restore backup.quorate --data-dir d1 --time 2027-01-31T12:00:00Z    undo later changes
-  quorate snapshot restore backup.quorate --data-dir staging --copy                    for a rehearsal or for staging";
+  quorate snapshot restore backup.qsnap --data-dir d1 --time 2027-01-31T12:00:00Z      undo later changes
+  quorate snapshot restore backup.qsnap --data-dir staging --copy                      for a rehearsal or for staging";
 
 #[derive(Debug, Args)]
 pub struct RestoreArgs {

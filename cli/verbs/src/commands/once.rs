@@ -166,6 +166,10 @@ impl DueSlot<'_> {
                 }
                 return self.args.command.result(end, checked, Err(error));
             }
+            // The advice of the member names only the first key that the job needs.
+            if error.reason() == Some(quorate::Reason::PermissionDenied) {
+                note(&format!("the role of a job needs read-write on '{}*'", self.name));
+            }
             let is_busy = error.reason() == Some(quorate::Reason::LockBusy);
             let is_outage = matches!(error.kind(), ErrorKind::Retry | ErrorKind::RetrySameId | ErrorKind::Reacquire);
             if self.has_begun.get() || left.is_zero() || !(is_busy || is_outage && self.args.wait.is_some()) {

@@ -27,8 +27,9 @@ pub enum ConsensusError {
     Overloaded { queue: &'static str, retry_after: Duration },
     /// A member that the quorum needs is short of disk space.
     #[error(
-        "disk space is short on member {member}: nothing that grows is taken; delete keys and compact (quorate compact --keep 0), \
-         or give it more disk or quota-bytes, and it clears by itself"
+        "disk space is short on member {member}: nothing that grows is taken, because its disk is nearly full or its store \
+         has reached quota-bytes; delete keys and compact (quorate compact --keep 0), or give it more disk or quota-bytes, and it \
+         clears by itself"
     )]
     DiskSpace { member: MemberId },
     #[error("the deadline passed while waiting for {waiting_for}")]

@@ -93,6 +93,10 @@ pub enum DataDirError {
     /// A name that cannot be stored.
     #[error("the name {name:?} cannot be used: it has 1 to 64 characters, none of them a line break")]
     Name { name: String },
-    #[error("{}: {error}; check that the directory exists, is writable and has space", path.display())]
+    #[error(
+        "{}: {error}; check that the directory exists, is writable and has space. This process runs as the user {}",
+        path.display(),
+        rustix::process::geteuid().as_raw()
+    )]
     Io { path: PathBuf, error: io::Error },
 }

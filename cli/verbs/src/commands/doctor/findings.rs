@@ -151,10 +151,13 @@ pub fn of_protection(service: &str) -> Finding {
 pub fn of(members: &[Examined], slow_disk: Duration, clock_difference: Duration) -> Vec<Finding> {
     let answers: Vec<(&str, &Facts)> =
         members.iter().filter_map(|member| Some((member.name.as_str(), member.answer.as_ref().ok()?))).collect();
+    let several = clusters(&answers);
+    // The voters of another cluster would lead to the wrong advice.
+    let even = voters(&answers).filter(|_| several.is_none());
     let whole = [
-        clusters(&answers),
+        several,
         quorum(members, &answers),
-        voters(&answers),
+        even,
         elections(&answers),
         versions(&answers),
         clocks(&answers, clock_difference),
@@ -357,6 +360,7 @@ mod tests {
     fn two_clusters_an_even_number_of_voters_and_many_elections_are_findings() {
         let two = "cluster: the members belong to different clusters: 000000000000000a (n1, n3), 000000000000000b (n2)";
         assert_eq!(after(|n2| (n2.cluster_id, n2.applied_index) = (0xb, 1)), [two]);
+        assert_eq!(after(|n2| (n2.cluster_id, n2.voters, n2.applied_index) = (0xb, 2, 20_001)), [two]);
         let even = "cluster: 4 members vote, which survives no more failures than 3";
         assert_eq!(after(|n2| (n2.voters, n2.applied_index) = (4, 20_001)), [even]);
         assert_eq!(after(|n2| (n2.voters, n2.applied_index) = (2, 19_999)), [""; 0], "an older list does not count");
