@@ -108,14 +108,19 @@ impl Rule {
 
     /// Refuses a subtree whose keys are not the valid ones: another cluster has them.
     fn check_at_home(&self, path: &Key) -> Result<(), Rejection> {
-        if let Some(destination) = self.close.as_ref().and_then(|close| close.destination.as_ref()) {
-            return Err(not_as_expected(path, &format!("{HAS_MOVED}{destination}")));
-        }
+        self.check_not_promised(path)?;
         match &self.arrival {
             Some(Arrival { source, is_complete: false, .. }) => {
                 Err(not_as_expected(path, &format!("{IS_INCOMPLETE}{source}")))
             }
             _ => Ok(()),
+        }
+    }
+
+    fn check_not_promised(&self, path: &Key) -> Result<(), Rejection> {
+        match self.close.as_ref().and_then(|close| close.destination.as_ref()) {
+            Some(destination) => Err(not_as_expected(path, &format!("{HAS_MOVED}{destination}"))),
+            None => Ok(()),
         }
     }
 }
@@ -156,7 +161,7 @@ impl Rules {
             rule.check_at_home(path)?;
             return Err(not_as_expected(path, HAS_KEYS).into());
         }
-        Rule { close: rule.close.clone(), ..Rule::default() }.check_at_home(path)?;
+        rule.check_not_promised(path)?;
         self.check_neighbours(path)
     }
 

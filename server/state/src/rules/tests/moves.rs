@@ -259,6 +259,33 @@ fn a_destination_takes_only_the_import_that_it_expects() {
     assert!(fill(close_id).is_err() && expect(close_id).is_err() && copy.rule("/a").close.is_some());
 }
 
+/// `make fuzz` finds its targets by the name of this module.
+mod fuzz {
+    use super::*;
+
+    #[test]
+    fn a_damaged_record_is_refused_or_leaves_a_subtree_that_works() {
+        crate::testing::fuzz::fuzz("moved records", include_str!("../../../../../tests/corpus/moved.txt"), |input| {
+            let Ok(record) = MovedRecord::decode(&Bytes::copy_from_slice(input)) else { return false };
+            let (copy, source_id, close_id) = (with_leases(), 1, 1);
+            copy.step("/a", MoveStep::Expect { source: other(source_id), close_id }).unwrap();
+            let fill = RuleChange::Move(Box::new(MoveStep::Fill { source_id, close_id, records: vec![record] }));
+            if copy.change("/a", fill).is_err() {
+                return false;
+            }
+            copy.step("/a", MoveStep::Complete { source_id, close_id }).unwrap();
+            let uses =
+                [plain("/a/k", "w"), node("/a/k/e-", NodeKind::Ephemeral, ""), node("/a/e-", NodeKind::Ephemeral, "")];
+            for command in uses.into_iter().chain([delete("/a")]) {
+                let _ = (copy.visible("/a"), copy.records("/a"), copy.run(command));
+                assert_eq!(copy.usage("/a").keys.cast_unsigned(), size(&copy.keys("/a", None)).0);
+            }
+            assert!(dump(&copy.store).iter().all(|(key, value)| !describe(key, value).contains("unreadable")));
+            true
+        });
+    }
+}
+
 #[test]
 fn golden_records_of_moves() {
     let cluster = Cluster::at(MOVES);
