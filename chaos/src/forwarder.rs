@@ -27,11 +27,13 @@ const READS_MAX: usize = 1_024;
 /// A slow connection carries 200 kB/s.
 const SLOW_BYTE: Duration = Duration::from_micros(5);
 
+/// The time for one direction. It is asked with the bytes of each read, and without bytes for the handshake.
+pub type Delay = Arc<dyn Fn(&[u8]) -> Duration + Send + Sync>;
+
 /// The way of one connection.
 pub struct Route {
     pub to: SocketAddr,
-    /// The time for one direction. It is asked for each read, so it may vary.
-    pub delay: Arc<dyn Fn() -> Duration + Send + Sync>,
+    pub delay: Delay,
 }
 
 pub struct Forwarder {
@@ -69,7 +71,7 @@ impl Forwarder {
 
     /// Listens at `address`, and forwards each connection to `to` without a delay.
     pub async fn direct(address: SocketAddr, to: SocketAddr) -> io::Result<Self> {
-        Self::open(address, move |_| Route { to, delay: Arc::new(Duration::default) }).await
+        Self::open(address, move |_| Route { to, delay: Arc::new(|_| Duration::ZERO) }).await
     }
 
     pub fn address(&self) -> SocketAddr {
@@ -166,7 +168,7 @@ async fn forward(
     let mut target = TcpStream::connect(route.to).await?;
     caller.set_nodelay(true)?;
     target.set_nodelay(true)?;
-    let connected = Instant::now() + 2 * (route.delay)();
+    let connected = Instant::now() + 2 * (route.delay)(&[]);
     let ((from_caller, to_caller), (from_target, to_target)) = (caller.split(), target.split());
     let there = carry(from_caller, to_target, connected, &route, &shared);
     let back = carry(from_target, to_caller, connected, &route, &shared);
@@ -202,7 +204,7 @@ async fn carry(
                 }
                 found.is_some()
             });
-            let arrival = Instant::now().max(connected) + (route.delay)();
+            let arrival = Instant::now().max(connected) + (route.delay)(&buffer[..count]);
             let _ = sent.send((arrival, buffer[..count].to_vec())).await;
         }
         Ok(())

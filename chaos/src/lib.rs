@@ -49,7 +49,7 @@ mod world;
 
 pub use ending::FinishError;
 pub use figures::{Figures, percentile};
-pub use forwarder::{Forwarder, Route};
+pub use forwarder::{Delay, Forwarder, Route};
 pub use load::{Load, RunResult};
 pub use native::REPLAYED;
 pub use neighbour::{Disturbance, Neighbour, Noise};

@@ -69,7 +69,7 @@ impl Pods {
             let route = move |caller: SocketAddr| {
                 let from = hosts.iter().position(|host| *host == caller.ip()).unwrap_or(slot);
                 let (conditions, rng) = (conditions.clone(), rng.clone());
-                let delay = Arc::new(move || conditions.lock().delay(from, slot, &rng));
+                let delay = Arc::new(move |_: &[u8]| conditions.lock().delay(from, slot, &rng));
                 Route { to: SocketAddr::new(hosts[slot], 2380), delay }
             };
             forwarders.push(Forwarder::open(address, route).await.expect("listen for a pod"));
@@ -77,7 +77,7 @@ impl Pods {
         let (services, seen) = (network.add_own_address(SERVICES), conditions.clone());
         let in_turn = move |_| {
             let slot = seen.lock().next_backend.fetch_add(1, Ordering::Relaxed) % PODS;
-            Route { to: SocketAddr::new(hosts[slot], 2379), delay: Arc::new(Duration::default) }
+            Route { to: SocketAddr::new(hosts[slot], 2379), delay: Arc::new(|_| Duration::ZERO) }
         };
         forwarders.push(Forwarder::open((services, 2379).into(), in_turn).await.expect("listen for clients"));
         let mut dns = JoinSet::new();

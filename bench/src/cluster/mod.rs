@@ -125,7 +125,7 @@ impl Member {
 
     async fn move_away(&mut self, round_trip: Duration) -> Result<()> {
         let to = SocketAddrV4::new(self.address, 2381).into();
-        let route = move |_| Route { to, delay: Arc::new(move || round_trip / 2) };
+        let route = move |_| Route { to, delay: Arc::new(move |_| round_trip / 2) };
         let link = Forwarder::open(self.peer_address().into(), route).await;
         self.link = Some(link.map_err(io("cannot listen for members"))?);
         Ok(())

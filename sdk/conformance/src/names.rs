@@ -73,7 +73,7 @@ impl Names {
                 let (members, next, address) = (self.members.clone(), AtomicUsize::new(self.balancers.len()), free());
                 let route = move |_| Route {
                     to: members[next.fetch_add(1, Ordering::Relaxed) % members.len()],
-                    delay: Arc::new(Duration::default),
+                    delay: Arc::new(|_| Duration::ZERO),
                 };
                 self.balancers.push(Forwarder::open(address.into(), route).await?);
                 format!("{BALANCER}:{}", address.port())

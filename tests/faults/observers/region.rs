@@ -39,7 +39,7 @@ impl Regions {
             place.open_eureka_port();
             let route = move |caller: SocketAddr| {
                 let delay = if caller.ip() == standby || host == standby { round_trip / 2 } else { Duration::ZERO };
-                Route { to, delay: Arc::new(move || delay) }
+                Route { to, delay: Arc::new(move |_| delay) }
             };
             far.push(Forwarder::open(SocketAddr::new(front, 2380), route).await.unwrap());
         };

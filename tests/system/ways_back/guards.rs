@@ -225,7 +225,7 @@ async fn an_old_voter_waits_for_the_answer_of_a_distant_standby() {
     rehearsal.kill_all();
     let (inner, place) = (address::free(), &mut rehearsal.cluster.places[standby]);
     place.peer_listen = Some(inner.to_string());
-    let route = move |_| Route { to: inner.into(), delay: Arc::new(|| Duration::from_millis(400)) };
+    let route = move |_| Route { to: inner.into(), delay: Arc::new(|_| Duration::from_millis(400)) };
     let _link = Forwarder::open(place.peer.parse().unwrap(), route).await.unwrap();
     rehearsal.cluster.run_joining(standby, 0, &FORCE);
     rehearsal.serves(&[standby]).await;

@@ -1,11 +1,13 @@
 //! Runs `import quorate` up to an exact step.
 //!
-//! The command reaches each member through a forwarder, which asks the test before it passes any bytes. The test
-//! then looks at the rules, keys and metrics of both clusters.
+//! The command reaches each member through a forwarder, which asks the test before it passes a request or an
+//! answer. The test then looks at the rules, keys and metrics of both clusters.
 //!
 //! Invariants:
 //! - A member applies a write, and counts a request, before it answers. So the test sees each step first.
-//! - From the wanted step on, no bytes pass. So the command cannot take the next step, however slow the test is.
+//! - The command gives up a connection whose ping takes 2 s, and a look can take half a second on a busy machine. So the
+//!   upkeep of a connection needs no look, and one look answers all reads that waited before it.
+//! - From the wanted step on, no request and no answer passes. So the command cannot take the next step, however slow the test is.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,7 +16,7 @@ use std::time::Duration;
 use futures::future::{join_all, try_join_all};
 use quorate::Client;
 use quorate::rules::{Limits, Rule, RuleClose};
-use quorate_chaos::{Forwarder, Route};
+use quorate_chaos::{Delay, Forwarder, Route};
 use quorate_tests::address::free;
 use quorate_tests::cluster::Cluster;
 use quorate_tests::process::{Process, binary};
@@ -77,7 +79,10 @@ pub struct SteppedImport {
 impl SteppedImport {
     pub async fn new(both: &TwoClusters) -> Self {
         let (asks, permits) = mpsc::unbounded_channel();
-        let delay: Arc<dyn Fn() -> Duration + Send + Sync> = Arc::new(move || {
+        let delay: Delay = Arc::new(move |bytes| {
+            if is_upkeep(bytes) {
+                return Duration::ZERO;
+            }
             let (permit, permitted) = oneshot::channel();
             let passes = asks.send(permit).is_ok() && block_in_place(|| permitted.blocking_recv()).is_ok();
             if passes { Duration::ZERO } else { NEVER }
@@ -100,8 +105,10 @@ impl SteppedImport {
     pub async fn run_to(&mut self, both: &TwoClusters, stage: Stage, sign: Sign) {
         let (before, deadline) = (requests(both, sign).await, Instant::now() + 2 * PATIENCE);
         loop {
-            let permit = self.next_permit(both, deadline).await;
-            let permit = permit.unwrap_or_else(|said| panic!("the command has missed {stage:?} {sign:?}: {said}"));
+            let first = self.next_permit(both, deadline).await;
+            let first = first.unwrap_or_else(|said| panic!("the command has missed {stage:?} {sign:?}: {said}"));
+            let mut permits = vec![first];
+            permits.extend(std::iter::from_fn(|| self.permits.try_recv().ok()));
             let now = self.stage().await;
             assert!(now <= stage, "the move is at {now:?}, and has missed {stage:?} {sign:?}");
             let is_reached = now == stage
@@ -118,7 +125,9 @@ impl SteppedImport {
             if is_reached {
                 return;
             }
-            let _ = permit.send(());
+            for permit in permits {
+                let _ = permit.send(());
+            }
         }
     }
 
@@ -196,6 +205,16 @@ impl SteppedImport {
             rules if rules < RULES.len() => Stage::SomeRules,
             _ => Stage::AllRules,
         }
+    }
+}
+
+/// Whether the bytes are only whole frames of HTTP/2 for the connection itself, which is stream 0.
+fn is_upkeep(bytes: &[u8]) -> bool {
+    match bytes.strip_prefix(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").unwrap_or(bytes) {
+        [] => true,
+        // Settings, a ping, or an update of the window.
+        [0, 0, length, 4 | 6 | 8, _, 0, 0, 0, 0, rest @ ..] => rest.get(usize::from(*length)..).is_some_and(is_upkeep),
+        _ => false,
     }
 }
 
