@@ -229,6 +229,28 @@ fn each_type_of_a_member_has_a_name_of_its_own() {
 }
 
 #[test]
+fn each_package_has_the_version_of_the_workspace() {
+    let places = [
+        ("deploy/helm/Chart.yaml", "appVersion: V"),
+        ("sdk/go/doc.go", "Version = \"V\""),
+        ("sdk/java/quorate.pom", "\n  <version>V<"),
+        ("sdk/java/src/main/java/quorate/Connection.java", "quorate-java/V"),
+        ("sdk/python/pyproject.toml", "version = \"V\""),
+        ("sdk/python/src/quorate/__init__.py", "__version__ = \"V\""),
+        ("sdk/python/src/quorate/_connection.py", "quorate-python/V"),
+        ("sdk/spring/pom.xml", "\n  <version>V<"),
+        ("sdk/typescript/package.json", "\"version\": \"V\""),
+        ("sdk/typescript/src/transport.ts", "quorate-typescript/V"),
+    ];
+    let lacks = |(file, form): &(&str, &str)| {
+        let (before, after) = form.rsplit_once('V').unwrap();
+        let wanted = [before, env!("CARGO_PKG_VERSION"), after].concat();
+        (!std::fs::read_to_string(root().join(file)).unwrap().contains(&wanted)).then(|| format!("{file}: {wanted}"))
+    };
+    report("these files lack the version of Cargo.toml", &places.iter().filter_map(lacks).collect::<Vec<_>>());
+}
+
+#[test]
 fn declared_modules_are_recognised() {
     let text = "mod a;\npub(crate) mod b;\n#[path = \"x/y.rs\"]\nmod c;\n// mod d;\nmod e {\n";
     let at = root().join("proto/src/lib.rs");
