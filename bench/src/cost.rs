@@ -60,9 +60,12 @@ struct CostWork {
     rounds: u64,
 }
 
+/// The callers of each work but that of a lone writer. They fill one batch.
+const CALLERS: usize = 64;
+
 const WORKS: [CostWork; 9] = {
     const fn alone(name: &'static str, operation: Operation, rounds: u64) -> CostWork {
-        CostWork { name, operation, members: 1, callers: 64, rounds }
+        CostWork { name, operation, members: 1, callers: CALLERS, rounds }
     }
     [
         alone("set-data", Operation::SetData, 30),
@@ -73,7 +76,7 @@ const WORKS: [CostWork; 9] = {
         alone("etcd-get", Operation::Get, 30),
         alone("lock", Operation::Lock, 8),
         CostWork { name: "three-lone", operation: Operation::SetData, members: MEMBERS, callers: 1, rounds: 300 },
-        CostWork { name: "three-batch", operation: Operation::SetData, members: MEMBERS, callers: 64, rounds: 25 },
+        CostWork { name: "three-batch", operation: Operation::SetData, members: MEMBERS, callers: CALLERS, rounds: 25 },
     ]
 };
 
@@ -148,7 +151,7 @@ impl CostWork {
         let leader = cluster.wait_for_leader().await?;
         let mut callers = with_timeout(self.prepare(&cluster, leader)).await?;
         // The warm-up uses each key, and lets valgrind translate the code.
-        let warm_up = COST_KEYS.div_ceil(64).max(self.rounds / 10);
+        let warm_up = COST_KEYS.div_ceil(CALLERS as u64).max(self.rounds / 10);
         for round in 0..warm_up + self.rounds {
             match round {
                 0 => cluster.tell_callgrind("instrumentation on").await?,
@@ -202,7 +205,7 @@ impl CostWork {
 impl CostCaller {
     async fn call(&mut self, number: u64, round: u64) -> Result<()> {
         // No two callers of a round have the same key.
-        let n = (round * 64 + number) * 37 % COST_KEYS;
+        let n = (round * CALLERS as u64 + number) * 37 % COST_KEYS;
         match self {
             Self::Node(session) => session.set(keys::path(n), value(round)).await,
             Self::Put(connection) => connection.put(keys::key(n), value(round), 0).await.map(drop),

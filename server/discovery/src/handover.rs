@@ -40,7 +40,7 @@ const STANDBY_TTL_MS: u64 = 5_000;
 /// A standby replaces a silent holder at most this long before its lease ends. Several attempts fall into this time.
 const TAKEOVER_AHEAD_MS: u64 = 3_000;
 
-/// What an attempt to register does about the lease that has the instance.
+/// The way in which an attempt to register treats the lease that has the instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Succession {
     /// The instance keeps its lease, if it has one.

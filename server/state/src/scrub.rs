@@ -13,7 +13,7 @@
 //!   From version 6 on, the revision at which that version began follows the head.
 //!   From version 7 on, `q` with the values of `p` follows `x`, and the revision at which it began comes last.
 //!   From version 8 on, the authors of a record in `r` follow its changes, as they are stored. The tables
-//!   `b f o y` follow `q` in the same way. From version 9 on, `j` follows them.
+//!   `b f o y` follow `q` in the same way. From version 9 on, `j v i m` follow them.
 //!   Numbers have 8 bytes, little-endian. Byte strings have their length before them.
 //! - A change of what is hashed raises [`DEFINITION`]. Hashes of different definitions are not compared.
 

@@ -1,4 +1,4 @@
-//! What a data directory remembers of a recovery: marks, and restored data that was set aside.
+//! The traces of a recovery in a data directory: marks, and restored data that was set aside.
 //!
 //! Invariants:
 //! - Data that is set aside is moved, never deleted. It is a complete data directory afterwards.

@@ -53,7 +53,7 @@ struct KnownSchema {
 /// New values by their keys. `None` deletes a key.
 type Values = BTreeMap<Bytes, Option<Bytes>>;
 
-/// What is checked for the rules of one path.
+/// The input of the check for the rules of one path.
 enum Subject {
     Keys(Vec<(Bytes, Bytes, Extent)>),
     Document { stored: BTreeMap<Bytes, Bytes>, changes: Values },

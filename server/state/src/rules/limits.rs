@@ -258,7 +258,7 @@ impl Breach {
         format!("{} {verb} the change{of_key}: {}; {}", self.rule, self.fault(), self.advice())
     }
 
-    /// What is wrong, without the rule and the next step.
+    /// The fault, without the rule and the next step.
     pub fn fault(&self) -> String {
         let Budget { amount, period_ms } = self.limit;
         let (detail, seconds) = (escaped(&self.detail), period_ms.div_ceil(1_000));

@@ -33,7 +33,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// Members greet each other once a second, and a leader calls a silent member twice a second.
 const LISTENING_MIN: Duration = Duration::from_secs(2);
 
-/// What becomes of the data of this member.
+/// The fate of the data of this member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Data {
     Kept,

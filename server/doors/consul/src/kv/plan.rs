@@ -290,8 +290,8 @@ impl PlannedKey {
         Ok(Ok(Some(self.put(&value, record))))
     }
 
-    /// The value that a write leaves in the key of a lock. No value that it gets during a freeze outlasts its release, and a
-    /// release without a value does not empty a key below a schema.
+    /// The value that a write leaves in the key of a lock. No value that this API writes during a freeze outlasts its
+    /// release, and a release without a value does not empty a key below a schema.
     fn guarded_value(
         &mut self,
         view: &StoreView<'_>,

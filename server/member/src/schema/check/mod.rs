@@ -63,7 +63,7 @@ impl Fit {
         self > Self::Wrong
     }
 
-    /// What the fit of a part means for the value around it.
+    /// The effect of a part's fit on the value around it.
     fn of_part(self) -> Self {
         self.max(Self::Wrong)
     }
@@ -71,7 +71,7 @@ impl Fit {
 
 type Validity = Result<Fit, Excess>;
 
-/// What a keyword has noted about the member or item at a position.
+/// A keyword's note about the member or item at a position.
 #[derive(Clone, Copy)]
 enum Annotation {
     Evaluated(usize),

@@ -1,4 +1,4 @@
-//! What a key is used for, and which limits therefore hold for its change.
+//! The use of a key, and the limits that therefore hold for its change.
 //!
 //! Invariants:
 //! - A freeze stops the changes of keys that last. The exceptions are the records of jobs, Consul's keys of locks and
