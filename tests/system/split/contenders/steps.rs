@@ -229,11 +229,10 @@ async fn requests(both: &TwoClusters, sign: Sign) -> usize {
 }
 
 async fn started(cluster: &Cluster, method: &str) -> usize {
-    let mut sum = 0;
-    for place in &cluster.places {
+    let counts = cluster.places.iter().map(async |place| {
         let (_, page) = Web::new(&place.client).text("GET /metrics", "").await;
         let line = page.lines().find(|line| line.starts_with("grpc_server_started_total{") && line.contains(method));
-        sum += line.map_or(0, |line| line.rsplit(' ').next().unwrap().parse::<usize>().unwrap());
-    }
-    sum
+        line.map_or(0, |line| line.rsplit(' ').next().unwrap().parse::<usize>().unwrap())
+    });
+    join_all(counts).await.into_iter().sum()
 }
