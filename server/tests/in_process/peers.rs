@@ -115,6 +115,18 @@ async fn leadership_is_transferred_on_request_and_when_the_leader_stops() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_has_died_since_its_last_heartbeat_is_no_successor() {
+    let mut cluster = TestCluster::with(Options::sockets(3)).await;
+    cluster.keep_leader().await;
+    let [lead, dying, _] = cluster.roles().await;
+    let dead = cluster[dying].id();
+    cluster.agree().await;
+    cluster.stop_member(dying).await;
+    let refused = cluster[lead].consensus.transfer_leader(Some(dead), soon()).await.unwrap_err();
+    assert!(refused.to_string().contains("does not answer; nothing was changed"), "{refused}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fourth_member_joins_by_snapshot_and_is_removed() {
     let mut cluster = TestCluster::with(Options { snapshots: frequent_snapshots(), ..Options::sockets(3) }).await;
     cluster.keep_leader().await;

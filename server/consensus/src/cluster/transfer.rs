@@ -112,7 +112,9 @@ impl Consensus {
         let tolerated = self.fitness_of(replaced).unwrap_or(Fitness::Damaged).clamp(Fitness::OneWay, Fitness::Damaged);
         loop {
             let metrics = watched.borrow_and_update().clone();
-            let is_silent = |id: u64| !is_reachable(&metrics, id, began.elapsed());
+            // openraft's metrics give the last answer of a dead member the time of the next heartbeat.
+            let answered = |id: u64| self.contacts().last_answered(MemberId::new(id)?);
+            let is_silent = |id: u64| id != metrics.id && answered(id) < Some(began);
             let fault = |id: &u64| {
                 let lags = self.vitals_of(*id).is_some_and(|vitals| vitals.applied_next < applied_next);
                 let why = match self.fitness_of(*id) {
