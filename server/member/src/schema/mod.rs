@@ -4,7 +4,7 @@
 //! document that has only this field, so what the other fields would have to be does not count.
 //!
 //! The crate `jsonschema` checks only the schema itself, and formats. Its validator cannot be interrupted, and knows only one
-//! reading of a value. So [`compile`] and [`check`] implement the keywords, and a test compares their verdicts with the crate's.
+//! reading of a value. So the modules `compile` and `check` implement the keywords, and a test compares their verdicts with the crate's.
 //!
 //! Invariants:
 //! - No fault quotes a value.
