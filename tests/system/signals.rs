@@ -442,6 +442,17 @@ async fn start_unanswered(mut command: Command) -> (Child, TcpStream) {
     (child, timeout(PATIENCE, silent.accept()).await.unwrap().unwrap().0)
 }
 
+/// A front handles signals only after it has started its holder, which may have connected by then.
+async fn send_when_handled(id: Pid, sent: Signal) {
+    until("a handler of the signal", || async {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", id.as_raw_pid())).unwrap();
+        let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:")).unwrap().trim();
+        if u64::from_str_radix(caught, 16).unwrap() & (1 << (sent.as_raw() - 1)) == 0 { Err(status) } else { Ok(()) }
+    })
+    .await;
+    kill_process(id, sent).unwrap();
+}
+
 async fn exit_code(mut child: Child) -> Option<i32> {
     let id = Pid::from_child(&child);
     until("the end", || async { state(id).filter(|state| *state == 'Z').ok_or(()) }).await;
@@ -457,7 +468,7 @@ async fn ctrl_c_ends_a_verb_that_no_member_answers() {
         let mut command = crate::support::command();
         command.args(verb.split(' '));
         let (child, _connection) = start_unanswered(command).await;
-        signal(&child, Signal::INT);
+        send_when_handled(Pid::from_child(&child), Signal::INT).await;
         assert_eq!(exit_code(child).await, Some(130), "{verb}");
     }
 }
@@ -475,7 +486,7 @@ async fn the_first_process_of_a_container_ends_at_sigterm_and_collects_orphans()
             assert!(Command::new("nsenter").args(enter).status().unwrap().success());
             until("only the holder", || async { Some(children(first)).filter(|all| all.len() == 1).ok_or(()) }).await;
         }
-        kill_process(first, Signal::TERM).unwrap();
+        send_when_handled(first, Signal::TERM).await;
         assert_eq!(exit_code(container).await, Some(143), "{verb}");
     }
 }

@@ -56,6 +56,9 @@ async fn enable_access_control(rehearsal: &Rehearsal) {
 async fn a_standby_with_half_of_its_first_copy_is_not_forced_and_serves_nothing() {
     let mut rehearsal = single().await;
     let standby = rehearsal.cluster.observe(0).await;
+    // A kill could come before the standby has written its first entries.
+    rehearsal.ok(standby, &["get", "/kept"]);
+    rehearsal.cluster.stop(standby);
     rehearsal.kill_all();
     let data = rehearsal.cluster.places[standby].data.clone();
     let log = MemberLog::open(&data.join("log")).unwrap();

@@ -9,6 +9,7 @@ use quorate_tests::turn;
 use tonic::Code;
 
 use super::{HOUR_S, Trusting, builder, with};
+use crate::access::secured::PASSWORD;
 
 const MEMBERS: usize = 3;
 /// At each member.
@@ -92,6 +93,10 @@ async fn a_flood_of_bad_tokens_writes_nothing_and_costs_no_lock_and_little_memor
     let holder = builder(&site.secured.cluster).token(signers[0].sign(&claims(&issuer.url, "shop:holder", HOUR_S)));
     let holder = holder.build().unwrap();
     let lock = holder.lock("/orders/lock").ttl(Duration::from_secs(10)).acquire().await.unwrap();
+    // A new member may store its key for sessions seconds late. A login makes it do that now.
+    for wire in (0..MEMBERS).map(|member| site.wire(member)) {
+        wire.call("quorate.v1.Auth/Login", &format!("name: 'root' password: '{PASSWORD}'"), None).await.unwrap();
+    }
     let leader = site.secured.cluster.wait_for_leader().await;
     let (began, fetches, index) = (Instant::now(), issuer.fetches(), site.last_log_index(leader).await);
 

@@ -34,7 +34,7 @@ pub struct Step {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Manner {
     Once,
-    /// `UNTIL text GET …` repeats the request until its answer contains the text.
+    /// `UNTIL text GET …` repeats the request until its answer begins with the text.
     Until(String),
     /// `WAIT GET …` is a blocking query. The next step must change its answer.
     Wait,

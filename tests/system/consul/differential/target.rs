@@ -58,7 +58,7 @@ impl Target {
             Manner::Until(wanted) => {
                 until(&step.text, || async {
                     let received = send(&web, &line, &body).await;
-                    if received.text.contains(wanted) { Ok(received) } else { Err(received) }
+                    if received.text.starts_with(wanted) { Ok(received) } else { Err(received) }
                 })
                 .await
             }
