@@ -92,7 +92,7 @@ impl Opening<'_> {
             return self.text(key, text).map(Bytes::from);
         }
         let is_file = [&b".yaml"[..], b".yml", b".toml"].iter().any(|ending| key.ends_with(ending));
-        let value = &if is_file { value.split_inclusive('\n').map(double_quoted).collect() } else { value.to_owned() };
+        let value = &if is_file { with_double_quotes(value) } else { value.to_owned() };
         let field = |span: Range<usize>| {
             if !value[..span.start].ends_with('"') || !value[span.end..].starts_with('"') {
                 let cause =
@@ -126,6 +126,17 @@ impl Opening<'_> {
         }
         self.opener.open(text).map_err(|fault| refusal(key, &fault.to_string()))
     }
+}
+
+/// Stops at the first line that may begin a string of several lines, in which the quotes would become a part of the text.
+fn with_double_quotes(file: &str) -> String {
+    let (mut quoted, mut may_be_in_string) = (String::new(), false);
+    for line in file.split_inclusive('\n') {
+        quoted.push_str(&if may_be_in_string { line.to_owned() } else { double_quoted(line) });
+        let begins_block = line.split_whitespace().any(|word| word.starts_with(['|', '>']));
+        may_be_in_string |= begins_block || ['"', '\''].iter().any(|quote| line.matches(*quote).count() % 2 == 1);
+    }
+    quoted
 }
 
 /// Puts a sealed text into double quotes if it is the whole value of a line of YAML or TOML, bare or in single quotes.
@@ -245,6 +256,13 @@ mod tests {
             ["a: u:$", "a: b - $", "a: $@db", "a: $#", "a: '$", "a: \"b: '$'\"", "a: = '$'", "a = $", "a: |\n $\n"]
         {
             assert!(opened_in("/a.yaml", line, b"x").unwrap_err().contains("double quotes"), "{line}");
+        }
+    }
+
+    #[test]
+    fn a_line_inside_a_longer_string_gets_no_quotes() {
+        for file in ["a: |\n  b: $", "a: >- # why\n  - $", "a: \"x\n  b: $\n\"", "a = '''\nb: $\n'''"] {
+            assert!(opened_in("/a.yaml", file, b"x").unwrap_err().contains("double quotes"), "{file}");
         }
     }
 
