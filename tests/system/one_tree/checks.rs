@@ -96,7 +96,8 @@ pub async fn queues(clients: &mut Clients, view: &View) -> Vec<String> {
 pub fn undo(before: &View, after: &View) -> Vec<String> {
     let is_in_use = |path: &str| {
         let holds_up = !before.keys.contains_key(path) && after.below(path).any(|(_, seen)| seen.holder.is_some());
-        holds_up || before.has_lease(path) || after.has_lease(path) || before.health.contains_key(path)
+        let stays_held = [before, after].iter().all(|view| view.keys.get(path).is_some_and(|it| it.holder.is_some()));
+        holds_up || stays_held || before.has_lease(path) || after.has_lease(path) || before.health.contains_key(path)
     };
     let paths: BTreeSet<&String> =
         before.keys.keys().chain(after.keys.keys()).filter(|path| !is_in_use(path)).collect();
@@ -105,6 +106,17 @@ pub fn undo(before: &View, after: &View) -> Vec<String> {
         (was != is).then(|| format!("undo: {path} was {was:?}, and is {is:?}"))
     };
     paths.into_iter().filter_map(difference).collect()
+}
+
+/// Exactly the `rotated` keys have a new value, and each key keeps its attributes.
+pub fn rotation(before: &View, after: &View, rotated: &Said) -> Vec<String> {
+    let fault = |path: &String| {
+        let (was, is) = (&before.keys[path].content, after.keys.get(path).map(|seen| &seen.content));
+        let is_right =
+            is.is_some_and(|is| (was.value != is.value) == rotated.contains(path) && was.has_attributes_of(is));
+        (!is_right).then(|| format!("rotation: {path} was {was:?}, and is {is:?}"))
+    };
+    before.keys.keys().filter_map(fault).collect()
 }
 
 /// The real run has changed exactly the keys that the dry run has named.

@@ -146,6 +146,15 @@ async fn tools_respect_hosts_and_the_instances_of_eureka() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rotation_of_seals_respects_each_kind_of_key() {
+    let cluster = start(prepare(&binary())).await;
+    // Without `--include-leased`, and with it.
+    let steps =
+        [1, 0].map(|back| Step { tool: Tool::SealRotate, place: Place::Area(0), other: 0, back, is_undone: true });
+    run(&cluster, &cluster, &steps).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: needs the programs of released versions"]
 async fn the_checks_find_the_faults_of_a_released_program() {
     let dir = tempfile::tempdir().unwrap();

@@ -17,11 +17,11 @@ listed!(Kind, KINDS:
     Flagged ConsulLock ConsulInstance Host HostedInstance EurekaInstance);
 
 listed!(Tool, TOOLS:
-    Traffic Copy CopyInPages Move MoveInPages Remove RemoveKey Revert Edit Export Import Prune Rollout
+    Traffic Copy CopyInPages Move MoveInPages Remove RemoveKey Revert Edit Export Import Prune Rollout SealRotate
     ImportEtcd ImportZookeeper ImportConsul ConsulCopy RestoreSnapshot ConsoleSave ConsoleDelete ConsoleRestore);
 
 /// The commands that are no tools of this test. A star stands for all commands of a group.
-pub const OUTSIDE: [&str; 5] = [
+pub const OUTSIDE: [&str; 4] = [
     // These change no key.
     "get ls tree stat log readers history diff watch exec render wait* status doctor top at completions manual \
      import snapshot snapshot-save snapshot-list snapshot-verify seal seal-keygen",
@@ -29,8 +29,6 @@ pub const OUTSIDE: [&str; 5] = [
     "put txn lease* lock elect once service* host* agent",
     // These manage members, accounts, rules and history.
     "serve demo chaos member* upgrade* reload cert* recover auth* user* role* token* issuer* compact rule*",
-    // This one changes only sealed values, and the tree has none.
-    "seal-rotate",
     // This one ends the life of a tree in its cluster, so `moves.rs` runs it after a sequence.
     "import-quorate",
 ];
@@ -78,6 +76,7 @@ impl Tool {
             Self::Export => "export",
             Self::Import | Self::Prune => "import-file",
             Self::Rollout => "rollout",
+            Self::SealRotate => "seal-rotate",
             Self::ImportEtcd => "import-etcd",
             Self::ImportZookeeper => "import-zookeeper",
             Self::ImportConsul => "import-consul",

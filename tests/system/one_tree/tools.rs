@@ -1,5 +1,6 @@
 //! Runs the steps of one sequence, and the checks after each.
 
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 use quorate::{KeyEdit, OwnerKind, Revision};
@@ -128,6 +129,7 @@ impl<'a> Run<'a> {
             Tool::Rollout => {
                 self.roll_out(&format!("rollout small.json --to {directory} {}", flag("--prune")), &directory).await;
             }
+            Tool::SealRotate => self.seal_and_rotate(&path, flag("--include-leased")).await,
             Tool::ImportEtcd => drop(self.after_dry_run(&import(&self.source.places[0].client), "").await),
             Tool::ImportConsul => drop(self.after_dry_run(&import(self.source.consul(0)), "").await),
             Tool::ImportZookeeper => drop(self.after_dry_run(&import(self.source.zookeeper(0)), "").await),
@@ -156,13 +158,37 @@ impl<'a> Run<'a> {
         accepting.abort();
     }
 
-    /// Returns the exit code and the output. The only failures are refusals.
-    fn command(&mut self, line: &str) -> (i32, Json) {
+    /// Gives the keys at and below `path` a sealed value, and rotates it. Registrations keep their documents.
+    async fn seal_and_rotate(&mut self, path: &str, flag: &str) {
+        let made = self.program("seal keygen").output().unwrap();
+        std::fs::write(self.files.path().join("own.key"), made.stdout).unwrap();
+        std::fs::write(self.files.path().join("own.pub"), made.stderr).unwrap();
+        let text = std::fs::File::open(self.files.path().join("small.json")).unwrap();
+        let sealed = self.program("seal @own.pub").stdin(text).output().unwrap().stdout;
+        let is_chosen = |key: &&String| !key.starts_with("/services/") && Path::new(key).starts_with(path);
+        let chosen: Said = self.now().keys.keys().filter(is_chosen).cloned().collect();
+        for key in &chosen {
+            self.clients.native.put(key.as_str(), sealed.clone()).keep_lease().await.unwrap();
+        }
+        self.check(true).await;
+        self.after_dry_run(&format!("seal rotate {path} @own.pub --identity own.key {flag}"), "--yes").await;
+        let after = View::read(&mut self.clients).await;
+        let is_refused = flag.is_empty() && chosen.iter().any(|key| self.now().keys[key].holder.is_some());
+        self.broken.extend(checks::rotation(self.now(), &after, &if is_refused { Said::new() } else { chosen }));
+    }
+
+    fn program(&self, line: &str) -> Command {
         let member = &self.cluster.places[0];
         let mut command = without_settings(Command::new(&member.program));
-        command.args(line.split_whitespace()).args(["-o", "json"]).env("QUORATE_ENDPOINTS", &member.client);
+        command.args(line.split_whitespace()).env("QUORATE_ENDPOINTS", &member.client);
         command.env("VISUAL", "sed -i s/[0-9ni]/99/").env("XDG_STATE_HOME", self.files.path());
-        let output = command.current_dir(self.files.path()).stdin(Stdio::null()).output().unwrap();
+        command.current_dir(self.files.path()).stdin(Stdio::null());
+        command
+    }
+
+    /// Returns the exit code and the output. The only failures are refusals.
+    fn command(&mut self, line: &str) -> (i32, Json) {
+        let output = self.program(line).args(["-o", "json"]).output().unwrap();
         let (code, errors) = (output.status.code().unwrap(), String::from_utf8_lossy(&output.stderr));
         if !matches!(code, 0 | 3 | 4) && !REFUSALS.iter().any(|refusal| errors.contains(refusal)) {
             self.broken.push(format!("command: `{line}` ends with {code}: {errors}"));

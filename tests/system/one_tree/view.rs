@@ -40,6 +40,12 @@ pub struct Content {
     details: Vec<(String, String)>,
 }
 
+impl Content {
+    pub fn has_attributes_of(&self, other: &Self) -> bool {
+        (&self.acl, &self.flags, &self.details) == (&other.acl, &other.flags, &other.details)
+    }
+}
+
 impl View {
     pub async fn read(clients: &mut Clients) -> Self {
         let health = until("the host's record in its instance", || health(clients)).await;

@@ -50,7 +50,7 @@ Examples:
 const ROTATE_EXAMPLES: &str = "\
 Shows the keys and asks. The recipients replace the earlier ones. The old identity still opens the history and backups,
 so also change a password that may have leaked. To repeat an interrupted command, add an identity of the new recipients.
-Exit code 1 if a value cannot be opened, 3 if none is sealed, 4 if another client has changed one meanwhile.
+Exit code 1 if a value cannot be opened, 3 if none is sealed, 4 if one is in use or has changed meanwhile.
 
 Examples:
   quorate seal rotate /config/orders @new.pub @admins.pub --identity orders.key --yes";
