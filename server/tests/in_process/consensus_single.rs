@@ -152,6 +152,7 @@ async fn low_disk_space_refuses_puts_but_not_reads_or_compaction() {
     member.consensus.disk().pretend(Some(1000));
     let error = member.put("/b", "1", soon()).await.unwrap_err();
     assert!(matches!(error, ConsensusError::DiskSpace { member } if member.get() == 1), "{error}");
+    assert!(error.to_string().contains("or its store has reached quota-bytes"), "{error}");
     assert_eq!(error.happened(), Happened::No);
     let compact = Command::Compact { revision: done.outcome.revision, only_forward: false };
     assert!(member.consensus.submit(without_request_id(compact), soon()).await.unwrap().outcome.result.is_ok());

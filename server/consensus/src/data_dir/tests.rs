@@ -39,6 +39,13 @@ fn other_users_of_the_machine_cannot_read_the_data_of_a_new_member() {
 }
 
 #[test]
+fn a_directory_that_cannot_be_made_names_the_user_of_the_process() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let (error, user) = (refused(&file.path().join("data"), "a"), rustix::process::geteuid().as_raw());
+    assert!(error.ends_with(&format!("runs as the user {user}")), "{error}");
+}
+
+#[test]
 fn the_cluster_is_set_once() {
     let (dir, _) = used();
     let open = DataDir::open(dir.path(), "a").unwrap();

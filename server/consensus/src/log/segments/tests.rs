@@ -345,6 +345,20 @@ fn the_scrub_finds_damage_in_each_segment_and_a_purge_removes_it() {
     }
 }
 
+#[test]
+fn only_a_read_error_that_means_lost_bytes_is_damage_and_closes_its_segment() {
+    let lost = [Errno::IO, Errno::NOENT, Errno::BADMSG].map(|errno| (errno, true));
+    let passing = [Errno::MFILE, Errno::NOMEM, Errno::ACCESS].map(|errno| (errno, false));
+    for (errno, is_lost) in lost.into_iter().chain(passing) {
+        let (_dir, log) = filled(SEGMENT_BYTES, 3, 100);
+        let file = newest(&log).0;
+        let error = log.segments.judge_read::<()>(1, Some(1), Err(errno.into())).unwrap_err();
+        assert_eq!(LogDamage::of(&error).map(|damage| damage.end), is_lost.then_some(3), "{errno}");
+        log.write(&[append(1, 3, 100)], true).unwrap();
+        assert_eq!(newest(&log).0 != file, is_lost, "{errno}");
+    }
+}
+
 #[tokio::test]
 async fn a_start_drops_damaged_entries_only_if_the_store_has_them() {
     // The segment, the offset, and the last entry that is lost.
