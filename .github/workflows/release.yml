@@ -1,4 +1,4 @@
-# A tag such as v0.6.0 builds the packages, the images and the program for macOS. They become a draft of a release, with checksums.
+# A tag such as v0.7.0 builds the packages, the images and the program for macOS. They become a draft of a release, with checksums.
 # A run by hand only keeps them as artifacts.
 name: Release
 

@@ -11,4 +11,4 @@
 package quorate
 
 // Version is the version of this library.
-const Version = "0.6.0"
+const Version = "0.7.0"

@@ -5,7 +5,7 @@
 
   <groupId>quorate</groupId>
   <artifactId>quorate-spring-boot-starter</artifactId>
-  <version>0.6.0</version>
+  <version>0.7.0</version>
 
   <name>Quorate for Spring Boot</name>
   <description>Configuration, service discovery and scheduler locks with a Quorate cluster</description>

@@ -161,7 +161,7 @@ impl From<v1::KeyOwner> for KeyOwner {
     fn from(owner: v1::KeyOwner) -> Self {
         use v1::key_owner::Kind;
         let kind = match owner.kind() {
-            Kind::Unspecified => OwnerKind::Unspecified,
+            Kind::Unspecified | Kind::JobRecord => OwnerKind::Unspecified,
             Kind::Lease => OwnerKind::Lease,
             Kind::ZookeeperSession => OwnerKind::ZookeeperSession,
             Kind::ConsulLock => OwnerKind::ConsulLock,

@@ -18,7 +18,7 @@
     <dependency>
       <groupId>quorate</groupId>
       <artifactId>quorate-spring-boot-starter</artifactId>
-      <version>0.6.0</version>
+      <version>0.7.0</version>
     </dependency>
     <dependency>
       <groupId>org.springframework.boot</groupId>

@@ -68,7 +68,7 @@ export class Transport extends ChannelCredentials {
       "grpc.enable_retries": 0,
       "grpc.max_receive_message_length": 64 << 20,
       "grpc-node.flow_control_window": 4 << 20,
-      "grpc.primary_user_agent": "quorate-typescript/0.6.0",
+      "grpc.primary_user_agent": "quorate-typescript/0.7.0",
     });
   }
 

@@ -27,11 +27,11 @@ use crate::nodes::{Create, Import, LeaseClaim, Nodes, Step};
 use crate::rules::{Limits, LimitsChange, Offer, RuleChange, RuleOwner};
 
 /// The highest version that this program knows.
-pub const STATE_VERSION: u32 = 9;
+pub const STATE_VERSION: u32 = 10;
 
 /// For each version, the first release that knows it.
 const RELEASES: [&str; STATE_VERSION as usize] =
-    ["0.1.0", "0.1.0", "0.2.0", "0.3.0", "0.3.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"];
+    ["0.1.0", "0.1.0", "0.2.0", "0.3.0", "0.3.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"];
 
 /// By default, a running cluster rises to this version by itself, as it did in release 0.3.0. Higher ones wait for an
 /// operator.

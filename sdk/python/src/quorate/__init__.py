@@ -50,7 +50,7 @@ from quorate._types import (
     Tree,
 )
 
-__version__ = "0.6.0"
+__version__ = "0.7.0"
 __all__ = [
     "AccessDenied",
     "Cache",

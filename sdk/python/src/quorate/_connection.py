@@ -33,7 +33,7 @@ _OPTIONS: list[tuple[str, int | str]] = [
     ("grpc.service_config_disable_resolution", 1),
     # The command line ignores `http_proxy` too.
     ("grpc.enable_http_proxy", 0),
-    ("grpc.primary_user_agent", "quorate-python/0.6.0"),
+    ("grpc.primary_user_agent", "quorate-python/0.7.0"),
 ]
 _READY = grpc.ChannelConnectivity.READY.value[0]
 _SERIALIZE = methodcaller("SerializeToString")

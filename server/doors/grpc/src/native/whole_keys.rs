@@ -100,7 +100,7 @@ fn owner(owner: &KeyOwner) -> v1::KeyOwner {
         KeyOwner::Cluster => Kind::Cluster,
     };
     let (never_copied, never_moved) = (!owner.is_copied(), !owner.is_moved());
-    v1::KeyOwner { kind: kind.into(), description: owner.to_string(), never_copied, never_moved }
+    v1::KeyOwner { kind: kind.into(), description: owner.to_string(), never_copied, never_moved, ..Default::default() }
 }
 
 pub async fn apply(call: Call, mut request: v1::ApplyRequest) -> Result<v1::ApplyResponse> {

@@ -131,7 +131,7 @@ final class Connection {
                     .disableRetry()
                     .disableServiceConfigLookUp()
                     .maxInboundMessageSize(ANSWER_BYTES_MAX)
-                    .userAgent("quorate-java/0.6.0")
+                    .userAgent("quorate-java/0.7.0")
                     .build();
         } catch (IOException | RuntimeException wrong) {
             String what = "cannot connect to " + address + (tls == null ? "" : " with " + tls);
