@@ -168,7 +168,7 @@ stage-lint:
 	@scripts/setup lints
 	@scripts/announce-build
 	$(CARGO) fmt --all --check
-	shellcheck .ci/run scripts/ci scripts/cross scripts/release-tuned scripts/run-tests scripts/sdk-check scripts/test-groups tests/released/compare tests/conformance/rules/build
+	shellcheck .ci/run scripts/ci scripts/cross scripts/previous-manual scripts/release-tuned scripts/run-tests scripts/sdk-check scripts/test-groups tests/conformance/rules/build
 	shellcheck $(addprefix tests/package/,containers.sh debian.sh engine.sh image.sh run.sh)
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --no-deps $(DOCUMENTED)
@@ -241,7 +241,6 @@ stage-sdk-lint:
 
 stage-sdk-changed:
 	@$(call each_changed_library,test,$(LIBRARIES))
-	@$(call each_changed_library,test-released)
 
 # `cargo test` leaves out the programs of the conformance suite. With --tests, the dependencies have the same features as there.
 stage-sdk-build:
@@ -253,7 +252,7 @@ stage-sdk-tests:
 	@$(call each_library,test,$(LIBRARIES))
 	@$(if $(STARTER),$(call each_library,test-growth,$(STARTER)))
 	@$(call each_changed_library,test-install)
-	@$(call each_changed_library,test-released)
+	@$(call each_library,test-manual,rust $(LANGUAGES))
 
 # The Rust library also works with members that know no fence, which the others must refuse.
 stage-conformance:

@@ -24,7 +24,7 @@ GEN_GO := $(OUT)/tools/google.golang.org/protobuf/cmd/protoc-gen-go@v1.36.11/pro
 GEN_GRPC := $(OUT)/tools/google.golang.org/grpc/cmd/protoc-gen-go-grpc@v1.6.2/protoc-gen-go-grpc
 STATICCHECK := $(OUT)/tools/honnef.co/go/tools/cmd/staticcheck@v0.7.0/staticcheck
 
-.PHONY: verify generate fresh-stubs test adapter package application test-install test-released bench
+.PHONY: verify generate fresh-stubs test adapter package application test-install test-manual bench
 
 verify: fresh-stubs $(STATICCHECK)
 	@diff -r $(OUT)/stubs/$(STUBS) $(STUBS) || { echo "the stubs are stale; run make -C sdk/go generate"; exit 1; }
@@ -79,10 +79,8 @@ test-install: package $(GEN_GO)
 	protoc -I $(PROTO_DIR) --plugin=$(GEN_GO) --go_out=module=$(MODULE)/$(STUBS):$(OUT)/own-stubs quorate/v1/common.proto
 	./test-install.sh $(ARCHIVE) $(OUT)/own-stubs
 
-test-released:
-	mkdir -p $(OUT) && for package in . quoratetest quoratekoanf quorategocron; do go doc -C $$package -all . || exit; done >$(OUT)/doc
-	awk -f list-api.awk $(OUT)/doc >$(OUT)/go.txt
-	../../tests/released/compare $(OUT)/go.txt
+test-manual:
+	../../scripts/previous-manual go
 
 bench:
 	GOFLAGS='$(PLAIN)' go run ./internal/bench

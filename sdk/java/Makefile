@@ -47,7 +47,7 @@ HOST = -Djdk.httpclient.allowRestrictedHeaders=host
 # A full collection otherwise leaves some garbage in place, which would count as live.
 EXACT = -XX:MarkSweepDeadRatio=0
 
-.PHONY: generate format verify test adapter package test-install test-released bench
+.PHONY: generate format verify test adapter package test-install test-manual bench
 
 generate: $(STUBS)
 
@@ -70,10 +70,8 @@ package: $(PACKAGED)
 test-install: package
 	MAVEN_OPTS="$(QUICK) $$MAVEN_OPTS" tools/test-install $(OUT)/dist $(OUT)/repository
 
-test-released: $(CLASSES)
-	@javap $(addprefix -J,$(QUICK)) -protected -constants $(OUT)/classes/classes/quorate/*.class > $(OUT)/javap
-	awk -f tools/list-api.awk $(OUT)/javap > $(OUT)/java.txt
-	../../tests/released/compare $(OUT)/java.txt
+test-manual: $(CLASSES)
+	@CLASS_PATH=$(CLASS_PATH) ../../scripts/previous-manual java
 
 bench: $(CLASSES)
 	@java -cp $(CLASS_PATH) Bench

@@ -18,7 +18,7 @@ READY := $(TOOLS)/ready
 RUN := PYTHONPATH=$(CURDIR)/src $(TOOLS)/bin/python
 WHEEL := $(RUN) -c 'import sys, flit_core.buildapi as flit; print(flit.build_wheel(sys.argv[1]))'
 
-.PHONY: verify generate format test adapter application package test-install test-released bench
+.PHONY: verify generate format test adapter application package test-install test-manual bench
 
 verify: $(READY)
 	rm -rf $(OUT)/generated && sh tools/generate.sh $(OUT)/generated && $(RUN) tools/make_plain.py $(OUT)/generated
@@ -79,9 +79,8 @@ $(APP_READY): | $(READY)
 test-install: package
 	$(RUN) tools/check_install.py $(OUT)/dist/*.whl $(TOOLS)/wheels
 
-test-released: $(READY)
-	$(RUN) tools/list_api.py >$(OUT)/python.txt
-	../../tests/released/compare $(OUT)/python.txt
+test-manual: $(READY)
+	OUT=$(OUT) TOOLS=$(TOOLS) ../../scripts/previous-manual python
 
 bench: $(READY)
 	$(RUN) tools/bench.py

@@ -21,7 +21,7 @@ PATCH := --config 'patch.crates-io.quorate-proto.path="$(SOURCE)/proto"'
 GREETER := $(PATCH) --locked --features library-tests --manifest-path $(SOURCE)/sdk/rust/greeter/Cargo.toml
 VARIANT := $(SOURCE)/sdk/rust/variant
 
-.PHONY: package source application test verify generate
+.PHONY: package source application test test-manual verify generate
 
 package:
 	rm -rf $(OUT)/dist $(OUT)/target/package && mkdir -p $(OUT)/dist
@@ -45,6 +45,9 @@ application: source
 test: application
 	$(OUT)/target/debug/tonic_tls
 	$(OUT)/target/debug/readme
+
+test-manual: source
+	SOURCE=$(SOURCE) ../../scripts/previous-manual rust
 
 # Gives the application the versions of the workspace. Run it after a change of dependencies or of the version.
 generate:

@@ -30,7 +30,7 @@ install = mkdir -p $(2) && cd $(1) && pins="package.json package-lock.json .npmr
 stubs = mkdir -p $(1) && protoc -I ../../proto --plugin=$(BIN)/protoc-gen-es --es_out=$(1) \
 	--es_opt=target=ts,import_extension=js $(PROTOS)
 
-.PHONY: verify generate format test adapter application package test-install test-released bench tools build
+.PHONY: verify generate format test adapter application package test-install test-manual bench tools build
 .NOTPARALLEL:
 
 # A change of any file or tool empties WORK, so the mark is that of exactly this code.
@@ -71,9 +71,8 @@ application: build
 test-install: package
 	cd $(WORK) && TARBALL=$(TARBALL) SOURCE=$(CURDIR) node --test --test-reporter=spec dist/test/install.js
 
-test-released: build
-	cd $(WORK) && node dist/test/list-api.js > $(OUT)/typescript.txt
-	../../tests/released/compare $(OUT)/typescript.txt
+test-manual: build
+	LIBRARY=$(LIBRARY) WORK=$(WORK) ../../scripts/previous-manual typescript
 
 bench: build
 	node $(WORK)/dist/bench/bench.js

@@ -5,6 +5,7 @@ mod architectures;
 mod fleet;
 mod sessions;
 
+use std::ops::RangeBounds;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
@@ -24,7 +25,7 @@ use quorate_tests::chaos::{REPLAYED, RunResult};
 use quorate_tests::checkers::history::Outcome;
 use quorate_tests::cluster::{Cluster, Place};
 use quorate_tests::load::{Load, progress};
-use quorate_tests::process::{binary, released, releases, state_version, without_settings};
+use quorate_tests::process::{binary, previous_release, released, releases_at, state_version, without_settings};
 use quorate_tests::segments::segments;
 use quorate_tests::wait::until;
 use quorate_tests::web::Web;
@@ -53,13 +54,25 @@ async fn a_rolling_restart_fails_no_retryable_request() {
     end(run, &cluster).await;
 }
 
-/// Each release is upgraded on trial, and returns. It is then upgraded for good, unless it has the newest state version.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: needs the programs of released versions"]
-async fn an_upgrade_from_a_released_program_and_the_way_back_fail_no_retryable_request() {
+async fn an_upgrade_from_the_previous_released_program_and_the_way_back_fail_no_retryable_request() {
     turn::half();
+    upgrade_releases(state_version(&previous_release())..).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: needs the programs of released versions"]
+async fn an_upgrade_from_an_older_released_program_and_the_way_back_fail_no_retryable_request() {
+    turn::half();
+    upgrade_releases(..state_version(&previous_release())).await;
+}
+
+/// Each release is upgraded on trial, and returns. It is then upgraded for good, unless it has the newest state version.
+async fn upgrade_releases(state_versions: impl RangeBounds<u32> + Clone) {
     let programs = tempfile::tempdir().unwrap();
-    for (release, program) in releases().iter().zip(released(programs.path(), ..)) {
+    for (release, program) in releases_at(state_versions.clone()).iter().zip(released(programs.path(), state_versions))
+    {
         println!("the release {}", program.display());
         let version = state_version(release);
         let mut cluster = Cluster::prepare(3, &[]);

@@ -257,6 +257,16 @@ pub fn releases_at(state_versions: impl RangeBounds<u32>) -> Vec<PathBuf> {
     releases
 }
 
+/// The folder of the newest release. Only that one has its manual.
+pub fn previous_release() -> PathBuf {
+    let mut found = releases();
+    found.retain(|release| release.join("manual.tar.xz").is_file());
+    assert_eq!(found.len(), 1, "exactly one release must have manual.tar.xz: {found:?}");
+    let newer = releases().into_iter().find(|release| state_version(release) > state_version(&found[0]));
+    assert_eq!(newer, None, "manual.tar.xz belongs to the newest release");
+    found.remove(0)
+}
+
 /// The highest state version of the release in this folder.
 pub fn state_version(release: &Path) -> u32 {
     let text = std::fs::read_to_string(release.join("state-version")).expect("read the state version");

@@ -124,10 +124,15 @@ pub fn run(document: &Path, page: &str, prelude: &str) -> Result<(), String> {
     Err(format!("{}: {failed}\n    {}", document.display(), last.join("\n    ")))
 }
 
-/// The commands that start the three members of `install.md`.
-pub fn three_members() -> String {
-    let text = std::fs::read_to_string(root().join("docs/operate/install.md")).unwrap();
+/// The commands that start the three members of `install.md`. `manual` is the folder above `docs/`.
+pub fn three_members(manual: &Path) -> String {
+    let text = std::fs::read_to_string(manual.join("docs/operate/install.md")).unwrap();
     commands(text.split_once(CLUSTER).unwrap().1.split_once("\n## ").unwrap().0)
+}
+
+/// The commands that run before those of a page.
+pub fn prelude(manual: &Path, page: &str) -> String {
+    if WITH_OWN_MEMBERS.contains(&page) { String::new() } else { three_members(manual) }
 }
 
 fn run_page(page: &str) {
@@ -135,11 +140,10 @@ fn run_page(page: &str) {
     let document = root().join(page);
     let text = std::fs::read_to_string(&document).unwrap();
     assert!(has_commands(&text), "{page} has no commands: remove its test");
-    let prelude = if WITH_OWN_MEMBERS.contains(&page) { String::new() } else { three_members() };
-    run(&document, &text, &prelude).unwrap_or_else(|failure| panic!("{failure}"));
+    run(&document, &text, &prelude(&root(), page)).unwrap_or_else(|failure| panic!("{failure}"));
 }
 
-fn has_commands(page: &str) -> bool {
+pub fn has_commands(page: &str) -> bool {
     !commands(page).trim().is_empty()
 }
 

@@ -3,6 +3,8 @@
 //! Invariants:
 //! - Each section with commands runs in one of the tests.
 
+use std::path::Path;
+
 use quorate_tests::turn;
 
 use crate::documents::{RECIPES, root, run};
@@ -11,11 +13,16 @@ use crate::documents::{RECIPES, root, run};
 const PRELUDE: &str = "quorate serve 2> member.log &\n{ sleep 120; kill $$; } &\nquorate wait leader --timeout 1m";
 
 /// A recipe that starts one of these programs has a slow test.
-const PROXIES: [&str; 2] = ["nginx", "haproxy"];
+pub const PROXIES: [&str; 2] = ["nginx", "haproxy"];
 
 fn run_recipes(proxy: Option<&str>) {
     turn::for_members(1);
-    let document = root().join(RECIPES);
+    run_sections(&root(), proxy).unwrap_or_else(|failure| panic!("{failure}"));
+}
+
+/// Runs the recipes that start this proxy, or none. `manual` is the folder above `docs/`.
+pub fn run_sections(manual: &Path, proxy: Option<&str>) -> Result<(), String> {
+    let document = manual.join(RECIPES);
     let page = std::fs::read_to_string(&document).unwrap();
     let (mut line, mut count) = (0, 0);
     for section in page.split_inclusive("\n## ") {
@@ -23,12 +30,13 @@ fn run_recipes(proxy: Option<&str>) {
         if section.contains("```sh") && started == proxy {
             // With the empty lines, a failure names the line of the document.
             let alone = format!("{}{section}", "\n".repeat(line));
-            run(&document, &alone, PRELUDE).unwrap_or_else(|failure| panic!("{failure}"));
+            run(&document, &alone, PRELUDE)?;
             count += 1;
         }
         line += section.matches('\n').count();
     }
     assert!(count > 0, "{RECIPES} has no such recipe");
+    Ok(())
 }
 
 #[test]

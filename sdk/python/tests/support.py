@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import os
 import re
 import time
 from collections.abc import Callable
@@ -12,11 +13,13 @@ import quorate
 PATIENCE = 60
 HOUR_MS = 3_600_000
 HOME = Path(__file__).parent.parent
+# scripts/previous-manual names the pages of the previous release.
+MANUAL = Path(os.environ.get("TEST_MANUAL", HOME / "../.."))
 
 
 def run_example(text: str, **names: Any) -> dict[str, Any]:
     """Runs the README's example that contains a text, with its keys below /t. Returns its variables."""
-    examples = re.findall(r"```python\n(.*?)```", (HOME / "README.md").read_text(), re.DOTALL)
+    examples = re.findall(r"```python\n(.*?)```", (MANUAL / "sdk/python/README.md").read_text(), re.DOTALL)
     [code] = (each for each in examples if text in each)
     names["__name__"] = "readme"
     exec(re.sub(r'"(/|(?=jobs/|planner"))', '"/t/', code), names)

@@ -12,11 +12,11 @@ from http.server import HTTPServer, SimpleHTTPRequestHandler
 from pathlib import Path
 
 from quorate.testing import Member
-from support import HOME
+from support import MANUAL
 
 
 def program_of(guide: str) -> str:
-    [code] = re.findall(r"```python\n(.*?)```", (HOME / "../../docs/use" / guide).read_text(), re.DOTALL)
+    [code] = re.findall(r"```python\n(.*?)```", (MANUAL / "docs/use" / guide).read_text(), re.DOTALL)
     return str(code)
 
 
@@ -47,4 +47,4 @@ def test_a_program_follows_its_configuration() -> None:
 
 
 def test_the_leader_is_the_tested_one_of_the_readme() -> None:
-    assert program_of("libraries.md") in (HOME / "README.md").read_text()
+    assert program_of("libraries.md") in (MANUAL / "sdk/python/README.md").read_text()

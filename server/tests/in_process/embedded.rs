@@ -29,7 +29,6 @@ async fn a_program_embeds_a_member() -> Result<(), StartError> {
             election_min: Duration::from_millis(250),
             election_max: Duration::from_millis(500),
         },
-        // All fields of the release: another one would break programs.
         limits: Limits {
             value_bytes_max: 1 << 20,
             txn_ops_max: 128,
@@ -94,7 +93,6 @@ async fn a_program_reads_settings_and_tells_errors_apart() {
     assert!(matches!(refused, StartError::Listen { .. }), "{refused}");
 }
 
-/// The structs have all fields of the release 9e8ea62: another one would break programs.
 #[tokio::test]
 async fn a_program_secures_a_member_and_reloads_its_settings() -> Result<(), StartError> {
     let dir = tempfile::tempdir()?;

@@ -1,16 +1,12 @@
-//! Rollouts beside a sick pod, from the released chart on; fewer replicas; and the chart as a dependency.
+//! Rollouts beside a sick pod; fewer replicas; and the chart as a dependency.
 
-use quorate_tests::{foreign, turn};
+use quorate_tests::turn;
 
 use super::control_plane::ControlPlane;
 use super::kubelet::{Kubelet, MEMBERS};
 use super::{OBSERVED, ROLLOUT, UPGRADE, block, in_kubernetes, manual, pod_ids, until_ready};
 
 const HAS_DATA: &str = "kubectl exec quorate-0 -- quorate get /greeting | grep hello";
-
-fn released_chart() -> String {
-    foreign::root().join("tests/released/378ac189/chart").display().to_string()
-}
 
 /// Applies the chart as Argo CD does, so that it sees no API server.
 fn rendered(values: &str) -> String {
@@ -25,9 +21,8 @@ fn rendered(values: &str) -> String {
 async fn no_rollout_beside_a_sick_pod_leaves_fewer_than_two() {
     turn::half();
     in_kubernetes(async |plane, kubelet| {
-        plane.run(&manual("Install").replace("deploy/helm", &released_chart())).await;
-        kubelet.take_fewest_members();
-        upgrade_the_released_chart(plane, kubelet).await;
+        plane.run(&manual("Install")).await;
+        plane.refuses(&format!("{UPGRADE} --set fullnameOverride=other"), "set fullnameOverride=quorate").await;
         a_bad_setting_stops_one_pod(plane, kubelet).await;
         for sick in 1..MEMBERS {
             let cure = format!("cure-{sick}");
@@ -42,33 +37,6 @@ async fn no_rollout_beside_a_sick_pod_leaves_fewer_than_two() {
         as_a_dependency(plane).await;
     })
     .await;
-}
-
-/// No policy exists yet, so Helm refuses, and names the way to the fix.
-async fn upgrade_the_released_chart(plane: &ControlPlane, kubelet: &Kubelet) {
-    let identities = "kubectl get statefulsets,services,pdb,pvc --output \
-                      custom-columns=:metadata.name,:metadata.uid,:spec.selector";
-    let before = plane.run(identities).await;
-    kubelet.sicken(0, "cure");
-    until_ready(plane, 2).await;
-    plane.refuses(&format!("{UPGRADE} --set image=cure"), "partition=3").await;
-    plane.run(&format!("{UPGRADE} --set storage.directory=restored --dry-run=server")).await;
-    let partition = format!("{UPGRADE} --set updateStrategy.rollingUpdate.partition");
-    plane.run(&format!("{partition}=3,image=cure,rolloutGuard=false")).await;
-    plane.refuses(&format!("{partition}=0"), "OnDelete").await;
-    plane.run(&format!("{partition}=0,updateStrategy.type=OnDelete")).await;
-    until_ready(plane, 2).await;
-    plane.run("kubectl delete pod quorate-0").await;
-    until_ready(plane, 3).await;
-    kubelet.heal(0);
-    // This pod is still one of the released chart, and must find its settings.
-    restart_container(plane, kubelet, 1, 3).await;
-    plane
-        .run(&format!("{UPGRADE} --set updateStrategy.type=RollingUpdate,rolloutGuard=true; {ROLLOUT}; {HAS_DATA}"))
-        .await;
-    assert_eq!(plane.run(identities).await, before);
-    assert_eq!(kubelet.take_fewest_members(), 2);
-    plane.refuses(&format!("{UPGRADE} --set fullnameOverride=other"), "set fullnameOverride=quorate").await;
 }
 
 async fn restart_container(plane: &ControlPlane, kubelet: &Kubelet, slot: usize, ready: u64) {
@@ -140,14 +108,12 @@ async fn as_a_dependency(plane: &ControlPlane) {
          kubectl wait --for delete pod/shop-quorate-0 --timeout 3m; helm uninstall shop"
     );
     plane.run(&install).await;
-    // The released chart took the name of the release.
+    // The chart of 0.4.0 took the name of the release. An upgrade keeps such a name without being told.
     let upgrade = format!(
-        "mkdir -p earlier/charts; head -3 shop/Chart.yaml > earlier/Chart.yaml; cp -r {} earlier/charts/quorate
-         helm install store earlier {values}; kubectl rollout status statefulset/store
+        "helm install store shop {values},quorate.fullnameOverride=store; kubectl rollout status statefulset/store
          kubectl exec store-0 -- quorate put /greeting hello
          helm upgrade store shop {values},quorate.enabled=true; kubectl rollout status statefulset/store
-         kubectl exec store-0 -- quorate get /greeting | grep hello",
-        released_chart()
+         kubectl exec store-0 -- quorate get /greeting | grep hello"
     );
     plane.run(&upgrade).await;
     plane.refuses(&format!("helm template store shop {values}"), "set fullnameOverride: to store").await;

@@ -9,6 +9,8 @@ mod faults;
 mod secured;
 mod servers;
 
+use std::path::Path;
+
 use quorate_tests::{consul, foreign, turn};
 
 use crate::documents::{CONSUL, root, run, three_members};
@@ -22,12 +24,18 @@ fn manual() -> String {
 async fn each_command_of_the_manual_works_as_it_stands() {
     foreign::install().await;
     turn::half();
+    run_guide(&root()).unwrap_or_else(|failure| panic!("{failure}"));
+}
+
+/// Runs the guide for Consul's users. `manual` is the folder above `docs/`.
+pub fn run_guide(manual: &Path) -> Result<(), String> {
     let program = consul::program();
     let programs = format!("PATH={}:$PATH:/usr/sbin", program.parent().unwrap().display());
     // The last job ends a manual that hangs.
     let prelude = format!(
         "{programs}\nunset ${{!CONSUL_@}}\nexport CHECKPOINT_DISABLE=1\n{}\n{{ sleep 120; kill $$; }} &",
-        three_members()
+        three_members(manual)
     );
-    run(&root().join(CONSUL), &manual(), &prelude).unwrap_or_else(|failure| panic!("{failure}"));
+    let document = manual.join(CONSUL);
+    run(&document, &std::fs::read_to_string(&document).unwrap(), &prelude)
 }

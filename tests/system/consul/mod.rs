@@ -4,3 +4,5 @@ mod clients;
 mod differential;
 mod doctor;
 mod import;
+
+pub use clients::run_guide;

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_tests::process::{binary, released, releases, state_version};
+use quorate_tests::process::{binary, previous_release, released, state_version};
 use quorate_tests::{foreign, turn};
 use serde_json::Value as Json;
 use tokio::process::Command;
@@ -54,8 +54,7 @@ async fn the_image_runs_alone_with_compose_and_as_the_pods_of_the_chart() {
 async fn the_image_replaces_that_of_a_released_program_pod_by_pod() {
     turn::half();
     let dir = tempfile::tempdir().unwrap();
-    let newest = releases().iter().map(|release| state_version(release)).max().unwrap();
-    let programs = released(dir.path(), newest..);
+    let programs = released(dir.path(), state_version(&previous_release())..);
     check_image(dir.path(), Some(&programs[0])).await;
 }
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use quorate::{Client, LeaseId, Revision};
-use quorate_state::versions::{HOLDS, HOSTS, NODES, RULES};
+use quorate_state::versions::{HOLDS, HOSTS, NODES, RULES, TEAM_RULES};
 use quorate_tests::cluster::{Cluster, Place};
 use quorate_tests::process::{binary, releases, releases_at, state_version, without_settings};
 use quorate_tests::wait::{PATIENCE, until};
@@ -373,5 +373,38 @@ async fn a_released_member_keeps_its_rules_and_their_history() {
             assert_eq!(code(typed), 0, "{typed}");
         }
         assert_eq!(code("put /team/d 4"), 11);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_released_member_keeps_its_issuers_teams_sealed_values_and_closes() {
+    for release in releases_at(TEAM_RULES..) {
+        let mut cluster = Cluster::prepare(1, &[]);
+        let data = unpack(&release, cluster.dir());
+        let teams = data.join("teams");
+        std::fs::rename(teams.join("n1"), &cluster.places[0].data).unwrap();
+        cluster.places[0].name = "quorate".to_owned();
+        cluster.run_all().await;
+        let ask = |credentials: &str, typed: &str| {
+            let mut command = crate::support::quorate(&cluster, &[]);
+            let output =
+                command.current_dir(&teams).args(typed.split(' ')).args(credentials.split(' ')).output().unwrap();
+            (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())
+        };
+        let (job, root) = ("--token-file job.jwt", "--user root --password-file root.password");
+        let password = ask(job, "get /shop/password --open --identity shop.identity").1;
+        let log: Value = serde_json::from_str(&ask(job, "log /shop/limited --output json").1).unwrap();
+        let [note, subject] = ["note", "subject"].map(|field| log["revisions"][0]["author"][field].as_str().unwrap());
+        let puts = [(job, "put /shop/limited/b 2"), (root, "put /gone/a 2"), (job, "put /other 1")];
+        let refusals = puts.map(|(credentials, typed)| format!("{typed} ends with {}\n", ask(credentials, typed).0));
+        let now = format!("{password}{note}\n{subject}\n{}", refusals.concat());
+        assert_eq!(now, std::fs::read_to_string(data.join("expect.teams")).unwrap());
+
+        // The rule still belongs to the team, and the close can end.
+        for (credentials, typed) in
+            [(job, "rule set /shop/limited --keys 2"), puts[0], (root, "rule open /gone"), puts[1]]
+        {
+            assert_eq!(ask(credentials, typed).0, 0, "{typed}");
+        }
     }
 }

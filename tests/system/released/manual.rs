@@ -1,101 +1,144 @@
-//! The command lines of each released manual keep their exit codes and the fields of their output.
+//! The commands of the previous release's manual work with today's program, apart from the intended breaks.
 //!
-//! `manual.sh` of a release has one command in each line. An indented line continues the command before it.
+//! `scripts/previous-manual` unpacks the pages, and takes the steps of `tests/released/breaks.txt`. It also runs the
+//! examples of the libraries. The commands run as those of today's pages do.
 //!
 //! Invariants:
-//! - Commands run unchanged in one shell, except that another loopback address replaces 127.0.0.1.
-//! - A command prints JSON, unless the script uses its output.
-//! - A command in the background counts as successful while it runs. Its output is not compared.
+//! - Each page with commands runs in exactly one test, without a list of pages.
+//! - A page must work with all of its steps, and fail without any one of them.
 
-use std::collections::BTreeSet;
-use std::fmt::Write as _;
-use std::fs::{self, File};
-use std::os::unix::process::CommandExt as _;
 use std::path::Path;
+use std::process::Command;
 
-use quorate_tests::process::releases;
-use quorate_tests::wait::PATIENCE;
-use quorate_tests::{address, turn};
-use rustix::process::{Pid, Signal, kill_process_group};
-use serde_json::Value;
+use quorate_state::versions::STATE_VERSION;
+use quorate_tests::process::{previous_release, state_version};
+use quorate_tests::{foreign, turn};
+use tempfile::TempDir;
 
-use super::command_line::{bash, shape};
-use super::keeps_lines_of;
+use crate::documents::{self, CONSUL, RECIPES, has_commands, root};
+use crate::{consul, recipes};
+
+/// Ends a page that hangs. It is no job of the shell, because pages name their members by the numbers of jobs.
+const DEADLINE: &str = "{ sleep 300; kill $$; } & disown";
 
 #[test]
-fn the_commands_of_each_released_manual_work_as_they_did() {
-    turn::for_members(3);
-    for release in releases() {
-        let directory = tempfile::tempdir().unwrap();
-        let manual = fs::read_to_string(release.join("manual.sh")).unwrap();
-        let commands = commands(&manual);
-        run(&script(&commands), directory.path());
-        let read = |file: String| fs::read(directory.path().join(file)).unwrap_or_default();
-        let mut lines = BTreeSet::new();
-        for (line, command) in &commands {
-            let name = format!("manual.sh:{line:03} {}", command.split(' ').take(2).collect::<Vec<_>>().join(" "));
-            let code = String::from_utf8(read(format!("{line}.code"))).unwrap();
-            lines.insert(format!("{name}: exit code {}", code.trim()));
-            let output = read(format!("{line}.out"));
-            for document in serde_json::Deserializer::from_slice(&output).into_iter::<Value>().map_while(Result::ok) {
-                shape("", &document, &mut |field| {
-                    lines.insert(format!("{name}: {field}"));
-                });
+#[ignore = "slow: runs many pages"]
+fn the_guides_for_users_work() {
+    turn::half();
+    check(Part::Users);
+}
+
+#[test]
+#[ignore = "slow: runs many pages"]
+fn the_guides_for_operators_work() {
+    turn::half();
+    check(Part::Operators);
+}
+
+#[tokio::test]
+#[ignore = "slow: needs Consul, nginx and HAProxy"]
+async fn the_guides_with_other_programs_work() {
+    foreign::install().await;
+    turn::half();
+    check(Part::OtherPrograms);
+}
+
+/// The gate finds a mistake in the table, and a release that was recorded without its manual.
+#[test]
+fn the_table_of_breaks_fits_the_pages() {
+    println!("the previous release is {}", previous_release().display());
+    let manual = PreviousManual::unpack();
+    for part in [Part::Users, Part::Operators, Part::OtherPrograms] {
+        assert!(!manual.pages(part).is_empty(), "no page of {part:?} has commands");
+    }
+    for (line, page) in &manual.breaks {
+        assert!(manual.pages(Part::of(page)).contains(page), "breaks.txt:{line}: no command of {page} runs");
+    }
+}
+
+/// The pages of one test.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Part {
+    Users,
+    Operators,
+    OtherPrograms,
+}
+
+impl Part {
+    fn of(page: &str) -> Self {
+        match page {
+            RECIPES | CONSUL => Self::OtherPrograms,
+            _ if page.starts_with("docs/operate/") => Self::Operators,
+            _ => Self::Users,
+        }
+    }
+}
+
+fn check(part: Part) {
+    let manual = PreviousManual::unpack();
+    let mut failures = Vec::new();
+    for page in manual.pages(part) {
+        println!("{page}");
+        if let Err(failure) = run_page(&manual.folder.path().join("all"), &page) {
+            failures.push(format!("{failure}\nMend the program, or add the break to tests/released/breaks.txt."));
+            continue;
+        }
+        for (line, _) in manual.breaks.iter().filter(|(_, broken)| *broken == page) {
+            if run_page(&manual.folder.path().join(line), &page).is_ok() {
+                failures.push(format!("{page} works without tests/released/breaks.txt:{line}. Remove that line."));
             }
         }
-        // The output of a test is shown only if it fails.
-        println!("{}", String::from_utf8_lossy(&read("log".to_owned())));
-        keeps_lines_of(&release.join("manual.txt"), &lines, |_| false);
     }
+    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
 }
 
-/// Each command with the number of its first line.
-fn commands(manual: &str) -> Vec<(usize, String)> {
-    let mut commands: Vec<(usize, String)> = Vec::new();
-    for (text, line) in manual.lines().zip(1..).filter(|(text, _)| !text.is_empty() && !text.starts_with('#')) {
-        match commands.last_mut() {
-            Some((_, command)) if text.starts_with(' ') => write!(command, "\n{text}").unwrap(),
-            _ => commands.push((line, text.to_owned())),
+fn run_page(manual: &Path, page: &str) -> Result<(), String> {
+    match page {
+        CONSUL => consul::run_guide(manual),
+        RECIPES => {
+            let mut proxies = recipes::PROXIES.into_iter().map(Some).chain([None]);
+            proxies.try_for_each(|proxy| recipes::run_sections(manual, proxy))
+        }
+        _ => {
+            // A hidden line may wait until a new cluster has the newest state version.
+            let [then, now] =
+                [state_version(&previous_release()), STATE_VERSION].map(|it| format!(r#"'"state_version": {it}'"#));
+            let text = std::fs::read_to_string(manual.join(page)).unwrap().replace(&then, &now);
+            documents::run(Path::new(page), &text, &format!("{DEADLINE}\n{}", documents::prelude(manual, page)))
         }
     }
-    commands
 }
 
-/// A script that leaves the exit code of each command in `LINE.code`, and its output in `LINE.out`.
-fn script(commands: &[(usize, String)]) -> String {
-    let (mut script, mut end) = (String::new(), String::new());
-    for (line, command) in commands {
-        let format = if command.contains("$(") || command.contains(" > ") { "table" } else { "json" };
-        writeln!(script, "echo manual.sh:{line}; export QUORATE_OUTPUT={format}").unwrap();
-        if command.ends_with('&') {
-            writeln!(script, "{command}\njob_{line}=$!").unwrap();
-            writeln!(end, "kill -0 $job_{line} || wait $job_{line}; echo $? > {line}.code").unwrap();
-            // A verb that holds something has a process group of its own, and needs its member to end.
-            if !command.starts_with("quorate serve") {
-                writeln!(end, "kill $job_{line}; wait $job_{line}").unwrap();
-            }
-        } else {
-            writeln!(script, "{{ {command}\n}} > {line}.out; echo $? > {line}.code").unwrap();
-        }
+struct PreviousManual {
+    /// `all/` has the pages with all steps. The folder with the number of a line lacks that step.
+    folder: TempDir,
+    /// The line in the table, and the page.
+    breaks: Vec<(String, String)>,
+}
+
+impl PreviousManual {
+    fn unpack() -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let mut script = Command::new(root().join("scripts/previous-manual"));
+        let output = script.args(["unpack", "sh"]).arg(folder.path()).output().unwrap();
+        assert!(output.status.success(), "{}", foreign::text(&output));
+        let listed = String::from_utf8(output.stdout).unwrap();
+        let breaks = listed.lines().map(|row| row.split_once(' ').unwrap());
+        Self { folder, breaks: breaks.map(|(line, page)| (line.to_owned(), page.to_owned())).collect() }
     }
-    script + &end
-}
 
-fn run(script: &str, directory: &Path) {
-    let host = address::loopback().to_string();
-    let log = File::create(directory.join("log")).unwrap();
-    // Ends a script that hangs.
-    let script = format!("{{ sleep {}; kill $$; }} & disown\n{script}", 3 * PATIENCE.as_secs());
-    let mut shell = bash(directory)
-        .args(["-c", &script.replace("127.0.0.1", &host)])
-        .envs([("QUORATE_ENDPOINTS", format!("{host}:2379")), ("QUORATE_TIMEOUT", "1m".to_owned())])
-        .envs([("QUORATE_LISTEN", format!("{host}:2379")), ("QUORATE_PEER_LISTEN", format!("{host}:2380"))])
-        .stdout(log.try_clone().unwrap())
-        .stderr(log)
-        .process_group(0)
-        .spawn()
-        .unwrap();
-    shell.wait().unwrap();
-    // Ends the members.
-    kill_process_group(Pid::from_child(&shell), Signal::KILL).unwrap();
+    /// The pages with commands. Those in the READMEs of the libraries only install them.
+    fn pages(&self, part: Part) -> Vec<String> {
+        let all = self.folder.path().join("all");
+        let list = |folder: &Path| folder.read_dir().unwrap().map(|entry| entry.unwrap().path()).collect::<Vec<_>>();
+        let guides = list(&all.join("docs")).into_iter().flat_map(|folder| list(&folder));
+        let mut pages: Vec<String> = guides
+            .chain([all.join("README.md")])
+            .filter(|path| has_commands(&std::fs::read_to_string(path).unwrap()))
+            .map(|path| path.strip_prefix(&all).unwrap().to_str().unwrap().to_owned())
+            .filter(|page| Part::of(page) == part)
+            .collect();
+        pages.sort();
+        pages
+    }
 }

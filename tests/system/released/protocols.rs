@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 use prost::Message as _;
 use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorSet};
-
-use super::keeps_all_lines;
+use quorate_tests::foreign::root;
 
 /// Messages between members that are no longer sent. Their numbers stay reserved. They were only hints: a member works
 /// without a response to them, so rolling upgrades do not need them.
@@ -54,7 +53,20 @@ fn messages_and_services_only_grow() {
         lines.insert(format!("field quorate.peer.v1.{name}.{field}"));
     }
     let retired = |line: &str| RETIRED_MESSAGES.iter().any(|name| line.contains(&format!(" quorate.peer.v1.{name}")));
-    keeps_all_lines("protocols.txt", &lines, retired);
+    keeps_all_lines(&lines, retired);
+}
+
+/// Fails if a released line is missing now, unless it is `retired`. With `QUORATE_RECORD`, the list gets the new lines.
+fn keeps_all_lines(now: &BTreeSet<String>, retired: impl Fn(&str) -> bool) {
+    let list = root().join("tests/released/protocols.txt");
+    let released = std::fs::read_to_string(&list).unwrap();
+    assert!(!released.is_empty(), "{} is not recorded", list.display());
+    let gone: Vec<&str> = released.lines().filter(|line| !now.contains(*line) && !retired(line)).collect();
+    assert!(gone.is_empty(), "deployed programs rely on these lines of {}:\n{}", list.display(), gone.join("\n"));
+    if std::env::var_os("QUORATE_RECORD").is_some() {
+        let lines: BTreeSet<&str> = released.lines().chain(now.iter().map(String::as_str)).collect();
+        std::fs::write(list, Vec::from_iter(lines).join("\n") + "\n").unwrap();
+    }
 }
 
 fn list_message(scope: &str, message: &DescriptorProto, lines: &mut BTreeSet<String>) {
