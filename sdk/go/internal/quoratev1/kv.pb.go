@@ -334,6 +334,8 @@ const (
 	KeyOwner_REGISTRATION KeyOwner_Kind = 5
 	// The key is a record of the cluster itself, such as "quorate.flags/a".
 	KeyOwner_CLUSTER KeyOwner_Kind = 6
+	// The key is `NAME.slot` or `NAME.last-run` of a job. Apply changes it without `force`.
+	KeyOwner_JOB_RECORD KeyOwner_Kind = 7
 )
 
 // Enum value maps for KeyOwner_Kind.
@@ -346,6 +348,7 @@ var (
 		4: "LOCK_CONTENDER",
 		5: "REGISTRATION",
 		6: "CLUSTER",
+		7: "JOB_RECORD",
 	}
 	KeyOwner_Kind_value = map[string]int32{
 		"KIND_UNSPECIFIED":  0,
@@ -355,6 +358,7 @@ var (
 		"LOCK_CONTENDER":    4,
 		"REGISTRATION":      5,
 		"CLUSTER":           6,
+		"JOB_RECORD":        7,
 	}
 )
 
@@ -3872,7 +3876,11 @@ type KeyOwner struct {
 	// Copy leaves the key out.
 	NeverCopied bool `protobuf:"varint,3,opt,name=never_copied,json=neverCopied,proto3" json:"never_copied,omitempty"`
 	// Move refuses the key.
-	NeverMoved    bool `protobuf:"varint,4,opt,name=never_moved,json=neverMoved,proto3" json:"never_moved,omitempty"`
+	NeverMoved bool `protobuf:"varint,4,opt,name=never_moved,json=neverMoved,proto3" json:"never_moved,omitempty"`
+	// The key is no configuration. A watch with `configuration_only` leaves it out.
+	NoConfiguration bool `protobuf:"varint,5,opt,name=no_configuration,json=noConfiguration,proto3" json:"no_configuration,omitempty"`
+	// A running program holds the key, and may go on beside a rival if the key is deleted or gets another lease.
+	Held          bool `protobuf:"varint,6,opt,name=held,proto3" json:"held,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3931,6 +3939,20 @@ func (x *KeyOwner) GetNeverCopied() bool {
 func (x *KeyOwner) GetNeverMoved() bool {
 	if x != nil {
 		return x.NeverMoved
+	}
+	return false
+}
+
+func (x *KeyOwner) GetNoConfiguration() bool {
+	if x != nil {
+		return x.NoConfiguration
+	}
+	return false
+}
+
+func (x *KeyOwner) GetHeld() bool {
+	if x != nil {
+		return x.Held
 	}
 	return false
 }
@@ -4898,13 +4920,15 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\v_attributes\"3\n" +
 	"\tKeyDetail\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
-	"\x04text\x18\x02 \x01(\tR\x04text\"\xa4\x02\n" +
+	"\x04text\x18\x02 \x01(\tR\x04text\"\xf3\x02\n" +
 	"\bKeyOwner\x12-\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x19.quorate.v1.KeyOwner.KindR\x04kind\x12 \n" +
 	"\vdescription\x18\x02 \x01(\tR\vdescription\x12!\n" +
 	"\fnever_copied\x18\x03 \x01(\bR\vneverCopied\x12\x1f\n" +
 	"\vnever_moved\x18\x04 \x01(\bR\n" +
-	"neverMoved\"\x82\x01\n" +
+	"neverMoved\x12)\n" +
+	"\x10no_configuration\x18\x05 \x01(\bR\x0fnoConfiguration\x12\x12\n" +
+	"\x04held\x18\x06 \x01(\bR\x04held\"\x92\x01\n" +
 	"\x04Kind\x12\x14\n" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\t\n" +
 	"\x05LEASE\x10\x01\x12\x15\n" +
@@ -4912,7 +4936,9 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\vCONSUL_LOCK\x10\x03\x12\x12\n" +
 	"\x0eLOCK_CONTENDER\x10\x04\x12\x10\n" +
 	"\fREGISTRATION\x10\x05\x12\v\n" +
-	"\aCLUSTER\x10\x06\"\xb2\x01\n" +
+	"\aCLUSTER\x10\x06\x12\x0e\n" +
+	"\n" +
+	"JOB_RECORD\x10\a\"\xb2\x01\n" +
 	"\fApplyRequest\x12#\n" +
 	"\x02id\x18\x01 \x01(\v2\x13.quorate.v1.WriteIdR\x02id\x12)\n" +
 	"\x05edits\x18\x02 \x03(\v2\x13.quorate.v1.KeyEditR\x05edits\x12\x17\n" +

@@ -316,9 +316,12 @@ type WatchCreate struct {
 	// OTHER_CLUSTER.
 	Snapshot bool `protobuf:"varint,11,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
 	// The cluster that `start_revision` and `min_revision` belong to. 0 for any.
-	ClusterId     uint64 `protobuf:"fixed64,12,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	ClusterId uint64 `protobuf:"fixed64,12,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// Leave out the keys that are no configuration: the contenders of locks and elections, and the records of jobs.
+	// Members older than 0.7.0 ignore it.
+	ConfigurationOnly bool `protobuf:"varint,13,opt,name=configuration_only,json=configurationOnly,proto3" json:"configuration_only,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *WatchCreate) Reset() {
@@ -433,6 +436,13 @@ func (x *WatchCreate) GetClusterId() uint64 {
 		return x.ClusterId
 	}
 	return 0
+}
+
+func (x *WatchCreate) GetConfigurationOnly() bool {
+	if x != nil {
+		return x.ConfigurationOnly
+	}
+	return false
 }
 
 type WatchCancel struct {
@@ -767,7 +777,7 @@ const file_quorate_v1_watch_proto_rawDesc = "" +
 	"\x06create\x18\x01 \x01(\v2\x17.quorate.v1.WatchCreateH\x00R\x06create\x121\n" +
 	"\x06cancel\x18\x02 \x01(\v2\x17.quorate.v1.WatchCancelH\x00R\x06cancel\x127\n" +
 	"\bprogress\x18\x03 \x01(\v2\x19.quorate.v1.WatchProgressH\x00R\bprogressB\t\n" +
-	"\arequest\"\xd1\x03\n" +
+	"\arequest\"\x80\x04\n" +
 	"\vWatchCreate\x12\x19\n" +
 	"\bwatch_id\x18\x01 \x01(\x04R\awatchId\x123\n" +
 	"\x05scope\x18\x02 \x01(\x0e2\x1d.quorate.v1.WatchCreate.ScopeR\x05scope\x12\x10\n" +
@@ -783,7 +793,8 @@ const file_quorate_v1_watch_proto_rawDesc = "" +
 	" \x01(\x03R\vminRevision\x12\x1a\n" +
 	"\bsnapshot\x18\v \x01(\bR\bsnapshot\x12\x1d\n" +
 	"\n" +
-	"cluster_id\x18\f \x01(\x06R\tclusterId\"6\n" +
+	"cluster_id\x18\f \x01(\x06R\tclusterId\x12-\n" +
+	"\x12configuration_only\x18\r \x01(\bR\x11configurationOnly\"6\n" +
 	"\x05Scope\x12\a\n" +
 	"\x03KEY\x10\x00\x12\f\n" +
 	"\bCHILDREN\x10\x01\x12\v\n" +

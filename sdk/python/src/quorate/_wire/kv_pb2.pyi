@@ -350,25 +350,30 @@ class KeyEdit(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., remove: bool = ..., attributes: _Optional[str] = ..., expect: _Optional[_Union[Expect, _Mapping]] = ..., lease_id: _Optional[int] = ..., force: bool = ...) -> None: ...
 
 class KeyOwner(_message.Message):
-    __slots__ = ["description", "kind", "never_copied", "never_moved"]
+    __slots__ = ["description", "held", "kind", "never_copied", "never_moved", "no_configuration"]
     class Kind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = []
     CLUSTER: KeyOwner.Kind
     CONSUL_LOCK: KeyOwner.Kind
     DESCRIPTION_FIELD_NUMBER: _ClassVar[int]
+    HELD_FIELD_NUMBER: _ClassVar[int]
+    JOB_RECORD: KeyOwner.Kind
     KIND_FIELD_NUMBER: _ClassVar[int]
     KIND_UNSPECIFIED: KeyOwner.Kind
     LEASE: KeyOwner.Kind
     LOCK_CONTENDER: KeyOwner.Kind
     NEVER_COPIED_FIELD_NUMBER: _ClassVar[int]
     NEVER_MOVED_FIELD_NUMBER: _ClassVar[int]
+    NO_CONFIGURATION_FIELD_NUMBER: _ClassVar[int]
     REGISTRATION: KeyOwner.Kind
     ZOOKEEPER_SESSION: KeyOwner.Kind
     description: str
+    held: bool
     kind: KeyOwner.Kind
     never_copied: bool
     never_moved: bool
-    def __init__(self, kind: _Optional[_Union[KeyOwner.Kind, str]] = ..., description: _Optional[str] = ..., never_copied: bool = ..., never_moved: bool = ...) -> None: ...
+    no_configuration: bool
+    def __init__(self, kind: _Optional[_Union[KeyOwner.Kind, str]] = ..., description: _Optional[str] = ..., never_copied: bool = ..., never_moved: bool = ..., no_configuration: bool = ..., held: bool = ...) -> None: ...
 
 class ListNodesRequest(_message.Message):
     __slots__ = ["cursor", "root"]

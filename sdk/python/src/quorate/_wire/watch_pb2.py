@@ -14,7 +14,7 @@ _sym_db = _symbol_database.Default()
 from quorate._wire import common_pb2 as quorate_dot___wire_dot_common__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19quorate/_wire/watch.proto\x12\rquorate._wire\x1a\x1aquorate/_wire/common.proto\"\xa7\x01\n\x0cWatchRequest\x12,\n\x06\x63reate\x18\x01 \x01(\x0b\x32\x1a.quorate._wire.WatchCreateH\x00\x12,\n\x06\x63\x61ncel\x18\x02 \x01(\x0b\x32\x1a.quorate._wire.WatchCancelH\x00\x12\x30\n\x08progress\x18\x03 \x01(\x0b\x32\x1c.quorate._wire.WatchProgressH\x00\x42\t\n\x07request\"\xd2\x02\n\x0bWatchCreate\x12\x10\n\x08watch_id\x18\x01 \x01(\x04\x12/\n\x05scope\x18\x02 \x01(\x0e\x32 .quorate._wire.WatchCreate.Scope\x12\x0b\n\x03key\x18\x03 \x01(\x0c\x12\x0b\n\x03\x65nd\x18\x04 \x01(\x0c\x12\x16\n\x0estart_revision\x18\x05 \x01(\x03\x12\x17\n\x0fprevious_values\x18\x06 \x01(\x08\x12\x0f\n\x07no_puts\x18\x07 \x01(\x08\x12\x12\n\nno_deletes\x18\x08 \x01(\x08\x12\x1c\n\x14progress_interval_ms\x18\t \x01(\x04\x12\x14\n\x0cmin_revision\x18\n \x01(\x03\x12\x10\n\x08snapshot\x18\x0b \x01(\x08\x12\x12\n\ncluster_id\x18\x0c \x01(\x06\"6\n\x05Scope\x12\x07\n\x03KEY\x10\x00\x12\x0c\n\x08\x43HILDREN\x10\x01\x12\x0b\n\x07SUBTREE\x10\x02\x12\t\n\x05RANGE\x10\x03\"\x1f\n\x0bWatchCancel\x12\x10\n\x08watch_id\x18\x01 \x01(\x04\"\x0f\n\rWatchProgress\"\xf1\x01\n\rWatchResponse\x12\x10\n\x08watch_id\x18\x01 \x01(\x04\x12%\n\x06header\x18\x02 \x01(\x0b\x32\x15.quorate._wire.Header\x12\x0f\n\x07\x63reated\x18\x03 \x01(\x08\x12)\n\x03\x65nd\x18\x04 \x01(\x0b\x32\x17.quorate._wire.WatchEndH\x00\x88\x01\x01\x12\x19\n\x11progress_revision\x18\x05 \x01(\x03\x12$\n\x06\x65vents\x18\x06 \x03(\x0b\x32\x14.quorate._wire.Event\x12\x10\n\x08\x66ragment\x18\x07 \x01(\x08\x12\x10\n\x08snapshot\x18\x08 \x01(\x08\x42\x06\n\x04_end\"\xee\x01\n\x08WatchEnd\x12.\n\x06reason\x18\x01 \x01(\x0e\x32\x1e.quorate._wire.WatchEnd.Reason\x12\x0f\n\x07message\x18\x02 \x01(\t\x12\x18\n\x10\x63ompact_revision\x18\x03 \x01(\x03\"\x86\x01\n\x06Reason\x12\x16\n\x12REASON_UNSPECIFIED\x10\x00\x12\r\n\tCANCELLED\x10\x01\x12\r\n\tCOMPACTED\x10\x02\x12\x0b\n\x07INVALID\x10\x03\x12\x0f\n\x0bUNAVAILABLE\x10\x04\x12\x15\n\x11PERMISSION_DENIED\x10\x05\x12\x11\n\rOTHER_CLUSTER\x10\x06\"\xc4\x01\n\x05\x45vent\x12\'\n\x04kind\x18\x01 \x01(\x0e\x32\x19.quorate._wire.Event.Kind\x12#\n\x02kv\x18\x02 \x01(\x0b\x32\x17.quorate._wire.KeyValue\x12.\n\x08previous\x18\x03 \x01(\x0b\x32\x17.quorate._wire.KeyValueH\x00\x88\x01\x01\x12\x13\n\x0blease_ended\x18\x04 \x01(\x08\"\x1b\n\x04Kind\x12\x07\n\x03PUT\x10\x00\x12\n\n\x06\x44\x45LETE\x10\x01\x42\x0b\n\t_previous2O\n\x05Watch\x12\x46\n\x05Watch\x12\x1b.quorate._wire.WatchRequest\x1a\x1c.quorate._wire.WatchResponse(\x01\x30\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19quorate/_wire/watch.proto\x12\rquorate._wire\x1a\x1aquorate/_wire/common.proto\"\xa7\x01\n\x0cWatchRequest\x12,\n\x06\x63reate\x18\x01 \x01(\x0b\x32\x1a.quorate._wire.WatchCreateH\x00\x12,\n\x06\x63\x61ncel\x18\x02 \x01(\x0b\x32\x1a.quorate._wire.WatchCancelH\x00\x12\x30\n\x08progress\x18\x03 \x01(\x0b\x32\x1c.quorate._wire.WatchProgressH\x00\x42\t\n\x07request\"\xee\x02\n\x0bWatchCreate\x12\x10\n\x08watch_id\x18\x01 \x01(\x04\x12/\n\x05scope\x18\x02 \x01(\x0e\x32 .quorate._wire.WatchCreate.Scope\x12\x0b\n\x03key\x18\x03 \x01(\x0c\x12\x0b\n\x03\x65nd\x18\x04 \x01(\x0c\x12\x16\n\x0estart_revision\x18\x05 \x01(\x03\x12\x17\n\x0fprevious_values\x18\x06 \x01(\x08\x12\x0f\n\x07no_puts\x18\x07 \x01(\x08\x12\x12\n\nno_deletes\x18\x08 \x01(\x08\x12\x1c\n\x14progress_interval_ms\x18\t \x01(\x04\x12\x14\n\x0cmin_revision\x18\n \x01(\x03\x12\x10\n\x08snapshot\x18\x0b \x01(\x08\x12\x12\n\ncluster_id\x18\x0c \x01(\x06\x12\x1a\n\x12\x63onfiguration_only\x18\r \x01(\x08\"6\n\x05Scope\x12\x07\n\x03KEY\x10\x00\x12\x0c\n\x08\x43HILDREN\x10\x01\x12\x0b\n\x07SUBTREE\x10\x02\x12\t\n\x05RANGE\x10\x03\"\x1f\n\x0bWatchCancel\x12\x10\n\x08watch_id\x18\x01 \x01(\x04\"\x0f\n\rWatchProgress\"\xf1\x01\n\rWatchResponse\x12\x10\n\x08watch_id\x18\x01 \x01(\x04\x12%\n\x06header\x18\x02 \x01(\x0b\x32\x15.quorate._wire.Header\x12\x0f\n\x07\x63reated\x18\x03 \x01(\x08\x12)\n\x03\x65nd\x18\x04 \x01(\x0b\x32\x17.quorate._wire.WatchEndH\x00\x88\x01\x01\x12\x19\n\x11progress_revision\x18\x05 \x01(\x03\x12$\n\x06\x65vents\x18\x06 \x03(\x0b\x32\x14.quorate._wire.Event\x12\x10\n\x08\x66ragment\x18\x07 \x01(\x08\x12\x10\n\x08snapshot\x18\x08 \x01(\x08\x42\x06\n\x04_end\"\xee\x01\n\x08WatchEnd\x12.\n\x06reason\x18\x01 \x01(\x0e\x32\x1e.quorate._wire.WatchEnd.Reason\x12\x0f\n\x07message\x18\x02 \x01(\t\x12\x18\n\x10\x63ompact_revision\x18\x03 \x01(\x03\"\x86\x01\n\x06Reason\x12\x16\n\x12REASON_UNSPECIFIED\x10\x00\x12\r\n\tCANCELLED\x10\x01\x12\r\n\tCOMPACTED\x10\x02\x12\x0b\n\x07INVALID\x10\x03\x12\x0f\n\x0bUNAVAILABLE\x10\x04\x12\x15\n\x11PERMISSION_DENIED\x10\x05\x12\x11\n\rOTHER_CLUSTER\x10\x06\"\xc4\x01\n\x05\x45vent\x12\'\n\x04kind\x18\x01 \x01(\x0e\x32\x19.quorate._wire.Event.Kind\x12#\n\x02kv\x18\x02 \x01(\x0b\x32\x17.quorate._wire.KeyValue\x12.\n\x08previous\x18\x03 \x01(\x0b\x32\x17.quorate._wire.KeyValueH\x00\x88\x01\x01\x12\x13\n\x0blease_ended\x18\x04 \x01(\x08\"\x1b\n\x04Kind\x12\x07\n\x03PUT\x10\x00\x12\n\n\x06\x44\x45LETE\x10\x01\x42\x0b\n\t_previous2O\n\x05Watch\x12\x46\n\x05Watch\x12\x1b.quorate._wire.WatchRequest\x1a\x1c.quorate._wire.WatchResponse(\x01\x30\x01\x62\x06proto3')
 
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, globals())
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'quorate._wire.watch_pb2', globals())
@@ -24,23 +24,23 @@ if _descriptor._USE_C_DESCRIPTORS == False:
   _WATCHREQUEST._serialized_start=73
   _WATCHREQUEST._serialized_end=240
   _WATCHCREATE._serialized_start=243
-  _WATCHCREATE._serialized_end=581
-  _WATCHCREATE_SCOPE._serialized_start=527
-  _WATCHCREATE_SCOPE._serialized_end=581
-  _WATCHCANCEL._serialized_start=583
-  _WATCHCANCEL._serialized_end=614
-  _WATCHPROGRESS._serialized_start=616
-  _WATCHPROGRESS._serialized_end=631
-  _WATCHRESPONSE._serialized_start=634
-  _WATCHRESPONSE._serialized_end=875
-  _WATCHEND._serialized_start=878
-  _WATCHEND._serialized_end=1116
-  _WATCHEND_REASON._serialized_start=982
-  _WATCHEND_REASON._serialized_end=1116
-  _EVENT._serialized_start=1119
-  _EVENT._serialized_end=1315
-  _EVENT_KIND._serialized_start=1275
-  _EVENT_KIND._serialized_end=1302
-  _WATCH._serialized_start=1317
-  _WATCH._serialized_end=1396
+  _WATCHCREATE._serialized_end=609
+  _WATCHCREATE_SCOPE._serialized_start=555
+  _WATCHCREATE_SCOPE._serialized_end=609
+  _WATCHCANCEL._serialized_start=611
+  _WATCHCANCEL._serialized_end=642
+  _WATCHPROGRESS._serialized_start=644
+  _WATCHPROGRESS._serialized_end=659
+  _WATCHRESPONSE._serialized_start=662
+  _WATCHRESPONSE._serialized_end=903
+  _WATCHEND._serialized_start=906
+  _WATCHEND._serialized_end=1144
+  _WATCHEND_REASON._serialized_start=1010
+  _WATCHEND_REASON._serialized_end=1144
+  _EVENT._serialized_start=1147
+  _EVENT._serialized_end=1343
+  _EVENT_KIND._serialized_start=1303
+  _EVENT_KIND._serialized_end=1330
+  _WATCH._serialized_start=1345
+  _WATCH._serialized_end=1424
 # @@protoc_insertion_point(module_scope)

@@ -31,11 +31,12 @@ class WatchCancel(_message.Message):
     def __init__(self, watch_id: _Optional[int] = ...) -> None: ...
 
 class WatchCreate(_message.Message):
-    __slots__ = ["cluster_id", "end", "key", "min_revision", "no_deletes", "no_puts", "previous_values", "progress_interval_ms", "scope", "snapshot", "start_revision", "watch_id"]
+    __slots__ = ["cluster_id", "configuration_only", "end", "key", "min_revision", "no_deletes", "no_puts", "previous_values", "progress_interval_ms", "scope", "snapshot", "start_revision", "watch_id"]
     class Scope(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = []
     CHILDREN: WatchCreate.Scope
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
+    CONFIGURATION_ONLY_FIELD_NUMBER: _ClassVar[int]
     END_FIELD_NUMBER: _ClassVar[int]
     KEY: WatchCreate.Scope
     KEY_FIELD_NUMBER: _ClassVar[int]
@@ -51,6 +52,7 @@ class WatchCreate(_message.Message):
     SUBTREE: WatchCreate.Scope
     WATCH_ID_FIELD_NUMBER: _ClassVar[int]
     cluster_id: int
+    configuration_only: bool
     end: bytes
     key: bytes
     min_revision: int
@@ -62,7 +64,7 @@ class WatchCreate(_message.Message):
     snapshot: bool
     start_revision: int
     watch_id: int
-    def __init__(self, watch_id: _Optional[int] = ..., scope: _Optional[_Union[WatchCreate.Scope, str]] = ..., key: _Optional[bytes] = ..., end: _Optional[bytes] = ..., start_revision: _Optional[int] = ..., previous_values: bool = ..., no_puts: bool = ..., no_deletes: bool = ..., progress_interval_ms: _Optional[int] = ..., min_revision: _Optional[int] = ..., snapshot: bool = ..., cluster_id: _Optional[int] = ...) -> None: ...
+    def __init__(self, watch_id: _Optional[int] = ..., scope: _Optional[_Union[WatchCreate.Scope, str]] = ..., key: _Optional[bytes] = ..., end: _Optional[bytes] = ..., start_revision: _Optional[int] = ..., previous_values: bool = ..., no_puts: bool = ..., no_deletes: bool = ..., progress_interval_ms: _Optional[int] = ..., min_revision: _Optional[int] = ..., snapshot: bool = ..., cluster_id: _Optional[int] = ..., configuration_only: bool = ...) -> None: ...
 
 class WatchEnd(_message.Message):
     __slots__ = ["compact_revision", "message", "reason"]
