@@ -107,6 +107,8 @@ type Cache struct {
 	sub    subscription
 	file   *copyFile
 
+	configOnly bool // The member leaves out the keys of locks, elections and jobs.
+
 	mu       sync.Mutex
 	live     Tree                 // Its map changes in place.
 	frozen   map[string]*KeyValue // A copy of that map for snapshots, made on demand. Nil after a change.
@@ -133,7 +135,7 @@ func (c *Cache) open(ctx context.Context, path string, fallback *copyFile) error
 	loaded := make(chan *Error, 1)
 	c.live.reloads = -1
 	c.sub = subscription{
-		key: path, scope: pb.WatchCreate_SUBTREE, snapshot: true, progressMs: progressIntervalMs,
+		key: path, scope: pb.WatchCreate_SUBTREE, snapshot: true, configOnly: c.configOnly, progressMs: progressIntervalMs,
 		survives: c.survives, caughtUp: c.caughtUp,
 		deliver: func(u update) bool {
 			c.apply(u)

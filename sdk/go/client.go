@@ -89,7 +89,7 @@ func New(opts ...ClientOption) (*Client, error) {
 	c.readerName, c.program = s.get("READER"), s.get("PROGRAM")
 	c.refusedLastRuns = recent.NewMap[struct{}](refusedJobsMax)
 	c.pool.init(c, addresses)
-	c.keeper.client, c.keeper.leases = c, map[int64]*renewal{}
+	c.keeper.client, c.keeper.leases, c.keeper.delays = c, map[int64]*renewal{}, map[int64]*renewal{}
 	c.watches.client, c.monitor.client = c, c
 	c.monitor.states.add(ClientConnected)
 	c.alive, c.finish = context.WithCancel(context.Background())

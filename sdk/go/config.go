@@ -27,6 +27,8 @@ type ConfigUpdate[T any] struct {
 
 // Config is a typed value that follows a key or a subtree. An invalid change is logged once, and leaves the value as it is.
 //
+// The keys of locks, elections and jobs are no configuration, so a Config does not see them.
+//
 // A Config is also a reader: it reports its verdicts to the cluster, and takes the candidates of rollouts. See [WithReader].
 type Config[T any] struct {
 	cache *Cache
@@ -96,7 +98,7 @@ func openConfig[T any](ctx context.Context, c *Client, path, readerName string, 
 	if err != nil {
 		return nil, err
 	}
-	config := &Config[T]{path: path, parse: parse, cache: &Cache{client: c}, reader: reader}
+	config := &Config[T]{path: path, parse: parse, cache: &Cache{client: c, configOnly: true}, reader: reader}
 	// A tree that is valid for one type may be invalid for another.
 	config.file = c.copyFile(func() proto.Message { return config.state().tree.wire() }, "config", path, reflect.TypeFor[T]().String())
 	if err := config.cache.open(ctx, path, config.file); err != nil {

@@ -2,10 +2,14 @@
 //
 // Each lease has its own timer, so a loss is reported in time whatever the stream does. A lease has at most one
 // unanswered keep-alive, so an answer belongs to the recorded send time. A loss is final.
+//
+// A lease with a lock delay is renewed only after the delay's lease, and counts from the first of the two requests. So
+// no fault lets the lease use up the delay.
 
 package quorate
 
 import (
+	"cmp"
 	"context"
 	"sync"
 	"time"
@@ -31,6 +35,7 @@ type keeper struct {
 
 	mu      sync.Mutex // Also guards the renewals.
 	leases  map[int64]*renewal
+	delays  map[int64]*renewal // By delayID.
 	running bool
 	abandon context.CancelCauseFunc // Ends the present attempt. Nil between attempts.
 	stream  *stream                 // Nil until the attempt has opened it.
@@ -41,7 +46,7 @@ type keeper struct {
 type renewal struct {
 	keeper  *keeper
 	id      int64
-	delayID int64 // The lease of a lock delay, or 0. It is renewed with this one, so it ends one delay later.
+	delayID int64 // The lease of a lock delay, or 0.
 	ttl     time.Duration
 	label   string // The lease or lock, for messages.
 	reason  Reason // Of the error after a loss.
@@ -51,7 +56,8 @@ type renewal struct {
 
 	unproven  bool
 	confirmed time.Time // When the last confirmed request was sent.
-	asked     time.Time // When the unanswered keep-alive became due or was sent. Zero without one.
+	asked     time.Time // When the unconfirmed renewal became due or was sent. Zero without one.
+	waiting   time.Time // The same for its present request. It is later than asked once the delay's lease is renewed.
 	timer     *time.Timer
 }
 
@@ -69,6 +75,9 @@ func (k *keeper) keep(id, delayID int64, ttl time.Duration, requested time.Time,
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.leases[id] = r
+	if delayID != 0 {
+		k.delays[delayID] = r
+	}
 	r.timer = time.AfterFunc(clockInterval, func() {
 		k.mu.Lock()
 		defer k.mu.Unlock()
@@ -102,7 +111,7 @@ func (r *renewal) advance() {
 		r.ask()
 	}
 	if !r.asked.IsZero() {
-		if next = patience(r.ttl) - time.Since(r.asked); next <= 0 {
+		if next = patience(r.ttl) - time.Since(r.waiting); next <= 0 {
 			if k.abandon != nil {
 				k.abandon(errLate)
 			}
@@ -114,16 +123,18 @@ func (r *renewal) advance() {
 
 func (r *renewal) ask() {
 	k := r.keeper
-	r.asked = time.Now()
+	r.beginWait()
 	if k.stream != nil {
-		if r.delayID != 0 {
-			k.stream.send(&pb.KeepAliveRequest{LeaseId: r.delayID})
-		}
-		k.stream.send(&pb.KeepAliveRequest{LeaseId: r.id})
+		k.stream.send(&pb.KeepAliveRequest{LeaseId: cmp.Or(r.delayID, r.id)})
 	} else if !k.running {
 		k.running = true
 		k.client.spawn(k.run)
 	}
+}
+
+func (r *renewal) beginWait() {
+	r.asked = time.Now()
+	r.waiting = r.asked
 }
 
 func (r *renewal) isHeld() bool {
@@ -145,6 +156,7 @@ func (r *renewal) stop(cause *Error) {
 	r.end(cause)
 	r.timer.Stop()
 	delete(r.keeper.leases, r.id)
+	delete(r.keeper.delays, r.delayID)
 }
 
 func (r *renewal) check() error {
@@ -185,7 +197,7 @@ func (k *keeper) run() {
 		k.mu.Lock()
 		k.abandon = abandon
 		// Each attempt gets the whole patience.
-		k.forEachUnanswered(func(r *renewal) { r.asked = time.Now() })
+		k.forEachUnanswered((*renewal).beginWait)
 		k.mu.Unlock()
 
 		failure := c.attempt(ctx, func(ctx context.Context, cn *conn) error { return k.serve(ctx, cn, &pauses) })
@@ -241,12 +253,16 @@ func (k *keeper) serve(ctx context.Context, cn *conn, pauses *backoff) error {
 func (k *keeper) answered(answer *pb.KeepAliveResponse) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	r := k.leases[answer.LeaseId]
+	r := cmp.Or(k.leases[answer.LeaseId], k.delays[answer.LeaseId])
 	switch {
 	case r == nil || !r.isHeld():
 	case answer.TtlMs == 0:
 		r.stop(r.lostError("the lease has expired or was revoked"))
-	case !r.asked.IsZero():
+	case r.asked.IsZero():
+	case answer.LeaseId == r.delayID:
+		r.waiting = time.Now()
+		k.stream.send(&pb.KeepAliveRequest{LeaseId: r.id})
+	default:
 		r.confirmed, r.asked = r.asked, time.Time{}
 		r.ttl = time.Duration(answer.TtlMs) * time.Millisecond
 		if r.unproven {

@@ -32,6 +32,7 @@ type subscription struct {
 	key        string
 	scope      pb.WatchCreate_Scope
 	snapshot   bool
+	configOnly bool
 	progressMs uint64
 	start      func()                   // Optional. Called whenever a member has accepted the watch.
 	deliver    func(update) (more bool) // False removes the subscription. It can be added again.
@@ -152,7 +153,7 @@ func (sub *subscription) create() {
 	g.needsMark = g.needsMark || sub.caughtUp != nil && sub.next > 0
 	g.stream.answerDue.Store(true)
 	g.stream.send(&pb.WatchRequest{Request: &pb.WatchRequest_Create{Create: &pb.WatchCreate{
-		WatchId: sub.id, Key: []byte(sub.key), Scope: sub.scope, Snapshot: sub.snapshot,
+		WatchId: sub.id, Key: []byte(sub.key), Scope: sub.scope, Snapshot: sub.snapshot, ConfigurationOnly: sub.configOnly,
 		ProgressIntervalMs: sub.progressMs, StartRevision: sub.next, MinRevision: sub.seen, ClusterId: sub.cluster,
 	}}})
 }

@@ -6,6 +6,7 @@ mod by_name;
 mod configuration;
 mod copies;
 mod counter;
+mod delay;
 mod discovery;
 mod endpoints;
 mod growth;
@@ -64,6 +65,7 @@ macro_rules! case {
 pub static CASES: &[Case] = &[
     case!("outlast-long", "16, 17, 19, 22, 23", outlast::long),
     case!("outlast-middle", "16, 17, 19, 22, 23", outlast::middle),
+    case!("lock-delay", "7, 25", delay::lock_delay),
     case!("moving-instance", "17, 18", discovery::moving_instance),
     case!("outage", "21, 22", outages::outage),
     case!("thin-link", "5, 16", endpoints::thin_link),
@@ -83,6 +85,7 @@ pub static CASES: &[Case] = &[
     case!("old-member", "12", endpoints::old_member),
     case!("certificates", "6", access::certificates),
     case!("configuration", "21, 23", configuration::configuration),
+    case!("own-locks", "16, 21, 23", configuration::own_locks),
     case!("rollout", "27", rollout::rollout),
     case!("key-forms", "6", key_forms::key_forms),
     case!("outlast-short", "16, 17, 19, 22, 23", outlast::short),

@@ -17,7 +17,7 @@ type Provider struct {
 	read  atomic.Pointer[quorate.Tree] // The last tree that koanf has got.
 }
 
-// New loads path, like [quorate.Client.Cache].
+// New loads path, like [quorate.ParseConfig].
 func New(ctx context.Context, client *quorate.Client, path string) (*Provider, error) {
 	trees, err := quorate.ParseConfig(ctx, client, path, func(tree *quorate.Tree) (*quorate.Tree, error) { return tree, nil })
 	if err != nil {

@@ -104,7 +104,11 @@ def test_a_single_key_is_json_or_a_scalar(q: quorate.Client) -> None:
 
 def test_the_source_for_pydantic_settings(q: quorate.Client, monkeypatch: pytest.MonkeyPatch) -> None:
     store(q)
-    cache = q.cache("/t")
+    cache = q.cache("/t", configuration_only=True)
+    # pydantic-settings would refuse the keys of this job and this lock.
+    q.once("/t/nightly", 1, lambda *_: None)
+    guard = q.lock("/t/migrate", ttl=60)
+    assert guard.key not in cache.wait_until(guard.token)
 
     class Settings(BaseSettings, env_prefix="TEST_"):
         password: str = ""

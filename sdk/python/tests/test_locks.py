@@ -9,12 +9,16 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from types import FrameType
+from typing import Any
 
 import pytest
 
 import quorate
+from quorate._leases import revoke
+from quorate._streams import Stream
+from quorate._wire.lease_pb2 import KeepAliveRequest
 from quorate.testing import Member
-from support import PATIENCE, until_contenders
+from support import PATIENCE, eventually, until_contenders
 
 
 def test_threads_share_a_client_and_a_lock(q: quorate.Client) -> None:
@@ -55,6 +59,41 @@ def test_a_released_guard_is_not_lost_but_writes_nothing(q: quorate.Client) -> N
     assert not leadership.wait_lost()
     with pytest.raises(quorate.LockLost, match="closed"):
         leadership.put("/t/a", "")
+
+
+def test_a_shared_lease_is_renewed_after_its_lock_delays(q: quorate.Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    renewed: list[int] = []
+    send = Stream.send
+
+    def record(stream: Stream[Any], request: Any) -> None:
+        if isinstance(request, KeepAliveRequest):
+            renewed.append(request.lease_id)
+        send(stream, request)
+
+    def lock(name: str) -> tuple[quorate.Guard, int]:
+        guard = q.lock(name, lease=lease, lock_delay=60)
+        [delay] = (kv.lease_id for kv in q.scan(f"{name}/") if kv.key != guard.key)
+        # The last renewal of the shared lease may be newer than the delay's lease.
+        assert delay in renewed
+        return guard, delay
+
+    def next_renewal() -> set[int]:
+        """The leases that are renewed between the next two renewals of the shared one."""
+        renewed.clear()
+        eventually(lambda: renewed.count(lease.id) >= 2)
+        return set(itertools.takewhile(lambda each: each != lease.id, renewed[renewed.index(lease.id) + 1 :]))
+
+    monkeypatch.setattr(Stream, "send", record)
+    with q.lease(6) as lease:
+        (first, first_delay), (second, second_delay) = lock("/t/first"), lock("/t/second")
+        assert next_renewal() == {first_delay, second_delay}
+        core = q._core()
+        core.runtime.submit(revoke(core.caller, first_delay))
+        assert first.wait_lost(PATIENCE)
+        assert next_renewal() == {second_delay}
+        second.check()
+        second.close()
+        assert not next_renewal()
 
 
 def test_locks_and_waits_end_with_their_shared_lease(q: quorate.Client, member: Member) -> None:

@@ -119,12 +119,18 @@ export class Cache implements AsyncIterable<Tree>, Disposable {
   #error: QuorateError | undefined;
 
   /** @internal */
-  private constructor(cluster: Cluster, hub: WatchHub, path: string, copy: Copy | undefined) {
+  private constructor(
+    cluster: Cluster,
+    hub: WatchHub,
+    path: string,
+    copy: Copy | undefined,
+    configurationOnly: boolean,
+  ) {
     this.#cluster = cluster;
     this.#copy = copy;
     const refusals = cluster.refusals(`the cache of ${path} is stale`);
     this.#subscription = hub.subscribe(
-      { scope: Scope.SUBTREE, key: bytesOf("the path", path), snapshot: true },
+      { scope: Scope.SUBTREE, key: bytesOf("the path", path), snapshot: true, configurationOnly },
       {
         snapshot: (revision, events, clusterId) => {
           cluster.reachability.sawQuorum();
@@ -151,17 +157,17 @@ export class Cache implements AsyncIterable<Tree>, Disposable {
     this.#disown = cluster.own(() => this.close());
   }
 
-  /** @internal A caller that passes `ownCopy` writes it itself. */
+  /** @internal The cache of a `configuration` has no keys of locks and jobs, and the caller writes its copy. */
   static async load(
     cluster: Cluster,
     hub: WatchHub,
     path: string,
     options: CallOptions,
-    ownCopy?: Copy,
+    configuration?: { copy: Copy | undefined },
   ): Promise<Cache> {
     options.signal?.throwIfAborted();
-    const copy = ownCopy ?? cluster.copies?.of("cache", path);
-    const cache = new Cache(cluster, hub, path, ownCopy ? undefined : copy);
+    const copy = configuration ? configuration.copy : cluster.copies?.of("cache", path);
+    const cache = new Cache(cluster, hub, path, configuration ? undefined : copy, configuration !== undefined);
     const load = (): Promise<void> => cache.#subscription.started(options);
     try {
       await (copy?.open(load, (content, cause) => cache.#restore(Tree.decode(content), cause)) ?? load());

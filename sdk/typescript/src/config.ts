@@ -47,7 +47,7 @@ interface Source {
   readonly reader: string;
 }
 
-/** The last valid value of a key or subtree. Made by {@link Client.config}. */
+/** The last valid value of a key or subtree, without the keys of locks, elections and jobs. Made by {@link Client.config}. */
 export class Config<T> implements Disposable {
   readonly #cluster: Cluster;
   readonly #cache: Cache;
@@ -105,7 +105,7 @@ export class Config<T> implements Disposable {
   ): Promise<Config<T>> {
     checkParser(parser);
     const copy = cluster.copies?.of("config", source.path);
-    const cache = await Cache.load(cluster, hub, source.path, options, copy);
+    const cache = await Cache.load(cluster, hub, source.path, options, { copy });
     try {
       const config = new Config(cluster, cache, source, parser, copy);
       await copy?.written;

@@ -3,6 +3,8 @@
 // Invariants:
 // - A lease counts as lost before the cluster can have ended it, and a loss is final.
 // - A lease has at most one unanswered keep-alive, so that an answer belongs to the recorded time of sending.
+// - A lease with a lock delay is renewed only after the delay's lease, and counts from the first of the two requests.
+//   So no fault lets the lease use up the delay.
 
 import type { Cluster } from "./cluster.js";
 import { timedOut } from "./fault.js";
@@ -16,7 +18,7 @@ const MARGIN_MAX_MS = 1000;
 /** Timers stop while the machine is suspended. So each lease reads the clock at least this often. */
 const TICK_MAX_MS = 1000;
 
-/** A lease, and that of its lock delay. Both are renewed together, so that the second always lasts longer by the delay. */
+/** A lease, and that of its lock delay. */
 export interface LeaseIds {
   readonly leaseId: bigint;
   readonly delayLeaseId?: bigint;
@@ -29,7 +31,7 @@ export class KeptLease {
   ended: string | undefined;
   /** Called once, when the lease is lost. */
   onLost: ((why: string) => void) | undefined;
-  /** The time of the unanswered keep-alive on the current stream. */
+  /** When the unconfirmed renewal began on the current stream. */
   sentAt: Instant | undefined;
   /** Resolves with the first confirmation, or with the loss. */
   readonly settled = deferred();
@@ -93,6 +95,7 @@ export class KeptLease {
 
 export class Keeper {
   readonly #cluster: Cluster;
+  /** By the id of the lease, and by that of its lock delay. */
   readonly #leases = new Map<bigint, KeptLease>();
   /** The leases whose renewal is due and not yet confirmed. */
   readonly #due = new Set<KeptLease>();
@@ -117,6 +120,7 @@ export class Keeper {
     const isFresh = askedAt !== undefined && askedAt.elapsedMs() < ttlMs / 4;
     const lease = new KeptLease(this, ids, ttlMs, isFresh ? askedAt : undefined);
     this.#leases.set(lease.id, lease);
+    if (ids.delayLeaseId) this.#leases.set(ids.delayLeaseId, lease);
     lease.tick();
     if (isFresh) return lease;
     const timeoutMs = this.#cluster.timeoutOf();
@@ -143,6 +147,7 @@ export class Keeper {
 
   forget(lease: KeptLease): void {
     this.#leases.delete(lease.id);
+    if (lease.ids.delayLeaseId) this.#leases.delete(lease.ids.delayLeaseId);
     this.#due.delete(lease);
     if (this.#leases.size > 0) return;
     this.#stream?.close();
@@ -152,8 +157,12 @@ export class Keeper {
   /** Without an open stream, only the patience starts: it also limits the time to open one. */
   #send(lease: KeptLease): void {
     lease.sentAt = this.#stream?.isOpen ? new Instant() : undefined;
-    if (lease.ids.delayLeaseId) this.#stream?.send({ leaseId: lease.ids.delayLeaseId });
-    this.#stream?.send({ leaseId: lease.id });
+    const { leaseId, delayLeaseId = 0n } = lease.ids;
+    this.#ask(lease, delayLeaseId === 0n ? leaseId : delayLeaseId);
+  }
+
+  #ask(lease: KeptLease, leaseId: bigint): void {
+    this.#stream?.send({ leaseId });
     const wait = (): void =>
       lease.patience.set(lease.patienceMs, () => {
         wait();
@@ -169,6 +178,8 @@ export class Keeper {
     const sentAt = lease?.sentAt;
     if (ttlMs === 0n) return lease?.lose("it has expired or was revoked");
     if (!lease || !sentAt) return;
+    // After a pause of this process, a lost lease must not be extended.
+    if (leaseId !== lease.id) return lease.check() > 0 ? this.#ask(lease, lease.id) : undefined;
     lease.sentAt = undefined;
     lease.patience.clear();
     this.#due.delete(lease);

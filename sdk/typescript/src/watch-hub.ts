@@ -19,7 +19,9 @@ import type { CallOptions } from "./types.js";
 const WATCHES_MAX = 8000;
 
 export type WatchRequest = Pick<wire.WatchCreate, "scope" | "key"> &
-  Partial<Pick<wire.WatchCreate, "end" | "startRevision" | "previousValues" | "snapshot" | "clusterId">>;
+  Partial<
+    Pick<wire.WatchCreate, "end" | "startRevision" | "previousValues" | "snapshot" | "clusterId" | "configurationOnly">
+  >;
 
 export interface Subscriber {
   /** The subscriber outlasts refusals of the whole stream. */

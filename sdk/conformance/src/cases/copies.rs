@@ -17,7 +17,7 @@ use crate::scene::{LONG_CALL_MS, LONG_TTL_MS, Scene, connect, kv_json};
 const CACHED: &str = "/cached";
 const TYPED: &str = "/typed";
 /// The limit of calls that must run out of time.
-const SHORT_CALL_MS: u64 = 1_500;
+pub const SHORT_CALL_MS: u64 = 1_500;
 
 pub async fn copies(scene: &mut Scene) -> Outcome {
     let mut cluster = scene.own_members(1, &[]).await?;

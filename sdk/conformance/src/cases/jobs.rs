@@ -2,8 +2,10 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use futures::FutureExt as _;
 use quorate_proto::v1::error_detail::Kind;
 use serde_json::{Value, json};
+use tokio::sync::oneshot;
 
 use super::locks::hold;
 use crate::check::{Outcome, ensure, eventually, hex, names, number, same};
@@ -18,6 +20,7 @@ pub async fn jobs(scene: &mut Scene) -> Outcome {
     let adapter = scene.connect().await?;
     // This comes before all faults, because a leader whose work fails soon after one campaigns again.
     lead(scene, &adapter).await?;
+    finished_leader(scene, &adapter).await?;
     at_most_once(scene, &adapter).await?;
     at_least_once(scene, &adapter).await?;
     doubtful_records(scene, &adapter).await?;
@@ -210,4 +213,22 @@ async fn lead(scene: &Scene, adapter: &Adapter) -> Outcome {
     fails(adapter, begin(adapter, "lead", fields).await?).await?;
     adapter.logs_once(ENDED).await?;
     scene.until_contenders(&name, 0).await
+}
+
+/// The lease ends between the work's return and the resignation. The finished work must not run again.
+async fn finished_leader(scene: &Scene, adapter: &Adapter) -> Outcome {
+    let name = scene.key("finished");
+    let leader = begin(adapter, "lead", json!({"name": name, "value": "", "ttl_ms": LONG_TTL_MS})).await?;
+    let (deliver, delivered) = oneshot::channel::<()>();
+    let resigns = |message: &Message| message.is("Lease/Revoke") || message.is("Election/Resign");
+    scene.proxy.inject_next(resigns, [Verdict::After(delivered.map(drop).boxed())]);
+    finish(adapter, leader).await?;
+    eventually("the leader resigns", async || Ok(scene.proxy.injected() > 0)).await?;
+    revoke_holder(scene, &name).await?;
+    drop(deliver);
+    let mut event = adapter.next_event(leader, json!({})).await?;
+    if event["event"] == "cancelled" {
+        event = adapter.next_event(leader, json!({})).await?;
+    }
+    same("the end of a leader whose work has finished", &event, &json!({"event": "done"}))
 }

@@ -62,6 +62,7 @@ func TestKoanf(t *testing.T) {
 		t.Fatalf("got %v", k.All())
 	}
 
+	defer must(q.Lock(ctx, "/app/migrate", quorate.TTL(time.Minute))).Close() // A lock is no change.
 	// This change falls between Load and Watch.
 	must(q.Put(ctx, "/app/db/pool", "30"))
 	events := make(chan any, 1)

@@ -48,12 +48,13 @@ class CacheWatcher(Mirror, Watcher):
 
     logs_refusals = True
 
-    def __init__(self, watches: Watches, path: str) -> None:
+    def __init__(self, watches: Watches, path: str, configuration_only: bool) -> None:
         create = WatchCreate(key=to_bytes(path, "path"), scope=WatchCreate.SUBTREE, snapshot=True)
-        create.progress_interval_ms = PROGRESS_MS
+        create.progress_interval_ms, create.configuration_only = PROGRESS_MS, configuration_only
         Watcher.__init__(self, watches, create)
         self.path = to_text(create.key)
-        self.label, self.file = f"the cache of {self.path}", self.caller.copies.file("cache", self.path)
+        self.label = f"the cache of {self.path}"
+        self.file = self.caller.copies.file("configuration cache" if configuration_only else "cache", self.path)
         self._lock = threading.Lock()
         self._keys: dict[str, KeyValue] = {}
         self._shared = False
@@ -96,7 +97,7 @@ class CacheWatcher(Mirror, Watcher):
         self.ready = True
 
     def bequeath(self, core: Core) -> CacheWatcher:
-        heir = CacheWatcher(core.watches, self.path)
+        heir = CacheWatcher(core.watches, self.path, self.create.configuration_only)
         heir._keys, heir._shared, heir.revision = self._keys, True, self.revision
         heir.version, heir._resets = self.version, self._resets
         return heir

@@ -187,26 +187,25 @@ class Claims:
     async def acquire(self, claim: Claim, wait: float | None) -> Hold:
         asked = Moment()
         waiting = _Waiting(self, claim, wait)
-        delay = None
+        delay_id = 0
         try:
             with self.caller.delaying_forks(waiting.is_behind):
                 grant = await waiting.run()
             try:
-                if delay_id := getattr(grant, "delay_lease_id", 0):
-                    # This lease lasts longer. It is renewed as often as the other, so that the whole delay remains.
-                    ttl = claim.session.ttl if claim.session else claim.ttl
-                    delay = await self.keeper.adopt(delay_id, ttl, asked)
-                lease = claim.session or await self.keeper.adopt(grant.lease_id, claim.ttl, asked)
+                delay_id = getattr(grant, "delay_lease_id", 0)
+                if claim.session and delay_id:
+                    await self.keeper.share(claim.session, delay_id)
+                lease = claim.session or await self.keeper.adopt(grant.lease_id, claim.ttl, asked, delay_id)
             except LeaseLost:
                 raise LockLost(f"{claim.label} was lost before its grant arrived; ask for it again") from None
             lease.require_open()
         except BaseException:
-            if delay:
-                delay.lose("it was abandoned")
+            if claim.session:
+                claim.session.delays.pop(delay_id, None)
             if waiting.may_exist:
                 self.caller.runtime.clean_up(claim.withdraw(self.caller))
             raise
-        return Hold(self, claim, grant, lease, delay)
+        return Hold(self, claim, grant, lease, delay_id)
 
     def begin_monitor(self, connection: Connection) -> None:
         waits, task = self._monitors.get(connection) or (0, self.caller.runtime.spawn(self._monitor(connection)))

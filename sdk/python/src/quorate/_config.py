@@ -82,7 +82,7 @@ class ConfigWatcher(CacheWatcher, Generic[T]):
         self._program = watches.caller.default_program if program is None else program
         who = identity(self._given_name, self._program)
         self._target, self._parse = target, parser_of(path, target)
-        super().__init__(watches, path)
+        super().__init__(watches, path, configuration_only=True)
         self.label = f"the configuration {path}"
         self.file = self.caller.copies.file("config", path, getattr(target, "__qualname__", ""))
         self.valid: tuple[T, Tree] | None = None

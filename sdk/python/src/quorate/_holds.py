@@ -58,19 +58,20 @@ class Hold(Grip):
         claim: Claim,
         grant: AcquireResponse | CampaignResponse,
         lease: KeptLease,
-        delay: KeptLease | None,
+        delay_id: int,
     ) -> None:
         super().__init__(claims.caller.runtime)
         self.caller, self.claim, self.lease = claims.caller, claim, lease
-        self.claims, self._delay, self.key = claims, delay, grant.key
+        self.claims, self._delay_id, self.key = claims, delay_id, grant.key
         self.shares = 0
         self.released = self._dismissed = self._releasing = False
         claims.holds.add(self)
         self.token = grant.token if isinstance(grant, AcquireResponse) else grant.term
-        # The hold closes its own leases, also when the client closes.
-        self._own = [each for each in (lease, delay) if each and each is not claim.session]
-        for each in self._own:
-            self.runtime.resources.pop(each, None)
+        if not claim.session:
+            # The hold closes its own lease, also when the client closes.
+            self.runtime.resources.pop(lease, None)
+        elif delay_id:
+            lease.delays[delay_id] = self.lose
         header = grant.header
         create = WatchCreate(key=self.key, start_revision=header.revision + 1, cluster_id=header.cluster_id)
         create.snapshot, create.min_revision = True, header.revision
@@ -98,8 +99,9 @@ class Hold(Grip):
     def abandon(self) -> None:
         """Stops the renewal of the hold's own leases."""
         self.claims.holds.discard(self)
-        for lease in self._own:
-            lease.lose("its hold has ended")
+        self.lease.delays.pop(self._delay_id, None)
+        if not self.claim.session:
+            self.lease.lose("its hold has ended")
 
     def lost_error(self, cause: str) -> QuorateError:
         return LockLost(f"{self.claim.label} is lost: {cause}; another client may hold it now")
@@ -146,7 +148,7 @@ class Hold(Grip):
         try:
             if not self.error or (self._dismissed and not self.overdue()):
                 await self._release_held()
-            elif not self._delay:
+            elif not self._delay_id:
                 self.runtime.clean_up(claim.withdraw(caller) if claim.session else revoke(caller, self.lease.id))
         finally:
             self.released = True
@@ -155,7 +157,7 @@ class Hold(Grip):
     async def _release_held(self) -> None:
         caller, claim = self.caller, self.claim
         try:
-            if claim.session or self._delay:
+            if claim.session or self._delay_id:
                 held = await claim.release(caller, self.token)
             else:
                 # Revoking the hold's own lease also deletes its key. This is one write, and it has a write id.
@@ -168,9 +170,10 @@ class Hold(Grip):
             return
         if not held:
             self.error = self.error or self.lost_error("it had ended before its release")
-        elif self._delay and claim.released:
-            for lease in self._own:
-                self.runtime.clean_up(revoke(caller, lease.id))
+        elif self._delay_id and claim.released:
+            self.runtime.clean_up(revoke(caller, self._delay_id))
+            if not claim.session:
+                self.runtime.clean_up(revoke(caller, self.lease.id))
 
 
 class Share(Grip):

@@ -2,6 +2,9 @@
 
 A lease counts as lost shortly before it can have ended: its time runs from the sending of the last confirmed renewal.
 A loss is final. Each lease has at most one unanswered renewal, so an answer belongs to a known time of sending.
+
+A lease with lock delays is renewed only after the leases of those delays, and counts from the first of these requests.
+So no fault lets the lease use up a delay.
 """
 
 from __future__ import annotations
@@ -11,6 +14,7 @@ import copy
 import logging
 import sys
 import time
+from collections.abc import Callable
 
 from quorate._calls import Caller
 from quorate._connection import Method
@@ -91,13 +95,17 @@ class Losable(Resource):
 
 
 class KeptLease(Losable):
-    def __init__(self, keeper: Keeper, lease_id: int, ttl: float, sent: Moment | None) -> None:
+    def __init__(self, keeper: Keeper, lease_id: int, ttl: float, sent: Moment | None, delay_id: int) -> None:
         """`sent` is a time before the lease began. Without it, the lease is renewed at once, and is not `confirmed`."""
         super().__init__(keeper.caller.runtime)
         self._keeper, self.id, self.ttl = keeper, lease_id, ttl
         self._renew_after = ttl / 3
         self.confirmed = sent
         self.cause: str | None = None
+        # The leases of lock delays, each with the function that reports its end.
+        self.delays: dict[int, Callable[[str], None]] = {delay_id: self.lose} if delay_id else {}
+        # Those of them that the present renewal still waits for.
+        self.awaited_delays: set[int] = set()
         self._renewal: asyncio.TimerHandle | None = None
         self._expiry: asyncio.TimerHandle | None = None
         keeper.leases[lease_id] = self
@@ -162,6 +170,8 @@ class Keeper(Follower[lease_pb2.KeepAliveResponse]):
         self.leases: dict[int, KeptLease] = {}
         # The leases whose renewal is due, with the time of sending. It is None while there is no stream.
         self._due: dict[int, Moment | None] = {}
+        # The unanswered renewals of delays on this stream, each with the lease that waits for it.
+        self._delayed: dict[int, KeptLease] = {}
         self._patience = 0.0
 
     async def grant(self, ttl: float) -> KeptLease:
@@ -173,9 +183,9 @@ class Keeper(Follower[lease_pb2.KeepAliveResponse]):
             self.caller.runtime.clean_up(revoke(self.caller, response.lease_id))
             raise
 
-    async def adopt(self, lease_id: int, ttl: float, asked: Moment) -> KeptLease:
+    async def adopt(self, lease_id: int, ttl: float, asked: Moment | None, delay_id: int = 0) -> KeptLease:
         """Keeps a new lease alive. After a long wait for it, only a renewal shows how long it will last."""
-        lease = KeptLease(self, lease_id, ttl, asked if asked.elapsed() < ttl / 4 else None)
+        lease = KeptLease(self, lease_id, ttl, asked if asked and asked.elapsed() < ttl / 4 else None, delay_id)
         try:
             if not await ASYNC.until(lease.signal, lambda: lease.confirmed or lease.error, self.caller.timeout):
                 failure = self.caller.timed_out(self.caller.timeout, self.last_failure)
@@ -185,6 +195,11 @@ class Keeper(Follower[lease_pb2.KeepAliveResponse]):
             lease.lose("it was abandoned")
             raise
         return lease
+
+    async def share(self, lease: KeptLease, delay_id: int) -> None:
+        """Adds a lock delay to a running lease, whose last renewal may be newer than that of the delay."""
+        lease.delays[delay_id] = lambda _: None
+        (await self.adopt(delay_id, lease.ttl, None)).lose("its session renews it from now on")
 
     def renew(self, lease: KeptLease) -> None:
         if cause := lease.overdue():
@@ -197,17 +212,26 @@ class Keeper(Follower[lease_pb2.KeepAliveResponse]):
                 self.stream.due.start(patience)
         self._due[lease.id] = None
         if self.stream:
-            self._send(self.stream, lease.id)
+            self._send(self.stream, lease)
         self.start()
 
-    def _send(self, stream: Stream[lease_pb2.KeepAliveResponse], lease_id: int) -> None:
-        self._due[lease_id] = Moment()
-        stream.send(lease_pb2.KeepAliveRequest(lease_id=lease_id))
+    def _send(self, stream: Stream[lease_pb2.KeepAliveResponse], lease: KeptLease) -> None:
+        self._due[lease.id] = Moment()
+        lease.awaited_delays = set(lease.delays)
+        self._delayed.update(dict.fromkeys(lease.delays, lease))
+        for lease_id in lease.delays or [lease.id]:
+            stream.send(lease_pb2.KeepAliveRequest(lease_id=lease_id))
+
+    def _delay_answered(self, stream: Stream[lease_pb2.KeepAliveResponse], lease: KeptLease, delay_id: int) -> None:
+        lease.awaited_delays.discard(delay_id)
+        if not lease.awaited_delays and lease.id in self._due and not lease.overdue():
+            stream.send(lease_pb2.KeepAliveRequest(lease_id=lease.id))
 
     def forget(self, lease: KeptLease) -> None:
         self.leases.pop(lease.id, None)
         self._due.pop(lease.id, None)
         if not self.leases:
+            self._delayed.clear()
             self.stop()
         elif self.stream and not self._due:
             self.stream.due.stop()
@@ -220,8 +244,9 @@ class Keeper(Follower[lease_pb2.KeepAliveResponse]):
         return max(self._patience, 0.5)
 
     def opened(self, stream: Stream[lease_pb2.KeepAliveResponse]) -> None:
+        self._delayed.clear()
         for lease_id in self._due:
-            self._send(stream, lease_id)
+            self._send(stream, self.leases[lease_id])
         if self._due:
             stream.due.start(self._patience)
 
@@ -232,6 +257,10 @@ class Keeper(Follower[lease_pb2.KeepAliveResponse]):
             stream.due.start(self._patience)
         else:
             stream.due.stop()
+        if delayed := self._delayed.pop(message.lease_id, None):
+            if not message.ttl_ms and (report := delayed.delays.pop(message.lease_id, None)):
+                report("the cluster has ended the lease of its lock delay")
+            self._delay_answered(stream, delayed, message.lease_id)
         lease = self.leases.get(message.lease_id)
         if lease and not message.ttl_ms:
             lease.lose("the cluster has ended the lease")

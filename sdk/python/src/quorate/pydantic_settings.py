@@ -18,6 +18,7 @@ class QuorateSettingsSource(PydanticBaseSettingsSource):
     """Reads settings from the current tree of a cache. Return it from `settings_customise_sources`.
 
     Paths below that of the cache are nested fields. They override the JSON object in the cache's own key.
+    Open the cache with `configuration_only=True`, so that the keys of locks and jobs do not become fields.
     """
 
     def __init__(self, settings_cls: type[BaseSettings], cache: quorate.Cache | quorate.aio.Cache) -> None:

@@ -175,14 +175,19 @@ class Client(Jobs, Closing):
         create.progress_interval_ms = PROGRESS_MS
         return Watch(self._load(lambda core: QueueWatcher(core.watches, create)))
 
-    def cache(self, path: str) -> Cache:
-        """Keeps a path and all keys below it in memory, and returns once they are loaded."""
-        return Cache(self._load(lambda core: CacheWatcher(core.watches, path)), self._cores)
+    def cache(self, path: str, *, configuration_only: bool = False) -> Cache:
+        """Keeps a path and all keys below it in memory, and returns once they are loaded.
+
+        With `configuration_only`, the cache leaves out the keys of locks, elections and jobs, as `config` does.
+        """
+        return Cache(self._load(lambda core: CacheWatcher(core.watches, path, configuration_only)), self._cores)
 
     def config(
         self, path: str, target: Callable[..., T], *, reader: str | None = None, program: str | None = None
     ) -> Config[T]:
         """Keeps a key or a subtree in memory as a typed value, and returns once it has a valid one.
+
+        The keys of locks, elections and jobs are no part of it.
 
         Args:
             path: A key with JSON or a single value, or a directory whose relative paths are nested fields.

@@ -177,15 +177,20 @@ class Client(Jobs, Closing):
         return Watch(await self._load(lambda core: QueueWatcher(core.watches, create)))
 
     @opens
-    async def cache(self, path: str) -> Cache:
-        """Keeps a path and all keys below it in memory, and returns once they are loaded."""
-        return Cache(await self._load(lambda core: CacheWatcher(core.watches, path)), self._cores)
+    async def cache(self, path: str, *, configuration_only: bool = False) -> Cache:
+        """Keeps a path and all keys below it in memory, and returns once they are loaded.
+
+        With `configuration_only`, the cache leaves out the keys of locks, elections and jobs, as `config` does.
+        """
+        return Cache(await self._load(lambda core: CacheWatcher(core.watches, path, configuration_only)), self._cores)
 
     @opens
     async def config(
         self, path: str, target: Callable[..., T], *, reader: str | None = None, program: str | None = None
     ) -> Config[T]:
         """Keeps a key or a subtree in memory as a typed value, and returns once it has a valid one.
+
+        The keys of locks, elections and jobs are no part of it.
 
         Args:
             path: A key with JSON or a single value, or a directory whose relative paths are nested fields.

@@ -20,6 +20,15 @@ public final class Cache implements AutoCloseable {
     /** After a refusal, the watch is tried again after this time. */
     private static final long REFUSAL_PAUSE_MS = 1000;
 
+    /** Which keys a cache has, and who stores its copy. */
+    enum Role {
+        ALL_KEYS,
+        /** Without the keys of locks, elections and jobs. */
+        CONFIGURATION,
+        /** The same keys for a {@link Config}, which stores only valid trees. */
+        TYPED
+    }
+
     private final Core core;
     private final String path;
     private final Sink sink = new Sink();
@@ -31,17 +40,16 @@ public final class Cache implements AutoCloseable {
     private final Staleness staleness;
     private final Copy copy;
 
-    /** False for the cache of a configuration, which stores only valid trees. */
-    private final boolean storesAll;
+    private final Role role;
 
     private volatile Failure failure;
 
     /** The generation of the tree that came from the copy, or 0. */
     private volatile long copiedGeneration;
 
-    Cache(Core core, String path, Copy copy, boolean storesAll) {
+    Cache(Core core, String path, Copy copy, Role role) {
         this.copy = copy;
-        this.storesAll = storesAll;
+        this.role = role;
         staleness = new Staleness(core, "the cache of " + path);
         this.core = core;
         this.path = path;
@@ -51,6 +59,7 @@ public final class Cache implements AutoCloseable {
                 .setKey(Arguments.utf8(path))
                 .setScope(WatchCreate.Scope.SUBTREE)
                 .setSnapshot(true)
+                .setConfigurationOnly(role != Role.ALL_KEYS)
                 .setProgressIntervalMs(Watches.PROGRESS_MS)
                 .build();
         WatchResponse stored = copy.read(WatchResponse.parser());
@@ -214,7 +223,7 @@ public final class Cache implements AutoCloseable {
         }
 
         private void publish() {
-            if (storesAll) {
+            if (role != Role.TYPED) {
                 copy.store(() -> trees.current().toCopy());
             }
             wake();

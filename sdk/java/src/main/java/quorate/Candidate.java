@@ -54,6 +54,8 @@ final class Candidate<T> {
                 endsItself = !job.isStopped() && !leadership.wasLost();
                 wasFailing = isFailing();
             }
+            // The work has finished under the leadership. A loss that only the resignation finds must not repeat it.
+            leadership.closeQuietly();
             return endsItself;
         } catch (RuntimeException | Error error) {
             // The resignation may have outlasted an outage, or may be the first call that shows one.

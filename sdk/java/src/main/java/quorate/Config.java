@@ -10,6 +10,7 @@ import quorate.internal.v1.WatchResponse;
 
 /**
  * A key or a subtree as a value of the caller's type. It always has a valid value, made from one whole revision.
+ * The keys of locks, elections and jobs are no part of it.
  *
  * <p>It is also a reader: {@code quorate readers} shows its verdicts, and {@code quorate rollout} may offer it a candidate.
  * A valid candidate is the value until the rollout ends, the program refuses it, or no member confirms it any longer.
@@ -85,7 +86,7 @@ public final class Config<T> implements AutoCloseable {
         changes = new Listeners<>(core.loop, () -> current, false);
         refusals = new Listeners<>(core.loop, () -> invalid, false);
         var copy = new Copy(core, "config", Arguments.utf8(path));
-        cache = new Cache(core, path, copy, false);
+        cache = new Cache(core, path, copy, Cache.Role.TYPED);
         reader = new Reader(core, cache, path, name);
         try {
             begin(copy);

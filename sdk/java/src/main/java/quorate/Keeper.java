@@ -11,6 +11,9 @@ import quorate.internal.v1.LeaseGrpc;
  * Renews all leases of a client on one stream. Only the loop uses it.
  *
  * <p>A lease has at most one unanswered keep-alive, so each answer belongs to a known send time.
+ *
+ * <p>A lease with a lock delay is renewed only after the delay's lease, and counts from the first of the two requests.
+ * So no fault lets the lease use up the delay.
  */
 final class Keeper extends MemberStream<KeepAliveRequest, KeepAliveResponse> {
     /** The pause between attempts is short, because leases expire meanwhile. */
@@ -27,7 +30,7 @@ final class Keeper extends MemberStream<KeepAliveRequest, KeepAliveResponse> {
         /** A keep-alive is needed, and not confirmed yet. */
         boolean due;
 
-        /** The send time of the unanswered keep-alive, or null. */
+        /** When the unconfirmed renewal began on this stream, or null. */
         Moment sent;
 
         Renewal(Hold hold) {
@@ -36,6 +39,7 @@ final class Keeper extends MemberStream<KeepAliveRequest, KeepAliveResponse> {
     }
 
     private final Map<Long, Renewal> renewals = new HashMap<>();
+    private final Map<Long, Renewal> byDelayLease = new HashMap<>();
     private final Loop.Timer sweep;
 
     Keeper(Core core) {
@@ -54,12 +58,16 @@ final class Keeper extends MemberStream<KeepAliveRequest, KeepAliveResponse> {
         }
         var renewal = new Renewal(hold);
         renewals.put(hold.leaseId, renewal);
+        if (hold.delayLeaseId() != 0) {
+            byDelayLease.put(hold.delayLeaseId(), renewal);
+        }
         renewal.next.set(firstRenewalMs, () -> renew(renewal));
         watchClock(renewal);
     }
 
     void remove(Hold hold) {
         Renewal renewal = renewals.remove(hold.leaseId);
+        byDelayLease.remove(hold.delayLeaseId());
         if (renewal != null) {
             renewal.next.cancel();
             renewal.expiry.cancel();
@@ -90,16 +98,15 @@ final class Keeper extends MemberStream<KeepAliveRequest, KeepAliveResponse> {
     }
 
     private void sendKeepAlive(Renewal renewal) {
+        renewal.sent = Moment.now();
+        long delayLeaseId = renewal.hold.delayLeaseId();
+        ask(renewal, delayLeaseId == 0 ? renewal.hold.leaseId : delayLeaseId);
+    }
+
+    private void ask(Renewal renewal, long leaseId) {
         // After a pause of this process, a lost lease must not be extended.
         if (!renewal.hold.isLost()) {
-            renewal.sent = Moment.now();
-            // The lease of a lock delay must outlast this one by the delay, so both are renewed together.
-            if (renewal.hold.delayLeaseId() != 0) {
-                send(KeepAliveRequest.newBuilder()
-                        .setLeaseId(renewal.hold.delayLeaseId())
-                        .build());
-            }
-            send(KeepAliveRequest.newBuilder().setLeaseId(renewal.hold.leaseId).build());
+            send(KeepAliveRequest.newBuilder().setLeaseId(leaseId).build());
             awaitAnswer(renewal);
         }
     }
@@ -124,7 +131,7 @@ final class Keeper extends MemberStream<KeepAliveRequest, KeepAliveResponse> {
 
     @Override
     void received(KeepAliveResponse answer) {
-        Renewal renewal = renewals.get(answer.getLeaseId());
+        Renewal renewal = renewals.getOrDefault(answer.getLeaseId(), byDelayLease.get(answer.getLeaseId()));
         if (renewal == null || renewal.sent == null) {
             return;
         }
@@ -134,6 +141,10 @@ final class Keeper extends MemberStream<KeepAliveRequest, KeepAliveResponse> {
             return;
         }
         core.reach.sawQuorum();
+        if (answer.getLeaseId() != renewal.hold.leaseId) {
+            ask(renewal, renewal.hold.leaseId);
+            return;
+        }
         renewal.hold.confirm(renewal.sent, answer.getTtlMs());
         renewal.next.set(answer.getTtlMs() / 3 - renewal.sent.ageMs(), () -> renew(renewal));
         renewal.due = false;

@@ -116,7 +116,13 @@ public final class Quorate extends Writes implements AutoCloseable {
 
     /** Loads a path and all paths below it, and keeps the copy up to date. */
     public Cache cache(String path) {
-        return new Cache(core, path, new Copy(core, "cache", Arguments.utf8(path)), true);
+        return new Cache(core, path, new Copy(core, "cache", Arguments.utf8(path)), Cache.Role.ALL_KEYS);
+    }
+
+    /** Like {@link #cache}, but with the keys that {@link #config} sees: none of a lock, an election or a job. */
+    public Cache configurationCache(String path) {
+        var copy = new Copy(core, "configuration-cache", Arguments.utf8(path));
+        return new Cache(core, path, copy, Cache.Role.CONFIGURATION);
     }
 
     /**

@@ -137,6 +137,16 @@ class KeysTest extends WithMember {
     }
 
     @Test
+    void aConfigurationCacheReachesTheRevisionOfALockWithoutItsKey() {
+        try (Cache configuration = q.configurationCache("/app");
+                Cache plain = q.cache("/app");
+                Guard guard = q.lock("/app/migrate").ttl(LONG).acquire()) {
+            assertEquals(0, configuration.awaitRevision(guard.token()).all().size());
+            assertEquals(1, plain.awaitRevision(guard.token()).all().size());
+        }
+    }
+
+    @Test
     void aListenerThatBlocksOrThrowsStopsNoOther() throws InterruptedException {
         var unblock = new CompletableFuture<Void>();
         BlockingQueue<String> seen = new LinkedBlockingQueue<>();

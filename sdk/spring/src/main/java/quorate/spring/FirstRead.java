@@ -109,7 +109,7 @@ final class FirstRead implements ApplicationListener<SpringApplicationEvent>, Or
 
     /** A typed configuration would store this tree as the last valid one, so it only serves as the fallback. */
     private static Tree fetch(Quorate client, ConfigImport source) {
-        try (Cache cache = client.cache(source.path)) {
+        try (Cache cache = client.configurationCache(source.path)) {
             return cache.snapshot();
         }
     }

@@ -152,9 +152,9 @@ public final class LiveProperties {
     }
 
     private Config<Map<String, Object>> open(ConfigImport source) {
-        // FirstRead opens a plain cache at the next start, and only an open cache keeps its copy up to date.
+        // FirstRead opens an untyped cache at the next start, and only an open cache keeps its copy up to date.
         if (Clients.keepsCopies(environment)) {
-            caches.computeIfAbsent(source.path, client::cache);
+            caches.computeIfAbsent(source.path, client::configurationCache);
         }
         Bindings checks = bindings.get();
         return client.config(source.path, fields -> withClasses(() -> check(checks, source, fields.tree())));

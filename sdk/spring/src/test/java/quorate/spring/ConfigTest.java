@@ -11,6 +11,7 @@ import java.io.PrintWriter;
 import java.io.StringWriter;
 import java.net.URL;
 import java.nio.file.Path;
+import java.time.Duration;
 import java.util.List;
 import java.util.Set;
 import java.util.UUID;
@@ -126,6 +127,22 @@ class ConfigTest extends WithMember {
 
             q.delete(Delete.subtree("/config/shop"));
             await(new Pool("none", 1, null), () -> pool(app));
+        }
+    }
+
+    @Test
+    void locksAndJobsAreNoProperties() throws Exception {
+        q.put("/own/pool/size", "2");
+        q.job("/own/nightly").once(1, (guard, slot) -> {});
+        var ttl = Duration.ofMinutes(5);
+        try (var before = q.lock("/own/pool/hosts").ttl(ttl).acquire();
+                var app = run(App.class, "spring.config.import=quorate:/own", "quorate.cache-dir=" + copies);
+                var after = q.lock("/own/migrate").ttl(ttl).acquire()) {
+            assertEquals(new Pool("none", 2, null), app.getBean(Pool.class));
+            assertFalse(app.getEnvironment().containsProperty("nightly.slot"));
+            after.put("/own/pool/size", "3");
+            await(List.of(Set.of("pool.size")), () -> app.getBean(App.class).changes);
+            before.check();
         }
     }
 
