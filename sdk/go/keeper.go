@@ -256,7 +256,7 @@ func (k *keeper) answered(answer *pb.KeepAliveResponse) {
 	r := cmp.Or(k.leases[answer.LeaseId], k.delays[answer.LeaseId])
 	switch {
 	case r == nil || !r.isHeld():
-	case answer.TtlMs == 0:
+	case answer.TtlMs == 0 && answer.LeaseId == r.id: // A revoked delay does not end the session.
 		r.stop(r.lostError("the lease has expired or was revoked"))
 	case r.asked.IsZero():
 	case answer.LeaseId == r.delayID:

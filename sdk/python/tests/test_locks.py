@@ -14,7 +14,6 @@ from typing import Any
 import pytest
 
 import quorate
-from quorate._leases import revoke
 from quorate._streams import Stream
 from quorate._wire.lease_pb2 import KeepAliveRequest
 from quorate.testing import Member
@@ -87,8 +86,7 @@ def test_a_shared_lease_is_renewed_after_its_lock_delays(q: quorate.Client, monk
     with q.lease(6) as lease:
         (first, first_delay), (second, second_delay) = lock("/t/first"), lock("/t/second")
         assert next_renewal() == {first_delay, second_delay}
-        core = q._core()
-        core.runtime.submit(revoke(core.caller, first_delay))
+        q.delete(first.key)
         assert first.wait_lost(PATIENCE)
         assert next_renewal() == {second_delay}
         second.check()

@@ -176,7 +176,8 @@ export class Keeper {
     this.#cluster.reachability.sawQuorum();
     const lease = this.#leases.get(leaseId);
     const sentAt = lease?.sentAt;
-    if (ttlMs === 0n) return lease?.lose("it has expired or was revoked");
+    // A revoked delay does not end the session.
+    if (ttlMs === 0n && leaseId === lease?.id) return lease.lose("it has expired or was revoked");
     if (!lease || !sentAt) return;
     // After a pause of this process, a lost lease must not be extended.
     if (leaseId !== lease.id) return lease.check() > 0 ? this.#ask(lease, lease.id) : undefined;

@@ -2,20 +2,22 @@
 //!
 //! Invariants:
 //! - Each cut has its own lock, and all run at once in one adapter.
-//! - The session's end is never estimated too late, and the next grant never too early. So a slow runner fails no case.
+//! - The cluster's end of a session is never estimated too late, and the next grant never too early.
+//! - A renewal of the session alone may reach the cluster, if the library does not count on it. So after such a cut, the
+//!   session ends at the latest when its guard reports the loss.
 
 use std::time::Duration;
 
-use futures::future::try_join_all;
+use futures::future::{try_join, try_join_all};
 use quorate::LeaseId;
 use quorate_proto::v1::KeepAliveRequest;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::locks::hold;
-use crate::check::{Outcome, ensure, number, text};
+use crate::check::{Outcome, ensure, eventually, number, text};
 use crate::driver::{Adapter, handle};
-use crate::proxy::Verdict;
+use crate::proxy::{Message, Verdict};
 use crate::scene::{SHORT_TTL_MS, Scene};
 
 /// With this delay, a third of the delay's own TTL is longer than two periods of the session.
@@ -77,14 +79,11 @@ pub async fn lock_delay(scene: &mut Scene) -> Outcome {
     let holders = take_locks(scene, &adapter).await?;
     let mut judged = holders.clone();
     scene.proxy.inject(move |message| {
-        if !(message.is_request && message.is("Lease/KeepAlive")) {
-            return Verdict::Pass;
-        }
-        let lease = LeaseId::new(message.decode::<KeepAliveRequest>().lease_id);
+        let lease = renewed_by(message);
         let holder = judged.iter_mut().find(|holder| [Some(holder.session), Some(holder.delay)].contains(&lease));
         holder.map_or(Verdict::Pass, |holder| holder.cut.judge(lease == Some(holder.session)))
     });
-    let gaps = try_join_all(holders.iter().map(|holder| until_next_holder(scene, *holder))).await?;
+    let gaps = try_join_all(holders.iter().map(|holder| until_next_holder(scene, &adapter, *holder))).await?;
     scene.proxy.ensure_injected()?;
     let is_short = |gap: &Duration| *gap < Duration::from_millis(DELAY_MS - ANSWER_MS);
     let early: Vec<String> = std::iter::zip(&holders, &gaps)
@@ -97,12 +96,14 @@ pub async fn lock_delay(scene: &mut Scene) -> Outcome {
         early.join("\n    ")
     );
     scene.figures.extend(gaps.iter().min().map(|gap| format!("the shortest delay was {gap:.2?} of {DELAY_MS} ms")));
-    for holder in &holders {
-        adapter.next_event(holder.guard, json!({"event": "lost"})).await?;
-    }
     scene.proxy.heal();
-    ended_delay(scene, &adapter).await?;
+    revoked_delay(scene, &adapter).await?;
     adapter.finish().await
+}
+
+fn renewed_by(message: &Message) -> Option<LeaseId> {
+    let is_renewal = message.is_request && message.is("Lease/KeepAlive");
+    is_renewal.then(|| message.decode::<KeepAliveRequest>().lease_id).and_then(LeaseId::new)
 }
 
 fn lock(name: &str) -> Value {
@@ -140,26 +141,36 @@ async fn delay_lease(scene: &Scene, name: &str, granted: &Value) -> Outcome<Leas
 }
 
 /// The time from the end of the holder's session to the next grant.
-async fn until_next_holder(scene: &Scene, holder: Holder) -> Outcome<Duration> {
-    // Shorter than a period, so that each renewal of the session is seen.
-    const PAUSE: Duration = Duration::from_secs(1);
-    let mut session_end = Instant::now();
-    loop {
-        let asked = Instant::now();
-        let Some(remaining) = scene.store.lease_time_to_live(holder.session).await?.remaining else { break };
-        session_end = session_end.max(asked + remaining);
-        sleep(PAUSE).await;
-    }
+async fn until_next_holder(scene: &Scene, adapter: &Adapter, holder: Holder) -> Outcome<Duration> {
+    let lost = async { adapter.next_event(holder.guard, json!({"event": "lost"})).await.map(|_| Instant::now()) };
+    let (lost, expired) = try_join(lost, until_expired(scene, holder.session)).await?;
+    let session_end = if holder.cut.passing_of_session > 0 { expired.min(lost) } else { expired };
     let rival = hold(scene, &holder.cut.name(scene)).await?;
     let gap = session_end.elapsed();
     rival.release().await?;
     Ok(gap)
 }
 
-/// A holder whose delay has ended must not go on as if it had one.
-async fn ended_delay(scene: &Scene, adapter: &Adapter) -> Outcome {
-    let name = scene.key("ended");
+/// Returns the last deadline that the cluster had for the lease.
+async fn until_expired(scene: &Scene, lease: LeaseId) -> Outcome<Instant> {
+    let mut deadline = Instant::now();
+    loop {
+        let asked = Instant::now();
+        let Some(remaining) = scene.store.lease_time_to_live(lease).await?.remaining else { return Ok(deadline) };
+        deadline = deadline.max(asked + remaining);
+        // This is shorter than the TTL, so the last deadline is seen.
+        sleep(Duration::from_secs(1)).await;
+    }
+}
+
+/// The renewals of a session do not wait for a delay that an operator has revoked.
+async fn revoked_delay(scene: &Scene, adapter: &Adapter) -> Outcome {
+    let name = scene.key("revoked");
     let granted = adapter.call("lock", lock(&name)).await?;
+    let session = scene.lease_of(text(&granted["key"])?).await?;
     scene.store.lease_revoke(delay_lease(scene, &name, &granted).await?).await?;
-    adapter.next_event(handle(&granted)?, json!({"event": "lost"})).await.map(drop)
+    scene.proxy.take_requests();
+    let renewals = || scene.proxy.requests(|message| renewed_by(message) == Some(session)).len();
+    eventually("the library renews a session whose delay is revoked", async || Ok(renewals() >= 2)).await?;
+    adapter.close(handle(&granted)?).await
 }

@@ -201,7 +201,7 @@ class Claims:
             lease.require_open()
         except BaseException:
             if claim.session:
-                claim.session.delays.pop(delay_id, None)
+                claim.session.delays.discard(delay_id)
             if waiting.may_exist:
                 self.caller.runtime.clean_up(claim.withdraw(self.caller))
             raise

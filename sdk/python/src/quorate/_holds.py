@@ -70,8 +70,6 @@ class Hold(Grip):
         if not claim.session:
             # The hold closes its own lease, also when the client closes.
             self.runtime.resources.pop(lease, None)
-        elif delay_id:
-            lease.delays[delay_id] = self.lose
         header = grant.header
         create = WatchCreate(key=self.key, start_revision=header.revision + 1, cluster_id=header.cluster_id)
         create.snapshot, create.min_revision = True, header.revision
@@ -99,7 +97,7 @@ class Hold(Grip):
     def abandon(self) -> None:
         """Stops the renewal of the hold's own leases."""
         self.claims.holds.discard(self)
-        self.lease.delays.pop(self._delay_id, None)
+        self.lease.delays.discard(self._delay_id)
         if not self.claim.session:
             self.lease.lose("its hold has ended")
 

@@ -14,7 +14,6 @@ import copy
 import logging
 import sys
 import time
-from collections.abc import Callable
 
 from quorate._calls import Caller
 from quorate._connection import Method
@@ -102,9 +101,8 @@ class KeptLease(Losable):
         self._renew_after = ttl / 3
         self.confirmed = sent
         self.cause: str | None = None
-        # The leases of lock delays, each with the function that reports its end.
-        self.delays: dict[int, Callable[[str], None]] = {delay_id: self.lose} if delay_id else {}
-        # Those of them that the present renewal still waits for.
+        # The leases of lock delays, and those of them that the present renewal still waits for.
+        self.delays = {delay_id} if delay_id else set()
         self.awaited_delays: set[int] = set()
         self._renewal: asyncio.TimerHandle | None = None
         self._expiry: asyncio.TimerHandle | None = None
@@ -198,7 +196,7 @@ class Keeper(Follower[lease_pb2.KeepAliveResponse]):
 
     async def share(self, lease: KeptLease, delay_id: int) -> None:
         """Adds a lock delay to a running lease, whose last renewal may be newer than that of the delay."""
-        lease.delays[delay_id] = lambda _: None
+        lease.delays.add(delay_id)
         (await self.adopt(delay_id, lease.ttl, None)).lose("its session renews it from now on")
 
     def renew(self, lease: KeptLease) -> None:
@@ -257,9 +255,8 @@ class Keeper(Follower[lease_pb2.KeepAliveResponse]):
             stream.due.start(self._patience)
         else:
             stream.due.stop()
+        # Any answer for a delay counts, because a revoked delay does not end the session.
         if delayed := self._delayed.pop(message.lease_id, None):
-            if not message.ttl_ms and (report := delayed.delays.pop(message.lease_id, None)):
-                report("the cluster has ended the lease of its lock delay")
             self._delay_answered(stream, delayed, message.lease_id)
         lease = self.leases.get(message.lease_id)
         if lease and not message.ttl_ms:

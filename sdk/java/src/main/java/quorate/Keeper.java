@@ -135,16 +135,17 @@ final class Keeper extends MemberStream<KeepAliveRequest, KeepAliveResponse> {
         if (renewal == null || renewal.sent == null) {
             return;
         }
+        // Any answer for the delay counts, because a revoked delay does not end the session.
+        if (answer.getLeaseId() != renewal.hold.leaseId) {
+            ask(renewal, renewal.hold.leaseId);
+            return;
+        }
         if (answer.getTtlMs() == 0) {
             renewal.next.cancel();
             renewal.hold.lose("its lease has expired or was revoked");
             return;
         }
         core.reach.sawQuorum();
-        if (answer.getLeaseId() != renewal.hold.leaseId) {
-            ask(renewal, renewal.hold.leaseId);
-            return;
-        }
         renewal.hold.confirm(renewal.sent, answer.getTtlMs());
         renewal.next.set(answer.getTtlMs() / 3 - renewal.sent.ageMs(), () -> renew(renewal));
         renewal.due = false;
