@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use quorate::{Error, ErrorKind, Happened, Reason};
 use quorate_checkers::history::{
     ElectionEvent, ElectionFact, History, Hold, Input, LeaseEvent, LeaseFact, Moment, Operation, Outcome, RightEvent,
-    RightFact, Watch,
+    RightFact, Span, Watch,
 };
 
 /// Clones share their records.
@@ -47,7 +47,7 @@ impl Default for Recorder {
 
 impl Recorder {
     /// The time since the start in µs, adjusted so that each moment is later than the one before.
-    pub(crate) fn moment(&self) -> Moment {
+    pub fn moment(&self) -> Moment {
         let mut records = self.records.lock();
         let now = u64::try_from(self.began.elapsed().as_micros()).unwrap_or(Moment::MAX);
         records.last = now.max(records.last + 1);
@@ -68,6 +68,11 @@ impl Recorder {
         if let Some(fault) = self.records.lock().faults.get_mut(fault) {
             fault.to = Some(now);
         }
+    }
+
+    /// Notes that clients outside this history change these keys too.
+    pub fn unrecorded(&self, keys: Span) {
+        self.with(|history| history.unrecorded.push(keys));
     }
 
     pub fn history(&self) -> History {

@@ -15,6 +15,7 @@
 //! | `rights.rs` | calls that succeed after their right was revoked, or fail while it is granted |
 //! | `directories.rs` | directories that do not match the keys |
 //! | `fencing.rs` | fenced writes that arrive late or get lost; only the tests of locks use it |
+//! | `consul.rs` | answers of Consul's API that no order explains, changes without a cause, and short lock delays |
 //! | `zookeeper.rs` | replies, events and writes of sessions out of order, and early expiry; only the simulation uses it |
 //!
 //! Invariants:
@@ -39,6 +40,7 @@ use std::fmt;
 
 mod before;
 mod compactions;
+pub mod consul;
 mod digests;
 mod directories;
 mod elections;

@@ -405,27 +405,29 @@ struct Unacknowledged {
 
 /// Assigns a different unknown write to each unacknowledged revision, or fails.
 fn assign(revisions: &[Unacknowledged]) -> Verdict {
-    let mut taken: HashMap<usize, usize> = HashMap::new();
-    for index in 0..revisions.len() {
-        if !assign_one(revisions, index, &mut taken) {
-            let Unacknowledged { revision, candidates } = &revisions[index];
-            let text = format!(
-                "revision {revision} was acknowledged to no operation, and every operation with an unknown outcome that \
-                 could have made it made another revision: {candidates:?}"
-            );
-            return Err(Violation::new(RULE, text));
-        }
-    }
-    Ok(())
+    let lists: Vec<_> = revisions.iter().map(|revision| revision.candidates.clone()).collect();
+    let Some(index) = first_unassigned(&lists) else { return Ok(()) };
+    let Unacknowledged { revision, candidates } = &revisions[index];
+    let text = format!(
+        "revision {revision} was acknowledged to no operation, and every operation with an unknown outcome that could \
+         have made it made another revision: {candidates:?}"
+    );
+    Err(Violation::new(RULE, text))
 }
 
-/// Finds a write for one revision. A write that is taken becomes free if its revision finds another one.
-fn assign_one(revisions: &[Unacknowledged], wanted: usize, taken: &mut HashMap<usize, usize>) -> bool {
+/// Gives each list a different one of its candidates. Returns the first list for which none is left.
+pub(crate) fn first_unassigned(lists: &[Vec<usize>]) -> Option<usize> {
+    let mut taken = HashMap::new();
+    (0..lists.len()).find(|index| !assign_one(lists, *index, &mut taken))
+}
+
+/// Finds a candidate for one list. A candidate that is taken becomes free if its list finds another one.
+fn assign_one(lists: &[Vec<usize>], wanted: usize, taken: &mut HashMap<usize, usize>) -> bool {
     // A breadth-first search that notes the way back, so that long chains of exchanges need no deep stack.
     let mut from: HashMap<usize, usize> = HashMap::new();
     let mut queue = VecDeque::from([wanted]);
     while let Some(at) = queue.pop_front() {
-        for candidate in &revisions[at].candidates {
+        for candidate in &lists[at] {
             if from.contains_key(candidate) {
                 continue;
             }

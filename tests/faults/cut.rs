@@ -27,7 +27,7 @@ async fn partitions_break_no_guarantee() {
 }
 
 /// Causes a random fault in the leader's network for a while, and returns its number.
-async fn partition(run: &Run, network: &Network, leader: usize) -> usize {
+pub async fn partition(run: &Run, network: &Network, leader: usize) -> usize {
     let (one, two) = ((leader + 1) % 3, (leader + 2) % 3);
     let time = run.rng.between_ms(1_500, 4_000);
     let recorder = run.load.recorder().clone();

@@ -12,6 +12,7 @@
 mod busy;
 mod clients;
 mod cluster;
+mod consul;
 mod cut;
 mod disks;
 mod dropped;

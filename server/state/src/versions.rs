@@ -19,6 +19,7 @@
 //! | 7 | [`Command::Edit`], and the rules of [`key`](crate::key). The time of the store can fall. [`Right::Compact`]. A grant includes the way to its nodes |
 //! | 8 | [`Command::Rules`], [`Envelope::verdict`], and the author of each revision. Members write the Raft log into segment files |
 //! | 9 | [`RuleChange::Abort`]. The ends of rollouts and the changes of rules are stored as events. [`RuleOwner::Team`], [`Right::Rules`], larger schemas, the last violations, and another judge. [`AccountChange::Issuers`], and users with a JWT. [`RuleChange::Move`] |
+//! | 10 | Each user may compare whether the record of a session exists |
 
 use crate::accounts::{AccountChange, ApiToken, Right};
 use crate::command::{Command, Compare, CopyTree, Delete, Envelope, Put, RangeQuery, Refine, Txn, TxnOp};
@@ -57,6 +58,9 @@ pub const NODES: u32 = 5;
 
 /// The first version with the revisions of prefixes, the records of held keys, and named health checks.
 pub const HOLDS: u32 = 6;
+
+/// The first version in which each user may compare whether the record of a session exists.
+pub const SESSION_COMPARES: u32 = 10;
 
 /// The first version in which the time of the store returns from the future.
 pub const FALLING_TIME: u32 = 7;

@@ -9,6 +9,7 @@
 //! | records of a service's instance, such as its maintenance | the same right on the instance |
 //! | `flags` and `held` records of a key | the same right on the key. A grant on the record itself only reads it |
 //! | put or delete of a session record | the role `root`. The record does not count among the keys of its lease |
+//! | a compare of whether one session record exists | a user |
 //! | copy of a tree | read on the source, write on the destination; a move also needs write on the source |
 //! | edit of a key, with its attributes | read and write, with which the sender could also delete and create it |
 //! | grant of a lease | a user |
@@ -35,7 +36,9 @@ use quorate_proto::{Key, LeaseId, Path};
 use super::rights::{Reach, Rights};
 use super::{Access, AccountChange, IssuerChange, Right};
 use crate::codec::keys;
-use crate::command::{Command, CopyTree, Delete, Envelope, Expect, LeaseEnd, Owner, Principal, Put, Span, Txn, TxnOp};
+use crate::command::{
+    Command, Compare, CopyTree, Delete, Envelope, Expect, LeaseEnd, Owner, Principal, Put, Span, Target, Txn, TxnOp,
+};
 use crate::draft::{Draft, Stop};
 use crate::flaw::Flaw;
 use crate::key::KeyEdit;
@@ -274,7 +277,7 @@ impl<R: Read> Check<'_, R> {
         {
             return self.lacks(&Right::Keys { span: queue.clone(), access: Access::ReadWrite });
         }
-        for compare in &txn.compares {
+        for compare in txn.compares.iter().filter(|compare| !self.asks_for_session(compare)) {
             self.keys(Access::Read, &compare.span)?;
         }
         for op in txn.then.iter().chain(&txn.otherwise) {
@@ -286,6 +289,12 @@ impl<R: Read> Check<'_, R> {
             }
         }
         Ok(())
+    }
+
+    /// Each user learns as much from an attempt to lock with the session's id.
+    fn asks_for_session(&self, compare: &Compare) -> bool {
+        matches!((&compare.span, &compare.target), (Span::Key(key), Target::Exists(_)) if holds::is_session(key.as_bytes()))
+            && self.rights.state_version >= versions::SESSION_COMPARES
     }
 
     /// An ephemeral node needs no right on its lease, because the session has proved its secret.

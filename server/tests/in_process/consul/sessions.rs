@@ -269,3 +269,48 @@ async fn a_create_whose_answer_is_lost_with_the_leader_makes_one_session() {
     assert_eq!(lease_count(&cluster[follower], Freshness::LINEARIZABLE, 7_200_000).await, 1);
     cluster.stop().await;
 }
+
+/// The store noticed the end of a session only through the put of its held record. A transaction that locked a key and
+/// unlocked or deleted it again has no such put, and so wrote after the end.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transaction_that_ends_its_own_lock_writes_only_while_its_session_lives() {
+    let server = TestServer::single().await;
+    let agent = TestAgent::at(&server);
+    secure(&server).await;
+    let owner = writer_of(&server, &agent, "a", "/a").await;
+    for round in 0..100 {
+        let session = owner.session_with(json!({})).await;
+        let end = if round % 2 == 0 { "unlock" } else { "delete" };
+        owner.put_json("txn", &brief_lock(&session, end, 1)).await.is(200, "a/data");
+        let txn = brief_lock(&session, end, 2);
+        let ends = async {
+            tokio::time::sleep(std::time::Duration::from_millis(round % 5)).await;
+            run(&server, Command::LeaseRevoke { leases: vec![lease_of(&session)], cause: LeaseEnd::Expired }).await
+        };
+        let (answer, ended) = tokio::join!(owner.put_json("txn", &txn), ends);
+        if answer.status == 200 {
+            let written = answer.json()["Results"][0]["KV"]["ModifyIndex"].as_i64().unwrap();
+            assert!(written < ended, "round {round}: the session ended in revision {ended}: {answer:?}");
+        } else {
+            answer.is(409, "invalid session");
+        }
+    }
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transaction_that_ends_its_own_lock_needs_no_further_right_at_an_older_state_version() {
+    let server = TestServer::single_at(quorate_state::versions::SESSION_COMPARES - 1).await;
+    let agent = TestAgent::at(&server);
+    secure(&server).await;
+    let owner = writer_of(&server, &agent, "a", "/a").await;
+    let session = owner.session_with(json!({})).await;
+    owner.put_json("txn", &brief_lock(&session, "unlock", 0)).await.is(200, "a/data");
+    server.stop().await;
+}
+
+/// A transaction that writes under a lock, and ends that lock with this verb.
+fn brief_lock(session: &str, end: &str, flags: u64) -> Value {
+    let steps = [("lock", "a/lock"), ("set", "a/data"), (end, "a/lock")];
+    json!(steps.map(|(verb, key)| json!({"KV": {"Verb": verb, "Key": key, "Session": session, "Flags": flags}})))
+}

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_base::error::RequestError;
+use quorate_base::error::{Happened, RequestError};
 use quorate_base::runtime::chance;
 use quorate_member::{Call, Freshness, Needs, StoreView, Weight, unexpected};
 use quorate_proto::{Key, Revision};
@@ -22,6 +22,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::effect::{plain_put, removal};
 use super::entry::KeyEntry;
+use super::flaw::DoorFlaw;
 use super::names::KvRoot;
 use super::operation::KeyOperation;
 use super::plan::{KeyPlan, OpRefusal, PlannedResult};
@@ -156,6 +157,11 @@ async fn attempt(
             Ok((done, revision)) if done.succeeded => revision,
             // After the end of a session, the next plan refuses its operation.
             Ok(_) | Err(RequestError::Rejected(Rejection::LeaseNotFound { .. })) => return Ok(None),
+            Err(RequestError::Consensus(error))
+                if DoorFlaw::RepeatsUnknown.is_planted() && error.happened() == Happened::Unknown =>
+            {
+                return Ok(None);
+            }
             Err(error) => return Err(error.into()),
         },
     };

@@ -9,11 +9,13 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use quorate_member::holds::SessionId;
 use quorate_proto::{Key, Revision};
 use quorate_state::command::{Compare, Delete, Owner, Put, Relation, Span, Target, Txn, TxnOp};
 use quorate_state::holds::{flags_key, flags_span, held_key, held_span};
 
 use super::entry::KeyEntry;
+use super::flaw::DoorFlaw;
 use super::names::{KeyRange, span_of};
 use super::plan::{KeyPlan, PlannedKey, Reliance};
 use crate::{Answered, ConsulError};
@@ -72,7 +74,13 @@ impl KeyPlan {
             return Ok(None);
         }
         let mut compares: Vec<Compare> = self.keys.iter().flat_map(|(key, planned)| planned.compares(key)).collect();
-        compares.extend(self.tree_compares()?);
+        if !DoorFlaw::UncomparedTree.is_planted() {
+            compares.extend(self.tree_compares()?);
+        }
+        if self.may_compare_sessions && !DoorFlaw::UncomparedSession.is_planted() {
+            let sessions: BTreeSet<_> = self.keys.values().flat_map(PlannedKey::passing_holders).collect();
+            compares.extend(sessions.into_iter().map(|session| Compare::equal(session.key(), Target::Exists(true))));
+        }
         Ok(Some(Txn { compares, then, otherwise: Vec::new() }))
     }
 
@@ -104,17 +112,24 @@ impl PlannedKey {
         let target = match self.reliance {
             Reliance::Nothing => return Vec::new(),
             Reliance::Lifetime => Target::CreateRevision(created),
+            Reliance::Content if DoorFlaw::UncomparedIndex.is_planted() => Target::CreateRevision(created),
             Reliance::Content => Target::ModRevision(modified),
         };
         let unchanged = |record: Option<Key>, revision| Some(Compare::equal(record?, Target::ModRevision(revision)));
         let mut compares = vec![Compare::equal(key.clone(), target)];
         compares.extend(unchanged(flags_key(key), self.flags_revision));
-        if self.relies_on_held {
+        if self.relies_on_held && !DoorFlaw::UncomparedHold.is_planted() {
             // The record ends with the session's lease. So this fails from the moment at which the session ends.
             let revision = self.held.as_ref().map_or(Revision::ZERO, |held| held.meta.mod_revision);
             compares.extend(unchanged(held_key(key), revision));
         }
         compares
+    }
+
+    /// The sessions whose lock the plan has begun and ended again. No held record gets their lease, so the store would not
+    /// notice their end.
+    fn passing_holders(&self) -> impl Iterator<Item = SessionId> {
+        self.acquirers.iter().rev().skip(usize::from(self.was_acquired)).copied()
     }
 
     fn add_puts(&self, key: &Key, entry: &KeyEntry, ops: &mut Vec<TxnOp>) {

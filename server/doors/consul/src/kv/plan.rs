@@ -14,6 +14,7 @@ use quorate_member::holds::{self, FlagsRecord, LEASED_FLAGS, SessionId};
 use quorate_proto::{Key, Revision};
 use quorate_state::holds::{flags_key, held_key};
 use quorate_state::outcome::KeyValue;
+use quorate_state::versions;
 use quorate_state::view::ReadError;
 
 use super::entry::{AnswerSize, KeyEntry};
@@ -56,6 +57,8 @@ pub(super) struct PlannedKey {
     pub was_deleted: bool,
     /// The plan has given the key a new holder.
     pub was_acquired: bool,
+    /// All new holders in their order, also those whose lock the plan has ended again.
+    pub acquirers: Vec<SessionId>,
 }
 
 /// One result of an operation.
@@ -69,6 +72,8 @@ pub(super) struct PlannedResult {
 pub(super) struct KeyPlan {
     /// The revision of the view.
     pub revision: Revision,
+    /// In older state versions, a compare of a session's record needs a right that callers lack.
+    pub may_compare_sessions: bool,
     pub keys: BTreeMap<Key, PlannedKey>,
     pub deleted_trees: Vec<KeyRange>,
     /// The trees that were read, and the stored keys in them.
@@ -92,7 +97,8 @@ impl OpRefusal {
 
 impl KeyPlan {
     pub fn of(view: &StoreView<'_>, root: &KvRoot, operations: &[KeyOperation]) -> Result<Self, ReadError> {
-        let mut plan = Self { revision: view.revision(), ..Self::default() };
+        let may_compare_sessions = view.state_version() >= versions::SESSION_COMPARES;
+        let mut plan = Self { revision: view.revision(), may_compare_sessions, ..Self::default() };
         for (position, operation) in operations.iter().enumerate() {
             match operation {
                 KeyOperation::OnKey(key, verb) => match plan.key(view, root, key)?.run(view, key, verb)? {
@@ -133,6 +139,7 @@ impl KeyPlan {
             reliance: Reliance::Nothing,
             was_deleted,
             was_acquired: false,
+            acquirers: Vec::new(),
         }))
     }
 
@@ -343,6 +350,7 @@ impl PlannedKey {
             return Ok(Err(OpRefusal::Unmet(format!("failed to lock key {:?}, lock is already held", self.name))));
         }
         self.was_acquired = true;
+        self.acquirers.push(session.id);
         Ok(Ok(FlagsRecord {
             lock_index: before.lock_index.saturating_add(1),
             holder: Some(session.holder()),
