@@ -131,7 +131,7 @@ pub enum Command {
     /// Lead an election while a command runs, or show the leader
     #[command(after_help = elect::EXAMPLES)]
     Elect(Box<elect::ElectArgs>),
-    /// Run a command on one host in each period, or show the last run of each job
+    /// Run a scheduled command on only one host, or show the last run of each job
     #[command(after_help = once::EXAMPLES)]
     Once(Box<once::OnceArgs>),
     /// Register and discover services, or take their instances out of service

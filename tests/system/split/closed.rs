@@ -249,7 +249,8 @@ async fn a_waiter_a_semaphore_and_a_job_finish_in_a_closed_subtree() {
     std::fs::write(&running, "").unwrap();
     let script = format!("echo begun; while [ -e {} ]; do sleep 0.05; done", running.display());
     // With a period of a century, the slot is 0. `--at-least-once` writes it after the run.
-    let line = ["once", "/c/job", "--per", "36500d", "--ttl", "1h", "--at-least-once", "--", "sh", "-c", &script];
+    let line =
+        ["once", "/c/job", "--per=36500d", "--zone=UTC", "--ttl", "1h", "--at-least-once", "--", "sh", "-c", &script];
     let (mut job, first_line) = support::start(&doors.cluster, &line);
     assert_eq!(first_line, "begun");
     doors.close();

@@ -323,12 +323,12 @@ async fn keys_with_a_lease_are_awaited_or_left_out_and_instances_are_left_out() 
 #[tokio::test]
 async fn a_job_whose_lock_is_the_path_does_not_run_twice() {
     let both = start().await;
-    expect(&both, "--at main once /job --per 1000d -- echo RAN", 0, &["RAN"]);
+    expect(&both, "--at main once /job --per 1000d --zone UTC -- echo RAN", 0, &["RAN"]);
     run_each(&both, &["--at main rule close /job"]);
     let (import, slot) = ("--at shard import quorate /job --from-at main", both.run("--at main get /job.slot").1);
     assert_refused(&both, import, 4, &[&format!("`quorate put /job.slot {slot}`")]);
     run_each(&both, &[&format!("--at shard put /job.slot {slot}"), import]);
-    let (code, said) = both.run("--at shard once /job --per 1000d -- echo RAN");
+    let (code, said) = both.run("--at shard once /job --per 1000d --zone UTC -- echo RAN");
     assert!(code == 0 && !said.contains("RAN"), "{said}");
 }
 

@@ -1,12 +1,15 @@
-//! `quorate once`: runs a command on one host in each period, as a job of the client library.
+//! `quorate once`: runs a command on one host for each tick of a schedule, as a job of the client library.
 //!
 //! Invariants:
-//! - The slot is that of the start. It stays the same during a wait.
+//! - The slot follows from the time of the start, however long the call waits.
 //! - One call starts the command at most once.
 //! - A skipped slot that is known to have failed never gives the exit code 0. With `--at-least-once`, only a success
 //!   records a slot, whatever its trace says.
 
+mod cron;
+mod past;
 mod runs;
+mod schedule;
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -17,9 +20,12 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use quorate::{Client, ErrorKind, Job, Key, LockGuard};
 use serde_json::json;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use self::cron::{CronLine, DAY_MS, HOUR_MS, MINUTE_MS};
 use self::runs::JobRecords;
+use self::schedule::Schedule;
 use super::hold::{self, Ended, HeldCommand};
 use super::lock;
 use crate::connection::Connection;
@@ -33,19 +39,22 @@ Put the same line into the crontab of each host. The first host runs the command
 and the others skip it. Jobs of the libraries with this name share the slots.
 The command gets the variables of `quorate lock`, and QUORATE_JOB_SLOT.
 
+With --cron, a call counts for the line's last due time, however late it starts. With --per, it counts
+for the period of its start. If the starts of the hosts lie around a period's end, they still share
+one run, up to 2/5 of a period and at most 15m apart. A job can move from --per to --cron at any time.
+
 Exit code: that of the command. If it is skipped: 0, or 4 if the run of this period has failed or
 was lost. 1 if it ended with 0 after a signal to stop, 7 if the lock stayed busy, 8 if it was lost.
 With --at-least-once, a period that is used up has succeeded, and gives 0.
 
 Examples:
-  quorate once jobs/report --per 1h -- ./report.sh
-  quorate once jobs/backup --per 1d --zone Europe/Berlin -- ./backup.sh
+  quorate once jobs/report --cron '*/5 * * * *' -- ./report.sh
+  quorate once jobs/backup --cron '30 1 * * mon-fri' --zone Europe/Berlin -- ./backup.sh
+  quorate once jobs/poll --per 30s -- ./poll.sh
   quorate once jobs/sync --per 1h --at-least-once --wait 30m -- ./sync.sh
   quorate once --list                                 show the last run of each job
   quorate once --list jobs/                           only those whose names begin with jobs/";
 
-const MINUTE_MS: i64 = 60_000;
-const HOUR_MS: i64 = 60 * MINUTE_MS;
 /// A waiter looks at the slot again after this time, and then half as often. So it need not sit out another host's run.
 const FIRST_LOOK: Duration = Duration::from_secs(1);
 
@@ -55,10 +64,14 @@ pub struct OnceArgs {
     /// Name of the job; with --list, a prefix of names
     #[arg(value_parser = input::prefix_parser(), required_unless_present = "list")]
     pub name: Option<Bytes>,
-    /// Run once in each period of this length: the shortest distance between two runs in the crontab
-    #[arg(long, value_name = "DURATION", value_parser = period_ms, required_unless_present = "list")]
+    /// Run once for each due time of this line of the crontab, such as '*/5 * * * *' or @daily
+    #[arg(long, value_name = "LINE", conflicts_with = "per")]
+    pub cron: Option<CronLine>,
+    /// Run once in each period of this length: the shortest distance between two runs. Give this or --cron
+    #[arg(long, value_name = "DURATION", value_parser = period_ms, required_unless_present_any = ["cron", "list"])]
     pub per: Option<i64>,
-    /// Time zone of the crontab, for periods above 1h: a name such as Europe/Berlin, or local [default: UTC]
+    /// Time zone of the schedule: a name such as Europe/Berlin, or local. A new job with --per above 1h needs it,
+    /// unless this host is in UTC [default: local with --cron, UTC with --per]
     #[arg(long, value_parser = zone)]
     pub zone: Option<TimeZone>,
     /// Use up the period only when the command succeeds, so that another host or a later call repeats a failed run
@@ -75,15 +88,26 @@ pub struct OnceArgs {
     #[arg(long, short)]
     pub quiet: bool,
     /// Show the last run of each job: who, when, and with what result
-    #[arg(long, conflicts_with_all = ["per", "zone", "at_least_once", "wait", "command"])]
+    #[arg(long, conflicts_with_all = ["cron", "per", "zone", "at_least_once", "wait", "command"])]
     pub list: bool,
     #[command(flatten)]
     pub command: HeldCommand,
 }
 
+impl OnceArgs {
+    /// `--list` has none.
+    fn schedule(&self) -> Option<Schedule> {
+        let zone = self.zone.clone();
+        match self.cron.clone() {
+            Some(line) => Some(Schedule::Cron { line, zone: zone.unwrap_or_else(TimeZone::system) }),
+            None => Some(Schedule::Per { period_ms: self.per?, zone }),
+        }
+    }
+}
+
 fn period_ms(text: &str) -> Result<i64, String> {
     let ms = i64::try_from(input::duration(text)?.as_millis()).ok();
-    ms.filter(|ms| (1..=36_500 * 24 * HOUR_MS).contains(ms)).ok_or_else(|| "a period is from 1ms to 36500d".to_owned())
+    ms.filter(|ms| (1..=36_500 * DAY_MS).contains(ms)).ok_or_else(|| "a period is from 1ms to 36500d".to_owned())
 }
 
 fn zone(name: &str) -> Result<TimeZone, String> {
@@ -92,23 +116,28 @@ fn zone(name: &str) -> Result<TimeZone, String> {
     found.ok().filter(|zone| !zone.is_unknown()).ok_or_else(unknown)
 }
 
-/// The start of the period on the zone's clock, read as UTC. Short periods ignore the zone, whose clock repeats an hour.
-fn slot_at(now: Timestamp, period_ms: i64, zone: Option<&TimeZone>) -> i64 {
-    let offset_s = zone.filter(|_| period_ms > HOUR_MS).map_or(0, |zone| zone.to_offset(now).seconds());
-    (now.as_millisecond() + i64::from(offset_s) * 1000).div_euclid(period_ms) * period_ms
-}
-
 pub async fn run(args: OnceArgs, connection: &Connection, output: Output) -> Result<(), Failure> {
     let (name, client) = (args.name.clone().unwrap_or_default(), connection.client()?);
     let mut while_waiting = Signals::listen(&signals::ending())?;
-    let Some(period_ms) = args.per else {
+    let Some(schedule) = args.schedule() else {
         return hold::until_signal(&mut while_waiting, runs::list(&name, &client, output)).await;
     };
-    let (name, slot) = (input::key(&name)?, slot_at(Timestamp::now(), period_ms, args.zone.as_ref()));
-    let due = DueSlot { args: &args, connection, client: &client, name, period_ms, slot, has_begun: Cell::new(false) };
+    let start_ms = Timestamp::now().as_millisecond();
+    let has_begun = Cell::new(false);
+    let mut due = DueSlot {
+        args: &args,
+        connection,
+        client: &client,
+        name: input::key(&name)?,
+        slot: schedule.slot_by_clock(start_ms),
+        is_slot_chosen: false,
+        schedule,
+        start_ms,
+        has_begun: &has_begun,
+    };
     let interrupted = async {
         let signal = while_waiting.next().await;
-        if due.has_begun.get() { std::future::pending().await } else { hold::ended_by(signal) }
+        if has_begun.get() { std::future::pending().await } else { hold::ended_by(signal) }
     };
     let result = tokio::select! {
         biased;
@@ -125,10 +154,13 @@ struct DueSlot<'a> {
     connection: &'a Connection,
     client: &'a Client,
     name: Key,
-    period_ms: i64,
+    schedule: Schedule,
+    start_ms: i64,
     slot: i64,
+    /// The slot takes the job's last run into account.
+    is_slot_chosen: bool,
     /// From then on, signals are for the command.
-    has_begun: Cell<bool>,
+    has_begun: &'a Cell<bool>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -137,6 +169,11 @@ enum AttemptError {
     Cluster(#[from] quorate::Error),
     #[error(transparent)]
     Command(#[from] Failure),
+    #[error(
+        "this host is not in UTC, so a new job with a period above 1h needs a time zone; \
+         add --zone local or --zone UTC, or give the line of the crontab with --cron"
+    )]
+    NeedsZone,
 }
 
 impl DueSlot<'_> {
@@ -147,17 +184,17 @@ impl DueSlot<'_> {
         if self.args.at_least_once { job.record_after() } else { job }
     }
 
-    async fn run_or_skip(&self, output: Output) -> Result<(), Failure> {
+    async fn run_or_skip(&mut self, output: Output) -> Result<(), Failure> {
         let mut signals = Signals::listen(&signals::ending())?;
-        let limit = self.args.wait.unwrap_or(Duration::from_millis(self.period_ms.unsigned_abs()));
+        let limit = self.args.wait.unwrap_or(Duration::from_millis(self.schedule.period_ms().unsigned_abs()));
         let (began, mut look) = (Instant::now(), FIRST_LOOK);
         loop {
             let (tried, left, mut ended) = (Instant::now(), limit.saturating_sub(began.elapsed()), None);
-            let work = async |guard: &LockGuard, _| Ok(self.run_command(guard, &mut signals, &mut ended).await?);
-            let error = match self.job().wait(left.min(look)).once_described(self.slot, work).await {
+            let error = match self.attempt(left.min(look), &mut signals, &mut ended).await {
                 Ok(true) => return self.check_trace(Ok(())).await,
                 Ok(false) => return self.explain_skip(output).await,
                 Err(AttemptError::Command(failure)) => return self.check_trace(Err(failure)).await,
+                Err(AttemptError::NeedsZone) => return Err(Failure::Usage(AttemptError::NeedsZone.to_string())),
                 Err(AttemptError::Cluster(error)) => error,
             };
             if let Some((end, checked)) = ended {
@@ -178,6 +215,49 @@ impl DueSlot<'_> {
             look = if is_busy { look.saturating_mul(2) } else { FIRST_LOOK };
             sleep_until(tried + left.min(FIRST_LOOK)).await;
         }
+    }
+
+    /// Returns whether the command has run.
+    async fn attempt(
+        &mut self,
+        wait: Duration,
+        signals: &mut Signals,
+        ended: &mut Option<(Ended, quorate::Result<()>)>,
+    ) -> Result<bool, AttemptError> {
+        if !self.is_slot_chosen {
+            self.choose_slot().await?;
+        }
+        loop {
+            let (taken_back, joined) = oneshot::channel();
+            let work = async |guard: &LockGuard, _| {
+                // Another host may have begun this tick with an earlier slot since the choice.
+                let is_same_tick = |run| self.schedule.joins(self.start_ms, run) && run.slot < self.slot;
+                if let Some(slot) = past::take_back(guard, self.client, self.name.as_bytes(), is_same_tick).await? {
+                    // The job must be dropped here, or it would write the end of this run.
+                    let _ = taken_back.send(slot);
+                    return std::future::pending().await;
+                }
+                Ok(self.run_command(guard, signals, ended).await?)
+            };
+            let job = self.job().wait(wait);
+            self.slot = tokio::select! {
+                has_run = job.once_described(self.slot, work) => return has_run,
+                Ok(slot) = joined => slot,
+            };
+        }
+    }
+
+    async fn choose_slot(&mut self) -> Result<(), AttemptError> {
+        let past = past::read(self.name.as_bytes(), self.client).await?;
+        let is_new = past.record.is_none() && past.run.is_none();
+        if is_new && self.schedule.lacks_zone() && schedule::differs_from_utc(&TimeZone::system(), self.start_ms) {
+            return Err(AttemptError::NeedsZone);
+        }
+        let (slot, early_ms) = self.schedule.choose(self.start_ms, past);
+        let left_ms = (self.start_ms + early_ms - Timestamp::now().as_millisecond()).clamp(0, early_ms);
+        sleep(Duration::from_millis(left_ms.unsigned_abs())).await;
+        (self.slot, self.is_slot_chosen) = (slot, true);
+        Ok(())
     }
 
     /// `ended` gets the end of the command and the state of its lock, which an error of the cluster must not hide.
@@ -209,9 +289,10 @@ impl DueSlot<'_> {
     }
 
     async fn explain_skip(&self, output: Output) -> Result<(), Failure> {
-        let (name, period_ms, now) = (&self.name, self.period_ms, Timestamp::now());
+        let (name, period_ms, now) = (&self.name, self.schedule.period_ms(), Timestamp::now());
         let records = JobRecords::read(name.as_bytes(), self.client).await?;
-        if records.slot > Some(slot_at(now, period_ms, self.args.zone.as_ref()) + period_ms + MINUTE_MS) {
+        let latest = self.schedule.slot_by_clock(now.as_millisecond()) + period_ms + MINUTE_MS;
+        if records.slot > Some(latest.max(self.slot)) {
             return Err(Failure::Precondition(format!(
                 "the last slot of {name} is in the future; check the clocks and --zone of all hosts, and delete {name}.slot"
             )));
@@ -230,8 +311,8 @@ impl DueSlot<'_> {
         }
         // The start of summer time brings a run one hour forward.
         let previous_ms = now.as_millisecond() - (period_ms - HOUR_MS - 5 * MINUTE_MS).max(period_ms / 2);
-        if self.args.zone.is_none() && period_ms > HOUR_MS && run.is_some_and(|run| run.began_ms <= previous_ms) {
-            note(&format!("{skipped}. That was almost a period ago; name the time zone of the crontab with --zone"));
+        if self.schedule.lacks_zone() && run.is_some_and(|run| run.began_ms <= previous_ms) {
+            note(&format!("{skipped}. That was almost a period ago; give the line of the crontab with --cron"));
         } else if !self.args.quiet && !output.is_json() {
             note(&skipped);
         }
@@ -239,38 +320,5 @@ impl DueSlot<'_> {
             output.json_line(&json!({"skipped": records.json(name.as_bytes())}))?;
         }
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use jiff::ToSpan as _;
-    use jiff::civil::date;
-
-    use super::*;
-
-    const DAY_MS: i64 = 24 * HOUR_MS;
-
-    #[test]
-    fn a_daily_job_runs_on_each_day_of_a_year_only_with_its_zone() {
-        for name in ["Europe/London", "Europe/Berlin", "America/New_York"] {
-            let (zone, mut skips_without_zone) = (zone(name).unwrap(), 0);
-            for hour in 0..24 {
-                let days = date(2027, 1, 1).series(1.day()).take(365);
-                let starts: Vec<_> = days.map(|day| zone.to_timestamp(day.at(hour, 30, 0, 0)).unwrap()).collect();
-                for pair in starts.windows(2) {
-                    let step = |zone| slot_at(pair[1], DAY_MS, zone) - slot_at(pair[0], DAY_MS, zone);
-                    assert_eq!(step(Some(&zone)), DAY_MS, "{name} at {}", pair[1]);
-                    skips_without_zone += i32::from(step(None) == 0);
-                }
-            }
-            assert_eq!(skips_without_zone, 1, "{name}");
-        }
-    }
-
-    #[test]
-    fn an_hourly_job_also_runs_in_the_repeated_hour() {
-        let slot = |at: &str| slot_at(at.parse().unwrap(), HOUR_MS, Some(&zone("europe/berlin").unwrap()));
-        assert_eq!(slot("2027-10-31T02:00+01:00") - slot("2027-10-31T02:00+02:00"), HOUR_MS);
     }
 }

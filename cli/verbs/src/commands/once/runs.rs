@@ -17,8 +17,8 @@ use crate::failure::Failure;
 use crate::output::{Output, note, printable};
 use crate::render;
 
-const SLOT: &[u8] = b".slot";
-const LAST_RUN: &[u8] = b".last-run";
+pub const SLOT: &[u8] = b".slot";
+pub const LAST_RUN: &[u8] = b".last-run";
 const READS_AT_ONCE: usize = 32;
 
 pub struct JobRecords {
@@ -31,7 +31,7 @@ pub struct LastRun {
     slot: String,
     owner: String,
     /// The holder's key of the lock.
-    key: String,
+    pub key: String,
     pub began_ms: i64,
     ended_ms: Option<i64>,
     result: String,
@@ -80,7 +80,7 @@ impl fmt::Display for LastRun {
 
 impl JobRecords {
     pub async fn read(name: &[u8], client: &Client) -> quorate::Result<Self> {
-        let slot = client.get([name, SLOT].concat()).await?.kv.and_then(|kv| kv.value_text().trim().parse().ok());
+        let slot = read_slot(name, client).await?;
         let run = match LastRun::read(name, client).await {
             Err(error) if matches!(error.reason(), Some(Reason::PermissionDenied | Reason::TooLarge)) => None,
             run => run?,
@@ -109,6 +109,10 @@ impl JobRecords {
         });
         render::with_bytes([("name", name)], json!({"slot": self.slot, "last_run": run}))
     }
+}
+
+pub async fn read_slot(name: &[u8], client: &Client) -> quorate::Result<Option<i64>> {
+    Ok(client.get([name, SLOT].concat()).await?.kv.and_then(|kv| kv.value_text().trim().parse().ok()))
 }
 
 pub async fn list(prefix: &[u8], client: &Client, output: Output) -> Result<(), Failure> {
