@@ -20,7 +20,8 @@ mod operation;
 
 pub use elections::{ElectionEvent, ElectionFact, Leader, LeaderOutcome};
 pub use facts::{
-    Child, Compaction, Digest, Directory, DirectoryStat, Hold, HoldMode, LeaseEvent, LeaseFact, RightEvent, RightFact,
+    Child, Compaction, Digest, Directory, DirectoryStat, Hold, HoldMode, LeaseEvent, LeaseFact, LockDelay, RightEvent,
+    RightFact,
 };
 pub use octets::Octets;
 pub use operation::{
@@ -56,6 +57,8 @@ pub struct History {
     pub directories: Vec<Directory>,
     /// Keys that also change without a recorded operation, such as those of locks. Checkers of writes skip them.
     pub unrecorded: Vec<Span>,
+    /// The clocks of members ran faster than that of the history by at most this many millionths.
+    pub clock_gain_ppm: u64,
 }
 
 /// One line of a written history. Each variant is a field of [`History`].
@@ -78,6 +81,7 @@ pub enum Record {
     Directory(Directory),
     #[serde(rename = "others")]
     Unrecorded(Span),
+    ClockGainPpm(u64),
 }
 
 /// All keys at a revision.
@@ -203,6 +207,12 @@ impl History {
         self.unrecorded.iter().any(|span| span.contains(key))
     }
 
+    /// The shortest time in which a member's clock can count `ms`, in µs.
+    pub(crate) fn shortest_us(&self, ms: u64) -> u64 {
+        let us = u128::from(ms) * 1_000_000_000 / (1_000_000 + u128::from(self.clock_gain_ppm));
+        u64::try_from(us).unwrap_or(u64::MAX)
+    }
+
     fn add(&mut self, record: Record) {
         match record {
             Record::Start(snapshot) => self.start = Some(snapshot),
@@ -220,6 +230,7 @@ impl History {
             Record::Digest(digest) => self.digests.push(digest),
             Record::Directory(directory) => self.directories.push(directory),
             Record::Unrecorded(span) => self.unrecorded.push(span),
+            Record::ClockGainPpm(gain) => self.clock_gain_ppm = gain,
         }
     }
 
@@ -245,6 +256,8 @@ impl History {
         self.digests.iter().cloned().map(Record::Digest).try_for_each(&mut line)?;
         self.directories.iter().cloned().map(Record::Directory).try_for_each(&mut line)?;
         self.unrecorded.iter().cloned().map(Record::Unrecorded).try_for_each(&mut line)?;
+        let gain = Some(self.clock_gain_ppm).filter(|gain| *gain != 0);
+        gain.into_iter().map(Record::ClockGainPpm).try_for_each(&mut line)?;
         to.flush()
     }
 

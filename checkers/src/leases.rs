@@ -25,7 +25,7 @@ pub(crate) fn check(history: &History, late_ms: u64) -> Verdict {
     history.leases.iter().for_each(|fact| by_lease.entry(fact.lease).or_default().push(fact));
     for (lease, mut facts) in by_lease {
         facts.sort_by_key(|fact| fact.completed);
-        never_early(lease, &facts)?;
+        never_early(history, lease, &facts)?;
         never_immortal(lease, &facts, &leaders, late_ms)?;
     }
     keys_go_with_lease(history)
@@ -35,13 +35,13 @@ fn micros(ms: u64) -> u64 {
     ms.saturating_mul(1_000)
 }
 
-fn never_early(lease: i64, facts: &[&LeaseFact]) -> Verdict {
+fn never_early(history: &History, lease: i64, facts: &[&LeaseFact]) -> Verdict {
     let revoked = facts.iter().filter(|fact| fact.what == LeaseEvent::Revoked).map(|fact| fact.invoked).min();
     let gone = facts.iter().filter(|fact| fact.what == LeaseEvent::Gone);
     let Some(gone) = gone.min_by_key(|fact| fact.completed) else { return Ok(()) };
     for fact in facts {
         let alive_until = match fact.what {
-            LeaseEvent::Alive { ttl_ms } => fact.invoked + micros(ttl_ms),
+            LeaseEvent::Alive { ttl_ms } => fact.invoked + history.shortest_us(ttl_ms),
             LeaseEvent::Seen => fact.invoked,
             LeaseEvent::MaybeRenewed { .. } | LeaseEvent::Gone | LeaseEvent::Revoked => continue,
         };

@@ -8,7 +8,7 @@
 //! | `revisions.rs` | revisions that fall, and key metadata that contradicts itself |
 //! | `watches.rs` | events that are missing, repeated, out of order, split or before the start; wrong progress and previous values |
 //! | `leases.rs` | leases that end early, or never |
-//! | `locks.rs` | two holders at a time, tokens that do not increase, waiters that overtake others |
+//! | `locks.rs` | two holders at a time, tokens that do not increase, waiters that overtake others, lock delays that end early |
 //! | `elections.rs` | two leaders in one term, deposed leaders that still write, observers that see old leaders again |
 //! | `digests.rs` | members whose content differs after healing |
 //! | `compactions.rs` | reads of compacted revisions |
@@ -48,7 +48,7 @@ pub mod fencing;
 pub mod history;
 mod leases;
 mod linearizable;
-mod locks;
+pub mod locks;
 mod model;
 mod once;
 mod order;

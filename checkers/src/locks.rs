@@ -2,7 +2,8 @@
 //!
 //! A client relies on a hold from the response until it begins to release, learns of the loss, is paused or dies.
 //! Fencing tokens give the order of the holds. So every conflicting hold with a smaller token must be over when a lock
-//! is granted. This one rule covers both mutual exclusion and fairness.
+//! is granted. This one rule covers both mutual exclusion and fairness. It also rejects a guard that reports its loss
+//! only after the next grant.
 //!
 //! Invariants:
 //! - Only the time in which a client relies on its hold counts. What the cluster still stores after that does not
@@ -14,7 +15,8 @@ use super::before::KnownBefore;
 use super::history::{Change, History, Hold, HoldMode, Moment, Octets};
 use super::{Verdict, Violation};
 
-pub(crate) const EXCLUSIVE: &str = "locks are exclusive and granted in queue order";
+pub const EXCLUSIVE: &str = "locks are exclusive and granted in queue order";
+pub const DELAY: &str = "a lock delay lasts its time after the end of the session";
 pub(crate) const PERMITS: &str = "permits are never exceeded";
 pub(crate) const UNIQUE_TOKEN: &str = "a fencing token has one hold";
 pub(crate) const GROWING_TOKEN: &str = "fencing tokens increase";
@@ -30,6 +32,7 @@ pub(crate) fn check(history: &History) -> Verdict {
         unique_tokens(&holds)?;
         growing_tokens(&holds)?;
         conflicts_are_over(&holds)?;
+        delays_last(history, &holds)?;
     }
     contenders_exist(history)
 }
@@ -112,6 +115,21 @@ fn conflicts_are_over(holds: &[&Hold]) -> Verdict {
             if matches!(hold.mode, HoldMode::Permit(_)) {
                 permits.insert((end, permits.len()));
             }
+        }
+    }
+    Ok(())
+}
+
+/// No conflicting lock is granted until the session of a lost hold and then its lock delay have run out.
+fn delays_last(history: &History, holds: &[&Hold]) -> Verdict {
+    for (at, lost) in holds.iter().enumerate() {
+        let Some(delay) = lost.delay else { continue };
+        let end = delay.renewed.saturating_add(history.shortest_us(delay.ttl_ms.saturating_add(delay.delay_ms)));
+        let was_exclusive = lost.mode == HoldMode::Exclusive && lost.downgraded.is_none();
+        let conflicts = |hold: &Hold| hold.token > lost.token && (was_exclusive || hold.mode == HoldMode::Exclusive);
+        if let Some(early) = holds[at..].iter().find(|hold| hold.completed < end && conflicts(hold)) {
+            let text = format!("{early:?} was granted before {end}, in the delay of {lost:?}");
+            return Err(Violation::new(DELAY, text));
         }
     }
     Ok(())

@@ -178,7 +178,8 @@ pub fn check(sessions: &[Session], history: &History) -> Vec<Violation> {
     let tree = Tree::of(history);
     let mut verdicts = vec![truth::fresh(sessions, history, &tree)];
     for session in sessions {
-        let mut own = vec![order::fenced(session, &tree), order::forward(session), truth::expiry(session, &tree)];
+        let mut own =
+            vec![order::fenced(session, &tree), order::forward(session), truth::expiry(session, history, &tree)];
         for connection in &session.connections {
             own.push(order::in_order(connection, &tree));
             own.push(truth::writes(session.id, connection, &tree));

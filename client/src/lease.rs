@@ -19,6 +19,7 @@ use crate::types::{Header, milliseconds};
 mod clock;
 mod guard;
 mod keeper;
+mod margin;
 
 pub(crate) use clock::BootInstant;
 pub use guard::LeaseGuard;

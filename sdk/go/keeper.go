@@ -28,7 +28,7 @@ const (
 func patience(ttl time.Duration) time.Duration { return min(ttl/4, 2*time.Second) }
 
 // safeLife is how long a lease counts as held after a confirmed send. The margin covers the drift between clocks.
-func safeLife(ttl time.Duration) time.Duration { return ttl - min(ttl/10, time.Second) }
+func safeLife(ttl time.Duration) time.Duration { return ttl - max(min(ttl/10, time.Second), ttl/100) }
 
 type keeper struct {
 	client *Client

@@ -62,6 +62,19 @@ pub struct Hold {
     /// From here on the client did not rely on the hold: it began to release, learned of the loss, was paused, or died.
     /// `None`: it relied on the hold until the history ended.
     pub ended: Option<Moment>,
+    /// The hold had a lock delay, and ended with its session instead of a release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub delay: Option<LockDelay>,
+}
+
+/// A lock delay that took effect. It follows the end of the session.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LockDelay {
+    /// When the client sent the last confirmed renewal of its session, or the grant.
+    pub renewed: Moment,
+    /// The time to live of the session.
+    pub ttl_ms: u64,
+    pub delay_ms: u64,
 }
 
 impl Hold {
@@ -78,6 +91,7 @@ impl Hold {
             revision: None,
             downgraded: None,
             ended: Some(completed),
+            delay: None,
         }
     }
 }

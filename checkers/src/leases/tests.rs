@@ -37,6 +37,12 @@ fn a_lease_lives_its_time_from_when_the_renewal_was_sent() {
 }
 
 #[test]
+fn a_fast_clock_shortens_a_lease_only_by_its_gain() {
+    let gone_at = |ms| judge(&History { clock_gain_ppm: 250_000, ..history(&[(0, 50, ALIVE), (700, ms, GONE)]) });
+    assert_eq!([799, 800].map(gone_at), [Some(EARLY), None]);
+}
+
+#[test]
 fn an_ended_lease_does_not_come_back() {
     assert_eq!(broken_rule(&[(0, 50, ALIVE), (1_000, 1_010, GONE), (1_020, 1_030, ALIVE)]), Some(EARLY));
     assert_eq!(broken_rule(&[(0, 50, ALIVE), (1_000, 1_010, GONE), (1_020, 1_030, SEEN)]), Some(EARLY));

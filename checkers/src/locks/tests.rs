@@ -1,6 +1,6 @@
 //! Holds of locks and permits.
 
-use super::super::history::{ChangeLog, Kv};
+use super::super::history::{ChangeLog, Kv, LockDelay};
 use super::*;
 
 fn hold(mode: HoldMode, token: i64, moments: (u64, u64), ended: u64) -> Hold {
@@ -42,6 +42,27 @@ fn a_lock_has_one_exclusive_holder() {
     assert_eq!(broken_rule(&[first.clone(), hold(HoldMode::Exclusive, 6, (1, 19), 30)]), Some(EXCLUSIVE));
     let forever = Hold { ended: None, ..first };
     assert_eq!(broken_rule(&[forever, hold(HoldMode::Exclusive, 6, (1, 99), 100)]), Some(EXCLUSIVE));
+}
+
+#[test]
+fn a_lock_delay_counts_from_the_end_of_the_session() {
+    use HoldMode::{Exclusive, Shared};
+    let delay = Some(LockDelay { renewed: 500, ttl_ms: 3, delay_ms: 2 });
+    // The modes of the lost hold and of the next one, the gain of the members' clocks, and the moment of the grant.
+    let cases = [
+        (Exclusive, Exclusive, 0, 5_499, Some(DELAY)),
+        (Exclusive, Exclusive, 0, 5_500, None),
+        (Exclusive, Exclusive, 250_000, 4_499, Some(DELAY)),
+        (Exclusive, Exclusive, 250_000, 4_500, None),
+        (Exclusive, Shared, 0, 5_499, Some(DELAY)),
+        (Shared, Exclusive, 0, 5_499, Some(DELAY)),
+        (Shared, Shared, 0, 600, None),
+    ];
+    for (lost, next, clock_gain_ppm, granted, expected) in cases {
+        let holds = vec![Hold { delay, ..hold(lost, 5, (0, 10), 3_000) }, hold(next, 6, (1, granted), 9_000)];
+        let verdict = check(&History { holds, clock_gain_ppm, ..History::default() });
+        assert_eq!(verdict.err().map(|violation| violation.rule), expected, "{lost:?} {next:?} {granted}");
+    }
 }
 
 #[test]

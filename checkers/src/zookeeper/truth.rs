@@ -82,7 +82,7 @@ pub(super) fn fresh(sessions: &[Session], history: &History, tree: &Tree) -> Ver
 }
 
 /// The history goes on until every session must have ended.
-pub(super) fn expiry(session: &Session, tree: &Tree) -> Verdict {
+pub(super) fn expiry(session: &Session, history: &History, tree: &Tree) -> Verdict {
     let broken = |text: String| Err(Violation::new(EXPIRY, text));
     let Some(ended) = session.ended else { return broken("its lease has not ended".to_owned()) };
     if let Some(expired) = session.expired.filter(|expired| *expired < ended) {
@@ -100,7 +100,7 @@ pub(super) fn expiry(session: &Session, tree: &Tree) -> Verdict {
         renewals.map(|(request, _)| request.sent).chain([connection.opened])
     });
     match answered.max() {
-        Some(sent) if ended < sent + session.timeout_ms * 1_000 => {
+        Some(sent) if ended < sent + history.shortest_us(session.timeout_ms) => {
             broken(format!("it ended at {ended}, less than {} ms after a request of {sent}", session.timeout_ms))
         }
         _ => Ok(()),

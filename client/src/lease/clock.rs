@@ -6,8 +6,7 @@
 
 use std::time::Duration;
 
-/// The longest margin for clocks that run at different speeds.
-const MARGIN_MAX: Duration = Duration::from_secs(1);
+use super::margin::sure_for;
 
 #[cfg(any(target_os = "linux", target_os = "android", target_vendor = "apple"))]
 fn read_clock() -> Duration {
@@ -69,10 +68,9 @@ impl BootInstant {
     }
 }
 
-/// The moment until which a lease is certainly alive, if the request that granted or renewed it was sent at `sent`. A
-/// tenth of the time to live, at most a second, allows for differences between clocks.
+/// The moment until which a lease is certainly alive, if the request that granted or renewed it was sent at `sent`.
 pub(crate) fn alive_until(sent: BootInstant, ttl: Duration) -> BootInstant {
-    sent.after(ttl.saturating_sub((ttl / 10).min(MARGIN_MAX)))
+    sent.after(sure_for(ttl))
 }
 
 #[cfg(test)]
@@ -90,6 +88,7 @@ mod tests {
         let sent = BootInstant::now();
         assert_eq!(alive_until(sent, Duration::from_millis(500)), sent.after(Duration::from_millis(450)));
         assert_eq!(alive_until(sent, Duration::from_mins(1)), sent.after(Duration::from_secs(59)));
+        assert_eq!(alive_until(sent, Duration::from_hours(1)), sent.after(Duration::from_secs(3_564)));
     }
 
     #[test]

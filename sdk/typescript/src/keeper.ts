@@ -13,8 +13,8 @@ import { Lease } from "./gen/quorate/v1/lease_pb.js";
 import { MemberStream, PATIENCE_MS } from "./member-stream.js";
 import { deferred, Instant, Timer, Watchdog, within } from "./time.js";
 
-/** The margin before the end of a lease is a tenth of its TTL, and at most this. */
-const MARGIN_MAX_MS = 1000;
+/** The margin before the end of a lease is a tenth of its TTL up to this, and at least a hundredth. */
+const MARGIN_MS = 1000;
 /** Timers stop while the machine is suspended. So each lease reads the clock at least this often. */
 const TICK_MAX_MS = 1000;
 
@@ -56,7 +56,8 @@ export class KeptLease {
 
   /** Reads the clock. Returns the time until the lease counts as lost. */
   check(): number {
-    const leftMs = this.#ttlMs - Math.min(this.#ttlMs / 10, MARGIN_MAX_MS) - (this.#confirmedAt?.elapsedMs() ?? 0);
+    const marginMs = Math.max(Math.min(this.#ttlMs / 10, MARGIN_MS), this.#ttlMs / 100);
+    const leftMs = this.#ttlMs - marginMs - (this.#confirmedAt?.elapsedMs() ?? 0);
     if (leftMs <= 0) this.lose(`no keep-alive was confirmed in time${this.#keeper.trouble}`);
     return leftMs;
   }

@@ -89,7 +89,7 @@ impl Candidate {
         let until = Instant::now() + self.client.rng.between_ms(20, 1_500);
         loop {
             let sure = recorder.trace.moment();
-            if !leadership.session.is_alive(&self.client) {
+            if !leadership.session.is_alive() {
                 break;
             }
             hold.ended = Some(sure);
@@ -209,7 +209,7 @@ async fn ask_for(
             let mut elections = v1::election_client::ElectionClient::new(channel);
             let won = elections.campaign(timed.request(message)).await?.into_inner();
             let revision = won.header.map_or(0, |header| header.revision);
-            Ok(Grant { key: won.key.into(), token: won.term, revision })
+            Ok(Grant { key: won.key.into(), token: won.term, revision, delay_lease: 0 })
         }
         Api::Etcd => {
             let message = pb::CampaignRequest { name, lease, value };
@@ -217,7 +217,7 @@ async fn ask_for(
             let won = elections.campaign(timed.request(message)).await?.into_inner();
             let revision = won.header.map_or(0, |header| header.revision);
             let leader = won.leader.ok_or_else(|| Status::internal("a campaign was won without a leader"))?;
-            Ok(Grant { key: leader.key.into(), token: leader.rev, revision })
+            Ok(Grant { key: leader.key.into(), token: leader.rev, revision, delay_lease: 0 })
         }
     }
 }

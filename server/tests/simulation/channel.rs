@@ -61,27 +61,33 @@ impl Channel {
         let (mut routes, owner) = endpoint.routes.ok_or_else(refused)?;
         let (mut sender, answer) = oneshot::channel();
         let says_so = self.breaks || self.net.happens(500);
-        let connection = owner.member().connect(None, None);
-        request.extensions_mut().insert(owner.call_as(self.who.clone(), &connection));
         let process_id = ProcessId { member: self.member, number: endpoint.process };
-        let net = Arc::clone(&self.net);
-        tokio::spawn(async move {
-            let cancelled = async {
-                sender.closed().await;
-                if !says_so || !net.carry(self.client, self.member).await {
-                    std::future::pending::<()>().await;
+        let (net, host) = (Arc::clone(&self.net), endpoint.host);
+        let world = net.world.clone();
+        world.spawn(async move {
+            net.until_read(&host).await;
+            let handled = host.run(async {
+                let connection = owner.member().connect(None, None);
+                request.extensions_mut().insert(owner.call_as(self.who.clone(), &connection));
+                let cancelled = async {
+                    sender.closed().await;
+                    if !says_so || !net.carry(self.client, self.member).await {
+                        std::future::pending::<()>().await;
+                    }
+                    if self.breaks {
+                        connection.set_broken();
+                    }
+                };
+                tokio::select! {
+                    biased;
+                    answer = Service::<http::Request<Body>>::call(&mut routes, request) => Some(answer),
+                    () = cancelled => None,
                 }
-                if self.breaks {
-                    connection.set_broken();
-                }
-            };
-            let answer = tokio::select! {
-                biased;
-                answer = Service::<http::Request<Body>>::call(&mut routes, request) => answer,
-                () = cancelled => return,
-            };
+            });
+            let Some(answer) = handled.await else { return };
             if net.runs(process_id) && net.carry(self.member, self.client).await {
-                let _ = sender.send(answer);
+                // The client polls the body, but the body is code of the member.
+                let _ = sender.send(answer.map(|answer| answer.map(|body| Body::new(host.run(body)))));
             }
         });
         match answer.await {

@@ -1,7 +1,8 @@
 //! Random faults, one after the other and partly at the same time, until all are healed.
 //!
 //! Invariants:
-//! - At the end the network is whole, every member that was not removed runs, and all clocks and disks are normal.
+//! - At the end the network is whole, every member that was not removed runs, and all wall clocks and disks are normal.
+//!   No process is paused. Monotonic clocks keep their different rates.
 //! - During faults leases may restart their time at any moment. The history notes that.
 
 use std::sync::Arc;
@@ -14,6 +15,7 @@ use quorate_tests::chaos::Rng;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::hosts::{Host, Pause, any_rate};
 use crate::member::{Process, learner, member_id};
 use crate::net::NetworkQuality;
 use crate::world::World;
@@ -29,7 +31,7 @@ pub struct Faults {
 }
 
 /// All faults with their weights.
-const ALL: [(u32, Fault); 19] = [
+const ALL: [(u32, Fault); 22] = [
     (10, Fault::Partition),
     (6, Fault::Heal),
     (10, Fault::Crash),
@@ -49,6 +51,9 @@ const ALL: [(u32, Fault); 19] = [
     (8, Fault::Depose),
     (8, Fault::CrashUnderWrite),
     (5, Fault::Reboot),
+    (14, Fault::PauseMember),
+    (4, Fault::PauseClient),
+    (3, Fault::Rates),
 ];
 
 #[derive(Debug, Clone, Copy)]
@@ -88,6 +93,12 @@ enum Fault {
     CrashUnderWrite,
     /// Flushes and restarts one member, or all.
     Reboot,
+    /// Pauses the leader, any member, or all of them. Further faults happen meanwhile.
+    PauseMember,
+    /// Pauses a client of a lock or an election, whether it waits or holds.
+    PauseClient,
+    /// Gives each monotonic clock another rate.
+    Rates,
 }
 
 impl Faults {
@@ -179,7 +190,8 @@ impl Faults {
             Fault::Transfer => {
                 if let Some(process) = self.any_process(world) {
                     let to = self.any_process(world).filter(|_| self.rng.happens(500)).map(|to| to.consensus.id());
-                    let done = process.consensus.transfer_leader(to, Instant::now() + CHANGE_PATIENCE).await;
+                    let done =
+                        process.host.within(CHANGE_PATIENCE, |due| process.consensus.transfer_leader(to, due)).await;
                     world.environment.trace.note(format!("transferred: {done:?}"));
                 }
             }
@@ -195,7 +207,37 @@ impl Faults {
             Fault::Depose => self.depose(world).await,
             Fault::CrashUnderWrite => self.crash_under_write(world).await,
             Fault::Reboot => self.reboot(world).await,
+            Fault::PauseMember => self.pause_member(world),
+            Fault::PauseClient => {
+                let clients: Vec<_> = world.client_hosts.iter().collect();
+                if !clients.is_empty() {
+                    let ((id, host), time) = (self.rng.choose(&clients), self.pause_time());
+                    world.environment.trace.note(format!("client {id} is paused for {time:?}"));
+                    host.pause(Pause::Stopped, time);
+                }
+            }
+            Fault::Rates => world.hosts().for_each(|host| host.set_rate(any_rate(&self.rng))),
         }
+    }
+
+    fn pause_member(&self, world: &World) {
+        let paused: Vec<Process> = match self.rng.below(10) {
+            0 => world.running.values().cloned().collect(),
+            1..5 => leader(world).into_iter().collect(),
+            _ => self.any_process(world).into_iter().collect(),
+        };
+        for process in paused {
+            let pause = if self.rng.happens(250) { Pause::Suspended } else { Pause::Stopped };
+            let time = self.pause_time();
+            world.environment.trace.note(format!("{} is {pause:?} for {time:?}", process.id.member));
+            process.host.pause(pause, time);
+        }
+    }
+
+    /// Shorter than an election timeout, about as long as an election, or longer than a session.
+    fn pause_time(&self) -> Duration {
+        let (low, high) = *self.rng.choose(&[(10, 300), (300, 1_500), (1_500, 6_000)]);
+        self.rng.between_ms(low, high)
     }
 
     fn any_process(&self, world: &World) -> Option<Process> {
@@ -307,7 +349,7 @@ impl Faults {
     /// Adds a member, and mostly removes another one. A step without a response may still succeed later.
     async fn replace(&mut self, world: &mut World) {
         let Some(process) = self.any_process(world) else { return };
-        let consensus = process.consensus;
+        let Process { host, consensus, .. } = process;
         let old = world.machines.keys().copied().collect::<Vec<_>>();
         if old.len() >= MEMBERS_MAX {
             return self.remove_one(world, &old).await;
@@ -316,11 +358,11 @@ impl Faults {
         let id = self.next_id;
         world.add_machine(id);
         world.start(id).await;
-        let added = consensus.add_learner(learner(id), STATE_VERSION, Instant::now() + CHANGE_PATIENCE).await;
+        let added = host.within(CHANGE_PATIENCE, |due| consensus.add_learner(learner(id), STATE_VERSION, due)).await;
         world.environment.trace.note(format!("learner {id}: {added:?}"));
         world.client_context.known.lock().push(id);
         if added.is_ok() {
-            let promoted = consensus.promote(member_id(id), Instant::now() + CHANGE_PATIENCE).await;
+            let promoted = host.within(CHANGE_PATIENCE, |due| consensus.promote(member_id(id), due)).await;
             world.environment.trace.note(format!("promoted {id}: {promoted:?}"));
             if promoted.is_ok() && self.rng.happens(700) {
                 self.remove_one(world, &old).await;
@@ -331,7 +373,7 @@ impl Faults {
     async fn remove_one(&self, world: &mut World, old: &[u64]) {
         let Some(process) = self.any_process(world) else { return };
         let id = *self.rng.choose(old);
-        let removed = process.consensus.remove(member_id(id), Instant::now() + CHANGE_PATIENCE).await;
+        let removed = process.host.within(CHANGE_PATIENCE, |due| process.consensus.remove(member_id(id), due)).await;
         world.environment.trace.note(format!("removed {id}: {removed:?}"));
         if removed.is_ok() {
             world.crash(id);
@@ -351,6 +393,7 @@ impl Faults {
     async fn heal(&self, world: &mut World) {
         world.environment.net.heal();
         world.environment.net.set_quality(NetworkQuality::GOOD);
+        world.hosts().for_each(Host::resume);
         mend(world);
         restart_all(world).await;
         world.settle().await;

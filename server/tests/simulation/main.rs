@@ -1,5 +1,5 @@
 //! Deterministic simulation: whole clusters and their clients run in one thread, under simulated time, with faults of
-//! the network and the disks. A seed determines the run. See docs/internals/simulation.md.
+//! the network, the disks and the clocks. A seed determines the run. See docs/internals/simulation.md.
 //!
 //! `QUORATE_SEED` replays one run and prints its trace; with `QUORATE_SCENARIO` it replays one of a scenario. `make
 //! simulate SEEDS=1000` runs more seeds.
@@ -26,7 +26,11 @@ mod fleet;
 mod guests;
 mod history;
 mod holders;
+mod hosts;
 mod lockers;
+/// The library's own rule for when a lease counts as lost.
+#[path = "../../../client/src/lease/margin.rs"]
+mod margin;
 mod member;
 mod net;
 mod readers;
@@ -45,6 +49,8 @@ use parking_lot::Mutex;
 #[cfg(debug_assertions)]
 use quorate_state::flaw::Flaw;
 use quorate_tests::chaos::rng::run_seed;
+#[cfg(debug_assertions)]
+use quorate_tests::checkers::locks::{DELAY, EXCLUSIVE};
 #[cfg(debug_assertions)]
 use quorate_tests::checkers::zookeeper::{EVENT_FIRST, FENCED, IN_ORDER, REPLY_FIRST};
 #[cfg(debug_assertions)]
@@ -246,10 +252,14 @@ enum By {
 
 /// The planted bugs, and a run that finds each. docs/internals/simulation.md describes them. One bug is found by two scenarios.
 #[cfg(debug_assertions)]
-const FOUND: [(Bug, By); 61] = [
+const FOUND: [(Bug, By); 65] = [
     (Bug::ForgottenSync, By::Seed(1)),
     (Bug::LostEvent, By::Start(1)),
     (Bug::NoRequestId, By::Start(1)),
+    (Bug::HalfMargin, By::Scenario(Scenario::Drifting)),
+    (Bug::ClockSleeps, By::Scenario(Scenario::Drifting)),
+    (Bug::ShortDelay, By::Scenario(Scenario::Drifting)),
+    (Bug::DelayRenewedAlone, By::Scenario(Scenario::Drifting)),
     (Bug::Inside(Flaw::AnswersBeforeCommit), By::Start(1)),
     (Bug::Inside(Flaw::VoteNotSaved), By::Seed(1)),
     (Bug::Inside(Flaw::PurgesBeforeFlush), By::Start(1)),
@@ -314,6 +324,8 @@ const FOUND: [(Bug, By); 61] = [
 #[cfg(debug_assertions)]
 fn rule_of(bug: Bug) -> &'static str {
     match bug {
+        Bug::HalfMargin | Bug::ClockSleeps => EXCLUSIVE,
+        Bug::ShortDelay | Bug::DelayRenewedAlone => DELAY,
         Bug::Inside(Flaw::StalledLeaderStays | Flaw::BacklogIsFit) => scenarios::grey::NO_WRITE,
         Bug::Inside(Flaw::ShortLeaderStays) => ill::STILL_LEADS,
         Bug::Inside(Flaw::InstallsDamage) => ill::TRAVELLED,

@@ -1,5 +1,5 @@
 //! A member of a simulated cluster: the real member and its services on one runtime, over a simulated log disk and
-//! network.
+//! network. Its machine is one host.
 //!
 //! Invariants:
 //! - The member is assembled as in a real process: `Consensus::start`, the leader's jobs, the watch hub, the services.
@@ -39,6 +39,7 @@ use tokio::time::{Instant, timeout};
 use crate::applied::AppliedChanges;
 use crate::disk::StoredLog;
 use crate::fleet::{self, FleetTruth};
+use crate::hosts::Host;
 use crate::net::{Endpoint, Links, Net, ProcessId, SimPeers};
 use crate::trace::Trace;
 
@@ -51,6 +52,7 @@ const NOTE_TTL_MIN: Duration = Duration::from_secs(5);
 /// What survives the process of a member, and the conditions under which its process runs.
 pub struct Machine {
     pub id: u64,
+    pub host: Host,
     pub stored_log: StoredLog,
     pub conditions: Arc<Conditions>,
     path: PathBuf,
@@ -60,7 +62,9 @@ pub struct Machine {
 /// The speed and the wall clock of a machine. They change while its process runs.
 pub struct Conditions {
     rng: Rng,
-    began: Instant,
+    /// The wall clock follows true time, as with NTP.
+    trace: Trace,
+    began_us: u64,
     /// The minimum and the maximum time to read a page. It passes once before and once after the read.
     pub read_ms: (AtomicU64, AtomicU64),
     /// The number of reads.
@@ -80,6 +84,7 @@ pub struct Conditions {
 #[derive(Clone)]
 pub struct Process {
     pub id: ProcessId,
+    pub host: Host,
     pub consensus: Arc<Consensus>,
     pub tasks: Tasks,
     owner: MemberOwner,
@@ -130,7 +135,7 @@ impl Simulated for Conditions {
     }
 
     fn wall_ms(&self) -> i64 {
-        let since = i64::try_from(self.began.elapsed().as_millis()).unwrap();
+        let since = i64::try_from((self.trace.now_us() - self.began_us) / 1_000).unwrap();
         EPOCH_MS + since + self.skew_ms.load(Ordering::Relaxed)
     }
 }
@@ -185,10 +190,11 @@ pub fn learner(id: u64) -> quorate_consensus::MemberRecord {
 }
 
 impl Machine {
-    pub fn new(id: u64, environment: &Environment, rng: &Rng, forgets: bool) -> Self {
+    pub fn new(id: u64, host: Host, environment: &Environment, rng: &Rng, forgets: bool) -> Self {
         let conditions = Conditions {
             rng: rng.named(("machine", id)),
-            began: Instant::now(),
+            trace: environment.trace.clone(),
+            began_us: environment.trace.now_us(),
             read_ms: (AtomicU64::new(0), AtomicU64::new(environment.read_ms_max)),
             reads: AtomicU64::new(0),
             slowness: AtomicU64::new(1),
@@ -198,10 +204,10 @@ impl Machine {
             skew_ms: AtomicI64::new(0),
         };
         let path = environment.dir.join(format!("{id}-0"));
-        Self { id, stored_log: StoredLog::new(forgets), conditions: Arc::new(conditions), path, processes: 0 }
+        Self { id, host, stored_log: StoredLog::new(forgets), conditions: Arc::new(conditions), path, processes: 0 }
     }
 
-    /// Starts a process on the stored log and state.
+    /// Starts a process on the stored log and state. Run it on the host.
     pub async fn start(&mut self, environment: &Environment) -> Process {
         self.processes += 1;
         let process_id = ProcessId { member: self.id, number: self.processes };
@@ -243,8 +249,8 @@ impl Machine {
         .await
         .unwrap();
         consensus.disk().pretend(*self.conditions.free_bytes.lock());
-        let process = process_id.number;
-        net.listen(self.id, Endpoint { process, consensus: consensus.clone(), routes: None, zookeeper: None });
+        let (process, host) = (process_id.number, self.host.clone());
+        net.listen(self.id, Endpoint { process, host, consensus: consensus.clone(), routes: None, zookeeper: None });
         let consensus = Arc::new(consensus);
         hub.begin(Revision(consensus.applied().borrow().revision));
         let jobs = LeaderJobs { consensus: Arc::clone(&consensus), lessor };
@@ -259,8 +265,8 @@ impl Machine {
         let owner = self.owner(&consensus, hub, &timing, &tasks);
         consensus.run();
         environment.trace.note(format!("{} started, process {}", self.id, process_id.number));
-        Self::open_api(process_id, &consensus, &owner, environment);
-        Process { id: process_id, consensus, tasks, owner }
+        self.open_api(process_id, &consensus, &owner, environment);
+        Process { id: process_id, host: self.host.clone(), consensus, tasks, owner }
     }
 
     fn owner(&self, consensus: &Arc<Consensus>, hub: Arc<Hub>, timing: &Timing, tasks: &Tasks) -> MemberOwner {
@@ -277,10 +283,16 @@ impl Machine {
     }
 
     /// Opens the API once all committed entries are applied again, as a real start does.
-    fn open_api(process_id: ProcessId, consensus: &Arc<Consensus>, owner: &MemberOwner, environment: &Environment) {
+    fn open_api(
+        &self,
+        process_id: ProcessId,
+        consensus: &Arc<Consensus>,
+        owner: &MemberOwner,
+        environment: &Environment,
+    ) {
         let (consensus, owner) = (Arc::clone(consensus), owner.clone());
         let (net, trace) = (Arc::clone(&environment.net), environment.trace.clone());
-        let has_zookeeper = environment.zookeeper;
+        let (has_zookeeper, host) = (environment.zookeeper, self.host.clone());
         let networks = environment.fleet.clone().map(|truth| truth.networks_of(process_id.member));
         tokio::spawn(async move {
             if consensus.caught_up().await.is_ok() && net.runs(process_id) {
@@ -296,7 +308,7 @@ impl Machine {
                 let process = process_id.number;
                 net.listen(
                     process_id.member,
-                    Endpoint { process, consensus: (*consensus).clone(), routes: Some(routes), zookeeper },
+                    Endpoint { process, host, consensus: (*consensus).clone(), routes: Some(routes), zookeeper },
                 );
             }
         });
@@ -309,7 +321,8 @@ impl Machine {
         environment.trace.note(format!("{} crashes; of {unsynced} writes that were not synced {kept} stay", self.id));
         let old = self.leave_files(environment);
         let process = process.clone();
-        tokio::spawn(async move {
+        self.host.resume();
+        tokio::spawn(self.host.run(async move {
             process.tasks.stop();
             // The process may have ended with an error already.
             let _ = process.consensus.raft().shutdown().await;
@@ -317,7 +330,7 @@ impl Machine {
             drop(process);
             tasks.ended().await;
             let _ = std::fs::remove_dir_all(old);
-        });
+        }));
     }
 
     /// The next process gets a copy of the files, because requests of the old one may still have them open.
@@ -329,7 +342,7 @@ impl Machine {
         std::mem::replace(&mut self.path, new)
     }
 
-    /// Stops the process in good order.
+    /// Stops the process in good order. Run it on the host.
     pub async fn stop(&mut self, process: Process, environment: &Environment) {
         environment.trace.note(format!("{} is asked to stop", self.id));
         process.owner.close();

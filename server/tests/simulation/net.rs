@@ -6,6 +6,7 @@
 //! - Appends to one member arrive in the order in which they were sent, as on a connection. Several may be in flight.
 //! - A crashed process sends nothing. Messages that it had sent may still arrive.
 //! - A member finishes a request that has arrived, even if its sender has given up.
+//! - Delays count in true time. Requests to a paused member wait until it goes on.
 //! - A call fails with "not sent" only if no process listens at the other end.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,10 +38,12 @@ use quorate_door_zookeeper::ZooKeeperDoor;
 use quorate_proto::MemberId;
 use quorate_server::config::Timing;
 use quorate_tests::chaos::Rng;
+use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tonic::service::Routes;
 
+use crate::hosts::Host;
 use crate::trace::Trace;
 
 /// The deadline of an append or a vote: a little longer than TCP needs to repeat a lost packet.
@@ -49,6 +52,8 @@ const ANSWER_PATIENCE: Duration = Duration::from_millis(300);
 const IN_FLIGHT_MAX: usize = 64;
 /// A stream of requests counts as broken after this time without a response.
 const STREAM_PATIENCE: Duration = Duration::from_secs(1);
+/// After a pause, a member reads the requests of its clients within this time, in any order.
+const BACKLOG_MS: u64 = 50;
 pub const PACKET_BYTES: usize = 1_400;
 const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(5);
 
@@ -85,10 +90,19 @@ pub struct ProcessId {
 #[derive(Clone)]
 pub struct Endpoint {
     pub process: u64,
+    pub host: Host,
     pub consensus: Consensus,
     /// The API, once it is open.
     pub routes: Option<(Routes, quorate_member::MemberOwner)>,
     pub zookeeper: Option<Arc<ZooKeeperDoor>>,
+}
+
+impl Endpoint {
+    /// Lets the process work on a request of another member.
+    async fn handle<F: Future>(self, ask: impl FnOnce(Consensus) -> F) -> F::Output {
+        let consensus = self.consensus;
+        self.host.run(async move { ask(consensus).await }).await
+    }
 }
 
 /// A message, as the trace shows it.
@@ -120,6 +134,8 @@ pub enum CallError {
 }
 
 pub struct Net {
+    /// The runtime of messages that have left their sender.
+    pub world: Handle,
     rng: Rng,
     trace: Trace,
     /// Notified when a command arrives at a leader.
@@ -156,7 +172,8 @@ impl Net {
             quality: NetworkQuality::GOOD,
             received: 0,
         };
-        Arc::new(Self { rng, trace, commands: Notify::new(), released: Notify::new(), state: Mutex::new(state) })
+        let state = Mutex::new(state);
+        Arc::new(Self { world: Handle::current(), rng, trace, commands: Notify::new(), released: Notify::new(), state })
     }
 
     pub fn listen(&self, id: u64, endpoint: Endpoint) {
@@ -251,14 +268,23 @@ impl Net {
         let quality = self.state.lock().quality;
         let (low, high) = if self.rng.happens(quality.late_per_mille) { quality.late_ms } else { quality.delay_ms };
         let lost = self.rng.happens(quality.lost_per_mille) || self.is_cut(from, to);
-        let mut arrives = Instant::now() + self.rng.between_ms(low, high);
-        {
+        let arrival = {
+            let _true_time = self.world.enter();
+            let earliest = Instant::now() + self.rng.between_ms(low, high);
             let mut before = fifo.0.lock();
-            arrives = before.map_or(arrives, |before| before.max(arrives));
+            let arrives = before.map_or(earliest, |before| before.max(earliest));
             *before = Some(arrives);
-        }
-        sleep_until(arrives).await;
+            sleep_until(arrives)
+        };
+        arrival.await;
         !lost && !self.is_cut(from, to)
+    }
+
+    /// Waits while a member is paused, and until it has then got round to one of its many sockets.
+    pub async fn until_read(&self, host: &Host) {
+        if host.is_paused() {
+            host.run(async { sleep(self.rng.between_ms(0, BACKLOG_MS)).await }).await;
+        }
     }
 
     /// Carries a response. False: it is lost.
@@ -300,10 +326,10 @@ impl Net {
         if self.state.lock().held.contains(&(from.member, to)) {
             // The request was sent, so it arrives even if its sender gives up.
             let net = Arc::clone(self);
-            tokio::spawn(async move {
+            self.world.spawn(async move {
                 net.wait_while_held(from.member, to).await;
                 if let Some(endpoint) = net.endpoint(to).filter(|_| !net.is_cut(from.member, to)) {
-                    drop(ask(endpoint.consensus).await);
+                    drop(endpoint.handle(ask).await);
                 }
             });
             return lost.await;
@@ -319,9 +345,10 @@ impl Net {
         }
         let (sender, answer) = oneshot::channel();
         let net = Arc::clone(self);
-        tokio::spawn(async move {
-            let answer = ask(endpoint.consensus).await;
-            if net.runs(ProcessId { member: to, number: endpoint.process }) && net.carry_back(to, from.member).await {
+        self.world.spawn(async move {
+            let process_id = ProcessId { member: to, number: endpoint.process };
+            let answer = endpoint.handle(ask).await;
+            if net.runs(process_id) && net.carry_back(to, from.member).await {
                 let _ = sender.send(answer);
             }
         });
@@ -337,13 +364,13 @@ impl Net {
         F: Future<Output = T> + Send + 'static,
     {
         let net = Arc::clone(self);
-        tokio::spawn(async move {
+        self.world.spawn(async move {
             if !net.carry(from, to).await {
                 return;
             }
             if let Some(endpoint) = net.endpoint(to) {
                 net.trace.note(format!("{from}→{to} {what}, again"));
-                drop(ask(endpoint.consensus).await);
+                drop(endpoint.handle(ask).await);
             }
         });
     }

@@ -12,6 +12,7 @@ mod credited;
 mod deposed;
 mod discarded;
 mod distant;
+mod drifting;
 mod edge;
 mod evicted;
 mod expiring;
@@ -33,6 +34,7 @@ mod ruled;
 mod shared_entry;
 mod unconfirmed;
 mod unheard;
+mod woken;
 mod zookeeper;
 
 use std::time::Duration;
@@ -83,6 +85,8 @@ pub enum Scenario {
     Fleet,
     Ruled,
     Rotten,
+    Drifting,
+    Woken,
 }
 
 impl Scenario {
@@ -90,7 +94,7 @@ impl Scenario {
         Self::ALL.into_iter().find(|scenario| format!("{scenario:?}").eq_ignore_ascii_case(name))
     }
 
-    pub const ALL: [Self; 24] = [
+    pub const ALL: [Self; 26] = [
         Self::Unheard,
         Self::Discarded,
         Self::Overtaken,
@@ -115,6 +119,8 @@ impl Scenario {
         Self::Fleet,
         Self::Ruled,
         Self::Rotten,
+        Self::Drifting,
+        Self::Woken,
     ];
 
     fn members(self, seed: u64) -> u64 {
@@ -160,6 +166,8 @@ impl Scenario {
             Self::Fleet => fleet::run(world).await,
             Self::Ruled => ruled::run(world).await,
             Self::Rotten => rotten::run(world).await,
+            Self::Drifting => drifting::run(world).await,
+            Self::Woken => woken::run(world).await,
             Self::Ill => ill::run(world).await,
             Self::Joined => joined::run(world).await,
             Self::Credited => credited::run(world).await,
@@ -176,7 +184,9 @@ impl Scenario {
 pub fn run(scenario: Scenario, seed: u64, keep: Keep, bug: Option<Bug>) -> Report {
     let (members, secured) = (scenario.members(seed), scenario == Scenario::Revoked);
     let secured = secured || scenario == Scenario::Grey && seed.is_multiple_of(2);
-    let plan = Plan { seed, members, time: Duration::ZERO, faults: false, secured, keep, bug };
+    // The other scenarios call members directly, so they need one clock for all.
+    let faults = matches!(scenario, Scenario::Zookeeper | Scenario::Drifting | Scenario::Woken);
+    let plan = Plan { seed, members, time: Duration::ZERO, faults, secured, keep, bug };
     run_as(plan, Some(scenario.settings(seed)), async |world| {
         world.settle().await;
         scenario.run(world).await

@@ -1,38 +1,66 @@
 //! Sessions of clients that want a lock or campaign: a lease that is renewed as long as it is needed, or ends early.
 //!
 //! Invariants:
-//! - A session is known to be alive for its time to live, counted from when its last successful renewal was sent.
+//! - A session is alive for as long as the library's rule says, on the client's own clock. That time counts from when
+//!   its last confirmed renewal was sent. A lost session stays lost.
+//! - The lease of a lock delay is renewed with the session. A renewal is confirmed only if both leases are.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures::future::{OptionFuture, join};
+use parking_lot::Mutex;
 use quorate_proto::v1;
+use quorate_tests::checkers::history::{LockDelay, Moment};
 use tokio::task::AbortHandle;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::{Request, Status};
 
 use crate::channel::{Channel, ask};
 use crate::clients::Client;
+use crate::margin::sure_for;
+use crate::world::Bug;
 
 /// How long a member works on a request, in ms. Its client may give up before.
 const SERVED: (u64, u64) = (500, 4_000);
 /// How long the client waits for one member, in ms.
 const PATIENCE: (u64, u64) = (200, 2_500);
 const ATTEMPTS: usize = 6;
-/// A session counts as over this long before its end.
-const MARGIN: Duration = Duration::from_millis(100);
 
 /// A lease that is renewed until it is dropped.
 pub struct Session {
     pub lease: i64,
-    /// In µs of simulated time.
-    alive_until: Arc<AtomicU64>,
-    /// The client itself has ended the lease.
-    over: Arc<AtomicBool>,
+    pub ttl_ms: u64,
+    state: Arc<Mutex<SessionState>>,
     keeping: AbortHandle,
     /// Ends the lease when any client releases a lock, which may be just when this one would get it.
     early_end: Option<AbortHandle>,
+}
+
+struct SessionState {
+    /// When the last confirmed renewal was sent: on the client's clock, and in true time.
+    renewed: (Instant, Moment),
+    /// The time to live, less the margin.
+    sure_for: Duration,
+    is_lost: bool,
+    /// The client itself has ended the lease.
+    is_over: bool,
+    delay: Option<DelayLease>,
+}
+
+#[derive(Clone, Copy)]
+struct DelayLease {
+    lease: i64,
+    delay_ms: u64,
+    renewed: Instant,
+}
+
+impl SessionState {
+    fn left(&mut self) -> Option<Duration> {
+        let left = self.sure_for.saturating_sub(self.renewed.0.elapsed());
+        self.is_lost |= left.is_zero() || self.is_over;
+        (!self.is_lost).then_some(left)
+    }
 }
 
 impl Drop for Session {
@@ -43,11 +71,23 @@ impl Drop for Session {
 }
 
 impl Session {
-    /// Grants the lease. `number` distinguishes the sessions of a client.
+    /// Grants a lease that may end early. `number` distinguishes the sessions of a client.
     pub async fn begin(client: &mut Client, number: u64) -> Option<Self> {
         let ttl_ms = *client.rng.choose(&[1_000, 1_500, 3_000]);
+        // Some sessions are not renewed for long.
+        let renewals = if client.rng.happens(250) { client.rng.below(4) } else { usize::MAX };
+        let mut session = Self::grant(client, number, ttl_ms, renewals).await?;
+        if client.rng.happens(200) {
+            let early_end = end_when_released(another(client, number), session.lease, Arc::clone(&session.state));
+            session.early_end = Some(tokio::spawn(early_end).abort_handle());
+        }
+        Some(session)
+    }
+
+    /// Grants a lease, and renews it this many times.
+    pub async fn grant(client: &mut Client, number: u64, ttl_ms: u64, renewals: usize) -> Option<Self> {
         let lease = i64::try_from(client.id * 1_000 + number).unwrap();
-        let sent = client.context.recorder.trace.now_us();
+        let renewed = (Instant::now(), client.context.recorder.trace.now_us());
         let grant = v1::GrantRequest { id: None, ttl_ms, lease_id: lease };
         let mut leases = v1::lease_client::LeaseClient::new(client.channel());
         let granted = ask(Duration::from_secs(1), grant, |request| async move { leases.grant(request).await }).await;
@@ -55,31 +95,38 @@ impl Session {
             client.move_on();
             return None;
         }
-        let alive_until = Arc::new(AtomicU64::new(sent + ttl_ms * 1_000));
-        // Some sessions are not renewed for long.
-        let renewals = if client.rng.happens(250) { client.rng.below(4) } else { usize::MAX };
-        // Another client with the same id, which chooses its own member.
-        let another =
-            |client: &Client| Client::new(client.id, client.context.clone(), client.rng.named(("session", number)));
-        let keep = keep_alive(another(client), lease, ttl_ms, renewals, Arc::clone(&alive_until));
-        let keeping = tokio::spawn(keep).abort_handle();
-        let over = Arc::<AtomicBool>::default();
-        let dies = client.rng.happens(200);
-        let early_end = dies.then(|| {
-            let early_end = end_when_released(another(client), lease, Arc::clone(&over));
-            tokio::spawn(early_end).abort_handle()
-        });
-        Some(Self { lease, alive_until, over, keeping, early_end })
+        let ttl = Duration::from_millis(ttl_ms);
+        let sure_for = if client.has(Bug::HalfMargin) { (ttl + sure_for(ttl)) / 2 } else { sure_for(ttl) };
+        let state = SessionState { renewed, sure_for, is_lost: false, is_over: false, delay: None };
+        let state = Arc::new(Mutex::new(state));
+        let keep = keep_alive(another(client, number), lease, ttl_ms, renewals, Arc::clone(&state));
+        Some(Self { lease, ttl_ms, state, keeping: tokio::spawn(keep).abort_handle(), early_end: None })
     }
 
-    pub fn is_alive(&self, client: &Client) -> bool {
-        let margin = u64::try_from(MARGIN.as_micros()).unwrap();
-        !self.is_over() && client.context.recorder.trace.now_us() + margin < self.alive_until.load(Ordering::Relaxed)
+    /// The time until the session counts as lost. `None`: it is lost.
+    pub fn left(&self) -> Option<Duration> {
+        self.state.lock().left()
     }
 
-    /// Whether the client itself has ended the lease.
-    fn is_over(&self) -> bool {
-        self.over.load(Ordering::Relaxed)
+    pub fn is_alive(&self) -> bool {
+        self.left().is_some()
+    }
+
+    /// Renews the lease of a lock delay now, and from now on with the session. False: the renewal was not confirmed.
+    pub async fn attend_delay(&self, channel: Channel, lease: i64, delay_ms: u64) -> bool {
+        self.state.lock().delay = Some(DelayLease { lease, delay_ms, renewed: Instant::now() });
+        matches!(timeout(Duration::from_secs(1), renew(channel, lease)).await, Ok(Ok(1..)))
+    }
+
+    /// The lock delay that follows this session.
+    pub fn lock_delay(&self) -> Option<LockDelay> {
+        let state = self.state.lock();
+        state.delay.map(|delay| LockDelay { renewed: state.renewed.1, ttl_ms: self.ttl_ms, delay_ms: delay.delay_ms })
+    }
+
+    /// From now on, no renewal reaches a member.
+    pub fn cut_off(&self) {
+        self.keeping.abort();
     }
 
     /// Cancels an early end.
@@ -98,7 +145,7 @@ impl Session {
         attempt: impl Fn(Channel, Timed) -> F,
     ) -> Option<(T, usize)> {
         for number in 0..ATTEMPTS {
-            if client.context.is_over() || self.is_over() {
+            if client.context.is_over() || self.state.lock().is_over {
                 return None;
             }
             let timed = Timed(client.rng.between_ms(SERVED.0, SERVED.1));
@@ -132,27 +179,43 @@ impl Timed {
     }
 }
 
-/// Renews a lease this many times.
-async fn keep_alive(mut client: Client, lease: i64, ttl_ms: u64, renewals: usize, alive_until: Arc<AtomicU64>) {
+/// Another client with the same id, which chooses its own member.
+fn another(client: &Client, number: u64) -> Client {
+    Client::new(client.id, client.context.clone(), client.rng.named(("session", number)))
+}
+
+/// Renews a session this many times.
+async fn keep_alive(mut client: Client, lease: i64, ttl_ms: u64, renewals: usize, state: Arc<Mutex<SessionState>>) {
     for _ in 0..renewals {
         sleep(Duration::from_millis(ttl_ms / 4)).await;
-        let sent = client.context.recorder.trace.now_us();
-        match timeout(Duration::from_millis(ttl_ms / 3), renew(client.channel(), lease)).await {
-            Ok(Ok(0)) => {
-                alive_until.store(0, Ordering::Relaxed);
-                return;
+        if state.lock().left().is_none() {
+            return;
+        }
+        let sent = (Instant::now(), client.context.recorder.trace.now_us());
+        let is_due = |delay: &DelayLease| {
+            !client.has(Bug::DelayRenewedAlone)
+                || delay.renewed.elapsed() >= Duration::from_millis(ttl_ms + delay.delay_ms) / 3
+        };
+        let delay = state.lock().delay.filter(is_due);
+        let of_delay = OptionFuture::from(delay.map(|delay| renew(client.channel(), delay.lease)));
+        let answers = timeout(Duration::from_millis(ttl_ms / 3), join(renew(client.channel(), lease), of_delay)).await;
+        let mut state = state.lock();
+        match answers {
+            Ok((Ok(0), _) | (_, Some(Ok(0)))) => state.is_lost = true,
+            Ok((Ok(_), None | Some(Ok(_)))) if state.left().is_some() => {
+                state.renewed = sent;
+                state.delay = delay.map(|delay| DelayLease { renewed: sent.0, ..delay }).or(state.delay);
             }
-            Ok(Ok(_)) => drop(alive_until.fetch_max(sent + ttl_ms * 1_000, Ordering::Relaxed)),
-            Ok(Err(_)) | Err(_) => client.move_on(),
+            _ => client.move_on(),
         }
     }
 }
 
 /// Ends a lease shortly after any client releases a lock.
-async fn end_when_released(client: Client, lease: i64, over: Arc<AtomicBool>) {
+async fn end_when_released(client: Client, lease: i64, state: Arc<Mutex<SessionState>>) {
     client.context.released.notified().await;
     sleep(client.rng.between_ms(0, 12)).await;
-    over.store(true, Ordering::Relaxed);
+    state.lock().is_over = true;
     let mut leases = v1::lease_client::LeaseClient::new(client.channel());
     let request = v1::RevokeRequest { id: None, lease_id: lease };
     // The response does not matter, because the client does not use the lease any more.

@@ -8,6 +8,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 /// The number of lines that [`Keep::Tail`] keeps.
@@ -25,6 +26,8 @@ pub enum Keep {
 
 #[derive(Clone)]
 pub struct Trace {
+    /// Its clock shows true time, whichever host asks.
+    world: Handle,
     began: Instant,
     lines: Arc<Mutex<Lines>>,
 }
@@ -40,11 +43,12 @@ struct Lines {
 impl Trace {
     pub fn new(keep: Keep) -> Self {
         let lines = Lines { keep, count: 0, hasher: DefaultHasher::new(), kept: VecDeque::new(), last: 0 };
-        Self { began: Instant::now(), lines: Arc::new(Mutex::new(lines)) }
+        Self { world: Handle::current(), began: Instant::now(), lines: Arc::new(Mutex::new(lines)) }
     }
 
-    /// Simulated time since the start, in µs.
+    /// True time since the start, in µs.
     pub fn now_us(&self) -> u64 {
+        let _true_time = self.world.enter();
         u64::try_from(self.began.elapsed().as_micros()).unwrap()
     }
 

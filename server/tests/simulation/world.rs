@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -37,6 +38,7 @@ use crate::clients::{Client, ClientContext, user};
 use crate::faults::{Faults, leads};
 use crate::guests::{self, Administrator, Current, Guest};
 use crate::holders::Holder;
+use crate::hosts::{GAIN_PPM_MAX, Host, Scheduler, any_rate};
 use crate::lockers::{self, Api, Locker};
 use crate::member::{Environment, Machine, Process, learner, member_id, node};
 use crate::net::Net;
@@ -67,6 +69,7 @@ pub struct Plan {
     pub members: u64,
     /// The simulated time with clients and faults.
     pub time: Duration,
+    /// The run has faults, and its members and lock clients have their own clocks.
     pub faults: bool,
     /// Access control is enabled, and guests get and lose their right.
     pub secured: bool,
@@ -104,12 +107,28 @@ pub enum Bug {
     LostEvent,
     /// A client repeats a write without its request id.
     NoRequestId,
+    /// A lock client has only half of the library's margin.
+    HalfMargin,
+    /// The clock of a lock holder stands still during its pause.
+    ClockSleeps,
+    /// A lock delay gets only nine tenths of its time.
+    ShortDelay,
+    /// The lease of a lock delay is renewed at a third of its own time to live, instead of with the session.
+    DelayRenewedAlone,
     Inside(Flaw),
 }
 
 impl Bug {
     pub fn all() -> Vec<Self> {
-        let outside = [Self::ForgottenSync, Self::LostEvent, Self::NoRequestId];
+        let outside = [
+            Self::ForgottenSync,
+            Self::LostEvent,
+            Self::NoRequestId,
+            Self::HalfMargin,
+            Self::ClockSleeps,
+            Self::ShortDelay,
+            Self::DelayRenewedAlone,
+        ];
         // The simulation measures neither reads nor memory, and has no JWTs.
         let inside = Flaw::ALL.into_iter().filter(|flaw| *flaw < Flaw::CursorWithoutBounds);
         outside.into_iter().chain(inside.map(Self::Inside)).collect()
@@ -119,7 +138,7 @@ impl Bug {
     fn flaw(self) -> Option<Flaw> {
         match self {
             Self::Inside(flaw) => Some(flaw),
-            Self::ForgottenSync | Self::LostEvent | Self::NoRequestId => None,
+            _ => None,
         }
     }
 }
@@ -155,6 +174,9 @@ impl Watches {
 pub struct World {
     pub plan: Plan,
     pub rng: Rng,
+    pub scheduler: Rc<Scheduler>,
+    /// The hosts of the clients of locks and elections.
+    pub client_hosts: BTreeMap<u64, Host>,
     pub environment: Environment,
     pub machines: BTreeMap<u64, Machine>,
     pub running: BTreeMap<u64, Process>,
@@ -178,15 +200,13 @@ pub fn run_as(plan: Plan, settings: Option<Settings>, life: impl AsyncFnOnce(&mu
     chance::seed_thread(plan.seed);
     #[cfg(debug_assertions)]
     Flaw::put_in(plan.bug.and_then(Bug::flaw));
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
-    let report = runtime.block_on(async {
+    let scheduler = Scheduler::new(plan.faults);
+    scheduler.block_on(async {
         let began = Instant::now();
-        let mut world = World::begin(plan, settings).await;
+        let mut world = World::begin(plan, settings, Rc::clone(&scheduler)).await;
         let watches = life(&mut world).await;
         world.end(watches, began).await
-    });
-    runtime.shutdown_background();
-    report
+    })
 }
 
 #[cfg(debug_assertions)]
@@ -206,7 +226,7 @@ fn scratch() -> tempfile::TempDir {
 }
 
 impl World {
-    async fn begin(plan: Plan, settings: Option<Settings>) -> Self {
+    async fn begin(plan: Plan, settings: Option<Settings>, scheduler: Rc<Scheduler>) -> Self {
         let (trace, rng, dir) = (Trace::new(plan.keep), Rng::new(plan.seed), scratch());
         let rules = SnapshotRules {
             every_bytes: 1 << 20,
@@ -245,6 +265,8 @@ impl World {
         let mut world = Self {
             plan,
             rng,
+            scheduler,
+            client_hosts: BTreeMap::new(),
             environment,
             machines: BTreeMap::new(),
             running: BTreeMap::new(),
@@ -254,27 +276,41 @@ impl World {
             may_fail: Arc::default(),
             _dir: dir,
         };
-        for id in 1..=plan.members {
-            world.add_machine(id);
-            world.start(id).await;
-        }
-        let nodes = (1..=plan.members).map(|id| (member_id(id), node(id))).collect();
-        world.running[&1].consensus.initialise(nodes).await.unwrap();
-        if plan.secured {
-            guests::enable_access_control(&world.running[&1].consensus).await;
-        }
+        world.found_cluster().await;
         world
+    }
+
+    async fn found_cluster(&mut self) {
+        for id in 1..=self.plan.members {
+            self.add_machine(id);
+            self.start(id).await;
+        }
+        let nodes = (1..=self.plan.members).map(|id| (member_id(id), node(id))).collect();
+        let Process { host, consensus, .. } = &self.running[&1];
+        host.run(consensus.initialise(nodes)).await.unwrap();
+        if self.plan.secured {
+            host.run(guests::enable_access_control(consensus)).await;
+        }
+    }
+
+    fn add_host(&self, id: u64) -> Host {
+        self.scheduler.add_host(any_rate(&self.rng.named(("rate", id))))
+    }
+
+    /// The hosts of all members and lock clients.
+    pub fn hosts(&self) -> impl Iterator<Item = &Host> {
+        self.machines.values().map(|machine| &machine.host).chain(self.client_hosts.values())
     }
 
     pub fn add_machine(&mut self, id: u64) {
         let forgets = self.plan.bug == Some(Bug::ForgottenSync);
-        let machine = Machine::new(id, &self.environment, &self.rng, forgets);
+        let machine = Machine::new(id, self.add_host(id), &self.environment, &self.rng, forgets);
         self.machines.insert(id, machine);
     }
 
     pub async fn start(&mut self, id: u64) {
         let machine = self.machines.get_mut(&id).unwrap();
-        let process = machine.start(&self.environment).await;
+        let process = machine.host.clone().run(machine.start(&self.environment)).await;
         self.look_after(&process);
         self.running.insert(id, process);
     }
@@ -315,7 +351,8 @@ impl World {
 
     pub async fn stop(&mut self, id: u64) {
         let Some(process) = self.running.remove(&id) else { return };
-        self.machines.get_mut(&id).unwrap().stop(process, &self.environment).await;
+        let machine = self.machines.get_mut(&id).unwrap();
+        machine.host.clone().run(machine.stop(process, &self.environment)).await;
     }
 
     pub fn client(&self, id: u64) -> Client {
@@ -325,14 +362,14 @@ impl World {
     /// Adds the member [`OBSERVER`]. Clients and faults treat it like the others.
     pub async fn add_observer(&mut self) {
         self.settle().await;
-        let consensus = Arc::clone(&self.running[&1].consensus);
+        let Process { host, consensus, .. } = self.running[&1].clone();
         if !self.plan.secured {
-            guests::raise_state_version(&consensus).await;
+            host.run(guests::raise_state_version(&consensus)).await;
         }
         self.add_machine(OBSERVER);
         self.start(OBSERVER).await;
         let observer = MemberRecord { observer: true, ..learner(OBSERVER) };
-        consensus.add_learner(observer, STATE_VERSION, Instant::now() + AGREEMENT).await.unwrap();
+        host.within(AGREEMENT, |deadline| consensus.add_learner(observer, STATE_VERSION, deadline)).await.unwrap();
         self.client_context.known.lock().push(OBSERVER);
     }
 
@@ -355,6 +392,7 @@ impl World {
     /// complete.
     pub async fn under_load(&mut self, faults: impl AsyncFnOnce(&mut Self)) -> Watches {
         let mut clients = JoinSet::new();
+        self.client_hosts = (1031..=1034).chain(1051..=1053).map(|id| (id, self.add_host(id))).collect();
         let client = |id: u64| self.client(id);
         for id in 1001..=1006 {
             if id % 3 == 0 {
@@ -364,10 +402,12 @@ impl World {
             }
         }
         (1011..=1014).for_each(|id| drop(clients.spawn(Holder::new(client(id)).run())));
-        (1031..=1033).for_each(|id| drop(clients.spawn(Locker::new(client(id), Api::Native).run())));
-        clients.spawn(Locker::new(client(1034), Api::Etcd).run());
+        for (id, api) in [(1031, Api::Native), (1032, Api::Native), (1033, Api::Native), (1034, Api::Etcd)] {
+            let host = &self.client_hosts[&id];
+            clients.spawn(host.run(Locker::new(client(id), host.clone(), api).run()));
+        }
         for (id, api) in [(1051, Api::Native), (1052, Api::Native), (1053, Api::Etcd)] {
-            clients.spawn(Candidate::new(client(id), api).run());
+            clients.spawn(self.client_hosts[&id].run(Candidate::new(client(id), api).run()));
         }
         clients.spawn(election_watchers::run(client(1061), Api::Native));
         clients.spawn(election_watchers::run(client(1062), Api::Etcd));
@@ -388,6 +428,7 @@ impl World {
         while let Some(done) = clients.join_next().await {
             done.unwrap();
         }
+        self.client_hosts.clear();
         watches
     }
 
@@ -419,7 +460,8 @@ impl World {
         for id in ids {
             self.stop(id).await;
         }
-        let history = if has_history { self.client_context.recorder.history() } else { History::default() };
+        let mut history = if has_history { self.client_context.recorder.history() } else { History::default() };
+        history.clock_gain_ppm = if self.plan.faults { GAIN_PPM_MAX } else { 0 };
         wrong.extend(self.failures.lock().drain(..));
         wrong.extend(self.environment.applied.wrong());
         wrong.extend(self.client_context.recorder.faulty_responses());
@@ -439,7 +481,11 @@ impl World {
             let leaders = self.running.values().filter(|process| leads(process));
             // Leaders of older terms do not know yet that they are deposed.
             if let Some(leader) = leaders.max_by_key(|process| process.consensus.term())
-                && leader.consensus.read_barrier(Instant::now() + Duration::from_secs(1)).await.is_ok()
+                && leader
+                    .host
+                    .within(Duration::from_secs(1), |deadline| leader.consensus.read_barrier(deadline))
+                    .await
+                    .is_ok()
                 && is_one_set(leader)
             {
                 break leader.consensus.status().members;

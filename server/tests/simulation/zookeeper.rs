@@ -52,7 +52,7 @@ pub struct SessionClient {
 /// Gives all members the newest state version, and a key for the parent of the shared keys. No fault has happened yet.
 pub async fn prepare(world: &World) {
     let leader = leader(world).expect("the cluster has settled");
-    crate::guests::raise_state_version(&leader.consensus).await;
+    leader.host.run(crate::guests::raise_state_version(&leader.consensus)).await;
     world.client(1080).at(leader.id.member, Duration::from_secs(6)).put(DIRECTORY).await;
     world.client_context.recorder.with(|history| history.unrecorded.push(Span::Subtree(DIRECTORY.into())));
     let revision = leader.consensus.applied().borrow().revision;

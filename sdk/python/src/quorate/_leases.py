@@ -116,7 +116,7 @@ class KeptLease(Losable):
         return LeaseLost(f"the lease {self.id:x} is lost: {cause}; get a new one")
 
     def _left(self, confirmed: Moment) -> float:
-        return self.ttl - min(self.ttl / 10, 1.0) - confirmed.elapsed()
+        return self.ttl - max(min(self.ttl / 10, 1.0), self.ttl / 100) - confirmed.elapsed()
 
     def overdue(self) -> str | None:
         if not self.cause and (confirmed := self.confirmed) and self._left(confirmed) <= 0:

@@ -15,12 +15,13 @@ use crate::lockers::{DIRECTORY, Grant, hold_of};
 
 /// The deadline of a request.
 pub const PATIENCE: Duration = Duration::from_secs(10);
-const TTL_MS: u64 = 60_000;
+/// Longer than any scenario, because the session is not renewed.
+const TTL_MS: u64 = 600_000;
 
 /// A client with a session and one acquire request.
 pub struct Contender {
     pub client: Client,
-    lock_delay_ms: u64,
+    pub lock_delay_ms: u64,
 }
 
 impl Contender {

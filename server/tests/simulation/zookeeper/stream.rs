@@ -29,7 +29,7 @@ const LOOK: Duration = Duration::from_millis(100);
 pub fn connect(client: &Client, member: u64, has_mishaps: bool) -> Option<DuplexStream> {
     let endpoint = client.context.net.endpoint(member)?;
     let ((_, owner), door) = (endpoint.routes?, endpoint.zookeeper?);
-    let connection = owner.member().connect(None, None);
+    let host = endpoint.host;
     let process = ProcessId { member, number: endpoint.process };
     let route = Route { context: client.context.clone(), rng: client.rng.clone(), process, has_mishaps };
     let ((for_client, near), (far, for_door)) = (duplex(BUFFER_BYTES), duplex(BUFFER_BYTES));
@@ -45,10 +45,11 @@ pub fn connect(client: &Client, member: u64, has_mishaps: bool) -> Option<Duplex
         };
         // An error in one direction resets the stream, and the door then finishes by itself.
         let carried = async move { drop(try_join(up, down).await) };
+        let served = async { door.serve_stream(owner.member().connect(None, None), for_door, None).await };
         tokio::select! {
             biased;
             () = died => {}
-            _ = join(door.serve_stream(connection, for_door, None), carried) => {}
+            _ = join(host.run(served), carried) => {}
         }
     });
     Some(for_client)

@@ -94,6 +94,11 @@ final class Hold implements Core.Resource, Watches.Sink {
         }
     }
 
+    /** How long a lease counts as held after a confirmed send. The margin covers the drift between clocks. */
+    static long sureForMs(long ttlMs) {
+        return ttlMs - Math.max(Math.min(ttlMs / 10, 1000), ttlMs / 100);
+    }
+
     /** The cluster has confirmed a request that was sent at {@code sent}. */
     void confirm(Moment sent, long confirmedMs) {
         if (isLost()) {
@@ -101,7 +106,7 @@ final class Hold implements Core.Resource, Watches.Sink {
         }
         synchronized (this) {
             since = sent;
-            validMs = confirmedMs - Math.min(confirmedMs / 10, 1000);
+            validMs = sureForMs(confirmedMs);
             renewalFailure = null;
         }
         ready.complete(this);

@@ -195,7 +195,7 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
         long ageMs = sent.ageMs();
         sent = null;
         leaseId = answer.getLeaseId();
-        expiry.set(ttlMs - Math.min(ttlMs / 10, 1000) - ageMs, () -> lose(lastFailure()));
+        expiry.set(Hold.sureForMs(ttlMs) - ageMs, () -> lose(lastFailure()));
         warned = false;
         enter(State.REGISTERED);
         registered.complete(null);
