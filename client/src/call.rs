@@ -16,7 +16,6 @@ use crate::client::{Client, ClientState};
 use crate::config::bounded;
 use crate::endpoints::Endpoint;
 use crate::error::{Error, Happened, Reason, Result};
-use crate::last_call::OpenCall;
 use crate::write_id::WriteId;
 
 mod requests;
@@ -71,7 +70,6 @@ impl Client {
             attempts: 0,
             last: None,
         };
-        let open = OpenCall::new(shared);
         loop {
             let endpoint = shared.endpoints.pick();
             match run.attempt(&endpoint, call.clone()).await {
@@ -84,13 +82,11 @@ impl Client {
                     }
                     shared.ids.saw_log_index(C::log_index(&answer));
                     shared.saw_cluster(C::cluster_id(&answer));
-                    return open.end(Ok(answer));
+                    return Ok(answer);
                 }
                 Err(error) => {
                     shared.endpoints.failed(&endpoint, &error);
-                    if let Err(error) = run.failed(error).await {
-                        return open.end(Err(error));
-                    }
+                    run.failed(error).await?;
                 }
             }
         }

@@ -15,7 +15,6 @@ use crate::config::{ClientBuilder, Config};
 use crate::copies::Copies;
 use crate::endpoints::{Endpoint, Endpoints};
 use crate::error::{Error, Result};
-use crate::last_call::LastCall;
 use crate::lease::Keeper;
 use crate::shutdown::Shutdown;
 use crate::tasks::Lifeline;
@@ -42,8 +41,6 @@ pub(crate) struct ClientState {
     pub(crate) hold_watch: HoldWatch,
     /// Empty without a folder for copies.
     pub(crate) copies: OnceLock<Arc<Copies>>,
-    /// The last call outside the work of a leader.
-    pub(crate) last_call: Arc<LastCall>,
     /// The jobs that have logged a refusal of their key `NAME.last-run`.
     pub(crate) warned_jobs: Mutex<BTreeSet<String>>,
     pub(crate) runtime: Handle,

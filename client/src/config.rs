@@ -266,7 +266,6 @@ impl ClientBuilder {
             keeper: Keeper::default(),
             hold_watch: HoldWatch::default(),
             copies: OnceLock::new(),
-            last_call: Arc::default(),
             warned_jobs: parking_lot::Mutex::default(),
             runtime,
             lifeline,

@@ -18,7 +18,6 @@ use crate::client::Client;
 use crate::endpoints::Endpoint;
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::job::{EndWarning, Retries};
-use crate::last_call::LastCall;
 use crate::lease::LeaseGuard;
 use crate::lock::LockMode;
 use crate::types::{IntoBytes, milliseconds};
@@ -106,51 +105,24 @@ impl Election {
 
     /// Runs `work` whenever this candidate leads, until the work returns `Ok`. Then it resigns, logs a warning and returns
     /// the value. After an error of the work, it resigns, logs the error, and campaigns again after a short pause. At a loss
-    /// it drops the work, and campaigns again.
+    /// it drops the work, and campaigns again. A result that comes after the loss does not count.
     ///
     /// It outlasts outages and refused credentials. It fails after a wrong request, the limit of [`wait`](Self::wait) or the
-    /// loss of a shared session, and with [`Error::Closed`] when the client closes.
+    /// loss of a shared session, and with [`Error::Closed`] when the client closes. To end it with an error of your own,
+    /// return that error inside `Ok`.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
     /// let migrate = async |leadership: &quorate::Leadership| leadership.put("/schema", "7").await;
-    /// client.election("migration").lead_until_ok("host-7", migrate).await?;
+    /// client.election("migration").lead("host-7", migrate).await?;
     /// # Ok(()) }
     /// ```
-    pub async fn lead_until_ok<T, E: Display>(
+    pub async fn lead<T, E: Display>(
         &self,
         value: impl IntoBytes,
-        work: impl AsyncFnMut(&Leadership) -> Result<T, E>,
+        mut work: impl AsyncFnMut(&Leadership) -> Result<T, E>,
     ) -> Result<T> {
-        let judge = |result: Result<T, E>| result.map_err(|error| error.to_string());
-        self.run_terms(value.into_bytes(), work, judge, false).await
-    }
-
-    /// Like [`lead_until_ok`](Self::lead_until_ok) for a work with any type of result, which it returns. It can only guess
-    /// whether the work has failed, so it may run a finished work again.
-    ///
-    /// It discards the result and campaigns again if the work's last call has failed in the last 10 s, through an outage, a
-    /// lost lease or refused credentials. A call that the work gave up at a silent cluster counts too. So does a later
-    /// failure in another task of this client, because the work may have spawned that task.
-    ///
-    /// ```no_run
-    /// # async fn send_bills(term: quorate::Token) {}
-    /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
-    /// client.election("billing").lead("host-7", async |leadership| send_bills(leadership.term()).await).await?;
-    /// # Ok(()) }
-    /// ```
-    pub async fn lead<T>(&self, value: impl IntoBytes, work: impl AsyncFnMut(&Leadership) -> T) -> Result<T> {
-        self.run_terms(value.into_bytes(), work, Ok, true).await
-    }
-
-    /// `judge` gives the text of a work's failure. With `guesses`, the work's last call can be such a failure too.
-    async fn run_terms<R, T>(
-        &self,
-        value: Bytes,
-        mut work: impl AsyncFnMut(&Leadership) -> R,
-        judge: fn(R) -> Result<T, String>,
-        guesses: bool,
-    ) -> Result<T> {
+        let value = value.into_bytes();
         let name = String::from_utf8_lossy(&self.name);
         let end = EndWarning { client: &self.client, subject: format!("the candidacy for {name}") };
         let (mut retries, mut failures) = (Retries::default(), 0_u32);
@@ -158,24 +130,21 @@ impl Election {
             let pause = match self.campaign(value.clone()).await {
                 Ok(leadership) => {
                     retries = Retries::default();
-                    let (began, calls) = (Instant::now(), Arc::<LastCall>::default());
-                    let of_client = guesses.then(|| Arc::clone(&self.client.state().last_call));
-                    let running = calls.record(Box::pin(work(&leadership)));
-                    let done = leadership.held.run(true, self.at_loss, running).await.map(judge);
+                    let began = Instant::now();
+                    let done = self.run_term(leadership, &mut work).await;
                     if began.elapsed() >= STABLE_TERM {
                         failures = 0;
                     }
-                    match (end_term(leadership, &calls, of_client).await, done) {
-                        (Err(_), _) | (_, Err(_)) if self.client.state().shutdown.is_closing() => Duration::ZERO,
-                        (Err(lost), _) | (_, Err(lost)) => retries.failed(&name, &lost),
-                        (Ok(None), Ok(Ok(done))) => {
+                    match done {
+                        Err(_) if self.client.state().shutdown.is_closing() => Duration::ZERO,
+                        Err(lost) => retries.failed(&name, &lost),
+                        Ok(Ok(done)) => {
                             end.log(&"its work has ended");
                             return Ok(done);
                         }
-                        (Ok(Some(cause)), Ok(_)) | (Ok(None), Ok(Err(cause))) => {
+                        Ok(Err(cause)) => {
                             if failures == 0 {
-                                let reason = if guesses { "a failed call" } else { "an error" };
-                                tracing::warn!(%name, cause, "{reason} has ended the work; campaigning again");
+                                tracing::warn!(%name, cause, "an error has ended the work; campaigning again");
                             }
                             failures = failures.saturating_add(1);
                             PAUSE_MIN + backoff(failures, PAUSE_MAX)
@@ -191,6 +160,21 @@ impl Election {
             };
             self.client.state().shutdown.while_open(tokio::time::sleep(pause)).await?;
         }
+    }
+
+    /// Runs the work once, and resigns. The outer error is a loss. The inner one is the text of the work's error.
+    async fn run_term<T, E: Display>(
+        &self,
+        leadership: Leadership,
+        work: &mut impl AsyncFnMut(&Leadership) -> Result<T, E>,
+    ) -> Result<Result<T, String>> {
+        let running = Box::pin(work(&leadership));
+        let done = leadership.held.run(true, self.at_loss, running).await?.map_err(|error| error.to_string());
+        // A work that was signalled may have returned early.
+        leadership.check()?;
+        // The work was not signalled, so its result counts even if the resignation finds a loss.
+        let _ = leadership.held.finish().await;
+        Ok(done)
     }
 
     /// Whether a further campaign is of no use. Operators can correct credentials, rights and certificates meanwhile.
@@ -264,22 +248,6 @@ impl Election {
     pub fn observe(&self) -> Leaders {
         Leaders::new(self.client.clone(), self.name.clone())
     }
-}
-
-/// Resigns after the work. Only a loss is an error. With the client's record, it returns the outage that has ended the work.
-async fn end_term(
-    leadership: Leadership,
-    calls: &LastCall,
-    of_client: Option<Arc<LastCall>>,
-) -> Result<Option<String>> {
-    leadership.check()?;
-    let Some(of_client) = of_client else {
-        // The work has not been signalled, so its result counts even if the resignation finds a loss.
-        return leadership.held.finish().await.or(Ok(())).map(|()| None);
-    };
-    let (last, ended) = (calls.at_end(&of_client), Instant::now());
-    leadership.held.finish().await?;
-    Ok(last.outage(ended.elapsed()))
 }
 
 impl std::fmt::Debug for Election {

@@ -90,7 +90,6 @@ mod forward;
 mod import;
 mod job;
 mod kv;
-mod last_call;
 mod lease;
 mod load;
 mod lock;

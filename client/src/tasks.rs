@@ -12,7 +12,6 @@ use tokio::task::JoinHandle;
 
 use crate::client::ClientState;
 use crate::error::{Error, Result};
-use crate::last_call::unrecorded;
 
 /// A task of the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -132,8 +131,8 @@ impl Lifeline {
 }
 
 fn start(runtime: &Handle, task: Task, future: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
-    runtime.spawn(unrecorded(async move {
+    runtime.spawn(async move {
         future.await;
         tracing::trace!(?task, "ended");
-    }))
+    })
 }

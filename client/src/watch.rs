@@ -14,7 +14,6 @@ use quorate_proto::{Key, Revision, v1};
 
 use crate::client::Client;
 use crate::error::Result;
-use crate::last_call::{self, OpenCall};
 use crate::staleness::Staleness;
 use crate::types::{IntoBytes, KeyValue, milliseconds};
 
@@ -141,13 +140,13 @@ impl Watch {
     pub async fn start(self) -> Result<WatchStream> {
         let deadline = self.deadline.unwrap_or(self.client.state().config.deadline);
         let mut follower = WatchFollower::new(self.client.clone(), self.create, self.give_up_after);
-        OpenCall::new(self.client.state()).end(follower.start(deadline).await)?;
+        follower.start(deadline).await?;
         follower.staleness = self.staleness;
         Ok(WatchStream {
             next_revision: follower.next_revision(),
             requester: follower.requester(),
             events: futures::stream::try_unfold(follower, |mut follower| async move {
-                let events = follower.next().await.inspect_err(last_call::note)?;
+                let events = follower.next().await?;
                 Ok(Some((events, follower)))
             })
             .boxed(),

@@ -18,7 +18,6 @@ use crate::call::backoff;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Lost, Result};
 use crate::fenced_write::Fence;
-use crate::last_call;
 use crate::lease::{LeaseGuard, LeaseState};
 use crate::shutdown::{Hook, Shutdown, Step, Ticket};
 use crate::tasks::{self, Task};
@@ -89,9 +88,7 @@ impl HoldStatus {
     }
 
     pub(super) fn lost_by(&self, reason: Lost) -> Error {
-        let error = Error::HoldLost { name: self.label.to_string(), reason };
-        last_call::note(&error);
-        error
+        Error::HoldLost { name: self.label.to_string(), reason }
     }
 }
 
@@ -178,12 +175,7 @@ impl Held {
     }
 
     /// Releases the claim. An error of kind [`ErrorKind::Reacquire`] means that it was lost earlier.
-    pub(crate) async fn release(self) -> Result<()> {
-        // A release also follows failed work, so its success is no recovery.
-        last_call::unrecorded(self.give_back()).await.inspect_err(last_call::note)
-    }
-
-    pub(super) async fn give_back(mut self) -> Result<()> {
+    pub(crate) async fn release(mut self) -> Result<()> {
         // After an error, `drop` releases the claim in the background.
         self.status.check_held()?;
         let _ticket = self.status.shutdown.begin_cleanup();

@@ -12,7 +12,6 @@ use super::Claim;
 use super::held::{Held, HoldStatus, Usage};
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
-use crate::last_call;
 use crate::lock::LockMode;
 
 tokio::task_local! {
@@ -96,12 +95,12 @@ impl Held {
 
     /// Releases the hold after its work. Only a loss is an error.
     pub(crate) async fn finish(self) -> Result<()> {
-        match last_call::unrecorded(Box::pin(self.give_back())).await {
+        match Box::pin(self.release()).await {
             Err(error) if error.kind() != ErrorKind::Reacquire => {
                 tracing::debug!(%error, "the lock is released in the background");
                 Ok(())
             }
-            released => released.inspect_err(last_call::note),
+            released => released,
         }
     }
 }

@@ -19,7 +19,6 @@ use crate::call::{ATTEMPT_PART, TIMED_OUT, backoff};
 use crate::client::Client;
 use crate::endpoints::Endpoint;
 use crate::error::{Error, Happened, Reason, Result};
-use crate::last_call::OpenCall;
 use crate::lease::BootInstant;
 
 /// The longest pause between attempts.
@@ -74,8 +73,7 @@ pub(crate) async fn wait(
             }
         }
     };
-    let open = OpenCall::waiting(client.state());
-    open.end(client.state().shutdown.while_open(Box::pin(attempts)).await?)
+    client.state().shutdown.while_open(Box::pin(attempts)).await?
 }
 
 struct Waiting<'a> {

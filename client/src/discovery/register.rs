@@ -15,7 +15,6 @@ use crate::call::CallOptions;
 use crate::client::Client;
 use crate::error::{Error, Happened, Reason, Result};
 use crate::kv::into_future;
-use crate::last_call::OpenCall;
 use crate::shutdown::{Hook, Step};
 use crate::tasks::{self, Task, TaskGuard};
 
@@ -132,11 +131,6 @@ impl Register {
     }
 
     async fn run(self) -> Result<Registration> {
-        let client = self.client.clone();
-        OpenCall::waiting(client.state()).end(self.start().await)
-    }
-
-    async fn start(self) -> Result<Registration> {
         let within = self.deadline.unwrap_or(self.client.state().config.deadline.saturating_add(self.ttl));
         let (commands, queue) = mpsc::channel(16);
         let (first, registered) = oneshot::channel();
@@ -310,11 +304,10 @@ impl Registration {
             outcome.await.map_err(|_| Error::Closed)?
         };
         let after = self.client.state().config.deadline;
-        let open = OpenCall::new(self.client.state());
-        open.end(tokio::time::timeout(after, confirmed).await.unwrap_or_else(|_| {
+        tokio::time::timeout(after, confirmed).await.unwrap_or_else(|_| {
             let last = self.status().last_error.map(Box::new);
             Err(Error::Deadline { after, happened: Happened::Unknown, write_id: None, last })
-        }))
+        })
     }
 
     /// Reports the health of the instance: as the answer to its TTL check, or as its own view. Returns the resulting

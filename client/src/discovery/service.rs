@@ -20,7 +20,6 @@ use super::watch::{ServiceFollower, ServiceWatch};
 use crate::call::CallOptions;
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::last_call::OpenCall;
 use crate::tls::{Tls, TlsClient};
 use crate::types::Header;
 
@@ -235,7 +234,7 @@ impl Service {
             return Err(error.clone());
         }
         let (source, first) = self.follow();
-        OpenCall::new(self.client.state()).end(first.await.unwrap_or(Err(Error::Closed)))?;
+        first.await.unwrap_or(Err(Error::Closed))?;
         Ok(source)
     }
 

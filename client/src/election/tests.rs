@@ -73,63 +73,8 @@ async fn an_observer_resumes_without_repeating_itself() {
     assert_eq!(asked, [0, 60, 60], "the next member is as far as the last one was");
 }
 
-/// The number of runs of a leader's work that calls `first` in its first run, and otherwise returns at once.
-async fn runs(first: impl AsyncFn(Client)) -> u32 {
-    // The pause is longer than a deadline, so the call fails at once.
-    let refuse = |kind| Reply::Refuse(refusal(kind, Happened::No, 3_600_000));
-    let answer = move |_: usize, item: &Item| match item {
-        Item::Get(get) if get.key == "outage" => refuse(Kind::NoQuorum),
-        Item::Get(get) if get.key == "expired" => refuse(Kind::LeaseNotFound),
-        Item::Get(get) if get.key == "wrong" => refuse(Kind::InvalidArgument),
-        Item::Get(get) if get.key == "silent" => Reply::Hang,
-        item => Reply::Answer(usual(item)),
-    };
-    let fake = Script::default().on_item(answer).start();
-    let (client, mut runs) = (fake.client(), 0);
-    let work = async |_: &Leadership| {
-        runs += 1;
-        if runs == 1 {
-            first(client.clone()).await;
-        }
-    };
-    client.election("db").ttl(Duration::from_hours(1)).lead("me", work).await.unwrap();
-    runs
-}
-
-async fn read(client: Client, keys: &[&str]) {
-    for key in keys {
-        drop(client.get(*key).await);
-    }
-}
-
 #[tokio::test]
-async fn a_leader_campaigns_again_only_if_an_outage_has_failed_its_last_call() {
-    let cases: [(&[&str], u32); 4] = [(&["ok", "outage"], 2), (&["outage", "ok"], 1), (&["wrong"], 1), (&[], 1)];
-    for (keys, expected) in cases {
-        assert_eq!(runs(async |client| read(client, keys).await).await, expected, "{keys:?}");
-        assert_eq!(runs(async |client| tokio::spawn(read(client, keys)).await.unwrap()).await, expected, "{keys:?}");
-    }
-    assert_eq!(runs(async |client| read(client, &["expired"]).await).await, 2);
-    let recovers = async |client: Client| {
-        tokio::spawn(read(client.clone(), &["outage"])).await.unwrap();
-        read(client, &["ok"]).await;
-    };
-    assert_eq!(runs(recovers).await, 1);
-}
-
-#[tokio::test]
-async fn a_timeout_or_a_nested_lock_hides_no_outage_from_a_leader() {
-    let limit = Duration::from_millis(600);
-    let gives_up = async |client| assert!(tokio::time::timeout(limit, read(client, &["silent"])).await.is_err());
-    assert_eq!(runs(gives_up).await, 2);
-    let nests = async |client: Client| {
-        drop(client.with_lock("a", async |_| read(client.clone(), &["outage"]).await).await);
-    };
-    assert_eq!(runs(nests).await, 2);
-}
-
-#[tokio::test]
-async fn only_the_result_of_a_work_decides_whether_it_runs_until_ok() {
+async fn only_the_result_of_a_work_decides_whether_it_runs_again() {
     let answer = |_: usize, item: &Item| match item {
         Item::Get(_) => Reply::Refuse(refusal(Kind::NoQuorum, Happened::No, 3_600_000)),
         item => Reply::Answer(usual(item)),
@@ -142,10 +87,10 @@ async fn only_the_result_of_a_work_decides_whether_it_runs_until_ok() {
         if runs < 3 {
             return Err("no call has failed");
         }
-        // `lead` would take this for an outage that has ended the work.
+        // The work copes with an outage in its last call.
         assert!(client.get("outage").await.is_err() && runs == 3);
         Ok(runs)
     };
-    let leading = tokio::spawn(async move { election.lead_until_ok("me", work).await });
+    let leading = tokio::spawn(async move { election.lead("me", work).await });
     assert_eq!(leading.await.unwrap().unwrap(), 3);
 }

@@ -9,7 +9,6 @@ use std::time::SystemTime;
 
 use super::{Job, unix_ms};
 use crate::error::{Error, ErrorKind, Result};
-use crate::last_call::unrecorded;
 use crate::lock::LockGuard;
 
 /// An error is cut to this length, which suits a table.
@@ -56,8 +55,8 @@ impl LastRun {
 
 impl Job {
     pub(super) async fn write_last_run(&self, guard: &LockGuard, run: &LastRun) -> Result<()> {
-        let put = guard.put(self.last_run.clone(), run.json(&self.lock.shown_owner(), guard.key())).into_future();
-        unrecorded(put).await.map(drop).inspect_err(|error| self.log_unusable(error))
+        let put = guard.put(self.last_run.clone(), run.json(&self.lock.shown_owner(), guard.key()));
+        put.await.map(drop).inspect_err(|error| self.log_unusable(error))
     }
 
     pub(super) async fn log_skip(&self, slot: i64) {
@@ -70,7 +69,7 @@ impl Job {
     }
 
     async fn has_failed(&self, slot: i64) -> bool {
-        let read = unrecorded(self.client.get(self.last_run.clone()).into_future());
+        let read = self.client.get(self.last_run.clone()).into_future();
         let read = self.client.state().shutdown.while_open(read).await.flatten();
         let stored = read.inspect_err(|error| self.log_unusable(error)).ok().and_then(|answer| answer.kv);
         stored.is_some_and(|kv| is_unsuccessful(&kv.value_text(), slot))

@@ -148,7 +148,7 @@ impl LeaseGuard {
 
     /// Returns an error if the lease is lost. This reads the clock, so it is also right after a pause of the process.
     pub fn check(&self) -> Result<()> {
-        self.state.check().inspect_err(crate::last_call::note)
+        self.state.check()
     }
 
     /// Completes when the lease is lost. The future may be dropped and called again at any time.

@@ -51,7 +51,8 @@ impl Work {
         let _ = self.events.unbounded_send(event);
     }
 
-    async fn run(&self, began: Value, fence: Fence, signal: impl Future) -> Result<()> {
+    /// The outer error is that of a write. The inner result is the one that `finish` has asked for.
+    async fn run(&self, began: Value, fence: Fence, signal: impl Future) -> Result<Result<()>> {
         self.runs.store(true, Ordering::SeqCst);
         self.emit(Ok(began));
         let report_signal = async {
@@ -68,12 +69,12 @@ impl Work {
         result
     }
 
-    async fn obey(&self, fence: Fence) -> Result<()> {
+    async fn obey(&self, fence: Fence) -> Result<Result<()>> {
         let mut ordered = self.ordered.lock().await;
         loop {
             match ordered.next().await {
-                None | Some(Order::Finish { fails: false }) => return Ok(()),
-                Some(Order::Finish { fails: true }) => return Err(invalid("the runner has made the work fail")),
+                None | Some(Order::Finish { fails: false }) => return Ok(Ok(())),
+                Some(Order::Finish { fails: true }) => return Ok(Err(invalid("the runner has made the work fail"))),
                 Some(Order::Write { key, is_fenced, hides }) => {
                     let put = self.client.put(key, "1");
                     let put = if is_fenced { put.fence(fence.clone()) } else { put };
@@ -115,7 +116,7 @@ pub fn once(client: &Client, Once { name, slot, record, ttl_ms }: Once) -> Outco
     start(client, |work| {
         Box::pin(async move {
             let run = async move |guard: &LockGuard, slot: i64| {
-                work.run(began(guard, slot), guard.into(), guard.lost()).await
+                work.run(began(guard, slot), guard.into(), guard.lost()).await?
             };
             job.once(slot, run).await.map(|ran| json!({"event": "done", "ran": ran}))
         })
@@ -128,7 +129,7 @@ pub fn every(client: &Client, Every { name, period_ms, steered, ttl_ms }: Every)
         Box::pin(async move {
             let run = async move |guard: &LockGuard, slot: i64| {
                 if steered == Some(true) {
-                    return work.run(began(guard, slot), guard.into(), guard.lost()).await;
+                    return work.run(began(guard, slot), guard.into(), guard.lost()).await?;
                 }
                 work.emit(Ok(began(guard, slot)));
                 Ok(())

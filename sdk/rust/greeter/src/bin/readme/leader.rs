@@ -7,5 +7,5 @@ pub async fn index(client: &quorate::Client) -> quorate::Result<()> {
             tokio::time::sleep(std::time::Duration::from_secs(1)).await;
         }
     };
-    client.election("indexer").lead_until_ok("host-7", work).await
+    client.election("indexer").lead("host-7", work).await
 }
