@@ -24,7 +24,10 @@ mod margin;
 pub(crate) use clock::BootInstant;
 pub use guard::LeaseGuard;
 pub(crate) use guard::LeaseState;
-pub(crate) use keeper::Keeper;
+pub(crate) use keeper::{Keeper, revoke_later};
+
+/// Members refuse a shorter time to live.
+const TTL_MIN_MS: u64 = 500;
 
 /// A lease that is ready to be granted; made by [`Client::lease`]. For errors, see [`ErrorKind`](crate::ErrorKind).
 ///
@@ -40,6 +43,7 @@ pub(crate) use keeper::Keeper;
 pub struct GrantLease {
     client: Client,
     request: v1::GrantRequest,
+    grace: Duration,
     options: CallOptions,
 }
 
@@ -56,14 +60,26 @@ impl GrantLease {
         self
     }
 
+    /// Makes the cluster keep the lease this much longer than its time to live. The guard still renews the lease and reports
+    /// its loss by the time to live alone. So a holder that is cut off has this time to stop its work.
+    #[doc(hidden)]
+    pub fn grace(mut self, grace: Duration) -> Self {
+        // The grace must not hide from the member that the time to live is too short.
+        if self.request.ttl_ms >= TTL_MIN_MS {
+            self.grace = Duration::from_millis(milliseconds(grace));
+        }
+        self
+    }
+
     /// Grants the lease. The returned guard keeps it alive, and revokes it when dropped.
     ///
     /// If this future is dropped, a lease may remain. It expires after its time to live.
     pub async fn grant(self) -> Result<LeaseGuard> {
         let client = self.client.clone();
+        let grace = self.grace;
         let sent = BootInstant::now();
         let granted = self.grant_unattended().await?;
-        Ok(LeaseGuard::new(&client, granted.id, granted.ttl, sent))
+        Ok(LeaseGuard::with_grace(&client, granted.id, granted.ttl, grace, sent))
     }
 
     /// Grants the lease without keeping it alive. It ends after its time to live unless another client renews it.
@@ -74,7 +90,8 @@ impl GrantLease {
     /// println!("{} for {:?}", lease.id, lease.ttl);
     /// # Ok(()) }
     /// ```
-    pub async fn grant_unattended(self) -> Result<GrantedLease> {
+    pub async fn grant_unattended(mut self) -> Result<GrantedLease> {
+        self.request.ttl_ms = self.request.ttl_ms.saturating_add(milliseconds(self.grace));
         let answer = self.client.run(self.request, self.options).await?;
         let id = LeaseId::new(answer.lease_id)
             .ok_or_else(|| crate::Error::protocol("the cluster", "a lease was granted without an id"))?;
@@ -255,7 +272,7 @@ impl Client {
     /// ```
     pub fn lease(&self, ttl: Duration) -> GrantLease {
         let request = v1::GrantRequest { id: None, ttl_ms: milliseconds(ttl), lease_id: 0 };
-        GrantLease { client: self.clone(), request, options: CallOptions::default() }
+        GrantLease { client: self.clone(), request, grace: Duration::ZERO, options: CallOptions::default() }
     }
 
     /// Keeps an existing lease alive until the guard is dropped. Dropping the guard revokes the lease; to leave it

@@ -162,7 +162,7 @@ impl Lock {
     }
 
     /// Joins an existing hold of the same [`session`](Self::session), [`owner`](Self::owner) and mode, with the same
-    /// key and token. The hold ends when every guard that joined it has released.
+    /// key, token and lock delay. The hold ends when every guard that joined it has released.
     pub fn reentrant(mut self) -> Self {
         self.request.reentrant = true;
         self
@@ -213,6 +213,9 @@ impl Lock {
         }
         if limit != WaitLimit::Zero {
             claim::refuse_nested(&client, &claim, mode, request.reentrant)?;
+        }
+        if request.reentrant {
+            session.note_reentrant_claim();
         }
         let held = claim::wait(&client, session, claim, request, limit).await?;
         Ok(LockGuard { held, mode })

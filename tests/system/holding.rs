@@ -129,6 +129,8 @@ async fn one_leads_and_others_see_who() {
     let (code, stdout, _) =
         run(&cluster, &["elect", "db", "host-8", "--", "sh", "-c", "echo $QUORATE_ELECTION_TERM; exit 5"]);
     assert!(code == 5 && stdout.trim().parse::<i64>().is_ok(), "{code} {stdout}");
+    let (code, _, said) = run(&cluster, &["elect", "db", "host-9", "--ttl", "100ms", "--", "true"]);
+    assert!(code != 0 && said.contains("500 ms"), "the grace must not make up for a short TTL: {said}");
     signal(&observer, Signal::INT);
     assert_eq!(observer.wait().unwrap().code(), Some(130));
 }

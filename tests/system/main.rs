@@ -19,6 +19,7 @@ mod broken_output;
 mod chaos;
 mod conformance;
 mod consul;
+mod cut_off;
 mod demo;
 mod differential;
 mod discovery;

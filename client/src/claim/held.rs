@@ -4,8 +4,10 @@
 //! - A lost claim stays lost.
 //! - A claim counts as lost before its lease can have ended, and as soon as its key is seen to be deleted.
 //! - After a lock was lost, the lease of its lock delay is never revoked: the delay must take effect.
+//! - The lease of a lock delay is renewed with the session, so the delay counts from the end of the session.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,7 +20,7 @@ use crate::call::backoff;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Lost, Result};
 use crate::fenced_write::Fence;
-use crate::lease::{LeaseGuard, LeaseState};
+use crate::lease::{LeaseGuard, LeaseState, revoke_later};
 use crate::shutdown::{Hook, Shutdown, Step, Ticket};
 use crate::tasks::{self, Task};
 use crate::txn::{Compare, Relation};
@@ -101,27 +103,44 @@ pub(crate) struct Held {
     pub(crate) status: HoldStatus,
     /// The guard of the lease, if the lease belongs to this claim alone.
     own_session: Option<LeaseGuard>,
-    /// Keeps the lease of a lock delay alive. Dropping this stops the renewal, so that the lease expires.
-    delay: Option<LeaseGuard>,
+    delay: Option<LockDelay>,
     released: bool,
     _at_close: Hook,
+}
+
+/// The lease that keeps a lock taken after the end of its session.
+#[derive(Clone)]
+pub(super) struct LockDelay {
+    lease: LeaseId,
+    session: Arc<LeaseState>,
+}
+
+impl LockDelay {
+    /// The lease, if a release has left it without a purpose. Guards that have joined one hold share its delay, and a
+    /// release does not say whether it was the last. The lease then expires after the last guard.
+    fn unused_lease(&self) -> Option<LeaseId> {
+        (!self.session.has_reentrant_claims.load(Ordering::Acquire)).then_some(self.lease)
+    }
 }
 
 impl Held {
     pub(super) fn new(
         client: &Client,
-        claim: Claim,
+        mut claim: Claim,
         granted: v1::AcquireResponse,
         (lease, own_session): (Arc<LeaseState>, Option<LeaseGuard>),
-        delay: Option<LeaseGuard>,
     ) -> Self {
-        let delay = delay.map(|lease| lease.revoke_on_drop(false));
+        let delay = LeaseId::new(granted.delay_lease_id).map(|id| LockDelay { lease: id, session: lease.clone() });
+        // A reentrant claim has the delay of the hold that it joins.
+        claim.delayed |= delay.is_some();
         let (key, token, header) = (granted.key, Token(granted.token), Header::from(granted.header));
         let lost = client.state().hold_watch.watch(client.state(), key.clone(), token, &header);
+        if let Some(delay) = &delay {
+            lease.add_delay(delay.lease, &lost);
+        }
         let (usage, shutdown) = (Arc::new(Mutex::new(Usage::Bare)), client.state().shutdown.clone());
         let status = HoldStatus { label: claim.label().into(), lease, lost, usage, shutdown };
-        let at_close =
-            release_at_close(client.clone(), claim.clone(), status.clone(), delay.as_ref().map(LeaseGuard::id));
+        let at_close = release_at_close(client.clone(), claim.clone(), status.clone(), delay.clone());
         Self {
             client: client.clone(),
             claim,
@@ -133,6 +152,14 @@ impl Held {
             released: false,
             _at_close: at_close,
         }
+    }
+
+    /// Renews the lease of a lock delay once. During the wait, it may have been renewed less often than the session.
+    pub(super) async fn renew_delay(&self) -> Result<()> {
+        if let Some(delay) = &self.delay {
+            self.client.lease_keep_alive(delay.lease).await?;
+        }
+        Ok(())
     }
 
     pub(crate) fn lease(&self) -> LeaseId {
@@ -196,7 +223,7 @@ impl Held {
             Released::NowOrEarlier => self.status.lease.lost(),
         };
         if released == Released::Now {
-            end_delay(self.delay.take());
+            end_delay(&self.client, self.delay.as_ref());
         }
         self.released = true;
         if let Some(revoked) = self.own_session.take().filter(|_| !self.claim.delayed) {
@@ -234,14 +261,14 @@ impl std::fmt::Debug for Held {
     }
 }
 
-fn release_at_close(client: Client, claim: Claim, status: HoldStatus, delay: Option<LeaseId>) -> Hook {
+fn release_at_close(client: Client, claim: Claim, status: HoldStatus, delay: Option<LockDelay>) -> Hook {
     status.shutdown.clone().on(Step::Release, move || {
         // The next step revokes the claim's own session, which releases a claim without a delay.
         let needs_release = status.close() && (claim.lease_id != 0 || claim.delayed);
         async move {
             if needs_release
                 && matches!(claim.release(&client, None).await, Ok(Released::Now))
-                && let Some(delay) = delay
+                && let Some(delay) = delay.as_ref().and_then(LockDelay::unused_lease)
             {
                 // Otherwise the lease expires.
                 let _ = client.lease_revoke(delay).await;
@@ -251,8 +278,10 @@ fn release_at_close(client: Client, claim: Claim, status: HoldStatus, delay: Opt
 }
 
 /// The lock was released normally, so no delay is needed.
-fn end_delay(delay: Option<LeaseGuard>) {
-    drop(delay.map(|lease| lease.revoke_on_drop(true)));
+fn end_delay(client: &Client, delay: Option<&LockDelay>) {
+    if let Some(lease) = delay.and_then(LockDelay::unused_lease) {
+        revoke_later(client.clone(), lease);
+    }
 }
 
 /// Releases a claim in the background. If the cluster is unreachable, it tries again until the release succeeds or until
@@ -261,7 +290,7 @@ pub(super) fn release_later(
     client: &Client,
     claim: &Claim,
     own_session: Option<LeaseGuard>,
-    delay: Option<LeaseGuard>,
+    delay: Option<LockDelay>,
     over: impl Future<Output = ()> + Send + 'static,
 ) {
     if own_session.is_some() && !claim.delayed {
@@ -271,7 +300,7 @@ pub(super) fn release_later(
     let (client, claim, state) = (client.clone(), claim.clone(), client.state());
     tasks::spawn_cleanup(state, Task::Release, async move {
         match release_until(&client, &claim, over).await {
-            Ok(Released::Now) => end_delay(delay),
+            Ok(Released::Now) => end_delay(&client, delay.as_ref()),
             Ok(Released::Earlier | Released::NowOrEarlier) => {}
             Err(error) => {
                 tracing::debug!(claim = %claim.label(), %error, "the claim was not released; it ends with its session");

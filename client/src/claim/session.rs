@@ -5,6 +5,7 @@
 //! - While a claim waits, the member that serves it renews its own session. After the grant, the client does.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_proto::LeaseId;
@@ -45,6 +46,13 @@ impl Session {
             Self::Shared(lease) => (lease.id.get(), 0),
             // A member takes 0 as a request for its default.
             Self::Own(ttl) => (0, milliseconds(*ttl).max(1)),
+        }
+    }
+
+    /// Call this before a reentrant request is sent.
+    pub(crate) fn note_reentrant_claim(&self) {
+        if let Self::Shared(lease) = self {
+            lease.has_reentrant_claims.store(true, Ordering::Release);
         }
     }
 

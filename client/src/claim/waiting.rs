@@ -168,13 +168,11 @@ impl Waiting<'_> {
         let lease = LeaseId::new(answer.lease_id).filter(|_| !answer.key.is_empty() && answer.token > 0);
         let incomplete = || Error::protocol(&endpoint.address, "a grant without a key, a token or a lease");
         let lease = lease.ok_or_else(incomplete)?;
-        let delay = match LeaseId::new(answer.delay_lease_id) {
-            Some(lease) => Some(self.client.lease_attend(lease).await?),
-            None => None,
-        };
         let session = self.session.begin(self.client, lease, self.asked).await?;
         self.may_exist = false;
-        let held = Held::new(self.client, self.claim.clone(), answer, session, delay);
+        let held = Held::new(self.client, self.claim.clone(), answer, session);
+        // This comes after the renewal of the session, so that the whole delay follows its end.
+        held.renew_delay().await?;
         held.check()?;
         Ok(held)
     }

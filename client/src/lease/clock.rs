@@ -40,12 +40,22 @@ fn passed(monotonic: Duration, wall: Duration) -> Duration {
     if wall > monotonic + Duration::from_millis(20) { wall } else { monotonic }
 }
 
+#[cfg(test)]
+thread_local! {
+    /// The present moment of a test in simulated time.
+    pub(super) static SIMULATED: std::cell::Cell<Option<BootInstant>> = const { std::cell::Cell::new(None) };
+}
+
 /// A moment on a clock that counts suspension.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct BootInstant(Duration);
 
 impl BootInstant {
     pub(crate) fn now() -> Self {
+        #[cfg(test)]
+        if let Some(now) = SIMULATED.get() {
+            return now;
+        }
         Self(read_clock())
     }
 

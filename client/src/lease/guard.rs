@@ -3,8 +3,8 @@
 //! Invariants:
 //! - A guard that has reported the loss of its lease never takes it back.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -23,6 +23,12 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 pub(crate) struct LeaseState {
     pub(crate) id: LeaseId,
     until: Mutex<(Duration, BootInstant)>,
+    /// The cluster keeps the lease for this much longer than the guard counts on.
+    grace: Duration,
+    /// The leases of the lock delays that count from the end of this session.
+    delays: Mutex<Vec<DelayLease>>,
+    /// A reentrant lock was requested with this session, so a hold may outlast the release of one guard.
+    pub(crate) has_reentrant_claims: AtomicBool,
     /// The reason of a loss by the clock: why no keep-alive was confirmed.
     pub(super) unconfirmed: Mutex<Lost>,
     /// The first reason counts.
@@ -31,7 +37,50 @@ pub(crate) struct LeaseState {
     revokes: AtomicBool,
 }
 
+/// The lease of a lock delay. It is renewed with its session until the hold has ended.
+struct DelayLease {
+    id: LeaseId,
+    /// The flag of the hold, which is set when its key is deleted.
+    hold_lost: Weak<SetOnce<Lost>>,
+}
+
+impl DelayLease {
+    fn is_needed(&self) -> bool {
+        self.hold_lost.upgrade().is_some_and(|lost| !lost.initialized())
+    }
+}
+
 impl LeaseState {
+    /// `ttl` is the time to live without the grace, and counts from `sent`.
+    pub(super) fn new(id: LeaseId, ttl: Duration, grace: Duration, sent: BootInstant) -> Self {
+        Self {
+            id,
+            until: Mutex::new((ttl, alive_until(sent, ttl))),
+            grace,
+            delays: Mutex::default(),
+            has_reentrant_claims: false.into(),
+            unconfirmed: Mutex::new(Lost::NotConfirmed),
+            lost: SetOnce::new(),
+            revokes: true.into(),
+        }
+    }
+
+    /// Renews the lease of a lock delay with each renewal of this one, until `hold_lost` is set or dropped.
+    pub(crate) fn add_delay(&self, id: LeaseId, hold_lost: &Arc<SetOnce<Lost>>) {
+        let mut delays = self.delays.lock();
+        // The next renewal also forgets ended holds, but may be days away.
+        if delays.len() == delays.capacity() {
+            delays.retain(DelayLease::is_needed);
+        }
+        delays.push(DelayLease { id, hold_lost: Arc::downgrade(hold_lost) });
+    }
+
+    pub(super) fn delays(&self) -> Vec<LeaseId> {
+        let mut delays = self.delays.lock();
+        delays.retain(DelayLease::is_needed);
+        delays.iter().map(|delay| delay.id).collect()
+    }
+
     /// Sets whether the end of the guard revokes the lease. Otherwise it only stops the renewal, so that the lease expires.
     pub(crate) fn revoke_at_end(&self, revokes: bool) {
         self.revokes.store(revokes, Ordering::Release);
@@ -54,7 +103,8 @@ impl LeaseState {
     }
 
     /// A keep-alive that was sent at `sent` is confirmed.
-    pub(super) fn confirm(&self, sent: BootInstant, ttl: Duration) {
+    pub(super) fn confirm(&self, sent: BootInstant, granted: Duration) {
+        let ttl = granted.saturating_sub(self.grace);
         *self.unconfirmed.lock() = Lost::NotConfirmed;
         let mut until = self.until.lock();
         *until = (ttl, until.1.max(alive_until(sent, ttl)));
@@ -117,14 +167,18 @@ pub struct LeaseGuard {
 impl LeaseGuard {
     /// Creates the guard of a lease that was granted or renewed by a request sent at `sent`.
     pub(crate) fn new(client: &Client, id: LeaseId, ttl: Duration, sent: BootInstant) -> Self {
-        let until = Mutex::new((ttl, alive_until(sent, ttl)));
-        let state = Arc::new(LeaseState {
-            id,
-            until,
-            unconfirmed: Mutex::new(Lost::NotConfirmed),
-            lost: SetOnce::new(),
-            revokes: true.into(),
-        });
+        Self::with_grace(client, id, ttl, Duration::ZERO, sent)
+    }
+
+    /// Like [`new`](Self::new), but the guard does not count on the last `grace` of the `granted` time.
+    pub(super) fn with_grace(
+        client: &Client,
+        id: LeaseId,
+        granted: Duration,
+        grace: Duration,
+        sent: BootInstant,
+    ) -> Self {
+        let state = Arc::new(LeaseState::new(id, granted.saturating_sub(grace), grace, sent));
         client.state().keeper.keep(client.state(), &state, sent);
         let (lease, owner) = (state.clone(), client.clone());
         let at_close = client.state().shutdown.on(Step::Revoke, move || async move { lease.end(&owner, Lost::Closed) });
@@ -168,12 +222,6 @@ impl LeaseGuard {
     pub fn leave(self) -> LeaseId {
         self.release();
         self.state.id
-    }
-
-    /// Sets whether dropping the guard ends the lease.
-    pub(crate) fn revoke_on_drop(self, revoke: bool) -> Self {
-        self.state.revoke_at_end(revoke);
-        self
     }
 
     /// The state that guards of locks and leaderships share with this one.

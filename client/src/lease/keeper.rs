@@ -6,11 +6,14 @@
 //! - Each lease has at most one unanswered keep-alive, so an answer belongs to the recorded send time. A new stream
 //!   starts without unanswered ones.
 //! - A lease without a guard, or one that counts as lost, is no longer renewed.
+//! - The leases of a session's lock delays are renewed just before the session, on the same stream. So they outlast it by
+//!   their delays, wherever the stream is cut. The session's keep-alive counts only if theirs were answered too.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, UNIX_EPOCH};
 
+use futures::StreamExt as _;
 use futures::future::{BoxFuture, OptionFuture};
 use quorate_proto::{LeaseId, v1};
 use tokio::sync::mpsc;
@@ -26,7 +29,7 @@ use crate::error::{Error, Happened, Lost, Reason, Result};
 use crate::member_stream::{MemberStream, OPEN_WITHIN};
 use crate::tasks::{self, Task, TaskGuard};
 
-/// The number of keep-alives that may wait to be written to the stream.
+/// The number of renewals that may wait to be written to the stream.
 const QUEUE: usize = 1024;
 /// Fewer leases are not worth a sweep.
 const SWEEP_MIN: usize = 64;
@@ -39,6 +42,9 @@ const FLEET_TICK: Duration = Duration::from_millis(100);
 /// A lease to keep alive, and the time at which the request that granted or renewed it was sent.
 type NewLease = (Weak<LeaseState>, BootInstant);
 
+/// The keep-alives of one renewal: those of a session's lock delays, and then that of the session.
+type Renewal = Vec<v1::KeepAliveRequest>;
+
 /// The client's handle of the keeper task. The task starts with the first lease.
 #[derive(Default)]
 pub(crate) struct Keeper(OnceLock<(mpsc::UnboundedSender<NewLease>, TaskGuard)>);
@@ -48,16 +54,7 @@ impl Keeper {
     pub(super) fn keep(&self, shared: &Arc<ClientState>, state: &Arc<LeaseState>, sent: BootInstant) {
         let (leases, _) = self.0.get_or_init(|| {
             let (leases, queue) = mpsc::unbounded_channel();
-            let task = KeeperTask {
-                shared: Arc::downgrade(shared),
-                queue,
-                entries: HashMap::new(),
-                schedule: BTreeSet::new(),
-                sweep_at: SWEEP_MIN,
-                stream: MemberStream::new("the keep-alive stream", PAUSE_MAX),
-                requests: None,
-                is_in_fleet: !shared.config.spread.is_zero(),
-            };
+            let task = KeeperTask::new(Arc::downgrade(shared), queue, !shared.config.spread.is_zero());
             (leases, tasks::spawn_until_closed(shared, Task::LeaseKeeper, task.run()))
         });
         // The task ends only with the client or its runtime.
@@ -66,7 +63,7 @@ impl Keeper {
 }
 
 /// Revokes the lease of a dropped guard, in the background.
-pub(super) fn revoke_later(client: Client, id: LeaseId) {
+pub(crate) fn revoke_later(client: Client, id: LeaseId) {
     let state = client.state().clone();
     tasks::spawn_cleanup(&state, Task::LeaseRevoke, async move {
         if let Err(error) = client.lease_revoke(id).await {
@@ -85,7 +82,9 @@ struct KeeperTask {
     sweep_at: usize,
     stream: MemberStream<v1::KeepAliveResponse>,
     /// The sender of the open stream.
-    requests: Option<mpsc::Sender<v1::KeepAliveRequest>>,
+    requests: Option<mpsc::Sender<Renewal>>,
+    /// The leases of lock delays whose keep-alives are unanswered on the open stream.
+    unanswered_delays: HashSet<LeaseId>,
     is_in_fleet: bool,
 }
 
@@ -95,6 +94,8 @@ struct KeptLease {
     at: Instant,
     /// The send time of the unanswered keep-alive.
     unanswered: Option<BootInstant>,
+    /// The leases of the lock delays that were renewed with the last keep-alive.
+    delays: BTreeSet<LeaseId>,
 }
 
 impl KeptLease {
@@ -109,6 +110,20 @@ impl KeptLease {
 }
 
 impl KeeperTask {
+    fn new(shared: Weak<ClientState>, queue: mpsc::UnboundedReceiver<NewLease>, is_in_fleet: bool) -> Self {
+        Self {
+            shared,
+            queue,
+            entries: HashMap::new(),
+            schedule: BTreeSet::new(),
+            sweep_at: SWEEP_MIN,
+            stream: MemberStream::new("the keep-alive stream", PAUSE_MAX),
+            requests: None,
+            unanswered_delays: HashSet::new(),
+            is_in_fleet,
+        }
+    }
+
     async fn run(mut self) {
         loop {
             let next = self.schedule.first().map(|(at, _)| *at);
@@ -135,7 +150,7 @@ impl KeeperTask {
             return;
         }
         let at = next_renewal(ttl, sent, self.is_in_fleet);
-        self.entries.insert(id, KeptLease { guarded: vec![state], ttl, at, unanswered: None });
+        self.entries.insert(id, KeptLease { guarded: vec![state], ttl, at, unanswered: None, delays: BTreeSet::new() });
         self.schedule.insert((at, id));
         if self.entries.len() >= self.sweep_at {
             self.sweep();
@@ -184,17 +199,24 @@ impl KeeperTask {
         let requests = self.requests.get_or_insert_with(new_requests).clone();
         let patience = leases.iter().filter_map(|id| self.entries.get(id)).map(KeptLease::patience).min();
         for id in leases {
-            let sent = requests.try_send(v1::KeepAliveRequest { lease_id: id.get() }).is_ok();
             let Some(entry) = self.entries.get_mut(&id) else { continue };
-            entry.unanswered = sent.then(BootInstant::now);
+            // The clock is read first. A delay that is added later gets a later keep-alive from its new hold.
+            let now = BootInstant::now();
+            entry.delays = entry.states().flat_map(|state| state.delays()).collect();
+            let renewal = entry.delays.iter().chain([&id]).map(|id| v1::KeepAliveRequest { lease_id: id.get() });
+            let sent = requests.try_send(renewal.collect()).is_ok();
+            entry.unanswered = sent.then_some(now);
+            if sent {
+                self.unanswered_delays.extend(&entry.delays);
+            }
             // A keep-alive that found the queue full is tried again soon.
             let again = if sent { entry.patience() } else { PAUSE_MAX };
             self.schedule_check(id, Instant::now() + again);
         }
         // Without a client, this task is about to end.
         let (Some(queue), Some(shared)) = (new_queue, self.shared.upgrade()) else { return };
-        let keep_alive =
-            |endpoint: Arc<Endpoint>| async move { endpoint.lease().keep_alive(ReceiverStream::new(queue)).await };
+        let requests = ReceiverStream::new(queue).flat_map(futures::stream::iter).boxed();
+        let keep_alive = |endpoint: Arc<Endpoint>| async move { endpoint.lease().keep_alive(requests).await };
         let opened = self.stream.open(&shared.endpoints, patience.unwrap_or(OPEN_WITHIN), keep_alive).await;
         if let Err(error) = opened {
             self.failed(&error);
@@ -206,6 +228,10 @@ impl KeeperTask {
             self.stream.succeeded(&shared.endpoints);
         }
         let Some(id) = LeaseId::new(answer.lease_id) else { return };
+        // A delay that an operator has revoked is no reason to give up the session, so each answer counts.
+        if self.unanswered_delays.remove(&id) {
+            return;
+        }
         let Some(entry) = self.entries.get_mut(&id) else { return };
         if answer.ttl_ms == 0 {
             for state in entry.states() {
@@ -214,9 +240,14 @@ impl KeeperTask {
             self.entries.remove(&id);
             return;
         }
+        // A member answers in order. If an answer is missing, the renewal becomes overdue and is repeated.
+        if entry.delays.iter().any(|delay| self.unanswered_delays.contains(delay)) {
+            return;
+        }
         let Some(sent) = entry.unanswered.take() else { return };
-        entry.ttl = Duration::from_millis(answer.ttl_ms);
-        entry.states().for_each(|state| state.confirm(sent, entry.ttl));
+        let granted = Duration::from_millis(answer.ttl_ms);
+        entry.states().for_each(|state| state.confirm(sent, granted));
+        entry.ttl = entry.states().map(|state| state.ttl()).min().unwrap_or(granted);
         let at = next_renewal(entry.ttl, sent, self.is_in_fleet);
         self.schedule_check(id, at);
     }
@@ -224,6 +255,7 @@ impl KeeperTask {
     /// Gives up the stream. The next keep-alives go to another endpoint.
     fn failed(&mut self, error: &Error) {
         self.requests = None;
+        self.unanswered_delays.clear();
         let Some(shared) = self.shared.upgrade() else { return };
         let at = Instant::now() + self.stream.failed(&shared.endpoints, error);
         let unanswered: Vec<LeaseId> =
@@ -295,3 +327,6 @@ impl Call for KeepAliveOnce {
         })
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -311,6 +311,25 @@ async fn a_delay_lease_is_kept_alive_and_outlives_a_loss() {
 }
 
 #[tokio::test]
+async fn a_joined_guard_keeps_the_delay_of_its_hold() {
+    let locks = Locks::on_attempt(|_| Turn::GrantDelayed(12, 8));
+    let fake = Script::default().on_watch(stands).with_locks(&locks).start();
+    let client = fake.client();
+    let session = client.lease(PATIENCE * 10).grant().await.unwrap();
+    let lock = || client.lock("jobs").session(&session).owner("me");
+    let first = lock().lock_delay(PATIENCE).acquire().await.unwrap();
+    let joined = lock().reentrant().acquire().await.unwrap();
+    first.release().await.unwrap();
+    session.leave();
+    assert_eq!(lost_by(&joined), Lost::Released);
+    drop(joined);
+    // Closing waits for the clean-up of both guards.
+    client.close().await;
+    assert_eq!(locks.seen.lock().releases.len(), 1, "a release after the loss would end the delay");
+    assert!(fake.script.seen.lock().revoked.is_empty(), "so would a revocation of its lease");
+}
+
+#[tokio::test]
 async fn work_is_cancelled_when_its_lock_is_lost() {
     let fake = Script::default().on_keep_alive(|nth, _| Some(if nth == 0 { TTL_MS } else { 0 })).start();
     let client = fake.client();

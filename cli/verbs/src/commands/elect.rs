@@ -2,13 +2,14 @@
 //!
 //! Invariants:
 //! - The leader resigns after the command has ended, in whatever way.
+//! - The session of a leader that is cut off outlasts its loss by `--grace`, because an election has no lock delay.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
 use futures::StreamExt;
-use quorate::{Client, Key, Leader, Leadership};
+use quorate::{Client, Key, Leader, Leadership, LeaseId};
 use serde_json::{Value as Json, json};
 
 use super::fence::ELECTION_VARIABLES;
@@ -56,7 +57,8 @@ pub struct ElectArgs {
     /// Wait at most this long for the leadership
     #[arg(long, value_name = "DURATION", value_parser = input::duration)]
     pub wait: Option<Duration>,
-    /// If this process fails or loses its network, another candidate leads after this time (500ms to 10 years)
+    /// If this process fails or loses its network, another candidate leads after this time, plus --grace with a
+    /// COMMAND (500ms to 10 years)
     #[arg(long, value_name = "DURATION", value_parser = input::duration, default_value = "10s")]
     pub ttl: Duration,
     #[command(flatten)]
@@ -107,8 +109,11 @@ async fn lead(
         }
         election.campaign(value.clone()).await
     };
-    let leader = async { if output.is_json() { None } else { waiting_text(args, client).await } };
-    let (leadership, session) = hold::acquire(client, (args.ttl, args.wait), campaign, signals, leader).await?;
+    let rival = async |own| if output.is_json() { None } else { waiting_text(args, own, client).await };
+    // The next leader must wait until the command has been killed.
+    let grace = if args.command.is_empty() { Duration::ZERO } else { args.command.grace };
+    let lease = client.lease(args.ttl).grace(grace);
+    let (leadership, session) = hold::acquire(client, (lease, args.wait), campaign, signals, rival).await?;
     if args.command.is_empty()
         && let Err(failure) = print_leading(&leadership, args, output)
     {
@@ -129,8 +134,8 @@ async fn lead(
     args.command.result(ended?, checked, resigned)
 }
 
-async fn waiting_text(args: &ElectArgs, client: &Client) -> Option<String> {
-    let leader = client.election(&args.name).leader().await.ok()??;
+async fn waiting_text(args: &ElectArgs, own: LeaseId, client: &Client) -> Option<String> {
+    let leader = client.election(&args.name).leader().await.ok()?.filter(|leader| leader.lease != Some(own))?;
     Some(format!("waiting to lead {}: {} leads in term {}", args.name, short_value(&leader.value), leader.term))
 }
 

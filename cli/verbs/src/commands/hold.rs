@@ -16,7 +16,7 @@ use std::time::Duration;
 use clap::Args;
 use futures::future::OptionFuture;
 use nix::sys::signal::{SIGTTOU, SigSet, SigmaskHow};
-use quorate::{Client, Error, ErrorKind, LeaseGuard, Lost};
+use quorate::{Client, Error, ErrorKind, GrantLease, LeaseGuard, LeaseId, Lost};
 use rustix::process::{Signal, setpgid};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::{Instant, sleep_until};
@@ -85,26 +85,27 @@ pub async fn until_signal<T>(
 }
 
 /// Waits for a lock or a leadership. A signal ends the session, and with it the position in the queue. After a while the
-/// user sees the text of `holder`, which says who has the hold.
+/// user sees the text of `rival`, which says who has the hold.
 ///
-/// `acquire` gets a new session, and the rest of the time `wait`.
+/// `acquire` gets a new session from `lease`, and the rest of the time `wait`. `rival` gets the id of that session, because
+/// a slow member may have granted the hold already.
 pub async fn acquire<T>(
     client: &Client,
-    (ttl, wait): (Duration, Option<Duration>),
+    (lease, wait): (GrantLease, Option<Duration>),
     acquire: impl AsyncFn(&LeaseGuard, Option<Duration>) -> quorate::Result<T>,
     signals: &mut Signals,
-    holder: impl Future<Output = Option<String>>,
+    rival: impl AsyncFn(LeaseId) -> Option<String>,
 ) -> Result<(T, LeaseGuard), Failure> {
-    let mut explanation = std::pin::pin!(async {
-        tokio::time::sleep(EXPLAIN_WAIT_AFTER).await;
-        if let Some(text) = holder.await {
-            note(&text);
-        }
-        std::future::pending().await
-    });
     let mut waited = Duration::ZERO;
     loop {
-        let (session, began) = (until_signal(signals, client.lease(ttl).grant()).await?, Instant::now());
+        let (session, began) = (until_signal(signals, lease.clone().grant()).await?, Instant::now());
+        let explanation = async {
+            tokio::time::sleep(EXPLAIN_WAIT_AFTER).await;
+            if let Some(text) = rival(session.id()).await {
+                note(&text);
+            }
+            std::future::pending().await
+        };
         let attempt = async {
             let acquired = acquire(&session, wait.map(|wait| wait.saturating_sub(waited))).await;
             // A lease that is refused, but has time left, is from before a recovery of the cluster.
@@ -118,7 +119,7 @@ pub async fn acquire<T>(
         let failure = tokio::select! {
             biased;
             signal = signals.next() => Some(ended_by(signal)),
-            never = &mut explanation => never,
+            never = explanation => never,
             acquired = attempt => match acquired {
                 Some(Ok(hold)) => return Ok((hold, session)),
                 Some(Err(error)) => Some(error.into()),

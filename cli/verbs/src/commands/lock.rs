@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
-use quorate::{Client, Contender, Key, Lock, LockGuard, LockInfo, LockMode, Token};
+use quorate::{Client, Contender, Key, LeaseId, Lock, LockGuard, LockInfo, LockMode, Token};
 use serde_json::{Value as Json, json};
 
 use super::fence::LOCK_VARIABLES;
@@ -114,8 +114,9 @@ async fn hold_lock(
 ) -> Result<(), Failure> {
     let mut signals = Signals::listen(&signals::ending())?;
     let acquire = async |session: &_, wait| lock(name, args, wait, client).session(session).acquire().await;
-    let holder = async { if output.is_json() { None } else { waiting_text(name, client).await } };
-    let (guard, session) = hold::acquire(client, (args.ttl, args.wait), acquire, &mut signals, holder).await?;
+    let rival = async |own| if output.is_json() { None } else { waiting_text(name, args, own, client).await };
+    let lease = client.lease(args.ttl);
+    let (guard, session) = hold::acquire(client, (lease, args.wait), acquire, &mut signals, rival).await?;
     if args.command.is_empty()
         && let Err(failure) = print_held(&guard, output)
     {
@@ -141,8 +142,14 @@ pub fn environment(guard: &LockGuard, connection: &Connection) -> Vec<(&'static 
     environment
 }
 
-async fn waiting_text(name: &Key, client: &Client) -> Option<String> {
+async fn waiting_text(name: &Key, args: &LockArgs, own: LeaseId, client: &Client) -> Option<String> {
     let info = client.lock_info(name).await.ok()?;
+    let holds = info.holders.iter().any(|holder| holder.lease == Some(own));
+    // A slow member may not have queued the request yet, and then the holders of a shared lock need not be rivals.
+    let may_join = (args.shared || args.permits.is_some()) && info.waiting == 0;
+    if holds || may_join {
+        return None;
+    }
     let holder = info.holders.first()?;
     let since = render::time(holder.since_unix_ms);
     Some(format!("waiting for the lock {name}: held by {} since {since}", describe(holder)))

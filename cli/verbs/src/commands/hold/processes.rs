@@ -101,6 +101,8 @@ impl Processes {
 
     /// Sends SIGTERM to all processes, and SIGKILL after `grace`. Returns processes that could not be killed.
     pub async fn make_end(&mut self, grace: Duration) -> Vec<Process> {
+        // The search for processes counts too, because the next holder waits only for `grace`.
+        let began = Instant::now();
         self.send(Signal::TERM);
         // Interactive shells ignore SIGTERM. After SIGHUP they end and return the terminal to their parent.
         for process in self.all().iter().filter(|process| platform().ignores(process.id, Signal::TERM)) {
@@ -108,7 +110,7 @@ impl Processes {
         }
         // A stopped process must continue before it can handle the other signals.
         self.send(Signal::CONT);
-        if timeout(grace, self.ended(true)).await.is_ok() {
+        if timeout(grace.saturating_sub(began.elapsed()), self.ended(true)).await.is_ok() {
             return Vec::new();
         }
         let deadline = Instant::now() + VANISH_WITHIN;
