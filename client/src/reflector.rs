@@ -76,7 +76,12 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn reflector(&self, path: impl IntoBytes) -> ReflectorBuilder {
-        ReflectorBuilder(Subtree { client: self.clone(), path: path.into_bytes(), deadline: None })
+        ReflectorBuilder(Subtree {
+            client: self.clone(),
+            path: path.into_bytes(),
+            deadline: None,
+            configuration_only: false,
+        })
     }
 }
 

@@ -97,6 +97,12 @@ impl Watch {
         self
     }
 
+    /// Leaves out the keys of locks, elections and jobs, as a typed configuration does. The delete of such a key may still come.
+    pub fn configuration_only(mut self) -> Self {
+        self.create.configuration_only = true;
+        self
+    }
+
     /// Leaves out puts.
     pub fn no_puts(mut self) -> Self {
         self.create.no_puts = true;

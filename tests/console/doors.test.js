@@ -106,6 +106,21 @@ describe("doors", () => {
     });
   });
 
+  it("takes the record of a job for a key in use", async () => {
+    await cluster.putAll([["/team/daily.last-run", '{"slot":"1","result":"ok"}']]);
+    for (const slot of ["1", "2"]) await cluster.putAll([["/team/daily.slot", slot]]);
+    await visit(cluster, "/ui/keys?key=/team/daily.slot", async (page) => {
+      await page.locator("dd", { hasText: "the job /team/daily" }).waitFor();
+      await click(page, /Compare revision/);
+      await click(page, "Restore");
+      await page.getByText("Nothing was restored").waitFor();
+      await click(page, "Close");
+      await page.getByRole("link", { name: "team", exact: true }).click();
+      await click(page, "Delete directory");
+      await page.getByText("2 keys are in use.").waitFor();
+    });
+  });
+
   it("does not bring back a node of a lock", async () => {
     await zooKeeper(CREATE, "/gate", "", ...OPEN, PERSISTENT);
     await zooKeeper(CREATE, "/gate/n", "", ...OPEN, EPHEMERAL_SEQUENTIAL);

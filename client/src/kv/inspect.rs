@@ -119,8 +119,12 @@ pub struct KeyOwner {
     pub description: String,
     /// A copy leaves the key out.
     pub never_copied: bool,
-    /// A move refuses the key.
+    /// A program needs the key at its place.
     pub never_moved: bool,
+    /// The key belongs to a lock or a job, so a typed configuration does not see it.
+    pub no_configuration: bool,
+    /// A running program holds the key. A second holder can start beside it if the key is deleted, or gets another lease.
+    pub held: bool,
 }
 
 /// The kind of a [`KeyOwner`].
@@ -140,6 +144,8 @@ pub enum OwnerKind {
     Registration,
     /// The key is a record of the cluster itself.
     Cluster,
+    /// The key is `NAME.slot` or `NAME.last-run` of a job.
+    JobRecord,
 }
 
 impl From<v1::InspectResponse> for InspectResponse {
@@ -161,15 +167,17 @@ impl From<v1::KeyOwner> for KeyOwner {
     fn from(owner: v1::KeyOwner) -> Self {
         use v1::key_owner::Kind;
         let kind = match owner.kind() {
-            Kind::Unspecified | Kind::JobRecord => OwnerKind::Unspecified,
+            Kind::Unspecified => OwnerKind::Unspecified,
             Kind::Lease => OwnerKind::Lease,
             Kind::ZookeeperSession => OwnerKind::ZookeeperSession,
             Kind::ConsulLock => OwnerKind::ConsulLock,
             Kind::LockContender => OwnerKind::LockContender,
             Kind::Registration => OwnerKind::Registration,
             Kind::Cluster => OwnerKind::Cluster,
+            Kind::JobRecord => OwnerKind::JobRecord,
         };
-        Self { kind, description: owner.description, never_copied: owner.never_copied, never_moved: owner.never_moved }
+        let v1::KeyOwner { description, never_copied, never_moved, no_configuration, held, .. } = owner;
+        Self { kind, description, never_copied, never_moved, no_configuration, held }
     }
 }
 
@@ -181,6 +189,8 @@ impl From<KeyValue> for InspectedKey {
             description: format!("the lease {lease}"),
             never_copied: false,
             never_moved: false,
+            no_configuration: false,
+            held: false,
         });
         Self {
             kv,

@@ -68,6 +68,12 @@ impl Range {
         self
     }
 
+    /// Leaves out the keys of locks, elections and jobs, as a typed configuration does.
+    pub fn configuration_only(mut self) -> Self {
+        self.request.configuration_only = true;
+        self
+    }
+
     /// Reads the keys as they were at this revision.
     pub fn at(mut self, revision: Revision) -> Self {
         self.request.revision = revision.get();

@@ -35,6 +35,8 @@ pub(super) struct Subtree {
     pub(super) client: Client,
     pub(super) path: Bytes,
     pub(super) deadline: Option<Duration>,
+    /// Leaves out the keys of locks and jobs.
+    pub(super) configuration_only: bool,
 }
 
 impl Subtree {
@@ -109,6 +111,7 @@ impl Subtree {
                 let tree = self.read().await?;
                 self.client.state().endpoints.outage.end();
                 let watch = self.client.watch(&self.path).subtree().from(tree.revision.next());
+                let watch = if self.configuration_only { watch.configuration_only() } else { watch };
                 let watch = watch.progress(PROGRESS_EVERY).deadline(deadline).report_to(staleness.clone());
                 Ok((tree, watch.start().await?))
             };
@@ -125,7 +128,8 @@ impl Subtree {
         let is_root = self.path.as_ref() == b"/";
         let start = if is_root { self.path.clone() } else { Bytes::from([&self.path[..], b"/"].concat()) };
         let end = Key::prefix_end(&start).unwrap_or_default();
-        let mut range = v1::RangeRequest { start, end, limit: PAGE_KEYS, ..Default::default() };
+        let configuration_only = self.configuration_only;
+        let mut range = v1::RangeRequest { start, end, limit: PAGE_KEYS, configuration_only, ..Default::default() };
         let mut all = self.client.run(Loading(range.clone()), options()).await?;
         range.revision = all.header.as_ref().map_or(0, |header| header.revision);
         while let Some(last) = all.kvs.last().filter(|_| all.more) {

@@ -14,6 +14,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{broadcast, watch};
 
+use super::follow::Subtree;
 use super::mirror::Published;
 use super::{Reflector, Tree};
 use crate::client::Client;
@@ -66,7 +67,7 @@ impl Client {
     where
         T: DeserializeOwned + Send + Sync + 'static,
     {
-        let subtree = self.reflector(path).0;
+        let subtree = Subtree { configuration_only: true, ..self.reflector(path).0 };
         let path = String::from_utf8_lossy(&subtree.path).into_owned();
         let copy = CopyFile::new(self, "config", &subtree.path);
         // A new version of the program may have another type.

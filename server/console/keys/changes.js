@@ -24,7 +24,7 @@ import { pathOf } from "./paths.js";
  * @property {number} total
  * @property {number} revision
  * @property {Inspected[]} examples
- * @property {number} used The number of keys that a session, a lock or a registration uses.
+ * @property {number} used The number of keys that a session, a lock, a job or a registration uses.
  * @property {Inspected[]} usedExamples
  * @property {KeyRange[]} steps In order. Each fits into one command.
  */
@@ -146,7 +146,8 @@ function summary(key, { total, examples, used, usedExamples }, withChildren) {
       notice(
         "warn",
         h("strong", null, `${plural(used, "key")} ${used === 1 ? "is" : "are"} in use.`),
-        " A deleted lock is free while its holder still works, and a deleted instance gets no traffic.",
+        " A deleted lock is free while its holder still works. A job without its record runs again.",
+        " A deleted instance gets no traffic.",
       ),
       h(
         "ul",

@@ -28,7 +28,7 @@ export async function inspect(key, { revision = 0, signal } = {}) {
 }
 
 /**
- * The session, lock or registration that uses a key. A plain lease only limits its life, and gives an empty text.
+ * The session, lock, job or registration that uses a key. A plain lease only limits its life, and gives an empty text.
  * @param {Inspected | null} inspected
  */
 export function userOf(inspected) {

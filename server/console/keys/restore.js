@@ -2,7 +2,7 @@
 //
 // Invariants:
 // - A key that has an ACL keeps it. A deleted key returns without its ACL only after a warning.
-// - A key of a session, a lock or a registration is neither changed nor created.
+// - A key of a session, a lock or a registration is neither changed nor created. The record of a job is not changed.
 
 import { isKind, read } from "../lib/api.js";
 import { field, toBytes } from "../lib/bytes.js";
@@ -101,8 +101,8 @@ function planChange(old, now) {
 function whyNotCreate(key, old) {
   if (old.attributes_hidden) return HIDDEN;
   const isQueued = old.kv.lease_id && SEQUENTIAL.test(pathOf(key) ?? "");
-  // A key of Consul's API may return without its holder, unless it ends with the session.
-  const outlives = old.owner?.kind === "consul_lock" && !old.owner.never_copied;
+  // A key of Consul's API may return without its holder, unless it ends with the session. A job repeats less with its record.
+  const outlives = ["consul_lock", "job_record"].includes(old.owner?.kind ?? "") && !old.owner?.never_copied;
   const user = outlives ? "" : userOf(old) || (isQueued ? "a session" : "");
   return user && `This version belonged to ${user}, and cannot return without it.`;
 }

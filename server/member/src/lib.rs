@@ -11,6 +11,7 @@
 pub mod access;
 mod call;
 pub mod holds;
+pub mod in_use;
 pub mod leader;
 mod leading;
 mod load;

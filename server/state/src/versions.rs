@@ -107,6 +107,9 @@ pub const ISSUERS: u32 = 9;
 /// The first version in which a subtree can be closed, and moved to another cluster.
 pub const MOVES: u32 = 9;
 
+/// The first version in which locks and jobs in a subtree do not end its rollout.
+pub const LOCKS_IN_ROLLOUTS: u32 = 10;
+
 /// The first release that knows a version of this program.
 pub fn first_release(version: u32) -> &'static str {
     RELEASES[version.clamp(FIRST, STATE_VERSION) as usize - 1]

@@ -68,6 +68,21 @@ async fn exec_waits_for_its_splay_and_keeps_its_pulse() {
 }
 
 #[tokio::test]
+async fn the_locks_and_jobs_of_a_program_neither_restart_it_nor_end_its_rollout() {
+    let stage = Stage::start().await;
+    let quorate = env!("CARGO_BIN_EXE_quorate");
+    let work = format!("{quorate} once /c/job --per 1ms -- true; {quorate} lock /c/migrate -- sh -c '{SOUND}'");
+    let exec = stage.exec("0s", &format!("echo start $A.; {work}")).await;
+    let lease = stage.offer("2").await;
+    exec.says("run 2.").await;
+    stage.client.finish_rollout("/c", lease.id(), "").await.unwrap();
+    stage.client.put("/c/a", "3").await.unwrap();
+    exec.says("run 3.").await;
+    assert_eq!(exec.lines("start "), ["1.", "2.", "3."]);
+    assert_eq!(json(&stage.cluster, &["exec", "/c", "--dry-run"])["variables"].as_array().unwrap().len(), 1);
+}
+
+#[tokio::test]
 async fn a_candidate_goes_back_or_is_written_without_a_second_restart() {
     let stage = Stage::start().await;
     let exec = stage.exec("500ms", &format!("test -e tried && echo back $A.; touch tried; {SOUND}")).await;

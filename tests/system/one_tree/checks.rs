@@ -37,6 +37,18 @@ pub fn holders(before: &View, after: &View, said: &Said) -> Vec<String> {
     lost.chain(changed.map(|(path, _)| format!("health: {path} has {:?}", after.health.get(path)))).collect()
 }
 
+pub fn is_job_record(path: &str) -> bool {
+    path.contains("/nightly.")
+}
+
+/// No job would repeat a slot. Only a step that says so deletes a record.
+pub fn slots(before: &View, after: &View, said: &Said) -> Vec<String> {
+    let slot = |view: &View, path: &str| str::from_utf8(&view.keys.get(path)?.content.value).ok()?.parse::<i64>().ok();
+    let records = before.keys.keys().filter(|path| path.ends_with("/nightly.slot") && !said.contains(*path));
+    let fallen = records.filter(|path| slot(after, path) < slot(before, path));
+    fallen.map(|path| format!("slots: {path} was {:?}, and is {:?}", slot(before, path), slot(after, path))).collect()
+}
+
 /// The doors of Consul and Eureka list the same instances as healthy.
 pub async fn one_registry(clients: &Clients) -> Option<String> {
     let (_, text) = clients.eureka.as_ref()?.text(&format!("GET /eureka/apps/{}", clients.name), "").await;
@@ -50,7 +62,9 @@ pub async fn one_registry(clients: &Clients) -> Option<String> {
 
 /// Whether the key is a contender or an ephemeral node, for whose end others wait.
 pub fn waits(path: &str) -> bool {
-    ["/Lock/", "/Election/", "/NodeLock/", "/Ephemeral/"].iter().any(|queue| path.contains(queue))
+    ["/Lock/", "/DelayedLock/", "/nightly/", "/Election/", "/NodeLock/", "/Ephemeral/"]
+        .iter()
+        .any(|queue| path.contains(queue))
 }
 
 /// No tool makes a contender, an ephemeral node or a holder.
@@ -97,7 +111,13 @@ pub fn undo(before: &View, after: &View) -> Vec<String> {
     let is_in_use = |path: &str| {
         let holds_up = !before.keys.contains_key(path) && after.below(path).any(|(_, seen)| seen.holder.is_some());
         let stays_held = [before, after].iter().all(|view| view.keys.get(path).is_some_and(|it| it.holder.is_some()));
-        holds_up || stays_held || before.has_lease(path) || after.has_lease(path) || before.health.contains_key(path)
+        let is_new_record = is_job_record(path) && !before.keys.contains_key(path);
+        is_new_record
+            || holds_up
+            || stays_held
+            || before.has_lease(path)
+            || after.has_lease(path)
+            || before.health.contains_key(path)
     };
     let paths: BTreeSet<&String> =
         before.keys.keys().chain(after.keys.keys()).filter(|path| !is_in_use(path)).collect();

@@ -95,8 +95,20 @@ impl Clients {
             Kind::Leased => {
                 drop(self.http.ok("POST /v3/kv/put", json!({"key": key, "lease": lease}).to_string()).await);
             }
-            Kind::Lock => {
-                self.guards.extend(self.native.lock(path).ttl(Duration::from_hours(1)).try_acquire().await.unwrap());
+            Kind::Lock => self.hold(self.native.lock(path)).await,
+            Kind::DelayedLock => self.hold(self.native.lock(path).lock_delay(Duration::from_secs(5))).await,
+            Kind::Job | Kind::RunningJob => {
+                let name = format!("{path}/nightly");
+                self.guards.retain(|guard| guard.check().is_ok());
+                if let Some(at) = self.guards.iter().position(|guard| guard.key().starts_with(name.as_bytes())) {
+                    self.guards.remove(at).release().await.unwrap();
+                }
+                // Consul's copy may have put another text into the record.
+                let (job, slot) = (self.native.job(name.clone()), self.serial.cast_signed());
+                let _ = job.once(slot, async |_, _| quorate::Result::Ok(())).await;
+                if kind == Kind::RunningJob {
+                    self.hold(self.native.lock(name)).await;
+                }
             }
             // A campaign would wait for each key in the directory.
             Kind::Election if !self.native.prefix(format!("{path}/")).await.unwrap().kvs.is_empty() => {}
@@ -127,6 +139,10 @@ impl Clients {
                 self.make_node(&path, kind).await;
             }
         }
+    }
+
+    async fn hold(&mut self, lock: quorate::Lock) {
+        self.guards.extend(lock.ttl(Duration::from_hours(1)).try_acquire().await.unwrap());
     }
 
     async fn make_node(&mut self, path: &str, kind: Kind) {

@@ -146,6 +146,24 @@ async fn tools_respect_hosts_and_the_instances_of_eureka() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: tries many cases"]
+async fn each_tool_spares_each_kind_of_key_in_use() {
+    use Kind::{ConsulLock, DelayedLock, Election, Ephemeral, Instance, Job, Leased, Lock, NodeLock, RunningJob};
+    quorate_tests::turn::half();
+    let (source, mut failures) = (start_source().await, Vec::new());
+    for kind in [Leased, Lock, DelayedLock, Election, Job, RunningJob, Ephemeral, NodeLock, ConsulLock, Instance] {
+        let cluster = start(prepare(&binary())).await;
+        for tool in TOOLS {
+            // The traffic makes the first state an old one. With `back` at 1, no tool gets a flag.
+            let step = |tool| Step { tool, place: Place::Thing(0, kind), other: 0, back: 1, is_undone: false };
+            let broken = run(&cluster, &source, &[step(Tool::Traffic), step(*tool)]).await.err();
+            failures.extend(broken.map(|broken| format!("{tool:?} on {kind:?}: {:?}", broken.promises)));
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rotation_of_seals_respects_each_kind_of_key() {
     let cluster = start(prepare(&binary())).await;
     // Without `--include-leased`, and with it.
@@ -184,7 +202,7 @@ async fn no_tool_undoes_a_later_acl_in_silence_or_keeps_an_ephemeral_key_alive()
     for refused in [&["cp", "/w", "/here/w"][..], &["import", "file", &file, "--to", "/here", "--yes"]] {
         assert_eq!(crate::support::run(&cluster, refused).0, 4, "{refused:?}");
     }
-    json(&cluster, &["rm", "-r", "/w"]);
+    json(&cluster, &["rm", "-r", "/w", "--force"]);
     let reverted = json(&cluster, &["revert", "-r", "/w", "--revision", &before, "--yes"]);
     assert_eq!(reverted["acl_replaced"][0], "/w/late");
     assert_eq!(reverted["left_out"][0]["key"], "/w/alive");

@@ -12,12 +12,13 @@ macro_rules! listed {
 }
 
 listed!(Kind, KINDS:
-    Plain Leased Lock Election Instance Etcd
+    Plain Leased Lock DelayedLock Job RunningJob Election Instance Etcd
     Secret Null Container Timed Queue Ephemeral NodeLock
     Flagged ConsulLock ConsulInstance Host HostedInstance EurekaInstance);
 
 listed!(Tool, TOOLS:
-    Traffic Copy CopyInPages Move MoveInPages Remove RemoveKey Revert Edit Export Import Prune Rollout SealRotate
+    Traffic Copy CopyInPages Move MoveInPages Remove RemoveKey ForcedRemove Put PutWithTtl TxnPut TxnRemove
+    Revert Edit Export Import Prune Rollout SealRotate
     ImportEtcd ImportZookeeper ImportConsul ConsulCopy RestoreSnapshot ConsoleSave ConsoleDelete ConsoleRestore);
 
 /// The commands that are no tools of this test. A star stands for all commands of a group.
@@ -26,7 +27,7 @@ pub const OUTSIDE: [&str; 4] = [
     "get ls tree stat log readers history diff watch exec render wait* status doctor top at completions manual \
      import snapshot snapshot-save snapshot-list snapshot-verify seal seal-keygen",
     // These are clients, as `Tool::Traffic` is.
-    "put txn lease* lock elect once service* host* agent",
+    "lease* lock elect once service* host* agent",
     // These manage members, accounts, rules and history.
     "serve demo chaos member* upgrade* reload cert* recover auth* user* role* token* issuer* compact rule*",
     // This one ends the life of a tree in its cluster, so `moves.rs` runs it after a sequence.
@@ -70,7 +71,9 @@ impl Tool {
         match self {
             Self::Copy | Self::CopyInPages => "cp",
             Self::Move | Self::MoveInPages => "mv",
-            Self::Remove | Self::RemoveKey => "delete",
+            Self::Remove | Self::RemoveKey | Self::ForcedRemove => "delete",
+            Self::Put | Self::PutWithTtl => "put",
+            Self::TxnPut | Self::TxnRemove => "txn",
             Self::Revert => "revert",
             Self::Edit => "edit",
             Self::Export => "export",
@@ -98,6 +101,7 @@ pub fn sequence(seed: u64) -> Vec<Step> {
         let thing = Place::Thing(area, if rng.happens(700) { preferred } else { *rng.choose(KINDS) });
         let place = match tool {
             Tool::Traffic | Tool::RemoveKey | Tool::Edit | Tool::ConsoleSave | Tool::ConsoleRestore => thing,
+            Tool::Put | Tool::PutWithTtl | Tool::TxnPut => thing,
             _ => *rng.choose(&[thing, thing, Place::Area(area), Place::Area(area), Place::Area(area), Place::Service]),
         };
         Step { tool, place, other: rng.below(12), back: rng.below(100), is_undone: rng.happens(300) }
@@ -106,7 +110,7 @@ pub fn sequence(seed: u64) -> Vec<Step> {
     // A tool that goes back needs something to repair.
     let with_damage = |step: Step| {
         let goes_back = matches!(step.tool, Tool::Revert | Tool::Import | Tool::ConsoleRestore | Tool::RestoreSnapshot);
-        let damage = Step { tool: *rng.choose(&[Tool::Remove, Tool::Prune]), is_undone: false, ..step };
+        let damage = Step { tool: *rng.choose(&[Tool::ForcedRemove, Tool::Prune]), is_undone: false, ..step };
         [(goes_back && rng.happens(700)).then_some(damage), Some(step)]
     };
     tools.iter().flat_map(with_traffic).flatten().map(step).flat_map(with_damage).flatten().collect()

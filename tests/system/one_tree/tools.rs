@@ -77,6 +77,7 @@ impl<'a> Run<'a> {
         self.broken.extend(checks::secrets(before, &after, &said));
         if was_tool {
             self.broken.extend([checks::holders(before, &after, &said), checks::blockers(before, &after)].concat());
+            self.broken.extend(checks::slots(before, &after, &said));
         }
         self.broken.extend(self.named.take().iter().flat_map(|named| checks::dry_run(before, &after, named)));
         self.broken.extend(checks::one_registry(&self.clients).await);
@@ -101,6 +102,7 @@ impl<'a> Run<'a> {
         let flag = |flag| if step.back.is_multiple_of(2) { flag } else { "" };
         let mode = ["--overwrite", "--merge", "--overwrite", ""][step.other % 4];
         let import = |from: &str| format!("{verb} --from {from} --to {directory} {mode}");
+        let key = self.now().key_in_use(&path);
         match step.tool {
             Tool::Traffic => {
                 let Place::Thing(area, kind) = step.place else { unreachable!() };
@@ -111,9 +113,12 @@ impl<'a> Run<'a> {
             Tool::Move => self.take_away(&format!("mv {path} {to} {}", flag("--keep-leases")), &path),
             Tool::MoveInPages => self.take_away(&format!("mv {path} {to} --resume {}", flag("--keep-leases")), &path),
             Tool::Remove => self.take_away(&format!("rm -r {path}"), &path),
-            Tool::RemoveKey => self.take_away(&format!("rm {path}"), &path),
+            Tool::RemoveKey => self.take_away(&format!("rm {key}"), &key),
+            Tool::ForcedRemove => self.take_away(&format!("rm -r {path} --force"), &path),
+            Tool::TxnRemove => self.remove_in_txn(&path),
+            Tool::Put | Tool::PutWithTtl | Tool::TxnPut => self.put(step.tool, &key),
             Tool::Revert => drop(self.after_dry_run(&format!("revert {path} -r --revision {revision}"), "--yes").await),
-            Tool::Edit => drop(self.command(&format!("edit {path}"))),
+            Tool::Edit => drop(self.command(&format!("edit {key}"))),
             Tool::Export | Tool::Import => {
                 let file = format!("{}{}", self.views.len(), [".json", ".yaml", ".toml", "/"][step.other % 4]);
                 // An import puts an old export back. After an export, the file goes to another place.
@@ -141,6 +146,28 @@ impl<'a> Run<'a> {
         }
     }
 
+    /// Writes the value that the key has, because `put` is the way to set a slot or an instance by hand.
+    fn put(&mut self, tool: Tool, key: &str) {
+        let Some(seen) = self.now().keys.get(key) else { return };
+        // `--ttl` says that the key gets another lease. Only a held key must refuse that.
+        let is_refused = checks::waits(key) && seen.holder.is_some();
+        std::fs::write(self.files.path().join("value"), &seen.content.value).unwrap();
+        std::fs::write(self.files.path().join("script"), format!("put {key} @value")).unwrap();
+        self.command(&match tool {
+            Tool::TxnPut => "txn script".to_owned(),
+            Tool::PutWithTtl if is_refused => format!("put {key} @value --ttl 1h"),
+            _ => format!("put {key} @value"),
+        });
+    }
+
+    /// `txn` names no key. It takes instances, and the records of jobs that do not run.
+    fn remove_in_txn(&mut self, path: &str) {
+        let keys = self.now().keys.keys().filter(|key| Path::new(key).starts_with(path));
+        self.said = keys.filter(|key| checks::is_job_record(key) || key.starts_with("/services/")).cloned().collect();
+        std::fs::write(self.files.path().join("script"), format!("delete-tree {path}")).unwrap();
+        self.take_away("txn script", path);
+    }
+
     /// Runs a rollout, with a reader that accepts each candidate.
     async fn roll_out(&mut self, line: &str, path: &str) {
         let client = self.clients.native.clone();
@@ -165,7 +192,9 @@ impl<'a> Run<'a> {
         std::fs::write(self.files.path().join("own.pub"), made.stderr).unwrap();
         let text = std::fs::File::open(self.files.path().join("small.json")).unwrap();
         let sealed = self.program("seal @own.pub").stdin(text).output().unwrap().stdout;
-        let is_chosen = |key: &&String| !key.starts_with("/services/") && Path::new(key).starts_with(path);
+        let is_chosen = |key: &&String| {
+            !key.starts_with("/services/") && !checks::is_job_record(key) && Path::new(key).starts_with(path)
+        };
         let chosen: Said = self.now().keys.keys().filter(is_chosen).cloned().collect();
         for key in &chosen {
             self.clients.native.put(key.as_str(), sealed.clone()).keep_lease().await.unwrap();
@@ -196,13 +225,19 @@ impl<'a> Run<'a> {
         (code, serde_json::from_slice(&output.stdout).unwrap_or_default())
     }
 
-    /// `rm` and `mv` take the keys with a plain lease that they are given, and must name all other keys in use.
+    /// `rm` and `mv` take the keys with a plain lease that they are given, and must name all other keys in use. Only
+    /// `--force` takes a held key.
     fn take_away(&mut self, line: &str, path: &str) {
         let is_plain = |key: &&String| key.starts_with(path) && !key.starts_with("/services/") && !checks::waits(key);
         let leased: Said =
             self.now().keys.keys().filter(is_plain).filter(|key| self.now().has_lease(key)).cloned().collect();
         let (_, output) = self.command(line);
-        self.said.extend([leased, keys(&output["in_use"]), keys(&output["acl_replaced"])].into_iter().flatten());
+        let is_held = |key: &String| {
+            !key.starts_with("/services/") && self.now().keys.get(key).is_some_and(|seen| seen.holder.is_some())
+        };
+        let named = keys(&output["in_use"]).into_iter().filter(|key| line.ends_with("--force") || !is_held(key));
+        let named: Said = named.collect();
+        self.said.extend([leased, named, keys(&output["acl_replaced"])].into_iter().flatten());
     }
 
     async fn after_dry_run(&mut self, line: &str, consent: &str) -> Json {
@@ -260,7 +295,8 @@ impl<'a> Run<'a> {
             }
             (Tool::ConsoleRestore, None, Some(old))
                 if old.owner.as_ref().is_none_or(|owner| {
-                    !owner.never_copied && matches!(owner.kind, OwnerKind::Lease | OwnerKind::ConsulLock)
+                    !owner.never_copied
+                        && matches!(owner.kind, OwnerKind::Lease | OwnerKind::ConsulLock | OwnerKind::JobRecord)
                 }) =>
             {
                 let edit = KeyEdit::put(path, old.kv.value).attributes(&old.attributes.unwrap()).expect_absent();

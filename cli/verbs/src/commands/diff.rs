@@ -1,13 +1,14 @@
 //! `quorate diff`: compares a subtree with an earlier revision, or with another subtree.
 //!
 //! The other tools use the same parts: [`subtree`] reads, [`changes`] compares and shows, [`owners`] has the rules for
-//! keys in use, [`apply`] checks and asks, and [`send`] writes.
+//! keys in use, [`held`] guards a delete, [`apply`] checks and asks, and [`send`] writes.
 //!
 //! Invariants:
 //! - Two subtrees of the present are read at the same revision.
 
 pub mod apply;
 pub mod changes;
+pub mod held;
 pub mod owners;
 pub mod send;
 pub mod subtree;
@@ -16,6 +17,7 @@ pub mod wanted;
 use quorate::Client;
 
 use self::changes::Changes;
+use self::owners::is_configuration;
 use self::subtree::Subtree;
 use crate::args::Global;
 use crate::failure::Failure;
@@ -24,6 +26,7 @@ use crate::{candidates, input};
 
 pub const EXAMPLES: &str = "\
 The diff leads from PATH (at --revision) to OTHER (at --to-revision): + is an added key, ~ a changed one, - a deleted one.
+The keys of locks and jobs are left out.
 Exit code 3 if neither side has a key, 4 with --exit-code if the sides differ.
 
 Examples:
@@ -60,10 +63,10 @@ pub fn run(args: DiffArgs, global: &Global, output: Output) -> Result<(), Failur
 }
 
 async fn diff(args: DiffArgs, client: &Client, output: Output) -> Result<(), Failure> {
-    let old = Subtree::read(&args.path, args.revision, client).await?;
+    let mut old = Subtree::read(&args.path, args.revision, client).await?;
     let same_revision = args.revision.is_none().then_some(old.revision.get());
     let new_path = args.other.as_ref().unwrap_or(&args.path);
-    let new = Subtree::read(new_path, args.to_revision.or(same_revision), client).await?;
+    let mut new = Subtree::read(new_path, args.to_revision.or(same_revision), client).await?;
     if old.keys.is_empty() && new.keys.is_empty() {
         return Err(Failure::NotFound(format!(
             "neither {} at revision {} nor {new_path} at revision {} exists",
@@ -71,6 +74,13 @@ async fn diff(args: DiffArgs, client: &Client, output: Output) -> Result<(), Fai
         )));
     }
     new.note_keys_outside(client).await?;
+    // Only one side may know a job: kept history has no owners, and a slot can be older than the first run.
+    let both = old.keys.iter().chain(&new.keys);
+    let of_locks: Vec<_> = both.filter(|(_, key)| !is_configuration(key)).map(|(part, _)| part.clone()).collect();
+    for part in of_locks {
+        old.keys.remove(&part);
+        new.keys.remove(&part);
+    }
     let mut changes = Changes::between(&old, new.wanted());
     // An added key exists only on the new side, so it gets the path of that side.
     let base_bytes = old.key(b"").len();

@@ -187,7 +187,6 @@ impl Edit {
         draft.normalise();
         let file = draft.file.display().to_string();
         let mut flags = match self.seen.as_ref().map(|seen| &seen.kv) {
-            Some(kv) if kv.lease.is_some() => format!("--keep-lease --if-revision {}", kv.mod_revision),
             Some(kv) => format!("--if-revision {}", kv.mod_revision),
             None => "--if-absent".to_owned(),
         };

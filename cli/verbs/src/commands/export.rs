@@ -28,7 +28,7 @@ use crate::{candidates, input};
 pub const EXAMPLES: &str = "\
 Each directory becomes a mapping, and each value a string. `quorate import file` reads the result back.
 A key with an ACL, flags or other attributes has them in the field $attributes. A sequence counter alone is not kept.
-Locks, instances and other keys with a lease are left out. A key that outlives its Consul session has no holder.
+Locks, the records of jobs, instances and keys with a lease are left out. A key that outlives its Consul session has no holder.
 Exit code 3 if there is no key to export.
 
 Examples:
@@ -55,7 +55,7 @@ pub struct ExportArgs {
     /// Export the state at this revision
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
     revision: Option<i64>,
-    /// Also export instances and keys that have a lease, but no locks; the file does not hold the lease
+    /// Also export the records of jobs, instances and keys that have a lease, but no locks; the file does not hold the lease
     #[arg(long)]
     include_leased: bool,
 }

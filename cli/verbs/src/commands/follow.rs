@@ -8,6 +8,7 @@
 //! - A followed reading notices each later change of all that it has read, also of keys that did not exist.
 
 use std::collections::BTreeSet;
+use std::convert::identity;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -101,11 +102,11 @@ impl Reading {
         Ok(answer.kv)
     }
 
-    /// All keys below a directory, in byte order.
+    /// The configuration below a directory, in byte order: all keys but those of locks and jobs.
     pub async fn tree(&mut self, directory: &str) -> Result<Vec<KeyValue>, Failure> {
         self.paths.extend(input::directory(directory));
-        let revision = self.follow_below(directory).await?;
-        let mut stream = self.client.prefix(prefix_below(directory)).at(revision).stream();
+        let revision = self.follow_below(directory, Watch::configuration_only).await?;
+        let mut stream = self.client.prefix(prefix_below(directory)).at(revision).configuration_only().stream();
         let (mut kvs, mut bytes) = (Vec::new(), 0);
         while let Some(kv) = stream.try_next().await.map_err(failure_of)? {
             bytes += kv.key.len() + kv.value.len();
@@ -125,7 +126,7 @@ impl Reading {
 
     /// The names of the keys and directories in a directory.
     pub async fn names(&mut self, directory: &str) -> Result<Vec<String>, Failure> {
-        let revision = self.follow_below(directory).await?;
+        let revision = self.follow_below(directory, identity).await?;
         let mut stream = self.client.list(directory).at(revision).stream();
         let (mut names, mut bytes) = (Vec::new(), 0);
         while let Some(child) = stream.next().await {
@@ -155,7 +156,7 @@ impl Reading {
 
     /// The names of all services as they are now.
     pub async fn services(&mut self) -> Result<Vec<String>, Failure> {
-        self.follow_below(SERVICES).await?;
+        self.follow_below(SERVICES, identity).await?;
         Ok(self.client.services().await?.into_iter().map(|service| service.name).collect())
     }
 
@@ -186,8 +187,8 @@ impl Reading {
         sleep(rand::random_range(Duration::ZERO..=pace.splay)).await;
     }
 
-    /// Follows all keys below a directory. Returns the revision at which to read them.
-    async fn follow_below(&mut self, directory: &str) -> Result<Revision, Failure> {
+    /// Follows the keys below a directory that `filter` leaves. Returns the revision at which to read them.
+    async fn follow_below(&mut self, directory: &str, filter: fn(Watch) -> Watch) -> Result<Revision, Failure> {
         let prefix = prefix_below(directory);
         let revision = match self.revision {
             Some(revision) => revision,
@@ -195,7 +196,7 @@ impl Reading {
             None => self.client.prefix(&prefix).keys_only().limit(1).page().await?.header.revision,
         };
         self.revision = Some(revision);
-        self.follow_keys(self.client.watch(prefix).prefix(), revision).await?;
+        self.follow_keys(filter(self.client.watch(prefix).prefix()), revision).await?;
         Ok(revision)
     }
 

@@ -11,11 +11,13 @@ use futures::TryStreamExt as _;
 use quorate::{Client, Error, Key, KeyValue, LeaseId, Path, Put, Range, Revision};
 use serde_json::{Value as Json, json};
 
-use super::diff::owners::{belongs_to, is_never_moved, note_keys, reason_json};
-use super::diff::subtree::{Pages, counted};
+use super::diff::held::{KeySpan, Look, check_put};
+use super::diff::owners::{belongs_to, note_keys, reason_json};
+use super::diff::subtree::counted;
 use super::fence::FenceArgs;
 use super::log::NoteArgs;
-use super::{paged, seal};
+use super::paged::Deletion;
+use super::seal;
 use crate::candidates;
 use crate::failure::Failure;
 use crate::input::{self, Value, prefix_below};
@@ -86,7 +88,9 @@ impl ReadArgs {
 
 pub const PUT_EXAMPLES: &str = "\
 VALUE is the value itself, @FILE for the content of a file, - for stdin, or @@text for the text \"@text\".
-Exit code 4 if an --if-… condition does not hold, 8 if the lock of --fence is lost.
+The key keeps its lease, so it still ends with its program. --no-lease makes it permanent.
+Exit code 4 if an --if-… condition does not hold or a program holds the key against --lease or --ttl,
+8 if the lock of --fence is lost.
 
 Examples:
   quorate put /config/db/url postgres://db:5432
@@ -115,12 +119,15 @@ pub struct PutArgs {
     /// Delete the key when this lease ends
     #[arg(long, value_name = "LEASE", value_parser = input::lease_id, group = "owner", add = candidates::leases())]
     pub lease: Option<LeaseId>,
-    /// Delete the key after this time (500ms to 10 years), unless it is written again before
+    /// Delete the key after this time (500ms to 10 years); the next put with --ttl starts the time again
     #[arg(long, value_name = "DURATION", value_parser = input::duration, group = "owner")]
     pub ttl: Option<Duration>,
-    /// Keep the current lease of the key
+    /// Keep the current lease of the key, which is the default
     #[arg(long, group = "owner")]
     pub keep_lease: bool,
+    /// Take the key from its lease or its session, so that it stays for ever
+    #[arg(long, group = "owner")]
+    pub no_lease: bool,
     /// Write only if the key does not exist
     #[arg(long, group = "expect")]
     pub if_absent: bool,
@@ -157,10 +164,12 @@ impl PutArgs {
 }
 
 pub const DELETE_EXAMPLES: &str = "\
-Exit code 3 if there is nothing to delete (see --ignore-missing), 4 if a condition does not hold,
+Exit code 3 if there is nothing to delete (see --ignore-missing), 4 if a condition does not hold or a key is held,
 8 if the lock of --fence is lost.
 Up to 10000 keys are deleted in one revision. More keys are deleted in pages, so that other clients may see a part of
-them. If the command is interrupted, repeat it. Locks and instances are deleted too, and a note names them.
+them. If the command is interrupted, repeat it.
+Nothing is deleted while a program holds one of the keys: a lock, an ephemeral node, or the record of a running job.
+Instances and the records of other jobs are deleted too, and a note names them.
 
 Examples:
   quorate delete /config/db/url
@@ -191,6 +200,9 @@ pub struct DeleteArgs {
     /// Succeed even if there is nothing to delete
     #[arg(long)]
     pub ignore_missing: bool,
+    /// Also delete the keys that running programs hold; a second holder can then start beside each
+    #[arg(long)]
+    pub force: bool,
     #[command(flatten)]
     pub fence: FenceArgs,
     #[command(flatten)]
@@ -273,14 +285,22 @@ pub async fn put(args: PutArgs, client: &Client, output: Output) -> Result<(), F
     let (fences, value) = (args.fence.fences()?, args.value.unwrap_or(Value::Stdin).read()?);
     let call = client.put(&args.key, value.clone()).note(args.note.text()).override_rules(args.note.overrides);
     let mut call = fences.into_iter().fold(call, Put::fence);
+    let keeps_lease = args.lease.is_none() && args.ttl.is_none() && !args.no_lease;
     if let Some(lease) = args.lease {
         call = call.lease(lease);
     }
     if let Some(ttl) = args.ttl {
         call = call.ttl(ttl);
     }
-    if args.keep_lease {
+    if keeps_lease {
         call = call.keep_lease();
+    }
+    if !args.no_lease {
+        let key = args.key.as_bytes();
+        let replaces_lease = !keeps_lease && !args.sequential && !args.if_absent;
+        // A sequential put makes a key below KEY.
+        let new_key = if args.sequential { [key, b"/0"].concat() } else { key.to_vec() };
+        check_put(&new_key, replaces_lease.then_some(args.lease), client).await?;
     }
     if args.if_absent {
         call = call.expect_absent();
@@ -303,6 +323,9 @@ pub async fn put(args: PutArgs, client: &Client, output: Output) -> Result<(), F
     let written = call.await?;
     let revision = written.header.revision;
     note_if_hidden(&written.key, output);
+    if let Some(lease) = written.lease.filter(|_| keeps_lease && !args.keep_lease) {
+        note(&format!("the key keeps the lease {lease}, and ends with it; --no-lease makes it permanent"));
+    }
     if let Some(fault) = Key::new(written.key.clone()).ok().and_then(|key| quorate_services::fault(&key, &value)) {
         note(&printable(fault.as_bytes()));
     }
@@ -339,13 +362,13 @@ pub fn note_if_hidden(key: &Bytes, output: Output) {
 
 pub async fn delete(args: DeleteArgs, client: &Client, output: Output) -> Result<(), Failure> {
     let key = args.key.as_bytes();
-    let (mut call, range) = if args.recursive {
+    let (mut call, spans) = if args.recursive {
         let path = key.strip_suffix(b"/").filter(|path| !path.is_empty()).unwrap_or(key);
-        (client.delete_subtree(path), client.prefix(prefix_below(path)))
+        (client.delete_subtree(path), KeySpan::subtree(path))
     } else if args.prefix {
-        (client.delete_range(key, Key::prefix_end(key).unwrap_or_default()), client.prefix(key))
+        (client.delete_range(key, Key::prefix_end(key).unwrap_or_default()), vec![KeySpan::prefix(key)])
     } else {
-        (client.delete(key), client.range(key, Key::after(key)))
+        (client.delete(key), vec![KeySpan::key(key)])
     };
     if args.must_be_empty {
         call = call.must_be_empty();
@@ -353,16 +376,16 @@ pub async fn delete(args: DeleteArgs, client: &Client, output: Output) -> Result
     if let Some(revision) = args.if_revision {
         call = call.expect_revision(Revision(revision));
     }
-    let deleted = paged::delete(call, range, &args.fence.fences()?, &args.note, client).await?;
+    let deletion = Deletion { client, fences: &args.fence.fences()?, why: &args.note, force: args.force };
+    let (deleted, before) = deletion.run(call, &spans).await?;
     let revision = deleted.revision;
     if deleted.keys == 0 && !args.ignore_missing {
         return Err(missing(&args.key, client, "--recursive deletes everything below it").await);
     }
     let mut document = json!({"deleted": deleted.keys, "revision": revision.get()});
     if deleted.keys > 0 {
-        let before = Revision(deleted.first_page.unwrap_or(revision).get() - 1);
         // The delete has succeeded, also if this user may not read the keys.
-        let _ = note_effects(&args, before, &mut document, client).await;
+        let _ = note_effects(&args, &before, &mut document, client).await;
     }
     output.either(
         || match deleted.keys {
@@ -375,20 +398,8 @@ pub async fn delete(args: DeleteArgs, client: &Client, output: Output) -> Result
 }
 
 /// Names the deleted keys that were in use, and a deleted ACL whose node stays as a directory.
-async fn note_effects(args: &DeleteArgs, before: Revision, document: &mut Json, client: &Client) -> Result<(), Error> {
-    let (key, text) = (args.key.as_bytes(), String::from_utf8_lossy(args.key.as_bytes()));
-    let pages = if args.recursive {
-        Pages::of_path(text.strip_suffix('/').filter(|path| !path.is_empty()).unwrap_or(&text), Some(before), client)
-            .await?
-    } else {
-        let end = if args.prefix { Key::prefix_end(key).unwrap_or_default() } else { Key::after(key).into() };
-        Pages::of_range(args.key.to_bytes(), end, Some(before), client)
-    };
-    let (mut pages, mut used, mut had_acl) = (pages.keys_only(), Vec::new(), false);
-    while let Some(page) = pages.next().await? {
-        had_acl |= page.iter().any(|key| key.restricted);
-        used.extend(page.into_iter().filter(is_never_moved));
-    }
+async fn note_effects(args: &DeleteArgs, before: &Look, document: &mut Json, client: &Client) -> Result<(), Error> {
+    let used = &before.in_use;
     if let Some(first) = used.first() {
         let (count, name) = (counted(used.len(), "key"), printable(&first.kv.key));
         note(&format!(
@@ -397,8 +408,8 @@ async fn note_effects(args: &DeleteArgs, before: Revision, document: &mut Json, 
         ));
         document["in_use"] = used.iter().map(|key| reason_json(&key.kv.key, &belongs_to(key))).collect();
     }
-    let children = client.prefix(prefix_below(key)).keys_only().limit(1);
-    if had_acl && !args.recursive && !args.prefix && !children.await?.kvs.is_empty() {
+    let children = client.prefix(prefix_below(args.key.as_bytes())).keys_only().limit(1);
+    if before.has_acl && !args.recursive && !args.prefix && !children.await?.kvs.is_empty() {
         document["acl_replaced"] = note_keys(std::iter::once(&args.key.to_bytes()), |key| {
             format!("the ACL of {key} is gone, so all ZooKeeper clients can list, create and delete its children")
         });

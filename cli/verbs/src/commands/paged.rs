@@ -4,19 +4,22 @@
 //! - During a move, each key exists at exactly one of its two paths: one transaction puts the new key and deletes the old.
 //!   Only a parent with an ACL is at both for a time, because it protects its children at both.
 //! - Attributes travel, and keys in use are treated as in the server's own copy and move.
+//! - A move copies the records of a job, and leaves them. So the job repeats no slot, under either name.
 //! - A copy or a move never overwrites a key at the destination.
 //! - An interrupted run can be repeated: `delete` unchanged, `cp` and `mv` with `--resume`.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use bytes::Bytes;
-use quorate::{Client, Delete, Error, Fence, InspectedKey, Key, Range, Reason, Revision};
+use quorate::{Apply, Client, Delete, Error, Fence, InspectedKey, Key, OpResult, Reason, Revision, Txn, TxnCall};
 use quorate_state::key::FLAGS_LABEL;
 
 use super::diff::apply::refusal;
 use super::diff::changes::Change;
+use super::diff::held::{FORCE_DELETES, KeySpan, Look, unless_held};
 use super::diff::owners::{
-    LeftOut, NEVER_COPIED, in_use, is_never_copied, is_never_moved, refuse_below_ephemeral, unknown_attributes,
+    LeftOut, NEVER_COPIED, in_use, is_held, is_job_record, is_never_copied, is_never_moved, refuse_below_ephemeral,
+    unknown_attributes,
 };
 use super::diff::send::{Purpose, hidden_attributes, is_too_old, send};
 use super::diff::subtree::{Pages, ancestors, inspect_key, inspect_parent};
@@ -36,59 +39,105 @@ pub struct Changed {
     pub keys: u64,
     /// Revision of the last change.
     pub revision: Revision,
-    /// Revision of the first page, if a delete needed pages.
-    pub first_page: Option<Revision>,
 }
 
 pub fn is_too_large(error: &Error) -> bool {
     error.reason() == Some(Reason::TooLarge)
 }
 
-/// Runs `delete`. While that is too much for one transaction, deletes the keys of `range` page by page. Each
-/// write has the fences and the note. The pages go from the last key to the first, so that children never stay without the ACL of
-/// their parent.
-pub async fn delete(
-    delete: Delete,
-    range: Range,
-    fences: &[Fence],
-    why: &NoteArgs,
-    client: &Client,
-) -> Result<Changed, Failure> {
-    let guarded = |delete: Delete| {
-        fences.iter().cloned().fold(delete, Delete::fence).note(why.text()).override_rules(why.overrides)
-    };
-    let failure = |error: Error, keys: u64| match error.into() {
-        Failure::Lost(text) if keys > 0 => Failure::Lost(format!("{keys} keys were deleted, and then {text}")),
-        Failure::Refused(text) if keys > 0 => Failure::Refused(format!("{keys} keys were deleted, and then {text}")),
-        failure => failure,
-    };
-    let mut progress = Progress::new();
-    let (mut keys, mut first_page) = (0, None);
-    loop {
-        match guarded(delete.clone()).await {
-            Err(error) if is_too_large(&error) => {}
-            answer => {
-                let answer = answer.map_err(|error| failure(error, keys))?;
-                return Ok(Changed { keys: keys + answer.deleted, revision: answer.header.revision, first_page });
-            }
+/// A delete of any number of keys.
+pub struct Deletion<'a> {
+    pub client: &'a Client,
+    /// Each write has the fences and the note.
+    pub fences: &'a [Fence],
+    pub why: &'a NoteArgs,
+    /// Held keys are deleted too.
+    pub force: bool,
+}
+
+impl Deletion<'_> {
+    /// Runs `delete`, whose keys are in `spans`. While they are too many for one transaction, it deletes those of the last
+    /// span in pages. Also returns the keys as they were before.
+    pub async fn run(&self, delete: Delete, spans: &[KeySpan]) -> Result<(Changed, Look), Failure> {
+        let first = Look::at(spans, self.client).await?;
+        let (mut changed, mut later) = (Changed::default(), None);
+        if !self.force {
+            first.refuse_held(FORCE_DELETES)?;
         }
-        if keys == 0 {
-            note("there are too many keys for one transaction: deleting them in pages, not all at once");
-        }
-        let mut page_size = DELETE_PAGE;
         loop {
-            let page = range.clone().keys_only().descending().page_size(page_size).page().await?;
-            let (Some(first), Some(last), true) = (page.kvs.last(), page.kvs.first(), page.more) else { break };
-            match guarded(client.delete_range(&first.key, Key::after(&last.key))).await {
-                Ok(answer) => {
-                    keys += answer.deleted;
-                    first_page = first_page.or(Some(answer.header.revision));
-                }
-                Err(error) if is_too_large(&error) && page_size > 1 => page_size /= 2,
-                Err(error) => return Err(failure(error, keys)),
+            let look = later.as_ref().unwrap_or(&first);
+            // The compares of a transaction would read all keys before the cluster finds it too large.
+            if look.keys <= Apply::EDITS_MAX && self.send(delete.clone(), spans, look, &mut changed).await? {
+                return Ok((changed, first));
             }
-            progress.show(|| format!("{keys} keys deleted"));
+            if changed.keys == 0 {
+                note("there are too many keys for one transaction: deleting them in pages, not all at once");
+            }
+            if let Some(span) = spans.last() {
+                self.all_but_one_page(span, &mut changed).await?;
+            }
+            later = Some(Look::at(spans, self.client).await.map_err(|failure| after(&changed, failure))?);
         }
+    }
+
+    /// The pages go from the last key to the first, so that children never stay without the ACL of their parent.
+    async fn all_but_one_page(&self, span: &KeySpan, changed: &mut Changed) -> Result<(), Failure> {
+        let (mut progress, mut page_size) = (Progress::new(), DELETE_PAGE);
+        loop {
+            let range = self.client.range(&span.start, &span.end);
+            let page = range.keys_only().descending().page_size(page_size).page().await?;
+            let (Some(first), Some(last), true) = (page.kvs.last(), page.kvs.first(), page.more) else { return Ok(()) };
+            let part = [KeySpan { start: first.key.clone(), end: Key::after(&last.key).into() }];
+            let look = if self.force { Look::default() } else { Look::at(&part, self.client).await? };
+            if !self.send(self.client.delete_range(&part[0].start, &part[0].end), &part, &look, changed).await? {
+                if page_size == 1 {
+                    return Err(after(changed, Failure::Failed("the cluster finds even one key too many".to_owned())));
+                }
+                page_size /= 2;
+            }
+            progress.show(|| format!("{} keys deleted", changed.keys));
+        }
+    }
+
+    /// False if the keys are too many for one transaction.
+    async fn send(
+        &self,
+        delete: Delete,
+        spans: &[KeySpan],
+        look: &Look,
+        changed: &mut Changed,
+    ) -> Result<bool, Failure> {
+        let prepare = |call| {
+            let call = self.fences.iter().cloned().fold(call, TxnCall::fence);
+            call.note(self.why.text()).override_rules(self.why.overrides)
+        };
+        let txn = Txn::new().then(delete);
+        let answer = if self.force {
+            prepare(self.client.txn(txn)).await
+        } else {
+            unless_held(&txn, spans, look, prepare, self.client).await.map_err(|failure| after(changed, failure))?
+        };
+        let answer = match answer {
+            Err(error) if is_too_large(&error) => return Ok(false),
+            answer => answer.map_err(|error| after(changed, error.into()))?,
+        };
+        if let Some(OpResult::Delete(done)) = answer.results.first() {
+            changed.keys += done.deleted;
+        }
+        changed.revision = answer.header.revision;
+        Ok(true)
+    }
+}
+
+/// Adds the keys that earlier pages have deleted to a refusal.
+fn after(changed: &Changed, failure: Failure) -> Failure {
+    let then = |text| format!("{} keys were deleted, and then {text}", changed.keys);
+    match failure {
+        failure if changed.keys == 0 => failure,
+        Failure::Lost(text) => Failure::Lost(then(text)),
+        Failure::Refused(text) => Failure::Refused(then(text)),
+        Failure::Precondition(text) => Failure::Precondition(then(text)),
+        failure => failure,
     }
 }
 
@@ -111,6 +160,8 @@ pub struct Survey {
     pub left_out: LeftOut,
     /// The keys that have an ACL and children. A move deletes them last.
     parents: BTreeMap<Bytes, InspectedKey>,
+    /// The records of jobs, which a move copies and leaves.
+    pub job_records: Vec<Bytes>,
     /// One key with attributes, which an older cluster could not write in pages.
     pub with_attributes: Option<InspectedKey>,
     /// One key whose attributes the user may not read.
@@ -130,8 +181,11 @@ impl Transfer<'_> {
         let mut pages = Pages::of_path(self.from, None, self.client).await?.keys_only();
         while let Some(page) = pages.next().await? {
             for key in page {
-                if self.remove_source && is_never_moved(&key) {
+                if self.is_refused(&key) {
                     return Err(in_use(&key, NOT_MOVED));
+                }
+                if self.remove_source && is_job_record(&key) {
+                    survey.job_records.push(key.kv.key.clone());
                 }
                 if is_never_copied(&key) {
                     survey.left_out.add_owned(&key, NEVER_COPIED);
@@ -175,7 +229,8 @@ impl Transfer<'_> {
                 break;
             }
         }
-        for (key, parent) in survey.parents.iter().rev() {
+        let staying: HashSet<&[u8]> = survey.job_records.iter().flat_map(|record| ancestors(record)).collect();
+        for (key, parent) in survey.parents.iter().rev().filter(|(key, _)| !staying.contains(&key[..])) {
             match send(&[Change::delete(parent)], Purpose::Write, self.why, self.client).await {
                 Ok(revision) => changed.revision = revision,
                 // The cluster itself deletes a container whose children are gone.
@@ -257,7 +312,7 @@ impl Transfer<'_> {
     fn changes(&self, keys: &[InspectedKey], survey: &Survey) -> Result<Vec<Change>, Failure> {
         let mut changes = Vec::new();
         for key in keys {
-            if self.remove_source && is_never_moved(key) {
+            if self.is_refused(key) {
                 return Err(in_use(key, &format!("{NOT_MOVED}. Then --resume moves the rest")));
             }
             if key.attributes_hidden {
@@ -277,7 +332,11 @@ impl Transfer<'_> {
     }
 
     fn deletes_at_once(&self, key: &InspectedKey, survey: &Survey) -> bool {
-        self.remove_source && !survey.parents.contains_key(&key.kv.key)
+        self.remove_source && !survey.parents.contains_key(&key.kv.key) && !is_job_record(key)
+    }
+
+    fn is_refused(&self, key: &InspectedKey) -> bool {
+        self.remove_source && if is_job_record(key) { is_held(key) } else { is_never_moved(key) }
     }
 
     fn destination(&self, key: &[u8]) -> Bytes {

@@ -9,7 +9,7 @@ use quorate::{Client, InspectedKey, Key, Reason, Revision};
 
 use super::diff::apply::ApplyArgs;
 use super::diff::changes::Changes;
-use super::diff::owners::{LeftOut, in_use, is_never_copied, outlives_owner, owner_text};
+use super::diff::owners::{LeftOut, in_use, is_job_record, is_never_copied, outlives_owner, owner_text};
 use super::diff::subtree::{Subtree, inspect_key};
 use crate::args::Global;
 use crate::failure::Failure;
@@ -18,7 +18,7 @@ use crate::{candidates, input};
 
 pub const EXAMPLES: &str = "\
 Shows the changes and asks. Keys that did not exist at the revision are deleted. Keys return with their ACL and flags.
-Keys that are in use, such as locks and instances, are left alone.
+Keys that are in use, such as locks, the records of jobs and instances, are left alone.
 Exit code 3 if the key exists neither now nor at the revision.
 Exit code 4 if an owner prevents the revert of the key, or another client has changed a key since the diff.
 
@@ -88,6 +88,10 @@ async fn revert(args: RevertArgs, client: &Client, output: Output) -> Result<(),
 fn may_return(then: &InspectedKey, current: Option<&InspectedKey>, include_leased: bool) -> bool {
     if then.kv.lease.is_some() {
         return include_leased && current.is_some_and(|key| key.kv.lease.is_some());
+    }
+    // An older slot would repeat a run, but it repeats fewer than no slot.
+    if is_job_record(then) {
+        return include_leased || current.is_none();
     }
     if current.is_some_and(|key| key.owner.is_some()) {
         return include_leased || then.owner.is_none();

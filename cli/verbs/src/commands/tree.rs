@@ -7,7 +7,7 @@ use clap::Args;
 use quorate::{Child, Client, KeyEdit, KeyValue, Path, Revision, StatResponse};
 use serde_json::{Value as Json, json};
 
-use super::diff::owners::owner_text;
+use super::diff::owners::{note_keys, owner_text};
 use super::diff::send::is_too_old;
 use super::diff::subtree::inspect_key;
 use super::diff::wanted::{details, has_unknown_attributes};
@@ -349,6 +349,11 @@ async fn copy_or_move(args: &CopyArgs, remove_source: bool, client: &Client, out
     let (count, revision) = (changed.keys, changed.revision.get());
     let verb = if remove_source { "moved" } else { "copied" };
     let mut document = json!({"from": args.from, "to": args.to, verb: count, "revision": revision});
+    if !survey.job_records.is_empty() {
+        document["job_records"] = note_keys(survey.job_records.iter(), |keys| {
+            format!("the records of jobs are copied, and stay ({keys}); delete them when no job has the old name")
+        });
+    }
     if survey.left_out.count() > 0 {
         document["left_out"] = survey.left_out.json();
     }
@@ -372,6 +377,8 @@ async fn transfer(paged: Transfer<'_>, survey: &Survey) -> Result<Changed, Failu
     }
     let cause = if is_old && has_locks {
         "below state version 7, one transaction would copy the locks too"
+    } else if !survey.job_records.is_empty() {
+        "one transaction would take the records of jobs along"
     } else {
         let call = if remove_source { client.rename(from, to) } else { client.copy(from, to) };
         let call = if keep_leases { call.keep_leases() } else { call };
@@ -382,7 +389,7 @@ async fn transfer(paged: Transfer<'_>, survey: &Survey) -> Result<Changed, Failu
                 if is_old || survey.has_unknown_attributes {
                     note("below state version 7, the new keys get their ACLs, but no Consul flags");
                 }
-                return Ok(Changed { keys: answer.keys, revision: answer.header.revision, first_page: None });
+                return Ok(Changed { keys: answer.keys, revision: answer.header.revision });
             }
         }
     };

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use quorate_base::error::LimitReached;
+use quorate_base::error::{LimitReached, RequestError};
+use quorate_state::outcome::KeyValue;
 
 use crate::access::meter::OpenWatches;
 use crate::member::MemberFields;
 use crate::watch::{ConsensusHistory, OnContactLoss, StreamRoom, WatchNotice, WatchOver, WatchSession, WatchSpec};
-use crate::{Call, Needs};
+use crate::{Call, Needs, StoreView, Weight, in_use};
 
 /// A door names each watch by a tag of its choice.
 pub struct Watches {
@@ -18,6 +19,12 @@ pub struct Watches {
 }
 
 impl Call {
+    /// Leaves out the keys that are no configuration. The caller has the right to read them.
+    pub async fn only_configuration(&self, kvs: Vec<KeyValue>) -> Result<Vec<KeyValue>, RequestError> {
+        let read = move |view: &StoreView<'_>| in_use::configuration_of(view, &kvs, None);
+        self.member.read_unchecked(Weight::Light, read).await
+    }
+
     /// Call it on the runtime that serves the stream.
     pub fn watches(&self, on_contact_loss: OnContactLoss) -> Watches {
         let budget = self.member.meters.event_bytes.clone();

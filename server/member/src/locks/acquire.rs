@@ -51,13 +51,16 @@ pub struct AcquireSpec {
     pub try_only: bool,
     /// Joins an existing hold of this owner.
     pub reentrant: Option<String>,
+    /// Fails if the name is in use with another spelling: see `spelling.rs`. etcd's API knows no such rule.
+    pub has_one_spelling: bool,
 }
 
 impl AcquireSpec {
     /// Waits for an exclusive hold.
     pub fn exclusive(put: Put, acquire: u64) -> Self {
         let mode = LockMode::Exclusive;
-        Self { put, companion: None, renews_value: false, acquire, mode, try_only: false, reentrant: None }
+        let (companion, reentrant) = (None, None);
+        Self { put, companion, renews_value: false, acquire, mode, try_only: false, reentrant, has_one_spelling: true }
     }
 }
 
@@ -334,11 +337,34 @@ impl Acquiring<'_> {
         let mut write = PendingContender::write(self.handle, moves_on, key, txn, undo, may_wait);
         let why = tokio::select! {
             biased;
-            written = &mut write => return Ok(written.map_err(|_| LockError::stopping())??),
+            written = &mut write => return self.unless_misspelled(written.map_err(|_| LockError::stopping())??).await,
             why = self.wait.interrupted(&self.handle.call.member) => why,
             () = due::at(self.wait.placed_by) => Interrupted::Deadline,
         };
         Err(self.interrupted(why, None).await)
+    }
+
+    /// Withdraws the contender if its name is in use with another spelling.
+    async fn unless_misspelled(&self, contender: PendingContender) -> Result<PendingContender, LockError> {
+        if !self.spec.has_one_spelling {
+            return Ok(contender);
+        }
+        let looked = tokio::select! {
+            biased;
+            looked = self.handle.refuse_second_spelling(&contender.key, contender.revision) => looked,
+            why = self.wait.interrupted(&self.handle.call.member) => {
+                return Err(self.interrupted(why, Some(contender)).await);
+            }
+        };
+        match looked {
+            Ok(()) => Ok(contender),
+            Err(refusal @ LockError::Conflict(_)) => {
+                contender.withdraw(self.withdraw_until()).await;
+                Err(refusal)
+            }
+            // The client asks again, or releases the contender.
+            Err(error) => Err(error.with_contender_left()),
+        }
     }
 
     pub(super) async fn read_queue(&self) -> Result<QueueView, LockError> {

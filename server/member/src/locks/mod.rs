@@ -24,6 +24,7 @@ mod queues;
 mod recent_holds;
 mod reenter;
 mod release;
+mod spelling;
 mod wait;
 
 pub use acquire::{AcquireSpec, Held, acquire};

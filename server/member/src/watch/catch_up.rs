@@ -14,7 +14,7 @@ use quorate_proto::{Key, Revision};
 use quorate_state::accounts::AuthStatus;
 use quorate_state::command::Principal;
 use quorate_state::flaw::Flaw;
-use quorate_state::outcome::{KeyValue, RevisionChanges};
+use quorate_state::outcome::{Change, KeyValue, RevisionChanges};
 use quorate_state::store::{Pinned, Read, Store as _};
 use quorate_state::view::{ReadError, View};
 use tokio::time::Instant;
@@ -23,6 +23,7 @@ use super::interest::{Interest, Scope};
 use super::notice::MatchedRevision;
 use super::watcher::Watcher;
 use super::window::Published;
+use crate::in_use;
 
 /// The size of a chunk. It has whole revisions, so it may be larger.
 const CHUNK_BYTES_MAX: usize = 256 << 10;
@@ -37,8 +38,8 @@ pub struct Chunk {
     pub next: Revision,
 }
 
-/// The source of changes that are no longer in the window, as one client may see them. `chunk` and `previous` block, so
-/// they run on blocking threads.
+/// The source of changes that are no longer in the window, as one client may see them. Its reads block, so they run on
+/// blocking threads.
 pub trait History: Send + Sync + 'static {
     /// Checks whether the client may watch these keys. Returns the state of access control for which this holds.
     fn may_watch(&self, scope: &Scope) -> Result<AuthStatus, RequestError>;
@@ -48,6 +49,8 @@ pub trait History: Send + Sync + 'static {
     /// value. `found` gets them in order, and `None` where that revision is compacted.
     fn previous(&self, wanted: &[(Key, Revision)], changed: Revision, found: PreviousSink<'_>)
     -> Result<(), ReadError>;
+    /// Whether a watch with `configuration_only` gets the change that was made at this revision.
+    fn is_configuration(&self, change: &Change, revision: Revision) -> Result<bool, ReadError>;
     /// Waits until the store has reached the revision.
     fn reached(&self, revision: Revision, deadline: Instant) -> BoxFuture<'static, Result<(), ConsensusError>>;
 }
@@ -106,6 +109,10 @@ impl History for ConsensusHistory {
         wanted.iter().try_for_each(|(key, revision)| view.previous(key, of(*revision), changed).map(&mut *found))
     }
 
+    fn is_configuration(&self, change: &Change, revision: Revision) -> Result<bool, ReadError> {
+        in_use::changes_configuration(&View::new(self.consensus.store().snapshot())?, change, revision)
+    }
+
     fn reached(&self, revision: Revision, deadline: Instant) -> BoxFuture<'static, Result<(), ConsensusError>> {
         let consensus = Arc::clone(&self.consensus);
         Box::pin(async move { consensus.wait_revision(revision, deadline).await })
@@ -130,6 +137,21 @@ pub fn read(
         }
     }
     Ok((items, next))
+}
+
+/// Leaves out the changes that are no configuration.
+pub fn keep_configuration(history: &dyn History, items: &mut Vec<MatchedRevision>) -> Result<(), ReadError> {
+    for matched in &mut *items {
+        let mut kept = Vec::new();
+        for (at, change) in matched.changes.iter().zip(matched.matching()) {
+            if in_use::is_plainly_configuration(change) || history.is_configuration(change, matched.item.revision)? {
+                kept.push(*at);
+            }
+        }
+        matched.changes = kept;
+    }
+    items.retain(|matched| !matched.changes.is_empty());
+    Ok(())
 }
 
 /// Reads the value before each change, and returns the bytes of these values. Beyond `bytes_max`, it only counts them.

@@ -23,6 +23,8 @@ pub struct WatchSpec {
     pub start: Option<Revision>,
     /// Deliver the value before each change, too.
     pub previous_values: bool,
+    /// Leave out the changes that [`in_use`](crate::in_use) counts as no configuration.
+    pub configuration_only: bool,
     /// How often to send a mark while nothing matches.
     pub progress_interval: Option<Duration>,
     /// Wait until the store has reached this revision, but not longer than this time.
@@ -33,7 +35,20 @@ impl WatchSpec {
     /// A watch of all changes in a scope.
     pub fn new(scope: Scope, start: Option<Revision>) -> Self {
         let interest = Interest { scope, puts: true, deletes: true };
-        Self { interest, start, previous_values: false, progress_interval: None, min_revision: None }
+        Self {
+            interest,
+            start,
+            previous_values: false,
+            configuration_only: false,
+            progress_interval: None,
+            min_revision: None,
+        }
+    }
+
+    /// Whether the store must be read before the watch gets these changes.
+    pub(super) fn needs_store_for(&self, items: &[MatchedRevision]) -> bool {
+        let mut changes = items.iter().flat_map(MatchedRevision::matching);
+        self.previous_values || self.configuration_only && !changes.all(crate::in_use::is_plainly_configuration)
     }
 }
 

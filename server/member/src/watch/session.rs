@@ -47,7 +47,7 @@ enum Phase {
     /// Waits for room for its next events.
     Waiting,
     Live,
-    /// Live, while a job reads the previous values for changes from this revision on.
+    /// Live, while a job reads the store for the changes from this revision on.
     Fetching(Revision),
 }
 
@@ -332,7 +332,7 @@ impl WatchSession {
             }
             Taken::Some { items, more } => {
                 let again = watch.mark_wanted && !more;
-                if let Some(first) = items.first().filter(|_| watch.spec.previous_values) {
+                if let Some(first) = items.first().filter(|_| watch.spec.needs_store_for(&items)) {
                     watch.phase = Phase::Fetching(first.item.revision);
                     self.fetch(tag, items);
                 } else {

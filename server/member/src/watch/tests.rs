@@ -116,6 +116,10 @@ impl History for MemoryHistory {
         Ok(())
     }
 
+    fn is_configuration(&self, _: &quorate_state::outcome::Change, _: Revision) -> Result<bool, ReadError> {
+        Ok(false)
+    }
+
     fn reached(&self, revision: Revision, _deadline: Instant) -> BoxFuture<'static, Result<(), ConsensusError>> {
         let reached = self.newest() >= revision.get();
         Box::pin(async move {

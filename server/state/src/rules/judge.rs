@@ -140,10 +140,30 @@ impl<S: Read> Draft<'_, S> {
             }
             self.set_usage(&name, &usage);
         }
-        self.end_rollouts(pass.rollout_end, pass, |draft, path, _| {
-            draft.changes.iter().any(|change| covers(path, change.key.as_bytes()))
-        })?;
+        let mut changed = Vec::new();
+        for path in rules.rollouts.keys() {
+            if self.changes_configuration_at(path)? {
+                changed.push(path);
+            }
+        }
+        self.end_rollouts(pass.rollout_end, pass, |_, path, _| changed.iter().any(|it| it[..] == *path))?;
         Ok(done)
+    }
+
+    /// Whether the command has changed a key of this subtree, other than a contender or the record of a running job.
+    fn changes_configuration_at(&self, path: &[u8]) -> Result<bool, Fault> {
+        for change in self.changes.iter().filter(|change| covers(path, change.key.as_bytes())) {
+            if self.head.state_version < versions::LOCKS_IN_ROLLOUTS {
+                return Ok(true);
+            }
+            let Effect { key, before, after, value } = self.effect_of(change)?;
+            let mut leases = before.into_iter().chain(after).map(|(meta, _)| meta.lease);
+            let is_contender = leases.all(|lease| lease.is_some_and(|lease| owner::is_contender(&key, lease)));
+            if !is_contender && !self.is_of_running_job(key.as_bytes(), &value)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Counts a refusal. It is the only write that a rejected command leaves.

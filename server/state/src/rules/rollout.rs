@@ -1,8 +1,8 @@
 //! A rollout: edits that wait beside their subtree, while chosen readers try them. It is no key, so no read or watch sees it.
 //!
 //! Invariants:
-//! - While a rollout exists, its subtree is as it was at its beginning, and its edits have passed the present schemas.
-//! - It ends with its lease, with any change of its subtree, with a freeze or a close, with a new schema, and with an abort.
+//! - While a rollout exists, the configuration in its subtree is as at its beginning, and its edits have passed the schemas.
+//! - It ends with its lease, with a change of that configuration, with a freeze or a close, with a new schema, and with an abort.
 //! - Each end goes through `end_rollouts`, which records its verdict.
 //! - No rollout lies inside another.
 

@@ -14,8 +14,9 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::ChaosArgs;
+use crate::commands::diff::held::KeySpan;
 use crate::commands::log::NoteArgs;
-use crate::commands::paged;
+use crate::commands::paged::Deletion;
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::input::prefix_below;
@@ -109,7 +110,8 @@ pub async fn clean_up(prefix: &str, connection: &Connection) -> Result<(), Failu
     let below = prefix_below(prefix);
     loop {
         let delete = client.delete_range(&below, Key::prefix_end(&below).unwrap_or_default());
-        match paged::delete(delete, client.prefix(&below), &[], &NoteArgs::default(), &client).await {
+        let deletion = Deletion { client: &client, fences: &[], why: &NoteArgs::default(), force: true };
+        match deletion.run(delete, &[KeySpan::prefix(&below)]).await {
             // Only this run writes these keys, so a second delete does no harm.
             Err(Failure::OutcomeUnknown(_)) => {}
             done => return done.map(drop),

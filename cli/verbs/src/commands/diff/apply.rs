@@ -14,7 +14,9 @@ use quorate::{Apply, Client, Error, Key, Revision};
 use serde_json::{Value as Json, json};
 
 use super::changes::{Change, Changes};
-use super::owners::{LeftOut, in_use, is_never_copied, note_keys, refuse_below_ephemeral, unknown_attributes};
+use super::owners::{
+    LeftOut, in_use, is_job_record, is_never_copied, note_keys, refuse_below_ephemeral, unknown_attributes,
+};
 use super::send::{Purpose, hidden_attributes, is_too_old, note_warnings, send_for_warnings};
 use super::subtree::{Subtree, ancestors, counted, inspect_parent};
 use super::wanted::{WantedAttributes, has_unknown_attributes};
@@ -47,7 +49,7 @@ pub struct ApplyArgs {
     /// Write nothing unless all changes fit into one revision
     #[arg(long)]
     atomic: bool,
-    /// Also change or delete keys that are in use, such as locks, instances and other keys with a lease
+    /// Also change or delete keys that are in use, such as locks, the records of jobs, instances and keys with a lease
     #[arg(long)]
     pub include_leased: bool,
     #[command(flatten)]
@@ -142,17 +144,21 @@ impl ApplyArgs {
         Ok(document)
     }
 
-    /// Keeps keys in use that would be deleted, and returns their number. Another change of such a key is refused.
+    /// Keeps the records of jobs, and the keys in use that would be deleted. Returns their number. Another change of a key in
+    /// use is refused.
     fn spare_keys_in_use(&self, changes: &mut Changes, left_out: &mut LeftOut) -> Result<usize, Failure> {
         if self.include_leased {
             return Ok(0);
         }
         for change in &changes.0 {
             let Some(key) = change.in_use() else { continue };
-            if change.after.is_some() {
+            if is_job_record(key) {
+                left_out.add_owned(key, "--include-leased changes such keys too, after which a job can run twice");
+            } else if change.after.is_some() {
                 return Err(in_use(key, "nothing was changed. --include-leased changes it too"));
+            } else {
+                left_out.add_owned(key, "--include-leased deletes such keys too");
             }
-            left_out.add_owned(key, "--include-leased deletes such keys too");
         }
         Ok(changes.0.extract_if(.., |change| change.in_use().is_some()).count())
     }

@@ -62,6 +62,20 @@ pub fn is_never_moved(key: &InspectedKey) -> bool {
     key.owner.as_ref().is_some_and(|owner| owner.never_moved)
 }
 
+/// Whether a second holder can start once the key is gone.
+pub fn is_held(key: &InspectedKey) -> bool {
+    key.owner.as_ref().is_some_and(|owner| owner.held)
+}
+
+/// False for the keys of locks and jobs.
+pub fn is_configuration(key: &InspectedKey) -> bool {
+    key.owner.as_ref().is_none_or(|owner| !owner.no_configuration)
+}
+
+pub fn is_job_record(key: &InspectedKey) -> bool {
+    key.owner.as_ref().is_some_and(|owner| owner.kind == OwnerKind::JobRecord)
+}
+
 /// Whether the key is data that has a meaning without its owner. A key that Consul holds stays after its release.
 pub fn outlives_owner(key: &InspectedKey) -> bool {
     let is_data = key.owner.as_ref().is_none_or(|owner| owner.kind == OwnerKind::ConsulLock);

@@ -180,7 +180,7 @@ pub async fn inspect_parent(path: &[u8], client: &Client) -> Result<Option<Inspe
     unless_denied(Box::pin(inspect_key(parent, None, client)).await)
 }
 
-fn unless_denied<T>(read: Result<Option<T>, Error>) -> Result<Option<T>, Error> {
+pub fn unless_denied<T>(read: Result<Option<T>, Error>) -> Result<Option<T>, Error> {
     match read {
         Err(error) if error.reason() == Some(Reason::PermissionDenied) => Ok(None),
         read => read,

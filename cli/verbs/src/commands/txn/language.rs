@@ -40,6 +40,7 @@ pub enum Condition {
 /// The lease of a key after a put.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PutLease {
+    /// The key becomes permanent.
     None,
     Existing(LeaseId),
     /// A new lease with this time to live.
@@ -55,6 +56,8 @@ pub enum Statement {
         value: Value,
         lease: PutLease,
     },
+    Delete(Key),
+    DeleteTree(Path),
     /// Without an end, the range ends after the last key.
     Range {
         start: Bytes,
@@ -172,12 +175,10 @@ fn statement(verb: &str, arguments: &[Word]) -> Result<Statement, String> {
         ("put", [key, value, options @ ..]) => {
             Ok(Statement::Put { key: as_key(key)?, value: value.value(), lease: put_lease(options)? })
         }
-        ("put", _) => {
-            Err("put takes a key and a value: put KEY VALUE [lease=ID | ttl=DURATION | keep-lease]".to_owned())
-        }
-        ("delete", [key]) => Ok(Statement::Other(Op::delete(as_key(key)?))),
+        ("put", _) => Err("put takes a key and a value: put KEY VALUE [lease=ID | ttl=DURATION | no-lease]".to_owned()),
+        ("delete", [key]) => Ok(Statement::Delete(as_key(key)?)),
         ("delete", _) => Err("delete takes one key: delete KEY".to_owned()),
-        ("delete-tree", [path]) => Ok(Statement::Other(Op::delete_subtree(as_path(path)?))),
+        ("delete-tree", [path]) => Ok(Statement::DeleteTree(as_path(path)?)),
         ("delete-tree", _) => Err("delete-tree takes one path: delete-tree PATH".to_owned()),
         ("range", [start, rest @ ..]) => range(start, rest),
         ("range", []) => Err("range takes one or two keys: range START [END] [limit=N]".to_owned()),
@@ -205,7 +206,7 @@ fn range(start: &Word, rest: &[Word]) -> Result<Statement, String> {
 
 fn put_lease(options: &[Word]) -> Result<PutLease, String> {
     match options {
-        [] => Ok(PutLease::None),
+        [] => Ok(PutLease::Keep),
         [option] => {
             if let Some(id) = option.option("lease") {
                 return Ok(PutLease::Existing(input::lease_id(id)?));
@@ -216,11 +217,14 @@ fn put_lease(options: &[Word]) -> Result<PutLease, String> {
             if option.text() == Ok("keep-lease") {
                 return Ok(PutLease::Keep);
             }
-            Err("after its value, a put may have lease=ID, ttl=DURATION or keep-lease; \
+            if option.text() == Ok("no-lease") {
+                return Ok(PutLease::None);
+            }
+            Err("after its value, a put may have lease=ID, ttl=DURATION or no-lease; \
                  quote a value with spaces: put /a \"x y\""
                 .to_owned())
         }
-        _ => Err("a put has only one of lease=ID, ttl=DURATION and keep-lease; \
+        _ => Err("a put has only one of lease=ID, ttl=DURATION and no-lease; \
                   quote a value with spaces: put /a \"x y\""
             .to_owned()),
     }
@@ -271,8 +275,8 @@ mod tests {
         let script = parse("# try\ncompare version /a = 3\n\nput /a x\nget /c\nelse\ndelete /b\n").unwrap();
         let version = Condition::Other(Compare::version("/a", Relation::Equal, 3));
         assert_eq!(script.compares, [version]);
-        assert_eq!(script.then, [put("/a", "x", PutLease::None), Statement::Other(Op::get("/c"))]);
-        assert_eq!(script.otherwise, [Statement::Other(Op::delete("/b"))]);
+        assert_eq!(script.then, [put("/a", "x", PutLease::Keep), Statement::Other(Op::get("/c"))]);
+        assert_eq!(script.otherwise, [Statement::Delete(key("/b"))]);
     }
 
     #[test]
@@ -310,7 +314,7 @@ mod tests {
 
     #[test]
     fn a_quoted_word_is_never_an_option_or_a_verb() {
-        assert_eq!(parse("put /a \"ttl=5s\"").unwrap().then, [put("/a", "ttl=5s", PutLease::None)]);
+        assert_eq!(parse("put /a \"ttl=5s\"").unwrap().then, [put("/a", "ttl=5s", PutLease::Keep)]);
         assert!(refused("put /a x \"ttl=5s\"").contains("after its value"));
     }
 

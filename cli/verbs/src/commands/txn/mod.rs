@@ -15,6 +15,7 @@ use quorate::{Client, Compare, Op, OpResult, Txn, TxnCall, TxnResponse};
 use serde_json::{Value as Json, json};
 
 use self::language::{Condition, PutLease, Script, Statement};
+use super::diff::held::{FORCE_DELETES, KeySpan, Look, check_put, unless_held};
 use super::fence::FenceArgs;
 use super::kv::note_if_hidden;
 use super::log::NoteArgs;
@@ -37,7 +38,8 @@ in double quotes, inside which the escapes \n \t \r \0 \xHH \" \\ are possible.
   else                           begins the statements that run if a compare does not hold
   get KEY
   range START [END] [limit=N]    keys from START up to END, without END itself; without END, up to the last key
-  put KEY VALUE [lease=LEASE | ttl=DURATION | keep-lease]
+  put KEY VALUE [lease=LEASE | ttl=DURATION | no-lease]
+                                 without an option, or with keep-lease, the key keeps its lease
   delete KEY
   delete-tree PATH               the path and everything below it
 
@@ -46,7 +48,8 @@ A VALUE means the same as in quorate put: the word itself, @FILE for the content
 
 All changes happen in one revision, or none does. Exit code 0 if all compares held, 4 if a compare
 did not hold; then the else part has run, if there is one. Exit code 8 if the lock of --fence
-is lost; then neither part has run.
+is lost; then neither part has run. As with quorate delete, nothing runs while a program holds a key
+that the script may delete; that is exit code 4 too.
 
 Examples:
   printf 'compare missing /lock\nput /lock me ttl=30s\nelse\nget /lock\n' | quorate txn
@@ -57,6 +60,9 @@ pub struct TxnArgs {
     /// File with the transaction; - for stdin
     #[arg(default_value = "-")]
     pub file: OsString,
+    /// Also change the keys that running programs hold; a second holder can then start beside each
+    #[arg(long)]
+    pub force: bool,
     #[command(flatten)]
     pub fence: FenceArgs,
     #[command(flatten)]
@@ -68,12 +74,15 @@ pub async fn run(args: TxnArgs, client: &Client, output: Output) -> Result<(), F
     let text = read(&args.file)?;
     let script = language::parse(&text).map_err(|error| Failure::Usage(error.to_string()))?;
     let transaction = transaction(&script, client, args.file == "-")?;
-    let answer = fences
-        .into_iter()
-        .fold(client.txn(transaction), TxnCall::fence)
-        .note(args.note.text())
-        .override_rules(args.note.overrides)
-        .await?;
+    let prepare = |call| {
+        fences.iter().cloned().fold(call, TxnCall::fence).note(args.note.text()).override_rules(args.note.overrides)
+    };
+    let trees = if args.force { Vec::new() } else { check_statements(&script, client).await? };
+    let answer = if trees.is_empty() {
+        prepare(client.txn(transaction)).await?
+    } else {
+        unless_held(&transaction, &trees, &Look::at(&trees, client).await?, prepare, client).await??
+    };
     let printed = if output.is_json() { output.json(&json_of(&answer)) } else { print(&answer, output) };
     printed?;
     if answer.succeeded {
@@ -81,6 +90,26 @@ pub async fn run(args: TxnArgs, client: &Client, output: Output) -> Result<(), F
     }
     let consequence = if script.otherwise.is_empty() { "nothing was changed" } else { "the else part has run" };
     Err(Failure::Precondition(format!("a compare did not hold; {consequence}")))
+}
+
+/// Refuses the statements that would take a held key. Returns the subtrees to delete, in which a lock may still come.
+async fn check_statements(script: &Script, client: &Client) -> Result<Vec<KeySpan>, Failure> {
+    let (mut keys, mut trees) = (Vec::new(), Vec::new());
+    for statement in script.then.iter().chain(&script.otherwise) {
+        match statement {
+            Statement::Delete(key) => keys.push(KeySpan::key(key.as_bytes())),
+            Statement::DeleteTree(path) => trees.extend(KeySpan::subtree(path.as_bytes())),
+            Statement::Put { key, lease, .. } => match lease {
+                PutLease::None => {}
+                PutLease::Keep => check_put(key.as_bytes(), None, client).await?,
+                PutLease::New(_) => check_put(key.as_bytes(), Some(None), client).await?,
+                PutLease::Existing(lease) => check_put(key.as_bytes(), Some(Some(*lease)), client).await?,
+            },
+            Statement::Range { .. } | Statement::Other(_) => {}
+        }
+    }
+    Look::at(&keys, client).await?.refuse_held(FORCE_DELETES)?;
+    Ok(trees)
 }
 
 fn read(file: &OsString) -> Result<String, Failure> {
@@ -124,6 +153,8 @@ fn read_value(value: &Value, from_stdin: bool) -> Result<Bytes, Failure> {
 fn operation(statement: &Statement, client: &Client, from_stdin: bool) -> Result<Op, Failure> {
     Ok(match statement {
         Statement::Other(op) => op.clone(),
+        Statement::Delete(key) => Op::delete(key),
+        Statement::DeleteTree(path) => Op::delete_subtree(path.clone()),
         Statement::Range { start, end, limit } => {
             let call = client.range(start, end);
             if let Some(limit) = limit { call.limit(u64::from(*limit)).into() } else { call.into() }

@@ -60,7 +60,7 @@ pub fn wanted(name: &Name, lease: i64, value: Bytes, renews_value: bool) -> Resu
     let lease = given.unwrap_or_else(new_lease_id);
     let owner = given.map_or(Owner::Ttl { lease, ttl_ms: CONTENDER_TTL_MS }, Owner::Lease);
     let put = Put::new(name.key(lease, None)?, value, owner);
-    Ok((lease, AcquireSpec { renews_value, ..AcquireSpec::exclusive(put, 0) }))
+    Ok((lease, AcquireSpec { renews_value, has_one_spelling: false, ..AcquireSpec::exclusive(put, 0) }))
 }
 
 /// Waits until the contender holds. `gone` is the error text if the contender disappears. `given` is the lease that the

@@ -235,6 +235,7 @@ pub fn spec(create: pb::WatchCreateRequest, progress: Duration) -> Result<WatchS
         interest: Interest { scope, puts: !without(FilterType::Noput), deletes: !without(FilterType::Nodelete) },
         start: (create.start_revision > 0).then_some(Revision(create.start_revision)),
         previous_values: create.prev_kv,
+        configuration_only: false,
         progress_interval: create.progress_notify.then_some(progress),
         min_revision: None,
     })

@@ -92,7 +92,11 @@ async fn resign(call: Call, request: v1::ResignRequest) -> Result<v1::ResignResp
 async fn leader(call: Call, request: v1::LeaderRequest) -> Result<v1::LeaderResponse> {
     contenders::name(&request.name)?;
     call.wait_until_fresh(request.read.into()).await?;
-    let (leader, revision) = call.election(&request.name).leader().await?;
+    let handle = call.election(&request.name);
+    let (leader, revision) = handle.leader().await?;
+    if leader.is_none() {
+        handle.refuse_free_spelling().await?;
+    }
     Ok(response(call.member(), Observed { revision, leader }))
 }
 

@@ -90,7 +90,7 @@ async fn acquire(call: Call, wait: LockWait, request: v1::AcquireRequest) -> Res
         }
     };
     let put = Put::new(key, document.encode(), owner);
-    let spec = AcquireSpec { put, companion, renews_value: false, acquire, mode, try_only, reentrant };
+    let spec = AcquireSpec { companion, mode, try_only, reentrant, ..AcquireSpec::exclusive(put, acquire) };
     let held = locks::acquire(&handle, wait, &spec).await?;
     Ok(v1::AcquireResponse {
         header: Some(call.header(held.revision)),
@@ -166,7 +166,11 @@ async fn describe(call: Call, request: v1::DescribeLockRequest) -> Result<v1::De
     contenders::name(&request.name)?;
     let waiters_max = bounded("waiters_max", request.waiters_max, WAITERS_DEFAULT, WAITERS_MAX)?;
     call.wait_until_fresh(request.read.into()).await?;
-    queue_of(&call, &request.name, waiters_max).await
+    let queue = queue_of(&call, &request.name, waiters_max).await?;
+    if queue.holders.is_empty() {
+        call.lock(&request.name).refuse_free_spelling().await?;
+    }
+    Ok(queue)
 }
 
 /// A number of a request, in which 0 means the default.

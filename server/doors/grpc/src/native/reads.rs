@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 use prost::Message as _;
-use quorate_member::{Call, Needs, SenderRights, StoreView, Weight};
+use quorate_member::{Call, Needs, SenderRights, StoreView, Weight, in_use};
 use quorate_proto::{Key, Path, Revision, v1};
 use quorate_state::change_log::LogQuery;
 use quorate_state::command::{RangeQuery, Span};
@@ -46,11 +46,19 @@ pub async fn get(call: Call, request: v1::GetRequest) -> Result<v1::GetResponse>
 }
 
 pub async fn range(call: Call, request: v1::RangeRequest) -> Result<v1::RangeResponse> {
-    let fresh = request.read.into();
+    let (fresh, configuration_only) = (request.read.into(), request.configuration_only);
+    if configuration_only && request.count_only {
+        return Err(Refusal::invalid("configuration_only is not for count_only; count the keys of the pages"));
+    }
     let query = validate::range(request)?;
-    let weight = if query.limit.is_some_and(|limit| limit <= LIGHT_MAX) { Weight::Light } else { Weight::Heavy };
+    let is_light = query.limit.is_some_and(|limit| limit <= LIGHT_MAX) && !configuration_only;
+    let weight = if is_light { Weight::Light } else { Weight::Heavy };
     let needs = Needs::Keys(query.span.clone());
-    let read = move |view: &StoreView<'_>| Ok((view.range(&query)?, query.revision.unwrap_or_else(|| view.revision())));
+    let read = move |view: &StoreView<'_>| {
+        let done =
+            if configuration_only { in_use::configuration_page(view, query.clone()) } else { view.range(&query) };
+        Ok((done?, query.revision.unwrap_or_else(|| view.revision())))
+    };
     let (done, revision) = call.read_answer(fresh, needs, weight, read, |(done, _)| sizes::of_range(done)).await?;
     Ok(convert::range(done, Some(call.header(revision))))
 }

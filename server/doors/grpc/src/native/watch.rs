@@ -251,6 +251,7 @@ pub fn spec(create: v1::WatchCreate) -> Result<WatchSpec> {
         interest: Interest { scope, puts: !create.no_puts, deletes: !create.no_deletes },
         start,
         previous_values: create.previous_values,
+        configuration_only: create.configuration_only,
         progress_interval,
         min_revision: min_revision.map(|revision| (revision, due::default())),
     })

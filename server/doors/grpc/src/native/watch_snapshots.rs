@@ -89,7 +89,8 @@ impl SnapshotWatches {
         self.stop_reading(tag);
         let Some(watch) = self.watches.get_mut(&tag) else { return false };
         let (call, turn, scope) = (self.call.clone(), Arc::clone(&self.turn), watch.spec.interest.scope.clone());
-        let reader = StateReader { call, turn, room: self.room.clone(), scope, rest: Rest::All };
+        let configuration_only = watch.spec.configuration_only;
+        let reader = StateReader { call, turn, room: self.room.clone(), scope, configuration_only, rest: Rest::All };
         let pages =
             stream::try_unfold(reader, |mut reader| async move { Ok(reader.next().await?.map(|page| (page, reader))) });
         let (pages, abort) = stream::abortable(pages.map(move |page| (tag, page)));
@@ -131,6 +132,7 @@ struct StateReader {
     turn: Arc<Semaphore>,
     room: StreamRoom,
     scope: Scope,
+    configuration_only: bool,
     rest: Rest,
 }
 
@@ -186,6 +188,9 @@ impl StateReader {
         // Both spans of the subtree `/` have the key `/`.
         kvs.dedup_by(|one, other| one.key == other.key);
         kvs.retain(|kv| self.scope.holds(&kv.key));
+        if self.configuration_only {
+            kvs = self.call.only_configuration(kvs).await?;
+        }
         Ok(StatePage { revision, kvs, is_first: at.is_none(), is_last: matches!(self.rest, Rest::None), claim })
     }
 }

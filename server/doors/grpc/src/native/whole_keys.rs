@@ -7,10 +7,10 @@
 use std::time::Duration;
 
 use prost::Message as _;
-use quorate_member::{Call, Needs, StoreView, Weight};
+use quorate_member::{Call, Needs, StoreView, Weight, in_use};
 use quorate_proto::{Key, LeaseId, v1};
 use quorate_state::command::{Command, Owner, RangeQuery, Span};
-use quorate_state::key::{Attributes, EDITS_MAX, KeyEdit, KeyOwner};
+use quorate_state::key::{Attributes, EDITS_MAX, KeyEdit};
 use quorate_state::outcome::{Done, RangeDone};
 use quorate_state::versions;
 use quorate_state::view::ReadError;
@@ -61,7 +61,7 @@ fn page(view: &StoreView<'_>, query: &RangeQuery, shows_secrets: bool) -> Result
             attributes: attributes.as_ref().filter(|_| !attributes_hidden).map(Attributes::to_text),
             attributes_hidden,
             details: details.map(|(name, text)| v1::KeyDetail { name: name.to_owned(), text }).collect(),
-            owner: view.owner(&kv, query.revision)?.as_ref().map(owner),
+            owner: in_use::user_of(view, &kv, query.revision)?,
             restricted: attributes.as_ref().is_some_and(|attributes| !attributes.access.is_open()),
             protected_later: match (past, &attributes) {
                 (Some(at), Some(then)) => view.was_protected_after(&kv.key, at, &then.access)?,
@@ -79,28 +79,14 @@ fn page(view: &StoreView<'_>, query: &RangeQuery, shows_secrets: bool) -> Result
     Ok(page)
 }
 
-/// Kept history has no attributes, and knows only leases as owners.
+/// Kept history has no attributes.
 fn kept_page(done: RangeDone) -> v1::InspectResponse {
     let keys = done.kvs.into_iter().map(|kv| v1::InspectedKey {
-        owner: kv.meta.lease.map(|lease| owner(&KeyOwner::Lease(lease))),
+        owner: in_use::user_of_kept(&kv),
         kv: Some(convert::key_value(kv)),
         ..Default::default()
     });
     v1::InspectResponse { keys: keys.collect(), more: done.more, ..Default::default() }
-}
-
-fn owner(owner: &KeyOwner) -> v1::KeyOwner {
-    use v1::key_owner::Kind;
-    let kind = match owner {
-        KeyOwner::Lease(_) => Kind::Lease,
-        KeyOwner::Session(_) => Kind::ZookeeperSession,
-        KeyOwner::ConsulLock(_) | KeyOwner::ConsulEphemeral(_) => Kind::ConsulLock,
-        KeyOwner::Contender => Kind::LockContender,
-        KeyOwner::Registration => Kind::Registration,
-        KeyOwner::Cluster => Kind::Cluster,
-    };
-    let (never_copied, never_moved) = (!owner.is_copied(), !owner.is_moved());
-    v1::KeyOwner { kind: kind.into(), description: owner.to_string(), never_copied, never_moved, ..Default::default() }
 }
 
 pub async fn apply(call: Call, mut request: v1::ApplyRequest) -> Result<v1::ApplyResponse> {

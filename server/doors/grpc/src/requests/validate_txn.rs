@@ -73,6 +73,9 @@ impl Bound<'_> {
         }
         Ok(match op {
             Op::Get(get) => TxnOp::Range(self::get(get)?),
+            Op::Range(op) if op.configuration_only => {
+                return Err(Refusal::invalid("configuration_only is not for a transaction; read the range alone"));
+            }
             Op::Range(op) => TxnOp::Range(range(op)?),
             Op::Put(op) => TxnOp::Put(put(op)?),
             Op::Delete(op) => TxnOp::Delete(delete(op)?),

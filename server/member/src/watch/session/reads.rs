@@ -9,10 +9,10 @@ use quorate_base::error::{ConsensusError, RequestError};
 use quorate_base::runtime::tasks::Work;
 use quorate_proto::Revision;
 
-use super::{Phase, WatchSession};
-use crate::watch::catch_up::read;
+use super::{Phase, Watch, WatchSession};
+use crate::watch::catch_up::{History, keep_configuration, read};
 use crate::watch::notice::{MatchedRevision, WatchOver};
-use crate::watch::room::{Delivery, Need, RoomClaim};
+use crate::watch::room::{Delivery, Need, RoomClaim, StreamRoom};
 
 /// The watches of a session that read history at the same time.
 const READS_MAX: usize = 4;
@@ -28,21 +28,48 @@ pub(super) enum ReadResult {
     Reached(Result<(), ConsensusError>),
     /// A chunk of history, and the revision after it.
     History(Result<(Delivery, Revision), RequestError>),
-    /// Live changes with their previous values.
-    Previous(Result<Delivery, RequestError>),
+    /// Live changes for which the store had to be read.
+    Completed(Result<Delivery, RequestError>),
     /// There is room for the events from this revision on.
     Room(RoomClaim, Revision),
+}
+
+/// Does for the changes of one watch all that needs the store, and takes their room.
+struct Completion {
+    history: Arc<dyn History>,
+    room: StreamRoom,
+    granted: Option<RoomClaim>,
+    previous_values: bool,
+    configuration_only: bool,
+}
+
+impl Completion {
+    fn of(watch: &mut Watch, history: &Arc<dyn History>, room: &StreamRoom) -> Self {
+        Self {
+            history: Arc::clone(history),
+            room: room.clone(),
+            granted: watch.granted.take(),
+            previous_values: watch.spec.previous_values,
+            configuration_only: watch.spec.configuration_only,
+        }
+    }
+
+    fn run(self, mut items: Vec<MatchedRevision>) -> Result<Delivery, RequestError> {
+        if self.configuration_only {
+            keep_configuration(&*self.history, &mut items)?;
+        }
+        if self.previous_values {
+            return Ok(self.room.admit_with_previous(&*self.history, items, self.granted)?);
+        }
+        Ok(self.room.admit(items, self.granted))
+    }
 }
 
 impl WatchSession {
     pub(super) fn fetch(&mut self, tag: u64, items: Vec<MatchedRevision>) {
         let Some(watch) = self.watches.get_mut(&tag) else { return };
-        let (watcher_id, granted) = (watch.watcher.id(), watch.granted.take());
-        let (history, room) = (Arc::clone(&self.history), self.room.clone());
-        self.work(move || {
-            let fetched = room.admit_with_previous(&*history, items, granted);
-            FinishedRead { tag, watcher_id, result: ReadResult::Previous(fetched.map_err(RequestError::from)) }
-        });
+        let (watcher_id, completion) = (watch.watcher.id(), Completion::of(watch, &self.history, &self.room));
+        self.work(move || FinishedRead { tag, watcher_id, result: ReadResult::Completed(completion.run(items)) });
     }
 
     /// Starts to read history for the next watches, up to the bound.
@@ -53,15 +80,10 @@ impl WatchSession {
             let Phase::Queued(from) = watch.phase else { continue };
             watch.phase = Phase::Reading;
             self.reading += 1;
-            let (watcher, history, room) = (Arc::clone(&watch.watcher), Arc::clone(&self.history), self.room.clone());
-            let (previous_values, granted) = (watch.spec.previous_values, watch.granted.take());
+            let (watcher, completion) = (Arc::clone(&watch.watcher), Completion::of(watch, &self.history, &self.room));
             self.work(move || {
-                let read = read(&*history, &watcher, from).and_then(|(items, next)| {
-                    if previous_values {
-                        return Ok((room.admit_with_previous(&*history, items, granted)?, next));
-                    }
-                    Ok((room.admit(items, granted), next))
-                });
+                let read = read(&*completion.history, &watcher, from);
+                let read = read.and_then(|(items, next)| Ok((completion.run(items)?, next)));
                 FinishedRead { tag, watcher_id: watcher.id(), result: ReadResult::History(read) }
             });
         }
@@ -94,7 +116,7 @@ impl WatchSession {
         match done.result {
             ReadResult::Reached(Ok(())) => self.start(tag),
             ReadResult::Reached(Err(error)) => self.end(tag, WatchOver::Unavailable(error.to_string())),
-            ReadResult::Previous(Ok(delivery)) => {
+            ReadResult::Completed(Ok(delivery)) => {
                 watch.phase = Phase::Live;
                 self.deliver(tag, delivery);
                 self.mailbox.put(tag);
@@ -109,7 +131,7 @@ impl WatchSession {
                 watch.granted = Some(claim);
                 self.go_on(tag, from);
             }
-            ReadResult::History(Err(error)) | ReadResult::Previous(Err(error)) => {
+            ReadResult::History(Err(error)) | ReadResult::Completed(Err(error)) => {
                 self.end(tag, WatchOver::from(error));
             }
         }

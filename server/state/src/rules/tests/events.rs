@@ -4,7 +4,7 @@ use super::*;
 use crate::restore::{RebaseOptions, rebase};
 use crate::rules::events::{DROP_EVERY, EVENTS_KEPT};
 use crate::store::{Store as _, WriteBatch};
-use crate::versions::RULE_EVENTS;
+use crate::versions::{LOCKS_IN_ROLLOUTS, RULE_EVENTS};
 
 fn with_events() -> Cluster {
     let cluster = Cluster::new();
@@ -62,6 +62,32 @@ fn each_end_of_a_rollout_leaves_one_verdict_from_state_version_9_on() {
         older.offer("/r", 1).unwrap();
         assert_eq!(older.run(command).is_err(), matches!(wanted, RolloutEnd::Failed | RolloutEnd::Aborted));
         assert!(dump(&older.store).iter().all(|(key, _)| key[0] != table::EVENT));
+    }
+}
+
+#[test]
+fn locks_and_jobs_end_no_rollout_from_state_version_10_on() {
+    use super::uses::{leased, plain, with_leases};
+    let revoke = Command::LeaseRevoke { leases: vec![lease(7)], cause: LeaseEnd::Expired };
+    for (held, command, is_configuration) in [
+        ("/other/7-1", leased("/r/l/7-1", ""), false),
+        ("/r/l/7-1", revoke, false),
+        ("/r/l/7-1", plain("/r/l.slot", "12"), false),
+        ("/r/l/7-1", plain("/r/l.last-run", r#"{"slot":"12"}"#), false),
+        ("/r/l/7-1", plain("/r/l/7-1", ""), true),
+        ("/r/l/7-1", plain("/r/l.slot", "text"), true),
+        ("/other/7-1", plain("/r/l.slot", "12"), true),
+        ("/other/7-1", leased("/r/worker", ""), true),
+    ] {
+        for version in [RULE_EVENTS, LOCKS_IN_ROLLOUTS] {
+            let cluster = with_leases();
+            cluster.run(Command::SetStateVersion(version)).unwrap();
+            cluster.run(leased(held, "")).unwrap();
+            cluster.offer("/r", 1).unwrap();
+            cluster.run(command.clone()).unwrap();
+            let goes_on = cluster.run(change(RuleChange::Finish(lease(1)))).is_ok();
+            assert_eq!(goes_on, !is_configuration && version == LOCKS_IN_ROLLOUTS, "{command:?} at {version}");
+        }
     }
 }
 

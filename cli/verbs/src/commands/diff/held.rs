@@ -1,0 +1,152 @@
+//! Keeps `delete`, `put` and `txn` from taking a key that a running program holds.
+//!
+//! A verb first looks at the keys. Its write then carries compares, which fail if a program has come to hold one since.
+//!
+//! Invariants:
+//! - The member says which keys are held.
+//! - Writes of plain keys never fail the compares, unless the range also has keys with a lease.
+//! - Keys that the caller may not read are not looked at, so the right to write is enough for each verb.
+
+use bytes::Bytes;
+use quorate::{Client, Compare, InspectedKey, Key, LeaseId, OpResult, Relation, Revision, Txn, TxnCall, TxnResponse};
+use quorate_state::holds;
+
+use super::owners::{belongs_to, in_use, is_held, is_never_moved, refuse_below_ephemeral};
+use super::subtree::{Pages, counted, inspect_key, inspect_parent, unless_denied};
+use crate::failure::Failure;
+use crate::input::prefix_below;
+use crate::output::printable;
+
+/// A verb looks again this often while new keys with a lease keep arriving.
+const LOOKS_MAX: usize = 10;
+/// A refusal names this many keys.
+const NAMED_MAX: usize = 10;
+
+/// The keys from `start` up to `end`. An empty `end` is no bound.
+#[derive(Clone)]
+pub struct KeySpan {
+    pub start: Bytes,
+    pub end: Bytes,
+}
+
+impl KeySpan {
+    pub fn key(key: &[u8]) -> Self {
+        Self { start: Bytes::copy_from_slice(key), end: Key::after(key).into() }
+    }
+
+    pub fn prefix(prefix: &[u8]) -> Self {
+        Self { start: Bytes::copy_from_slice(prefix), end: Key::prefix_end(prefix).unwrap_or_default() }
+    }
+
+    /// The path, and the keys below it.
+    pub fn subtree(path: &[u8]) -> Vec<Self> {
+        // No key is below the longest path.
+        let below = (path.len() < Key::BYTES_MAX).then(|| Self::prefix(&prefix_below(path)));
+        [Self::key(path)].into_iter().chain(below).collect()
+    }
+
+    /// The compares that fail once a key is held which was not held at `revision`.
+    fn unheld_since(&self, revision: Revision, has_leases: bool) -> Vec<Compare> {
+        let is_key = self.end == Key::after(&self.start);
+        let over = |compare: Compare, end: Bytes| if is_key { compare } else { compare.for_range_to(end) };
+        let of_keys = if has_leases {
+            Compare::create_revision(&self.start, Relation::Less, revision.next())
+        } else {
+            Compare::lease(&self.start, None::<LeaseId>)
+        };
+        // A session of Consul holds an existing key by a record beside it.
+        let record = |key: &[u8]| Bytes::from([holds::HELD_PREFIX.trim_end_matches('/').as_bytes(), key].concat());
+        let has_records = self.start.starts_with(b"/") && self.start.len().max(self.end.len()) < holds::KEY_BYTES_MAX;
+        let of_records = has_records.then(|| {
+            over(Compare::mod_revision(record(&self.start), Relation::Less, revision.next()), record(&self.end))
+        });
+        [over(of_keys, self.end.clone())].into_iter().chain(of_records).collect()
+    }
+}
+
+/// The keys of some spans, as far as the caller may read them.
+#[derive(Default)]
+pub struct Look {
+    pub keys: usize,
+    /// The keys that a program uses, except those with a plain lease.
+    pub in_use: Vec<InspectedKey>,
+    /// A key has an ACL other than the open one.
+    pub has_acl: bool,
+    compares: Vec<Compare>,
+}
+
+impl Look {
+    pub async fn at(spans: &[KeySpan], client: &Client) -> Result<Self, Failure> {
+        let mut look = Self::default();
+        for span in spans {
+            let mut pages = Pages::of_range(span.start.clone(), span.end.clone(), None, client).keys_only();
+            let mut has_leases = false;
+            while let Some(page) = unless_denied(pages.next().await)? {
+                look.keys += page.len();
+                look.has_acl |= page.iter().any(|key| key.restricted);
+                has_leases |= page.iter().any(|key| key.kv.lease.is_some());
+                look.in_use.extend(page.into_iter().filter(is_never_moved));
+            }
+            if pages.revision != Revision::ZERO {
+                look.compares.extend(span.unheld_since(pages.revision, has_leases));
+            }
+        }
+        Ok(look)
+    }
+
+    /// Fails if a key is held. `advice` names the flag that goes on.
+    pub fn refuse_held(&self, advice: &str) -> Result<(), Failure> {
+        let held: Vec<&InspectedKey> = self.in_use.iter().filter(|key| is_held(key)).collect();
+        if held.is_empty() {
+            return Ok(());
+        }
+        let mut lines = vec![format!("running programs hold {}, so they stay; {advice}", counted(held.len(), "key"))];
+        lines.extend(held.iter().take(NAMED_MAX).map(|key| format!("{} {}", printable(&key.kv.key), belongs_to(key))));
+        lines.extend((held.len() > NAMED_MAX).then(|| "and more, which `quorate lock --list` shows".to_owned()));
+        Err(Failure::Precondition(lines.join("\n  ")))
+    }
+}
+
+/// Refuses a put that would end a held key at another time than its holder, or keep an ephemeral node for ever.
+/// `new_lease` is set if the put replaces the lease: by this one, or by one of the key's own.
+#[expect(clippy::option_option, reason = "the inner one is the lease of a put")]
+pub async fn check_put(key: &[u8], new_lease: Option<Option<LeaseId>>, client: &Client) -> Result<(), Failure> {
+    if let Some(lease) = new_lease
+        && let Some(present) = unless_denied(inspect_key(key, None, client).await)?
+        && is_held(&present)
+        && present.kv.lease.is_some()
+        && present.kv.lease != lease
+    {
+        return Err(in_use(&present, "it must end with its holder, so write it without a lease or a time to live"));
+    }
+    refuse_below_ephemeral([key].into_iter(), inspect_parent(key, client).await?.iter())
+}
+
+/// The advice of the verbs that delete.
+pub const FORCE_DELETES: &str =
+    "stop these programs, or add --force, after which a second holder can start beside each";
+
+/// Runs `txn` unless a key of the spans is held. `first` is a look at them, and `prepare` adds the options of the call.
+pub async fn unless_held(
+    txn: &Txn,
+    spans: &[KeySpan],
+    first: &Look,
+    prepare: impl Fn(TxnCall) -> TxnCall,
+    client: &Client,
+) -> Result<quorate::Result<TxnResponse>, Failure> {
+    let mut later = None;
+    for _ in 0..LOOKS_MAX {
+        let look = later.as_ref().unwrap_or(first);
+        look.refuse_held(FORCE_DELETES)?;
+        let guarded = Txn::when(look.compares.clone()).then(quorate::Op::txn(txn.clone()));
+        let mut answer = match prepare(client.txn(guarded)).await {
+            Ok(answer) => answer,
+            Err(error) => return Ok(Err(error)),
+        };
+        if let Some(OpResult::Txn(inner)) = answer.results.pop() {
+            return Ok(Ok(TxnResponse { header: answer.header, replayed: answer.replayed, ..inner }));
+        }
+        later = Some(Look::at(spans, client).await?);
+    }
+    Err(Failure::Precondition(format!("running programs keep adding keys, which may be locks; {FORCE_DELETES}")))
+}
