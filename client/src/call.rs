@@ -9,6 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::HeaderMap;
 use quorate_proto::v1;
 use tokio::time::Instant;
 
@@ -47,6 +48,20 @@ pub(crate) struct CallOptions {
 impl Client {
     /// Runs a call with all its retries.
     pub(crate) async fn run<C: Call>(&self, call: C, options: CallOptions) -> Result<C::Answer> {
+        match &self.state().config.fences {
+            // Boxed, so that the futures of other calls do not grow.
+            Some(source) if call.writes_keys() => Box::pin(self.run_while_held(call, options, source)).await,
+            _ => self.run_with(call, options, None).await,
+        }
+    }
+
+    /// The same, with further metadata in each attempt.
+    pub(crate) async fn run_with<C: Call>(
+        &self,
+        call: C,
+        options: CallOptions,
+        metadata: Option<Arc<HeaderMap>>,
+    ) -> Result<C::Answer> {
         let shared = self.state();
         shared.check_usable()?;
         let safety = call.safety();
@@ -62,6 +77,7 @@ impl Client {
         let mut run = Run {
             shared,
             safety,
+            metadata,
             after,
             deadline: Instant::now() + after,
             // A given id was already sent in an earlier call.
@@ -97,6 +113,7 @@ impl Client {
 struct Run<'a> {
     shared: &'a Arc<ClientState>,
     safety: Safety,
+    metadata: Option<Arc<HeaderMap>>,
     after: Duration,
     deadline: Instant,
     id: Option<WriteId>,
@@ -134,7 +151,12 @@ impl Run<'_> {
     }
 
     async fn send<C: Call>(&self, to: &Arc<Endpoint>, call: C, until: Instant, told: Instant) -> Result<C::Answer> {
-        let answered = tokio::time::timeout_at(until, call.send(to.clone(), told, self.shared.config.batching)).await;
+        let sent = match &self.metadata {
+            // A request in a batch has no metadata of its own.
+            Some(metadata) => call.send(Arc::new(to.with_metadata(metadata)), told, false),
+            None => call.send(to.clone(), told, self.shared.config.batching),
+        };
+        let answered = tokio::time::timeout_at(until, sent).await;
         answered.unwrap_or_else(|_| Err(Error::unreachable(&to.address, TIMED_OUT, Happened::Unknown)))
     }
 

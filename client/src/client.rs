@@ -4,6 +4,7 @@
 //! - Dropping the last clone ends all tasks of the client.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
@@ -37,6 +38,8 @@ pub(crate) struct ClientState {
     pub(crate) endpoints: Endpoints,
     pub(crate) ids: Arc<WriteIds>,
     pub(crate) config: Config,
+    /// The cluster that has answered last; 0 before the first answer.
+    pub(crate) cluster_id: AtomicU64,
     pub(crate) keeper: Keeper,
     pub(crate) hold_watch: HoldWatch,
     /// Empty without a folder for copies.
@@ -95,6 +98,12 @@ impl Client {
     /// ```
     pub fn endpoints(&self) -> Vec<String> {
         self.0.endpoints.all().map(|endpoint| endpoint.address.clone()).collect()
+    }
+
+    /// The id of the cluster that has answered last; 0 before the first answer.
+    #[doc(hidden)]
+    pub fn cluster_id(&self) -> u64 {
+        self.0.cluster_id.load(Ordering::Relaxed)
     }
 
     /// A gRPC channel to the member at this address, with the TLS settings of this client. It is for other generated

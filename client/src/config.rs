@@ -4,6 +4,7 @@
 //! - Every setting has a default that suits a cluster in one region.
 
 use std::path::PathBuf;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use crate::client::{Client, ClientState};
 use crate::copies::Copies;
 use crate::endpoints::{Endpoint, Endpoints};
 use crate::error::{Error, Result};
+use crate::fence_source::FenceSource;
 use crate::lease::Keeper;
 use crate::login::{Credentials, Login};
 use crate::received::Received;
@@ -68,6 +70,7 @@ pub(crate) struct Config {
     pub(crate) tls: Option<Arc<TlsClient>>,
     pub(crate) login: Arc<Login>,
     pub(crate) received: Arc<Received>,
+    pub(crate) fences: Option<Arc<dyn FenceSource>>,
 }
 
 impl Default for ClientBuilder {
@@ -90,6 +93,7 @@ impl Default for ClientBuilder {
                 tls: None,
                 login: Arc::default(),
                 received: Arc::default(),
+                fences: None,
             },
         }
     }
@@ -193,6 +197,14 @@ impl ClientBuilder {
         self
     }
 
+    /// Gives each write of keys the fences that `source` names.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn fences(mut self, source: impl FenceSource + 'static) -> Self {
+        self.config.fences = Some(Arc::new(source));
+        self
+    }
+
     /// Lets concurrent calls share messages: gets, puts, deletes, ranges and transactions. Default: true. Without
     /// batching each call is a request of its own, which is easier to follow in a trace.
     #[must_use]
@@ -263,6 +275,7 @@ impl ClientBuilder {
             endpoints: Endpoints::new(endpoints, self.config.clone()),
             ids: Arc::new(WriteIds::new()),
             config: self.config,
+            cluster_id: AtomicU64::new(0),
             keeper: Keeper::default(),
             hold_watch: HoldWatch::default(),
             copies: OnceLock::new(),

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Once, Weak};
 use std::time::Duration;
 
@@ -36,8 +36,6 @@ pub(crate) struct Copies {
     folder: PathBuf,
     /// The endpoints and the user, so that clients of other clusters can share the folder.
     owner: String,
-    /// The cluster that has answered last; 0 before the first answer.
-    cluster_id: AtomicU64,
     runtime: Handle,
     unwritten: Mutex<BTreeMap<PathBuf, Encode>>,
     writing: Mutex<()>,
@@ -59,7 +57,6 @@ impl Copies {
             Self {
                 folder,
                 owner: format!("{}\0{}", endpoints.join(","), shared.config.login.user.as_deref().unwrap_or_default()),
-                cluster_id: AtomicU64::new(0),
                 runtime: shared.runtime.clone(),
                 unwritten: Mutex::default(),
                 writing: Mutex::default(),
@@ -97,14 +94,15 @@ impl Drop for Copies {
 
 impl ClientState {
     pub(crate) fn saw_cluster(&self, cluster_id: u64) {
-        if let Some(copies) = self.copies.get().filter(|_| cluster_id != 0) {
-            copies.cluster_id.store(cluster_id, Ordering::Relaxed);
+        // Threads share the cache line, so an unchanged id is not written.
+        if cluster_id != 0 && cluster_id != self.cluster_id.load(Ordering::Relaxed) {
+            self.cluster_id.store(cluster_id, Ordering::Relaxed);
         }
     }
 
     /// Whether a copy from this cluster may be used. It warns if another cluster has answered.
     pub(crate) fn admits_copy(&self, cluster_id: u64, subject: &str) -> bool {
-        let answered = self.copies.get().map_or(0, |copies| copies.cluster_id.load(Ordering::Relaxed));
+        let answered = self.cluster_id.load(Ordering::Relaxed);
         let is_same = answered == 0 || answered == cluster_id;
         if !is_same {
             tracing::warn!("the copy for {subject} is not used, because it comes from another cluster");

@@ -92,6 +92,20 @@ impl Endpoint {
         Ok(Self { address, plain_channel, channel, login, batch_stream, addresses, runtime, created })
     }
 
+    /// The same connection, for single requests with this metadata.
+    pub(crate) fn with_metadata(&self, metadata: &Arc<http::HeaderMap>) -> Self {
+        Self {
+            address: self.address.clone(),
+            plain_channel: self.plain_channel.clone(),
+            channel: self.channel.with_metadata(metadata),
+            login: Arc::clone(&self.login),
+            batch_stream: Mutex::default(),
+            addresses: self.addresses.clone(),
+            runtime: self.runtime.clone(),
+            created: self.created,
+        }
+    }
+
     service!(kv, kv_client, KvClient);
     service!(watch, watch_client, WatchClient);
     service!(lease, lease_client, LeaseClient);

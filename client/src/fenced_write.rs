@@ -1,8 +1,9 @@
 //! Writes that the cluster applies only while a lock or a leadership is held.
 //!
 //! Invariants:
-//! - A fence is sent as a compare of a transaction around the write, and never as the field `fence`. Members of 0.2.0
-//!   ignore that field, and would write. Asking for `api_level` first is not safe: one address may lead to several members.
+//! - The fence of one write is sent as a compare of a transaction around it, and not as the field `fence`. Members of
+//!   0.2.0 ignore that field, and would write. Asking for `api_level` first is not safe: one address may lead to
+//!   several members.
 //! - A repeated write always reaches the cluster, even after a loss, because its first attempt may have been applied.
 
 use std::mem::take;
@@ -59,7 +60,11 @@ impl Fence {
 
     /// Marks an operation as fenced, so that [`refuse_fenced_operations`] finds it.
     pub(crate) fn mark(fences: &[Self]) -> Option<v1::Fence> {
-        fences.first().map(|fence| v1::Fence { key: fence.key.clone(), token: fence.token.0 })
+        fences.first().map(Self::wire)
+    }
+
+    pub(crate) fn wire(&self) -> v1::Fence {
+        v1::Fence { key: self.key.clone(), token: self.token.0 }
     }
 
     fn compare(&self) -> Result<v1::Compare> {
@@ -75,7 +80,7 @@ impl Fence {
         })
     }
 
-    fn label(&self) -> String {
+    pub(crate) fn label(&self) -> String {
         format!("{} with token {}", String::from_utf8_lossy(&self.key), self.token)
     }
 }
@@ -113,13 +118,14 @@ impl Client {
             fences.iter().filter_map(|fence| fence.status.as_ref()).try_for_each(HoldStatus::check_held)?;
         }
         // Only the outer transaction may have these.
-        let (read, note) = match &mut op {
-            Op::Txn(txn) => (txn.read.take(), take(&mut txn.note)),
-            Op::Put(v1::PutRequest { note, .. }) | Op::Delete(v1::DeleteRequest { note, .. }) => (None, take(note)),
-            Op::Get(_) | Op::Range(_) => (None, String::new()),
+        let (read, note, override_rules) = match &mut op {
+            Op::Txn(txn) => (txn.read.take(), take(&mut txn.note), take(&mut txn.override_rules)),
+            Op::Put(put) => (None, take(&mut put.note), take(&mut put.override_rules)),
+            Op::Delete(delete) => (None, take(&mut delete.note), take(&mut delete.override_rules)),
+            Op::Get(_) | Op::Range(_) => (None, String::new(), false),
         };
         let then = vec![v1::TxnOp { op: Some(op) }];
-        let request = v1::TxnRequest { compares, then, read, note, ..Default::default() };
+        let request = v1::TxnRequest { compares, then, read, note, override_rules, ..Default::default() };
         let answer = self.run(FencedTxn { request, fences: fences.into() }, options).await?;
         let TxnResponse { header, replayed, mut results, .. } = answer.into();
         let mut result = results.pop().ok_or_else(unexpected_result)?;
@@ -164,6 +170,10 @@ impl Call for FencedTxn {
 
     fn is_large(&self) -> bool {
         self.request.is_large()
+    }
+
+    fn writes_keys(&self) -> bool {
+        self.request.writes_keys()
     }
 
     fn id_slot(&mut self) -> Option<&mut Option<v1::WriteId>> {

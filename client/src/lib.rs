@@ -85,6 +85,7 @@ mod election;
 mod endpoints;
 mod error;
 mod fence;
+mod fence_source;
 mod fenced_write;
 mod forward;
 mod import;
@@ -135,6 +136,8 @@ pub use discovery::{HttpBody, HttpClient};
 pub use election::{Election, Leader, Leaders, Leadership};
 pub use error::{Error, ErrorKind, Happened, Lost, Reason, Refusal, Result};
 pub use fence::{FenceGate, FenceGates, Fenced};
+#[doc(hidden)]
+pub use fence_source::FenceSource;
 pub use fenced_write::Fence;
 pub use http;
 pub use job::Job;

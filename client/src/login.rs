@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
-use http::header::{AUTHORIZATION, HeaderValue};
+use http::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use parking_lot::Mutex;
 use quorate_proto::v1;
 use quorate_proto::v1::auth_client::AuthClient;
@@ -265,13 +265,19 @@ pub(crate) struct MemberChannel {
     login: Arc<Login>,
     /// The last login at this member.
     last_login: Arc<Mutex<Option<SharedLogin>>>,
+    metadata: Option<Arc<HeaderMap>>,
 }
 
 type SharedLogin = Shared<BoxFuture<'static, Result<Session, Status>>>;
 
 impl MemberChannel {
     pub(crate) fn new(channel: ExplainedChannel, login: &Arc<Login>) -> Self {
-        Self { channel, login: Arc::clone(login), last_login: Arc::default() }
+        Self { channel, login: Arc::clone(login), last_login: Arc::default(), metadata: None }
+    }
+
+    /// The same connection, whose requests also get this metadata.
+    pub(crate) fn with_metadata(&self, metadata: &Arc<HeaderMap>) -> Self {
+        Self { metadata: Some(Arc::clone(metadata)), ..self.clone() }
     }
 
     /// The same connection, for requests that bring their own credentials.
@@ -312,6 +318,9 @@ impl Service<http::Request<Body>> for MemberChannel {
     }
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
+        if let Some(metadata) = &self.metadata {
+            request.headers_mut().extend(HeaderMap::clone(metadata));
+        }
         let session = self.login.session();
         if !matches!(session, Session::Missing) || NEED_NO_LOGIN.contains(&request.uri().path()) {
             session.add_to(&mut request);

@@ -1,10 +1,24 @@
 //! Fenced writes of the library and of the command line, with members of this version and of released versions.
 
+mod surrounding;
+
+use std::sync::Mutex;
 use std::time::Duration;
 
-use quorate::{Client, Compare, ErrorKind, Fence, Happened, LockGuard, Op, OpResult, Reason, Token, Txn};
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use prost::Message as _;
+use quorate::rules::Offer;
+use quorate::{
+    Client, Compare, ErrorKind, Fence, FenceSource, Happened, KeyEdit, LockGuard, Op, OpResult, Reason, Token, Txn,
+};
+use quorate_proto::v1;
+use quorate_proto::v1::kv_client::KvClient;
+use quorate_state::versions::FENCES;
 use quorate_tests::cluster::Cluster;
 use quorate_tests::process::released;
+use tonic::Code;
+use tonic::metadata::MetadataValue;
 
 use crate::support::{quorate, run};
 
@@ -22,6 +36,12 @@ fn flag(guard: &LockGuard) -> String {
 
 async fn value(client: &Client, key: &str) -> Option<String> {
     client.get(key).await.unwrap().kv.map(|kv| kv.value_text().into_owned())
+}
+
+async fn at_state_version(version: u32) -> Cluster {
+    let cluster = Cluster::start_with(1, &["--state-version-max", &version.to_string()]).await;
+    cluster.wait_for_state_version(version).await;
+    cluster
 }
 
 #[tokio::test]
@@ -137,11 +157,101 @@ async fn a_held_command_inherits_its_fences() {
     nested.envs([("QUORATE_ELECTION_KEY", "db/1"), ("QUORATE_ELECTION_TERM", "1")]);
     assert_eq!(nested.output().unwrap().status.code(), Some(8));
     assert_eq!(value(&client, "/a").await.unwrap(), "leader");
-    // Scripts of released versions have no flag, and their writes depend on no lock.
+    // Only --fence reads these variables.
     let mut unfenced = quorate(&cluster, &["put", "/a", "unfenced"]);
     unfenced.envs([("QUORATE_LOCK_KEY", "jobs/1"), ("QUORATE_LOCK_TOKEN", "1")]);
     assert!(unfenced.output().unwrap().status.success());
     assert_eq!(value(&client, "/a").await.unwrap(), "unfenced");
+}
+
+#[tokio::test]
+async fn a_fenced_write_can_override_rules() {
+    let cluster = at_state_version(FENCES).await;
+    let guard = lock(&cluster.client().await).await;
+    assert_eq!(run(&cluster, &["rule", "freeze", "/a", "--note", "incident"]).0, 0);
+    let put = ["put", "/a/b", "1", &flag(&guard), "--note", "repair"];
+    assert_eq!(run(&cluster, &put).0, 11);
+    assert_eq!(run(&cluster, &[&put[..], &["--override"]].concat()).0, 0);
+}
+
+/// Names its lists in turn, and then the last one. It checks nothing, as if each loss came just after the check.
+#[derive(Debug)]
+struct Unchecked(Mutex<Vec<Vec<Fence>>>);
+
+impl FenceSource for Unchecked {
+    fn fences<'a>(&'a self, _: &'a Client) -> BoxFuture<'a, quorate::Result<Vec<Fence>>> {
+        let mut lists = self.0.lock().unwrap();
+        std::future::ready(Ok(if lists.len() > 1 { lists.remove(0) } else { lists[0].clone() })).boxed()
+    }
+}
+
+#[tokio::test]
+async fn the_member_refuses_each_write_whose_hold_was_lost_on_its_way() {
+    for version in [FENCES - 1, FENCES] {
+        let cluster = at_state_version(version).await;
+        let plain = cluster.client().await;
+        let (held, gone) = (plain.lock("inner").ttl(TTL).acquire().await.unwrap(), lock(&plain).await);
+        let [inner, outer] = [&held, &gone].map(|guard| Fence::new(guard.key(), guard.token()));
+        gone.release().await.unwrap();
+        let fenced = |lists| {
+            let builder = Client::builder().endpoints(cluster.endpoints()).deadline(TTL);
+            builder.fences(Unchecked(Mutex::new(lists))).build().unwrap()
+        };
+        let both = vec![inner.clone(), outer];
+        let (client, lease) = (fenced(vec![both.clone()]), plain.lease(TTL).grant().await.unwrap());
+        let offer = |key| Offer { edits: vec![KeyEdit::put(key, "late")], ..Offer::default() };
+        plain.offer("/r", lease.id(), offer("/r/a")).await.unwrap();
+        let revision = plain.put("/a", "kept").await.unwrap().header.revision;
+        let access = vec![v1::AccessEntry { permissions: 31, scheme: "world".into(), id: "anyone".into() }];
+        let errors = [
+            client.put("/a", "late").await.err(),
+            client.put("/a", "late").fence(&held).await.err(),
+            client.delete("/a").await.err(),
+            client.txn(Txn::new().then(Op::delete("/a"))).await.err(),
+            client.copy("/a", "/b").await.err(),
+            client.rename("/a", "/b").await.err(),
+            client.apply([KeyEdit::put("/a", "late")]).await.err(),
+            client.import_nodes("/a", vec![v1::Node { path: "/a".into(), access, ..Default::default() }]).await.err(),
+            client.offer("/s", lease.id(), offer("/s/a")).await.err(),
+            client.finish_rollout("/r", lease.id(), "").await.err(),
+        ];
+        for (number, error) in errors.iter().enumerate() {
+            let outcome = error.as_ref().map(|error| (error.reason(), error.happened()));
+            assert_eq!(outcome, Some((Some(Reason::LockLost), Happened::No)), "{version}, write {number}: {error:?}");
+        }
+        assert_eq!(plain.get("/a").await.unwrap().header.revision, revision);
+        // The source gives up the lost hold, as it does at the end of a command with --leave-running.
+        fenced(vec![both, vec![inner]]).put("/a", "left running").await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_move_that_is_repeated_after_the_loss_gets_its_first_outcome() {
+    for version in [FENCES - 1, FENCES] {
+        let cluster = at_state_version(version).await;
+        let client = cluster.client().await;
+        let guard = lock(&client).await;
+        client.put("/a", "1").await.unwrap();
+        let seen_log_index = cluster.status(0).await.unwrap().applied_index;
+        let fence = v1::Fence { key: guard.key().to_vec().into(), token: guard.token().0 }.encode_to_vec();
+        let send = async |sequence, [from, to]: [&str; 2], fence: &[u8]| {
+            let id = Some(v1::WriteId { client_id: 7, sequence, lowest_unacknowledged: 1, seen_log_index });
+            let request = v1::MoveRequest { id, from: from.into(), to: to.into(), ..Default::default() };
+            let mut request = tonic::Request::new(request);
+            request.metadata_mut().insert_bin("quorate-fence-bin", MetadataValue::from_bytes(fence));
+            let answer = KvClient::new(client.channel_of(&cluster.places[0].client).unwrap()).r#move(request).await;
+            answer.map(|answer| answer.into_inner().moved).map_err(|status| status.code())
+        };
+        assert_eq!(send(1, ["/a", "/b"], &fence).await, Ok(1));
+        guard.release().await.unwrap();
+        assert_eq!(send(1, ["/a", "/b"], &fence).await, Ok(1), "{version}");
+        for _ in 0..2 {
+            assert_eq!(send(2, ["/b", "/c"], &fence).await, Err(Code::Aborted), "{version}");
+        }
+        for wrong in [&b""[..], b"\xff"] {
+            assert_eq!(send(3, ["/b", "/c"], wrong).await, Err(Code::InvalidArgument));
+        }
+    }
 }
 
 #[tokio::test]

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
+use crate::commands::fence::Fencing;
 use crate::commands::{
     at, auth, cert, chaos, compact, demo, diff, doctor, edit, elect, exec, export, history, host, import, issuer, kv,
     lease, lock, log, member, once, readers, reload, render, revert, role, rollout, rule, seal, service, status, token,
@@ -32,6 +33,10 @@ pub struct Global {
     #[arg(skip)]
     pub has_timeout_flag: bool,
 
+    /// Write keys even if a surrounding lock, elect or once has lost its hold. On these three: let COMMAND do so
+    #[arg(long, global = true)]
+    pub no_fence: bool,
+
     /// Format of the results
     #[arg(long, short, global = true, env = "QUORATE_OUTPUT", default_value = "table", value_name = "FORMAT")]
     #[arg(hide_env_values = true)]
@@ -41,7 +46,8 @@ pub struct Global {
 impl Global {
     /// Reads the named cluster, if one is in use.
     pub fn connection(&self) -> Result<Connection, Failure> {
-        Connection::new(&self.target, self.timeout)
+        let fencing = if self.no_fence { Fencing::Off } else { Fencing::Writes };
+        Ok(Connection::new(&self.target, self.timeout)?.with_fencing(fencing))
     }
 }
 

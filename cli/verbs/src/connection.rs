@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use quorate::{Client, ClientBuilder, Error, Happened, Reason, Tls, TlsFault};
 
+use crate::commands::fence::Fencing;
 use crate::failure::Failure;
 use crate::output::note;
 use crate::prompt;
@@ -25,6 +26,7 @@ pub struct Connection {
     /// `None`: the members speak plain text.
     pub tls: Option<Tls>,
     pub timeout: Duration,
+    pub fencing: Fencing,
     /// The named cluster in use.
     name: Option<String>,
     credentials: Credentials,
@@ -106,7 +108,8 @@ impl Connection {
         }
         let credentials = credentials(&values, ask)?;
         let name = target.cluster_name().cloned();
-        Ok(Self { endpoints: endpoints.split(',').map(bare).collect(), tls, timeout, name, credentials, values })
+        let endpoints = endpoints.split(',').map(bare).collect();
+        Ok(Self { endpoints, tls, timeout, fencing: Fencing::Off, name, credentials, values })
     }
 
     /// For people: the name of the cluster, or else its endpoints.
@@ -144,9 +147,14 @@ impl Connection {
         Self { timeout, ..self.clone() }
     }
 
+    #[must_use]
+    pub fn with_fencing(self, fencing: Fencing) -> Self {
+        Self { fencing, ..self }
+    }
+
     /// Makes a client, which connects at its first request.
     pub fn client(&self) -> Result<Client, Failure> {
-        Ok(self.builder().build()?)
+        Ok(self.fencing.apply_to(self.builder()).build()?)
     }
 
     pub fn builder(&self) -> ClientBuilder {

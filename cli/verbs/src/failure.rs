@@ -21,7 +21,7 @@ Exit codes:
   5    unavailable: no member answered, or the cluster has no quorum; nothing was changed
   6    outcome unknown: the write may or may not have happened; read before you repeat it
   7    busy: another client held the lock or led the election until --wait ran out, or --try was given
-  8    lost: the lock or the leadership was lost: the command was ended, or a write with --fence was refused
+  8    lost: the lock or the leadership was lost: the command was ended, or its write was refused
   9    violated: chaos found a broken promise
   10   denied: the credentials are missing or wrong, or a right is missing
   11   refused: a rule has refused the change, or a rollout went back

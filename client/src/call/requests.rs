@@ -56,6 +56,16 @@ pub(crate) trait Call: Clone + Send + Sync + 'static {
         None
     }
 
+    /// Whether the request writes keys, and so takes fences in its metadata.
+    fn writes_keys(&self) -> bool {
+        false
+    }
+
+    /// The field for a fence, if the request has one.
+    fn fence_slot(&mut self) -> Option<&mut Option<v1::Fence>> {
+        None
+    }
+
     /// The log index in the answer; 0 for none.
     fn log_index(_: &Self::Answer) -> u64 {
         0
@@ -164,6 +174,36 @@ macro_rules! write {
     };
 }
 
+macro_rules! key_write {
+    () => {
+        write!();
+
+        fn writes_keys(&self) -> bool {
+            self.safety() == Safety::Id
+        }
+    };
+}
+
+macro_rules! key_write_or_dry_run {
+    () => {
+        write!();
+
+        fn writes_keys(&self) -> bool {
+            !self.dry_run
+        }
+    };
+}
+
+macro_rules! point_write {
+    () => {
+        key_write!();
+
+        fn fence_slot(&mut self) -> Option<&mut Option<v1::Fence>> {
+            Some(&mut self.fence)
+        }
+    };
+}
+
 macro_rules! calls {
     ($($service:ident . $method:ident $($kind:ident)?, $request:ident => $answer:ident, $safety:ident $(, $more:ident)?;)*) => {$(
         impl Call for v1::$request {
@@ -181,20 +221,20 @@ macro_rules! calls {
 
 calls! {
     kv.get Get, GetRequest => GetResponse, Read, header;
-    kv.put Put, PutRequest => PutResponse, Id, write;
-    kv.delete Delete, DeleteRequest => DeleteResponse, Id, write;
+    kv.put Put, PutRequest => PutResponse, Id, point_write;
+    kv.delete Delete, DeleteRequest => DeleteResponse, Id, point_write;
     kv.range Range, RangeRequest => RangeResponse, Read, header;
     kv.list, ListRequest => ListResponse, Read, header;
     kv.history, HistoryRequest => HistoryResponse, Read;
     kv.log, LogRequest => LogResponse, Read;
     kv.stat, StatRequest => StatResponse, Read;
-    kv.copy, CopyRequest => CopyResponse, Id, write;
-    kv.r#move, MoveRequest => MoveResponse, Id, write;
+    kv.copy, CopyRequest => CopyResponse, Id, key_write;
+    kv.r#move, MoveRequest => MoveResponse, Id, key_write;
     kv.compact, CompactRequest => CompactResponse, Id, write;
-    kv.import_nodes, ImportNodesRequest => ImportNodesResponse, Id, write;
+    kv.import_nodes, ImportNodesRequest => ImportNodesResponse, Id, key_write;
     kv.list_nodes, ListNodesRequest => ListNodesResponse, Read;
     kv.inspect, InspectRequest => InspectResponse, Read;
-    kv.apply, ApplyRequest => ApplyResponse, Id, write;
+    kv.apply, ApplyRequest => ApplyResponse, Id, key_write_or_dry_run;
     lease.grant, GrantRequest => GrantResponse, Id, write;
     lease.revoke, RevokeRequest => RevokeResponse, Id, write;
     lease.time_to_live, TimeToLiveRequest => TimeToLiveResponse, Read;
@@ -227,8 +267,8 @@ calls! {
     config.list_rules, ListRulesRequest => ListRulesResponse, Read;
     config.forget, ForgetRequest => ForgetResponse, Id, write;
     config.readers, ReadersRequest => ReadersResponse, Read;
-    config.offer, OfferRequest => OfferResponse, Id, write;
-    config.finish, FinishRequest => FinishResponse, Id, write;
+    config.offer, OfferRequest => OfferResponse, Id, key_write;
+    config.finish, FinishRequest => FinishResponse, Id, key_write;
     config.list_rollouts, ListRolloutsRequest => ListRolloutsResponse, Read;
     config.abort, AbortRequest => AbortResponse, Id, write;
     config.close_subtree, CloseSubtreeRequest => CloseSubtreeResponse, Id, write;
@@ -279,7 +319,7 @@ impl Call for v1::TxnRequest {
         if self.then.iter().chain(&self.otherwise).any(writes) { Safety::Id } else { Safety::Read }
     }
 
-    write!();
+    point_write!();
     send!(kv.txn, Txn);
 }
 

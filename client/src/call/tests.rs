@@ -198,7 +198,8 @@ async fn a_refusal_says_nothing_about_an_earlier_attempt_without_a_write_id() {
         (Safety::Id, Reason::LockLost, Happened::No),
     ] {
         let (shared, after, deadline) = (client.state(), Duration::ZERO, tokio::time::Instant::now());
-        let run = Run { shared, safety, after, deadline, id: None, ambiguous: true, attempts: 1, last: None };
+        let run =
+            Run { shared, safety, metadata: None, after, deadline, id: None, ambiguous: true, attempts: 1, last: None };
         assert_eq!(run.with_outcome(Error::refused(reason, Happened::No, "", "")).happened(), expected, "{reason:?}");
     }
 }

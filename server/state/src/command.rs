@@ -39,13 +39,22 @@ pub struct Envelope {
     pub author: Option<Author>,
     /// `None`: the member knew no schema.
     pub verdict: Option<Box<SchemaVerdict>>,
+    /// The command is rejected unless all of them hold. They are no part of a request's identity.
+    pub fences: Vec<Fence>,
     pub command: Command,
 }
 
 impl Envelope {
     pub fn new(request: Option<RequestId>, principal: Principal, command: Command) -> Self {
-        Self { request, principal, author: None, verdict: None, command }
+        Self { request, principal, author: None, verdict: None, fences: Vec::new(), command }
     }
+}
+
+/// The key of a holder, and its fencing token. The fence holds while the key exists with this create revision.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Fence {
+    pub key: Key,
+    pub token: Revision,
 }
 
 /// Who has asked for a change, and why. It gives no right, and is no part of a request's identity.

@@ -13,7 +13,7 @@ use quorate_proto::{Key, LeaseId, Path, Revision};
 
 use crate::accounts::Accounts;
 use crate::codec::{DecodeError, keys, records};
-use crate::command::{Command, Delete, Envelope, Expect, Owner, Principal, Put, Span};
+use crate::command::{Command, Delete, Envelope, Expect, Fence, Owner, Principal, Put, Span};
 use crate::flaw::Flaw;
 use crate::history;
 use crate::nodes::NodeEventKind;
@@ -140,15 +140,17 @@ impl<'s, S: Read> Draft<'s, S> {
     }
 
     pub(crate) fn decide(&mut self, envelope: &Envelope) -> Result<Result<Done, Rejection>, Fault> {
-        let Envelope { principal: who, command, .. } = envelope;
-        let (since, in_force) = (versions::since(command), self.head.state_version);
+        let Envelope { principal: who, fences, command, .. } = envelope;
+        let since = versions::since(command).max(if fences.is_empty() { versions::FIRST } else { versions::FENCES });
+        let in_force = self.head.state_version;
         if since > in_force {
             cov_mark::hit!(command_above_version);
             let reason = format!("the command is of state version {since}, in force is {in_force}");
             return Ok(Err(Rejection::Invalid(reason)));
         }
         let pass = Pass::of(envelope);
-        let done = Stop::split(self.authorise(envelope).and_then(|()| match command {
+        let allowed = self.authorise(envelope).and_then(|()| self.check_fences(fences));
+        let done = Stop::split(allowed.and_then(|()| match command {
             // A change of rules cannot be undone, so it judges its edits itself.
             Command::Rules { .. } => self.carry_out(who, command, pass),
             _ => self.ruled(pass, |draft| draft.carry_out(who, command, pass)),
@@ -167,6 +169,15 @@ impl<'s, S: Read> Draft<'s, S> {
             self.drop_changes_of_vanished_nodes();
         }
         Ok(done)
+    }
+
+    fn check_fences(&self, fences: &[Fence]) -> Result<(), Stop> {
+        for Fence { key, token } in fences {
+            if history::current(&self.store, key.as_bytes())?.is_none_or(|meta| meta.create_revision != *token) {
+                return Err(Rejection::Fenced { key: key.clone(), token: *token }.into());
+            }
+        }
+        Ok(())
     }
 
     fn carry_out(&mut self, who: &Principal, command: &Command, pass: Pass<'_>) -> Result<Done, Stop> {

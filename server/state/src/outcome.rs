@@ -175,6 +175,8 @@ pub enum Rejection {
     /// The member checks the command again, and repeats it with the same request id.
     #[error("a schema has changed while the request was checked, and nothing was written; try again")]
     Unchecked,
+    #[error("nothing was written: the hold {key} with token {token} is lost, and another client may hold the lock now")]
+    Fenced { key: Key, token: Revision },
     /// Invalid input, which the API should have refused before.
     #[error("{0}")]
     Invalid(String),

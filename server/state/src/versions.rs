@@ -19,7 +19,7 @@
 //! | 7 | [`Command::Edit`], and the rules of [`key`](crate::key). The time of the store can fall. [`Right::Compact`]. A grant includes the way to its nodes |
 //! | 8 | [`Command::Rules`], [`Envelope::verdict`], and the author of each revision. Members write the Raft log into segment files |
 //! | 9 | [`RuleChange::Abort`]. The ends of rollouts and the changes of rules are stored as events. [`RuleOwner::Team`], [`Right::Rules`], larger schemas, the last violations, and another judge. [`AccountChange::Issuers`], and users with a JWT. [`RuleChange::Move`] |
-//! | 10 | Each user may compare whether the record of a session exists |
+//! | 10 | [`Envelope::fences`]. Locks and jobs end no rollout. Each user may compare whether the record of a session exists |
 
 use crate::accounts::{AccountChange, ApiToken, Right};
 use crate::command::{Command, Compare, CopyTree, Delete, Envelope, Put, RangeQuery, Refine, Txn, TxnOp};
@@ -110,15 +110,19 @@ pub const MOVES: u32 = 9;
 /// The first version in which locks and jobs in a subtree do not end its rollout.
 pub const LOCKS_IN_ROLLOUTS: u32 = 10;
 
+/// The first version in which any command can have fences.
+pub const FENCES: u32 = 10;
+
 /// The first release that knows a version of this program.
 pub fn first_release(version: u32) -> &'static str {
     RELEASES[version.clamp(FIRST, STATE_VERSION) as usize - 1]
 }
 
 /// The lowest version that has all parts of an envelope.
-pub fn of_envelope(Envelope { request: _, principal, author, verdict, command }: &Envelope) -> u32 {
+pub fn of_envelope(Envelope { request: _, principal, author, verdict, fences, command }: &Envelope) -> u32 {
     let has_jwt = principal.jwt().is_some() || author.as_ref().is_some_and(|author| author.who.jwt().is_some());
-    let parts = [(author.is_some(), AUTHORS), (verdict.is_some(), RULES), (has_jwt, ISSUERS)];
+    let parts =
+        [(author.is_some(), AUTHORS), (verdict.is_some(), RULES), (has_jwt, ISSUERS), (!fences.is_empty(), FENCES)];
     parts.into_iter().filter_map(|(is_present, version)| is_present.then_some(version)).fold(since(command), u32::max)
 }
 

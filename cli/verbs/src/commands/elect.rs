@@ -22,10 +22,10 @@ use crate::render::{self, short_value};
 use crate::signals::{self, Signals};
 
 pub const EXAMPLES: &str = "\
-The command gets four variables: QUORATE_ENDPOINTS, QUORATE_ELECTION_NAME, QUORATE_ELECTION_KEY and
+The command gets the variables QUORATE_ENDPOINTS, QUORATE_ELECTION_NAME, QUORATE_ELECTION_KEY and
 QUORATE_ELECTION_TERM. The term is a fencing token, which is larger for every new leader. Without a
-command, quorate prints the term and leads until Ctrl-C. put, delete and txn with --fence write only
-while this candidate leads.
+command, quorate prints the term and leads until Ctrl-C. Within the command, quorate writes keys only
+while this candidate leads, unless it gets --no-fence.
 
 quorate forwards signals to the command and all processes that it started. When the last of them has
 ended, the next candidate leads. If the leadership is lost, the terminal is closed or quorate is killed,
@@ -125,6 +125,7 @@ async fn lead(
         ("QUORATE_ELECTION_NAME", environment_value(args.name.as_bytes())),
         (key, environment_value(leadership.key())),
         (term, leadership.term().to_string().into()),
+        connection.fencing.variable(leadership.key(), leadership.term(), client),
     ];
     environment.extend(connection.environment());
     let ended = args.command.run(environment, leadership.lost(), signals, async || {}).await;

@@ -1,7 +1,12 @@
-//! `--fence` of `put`, `delete` and `txn`: writes only while a lock or a leadership is held.
+//! Writes only while a lock or a leadership is held.
+//!
+//! Within `lock`, `elect` and `once`, [`Fencing`] does that for all verbs. This file has `--fence` of `put`, `delete` and
+//! `txn`, which adds the fence of one holder.
 //!
 //! Invariants:
 //! - With the flag, nothing is written without a fence. Missing or incomplete variables are wrong usage.
+
+mod surrounding;
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
@@ -10,6 +15,7 @@ use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use quorate::{Fence, Token};
 
+pub use self::surrounding::{Fencing, limit_to_command};
 use crate::failure::Failure;
 
 /// The variables in which `quorate lock` gives its command the key and the token of its hold.

@@ -172,7 +172,7 @@ impl HeldCommand {
     /// first.
     pub async fn run<T>(
         &self,
-        environment: Vec<(&'static str, OsString)>,
+        mut environment: Vec<(&'static str, OsString)>,
         lost: impl Future<Output = T>,
         signals: &mut Signals,
         mut before_end: impl AsyncFnMut(),
@@ -188,6 +188,7 @@ impl HeldCommand {
         signals.add(HARMLESS)?;
         // A terminal stops a whole job with these. The handlers stay after the drop, so this process is not stopped.
         drop(Signals::listen(&[Signal::TTIN, Signal::TTOU])?);
+        let _until_the_end = if self.leave_running { super::fence::limit_to_command(&mut environment) } else { None };
         let mut command = Command::new(program);
         command.args(arguments).envs(environment);
         let mut processes = start_in_front(command, signals.in_terminal)?;

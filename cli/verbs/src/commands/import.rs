@@ -184,6 +184,8 @@ async fn copy<'a>(
     plan.refuse_newer(plan.undone_keys())?;
     if !args.dry_run {
         let midway = |failure| args.failed_midway(failure);
+        // etcd's API has no fences. But the copy changes no key that was written after the plan, as by a later holder.
+        client.check_fences().await?;
         leases.grant_all().await.map_err(midway)?;
         plan.delete_others(client).await.map_err(midway)?;
         keys.copy(plan.revision).await.map_err(midway)?;

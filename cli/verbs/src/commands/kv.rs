@@ -90,7 +90,7 @@ pub const PUT_EXAMPLES: &str = "\
 VALUE is the value itself, @FILE for the content of a file, - for stdin, or @@text for the text \"@text\".
 The key keeps its lease, so it still ends with its program. --no-lease makes it permanent.
 Exit code 4 if an --if-… condition does not hold or a program holds the key against --lease or --ttl,
-8 if the lock of --fence is lost.
+8 if the surrounding lock or that of --fence is lost.
 
 Examples:
   quorate put /config/db/url postgres://db:5432
@@ -102,7 +102,7 @@ Examples:
   quorate put /workers/7 10.0.0.7:80 --lease 6f3a…    deleted when the lease ends
   quorate put /config/db/url x --if-revision 42       only if the key has not changed since revision 42
   quorate put /queue/job data --sequential            prints the new key
-  quorate lock backup -- quorate put /last x --fence  only while the lock is held";
+  quorate lock backup -- quorate put /last x          only while the lock is held";
 
 #[derive(Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
@@ -165,7 +165,7 @@ impl PutArgs {
 
 pub const DELETE_EXAMPLES: &str = "\
 Exit code 3 if there is nothing to delete (see --ignore-missing), 4 if a condition does not hold or a key is held,
-8 if the lock of --fence is lost.
+8 if the surrounding lock or that of --fence is lost.
 Up to 10000 keys are deleted in one revision. More keys are deleted in pages, so that other clients may see a part of
 them. If the command is interrupted, repeat it.
 Nothing is deleted while a program holds one of the keys: a lock, an ephemeral node, or the record of a running job.

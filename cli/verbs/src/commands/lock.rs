@@ -24,10 +24,10 @@ use crate::signals::{self, Signals};
 use crate::{prompt, render};
 
 pub const EXAMPLES: &str = "\
-The command gets four variables: QUORATE_ENDPOINTS, QUORATE_LOCK_NAME, QUORATE_LOCK_KEY and
+The command gets the variables QUORATE_ENDPOINTS, QUORATE_LOCK_NAME, QUORATE_LOCK_KEY and
 QUORATE_LOCK_TOKEN. The token is a fencing token, which is larger for every new holder. A system
 that the command writes to should refuse tokens that are smaller than the largest it has seen.
-put, delete and txn with --fence write only while the lock is held.
+Within the command, quorate writes keys only while the lock is held, unless it gets --no-fence.
 Without a command, quorate prints the token and holds the lock until Ctrl-C.
 
 quorate forwards signals to the command and all processes that it started. It releases the lock when the
@@ -123,7 +123,8 @@ async fn hold_lock(
         hold::end(session).await;
         return Err(failure);
     }
-    let ended = args.command.run(environment(&guard, connection), guard.lost(), &mut signals, async || {}).await;
+    let ended =
+        args.command.run(environment(&guard, client, connection), guard.lost(), &mut signals, async || {}).await;
     let checked = guard.check();
     let released = guard.release().await;
     hold::end(session).await;
@@ -131,12 +132,13 @@ async fn hold_lock(
 }
 
 /// The variables of a command that runs under a lock.
-pub fn environment(guard: &LockGuard, connection: &Connection) -> Vec<(&'static str, OsString)> {
+pub fn environment(guard: &LockGuard, client: &Client, connection: &Connection) -> Vec<(&'static str, OsString)> {
     let [key, token] = LOCK_VARIABLES;
     let mut environment = vec![
         ("QUORATE_LOCK_NAME", environment_value(guard.name())),
         (key, environment_value(guard.key())),
         (token, guard.token().to_string().into()),
+        connection.fencing.variable(guard.key(), guard.token(), client),
     ];
     environment.extend(connection.environment());
     environment

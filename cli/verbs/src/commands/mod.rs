@@ -195,7 +195,9 @@ fn holding(
     verb: impl AsyncFnOnce(&Connection) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     hold::in_two_processes(has_command, || {
-        let connection = &global.connection()?;
+        let connection = global.connection()?;
+        let fencing = connection.fencing.of_holder();
+        let connection = &connection.with_fencing(fencing);
         let verb = naming_silent_members(verb(connection), connection, output);
         if has_command { run_to_end(hold::holder_runtime()?, verb) } else { block_on(verb) }
     })

@@ -268,7 +268,7 @@ impl DueSlot<'_> {
         ended: &mut Option<(Ended, quorate::Result<()>)>,
     ) -> Result<(), Failure> {
         self.has_begun.set(true);
-        let (mut environment, mut is_stopped) = (lock::environment(guard, self.connection), false);
+        let (mut environment, mut is_stopped) = (lock::environment(guard, self.client, self.connection), false);
         environment.push(("QUORATE_JOB_SLOT", self.slot.to_string().into()));
         let end = self.args.command.run(environment, guard.lost(), signals, async || is_stopped = true).await?;
         *ended = Some((end, guard.check()));

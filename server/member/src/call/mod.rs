@@ -5,6 +5,7 @@
 //! | `connection` | begins: it is counted, and its sender is recognised |
 //! | `needs` | states what it needs. All guards of a read follow from that |
 //! | `write`, `read`, `answer`, `watches`, `changes` | uses keys |
+//! | `fences` | writes only while locks are held |
 //! | `run`, `nodes` | serves a session whose writes, reads and events keep their order |
 //! | `rights`, `login` | checks rights, renews leases, and logs users in |
 //! | `rules`, `schemas` | sets rules, and checks values against their schemas |
@@ -22,6 +23,7 @@ pub(crate) mod answer;
 pub(crate) mod changes;
 pub(crate) mod compact;
 pub(crate) mod connection;
+mod fences;
 mod load;
 mod login;
 pub(crate) mod needs;
@@ -47,7 +49,7 @@ use quorate_base::runtime::due;
 use quorate_base::telemetry::metrics::{Histogram, HistogramTimer, Metrics};
 use quorate_proto::Revision;
 use quorate_proto::v1::Header;
-use quorate_state::command::{Author, Principal};
+use quorate_state::command::{Author, Fence, Principal};
 use tokio::time::Instant;
 use tonic::Code;
 
@@ -65,6 +67,8 @@ pub struct Call {
     meter: Option<Arc<Meter>>,
     /// `None`: the author of its writes follows from `who` and `meter`.
     author: Option<Arc<Author>>,
+    /// Its writes take effect only while all of these hold.
+    fences: Option<Arc<[Fence]>>,
     /// Its writes may wait briefly for another write, so that both share one log entry.
     may_wait: bool,
     /// Its writes report health or release a lock.
@@ -81,7 +85,7 @@ impl Member {
 impl Call {
     pub(crate) fn new(member: &Arc<Member>, who: Principal, meter: Option<Arc<Meter>>) -> Self {
         let (member, deadline) = (Arc::clone(member), due::default());
-        Self { member, who, deadline, meter, author: None, may_wait: false, is_vital: false }
+        Self { member, who, deadline, meter, author: None, fences: None, may_wait: false, is_vital: false }
     }
 
     pub fn member(&self) -> &Arc<Member> {

@@ -94,10 +94,20 @@ impl Call {
         // The right may have been granted, and this member does not know it yet.
         self.barrier().await?;
         let Err(refused) = self.may_send(envelope).await? else { return Ok(()) };
+        self.refuse_unless_done(envelope, attempt, refused).await
+    }
+
+    /// Refuses a write, unless an earlier attempt of it has taken effect. The write then gets that attempt's outcome.
+    pub(super) async fn refuse_unless_done(
+        &self,
+        envelope: &Envelope,
+        attempt: Attempt,
+        refused: Rejection,
+    ) -> Result<(), RequestError> {
         if attempt == Attempt::First {
             return Err(refused.into());
         }
-        // An earlier attempt may have had the right. Only apply knows that, and it needs only the fingerprint.
+        // An earlier attempt may have passed. Only apply knows that, and it needs only the fingerprint.
         if self.member.consensus.applied_now().state_version < versions::ORIGINS {
             return Ok(());
         }

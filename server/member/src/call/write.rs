@@ -176,6 +176,9 @@ impl Call {
         let command = {
             let mut envelope = self.envelope(request, command);
             let mut checked = self.authorise(&envelope, attempt).await;
+            if checked.is_ok() && self.fences.is_some() {
+                checked = Box::pin(self.add_fences(&mut envelope, attempt)).await;
+            }
             if checked.is_ok() && self.may_meet_schemas(&envelope) {
                 checked = Box::pin(self.add_verdict(&mut envelope)).await;
             }
@@ -219,7 +222,7 @@ impl Call {
         let author = self.author();
         let is_in_force = || self.member.consensus.applied_now().state_version >= versions::AUTHORS;
         let is_sent = !author.note.is_empty() || (author.who != Principal::Cluster && is_in_force());
-        Envelope { request, principal: self.who.clone(), author: is_sent.then_some(author), verdict: None, command }
+        Envelope { author: is_sent.then_some(author), ..Envelope::new(request, self.who.clone(), command) }
     }
 
     pub(super) async fn send_to_leader(&self, command: EncodedCommand) -> Result<Written, RequestError> {

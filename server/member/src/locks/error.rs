@@ -7,7 +7,6 @@
 use std::time::Duration;
 
 use quorate_base::error::{ConsensusError, Happened, RequestError};
-use quorate_proto::{Key, Revision};
 
 use super::contender::{LockMode, Name};
 
@@ -24,8 +23,6 @@ pub enum LockError {
         what: &'static str,
         name: String,
     },
-    #[error("nothing was written: the hold {key} with token {token} is lost, and another client may hold the lock now")]
-    Fenced { key: Key, token: Revision },
     /// The call does not fit to the contenders that exist.
     #[error("{0}")]
     Conflict(String),

@@ -30,7 +30,6 @@ mod wait;
 pub use acquire::{AcquireSpec, Held, acquire};
 pub use contender::{LockDocument, LockMode, Name, QueueKind};
 pub use error::LockError;
-pub use fence::Fence;
 pub use handle::LockHandle;
 pub use leaders::{Observed, Observer, created_at, proclaim};
 pub use queues::{Cost, FollowedQueues};

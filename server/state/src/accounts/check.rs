@@ -3,7 +3,7 @@
 //! | part of a command | needs |
 //! |---|---|
 //! | put, delete | write |
-//! | previous values, preconditions, compares, ranges | read: everything that the answer tells |
+//! | previous values, preconditions, compares, fences, ranges | read: everything that the answer tells |
 //! | both branches of a transaction, and nested ones | as if all of them ran |
 //! | a lease that a key gets, a lease that is revoked or renewed | write on all keys of the lease |
 //! | records of a service's instance, such as its maintenance | the same right on the instance |
@@ -58,7 +58,8 @@ pub(crate) struct Check<'c, R> {
 
 impl<S: Read> Draft<'_, S> {
     /// Refuses a command if its sender lacks a right. While access control is disabled, all commands are allowed.
-    pub(crate) fn authorise(&self, Envelope { principal: who, author, command, .. }: &Envelope) -> Result<(), Stop> {
+    pub(crate) fn authorise(&self, envelope: &Envelope) -> Result<(), Stop> {
+        let Envelope { principal: who, author, fences, command, .. } = envelope;
         if !self.head.auth.enabled || Flaw::ChecksRightsEarly.is_planted() {
             return Ok(());
         }
@@ -67,6 +68,9 @@ impl<S: Read> Draft<'_, S> {
         let check = Check { store: Some(&self.store), who, rights: &rights };
         if author.as_ref().is_some_and(|author| author.overrides) {
             check.right(&Right::Cluster)?;
+        }
+        for fence in fences {
+            check.keys(Access::Read, &Span::Key(fence.key.clone()))?;
         }
         check.command(command)
     }

@@ -18,7 +18,7 @@ use super::nodes::{read_lease_claim, read_nodes};
 use super::rules::{read_rule_change, read_verdict};
 use super::varint::{DecodeError, Reader, Writer};
 use crate::command::{
-    Batch, Command, Compare, CopyTree, Delete, Envelope, Expect, Fingerprint, LeaseEnd, Owner, Principal, Put,
+    Batch, Command, Compare, CopyTree, Delete, Envelope, Expect, Fence, Fingerprint, LeaseEnd, Owner, Principal, Put,
     RangeQuery, Refine, Relation, RequestId, SortBy, Span, Target, Txn, TxnOp,
 };
 use crate::nodes::Step;
@@ -31,7 +31,8 @@ const DEPTH_MAX: usize = 32;
 
 pub fn encode_envelope(envelope: &Envelope) -> Bytes {
     let mut out = Writer::for_command(&envelope.command);
-    out.flags(&[envelope.request.is_some(), envelope.author.is_some(), envelope.verdict.is_some()]);
+    let has_fences = !envelope.fences.is_empty();
+    out.flags(&[envelope.request.is_some(), envelope.author.is_some(), envelope.verdict.is_some(), has_fences]);
     if let Some(RequestId { client, sequence, lowest_unacknowledged, seen_index }) = envelope.request {
         out.fixed(client.get()).u64(sequence).u64(lowest_unacknowledged).u64(seen_index);
     }
@@ -41,6 +42,9 @@ pub fn encode_envelope(envelope: &Envelope) -> Bytes {
     }
     if let Some(verdict) = &envelope.verdict {
         out.verdict(verdict);
+    }
+    if has_fences {
+        out.list(&envelope.fences, |out, fence| out.bytes(fence.key.as_bytes()).asked(fence.token));
     }
     out.command(&envelope.command).finish().into()
 }
@@ -67,14 +71,22 @@ pub fn decode_batch(bytes: &Bytes) -> Result<Batch, DecodeError> {
 }
 
 fn read_envelope(mut reader: Reader<'_>) -> Result<Envelope, DecodeError> {
-    let [has_request, has_author, has_verdict] = read_flags(&mut reader)?;
+    let [has_request, has_author, has_verdict, has_fences] = read_flags(&mut reader)?;
     let request = has_request.then(|| read_request_id(&mut reader)).transpose()?;
     let principal = read_principal(&mut reader)?;
     let author = has_author.then(|| read_author(&mut reader)).transpose()?;
     let verdict = has_verdict.then(|| read_verdict(&mut reader).map(Box::new)).transpose()?;
+    let fences = if has_fences { reader.list(read_fence)? } else { Vec::new() };
+    if has_fences && fences.is_empty() {
+        return Err(DecodeError::Invalid("an empty list of fences"));
+    }
     let command = read_command(&mut reader)?;
     reader.end()?;
-    Ok(Envelope { request, principal, author, verdict, command })
+    Ok(Envelope { request, principal, author, verdict, fences, command })
+}
+
+fn read_fence(reader: &mut Reader<'_>) -> Result<Fence, DecodeError> {
+    Ok(Fence { key: reader.key()?, token: read_asked(reader)? })
 }
 
 fn read_request_id(reader: &mut Reader<'_>) -> Result<RequestId, DecodeError> {

@@ -111,6 +111,7 @@ impl Writer {
             Rejection::LeaseClaimed { lease } => self.byte(0x90).some_lease(*lease),
             Rejection::Rule(breach) => self.byte(0x91).breach(breach),
             Rejection::Unchecked => self.byte(0x92),
+            Rejection::Fenced { key, token } => self.byte(0x93).bytes(key.as_bytes()).i64(token.0),
         }
     }
 }
@@ -219,6 +220,7 @@ fn read_rejection(reader: &mut Reader<'_>, kind: u8) -> Result<Rejection, Decode
         0x90 => Rejection::LeaseClaimed { lease: reader.some_lease()? },
         0x91 => Rejection::Rule(Box::new(read_breach(reader)?)),
         0x92 => Rejection::Unchecked,
+        0x93 => Rejection::Fenced { key: reader.key()?, token: quorate_proto::Revision(reader.i64()?) },
         found => return Err(DecodeError::UnknownKind { what: "a rejection", found }),
     })
 }

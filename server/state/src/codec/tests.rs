@@ -197,6 +197,7 @@ fn golden_batch() {
     let principal = Principal::user("u".into(), 4);
     let first = Envelope {
         verdict: None,
+        fences: Vec::new(),
         request: Some(request),
         principal,
         author: None,

@@ -1,6 +1,7 @@
 //! Random histories under rules, and the cases that such histories rarely reach.
 
 mod events;
+mod fences;
 mod moves;
 mod teams;
 mod uses;

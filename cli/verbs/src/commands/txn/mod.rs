@@ -47,9 +47,9 @@ A VALUE means the same as in quorate put: the word itself, @FILE for the content
 @@text for the text "@text". A quoted VALUE is always the text itself.
 
 All changes happen in one revision, or none does. Exit code 0 if all compares held, 4 if a compare
-did not hold; then the else part has run, if there is one. Exit code 8 if the lock of --fence
-is lost; then neither part has run. As with quorate delete, nothing runs while a program holds a key
-that the script may delete; that is exit code 4 too.
+did not hold; then the else part has run, if there is one. Exit code 8 if the surrounding lock
+or that of --fence is lost; then neither part has run.
+As with quorate delete, nothing runs while a program holds a key that the script may delete (exit code 4).
 
 Examples:
   printf 'compare missing /lock\nput /lock me ttl=30s\nelse\nget /lock\n' | quorate txn

@@ -231,6 +231,7 @@ impl From<Rejection> for Refusal {
             | Rejection::Invalid(_) => (Code::InvalidArgument, Kind::InvalidArgument),
             // After `FAILED_PRECONDITION`, a client that does not know this kind would read and write again, for ever.
             Rejection::Rule(_) => (Code::InvalidArgument, Kind::Rule),
+            Rejection::Fenced { .. } => (Code::Aborted, Kind::LockLost),
             Rejection::Unchecked => (Code::Unavailable, Kind::MemberFailed),
             Rejection::Access(error) => for_access(error),
         };
@@ -294,7 +295,7 @@ impl From<LockError> for Refusal {
             LockError::Request(error) => return error.into(),
             LockError::Busy { .. } => (Code::FailedPrecondition, Kind::LockBusy),
             LockError::Conflict(_) => (Code::FailedPrecondition, Kind::LockConflict),
-            LockError::Lost { .. } | LockError::Fenced { .. } => (Code::Aborted, Kind::LockLost),
+            LockError::Lost { .. } => (Code::Aborted, Kind::LockLost),
         };
         Self::new(code, kind, Happened::No, error.to_string())
     }

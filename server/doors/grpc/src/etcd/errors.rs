@@ -215,6 +215,7 @@ impl From<Rejection> for EtcdError {
             | Rejection::Overlap { .. }
             | Rejection::Step { .. }
             | Rejection::LeaseClaimed { .. }
+            | Rejection::Fenced { .. }
             | Rejection::Rule(_)
             | Rejection::Invalid(_) => Self::invalid(rejection),
             Rejection::Unchecked => TOO_MANY_REQUESTS,

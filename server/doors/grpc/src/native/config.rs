@@ -20,7 +20,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::moves::{close_subtree, move_subtree, open_subtree, read_subtree};
 use super::rules::{delete_rule, forget, list_rules, set_rule, try_rule};
 use super::whole_keys::{VERSION_PATIENCE, edits};
-use super::{timed_call, unary};
+use super::{fenced, timed_call, unary};
 use crate::answers::convert;
 use crate::answers::errors::{Refusal, Result, relabel_too_large, unexpected_outcome};
 use crate::requests::limits::ANSWER_BYTES_MAX;
@@ -220,11 +220,11 @@ impl Config for ConfigService {
     }
 
     async fn offer(&self, request: Request<v1::OfferRequest>) -> Reply<v1::OfferResponse> {
-        unary(request, offer).await
+        fenced(request, offer).await
     }
 
     async fn finish(&self, request: Request<v1::FinishRequest>) -> Reply<v1::FinishResponse> {
-        unary(request, finish).await
+        fenced(request, finish).await
     }
 
     async fn list_rollouts(&self, request: Request<v1::ListRolloutsRequest>) -> Reply<v1::ListRolloutsResponse> {

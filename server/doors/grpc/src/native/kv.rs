@@ -6,15 +6,14 @@
 //!   asked for.
 
 use futures::future::BoxFuture;
-use quorate_member::locks::Fence;
 use quorate_member::{Call, Freshness, Written};
 use quorate_proto::v1;
 use quorate_proto::v1::kv_server::Kv;
-use quorate_state::command::{Command, RequestId, TxnOp};
+use quorate_state::command::{Command, Fence, RequestId, TxnOp};
 use quorate_state::outcome::Done;
 use tonic::Request;
 
-use super::{nodes, reads, unary, whole_keys};
+use super::{fenced, nodes, reads, unary, whole_keys};
 use crate::Reply;
 use crate::answers::errors::{Refusal, Result, unexpected_outcome};
 use crate::answers::{convert, sizes};
@@ -113,11 +112,11 @@ impl Kv for KvService {
     }
 
     async fn put(&self, request: Request<v1::PutRequest>) -> Reply<v1::PutResponse> {
-        unary(request, put).await
+        fenced(request, put).await
     }
 
     async fn delete(&self, request: Request<v1::DeleteRequest>) -> Reply<v1::DeleteResponse> {
-        unary(request, delete).await
+        fenced(request, delete).await
     }
 
     async fn range(&self, request: Request<v1::RangeRequest>) -> Reply<v1::RangeResponse> {
@@ -141,15 +140,15 @@ impl Kv for KvService {
     }
 
     async fn txn(&self, request: Request<v1::TxnRequest>) -> Reply<v1::TxnResponse> {
-        unary(request, txn).await
+        fenced(request, txn).await
     }
 
     async fn copy(&self, request: Request<v1::CopyRequest>) -> Reply<v1::CopyResponse> {
-        unary(request, copy).await
+        fenced(request, copy).await
     }
 
     async fn r#move(&self, request: Request<v1::MoveRequest>) -> Reply<v1::MoveResponse> {
-        unary(request, move_tree).await
+        fenced(request, move_tree).await
     }
 
     async fn compact(&self, request: Request<v1::CompactRequest>) -> Reply<v1::CompactResponse> {
@@ -157,7 +156,7 @@ impl Kv for KvService {
     }
 
     async fn import_nodes(&self, request: Request<v1::ImportNodesRequest>) -> Reply<v1::ImportNodesResponse> {
-        unary(request, nodes::import).await
+        fenced(request, nodes::import).await
     }
 
     async fn list_nodes(&self, request: Request<v1::ListNodesRequest>) -> Reply<v1::ListNodesResponse> {
@@ -169,6 +168,6 @@ impl Kv for KvService {
     }
 
     async fn apply(&self, request: Request<v1::ApplyRequest>) -> Reply<v1::ApplyResponse> {
-        unary(request, whole_keys::apply).await
+        fenced(request, whole_keys::apply).await
     }
 }

@@ -38,8 +38,8 @@ use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
 use crate::answers::errors::Refusal;
-use crate::requests::deadline;
 use crate::requests::limits::MESSAGE_EXTRA_BYTES;
+use crate::requests::{deadline, validate};
 use crate::watches::WatchService;
 use crate::{call_of, etcd};
 
@@ -54,6 +54,15 @@ where
     F: Future<Output = Result<A, Refusal>>,
 {
     let call = timed_call(&mut request)?;
+    Ok(Response::new(handle(call, request.into_inner()).await?))
+}
+
+/// Handles one request that writes keys. Its metadata may have fences.
+async fn fenced<Q, A, F>(mut request: Request<Q>, handle: impl FnOnce(Call, Q) -> F) -> Result<Response<A>, Status>
+where
+    F: Future<Output = Result<A, Refusal>>,
+{
+    let call = timed_call(&mut request)?.with_fences(validate::fences(request.metadata())?);
     Ok(Response::new(handle(call, request.into_inner()).await?))
 }
 

@@ -5,15 +5,18 @@
 //! - Every refusal says what is wrong, and what to do instead.
 
 use bytes::Bytes;
-use quorate_member::locks::Fence;
+use prost::Message as _;
 use quorate_member::new_lease_id;
 use quorate_proto::{ClientId, Key, LeaseId, Path, Revision, v1};
 use quorate_state::command::{
-    Author, Command, CopyTree, Delete, Expect, Owner, Put, RangeQuery, Refine, RequestId, Span,
+    Author, Command, CopyTree, Delete, Expect, Fence, Owner, Put, RangeQuery, Refine, RequestId, Span,
 };
+use tonic::metadata::MetadataMap;
 
 use super::limits::{ANSWER_BYTES_MAX, CHANGES_MAX, PAGE_DEFAULT, PAGE_MAX, TTL_MS_MAX, TTL_MS_MIN};
 use crate::answers::errors::{Refusal, Result};
+
+const FENCE_METADATA: &str = "quorate-fence-bin";
 
 /// `/` and twenty digits, which a sequential put adds to its directory.
 const SEQUENCE_BYTES: usize = 21;
@@ -132,6 +135,17 @@ pub fn fence(fence: Option<v1::Fence>) -> Result<Option<Fence>> {
         ));
     }
     Ok(Some(Fence { key: Key::new(key)?, token: Revision(token) }))
+}
+
+/// The fences in the metadata of a call. Each value is a `Fence` in the encoding of Protobuf.
+pub fn fences(metadata: &MetadataMap) -> Result<Vec<Fence>> {
+    let mut fences = Vec::new();
+    for value in metadata.get_all_bin(FENCE_METADATA) {
+        let decoded = value.to_bytes().ok().and_then(|bytes| v1::Fence::decode(bytes).ok());
+        let wrong = || Refusal::invalid(format!("each value of {FENCE_METADATA} must be one encoded Fence"));
+        fences.extend(fence(Some(decoded.ok_or_else(wrong)?))?);
+    }
+    Ok(fences)
 }
 
 pub fn put(request: v1::PutRequest) -> Result<Put> {
