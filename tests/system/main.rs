@@ -49,6 +49,7 @@ mod settings;
 mod signals;
 mod single_member;
 mod slow_watchers;
+mod spellings;
 mod split;
 mod two_teams;
 mod ways_back;
