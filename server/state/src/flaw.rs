@@ -97,6 +97,10 @@ flaws! {
     GrantsToDead,
     /// The late clean-up of a lock attempt deletes the contender key though another attempt has rewritten it.
     LateCleanUp,
+    /// A lock attempt that arrives after its retry withdraws the contender, though that holds.
+    WithdrawsHolder,
+    /// A lock attempt reports a hold whose keys another attempt has written last, and may still delete.
+    ReportsUnsecured,
     /// Two exclusive contenders hold a lock at the same time.
     TwoHolders,
     /// Two transactions get the same revision.

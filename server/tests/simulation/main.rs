@@ -244,15 +244,17 @@ enum By {
     Start(u64),
     Seed(u64),
     Scenario(Scenario),
+    /// A scenario with another seed than the first.
+    Case(Scenario, u64),
     /// A case of the scenario `ill`.
     Ill(Illness, Role, Operation),
     /// The first seed of the scenario `fleet` with this episode.
     Fleet(Episode),
 }
 
-/// The planted bugs, and a run that finds each. docs/internals/simulation.md describes them. One bug is found by two scenarios.
+/// The planted bugs, and a run that finds each. docs/internals/simulation.md describes them. Some bugs have two runs.
 #[cfg(debug_assertions)]
-const FOUND: [(Bug, By); 65] = [
+const FOUND: [(Bug, By); 68] = [
     (Bug::ForgottenSync, By::Seed(1)),
     (Bug::LostEvent, By::Start(1)),
     (Bug::NoRequestId, By::Start(1)),
@@ -304,6 +306,9 @@ const FOUND: [(Bug, By); 65] = [
     (Bug::Inside(Flaw::HastyLeader), By::Seed(2)),
     (Bug::Inside(Flaw::GrantsToDead), By::Scenario(Scenario::Evicted)),
     (Bug::Inside(Flaw::LateCleanUp), By::Scenario(Scenario::Late)),
+    (Bug::Inside(Flaw::WithdrawsHolder), By::Scenario(Scenario::Woken)),
+    (Bug::Inside(Flaw::ReportsUnsecured), By::Case(Scenario::Woken, 2)),
+    (Bug::Inside(Flaw::ReportsUnsecured), By::Case(Scenario::Woken, 3)),
     (Bug::Inside(Flaw::RunUnordered), By::Scenario(Scenario::Pipelined)),
     (Bug::Inside(Flaw::ReplyBeforeEvent), By::Scenario(Scenario::Pipelined)),
     (Bug::Inside(Flaw::EventBeforeWatchReply), By::Scenario(Scenario::Pipelined)),
@@ -370,6 +375,7 @@ fn finds(bug: Bug, by: By) -> Option<String> {
         By::Start(seed) => run(Plan { bug: Some(bug), ..start_of(seed) }),
         By::Seed(seed) => run(Plan { bug: Some(bug), ..plan(seed) }),
         By::Scenario(scenario) => scenarios::run(scenario, 1, Keep::Tail, Some(bug)),
+        By::Case(scenario, seed) => scenarios::run(scenario, seed, Keep::Tail, Some(bug)),
         By::Fleet(episode) => scenarios::run(Scenario::Fleet, episode.first_seed(), Keep::Tail, Some(bug)),
         By::Ill(illness, role, operation) => {
             scenarios::run(Scenario::Ill, ill::seed_of((illness, role, operation)), Keep::Tail, Some(bug))
@@ -414,7 +420,7 @@ fn every_planted_bug_is_found() {
             let runs = match seeds_max {
                 Some(last) => {
                     let seeds = (1..=last).map(By::Start).chain((1..=last).map(By::Seed));
-                    let scenario = Some(*by).filter(|by| matches!(by, By::Scenario(_) | By::Ill(..) | By::Fleet(_)));
+                    let scenario = Some(*by).filter(|by| !matches!(by, By::Start(_) | By::Seed(_)));
                     scenario.into_iter().chain(seeds).chain(Scenario::ALL.map(By::Scenario)).collect()
                 }
                 None => vec![*by],

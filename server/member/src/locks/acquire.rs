@@ -7,6 +7,7 @@
 //! Invariants:
 //! - A hold is reported only after its key was written, or was seen behind a quorum round that began after the call.
 //! - A call that fails withdraws its contender. Only a caller that is sent to another member finds its contender there.
+//!   A contender that holds and was put by another attempt stays too.
 //! - A client that loses its right while it waits is refused at once.
 
 use std::sync::Arc;
@@ -168,7 +169,7 @@ impl Acquiring<'_> {
         let followed = self.handle.queues.follow(self.handle);
         let waiting = async {
             let created = followed.wait(&contender.key, contender.revision, self.spec.mode).await?;
-            self.confirm(&contender.key, created).await
+            self.confirm(contender, created).await
         };
         tokio::select! {
             biased;
@@ -178,7 +179,8 @@ impl Acquiring<'_> {
     }
 
     /// Reads the contender that was seen to hold once more, behind a read barrier.
-    async fn confirm(&self, key: &Key, created: Revision) -> Result<Held, WaitError> {
+    async fn confirm(&self, contender: &PendingContender, created: Revision) -> Result<Held, WaitError> {
+        let key = &contender.key;
         loop {
             self.handle.queues.cost.lock().barriers += 1;
             match self.handle.call.barrier_until(due::default()).await {
@@ -195,7 +197,7 @@ impl Acquiring<'_> {
         }
         // With another create_revision the key was deleted, and another call has put it again.
         match kv.filter(|kv| kv.meta.create_revision == created && self.handle.name.has_contender(key, &kv.meta)) {
-            Some(kv) => Ok(self.held(&kv, revision)),
+            Some(kv) => self.secure(&kv, contender.revision).await.map(|()| self.held(&kv, revision)),
             None => Err(WaitError::Withdraw(LockError::lost_position(&self.handle.name))),
         }
     }
@@ -293,9 +295,10 @@ impl Acquiring<'_> {
         }
         let view = self.read_queue().await?;
         if let Some(kv) = view.kvs.get(&contender.key).filter(|kv| kv.meta.create_revision == token) {
-            let held = self.held(kv, view.revision);
+            let written = contender.revision;
             contender.keep();
-            return Ok(held);
+            self.secure(kv, written).await?;
+            return Ok(self.held(kv, view.revision));
         }
         contender.withdraw(self.withdraw_until()).await;
         Err(self.busy())

@@ -18,6 +18,7 @@ mod follower;
 mod handle;
 mod leaders;
 mod list;
+mod overlap;
 mod pending;
 mod queue;
 mod queues;

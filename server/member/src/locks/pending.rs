@@ -8,6 +8,8 @@
 //! Invariants:
 //! - A contender is withdrawn only if this call wrote its key last. The member does this with its own rights, because
 //!   the client may have lost the right to wait.
+//! - A contender that holds is withdrawn only by the call that created it. Attempts can arrive in any order, so another
+//!   one may have reported the hold already. `overlap.rs` covers the attempts that report it later.
 //! - The outcome of a write is awaited even when its call has ended.
 
 use std::convert::Infallible;
@@ -114,6 +116,9 @@ impl PendingContender {
         let (key, revision) = (self.key.clone(), self.revision);
         let undone = async move {
             sleep(after).await;
+            if matches!(undo, Undo::Delete { .. }) && holds_for_another_attempt(&handle, &key, revision).await? {
+                return Ok(());
+            }
             undo.run(&handle, &key, revision).await?;
             // Nobody waits for it after a drop.
             let _ = done.send(());
@@ -157,6 +162,13 @@ impl Undo {
             }
         }
     }
+}
+
+/// Whether the contender holds, and is older than the write at `revision`.
+async fn holds_for_another_attempt(handle: &LockHandle, key: &Key, revision: Revision) -> Result<bool, RequestError> {
+    handle.call.member.consensus.wait_revision(revision, Instant::now() + OUTCOME_PATIENCE).await?;
+    let is_older = handle.get(key).await?.0.is_some_and(|kv| kv.meta.create_revision < revision);
+    Ok(is_older && handle.read_queue().await?.queue.holds(key) && !Flaw::WithdrawsHolder.is_planted())
 }
 
 /// Writes `txn` if `key` is a contender that was last written at `revision`.

@@ -70,6 +70,15 @@ pub enum WaitError {
     Keep(LockError),
 }
 
+impl From<WaitError> for LockError {
+    fn from(error: WaitError) -> Self {
+        match error {
+            WaitError::Withdraw(error) => error,
+            WaitError::Keep(error) => error.with_contender_left(),
+        }
+    }
+}
+
 impl From<RequestError> for WaitError {
     fn from(error: RequestError) -> Self {
         match error {

@@ -34,9 +34,8 @@ impl Acquiring<'_> {
                 }
                 document = document.with(acquire);
             }
-            // An acquire that joined after this call came may belong to a later attempt that already holds the lock.
-            let is_newer = has_joined && kv.meta.mod_revision > self.wait.as_of();
-            let undo = if is_newer { Undo::Nothing } else { Undo::Release { acquire } };
+            // The attempt that joined may have reported the hold. It may be the later one, although it arrived first.
+            let undo = if has_joined { Undo::Nothing } else { Undo::Release { acquire } };
             // The key is written even if the acquire is in it already, so that no earlier attempt takes the acquire
             // out.
             let put = TxnOp::Put(new_value(&kv.key, document.encode()));
@@ -45,6 +44,10 @@ impl Acquiring<'_> {
             if contender.succeeded {
                 let held = self.held(&kv, contender.revision);
                 contender.keep();
+                // The write above has secured the contender, but not a companion.
+                if held.delay_lease.is_some() {
+                    self.secure(&kv, held.revision).await?;
+                }
                 return Ok(Some(held));
             }
         }
