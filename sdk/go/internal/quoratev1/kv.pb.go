@@ -1150,10 +1150,13 @@ type RangeRequest struct {
 	// Leave out the values.
 	KeysOnly bool `protobuf:"varint,6,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"`
 	// Return only the number of keys.
-	CountOnly     bool         `protobuf:"varint,7,opt,name=count_only,json=countOnly,proto3" json:"count_only,omitempty"`
-	Read          *ReadOptions `protobuf:"bytes,8,opt,name=read,proto3" json:"read,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	CountOnly bool         `protobuf:"varint,7,opt,name=count_only,json=countOnly,proto3" json:"count_only,omitempty"`
+	Read      *ReadOptions `protobuf:"bytes,8,opt,name=read,proto3" json:"read,omitempty"`
+	// Leave out the keys that are no configuration, as a watch can. A page may then be shorter than `limit`. Not with
+	// `count_only`, and not inside a transaction. Members older than 0.7.0 ignore it.
+	ConfigurationOnly bool `protobuf:"varint,9,opt,name=configuration_only,json=configurationOnly,proto3" json:"configuration_only,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *RangeRequest) Reset() {
@@ -1240,6 +1243,13 @@ func (x *RangeRequest) GetRead() *ReadOptions {
 		return x.Read
 	}
 	return nil
+}
+
+func (x *RangeRequest) GetConfigurationOnly() bool {
+	if x != nil {
+		return x.ConfigurationOnly
+	}
+	return false
 }
 
 type RangeResponse struct {
@@ -3875,7 +3885,7 @@ type KeyOwner struct {
 	Description string `protobuf:"bytes,2,opt,name=description,proto3" json:"description,omitempty"`
 	// Copy leaves the key out.
 	NeverCopied bool `protobuf:"varint,3,opt,name=never_copied,json=neverCopied,proto3" json:"never_copied,omitempty"`
-	// Move refuses the key.
+	// Move refuses the key, unless it is the record of a job.
 	NeverMoved bool `protobuf:"varint,4,opt,name=never_moved,json=neverMoved,proto3" json:"never_moved,omitempty"`
 	// The key is no configuration. A watch with `configuration_only` leaves it out.
 	NoConfiguration bool `protobuf:"varint,5,opt,name=no_configuration,json=noConfiguration,proto3" json:"no_configuration,omitempty"`
@@ -4639,7 +4649,7 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\adeleted\x18\x02 \x01(\x03R\adeleted\x120\n" +
 	"\bprevious\x18\x03 \x03(\v2\x14.quorate.v1.KeyValueR\bprevious\x12\x1b\n" +
 	"\tlog_index\x18\x04 \x01(\x04R\blogIndex\x12\x1a\n" +
-	"\breplayed\x18\x05 \x01(\bR\breplayed\"\xaf\x02\n" +
+	"\breplayed\x18\x05 \x01(\bR\breplayed\"\xde\x02\n" +
 	"\fRangeRequest\x12\x14\n" +
 	"\x05start\x18\x01 \x01(\fR\x05start\x12\x10\n" +
 	"\x03end\x18\x02 \x01(\fR\x03end\x12\x1a\n" +
@@ -4649,7 +4659,8 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\tkeys_only\x18\x06 \x01(\bR\bkeysOnly\x12\x1d\n" +
 	"\n" +
 	"count_only\x18\a \x01(\bR\tcountOnly\x12+\n" +
-	"\x04read\x18\b \x01(\v2\x17.quorate.v1.ReadOptionsR\x04read\"&\n" +
+	"\x04read\x18\b \x01(\v2\x17.quorate.v1.ReadOptionsR\x04read\x12-\n" +
+	"\x12configuration_only\x18\t \x01(\bR\x11configurationOnly\"&\n" +
 	"\x05Order\x12\r\n" +
 	"\tASCENDING\x10\x00\x12\x0e\n" +
 	"\n" +

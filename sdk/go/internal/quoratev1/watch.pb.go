@@ -318,7 +318,7 @@ type WatchCreate struct {
 	// The cluster that `start_revision` and `min_revision` belong to. 0 for any.
 	ClusterId uint64 `protobuf:"fixed64,12,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	// Leave out the keys that are no configuration: the contenders of locks and elections, and the records of jobs.
-	// Members older than 0.7.0 ignore it.
+	// The delete of such a key may still come. Members older than 0.7.0 ignore it.
 	ConfigurationOnly bool `protobuf:"varint,13,opt,name=configuration_only,json=configurationOnly,proto3" json:"configuration_only,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache

@@ -623,10 +623,11 @@ class PutResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., key: _Optional[bytes] = ..., previous: _Optional[_Union[_common_pb2.KeyValue, _Mapping]] = ..., lease_id: _Optional[int] = ..., log_index: _Optional[int] = ..., replayed: bool = ...) -> None: ...
 
 class RangeRequest(_message.Message):
-    __slots__ = ["count_only", "end", "keys_only", "limit", "order", "read", "revision", "start"]
+    __slots__ = ["configuration_only", "count_only", "end", "keys_only", "limit", "order", "read", "revision", "start"]
     class Order(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = []
     ASCENDING: RangeRequest.Order
+    CONFIGURATION_ONLY_FIELD_NUMBER: _ClassVar[int]
     COUNT_ONLY_FIELD_NUMBER: _ClassVar[int]
     DESCENDING: RangeRequest.Order
     END_FIELD_NUMBER: _ClassVar[int]
@@ -636,6 +637,7 @@ class RangeRequest(_message.Message):
     READ_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
+    configuration_only: bool
     count_only: bool
     end: bytes
     keys_only: bool
@@ -644,7 +646,7 @@ class RangeRequest(_message.Message):
     read: _common_pb2.ReadOptions
     revision: int
     start: bytes
-    def __init__(self, start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., revision: _Optional[int] = ..., limit: _Optional[int] = ..., order: _Optional[_Union[RangeRequest.Order, str]] = ..., keys_only: bool = ..., count_only: bool = ..., read: _Optional[_Union[_common_pb2.ReadOptions, _Mapping]] = ...) -> None: ...
+    def __init__(self, start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., revision: _Optional[int] = ..., limit: _Optional[int] = ..., order: _Optional[_Union[RangeRequest.Order, str]] = ..., keys_only: bool = ..., count_only: bool = ..., read: _Optional[_Union[_common_pb2.ReadOptions, _Mapping]] = ..., configuration_only: bool = ...) -> None: ...
 
 class RangeResponse(_message.Message):
     __slots__ = ["count", "header", "kvs", "more"]

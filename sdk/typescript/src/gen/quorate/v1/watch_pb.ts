@@ -140,7 +140,7 @@ export type WatchCreate = Message<"quorate.v1.WatchCreate"> & {
 
   /**
    * Leave out the keys that are no configuration: the contenders of locks and elections, and the records of jobs.
-   * Members older than 0.7.0 ignore it.
+   * The delete of such a key may still come. Members older than 0.7.0 ignore it.
    *
    * @generated from field: bool configuration_only = 13;
    */
