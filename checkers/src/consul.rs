@@ -212,7 +212,9 @@ impl Check<'_> {
                 }
                 self.count("another API: wrote");
             } else if let Some(own) = self.own_changes(change) {
-                own.into_iter().for_each(|own| self.count(own.name()));
+                for own in own {
+                    self.count(own.name());
+                }
             } else {
                 let mut found = answered.remove(&change).unwrap_or_default();
                 if found.is_empty() {

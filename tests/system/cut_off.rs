@@ -118,8 +118,8 @@ async fn a_lock_without_a_rival_does_not_say_that_it_waits() {
     // The lock needs two round trips. So the answer to the question for its holder, which is asked after 1 s, comes first.
     let route = move |_| Route { to, delay: Arc::new(|_| Duration::from_millis(650)) };
     let link = Forwarder::open(address::free().into(), route).await.unwrap();
-    let line = format!("--endpoints {} --timeout 1m lock jobs --ttl 1m -- echo begun", link.address());
-    let arguments: Vec<String> = line.split(' ').map(str::to_owned).collect();
+    let typed = format!("--endpoints {} --timeout 1m lock jobs --ttl 1m -- echo begun", link.address());
+    let arguments: Vec<String> = typed.split(' ').map(str::to_owned).collect();
     let mut holder = Process::start_program(&binary(), &arguments, &cluster.dir().join("holder"));
     assert_eq!(exit_code(&mut holder).await, Some(0));
     assert!(!holder.output().contains("waiting for the lock"), "{}", holder.output());

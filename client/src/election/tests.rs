@@ -13,7 +13,7 @@ use quorate_proto::v1::batch_item::Request as Item;
 use quorate_proto::v1::error_detail::{Happened, Kind};
 
 use crate::fake::{Locks, OWN_LEASE, PATIENCE, Reply, Script, Turn, refusal, usual};
-use crate::{Client, ErrorKind, Leaders, Leadership, Lost};
+use crate::{ErrorKind, Leaders, Leadership, Lost};
 
 async fn next(leaders: &mut Leaders) -> Option<(i64, String)> {
     let item = tokio::time::timeout(PATIENCE, leaders.next()).await.unwrap().unwrap().unwrap();

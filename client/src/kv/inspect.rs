@@ -112,6 +112,7 @@ impl From<String> for Attributes {
 
 /// What uses a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "each answers one question of a tool")]
 pub struct KeyOwner {
     /// The kind of the owner.
     pub kind: OwnerKind,

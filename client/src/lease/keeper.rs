@@ -215,7 +215,7 @@ impl KeeperTask {
         }
         // Without a client, this task is about to end.
         let (Some(queue), Some(shared)) = (new_queue, self.shared.upgrade()) else { return };
-        let requests = ReceiverStream::new(queue).flat_map(futures::stream::iter).boxed();
+        let requests = ReceiverStream::new(queue).flat_map(futures::stream::iter);
         let keep_alive = |endpoint: Arc<Endpoint>| async move { endpoint.lease().keep_alive(requests).await };
         let opened = self.stream.open(&shared.endpoints, patience.unwrap_or(OPEN_WITHIN), keep_alive).await;
         if let Err(error) = opened {

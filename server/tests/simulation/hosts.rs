@@ -185,7 +185,7 @@ impl<T: Body> Body for Hosted<T> {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.inner.as_ref().is_none_or(|body| body.is_end_stream())
+        self.inner.as_ref().is_none_or(Body::is_end_stream)
     }
 }
 

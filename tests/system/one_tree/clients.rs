@@ -105,7 +105,7 @@ impl Clients {
                 }
                 // Consul's copy may have put another text into the record.
                 let (job, slot) = (self.native.job(name.clone()), self.serial.cast_signed());
-                let _ = job.once(slot, async |_, _| quorate::Result::Ok(())).await;
+                let _ = job.once(slot, async |_, _| Ok::<_, quorate::Error>(())).await;
                 if kind == Kind::RunningJob {
                     self.hold(self.native.lock(name)).await;
                 }

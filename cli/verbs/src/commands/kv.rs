@@ -281,27 +281,11 @@ async fn get_prefix(args: GetArgs, opener: Option<&Opener>, client: &Client, out
     Ok(())
 }
 
-pub async fn put(args: PutArgs, client: &Client, output: Output) -> Result<(), Failure> {
-    let (fences, value) = (args.fence.fences()?, args.value.unwrap_or(Value::Stdin).read()?);
+pub async fn put(mut args: PutArgs, client: &Client, output: Output) -> Result<(), Failure> {
+    let (fences, value) = (args.fence.fences()?, args.value.take().unwrap_or(Value::Stdin).read()?);
     let call = client.put(&args.key, value.clone()).note(args.note.text()).override_rules(args.note.overrides);
     let mut call = fences.into_iter().fold(call, Put::fence);
-    let keeps_lease = args.lease.is_none() && args.ttl.is_none() && !args.no_lease;
-    if let Some(lease) = args.lease {
-        call = call.lease(lease);
-    }
-    if let Some(ttl) = args.ttl {
-        call = call.ttl(ttl);
-    }
-    if keeps_lease {
-        call = call.keep_lease();
-    }
-    if !args.no_lease {
-        let key = args.key.as_bytes();
-        let replaces_lease = !keeps_lease && !args.sequential && !args.if_absent;
-        // A sequential put makes a key below KEY.
-        let new_key = if args.sequential { [key, b"/0"].concat() } else { key.to_vec() };
-        check_put(&new_key, replaces_lease.then_some(args.lease), client).await?;
-    }
+    call = with_lease(call, &args, client).await?;
     if args.if_absent {
         call = call.expect_absent();
     }
@@ -323,7 +307,7 @@ pub async fn put(args: PutArgs, client: &Client, output: Output) -> Result<(), F
     let written = call.await?;
     let revision = written.header.revision;
     note_if_hidden(&written.key, output);
-    if let Some(lease) = written.lease.filter(|_| keeps_lease && !args.keep_lease) {
+    if let Some(lease) = written.lease.filter(|_| args.lease.is_none() && args.ttl.is_none() && !args.keep_lease) {
         note(&format!("the key keeps the lease {lease}, and ends with it; --no-lease makes it permanent"));
     }
     if let Some(fault) = Key::new(written.key.clone()).ok().and_then(|key| quorate_services::fault(&key, &value)) {
@@ -351,6 +335,20 @@ pub async fn put(args: PutArgs, client: &Client, output: Output) -> Result<(), F
             render::with_bytes([("key", &written.key[..])], rest)
         },
     )
+}
+
+/// Gives the put the lease that the flags ask for, unless that harms a key in use.
+async fn with_lease(call: Put, args: &PutArgs, client: &Client) -> Result<Put, Failure> {
+    let (call, new_lease) = match (args.lease, args.ttl) {
+        _ if args.no_lease => return Ok(call),
+        (Some(lease), _) => (call.lease(lease), Some(Some(lease))),
+        (None, Some(ttl)) => (call.ttl(ttl), Some(None)),
+        (None, None) => (call.keep_lease(), None),
+    };
+    // A sequential put makes a new key below KEY.
+    let key = [args.key.as_bytes(), if args.sequential { b"/0" } else { b"" }].concat();
+    check_put(&key, new_lease.filter(|_| !args.sequential && !args.if_absent), client).await?;
+    Ok(call)
 }
 
 /// Warns that `ls` and `tree` do not show a key that is not a path.

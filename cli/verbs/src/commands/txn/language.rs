@@ -57,7 +57,7 @@ pub enum Statement {
         lease: PutLease,
     },
     Delete(Key),
-    DeleteTree(Path),
+    DeleteTree(Key),
     /// Without an end, the range ends after the last key.
     Range {
         start: Bytes,

@@ -154,7 +154,7 @@ fn operation(statement: &Statement, client: &Client, from_stdin: bool) -> Result
     Ok(match statement {
         Statement::Other(op) => op.clone(),
         Statement::Delete(key) => Op::delete(key),
-        Statement::DeleteTree(path) => Op::delete_subtree(path.clone()),
+        Statement::DeleteTree(path) => Op::delete_subtree(path),
         Statement::Range { start, end, limit } => {
             let call = client.range(start, end);
             if let Some(limit) = limit { call.limit(u64::from(*limit)).into() } else { call.into() }

@@ -198,7 +198,7 @@ fn each_tick_of_a_period_runs_once_wherever_its_starts_lie() {
     let rng = Rng::from_environment();
     for _ in 0..2000 {
         let period_ms = *rng.choose(&[1000, 30_000, MINUTE_MS, 5 * MINUTE_MS, HOUR_MS, DAY_MS]);
-        let zone = TimeZone::get(rng.choose(&["UTC", "Asia/Kathmandu"])).unwrap();
+        let zone = TimeZone::get(rng.choose::<&str>(&["UTC", "Asia/Kathmandu"])).unwrap();
         let mut end_ms = 20_000 * DAY_MS;
         end_ms -= on_clock(end_ms, period_ms, Some(&zone)) % period_ms;
         let schedule = Schedule::Per { period_ms, zone: Some(zone) };
