@@ -39,7 +39,8 @@ async fn value(client: &Client, key: &str) -> Option<String> {
 }
 
 async fn at_state_version(version: u32) -> Cluster {
-    let cluster = Cluster::start_with(1, &["--state-version-max", &version.to_string()]).await;
+    let mut cluster = Cluster::prepare(1, &["--state-version-max", &version.to_string()]);
+    cluster.run_all().await;
     cluster.wait_for_state_version(version).await;
     cluster
 }
@@ -264,7 +265,8 @@ async fn each_page_of_a_large_delete_is_fenced() {
         let puts = (0..100).map(|key| Op::put(format!("/big/b-{batch}-{key}"), ""));
         client.txn(puts.fold(Txn::new(), Txn::then)).await.unwrap();
     }
-    let (code, _, said) = run(&cluster, &["delete", "/big", "--recursive", &flag(&guard), "--timeout", "1m"]);
+    let (code, _, said) =
+        run(&cluster, &["delete", "/big", "--recursive", "--force", &flag(&guard), "--timeout", "1m"]);
     assert!(code == 8 && said.contains("5000 keys were deleted"), "{code} {said}");
     assert_eq!(client.prefix("/big/").count().await.unwrap(), 10_101 - 5_000);
 }
