@@ -52,9 +52,9 @@ pub fn check(history: &History, prefix: &str, requests: &[Request]) -> Result<Ta
     check.forwards(&witnesses, &events)?;
     let points = check.backwards(&witnesses, &events);
     check.each_write_has_a_change(&points)?;
-    check.each_change_has_a_cause(&points)?;
+    let writers = check.each_change_has_a_cause(&points)?;
     check.delays_last()?;
-    check.count_answers(&points);
+    check.count_answers(&points, &writers);
     Ok(check.tally)
 }
 
@@ -185,7 +185,7 @@ impl Check<'_> {
     }
 
     fn each_write_has_a_change(&self, points: &Points) -> Result<(), Violation> {
-        let writes: Vec<_> = points.iter().filter(|(_, points)| only_changes(points)).collect();
+        let writes: Vec<_> = points.iter().filter(|(_, points)| points.iter().all(|point| point.is_change())).collect();
         let changes: Vec<Vec<usize>> =
             writes.iter().map(|(_, points)| points.iter().map(|point| point.number()).collect()).collect();
         let Some(left) = first_unassigned(&changes) else { return Ok(()) };
@@ -193,21 +193,25 @@ impl Check<'_> {
         Err(Violation::new(CAUSES, format!("{request:?} shares its change with another acknowledged write")))
     }
 
-    fn each_change_has_a_cause(&mut self, points: &Points) -> Result<(), Violation> {
+    /// Returns the answered requests that are the only such cause of a change.
+    fn each_change_has_a_cause(&mut self, points: &Points) -> Result<BTreeSet<usize>, Violation> {
         let mut answered: BTreeMap<Point, Vec<usize>> = BTreeMap::new();
+        // A change needs no search among the unknown outcomes if an answered request can have made no other.
+        let mut taken = BTreeSet::new();
         for (request, points) in points {
-            for point in points {
-                answered.entry(*point).or_default().push(*request);
+            let changes: Vec<Point> = points.iter().copied().filter(|point| point.is_change()).collect();
+            taken.extend(changes.first().copied().filter(|_| changes.len() == 1));
+            for change in changes {
+                answered.entry(change).or_default().push(*request);
             }
         }
-        // Most changes are the only point of an answered write. They need no search among the unknown outcomes.
-        let taken: BTreeSet<Point> = points.values().filter(|points| points.len() == 1).map(|it| it[0]).collect();
         let of_other_apis = acknowledged_writes(self.history)?;
-        let (mut open, mut causes) = (Vec::new(), Vec::new());
+        let (mut open, mut causes, mut writers) = (Vec::new(), Vec::new(), BTreeSet::new());
         for change in self.timeline.changes() {
+            let mut found = answered.remove(&change).unwrap_or_default();
             if of_other_apis.contains_key(&self.timeline.around(change).1.revision) {
-                if let Some((request, _)) = points.iter().find(|(_, it)| taken.contains(&change) && **it == [change]) {
-                    let text = format!("{:?} shares its change with a write of another API", self.requests[*request]);
+                if let Some(request) = found.into_iter().find(|request| points[request] == [change]) {
+                    let text = format!("{:?} shares its change with a write of another API", self.requests[request]);
                     return Err(Violation::new(CAUSES, text));
                 }
                 self.count("another API: wrote");
@@ -216,9 +220,10 @@ impl Check<'_> {
                     self.count(own.name());
                 }
             } else {
-                let mut found = answered.remove(&change).unwrap_or_default();
-                if found.is_empty() {
-                    self.count("unknown outcome: wrote");
+                match found[..] {
+                    [] => self.count("unknown outcome: wrote"),
+                    [writer] => writers.extend([writer]),
+                    _ => {}
                 }
                 if !taken.contains(&change) {
                     found.extend(self.unknown_causes(change));
@@ -227,7 +232,7 @@ impl Check<'_> {
                 causes.push(found);
             }
         }
-        let Some(left) = first_unassigned(&causes) else { return Ok(()) };
+        let Some(left) = first_unassigned(&causes) else { return Ok(writers) };
         let (before, after) = self.timeline.around(open[left]);
         Err(Violation::new(CAUSES, format!("no request is left that can have turned {before:?} into {after:?}")))
     }
@@ -273,15 +278,15 @@ impl Check<'_> {
         Ok(())
     }
 
-    fn count_answers(&mut self, points: &Points) {
-        let requests = self.requests;
-        for (request, points) in points.iter().map(|(index, points)| (&requests[*index], points)) {
+    fn count_answers(&mut self, points: &Points, writers: &BTreeSet<usize>) {
+        for (index, points) in points {
+            let request = &self.requests[*index];
             let failures_at = |point| model::failures(&request.ask, self.timeline.around(point).0);
             let (failures, at_start) = (failures_at(points[0]), failures_at(self.floor(request.invoked)));
             for (position, name) in request.ask.names().into_iter().enumerate() {
                 let case = match failures.get(&position) {
                     None if !failures.is_empty() => continue,
-                    None if only_changes(points) => "wrote",
+                    None if writers.contains(index) => "wrote",
                     None => "passed",
                     Some(Failure::Unmet) => "failed",
                     Some(Failure::Delayed) => "met a delay",
@@ -298,10 +303,6 @@ impl Check<'_> {
     fn count(&mut self, case: &str) {
         *self.tally.entry(case.to_owned()).or_default() += 1;
     }
-}
-
-fn only_changes(points: &[Point]) -> bool {
-    points.iter().all(|point| point.is_change())
 }
 
 #[cfg(test)]

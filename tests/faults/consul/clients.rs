@@ -61,8 +61,12 @@ impl Clients {
 
     /// Waits for this many more answers.
     pub async fn go_on(&mut self, answers: usize) {
-        let enough = self.count(|request| request.answer().is_some()) + answers;
-        self.wait_for("the clients of Consul to continue", enough, |request| request.answer().is_some()).await;
+        let is_answered = |request: &Request| request.answer().is_some();
+        let before = self.count(is_answered);
+        // In steps, so that only a standstill fails the test, and a slow machine does not.
+        for more in (0..=answers).step_by(50) {
+            self.wait_for("the clients of Consul to continue", before + more, is_answered).await;
+        }
     }
 
     /// Waits until the first client has replaced a session that has expired.
