@@ -34,7 +34,7 @@ const CASES: [(&str, &str); 8] = [
     ("passed", "kv get, kv get-tree, session info"),
     ("lost a race", "kv cas, kv lock, kv unlock, kv delete-cas, txn cas, txn lock, txn unlock, txn delete-cas"),
     ("lost a race", "txn check-index, txn check-session, txn check-not-exists"),
-    ("met a delay", "kv lock, txn lock"),
+    ("met a delay", "kv lock"),
 ];
 const ENDS: [&str; 4] =
     ["txn lock: had no session", "ended session: released a key", "ended session: deleted a key", "lock delay: ended"];
@@ -70,7 +70,8 @@ async fn consul_is_linearizable_while_leaders_fail() {
 #[ignore = "slow: makes network namespaces, which needs root"]
 async fn consul_is_linearizable_through_a_minute_of_faults() {
     turn::half();
-    until_covered(&["session: expired", "unknown outcome: wrote", REPORTED_UNKNOWN], async |number| {
+    let rare = ["session: expired", "txn lock: met a delay", "unknown outcome: wrote", REPORTED_UNKNOWN];
+    until_covered(&rare, async |number| {
         let network = Network::new(3);
         let mut cluster = Cluster::prepare(3, &DEFAULT_ELECTIONS);
         cluster.move_into(&network);

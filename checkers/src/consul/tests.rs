@@ -167,7 +167,7 @@ fn an_unknown_write_happens_at_most_once_and_a_refused_one_never() {
 #[test]
 fn a_lock_has_one_holder() {
     held(PLAIN).kv(lock("t"), NO).has("kv lock: failed");
-    held(PLAIN).put_lock(2, Some("t"), Some("t")).kv(lock("t"), YES).breaks(ANSWERS);
+    held(PLAIN).put_lock(2, Some("t"), Some("t")).kv(lock("t"), YES).breaks(CAUSES);
     let unlocked_by =
         |session: &str| held(PLAIN).put_lock(1, None, None).kv(Verb::Unlock(content("a"), session.to_owned()), YES);
     unlocked_by("s").has("kv unlock: wrote");
@@ -204,7 +204,7 @@ fn a_lock_delay_begins_excludes_and_lasts() {
     ended().put_lock(1, None, None).breaks(CAUSES);
     taken(delayed().wait_ms(500).log(&[("quorate.held/k", None)])).has("lock delay: ended");
     taken(delayed().wait_ms(400).log(&[("quorate.held/k", None)])).breaks(DELAYS);
-    taken(delayed().wait_ms(500)).breaks(ANSWERS);
+    taken(delayed().wait_ms(500)).breaks(CAUSES);
 }
 
 #[test]
