@@ -86,7 +86,7 @@ pub async fn own_locks(scene: &mut Scene) -> Outcome {
     scene.put(SIZE, "2").await?;
     adapter.later_event(config, json!({"size": 2})).await?;
 
-    // A contender below the number would make the configuration invalid.
+    // These contenders lie below a field, where they could make the configuration invalid.
     let lock = |name: &str| json!({"name": name, "ttl_ms": LONG_TTL_MS, "lock_delay_ms": 1_000});
     let first = adapter.open("lock", lock(SIZE)).await?;
     adapter.call("campaign", json!({"name": "/config/leader", "value": "01", "ttl_ms": LONG_TTL_MS})).await?;
