@@ -22,7 +22,7 @@ use super::cron::{CronLine, DAY_MS, HOUR_MS, MINUTE_MS, offset_ms};
 const SPREAD_MAX_MS: i64 = 15 * MINUTE_MS;
 /// With `--per`, a start may be this early. Cron's last call in a period, a minute before its end, must not count as early.
 const PER_EARLY_MAX_MS: i64 = 15_000;
-/// With `--cron`, a start may be this early. The rest of the time between two ticks is for late starts.
+/// With `--cron`, a start may be this early, but at most a quarter of the time between two ticks. The rest is for late starts.
 const CRON_EARLY_MAX_MS: i64 = MINUTE_MS;
 
 #[derive(Debug, Clone)]
@@ -87,8 +87,11 @@ impl Schedule {
             Self::Per { period_ms, .. } => {
                 run.slot == own - period_ms && (start_ms - run.began_ms).abs() <= self.spread_ms().min(SPREAD_MAX_MS)
             }
-            // Only long periods have other numbers in UTC. In short ones, an outage may have delayed the previous tick.
-            Self::Cron { line, .. } => line.period_ms() > HOUR_MS && self.tick(run.began_ms) == self.tick(start_ms),
+            Self::Cron { line, .. } => {
+                // Only long periods have other numbers in UTC. An earlier short period is a tick that an outage delayed.
+                let may_be_renumbered = line.period_ms() > HOUR_MS || run.slot > own - MINUTE_MS;
+                may_be_renumbered && self.tick(run.began_ms) == self.tick(start_ms)
+            }
         };
         is_same_tick && run.slot < own && !run.was_queued
     }
@@ -122,8 +125,9 @@ impl Schedule {
     /// The due time of a call. `--per` knows none but the start.
     fn tick(&self, start_ms: i64) -> i64 {
         let Self::Cron { line, zone } = self else { return start_ms };
-        let early_ms = (line.period_ms() / 4).min(CRON_EARLY_MAX_MS);
-        line.last_tick(start_ms + early_ms, zone).unwrap_or(start_ms)
+        let last = line.last_tick(start_ms, zone).unwrap_or(start_ms);
+        let next = line.last_tick(start_ms + CRON_EARLY_MAX_MS, zone).unwrap_or(last);
+        if next - start_ms <= (next - last) / 4 { next } else { last }
     }
 
     /// Starts this close together are of one tick. It is below half a period, so the starts of two ticks are farther apart.

@@ -98,7 +98,7 @@ impl Case {
             has_day && minute.1(time.minute()) && hour.1(time.hour())
         };
         let is_wild = minute.0.starts_with('*') || hour.0.starts_with('*');
-        let first_ms = change.as_millisecond() - 3 * DAY_MS;
+        let first_ms = change.as_millisecond() / MINUTE_MS * MINUTE_MS - 3 * DAY_MS;
         let mut seen_ms = first_ms + offset_ms(&zone, first_ms) - MINUTE_MS;
         let mut ticks = Vec::new();
         for now_ms in (0..6 * 24 * 60).map(|minutes| first_ms + minutes * MINUTE_MS) {
@@ -137,10 +137,10 @@ fn each_tick_of_a_line_runs_once_whatever_the_zone_the_clocks_and_the_delays() {
     for _ in 0..200 {
         let case = Case::draw(&rng);
         let schedule = case.schedule();
-        let early_ms = (case.line.period_ms() / 4).min(MINUTE_MS);
+        let earliest = |previous: i64, tick: i64| tick - ((tick - previous) / 4).min(MINUTE_MS);
         let (mut job, mut job_without_trace) = (Job::default(), Job::default());
-        for pair in case.ticks.windows(2) {
-            let starts = starts(&rng, pair[0] - early_ms, pair[1] - early_ms - 1);
+        for ticks in case.ticks.windows(3) {
+            let starts = starts(&rng, earliest(ticks[0], ticks[1]), earliest(ticks[1], ticks[2]) - 1);
             assert_eq!(count_runs(&starts, |start| job.call(&schedule, start)), 1, "{}: {starts:?}", case.name);
             let runs = count_runs(&starts, |start| job_without_trace.once(schedule.slot_by_clock(start), start));
             assert_eq!(runs, 1, "{}: {starts:?}", case.name);
@@ -173,7 +173,8 @@ fn a_line_keeps_the_slots_of_a_host_that_stays_with_its_period() {
     for _ in 0..200 {
         let case = Case::draw(&rng);
         let (schedule, period_ms) = (case.schedule(), case.line.period_ms());
-        let zone = rng.happens(500).then_some(&case.zone);
+        // With several ticks a day, the last slot does not always show that a job counts in UTC.
+        let zone = (period_ms < DAY_MS || rng.happens(500)).then_some(&case.zone);
         let (mut shared, mut alone) = (Job::default(), Job::default());
         for (index, tick) in case.ticks.iter().enumerate() {
             // At a change of the clocks, the period alone can lose a tick, above all without its zone.
