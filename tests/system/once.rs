@@ -107,7 +107,7 @@ async fn a_late_host_joins_the_tick_that_began_while_it_waited_for_the_lock() {
         if result == "ok" {
             early.put(format!("{name}.slot"), "0").await.unwrap();
         }
-        drop(early);
+        early.release().await.unwrap();
 
         let end = late.wait_with_output().unwrap();
         assert!(end.status.success() && end.stdout == printed.as_bytes(), "{end:?}");
