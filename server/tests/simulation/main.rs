@@ -255,7 +255,7 @@ enum By {
 /// The planted bugs, and a run that finds each. docs/internals/simulation.md describes them. Some bugs have two runs.
 #[cfg(debug_assertions)]
 const FOUND: [(Bug, By); 68] = [
-    (Bug::ForgottenSync, By::Seed(1)),
+    (Bug::ForgottenSync, By::Seed(2)),
     (Bug::LostEvent, By::Start(1)),
     (Bug::NoRequestId, By::Start(1)),
     (Bug::HalfMargin, By::Scenario(Scenario::Drifting)),
@@ -295,15 +295,15 @@ const FOUND: [(Bug, By); 68] = [
     (Bug::Inside(Flaw::CompactsTooMuch), By::Start(1)),
     (Bug::Inside(Flaw::StaleDirectory), By::Start(1)),
     (Bug::Inside(Flaw::StaleReadCache), By::Start(1)),
-    (Bug::Inside(Flaw::AcksBeforeWrite), By::Start(4)),
-    (Bug::Inside(Flaw::ForgetsRequestIds), By::Start(1)),
+    (Bug::Inside(Flaw::AcksBeforeWrite), By::Seed(2)),
+    (Bug::Inside(Flaw::ForgetsRequestIds), By::Start(2)),
     (Bug::Inside(Flaw::EarlyMark), By::Start(1)),
     (Bug::Inside(Flaw::ServesCompacted), By::Start(1)),
     (Bug::Inside(Flaw::RenewsEnded), By::Scenario(Scenario::Expiring)),
     (Bug::Inside(Flaw::DeposedKeepAlive), By::Scenario(Scenario::Deposed)),
     (Bug::Inside(Flaw::KeepsNote), By::Scenario(Scenario::Noted)),
     (Bug::Inside(Flaw::OutageCounts), By::Scenario(Scenario::Outage)),
-    (Bug::Inside(Flaw::HastyLeader), By::Seed(2)),
+    (Bug::Inside(Flaw::HastyLeader), By::Scenario(Scenario::Noted)),
     (Bug::Inside(Flaw::GrantsToDead), By::Scenario(Scenario::Evicted)),
     (Bug::Inside(Flaw::LateCleanUp), By::Scenario(Scenario::Late)),
     (Bug::Inside(Flaw::WithdrawsHolder), By::Scenario(Scenario::Woken)),
