@@ -50,7 +50,7 @@ const ANSWERS: usize = 700;
 enum Fault {
     KilledLeader,
     PausedLeader,
-    /// For longer than the door waits, so that the leader cannot tell what became of its last writes.
+    /// For longer than the 15 s that the door waits for the outcome of a write.
     PausedFollowers,
 }
 
@@ -97,7 +97,7 @@ async fn consul_is_linearizable_through_a_minute_of_faults() {
 #[ignore = "slow: a cluster for each planted bug"]
 async fn each_bug_that_is_planted_in_consuls_door_is_found() {
     turn::half();
-    'flaws: for flaw in ["UncomparedIndex", "UncomparedTree", "UncomparedHold", "UncomparedSession", "RepeatsUnknown"] {
+    'flaws: for flaw in ["RepeatsUnknown", "UncomparedIndex", "UncomparedTree", "UncomparedHold", "UncomparedSession"] {
         for number in 0..RUNS_MAX {
             let mut trial = Trial::start(cluster_with(flaw).await, number).await;
             for _ in 0..2 {
@@ -172,7 +172,7 @@ impl Trial {
                 self.cluster.run(leader);
             }
             Fault::PausedLeader => self.pause(&[leader], self.run.rng.between_ms(1_500, 2_500)).await,
-            Fault::PausedFollowers => self.pause(&[(leader + 1) % 3, (leader + 2) % 3], Duration::from_secs(6)).await,
+            Fault::PausedFollowers => self.pause(&[(leader + 1) % 3, (leader + 2) % 3], Duration::from_secs(17)).await,
         }
         self.healed(number).await;
     }

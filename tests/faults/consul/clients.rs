@@ -28,9 +28,9 @@ const CLIENTS: usize = 9;
 const TTL_MS: u64 = 10_000;
 /// The shortest lock delay.
 const DELAY_MS: u64 = 500;
-/// An impatient client goes on at another member while its request may still take effect. A patient one outlasts the 5 s
+/// An impatient client goes on at another member while its request may still take effect. A patient one outlasts the 15 s
 /// after which the door reports an unknown outcome.
-const PATIENCES: [Duration; 2] = [Duration::from_secs(8), Duration::from_secs(1)];
+const PATIENCES: [Duration; 2] = [Duration::from_secs(25), Duration::from_secs(1)];
 
 pub struct Clients {
     shared: Arc<Shared>,
