@@ -64,7 +64,7 @@ async fn traces(name: &[u8], client: &Client) -> quorate::Result<Vec<Trace>> {
 
 fn first_attempt(traces: &[Trace]) -> Option<PastRun> {
     let slot = traces.first()?.run.slot()?;
-    // Runs that were taken back have later slots.
+    // A run that `take_back` has undone has a later slot.
     let (since, before) = traces.split_at(traces.iter().take_while(|trace| trace.run.slot() >= Some(slot)).count());
     let first = since.iter().rfind(|trace| trace.run.slot() == Some(slot))?;
     let began_ms = Timestamp::from_millisecond(first.run.began_ms).ok()?.as_millisecond();
