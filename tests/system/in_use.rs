@@ -48,6 +48,11 @@ async fn only_a_delete_takes_the_record_of_a_job() {
     assert!(!job(&client, "/shop/daily", 2).await);
     assert_eq!(keys(&client, "/orders").await, ["/orders/daily.last-run", "/orders/daily.slot"]);
 
+    let schema = cluster.dir().join("schema.json").display().to_string();
+    std::fs::write(&schema, r#"{"additionalProperties": false, "properties": {"pool": {}}}"#).unwrap();
+    let (code, _, said) = run(&cluster, &["rule", "set", "/shop", "--schema", &schema]);
+    assert!(code == 0 && !said.contains("daily."), "{said}");
+    assert_eq!(run(&cluster, &["put", "/shop/daily.slot", "2", "--ttl", "1s"]).0, 4);
     let running = client.lock("/shop/daily").acquire().await.unwrap();
     assert_eq!(run(&cluster, &["delete", "/shop/daily.slot"]).0, 4);
     running.release().await.unwrap();
@@ -55,7 +60,9 @@ async fn only_a_delete_takes_the_record_of_a_job() {
     assert_eq!((&deleted["deleted"], deleted["in_use"].as_array().unwrap().len()), (&3.into(), 2));
     let before_delete = (deleted["revision"].as_i64().unwrap() - 1).to_string();
     json(&cluster, &["revert", "/shop", "--recursive", "--revision", &before_delete, "--yes"]);
-    assert!(!job(&client, "/shop/daily", 2).await, "the record returns with its subtree");
+    assert!(!job(&client, "/shop/daily", 2).await, "the record returns with its subtree, whatever its schema");
+    json(&cluster, &["delete", "/shop", "--recursive"]);
+    json(&cluster, &["cp", "/orders", "/shop"]);
 }
 
 #[tokio::test]

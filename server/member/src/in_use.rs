@@ -12,6 +12,8 @@
 //! - Apply never asks this file, so its rules may change without a state version. It adds the jobs to apply's [`KeyOwner`].
 //! - A name alone makes no record of a job. `NAME.slot` needs a sign: the trace `NAME.last-run`, or a contender of `NAME`.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use quorate_proto::{Key, Revision, v1};
 use quorate_state::command::{RangeQuery, Span};
@@ -202,11 +204,18 @@ fn record<R: Read>(
     Ok(view.get(&key, at)?.filter(|kv| kv.meta.lease.is_none()))
 }
 
+/// The records of the jobs whose trace is among these keys and values, which need not be stored.
+pub(crate) fn job_records<'a>(values: impl Iterator<Item = (&'a Bytes, &'a Bytes)>) -> BTreeSet<Bytes> {
+    let jobs = values.filter_map(|(key, value)| key.strip_suffix(LAST_RUN).filter(|_| is_last_run(value)));
+    jobs.flat_map(|job| [SLOT, LAST_RUN].map(|suffix| [job, suffix].concat().into())).collect()
+}
+
 fn is_trace(kv: &KeyValue) -> bool {
-    kv.key.as_bytes().ends_with(LAST_RUN)
-        && kv.meta.lease.is_none()
-        && kv.value.trim_ascii_start().starts_with(b"{")
-        && serde_json::from_slice::<LastRun>(&kv.value).is_ok()
+    kv.key.as_bytes().ends_with(LAST_RUN) && kv.meta.lease.is_none() && is_last_run(&kv.value)
+}
+
+fn is_last_run(value: &[u8]) -> bool {
+    value.trim_ascii_start().starts_with(b"{") && serde_json::from_slice::<LastRun>(value).is_ok()
 }
 
 fn is_queued(kv: &KeyValue) -> bool {

@@ -293,7 +293,10 @@ async fn a_lock_can_be_released_at_a_member_that_has_not_applied_it_yet() {
     assert!(release(behind, "l", lease, 1, held.token).await);
     assert!(behind.member.revision().get() < held.token, "the release did not wait for the entry");
     // After a release at another member, a different acquire holds the lock. The follower's memory of the old hold must
-    // not release it.
+    // not release it. An acquire waits for the revisions before its own, in which it looks for the name's other spelling.
+    cluster.net.heal();
+    behind.consensus.wait_revision(leads.member.revision(), tokio::time::Instant::now() + PATIENCE).await.unwrap();
+    cluster.net.drop_entries_to(cluster.others(leader)[0]);
     let held = acquire_with_retries(behind, acquire_request("l", lease, 1)).await.unwrap();
     assert!(behind.member.revision().get() < held.token);
     assert!(release(leads, "l", lease, 1, held.token).await);

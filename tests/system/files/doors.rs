@@ -115,7 +115,7 @@ impl Doors {
         assert!(!self.is_open("/use").await);
         assert_eq!(self.consul.ok("GET /v1/kv/use/lock", "").await[0]["Session"], holder);
         assert_eq!(self.consul.ok("GET /v1/health/checks/web", "").await[0]["Status"], "critical");
-        assert_eq!(self.user.json("delete /use -r")["in_use"].as_array().unwrap().len(), 2);
+        assert_eq!(self.user.json("delete /use -r --force")["in_use"].as_array().unwrap().len(), 2);
     }
 
     /// Runs a command after its dry run, which must say the same.

@@ -149,8 +149,10 @@ impl<'a> Run<'a> {
     /// Writes the value that the key has, because `put` is the way to set a slot or an instance by hand.
     fn put(&mut self, tool: Tool, key: &str) {
         let Some(seen) = self.now().keys.get(key) else { return };
-        // `--ttl` says that the key gets another lease. Only a held key must refuse that.
-        let is_refused = checks::waits(key) && seen.holder.is_some();
+        // `--ttl` says that the key gets another lease. A held key and the record of a job must refuse that.
+        let is_held = seen.holder.as_ref().is_some_and(|(_, session, _)| checks::waits(key) || session.is_string());
+        let is_refused = is_held
+            || key.ends_with("/nightly.slot") && self.now().keys.contains_key(&key.replace(".slot", ".last-run"));
         std::fs::write(self.files.path().join("value"), &seen.content.value).unwrap();
         std::fs::write(self.files.path().join("script"), format!("put {key} @value")).unwrap();
         self.command(&match tool {

@@ -138,7 +138,7 @@ async fn a_team_at_its_quota_or_in_a_freeze_stays_alive() {
         client.lease_keep_alive(lease.id()).await.unwrap();
         assert_eq!(consul.text("PUT /v1/agent/check/fail/service:web?note=a-longer-note", "").await.0, 200, "{limits}");
         // A key in use is no way around the rule.
-        operator.expect(11, "put /team/leased forever");
+        operator.expect(11, "put /team/leased forever --no-lease");
         let instance = client.prefix("/services/web/").await.unwrap().kvs.remove(0).key;
         assert_eq!(client.put(instance, "x".repeat(1_000)).await.unwrap_err().reason(), Some(Reason::Rule));
         if round == 1 {

@@ -343,6 +343,7 @@ async fn with_lease(call: Put, args: &PutArgs, client: &Client) -> Result<Put, F
         _ if args.no_lease => return Ok(call),
         (Some(lease), _) => (call.lease(lease), Some(Some(lease))),
         (None, Some(ttl)) => (call.ttl(ttl), Some(None)),
+        (None, None) if args.sequential => (call, None),
         (None, None) => (call.keep_lease(), None),
     };
     // A sequential put makes a new key below KEY.

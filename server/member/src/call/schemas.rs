@@ -20,7 +20,7 @@ use quorate_state::rules::{
 use quorate_state::view::ReadError;
 
 use crate::schema::{Allowance, Extent, JsonSchema, SchemaFault};
-use crate::{Call, Needs, StoreView, Weight};
+use crate::{Call, Needs, StoreView, Weight, in_use};
 
 /// A larger subtree is no document. Its keys are checked one by one.
 const DOCUMENT_KEYS_MAX: usize = 10_000;
@@ -165,7 +165,11 @@ impl Call {
         }
         self.barrier().await?;
         let read = self.read_view(Weight::Heavy, move |view| {
-            let edits = copy.as_ref().map_or_else(|| Ok(edits.clone()), |copy| copied(view, copy))?;
+            let mut edits = copy.as_ref().map_or_else(|| Ok(edits.clone()), |copy| copied(view, copy))?;
+            // A revert or a copy brings the records of jobs, which are no configuration.
+            for record in in_use::job_records(edits.iter().filter_map(|(key, value)| Some((key, value.as_ref()?)))) {
+                edits.remove(&record);
+            }
             let (mut subjects, mut room) = (BTreeMap::new(), DOCUMENT_BYTES_MAX);
             for path in &paths {
                 let edits =
@@ -185,12 +189,15 @@ impl Call {
     pub(super) async fn violations(&self, path: Bytes, schema: JsonSchema) -> Result<Vec<String>, RequestError> {
         let subtree = path.clone();
         let stored = self.read_view(Weight::Heavy, move |view| document(view, &subtree, &mut { DOCUMENT_BYTES_MAX }));
-        let Some(stored) = stored.await? else {
+        let Some(mut stored) = stored.await? else {
             let mebibytes = DOCUMENT_BYTES_MAX >> 20;
             return Ok(vec![format!(
                 "the stored keys were not checked: they are over {DOCUMENT_KEYS_MAX}, or {mebibytes} MiB"
             )]);
         };
+        for record in in_use::job_records(stored.iter()) {
+            stored.remove(&record);
+        }
         let faults = self.compute(move || {
             let keys = stored.iter().map(|(key, value)| (&key[..], &value[..]));
             schema.faults(&path, keys, Extent::Whole, &mut Allowance::default())

@@ -358,6 +358,9 @@ impl Acquiring<'_> {
             why = self.wait.interrupted(&self.handle.call.member) => {
                 return Err(self.interrupted(why, Some(contender)).await);
             }
+            () = due::at(self.wait.placed_by) => {
+                return Err(self.interrupted(Interrupted::Deadline, Some(contender)).await);
+            }
         };
         match looked {
             Ok(()) => Ok(contender),

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use quorate::{Client, Compare, InspectedKey, Key, LeaseId, OpResult, Relation, Revision, Txn, TxnCall, TxnResponse};
 use quorate_state::holds;
 
-use super::owners::{belongs_to, in_use, is_held, is_never_moved, refuse_below_ephemeral};
+use super::owners::{belongs_to, in_use, is_held, is_job_record, is_never_moved, refuse_below_ephemeral};
 use super::subtree::{Pages, counted, inspect_key, inspect_parent, unless_denied};
 use crate::failure::Failure;
 use crate::input::prefix_below;
@@ -107,17 +107,19 @@ impl Look {
     }
 }
 
-/// Refuses a put that would end a held key at another time than its holder, or keep an ephemeral node for ever.
+/// Refuses a put that would end a held key or the record of a job too early, or keep an ephemeral node for ever.
 /// `new_lease` is set if the put replaces the lease: by this one, or by one of the key's own.
 #[expect(clippy::option_option, reason = "the inner one is the lease of a put")]
 pub async fn check_put(key: &[u8], new_lease: Option<Option<LeaseId>>, client: &Client) -> Result<(), Failure> {
     if let Some(lease) = new_lease
         && let Some(present) = unless_denied(inspect_key(key, None, client).await)?
-        && is_held(&present)
-        && present.kv.lease.is_some()
-        && present.kv.lease != lease
+        && (is_held(&present) || is_job_record(&present))
+        && (lease.is_none() || lease != present.kv.lease)
     {
-        return Err(in_use(&present, "it must end with its holder, so write it without a lease or a time to live"));
+        return Err(in_use(
+            &present,
+            "another lease could end it too early, so write it without a lease or a time to live",
+        ));
     }
     refuse_below_ephemeral([key].into_iter(), inspect_parent(key, client).await?.iter())
 }
