@@ -100,8 +100,14 @@ pub fn sequence(seed: u64) -> Vec<Step> {
         let area = if rng.happens(600) { 0 } else { rng.below(AREAS) };
         let thing = Place::Thing(area, if rng.happens(700) { preferred } else { *rng.choose(KINDS) });
         let place = match tool {
-            Tool::Traffic | Tool::RemoveKey | Tool::Edit | Tool::ConsoleSave | Tool::ConsoleRestore => thing,
-            Tool::Put | Tool::PutWithTtl | Tool::TxnPut => thing,
+            Tool::Traffic
+            | Tool::RemoveKey
+            | Tool::Edit
+            | Tool::ConsoleSave
+            | Tool::ConsoleRestore
+            | Tool::Put
+            | Tool::PutWithTtl
+            | Tool::TxnPut => thing,
             _ => *rng.choose(&[thing, thing, Place::Area(area), Place::Area(area), Place::Area(area), Place::Service]),
         };
         Step { tool, place, other: rng.below(12), back: rng.below(100), is_undone: rng.happens(300) }

@@ -91,7 +91,9 @@ impl View {
     /// The first key at or below `path` that has a holder or is a job's slot, or else `path`.
     pub fn key_in_use(&self, path: &str) -> String {
         let mut keys = self.keys.get_key_value(path).into_iter().chain(self.below(path));
-        keys.find(|(key, seen)| seen.holder.is_some() || key.ends_with(".slot")).map_or(path, |(key, _)| key).to_owned()
+        keys.find(|(key, seen)| seen.holder.is_some() || key.ends_with("/nightly.slot"))
+            .map_or(path, |(key, _)| key)
+            .to_owned()
     }
 
     pub fn has_lease(&self, path: &str) -> bool {
