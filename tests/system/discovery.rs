@@ -101,11 +101,14 @@ async fn an_instance_can_be_found_updated_drained_and_removed() {
     assert_eq!((services[0].name.as_str(), services[0].instances, services[0].healthy), ("orders", 1, 1));
 
     // On a slow machine the deadline may end before the first answer.
+    let rival = cluster.client().await;
     until("the refusal of a taken id", || async {
-        let taken = client.register(instance("a").port(2)).deadline(Duration::from_secs(1)).await.unwrap_err();
+        let taken = rival.register(instance("a").port(2)).deadline(Duration::from_secs(1)).await.unwrap_err();
         if taken.reason() == Some(quorate::Reason::InstanceExists) { Ok(()) } else { Err(taken) }
     })
     .await;
+    // The refused registration leaves the line in the background. Until then, it would take over the id.
+    rival.close().await;
     drop(registration);
     known(&client, &[]).await;
     assert!(!client.deregister("orders", "a").await.unwrap());
