@@ -1,4 +1,4 @@
-"""The document in `<name>.last-run`. It only informs: the record `<name>.slot` alone decides whether a job runs."""
+"""The document in `<name>.last-run`. It helps `once_per` to choose a slot, but only `<name>.slot` uses one up."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ class LastRun:
     ended_ms: int | None = None
     result: str | None = "running"
     error: str | None = None
+    called_ms: int | None = None
 
     @staticmethod
     def parse(value: bytes) -> LastRun | None:
@@ -29,7 +30,8 @@ class LastRun:
         text = {name: each for name, each in fields if type(each) is str}.get
         number = {name: each for name, each in fields if type(each) is int}.get
         times = number("began_ms"), number("ended_ms")
-        return LastRun(text("slot"), text("owner"), text("key"), *times, text("result"), text("error"))
+        outcome = text("result"), text("error")
+        return LastRun(text("slot"), text("owner"), text("key"), *times, *outcome, number("called_ms"))
 
     def to_json(self) -> str:
         return json.dumps({name: each for name, each in asdict(self).items() if each is not None})

@@ -74,6 +74,7 @@ class _Slots:
         self.name = to_text(self._name)
         self.key, self._run_key = f"{self.name}.slot", f"{self.name}.last-run"
         self.last = 0
+        self.called_ms: int | None = None
 
     def claim(self) -> Claim:
         return Claim(AcquireRequest(name=self._name), self._ttl, None)
@@ -82,6 +83,9 @@ class _Slots:
         record = await self._client.get(self.key)
         self.last = slot_of(record) if record else slot - 1
         return slot > self.last
+
+    async def _due_for_holder(self, guard: Guard, slot: int) -> int | None:
+        return slot if await self.is_due(slot) else None
 
     async def once(self, slot: int, work: Callable[[Guard, int], Awaitable[object]], wait: Duration | None) -> bool:
         limit = to_limit(wait, "wait")
@@ -93,10 +97,10 @@ class _Slots:
         finished = False
         try:
             async with guard:
-                if not await self.is_due(slot):
+                if (due := await self._due_for_holder(guard, slot)) is None:
                     return False
                 guard.check()
-                finished = await self._run_due(guard, slot, work)
+                finished = await self._run_due(guard, due, work)
         except LockLost:
             # The lease may end while the result waits for the cluster. That must not fail a finished job.
             if not finished:
@@ -105,7 +109,7 @@ class _Slots:
 
     async def _run_due(self, guard: Guard, slot: int, work: Callable[[Guard, int], Awaitable[object]]) -> bool:
         """Returns whether a loss of the lock no longer matters. A record after the work always means success."""
-        this = LastRun(str(slot), process_name(), guard.key, now_ms())
+        this = LastRun(str(slot), process_name(), guard.key, now_ms(), called_ms=self.called_ms)
         try:
             await self._note(guard, this)
             if self._before:
@@ -154,13 +158,16 @@ class _Slots:
             warned.append(self.name)
             log.warning("the job %s goes on without the key %s: %s", self.name, self._run_key, error)
 
-    async def _run_of(self, slot: int) -> LastRun | None:
+    async def _last_run(self) -> LastRun | None:
         try:
             stored = await self._client.get(self._run_key)
         except QuorateError as error:
             self._tolerate(error)
             return None
-        last = LastRun.parse(stored.value) if stored else None
+        return LastRun.parse(stored.value) if stored else None
+
+    async def _run_of(self, slot: int) -> LastRun | None:
+        last = await self._last_run()
         return last if last and last.slot == str(slot) else None
 
     async def log_skip(self, slot: int) -> LastRun | None:
@@ -183,11 +190,35 @@ class _Slots:
                     return "its holder was lost, and left no result" if again == last else again.fault
         return last.fault
 
-    async def report_skip(self, slot: int, periods: Periods) -> None:
+
+class _ScheduledCall(_Slots):
+    """One call of `once_per`. Its slot depends on the last run, so it chooses again under the lock."""
+
+    called_ms: int
+
+    def __init__(self, client: Jobs, name: Data, record: str, ttl: Duration, periods: Periods) -> None:
+        super().__init__(client, name, record, ttl)
+        self._periods, self.called_ms = periods, now_ms()
+        self._slot = self._early_ms = 0
+
+    async def choose(self) -> int:
+        last, record = await self._last_run(), await self._client.get(self.key)
+        recorded = slot_of(record) if record else None
+        self._slot, self._early_ms = self._periods.choose(self.called_ms, process_name(), last, recorded)
+        return self._slot
+
+    async def _due_for_holder(self, guard: Guard, slot: int) -> int | None:
+        due = await super()._due_for_holder(guard, await self.choose())
+        if due is not None and self._early_ms:
+            await _sleep_until(guard, min(self.called_ms, now_ms()) + self._early_ms)
+        return due
+
+    async def report_skip(self) -> None:
         """A scheduler takes a return for a success, so this raises if the slot had none."""
+        slot = self._slot
         if not (last := await self.log_skip(slot)):
             return
-        if last.began_ms is not None and periods.lacks_zone(now_ms() - last.began_ms):
+        if last.began_ms is not None and self._periods.lacks_zone(now_ms() - last.began_ms):
             log.warning(
                 "the job %s skips a call that comes almost a period after its last run, but in the same period of UTC; "
                 "pass the time zone of the scheduler to once_per as zone=",
@@ -265,6 +296,12 @@ def _name_of(name: Data) -> bytes:
 async def _pause(runner: Runner, seconds: float) -> None:
     if await run(IO.until(runner.signal, lambda: runner.stopped, seconds)):
         raise Closed(f"the job {runner.name} is closed")
+
+
+async def _sleep_until(guard: Guard, time_ms: int) -> None:
+    """Ends early if the holder must stop."""
+    grip = guard._resource
+    await run(IO.until(grip.signal, lambda: grip.error, (time_ms - now_ms()) / 1000))
 
 
 async def _lead(runner: Runner, claim: Callable[[], Claim], work: Callable[[Leadership], Awaitable[T]]) -> T:
@@ -410,9 +447,11 @@ class Jobs(Keys):
         Slots are those of `every`. With `zone`, such as "Europe/London", periods of more than an hour follow the local
         clock: a daily slot is the local date at 00:00 UTC. A call up to `skew` before a period counts for that period:
         set it if another machine's clock starts the call, as with Celery's beat. For the other arguments, see `once`.
+
+        Hosts that call on both sides of a period's end share one run. A call may wait up to 15 s for its period.
         """
-        periods = Periods(to_millis(to_seconds(period, "period")), zone)
         skew_ms = round(to_seconds(skew, "skew", zero=True) * 1000)
+        periods = Periods(to_millis(to_seconds(period, "period")), zone, skew_ms)
 
         def decorate(function: Any) -> Any:
             if isinstance(function, classmethod | staticmethod):
@@ -427,10 +466,10 @@ class Jobs(Keys):
                 async def work(guard: Guard, slot: int) -> None:
                     results.append(await function(*before, guard, slot, *after, **keywords))
 
-                slots, slot = _Slots(self, name, record, ttl), periods.slot_at(now_ms() + skew_ms)
-                if await slots.once(slot, work, wait):
+                call = _ScheduledCall(self, name, record, ttl, periods)
+                if await call.once(await call.choose(), work, wait):
                     return results[0]
-                await slots.report_skip(slot, periods)
+                await call.report_skip()
                 return None
 
             # Schedulers compare the arguments of a job with its signature.
