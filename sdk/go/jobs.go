@@ -47,6 +47,7 @@ type jobRun struct {
 	ends   time.Time // After this time the work does not begin. Zero without a limit.
 
 	scheduled *scheduled.Call // Nil unless a scheduler runs the job.
+	early     time.Duration   // The scheduler has called this long before the period of the slot.
 
 	recorded  int64
 	hasRecord bool
@@ -76,8 +77,10 @@ func (r *jobRun) isDue(ctx context.Context) (bool, error) {
 		return false, newError(FixRequest, ErrPrecondition, "the key %s must hold the last slot as a number; correct or delete it", r.key())
 	}
 	r.recorded, r.hasRecord = recorded, true
-	if r.scheduled != nil && recorded >= r.scheduled.Covered {
-		return false, nil
+	if r.scheduled != nil {
+		var due bool
+		due, r.slot, r.early = r.scheduled.Choose(r.recordedRun(ctx))
+		return due, nil
 	}
 	return inTime && r.slot > recorded, nil
 }
@@ -99,6 +102,9 @@ func (r *jobRun) try(ctx context.Context, work Job, o options) error {
 	err = g.scope(ctx, func(ctx context.Context) error {
 		if due, err := r.isDue(ctx); !due {
 			return err
+		}
+		if r.early > 0 && !r.client.sleep(ctx, time.Until(r.scheduled.At.Add(r.early))) {
+			return stopped(ctx, nil)
 		}
 		return r.runWithTrace(ctx, g, func() error { return r.runAndRecord(ctx, g, work, o.atLeastOnce) })
 	})

@@ -1,16 +1,20 @@
 // The key NAME.last-run, which says who has last run a job, when, and with what result.
 //
-// The key never decides whether a job runs. A failure to read or write it fails no job, and it may hold any text.
+// Only a scheduler's call uses the key to choose its slot. A failure to read or write it fails no job.
+// The key may hold any text.
 
 package quorate
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"strings"
 	"time"
+
+	"quorate.invalid/quorate/internal/scheduled"
 )
 
 const (
@@ -33,13 +37,14 @@ const (
 )
 
 type lastRun struct {
-	Slot    int64     `json:"slot,string"`
-	Owner   string    `json:"owner"`
-	Key     string    `json:"key"`
-	BeganMs int64     `json:"began_ms"`
-	EndedMs int64     `json:"ended_ms,omitempty"`
-	Result  runResult `json:"result"`
-	Error   string    `json:"error,omitempty"`
+	Slot     int64     `json:"slot,string"`
+	Owner    string    `json:"owner"`
+	Key      string    `json:"key"`
+	CalledMs int64     `json:"called_ms,omitempty"`
+	BeganMs  int64     `json:"began_ms"`
+	EndedMs  int64     `json:"ended_ms,omitempty"`
+	Result   runResult `json:"result"`
+	Error    string    `json:"error,omitempty"`
 }
 
 func (r *jobRun) lastRunKey() string { return r.name + ".last-run" }
@@ -47,6 +52,9 @@ func (r *jobRun) lastRunKey() string { return r.name + ".last-run" }
 // runWithTrace runs the work between the two writes of the last run. A panic passes through, and counts as a failure.
 func (r *jobRun) runWithTrace(ctx context.Context, g *Guard, run func() error) (err error) {
 	r.trace = lastRun{Slot: r.slot, Owner: processOwner(), Key: g.key, BeganMs: time.Now().UnixMilli(), Result: runRunning}
+	if r.scheduled != nil {
+		r.trace.CalledMs = r.scheduled.At.UnixMilli()
+	}
 	_ = r.putLastRun(g)
 	err = errPanicked
 	defer func() {
@@ -88,6 +96,17 @@ func (r *jobRun) readLastRun(ctx context.Context) (last lastRun) {
 	}
 	return last
 }
+
+func (r *jobRun) recordedRun(ctx context.Context) scheduled.Run {
+	last := r.readLastRun(ctx)
+	run := scheduled.Run{Slot: r.recorded, OnThisHost: hostOf(last.Owner) == hostOf(processOwner())}
+	if ms := cmp.Or(last.CalledMs, last.BeganMs); ms != 0 && last.Slot == r.recorded {
+		run.Called = time.UnixMilli(ms)
+	}
+	return run
+}
+
+func hostOf(owner string) string { return strings.TrimRight(owner, "0123456789") }
 
 func (r *jobRun) noteRefusal(err error) {
 	e, _ := err.(*Error)

@@ -32,7 +32,8 @@ var (
 // NewLocker returns a locker for [gocron.WithDistributedLocker]. The lock of a job is its name below dir.
 //
 // A lock alone would run a short job twice if the clocks differ. So each job also runs at most once in each period of the
-// wall clock. Give the interval of the most frequent job, such as time.Minute for a crontab.
+// wall clock. Give the interval of the most frequent job, such as time.Minute for a crontab. Hosts that call on both
+// sides of a period's end share one run. A job may wait up to 15 s for its period.
 //
 // A slower job is also skipped if another scheduler has run it since it was last due in this one. So each scheduler
 // needs its own locker. Periods count in UTC; for one above an hour, see [NewLockerIn].
@@ -64,6 +65,11 @@ type locker struct {
 }
 
 func (l *locker) slot(now time.Time) int64 {
+	return l.onClock(now) / l.period.Milliseconds() * l.period.Milliseconds()
+}
+
+// onClock returns the milliseconds since 1970 on the clock that the periods follow.
+func (l *locker) onClock(now time.Time) int64 {
 	// A timer may fire a moment before its time on the wall clock.
 	now = now.Add(min(l.period/10, time.Second))
 	// With the zone, shorter slots would repeat when summer time ends.
@@ -71,7 +77,7 @@ func (l *locker) slot(now time.Time) int64 {
 		_, offset := now.In(l.zone).Zone()
 		now = now.Add(time.Duration(offset) * time.Second)
 	}
-	return now.UnixMilli() / l.period.Milliseconds() * l.period.Milliseconds()
+	return now.UnixMilli()
 }
 
 // covered notes that a job is due, and returns the first slot in which a run of another scheduler replaces this one.
@@ -90,19 +96,23 @@ func (l *locker) covered(key string, slot int64) int64 {
 
 // Lock runs a work that lasts until Unlock, so that the client's Close waits for the job.
 func (l *locker) Lock(ctx context.Context, key string) (gocron.Lock, error) {
-	return l.lockSlot(ctx, key, l.slot(time.Now()))
+	return l.lockAt(ctx, key, time.Now())
 }
 
-func (l *locker) lockSlot(ctx context.Context, key string, slot int64) (gocron.Lock, error) {
+func (l *locker) lockAt(ctx context.Context, key string, now time.Time) (gocron.Lock, error) {
 	// The default name of a job has the slashes of its package's path.
 	name := l.dir + "/" + url.PathEscape(key)
-	call := &scheduled.Call{Covered: l.covered(key, slot)}
+	slot := l.slot(now)
+	passed := time.Duration(l.onClock(now)-slot) * time.Millisecond
+	call := &scheduled.Call{At: now, Slot: slot, Period: l.period, Passed: passed, Covered: l.covered(key, slot)}
 	if l.zone == nil {
 		call.PeriodInUTC = l.period
 	}
 	began, finished, result := make(chan struct{}), make(chan struct{}), make(chan error, 1)
 	go func() {
-		ran, err := l.client.Once(scheduled.With(ctx, call), name, slot, func(context.Context, *quorate.Guard, int64) error {
+		ran, err := l.client.Once(scheduled.With(ctx, call), name, slot, func(_ context.Context, _ *quorate.Guard, chosen int64) error {
+			// An early call runs the next slot. That run must not replace this scheduler's next one.
+			l.lastDue.Swap(key, chosen)
 			close(began)
 			<-finished
 			return nil

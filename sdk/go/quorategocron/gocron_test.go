@@ -55,7 +55,7 @@ func lockerSince(created time.Time, q *quorate.Client, period time.Duration, zon
 // runs does what gocron does when a job is due.
 func runs(t *testing.T, l *locker, job string, due time.Time) bool {
 	t.Helper()
-	lock, err := l.lockSlot(t.Context(), job, l.slot(due))
+	lock, err := l.lockAt(t.Context(), job, due)
 	if err == nil {
 		err = lock.Unlock(t.Context())
 	}
@@ -163,8 +163,8 @@ func TestForgottenJobIsNotReplacedByItsOwnRun(t *testing.T) {
 
 func TestLockerClaimsNoSuccess(t *testing.T) {
 	ctx, q := t.Context(), connect(t)
-	l := lockerSince(newYear, q, day, nil)
-	must(0, must(l.lockSlot(ctx, "unknown", 7)).Unlock(ctx))
+	l := lockerSince(newYear, q, time.Millisecond, nil)
+	must(0, must(l.lockAt(ctx, "unknown", time.UnixMilli(7))).Unlock(ctx))
 	if last := must(q.Get(ctx, "/jobs/unknown.last-run")).Value; !strings.Contains(last, `"result":"ended"`) {
 		t.Fatalf("got the last run %s", last)
 	}
@@ -176,7 +176,7 @@ func TestLockerClaimsNoSuccess(t *testing.T) {
 		`garbage`:                                                    false,
 	} {
 		must(q.Put(ctx, "/jobs/unknown.last-run", last))
-		_, err := l.lockSlot(ctx, "unknown", 7)
+		_, err := l.lockAt(ctx, "unknown", time.UnixMilli(7))
 		if errors.Is(err, ErrAlreadyRun) == isFailure || strings.Contains(fmt.Sprint(err), "AtLeastOnce") != isFailure {
 			t.Errorf("got %v after %s", err, last)
 		}
