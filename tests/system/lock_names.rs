@@ -75,6 +75,29 @@ async fn each_way_to_hold_a_name_keeps_out_each_way_to_ask_for_its_other_spellin
     }
 }
 
+/// A script makes a doubled slash from `"$PREFIX/backup"`.
+#[tokio::test]
+async fn names_that_differ_only_in_their_slashes_are_one_name() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client().await;
+    let slashes: Vec<_> = (0..3).flat_map(|first| [1, 2, 3].map(|inner| (first, inner))).collect();
+    for (number, (one, other)) in slashes.iter().flat_map(|one| slashes.iter().map(move |it| (one, it))).enumerate() {
+        let spelled = |(first, inner): &(usize, usize), last| {
+            format!("{}{number}{}a/{last}", "/".repeat(*first), "/".repeat(*inner))
+        };
+        let (way, held) = (WAYS[number % WAYS.len()], spelled(one, "b"));
+        let rival = async || {
+            client.lock(spelled(other, "c")).acquire().await.unwrap().release().await.unwrap();
+            if one != other {
+                assert_names(client.lock(spelled(other, "b")).acquire().await, &held);
+            }
+        };
+        Box::pin(holding(&client, way, &held, rival)).await.unwrap();
+        let later = Box::pin(holding(&client, "lock", &spelled(other, "b"), async || ())).await;
+        if way == "job" && one != other { assert_names(later, &held) } else { later.unwrap() }
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_spellings_that_race_at_different_members_never_hold_together() {
     let cluster = Cluster::start(3).await;
@@ -85,7 +108,10 @@ async fn two_spellings_that_race_at_different_members_never_hold_together() {
     let mut granted = 0;
     for round in 0..150 {
         let (one, other) = (&clients[round % 3], &clients[round / 3 % 3]);
-        let (one, other) = (one.lock(format!("r{round}")), other.lock(format!("/r{round}")));
+        let (one, other) = (
+            one.lock(format!("r{round}/a")),
+            other.lock(format!("{}r{round}{}a", "/".repeat(round % 2), "/".repeat(2 - round % 2))),
+        );
         let (one, other) = tokio::join!(one.acquire(), other.acquire());
         assert!(one.is_err() || other.is_err(), "both hold in round {round}");
         granted += usize::from(one.is_ok() || other.is_ok());

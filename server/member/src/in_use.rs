@@ -25,7 +25,7 @@ use quorate_state::view::{ReadError, View};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-const SLOT: &[u8] = b".slot";
+pub(crate) const SLOT: &[u8] = b".slot";
 const LAST_RUN: &[u8] = b".last-run";
 /// The search for a contender ends at a page of this many keys without one. Data below a name lets no new contender hold.
 const QUEUE_PAGE_KEYS: usize = 32;
@@ -194,7 +194,7 @@ fn job_of<'k, R: Read>(view: &View<R>, key: &'k Key, at: Option<Revision>) -> Re
 }
 
 /// The key of a job with this suffix. No record has a lease.
-fn record<R: Read>(
+pub(crate) fn record<R: Read>(
     view: &View<R>,
     job: &[u8],
     suffix: &[u8],

@@ -128,7 +128,8 @@ impl LockHandle {
         let (name, foreign) = (&self.name, queue.foreign_key_ahead(key)?);
         Some(LockError::Conflict(format!(
             "the key {foreign} is not a contender of {name}: it is data, or belongs to another lock. Locks and \
-             elections do not nest, and need all keys below their name; choose another name, such as {name}.lock"
+             elections do not nest, and need all keys below their name; choose another name, such as {name}.lock or \
+             {name}/lock"
         )))
     }
 

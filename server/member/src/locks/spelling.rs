@@ -1,4 +1,5 @@
-//! Keeps `backup` and `/backup` from being two locks. Their keys differ, so the native API refuses the one that comes later.
+//! Keeps names that differ only in their slashes from being two locks: `backup` and `/backup`, or `/a/b` and `/a//b`.
+//! Their keys differ, so the native API refuses the one that comes later.
 //!
 //! Example: `backup/2f-1c` is created at revision 10, and `/backup/30-7` at 11. The member of the second looks at revision 10
 //! or later, finds the first, and withdraws its own contender. The member of the first finds no older one.
@@ -11,15 +12,16 @@
 use quorate_base::error::{ConsensusError, RequestError};
 use quorate_base::runtime::due;
 use quorate_proto::{Key, Revision};
+use quorate_state::command::{RangeQuery, Span};
+use quorate_state::view::ReadError;
 
 use super::error::LockError;
 use super::handle::LockHandle;
-use crate::{Needs, Weight, in_use};
+use crate::{Needs, StoreView, Weight, in_use};
 
 impl LockHandle {
-    /// Refuses the contender that was written at `written`, if the other spelling has an older contender or a job.
+    /// Refuses the contender that was written at `written`, if another spelling has an older contender or a job.
     pub(super) async fn refuse_second_spelling(&self, key: &Key, written: Revision) -> Result<(), LockError> {
-        let Some(other) = other_spelling(self.name.as_bytes()) else { return Ok(()) };
         let member = &self.call.member;
         // The caller ends this wait.
         while let Err(error) = member.consensus.wait_revision(Revision(written.get() - 1), due::default()).await {
@@ -29,44 +31,68 @@ impl LockHandle {
         }
         let (name, key) = (self.name.clone(), key.clone());
         let refusal = member.read_unchecked(Weight::Light, move |view| {
-            if in_use::find_contender(view, &other, None, |_| true)?.is_some() {
-                // A repeated call has the place of its first attempt.
-                let created = view.get(&key, None)?.map_or(written, |kv| kv.meta.create_revision);
-                if in_use::find_contender(view, &other, None, |kv| kv.meta.create_revision <= created)?.is_some() {
-                    return Ok(Some(is_held(name.as_bytes(), &other)));
+            let (name, mut jobs) = (name.as_bytes(), Vec::new());
+            for other in other_spellings(view, name)? {
+                if in_use::find_contender(view, &other, None, |_| true)?.is_some() {
+                    // A repeated call has the place of its first attempt.
+                    let created = view.get(&key, None)?.map_or(written, |kv| kv.meta.create_revision);
+                    if in_use::find_contender(view, &other, None, |kv| kv.meta.create_revision <= created)?.is_some() {
+                        return Ok(Some(is_held(name, &other)));
+                    }
                 }
+                jobs.extend(in_use::last_slot_of(view, &other)?.map(|slot| (slot, other)));
             }
-            let Some(other_slot) = in_use::last_slot_of(view, &other)? else { return Ok(None) };
+            let Some((other_slot, other)) = jobs.into_iter().max() else { return Ok(None) };
             // This contender may not be in the view yet, so a slot without a trace must count too.
-            let own_key = Key::new([name.as_bytes(), b".slot"].concat()).ok();
-            let own_slot = own_key.map(|key| view.get(&key, None)).transpose()?.flatten();
-            Ok(own_slot.is_none_or(|kv| kv.meta.mod_revision < other_slot).then(|| is_job(name.as_bytes(), &other)))
+            let own_slot = in_use::record(view, name, in_use::SLOT, None)?;
+            Ok(own_slot.is_none_or(|kv| kv.meta.mod_revision < other_slot).then(|| is_job(name, &other)))
         });
         refusal.await?.map_or(Ok(()), Err)
     }
 
-    /// Refuses to call this lock free while its other spelling has contenders that the caller may see.
+    /// Refuses to call this lock free while another spelling has contenders that the caller may see.
     pub async fn refuse_free_spelling(&self) -> Result<(), LockError> {
-        let Some(other) = other_spelling(self.name.as_bytes()) else { return Ok(()) };
         let (name, sender) = (self.name.clone(), self.call.sender());
         let refusal: Result<_, RequestError> = (self.call.member)
             .read_unchecked(Weight::Light, move |view| {
-                let is_seen = in_use::find_contender(view, &other, None, |_| true)?.is_some()
-                    && sender.has(view, &Needs::Keys(super::Name::new(&other).span()))?;
-                Ok(is_seen.then(|| is_held(name.as_bytes(), &other)))
+                for other in other_spellings(view, name.as_bytes())? {
+                    if in_use::find_contender(view, &other, None, |_| true)?.is_some()
+                        && sender.has(view, &Needs::Keys(super::Name::new(&other).span()))?
+                    {
+                        return Ok(Some(is_held(name.as_bytes(), &other)));
+                    }
+                }
+                Ok(None)
             })
             .await;
         refusal?.map_or(Ok(()), Err)
     }
 }
 
-/// The name with a leading slash, or without it.
-fn other_spelling(name: &[u8]) -> Option<Vec<u8>> {
-    match name {
-        [] | [b'/'] | [b'/', b'/', ..] => None,
-        [b'/', rest @ ..] => Some(rest.to_vec()),
-        _ => Some([b"/", name].concat()),
+/// The other names with the same segments. A doubled slash is tried only where a key has it, so most names have one.
+fn other_spellings(view: &StoreView<'_>, name: &[u8]) -> Result<Vec<Vec<u8>>, ReadError> {
+    let mut spellings = vec![Vec::new()];
+    for segment in name.split(|byte| *byte == b'/').filter(|segment| !segment.is_empty()) {
+        for mut start in std::mem::take(&mut spellings) {
+            if !start.is_empty() {
+                start.push(b'/');
+            }
+            loop {
+                spellings.push([&start, segment].concat());
+                start.push(b'/');
+                if start != b"/" && !begins_a_key(view, &start)? {
+                    break;
+                }
+            }
+        }
     }
+    spellings.retain(|other| !other.is_empty() && other != name);
+    Ok(spellings)
+}
+
+fn begins_a_key(view: &StoreView<'_>, prefix: &[u8]) -> Result<bool, ReadError> {
+    let span = Span::Range { start: prefix.to_vec().into(), end: Key::prefix_end(prefix) };
+    Ok(!view.range(&RangeQuery { limit: Some(1), keys_only: true, ..RangeQuery::all(span) })?.kvs.is_empty())
 }
 
 fn is_held(name: &[u8], other: &[u8]) -> LockError {
