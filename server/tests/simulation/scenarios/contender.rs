@@ -22,17 +22,25 @@ const TTL_MS: u64 = 600_000;
 pub struct Contender {
     pub client: Client,
     pub lock_delay_ms: u64,
+    pub form: AcquireForm,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum AcquireForm {
+    Waiting,
+    TryOnly,
+    Reentrant,
 }
 
 impl Contender {
     pub fn new(client: Client) -> Self {
-        Self { client, lock_delay_ms: 0 }
+        Self { client, lock_delay_ms: 0, form: AcquireForm::Waiting }
     }
 
     /// With a lock delay, the contender learns only from its own member that it has the lock. The leader cannot tell
     /// it, because it does not know which lease the delay is for.
     pub fn with_lock_delay(client: Client) -> Self {
-        Self { client, lock_delay_ms: 1 }
+        Self { lock_delay_ms: 1, ..Self::new(client) }
     }
 
     fn lease(&self) -> i64 {
@@ -58,6 +66,9 @@ impl Contender {
             lease_id: self.lease(),
             acquire_id: self.client.id,
             lock_delay_ms: self.lock_delay_ms,
+            try_only: self.form == AcquireForm::TryOnly,
+            reentrant: self.form == AcquireForm::Reentrant,
+            owner: if self.form == AcquireForm::Reentrant { self.client.id.to_string() } else { String::new() },
             ..Default::default()
         };
         let mut locks = v1::lock_client::LockClient::new(Channel { breaks, ..self.client.channel() });

@@ -7,7 +7,7 @@ use futures::future::join;
 use quorate_tests::checkers::history::{Hold, LockDelay};
 use tokio::time::{sleep, timeout};
 
-use super::contender::{Contender, PATIENCE};
+use super::contender::{AcquireForm, Contender, PATIENCE};
 use super::{revision, roles, stuck, until};
 use crate::hosts::Pause;
 use crate::world::World;
@@ -49,9 +49,10 @@ struct Story<'a> {
 
 impl Story<'_> {
     /// After its pause, the member learns of the hold before it reads the first attempt. That order is likely, but not sure.
-    async fn reads_request_late(self) {
+    async fn reads_request_late(mut self) {
         let host = &self.world.machines[&self.slow].host;
-        for _ in 0..3 {
+        for form in [AcquireForm::Waiting, AcquireForm::TryOnly, AcquireForm::Reentrant].repeat(3) {
+            (self.first.form, self.retry.form) = (form, form);
             host.pause(Pause::Stopped, PATIENCE);
             let _ = timeout(ARRIVED, self.first.ask(true)).await;
             let held = self.retry.acquire().await;
@@ -127,5 +128,5 @@ impl Story<'_> {
 
 #[test]
 fn a_late_attempt_ends_neither_the_hold_of_its_retry_nor_its_lock_delay() {
-    crate::assert_scenarios_pass(Some(super::Scenario::Woken), &[2, 3], crate::Keep::Tail);
+    crate::assert_scenarios_pass(Some(super::Scenario::Woken), &[1, 2, 3], crate::Keep::Tail);
 }
