@@ -77,8 +77,10 @@ async fn a_delete_names_the_holders_and_changes_nothing() {
     let guard = client.lock("/team/job").ttl(Duration::from_mins(9)).acquire().await.unwrap();
     let (key, script) = (str::from_utf8(guard.key()).unwrap().to_owned(), cluster.dir().join("script"));
     std::fs::write(&script, "delete-tree /team/job").unwrap();
+    let session = client.get(key.clone()).await.unwrap().kv.unwrap().lease.unwrap().to_string();
     for arguments in [
         &["delete", "/team", "--recursive"][..],
+        &["lease", "revoke", &session],
         &["delete", "/te", "--prefix"],
         &["delete", &key],
         &["txn", script.to_str().unwrap()],
@@ -88,6 +90,10 @@ async fn a_delete_names_the_holders_and_changes_nothing() {
     }
     assert_eq!(client.prefix("/team").count().await.unwrap(), 10_101);
     json(&cluster, &["delete", "/team/job", "--recursive", "--force"]);
+    guard.lost().await;
+    let guard = client.lock("/team/job").ttl(Duration::from_mins(9)).acquire().await.unwrap();
+    let session = client.get(guard.key().to_vec()).await.unwrap().kv.unwrap().lease.unwrap().to_string();
+    json(&cluster, &["lease", "revoke", &session, "--force"]);
     guard.lost().await;
     client.put("/team/worker", "").ttl(Duration::from_mins(9)).await.unwrap();
     assert_eq!(json(&cluster, &["delete", "/team", "--recursive"])["deleted"], 10_101);

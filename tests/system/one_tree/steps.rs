@@ -17,7 +17,7 @@ listed!(Kind, KINDS:
     Flagged ConsulLock ConsulInstance Host HostedInstance EurekaInstance);
 
 listed!(Tool, TOOLS:
-    Traffic Copy CopyInPages Move MoveInPages Remove RemoveKey ForcedRemove Put PutWithTtl TxnPut TxnRemove
+    Traffic Copy CopyInPages Move MoveInPages Remove RemoveKey ForcedRemove Put PutWithTtl TxnPut TxnRemove Revoke
     Revert Edit Export Import Prune Rollout SealRotate
     ImportEtcd ImportZookeeper ImportConsul ConsulCopy RestoreSnapshot ConsoleSave ConsoleDelete ConsoleRestore);
 
@@ -74,6 +74,7 @@ impl Tool {
             Self::Remove | Self::RemoveKey | Self::ForcedRemove => "delete",
             Self::Put | Self::PutWithTtl => "put",
             Self::TxnPut | Self::TxnRemove => "txn",
+            Self::Revoke => "lease-revoke",
             Self::Revert => "revert",
             Self::Edit => "edit",
             Self::Export => "export",
@@ -107,6 +108,7 @@ pub fn sequence(seed: u64) -> Vec<Step> {
             | Tool::ConsoleRestore
             | Tool::Put
             | Tool::PutWithTtl
+            | Tool::Revoke
             | Tool::TxnPut => thing,
             _ => *rng.choose(&[thing, thing, Place::Area(area), Place::Area(area), Place::Area(area), Place::Service]),
         };

@@ -117,6 +117,7 @@ impl<'a> Run<'a> {
             Tool::ForcedRemove => self.take_away(&format!("rm -r {path} --force"), &path),
             Tool::TxnRemove => self.remove_in_txn(&path),
             Tool::Put | Tool::PutWithTtl | Tool::TxnPut => self.put(step.tool, &key),
+            Tool::Revoke => self.revoke_session(&key),
             Tool::Revert => drop(self.after_dry_run(&format!("revert {path} -r --revision {revision}"), "--yes").await),
             Tool::Edit => drop(self.command(&format!("edit {key}"))),
             Tool::Export | Tool::Import => {
@@ -160,6 +161,14 @@ impl<'a> Run<'a> {
             Tool::PutWithTtl if is_refused => format!("put {key} @value --ttl 1h"),
             _ => format!("put {key} @value"),
         });
+    }
+
+    /// The end of a plain lease is the purpose of `lease revoke`, so only the leases of held keys are tried.
+    fn revoke_session(&mut self, key: &str) {
+        let lease = self.now().keys.get(key).filter(|_| checks::waits(key)).and_then(|seen| seen.holder.as_ref()?.0);
+        if let Some(lease) = lease {
+            self.command(&format!("lease revoke {lease}"));
+        }
     }
 
     /// `txn` names no key. It takes instances, and the records of jobs that do not run.

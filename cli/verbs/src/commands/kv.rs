@@ -11,7 +11,7 @@ use futures::TryStreamExt as _;
 use quorate::{Client, Error, Key, KeyValue, LeaseId, Path, Put, Range, Revision};
 use serde_json::{Value as Json, json};
 
-use super::diff::held::{KeySpan, Look, check_put};
+use super::diff::held::{KeySpan, Look, PlannedPut, check_puts};
 use super::diff::owners::{belongs_to, note_keys, reason_json};
 use super::diff::subtree::counted;
 use super::fence::FenceArgs;
@@ -348,7 +348,8 @@ async fn with_lease(call: Put, args: &PutArgs, client: &Client) -> Result<Put, F
     };
     // A sequential put makes a new key below KEY.
     let key = [args.key.as_bytes(), if args.sequential { b"/0" } else { b"" }].concat();
-    check_put(&key, new_lease.filter(|_| !args.sequential && !args.if_absent), client).await?;
+    let new_lease = new_lease.filter(|_| !args.sequential && !args.if_absent);
+    check_puts(vec![PlannedPut { key: key.into(), new_lease }], client).await?;
     Ok(call)
 }
 

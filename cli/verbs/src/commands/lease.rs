@@ -9,6 +9,8 @@ use clap::{Args, Subcommand};
 use quorate::{Client, LeaseId};
 use serde_json::{Value as Json, json};
 
+use super::diff::held::{FORCE_DELETES, KeySpan, Look};
+use super::diff::subtree::unless_denied;
 use crate::candidates;
 use crate::failure::Failure;
 use crate::input;
@@ -33,7 +35,7 @@ pub enum LeaseCommand {
     Grant(GrantArgs),
     /// End a lease and delete its keys, in one revision
     #[command(after_help = "Examples:\n  quorate lease revoke 6f3a9c0000000001")]
-    Revoke(OneLease),
+    Revoke(RevokeArgs),
     /// Keep a lease alive until Ctrl-C; the lease then ends after its time to live
     #[command(after_help = "Examples:\n  quorate lease keep-alive 6f3a9c0000000001\n  \
                             quorate lease keep-alive 6f3a9c0000000001 --once")]
@@ -61,6 +63,15 @@ pub struct OneLease {
     /// Lease id, in hexadecimal
     #[arg(value_parser = input::lease_id, add = candidates::leases())]
     pub lease: LeaseId,
+}
+
+#[derive(Debug, Args)]
+pub struct RevokeArgs {
+    #[command(flatten)]
+    pub id: OneLease,
+    /// Also end a session that has a lock or an ephemeral node, although its program may still work
+    #[arg(long)]
+    pub force: bool,
 }
 
 #[derive(Debug, Args)]
@@ -101,11 +112,18 @@ async fn grant(args: GrantArgs, client: &Client, output: Output) -> Result<(), F
     output.either(|| granted.id.to_string(), || json!({"lease": granted.id.to_string(), "ttl_ms": ttl_ms}))
 }
 
-async fn revoke(args: OneLease, client: &Client, output: Output) -> Result<(), Failure> {
-    let deleted = client.lease_revoke(args.lease).await?;
+async fn revoke(args: RevokeArgs, client: &Client, output: Output) -> Result<(), Failure> {
+    let lease = args.id.lease;
+    if !args.force
+        && let Some(found) = unless_denied(client.lease_time_to_live(lease).with_keys().await.map(Some))?
+    {
+        let keys: Vec<KeySpan> = found.keys.iter().map(|key| KeySpan::key(key)).collect();
+        Look::at(&keys, client).await?.refuse_held(FORCE_DELETES)?;
+    }
+    let deleted = client.lease_revoke(lease).await?;
     output.either(
-        || format!("lease {} revoked, keys deleted: {deleted}", args.lease),
-        || json!({"lease": args.lease.to_string(), "deleted": deleted}),
+        || format!("lease {lease} revoked, keys deleted: {deleted}"),
+        || json!({"lease": lease.to_string(), "deleted": deleted}),
     )
 }
 

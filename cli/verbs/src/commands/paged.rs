@@ -271,7 +271,9 @@ impl Transfer<'_> {
                     let Some(key) = missing.remove(&existing.kv.key) else { continue };
                     if self.deletes_at_once(&key, survey) || Wanted::like(&key).differs_from(&existing) {
                         let name = printable(&existing.kv.key);
-                        return Err(Failure::Precondition(format!("{name} exists, and is not overwritten")));
+                        let advice =
+                            if is_job_record(&existing) { "; delete it if its job has moved away" } else { "" };
+                        return Err(Failure::Precondition(format!("{name} exists, and is not overwritten{advice}")));
                     }
                 }
             }

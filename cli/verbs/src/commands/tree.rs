@@ -395,7 +395,9 @@ async fn transfer(paged: Transfer<'_>, survey: &Survey) -> Result<Changed, Failu
     };
     let existing = client.stat(to).await?;
     if existing.kv.is_some() || existing.directory.is_some_and(|directory| directory.children > 0) {
-        return Err(Failure::Precondition(format!("{to} exists; --resume continues an interrupted run")));
+        return Err(Failure::Precondition(format!(
+            "{to} exists; --resume continues an interrupted run, or adds to the keys there"
+        )));
     }
     note(&format!("{cause}: working in pages; after an interruption, repeat with --resume"));
     paged.run(survey).await

@@ -1,4 +1,4 @@
-//! Keeps `delete`, `put` and `txn` from taking a key that a running program holds.
+//! Keeps `delete`, `put`, `txn` and `lease revoke` from taking a key that a running program holds.
 //!
 //! A verb first looks at the keys. Its write then carries compares, which fail if a program has come to hold one since.
 //!
@@ -7,18 +7,24 @@
 //! - Writes of plain keys never fail the compares, unless the range also has keys with a lease.
 //! - Keys that the caller may not read are not looked at, so the right to write is enough for each verb.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use quorate::{Client, Compare, InspectedKey, Key, LeaseId, OpResult, Relation, Revision, Txn, TxnCall, TxnResponse};
+use quorate_state::command::Span;
 use quorate_state::holds;
 
 use super::owners::{belongs_to, in_use, is_held, is_job_record, is_never_moved, refuse_below_ephemeral};
-use super::subtree::{Pages, counted, inspect_key, inspect_parent, unless_denied};
+use super::subtree::{Pages, ancestors, counted, inspect_key, inspect_parent, unless_denied};
 use crate::failure::Failure;
 use crate::input::prefix_below;
 use crate::output::printable;
 
 /// A verb looks again this often while new keys with a lease keep arriving.
 const LOOKS_MAX: usize = 10;
+/// A transaction or a lease can have thousands of keys, so this many reads are in flight.
+const READS_AT_ONCE: usize = 32;
 /// A refusal names this many keys.
 const NAMED_MAX: usize = 10;
 
@@ -55,10 +61,13 @@ impl KeySpan {
             Compare::lease(&self.start, None::<LeaseId>)
         };
         // A session of Consul holds an existing key by a record beside it.
-        let record = |key: &[u8]| Bytes::from([holds::HELD_PREFIX.trim_end_matches('/').as_bytes(), key].concat());
-        let has_records = self.start.starts_with(b"/") && self.start.len().max(self.end.len()) < holds::KEY_BYTES_MAX;
-        let of_records = has_records.then(|| {
-            over(Compare::mod_revision(record(&self.start), Relation::Less, revision.next()), record(&self.end))
+        let span = Span::Range { start: self.start.clone(), end: Some(self.end.clone()).filter(|end| !end.is_empty()) };
+        let can_have_records = self.start.len().max(self.end.len()) < holds::KEY_BYTES_MAX;
+        let of_records = holds::held_span(&span).into_iter().filter_map(|records| match records {
+            Span::Range { start, end: Some(end) } if can_have_records => {
+                Some(over(Compare::mod_revision(start, Relation::Less, revision.next()), end))
+            }
+            _ => None,
         });
         [over(of_keys, self.end.clone())].into_iter().chain(of_records).collect()
     }
@@ -77,19 +86,28 @@ pub struct Look {
 
 impl Look {
     pub async fn at(spans: &[KeySpan], client: &Client) -> Result<Self, Failure> {
+        let mut parts = stream::iter(spans.to_vec()).map(|span| Self::at_span(span, client)).buffered(READS_AT_ONCE);
         let mut look = Self::default();
-        for span in spans {
-            let mut pages = Pages::of_range(span.start.clone(), span.end.clone(), None, client).keys_only();
-            let mut has_leases = false;
-            while let Some(page) = unless_denied(pages.next().await)? {
-                look.keys += page.len();
-                look.has_acl |= page.iter().any(|key| key.restricted);
-                has_leases |= page.iter().any(|key| key.kv.lease.is_some());
-                look.in_use.extend(page.into_iter().filter(is_never_moved));
-            }
-            if pages.revision != Revision::ZERO {
-                look.compares.extend(span.unheld_since(pages.revision, has_leases));
-            }
+        while let Some(part) = parts.try_next().await? {
+            look.keys += part.keys;
+            look.has_acl |= part.has_acl;
+            look.in_use.extend(part.in_use);
+            look.compares.extend(part.compares);
+        }
+        Ok(look)
+    }
+
+    async fn at_span(span: KeySpan, client: &Client) -> Result<Self, Failure> {
+        let mut pages = Pages::of_range(span.start.clone(), span.end.clone(), None, client).keys_only();
+        let (mut look, mut has_leases) = (Self::default(), false);
+        while let Some(page) = unless_denied(pages.next().await)? {
+            look.keys += page.len();
+            look.has_acl |= page.iter().any(|key| key.restricted);
+            has_leases |= page.iter().any(|key| key.kv.lease.is_some());
+            look.in_use.extend(page.into_iter().filter(is_never_moved));
+        }
+        if pages.revision != Revision::ZERO {
+            look.compares = span.unheld_since(pages.revision, has_leases);
         }
         Ok(look)
     }
@@ -107,21 +125,38 @@ impl Look {
     }
 }
 
-/// Refuses a put that would end a held key or the record of a job too early, or keep an ephemeral node for ever.
-/// `new_lease` is set if the put replaces the lease: by this one, or by one of the key's own.
-#[expect(clippy::option_option, reason = "the inner one is the lease of a put")]
-pub async fn check_put(key: &[u8], new_lease: Option<Option<LeaseId>>, client: &Client) -> Result<(), Failure> {
-    if let Some(lease) = new_lease
-        && let Some(present) = unless_denied(inspect_key(key, None, client).await)?
-        && (is_held(&present) || is_job_record(&present))
-        && (lease.is_none() || lease != present.kv.lease)
-    {
-        return Err(in_use(
-            &present,
-            "another lease could end it too early, so write it without a lease or a time to live",
-        ));
+pub struct PlannedPut {
+    pub key: Bytes,
+    /// Set if the put replaces the lease: by this one, or by one of the key's own.
+    #[expect(clippy::option_option, reason = "the inner one is the lease of a put")]
+    pub new_lease: Option<Option<LeaseId>>,
+}
+
+impl PlannedPut {
+    async fn check_lease(self, client: &Client) -> Result<(), Failure> {
+        if let Some(lease) = self.new_lease
+            && let Some(present) = unless_denied(inspect_key(&self.key, None, client).await)?
+            && (is_held(&present) || is_job_record(&present))
+            && (lease.is_none() || lease != present.kv.lease)
+        {
+            let advice = "another lease could end it too early, so write it without a lease or a time to live";
+            return Err(in_use(&present, advice));
+        }
+        Ok(())
     }
-    refuse_below_ephemeral([key].into_iter(), inspect_parent(key, client).await?.iter())
+
+    async fn check_parent(key: Bytes, client: &Client) -> Result<(), Failure> {
+        refuse_below_ephemeral([&key[..]].into_iter(), inspect_parent(&key, client).await?.iter())
+    }
+}
+
+/// Refuses a put that would end a held key or the record of a job too early, or keep an ephemeral node for ever.
+pub async fn check_puts(puts: Vec<PlannedPut>, client: &Client) -> Result<(), Failure> {
+    let by_parent: BTreeMap<_, _> = puts.iter().map(|put| (ancestors(&put.key).last(), put.key.clone())).collect();
+    let siblings: Vec<Bytes> = by_parent.into_values().collect();
+    let leases = stream::iter(puts).map(|put| put.check_lease(client));
+    leases.buffered(READS_AT_ONCE).try_collect::<()>().await?;
+    stream::iter(siblings).map(|key| PlannedPut::check_parent(key, client)).buffered(READS_AT_ONCE).try_collect().await
 }
 
 /// The advice of the verbs that delete.

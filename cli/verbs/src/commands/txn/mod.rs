@@ -15,7 +15,7 @@ use quorate::{Client, Compare, Op, OpResult, Txn, TxnCall, TxnResponse};
 use serde_json::{Value as Json, json};
 
 use self::language::{Condition, PutLease, Script, Statement};
-use super::diff::held::{FORCE_DELETES, KeySpan, Look, check_put, unless_held};
+use super::diff::held::{FORCE_DELETES, KeySpan, Look, PlannedPut, check_puts, unless_held};
 use super::fence::FenceArgs;
 use super::kv::note_if_hidden;
 use super::log::NoteArgs;
@@ -94,20 +94,24 @@ pub async fn run(args: TxnArgs, client: &Client, output: Output) -> Result<(), F
 
 /// Refuses the statements that would take a held key. Returns the subtrees to delete, in which a lock may still come.
 async fn check_statements(script: &Script, client: &Client) -> Result<Vec<KeySpan>, Failure> {
-    let (mut keys, mut trees) = (Vec::new(), Vec::new());
+    let (mut keys, mut trees, mut puts) = (Vec::new(), Vec::new(), Vec::new());
     for statement in script.then.iter().chain(&script.otherwise) {
         match statement {
             Statement::Delete(key) => keys.push(KeySpan::key(key.as_bytes())),
             Statement::DeleteTree(path) => trees.extend(KeySpan::subtree(path.as_bytes())),
-            Statement::Put { key, lease, .. } => match lease {
-                PutLease::None => {}
-                PutLease::Keep => check_put(key.as_bytes(), None, client).await?,
-                PutLease::New(_) => check_put(key.as_bytes(), Some(None), client).await?,
-                PutLease::Existing(lease) => check_put(key.as_bytes(), Some(Some(*lease)), client).await?,
-            },
+            Statement::Put { key, lease, .. } => {
+                let new_lease = match lease {
+                    PutLease::None => continue,
+                    PutLease::Keep => None,
+                    PutLease::New(_) => Some(None),
+                    PutLease::Existing(lease) => Some(Some(*lease)),
+                };
+                puts.push(PlannedPut { key: Bytes::copy_from_slice(key.as_bytes()), new_lease });
+            }
             Statement::Range { .. } | Statement::Other(_) => {}
         }
     }
+    check_puts(puts, client).await?;
     Look::at(&keys, client).await?.refuse_held(FORCE_DELETES)?;
     Ok(trees)
 }

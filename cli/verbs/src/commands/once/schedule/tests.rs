@@ -59,7 +59,7 @@ impl Job {
         self.once(slot, start_ms + early_ms)
     }
 
-    /// A call of 0.6.0, or of a library's `once_per`.
+    /// A call of 0.6.0.
     fn call_by_clock(&mut self, period_ms: i64, zone: Option<&TimeZone>, start_ms: i64) -> bool {
         let at = Timestamp::from_millisecond(start_ms).unwrap();
         let offset_s = zone.filter(|_| period_ms > HOUR_MS).map_or(0, |zone| zone.to_offset(at).seconds());
