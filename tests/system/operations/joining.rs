@@ -197,3 +197,25 @@ async fn a_join_at_etcd_is_refused_with_the_cause() {
         assert!(refusal.contains("it is no member of Quorate"), "{refusal}");
     }
 }
+
+/// A restored copy took that request for a join. It then listed the member, which ended the whole old cluster as replaced.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_with_a_new_address_does_not_join_another_cluster_at_the_address_of_its_own() {
+    let mut cluster = Cluster::start(3).await;
+    (0..3).for_each(|member| cluster.kill(member));
+    cluster.places[0].data = cluster.dir().join("stranger");
+    start(&mut cluster, 0, "");
+    let stranger = [cluster.places[0].client.clone()];
+    until("the other cluster", || async { quorate::Client::connect(stranger.clone()).await?.put("/a", "").await })
+        .await;
+
+    cluster.places[2].peer = cluster.places[2].peer.replace(":2380", ":2381");
+    start(&mut cluster, 2, "");
+    until("an answer to the new address", || {
+        let output = cluster.process(2).output();
+        std::future::ready(if output.contains("know the new address") { Ok(()) } else { Err(output) })
+    })
+    .await;
+    let members = quorate::Client::connect(stranger).await.unwrap().members().await.unwrap().members;
+    assert_eq!(members.len(), 1, "{members:?}");
+}

@@ -170,7 +170,7 @@ impl Bootstrap {
         Ok((ClusterClient::new(channel), request))
     }
 
-    fn client_port(&self, address: &str) -> Result<Channel, BootstrapError> {
+    pub(super) fn client_port(&self, address: &str) -> Result<Channel, BootstrapError> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .or_else(|_| refused(format!("{address:?} is no address; write the host:port of a client port")))?
             .timeout(ATTEMPT);

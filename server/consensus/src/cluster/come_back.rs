@@ -5,13 +5,18 @@
 //! - The peer address changes only while no leader finds the member at the old one. If the leader finds it there, the
 //!   member at the new address is a copy, and is refused.
 //! - The client address changes only once a leader finds the member, so that a copy cannot change it.
+//! - Only a member of the same cluster is asked. Another cluster would take the request for a join.
 
 use std::time::Duration;
 
 use quorate_base::config::Start;
 use quorate_base::error::ConsensusError;
 use quorate_base::net::addresses::is_usable;
+use quorate_proto::v1::admin_client::AdminClient;
+use quorate_proto::{ClusterId, v1};
 use tokio::time::Instant;
+use tonic::Status;
+use tonic::transport::Channel;
 
 use crate::cluster::bootstrap::{ATTEMPT, Bootstrap, BootstrapError, needs_user};
 use crate::types::Node;
@@ -120,7 +125,12 @@ impl Bootstrap {
         let mut refused = "no other member has a client address".to_owned();
         for other in others.iter().filter(|other| is_usable(&other.client_address)) {
             let (mut client, request) = self.request_to_add(&other.client_address, own.clone())?;
-            let asked = match client.member_add(request).await {
+            let port = self.client_port(&other.client_address)?;
+            let added = async {
+                self.refuse_other_cluster(port).await?;
+                client.member_add(request).await
+            };
+            let asked = match added.await {
                 Err(status) if needs_user(&status) => {
                     self.claim(&other.peer_address, own.clone(), true).await.map(drop)
                 }
@@ -132,5 +142,13 @@ impl Bootstrap {
             }
         }
         Ok(Err(refused))
+    }
+
+    async fn refuse_other_cluster(&self, client_port: Channel) -> Result<(), Status> {
+        let header = AdminClient::new(client_port).status(v1::StatusRequest {}).await?.into_inner().header;
+        if ClusterId::new(header.unwrap_or_default().cluster_id) == self.local().cluster() {
+            return Ok(());
+        }
+        Err(Status::failed_precondition("another cluster answers at its address"))
     }
 }
