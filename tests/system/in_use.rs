@@ -8,6 +8,7 @@ use quorate::{Client, Error, Txn};
 use quorate_proto::v1;
 use quorate_tests::cluster::Cluster;
 use quorate_tests::wait::until;
+use quorate_tests::web::Web;
 use quorate_tests::zookeeper::session;
 use quorate_zookeeper_wire::{Create, Mode, Request};
 
@@ -97,6 +98,21 @@ async fn a_delete_names_the_holders_and_changes_nothing() {
     guard.lost().await;
     client.put("/team/worker", "").ttl(Duration::from_mins(9)).await.unwrap();
     assert_eq!(json(&cluster, &["delete", "/team", "--recursive"])["deleted"], 10_101);
+}
+
+#[tokio::test]
+async fn a_session_of_consul_is_revoked_only_while_it_holds_no_key() {
+    let cluster = Cluster::start_with_consul(1, &[]).await;
+    let consul = Web::new(cluster.consul(0));
+    let session = consul.ok("PUT /v1/session/create", "{}").await["ID"].as_str().unwrap().to_owned();
+    let lease = cluster.client().await.leases().await.unwrap()[0].to_string();
+    consul.ok(&format!("PUT /v1/kv/app/leader?acquire={session}"), "").await;
+    for arguments in [&["lease", "revoke", &lease][..], &["delete", "/app", "--prefix"]] {
+        let (code, _, said) = run(&cluster, arguments);
+        assert!(code == 4 && said.contains(" /app/leader belongs"), "{arguments:?}: {code} {said}");
+    }
+    consul.ok(&format!("PUT /v1/kv/app/leader?release={session}"), "").await;
+    json(&cluster, &["lease", "revoke", &lease]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -12,7 +12,7 @@ use quorate::{Client, Error, Key, KeyValue, LeaseId, Path, Put, Range, Revision}
 use serde_json::{Value as Json, json};
 
 use super::diff::held::{KeySpan, Look, PlannedPut, check_puts};
-use super::diff::owners::{belongs_to, note_keys, reason_json};
+use super::diff::owners::{belongs_to, is_job_record, note_keys, reason_json};
 use super::diff::subtree::counted;
 use super::fence::FenceArgs;
 use super::log::NoteArgs;
@@ -402,10 +402,9 @@ async fn note_effects(args: &DeleteArgs, before: &Look, document: &mut Json, cli
     let used = &before.in_use;
     if let Some(first) = used.first() {
         let (count, name) = (counted(used.len(), "key"), printable(&first.kv.key));
-        note(&format!(
-            "deleted {count} in use, such as {name}, which {}; its program may still run",
-            belongs_to(first)
-        ));
+        let effect =
+            if is_job_record(first) { "the job may repeat its last slot" } else { "its program may still run" };
+        note(&format!("deleted {count} in use, such as {name}, which {}; {effect}", belongs_to(first)));
         document["in_use"] = used.iter().map(|key| reason_json(&key.kv.key, &belongs_to(key))).collect();
     }
     let children = client.prefix(prefix_below(args.key.as_bytes())).keys_only().limit(1);

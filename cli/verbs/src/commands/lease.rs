@@ -5,8 +5,10 @@
 
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use clap::{Args, Subcommand};
-use quorate::{Client, LeaseId};
+use quorate::{Client, Key, LeaseId};
+use quorate_state::holds;
 use serde_json::{Value as Json, json};
 
 use super::diff::held::{FORCE_DELETES, KeySpan, Look};
@@ -117,7 +119,7 @@ async fn revoke(args: RevokeArgs, client: &Client, output: Output) -> Result<(),
     if !args.force
         && let Some(found) = unless_denied(client.lease_time_to_live(lease).with_keys().await.map(Some))?
     {
-        let keys: Vec<KeySpan> = found.keys.iter().map(|key| KeySpan::key(key)).collect();
+        let keys: Vec<KeySpan> = found.keys.into_iter().filter_map(span_at_stake).collect();
         Look::at(&keys, client).await?.refuse_held(FORCE_DELETES)?;
     }
     let deleted = client.lease_revoke(lease).await?;
@@ -125,6 +127,12 @@ async fn revoke(args: RevokeArgs, client: &Client, output: Output) -> Result<(),
         || format!("lease {lease} revoked, keys deleted: {deleted}"),
         || json!({"lease": lease.to_string(), "deleted": deleted}),
     )
+}
+
+/// The key that ends, or loses its holder, with this key of a lease. A session of Consul has only records as keys.
+fn span_at_stake(key: Bytes) -> Option<KeySpan> {
+    let key = Key::new(key).ok().filter(|key| !key.as_bytes().starts_with(holds::SESSIONS_PREFIX.as_bytes()))?;
+    Some(KeySpan::key(holds::key_of(&key).unwrap_or(key).as_bytes()))
 }
 
 async fn keep_alive(args: KeepAliveArgs, client: &Client, output: Output) -> Result<(), Failure> {

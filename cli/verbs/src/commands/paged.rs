@@ -271,8 +271,11 @@ impl Transfer<'_> {
                     let Some(key) = missing.remove(&existing.kv.key) else { continue };
                     if self.deletes_at_once(&key, survey) || Wanted::like(&key).differs_from(&existing) {
                         let name = printable(&existing.kv.key);
-                        let advice =
-                            if is_job_record(&existing) { "; delete it if its job has moved away" } else { "" };
+                        let advice = if is_job_record(&existing) {
+                            "; if its job has moved away, delete its .slot and its .last-run"
+                        } else {
+                            ""
+                        };
                         return Err(Failure::Precondition(format!("{name} exists, and is not overwritten{advice}")));
                     }
                 }
