@@ -258,6 +258,11 @@ async fn killing_the_process_behind_ends_the_command_too() {
     let cluster = Cluster::start(1).await;
     let deaf = Deaf::new();
     let (child, both) = deaf.start(&cluster, &["lock", "jobs"]).await;
+    // With the portable forms, the front must have found the command. It searches between two signals.
+    for (name, sent) in [("USR1", Signal::USR1), ("USR2", Signal::USR2)] {
+        signal(&child, sent);
+        deaf.has_heard(name).await;
+    }
     let holder = children(Pid::from_child(&child))[0];
     kill_process(holder, Signal::KILL).unwrap();
     let output = child.wait_with_output().unwrap();
