@@ -69,7 +69,7 @@ impl LockHandle {
     }
 }
 
-/// The other names with the same segments. A doubled slash is tried only where a key has it, so most names have one.
+/// The other names with the same segments with which a key begins. Most names have none.
 fn other_spellings(view: &StoreView<'_>, name: &[u8]) -> Result<Vec<Vec<u8>>, ReadError> {
     let mut spellings = vec![Vec::new()];
     for segment in name.split(|byte| *byte == b'/').filter(|segment| !segment.is_empty()) {
@@ -78,7 +78,10 @@ fn other_spellings(view: &StoreView<'_>, name: &[u8]) -> Result<Vec<Vec<u8>>, Re
                 start.push(b'/');
             }
             loop {
-                spellings.push([&start, segment].concat());
+                let spelling = [&start, segment].concat();
+                if name.starts_with(&spelling) || begins_a_key(view, &spelling)? {
+                    spellings.push(spelling);
+                }
                 start.push(b'/');
                 if start != b"/" && !begins_a_key(view, &start)? {
                     break;
