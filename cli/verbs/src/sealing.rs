@@ -4,15 +4,16 @@
 //! - No message quotes a plain value or a secret key.
 //! - A value comes back with all its sealed texts opened, or not at all. So no program takes a sealed text for its password.
 
+mod document;
+
 use std::cell::RefCell;
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use clap::Args;
 use quorate_base::config::{Recipients, with_home};
 use quorate_base::files::read_named_text;
-use quorate_base::sealed::{self, Identities, RECIPIENTS_MAX, SealFault};
+use quorate_base::sealed::{self, Identities, MARK, RECIPIENTS_MAX, SealFault};
 
 use crate::failure::Failure;
 use crate::output::printable;
@@ -23,6 +24,8 @@ pub(crate) const IDENTITY_VARIABLE: &str = "QUORATE_IDENTITY_FILE";
 const IDENTITY_BYTES_MAX: usize = 1 << 20;
 /// The sealed texts of one [`Opening`]. Each may cost 33 key exchanges for each identity.
 const TEXTS_MAX: usize = 1_000;
+/// The start of a sealed text that Java has stored in a `.properties` file.
+const ESCAPED_MARK: &str = "sealed\\:YWdlLWVuY3J5cHRpb24ub3JnL3Yx";
 
 #[derive(Debug, Args)]
 pub struct IdentityArgs {
@@ -85,28 +88,26 @@ impl Opening<'_> {
         self.texts > 0
     }
 
-    /// The plain value of a key. In a document, a sealed text in double quotes becomes a string of JSON. YAML and TOML read that too.
+    /// The plain value of a key. A sealed field of a document opens by the rules of its format.
     pub(crate) fn value(&mut self, key: &[u8], value: &Bytes) -> Result<Bytes, Failure> {
-        let Some(value) = sealed::text_with_seals(value) else { return Ok(value.clone()) };
+        let lossy = String::from_utf8_lossy(value);
+        if lossy.contains(ESCAPED_MARK) {
+            return Err(refusal(key, "has a sealed text with escapes; remove its backslashes"));
+        }
+        let Some(value) = sealed::text_with_seals(value) else {
+            if lossy.contains(MARK) && document::Format::of_key(key).is_some() {
+                return Err(refusal(key, "has a sealed text, but is not UTF-8; save it as UTF-8"));
+            }
+            return Ok(value.clone());
+        };
         if let Some(text) = sealed::alone(value) {
             return self.text(key, text).map(Bytes::from);
         }
-        let is_file = [&b".yaml"[..], b".yml", b".toml"].iter().any(|ending| key.ends_with(ending));
-        let value = &if is_file { with_double_quotes(value) } else { value.to_owned() };
-        let field = |span: Range<usize>| {
-            if !value[..span.start].ends_with('"') || !value[span.end..].starts_with('"') {
-                let cause =
-                    "has a sealed text inside other text; put it in double quotes on one line, or seal the whole value";
-                return Err(refusal(key, cause));
-            }
-            let plain = String::from_utf8(self.text(key, &value[span])?);
-            let plain =
-                plain.map_err(|_| refusal(key, "has a sealed field that is not UTF-8; give it a key of its own"))?;
-            let quoted = serde_json::Value::from(plain).to_string();
-            // YAML and TOML forbid this character, which JSON does not escape.
-            Ok(quoted[1..quoted.len() - 1].replace('\x7f', "\\u007f"))
+        let field = |text: &str| {
+            let plain = String::from_utf8(self.text(key, text)?);
+            plain.map_err(|_| refusal(key, "has a sealed field that is not UTF-8; give it a key of its own"))
         };
-        sealed::replace_each(value, field).map(Bytes::from)
+        document::opened(key, value, field).map(Bytes::from)
     }
 
     /// Opens one sealed text of a key.
@@ -128,32 +129,9 @@ impl Opening<'_> {
     }
 }
 
-/// Stops at the first line that may begin a string of several lines, in which the quotes would become a part of the text.
-fn with_double_quotes(file: &str) -> String {
-    let (mut quoted, mut may_be_in_string) = (String::new(), false);
-    for line in file.split_inclusive('\n') {
-        quoted.push_str(&if may_be_in_string { line.to_owned() } else { double_quoted(line) });
-        let begins_block = line.split_whitespace().any(|word| word.starts_with(['|', '>']));
-        may_be_in_string |= begins_block || ['"', '\''].iter().any(|quote| line.matches(*quote).count() % 2 == 1);
-    }
-    quoted
-}
-
-/// Puts a sealed text into double quotes if it is the whole value of a line of YAML or TOML, bare or in single quotes.
-fn double_quoted(line: &str) -> String {
-    let quoted = sealed::spans(line).next().and_then(|span| {
-        let (before, after) = (&line[..span.start], &line[span.end..]);
-        let (before, after) = before.strip_suffix('\'').zip(after.strip_prefix('\'')).unwrap_or((before, after));
-        let is_value = match before.split_whitespace().skip_while(|word| *word == "-").collect::<Vec<_>>()[..] {
-            [] => before.ends_with("- "),
-            [name] => name.ends_with(':') && before.ends_with([' ', '\t']),
-            [name, "="] => !name.ends_with(':') && before.len() < span.start,
-            _ => false,
-        };
-        let ends_line = after.trim().is_empty() || after.starts_with([' ', '\t']) && after.trim().starts_with('#');
-        (is_value && ends_line).then(|| format!("{before}\"{}\"{after}", &line[span]))
-    });
-    quoted.unwrap_or_else(|| line.to_owned())
+/// Whether a program must get this value through [`Opening::value`].
+pub(crate) fn needs_opening(value: &[u8]) -> bool {
+    str::from_utf8(value).is_ok_and(|text| text.contains(MARK) || text.contains(ESCAPED_MARK))
 }
 
 /// Reads files with secret keys. `advice` ends the refusal of another kind of file.
@@ -219,15 +197,11 @@ mod tests {
 
     /// Opens a value, in which each `$` is a sealed text of `plain`.
     fn opened(value: &str, plain: &[u8]) -> Result<Bytes, String> {
-        opened_in("/k", value, plain)
-    }
-
-    fn opened_in(name: &str, value: &str, plain: &[u8]) -> Result<Bytes, String> {
         let (key, file) = (sealed::generate(false), tempfile::NamedTempFile::new().unwrap());
         std::fs::write(&file, key.file).unwrap();
         let text = sealed::seal(plain, &recipients(&[key.recipient]).unwrap()).unwrap();
         let opener = IdentityArgs { identity: vec![file.path().to_owned()] }.read().unwrap();
-        opener.begin().value(name.as_bytes(), &value.replace('$', &text).into()).map_err(|failure| failure.to_string())
+        opener.begin().value(b"/k", &value.replace('$', &text).into()).map_err(|failure| failure.to_string())
     }
 
     #[test]
@@ -242,28 +216,15 @@ mod tests {
     }
 
     #[test]
-    fn the_whole_value_of_a_line_in_a_file_needs_no_double_quotes() {
-        for (name, line) in [
-            ("/a.yaml", "a: $"),
-            ("/a.yaml", "a:\r\n  - b:  '$' # why\r\n  - $\r\n"),
-            ("/a.yml", "- - $\n"),
-            ("/a.toml", "[a]\nb = '$'\n"),
-        ] {
-            let expected = line.replace("'$'", "$").replace('$', r#""x\": \n""#);
-            assert_eq!(opened_in(name, line, b"x\": \n").unwrap(), expected);
-        }
-        for line in
-            ["a: u:$", "a: b - $", "a: $@db", "a: $#", "a: '$", "a: \"b: '$'\"", "a: = '$'", "a = $", "a: |\n $\n"]
-        {
-            assert!(opened_in("/a.yaml", line, b"x").unwrap_err().contains("double quotes"), "{line}");
-        }
-    }
-
-    #[test]
-    fn a_line_inside_a_longer_string_gets_no_quotes() {
-        for file in ["a: |\n  b: $", "a: >- # why\n  - $", "a: \"x\n  b: $\n\"", "a = '''\nb: $\n'''"] {
-            assert!(opened_in("/a.yaml", file, b"x").unwrap_err().contains("double quotes"), "{file}");
-        }
+    fn a_sealed_text_in_another_spelling_does_not_reach_a_program() {
+        let opener = IdentityArgs { identity: Vec::new() }.read().unwrap();
+        let opened = |key: &str, value: Vec<u8>| opener.begin().value(key.as_bytes(), &value.into());
+        let escaped = format!("a={}", MARK.replace(':', "\\:"));
+        assert!(needs_opening(escaped.as_bytes()));
+        assert!(opened("/a.properties", escaped.into()).unwrap_err().to_string().contains("backslashes"));
+        let latin1 = [b"# \xe4\na=", MARK.as_bytes()].concat();
+        assert!(opened("/a.properties", latin1.clone()).unwrap_err().to_string().contains("save it as UTF-8"));
+        assert_eq!(opened("/a.tar", latin1.clone()).unwrap(), latin1);
     }
 
     #[test]
@@ -277,9 +238,9 @@ mod tests {
     fn a_value_that_cannot_be_opened_whole_is_refused() {
         let many = "\"$\" ".repeat(TEXTS_MAX + 1);
         for (value, plain, cause) in [
-            ("a: $", &b"hunter2"[..], "double quotes"),
-            ("\"postgres://u:$@db\"", b"hunter2", "double quotes"),
-            (r#"{"a": "[\"$\"]"}"#, b"hunter2", "double quotes"),
+            ("a: $", &b"hunter2"[..], "inside other text"),
+            ("\"postgres://u:$@db\"", b"hunter2", "inside other text"),
+            (r#"{"a": "[\"$\"]"}"#, b"hunter2", "inside other text"),
             ("[\"$\"]", b"hunter2\xff", "not UTF-8"),
             (&many, b"hunter2", "beyond 1000"),
         ] {

@@ -36,7 +36,7 @@ const COMMANDS: [&str; 12] = [
 ];
 
 /// Whether the bytes have the text: as it is, in hexadecimal, as Rust prints bytes, or in base64 at any offset.
-fn contains(bytes: &[u8], text: &str) -> bool {
+pub(super) fn contains(bytes: &[u8], text: &str) -> bool {
     let each = |form: fn(u8) -> String, between: &str| text.bytes().map(form).collect::<Vec<_>>().join(between);
     let mut forms = vec![text.to_owned(), each(|byte| format!("{byte:02x}"), ""), each(|byte| byte.to_string(), ", ")];
     forms.extend((0..3).map(|skipped| BASE64.encode(&text[skipped..][..(text.len() - skipped) / 3 * 3])));
@@ -45,7 +45,7 @@ fn contains(bytes: &[u8], text: &str) -> bool {
 }
 
 /// The content of all files at or below a path.
-fn content(path: &Path) -> Vec<u8> {
+pub(super) fn content(path: &Path) -> Vec<u8> {
     if !path.is_dir() {
         return fs::read(path).unwrap();
     }

@@ -26,6 +26,7 @@ mod profiles;
 #[cfg(test)]
 mod tests;
 pub mod text;
+mod texts;
 mod toml;
 pub mod write;
 mod yaml;

@@ -6,13 +6,13 @@
 use bytes::Bytes;
 use minijinja::value::{Kwargs, ValueKind};
 use minijinja::{Environment, Error, ErrorKind, State, Value, filters};
-use quorate_base::sealed::text_with_seals;
 use serde_json::Value as Json;
 use tokio::sync::{mpsc, oneshot};
 
 use super::reads::{self, Read};
 use crate::input;
 use crate::output::printable;
+use crate::sealing::needs_opening;
 
 /// A read, and the way back for its result.
 pub type Request = (Read, oneshot::Sender<Result<Value, Error>>);
@@ -66,6 +66,7 @@ pub fn add(environment: &mut Environment<'static>, requests: mpsc::Sender<Reques
     environment.add_filter("fromjson", |text: &str| {
         serde_json::from_str(text).map(from_json).map_err(|cause| error(format!("the text is not JSON: {cause}")))
     });
+    environment.add_filter("quote", |text: &str| format!("'{}'", text.replace('\'', "'\\''")));
     add_conversions(environment);
     environment.set_formatter(print);
 }
@@ -103,9 +104,7 @@ pub fn error_of_key(text: String) -> Error {
 fn key(reader: &Reader, name: &Value, default: Option<Value>) -> Result<Value, Error> {
     let name = name_of(name)?;
     match reader.read(Read::Key(name.clone()))?.as_bytes() {
-        Some(bytes) if text_with_seals(bytes).is_some() => {
-            reader.read(Read::Opened(name, Bytes::copy_from_slice(bytes)))
-        }
+        Some(bytes) if needs_opening(bytes) => reader.read(Read::Opened(name, Bytes::copy_from_slice(bytes))),
         Some(bytes) => reads::text(name.as_bytes(), bytes),
         None => default.ok_or_else(|| {
             error(format!("{} does not exist; put it, or add a default", printable(name.as_bytes())))

@@ -36,7 +36,11 @@ pub(super) fn read_within(text: &str, marks_max: usize) -> Result<Vec<Rc<Node>>,
 
 /// Checks the syntax. The tags of other programs are allowed.
 pub fn check(text: &str) -> Result<(), Fault> {
-    documents(text, true, MARKS_AHEAD_MAX).map(drop)
+    read_with_any_tag(text).map(drop)
+}
+
+pub fn read_with_any_tag(text: &str) -> Result<Vec<Rc<Node>>, Fault> {
+    documents(text, true, MARKS_AHEAD_MAX)
 }
 
 /// YAML 1.2 wants the lines between brackets indented, and the closing bracket too. Most programs do not, and blanks
