@@ -9,7 +9,7 @@ use clap::Command;
 
 const GROUPS: [(&str, &str); 9] = [
     ("Commands for services, locks and configuration", "service lock watch"),
-    ("Commands to start a cluster", "serve demo"),
+    ("Commands to start a cluster", "serve prepare demo"),
     ("Commands for programs", "elect once exec render wait host agent lease"),
     ("Commands for keys", "get put delete ls tree stat cp mv edit txn"),
     ("Commands for history and files", "log history diff revert export import"),

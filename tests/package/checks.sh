@@ -6,7 +6,7 @@ has() { grep -- "$1" <<<"$("${@:2}")" >/dev/null; }
 pid() { systemctl show --property MainPID --value "$1"; }
 
 # The cluster is closed, its members run as their own user, and Prometheus sees all of them.
-has user_name_is_empty bash -c "curl -s --cacert certs/ca.crt https://127.0.0.1:2379/v3/kv/range -d '{\"key\":\"YQ==\"}' | tr ' ' _"
+has user_name_is_empty bash -c "curl -s --cacert quorate-prod/ca.crt https://127.0.0.1:2379/v3/kv/range -d '{\"key\":\"YQ==\"}' | tr ' ' _"
 has 'needs TLS' curl -s http://127.0.0.2:2379/v1/keys/
 [ "$(ps -o user= "$(pid quorate@n1)")" = quorate ]
 eventually has ',"3"\]' curl -s 127.0.0.1:9090/api/v1/query --data-urlencode 'query=sum(quorate_has_leader)'
@@ -37,7 +37,7 @@ has 'inside the data directory' timeout 1m runuser -u quorate -- sh -c 'cd /srv/
 before="$(pid quorate@n1)"
 echo 'quota-bytes = "1GiB"' >>/etc/quorate/n1.toml
 systemctl reload quorate@n1
-eventually has '^quorate_store_max_bytes 1073741824' curl -s --cacert certs/ca.crt https://127.0.0.1:2379/metrics
+eventually has '^quorate_store_max_bytes 1073741824' curl -s --cacert quorate-prod/ca.crt https://127.0.0.1:2379/metrics
 echo 'qouta = 1' >>/etc/quorate/n1.toml
 fails systemctl reload quorate@n1
 [ "$(pid quorate@n1)" = "$before" ]
@@ -49,6 +49,7 @@ systemctl restart quorate@n3
 has hello quorate --endpoints 127.0.0.3:2379 get /greeting
 
 # The plain unit, the man pages, the completions and the tarball work too.
+unset QUORATE_AT
 systemctl stop 'quorate@*'
 systemctl start quorate
 has '"etcdserver"' curl -s 127.0.0.1:2379/version

@@ -24,7 +24,7 @@ container=$!
 trap 'kill $container 2>/dev/null; wait' EXIT
 inside() {
     nsenter --all --target "$(pgrep --parent "$(pgrep --parent $container)" --exact systemd)" \
-        env --ignore-environment --chdir /root PATH=/usr/sbin:/usr/bin DEBIAN_FRONTEND=noninteractive "$@"
+        env --ignore-environment --chdir /root HOME=/root PATH=/usr/sbin:/usr/bin DEBIAN_FRONTEND=noninteractive "$@"
 }
 until inside systemctl is-active --quiet multi-user.target 2>/dev/null; do
     kill -0 $container || { cat "$work/boot.log"; exit 1; }

@@ -47,6 +47,7 @@ pub const WORDS: &[Hint] = &[
     ("", "backup", "save a snapshot", "snapshot save backup.qsnap"),
     ("", "restore", "start from a snapshot", "snapshot restore backup.qsnap --data-dir restored"),
     ("", "server, start, join", "run a member", "serve"),
+    ("", "init, setup, bootstrap, install", "set up a secured cluster", "prepare 10.0.0.1 10.0.0.2 10.0.0.3"),
     ("", "acl, policy, getAcl, setAcl", "see who may do what", "role list"),
     ("", "login, whoami", "see who you are", "auth status"),
     ("", "jwt, oidc, issuers", "let programs log in with JWTs", "issuer add k8s --kubernetes --audience quorate"),

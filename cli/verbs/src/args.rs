@@ -10,8 +10,8 @@ use clap::{Args, Subcommand};
 use crate::commands::fence::Fencing;
 use crate::commands::{
     at, auth, cert, chaos, compact, demo, diff, doctor, edit, elect, exec, export, history, host, import, issuer, kv,
-    lease, lock, log, member, once, readers, reload, render, revert, role, rollout, rule, seal, service, status, token,
-    top, tree, txn, upgrade, user, wait, watch,
+    lease, lock, log, member, once, prepare, readers, reload, render, revert, role, rollout, rule, seal, service,
+    status, token, top, tree, txn, upgrade, user, wait, watch,
 };
 use crate::connection::Connection;
 use crate::failure::Failure;
@@ -53,6 +53,9 @@ impl Global {
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
+    /// Write the certificates, settings and password of a new, secured cluster
+    #[command(after_help = prepare::EXAMPLES)]
+    Prepare(prepare::PrepareArgs),
     /// Start a three-member cluster on this machine, show what it does, and check it
     #[command(after_help = demo::EXAMPLES)]
     Demo(demo::DemoArgs),

@@ -8,11 +8,13 @@
 //!
 //! Invariants:
 //! - The keys of a cluster are the names of [`OPTIONS`]. Paths begin at the folder of the file, or with `~/`.
+//! - A new cluster is appended, so the user's comments and the mode of the file stay.
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::io::ErrorKind;
-use std::os::unix::fs::MetadataExt as _;
+use std::fs::{DirBuilder, File};
+use std::io::{ErrorKind, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use quorate_base::files::read_named_text;
@@ -41,11 +43,7 @@ impl Clusters {
     /// Reads the file of the user. Without a file, there are no clusters.
     pub fn read() -> Result<Self, Failure> {
         let file = path()?;
-        match read_named_text(&file) {
-            Ok(text) => Self::parse(&text, file),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Self { file, all: BTreeMap::new() }),
-            Err(error) => Err(Failure::io(&format!("cannot read {}", file.display()), &error)),
-        }
+        Self::parse(&text_of(&file)?, file)
     }
 
     fn parse(text: &str, file: PathBuf) -> Result<Self, Failure> {
@@ -71,6 +69,49 @@ impl Clusters {
             let known = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
             Failure::Usage(format!("there is no cluster {name:?} in {}; it has: {known}", self.file.display()))
         })
+    }
+}
+
+/// A section that fits at the end of the user's file, and is not written yet.
+pub struct NewEntry {
+    file: PathBuf,
+    handle: File,
+    text: String,
+}
+
+impl NewEntry {
+    /// Opens the file, so that a missing right shows before other files are written.
+    pub fn open(file: &Path, section: &str) -> Result<Self, Failure> {
+        let old = text_of(file)?;
+        let text = if old.is_empty() { section.to_owned() } else { format!("\n{section}") };
+        // The text in UTF-8 would spoil a file in another encoding.
+        let is_utf8 =
+            std::fs::read(file).ok().is_none_or(|bytes| str::from_utf8(&bytes).is_ok() && !bytes.contains(&0));
+        if !is_utf8 || Clusters::parse(&(old + &text), file.to_owned()).is_err() {
+            let advice = "save it as UTF-8, with a section [clusters.NAME] for each cluster";
+            return Err(Failure::Usage(format!("{} cannot take a further cluster; {advice}", file.display())));
+        }
+        let open = || {
+            DirBuilder::new().recursive(true).mode(0o700).create(file.parent().unwrap_or(Path::new("")))?;
+            File::options().append(true).create(true).mode(0o600).open(file)
+        };
+        let advice = "(XDG_CONFIG_HOME names another folder)";
+        let handle =
+            open().map_err(|error| Failure::io(&format!("cannot write {} {advice}", file.display()), &error))?;
+        Ok(Self { file: file.to_owned(), handle, text })
+    }
+
+    pub fn append(mut self) -> Result<(), Failure> {
+        let written = self.handle.write_all(self.text.as_bytes()).and_then(|()| self.handle.sync_all());
+        written.map_err(|error| Failure::io(&format!("cannot write {}", self.file.display()), &error))
+    }
+}
+
+/// A missing file is empty.
+fn text_of(file: &Path) -> Result<String, Failure> {
+    match read_named_text(file) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
+        read => read.map_err(|error| Failure::io(&format!("cannot read {}", file.display()), &error)),
     }
 }
 

@@ -187,6 +187,18 @@ pub fn printable(bytes: &[u8]) -> String {
     }
 }
 
+/// Quotes a word for a command that the user may paste.
+pub fn shell_word(bytes: &[u8]) -> String {
+    let word = printable(bytes);
+    if word.as_bytes() != bytes {
+        // The shell would take the escapes of `printable` as part of another key.
+        let octal: Vec<String> = bytes.iter().map(|byte| format!("\\{byte:03o}")).collect();
+        return format!("\"$(printf '{}')\"", octal.concat());
+    }
+    let is_plain = word.chars().all(|c| c.is_ascii_alphanumeric() || "/@._-".contains(c));
+    if is_plain { word } else { format!("'{}'", word.replace('\'', "'\\''")) }
+}
+
 /// Escapes the control characters of a sentence, except tabs. Unlike [`printable`], it leaves quotes and backslashes alone.
 pub fn without_controls(text: &str) -> String {
     let mut shown = String::with_capacity(text.len());

@@ -14,6 +14,7 @@ mod losses;
 mod monitoring;
 mod new_clusters;
 mod observers;
+mod prepare;
 mod probes;
 mod runbook;
 mod secured;

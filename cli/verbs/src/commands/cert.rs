@@ -46,8 +46,8 @@ const LIFETIME_MAX: Duration = Duration::from_hours(24 * 36_500);
 /// Every machine has these names for itself.
 const OWN_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
-const KEY_MODE: u32 = 0o600;
-const CERTIFICATE_MODE: u32 = 0o644;
+pub const KEY_MODE: u32 = 0o600;
+pub const CERTIFICATE_MODE: u32 = 0o644;
 
 #[derive(Debug, Subcommand)]
 pub enum CertCommand {
@@ -109,9 +109,29 @@ pub struct FileArgs {
     pub overwrite: bool,
 }
 
+/// A certificate that has been written.
+pub struct Made {
+    dir: PathBuf,
+    files: Vec<String>,
+    hosts: Vec<String>,
+    /// The last day of its validity.
+    pub expires: String,
+}
+
 pub fn run(command: CertCommand, output: Output) -> Result<(), Failure> {
+    let Made { dir, files, hosts, expires } = make(command, output)?;
+    let dir = dir.display().to_string();
+    let of_hosts = if hosts.is_empty() { String::new() } else { format!(", for {}", hosts.join(", ")) };
+    output.either(
+        || format!("{dir} has {}, valid until {expires}{of_hosts}", files.join(", ")),
+        || json!({"dir": dir, "files": files, "expires": expires, "hosts": hosts}),
+    )
+}
+
+/// Writes the files, and prints only warnings.
+pub fn make(command: CertCommand, output: Output) -> Result<Made, Failure> {
     match command {
-        CertCommand::Ca(args) => make_ca(&args, output),
+        CertCommand::Ca(args) => make_ca(&args),
         CertCommand::Member(MemberArgs { name, host, expires, files }) => {
             host.iter().map(String::as_str).for_each(note_if_unspecified);
             let old = files.dir.join(&name).join("member.crt");
@@ -138,7 +158,7 @@ fn hosts_of(certificate: PathBuf) -> Vec<String> {
     hosts.iter().filter_map(|host| parse_host(host).ok()).collect()
 }
 
-fn make_ca(args: &CaArgs, output: Output) -> Result<(), Failure> {
+fn make_ca(args: &CaArgs) -> Result<Made, Failure> {
     let ends = since_1970().as_secs().saturating_add(args.expires.as_secs());
     let mut wanted = wanted("Quorate CA", Vec::new(), ends)?;
     wanted.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -148,7 +168,7 @@ fn make_ca(args: &CaArgs, output: Output) -> Result<(), Failure> {
     let key = encode("PRIVATE KEY", key.serialized_der());
     let files = [("ca.crt", certificate, CERTIFICATE_MODE), ("ca.key", key, KEY_MODE)];
     write(&args.files.dir, &files, args.files.overwrite)?;
-    report(&args.files.dir, &files, &[], ends, output)
+    Ok(made(&args.files.dir, &files, &[], ends))
 }
 
 /// Makes a certificate in a folder of its own, with its key and the certificate of the CA.
@@ -160,7 +180,7 @@ fn sign(
     expires: Duration,
     args: &FileArgs,
     output: Output,
-) -> Result<(), Failure> {
+) -> Result<Made, Failure> {
     let authority = Authority::open(&args.dir)?;
     let ends = since_1970().as_secs().saturating_add(expires.as_secs()).min(authority.ends);
     let mut wanted = wanted(name, hosts.to_vec(), ends)?;
@@ -189,7 +209,7 @@ fn sign(
             args.dir.join("ca.crt").display()
         ));
     }
-    report(&dir, &files, hosts, ends, output)
+    Ok(made(&dir, &files, hosts, ends))
 }
 
 /// The new text of a `ca.crt` that gets these blocks, and the number of blocks that only the old file has.
@@ -280,7 +300,7 @@ fn shown(time: u64) -> String {
 }
 
 /// Writes files with their modes. A file that already has this text stays as it is.
-fn write(dir: &Path, files: &[(&str, String, u32)], overwrite: bool) -> Result<(), Failure> {
+pub fn write(dir: &Path, files: &[(&str, String, u32)], overwrite: bool) -> Result<(), Failure> {
     let files = files.iter().map(|(name, text, mode)| (dir.join(name), text, mode));
     let is_changed = |path: &Path, text: &str| std::fs::read(path).ok().as_deref() != Some(text.as_bytes());
     let changed: Vec<_> = files.filter(|(path, text, _)| is_changed(path, text)).collect();
@@ -304,20 +324,9 @@ fn write(dir: &Path, files: &[(&str, String, u32)], overwrite: bool) -> Result<(
     Ok(())
 }
 
-fn report(
-    dir: &Path,
-    files: &[(&str, String, u32)],
-    hosts: &[String],
-    ends: u64,
-    output: Output,
-) -> Result<(), Failure> {
-    let names: Vec<&str> = files.iter().map(|(name, ..)| *name).collect();
-    let (dir, ends) = (dir.display().to_string(), shown(ends));
-    let of_hosts = if hosts.is_empty() { String::new() } else { format!(", for {}", hosts.join(", ")) };
-    output.either(
-        || format!("{dir} has {}, valid until {ends}{of_hosts}", names.join(", ")),
-        || json!({"dir": dir, "files": names, "expires": ends, "hosts": hosts}),
-    )
+fn made(dir: &Path, files: &[(&str, String, u32)], hosts: &[String], ends: u64) -> Made {
+    let files = files.iter().map(|(name, ..)| (*name).to_owned()).collect();
+    Made { dir: dir.to_owned(), files, hosts: hosts.to_vec(), expires: shown(ends) }
 }
 
 /// Parses a name that can be that of a folder.
@@ -333,7 +342,7 @@ fn parse_name(text: &str) -> Result<String, String> {
 }
 
 /// Parses a host name or an address, without a port.
-fn parse_host(text: &str) -> Result<String, String> {
+pub fn parse_host(text: &str) -> Result<String, String> {
     // A name in a certificate has no dot at its end. It also fits clients that write one.
     let host = text.trim_matches(['[', ']']);
     let host = host.strip_suffix('.').unwrap_or(host);

@@ -27,7 +27,7 @@ use super::log::NoteArgs;
 use crate::args::Global;
 use crate::connection::Connection;
 use crate::failure::Failure;
-use crate::output::{Output, note, printable};
+use crate::output::{Output, note, printable, shell_word};
 use crate::{candidates, input, render};
 
 pub const EXAMPLES: &str = "\
@@ -220,16 +220,4 @@ impl Edit {
         })?;
         answer.ok_or(Failure::Interrupted)
     }
-}
-
-/// Quotes a word for a command that the user may paste.
-fn shell_word(bytes: &[u8]) -> String {
-    let word = printable(bytes);
-    if word.as_bytes() != bytes {
-        // The shell would take the escapes of `printable` as part of another key.
-        let octal: Vec<String> = bytes.iter().map(|byte| format!("\\{byte:03o}")).collect();
-        return format!("\"$(printf '{}')\"", octal.concat());
-    }
-    let is_plain = word.chars().all(|c| c.is_ascii_alphanumeric() || "/@._-".contains(c));
-    if is_plain { word } else { format!("'{}'", word.replace('\'', "'\\''")) }
 }

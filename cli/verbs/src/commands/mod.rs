@@ -31,6 +31,7 @@ pub mod log;
 pub mod member;
 pub mod once;
 pub mod paged;
+pub mod prepare;
 pub mod readers;
 pub mod reload;
 pub mod render;
@@ -64,6 +65,7 @@ pub fn run(command: Command, global: &Global) -> Result<(), Failure> {
     let output = Output::new(global.output);
     match command {
         Command::Cert(verb) => cert::run(verb, output),
+        Command::Prepare(args) => prepare::run(&args, global, output),
         Command::Demo(args) => block_on(demo::run(args, output)),
         Command::At(args) => at::run(&args, global, output),
         Command::Chaos(args) => block_on(chaos::run(*args, &global.connection()?, output)),
