@@ -24,7 +24,7 @@ Exit codes:
   8    lost: the lock or the leadership was lost: the command was ended, or its write was refused
   9    violated: chaos found a broken promise
   10   denied: the credentials are missing or wrong, or a right is missing
-  11   refused: a rule has refused the change, or a rollout went back
+  11   refused: a rule or a seal has refused the change, or a rollout went back
   130  interrupted by Ctrl-C
 lock, elect, once, exec, watch and render --once return the exit code of the command that they ran.";
 

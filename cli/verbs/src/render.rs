@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use prost_types::Timestamp;
 use quorate::{KeyValue, LeaseId};
-use quorate_base::sealed::masked;
 use serde_json::{Value as Json, json};
 
 use crate::output::{json_bytes, printable};
+use crate::sealing::masked;
 
 /// A key-value pair with all its metadata. `with_value` is false if only keys were read.
 pub fn key_value(kv: &KeyValue, with_value: bool) -> Json {

@@ -5,7 +5,9 @@
 //! - A value comes back with all its sealed texts opened, or not at all. So no program takes a sealed text for its password.
 
 mod document;
+pub(crate) mod guard;
 
+use std::borrow::Cow;
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};
 
@@ -132,6 +134,17 @@ impl Opening<'_> {
 /// Whether a program must get this value through [`Opening::value`].
 pub(crate) fn needs_opening(value: &[u8]) -> bool {
     str::from_utf8(value).is_ok_and(|text| text.contains(MARK) || text.contains(ESCAPED_MARK))
+}
+
+/// A value for people. Only a sealed text appears as `(sealed)`.
+pub(crate) fn masked(value: &[u8]) -> Cow<'_, [u8]> {
+    match str::from_utf8(value) {
+        Ok(text) if text.contains("(sealed)") => {
+            let text = text.replace("(sealed)", "(plain text: sealed)");
+            Cow::Owned(sealed::masked(text.as_bytes()).into_owned())
+        }
+        _ => sealed::masked(value),
+    }
 }
 
 /// Reads files with secret keys. `advice` ends the refusal of another kind of file.

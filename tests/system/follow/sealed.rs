@@ -14,6 +14,7 @@ use quorate_tests::wait::until;
 use super::{Running, has};
 
 mod formats;
+mod guard;
 mod search;
 
 const SCHEMA: &str = r#"{"properties": {"password": {"type": "string", "minLength": 8, "x-sealed": true}}}"#;
@@ -158,8 +159,11 @@ async fn exec_keeps_its_last_value_and_outlasts_a_rotation() {
 
     for (script, cause) in [
         (r"printf 'hunter\0' | quorate put /c/password --seal @a.pub", "zero byte"),
-        ("quorate get /c/password | cut -c -200 | quorate put /c/password -", "damaged or incomplete"),
-        ("quorate put /c/password \"db://u:$(echo hunter3 | quorate seal @a.pub)@h\"", "inside other text"),
+        ("quorate get /c/password | cut -c -200 | quorate put /c/password - --allow-plain", "damaged or incomplete"),
+        (
+            "quorate put /c/password \"db://u:$(echo hunter3 | quorate seal @a.pub)@h\" --allow-plain",
+            "inside other text",
+        ),
     ] {
         shell.ok(script);
         exec.says(cause).await;

@@ -28,13 +28,15 @@ use crate::args::Global;
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::output::{Output, note, printable, shell_word};
+use crate::sealing::guard::SealGuard;
 use crate::{candidates, input, render};
 
 pub const EXAMPLES: &str = "\
 Opens the value in $VISUAL, $EDITOR or vi. A key that does not exist is created.
 The syntax is checked if the key ends with .json, .yaml, .yml or .toml, or if its value is a JSON object or list.
 An edit that cannot be written stays in ~/.local/state/quorate, and the error names the file.
-Exit code 2 if the syntax is wrong, 4 if the key is in use or another client has changed it meanwhile.
+Exit code 2 if the syntax is wrong, 4 if the key is in use or another client has changed it meanwhile,
+11 if a sealed text has become plain or is damaged.
 
 Examples:
   quorate edit /config/app.yaml
@@ -52,6 +54,8 @@ pub struct EditArgs {
     /// Edit the key even if it is in use, as locks and instances are; it keeps its owner
     #[arg(long)]
     include_leased: bool,
+    #[command(flatten)]
+    guard: SealGuard,
     #[command(flatten)]
     note: NoteArgs,
 }
@@ -125,14 +129,22 @@ impl Edit {
             let (failure, question) = match checked {
                 Err(fault) => (Failure::Usage(fault.to_string()), "Edit again?"),
                 Ok(value) if value.is_empty() => (Failure::Usage("the file is empty".to_owned()), "Edit again?"),
-                Ok(value) => match self.write(&value)? {
-                    Some(revision) => return Ok(Some(revision)),
-                    None => (self.show_conflict()?, "Edit again to merge? Your file then replaces that change."),
+                Ok(value) => match self.check_seals(&value) {
+                    Err(failure) => (failure, "Edit again?"),
+                    Ok(()) => match self.write(&value)? {
+                        Some(revision) => return Ok(Some(revision)),
+                        None => (self.show_conflict()?, "Edit again to merge? Your file then replaces that change."),
+                    },
                 },
             };
             let asked = ask(format!("{failure}\n{question} [y/N] "), "");
             super::block_on(super::until_interrupted(asked)).map_err(|_| failure)?;
         }
+    }
+
+    fn check_seals(&self, value: &str) -> Result<(), Failure> {
+        let old = self.seen.as_ref().map(|seen| &seen.kv.value[..]).unwrap_or_default();
+        self.args.guard.check(self.args.key.as_bytes(), old, value.as_bytes())
     }
 
     fn read(&self) -> Result<Option<InspectedKey>, Failure> {
@@ -193,6 +205,9 @@ impl Edit {
         if self.args.note.overrides {
             flags = format!("{flags} --override");
         }
+        if self.args.guard.allow_plain {
+            flags = format!("{flags} --allow-plain");
+        }
         if !self.args.note.text().is_empty() {
             flags = format!("{flags} --note={}", shell_word(self.args.note.text().as_bytes()));
         }
@@ -206,6 +221,7 @@ impl Edit {
             Failure::Failed(text) => Failure::Failed(format!("{text}\n{advice}")),
             Failure::Unavailable(text) => Failure::Unavailable(format!("{text}\n{advice}")),
             Failure::Denied(text) => Failure::Denied(format!("{text}\n{advice}")),
+            Failure::Refused(text) => Failure::Refused(format!("{text}\n{advice}")),
             failure => {
                 note(&advice);
                 failure

@@ -20,7 +20,6 @@ use std::time::Duration;
 use clap::Args;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use quorate::{Candidate, Client, KeyValue, Reader, Revision, Tree};
-use quorate_base::sealed::masked;
 use rustix::process::Signal;
 use serde_json::{Value as Json, json};
 use tokio::sync::watch;
@@ -32,7 +31,7 @@ use super::hold::Program;
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::output::{Output, printable};
-use crate::sealing::{IDENTITY_VARIABLE, IdentityArgs, Opener};
+use crate::sealing::{IDENTITY_VARIABLE, IdentityArgs, Opener, masked};
 use crate::{candidates, input, render};
 
 mod executable;
@@ -44,7 +43,8 @@ const URGENT_READ_WITHIN: Duration = Duration::from_secs(1);
 pub const EXAMPLES: &str = "\
 Each key below PATH becomes a variable: /config/app/db/max-size below /config/app is DB_MAX_SIZE.
 A later PATH overrides an earlier one, and keys override inherited variables. quorate leaves out
-keys that give no valid name, and names that choose code to run, such as PATH and LD_PRELOAD.
+keys that give no valid name, and names that choose code to run, a proxy or whom to trust, such as
+PATH, LD_PRELOAD and HTTPS_PROXY.
 
 After a change, all processes of the program get SIGTERM, and SIGKILL after --grace. Then the
 program starts again. It keeps running unchanged while the cluster is away or the keys are unusable:

@@ -23,6 +23,7 @@ use crate::failure::Failure;
 use crate::input::{self, Value, prefix_below};
 use crate::output::{Output, note, printable};
 use crate::render::{self, short_value};
+use crate::sealing::guard::SealGuard;
 use crate::sealing::{IdentityArgs, Opener};
 
 pub const GET_EXAMPLES: &str = "\
@@ -90,7 +91,7 @@ pub const PUT_EXAMPLES: &str = "\
 VALUE is the value itself, @FILE for the content of a file, - for stdin, or @@text for the text \"@text\".
 The key keeps its lease, so it still ends with its program. --no-lease makes it permanent.
 Exit code 4 if an --if-… condition does not hold or a program holds the key against --lease or --ttl,
-8 if the surrounding lock or that of --fence is lost.
+8 if the surrounding lock or that of --fence is lost, 11 if a plain value would replace a sealed one.
 
 Examples:
   quorate put /config/db/url postgres://db:5432
@@ -146,6 +147,8 @@ pub struct PutArgs {
     /// Also print the previous value
     #[arg(long)]
     pub previous: bool,
+    #[command(flatten)]
+    pub guard: SealGuard,
     #[command(flatten)]
     pub fence: FenceArgs,
     #[command(flatten)]
@@ -283,6 +286,7 @@ async fn get_prefix(args: GetArgs, opener: Option<&Opener>, client: &Client, out
 
 pub async fn put(mut args: PutArgs, client: &Client, output: Output) -> Result<(), Failure> {
     let (fences, value) = (args.fence.fences()?, args.value.take().unwrap_or(Value::Stdin).read()?);
+    check_seals(&args, &value, client).await?;
     let call = client.put(&args.key, value.clone()).note(args.note.text()).override_rules(args.note.overrides);
     let mut call = fences.into_iter().fold(call, Put::fence);
     call = with_lease(call, &args, client).await?;
@@ -335,6 +339,14 @@ pub async fn put(mut args: PutArgs, client: &Client, output: Output) -> Result<(
             render::with_bytes([("key", &written.key[..])], rest)
         },
     )
+}
+
+async fn check_seals(args: &PutArgs, value: &Bytes, client: &Client) -> Result<(), Failure> {
+    // These flags replace no value, or replace it by a sealed one.
+    if args.sequential || args.if_absent || !args.seal.is_empty() {
+        return args.guard.check(args.key.as_bytes(), b"", value);
+    }
+    args.guard.check_puts(vec![(args.key.to_bytes(), value.clone())], client).await
 }
 
 /// Gives the put the lease that the flags ask for, unless that harms a key in use.

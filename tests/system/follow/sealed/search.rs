@@ -72,7 +72,7 @@ async fn answers_of_the_console(cluster: &Cluster) -> Vec<u8> {
 async fn roll_out(shell: &Shell) -> String {
     shell.write("schema.json", SCHEMA);
     shell.ok("quorate rule set /c --schema schema.json --keep 10; echo first | quorate put /c/password --seal @a.pub");
-    shell.refuses(11, "quorate put /c/password hunter22", "is not sealed");
+    shell.refuses(11, "quorate put /c/password hunter22 --allow-plain", "is not sealed");
     let exec = shell.exec("a.key");
     shell.program_has("first").await;
     shell.until_reader().await;
@@ -135,5 +135,5 @@ async fn a_password_reaches_its_program_and_a_restored_cluster_and_no_other_plac
     shell.ok(&format!("quorate snapshot restore backup.qsnap {}", shell.cluster.places[0].arguments().join(" ")));
     shell.cluster.run_all().await;
     assert_eq!(shell.ok("quorate exec /c --identity a.key --once -- printenv PASSWORD").trim(), PASSWORD);
-    shell.refuses(11, "quorate put /c/password hunter22", "is not sealed");
+    shell.refuses(11, "quorate put /c/password hunter22 --allow-plain", "is not sealed");
 }

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate::InspectedKey;
-use quorate_base::sealed::masked;
 use serde_json::{Value as Json, json};
 use similar::{ChangeTag, TextDiff};
 
@@ -19,6 +18,7 @@ use super::wanted::{Wanted, details};
 use crate::failure::Failure;
 use crate::output::{Output, Paint, Style, byte_count, printable};
 use crate::render::with_bytes;
+use crate::sealing::masked;
 
 /// Unchanged lines around a changed one.
 const CONTEXT_LINES: usize = 3;

@@ -23,6 +23,7 @@ use crate::failure::Failure;
 use crate::input::Value;
 use crate::output::{Output, Style, note, printable};
 use crate::render::{self, short_value};
+use crate::sealing::guard::SealGuard;
 
 pub const EXAMPLES: &str = r#"The language has one statement on each line. # begins a comment. Write words with spaces
 in double quotes, inside which the escapes \n \t \r \0 \xHH \" \\ are possible.
@@ -50,6 +51,7 @@ All changes happen in one revision, or none does. Exit code 0 if all compares he
 did not hold; then the else part has run, if there is one. Exit code 8 if the surrounding lock
 or that of --fence is lost; then neither part has run.
 As with quorate delete, nothing runs while a program holds a key that the script may delete (exit code 4).
+As with quorate put, nothing runs if a plain value may replace a sealed one (exit code 11).
 
 Examples:
   printf 'compare missing /lock\nput /lock me ttl=30s\nelse\nget /lock\n' | quorate txn
@@ -64,6 +66,8 @@ pub struct TxnArgs {
     #[arg(long)]
     pub force: bool,
     #[command(flatten)]
+    pub guard: SealGuard,
+    #[command(flatten)]
     pub fence: FenceArgs,
     #[command(flatten)]
     pub note: NoteArgs,
@@ -72,8 +76,10 @@ pub struct TxnArgs {
 pub async fn run(args: TxnArgs, client: &Client, output: Output) -> Result<(), Failure> {
     let fences = args.fence.fences()?;
     let text = read(&args.file)?;
-    let script = language::parse(&text).map_err(|error| Failure::Usage(error.to_string()))?;
+    let mut script = language::parse(&text).map_err(|error| Failure::Usage(error.to_string()))?;
+    let puts = read_puts(&mut script, args.file == "-")?;
     let transaction = transaction(&script, client, args.file == "-")?;
+    args.guard.check_puts(puts, client).await?;
     let prepare = |call| {
         fences.iter().cloned().fold(call, TxnCall::fence).note(args.note.text()).override_rules(args.note.overrides)
     };
@@ -90,6 +96,19 @@ pub async fn run(args: TxnArgs, client: &Client, output: Output) -> Result<(), F
     }
     let consequence = if script.otherwise.is_empty() { "nothing was changed" } else { "the else part has run" };
     Err(Failure::Precondition(format!("a compare did not hold; {consequence}")))
+}
+
+/// Returns the key and the value of each put. The script keeps these values, because a pipe gives its content only once.
+fn read_puts(script: &mut Script, from_stdin: bool) -> Result<Vec<(Bytes, Bytes)>, Failure> {
+    let mut puts = Vec::new();
+    for statement in script.then.iter_mut().chain(&mut script.otherwise) {
+        if let Statement::Put { key, value, .. } = statement {
+            let bytes = read_value(value, from_stdin)?;
+            *value = Value::Given(bytes.clone());
+            puts.push((key.to_bytes(), bytes));
+        }
+    }
+    Ok(puts)
 }
 
 /// Refuses the statements that would take a held key. Returns the subtrees to delete, in which a lock may still come.

@@ -1,0 +1,171 @@
+//! Keeps `put`, `txn` and `edit` from replacing a sealed text by a plain one, or by a damaged one.
+//!
+//! Invariants:
+//! - The check comes before the write, so a refused password reaches no member. No refusal quotes a value.
+//! - A field is the last word before a sealed text, which fits all formats. A document may lose a field, except its last one.
+//! - A key that the caller may not read counts as new, so the right to write is enough for each verb.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use clap::Args;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use quorate::{Access, Client, Grant, KeySet};
+use quorate_base::sealed::{self, MARK};
+
+use crate::commands::diff::subtree::unless_denied;
+use crate::failure::Failure;
+use crate::output::printable;
+
+/// A transaction can have thousands of puts, so this many reads are in flight.
+const READS_AT_ONCE: usize = 32;
+
+#[derive(Debug, Args)]
+pub struct SealGuard {
+    /// Also write a plain value over a sealed one, or a sealed text that is damaged
+    #[arg(long)]
+    pub allow_plain: bool,
+}
+
+impl SealGuard {
+    /// Compares each value with the one that its key has now.
+    pub async fn check_puts(&self, puts: Vec<(Bytes, Bytes)>, client: &Client) -> Result<(), Failure> {
+        if self.allow_plain {
+            return Ok(());
+        }
+        let check =
+            |(key, value): (Bytes, Bytes)| async move { self.check(&key, &stored(&key, client).await?, &value) };
+        stream::iter(puts).map(check).buffered(READS_AT_ONCE).try_collect().await
+    }
+
+    /// `old` is empty for a new key.
+    pub fn check(&self, key: &[u8], old: &[u8], new: &[u8]) -> Result<(), Failure> {
+        let (old, new) = (sealed::text_with_seals(old).unwrap_or_default(), str::from_utf8(new).unwrap_or_default());
+        let key = printable(key);
+        let cause = if self.allow_plain {
+            return Ok(());
+        } else if is_damaged(old, new) {
+            format!("the new value of {key} has a sealed text that is damaged or cut off; copy all of it")
+        } else if !is_unsealed(old, new) {
+            return Ok(());
+        } else if sealed::alone(old).is_some() {
+            format!("{key} is sealed, and the new value is not sealed; seal it with put --seal")
+        } else {
+            format!("{key} has a sealed field that is not sealed in the new value; seal it with quorate seal")
+        };
+        Err(Failure::Refused(format!("{cause}, or add --allow-plain")))
+    }
+}
+
+async fn stored(key: &[u8], client: &Client) -> Result<Bytes, Failure> {
+    // A refused read would leave a line in the audit log, at each put of a program that may only write.
+    let may_read = Grant::keys(Access::Read, KeySet::key(key));
+    if Box::pin(client.auth().can("", may_read)).await.is_ok_and(|decision| !decision.allowed) {
+        return Ok(Bytes::new());
+    }
+    Ok(unless_denied(client.get(key).await.map(|answer| answer.kv))?.map(|kv| kv.value).unwrap_or_default())
+}
+
+/// Without an identity, some cuts show only beside the stored text. A text that is stored already may stay.
+fn is_damaged(old: &str, new: &str) -> bool {
+    let stored: BTreeSet<&str> = sealed::spans(old).map(|span| &old[span]).collect();
+    let is_cut = |text: &str| stored.iter().any(|whole| whole.starts_with(text));
+    let mut added = sealed::spans(new).map(|span| &new[span]).filter(|text| !stored.contains(text));
+    let is_part_of_mark = new.trim().len() > "sealed:".len() && MARK.starts_with(new.trim());
+    is_part_of_mark || added.any(|text| !sealed::is_sealed(text) || is_cut(text))
+}
+
+fn is_unsealed(old: &str, new: &str) -> bool {
+    if sealed::alone(new).is_some() {
+        return false;
+    }
+    let (before, after) = (words(old), words(new));
+    let has_seals = |words: &BTreeMap<&str, Uses>| words.values().any(|uses| uses.sealed > 0);
+    let is_lost = |(word, before): (&&str, &Uses)| {
+        let after = after.get(word).copied().unwrap_or_default();
+        after.sealed < before.sealed && after.all + before.sealed > before.all + after.sealed
+    };
+    has_seals(&before) && !has_seals(&after) || before.iter().any(is_lost)
+}
+
+/// How often a word is in a value, and how many sealed texts follow it.
+#[derive(Default, Clone, Copy)]
+struct Uses {
+    all: usize,
+    sealed: usize,
+}
+
+/// Leaves out lines of comments, in which people keep the old sealed text. The empty word is the start of the value.
+fn words(value: &str) -> BTreeMap<&str, Uses> {
+    let is_comment = |line: &&str| ["#", "//", ";", "<!--"].iter().any(|sign| line.trim_start().starts_with(sign));
+    let (mut words, mut last) = (BTreeMap::from([("", Uses { all: 1, sealed: 0 })]), "");
+    for line in value.lines().filter(|line| !is_comment(line)) {
+        let mut end = 0;
+        for span in sealed::spans(line).chain(std::iter::once(line.len()..line.len())) {
+            for word in line[end..span.start].split(|c: char| !c.is_alphanumeric() && !"_.".contains(c)) {
+                if !word.is_empty() {
+                    words.entry(word).or_default().all += 1;
+                    last = word;
+                }
+            }
+            words.entry(last).or_default().sealed += usize::from(!span.is_empty());
+            end = span.end;
+        }
+    }
+    words
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sealed_text() -> String {
+        sealed::seal(&[b'x'; 40], &sealed::generate(false).recipient.parse().unwrap()).unwrap()
+    }
+
+    fn refusal(old: &str, new: &str) -> Option<String> {
+        let checked = SealGuard { allow_plain: false }.check(b"/k", old.as_bytes(), new.as_bytes());
+        checked.err().map(|failure| failure.to_string())
+    }
+
+    #[test]
+    fn a_sealed_text_may_change_or_go_but_not_become_plain() {
+        let (first, second) = (sealed_text(), sealed_text());
+        for (old, new, is_refused) in [
+            ("$", "hunter2", true),
+            ("$\n", "", true),
+            ("$", "(sealed)", true),
+            ("$", "a: hunter2\nb: $", true),
+            ("a: $\nb: $", "a: $\nb: hunter2", true),
+            ("a: $\nb: 1", "a: hunter2\nb: $", true),
+            ("a=$\nb=$", "#a=$\na=hunter2\nb=$", true),
+            (r#"{"a": ["$", "$"]}"#, r#"{"a": ["$", "hunter2"]}"#, true),
+            ("<a>$</a><b>$</b>", "<a>hunter2</a><b>$</b>", true),
+            ("a: $", "b: hunter2", true),
+            ("$", "$\n", false),
+            ("hunter2", "$", false),
+            ("1", "2", false),
+            ("a: $", "$", false),
+            ("a: $\nb: $", "b: $", false),
+            ("a: $\nb: 1", "b: a\nc: 2\na: $", false),
+            ("a: $", "renamed: $", false),
+            ("# a: $\nb: 1", "b: 2", false),
+        ] {
+            let found = refusal(&old.replace('$', &first), &new.replace('$', &second));
+            assert_eq!(found.is_some(), is_refused, "{old} to {new}");
+            assert!(found.is_none_or(|text| text.contains("not sealed") && !text.contains("hunter")));
+        }
+    }
+
+    #[test]
+    fn no_part_of_a_sealed_text_replaces_it() {
+        let text = sealed_text();
+        for length in 1..text.len() {
+            assert!(refusal(&text, &text[..length]).is_some() && refusal(&text, &text[length..]).is_some(), "{length}");
+        }
+        for length in [10, MARK.len(), 200, text.len() - 1] {
+            assert!(refusal("", &text[..length]).unwrap().contains("cut off"), "{length}");
+        }
+        assert_eq!(refusal(&format!("a: {MARK}\nb: 1"), &format!("a: {MARK}\nb: 2")), None);
+    }
+}
