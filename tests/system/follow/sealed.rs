@@ -208,7 +208,9 @@ async fn render_hides_its_file_and_quotes_no_opened_value() {
     shell.write("t", "{{ key('/c/password') }} {{ tree('/c').password }} {{ exists('/other') }}");
     shell.ok("echo x | quorate put /other --seal @b.pub; quorate put /c/password plain");
     let once = "quorate render t --identity a.key --once --to";
-    shell.ok(&format!("{once} file"));
+    assert!(shell.ok(&format!("{once} file")).contains("only its owner can read it"));
+    assert_eq!(mode(&file), 0o600, "a plain value may be a password too");
+    shell.ok(&format!("chmod 644 file; quorate put /c/password other; {once} file"));
     assert_eq!(mode(&file), 0o644);
 
     let render = Running::start(&shell.cluster, &["render", "t", "--to", "file", "--identity", "a.key"]);

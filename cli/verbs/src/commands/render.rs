@@ -50,7 +50,7 @@ also 3 if a key is missing, 1 if the template or the check fails, and the code o
 
 Examples:
   quorate render nginx.conf.j2                      print the result once
-  quorate render app.toml.j2 --to app.toml --once --mode 600
+  quorate render app.toml.j2 --to app.toml --once --mode 640
   quorate render nginx.conf.j2 --to /etc/nginx/nginx.conf --check 'nginx -t -c \"$1\"' -- nginx -s reload";
 
 #[derive(Debug, Args)]
@@ -66,7 +66,7 @@ pub struct RenderArgs {
     /// Shell command that must accept the new file before it replaces the old one; "$1" is its name
     #[arg(long, value_name = "COMMAND", requires = "to", value_parser = check)]
     pub check: Option<String>,
-    /// Mode of the file in octal; by default an existing file keeps its mode, but only its owner can read opened values
+    /// Mode of the file in octal; by default 600 for a new file. An existing one keeps its mode, unless it gets opened values
     #[arg(long, requires = "to", value_parser = mode)]
     pub mode: Option<u32>,
     #[command(flatten)]
@@ -213,6 +213,7 @@ impl Renderer<'_> {
         if is_changed && let Err(setback) = self.check(result).await? {
             return Ok(Err(setback));
         }
+        let hint = if self.destination.will_be_private() { "; only its owner can read it, see --mode" } else { "" };
         let written = if is_changed {
             self.destination.replace(result, !self.args.reload.is_empty())
         } else {
@@ -222,7 +223,7 @@ impl Renderer<'_> {
             Err(failure) if self.is_first => return Err(failure),
             Err(failure) => return Ok(Err(failure.into())),
             Ok(()) if is_changed => {
-                self.print("written", &format!("written ({})", byte_count(text.len() as u64)), revision);
+                self.print("written", &format!("written ({}){hint}", byte_count(text.len() as u64)), revision);
             }
             Ok(()) if self.is_first => self.print("unchanged", "unchanged", revision),
             Ok(()) => {}

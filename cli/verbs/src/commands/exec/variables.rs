@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A variable has every byte of its value, or the whole environment is refused.
-//! - A key sets a name of [`PROTECTED`] only after `--allow`.
+//! - A key sets a name of [`PROTECTED`] or [`PROTECTED_IN_ANY_CASE`] only after `--allow`.
 
 use std::collections::BTreeMap;
 
@@ -18,14 +18,21 @@ use crate::sealing::Opener;
 const VARIABLE_BYTES_MAX: usize = 128 << 10;
 /// Half of what Linux allows with the default stack size. The rest is for arguments and inherited variables.
 const BYTES_MAX: usize = 1 << 20;
-/// Well-known variables that choose code to run, or whom to trust. A final `*` matches any rest.
+/// Well-known variables that choose code to run, a name server, or whom to trust. A final `*` matches any rest.
 const PROTECTED: &str = "PATH HOME SHELL IFS ENV BASH_ENV BASH_FUNC_* BASHOPTS SHELLOPTS PS4 PROMPT_COMMAND CDPATH ZDOTDIR \
     LD_* GCONV_PATH GLIBC_TUNABLES LOCPATH NLSPATH HOSTALIASES XDG_CONFIG_HOME PAGER EDITOR VISUAL \
     PYTHONPATH PYTHONHOME PYTHONSTARTUP PYTHONUSERBASE PYTHONWARNINGS PYTHONBREAKPOINT PERL5LIB PERL5OPT PERL5DB PERLLIB \
     RUBYLIB RUBYOPT GEM_HOME GEM_PATH BUNDLE_GEMFILE NODE_OPTIONS NODE_PATH NODE_EXTRA_CA_CERTS \
     CLASSPATH JAVA_HOME JAVA_TOOL_OPTIONS JDK_JAVA_OPTIONS _JAVA_OPTIONS DOTNET_STARTUP_HOOKS PHPRC PHP_INI_SCAN_DIR \
     LUA_INIT LUA_PATH LUA_CPATH GIT_SSH* GIT_CONFIG* GIT_ASKPASS GIT_EXEC_PATH SSH_ASKPASS \
-    OPENSSL_* SSL_CERT_FILE SSL_CERT_DIR QUORATE_*";
+    DYLD_* JAVA_OPTS MAVEN_OPTS GRADLE_OPTS CORECLR_* DOTNET_ADDITIONAL_DEPS ERL_FLAGS ERL_AFLAGS ERL_ZFLAGS ERL_LIBS \
+    GIT_PROXY_* GIT_SSL_* CURL_HOME WGETRC NETRC KUBECONFIG AWS_CONFIG_FILE KRB5_CONFIG GODEBUG \
+    OPENSSL_* SSL_CERT_FILE SSL_CERT_DIR SSLKEYLOGFILE CURL_CA_BUNDLE REQUESTS_CA_BUNDLE AWS_CA_BUNDLE PYTHONHTTPSVERIFY \
+    NODE_TLS_REJECT_UNAUTHORIZED GRPC_DEFAULT_SSL_ROOTS_FILE_PATH LOCALDOMAIN RES_OPTIONS RESOLV_HOST_CONF QUORATE_*";
+/// Variables that choose a proxy, or the source of packages. Programs read these in lower case too.
+const PROTECTED_IN_ANY_CASE: &str = "HTTP_PROXY HTTPS_PROXY ALL_PROXY NO_PROXY FTP_PROXY FTPS_PROXY WS_PROXY WSS_PROXY \
+    SOCKS_PROXY SOCKS5_PROXY GRPC_PROXY NO_GRPC_PROXY RSYNC_PROXY CGI_HTTP_PROXY NODE_USE_ENV_PROXY GLOBAL_AGENT_* \
+    NPM_CONFIG_* PIP_* UV_INDEX* UV_DEFAULT_INDEX GOPROXY GOFLAGS";
 
 /// How the name of a key becomes the name of a variable.
 #[derive(Debug, Default, Args)]
@@ -115,13 +122,20 @@ impl Naming {
         let below = String::from_utf8_lossy(below).replace(['/', '-', '.'], "_");
         let below = if self.keep_case { below } else { below.to_ascii_uppercase() };
         let name = name(&format!("{}{below}", self.name_prefix.as_deref().unwrap_or_default()))?;
-        let matches =
-            |pattern: &str| pattern.strip_suffix('*').map_or(name == pattern, |start| name.starts_with(start));
-        if PROTECTED.split(' ').any(matches) && !self.allow.contains(&name) {
-            return Err(format!("{name} is protected, because it can choose code to run; --allow {name} permits it"));
+        let is_protected = is_listed(&name, PROTECTED) || is_listed(&name.to_ascii_uppercase(), PROTECTED_IN_ANY_CASE);
+        if is_protected && !self.allow.contains(&name) {
+            return Err(format!(
+                "{name} is protected, because it can choose code to run, a proxy or whom to trust; --allow {name} permits it"
+            ));
         }
         Ok(name)
     }
+}
+
+fn is_listed(name: &str, patterns: &str) -> bool {
+    patterns
+        .split(' ')
+        .any(|pattern| pattern.strip_suffix('*').map_or(name == pattern, |start| name.starts_with(start)))
 }
 
 fn name(text: &str) -> Result<String, String> {
@@ -147,5 +161,20 @@ mod tests {
         let prefixed = |prefix: &str| Naming { name_prefix: Some(prefix.to_owned()), keep_case: true, allow: vec![] };
         assert_eq!(prefixed("APP_").name_of(b"2fa").unwrap(), "APP_2fa");
         assert!(prefixed("L").name_of(b"D_AUDIT").is_err());
+    }
+
+    #[test]
+    fn no_key_redirects_the_connections_of_a_program_unasked() {
+        for keep_case in [false, true] {
+            let naming = |allow: &[String]| Naming { name_prefix: None, keep_case, allow: allow.to_vec() };
+            for key in ["https-proxy", "Http/Proxy", "ALL_PROXY", "no.proxy", "npm_config_registry", "CURL_CA_BUNDLE"] {
+                let refusal = naming(&[]).name_of(key.as_bytes()).unwrap_err();
+                let name = refusal.split(' ').next().unwrap().to_owned();
+                assert_eq!(naming(std::slice::from_ref(&name)).name_of(key.as_bytes()), Ok(name));
+            }
+            for key in ["db/proxy", "proxy", "trust-proxy", "http/port", "pipeline"] {
+                assert!(naming(&[]).name_of(key.as_bytes()).is_ok(), "{key}");
+            }
+        }
     }
 }

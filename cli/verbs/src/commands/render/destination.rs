@@ -3,7 +3,8 @@
 //! Invariants:
 //! - A hidden marker beside the file exists from before a replacement until its reload has succeeded. So the reload
 //!   also happens if this process ends in between and is started again.
-//! - Without `--mode`, a file is closed to other users before it gets the plain value of a sealed one.
+//! - Without `--mode`, only its owner can read a new file, because any value may be a password.
+//! - Without `--mode`, an existing file is closed to other users before it gets the plain value of a sealed one.
 
 use std::ffi::OsString;
 use std::fs::{self, File, Permissions};
@@ -11,21 +12,19 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::Mode;
-use rustix::process::umask;
 use tempfile::TempPath;
 
 use super::template::Rendered;
 use crate::failure::Failure;
 use crate::output_file::{self, OutputFile, write_failure};
 
+const NEW_MODE: u32 = 0o600;
+
 pub struct Destination {
     name: PathBuf,
     directory: PathBuf,
     file_name: OsString,
     mode: Option<u32>,
-    /// The mode of a new file without `--mode`.
-    default_mode: u32,
 }
 
 impl Destination {
@@ -43,22 +42,16 @@ impl Destination {
         else {
             return Err(refuse("is not in a directory that exists"));
         };
-        // The mask can only be read by setting it.
-        let mask = umask(Mode::RWXG | Mode::RWXO);
-        umask(mask);
-        #[allow(clippy::useless_conversion, reason = "a mode has 16 bits on macOS")]
-        let default_mode = 0o666 & !u32::from(mask.bits());
-        Ok(Self {
-            name: name.to_owned(),
-            directory: directory.to_owned(),
-            file_name: file_name.to_owned(),
-            mode,
-            default_mode,
-        })
+        Ok(Self { name: name.to_owned(), directory: directory.to_owned(), file_name: file_name.to_owned(), mode })
     }
 
     pub fn name(&self) -> &Path {
         &self.name
+    }
+
+    /// Whether the next replacement creates a file that other users cannot read, although nobody has chosen that.
+    pub fn will_be_private(&self) -> bool {
+        self.mode.is_none() && !self.name.exists()
     }
 
     pub fn has(&self, text: &str) -> bool {
@@ -94,18 +87,14 @@ impl Destination {
             }
             return Err(failure);
         }
-        if is_new { self.change_mode(self.wanted_mode(self.default_mode, result)) } else { Ok(()) }
+        if is_new { self.change_mode(self.mode.unwrap_or(NEW_MODE)) } else { Ok(()) }
     }
 
     /// Gives an existing file the mode that it needs for this result.
     pub fn set_mode(&self, result: &Rendered) -> Result<(), Failure> {
         let Ok(present) = fs::metadata(&self.name).map(|file| file.mode() & 0o7777) else { return Ok(()) };
-        let wanted = self.wanted_mode(present, result);
+        let wanted = self.mode.unwrap_or(if result.is_secret { present & !0o077 } else { present });
         if wanted == present { Ok(()) } else { self.change_mode(wanted) }
-    }
-
-    fn wanted_mode(&self, usual: u32, result: &Rendered) -> u32 {
-        self.mode.unwrap_or(if result.is_secret { usual & !0o077 } else { usual })
     }
 
     pub fn needs_reload(&self) -> bool {
