@@ -3,8 +3,10 @@
 //! Invariants:
 //! - All stories share one member, and each has its own directory of keys.
 
+mod acls;
 mod authors;
 mod doors;
+mod values;
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -111,7 +113,7 @@ async fn an_import_shows_its_changes_and_writes_one_revision(user: &User) {
     let before = user.put("/app/port", "1").await;
     let import = format!("import file {} --to /app", user.file("app.yml", "port: 010\ndb:\n  tls: no\n"));
     let diff = "+ /app/db/tls = no\n- /app/old = x\n~ /app/port\n    - 1\n    + 010\n";
-    let shown = user.expect(0, &format!("{import} --prune --dry-run"));
+    let shown = user.expect(0, &format!("{import} --prune --dry-run --show-values"));
     assert!(shown.starts_with(&format!("{diff}dry run: 1 added, 1 changed, 1 deleted\nquorate: source: ")), "{shown}");
     assert!(user.expect(2, &import).contains("--yes"));
     let done = user.json(&format!("{import} --yes"));
@@ -120,7 +122,7 @@ async fn an_import_shows_its_changes_and_writes_one_revision(user: &User) {
         (&json!(before.get() + 1), &json!(1), &json!(0))
     );
     assert_eq!(user.expect(0, &import), "nothing to change\n");
-    let pruned = user.json(&format!("{import} --prune --yes"));
+    let pruned = user.json(&format!("{import} --prune --yes --show-values"));
     assert_eq!(pruned["changes"], json!([{"key": "/app/old", "change": "deleted", "before": "x"}]));
     user.expect(2, &format!("import file {} --to /app --prune --yes", user.file("empty.yaml", "")));
     let repeated = user.expect(2, &format!("import file {} --to /app --yes", user.file(".env", "A=1\nA=2")));
@@ -229,7 +231,7 @@ async fn old_values_are_shown_compared_and_restored(user: &User) {
     assert!(user.expect(3, &format!("revert /past --revision {good} --yes")).contains("--recursive"));
     assert_eq!(user.json(&format!("revert /past --recursive --revision {good} --yes"))["revisions"], 1);
     assert_eq!(user.json("export /past"), json!({"a": "1", "b": "1"}));
-    assert!(user.expect(4, "diff /past /twin --exit-code").contains("- /past/b = 1\n+ /twin/c = 1\n"));
+    assert!(user.expect(4, "diff /past /twin --exit-code --show-values").contains("- /past/b = 1\n+ /twin/c = 1\n"));
     user.put("/past/a", "3").await;
     user.client.compact(good).await.unwrap();
     assert!(user.expect(1, &format!("diff /past --revision {first}")).contains("compacted"));

@@ -98,6 +98,10 @@ impl Output {
         self.format == Format::Json
     }
 
+    pub fn is_terminal(self) -> bool {
+        if self.to_stderr { io::stderr().is_terminal() } else { io::stdout().is_terminal() }
+    }
+
     pub fn line(self, text: &str) -> Result<(), Failure> {
         if self.to_stderr {
             return Ok(writeln!(io::stderr(), "{text}")?);

@@ -280,7 +280,12 @@ async fn a_consul_with_tls_and_acls_needs_its_certificate_and_its_token() {
     let with_variable = format!("CONSUL_HTTP_TOKEN=wrong quorate import consul {with_all}");
     assert_ends(&shell(&cluster, cluster.dir(), &with_variable).await, 10, "--from-token-file");
     let with_file = format!("{with_variable} --from-token-file consul.token");
-    assert_ends(&shell(&cluster, cluster.dir(), &with_file).await, 0, "1 key of Consul copied");
+    assert_ends(&shell(&cluster, cluster.dir(), &with_file).await, 4, "Consul has ACLs, but this cluster has no");
+    assert_ends(
+        &shell(&cluster, cluster.dir(), &format!("{with_file} --accept-open")).await,
+        0,
+        "1 key of Consul copied",
+    );
 }
 
 /// The reference is older than named ports, so another cluster is the source.

@@ -21,15 +21,15 @@ async fn tools_carry_attributes_and_spare_keys_in_use() {
     assert!(doors.user.expect(0, "export /").contains("left out 1 key without a leading /, such as no-slash"));
 }
 
-struct Doors {
-    user: User,
-    ann: Connection,
-    stranger: Connection,
-    consul: Web,
+pub(super) struct Doors {
+    pub(super) user: User,
+    pub ann: Connection,
+    pub stranger: Connection,
+    pub consul: Web,
 }
 
 impl Doors {
-    async fn start() -> Self {
+    pub async fn start() -> Self {
         let mut cluster = Cluster::prepare(1, &[]);
         cluster.places[0].open_zookeeper_port();
         cluster.places[0].open_consul_port();
@@ -81,9 +81,13 @@ impl Doors {
             self.as_announced(&format!("import file {} --to /d --prune", self.user.file("d.json", text)));
             assert!(!self.is_open("/d").await, "{text}");
         }
-        assert_eq!(self.as_announced(&format!("revert /d --revision {open}"))["acl_replaced"], json!(["/d"]));
+        assert_eq!(self.as_announced(&format!("revert /d --revision {open}"))["acl_kept"], json!(["/d"]));
+        assert_eq!(
+            self.as_announced(&format!("revert /d --revision {open} --widen-access"))["acl_replaced"],
+            json!(["/d"])
+        );
         assert!(self.is_open("/d").await);
-        assert_eq!(self.user.json("delete /c")["acl_replaced"], json!(["/c"]));
+        assert_eq!(self.user.json("delete /c --force")["acl_replaced"], json!(["/c"]));
     }
 
     async fn keys_in_use_stay(&mut self) {
@@ -153,11 +157,11 @@ impl Doors {
     }
 }
 
-fn only_ann() -> Vec<Acl> {
+pub fn only_ann() -> Vec<Acl> {
     vec![Acl::new(ALL, "auth", "")]
 }
 
 /// `None` if the request is refused.
-async fn call(connection: &mut Connection, request: Request) -> Option<Response> {
+pub async fn call(connection: &mut Connection, request: Request) -> Option<Response> {
     connection.call(&request).await.unwrap().result.ok()
 }

@@ -130,8 +130,8 @@ async fn people_see_that_a_value_is_sealed_and_copies_keep_its_text() {
         "history /c/password --diff",
         "log /c --diff",
         "watch /c/password --from 1 --count 2 --previous",
-        "diff /c /nothing",
-        "import file c.yaml --to /c --dry-run",
+        "diff /c /nothing --show-values",
+        "import file c.yaml --to /c --dry-run --show-values",
         "exec /c --dry-run",
         "exec /c --dry-run --identity a.key",
     ] {

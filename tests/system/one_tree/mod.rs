@@ -203,7 +203,9 @@ async fn no_tool_undoes_a_later_acl_in_silence_or_keeps_an_ephemeral_key_alive()
         assert_eq!(crate::support::run(&cluster, refused).0, 4, "{refused:?}");
     }
     json(&cluster, &["rm", "-r", "/w", "--force"]);
-    let reverted = json(&cluster, &["revert", "-r", "/w", "--revision", &before, "--yes"]);
+    let revert = ["revert", "-r", "/w", "--revision", &before, "--yes", "--widen-access"];
+    assert_eq!(json(&cluster, &revert[..6])["added"], 0);
+    let reverted = json(&cluster, &revert);
     assert_eq!(reverted["acl_replaced"][0], "/w/late");
     assert_eq!(reverted["left_out"][0]["key"], "/w/alive");
 }

@@ -5,6 +5,7 @@ use std::process::{Command, Stdio};
 
 use quorate::{KeyEdit, OwnerKind, Revision};
 use quorate_tests::cluster::Cluster;
+use quorate_tests::process::binary;
 use quorate_tests::wait::until;
 use serde_json::Value as Json;
 use tempfile::TempDir;
@@ -57,8 +58,10 @@ impl<'a> Run<'a> {
         let has_changed = self.now().keys != before.keys;
         println!("{:?} changed the tree: {has_changed}", step.tool);
         if step.is_undone && step.tool != Tool::Traffic && has_changed {
+            // The step may have set an ACL. A released program undoes that without a flag.
+            let flag = if self.cluster.places[0].program == binary() { "--widen-access" } else { "" };
             for top in self.clients.tops() {
-                let (_, output) = self.command(&format!("revert {top} -r --yes --revision {}", before.revision));
+                let (_, output) = self.command(&format!("revert {top} -r --yes --revision {} {flag}", before.revision));
                 self.said.extend(keys(&output["acl_replaced"]));
             }
             self.check(true).await;
@@ -191,8 +194,7 @@ impl<'a> Run<'a> {
         });
         until("the reader is listed", || async { client.readers(path).await.unwrap().readers.pop().ok_or("none") })
             .await;
-        let (_, output) = self.command(&format!("{line} --yes --wait 0s"));
-        self.said.extend(keys(&output["acl_replaced"]));
+        self.command(&format!("{line} --yes --wait 0s"));
         accepting.abort();
     }
 
@@ -263,7 +265,6 @@ impl<'a> Run<'a> {
             self.broken.push(format!("dry run: `{line}` promised {dry_code} {dry}, and gave {code} {output}"));
         }
         self.named = Some(if dry_code == 0 { keys(&dry["changes"]) } else { Said::new() });
-        self.said.extend(keys(&output["acl_replaced"]));
         output
     }
 

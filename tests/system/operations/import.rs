@@ -66,6 +66,8 @@ async fn an_import_copies_everything_and_a_repetition_only_the_differences() {
     let password = cluster.dir().join("password");
     std::fs::write(&password, "pw\n").unwrap();
     let login = format!("--from-user root --from-password-file {}", password.display());
+    import(&format!("{login} --overwrite")).await.assert(4, "etcd has access control, but this cluster has no");
+    let login = format!("{login} --accept-open");
     import(&login).await.assert(4, "--overwrite replaces them by those of etcd, and would delete 100 keys");
     assert_eq!(figures(import(&format!("{login} --overwrite")).await.ok()), json!([2_404, 3, 100, 2, []]));
     assert!(content(&mut ours).await == expected);
@@ -114,7 +116,7 @@ async fn an_import_checks_sizes_and_rights_before_its_first_write_and_logs_in_ag
     etcdctl(&from, "auth enable").await.ok();
     let password = cluster.dir().join("password");
     std::fs::write(&password, "pw").unwrap();
-    let login = |user: &str| format!("--from-user {user} --from-password-file {}", password.display());
+    let login = |user: &str| format!("--accept-open --from-user {user} --from-password-file {}", password.display());
     refused(&login("ann"), 10, "the role root in --from-user").await;
 
     // The import logs in at etcd before it connects to Quorate. At that moment, a new password ends its token.

@@ -124,7 +124,7 @@ async fn crashes_come_late_and_the_last_good_copy_is_bad_too(operator: &Operator
     operator.expect(0, "rule freeze /door --note incident-7");
     assert!(operator.expect(11, "put /door/pool 4").contains("frozen (incident-7)"));
     assert_eq!(operator.json("log /door --diff")["revisions"][1]["changes"][0]["before"], "1");
-    assert!(operator.expect(0, &format!("diff /door --revision {good}")).contains("+ 3"));
+    assert!(operator.expect(0, &format!("diff /door --revision {good} --show-values")).contains("+ 3"));
     operator.expect(11, &format!("revert /door -r --revision {good} --yes"));
     operator.expect(0, &format!("revert /door -r --revision {good} --yes --override --note repair"));
     assert!(operator.expect(0, "log /door --limit 1").contains("[overrode the rules] repair"));

@@ -57,12 +57,17 @@ async fn another_operator_sees_a_rollout_and_aborts_it() {
     let command = operator.start(&line);
     until_pools(&programs, &[2, 1]).await;
     let shown = until("the verdict is listed", || async {
-        let shown = operator.json("rollout status")["rollouts"][0].clone();
+        let shown = operator.json("rollout status --show-values")["rollouts"][0].clone();
         if column(&shown["readers"], "state") == json!(["accepted", "waiting"]) { Ok(shown) } else { Err(shown) }
     })
     .await;
     assert_eq!(shown["changes"], json!([{"key": "/c/pool", "change": "changed", "before": "1", "after": "2"}]));
-    let text = operator.expect(0, "rollout status /c/pool");
+    assert_eq!(
+        operator.json("rollout status")["rollouts"][0]["changes"],
+        json!([{"key": "/c/pool", "change": "changed"}])
+    );
+    assert!(operator.expect(0, "rollout status").contains("~ /c/pool\nquorate: values are hidden"));
+    let text = operator.expect(0, "rollout status /c/pool --show-values");
     assert!(["/c is at step 1 of 2", ": trial", "~ /c/pool", "+ 2"].iter().all(|it| text.contains(it)), "{text}");
     let refusal = operator.expect(4, &line);
     assert!(refusal.contains("another rollout") && refusal.contains("rollout abort") && !refusal.contains("anew"));

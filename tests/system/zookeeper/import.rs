@@ -189,7 +189,9 @@ async fn the_guide_leads_from_zookeeper_to_a_cluster_with_higher_revisions() {
 
     std::fs::write(dir.join("super.password"), "secret\n").unwrap();
     let run = async |(command, shown): &(String, Vec<String>), cluster: &Cluster| {
-        let (code, said) = shell(cluster, dir, &command.replace("zk1:2181,zk2:2181,zk3:2181", from)).await;
+        let command = command.replace("zk1:2181,zk2:2181,zk3:2181", from);
+        assert_ends(&shell(cluster, dir, &command).await, 4, "who may read /app/config");
+        let (code, said) = shell(cluster, dir, &format!("{command} --accept-open")).await;
         assert!(code == 0 && begins_as_shown(&said, shown) && said.contains("this pass took"), "{command}: {said}");
         said
     };
@@ -203,7 +205,7 @@ async fn the_guide_leads_from_zookeeper_to_a_cluster_with_higher_revisions() {
     let said = run(last, &cluster).await;
     assert!(said.contains("written: 2, deleted: 2, left out because they are ephemeral: 0"), "{said}");
     let zxid = said.split_once("--revision-above ").unwrap().1.split_once('`').unwrap().0;
-    let with_tls = format!("{} --from-ca ca.crt", last.0.replace("zk1:2181,zk2:2181,zk3:2181", from));
+    let with_tls = format!("{} --accept-open --from-ca ca.crt", last.0.replace("zk1:2181,zk2:2181,zk3:2181", from));
     assert_ends(&shell(&cluster, dir, &with_tls).await, 5, "--from-cert");
     let with_tls = format!("{with_tls} --from-cert member.crt --from-key member.key -o json");
     assert_eq!(counts(&shell(&cluster, dir, &with_tls).await), json!([1_379, 0, 0, 0]));
@@ -225,7 +227,7 @@ async fn assert_differences_are_named(cluster: &Cluster, from: &str, theirs: &mu
     let (large, reserved) =
         (set("/large", Some(&"x".repeat(1_300_000))), create("/zookeeper/mine", None, Mode::Persistent));
     theirs.all([sha256, large, reserved, protect("/app", 0)]).await;
-    let flags = "--from-user super --from-password-file super.password --overwrite";
+    let flags = "--from-user super --from-password-file super.password --overwrite --accept-open";
     let ended = import(cluster, &format!("--from {from} {flags}")).await;
     for text in ["found 3 differences", "such as /zookeeper/mine", "such as /large", "such as /app/container"] {
         assert_ends(&ended, 0, text);
@@ -293,6 +295,8 @@ async fn an_import_checks_first_and_a_repetition_writes_only_the_differences() {
 
     ours.all([create("/app/queue/", None, Mode::EphemeralSequential), delete("/app/ä b")]).await;
     theirs.all([delete("/app/many/0000000007"), protect("/app/null", 0)]).await;
+    assert_ends(&import(&target, &again).await, 4, "who may read /app/null");
+    let again = format!("{again} --accept-open");
     // The ephemeral node stays, and a new contender comes after it.
     assert_eq!(counts(&import(&target, &again).await), json!([1_107, 2, 1, 1]));
     assert_eq!(ours.append("/app/queue").await.0, "/app/queue/0000000003");

@@ -1,24 +1,27 @@
 //! `quorate diff`: compares a subtree with an earlier revision, or with another subtree.
 //!
 //! The other tools use the same parts: [`subtree`] reads, [`changes`] compares and shows, [`owners`] has the rules for
-//! keys in use, [`held`] guards a delete, [`apply`] checks and asks, and [`send`] writes.
+//! keys in use, [`held`] guards a delete, [`acl`] an ACL and [`values`] the output, [`apply`] checks and asks, and [`send`] writes.
 //!
 //! Invariants:
 //! - Two subtrees of the present are read at the same revision.
 
+pub mod acl;
 pub mod apply;
 pub mod changes;
 pub mod held;
 pub mod owners;
 pub mod send;
 pub mod subtree;
+pub mod values;
 pub mod wanted;
 
 use quorate::Client;
 
-use self::changes::Changes;
+use self::changes::{Changes, Shown};
 use self::owners::is_configuration;
 use self::subtree::Subtree;
+use self::values::ValuesArgs;
 use crate::args::Global;
 use crate::failure::Failure;
 use crate::output::Output;
@@ -26,7 +29,7 @@ use crate::{candidates, input};
 
 pub const EXAMPLES: &str = "\
 The diff leads from PATH (at --revision) to OTHER (at --to-revision): + is an added key, ~ a changed one, - a deleted one.
-The keys of locks and jobs are left out.
+The keys of locks and jobs are left out. Without a terminal, values need --show-values.
 Exit code 3 if neither side has a key, 4 with --exit-code if the sides differ.
 
 Examples:
@@ -51,8 +54,10 @@ pub struct DiffArgs {
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
     to_revision: Option<i64>,
     /// Print the keys without their values
-    #[arg(long)]
+    #[arg(long, conflicts_with = "show_values")]
     keys_only: bool,
+    #[command(flatten)]
+    values: ValuesArgs,
     /// Exit with code 4 if the sides differ
     #[arg(long)]
     exit_code: bool,
@@ -87,13 +92,14 @@ async fn diff(args: DiffArgs, client: &Client, output: Output) -> Result<(), Fai
     for change in changes.0.iter_mut().filter(|change| change.before.is_none()) {
         change.key = new.key(&change.key[base_bytes..]);
     }
+    let shown = if args.keys_only { Shown::Keys } else { Shown::at(output, args.values) };
     let printed = if output.is_json() {
-        let mut document = changes.json(!args.keys_only);
+        let mut document = changes.json(shown);
         document["revision"] = old.revision.get().into();
         document["to_revision"] = new.revision.get().into();
         output.json(&document)
     } else {
-        changes.print(usize::MAX, !args.keys_only, output)
+        changes.print(usize::MAX, shown, output)
     };
     if args.exit_code && !changes.0.is_empty() {
         return Err(Failure::Precondition(format!("the sides differ: {}", changes.summary())));

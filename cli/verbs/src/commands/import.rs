@@ -5,6 +5,7 @@
 //! Invariants:
 //! - etcd is only read, and all its keys at one revision.
 //! - Existing keys are changed only as the [`Plan`] allows.
+//! - A protected source needs a cluster with access control, as [`open`] decides for all imports.
 //! - Rights and sizes are checked before the first write.
 //! - The import succeeds only if the keys, read back from this cluster, have the count and the digest of etcd's.
 
@@ -18,6 +19,7 @@ pub mod file;
 mod keys;
 mod leases;
 mod loss;
+mod open;
 mod plan;
 mod prefix;
 mod present;
@@ -57,7 +59,8 @@ Repeat the import with --overwrite or --merge until you switch: it then writes o
 before the last run. Keys get new revisions. etcd does not reveal passwords, so users arrive without one.
 The path in --to stands before each key and permission, like a namespace of etcd's clients. End it with / if etcd has \
 keys that do not begin with /.
-Exit code 4 if the directory has keys and both flags are missing, if a key to replace is in use, or if an empty etcd would delete keys.
+Exit code 4 if the directory has keys and both flags are missing, if a key to replace is in use, or if an empty etcd would delete keys. \
+Also if etcd is protected and this cluster is not, or if accounts of this cluster would gain rights.
 
 Examples:
   quorate import etcd --from 10.0.0.5:2379
@@ -112,10 +115,15 @@ async fn from_etcd(args: EtcdArgs, connection: &Connection, output: Output) -> R
     check(&etcd, &ours).await?;
     let target = Target::find(&args.target, SourceKind::Etcd, &client).await?;
     let (theirs, leases, dry_run) = (etcd.summary().await?, Leases::new(&etcd, &ours), args.target.dry_run);
+    let provenance = etcd.provenance(theirs, args.tls.settings().is_some()).await;
+    let protection = (provenance.has_access_control == Some(true)).then(|| "etcd has access control".to_owned());
+    args.target.open.check(protection.or_else(|| args.tls.protection("etcd")), &client).await?;
+    if !args.target.widen_access && open::has_access_control(&client).await? {
+        accounts::refuse_wider_rights(&etcd, &ours, &args.target).await?;
+    }
     leases.read_all().await?;
     let mut all = EtcdKeys::read(&etcd, &ours, theirs, KeyPrefix::new(args.target.to.as_deref()), &leases).await?;
     let midway = |failure| args.target.failed_midway(failure);
-    let provenance = etcd.provenance(theirs, args.tls.settings().is_some()).await;
     let (written, plan) = tokio::select! {
         copied = copy(&target, provenance, &mut all, &leases, &client) => copied?,
         failure = leases.keep_alive(), if !dry_run => return Err(midway(failure)),

@@ -4,6 +4,9 @@
 //! - A revert is a new write, so it can be reverted too.
 //! - A key that had a lease never returns without one. It would be a lock or an instance that never ends.
 //! - A key returns with its attributes. The health of an instance and the holder of a lock do not go back.
+//! - Without `--widen-access`, no key gets or returns with less protection than it had last.
+
+mod returning;
 
 use quorate::{Client, InspectedKey, Key, Reason, Revision};
 
@@ -18,9 +21,10 @@ use crate::{candidates, input};
 
 pub const EXAMPLES: &str = "\
 Shows the changes and asks. Keys that did not exist at the revision are deleted. Keys return with their ACL and flags.
+A later ACL is undone only with --widen-access. Without a terminal, the diff has values only with --show-values.
 Keys that are in use, such as locks, the records of jobs and instances, are left alone.
 Exit code 3 if the key exists neither now nor at the revision.
-Exit code 4 if an owner prevents the revert of the key, or another client has changed a key since the diff.
+Exit code 4 if an owner or an ACL prevents the revert of the key, or another client has changed a key since the diff.
 
 Examples:
   quorate history /config/db/url                              find the revision
@@ -79,6 +83,17 @@ async fn revert(args: RevertArgs, client: &Client, output: Output) -> Result<(),
                 return Err(in_use(current, "nothing was changed. --include-leased deletes it"));
             }
             _ => changes.0.push(change),
+        }
+    }
+    if !args.apply.widen_access {
+        let opened = returning::less_protected(&changes, &old, &now, client).await?;
+        changes.0.retain(|change| !opened.contains_key(&change.key));
+        for (opened, reason) in opened {
+            let advice = "--widen-access restores such a key";
+            if !args.recursive {
+                return Err(Failure::Precondition(format!("{key} {reason}; nothing was changed. {advice}")));
+            }
+            left_out.add(&opened, reason, advice);
         }
     }
     args.apply.run(changes, &now, left_out, client, output).await

@@ -23,6 +23,7 @@ use super::diff::apply::{ApplyArgs, ask};
 use super::diff::owners::LeftOut;
 use super::diff::send::{Purpose, edit, note_warnings, send_for_warnings};
 use super::diff::subtree::counted;
+use super::diff::values::ValuesArgs;
 use super::hold::until_signal;
 use super::import::file::SourceArgs;
 use super::log::{NoteArgs, parse_note};
@@ -47,7 +48,7 @@ Examples:
   quorate rollout abort /config/orders --note 'errors rise'";
 
 const USAGE: &str = "quorate rollout [OPTIONS] <FILE> --to <PATH>
-       quorate rollout status [PATH]
+       quorate rollout status [PATH] [--show-values]
        quorate rollout abort <PATH> [--note <TEXT>]";
 
 #[derive(Debug, Args)]
@@ -92,6 +93,11 @@ pub struct RolloutArgs {
     /// Show and check the changes, count the readers, and offer nothing
     #[arg(long)]
     dry_run: bool,
+    /// Also replace an ACL by that of the file if more of ZooKeeper's clients get access by that
+    #[arg(long)]
+    widen_access: bool,
+    #[command(flatten)]
+    values: ValuesArgs,
 }
 
 /// Empty without `--to`.
@@ -100,13 +106,13 @@ fn target(text: &str) -> Result<String, String> {
 }
 
 pub async fn run(args: RolloutArgs, client: &Client, output: Output) -> Result<(), Failure> {
-    let RolloutArgs { source, path, steps, at_once, wait, check, service, answer, replace, ttl, note, yes, dry_run } =
-        args;
+    let (apply, values) = (ApplyArgs::showing(args.yes, args.dry_run, args.widen_access, args.values), args.values);
+    let RolloutArgs { source, path, steps, at_once, wait, check, service, answer, replace, ttl, note, .. } = args;
     let mut signals = Signals::listen(&signals::ending())?;
     if source.to.is_empty() {
         return match (source.file.to_str(), path.as_deref()) {
             (Some("status"), path) => {
-                until_signal(&mut signals, status::status(path.unwrap_or("/"), client, output)).await
+                until_signal(&mut signals, status::status(path.unwrap_or("/"), values, client, output)).await
             }
             (Some("abort"), Some(path)) => until_signal(&mut signals, status::abort(path, &note, client, output)).await,
             (Some("abort"), None) => {
@@ -117,7 +123,7 @@ pub async fn run(args: RolloutArgs, client: &Client, output: Output) -> Result<(
     }
     let terms = Terms { at_once, wait, answer, replace, services: service };
     let plan = Plan { path: source.to.clone(), shares: steps, terms, check, ttl, note };
-    let prepared = until_signal(&mut signals, prepare(source, &plan, yes, dry_run, client, output)).await?;
+    let prepared = until_signal(&mut signals, prepare(source, &plan, &apply, client, output)).await?;
     let Some(Prepared { edits, summary, mut document }) = prepared else { return Ok(()) };
     let say = |text: &str| if output.is_json() { drop(output.to_stderr().line(text)) } else { drop(output.line(text)) };
     let interrupted = async { super::hold::ended_by(signals.next().await) };
@@ -137,13 +143,11 @@ struct Prepared {
 async fn prepare(
     source: SourceArgs,
     plan: &Plan,
-    yes: bool,
-    dry_run: bool,
+    apply: &ApplyArgs,
     client: &Client,
     output: Output,
 ) -> Result<Option<Prepared>, Failure> {
     let (mut changes, now) = source.changes(false, client).await?;
-    let apply = ApplyArgs::showing(yes, dry_run);
     let mut document = apply.prepare(&mut changes, &now, LeftOut::default(), client, output).await?;
     document["revision"] = Json::Null;
     let summary = changes.summary();
@@ -173,13 +177,13 @@ async fn prepare(
     }
     let plan_text =
         format!("{summary}, for {} of {}", counted(taking_part, "reader"), counted(programs.len(), "program"));
-    if dry_run {
+    if apply.dry_run {
         if taking_part == 0 {
             note("no reader can try these changes, so the rollout would end with exit code 3");
         }
         return unwritten(format!("dry run: {plan_text}"));
     }
-    if !yes && taking_part > 0 {
+    if !apply.yes && taking_part > 0 {
         ask(
             format!("{plan_text}. Roll out? [y/N] "),
             "nothing was changed; without a terminal, --yes begins the rollout",

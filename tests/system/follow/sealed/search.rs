@@ -27,11 +27,11 @@ const COMMANDS: [&str; 12] = [
     "export /c",
     "log /c --diff",
     "history /c/password --diff; quorate history /c/control --diff",
-    "diff /c /nothing",
+    "diff /c /nothing --show-values",
     "watch /c --subtree --from 1 --previous --count 3",
     "exec /c --dry-run",
-    "import file c.yaml --to /c2 --dry-run",
-    "rollout c.yaml --to /c2 --dry-run",
+    "import file c.yaml --to /c2 --dry-run --show-values",
+    "rollout c.yaml --to /c2 --dry-run --show-values",
     "txn read.txn",
 ];
 
@@ -78,7 +78,7 @@ async fn roll_out(shell: &Shell) -> String {
     shell.until_reader().await;
     let sealed = shell.ok(&format!("echo {PASSWORD} | quorate seal @a.pub"));
     shell.write("c.yaml", &format!("control: {CONTROL}\npassword: {sealed}"));
-    let said = shell.ok("quorate rollout c.yaml --to /c --yes --wait 0s");
+    let said = shell.ok("quorate rollout c.yaml --to /c --yes --wait 0s --show-values");
     shell.program_has(PASSWORD).await;
     said + &shell.ok("quorate readers /c; quorate rule show /c") + &exec.output()
 }

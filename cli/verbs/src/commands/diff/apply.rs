@@ -4,6 +4,7 @@
 //! - Each write requires the revision that the diff has shown. So a concurrent change of a key is never overwritten.
 //! - The changes get one revision if the cluster accepts that. Otherwise the user learns this first.
 //! - A key that is in use changes only with `--include-leased`, and then keeps its owner.
+//! - An ACL becomes wider only with `--widen-access`.
 //! - The children of a node never stay without its ACL, also not between two pages.
 //! - The cluster checks all changes before the first write. A dry run makes the same checks.
 //! - A repeated command compares again, so it is safe after an interruption or an unknown outcome.
@@ -13,12 +14,14 @@ use std::collections::HashSet;
 use quorate::{Apply, Client, Error, Key, Revision};
 use serde_json::{Value as Json, json};
 
-use super::changes::{Change, Changes};
+use super::acl;
+use super::changes::{Change, Changes, Shown};
 use super::owners::{
     LeftOut, in_use, is_job_record, is_never_copied, note_keys, refuse_below_ephemeral, unknown_attributes,
 };
 use super::send::{Purpose, hidden_attributes, is_too_old, note_warnings, send_for_warnings};
 use super::subtree::{Subtree, ancestors, counted, inspect_parent};
+use super::values::ValuesArgs;
 use super::wanted::{WantedAttributes, has_unknown_attributes};
 use crate::commands::log::NoteArgs;
 use crate::commands::paged::is_too_large;
@@ -42,16 +45,21 @@ const SHOWN_MAX: usize = 200;
 pub struct ApplyArgs {
     /// Do not ask
     #[arg(long, short)]
-    yes: bool,
+    pub yes: bool,
     /// Show and check the changes, and write nothing
     #[arg(long)]
-    dry_run: bool,
+    pub dry_run: bool,
     /// Write nothing unless all changes fit into one revision
     #[arg(long)]
     atomic: bool,
     /// Also change or delete keys that are in use, such as locks, the records of jobs, instances and keys with a lease
     #[arg(long)]
     pub include_leased: bool,
+    /// Also undo or replace an ACL if more of ZooKeeper's clients get access by that
+    #[arg(long)]
+    pub widen_access: bool,
+    #[command(flatten)]
+    values: ValuesArgs,
     #[command(flatten)]
     note: NoteArgs,
 }
@@ -113,8 +121,8 @@ impl ApplyArgs {
     }
 
     /// The flags of a verb that writes the changes in another way.
-    pub fn showing(yes: bool, dry_run: bool) -> Self {
-        Self { yes, dry_run, atomic: true, include_leased: false, note: NoteArgs::default() }
+    pub fn showing(yes: bool, dry_run: bool, widen_access: bool, values: ValuesArgs) -> Self {
+        Self { yes, dry_run, atomic: true, include_leased: false, widen_access, values, note: NoteArgs::default() }
     }
 
     /// Leaves out what must not change, and shows the rest. Returns the same as a document for `--json`.
@@ -126,6 +134,7 @@ impl ApplyArgs {
         client: &Client,
         output: Output,
     ) -> Result<Json, Failure> {
+        let acl_kept = if self.widen_access { Vec::new() } else { acl::keep_narrower(changes, &mut left_out) };
         let leased_kept = self.spare_keys_in_use(changes, &mut left_out)?;
         if !self.include_leased {
             let parent = inspect_parent(&now.key(b""), client).await?;
@@ -136,7 +145,10 @@ impl ApplyArgs {
         check_keys(changes)?;
         self.show(changes, output)?;
         left_out.note();
-        let mut document = if output.is_json() { changes.json(true) } else { json!({}) };
+        let mut document = if output.is_json() { changes.json(Shown::at(output, self.values)) } else { json!({}) };
+        document["acl_kept"] = note_keys(acl_kept.iter(), |keys| {
+            format!("kept the present ACL of {keys}, because the other one may allow more; --widen-access replaces it")
+        });
         (document["acl_replaced"], document["attributes_unknown"]) = note_attributes(changes);
         document["dry_run"] = self.dry_run.into();
         document["leased_kept"] = leased_kept.into();
@@ -168,7 +180,8 @@ impl ApplyArgs {
             return Ok(());
         }
         let count_max = if self.dry_run { usize::MAX } else { SHOWN_MAX };
-        match changes.print(count_max, true, if output.is_json() { output.to_stderr() } else { output }) {
+        let output = if output.is_json() { output.to_stderr() } else { output };
+        match changes.print(count_max, Shown::at(output, self.values), output) {
             // A closed pipe ends a command with code 0, which must not happen before the write.
             Err(Failure::OutputClosed) => Ok(()),
             shown => shown,
@@ -288,10 +301,7 @@ fn note_attributes(changes: &Changes) -> (Json, Json) {
     note_keys(keys(|change| change.before.as_ref().is_some_and(has_unknown_attributes)), |keys| {
         format!("the member is too old to tell whether a Consul lock, an instance or an ACL depends on {keys}")
     });
-    let replaced = keys(|change| match &change.before {
-        Some(key) => key.restricted && change.changes_attributes(),
-        None => change.after.as_ref().is_some_and(|after| after.is_protected_later),
-    });
+    let replaced = keys(acl::is_replaced);
     let unknown =
         keys(|change| change.after.as_ref().is_some_and(|after| after.attributes == WantedAttributes::Unknown));
     (

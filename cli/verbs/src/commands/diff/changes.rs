@@ -14,6 +14,7 @@ use serde_json::{Value as Json, json};
 use similar::{ChangeTag, TextDiff};
 
 use super::subtree::Subtree;
+use super::values::{ValuesArgs, note_hidden_values};
 use super::wanted::{Wanted, details};
 use crate::failure::Failure;
 use crate::output::{Output, Paint, Style, byte_count, printable};
@@ -37,6 +38,20 @@ pub struct Change {
 
 pub struct Changes(pub Vec<Change>);
 
+/// The parts of each change that a diff has. Each includes those before it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Shown {
+    Keys,
+    Attributes,
+    Values,
+}
+
+impl Shown {
+    pub fn at(output: Output, values: ValuesArgs) -> Self {
+        if values.are_shown(output) { Self::Values } else { Self::Attributes }
+    }
+}
+
 impl Changes {
     /// Compares the keys of `subtree` with `wanted`. Keys that `wanted` lacks are deleted.
     pub fn between(subtree: &Subtree, wanted: BTreeMap<Bytes, Wanted>) -> Self {
@@ -53,17 +68,20 @@ impl Changes {
     }
 
     /// Prints at most `count_max` changes.
-    pub fn print(&self, count_max: usize, with_values: bool, output: Output) -> Result<(), Failure> {
+    pub fn print(&self, count_max: usize, shown: Shown, output: Output) -> Result<(), Failure> {
         for change in self.0.iter().take(count_max) {
-            output.line(&change.text(with_values, output.paint))?;
-            if let Some((before, after)) = change.details().filter(|_| with_values) {
+            output.line(&change.text(shown == Shown::Values, output.paint))?;
+            if let Some((before, after)) = change.details().filter(|_| shown != Shown::Keys) {
                 output.line(&attributes_diff(&before, &after, output.paint))?;
             }
         }
-        match self.0.len().saturating_sub(count_max) {
-            0 => Ok(()),
-            more => output.line(&format!("… and {more} more; --dry-run shows all")),
+        if let more @ 1.. = self.0.len().saturating_sub(count_max) {
+            output.line(&format!("… and {more} more; --dry-run shows all"))?;
         }
+        if shown == Shown::Attributes && !self.0.is_empty() {
+            note_hidden_values();
+        }
+        Ok(())
     }
 
     /// The counts, as in `1 added, 2 changed, 0 deleted`.
@@ -71,20 +89,21 @@ impl Changes {
         ["added", "changed", "deleted"].map(|kind| format!("{} {kind}", self.count(kind))).join(", ")
     }
 
-    pub fn json(&self, with_values: bool) -> Json {
+    pub fn json(&self, shown: Shown) -> Json {
         let each = |change: &Change| {
             let (before, after) = change.values();
             let values = before.map(|value| ("before", value)).into_iter().chain(after.map(|value| ("after", value)));
             let mut fields = json!({"change": change.kind()});
-            if let Some((before, after)) = change.details().filter(|_| with_values) {
+            if let Some((before, after)) = change.details().filter(|_| shown != Shown::Keys) {
                 fields["attributes_before"] = before.into();
                 fields["attributes_after"] = after.into();
             }
-            with_bytes(values.filter(|_| with_values).chain([("key", &change.key[..])]), fields)
+            with_bytes(values.filter(|_| shown == Shown::Values).chain([("key", &change.key[..])]), fields)
         };
         let mut document =
             json!({"added": self.count("added"), "changed": self.count("changed"), "deleted": self.count("deleted")});
         document["changes"] = self.0.iter().map(each).collect();
+        document["values_hidden"] = (shown != Shown::Values).into();
         document
     }
 

@@ -1,4 +1,5 @@
-//! Keeps `delete`, `put`, `txn` and `lease revoke` from taking a key that a running program holds.
+//! Keeps `delete`, `put`, `txn` and `lease revoke` from taking a key that a running program holds, or the ACL of
+//! a node whose children stay.
 //!
 //! A verb first looks at the keys. Its write then carries compares, which fail if a program has come to hold one since.
 //!
@@ -51,6 +52,14 @@ impl KeySpan {
         [Self::key(path)].into_iter().chain(below).collect()
     }
 
+    fn contains(&self, key: &[u8]) -> bool {
+        self.start[..] <= *key && (self.end.is_empty() || *key < self.end[..])
+    }
+
+    fn includes(&self, other: &Self) -> bool {
+        self.start <= other.start && (self.end.is_empty() || (!other.end.is_empty() && other.end <= self.end))
+    }
+
     /// The compares that fail once a key is held which was not held at `revision`.
     fn unheld_since(&self, revision: Revision, has_leases: bool) -> Vec<Compare> {
         let is_key = self.end == Key::after(&self.start);
@@ -81,6 +90,8 @@ pub struct Look {
     pub in_use: Vec<InspectedKey>,
     /// A key has an ACL other than the open one.
     pub has_acl: bool,
+    /// The keys with such an ACL that have children outside the spans.
+    guarding: Vec<Bytes>,
     compares: Vec<Compare>,
 }
 
@@ -91,6 +102,11 @@ impl Look {
         while let Some(part) = parts.try_next().await? {
             look.keys += part.keys;
             look.has_acl |= part.has_acl;
+            for key in part.guarding {
+                if has_child_outside(&key, spans, client).await? {
+                    look.guarding.push(key);
+                }
+            }
             look.in_use.extend(part.in_use);
             look.compares.extend(part.compares);
         }
@@ -103,6 +119,8 @@ impl Look {
         while let Some(page) = unless_denied(pages.next().await)? {
             look.keys += page.len();
             look.has_acl |= page.iter().any(|key| key.restricted);
+            let restricted = page.iter().filter(|key| key.restricted && !is_held(key));
+            look.guarding.extend(restricted.map(|key| key.kv.key.clone()));
             has_leases |= page.iter().any(|key| key.kv.lease.is_some());
             look.in_use.extend(page.into_iter().filter(is_never_moved));
         }
@@ -112,17 +130,38 @@ impl Look {
         Ok(look)
     }
 
-    /// Fails if a key is held. `advice` names the flag that goes on.
+    /// Fails if a key is held, or if its ACL guards keys that stay. `advice` names the flag that deletes held keys.
     pub fn refuse_held(&self, advice: &str) -> Result<(), Failure> {
         let held: Vec<&InspectedKey> = self.in_use.iter().filter(|key| is_held(key)).collect();
         if held.is_empty() {
-            return Ok(());
+            return self.refuse_guarding();
         }
         let mut lines = vec![format!("running programs hold {}, so they stay; {advice}", counted(held.len(), "key"))];
         lines.extend(held.iter().take(NAMED_MAX).map(|key| format!("{} {}", printable(&key.kv.key), belongs_to(key))));
         lines.extend((held.len() > NAMED_MAX).then(|| "and more, which `quorate lock --list` shows".to_owned()));
         Err(Failure::Precondition(lines.join("\n  ")))
     }
+
+    fn refuse_guarding(&self) -> Result<(), Failure> {
+        let Some(key) = self.guarding.first() else { return Ok(()) };
+        Err(Failure::Precondition(format!(
+            "{} has an ACL, and children that stay. Without it, all ZooKeeper clients could list, create and delete them; \
+             delete the whole subtree, or add --force",
+            printable(key)
+        )))
+    }
+}
+
+async fn has_child_outside(key: &[u8], spans: &[KeySpan], client: &Client) -> Result<bool, Failure> {
+    let below = KeySpan::subtree(key).into_iter().nth(1);
+    let Some(below) = below.filter(|below| !spans.iter().any(|span| span.includes(below))) else { return Ok(false) };
+    let mut pages = Pages::of_range(below.start, below.end, None, client).keys_only();
+    while let Some(page) = unless_denied(pages.next().await)? {
+        if page.iter().any(|child| !spans.iter().any(|span| span.contains(&child.kv.key))) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 pub struct PlannedPut {

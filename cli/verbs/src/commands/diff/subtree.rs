@@ -172,12 +172,21 @@ async fn newest_revision(path: &str, client: &Client) -> Result<Revision, Error>
 /// The key above a path, if the user may read it.
 pub async fn inspect_parent(path: &[u8], client: &Client) -> Result<Option<InspectedKey>, Error> {
     let Some(parent) = ancestors(path).skip(1).last() else { return Ok(None) };
+    inspect_if_readable(parent, None, client).await
+}
+
+/// Like [`inspect_key`], but a key that the user may not read counts as missing.
+pub async fn inspect_if_readable(
+    key: &[u8],
+    at: Option<Revision>,
+    client: &Client,
+) -> Result<Option<InspectedKey>, Error> {
     // A refused read would leave a line in the audit log, at each import of a team.
-    let may_read = Grant::keys(Access::Read, KeySet::key(parent));
+    let may_read = Grant::keys(Access::Read, KeySet::key(key));
     if Box::pin(client.auth().can("", may_read)).await.is_ok_and(|decision| !decision.allowed) {
         return Ok(None);
     }
-    unless_denied(Box::pin(inspect_key(parent, None, client)).await)
+    unless_denied(Box::pin(inspect_key(key, at, client)).await)
 }
 
 pub fn unless_denied<T>(read: Result<Option<T>, Error>) -> Result<Option<T>, Error> {

@@ -1,7 +1,7 @@
 //! The value and the attributes that a key shall get, from another key, from history or from a file.
 //!
 //! Invariants:
-//! - Attributes are an opaque text of the server. So a new attribute travels without a change in any tool.
+//! - Attributes travel as a text of the server. So a new attribute needs no change in any tool.
 //! - A key keeps its attributes unless the source has known ones. So a plain file never removes an ACL.
 
 use bytes::Bytes;

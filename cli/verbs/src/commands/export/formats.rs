@@ -12,6 +12,7 @@
 //! - Reading a written document gives the same keys, values and attributes, byte for byte.
 //! - A value keeps its spelling: `no` is not `false`, and `010` is not `8`.
 //! - A reader refuses input past the limits below, and each fault names its line.
+//! - A fault quotes no value, and no text that could be one. A file can have passwords, and its faults end in logs.
 
 pub mod document;
 pub mod folder;
@@ -37,7 +38,6 @@ use std::path::Path;
 use bytes::Bytes;
 
 use crate::output::printable;
-use crate::render::short_value;
 
 /// The size of a file, and of all keys and values that it gives. An import holds them in memory.
 pub const BYTES_MAX: usize = 256 << 20;
@@ -75,13 +75,17 @@ impl Fault {
         Self { line, cause: cause.into() }
     }
 
-    /// Adds the line to the message of a parser. A no-break space looks like a blank, so it is named.
-    fn quoting(text: &str, line: usize, message: &str) -> Self {
-        let content = text.lines().nth(line.saturating_sub(1)).unwrap_or_default().trim_start_matches(' ');
+    /// The message of a parser. Columns count characters from 1. A no-break space looks like a blank, so it is named.
+    fn of_parser(text: &str, line: usize, column: usize, message: &str) -> Self {
         let hint =
             if text.contains('\u{a0}') { "; the file has a no-break space (U+00A0), which is no blank" } else { "" };
-        Self::new(line, format!("{}, in `{}`{hint}", printable(message.as_bytes()), short_value(content.as_bytes())))
+        Self::new(line, format!("{}, at column {column}{hint}", printable(message.as_bytes())))
     }
+}
+
+/// The column that follows this beginning of a text.
+fn column_after(before: &str) -> usize {
+    before.chars().rev().take_while(|character| *character != '\n').count() + 1
 }
 
 /// A format that `import file` reads.

@@ -48,6 +48,11 @@ pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
 
 impl SourceTlsArgs {
+    /// A source that gets a client certificate counts as protected by it.
+    pub fn protection(&self, product: &str) -> Option<String> {
+        self.cert.as_ref().map(|_| format!("{product} is read with a client certificate"))
+    }
+
     /// `None`: no flag asks for TLS.
     pub fn settings(&self) -> Option<Tls> {
         let tls = self.ca.iter().fold(Tls::new(), Tls::ca_file);

@@ -3,15 +3,17 @@
 //! Invariants:
 //! - A role or user of etcd gets its rights there. Only `--overwrite` revokes others, and never those of `root`, so that
 //!   the import cannot lock its caller out.
+//! - With access control, an account that exists here gains rights only with `--widen-access`. It may be another team's.
 //! - Passwords that were set here stay, and so do accounts that etcd does not have.
 
-use quorate_proto::etcd::authpb::Permission;
+use quorate_proto::etcd::authpb::{Permission, permission};
 use quorate_proto::etcd::etcdserverpb as pb;
 
 use super::prefix::KeyPrefix;
 use super::side::Side;
 use super::target::TargetArgs;
 use crate::failure::Failure;
+use crate::output::printable;
 
 const ROOT: &str = "root";
 
@@ -29,6 +31,34 @@ pub struct Copied {
 /// Only a user with the role root may list the users.
 pub async fn check_rights(side: &Side) -> Result<(), Failure> {
     users(side).await.map(drop)
+}
+
+/// Fails if a role or a user of this cluster would get a permission or a role that it lacks.
+pub async fn refuse_wider_rights(etcd: &Side, ours: &Side, args: &TargetArgs) -> Result<(), Failure> {
+    let (our_roles, our_users, mut gaining) = (roles(ours).await?, users(ours).await?, Vec::new());
+    for role in roles(etcd).await?.iter().filter(|role| *role != ROOT && our_roles.contains(role)) {
+        let present = permissions(ours, role).await?;
+        let is_new = |wanted: &Permission| {
+            let both = Permission { perm_type: permission::Type::Readwrite.into(), ..wanted.clone() };
+            !present.contains(wanted) && !present.contains(&both)
+        };
+        if wanted_permissions(etcd, role, args).await?.iter().any(is_new) {
+            gaining.push(format!("the role {role}"));
+        }
+    }
+    for user in users(etcd).await?.iter().filter(|user| *user != ROOT && our_users.contains(user)) {
+        if missing(&roles_of(etcd, user).await?, &roles_of(ours, user).await?).next().is_some() {
+            gaining.push(format!("the user {user}"));
+        }
+    }
+    if gaining.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::Precondition(format!(
+        "these exist in this cluster, and would gain rights from etcd: {}; nothing was changed. If they are the same \
+         accounts, add --widen-access. Otherwise rename them on one side",
+        printable(gaining.join(", ").as_bytes())
+    )))
 }
 
 pub async fn copy(etcd: &Side, ours: &Side, args: &TargetArgs) -> Result<Copied, Failure> {
@@ -74,14 +104,7 @@ pub async fn copy(etcd: &Side, ours: &Side, args: &TargetArgs) -> Result<Copied,
 
 /// Returns whether the role changes.
 async fn copy_permissions(etcd: &Side, ours: &Side, role: &str, args: &TargetArgs) -> Result<bool, Failure> {
-    let of = async |side: &Side| -> Result<Vec<Permission>, Failure> {
-        Ok(side
-            .ask(pb::AuthRoleGetRequest { role: role.to_owned() }, async |it| side.auth().role_get(it).await)
-            .await?
-            .perm)
-    };
-    let (prefix, present) = (KeyPrefix::new(args.to.as_deref()), of(ours).await?);
-    let wanted: Vec<_> = of(etcd).await?.into_iter().filter_map(|it| prefix.permission(it)).collect();
+    let (wanted, present) = (wanted_permissions(etcd, role, args).await?, permissions(ours, role).await?);
     let extra: Vec<_> = missing(&present, &wanted).filter(|_| args.overwrite).collect();
     let differs = !extra.is_empty() || missing(&wanted, &present).next().is_some();
     if args.dry_run {
@@ -100,13 +123,7 @@ async fn copy_permissions(etcd: &Side, ours: &Side, role: &str, args: &TargetArg
 
 /// Returns whether the user changes.
 async fn copy_roles(etcd: &Side, ours: &Side, user: &str, args: &TargetArgs) -> Result<bool, Failure> {
-    let of = async |side: &Side| -> Result<Vec<String>, Failure> {
-        Ok(side
-            .ask(pb::AuthUserGetRequest { name: user.to_owned() }, async |it| side.auth().user_get(it).await)
-            .await?
-            .roles)
-    };
-    let (wanted, present) = (of(etcd).await?, of(ours).await?);
+    let (wanted, present) = (roles_of(etcd, user).await?, roles_of(ours, user).await?);
     let extra: Vec<_> = missing(&present, &wanted).filter(|_| args.overwrite && user != ROOT).collect();
     let differs = !extra.is_empty() || missing(&wanted, &present).next().is_some();
     if args.dry_run {
@@ -125,6 +142,22 @@ async fn copy_roles(etcd: &Side, ours: &Side, user: &str, args: &TargetArgs) -> 
         .await?;
     }
     Ok(differs)
+}
+
+/// The permissions of a role of etcd, for the names that its keys get here.
+async fn wanted_permissions(etcd: &Side, role: &str, args: &TargetArgs) -> Result<Vec<Permission>, Failure> {
+    let prefix = KeyPrefix::new(args.to.as_deref());
+    Ok(permissions(etcd, role).await?.into_iter().filter_map(|it| prefix.permission(it)).collect())
+}
+
+async fn permissions(side: &Side, role: &str) -> Result<Vec<Permission>, Failure> {
+    let get = pb::AuthRoleGetRequest { role: role.to_owned() };
+    Ok(side.ask(get, async |it| side.auth().role_get(it).await).await?.perm)
+}
+
+async fn roles_of(side: &Side, user: &str) -> Result<Vec<String>, Failure> {
+    let get = pb::AuthUserGetRequest { name: user.to_owned() };
+    Ok(side.ask(get, async |it| side.auth().user_get(it).await).await?.roles)
 }
 
 async fn roles(side: &Side) -> Result<Vec<String>, Failure> {

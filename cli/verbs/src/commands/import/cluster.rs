@@ -21,6 +21,7 @@ use serde_json::json;
 
 use self::content::Counts;
 use self::hints::Hints;
+use super::open::OpenArgs;
 use crate::commands::diff::subtree::counted;
 use crate::commands::rule::limits::subtree;
 use crate::connection::Connection;
@@ -58,6 +59,8 @@ pub struct ClusterArgs {
     /// Leave out keys with a plain lease, such as the events of Kubernetes. Unsafe if a program uses such a key as a lock
     #[arg(long)]
     skip_leased: bool,
+    #[command(flatten)]
+    open: OpenArgs,
     /// Make all checks, also of an open source, count the keys and name those in use, but change nothing
     #[arg(long)]
     dry_run: bool,
@@ -180,11 +183,8 @@ impl SubtreeMove {
         } else {
             self.step(Step::Promise, true).await?;
         }
-        if self.source.has_access_control && !self.here.has_access_control {
-            return Err(Failure::Precondition(format!(
-                "{from} has access control and this cluster has none, so everybody could read {path}; run `quorate auth enable` here"
-            )));
-        }
+        let protection = self.source.has_access_control.then(|| format!("{from} has access control"));
+        self.args.open.check(protection, &self.here.client).await?;
         // The advice for a low revision would lead to a second destination, if this cluster has the subtree already.
         if self.here.rule(&self.args.path).is_none_or(|rule| rule.arrival.is_none() || rule.close.is_some()) {
             self.check_revision().await?;

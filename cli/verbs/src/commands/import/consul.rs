@@ -44,7 +44,7 @@ before the last run.
 Without --from-token and --from-token-file, the token is CONSUL_HTTP_TOKEN, or in the file CONSUL_HTTP_TOKEN_FILE.
 Limit: 1 GiB of JSON. The command needs about three times that size in memory.
 Exit code 2 if the file has a fault, 4 if the directory has keys and both flags are missing, or if a key to replace is in use. \
---overwrite also refuses a file that is older than the keys to replace or delete.
+--overwrite also refuses a file that is older than the keys to replace or delete. A Consul with ACLs needs a cluster with access control.
 
 Examples:
   quorate import consul --from http://10.0.0.5:8500
@@ -88,6 +88,7 @@ pub async fn run(mut args: ConsulArgs, connection: &Connection, output: Output) 
     let client = connection.client()?;
     let target = Target::find(&args.target, SourceKind::Consul, &client).await?;
     let (source, mut instances) = read_source(&args, &target.directory, connection).await?;
+    check_open_copy(&args, &source, &client).await?;
     let wanted_instances = args.services.then_some(&mut instances);
     let (written, plan) = import(&target, &source, wanted_instances, &client, connection.timeout).await?;
     let (digest, deleted) = (format!("{:016x}", source.content().digest()), plan.deleted());
@@ -138,6 +139,23 @@ async fn read_source(
     Ok((keys, if args.services { SourceInstances::of_agent(&agent).await? } else { SourceInstances::default() }))
 }
 
+/// An export, and some agents, do not say whether Consul has ACLs. A token is then the only sign.
+async fn check_open_copy(args: &ConsulArgs, source: &SourceKeys, client: &Client) -> Result<(), Failure> {
+    let (open, has_acls) = (&args.target.open, source.provenance.has_access_control);
+    let protection = match has_acls {
+        Some(true) => Some("Consul has ACLs".to_owned()),
+        None if !matches!(token(args), Ok(None)) => Some("a token for Consul is set, so it may have ACLs".to_owned()),
+        _ => args.tls.protection("Consul"),
+    };
+    open.check(protection, client).await?;
+    if args.file.is_some() && open.must_refuse(client).await? {
+        note(
+            "an export does not show whether Consul has ACLs. This cluster has no access control, so the copy is open",
+        );
+    }
+    Ok(())
+}
+
 /// Flags come before the variables of Consul's own command. As there, a file comes before a token.
 fn token(args: &ConsulArgs) -> Result<Option<String>, Failure> {
     let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
@@ -175,6 +193,7 @@ async fn import<'a>(
     let mut plan = Plan::new(target, source.provenance.clone(), present, |key| {
         Key::new(key.to_vec()).is_ok_and(|key| source.keys.contains_key(&key))
     })?;
+    plan.spare_parents(source.keys.keys().map(Key::as_bytes));
     if source.keys.is_empty() {
         if plan.deleted() > 0 && !args.accept_loss {
             return Err(Failure::Usage(format!(

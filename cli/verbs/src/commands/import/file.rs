@@ -30,6 +30,7 @@ const FILE_TIME_STEP_MS: i64 = 2_000;
 
 pub const EXAMPLES: &str = "\
 Shows the changes and asks. Up to 10000 changes get one revision; otherwise the command says so first.
+Without a terminal, the diff has values only with --show-values. An ACL becomes wider only with --widen-access.
 A mapping becomes a directory, and a list one key with JSON. Values keep their spelling, also `no` and `010`.
 Limits: 256 MiB, 2000000 values, 64 levels of nesting. Aliases of YAML may add 100000 values and 16 MiB.
 Exit code 2 if the file has a fault, 4 if a key is in use or another client has changed it since the diff.

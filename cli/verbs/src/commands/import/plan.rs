@@ -6,6 +6,7 @@
 //! | is a record of the members | the same | it stays, and does not count |
 //! | is below another port's root | it is replaced | it stays, and does not count |
 //! | has a key below it that stays | it is replaced | it stays, and so does its ACL |
+//! | has an ACL, and a key of the source below it | it is replaced | it stays |
 //! | any other | it is replaced | `--overwrite` deletes it |
 //!
 //! Invariants:
@@ -24,7 +25,7 @@ use super::batches;
 use super::loss::WrittenKey;
 use super::present::{PresentKey, PresentKeys};
 use super::target::{SERVICES, Target, TargetArgs, is_within};
-use crate::commands::diff::subtree::counted;
+use crate::commands::diff::subtree::{ancestors, counted};
 use crate::failure::Failure;
 use crate::output::{Output, note, printable};
 use crate::provenance::Provenance;
@@ -48,7 +49,7 @@ pub struct Plan<'a> {
     occupied: BTreeMap<Bytes, u32>,
     /// The keys that `--overwrite` does not delete, with the reason.
     spared: BTreeMap<Bytes, String>,
-    /// The common keys that have an ACL here.
+    /// The keys that have an ACL here.
     restricted: BTreeSet<Bytes>,
     /// Only a dry run notes the keys that are added.
     changes: BTreeMap<Bytes, KeyChange>,
@@ -84,8 +85,8 @@ impl<'a> Plan<'a> {
         for PresentKey { key, owner, restricted, .. } in present.keys.into_iter().rev() {
             let is_record = is_of_cluster(&key);
             let owner = owner.filter(|_| is_record || !args.include_leased);
+            plan.restricted.extend(restricted.then(|| key.clone()));
             if source_has(&key) {
-                plan.restricted.extend(restricted.then(|| key.clone()));
                 plan.common.insert(key, owner);
             } else if args.merge || is_record || foreign.iter().any(|path| is_within(&key, path)) {
                 plan.occupy_above(&key);
@@ -140,6 +141,30 @@ impl<'a> Plan<'a> {
              directory with --to. If these programs have ended, add --include-leased\n{}",
             counted(in_use.len(), "key"),
             self.shortened(lines).join("\n")
+        )))
+    }
+
+    /// Keeps the keys whose ACL guards one of these keys of the source. Only in ZooKeeper does each parent exist.
+    pub fn spare_parents<'k>(&mut self, source: impl Iterator<Item = &'k [u8]>) {
+        for parent in source.flat_map(ancestors).filter_map(|path| self.restricted.get(path)) {
+            if self.changes.get(parent) == Some(&KeyChange::Deleted) {
+                self.changes.remove(parent);
+                self.spared.insert(parent.clone(), "its ACL guards keys of the source".to_owned());
+            }
+        }
+    }
+
+    /// Fails if a key that has an ACL here would lose it, or get a wider one.
+    pub fn refuse_wider_acls(&self, is_opened: impl Fn(&[u8]) -> bool) -> Result<(), Failure> {
+        let opened: Vec<_> = self.restricted.iter().filter(|key| is_opened(key)).collect();
+        if opened.is_empty() || self.args.widen_access {
+            return Ok(());
+        }
+        Err(Failure::Precondition(format!(
+            "the import would open {} with an ACL to more of ZooKeeper's clients; nothing was changed. If that is \
+             right, add --widen-access\n{}",
+            counted(opened.len(), "key"),
+            self.shortened(opened.iter().map(|key| format!("  {}", printable(key)))).join("\n")
         )))
     }
 
@@ -252,6 +277,7 @@ fn foreign_directories(target: &Target<'_>, present: &PresentKeys, source_has: i
 
 #[cfg(test)]
 mod tests {
+    use super::super::open::OpenArgs;
     use super::super::target::SourceKind;
     use super::*;
 
@@ -263,6 +289,8 @@ mod tests {
             overwrite: true,
             include_leased: false,
             accept_loss: false,
+            widen_access: false,
+            open: OpenArgs::default(),
             dry_run: false,
         };
         let roots = [("consul-kv-root", "/"), ("zookeeper-root", "/doors/zk")];

@@ -9,6 +9,7 @@ use std::time::Instant;
 
 use quorate::{Client, Path};
 
+use super::open::OpenArgs;
 use crate::failure::Failure;
 use crate::output::{note, printable};
 use crate::{candidates, input};
@@ -35,6 +36,11 @@ pub struct TargetArgs {
     /// Overwrite although the source is empty, or older than keys of this cluster
     #[arg(long, requires = "existing_keys")]
     pub accept_loss: bool,
+    /// Also replace an ACL of this cluster by a wider one, and give its users and roles further rights
+    #[arg(long)]
+    pub widen_access: bool,
+    #[command(flatten)]
+    pub open: OpenArgs,
     /// Make all checks and name the keys to replace and to delete, but change nothing
     #[arg(long)]
     pub dry_run: bool,

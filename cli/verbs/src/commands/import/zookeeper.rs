@@ -45,7 +45,8 @@ Repeat the import with --overwrite or --merge until you switch: it then writes o
 before the last run.
 Memory: about 200 bytes and the path for each node, and for each key that the directory has. Data is not kept.
 Exit code 4 if the directory has keys and both flags are missing, if a key to replace is in use, or if ZooKeeper has changed during the import. \
---overwrite also refuses a ZooKeeper that is empty, or older than the keys to replace.
+--overwrite also refuses a ZooKeeper that is empty, or older than the keys to replace. A protected ZooKeeper needs a cluster with \
+access control, and a wider ACL for an existing node needs --widen-access.
 
 Examples:
   quorate import zookeeper --from zk1:2181,zk2:2181,zk3:2181
@@ -123,16 +124,10 @@ async fn import<'a>(
         ));
     }
     tree.fill(source).await?;
+    let protection = protection(args, &tree, source).await;
+    source.stay_alive(args.target.open.check(protection, client)).await?;
     let present = source.stay_alive(PresentKeys::read(&target, client)).await?;
-    let provenance = Provenance {
-        source: format!("{} of ZooKeeper at {}", tree.chroot, source.server()),
-        // An ensemble has no id.
-        cluster: None,
-        revision: Some(source.last_zxid()),
-        last_write_ms: tree.last_write_ms,
-        has_access_control: Some(tree.schemes.keys().any(|scheme| scheme != "world")),
-    };
-    let mut plan = Plan::new(&target, provenance, present, |key| {
+    let mut plan = Plan::new(&target, provenance(&tree, source), present, |key| {
         str::from_utf8(key).is_ok_and(|key| tree.find_key(key).is_some())
     })?;
     plan.refuse_keys_in_use(|_| true)?;
@@ -141,6 +136,7 @@ async fn import<'a>(
     plan.refuse_newer(plan.common_keys())?;
     described(plan.undone_keys()).inspect(|keys| note(&format!("the import deletes {keys}")));
     directory.check_sizes(&tree)?;
+    source.stay_alive(directory.compare(&mut tree, &plan)).await?;
     let bytes_max = target.settings.get("zookeeper-request-bytes-max").and_then(|bytes| bytes.parse().ok());
     let mut gaps = gaps::find(source, &tree, bytes_max.unwrap_or(REQUEST_BYTES_MAX)).await?;
     let rules = quotas::read(source, &tree).await?;
@@ -161,6 +157,26 @@ async fn import<'a>(
         )));
     }
     Ok(ImportedNodes { tree, plan, counts, gaps })
+}
+
+fn provenance(tree: &Tree, source: &Source) -> Provenance {
+    Provenance {
+        source: format!("{} of ZooKeeper at {}", tree.chroot, source.server()),
+        // An ensemble has no id.
+        cluster: None,
+        revision: Some(source.last_zxid()),
+        last_write_ms: tree.last_write_ms,
+        has_access_control: Some(tree.schemes.keys().any(|scheme| scheme != "world")),
+    }
+}
+
+/// An ACL that lets everybody read, as most of Kafka's do, keeps no secret.
+async fn protection(args: &ZooKeeperArgs, tree: &Tree, source: &mut Source) -> Option<String> {
+    let of_acl = tree.unreadable.as_ref().map(|path| format!("ZooKeeper's ACL restricts who may read {path}"));
+    match of_acl.or_else(|| args.tls.protection("ZooKeeper")) {
+        None => source.requires_login(&tree.chroot).await.then(|| "ZooKeeper requires a login".to_owned()),
+        protection => protection,
+    }
 }
 
 fn ensemble(args: &ZooKeeperArgs, connection: &Connection) -> Result<Ensemble, Failure> {

@@ -7,30 +7,34 @@ use quorate::{Author, Client, Error, LeaseId, Reason};
 use serde_json::{Value as Json, json};
 
 use crate::commands::diff::changes::value_diff;
+use crate::commands::diff::values::{ValuesArgs, note_hidden_values};
 use crate::commands::log::{author_json, byline, verdict_text};
 use crate::failure::Failure;
 use crate::output::{self, Output, Style, printable};
 use crate::render;
 
 /// Lists the rollouts at, below and above a path.
-pub async fn status(path: &str, client: &Client, output: Output) -> Result<(), Failure> {
+pub async fn status(path: &str, values: ValuesArgs, client: &Client, output: Output) -> Result<(), Failure> {
+    let with_values = values.are_shown(output);
     let (rollouts, mut documents) = (client.rollouts(path).await.map_err(explained)?, Vec::new());
     for rollout in &rollouts {
         let found = client.readers(&rollout.path).await?;
         let readers = reader_rows(rollout, &found.readers);
         if output.is_json() {
-            documents.push(rollout_json(rollout, &readers));
+            documents.push(rollout_json(rollout, &readers, with_values));
         } else {
-            print_rollout(rollout, &readers, output)?;
+            print_rollout(rollout, &readers, with_values, output)?;
         }
         for member in &found.missing {
             output::note(&format!("the readers of a member are missing: {}", printable(member.as_bytes())));
         }
     }
     if output.is_json() {
-        output.json(&json!({"path": path, "rollouts": documents}))?;
+        output.json(&json!({"path": path, "rollouts": documents, "values_hidden": !with_values}))?;
     } else if rollouts.is_empty() {
         output.line(&format!("no rollout runs at, above or below {path}"))?;
+    } else if !with_values {
+        note_hidden_values();
     }
     Ok(())
 }
@@ -93,7 +97,12 @@ fn reader_rows<'a>(rollout: &'a Rollout, listed: &'a [ListedReader]) -> Vec<Read
     rows
 }
 
-fn print_rollout(rollout: &Rollout, readers: &[ReaderRow<'_>], output: Output) -> Result<(), Failure> {
+fn print_rollout(
+    rollout: &Rollout,
+    readers: &[ReaderRow<'_>],
+    with_values: bool,
+    output: Output,
+) -> Result<(), Failure> {
     let author = rollout.author.clone().map(Author::from);
     let (time, by) = (render::time(author.as_ref().map_or(0, |it| it.made_unix_ms)), byline(author.as_ref()));
     let [path, step] = [&rollout.path, &rollout.step].map(|text| printable(text.as_bytes()));
@@ -106,7 +115,7 @@ fn print_rollout(rollout: &Rollout, readers: &[ReaderRow<'_>], output: Output) -
     output.table(&["READER", "PROGRAM", "ADDRESS", "STATE"], &readers.iter().map(cells).collect::<Vec<_>>())?;
     for change in &rollout.changes {
         output.line(&format!("{} {}", sign_and_name(change).0, printable(&change.key)))?;
-        if change.before != change.after {
+        if with_values && change.before != change.after {
             output.line(&value_diff(change.before.as_deref(), change.after.as_deref(), output.paint))?;
         }
     }
@@ -128,15 +137,15 @@ fn sign_and_name(change: &RolloutChange) -> (char, &'static str) {
     }
 }
 
-fn rollout_json(rollout: &Rollout, readers: &[ReaderRow<'_>]) -> Json {
+fn rollout_json(rollout: &Rollout, readers: &[ReaderRow<'_>], with_values: bool) -> Json {
     let reader = |row: &ReaderRow<'_>| {
         let [program, address, fault] = [row.program, row.address, row.fault].map(|it| (!it.is_empty()).then_some(it));
         json!({"name": row.name, "program": program, "address": address, "state": row.state, "fault": fault})
     };
     let change = |it: &RolloutChange| {
-        let fields = [("key", Some(&it.key[..])), ("before", it.before.as_deref()), ("after", it.after.as_deref())];
-        let known = fields.into_iter().filter_map(|(name, bytes)| Some((name, bytes?)));
-        render::with_bytes(known, json!({"change": sign_and_name(it).1}))
+        let values = [("before", it.before.as_deref()), ("after", it.after.as_deref())];
+        let shown = values.into_iter().filter(|_| with_values).filter_map(|(name, bytes)| Some((name, bytes?)));
+        render::with_bytes(shown.chain([("key", &it.key[..])]), json!({"change": sign_and_name(it).1}))
     };
     json!({
         "path": rollout.path, "candidate_id": rollout.candidate_id, "step": rollout.step, "edits": rollout.edits,

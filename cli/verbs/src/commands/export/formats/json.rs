@@ -7,9 +7,8 @@
 
 use std::rc::Rc;
 
-use super::Fault;
 use super::node::{Content, Field, Node, check_limits};
-use crate::render::short_value;
+use super::{Fault, column_after};
 
 /// Also reads the comments of JavaScript, and a comma before a closing bracket.
 pub fn read(text: &str) -> Result<Rc<Node>, Fault> {
@@ -21,7 +20,7 @@ pub fn check(text: &str) -> Result<(), Fault> {
 }
 
 fn document(text: &str, is_strict: bool) -> Result<Rc<Node>, Fault> {
-    let mut reader = Reader { rest: text, line: 1, values: 0, is_strict };
+    let mut reader = Reader { text, rest: text, line: 1, values: 0, is_strict };
     let document = reader.value(0)?;
     if reader.peek().is_some() { Err(reader.expected("the end of the document")) } else { Ok(document) }
 }
@@ -44,6 +43,7 @@ fn after_comment(text: &str) -> Option<&str> {
 }
 
 struct Reader<'a> {
+    text: &'a str,
     rest: &'a str,
     line: usize,
     values: usize,
@@ -151,7 +151,9 @@ impl Reader<'_> {
             Some(rest) if rest.starts_with("//") || rest.starts_with("/*") || rest.starts_with('#') => {
                 "JSON allows no comments; remove this one".to_owned()
             }
-            Some(rest) => format!("expected {what}, found `{}`", short_value(rest.as_bytes())),
+            Some(_) => {
+                format!("expected {what} at column {}", column_after(&self.text[..self.text.len() - self.rest.len()]))
+            }
         };
         Fault::new(self.line, cause)
     }

@@ -15,7 +15,6 @@ use super::node::{Content, Field, Node, repeated};
 use super::write::quoted;
 use super::{BYTES_MAX, Fault, Values, attributes_entry, names};
 use crate::output::byte_count;
-use crate::render::short_value;
 
 pub fn of(document: &Node, separator: Option<&str>) -> Result<Values, Fault> {
     let mut collected = Collected { separator, values: BTreeMap::new(), bytes: 0 };
@@ -34,7 +33,7 @@ pub fn of(document: &Node, separator: Option<&str>) -> Result<Values, Fault> {
 /// Decodes base64, which may be spread over lines.
 pub fn base64(text: &str, line: usize) -> Result<Vec<u8>, Fault> {
     let digits: String = text.split_ascii_whitespace().collect();
-    STANDARD.decode(digits).map_err(|error| Fault::new(line, format!("the value is not base64: {error}")))
+    STANDARD.decode(digits).map_err(|_| Fault::new(line, "the value is not base64"))
 }
 
 struct Collected<'a> {
@@ -70,9 +69,7 @@ impl Collected<'_> {
         let mut key = directory.to_vec();
         for segment in name.strip_prefix('/').unwrap_or(&name).split('/') {
             if segment.is_empty() {
-                let name = short_value(field.name.as_bytes());
-                let cause = format!("the name `{name}` gives a path with an empty segment; rename it");
-                return Err(Fault::new(field.line, cause));
+                return Err(Fault::new(field.line, "the name gives a path with an empty segment; rename it"));
             }
             key.push(b'/');
             key.extend_from_slice(&names::from_field(segment));

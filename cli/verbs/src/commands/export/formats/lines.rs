@@ -7,7 +7,6 @@ use std::rc::Rc;
 
 use super::Fault;
 use super::node::{Content, Field, Node, check_limits};
-use crate::render::short_value;
 
 const BLANKS: [char; 3] = [' ', '\t', '\x0c'];
 
@@ -55,7 +54,9 @@ fn variable<'text>(line: &'text str, lines: Lines<'_, 'text>) -> Result<(String,
     let name = name.trim_end();
     let name = name.strip_prefix("export").filter(|rest| rest.starts_with(BLANKS)).unwrap_or(name).trim_start();
     if name.is_empty() || !name.chars().all(|c| c.is_alphanumeric() || "_.-/:".contains(c)) {
-        return Err(format!("`{}` is not the name of a variable", short_value(name.as_bytes())));
+        return Err(
+            "the text before `=` is not the name of a variable; a value of several lines needs quotes".to_owned()
+        );
     }
     let trimmed = value.trim_start_matches(BLANKS);
     let value = if let Some(quote @ ('"' | '\'')) = trimmed.chars().next() {

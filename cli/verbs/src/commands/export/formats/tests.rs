@@ -188,13 +188,46 @@ fn a_fault_names_its_line_and_its_cause() {
     assert_refused(Json, "{\"a\":\n010}", 2, "double quotes");
     assert_refused(Json, "[1]", 1, "quorate put");
     assert_refused(Yaml, "a: 1\n---\nb: 2", 3, "second document");
-    assert_refused(Yaml, "a: 1\nb: !secret x", 2, "!secret");
+    assert_refused(Yaml, "a: 1\nb: !secret x", 2, "unknown tag");
     assert_refused(Yaml, "a:\u{a0}1\nb: 2", 2, "no-break space");
     assert_refused(Yaml, "a:\n\u{a0}\u{a0}b: 2", 2, "indented with a no-break space");
     assert_refused(Yaml, "a//b: 1", 1, "empty segment");
     assert_refused(Yaml, b"a: 1\nb: \xe4", 2, "not UTF-8");
     assert_refused(Env, "A=1\nB=\"x\nC=2", 2, "closing");
     assert_refused(Properties, "a=C:\\users", 1, "four hexadecimal digits");
+}
+
+#[test]
+fn no_fault_quotes_a_value() {
+    const SECRET: &str = "Zq7secret7qZ";
+    let texts = [
+        (Json, "{\"a\": 1, \"b\": \"@\"}"),
+        (Yaml, "a: 1\nb: @\nc: [1, \"@\"]\n"),
+        (Toml, "a = 1\nb = \"@\"\n"),
+        (Env, "A=\"x\n@==\"\nB=@\n"),
+        (Properties, "a=x\\\n@\nb=@\n"),
+    ];
+    for (format, pattern) in texts {
+        let text = pattern.replace('@', SECRET);
+        assert!(pairs(format, &text).concat().contains(SECRET), "the control: {text}");
+        let mut faults = 0;
+        // Each slip replaces one character, or stands before it.
+        for slip in ["", "\"", "'", ":", ": ", "=", "!", "*", "&", "%", "[", "{", "\t", "\\", "\\u", "//", "\n", "\0"] {
+            for (at, replaced) in (0..pattern.len()).flat_map(|at| [(at, 0), (at, 1)]) {
+                let broken = [&pattern[..at], slip, &pattern[at + replaced..]].concat().replace('@', SECRET);
+                for fault in
+                    [format.read(broken.as_bytes(), None, &[]).err(), format.check(&broken).err()].iter().flatten()
+                {
+                    assert!(!fault.cause.contains(SECRET), "{broken:?}: {fault}");
+                    faults += 1;
+                }
+            }
+        }
+        assert!(faults > 0, "{text}");
+    }
+    assert_refused(Json, "{\n\"ä\": x}", 2, "at column 6");
+    assert_refused(Toml, "a = 1\nb = 1 2", 2, "at column ");
+    assert_refused(Yaml, "a: 1\nb: c: d", 2, "at column 5");
 }
 
 #[test]

@@ -12,7 +12,7 @@ use toml_parser::lexer::TokenKind::{Dot, LeftCurlyBracket, LeftSquareBracket};
 
 use super::node::{Content, Field, Node, check_limits};
 use super::text::line_at;
-use super::{Fault, VALUES_MAX, json};
+use super::{Fault, VALUES_MAX, column_after, json};
 
 /// A line such as `a = 1` has six tokens, because the blanks and the line end count.
 const TOKENS_MAX: usize = 6 * VALUES_MAX;
@@ -38,8 +38,9 @@ pub(super) fn read_within(text: &str, tokens_max: usize) -> Result<Rc<Node>, Fau
         return Err(Fault::new(line_at(text.as_bytes(), token.span().start()), cause));
     }
     let table = DeTable::parse(text).map_err(|error| {
-        let line = line_at(text.as_bytes(), error.span().map_or(0, |span| span.start));
-        Fault::quoting(text, line, error.message())
+        let at = error.span().map_or(0, |span| span.start);
+        let column = column_after(text.get(..at).unwrap_or_default());
+        Fault::of_parser(text, line_at(text.as_bytes(), at), column, error.message())
     })?;
     let reader = Reader { text, line_ends: text.match_indices('\n').map(|(at, _)| at).collect() };
     Node::new(1, reader.table(table.get_ref(), 1)?)

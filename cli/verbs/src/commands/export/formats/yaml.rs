@@ -15,7 +15,6 @@ use saphyr_parser::{BufferedInput, Event, Parser, ScalarStyle, Tag};
 
 use super::node::{Content, Field, Node, check_limits, refuse_repeated};
 use super::{DEPTH_MAX, Fault, json, keys};
-use crate::output::printable;
 
 /// The values and bytes that all aliases of a file may add. Files that people write stay far below this.
 const ALIAS_VALUES_MAX: usize = 100_000;
@@ -119,7 +118,9 @@ impl<'a> Reader<'a> {
     fn next(&mut self) -> Result<(Event<'a>, usize), Fault> {
         let next = match self.parser.next_event() {
             Some(Ok((event, span))) => Ok((event, span.start.line())),
-            Some(Err(error)) => Err(Fault::quoting(self.text, error.marker().line(), error.info())),
+            Some(Err(error)) => {
+                Err(Fault::of_parser(self.text, error.marker().line(), error.marker().col() + 1, error.info()))
+            }
             None => Ok((Event::StreamEnd, 1)),
         };
         if self.marks.take() <= self.marks_max {
@@ -140,9 +141,8 @@ impl<'a> Reader<'a> {
             Event::MappingStart(anchor, tag) => (self.mapping(depth + 1)?, anchor, tag),
             _ => return Err(Fault::new(line, "expected a value")),
         };
-        if let Some(tag) = tag.filter(|tag| !tag.is_yaml_core_schema() && !self.allows_any_tag) {
-            let tag = printable(format!("{}{}", tag.handle, tag.suffix).as_bytes());
-            return Err(Fault::new(line, format!("the tag {tag} is unknown; remove it, or put the value in quotes")));
+        if tag.is_some_and(|tag| !tag.is_yaml_core_schema() && !self.allows_any_tag) {
+            return Err(Fault::new(line, "`!` begins an unknown tag; remove the tag, or put the value in quotes"));
         }
         let node = Node::new(line, content)?;
         // 0 means that the node has no anchor.

@@ -93,7 +93,9 @@ impl Agent {
             StatusCode::NOT_FOUND if head.headers.contains_key("x-consul-index") => Ok(T::default()),
             StatusCode::OK => match serde_json::from_slice::<Option<T>>(&body) {
                 Ok(answer) => Ok(answer.unwrap_or_default()),
-                Err(error) => Err(self.not_consul(&format!("the answer to /v1/{path} is not Consul's: {error}"))),
+                Err(error) => {
+                    Err(self.not_consul(&format!("the answer to /v1/{path} is not Consul's: {}", json_fault(&error))))
+                }
             },
             status => Err(self.not_consul(&format!("the answer to /v1/{path} is {status}"))),
         }
@@ -101,13 +103,18 @@ impl Agent {
 
     /// Consul keeps no times. A token that may not read the agent leaves more facts unknown.
     pub async fn provenance(&self, index: i64) -> Provenance {
-        let own: serde_json::Value = self.get("agent/self").await.unwrap_or_default();
+        let own = self.get::<serde_json::Value>("agent/self").await;
+        let is_denied = matches!(own, Err(Failure::Denied(_)));
+        let own = own.unwrap_or_default();
         Provenance {
             source: format!("Consul at {}", self.server),
             cluster: own["Config"]["Datacenter"].as_str().map(str::to_owned),
             revision: Some(index).filter(|index| *index > 0),
             last_write_ms: None,
-            has_access_control: own["Stats"]["consul"]["acl"].as_str().map(|acl| acl == "enabled"),
+            has_access_control: own["Stats"]["consul"]["acl"]
+                .as_str()
+                .map(|acl| acl == "enabled")
+                .or(is_denied.then_some(true)),
         }
     }
 
@@ -172,6 +179,16 @@ impl Agent {
         let cause = text.split(';').next().unwrap_or_default();
         Failure::Unavailable(format!("Consul at {}: {cause}; {advice}", self.server))
     }
+}
+
+/// The place and the cause of a fault. For a wrong type, the parser's own message quotes the value.
+pub fn json_fault(error: &serde_json::Error) -> String {
+    let message = error.to_string();
+    let cause = match message.rsplit_once(" at line ") {
+        Some((cause, _)) if !error.is_data() || cause.starts_with("missing field") => cause,
+        _ => "a value has the wrong type, or a field is repeated",
+    };
+    format!("line {} column {}: {cause}", error.line(), error.column())
 }
 
 pub fn too_large(what: &str) -> Failure {

@@ -13,7 +13,7 @@ use serde::Deserialize;
 use super::super::batches::FlaggedValue;
 use super::super::digest::Content;
 use super::super::file::provenance_of;
-use super::agent::{Agent, JSON_BYTES_MAX, too_large};
+use super::agent::{Agent, JSON_BYTES_MAX, json_fault, too_large};
 use super::copy::{ExistingKeys, INSTANCES};
 use crate::commands::diff::subtree::counted;
 use crate::commands::export::formats::{folder, text};
@@ -72,7 +72,7 @@ impl SourceKeys {
             return Err(Failure::Usage(format!("{name} is empty; check that `consul kv export` has succeeded")));
         }
         let entries: Option<Vec<SourceEntry>> = serde_json::from_str(&text).map_err(|error| {
-            let cause = short_end(&error.to_string());
+            let cause = json_fault(&error);
             Failure::Usage(format!("{name} is not the output of `consul kv export`, a list of keys in JSON: {cause}"))
         })?;
         drop(text);
@@ -156,13 +156,5 @@ impl SourceEntry {
         let value = BASE64_STANDARD.decode(self.value.as_deref().unwrap_or_default().replace(['\r', '\n'], ""));
         let value = value.map_err(|_| "its value is not base64, which `consul kv export` writes")?;
         Ok((key, FlaggedValue { value: value.into(), flags }))
-    }
-}
-
-/// The message of the parser may quote a long text. Its end has the position.
-fn short_end(message: &str) -> String {
-    match message.rsplit_once(" at line ") {
-        Some((cause, position)) => format!("line {position}: {}", short_value(cause.as_bytes())),
-        None => short_value(message.as_bytes()),
     }
 }

@@ -6,15 +6,19 @@
 //! - Keys that are no paths, such as `/a//b`, are no nodes, and stay as they are.
 //! - The data in memory is bounded: one page of this cluster, one batch, and the replies that are in flight.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use quorate::Client;
 use quorate_proto::v1;
+use quorate_state::nodes::{AccessEntry, AccessList};
 use quorate_zookeeper_wire::{Acl, Request, Response, Stat};
 
 use super::super::plan::Plan;
 use super::source::{Source, unexpected_reply};
 use super::tree::{Fingerprint, Tree, changes_of, check_unmasked, children_created, hash, shown};
 use super::walk::{REQUESTS_MAX, is_ephemeral};
+use crate::commands::diff::acl::widens;
 use crate::failure::Failure;
 use crate::progress::Progress;
 
@@ -69,8 +73,8 @@ impl<'c> TargetDirectory<'c> {
         )))
     }
 
+    /// Follows [`Self::compare`].
     pub async fn copy(&self, source: &mut Source, tree: &mut Tree, plan: &mut Plan<'_>) -> Result<CopyCounts, Failure> {
-        source.stay_alive(self.note_existing(tree)).await?;
         source.stay_alive(plan.delete_others(self.client)).await?;
         let written = self.write_differences(source, tree, plan).await?;
         let lost = tree.entries.iter().filter(|entry| entry.existing.is_some() && entry.copied.is_none());
@@ -90,18 +94,25 @@ impl<'c> TargetDirectory<'c> {
         Ok(Some(page))
     }
 
-    async fn note_existing(&self, tree: &mut Tree) -> Result<(), Failure> {
+    /// Notes the nodes that this cluster has already. Fails if ZooKeeper's ACL would open one to more clients.
+    pub async fn compare(&self, tree: &mut Tree, plan: &Plan<'_>) -> Result<(), Failure> {
+        let mut opened = BTreeSet::new();
         let (mut cursor, mut progress, mut seen) = (Some(Bytes::new()), Progress::new(), 0);
         while let Some(page) = self.page(&mut cursor).await? {
             seen += page.nodes.len();
             for node in page.nodes {
                 if let Some(index) = tree.find_key(&node.path) {
                     tree.entries[index].existing = Some((digest(&node), node.children_created));
+                    let entry = |v1::AccessEntry { permissions, scheme, id }| AccessEntry { permissions, scheme, id };
+                    let present = AccessList::new(node.access.into_iter().map(entry).collect());
+                    if widens(&present, &tree.entries[index].access) {
+                        opened.insert(node.path.into_bytes());
+                    }
                 }
             }
             progress.show(|| format!("compared {seen} existing keys"));
         }
-        Ok(())
+        plan.refuse_wider_acls(|key| opened.contains(key))
     }
 
     /// Reads all nodes from ZooKeeper, and returns the number of those that it had to write.

@@ -29,6 +29,7 @@ pub const NEEDS_SUPERUSER: &str = "log in as ZooKeeper's superuser with --from-u
                                    servers need the property zookeeper.DigestAuthenticationProvider.superDigest for that";
 
 /// The settings for connections to an ensemble.
+#[derive(Clone)]
 pub struct Ensemble {
     pub servers: Vec<Server>,
     pub tls: Option<Tls>,
@@ -54,6 +55,22 @@ impl Source {
     pub async fn connect(ensemble: Ensemble) -> Result<Self, Failure> {
         let (server, session) = ensemble.open_any(0).await?;
         Ok(Self { ensemble, server, session, unanswered: VecDeque::new() })
+    }
+
+    /// Whether the ensemble refuses a client that lacks this session's login, whatever the ACL of `path` says.
+    pub async fn requires_login(&mut self, path: &str) -> bool {
+        if self.ensemble.login.is_none() {
+            return false;
+        }
+        let ensemble = Ensemble { login: None, ..self.ensemble.clone() };
+        let attempt = async {
+            let Ok(mut stranger) = Self::connect(ensemble).await else { return true };
+            stranger.send(Request::GetData { path: path.to_owned(), watch: false });
+            let is_refused = stranger.next().await.is_err();
+            stranger.close().await;
+            is_refused
+        };
+        self.stay_alive(Box::pin(attempt)).await
     }
 
     pub fn session_id(&self) -> i64 {

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher as _};
 
 use quorate::Path;
+use quorate_state::nodes::{AccessEntry, AccessList};
 use quorate_zookeeper_wire::{Acl, Stat, permission};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -34,6 +35,10 @@ pub struct Tree {
     pub schemes: BTreeMap<String, u64>,
     /// The number of nodes with a digest that is not SHA-1, and one of them.
     pub other_hashes: Option<(usize, String)>,
+    /// A node that a client without a login may not read.
+    pub unreadable: Option<String>,
+    /// Most nodes have one of a few ACLs, so the entries share them.
+    acls: BTreeMap<Vec<AccessEntry>, AccessList>,
 }
 
 pub struct Entry {
@@ -42,6 +47,8 @@ pub struct Entry {
     /// The node's czxid, or that of an ancestor if it is higher.
     order: i64,
     pub data_bytes: usize,
+    /// The ACL at the first walk.
+    pub access: AccessList,
     /// The digest and the next sequence number of the node that this cluster had before the import.
     pub existing: Option<(u64, u32)>,
     /// `None` until the node is read, and if it was gone by then.
@@ -109,6 +116,8 @@ impl Tree {
             last_write_ms: None,
             schemes: BTreeMap::new(),
             other_hashes: None,
+            unreadable: None,
+            acls: BTreeMap::new(),
         }
     }
 
@@ -176,12 +185,32 @@ impl Tree {
         if acl.iter().any(has_other_hash) {
             self.other_hashes.get_or_insert_with(|| (0, shown(&path))).0 += 1;
         }
-        for entry in acl {
-            *self.schemes.entry(entry.scheme).or_default() += 1;
+        for entry in &acl {
+            *self.schemes.entry(entry.scheme.clone()).or_default() += 1;
+        }
+        let access = self.shared(acl);
+        if !access.allows(permission::READ, &[]) {
+            self.unreadable.get_or_insert_with(|| shown(&path));
         }
         let data_bytes = usize::try_from(stat.data_length).unwrap_or(0);
-        self.entries.push(Entry { path: path.into(), order: stat.czxid, data_bytes, existing: None, copied: None });
+        self.entries.push(Entry {
+            path: path.into(),
+            order: stat.czxid,
+            data_bytes,
+            access,
+            existing: None,
+            copied: None,
+        });
         Ok(())
+    }
+
+    fn shared(&mut self, acl: Vec<Acl>) -> AccessList {
+        // ZooKeeper allows everything on a node without ACL entries.
+        if acl.is_empty() {
+            return AccessList::open();
+        }
+        let entries = acl.into_iter().map(|Acl { permissions, scheme, id }| AccessEntry { permissions, scheme, id });
+        self.acls.entry(entries.collect()).or_insert_with_key(|entries| AccessList::new(entries.clone())).clone()
     }
 
     fn sort(&mut self) {
