@@ -5,7 +5,8 @@ import { h } from "./lib/dom.js";
 import { mountFrame } from "./lib/frame.js";
 import { startHeartbeat } from "./lib/heartbeat.js";
 import { startLogin } from "./lib/login.js";
-import { href, remount, startRouter } from "./lib/router.js";
+import { href, remount, startRouter, unmount } from "./lib/router.js";
+import { startSession } from "./lib/session.js";
 import { state, subscribe } from "./lib/state.js";
 import { emptyState, pageHeader } from "./lib/widgets.js";
 import * as cluster from "./views/cluster.js";
@@ -43,12 +44,17 @@ const NOT_FOUND = {
 
 document.getElementById("starting")?.remove();
 const frame = mountFrame(ROUTES);
+/** Equals the name of no user. */
+const UNKNOWN_USER = "\0";
 /** The user for whom the view was mounted. `null` before the first view. */
 let viewer = /** @type {string | null} */ (null);
 
+startSession(unmount);
 startLogin();
 subscribe(() => {
   const { auth, link, needsLogin, status } = state;
+  // The session has ended before a quorum could name its user, so the next login may be that of another user.
+  if (needsLogin && !auth && viewer === "") viewer = UNKNOWN_USER;
   // A view needs to know the user. Without a quorum the member cannot say, and the view shows what it can.
   if (needsLogin || !status || (!auth && link !== "no-quorum")) return;
   const previous = viewer;

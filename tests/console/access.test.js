@@ -5,16 +5,9 @@ import { generateKeyPairSync, sign } from "node:crypto";
 import { join } from "node:path";
 import { after, before, describe, it } from "node:test";
 
-import { assertAccessible, eventually, PASSWORD, startCluster, visit } from "./harness.js";
+import { assertAccessible, eventually, logIn, PASSWORD, startCluster, visit } from "./harness.js";
 
 /** @typedef {import("playwright-core").Page} Page */
-
-/** @type {(page: Page, name: string, password?: string) => Promise<void>} */
-async function logIn(page, name, password = PASSWORD) {
-  await page.getByRole("dialog").getByLabel("User").fill(name);
-  await page.getByLabel("Password").fill(password);
-  await page.keyboard.press("Enter");
-}
 
 /** @type {(page: Page, names: string[]) => Promise<void>} */
 const assertTree = (page, names) =>
@@ -140,6 +133,15 @@ describe("access", () => {
     await cluster.cli(["cert", "client", "bob"]);
     const [certPath, keyPath] = ["crt", "key"].map((kind) => join(cluster.directory, `certs/bob/client.${kind}`));
     const clientCertificates = [{ origin: cluster.url, certPath, keyPath }];
-    await visit(cluster, "/ui/keys", (page) => assertTree(page, ["/app"]), { clientCertificates });
+    const story = async (/** @type {Page} */ page) => {
+      await assertTree(page, ["/app", "url"]);
+      await page.getByRole("button", { name: "Edit" }).click();
+      await page.getByRole("textbox", { name: "Value" }).fill("by a certificate");
+      await page.getByRole("button", { name: "Save" }).click();
+      await page.getByText("Saved.").waitFor();
+      assert.equal(await page.getByRole("button", { name: "Log out" }).count(), 0);
+    };
+    await visit(cluster, "/ui/keys?key=/app/url", story, { clientCertificates });
+    assert.equal((await cluster.call("kv/get", { key: "/app/url" })).kv.value, "by a certificate");
   });
 });

@@ -5,24 +5,25 @@ import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { after, before, describe, it } from "node:test";
 
-import { eventually, freePorts, HOST, PASSWORD, startCluster, visit } from "./harness.js";
+import { eventually, FOREIGN_NAME, freePorts, HOST, logIn, startCluster, visit } from "./harness.js";
 
 const MANUAL = readFileSync(new URL("../../docs/use/console.md", import.meta.url), "utf8");
 const BLOCK = MANUAL.split("```nginx")[1].split("```")[0];
 /** The proxy and the cluster each have a user of this name, with different passwords. */
 const httpCredentials = { username: "alice", password: "of the proxy" };
+const users = { alice: ["read-write /app/"] };
 
 describe("nginx", () => {
   /** @type {import("./harness.js").Cluster} */
   let cluster;
-  before(async () => (cluster = await startCluster({ users: { alice: ["read-write /app/"] } })));
+  before(async () => (cluster = await startCluster({ users })));
   after(() => cluster.stop());
 
   /**
    * Starts nginx with the block of the manual, in which `from` is replaced. It ends with the cluster.
    * @param {string | RegExp} from
    */
-  async function proxy(from = "", to = "") {
+  async function proxy(from = "", to = "", member = cluster) {
     const [port] = await freePorts(1);
     const file = (/** @type {string} */ name) => join(cluster.directory, `${port}.${name}`);
     let block = BLOCK;
@@ -30,7 +31,7 @@ describe("nginx", () => {
     const changes = [
       [from, to],
       ["listen 8080", `listen ${HOST}:${port}`],
-      ["http://127.0.0.1:2379", cluster.url],
+      ["http://127.0.0.1:2379", member.url],
       ["/etc/nginx/quorate.htpasswd", file("users")],
     ];
     for (const [old, text] of changes) {
@@ -48,10 +49,8 @@ describe("nginx", () => {
   }
 
   /** @param {import("playwright-core").Page} page */
-  async function logIn(page) {
-    await page.getByRole("dialog").getByLabel("User").fill("alice");
-    await page.getByLabel("Password").fill(PASSWORD);
-    await page.keyboard.press("Enter");
+  async function enter(page) {
+    await logIn(page, "alice");
     await page.getByRole("button", { name: "Log out" }).waitFor();
   }
 
@@ -59,7 +58,7 @@ describe("nginx", () => {
     await cluster.putAll([["/app/url", "old"]]);
     const nginx = await proxy();
     const story = async (/** @type {import("playwright-core").Page} */ page) => {
-      await logIn(page);
+      await enter(page);
       await page.getByRole("link", { name: "Keys", exact: true }).click();
       await page.waitForURL(`${nginx.url}/ui/keys`);
       await page.goto(`${nginx.url}/ui/keys/?key=/app/url`);
@@ -73,7 +72,17 @@ describe("nginx", () => {
   });
 
   it("logs in although the proxy passes its own password on", async () =>
-    visit(await proxy('proxy_set_header Authorization "";'), "/ui/", logIn, { httpCredentials }));
+    visit(await proxy('proxy_set_header Authorization "";'), "/ui/", enter, { httpCredentials }));
+
+  it("serves the console at a name only if http-hosts has it", async (test) => {
+    const byName = (/** @type {{ url: string }} */ { url }) => ({ url: url.replace(HOST, FOREIGN_NAME) });
+    const advice = (/** @type {import("playwright-core").Page} */ page) => page.getByText("http-hosts").waitFor();
+    await visit(byName(await proxy()), "/ui/", advice, { httpCredentials });
+
+    const listed = await startCluster({ users, args: ["--http-hosts", FOREIGN_NAME] });
+    test.after(() => listed.stop());
+    await visit(byName(await proxy("", "", listed)), "/ui/", enter, { httpCredentials });
+  });
 
   /** @type {[string, string | RegExp, string, string][]} */
   const mistakes = [

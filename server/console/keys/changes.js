@@ -15,6 +15,7 @@ import { Editor } from "./editor.js";
 import { userOf } from "./inspect.js";
 import { NoteField } from "./log.js";
 import { pathOf } from "./paths.js";
+import { refuseDamaged } from "./sealed.js";
 
 /** @typedef {import('./paths.js').KeyValue} KeyValue */
 /** @typedef {import('../lib/rights.js').KeyRange} KeyRange */
@@ -75,6 +76,7 @@ export async function createKey(prefix) {
     if (name.value !== name.value.trim()) throw new Error("the key begins or ends with a space; remove it");
     if (name.value.startsWith("/") && !pathOf(key))
       throw new Error("a path needs a name after each slash, such as /config/db/url");
+    refuseDamaged(editor.value(), []);
     if (!(await compareAndSet(key, editor.value(), null, note.fields())))
       throw new Error("this key exists already; open it to change its value");
   };

@@ -7,9 +7,9 @@
 import { compareBytes, toText } from "../lib/bytes.js";
 import { h } from "../lib/dom.js";
 import { plural } from "../lib/format.js";
-import { userText } from "../lib/text.js";
+import { notice } from "../lib/widgets.js";
 import { indented, isJsonDocument } from "./json.js";
-import { masked, SEALED } from "./sealed.js";
+import { masked, maskedText, SEALED, sealWarnings } from "./sealed.js";
 import { byteRows, dumpLine } from "./viewer.js";
 
 /** @typedef {{ sign: ' ' | '-' | '+', text: string }} Line */
@@ -38,6 +38,7 @@ export function diffView(before, after, names) {
       h("span", { class: "badge bad" }, `− ${names[0]}`),
       h("span", { class: "badge ok" }, `+ ${names[1]}`),
     ),
+    [before, after].map((value, at) => sealWarnings(value, `“${names[at]}”`).map((text) => notice("warn", text))),
     h(
       "div",
       { class: "code", tabindex: 0, role: "group", "aria-label": "Difference" },
@@ -132,8 +133,7 @@ function rows(lines) {
     if (isNearChange && used[sign]++ < SHOWN_LINES_MAX) {
       closeGap();
       const tag = sign === "-" ? "del" : sign === "+" ? "ins" : "div";
-      const shown = userText(masked(text), { max: text.length, lines: true });
-      drawn.push(h(tag, { class: "line", "data-number": sign }, shown));
+      drawn.push(h(tag, { class: "line", "data-number": sign }, maskedText(masked(text))));
     } else {
       skipped += 1;
       skippedChanges += Number(sign !== " ");

@@ -14,7 +14,15 @@ import { byteRows } from "./viewer.js";
 const FILE_BYTES_MAX = 16 * 1024 * 1024;
 
 export class Editor {
-  #input = h("textarea", { class: "editor mono", "aria-label": "Value", spellcheck: "false", dir: "ltr", rows: 10 });
+  // With `autocomplete`, the browser would keep a draft in the history of the tab.
+  #input = h("textarea", {
+    class: "editor mono",
+    "aria-label": "Value",
+    spellcheck: "false",
+    dir: "ltr",
+    rows: 10,
+    autocomplete: "off",
+  });
   #hint = h("span", { class: "muted", role: "status" });
   #file = h("input", { type: "file", hidden: true, onchange: () => this.#readFile() });
   element = h(

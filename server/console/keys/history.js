@@ -12,6 +12,7 @@ import { diffView } from "./diff.js";
 import { authorView } from "./author.js";
 import { NoteField } from "./log.js";
 import { planRestore, planView } from "./restore.js";
+import { unsealingNotice } from "./sealed.js";
 
 /** @typedef {import('./paths.js').KeyValue} KeyValue */
 /** @typedef {{ kv: KeyValue, deleted: boolean, value_bytes: number, author?: import('./author.js').Author }} Version */
@@ -110,6 +111,7 @@ export class HistoryPanel {
     let plan = await planRestore(this.#key, replacedAt);
     const difference = () => [
       planView(plan),
+      unsealingNotice(value, [bytesOf(base ?? {}, "value")]),
       diffView(bytesOf(base ?? {}, "value"), value, [base ? "Stored now" : "Deleted now", `Revision ${revision}`]),
     ];
     const body = h(

@@ -4,7 +4,7 @@
 // - The tokens stay as they were written. Parsing and printing would round large numbers, and drop repeated names.
 
 import { h } from "../lib/dom.js";
-import { userText } from "../lib/text.js";
+import { maskedText } from "./sealed.js";
 
 const TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|[{}[\],:]|[^\s"{}[\],:]+/g;
 /** Deeper levels get no more indentation. Otherwise the output could grow with the square of the input. */
@@ -48,14 +48,14 @@ export function indented(text) {
   return result;
 }
 
-/** @param {string} line A line of `indented`. */
+/** @param {string} line A line of `indented`, whose sealed texts are masked. */
 export function coloured(line) {
-  if (line.length > COLOURED_LENGTH_MAX) return userText(line, { max: line.length, lines: true });
+  if (line.length > COLOURED_LENGTH_MAX) return maskedText(line);
   // The viewer cuts a very long string, so a line may have a quote without its partner.
   const tokens = line.match(new RegExp(`${TOKEN.source}|\\s+|"`, "g")) ?? [];
   return tokens.map((token, at) => {
     if (/^[\s{}[\],:]/.test(token)) return token;
     const kind = tokens[at + 1] === ":" ? "name" : token.startsWith('"') ? "string" : "literal";
-    return h("span", { class: `json-${kind}` }, userText(token, { max: token.length }));
+    return h("span", { class: `json-${kind}` }, maskedText(token));
   });
 }

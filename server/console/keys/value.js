@@ -16,6 +16,7 @@ import { Editor } from "./editor.js";
 import { isJsonDocument, jsonProblem } from "./json.js";
 import { NoteField } from "./log.js";
 import { createAgain } from "./restore.js";
+import { acceptsUnsealing, refuseDamaged, sealWarnings } from "./sealed.js";
 import { bestFormat, paginate, viewer } from "./viewer.js";
 
 /** @typedef {import('./paths.js').KeyValue} KeyValue */
@@ -40,7 +41,7 @@ export class ValuePanel {
   #value = new Uint8Array();
   /** @type {Format | null} */
   #chosenFormat = null;
-  /** @type {{ format: Format, pages: import('./viewer.js').Pages } | null} */
+  /** @type {{ format: Format, pages: import('./viewer.js').Pages, warnings: string[] } | null} */
   #shown = null;
   #page = 0;
   #user = "";
@@ -97,7 +98,7 @@ export class ValuePanel {
   #readView() {
     if (!this.#shown) {
       const format = this.#chosenFormat ?? bestFormat(this.#value);
-      this.#shown = { format, pages: paginate(this.#value, format) };
+      this.#shown = { format, pages: paginate(this.#value, format), warnings: sealWarnings(this.#value, "The value") };
     }
     const choose = (/** @type {Format} */ format) => {
       [this.#chosenFormat, this.#shown, this.#page] = [format, null, 0];
@@ -135,6 +136,12 @@ export class ValuePanel {
           button("Edit", () => this.#beginEdit(), { icon: "edit", small: true, key: "edit" }),
         ),
       ),
+      this.#shown.warnings.length > 0 &&
+        h(
+          "div",
+          { class: "card-body stack" },
+          this.#shown.warnings.map((warning) => notice("warn", warning)),
+        ),
       viewer(this.#shown.pages, this.#page, turn),
     ];
   }
@@ -233,6 +240,9 @@ export class ValuePanel {
     [edit.isSaving, edit.error] = [true, null];
     try {
       const [value, why] = [edit.editor.value(), edit.note.fields()];
+      const earlier = [edit.base, base].map((kv) => bytesOf(kv ?? {}, "value"));
+      refuseDamaged(value, earlier);
+      if (!(await acceptsUnsealing(value, earlier))) return;
       if (edit.wasJson && !(await acceptsSyntax(value))) return;
       // Text that is typed now would be lost when the editor closes.
       edit.editor.setReadOnly(true);

@@ -8,7 +8,7 @@ import { h } from "../lib/dom.js";
 import { userText } from "../lib/text.js";
 import { button, notice } from "../lib/widgets.js";
 import { coloured, indented, isJsonDocument, jsonProblem } from "./json.js";
-import { masked } from "./sealed.js";
+import { masked, maskedText } from "./sealed.js";
 
 /** @typedef {'text' | 'json' | 'bytes'} Format */
 /** @typedef {{ count: number, draw: (page: number) => import('../lib/dom.js').Content }} Pages */
@@ -43,8 +43,8 @@ export function paginate(value, format) {
   const stored = toText(value);
   if (stored === null) return single(notice("info", "The value is not UTF-8. Open it as bytes."));
   const text = masked(stored);
-  if (format === "text") return textPages(text, (line) => userText(line, { max: line.length, lines: true }));
-  const problem = jsonProblem(text);
+  if (format === "text") return textPages(text, maskedText);
+  const problem = jsonProblem(stored);
   return problem
     ? single(notice("info", "The value is not JSON: ", userText(problem)))
     : textPages(indented(text), coloured);

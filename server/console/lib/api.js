@@ -6,8 +6,8 @@
 
 import { API } from "./address.js";
 import { hex } from "./bytes.js";
+import { isOutdated, token } from "./session.js";
 import { state, update } from "./state.js";
-import { token } from "./storage.js";
 
 /** @typedef {{ signal?: AbortSignal, timeoutMs?: number, bearer?: string }} CallOptions */
 
@@ -67,6 +67,8 @@ export function explain(error) {
  * @returns {Promise<any>}
  */
 export async function call(path, body = {}, options = {}) {
+  // Without its token, the request could still act as the user of a client certificate.
+  if (isOutdated()) throw new ApiError("the login of this page has ended", "unauthenticated", true);
   const bearer = options.bearer ?? token.get();
   const { status, text } = await exchange(path, body, { ...options, bearer });
   const answer = parse(text);

@@ -42,7 +42,7 @@ export function ask({ title, body, confirm, cancel = "Cancel", danger = false, w
     } catch (error) {
       render(problem, notice("bad", userText(explain(error), { max: 1200 })));
       // A browser lets a second Escape close a busy dialog. The user must still see the failure.
-      if (!dialog.open) dialog.showModal();
+      if (!dialog.open && dialog.isConnected) dialog.showModal();
     }
     setBusy(false);
     if (!dialog.open) finish();

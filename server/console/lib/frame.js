@@ -3,9 +3,10 @@
 import { BASE } from "./address.js";
 import { h, render } from "./dom.js";
 import { icon } from "./icons.js";
-import { href, viewName } from "./router.js";
+import { href, mayLeave, viewName } from "./router.js";
+import { logOut, token } from "./session.js";
 import { state, subscribe } from "./state.js";
-import { theme, token } from "./storage.js";
+import { theme } from "./storage.js";
 import { userText } from "./text.js";
 import { button, toasts } from "./widgets.js";
 
@@ -93,15 +94,13 @@ function connection() {
 
 function account() {
   const { auth } = state;
-  if (!auth?.enabled) return h("span", { class: "who muted" }, auth && "No access control");
-  const logOut = () => {
-    token.set("");
-    location.assign(href(""));
-  };
+  const leave = async () => (await mayLeave(new URL(href(""), location.href))) && logOut(href(""));
   return [
-    h("span", { class: "who" }, icon("user"), auth.caller ? userText(auth.caller, { max: 40 }) : "API token"),
+    auth?.enabled
+      ? h("span", { class: "who" }, icon("user"), auth.caller ? userText(auth.caller, { max: 40 }) : "API token")
+      : h("span", { class: "who muted" }, auth && "No access control"),
     // A client certificate stays with the browser, so its user cannot log out.
-    token.get() && button("", logOut, { icon: "logout", kind: "quiet", small: true, label: "Log out" }),
+    token.get() && button("", leave, { icon: "logout", kind: "quiet", small: true, label: "Log out" }),
   ];
 }
 

@@ -5,8 +5,8 @@
 // - Each question has at most one request in flight, and a hidden tab asks nothing.
 
 import { ApiError, call, endSession, explain, isKind } from "./api.js";
+import { token } from "./session.js";
 import { state, update } from "./state.js";
-import { token } from "./storage.js";
 
 const STATUS_PAUSE_MS = 500;
 const QUORUM_PAUSE_MS = 1000;

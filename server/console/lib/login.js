@@ -3,8 +3,8 @@
 import { BASE } from "./address.js";
 import { call, explain, isKind } from "./api.js";
 import { h, render } from "./dom.js";
+import { token } from "./session.js";
 import { state, subscribe, update } from "./state.js";
-import { token } from "./storage.js";
 import { userText } from "./text.js";
 import { notice, segmented } from "./widgets.js";
 

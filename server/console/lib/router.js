@@ -73,10 +73,23 @@ export function startRouter(given) {
   show();
 }
 
-/** Mounts the view again, so that it keeps nothing of another user. */
-export function remount() {
+/**
+ * Lets the view ask about an unsaved edit.
+ * @param {URL} next
+ */
+export async function mayLeave(next) {
+  return mounted?.guard?.(next) ?? true;
+}
+
+/** Ends the view with its requests and its unsaved edit. */
+export function unmount() {
   mounted?.life.abort();
   mounted = null;
+}
+
+/** Mounts the view again, so that it keeps nothing of another user. */
+export function remount() {
+  unmount();
   show();
 }
 

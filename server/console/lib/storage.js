@@ -1,32 +1,44 @@
-// The browser's storage. A browser may forbid it; values then last as long as the page.
+// The browser's storage. A browser may forbid it, so no access throws.
 
 /**
+ * An item that other pages may change too. It is empty where storage is forbidden.
  * @param {'sessionStorage' | 'localStorage'} area
  * @param {string} name
  */
-function stored(area, name) {
-  let value = "";
-  try {
-    value = window[area].getItem(name) ?? "";
-  } catch {
-    // The value starts empty.
-  }
+export function stored(area, name) {
   return {
-    get: () => value,
-    /** @param {string} next */
-    set(next) {
-      value = next;
+    get() {
       try {
-        if (next) window[area].setItem(name, next);
-        else window[area].removeItem(name);
+        return window[area].getItem(name) ?? "";
       } catch {
-        // The value stays in memory.
+        return "";
+      }
+    },
+    /**
+     * Returns false if the browser refuses.
+     * @param {string} value
+     */
+    set(value) {
+      try {
+        if (value) window[area].setItem(name, value);
+        else window[area].removeItem(name);
+        return true;
+      } catch {
+        return false;
       }
     },
   };
 }
 
-/** The session or API token. It is no cookie, so the browser never adds it to a request of another site. */
-export const token = stored("sessionStorage", "quorate-token");
-/** `light`, `dark`, or empty for the choice of the system. */
-export const theme = stored("localStorage", "quorate-theme");
+const storedTheme = stored("localStorage", "quorate-theme");
+let chosenTheme = storedTheme.get();
+
+/** `light`, `dark`, or empty for the choice of the system. Without storage, it lasts as long as the page. */
+export const theme = {
+  get: () => chosenTheme,
+  /** @param {string} next */
+  set(next) {
+    chosenTheme = next;
+    storedTheme.set(next);
+  },
+};

@@ -7,7 +7,7 @@ import { createRequire } from "node:module";
 import { tmpdir } from "node:os";
 import { delimiter, join } from "node:path";
 
-import { HOST } from "./cluster.js";
+import { HOST, PASSWORD } from "./cluster.js";
 import { PATIENCE_MS } from "./wait.js";
 
 // Unlike `import`, `require` finds the packages in NODE_PATH.
@@ -15,13 +15,16 @@ const require = createRequire(import.meta.url);
 /** @type {typeof import("playwright-core")} */
 const { chromium } = require("playwright-core");
 
+/** The name of a stranger's site. The browser resolves it to the members of this run, as after a DNS rebinding. */
+export const FOREIGN_NAME = "foreign.test";
+
 const FLAGS = [
   "--disable-quic",
   "--disable-background-networking",
   "--disable-component-update",
   "--disable-sync",
   "--no-proxy-server",
-  `--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE ${HOST}, EXCLUDE 127.0.0.1, EXCLUDE localhost`,
+  `--host-resolver-rules=MAP ${FOREIGN_NAME} ${HOST}, MAP * ~NOTFOUND, EXCLUDE ${HOST}, EXCLUDE 127.0.0.1, EXCLUDE localhost`,
 ];
 /** The policy for files from CONSOLE_DIR. It equals that of a member. */
 const POLICY =
@@ -43,18 +46,24 @@ export async function closeBrowser() {
 /**
  * Opens `path` of a member in a new browser profile, runs `story`, and checks the rules above.
  * @template T
- * @param {{url: string}} member A member, or a cluster for its first member.
+ * @param {{url: string, otherPaths?: string[]}} member A member, or a cluster for its first member. A story that is not
+ *   about the console may also request `otherPaths`.
  * @param {string} path For example `/ui/locks`.
  * @param {(page: Page, calls: Call[]) => Promise<T>} story `calls` grows with each call of the API that the page makes.
  * @param {PageOptions} [options] For example `viewport`, `colorScheme` or `clientCertificates`.
  */
 export async function visit(member, path, story, options = {}) {
-  browser ??= chromium.launch({ executablePath: findChromium(), args: FLAGS });
+  browser ??= chromium.launch({
+    executablePath: findChromium(),
+    args: FLAGS,
+    // Users have this cache, so the tests need it too.
+    ignoreDefaultArgs: ["--disable-back-forward-cache"],
+  });
   const defaults = { viewport: { width: 1280, height: 800 }, locale: "en-US", timezoneId: "UTC" };
   // Chromium cannot be given the CA of a test.
   const context = await (await browser).newContext({ ...defaults, ignoreHTTPSErrors: true, ...options });
   context.setDefaultTimeout(PATIENCE_MS);
-  const { problems, calls } = await observe(context, member.url);
+  const { problems, calls } = await observe(context, member.url, member.otherPaths ?? []);
   if (process.env.CONSOLE_DIR) await serveFolder(context, member.url, process.env.CONSOLE_DIR);
   const page = await context.newPage();
   try {
@@ -68,6 +77,17 @@ export async function visit(member, path, story, options = {}) {
   } finally {
     await context.close();
   }
+}
+
+/**
+ * Fills in the dialog of the login, and sends it.
+ * @param {Page} page
+ * @param {string} name
+ */
+export async function logIn(page, name, password = PASSWORD) {
+  await page.getByRole("dialog").getByLabel("User").fill(name);
+  await page.getByLabel("Password").fill(password);
+  await page.keyboard.press("Enter");
 }
 
 /**
@@ -100,8 +120,9 @@ export async function assertFits(page) {
 /**
  * @param {import("playwright-core").BrowserContext} context
  * @param {string} base The URL of the member. Behind a proxy, it may have a path.
+ * @param {string[]} otherPaths
  */
-async function observe(context, base) {
+async function observe(context, base, otherPaths) {
   /** @type {string[]} */
   const problems = [];
   /** @type {Call[]} */
@@ -113,7 +134,7 @@ async function observe(context, base) {
   context.on("request", (request) => {
     const url = new URL(request.url());
     const path = url.href.startsWith(base) ? (url.origin + url.pathname).slice(base.length) : "";
-    if (!/^\/($|ui$|ui\/|v1\/)/.test(path)) problems.push(`request to ${url}`);
+    if (!/^\/($|ui$|ui\/|v1\/)/.test(path) && !otherPaths.includes(path)) problems.push(`request to ${url}`);
     else if (path.startsWith("/v1/")) calls.push({ name: path.slice(4), body: request.postDataJSON() });
   });
   await context.addInitScript(() => {
