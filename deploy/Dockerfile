@@ -3,6 +3,8 @@
 #   make package
 #   docker build --file deploy/Dockerfile --tag quorate target/package
 #
+# A new member needs QUORATE_ROOT_PASSWORD_FILE, or QUORATE_OPEN_ACCESS=on to serve each client without a login.
+#
 # The program needs the C runtime of the system that built it, or a newer one. For a program from Debian 13, add
 # `--build-arg BASE=docker.io/library/debian:trixie-slim`. If the folder has several versions, add `--build-arg VERSION=X.Y.Z`.
 ARG BASE=docker.io/library/debian:bookworm-slim
@@ -17,11 +19,19 @@ RUN cd /packages && architecture="$(dpkg --print-architecture)" && set -- quorat
     && dpkg-deb --extract "$1" /package
 # A new member refuses to start without an address that it can announce. So one without any address settings gets the loopback
 # address, which suits `--publish 2379:2379`. A member of a cluster keeps its addresses. Unlike sh, bash passes on all variables.
+# Without TLS, the peer port would bypass access control, so a single member with a password has that port on loopback. The file
+# `alone` in the volume keeps it there when a later container has no password file.
 RUN printf '%s\n' '#!/bin/bash' \
-    'given="$QUORATE_ADVERTISE$QUORATE_PEER_ADVERTISE$QUORATE_CLUSTER$QUORATE_JOIN$QUORATE_CONFIG"' \
-    'flags=" --((peer-)?(advertise|listen)|cluster|join|config|data-dir)[ =]"' \
+    'given="$QUORATE_PEER_ADVERTISE$QUORATE_CLUSTER$QUORATE_JOIN$QUORATE_CONFIG" alone=/var/lib/quorate/alone' \
+    'flags=" --(peer-advertise|(peer-)?listen|cluster|join|config|data-dir)[ =]"' \
     'if [[ "$1" = serve && -z "$given" && ! "$*" =~ $flags && "$QUORATE_LISTEN $QUORATE_PEER_LISTEN" = 0.0.0.0:*\ 0.0.0.0:* ]]; then' \
-    '    grep -qsx "cluster [0-9a-f]*" "$QUORATE_DATA_DIR/identity" || export QUORATE_ADVERTISE="127.0.0.1:${QUORATE_LISTEN#*:}"' \
+    '    if ! grep -qsx "cluster [0-9a-f]*" "$QUORATE_DATA_DIR/identity"; then' \
+    '        export QUORATE_ADVERTISE="${QUORATE_ADVERTISE:-127.0.0.1:${QUORATE_LISTEN#*:}}"' \
+    '        if [[ -n "$QUORATE_ROOT_PASSWORD_FILE" || "$*" =~ --root-password-file ]]; then touch $alone; else rm -f $alone; fi' \
+    '    fi' \
+    '    if [[ -e $alone && -z "$QUORATE_TLS_DIR$QUORATE_PEER_TLS_DIR" && ! "$*" =~ --(peer-)?tls-dir ]]; then' \
+    '        export QUORATE_PEER_LISTEN="127.0.0.1:${QUORATE_PEER_LISTEN#*:}"' \
+    '    fi' \
     'fi' \
     'exec quorate "$@"' >/package/usr/bin/quorate-entrypoint && chmod 755 /package/usr/bin/quorate-entrypoint
 
@@ -30,7 +40,7 @@ FROM $BASE
 RUN apt-get update && apt-get install --yes --no-install-recommends ca-certificates && apt-get clean && rm -r /var/lib/apt/lists/*
 # The fixed number lets Kubernetes check that the user is not root, and keeps volumes readable in the next image.
 RUN groupadd --system --gid 379 quorate && useradd --system --uid 379 --gid 379 --home-dir /var/lib/quorate quorate \
-    && install -d -o quorate -g quorate /var/lib/quorate && install -d -o quorate -g quorate -m 0700 /var/backups/quorate
+    && install -d -o quorate -g quorate /var/lib/quorate && install -d -o quorate -g quorate -m 0700 /var/backups/quorate /etc/quorate
 COPY --from=package /package/usr/share/doc/quorate/copyright /usr/share/doc/quorate/
 COPY --from=package /package/usr/share/quorate/ /usr/share/quorate/
 COPY --from=package /package/usr/bin/ /usr/bin/

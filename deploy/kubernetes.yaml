@@ -1,5 +1,8 @@
 # Three members. Programs in the namespace connect to quorate:2379. deploy/Dockerfile says how to build the image; name it
-# below. docs/operate/kubernetes.md says how to start the cluster for the first time, and how to scale, repair and secure it.
+# below. The pods wait for the Secrets quorate-tls and quorate-root. docs/operate/kubernetes.md says how to make them, how to
+# start the cluster for the first time, and how to scale and repair it.
+#
+# Do not apply this file to a cluster without TLS. Render the chart with openAccess=true for that one.
 #
 # scripts/manifest makes this file from deploy/helm.
 ---
@@ -179,11 +182,18 @@ spec:
             - name: QUORATE_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
+            # For commands in the pod.
+            - {name: QUORATE_ENDPOINTS, value: "$(QUORATE_NAME).quorate-members:2379"}
+            - {name: QUORATE_CA, value: /run/secrets/quorate/tls/ca.crt}
+            - {name: QUORATE_USER, value: root}
+            - {name: QUORATE_PASSWORD_FILE, value: /run/secrets/quorate/root-password/password}
             # Each pod keeps the settings with which it was created. So a bad one stops only the first pod of a rollout.
             - {name: QUORATE_DATA_DIR, value: "/var/lib/quorate/data"}
             - {name: QUORATE_LOG_FORMAT, value: "json"}
             - {name: QUORATE_MEMORY_BYTES, value: "256MiB"}
             - {name: QUORATE_METRICS_LISTEN, value: "0.0.0.0:2381"}
+            - {name: QUORATE_ROOT_PASSWORD_FILE, value: "/run/secrets/quorate/root-password/password"}
+            - {name: QUORATE_TLS_DIR, value: "/run/secrets/quorate/tls"}
           envFrom:
             - configMapRef: {name: quorate-cluster}
             # Exists only for a first start by hand, and for repairs. It wins over the other maps.
@@ -213,8 +223,12 @@ spec:
             - {name: data, mountPath: /var/lib/quorate}
             # `quorate snapshot verify` unpacks there.
             - {name: tmp, mountPath: /tmp}
+            - {name: root-password, mountPath: /run/secrets/quorate/root-password, readOnly: true}
+            - {name: tls, mountPath: /run/secrets/quorate/tls, readOnly: true}
       volumes:
         - {name: tmp, emptyDir: {}}
+        - {name: root-password, secret: {secretName: "quorate-root", defaultMode: 288}} # 0440
+        - {name: tls, secret: {secretName: "quorate-tls", defaultMode: 288}} # 0440
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -47,8 +47,24 @@ placement:
   tolerations: []
   priorityClassName: ""
 
+# A new cluster has TLS and access control. `helm install` makes the Secrets that these two values do not name.
+# `helm template` needs both, or openAccess. `helm upgrade` keeps the Secrets of a release, and adds none to an open one.
 # The name of a Secret with ca.crt, and member.crt and member.key or tls.crt and tls.key.
 tlsSecret: ""
+# The name of a Secret whose entry `password` is the first password of root. Commands in the pods log in with it.
+rootPasswordSecret: ""
+# More names and addresses for the certificate that the chart makes, such as that of a load balancer.
+tlsHosts: []
+# false: only the members use TLS with each other. Passwords and values of clients then cross the network in plain text.
+clientTls: true
+# true: the chart makes no Secrets, and each program that reaches a new cluster may read and change everything.
+openAccess: false
+
+networkPolicy:
+  # Only members may reach the peer port 2380. All other ports stay open.
+  enabled: false
+  # Further sources for the peer port, such as observers, in the form of a NetworkPolicy's `from`.
+  extraPeers: []
 
 # Lets pods log in with the tokens of their service accounts that have this audience, such as quorate. See docs/operate/jwt.md.
 serviceAccountAudience: ""
@@ -109,9 +125,11 @@ agent:
   enabled: false
   # Also serve at the address of the node. The pod security levels baseline and restricted forbid this.
   hostPorts: false
-  # The name of a Secret with the entry `token`, for access control.
+  # In a secured release, a Job adds the user NAME-agent. This names a Secret with its `password`; otherwise the chart makes one.
+  passwordSecret: ""
+  # The name of a Secret with the entry `token`, which the agent uses instead of that user.
   tokenSecret: ""
-  # The same for DNS, and for requests without a token.
+  # Such a Secret for DNS, and for requests without a token.
   defaultTokenSecret: ""
   # Services of each node, in the form of Consul's service files. A Secret holds them.
   services: []

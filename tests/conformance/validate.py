@@ -27,12 +27,16 @@ def otlp(file: Path) -> None:
 def print_member(file: Path, variables: dict[str, str]) -> None:
     lines = file.with_name("Dockerfile").read_text().splitlines()
     of_image = [line.removeprefix("ENV ") for line in lines if line.startswith("ENV ")]
-    print(*of_image, *(f"{name}={value}" for name, value in variables.items()))
+    # These name files that exist only in a container, where tests/package/image.sh checks them. Without them, a member must be open.
+    files = ("QUORATE_CONFIG", "QUORATE_AT", "QUORATE_TLS_DIR", "QUORATE_ROOT_PASSWORD_FILE")
+    given = {name: value for name, value in variables.items() if value and name not in files}
+    print(*of_image, "QUORATE_OPEN_ACCESS=on", *(f"{name}={value}" for name, value in given.items()))
 
 
 def compose(file: Path) -> None:
     for service in yaml.safe_load(file.read_text())["services"].values():
-        print_member(file, service["environment"])
+        if "ports" in service:
+            print_member(file, service["environment"])
 
 
 def kubernetes(file: Path) -> None:

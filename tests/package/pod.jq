@@ -1,4 +1,4 @@
-# Turns the objects of deploy/kubernetes.yaml into the arguments of `podman run` for the pod $pod, one on each line.
+# Turns the objects of a release into the arguments of `podman run` for the pod $pod, one on each line. $secrets has a folder for each Secret.
 # `podman kube play` knows no StatefulSet, and its probes need curl in the image.
 def flag(condition; text): if condition then text else empty end;
 
@@ -16,10 +16,12 @@ def flag(condition; text): if condition then text else empty end;
       flag(.allowPrivilegeEscalation == false; "--security-opt=no-new-privileges"),
       "--cap-drop=\(.capabilities.drop[])"),
   ($container.volumeMounts[]
+    | ($spec.volumes | INDEX(.name))[.name].secret.secretName as $secret
     | if .name | IN($set.volumeClaimTemplates[].metadata.name)
       then "--volume=\(.name)-\($pod):\(.mountPath)"
+      elif $secret then "--volume=\($secrets)/\($secret):\(.mountPath):ro"
       else "--tmpfs=\(.mountPath):mode=1777" end),
-  ([$maps[$container.envFrom[].configMapRef.name], ($container.env[] | {(.name): (.value // $pod)})]
+  ([$maps[$container.envFrom[].configMapRef.name], ($container.env[] | {(.name): (.value // $pod | sub("\\$\\(QUORATE_NAME\\)"; $pod))})]
     | add | to_entries[] | "--env=\(.key)=\(.value)"),
   flag($container.command; "--entrypoint=\($container.command | tojson)"),
-  $image, ($container.args // [])[]
+  $container.image, ($container.args // [])[]

@@ -3,7 +3,7 @@
 issuers=$(quorate issuer list)
 code=$?
 if [ $code = 10 ]; then
-    echo "Access control is enabled. If the issuer k8s is missing, run as root: quorate issuer add k8s --kubernetes --audience $1"
+    echo "Access control refuses this Job. If the issuer k8s is missing, run as root: quorate issuer add k8s --kubernetes --audience $1"
 elif [ $code != 0 ]; then
     exit $code
 elif echo "$issuers" | grep -q '^k8s '; then

@@ -36,6 +36,17 @@ QUORATE_FOUND_BEFORE: {{ quote . }}
 {{- end }}
 {{- end }}
 
+{{/* The client addresses of all members. */}}
+{{- define "quorate.endpoints" -}}
+{{- $name := include "quorate.fullname" . }}
+{{- $domain := include "quorate.domain" . }}
+{{- $endpoints := list }}
+{{- range until (int .Values.replicas) }}
+{{- $endpoints = append $endpoints (printf "%s-%d.%s:2379" $name . $domain) }}
+{{- end }}
+{{- join "," $endpoints }}
+{{- end }}
+
 {{/* The ports that `ports` has turned on, by name. */}}
 {{- define "quorate.ports" -}}
 {{- range $name, $number := dict "zookeeper" 2181 "consul" 8500 "eureka" 8761 "dns" 8600 }}
@@ -57,8 +68,20 @@ QUORATE_FOUND_BEFORE: {{ quote . }}
 {{- range $name, $number := include "quorate.ports" . | fromYaml }}
 {{- $_ := set $settings (printf "%s-listen" $name) (printf "0.0.0.0:%v" $number) }}
 {{- end }}
-{{- if .Values.tlsSecret }}
-{{- $_ := set $settings "tls-dir" "/run/secrets/quorate/tls" }}
+{{- $access := include "quorate.access" . | fromYaml }}
+{{- $ofCommands := list }}
+{{- if $access.tls }}
+{{- $_ := set $settings (empty $access.ca | ternary "peer-tls-dir" "tls-dir") "/run/secrets/quorate/tls" }}
+{{- end }}
+{{- if $access.ca }}
+{{- $ofCommands = list "endpoints" "ca" }}
+{{- end }}
+{{- if $access.root }}
+{{- $_ := set $settings "root-password-file" "/run/secrets/quorate/root-password/password" }}
+{{- $ofCommands = concat $ofCommands (list "user" "password-file") }}
+{{- end }}
+{{- if $access.open }}
+{{- $_ := set $settings "open-access" "on" }}
 {{- end }}
 {{- with .Values.backups }}
 {{- with .url }}
@@ -72,7 +95,7 @@ QUORATE_FOUND_BEFORE: {{ quote . }}
 {{- end }}
 {{- end }}
 {{- $owned := list "name" "data-dir" "listen" "peer-listen" "advertise" "peer-advertise" "cluster" "cluster-state" "join" "observer" }}
-{{- $owned = concat $owned (list "metrics-listen" "zookeeper-listen" "consul-listen" "eureka-listen" "dns-listen") }}
+{{- $owned = concat $owned (list "metrics-listen" "zookeeper-listen" "consul-listen" "eureka-listen" "dns-listen" "open-access" "root-password-file") }}
 {{- range $name, $value := omit $given "found-before" }}
 {{- if or (has $name $owned) (and (hasKey $settings $name) (ne $name "log-format")) }}
 {{- fail (printf "settings.%s: the chart sets this itself; see its other values" $name) }}
@@ -88,7 +111,7 @@ QUORATE_FOUND_BEFORE: {{ quote . }}
 {{- range .Values.extraEnv }}
 {{- if hasPrefix "QUORATE_" .name }}
 {{- $name := trimPrefix "QUORATE_" .name | lower | replace "_" "-" }}
-{{- if or (has $name $owned) (hasKey $settings $name) (eq $name "found-before") (and $.Values.tlsSecret (has $name (list "endpoints" "ca"))) }}
+{{- if or (has $name $owned) (hasKey $settings $name) (eq $name "found-before") (has $name $ofCommands) }}
 {{- fail (printf "extraEnv: the chart sets %s itself; see its other values" .name) }}
 {{- else if eq $name "backup-dir" }}
 {{- fail "extraEnv: use settings.backup-dir, whose volume the chart checks" }}
@@ -121,12 +144,7 @@ Only an install that finds no old volumes sets it. An upgrade keeps it until a m
 {{- $given }}
 {{- else if .Release.IsInstall }}
 {{- /* Without an API server, as in `helm template`, the lookup gives an empty map instead of a list. */}}
-{{- $claims := lookup "v1" "PersistentVolumeClaim" $namespace "" }}
-{{- $isNew := not (empty $claims) }}
-{{- range $claims.items }}
-{{- $isNew = and $isNew (not (regexMatch (printf "^data-%s-[0-9]+$" $name) .metadata.name)) }}
-{{- end }}
-{{- if $isNew }}
+{{- if and (lookup "v1" "PersistentVolumeClaim" $namespace "") (not (include "quorate.hasClaims" .)) }}
 {{- dateInZone "2006-01-02T15:04:05Z" (now | mustDateModify .Values.firstStartWindow) "UTC" }}
 {{- end }}
 {{- else if not (lookup "apps/v1" "StatefulSet" $namespace $name | dig "status" "readyReplicas" 0) }}

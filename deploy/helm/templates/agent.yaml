@@ -1,12 +1,9 @@
 {{- if .Values.agent.enabled }}
 {{- $agent := .Values.agent }}
-{{- $members := include "quorate.fullname" . }}
-{{- $domain := include "quorate.domain" . }}
-{{- $name := printf "%s-agent" $members }}
-{{- $endpoints := list }}
-{{- range until (int .Values.replicas) }}
-{{- $endpoints = append $endpoints (printf "%s-%d.%s:2379" $members . $domain) }}
-{{- end }}
+{{- $name := printf "%s-agent" (include "quorate.fullname" .) }}
+{{- $ca := (include "quorate.access" . | fromYaml).ca }}
+{{- $password := include "quorate.agentSecret" . }}
+{{- $secrets := dict "tls" $ca "agent-password" $password "token" $agent.tokenSecret "default-token" $agent.defaultTokenSecret }}
 {{- $services := dict "services" $agent.services | toJson }}
 {{- $inNamespace := printf "%s.%s" $name .Release.Namespace }}
 # A service may have a token.
@@ -61,15 +58,19 @@ spec:
             - agent
             - --name=$(NODE_NAME)
             - --address=$(NODE_ADDRESS)
-            - --endpoints={{ join "," $endpoints }}
+            - --endpoints={{ include "quorate.endpoints" . }}
             - --data-dir=/var/lib/quorate/agent
             - --config-file=/run/quorate/services.json
             - --listen=0.0.0.0:8500
             - --dns-listen=0.0.0.0:8600
             - --http-hosts={{ $name }},{{ $inNamespace }},{{ $inNamespace }}.svc,{{ $inNamespace }}.svc.cluster.local
             - --output=json
-            {{- if .Values.tlsSecret }}
+            {{- if $ca }}
             - --ca=/run/secrets/quorate/tls/ca.crt
+            {{- end }}
+            {{- if $password }}
+            - --user={{ $name }}
+            - --password-file=/run/secrets/quorate/agent-password/password
             {{- end }}
             {{- if $agent.tokenSecret }}
             - --token-file=/run/secrets/quorate/token/token
@@ -97,21 +98,13 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /var/lib/quorate}
             - {name: services, mountPath: /run/quorate, readOnly: true}
-            {{- range $volume, $secret := dict "tls" .Values.tlsSecret "token" $agent.tokenSecret "default-token" $agent.defaultTokenSecret }}
-            {{- if $secret }}
-            - {name: {{ $volume }}, mountPath: /run/secrets/quorate/{{ $volume }}, readOnly: true}
-            {{- end }}
+            {{- with include "quorate.secretMounts" $secrets | trim }}
+            {{- nindent 12 . }}
             {{- end }}
       volumes:
         - {name: data, emptyDir: {}}
         - {name: services, secret: {secretName: {{ $name }}-services}}
-        {{- with .Values.tlsSecret }}
-        # Only the CA. The key of the members would let a node join the cluster.
-        - {name: tls, secret: {secretName: {{ quote . }}, items: [{key: ca.crt, path: ca.crt}]}}
-        {{- end }}
-        {{- range $volume, $secret := dict "token" $agent.tokenSecret "default-token" $agent.defaultTokenSecret }}
-        {{- if $secret }}
-        - {name: {{ $volume }}, secret: {secretName: {{ quote $secret }}, defaultMode: 288}} # 0440
-        {{- end }}
+        {{- with include "quorate.clientVolumes" $secrets | trim }}
+        {{- nindent 8 . }}
         {{- end }}
 {{- end }}

@@ -15,5 +15,5 @@ kind: ConfigMap
 metadata:
   name: {{ quote $name }}
   labels: {{- include "quorate.labels" (list .) | nindent 4 }}
-data: {{- merge (include "quorate.cluster" . | fromYaml) (omit $settings "QUORATE_FOUND_BEFORE") | toYaml | nindent 2 }}
+data: {{- merge (include "quorate.cluster" . | fromYaml) (omit $settings "QUORATE_FOUND_BEFORE" "QUORATE_OPEN_ACCESS" "QUORATE_ROOT_PASSWORD_FILE") | toYaml | nindent 2 }}
 {{- end }}

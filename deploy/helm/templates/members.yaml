@@ -3,7 +3,8 @@
 {{- $ports := include "quorate.ports" . | fromYaml }}
 {{- $strategy := (.Values.updateStrategy).type | default "RollingUpdate" }}
 {{- include "quorate.checkValues" . }}
-{{- include "quorate.checkUpgrade" . -}}
+{{- include "quorate.checkUpgrade" . }}
+{{- $access := include "quorate.access" . | fromYaml -}}
 # A pod reads these settings when it starts. A change restarts no pod.
 apiVersion: v1
 kind: ConfigMap
@@ -114,10 +115,12 @@ spec:
             - name: QUORATE_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
-            {{- if .Values.tlsSecret }}
+            {{- with include "quorate.login" $access | trim }}
             # For commands in the pod.
+            {{- if $access.ca }}
             - {name: QUORATE_ENDPOINTS, value: "$(QUORATE_NAME).{{ $domain }}:2379"}
-            - {name: QUORATE_CA, value: /run/secrets/quorate/tls/ca.crt}
+            {{- end }}
+            {{- nindent 12 . }}
             {{- end }}
             # Each pod keeps the settings with which it was created. So a bad one stops only the first pod of a rollout.
             {{- range $variable, $value := include "quorate.settings" . | fromYaml }}
@@ -161,16 +164,18 @@ spec:
             - {name: data, mountPath: /var/lib/quorate}
             # `quorate snapshot verify` unpacks there.
             - {name: tmp, mountPath: /tmp}
-            {{- if .Values.tlsSecret }}
-            - {name: tls, mountPath: /run/secrets/quorate/tls, readOnly: true}
+            {{- with include "quorate.secretMounts" (dict "tls" $access.tls "root-password" $access.root) | trim }}
+            {{- nindent 12 . }}
             {{- end }}
             {{- with .Values.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
       volumes:
         - {name: tmp, emptyDir: {}}
-        {{- with .Values.tlsSecret }}
-        - {name: tls, secret: {secretName: {{ quote . }}, defaultMode: 288}} # 0440
+        {{- range $volume, $secret := dict "tls" $access.tls "root-password" $access.root }}
+        {{- if $secret }}
+        - {name: {{ $volume }}, secret: {secretName: {{ quote $secret }}, defaultMode: 288}} # 0440
+        {{- end }}
         {{- end }}
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}

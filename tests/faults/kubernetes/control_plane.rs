@@ -15,7 +15,7 @@ use tokio::process::Command;
 
 use super::kubelet::{NAMESPACES, NODE};
 
-/// In a pod, `quorate` is the script that the kubelet has written for it. The wait of `kubectl delete` goes by name,
+/// A command in a pod runs through the script that the kubelet has written. The wait of `kubectl delete` goes by name,
 /// so on a busy machine it can wait for the successor of a pod.
 const KUBECTL: &str = r#"
 kubectl() {
@@ -27,7 +27,7 @@ kubectl() {
     if [ "$1" != exec ]; then command kubectl "$@"; return; fi
     shift
     if [ "$1" = --stdin ]; then shift; fi
-    sh "pods/$(command kubectl config view --minify --output 'jsonpath={..namespace}').$1" "${@:4}"
+    sh "pods/$(command kubectl config view --minify --output 'jsonpath={..namespace}').$1" "${@:3}"
 }
 "#;
 
@@ -50,7 +50,7 @@ impl ControlPlane {
         let at = store.dir().display();
         let manager = format!(
             "server/bin/kube-controller-manager --kubeconfig {at}/config --leader-elect=false --secure-port 0 --controllers \
-             statefulset,daemonset,serviceaccount,disruption,garbagecollector,pvc-protection --use-service-account-credentials"
+             statefulset,daemonset,job,serviceaccount,disruption,garbagecollector,pvc-protection --use-service-account-credentials"
         );
         let controllers = spawn(store.dir(), &manager);
         let this = Self { api: server.api.clone(), _controllers: controllers, _server: server, store, began };

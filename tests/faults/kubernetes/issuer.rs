@@ -54,7 +54,7 @@ async fn one_value_adds_the_issuer_once() {
     plane
         .run(
             "kubectl create namespace quorate; kubectl label namespace quorate pod-security.kubernetes.io/warn=restricted
-             helm install quorate deploy/helm --set image=one,tlsSecret=tls,agent.enabled=true",
+             helm install quorate deploy/helm --set image=one,tlsSecret=tls,agent.enabled=true,agent.tokenSecret=t",
         )
         .await;
     assert_eq!([plane.run(JOBS).await.trim(), plane.run(MOUNTS).await.trim()], ["", "false false"]);
@@ -89,4 +89,8 @@ async fn one_value_adds_the_issuer_once() {
     auth.grant_role("root", "root").await.unwrap();
     auth.enable().await.unwrap();
     assert!(plane.run(&job).await.contains("run as root: quorate issuer add k8s --kubernetes --audience quorate"));
+    let as_root = format!("QUORATE_USER=root QUORATE_PASSWORD='a long password' {job}");
+    plane.run(&format!("{} quorate issuer remove k8s", as_root.split_once(" 'sh'").unwrap().0)).await;
+    plane.run(&as_root).await;
+    assert!(plane.run(&as_root).await.contains("exists, and stays"));
 }

@@ -3,6 +3,7 @@
 //!
 //! Invariants:
 //! - A volume belongs to the uid of its claim. So a new claim with the old name is empty.
+//! - The pod of a Job shares the network namespace of the agent.
 //! - Each image is the program of this build.
 //! - Pods cannot resolve the names of another namespace, so it can stand for another cluster.
 
@@ -122,8 +123,12 @@ impl Kubelet {
         let api = self.api.with_header("content-type", "application/json");
         let image = text(&pod["spec"]["containers"][0]["image"]);
         let is_sick = self.sick.lock().unwrap().get(&slot_of(pod)).is_some_and(|cure| cure != image);
-        if is_sick || own.process.as_mut().is_some_and(|process| process.ended().is_some()) {
+        let ended = own.process.as_mut().and_then(Process::ended);
+        if is_sick || ended.is_some() {
             (own.process, own.passed) = (None, None);
+        }
+        if ended.is_some_and(|status| status.success()) && pod["spec"]["restartPolicy"] == "OnFailure" {
+            return self.report(&path, uid, json!({"phase": "Succeeded"})).await;
         }
         let is_deleted = !pod["metadata"]["deletionTimestamp"].is_null();
         match &own.process {
@@ -132,6 +137,7 @@ impl Kubelet {
                 api.text(&format!("DELETE {path}"), now.to_string()).await;
                 return;
             }
+            None if pod["status"]["phase"] == "Succeeded" => return,
             None if is_sick || own.started.is_some_and(|at| at.elapsed() < BACK_OFF) => {}
             None => match self.script(pod).await {
                 Some(_) if pod["spec"]["nodeName"].is_null() => {
@@ -158,10 +164,14 @@ impl Kubelet {
         if own.started.is_some() && !is_known {
             let now = std::process::Command::new("date").args(["-u", "+%FT%TZ"]).output().unwrap();
             let condition = json!({"type": "Ready", "status": ready, "lastTransitionTime": foreign::text(&now).trim()});
-            let change = json!({"metadata": {"uid": uid}, "status": {"phase": "Running", "conditions": [condition]}});
-            let api = self.api.with_header("content-type", "application/merge-patch+json");
-            api.text(&format!("PATCH {path}/status"), change.to_string()).await;
+            self.report(&path, uid, json!({"phase": "Running", "conditions": [condition]})).await;
         }
+    }
+
+    async fn report(&self, path: &str, uid: &str, status: Json) {
+        let change = json!({"metadata": {"uid": uid}, "status": status});
+        let api = self.api.with_header("content-type", "application/merge-patch+json");
+        api.text(&format!("PATCH {path}/status"), change.to_string()).await;
     }
 
     async fn passes_probes(&self, pod: &Json) -> bool {
@@ -200,15 +210,15 @@ impl Kubelet {
         Some(entries)
     }
 
-    /// Writes the script that runs `quorate` in the pod, and gives it with the pod's arguments. `None`: a volume is missing.
+    /// Writes the script that runs a command in the pod, and gives it with the pod's command. `None`: a volume is missing.
     async fn script(&self, pod: &Json) -> Option<(PathBuf, Vec<String>)> {
         let container = &pod["spec"]["containers"][0];
-        let set = text(&pod["metadata"]["labels"]["app"]).trim_end_matches("-agent");
+        let set = text(&pod["metadata"]["labels"]["app"]).trim_end_matches("-agent").trim_end_matches("-account");
         let host = |index| format!("{} {set}-{index}.{set}-members", self.network.address(first_slot(pod) + index));
         std::fs::write(self.file(pod, ".hosts"), (0..MEMBERS).map(host).collect::<Vec<_>>().join("\n") + "\n").unwrap();
         let mut inner = format!(
-            "mount --bind {} /etc/hosts\nmount -t tmpfs run /run\nmount -t tmpfs lib /var/lib\ntouch /run/program\n\
-             mount --bind {} /run/program\n",
+            "mount --bind {} /etc/hosts\nmount -t tmpfs run /run\nmount -t tmpfs lib /var/lib\nmkdir /run/bin\n\
+             touch /run/bin/quorate\nmount --bind {} /run/bin/quorate\n",
             self.file(pod, ".hosts").display(),
             binary().display()
         );
@@ -223,15 +233,18 @@ impl Kubelet {
         let variables = self.variables(pod).await?;
         let assigned: Vec<_> = variables.iter().map(|(name, value)| format!("{name}=\"{value}\"")).collect();
         let user = "setpriv --reuid 379 --regid 379 --clear-groups --no-new-privs";
-        writeln!(inner, "cd /\nexec {user} env -i {} /run/program \"$@\"", assigned.join(" ")).unwrap();
+        writeln!(inner, "cd /\nexec {user} env -i PATH=/run/bin:/usr/bin {} \"$@\"", assigned.join(" ")).unwrap();
         let (script, next) = (self.file(pod, ""), self.file(pod, ".next"));
         let namespace = self.network.namespace(slot_of(pod));
         std::fs::write(&next, format!("exec ip netns exec {namespace} sh -ec '{inner}' pod \"$@\"\n")).unwrap();
         std::fs::rename(next, &script).unwrap();
-        let arguments = items(&container["args"]).iter().map(|argument| expand(text(argument), &variables));
-        let arguments: Vec<String> =
-            if container["args"].is_null() { vec!["serve".to_owned()] } else { arguments.collect() };
-        Some(("sh".into(), [vec![script.display().to_string()], arguments].concat()))
+        let command: Vec<&str> = match (items(&container["command"]), items(&container["args"])) {
+            ([], []) => vec!["quorate", "serve"],
+            ([], arguments) => ["quorate"].into_iter().chain(arguments.iter().map(text)).collect(),
+            (command, arguments) => command.iter().chain(arguments).map(text).collect(),
+        };
+        let command = command.into_iter().map(|word| expand(word, &variables));
+        Some(("sh".into(), [script.display().to_string()].into_iter().chain(command).collect()))
     }
 
     async fn variables(&self, pod: &Json) -> Option<BTreeMap<String, String>> {

@@ -1,5 +1,6 @@
 //! The Helm chart in a real control plane, by the commands of `docs/operate/kubernetes.md`.
 
+mod access;
 mod control_plane;
 mod issuer;
 mod kubelet;
@@ -50,9 +51,10 @@ async fn in_kubernetes(story: impl AsyncFnOnce(&ControlPlane, &Kubelet)) {
 
 /// A client of the members from this slot on.
 async fn connect(plane: &ControlPlane, kubelet: &Kubelet, first: usize) -> Client {
-    let tls = Tls::new().ca_file(plane.dir().join("certs/ca.crt")).server_name("quorate");
+    let tls = Tls::new().ca_file(plane.dir().join("ca.crt")).server_name("quorate");
+    let password = std::fs::read_to_string(plane.dir().join("root.password")).unwrap();
     let endpoints = (first..first + MEMBERS).map(|slot| format!("{}:2379", kubelet.network.address(slot)));
-    Client::builder().endpoints(endpoints).tls(tls).deadline(PATIENCE).connect().await.unwrap()
+    Client::builder().endpoints(endpoints).tls(tls).user("root", password).deadline(PATIENCE).connect().await.unwrap()
 }
 
 /// Waits until the controller has seen the last change in the first namespace, and counts this many ready pods.
@@ -89,6 +91,12 @@ async fn operate(plane: &ControlPlane, kubelet: &Kubelet) {
     let window = format!("helm install --set firstStartWindow={}s", WINDOW.as_secs());
     plane.run(&manual("Install").replace("helm install", &window)).await;
     let closed = Instant::now() + WINDOW;
+    plane.run(&manual("Log in")).await;
+    plane.run(&manual("Give a program access")).await;
+    let token = "$(kubectl get secret orders-quorate --output 'jsonpath={.data.token}' | base64 -d)";
+    let put = format!("kubectl exec quorate-0 -- env QUORATE_USER= QUORATE_TOKEN={token} quorate put");
+    plane.run(&format!("{put} /orders/7 paid")).await;
+    plane.refuses(&format!("{put} /greeting bye"), "/greeting").await;
     let client = connect(plane, kubelet, 0).await;
 
     let load = Load::start(&client, 2);
@@ -123,24 +131,40 @@ async fn operate(plane: &ControlPlane, kubelet: &Kubelet) {
     plane.run(&manual("All volumes are lost")).await;
     report.assert_exactly_once(&client).await;
 
-    plane.run(&manual("The agent")).await;
-    let agent = Web::new(&format!("{}:8500", kubelet.network.address(AGENT_SLOT)))
-        .with_header("host", "quorate-agent.quorate:8500");
-    until("the service of the node", || async {
-        let (_, found) = agent.text("GET /v1/catalog/service/node-exporter", "").await;
-        if found.contains(NODE) { Ok(()) } else { Err(found) }
-    })
-    .await;
+    run_the_agent(plane, kubelet).await;
     reinstall(plane).await;
     report.assert_exactly_once(&client).await;
     values::check(plane).await;
+}
+
+/// The agent registers the service of its node with an account of its own, and lends that account to no caller.
+async fn run_the_agent(plane: &ControlPlane, kubelet: &Kubelet) {
+    plane.run(&manual("The agent")).await;
+    let agent = Web::new(&format!("{}:8500", kubelet.network.address(AGENT_SLOT)))
+        .with_header("host", "quorate-agent.quorate:8500");
+    let token = plane.run("kubectl exec quorate-0 -- quorate token create --role quorate-agent 2> /dev/null").await;
+    let reader = agent.with_header("x-consul-token", token.trim());
+    let request = "GET /v1/catalog/service/node-exporter";
+    until_within(3 * PATIENCE, "the service of the node", async || {
+        let (_, found) = reader.text(request, "").await;
+        if found.contains(NODE) { Ok(()) } else { Err(found) }
+    })
+    .await;
+    assert!(!agent.text(request, "").await.1.contains(NODE));
+    assert_eq!(agent.text("PUT /v1/agent/service/register", r#"{"Name": "node-exporter", "ID": "x"}"#).await.0, 403);
+
+    // Another service makes a new Job, which finds the account.
+    let services = r#"[{"Name": "logs", "Port": 9200}]"#;
+    plane.run(&format!("{UPGRADE} --set-json 'agent.services={services}'")).await;
+    plane.run("kubectl wait --for condition=Complete jobs --all --timeout 3m").await;
+    plane.until("kubectl exec quorate-0 -- quorate service resolve logs").await;
 }
 
 /// An install that finds old claims lets no pod begin a cluster.
 async fn reinstall(plane: &ControlPlane) {
     plane.refuses(&format!("{UPGRADE} --set storage.size=9Gi"), "Forbidden").await;
     plane.run("helm uninstall quorate; kubectl wait --for delete pods --all --timeout 3m").await;
-    let values = "--set image=quorate,tlsSecret=quorate-tls,storage.directory=restored";
+    let values = "--set image=quorate,storage.directory=restored";
     let notes = plane
         .run(&format!("helm install quorate deploy/helm {values}; kubectl rollout status statefulset/quorate"))
         .await;

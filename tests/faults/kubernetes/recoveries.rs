@@ -32,12 +32,12 @@ async fn the_manual_leads_to_a_new_kubernetes_cluster_and_back_and_old_data_neve
         let _bucket = story.start_bucket().await;
         let install = format!("{SECRET}\nhelm install --values backups.yaml --set backups.interval=3s");
         plane.run(&manual("Install").replace("helm install", &install)).await;
+        plane.run(&manual("Log in")).await;
         story.move_and_fail_back().await;
         story.restore_and_roll_back().await;
         story.lose_the_majority().await;
-        plane
-            .run(&format!("kubectl config use-context new; kubectl delete pvc --all\n{}", manual("Without Helm")))
-            .await;
+        plane.run("kubectl config use-context new; kubectl delete pvc,secrets --all").await;
+        plane.run(&(manual("Your own Secrets") + &manual("Without Helm"))).await;
         // The manifest was rendered for another namespace, and its guard must work here too.
         let shrink = "kubectl patch statefulset quorate --dry-run=server --patch 'spec: {replicas: 1}'";
         plane.until(&format!("({shrink} 2>&1 || true) | grep 'default.rollout.*still votes'")).await;
@@ -83,18 +83,20 @@ impl Story<'_> {
         self.greet(0, "hello", "saved").await;
         let list = "env $(cat s3.env) quorate snapshot list s3://backups/quorate/ --output json";
         plane.until(&format!("{list} | jq --exit-status 'any(.backups[]; .revision >= {})'", self.revision)).await;
-        plane.run("helm get values quorate --output yaml | grep -v interval > values.yaml").await;
+        plane.run(&manual("Backups")).await;
+        // Here the other Kubernetes cluster is another namespace.
+        plane.run("sed --in-place '/interval\\|^    namespace:/d' values.yaml secrets.yaml").await;
         (0..MEMBERS).for_each(|slot| kubelet.sicken(slot, ""));
         until_ready(plane, 0).await;
 
-        let tls = "kubectl create secret generic quorate-tls --from-file certs/quorate";
-        plane.run(&format!("kubectl config use-context new; kubectl create namespace second; {tls}; {SECRET}")).await;
+        let copy = "kubectl create --filename secrets.yaml";
+        plane.run(&format!("kubectl config use-context new; kubectl create namespace second; {copy}; {SECRET}")).await;
         // A slip: the usual install must begin no empty cluster beside the backups.
         plane.run("helm install quorate deploy/helm --values values.yaml").await;
         for pod in 0..MEMBERS {
             plane.until(&format!("grep 'has backups' pods/second.quorate-{pod}.log")).await;
         }
-        plane.run("helm uninstall quorate; kubectl delete pvc --all").await;
+        plane.run("helm uninstall quorate; kubectl delete pvc --all; kubectl delete --filename secrets.yaml").await;
         kubelet.sicken(MEMBERS + 2, "");
         plane.run(&beside_a_sick_pod("A new Kubernetes cluster")).await;
         self.greet(MEMBERS, "saved", "moved").await;

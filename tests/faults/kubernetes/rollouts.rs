@@ -12,7 +12,7 @@ const HAS_DATA: &str = "kubectl exec quorate-0 -- quorate get /greeting | grep h
 fn rendered(values: &str) -> String {
     format!(
         "helm get values quorate --output yaml | helm template quorate deploy/helm --values - --set {values} \
-         | kubectl apply --field-manager helm --filename -"
+         --set tlsSecret=quorate-tls,rootPasswordSecret=quorate-root | kubectl apply --field-manager helm --filename -"
     )
 }
 

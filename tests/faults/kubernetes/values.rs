@@ -5,7 +5,7 @@ use quorate_tests::foreign;
 use super::control_plane::ControlPlane;
 
 fn render(values: &str) -> String {
-    format!("echo '{{{values}}}' | helm template q deploy/helm --set image=q --values -")
+    format!("echo '{{{values}}}' | helm template q deploy/helm --set image=q,openAccess=true --values -")
 }
 
 pub async fn check(plane: &ControlPlane) {
@@ -25,7 +25,8 @@ async fn check_validity(plane: &ControlPlane) {
          agent.enabled=true,agent.tokenSecret=t,agent.defaultTokenSecret=d,monitoring.dashboard=true,storage.class=fast,\
          commonLabels.a=b,podLabels.c=d,service.annotations.e=f,headlessService.annotations.g=h,extraEnv[0].name=I,\
          extraEnvFrom[0].secretRef.name=j,agent.podLabels.k=l,agent.service.annotations.m=n,agent.extraEnv[0].name=O,\
-         serviceAccountAudience=quorate"
+         serviceAccountAudience=quorate,rootPasswordSecret=r,networkPolicy.enabled=true,\
+         networkPolicy.extraPeers[0].ipBlock.cidr=10.0.0.0/8"
     );
     plane
         .run(&format!("helm lint --strict deploy/helm --set '{all},monitoring.rules=true,monitoring.podMonitor=true'"))
@@ -36,7 +37,7 @@ async fn check_validity(plane: &ControlPlane) {
 
 async fn check_results(plane: &ControlPlane) {
     // The values, texts of the result, and a text that it must not have.
-    let cases: [(&str, &[&str], &str); 9] = [
+    let cases: [(&str, &[&str], &str); 12] = [
         (
             "settings: {quota-bytes: 4000000000, audit-log: off, console: on, backup-dir: /b/c}, backups: {keep: 100}, \
              extraVolumeMounts: [{name: b, mountPath: /b/}], extraVolumes: [{name: b, nfs: {server: s, path: /}}]",
@@ -49,6 +50,17 @@ async fn check_results(plane: &ControlPlane) {
         ("resources: {requests: {memory: 1.5Gi}}, rolloutGuard: false", &["768MiB"], "AdmissionPolicy"),
         ("resources: {limits: {memory: 1Gi}}, nameOverride: x", &["q-x-0.q-x-members"], "MEMORY_BYTES"),
         ("agent: {enabled: true, services: [{name: a, token: hidden}]}", &["kind: Secret"], "hidden"),
+        ("tlsSecret: t, clientTls: false, agent: {enabled: true}", &["QUORATE_PEER_TLS_DIR"], "ca.crt"),
+        (
+            "rootPasswordSecret: r, agent: {enabled: true, passwordSecret: p, services: [{name: a}, {name: own, token: t}]}",
+            &["--user=q-agent", r#""add-agent","q-agent","a"]"#],
+            "helm.sh/hook",
+        ),
+        (
+            "networkPolicy: {enabled: true}, ports: {consul: true}",
+            &["- {port: 8500}", "[{port: 2380}]"],
+            "- {port: 2380}",
+        ),
         ("fullnameOverride: x, agent: {enabled: true}", &["--endpoints=x-0.x-members"], "q-"),
         (
             "podLabels: {a: pod}, service: {annotations: {a: service}}, extraEnv: [{name: QUORATE_MEMORY_BYTES, value: 1GiB}]",
@@ -73,6 +85,7 @@ async fn check_refusals(plane: &ControlPlane) {
         "podLabels.app=other",
         "serviceAccountAudience=$(A)",
         "settings.cluster-state=new",
+        "settings.root-password-file=/a",
         "settings.found-before=2027-13-01T00:00:00Z",
         "settings.backup-dir=/var/lib/quorate-backups",
         "settings.backup-dir=/b,extraVolumeMounts[0].name=b,extraVolumeMounts[0].mountPath=/b,extraVolumes[0].name=b,\
@@ -83,7 +96,7 @@ async fn check_refusals(plane: &ControlPlane) {
     ];
     for value in wrong {
         let name = value.split_once('=').unwrap().0.rsplit('.').next().unwrap();
-        plane.refuses(&format!("helm template q deploy/helm --set 'image=q,{value}'"), name).await;
+        plane.refuses(&format!("helm template q deploy/helm --set 'image=q,openAccess=true,{value}'"), name).await;
     }
     plane.refuses(&render("extraEnv: [{name: QUORATE_CLUSTER_STATE, value: new}]"), "the chart sets").await;
 }

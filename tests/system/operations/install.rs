@@ -27,15 +27,16 @@ async fn the_packages_work_in_a_fresh_debian_root() {
     println!("{}", foreign::text(&output));
 }
 
-/// Builds the image with podman, and runs its checks. With a released program, they upgrade a cluster from that one.
+/// Builds the image with podman, and runs its checks. With a released program, they upgrade its clusters, and roll them back.
 async fn check_image(work: &Path, earlier: Option<&Path>) {
     assert!(
         rustix::process::geteuid().is_root(),
         "this test makes a Debian root and runs containers, which takes root"
     );
     foreign::install_only("containers").await;
+    foreign::install_only("kubernetes").await;
     let mut script = Command::new(foreign::root().join("tests/package/image.sh"));
-    script.arg(binary()).arg(work).arg(foreign::installed()).args(earlier);
+    script.arg(binary()).arg(work).arg(foreign::installed()).args(earlier).args(earlier.map(|_| previous_release()));
     let output = foreign::output(&mut script, INSTALL_PATIENCE).await;
     assert!(output.status.success(), "{}", foreign::text(&output));
     println!("{}", foreign::text(&output));
