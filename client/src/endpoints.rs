@@ -139,7 +139,9 @@ impl Endpoint {
 fn parse(given: &str, is_secure: bool) -> Result<String> {
     let (scheme, bare) = given.split_once("://").map_or((None, given), |(scheme, bare)| (Some(scheme), bare));
     let bare = bare.strip_suffix('/').unwrap_or(bare);
-    let wrong = |why: &str| Error::invalid(format!("the endpoint {given:?} {why}; write it as \"host:port\""));
+    // The part before an `@` may be a password.
+    let shown = given.rsplit_once('@').map_or_else(|| given.to_owned(), |(_, host)| format!("…@{host}"));
+    let wrong = |why: &str| Error::invalid(format!("the endpoint {shown:?} {why}; write it as \"host:port\""));
     match (scheme, is_secure) {
         (None, _) | (Some("http"), false) | (Some("https"), true) => {}
         (Some("http"), true) => return Err(wrong("is for plain text, but this client uses TLS")),

@@ -63,6 +63,16 @@ enum Pem {
 }
 
 impl Tls {
+    /// Whether this value of `QUORATE_TLS` turns on TLS. Members read the same variable, so their modes count too.
+    #[doc(hidden)]
+    pub fn is_required_by(mode: &str) -> crate::Result<bool> {
+        match mode.trim().to_ascii_lowercase().as_str() {
+            "required" | "on" | "true" | "yes" | "1" => Ok(true),
+            "" | "optional" | "off" | "false" | "no" | "0" => Ok(false),
+            _ => Err(crate::Error::invalid(format!("QUORATE_TLS is {mode:?}; write required or off"))),
+        }
+    }
+
     /// Trusts the certificate authorities of this system, until a method sets another one.
     ///
     /// ```no_run

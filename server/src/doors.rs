@@ -19,7 +19,7 @@ use quorate_services::CheckNetworks;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-use crate::server::StartError;
+use crate::StartError;
 
 /// A member that stops waits this long until all accepted requests are answered.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);

@@ -6,7 +6,7 @@
 use quorate_base::config::Config;
 use tempfile::TempDir;
 
-use crate::server::{Server, StartError};
+use crate::{Server, StartError};
 
 /// A single member in this process.
 pub struct Ephemeral {

@@ -9,13 +9,17 @@
 mod doors;
 #[warn(missing_docs)]
 mod ephemeral;
+mod first_access;
 mod lost_cluster;
 pub mod restore;
 #[warn(missing_docs)]
 mod server;
+#[warn(missing_docs)]
+mod start_error;
 
 pub use ephemeral::{Ephemeral, ephemeral};
 pub use quorate_base::config;
 pub use quorate_consensus as consensus;
 pub use quorate_member::Reloaded;
-pub use server::{Server, StartError};
+pub use server::Server;
+pub use start_error::StartError;

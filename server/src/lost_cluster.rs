@@ -45,7 +45,7 @@ pub(crate) async fn allows_founding(config: &Config) -> Result<bool, Unusable> {
     }
 }
 
-async fn until_one_has_a_cluster(config: &Config, listed: &[(String, String)]) -> Result<(), Unusable> {
+pub(crate) async fn until_one_has_a_cluster(config: &Config, listed: &[(String, String)]) -> Result<(), Unusable> {
     let local = LocalMember::new(chance::id(MemberId::new), config.name.clone(), String::new(), None);
     let links = Links::new(Arc::new(local), config.timing, MemberTls::open(config)?);
     loop {

@@ -12,24 +12,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_base::config::{Config, Start};
-use quorate_base::error::ConsensusError;
-use quorate_base::net::addresses::{Addresses, UnknownAddress};
+use quorate_base::net::addresses::Addresses;
 use quorate_base::runtime::latest;
 use quorate_base::runtime::tasks::{MemberRuntime, Task, Tasks};
 use quorate_base::tls::MemberTls;
 use quorate_base::tls::folder::PortKind;
-use quorate_base::tls::pem::Unusable;
+use quorate_consensus::Consensus;
 use quorate_consensus::cluster::bootstrap::{Bootstrap, BootstrapError};
 use quorate_consensus::cluster::disk_space::DiskSpace;
 use quorate_consensus::cluster::meeting::MAY_NOT_FOUND;
 use quorate_consensus::cluster::shared_settings::{OwnSetting, SharedSettings};
 use quorate_consensus::cluster::standing::Data;
-use quorate_consensus::data_dir::{DataDir, DataDirError};
+use quorate_consensus::data_dir::DataDir;
 use quorate_consensus::start::assemble::{Assembled, Assembly};
 use quorate_consensus::store::read_cache::Caches;
 use quorate_consensus::store::snapshotter::SnapshotRules;
 use quorate_consensus::store::state_dir::with_advice;
-use quorate_consensus::{Consensus, ConsensusStartError};
 use quorate_door_zookeeper::SaslUsers;
 use quorate_member::access::Meters;
 use quorate_member::access::sessions::SessionKey;
@@ -37,11 +35,13 @@ use quorate_member::leader::{LeaderJobs, Lessor, Listeners};
 use quorate_member::watch::Hub;
 use quorate_member::{HistoryGuard, Identity, MemberOwner, MemberParts, Port, Reloaded};
 use quorate_proto::{ClusterId, MemberId, Revision};
+use quorate_state::accounts::SecretHash;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
 use crate::doors::{BoundDoors, Doors, sasl_users};
 use crate::restore::raised;
+use crate::{StartError, first_access};
 
 /// A part that has failed reports its reason within this time.
 const REASON_TIMEOUT: Duration = Duration::from_secs(1);
@@ -78,9 +78,12 @@ impl Server {
         let is_allowed = Box::pin(crate::lost_cluster::allows_founding(&config)).await?;
         // The time of `found-before` may have passed meanwhile.
         check_new_member(&config)?;
-        let may_found = is_allowed && Box::pin(raised::prepare(&config)).await.map_err(StartError::Failed)?;
+        let is_allowed = is_allowed && Box::pin(first_access::allows_founding(&config)).await?;
+        let password = if is_allowed { first_access::root_password(&config)? } else { None };
+        let may_found =
+            is_allowed && Box::pin(raised::prepare(&config, password.clone())).await.map_err(StartError::Failed)?;
         loop {
-            if let Some(server) = Box::pin(Self::open_once(config.clone(), may_found)).await? {
+            if let Some(server) = Box::pin(Self::open_once(config.clone(), may_found, password.clone())).await? {
                 raised::warn_if_lower(&config, &server.consensus);
                 return Ok(server);
             }
@@ -95,7 +98,11 @@ impl Server {
     }
 
     /// `None`: the member has set its restored data aside, and must be opened again.
-    async fn open_once(config: Config, may_found: bool) -> Result<Option<Self>, StartError> {
+    async fn open_once(
+        config: Config,
+        may_found: bool,
+        root_password: Option<SecretHash>,
+    ) -> Result<Option<Self>, StartError> {
         let tls = MemberTls::open(&config)?;
         let sasl_users = sasl_users(&config)?;
         let tasks = Tasks::default();
@@ -113,7 +120,8 @@ impl Server {
         tls.check_hosts(&addresses.client, &addresses.peer);
         tasks.spawn_until_stopped(Task::Certificates, runtime.handle(), tls.clone().watch());
         let assembly = assembly(&config, &tls, &data_dir, ports.peers, addresses, sink, (&tasks, &runtime))?;
-        let Assembled { consensus, local, bootstrap, .. } = Assembly { may_found, ..assembly }.start().await?;
+        let Assembled { consensus, local, bootstrap, .. } =
+            Assembly { may_found, root_password, ..assembly }.start().await?;
         consensus.audit_claims(Arc::downgrade(&meters));
         let consensus = Arc::new(consensus);
         hub.begin(Revision(consensus.applied_now().revision));
@@ -158,11 +166,13 @@ impl Server {
     }
 
     /// Makes those checks of [`Server::start`] that change nothing: of the certificates, of the users for SASL, and of a
-    /// new member's addresses.
+    /// new member's addresses and access.
     pub fn check(config: &Config) -> Result<(), StartError> {
         MemberTls::open(config)?;
         sasl_users(config)?;
-        check_new_member(config)
+        check_new_member(config)?;
+        first_access::root_password(config)?;
+        first_access::check(config)
     }
 
     /// The id of this member.
@@ -376,6 +386,7 @@ fn assembly(
         client_address: addresses.client,
         start: config.start.clone(),
         may_found: config.may_found,
+        root_password: None,
         observer: config.observer,
         timing: config.timing,
         tls: tls.clone(),
@@ -440,51 +451,5 @@ async fn failure(tasks: &Tasks) -> String {
     match tasks.failed().wait_for(Option::is_some).await {
         Ok(reason) => reason.as_deref().map(with_advice).unwrap_or_default(),
         Err(_) => "the member has stopped".to_owned(),
-    }
-}
-
-/// Why a member did not start.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// The certificates of the member cannot be used.
-    #[error(transparent)]
-    Certificates(#[from] Unusable),
-    /// The data directory belongs to another member, is damaged, or is in use.
-    #[error(transparent)]
-    DataDir(#[from] DataDirError),
-    /// The member cannot listen on an address.
-    #[error("cannot listen on {address}: {error}; is another process there, or is it not an address of this machine?")]
-    Listen {
-        /// The address, as the configuration has it.
-        address: String,
-        /// The error of the operating system.
-        error: io::Error,
-    },
-    /// A new member does not know the address at which others reach it.
-    #[error(transparent)]
-    Address(#[from] UnknownAddress),
-    /// The store, the log or openraft did not start.
-    #[error(transparent)]
-    Consensus(#[from] ConsensusStartError),
-    /// The member could not join or form its cluster.
-    #[error(transparent)]
-    Bootstrap(#[from] BootstrapError),
-    /// The committed entries could not be applied.
-    #[error("recovery did not end: {0}")]
-    Recovery(ConsensusError),
-    /// A part of the member failed during the start.
-    #[error("{0}")]
-    Failed(String),
-    /// The operating system refused something.
-    #[error("{}", with_advice(&.0.to_string()))]
-    Io(#[from] io::Error),
-    /// The gRPC services could not be built.
-    #[error("the services could not be put together: {0}")]
-    Services(String),
-}
-
-impl StartError {
-    pub(crate) fn listen(address: &str, error: io::Error) -> Self {
-        Self::Listen { address: address.to_owned(), error }
     }
 }

@@ -424,6 +424,7 @@ impl Place {
         if let Some(eureka) = &self.eureka {
             flags.extend(["--eureka-listen", eureka]);
         }
+        flags.extend(self.namespace.as_ref().map(|_| "--open-access"));
         flags.into_iter().map(str::to_owned).collect()
     }
 }

@@ -28,6 +28,7 @@ pub mod pauses;
 pub mod pods;
 pub mod process;
 pub mod restart;
+pub mod search;
 pub mod segments;
 pub mod tmpfs;
 pub mod turn;

@@ -36,6 +36,7 @@ mod holding;
 mod hosts;
 mod in_use;
 mod keys;
+mod leaks;
 mod lock_names;
 mod once;
 mod one_tree;

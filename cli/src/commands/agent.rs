@@ -126,7 +126,7 @@ fn settings(args: AgentArgs, connection: &Connection) -> AgentSettings {
         stays: args.stay,
         has_credentials: connection.user().or(connection.token()).is_some(),
         ignored_settings: args.ignore_setting,
-        access: HttpAccess { origins: args.http_origins, hosts: args.http_hosts },
+        access: HttpAccess { origins: args.http_origins, hosts: args.http_hosts, own_hosts: Vec::new() },
         lease_ttl: args.lease_ttl,
         repair_interval: args.repair_interval,
     }

@@ -18,9 +18,9 @@ use clap::{Arg, ArgAction, ArgMatches, Args, FromArgMatches};
 use quorate_base::runbook::Symptom;
 use quorate_consensus::data_dir::{DataDir, Mark};
 use quorate_member::Bucket;
-use quorate_server::Server;
 use quorate_server::config::{Config, ConfigError, SETTINGS, Setting, Settings, Source};
 use quorate_server::restore::started_without_force;
+use quorate_server::{Server, StartError};
 use quorate_verbs::failure::Failure;
 use quorate_verbs::output::{Output, note};
 use quorate_verbs::signals::Signals;
@@ -48,6 +48,7 @@ Examples:
       --join 127.0.0.1:12379
   quorate serve --name standby … --join 127.0.0.1:12379 --observer   a member that never votes
   quorate serve --tls-dir certs/n1                with TLS on both ports; `quorate cert` makes the certificates
+  quorate serve --listen 0.0.0.0:2379 --tls-dir certs/n1 --root-password-file root.password   with access control
   quorate serve --zookeeper-listen 127.0.0.1:2181   also serve clients of ZooKeeper
   quorate serve --consul-listen 127.0.0.1:8500      also serve clients of Consul
   quorate serve --name n1 --data-dir d1 --force-new-cluster   after losing a majority; try --dry-run first";
@@ -161,7 +162,7 @@ pub fn run(args: ServeArgs, output: Output) -> Result<(), Failure> {
 /// Prints the settings, if a member could start with them. It opens no port and no data directory.
 fn check(settings: &Settings, config: &Config, output: Output) -> Result<(), Failure> {
     log::parse(&config.log)?;
-    Server::check(config).map_err(|error| Failure::Failed(error.to_string()))?;
+    Server::check(config).map_err(|error| not_started(&error))?;
     // This is no failure: the member starts without the keys, and they may be in variables that only it has.
     if let Some(uploads) = &config.uploads
         && let Err(error) = Bucket::open(&uploads.url.bucket, &uploads.access, || true)
@@ -171,7 +172,7 @@ fn check(settings: &Settings, config: &Config, output: Output) -> Result<(), Fai
     if let Err(error) = config.check_backup_recipients() {
         note(&format!("no backup could be saved: {error}"));
     }
-    let rows = settings.effective().map(|(name, value, source)| {
+    let rows = settings.shown_values().map(|(name, value, source)| {
         let value = match name {
             "cache-bytes" if value.is_empty() => config.cache_bytes.to_string(),
             "memory-bytes" if value.is_empty() => config.memory_bytes().to_string(),
@@ -185,6 +186,13 @@ fn check(settings: &Settings, config: &Config, output: Output) -> Result<(), Fai
     }
     let rows: Vec<_> = rows.map(|(name, value, source)| vec![name.to_owned(), source, value]).collect();
     output.table(&["SETTING", "SOURCE", "VALUE"], &rows)
+}
+
+fn not_started(error: &StartError) -> Failure {
+    match error {
+        StartError::Access(text) => Failure::Usage(text.clone()),
+        error => Failure::Failed(error.to_string()),
+    }
 }
 
 fn refused(error: &ConfigError) -> Failure {
@@ -251,7 +259,7 @@ async fn serve(config: Config, force: Option<ForcedStart>, reloader: Reloader, o
     if force.is_none() && (opened.is_ok() || Mark::Replaced.is_in(&config.data_dir)) {
         started_without_force(&config.data_dir).map_err(|error| Failure::Failed(error.to_string()))?;
     }
-    let server = opened.map_err(|error| Failure::Failed(error.to_string()))?;
+    let server = opened.map_err(|error| not_started(&error))?;
     console::announce(&config, &server, output);
     server.on_reload(move || reloader.read());
     let failed = tokio::select! {

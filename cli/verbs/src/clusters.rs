@@ -48,7 +48,8 @@ impl Clusters {
 
     fn parse(text: &str, file: PathBuf) -> Result<Self, Failure> {
         let wrong = |what: String| Failure::Usage(format!("{}: {what}", file.display()));
-        let mut table: toml::Table = text.parse().map_err(|error: toml::de::Error| wrong(error.to_string()))?;
+        let mut table: toml::Table =
+            text.parse().map_err(|error| wrong(quorate_base::text::toml_fault(text, &error)))?;
         let clusters = table.remove("clusters");
         if let Some(name) = table.keys().next() {
             return Err(wrong(format!("{name:?} is unknown; a cluster begins with [clusters.NAME]")));

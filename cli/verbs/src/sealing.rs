@@ -230,8 +230,8 @@ mod tests {
 
     #[test]
     fn a_sealed_text_in_another_spelling_does_not_reach_a_program() {
-        let opener = IdentityArgs { identity: Vec::new() }.read().unwrap();
-        let opened = |key: &str, value: Vec<u8>| opener.begin().value(key.as_bytes(), &value.into());
+        let reader = IdentityArgs { identity: Vec::new() }.read().unwrap();
+        let opened = |key: &str, value: Vec<u8>| reader.begin().value(key.as_bytes(), &value.into());
         let escaped = format!("a={}", MARK.replace(':', "\\:"));
         assert!(needs_opening(escaped.as_bytes()));
         assert!(opened("/a.properties", escaped.into()).unwrap_err().to_string().contains("backslashes"));

@@ -22,6 +22,9 @@ use crate::failure::Failure;
 /// The variable with the password of the user. There is no flag for it, because others could see it.
 pub const PASSWORD: (&str, &str) = ("password", "QUORATE_PASSWORD");
 
+/// The variable that demands TLS. Its flag belongs to `serve`, and a client writes `https://` instead.
+const TLS: (&str, &str) = ("tls", "QUORATE_TLS");
+
 /// The address at which a member serves clients by default.
 pub const ENDPOINT_DEFAULT: &str = "127.0.0.1:2379";
 
@@ -121,6 +124,16 @@ impl TargetArgs {
 
     /// The value of each option. Those of `tls-dir` are also in `ca`, `cert` and `key`.
     pub fn resolve(&self) -> Result<Values, Failure> {
+        let mut values = self.chosen()?;
+        values.remove(TLS.0);
+        // This variable also holds for a named cluster, so that nothing is sent in clear against it.
+        if quorate::Tls::is_required_by(self.variables.get(TLS.0).map_or("", String::as_str))? {
+            values.insert(TLS.0, "required".to_owned());
+        }
+        Ok(values)
+    }
+
+    fn chosen(&self) -> Result<Values, Failure> {
         let Some(name) = self.cluster_name() else { return Ok(with_files(merge(self.variables.clone(), &self.flags))) };
         let clusters = Clusters::read()?;
         let cluster = clusters.find(name)?;
@@ -184,7 +197,7 @@ fn with_files(mut values: Values) -> Values {
 
 /// Whether a client with these options uses TLS.
 pub fn has_tls(values: &Values) -> bool {
-    let options = ["tls-dir", "ca", "cert", "server-name"];
+    let options = [TLS.0, "tls-dir", "ca", "cert", "server-name"];
     let is_https = values.get("endpoints").is_some_and(|endpoints| endpoints.contains("https://"));
     is_https || options.iter().any(|option| values.contains_key(option))
 }
@@ -222,7 +235,7 @@ impl FromArgMatches for TargetArgs {
             values.filter(|(_, value)| !value.is_empty()).collect()
         };
         let mut variables = from(ValueSource::EnvVariable);
-        variables.extend(variable(PASSWORD));
+        variables.extend([PASSWORD, TLS].into_iter().filter_map(variable));
         Ok(Self { flags: from(ValueSource::CommandLine), variables })
     }
 

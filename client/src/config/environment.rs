@@ -20,6 +20,7 @@ impl ClientBuilder {
     /// | Variable | Meaning |
     /// |---|---|
     /// | `QUORATE_ENDPOINTS` | the members, separated by commas; by default `127.0.0.1:2379` |
+    /// | `QUORATE_TLS` | `required` turns on TLS, as each of the next variables does |
     /// | `QUORATE_TLS_DIR` | a directory with `ca.crt`, and perhaps `client.crt` and `client.key`, or `tls.crt` and `tls.key` |
     /// | `QUORATE_CA`, `QUORATE_CERT`, `QUORATE_KEY` | single files, which win over those of the directory |
     /// | `QUORATE_SERVER_NAME` | the name in the certificates of the members |
@@ -79,7 +80,8 @@ impl Variables<'_> {
                 certificate = Some(own);
             }
         }
-        let mut tls = ca.map(|ca| Tls::new().ca_file(ca));
+        let is_required = Tls::is_required_by(&self.text("QUORATE_TLS").unwrap_or_default())?;
+        let mut tls = ca.map(|ca| Tls::new().ca_file(ca)).or_else(|| is_required.then(Tls::new));
         if let Some(certificate) = certificate {
             let key = key.unwrap_or_else(|| certificate.clone());
             tls = Some(tls.unwrap_or_default().identity_files(certificate, key));

@@ -57,7 +57,6 @@ impl CheckAction {
                 headers: field(&definition.header, "Header must have a list of texts for each name")?,
                 body: field(&definition.body, "Body must be a text")?,
                 follows_redirects: !definition.disable_redirects,
-                shows_body: false,
             };
             let is_stated = http.headers.keys().any(|name| name.eq_ignore_ascii_case("authorization"));
             if let Some(user) = take_user(url).filter(|_| !is_stated) {

@@ -150,10 +150,7 @@ impl OwnCheck {
             return Ok(CheckPlan { check: self.definition.head()?, action: None });
         }
         let check = self.definition.local_check()?;
-        let mut action = CheckAction::of(&self.definition).map_err(|reason| self.invalid(&reason))?;
-        if let Some(CheckAction::Probe { http, .. }) = &mut action {
-            http.shows_body = self.is_from_file;
-        }
+        let action = CheckAction::of(&self.definition).map_err(|reason| self.invalid(&reason))?;
         Ok(CheckPlan { check, action })
     }
 

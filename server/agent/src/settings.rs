@@ -61,7 +61,7 @@ impl Default for AgentSettings {
             stays: false,
             has_credentials: false,
             ignored_settings: Vec::new(),
-            access: HttpAccess { origins: Vec::new(), hosts: Vec::new() },
+            access: HttpAccess::default(),
             lease_ttl: Duration::from_secs(15),
             repair_interval: Duration::from_mins(5),
         }

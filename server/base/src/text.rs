@@ -43,6 +43,11 @@ pub fn with_line_feeds(text: String) -> String {
     if text.contains('\r') { text.replace("\r\n", "\n").replace('\r', "\n") } else { text }
 }
 
+/// A syntax error without its line, which may have a password.
+pub fn toml_fault(text: &str, error: &toml::de::Error) -> String {
+    format!("line {}: {}", line_at(text.as_bytes(), error.span().map_or(0, |span| span.start)), error.message())
+}
+
 /// The line of the byte at `offset`, counted from 1.
 pub fn line_at(text: &[u8], offset: usize) -> usize {
     text[..offset.min(text.len())].split(|byte| *byte == b'\n').count()

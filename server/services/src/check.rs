@@ -159,7 +159,7 @@ impl Check {
     pub fn to_wire(&self) -> v1::HealthCheck {
         use v1::health_check::Kind as Wire;
         let kind = [
-            self.http.clone().map(Wire::Http),
+            self.shown_url().map(|url| Wire::Http(url.to_owned())),
             self.tcp.clone().map(Wire::Tcp),
             self.grpc.clone().map(Wire::Grpc),
             self.ttl_ms.map(Wire::TtlMs),
@@ -180,6 +180,11 @@ impl Check {
             tls_server_name: self.tls_server_name.clone(),
             grpc_tls: self.grpc_tls,
         }
+    }
+
+    /// The URL for the readers of the service. Its query may have a token.
+    pub fn shown_url(&self) -> Option<&str> {
+        self.http.as_deref()?.split('?').next()
     }
 
     pub fn kind(&self) -> Option<Kind<'_>> {

@@ -3,6 +3,7 @@
 //! Invariants:
 //! - The rule is pure. The host and the silence of checks are part of the document, so it needs no further read.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_proto::{Revision, v1};
@@ -101,6 +102,16 @@ impl ListedInstance {
     /// The instance as the native API shows it.
     pub fn to_wire(&self) -> v1::Instance {
         to_wire(&self.name, &self.document, self.meta)
+    }
+
+    /// The same with this metadata in the copy of its host's record.
+    #[must_use]
+    pub fn with_host_metadata(&self, metadata: &BTreeMap<String, String>) -> Self {
+        let mut document = self.document.clone();
+        if let Some(record) = document.on_host.as_mut().and_then(|on_host| on_host.record.as_mut()) {
+            record.metadata.clone_from(metadata);
+        }
+        Self { name: self.name.clone(), document, meta: self.meta, stored: self.stored.clone() }
     }
 
     /// Whether only its record shows the maintenance.

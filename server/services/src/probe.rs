@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - A check connects to allowed addresses only, also after a redirect. Only the head of an answer decides.
-//! - Members send a plain GET, follow no redirects and show no body. Only an agent has [`HttpOptions`].
+//! - Members send a plain GET, and follow no redirects. Only an agent has [`HttpOptions`].
+//! - All readers of the service see the outcome. So it has no text of the answer.
 //! - Any answer leads to an [`Outcome`].
 
 mod networks;
@@ -14,8 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::response::Parts;
 use http::{Request, StatusCode, Uri};
-use http_body_util::{BodyExt as _, Full};
-use hyper::body::Incoming;
+use http_body_util::Full;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use quorate_base::tls::machine_trust::{client_config, unverified_config};
@@ -33,7 +33,6 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 use crate::check::{Check, Kind};
-use crate::document::{NOTE_BYTES_MAX, note};
 pub use networks::CheckNetworks;
 use request::CheckRequest;
 pub use request::{HttpOptions, escape_url};
@@ -135,17 +134,15 @@ impl Prober {
     }
 
     async fn http(&self, mut request: CheckRequest, follows_redirects: bool) -> Result<Outcome, ProbeFailure> {
-        let end = Instant::now().checked_add(Duration::from_millis(request.check.timeout_ms));
         for _ in 0..=REDIRECTS_MAX {
             let (host, stream) = self.connect(&request.check).await?;
-            let body_until = end.filter(|_| request.shows_body);
-            let (answer, body) = if request.has_tls() {
-                send(self.secure(&request.check, host, stream, None).await?, request.build()?, body_until).await?
+            let answer = if request.has_tls() {
+                send(self.secure(&request.check, host, stream, None).await?, request.build()?).await?
             } else {
-                send(stream, request.build()?, body_until).await?
+                send(stream, request.build()?).await?
             };
             if !follows_redirects || !request.follow(&answer)? {
-                return Ok(judge(answer.status, &body));
+                return Ok(judge(answer.status));
             }
         }
         Err(format!("more than {REDIRECTS_MAX} redirects").into())
@@ -197,19 +194,15 @@ where
     let channel = endpoint.connect_with_connector(connector).await.map_err(|error| error.to_string())?;
     let mut client = HealthClient::new(channel).max_decoding_message_size(GRPC_BYTES_MAX);
     let answer = client.check(HealthCheckRequest { service: service.to_owned() }).await;
-    let answer = answer.map_err(|status| format!("gRPC {}: {}", status.code(), status.message()))?;
+    let answer = answer.map_err(|status| format!("gRPC {:?}", status.code()))?;
     match answer.into_inner().status() {
         ServingStatus::Serving => Ok(Outcome::Pass),
         status => Err(format!("{NOT_SERVING} {}", status.as_str_name())),
     }
 }
 
-/// The head of the answer. With `body_until`, an error also has the beginning of its body.
-async fn send<S>(
-    stream: S,
-    request: Request<Full<Bytes>>,
-    body_until: Option<Instant>,
-) -> Result<(Parts, String), String>
+/// The head of the answer.
+async fn send<S>(stream: S, request: Request<Full<Bytes>>) -> Result<Parts, String>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
@@ -220,11 +213,7 @@ where
         builder.max_buf_size(HEAD_BYTES_MAX).max_headers(HEAD_LINES_MAX).handshake(TokioIo::new(stream)).await;
     let (mut sender, connection) = handshake.map_err(|error| error.to_string())?;
     let mut answer = std::pin::pin!(async {
-        let (head, body) = sender.send_request(request).await.map_err(|error| error.to_string())?.into_parts();
-        match body_until.filter(|_| head.status >= StatusCode::BAD_REQUEST) {
-            Some(end) => Ok((head, beginning(body, end).await)),
-            None => Ok((head, String::new())),
-        }
+        Ok(sender.send_request(request).await.map_err(|error| error.to_string())?.into_parts().0)
     });
     tokio::select! {
         biased;
@@ -234,22 +223,8 @@ where
     }
 }
 
-/// The beginning of a body as one line. It takes at most half of the time left, so a slow body causes no timeout.
-async fn beginning(mut body: Incoming, end: Instant) -> String {
-    let mut bytes = Vec::new();
-    let read = async {
-        while bytes.len() < NOTE_BYTES_MAX
-            && let Some(Ok(frame)) = body.frame().await
-        {
-            bytes.extend(frame.into_data().unwrap_or_default().into_iter().take(NOTE_BYTES_MAX));
-        }
-    };
-    timeout((end - Instant::now()) / 2, read).await.unwrap_or_default();
-    String::from_utf8_lossy(&bytes).replace(char::is_control, " ").trim().to_owned()
-}
-
-fn judge(status: StatusCode, body: &str) -> Outcome {
-    let reason = || note(&format!("HTTP {status}{}{body}", if body.is_empty() { "" } else { ": " }));
+fn judge(status: StatusCode) -> Outcome {
+    let reason = || format!("HTTP {status}");
     match status.as_u16() {
         200..=299 => Outcome::Pass,
         429 => Outcome::Warn(reason()),

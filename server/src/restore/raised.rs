@@ -15,6 +15,7 @@ use quorate_base::runtime::chance;
 use quorate_base::runtime::wall_clock::unix_ms;
 use quorate_base::tls::MemberTls;
 use quorate_consensus::Consensus;
+use quorate_consensus::cluster::first_accounts::first_commands;
 use quorate_consensus::cluster::founding::is_starting;
 use quorate_consensus::data_dir::{DataDir, Mark};
 use quorate_consensus::log::disk::MemberLog;
@@ -22,7 +23,9 @@ use quorate_consensus::peers::links::{Links, LocalMember};
 use quorate_consensus::store::rocks::RocksStore;
 use quorate_consensus::store::state_dir::StateDir;
 use quorate_proto::{MemberId, Revision};
+use quorate_state::accounts::SecretHash;
 use quorate_state::apply::{Entry, LogPosition, Machine, Payload};
+use quorate_state::command::Batch;
 use rocksdb::Cache;
 
 use super::{CACHE_BYTES, RestoreError, RestoreOptions, Restored, begin_cluster, configured_node, fill};
@@ -31,7 +34,7 @@ use super::{CACHE_BYTES, RestoreError, RestoreOptions, Restored, begin_cluster, 
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Makes the store if this member is to begin such a cluster. Returns whether the member may begin one in the usual way.
-pub(crate) async fn prepare(config: &Config) -> Result<bool, String> {
+pub(crate) async fn prepare(config: &Config, root_password: Option<SecretHash>) -> Result<bool, String> {
     let may_found = config.may_found_now();
     let Some(floor) = config.revision_above.filter(|_| may_found && !DataDir::has_cluster(&config.data_dir)) else {
         return Ok(may_found);
@@ -44,7 +47,7 @@ pub(crate) async fn prepare(config: &Config) -> Result<bool, String> {
         Start::Cluster(listed) => are_most_empty(config, listed).await.map_err(failed)?,
     };
     if begins {
-        let new = fill(&config.data_dir, |made| make_store(config, made)).map_err(failed)?;
+        let new = fill(&config.data_dir, |made| make_store(config, root_password, made)).map_err(failed)?;
         tracing::info!(revision = %new.revision, "the new cluster begins above revision-above");
     }
     Ok(false)
@@ -79,13 +82,20 @@ async fn are_most_empty(config: &Config, listed: &[(String, String)]) -> Result<
     }
 }
 
-fn make_store(config: &Config, data_dir: &Path) -> Result<Restored, RestoreError> {
+fn make_store(config: &Config, root_password: Option<SecretHash>, data_dir: &Path) -> Result<Restored, RestoreError> {
     let dir = DataDir::open(data_dir, &config.name)?;
     let state = StateDir::open(dir.state())?;
     let store = RocksStore::open(&state.path(), &Cache::new_lru_cache(CACHE_BYTES))?;
     // A cluster begins with its membership, and the first entry of its first leader.
     let blank = |at| Entry { position: LogPosition { term: at, index: at }, payload: Payload::Blank };
-    Machine::open(&store)?.apply(&[blank(0), blank(1)])?;
+    let accounts = root_password.map(|password| {
+        let commands = first_commands(config.state_version_max, password);
+        Entry {
+            position: LogPosition { term: 1, index: 2 },
+            payload: Payload::Batch(Batch { stamp_ms: unix_ms(), commands }),
+        }
+    });
+    Machine::open(&store)?.apply(&[blank(0), blank(1)].into_iter().chain(accounts).collect::<Vec<_>>())?;
     let options = RestoreOptions { now_ms: unix_ms(), until: None, revision_above: config.revision_above };
     let log = MemberLog::open(&dir.log())?;
     let restored = begin_cluster(&dir, &store, &log, configured_node(config), options, None)?;

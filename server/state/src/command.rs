@@ -18,7 +18,7 @@ use crate::accounts::{AccountChange, JwtLogin};
 use crate::history;
 use crate::key::KeyEdit;
 use crate::nodes::{LeaseClaim, Nodes};
-use crate::rules::{RuleChange, RuleOwner, SchemaVerdict};
+use crate::rules::{Breach, RuleChange, RuleOwner, SchemaVerdict};
 
 /// The commands of one log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -171,7 +171,8 @@ pub enum Command {
     Accounts(AccountChange),
     /// Stands in for a command that a member has refused for a missing right, and is always rejected. The command may be
     /// a repetition, and only apply knows whether an earlier attempt took effect, or can stop one that is in flight.
-    Refused(Fingerprint),
+    /// With a breach, a rule has refused the command, and its values must not reach the log.
+    Refused(Fingerprint, Option<Box<Breach>>),
     /// Change keys by the rules of a strict tree.
     Nodes(Nodes),
     /// Begin, move or end a lease that belongs to one connection at a time.

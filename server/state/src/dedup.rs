@@ -323,7 +323,7 @@ fn decode_answer(
         return Ok(Err(Rejection::RequestIdReused));
     }
     let mut outcome = match (form, command) {
-        (PUT, Command::Refused(_)) => {
+        (PUT, Command::Refused(..)) => {
             return Ok(Ok(Outcome { revision: reader.revision()?, replayed: true, result: Ok(Done::Earlier) }));
         }
         (PUT, Command::Put(put)) => {
@@ -337,7 +337,7 @@ fn decode_answer(
     reader.end()?;
     outcome.replayed = true;
     match &mut outcome.result {
-        Ok(done) if matches!(command, Command::Refused(_)) => *done = Done::Earlier,
+        Ok(done) if matches!(command, Command::Refused(..)) => *done = Done::Earlier,
         Err(Rejection::Precondition { reason, .. }) => {
             *reason = "it was not when this request was first decided".into();
         }

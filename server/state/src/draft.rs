@@ -161,7 +161,10 @@ impl<'s, S: Read> Draft<'s, S> {
         {
             return Err(Fault::Corrupt(format!("a rejected command left changes: {rejection}")));
         }
-        if let Err(Rejection::Rule(breach)) = &done {
+        // The rule of a stand-in may have been deleted since the refusal.
+        if let Err(Rejection::Rule(breach)) = &done
+            && (!matches!(command, Command::Refused(..)) || self.rules.get(&breach.rule).is_some())
+        {
             self.note_breach(breach, pass)?;
         }
         self.end_rollouts_of_leases(pass)?;
@@ -200,7 +203,10 @@ impl<'s, S: Read> Draft<'s, S> {
             Command::SetStateVersion(version) => self.set_state_version(*version).map(Done::StateVersion),
             Command::Scrub => Ok(Done::Scrub),
             Command::Accounts(change) => self.change_accounts(who, change).map(|()| Done::Accounts),
-            Command::Refused(_) => Err(AccessError::Denied(format!("{who} lacks a right for this request")).into()),
+            Command::Refused(_, Some(breach)) => Err(Rejection::Rule(breach.clone()).into()),
+            Command::Refused(_, None) => {
+                Err(AccessError::Denied(format!("{who} lacks a right for this request")).into())
+            }
             Command::Nodes(nodes) => self.nodes(who, nodes).map(Done::Nodes),
             Command::LeaseClaim(claim) => self.lease_claim(claim),
             Command::Rules { path, owner, change } => self.change_rules(path, *owner, change, pass),

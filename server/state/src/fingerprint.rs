@@ -56,7 +56,7 @@ fn sender(who: &Principal) -> u64 {
 
 impl Fingerprint {
     pub fn of(command: &Command) -> Self {
-        if let Command::Refused(fingerprint) = command {
+        if let Command::Refused(fingerprint, _) = command {
             return *fingerprint;
         }
         let mut asked = Cow::Borrowed(command);
@@ -86,7 +86,7 @@ pub(crate) fn kind_of(command: &Command) -> u8 {
         Command::LeaseClaim(_) => 13,
         Command::Edit(_) => 14,
         Command::Rules { .. } => 15,
-        Command::Refused(fingerprint) => fingerprint.kind,
+        Command::Refused(fingerprint, _) => fingerprint.kind,
     }
 }
 
@@ -125,7 +125,7 @@ fn clear(command: &mut Command) {
         | Command::Nodes(_)
         | Command::LeaseClaim(_)
         | Command::Edit(_)
-        | Command::Refused(_) => {}
+        | Command::Refused(..) => {}
     }
 }
 

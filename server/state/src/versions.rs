@@ -19,7 +19,7 @@
 //! | 7 | [`Command::Edit`], and the rules of [`key`](crate::key). The time of the store can fall. [`Right::Compact`]. A grant includes the way to its nodes |
 //! | 8 | [`Command::Rules`], [`Envelope::verdict`], and the author of each revision. Members write the Raft log into segment files |
 //! | 9 | [`RuleChange::Abort`]. The ends of rollouts and the changes of rules are stored as events. [`RuleOwner::Team`], [`Right::Rules`], larger schemas, the last violations, and another judge. [`AccountChange::Issuers`], and users with a JWT. [`RuleChange::Move`] |
-//! | 10 | [`Envelope::fences`]. Locks and jobs end no rollout. Each user may compare whether the record of a session exists |
+//! | 10 | [`Envelope::fences`]. [`Command::Refused`] with a breach. Locks and jobs end no rollout. Each user may compare whether the record of a session exists |
 
 use crate::accounts::{AccountChange, ApiToken, Right};
 use crate::command::{Command, Compare, CopyTree, Delete, Envelope, Put, RangeQuery, Refine, Txn, TxnOp};
@@ -42,7 +42,7 @@ pub const UNASKED_MAX: u32 = 6;
 pub const FIRST: u32 = 1;
 
 /// The first version with users, roles and API tokens.
-pub(crate) const ACCOUNTS: u32 = 3;
+pub const ACCOUNTS: u32 = 3;
 
 /// The first version in which a request id remembers its sender and its command.
 pub const ORIGINS: u32 = 4;
@@ -113,6 +113,12 @@ pub const LOCKS_IN_ROLLOUTS: u32 = 10;
 /// The first version in which any command can have fences.
 pub const FENCES: u32 = 10;
 
+/// The first version that counts a refusal whose command is not in the log.
+pub const WITHHELD: u32 = 10;
+
+/// The first version in which members look up the metadata of a host, so that its instances need no copy.
+pub const HOST_METADATA: u32 = 10;
+
 /// The first release that knows a version of this program.
 pub fn first_release(version: u32) -> &'static str {
     RELEASES[version.clamp(FIRST, STATE_VERSION) as usize - 1]
@@ -143,7 +149,8 @@ pub fn since(command: &Command) -> u32 {
         Command::Rules { path: _, owner: RuleOwner::Team, change } => of_rule_change(change).max(TEAM_RULES),
         Command::Edit(edits) => edits.iter().map(of_edit).max().unwrap_or(ATTRIBUTES),
         Command::Accounts(change) => of_change(change),
-        Command::Refused(_) => ORIGINS,
+        Command::Refused(_, None) => ORIGINS,
+        Command::Refused(_, Some(_)) => WITHHELD,
         Command::Nodes(Nodes { root: _, session: _, identities: _, steps }) => {
             steps.iter().map(of_step).max().unwrap_or(NODES)
         }

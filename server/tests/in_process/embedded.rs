@@ -114,7 +114,7 @@ async fn a_program_secures_a_member_and_reloads_its_settings() -> Result<(), Sta
         slow_request: None,
         traces: None::<Traces>,
         backups: Some(Backups { dir: dir.path().join("backups"), interval: Duration::from_hours(1), keep: 2 }),
-        http: HttpAccess { origins: Vec::new(), hosts: Vec::new() },
+        http: HttpAccess::default(),
         ..Config::default()
     };
     Server::check(&config)?;

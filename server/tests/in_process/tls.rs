@@ -141,6 +141,7 @@ async fn a_member_without_tls_or_users_warns_if_other_machines_reach_it() {
             advertise: Some("127.0.0.1:2379".to_owned()),
             peer_listen: "127.0.0.1:0".to_owned(),
             disk_reserve_bytes: 1 << 20,
+            first_access: quorate_server::config::FirstAccess { root_password_file: None, is_open: true },
             ..Config::default()
         };
         let server = Server::start(config).await.unwrap();

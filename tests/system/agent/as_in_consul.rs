@@ -59,7 +59,7 @@ fn old_tls_server(agent: &Agent, version: &str) -> (Process, String) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn checks_pass_where_they_passed_and_only_a_file_reads_a_body() {
+async fn checks_pass_where_they_passed_and_none_shows_a_body() {
     let (cluster, host) = (Cluster::start(1).await, loopback());
     let mut agent = Agent::new("h1", &cluster.endpoints());
     let (near, far) = (server(&format!("{host}:0")).await, server(&format!("{host}:9418")).await);
@@ -73,8 +73,8 @@ async fn checks_pass_where_they_passed_and_only_a_file_reads_a_body() {
         ("old", json!({"http": tls_12, "tls_skip_verify": true}), "passing"),
         ("redirect", json!({"http": format!("{near}/to?{tls_13}"), "tls_skip_verify": true}), "passing"),
         ("verified", at(&format!("to?{tls_13}")), "critical TLS: "),
-        ("long", at("long"), "critical HTTP 503 Service Unavailable: disk full disk"),
-        ("stalls", at("stalls"), "warning HTTP 429 Too Many Requests: busy."),
+        ("long", at("long"), "critical HTTP 503 Service Unavailable."),
+        ("stalls", at("stalls"), "warning HTTP 429 Too Many Requests."),
         ("elsewhere", at(&format!("to?{far}/long")), "critical HTTP 503 Service Unavailable."),
         ("api", at("long"), "critical HTTP 503 Service Unavailable."),
     ];

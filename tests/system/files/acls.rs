@@ -46,8 +46,7 @@ async fn only_a_flag_opens_a_protected_node() {
             match step.split_once(' ') {
                 Some(("protect", name)) => doors.set_acl(&format!("{top}/{name}"), only_ann()).await,
                 Some(("publish", name)) => doors.set_acl(&format!("{top}/{name}"), published()).await,
-                // A change of an ACL belongs to the revision after it.
-                None => mark = doors.user.put("/mark", "").await.to_string(),
+                None => mark = doors.closed_revision().await,
                 Some(_) => drop(doors.user.expect(0, &filled(step, &mark))),
             }
         }
@@ -140,12 +139,20 @@ fn published() -> Vec<Acl> {
 }
 
 impl Doors {
-    /// Returns the revision of the last key.
+    /// Returns a revision with all keys, and without their later ACLs.
     async fn fill(&self, top: &str) -> String {
         for (name, value) in [("value", SECRET), ("parent", ""), (&format!("parent/{SECRET}"), "")] {
             self.user.put(&format!("{top}/{name}"), value).await;
         }
-        self.user.put(&format!("{top}/sibling"), "1").await.to_string()
+        self.user.put(&format!("{top}/sibling"), "1").await;
+        self.closed_revision().await
+    }
+
+    /// A change of an ACL belongs to the newest revision, so another one follows this one.
+    async fn closed_revision(&self) -> String {
+        let revision = self.user.put("/mark", "").await;
+        self.user.put("/mark", "").await;
+        revision.to_string()
     }
 
     async fn set_acl(&mut self, path: &str, acl: Vec<Acl>) {

@@ -59,7 +59,7 @@ impl<'a> Run<'a> {
         println!("{:?} changed the tree: {has_changed}", step.tool);
         if step.is_undone && step.tool != Tool::Traffic && has_changed {
             // The step may have set an ACL. A released program undoes that without a flag.
-            let flag = if self.cluster.places[0].program == binary() { "--widen-access" } else { "" };
+            let flag = if self.cluster.places[0].program == binary() { "--widen-access --allow-plain" } else { "" };
             for top in self.clients.tops() {
                 let (_, output) = self.command(&format!("revert {top} -r --yes --revision {} {flag}", before.revision));
                 self.said.extend(keys(&output["acl_replaced"]));

@@ -40,7 +40,7 @@ async fn each_port_at_which_other_machines_can_change_data_is_an_alarm() {
     turn::for_members(1);
     let (dir, program) = (tempfile::tempdir().unwrap(), binary().display().to_string());
     let script = format!(
-        "ip link set lo up && exec {program} serve --data-dir {}/data --zookeeper-listen 0.0.0.0:2181 \
+        "ip link set lo up && exec {program} serve --open-access --data-dir {}/data --zookeeper-listen 0.0.0.0:2181 \
          --consul-listen 0.0.0.0:8500 --dns-listen 0.0.0.0:8600 --metrics-listen 0.0.0.0:2381",
         dir.path().display()
     );

@@ -160,7 +160,7 @@ fn hosts_of(certificate: PathBuf) -> Vec<String> {
 
 fn make_ca(args: &CaArgs) -> Result<Made, Failure> {
     let ends = since_1970().as_secs().saturating_add(args.expires.as_secs());
-    let mut wanted = wanted("Quorate CA", Vec::new(), ends)?;
+    let mut wanted = wanted(quorate_base::tls::OWN_CA_NAME, Vec::new(), ends)?;
     wanted.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     wanted.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let key = KeyPair::generate().map_err(failed)?;

@@ -177,7 +177,7 @@ async fn add(args: AddArgs, client: &Client, output: Output) -> Result<(), Failu
     let text = || {
         if replace {
             return format!(
-                "the issuer {name} is stored; its bindings stay, and so do open streams until `issuer unbind`"
+                "the issuer {name} is stored; its bindings stay, and open streams end if their key is gone"
             );
         }
         format!(

@@ -97,6 +97,8 @@ pub struct RolloutArgs {
     #[arg(long)]
     widen_access: bool,
     #[command(flatten)]
+    seals: crate::sealing::guard::SealGuard,
+    #[command(flatten)]
     values: ValuesArgs,
 }
 
@@ -106,7 +108,8 @@ fn target(text: &str) -> Result<String, String> {
 }
 
 pub async fn run(args: RolloutArgs, client: &Client, output: Output) -> Result<(), Failure> {
-    let (apply, values) = (ApplyArgs::showing(args.yes, args.dry_run, args.widen_access, args.values), args.values);
+    let (apply, values) =
+        (ApplyArgs::showing(args.yes, args.dry_run, args.widen_access, args.seals, args.values), args.values);
     let RolloutArgs { source, path, steps, at_once, wait, check, service, answer, replace, ttl, note, .. } = args;
     let mut signals = Signals::listen(&signals::ending())?;
     if source.to.is_empty() {
@@ -148,14 +151,16 @@ async fn prepare(
     output: Output,
 ) -> Result<Option<Prepared>, Failure> {
     let (mut changes, now) = source.changes(false, client).await?;
-    let mut document = apply.prepare(&mut changes, &now, LeftOut::default(), client, output).await?;
-    document["revision"] = Json::Null;
-    let summary = changes.summary();
-    let mut warnings = Vec::new();
+    let spared = apply.prepare(&mut changes, &now, LeftOut::default(), client).await?;
+    let mut warnings = Ok(Vec::new());
     if !changes.0.is_empty() {
-        warnings = send_for_warnings(&changes.0, Purpose::Check, &NoteArgs::default(), client).await?.1;
+        let checked = send_for_warnings(&changes.0, Purpose::Check, &NoteArgs::default(), client).await;
+        warnings = checked.map(|checked| checked.1).map_err(Failure::from);
     }
-    document["warnings"] = note_warnings(warnings);
+    let mut document = apply.show(&changes, spared, warnings.as_ref().err(), output)?;
+    document["revision"] = Json::Null;
+    document["warnings"] = note_warnings(warnings?);
+    let summary = changes.summary();
     let unwritten = |text: String| output.either(|| text, || document.clone()).map(|()| None);
     if changes.0.is_empty() {
         return unwritten("nothing to change".to_owned());

@@ -1,4 +1,4 @@
-//! Keeps `put`, `txn` and `edit` from replacing a sealed text by a plain one, or by a damaged one.
+//! Keeps the verbs that write from replacing a sealed text by a plain one, or by a damaged one.
 //!
 //! Invariants:
 //! - The check comes before the write, so a refused password reaches no member. No refusal quotes a value.
@@ -20,7 +20,7 @@ use crate::output::printable;
 /// A transaction can have thousands of puts, so this many reads are in flight.
 const READS_AT_ONCE: usize = 32;
 
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Copy, Args)]
 pub struct SealGuard {
     /// Also write a plain value over a sealed one, or a sealed text that is damaged
     #[arg(long)]
@@ -29,7 +29,7 @@ pub struct SealGuard {
 
 impl SealGuard {
     /// Compares each value with the one that its key has now.
-    pub async fn check_puts(&self, puts: Vec<(Bytes, Bytes)>, client: &Client) -> Result<(), Failure> {
+    pub async fn check_puts(self, puts: Vec<(Bytes, Bytes)>, client: &Client) -> Result<(), Failure> {
         if self.allow_plain {
             return Ok(());
         }
@@ -39,7 +39,7 @@ impl SealGuard {
     }
 
     /// `old` is empty for a new key.
-    pub fn check(&self, key: &[u8], old: &[u8], new: &[u8]) -> Result<(), Failure> {
+    pub fn check(self, key: &[u8], old: &[u8], new: &[u8]) -> Result<(), Failure> {
         let (old, new) = (sealed::text_with_seals(old).unwrap_or_default(), str::from_utf8(new).unwrap_or_default());
         let key = printable(key);
         let cause = if self.allow_plain {
@@ -51,7 +51,9 @@ impl SealGuard {
         } else if sealed::alone(old).is_some() {
             format!("{key} is sealed, and the new value is not sealed; seal it with put --seal")
         } else {
-            format!("{key} has a sealed field that is not sealed in the new value; seal it with quorate seal")
+            format!(
+                "{key} has a sealed field that is missing or not sealed in the new value; seal it with quorate seal"
+            )
         };
         Err(Failure::Refused(format!("{cause}, or add --allow-plain")))
     }
@@ -76,8 +78,8 @@ fn is_damaged(old: &str, new: &str) -> bool {
 }
 
 fn is_unsealed(old: &str, new: &str) -> bool {
-    if sealed::alone(new).is_some() {
-        return false;
+    if sealed::alone(new).is_some() || sealed::alone(old).is_some() {
+        return sealed::alone(new).is_none();
     }
     let (before, after) = (words(old), words(new));
     let has_seals = |words: &BTreeMap<&str, Uses>| words.values().any(|uses| uses.sealed > 0);
@@ -135,6 +137,7 @@ mod tests {
             ("$", "hunter2", true),
             ("$\n", "", true),
             ("$", "(sealed)", true),
+            ("$", "$ hunter2", true),
             ("$", "a: hunter2\nb: $", true),
             ("a: $\nb: $", "a: $\nb: hunter2", true),
             ("a: $\nb: 1", "a: hunter2\nb: $", true),

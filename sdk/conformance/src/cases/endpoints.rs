@@ -99,11 +99,30 @@ pub async fn wrong_settings(scene: &mut Scene) -> Outcome {
     for (variable, value, expected) in [
         ("QUORATE_ENDPOINTS", &malformed, json!({"kind": "fix_request"})),
         ("QUORATE_CA", &missing, json!({"kind": "fix_request"})),
+        ("QUORATE_TLS", &"maybe".to_owned(), json!({"kind": "fix_request"})),
         ("QUORATE_ENDPOINTS", &closed, json!({"kind": "retry", "happened": "no"})),
     ] {
         let adapter = scene.start(&[(variable, value)])?;
         let what = format!("the error for {variable}={value}");
         first_error(&adapter, |error| same(&what, error, &expected).and(names(error, value))).await?;
+        adapter.finish().await?;
+    }
+    tls_modes(scene).await
+}
+
+/// The members speak only plain text, so a client that obeys `QUORATE_TLS` gets no answer.
+async fn tls_modes(scene: &mut Scene) -> Outcome {
+    for mode in ["required", " On ", "true", "yes", "1"] {
+        let adapter = scene.start(&[("QUORATE_TLS", mode)])?;
+        scene.proxy.take_requests();
+        first_error(&adapter, |_| Ok(())).await?;
+        let sent = scene.proxy.requests(|_| true).len();
+        ensure!(sent == 0, "expected no request in plain text with QUORATE_TLS={mode}, but got {sent}");
+        adapter.finish().await?;
+    }
+    for mode in ["optional", "OFF", "false", "no", "0"] {
+        let adapter = scene.connect_with(&[("QUORATE_TLS", mode)], None).await?;
+        adapter.call("get", json!({"key": scene.key("k")})).await?;
         adapter.finish().await?;
     }
     Ok(())

@@ -21,10 +21,8 @@ pub(super) fn read_bytes(settings: &mut Settings, bytes: &[u8], path: &Path) -> 
     // Text in UTF-16 has a zero byte beside each letter.
     let text = std::str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
     let text = text.ok_or_else(|| refused(path, "this is not text in UTF-8; save the file as UTF-8".to_owned()))?;
-    let values: toml::Table = text
-        .trim_start_matches('\u{feff}')
-        .parse()
-        .map_err(|error: toml::de::Error| refused(path, error.to_string()))?;
+    let text = text.trim_start_matches('\u{feff}');
+    let values: toml::Table = text.parse().map_err(|error| refused(path, crate::text::toml_fault(text, &error)))?;
     let mut seen = Vec::new();
     for (name, value) in values {
         let setting = table::find(&name);

@@ -49,6 +49,11 @@ impl Guests {
         fitting.max_by_key(|rule| rule.network.prefix_len()).map(|rule| rule.user.as_str())
     }
 
+    /// Whether a caller at this address is a guest at any API.
+    pub fn cover(&self, address: IpAddr) -> bool {
+        self.0.iter().any(|rule| rule.network.contains(&address.to_canonical()))
+    }
+
     /// The user of each rule.
     pub fn users(&self) -> impl Iterator<Item = &str> {
         self.0.iter().map(|rule| rule.user.as_str())

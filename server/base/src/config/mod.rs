@@ -9,6 +9,7 @@
 
 mod backups;
 mod file;
+mod first_access;
 mod guests;
 mod home;
 #[doc(hidden)]
@@ -30,6 +31,7 @@ use hickory_proto::rr::Name;
 use crate::runtime::wall_clock;
 
 pub use backups::{Backups, BucketAccess, BucketUrl, Recipients, Sealed, Uploads};
+pub use first_access::FirstAccess;
 pub use guests::Guests;
 pub use home::with_home;
 pub use operations::{HttpAccess, LogFormat, Traces};
@@ -127,7 +129,9 @@ pub struct Config {
     pub client_tls: Option<PortTls>,
     /// TLS on the peer port. `None`: plain text.
     pub peer_tls: Option<PortTls>,
-    /// The certificate of a member must have one of these names. Empty: any name.
+    /// Who may use a cluster that this member founds.
+    pub first_access: FirstAccess,
+    /// The certificate of a member must have one of these names. Empty: a listed peer address must present it.
     pub allowed_members: Vec<String>,
     /// After this time, a user who has logged in with a password must do so again.
     pub session_ttl: Duration,
@@ -368,6 +372,11 @@ impl Settings {
     pub fn effective(&self) -> impl Iterator<Item = (&'static str, String, Option<String>)> {
         let source = |name| self.values.get(name).map(|(source, _)| source.origin(name));
         SETTINGS.iter().map(move |setting| (setting.name, self.text(setting.name), source(setting.name)))
+    }
+
+    /// Like [`Self::effective`], for people: a URL loses its password and its query.
+    pub fn shown_values(&self) -> impl Iterator<Item = (&'static str, String, Option<String>)> {
+        self.effective().map(|(name, _, source)| (name, self.shown(name), source))
     }
 
     /// Checks all values and fills in the defaults.

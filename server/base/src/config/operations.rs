@@ -4,6 +4,8 @@ use http::Uri;
 use quorate_state::versions::{FIRST, STATE_VERSION, UNASKED_MAX};
 
 use super::{ConfigError, Settings};
+use crate::net::web::host_of;
+use crate::platform::host_name;
 
 /// The form of the lines of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,6 +32,8 @@ pub struct HttpAccess {
     pub origins: Vec<String>,
     /// The host names that requests without TLS may name, in lower case. `*` allows all.
     pub hosts: Vec<String>,
+    /// The names of the member and of its machine, in lower case. Requests may name them too.
+    pub own_hosts: Vec<String>,
 }
 
 pub(super) fn switch(settings: &Settings, name: &str) -> Result<bool, ConfigError> {
@@ -88,7 +92,14 @@ pub(super) fn http_access(settings: &Settings) -> HttpAccess {
         let parts = text.split([',', ' ']).map(|part| part.trim_end_matches('/'));
         parts.filter(|part| !part.is_empty()).map(str::to_owned).collect()
     };
-    HttpAccess { origins: list("http-origins"), hosts: list("http-hosts") }
+    let (name, cluster) = (settings.text("name"), settings.text("cluster"));
+    let listed = cluster.split(',').filter_map(|part| part.split_once('=')).find(|(member, _)| member.trim() == name);
+    let ports = ["listen", "advertise", "peer-listen", "peer-advertise", "consul-listen", "eureka-listen"];
+    let addresses = ports.map(|port| settings.text(port)).into_iter().chain(listed.map(|(_, it)| it.to_owned()));
+    let own = addresses.chain([host_name(), name.clone()]);
+    let own_hosts =
+        own.filter_map(|address| host_of(address.trim().trim_start_matches("http://").trim_end_matches('/')));
+    HttpAccess { origins: list("http-origins"), hosts: list("http-hosts"), own_hosts: own_hosts.collect() }
 }
 
 #[cfg(test)]

@@ -13,9 +13,10 @@ use quorate_proto::Path;
 use super::table::{SETTINGS, Setting};
 use super::{
     AuditTarget, AutoCompaction, Config, ConfigError, Limits, PortTls, Settings, Source, Start, Timing, UsageLimits,
-    backups, log_filter, operations, quantity,
+    backups, first_access, log_filter, operations, quantity,
 };
 use super::{Guests, Networks};
+use crate::net::web::without_credentials;
 
 /// The longest DNS domain in bytes.
 const DOMAIN_BYTES_MAX: usize = 128;
@@ -25,8 +26,7 @@ const ROOT_BYTES_MAX: usize = 1_024;
 
 /// Checks all values and fills in the defaults.
 pub fn resolve(settings: &Settings) -> Result<Config, ConfigError> {
-    let (name, [client_tls, peer_tls]) = (name(settings)?, tls(settings)?);
-    let (dns_domain, other_dns_domains) = dns_domains(settings)?;
+    let (name, [client_tls, peer_tls], domains) = (name(settings)?, tls(settings)?, dns_domains(settings)?);
     Ok(Config {
         start: start(settings, &name)?,
         may_found: may_found(settings)?,
@@ -52,8 +52,8 @@ pub fn resolve(settings: &Settings) -> Result<Config, ConfigError> {
         cache_bytes: super::memory::cache_bytes(settings)?,
         dns_listen: settings.optional_address("dns-listen")?,
         metrics_listen: settings.optional_address("metrics-listen")?,
-        dns_domain,
-        other_dns_domains,
+        dns_domain: domains.0,
+        other_dns_domains: domains.1,
         dns_udp_bytes_max: u16::try_from(settings.number("dns-udp-bytes-max")?).unwrap_or(u16::MAX),
         check_networks: check_networks(settings)?,
         zookeeper_listen: settings.optional_address("zookeeper-listen")?,
@@ -67,6 +67,7 @@ pub fn resolve(settings: &Settings) -> Result<Config, ConfigError> {
         allowed_members: allowed_members(settings, peer_tls.is_some())?,
         client_tls,
         peer_tls,
+        first_access: first_access::read(settings)?,
         session_ttl: Duration::from_secs(settings.number("session-ttl")?),
         connection_limits: usage_limits(settings, "connection-limits")?,
         user_limits: usage_limits(settings, "user-limits")?,
@@ -391,13 +392,19 @@ impl Settings {
         if is_path { super::with_home(text.as_ref()).display().to_string() } else { text.to_owned() }
     }
 
+    /// A URL loses its password and its query.
+    pub(super) fn shown(&self, name: &str) -> String {
+        let text = self.text(name);
+        if self.entry(name).0.value == "URL" { without_credentials(&text) } else { text }
+    }
+
     fn origin(&self, name: &str) -> String {
         let (_, value) = self.entry(name);
         value.map_or_else(|| name.to_owned(), |(source, _)| source.origin(name))
     }
 
     pub(super) fn refuse(&self, name: &str, reason: &str) -> ConfigError {
-        ConfigError::Value { origin: self.origin(name), value: self.text(name), reason: reason.to_owned() }
+        ConfigError::Value { origin: self.origin(name), value: self.shown(name), reason: reason.to_owned() }
     }
 
     fn address(&self, name: &str) -> Result<String, ConfigError> {

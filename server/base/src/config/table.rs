@@ -379,13 +379,25 @@ pub const SETTINGS: &[Setting] = &[
         "allowed-members",
         "NAME,…",
         "",
-        "Only a certificate with one of these common names or hosts is that of a member; *.example.com stands for the hosts directly below. Set it if the CA also signs certificates of other servers.",
+        "Only a certificate with one of these common names or hosts is that of a member; *.example.com stands for the hosts directly below. With your own CA, it lets a new member join without `quorate member add`.",
     ),
     text(
         "client-auth",
         "MODE",
         "optional",
         "required: each client that uses TLS must present a certificate of a CA in ca.crt; optional: a certificate is checked if there is one.",
+    ),
+    text(
+        "root-password-file",
+        "FILE",
+        "",
+        "The first line of this file is the first password of root. A cluster that this member founds then has access control from its first moment. Give it to all founders; later starts do not read it.",
+    ),
+    text(
+        "open-access",
+        "MODE",
+        "off",
+        "on, or the flag alone: this member may found a cluster that strangers on other machines can use, and access control may be enabled although they reach its peer port without TLS.",
     ),
     number(
         "session-ttl",
@@ -415,8 +427,8 @@ pub const SETTINGS: &[Setting] = &[
     text(
         "http-hosts",
         "HOST,...",
-        "*",
-        "Host names that JSON requests without TLS may name; IP addresses and localhost always work. List the names of the member to prevent DNS rebinding. The console needs its name listed.",
+        "",
+        "Host names that JSON requests without TLS may name, besides addresses, localhost and the member's own names; *: all; empty: only requests from loopback are limited. Set it for a proxy on this machine, or for the console.",
     ),
     text(
         "guests",

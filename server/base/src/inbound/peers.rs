@@ -17,7 +17,7 @@ use tower::Service;
 
 use super::{Admission, Defect, GuardedBody, Rules, SMALL_BYTES};
 
-const FIRST_CONTACTS: [&str; 3] = ["/Hello", "/Found", "/Claim"];
+const FIRST_CONTACTS: [&str; 4] = ["/Hello", "/Found", "/Claim", "/Vouch"];
 const REPLICATION: [&str; 2] = ["/Append", "/SnapshotSend"];
 /// The preface of HTTP/2 has this length, and the first message of TLS is longer. After the preface, pings find a silent
 /// connection.

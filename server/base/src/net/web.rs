@@ -32,7 +32,9 @@ pub fn foreign_origin<'a>(access: &HttpAccess, origin: Option<&'a HeaderValue>) 
 pub fn foreign_host<'a>(access: &HttpAccess, head: &'a Parts) -> Option<&'a HeaderValue> {
     let named = head.headers.get(header::HOST)?;
     let host = named.to_str().ok().and_then(host_of).unwrap_or_default();
-    (!is_listed(&access.hosts, &host) && !is_fixed(&host)).then_some(named)
+    let host = host.strip_suffix('.').unwrap_or(&host);
+    let is_known = is_listed(&access.hosts, host) || is_fixed(host) || access.own_hosts.iter().any(|own| own == host);
+    (!is_known).then_some(named)
 }
 
 /// Tells browsers what they may do with a response. Pages of `origin` may read it, and may send the headers `allowed`.
@@ -66,6 +68,15 @@ pub fn host_of(authority: &str) -> Option<String> {
 /// Whether no DNS server decides where this host is.
 pub fn is_fixed(host: &str) -> bool {
     host == "localhost" || host.parse::<IpAddr>().is_ok()
+}
+
+/// A URL for logs and messages. Its user, its password and its query may be secrets.
+pub fn without_credentials(url: &str) -> String {
+    let (scheme, rest) = url.find("://").map_or(("", url), |at| url.split_at(at + 3));
+    // A password may have any character, so the last `@` ends it.
+    let (user, rest) = rest.rsplit_once('@').map_or(("", rest), |(_, rest)| ("…@", rest));
+    let (rest, query) = rest.split_once('?').map_or((rest, ""), |(rest, _)| (rest, "?…"));
+    format!("{scheme}{user}{rest}{query}")
 }
 
 fn is_listed(list: &[String], name: &str) -> bool {

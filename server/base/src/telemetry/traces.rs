@@ -27,6 +27,7 @@ use tonic::Code;
 
 use super::Step;
 use crate::config::Traces;
+use crate::net::web::without_credentials;
 use crate::runtime::chance;
 use crate::runtime::wall_clock::since_1970;
 
@@ -106,6 +107,7 @@ impl Tracer {
             let Some(url) = url.filter(|_| !traces.is_empty()) else { continue };
             if let Err(error) = post(&client, &url, &message(&member, &traces)).await {
                 self.dropped.inc_by(traces.len() as u64);
+                let url = without_credentials(&url.to_string());
                 tracing::warn!(%url, error, "the collector does not take traces; check trace-url");
             }
         }

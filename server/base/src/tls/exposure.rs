@@ -12,6 +12,8 @@ pub(super) struct ReachablePort {
     has_tls: bool,
     /// It serves clients that have no certificate.
     needs_users: bool,
+    /// It is a peer port that needs no certificate.
+    bypasses_users: bool,
 }
 
 impl MemberTls {
@@ -26,16 +28,27 @@ impl MemberTls {
         let settings = tls.0.as_ref().map(|port| &port.settings);
         let needs_certificate = settings.is_some_and(|port| port.must_authenticate && !port.optional);
         let needs_users = kind == PortKind::Clients && !needs_certificate;
-        self.reachable.lock().push(ReachablePort { address, has_tls: tls.is_on(), needs_users });
+        let bypasses_users = kind == PortKind::Peers && !tls.is_required();
+        self.reachable.lock().push(ReachablePort { address, has_tls: tls.is_on(), needs_users, bypasses_users });
+    }
+
+    /// Whether other machines could bypass access control at the peer port, which the operator has not accepted.
+    pub fn bypasses_access_control(&self) -> bool {
+        !self.first_access.is_open && self.reachable.lock().iter().any(|port| port.bypasses_users)
     }
 
     /// The warning for a member without access control, if other machines can use it without a certificate.
     pub fn without_users(&self) -> Option<String> {
         let open: Vec<String> = self.addresses(|port| port.needs_users).iter().map(ToString::to_string).collect();
+        let unused = if self.first_access.root_password_file.is_some() {
+            ". root-password-file has no effect, because this cluster began without it, or has disabled access control"
+        } else {
+            ""
+        };
         (!open.is_empty()).then(|| {
             format!(
                 "access control is disabled, so all programs that can connect to {} may read and change everything; \
-                 `quorate auth --help` shows how to enable it",
+                 `quorate auth --help` shows how to enable it{unused}",
                 open.join(" or ")
             )
         })

@@ -15,6 +15,7 @@ mod dial;
 mod exposure;
 pub mod folder;
 pub mod machine_trust;
+mod members;
 pub mod pem;
 pub mod plain;
 pub mod revocation;
@@ -44,13 +45,15 @@ use tokio_rustls::rustls::{CertificateError, ClientConfig, Error, RootCertStore,
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tonic::transport::{Channel, Endpoint};
 
-use crate::config::{Config, PortTls};
+use crate::config::{Config, FirstAccess, PortTls};
 use crate::net::goodbye::say_goodbye;
 use crate::runbook::Symptom;
 use certificates::{explained, fault, seconds, tls_error};
 use dial::{connect, dial, late};
 use exposure::ReachablePort;
 use folder::{Certificates, Folder, PortKind};
+use members::MetCertificates;
+pub use members::OWN_CA_NAME;
 use pem::Unusable;
 use plain::PlainConnections;
 use revocation::{NewestRevoked, RevocationCheck};
@@ -81,12 +84,14 @@ pub struct MemberTls {
     pub peers: Tls,
     /// The ports at which other machines can change data.
     reachable: Arc<Mutex<Vec<ReachablePort>>>,
+    first_access: FirstAccess,
 }
 
 struct SecurePort {
     port: PortKind,
     settings: PortTls,
     members: AllowedMembers,
+    met: MetCertificates,
     loaded: RwLock<Arc<Loaded>>,
     revoked: Arc<NewestRevoked>,
     newest: Mutex<Newest>,
@@ -123,6 +128,7 @@ impl MemberTls {
                 config.peer_tls.as_ref(),
                 AllowedMembers(config.allowed_members.clone()),
             )?,
+            first_access: config.first_access.clone(),
             ..Self::default()
         }
         .sharing_certificates())
@@ -204,7 +210,8 @@ impl Tls {
         let newest = Mutex::new(Newest { fingerprint: loaded.fingerprint, problem: None });
         let loaded = RwLock::new(Arc::new(loaded));
         let (settings, plain, revoked, peer_port) = (settings.clone(), Arc::default(), Arc::default(), OnceLock::new());
-        Ok(Self(Some(Arc::new(SecurePort { port, settings, members, loaded, revoked, newest, plain, peer_port }))))
+        let met = MetCertificates::default();
+        Ok(Self(Some(Arc::new(SecurePort { port, settings, members, met, loaded, revoked, newest, plain, peer_port }))))
     }
 
     /// Whether clients can connect with TLS, and so with a certificate.
@@ -401,7 +408,13 @@ impl SecurePort {
             io::Error::new(late.kind(), format!("the TLS handshake with {reached} failed: {late}"))
         };
         let secured = timeout(MEMBER_HANDSHAKE_TIMEOUT, self.secure(host, stream)).await;
-        match secured.unwrap_or_else(|_| Err(silent())) {
+        let secured = secured.unwrap_or_else(|_| Err(silent()));
+        if let (Some(certificate), Some(at)) =
+            (secured.as_ref().ok().and_then(Socket::certificate), address.authority())
+        {
+            self.met.note(at.as_str(), certificate);
+        }
+        match secured {
             Err(error) if self.settings.optional => {
                 let speaks_tls =
                     matches!(tls_error(&error), Some(Error::InvalidCertificate(_) | Error::AlertReceived(_)));

@@ -3,6 +3,7 @@
 use std::io::{self, IoSlice, Write as _};
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -86,15 +87,17 @@ impl Socket {
 #[derive(Clone, Default)]
 pub struct Remote {
     pub address: Option<SocketAddr>,
-    /// The port accepts only certificates of members.
+    /// A trusted CA has signed it for a server.
     pub certificate: Option<CertificateDer<'static>>,
+    /// Set once the certificate is known to be a member's.
+    pub is_member: Arc<OnceLock<()>>,
 }
 
 impl Connected for Socket {
     type ConnectInfo = Remote;
 
     fn connect_info(&self) -> Remote {
-        Remote { address: self.peer_address(), certificate: self.certificate() }
+        Remote { address: self.peer_address(), certificate: self.certificate(), is_member: Arc::default() }
     }
 }
 

@@ -9,6 +9,7 @@
 
 use std::sync::{Arc, OnceLock, Weak};
 
+use futures::future::join_all;
 use quorate_base::error::ConsensusError;
 use quorate_base::net::addresses::{canonical, is_same};
 use quorate_base::runtime::chance;
@@ -22,6 +23,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::cluster::bootstrap::ATTEMPT;
 use crate::peers::links::Links;
+use crate::peers::recognition::{Lists, Recognition};
 use crate::{Consensus, MemberRecord};
 
 /// The longest name or address of a member. A host name has at most 253 bytes, and its port follows.
@@ -56,7 +58,12 @@ impl Consensus {
     }
 
     /// Answers `Peer.Claim`: adds the caller as a learner, or records its new addresses.
-    pub(crate) async fn admit(&self, links: &Links, asked: ClaimRequest, remote: &Remote) -> Result<(), Status> {
+    pub(crate) async fn admit(
+        &self,
+        recognition: &Recognition,
+        asked: ClaimRequest,
+        remote: &Remote,
+    ) -> Result<(), Status> {
         let ClaimRequest { member_id, name, peer_address, client_address, state_version_max, joins, observer } = asked;
         let id = MemberId::new(member_id).ok_or_else(|| Status::invalid_argument("the member id is 0"))?;
         if [&name, &peer_address, &client_address].iter().any(|text| text.len() > TEXT_BYTES_MAX) {
@@ -68,8 +75,9 @@ impl Consensus {
         let asked = MemberRecord { id, name, peer_address, client_address, learner: true, observer };
         let deadline = Instant::now() + ATTEMPT;
         let added = async {
+            recognition.check(remote, Lists::OfAllMembers).await?;
             let is_trusted = remote.certificate.is_some() || self.is_open(deadline).await?;
-            let record = self.record_for(links, asked, joins, is_trusted).await?;
+            let record = self.record_for(&recognition.links, asked, joins, is_trusted).await?;
             self.add_learner(record, state_version_max, deadline).await.map_err(status_of)
         };
         let added = added.await.map(drop);
@@ -80,6 +88,15 @@ impl Consensus {
             log.claimed(remote, detail, added.as_ref().err().map(Status::message));
         }
         added
+    }
+
+    /// The names of the running members at whose peer port other machines would bypass access control.
+    pub async fn bypasses(&self) -> Vec<String> {
+        let ask = async |member: MemberRecord| {
+            let answer = self.parts.peers.hello(&member.peer_address).await?;
+            answer.bypasses_access_control.then_some(member.name)
+        };
+        join_all(self.status().members.into_iter().map(ask)).await.into_iter().flatten().collect()
     }
 
     /// Whether access control is disabled.

@@ -20,6 +20,7 @@ use quorate_proto::peer::HelloResponse;
 use quorate_proto::v1::admin_client::AdminClient;
 use quorate_proto::v1::cluster_client::ClusterClient;
 use quorate_proto::{ClusterId, MemberId, v1};
+use quorate_state::accounts::SecretHash;
 use quorate_state::versions::OBSERVERS;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
@@ -29,12 +30,12 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::Consensus;
 use crate::cluster::founding::Acceptor;
 use crate::cluster::membership::is_voter;
-use crate::data_dir::{DataDir, DataDirError};
+use crate::data_dir::{DataDir, DataDirError, Mark};
 use crate::peers::links::{ANSWER_MAX, Links, LocalMember, reason};
 use crate::types::Node;
 
 /// Pause between two attempts to join.
-const PAUSE: Duration = Duration::from_millis(100);
+pub(super) const PAUSE: Duration = Duration::from_millis(100);
 /// Time for each attempt to be added or promoted.
 pub(crate) const ATTEMPT: Duration = Duration::from_secs(10);
 
@@ -64,6 +65,8 @@ pub struct Bootstrap {
     pub start: Start,
     /// An empty member joins as an observer.
     pub observer: bool,
+    /// The first password of `root` in a cluster that this member founds.
+    pub root_password: Option<SecretHash>,
     /// This member's part in choosing the founder.
     pub acceptor: Arc<Acceptor>,
 }
@@ -105,6 +108,7 @@ impl Bootstrap {
             Start::Join(_) if belongs => {}
             Start::Join(address) => self.join(address).await?,
         }
+        self.secure().await?;
         let (tasks, runtime) = (&self.consensus.parts.tasks, &self.consensus.parts.runtime);
         if returns {
             self.check_return().await?;
@@ -141,7 +145,11 @@ impl Bootstrap {
 
     /// Begins a cluster with this member only. Others join it, or claim their names in it.
     pub(crate) async fn begin_alone(&self) -> Result<(), BootstrapError> {
-        self.begin(BTreeMap::from([(self.local().id, self.own_node())])).await
+        if self.root_password.is_some() {
+            self.data_dir.set(Mark::Unsecured)?;
+        }
+        self.begin(BTreeMap::from([(self.local().id, self.own_node())])).await?;
+        self.secure().await
     }
 
     /// Begins a cluster with `members`, which are all empty. Only the member with the lowest id creates it in Raft.

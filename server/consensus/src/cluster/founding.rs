@@ -146,11 +146,18 @@ pub struct Acceptor {
     pledge: Mutex<Option<Pledge>>,
     /// Whether this member may take part in founding a cluster.
     pub(crate) may_found: bool,
+    /// A cluster that this member founds has access control.
+    pub(crate) founds_secured: bool,
 }
 
 impl Acceptor {
     /// Reads the pledge of an earlier start.
-    pub fn open(data_dir: Arc<DataDir>, start: &Start, may_found: bool) -> Result<Self, DataDirError> {
+    pub fn open(
+        data_dir: Arc<DataDir>,
+        start: &Start,
+        may_found: bool,
+        founds_secured: bool,
+    ) -> Result<Self, DataDirError> {
         let mut names: Vec<String> = start.listed().iter().map(|(name, _)| name.clone()).collect();
         names.sort();
         let note = data_dir.founding(Note::decode)?;
@@ -158,12 +165,17 @@ impl Acceptor {
         if let Some(note) = note.as_ref().filter(binds).filter(|note| note.names != names) {
             return Err(DataDirError::OtherList { path: data_dir.path().to_owned(), names: note.names.join(", ") });
         }
-        Ok(Self { names, pledge: Mutex::new(note.map(|note| note.pledge)), data_dir, may_found })
+        Ok(Self { names, pledge: Mutex::new(note.map(|note| note.pledge)), data_dir, may_found, founds_secured })
     }
 
     /// Whether the first start of this member is in progress.
     pub fn is_open(&self) -> bool {
         self.pledge.lock().is_some()
+    }
+
+    /// Whether this member proposes no founder beside one with `root-password-file`. An accepted founder may be chosen already.
+    pub(crate) fn leaves_founding_to_secured(&self) -> bool {
+        !self.founds_secured && self.pledge.lock().is_some_and(|pledge| pledge.accepted.is_none())
     }
 
     /// Begins or continues the first start. Gives the highest round that this member has promised.

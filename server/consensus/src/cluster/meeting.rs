@@ -52,6 +52,7 @@ struct EmptyMember {
     node: Node,
     cluster: Option<ClusterId>,
     founds_by_majority: bool,
+    founds_secured: bool,
 }
 
 /// The replies of one round of questions.
@@ -74,6 +75,11 @@ struct Replies {
 }
 
 impl Replies {
+    /// The name of an empty member that would found a cluster with access control.
+    fn securing(&self) -> Option<String> {
+        self.newcomers.values().find(|newcomer| newcomer.founds_secured).map(|newcomer| newcomer.node.name.clone())
+    }
+
     fn refuse_if_unknown(&self, own: MemberId) -> Result<(), BootstrapError> {
         // A member that has just joined may still have a membership from before this name was awaited.
         if let (Some((name, address)), None) = (&self.unknown_to, &self.awaited_at) {
@@ -118,6 +124,8 @@ impl Bootstrap {
                 }
             } else if !self.acceptor.may_found && self.local().cluster().is_none() {
                 seen.missing.push(MAY_NOT_FOUND.to_owned());
+            } else if let Some(name) = seen.securing().filter(|_| self.acceptor.leaves_founding_to_secured()) {
+                seen.missing.push(format!("{name} is to begin the cluster, because it has root-password-file"));
             } else if by_older_rule || seen.newcomers.values().any(|newcomer| !newcomer.founds_by_majority) {
                 if seen.missing.is_empty() {
                     match self.all_founders(std::mem::take(&mut seen.newcomers)) {
@@ -293,7 +301,11 @@ impl Bootstrap {
     /// The members that begin by the older rule. All have answered. The error names one that belongs to another cluster
     /// than their common one: an older program answers like that while it opens its databases.
     fn all_founders(&self, newcomers: BTreeMap<MemberId, EmptyMember>) -> Result<BTreeMap<MemberId, Node>, String> {
-        let own = EmptyMember { node: self.own_node(), cluster: self.local().cluster(), founds_by_majority: false };
+        if self.root_password.is_some() {
+            return Err("root-password-file needs this release at all founders".to_owned());
+        }
+        let (node, cluster) = (self.own_node(), self.local().cluster());
+        let own = EmptyMember { node, cluster, founds_by_majority: false, founds_secured: false };
         let members: BTreeMap<MemberId, EmptyMember> = newcomers.into_iter().chain([(self.local().id, own)]).collect();
         let cluster = derive_cluster(members.keys().copied());
         for newcomer in members.values() {
@@ -326,7 +338,8 @@ impl Bootstrap {
         let cluster = ClusterId::new(answer.cluster_id);
         if !answer.initialised {
             let node = Node { client_address: answer.client_address, ..Node::awaited(answer.name, address.to_owned()) };
-            let newcomer = EmptyMember { node, cluster, founds_by_majority: answer.founds_by_majority };
+            let HelloResponse { founds_by_majority, founds_secured, .. } = answer;
+            let newcomer = EmptyMember { node, cluster, founds_by_majority, founds_secured };
             if seen.newcomers.insert(id, newcomer).is_some() {
                 return refused(format!("{name:?} answers at two of the addresses of --cluster; correct it"));
             }

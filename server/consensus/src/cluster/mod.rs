@@ -7,6 +7,7 @@ pub mod bootstrap;
 mod clocks;
 mod come_back;
 pub mod disk_space;
+pub mod first_accounts;
 pub mod fitness;
 pub mod founding;
 pub mod meeting;

@@ -33,6 +33,8 @@ pub enum Mark {
     Outdated,
     /// A restored or forced cluster has taken the place of this one.
     Replaced,
+    /// This member has begun a cluster that is to have access control, and has not enabled it yet.
+    Unsecured,
 }
 
 /// The content of [`Mark::Restored`]. It is empty for a copy, and after a restore by release 0.5.0 or earlier.
@@ -73,6 +75,7 @@ impl Mark {
             Self::Forcing => "forcing",
             Self::Outdated => "outdated",
             Self::Replaced => "replaced",
+            Self::Unsecured => "unsecured",
         }
     }
 

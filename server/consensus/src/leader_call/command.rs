@@ -98,7 +98,7 @@ fn grows(command: &Command) -> bool {
         | Command::Compact { .. }
         | Command::SetStateVersion(_)
         | Command::Scrub
-        | Command::Refused(_)
+        | Command::Refused(..)
         | Command::Accounts(_) => false,
     }
 }

@@ -102,6 +102,11 @@ pub trait Peers: Send + Sync + 'static {
         Box::pin(async { Ok(None) })
     }
 
+    /// Asks which member is at an address. `None`: none answers.
+    fn hello<'a>(&'a self, _address: &'a str) -> BoxFuture<'a, Option<quorate_proto::peer::HelloResponse>> {
+        Box::pin(async { None })
+    }
+
     /// Asks a member, which may be this one, for the state versions that it allows.
     fn allowed_versions<'a>(
         &'a self,

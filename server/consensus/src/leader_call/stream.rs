@@ -105,6 +105,10 @@ impl Peers for LeaderStream {
         }))
     }
 
+    fn hello<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Option<quorate_proto::peer::HelloResponse>> {
+        Box::pin(async { self.links.hello(address).await.ok() })
+    }
+
     fn allowed_versions<'a>(
         &'a self,
         id: MemberId,

@@ -31,6 +31,7 @@ use tonic::{Request, Response, Status};
 use crate::apply::applier::Raft;
 use crate::cluster::founding::Starting;
 use crate::cluster::state_version::AllowedVersions;
+use crate::peers::proofs::Proofs;
 use crate::types::{Node, RaftMetrics, StoredMembership};
 
 const CLUSTER: &str = "quorate-cluster-id";
@@ -94,6 +95,7 @@ pub struct Links {
     pub local: Arc<LocalMember>,
     pub timing: Timing,
     pub tls: MemberTls,
+    pub(crate) proofs: Proofs,
     kept: Mutex<HashMap<(u64, Purpose), (String, Client)>>,
     /// Members that do not answer heartbeats, and why.
     silent: Mutex<HashMap<u64, String>>,
@@ -244,7 +246,7 @@ impl LocalMember {
 
 impl Links {
     pub fn new(local: Arc<LocalMember>, timing: Timing, tls: MemberTls) -> Self {
-        Self { local, timing, tls, kept: Mutex::default(), silent: Mutex::default() }
+        Self { local, timing, tls, proofs: Proofs::default(), kept: Mutex::default(), silent: Mutex::default() }
     }
 
     /// A client on the kept connection to `target`, which connects when it is first used.
@@ -274,7 +276,10 @@ impl Links {
         call: impl AsyncFnOnce(Client, Request<Q>) -> Result<Response<A>, Status>,
     ) -> Result<A, String> {
         let peer = self.peer(target, address, purpose).map_err(|refusal| refusal.message().to_owned())?;
-        let request = self.local.request_to(target, message).map_err(|refusal| refusal.message().to_owned())?;
+        let mut request = self.local.request_to(target, message).map_err(|refusal| refusal.message().to_owned())?;
+        if self.tls.peers.is_on() {
+            self.proofs.add(target, request.metadata_mut());
+        }
         match call(peer, request).await {
             Ok(answer) => Ok(answer.into_inner()),
             Err(status) => {
@@ -369,7 +374,7 @@ fn lookup_max(address: &str) -> Duration {
     if address.parse::<SocketAddr>().is_ok() { Duration::ZERO } else { LOOKUP_MAX }
 }
 
-fn endpoint(address: &str) -> Result<Endpoint, Status> {
+pub(crate) fn endpoint(address: &str) -> Result<Endpoint, Status> {
     Endpoint::from_shared(format!("http://{address}"))
         .map_err(|_| Status::invalid_argument(format!("{address:?} is no peer address; write host:port")))
 }

@@ -10,6 +10,8 @@ pub mod leader_end;
 pub mod links;
 pub(crate) mod network;
 pub mod progress;
+pub(crate) mod proofs;
+pub(crate) mod recognition;
 pub(crate) mod rpc_codec;
 pub(crate) mod service;
 pub(crate) mod snapshot_send;

@@ -1,7 +1,9 @@
 //! The service on the peer port: receives the calls of other members, for Raft and for the leader.
 //!
 //! Invariants:
-//! - Every call except the first contacts (`hello`, `found`, `claim`) is checked for cluster, sender and receiver.
+//! - Every call except the first contacts (`hello`, `found`, `claim`, `vouch`) is checked for cluster, sender and receiver.
+//! - With TLS, every call but `hello` needs a member's certificate. Members greet before their own port is open, and after
+//!   their removal. So `hello` answers each server of the CA, but believes only members.
 //! - Calls that arrive before Raft is built, or while the member stops, are refused as unavailable. None is dropped
 //!   silently.
 //! - A member that has data never answers `hello` like an empty one.
@@ -41,6 +43,7 @@ use crate::peers::contact::Contacts;
 use crate::peers::links::{
     BULK_PING_TIMEOUTS, CONNECTION_WINDOW_BYTES, Links, LocalMember, MESSAGE_BYTES_MAX, WINDOW_BYTES,
 };
+use crate::peers::recognition::{Lists, Recognition};
 use crate::peers::snapshot_send::{DAMAGED, Received, SnapshotReceiver, invalid};
 use crate::peers::{appends, rpc_codec as codec};
 use crate::types::TypeConfig;
@@ -52,6 +55,7 @@ const HANDSHAKES_MAX: usize = 1_024;
 pub struct PeerService {
     local: Arc<LocalMember>,
     links: Arc<Links>,
+    recognition: Recognition,
     leader_stream: Arc<LeaderStream>,
     receiver: Arc<SnapshotReceiver>,
     acceptor: Arc<Acceptor>,
@@ -63,19 +67,30 @@ pub struct PeerService {
 impl PeerService {
     /// Answers only `found` until [`PeerService::open`].
     pub fn new(
-        links: Arc<Links>,
+        recognition: Recognition,
         leader_stream: Arc<LeaderStream>,
         receiver: Arc<SnapshotReceiver>,
         acceptor: Arc<Acceptor>,
         data_dir: Arc<DataDir>,
         tasks: Tasks,
     ) -> Self {
-        let local = links.local.clone();
-        Self { local, links, leader_stream, receiver, acceptor, data_dir, tasks, consensus: OnceLock::new() }
+        let (local, links) = (recognition.links.local.clone(), recognition.links.clone());
+        Self {
+            local,
+            links,
+            recognition,
+            leader_stream,
+            receiver,
+            acceptor,
+            data_dir,
+            tasks,
+            consensus: OnceLock::new(),
+        }
     }
 
     /// Accepts messages for Raft from now on.
     pub fn open(&self, consensus: Consensus) {
+        self.links.proofs.open(&consensus);
         self.local.set_raft(consensus.raft().clone());
         // Only a second start of this member could call this again, and the lock of the data directory excludes that.
         let _ = self.consensus.set(consensus);
@@ -121,7 +136,10 @@ impl PeerService {
     }
 
     /// Checks a call for Raft, and takes it apart.
-    fn take<T>(&self, request: Request<T>) -> Result<(MemberId, &Consensus, T), Status> {
+    async fn take<T: Send>(&self, request: Request<T>) -> Result<(MemberId, &Consensus, T), Status> {
+        let remote = remote_of(&request);
+        self.recognition.note_proof(&remote, request.metadata());
+        self.recognition.check(&remote, Lists::OfAllMembers).await?;
         let from = self.local.check(request.metadata())?;
         Ok((from, self.consensus()?, request.into_inner()))
     }
@@ -165,7 +183,8 @@ impl Peer for PeerService {
             let _ = self.local.check(request.metadata());
             return Err(starting.refusal());
         }
-        let asker = request.into_inner();
+        let (remote, asker) = (remote_of(&request), request.into_inner());
+        let is_believed = asker.lineage.is_some() && self.recognition.check(&remote, Lists::OfAllMembers).await.is_ok();
         let local = &self.local;
         let is_open = self.acceptor.is_open();
         let known = local.metrics().map(|metrics| metrics.membership_config);
@@ -176,7 +195,7 @@ impl Peer for PeerService {
         let cluster = local.cluster().map_or(0, ClusterId::get);
         let consensus = self.consensus.get();
         let for_stranger = consensus.filter(|_| asker.cluster_id != cluster);
-        if let Some(consensus) = for_stranger {
+        if let Some(consensus) = for_stranger.filter(|_| is_believed) {
             consensus.note_caller(&asker);
         }
         let ages = consensus.filter(|_| asker.wants_revision_ages && asker.cluster_id == cluster);
@@ -207,30 +226,39 @@ impl Peer for PeerService {
             stands_aside: consensus.is_some_and(|consensus| consensus.condition().stands_aside),
             free_bytes: consensus.map(|consensus| consensus.disk().free_bytes()),
             now_unix_ms: Some(self.tasks.clock.machine_ms()),
+            founds_secured: self.acceptor.founds_secured,
+            bypasses_access_control: self.links.tls.bypasses_access_control(),
             revision_ages: ages.map(|consensus| consensus.ages().list()).unwrap_or_default(),
         }))
     }
 
     async fn found(&self, request: Request<FoundRequest>) -> Result<Response<FoundResponse>, Status> {
+        self.recognition.check(&remote_of(&request), Lists::Own).await?;
         self.acceptor.found(request.get_ref()).map(Response::new)
     }
 
     async fn claim(&self, request: Request<ClaimRequest>) -> Result<Response<ClaimResponse>, Status> {
-        let remote = request.extensions().get::<Remote>().cloned().unwrap_or_default();
-        let (consensus, asked) = (self.consensus()?, request.into_inner());
-        let cluster = self.local.cluster().ok_or_else(|| Status::unavailable("it belongs to no cluster yet"))?;
-        consensus.admit(&self.links, asked, &remote).await?;
+        let (remote, consensus, asked) = (remote_of(&request), self.consensus()?, request.into_inner());
+        let cluster = self.local.cluster().filter(|_| !self.data_dir.has(Mark::Unsecured));
+        let cluster = cluster.ok_or_else(|| Status::unavailable("it belongs to no cluster yet"))?;
+        consensus.admit(&self.recognition, asked, &remote).await?;
         Ok(Response::new(ClaimResponse { cluster_id: cluster.get() }))
     }
 
+    async fn vouch(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
+        self.recognition.check(&remote_of(&request), Lists::Own).await?;
+        self.recognition.find(&request.into_inner().body, Lists::Own).await?;
+        Ok(Response::new(Frame::default()))
+    }
+
     async fn append(&self, request: Request<Streaming<Frame>>) -> Result<Response<Self::AppendStream>, Status> {
-        let (from, consensus, frames) = self.take(request)?;
+        let (from, consensus, frames) = self.take(request).await?;
         let answers = appends::serve(consensus, self.data_dir.clone(), from, self.until_stopped(frames));
         Ok(Response::new(self.until_stopped(answers).boxed()))
     }
 
     async fn vote(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
-        let (_, consensus, frame) = self.take(request)?;
+        let (_, consensus, frame) = self.take(request).await?;
         let own = consensus.raft().server_metrics().borrow().vote;
         let request = codec::decode_vote_request(frame.body, own).map_err(invalid)?;
         let response = consensus.raft().vote(request).await.map_err(failed)?;
@@ -238,7 +266,7 @@ impl Peer for PeerService {
     }
 
     async fn pre_vote(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
-        let (_, consensus, frame) = self.take(request)?;
+        let (_, consensus, frame) = self.take(request).await?;
         let own = consensus.raft().server_metrics().borrow().vote;
         let request = codec::decode_vote_request(frame.body, own).map_err(invalid)?;
         let mut response = consensus.raft().pre_vote(request).await.map_err(failed)?;
@@ -252,20 +280,20 @@ impl Peer for PeerService {
     }
 
     async fn transfer_leader(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
-        let (_, consensus, frame) = self.take(request)?;
+        let (_, consensus, frame) = self.take(request).await?;
         let request = codec::decode_transfer(frame.body).map_err(invalid)?;
         let response = consensus.raft().handle_transfer_leader(request).await.map_err(failed)?;
         Ok(Response::new(Frame { body: codec::encode_transferred(&response), vitals: None }))
     }
 
     async fn snapshot_offer(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
-        let (from, _, frame) = self.take(request)?;
+        let (from, _, frame) = self.take(request).await?;
         let body = self.receiver.offer(from, frame.body).await?;
         Ok(Response::new(Frame { body, vitals: None }))
     }
 
     async fn snapshot_send(&self, request: Request<Streaming<Frame>>) -> Result<Response<Frame>, Status> {
-        let (from, consensus, frames) = self.take(request)?;
+        let (from, consensus, frames) = self.take(request).await?;
         let received = self.receiver.receive(from, frames).await?;
         tracing::info!(%from, meta = %received.snapshot.meta, "a snapshot has arrived");
         let response = self.install(consensus.clone(), received).await?;
@@ -273,12 +301,12 @@ impl Peer for PeerService {
     }
 
     async fn digests(&self, request: Request<DigestsRequest>) -> Result<Response<DigestsResponse>, Status> {
-        let (_, consensus, DigestsRequest {}) = self.take(request)?;
+        let (_, consensus, DigestsRequest {}) = self.take(request).await?;
         consensus.store_digests().map(Response::new).map_err(|fault| Status::internal(fault.to_string()))
     }
 
     async fn report(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
-        let (_, consensus, question) = self.take(request)?;
+        let (_, consensus, question) = self.take(request).await?;
         let body = match consensus.parts.reporter.get() {
             Some(report) => report(question.body).await,
             None => None,
@@ -288,7 +316,7 @@ impl Peer for PeerService {
     }
 
     async fn probe(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
-        let (_, consensus, check) = self.take(request)?;
+        let (_, consensus, check) = self.take(request).await?;
         let body = consensus.probe_here(check.body).await;
         body.map(|body| Response::new(Frame { body, vitals: None }))
             .ok_or_else(|| Status::unavailable("the check was not made"))
@@ -298,10 +326,14 @@ impl Peer for PeerService {
         &self,
         request: Request<Streaming<ForwardRequest>>,
     ) -> Result<Response<Self::ForwardStream>, Status> {
-        let (from, consensus, requests) = self.take(request)?;
+        let (from, consensus, requests) = self.take(request).await?;
         let answers = server::serve(consensus.clone(), self.leader_stream.clone(), from, requests);
         Ok(Response::new(answers.boxed()))
     }
+}
+
+fn remote_of<T>(request: &Request<T>) -> Remote {
+    request.extensions().get::<Remote>().cloned().unwrap_or_default()
 }
 
 /// Incoming connections. Errors are only logged, because tonic would stop serving, and that would end the member.

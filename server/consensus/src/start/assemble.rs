@@ -13,6 +13,7 @@ use quorate_base::config::{Start, Timing};
 use quorate_base::runtime::latest;
 use quorate_base::runtime::tasks::{Task, Tasks};
 use quorate_base::tls::MemberTls;
+use quorate_state::accounts::SecretHash;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 
@@ -31,6 +32,7 @@ use crate::peers::distance;
 use crate::peers::leader_end::{LeaderEndDetector, Verdicts};
 use crate::peers::links::{Links, LocalMember};
 use crate::peers::network::NetworkFactory;
+use crate::peers::recognition::Recognition;
 use crate::peers::service::PeerService;
 use crate::peers::snapshot_send::SnapshotReceiver;
 use crate::store::read_cache::Caches;
@@ -49,6 +51,8 @@ pub struct Assembly {
     pub start: Start,
     /// Whether an empty member may take part in founding a cluster.
     pub may_found: bool,
+    /// The first password of `root` in a cluster that this member founds.
+    pub root_password: Option<SecretHash>,
     /// Whether an empty member joins as an observer.
     pub observer: bool,
     pub timing: Timing,
@@ -100,10 +104,11 @@ impl Assembly {
         let (verdicts, verdicts_seen) = latest::channel(Verdicts::default());
         let leader_stream = Arc::new(LeaderStream::new(links.clone()));
         let ends = leader_stream.ends();
-        let acceptor = Arc::new(Acceptor::open(self.data_dir.clone(), &self.start, self.may_found)?);
+        let acceptor = Acceptor::open(self.data_dir.clone(), &self.start, self.may_found, self.root_password.is_some());
+        let (acceptor, callers) =
+            (Arc::new(acceptor?), Recognition { links: links.clone(), start: self.start.clone() });
         let (receiver, dir) = (SnapshotReceiver::new(self.data_dir.snapshots()), self.data_dir.clone());
-        let service =
-            PeerService::new(links.clone(), leader_stream.clone(), receiver, acceptor.clone(), dir, tasks.clone());
+        let service = PeerService::new(callers, leader_stream.clone(), receiver, acceptor.clone(), dir, tasks.clone());
         let (service, contacts) = (Arc::new(service), Arc::<Contacts>::default());
         tasks.spawn(Task::PeerPort, &runtime, service.clone().serve(self.peer_listener, contacts.clone()));
 
@@ -142,10 +147,10 @@ impl Assembly {
         tasks.spawn_until_stopped(Task::Distance, &runtime, distance::measure(consensus.clone(), leader_stream));
         tasks.spawn_until_stopped(Task::CommitNote, &runtime, consensus.clone().note_commits());
         consensus.run();
-        let Self { data_dir, peer_address, start, observer, .. } = self;
+        let Self { data_dir, peer_address, start, observer, root_password, .. } = self;
         let bootstrap =
-            Bootstrap { consensus: consensus.clone(), links, data_dir, peer_address, start, observer, acceptor };
-        Ok(Assembled { consensus, local, bootstrap, comparison, verdicts: verdicts_seen })
+            Bootstrap { consensus, links, data_dir, peer_address, start, observer, root_password, acceptor };
+        Ok(Assembled { consensus: bootstrap.consensus.clone(), local, bootstrap, comparison, verdicts: verdicts_seen })
     }
 }
 

@@ -3,6 +3,7 @@
 //! Invariants:
 //! - A host is listed while it has a record or an instance. An alias is no host.
 //! - A caller sees a host if it may read the record or one of the instances, which has a copy of the record.
+//! - Only a caller who may read the record sees its metadata.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -65,8 +66,8 @@ impl ListedHost {
         address_of(&self.name, self.record.as_ref())
     }
 
-    pub(crate) fn is_copied_in(&self, instance: &ListedInstance) -> bool {
-        instance.document.on_host.as_ref().is_none_or(|on_host| on_host.record == self.record)
+    fn has_metadata(&self) -> bool {
+        self.record.as_ref().is_some_and(|record| !record.metadata.is_empty())
     }
 
     fn is_listed(&self) -> bool {
@@ -85,6 +86,9 @@ impl ListedHost {
             }
         }
         let has_record = self.record.is_some() && may_read_record(view, sender, &self.name)?;
+        if !has_record && self.has_metadata() {
+            Arc::make_mut(&mut seen).record = self.record.clone().map(HostRecord::without_metadata);
+        }
         Ok((has_record || !seen.instances.is_empty()).then_some(seen))
     }
 }
@@ -207,6 +211,37 @@ impl Services {
             Ok(HostListing { hosts, aliases, index: all.index, revision: all.revision })
         });
         Ok(readable.await?)
+    }
+
+    /// Gives the instances the metadata of those hosts whose record the caller may read.
+    pub async fn add_host_metadata(&self, listing: &mut ServiceListing) -> Result<(), DiscoveryError> {
+        if !self.hides_host_metadata() {
+            return Ok(());
+        }
+        let read = self.read_catalog(|all| {
+            let hosts = listing.instances().filter_map(|instance| all.hosts.get(instance.document.host()?));
+            hosts.filter(|host| host.has_metadata()).map(|host| (host.name.clone(), Arc::clone(host))).collect()
+        });
+        let (hosts, sender): (BTreeMap<_, _>, _) = (read.await?, self.call.sender());
+        if hosts.is_empty() {
+            return Ok(());
+        }
+        let readable = self.call.read(Freshness::LOCAL, Needs::Login, Weight::Light, move |view| {
+            let mut readable = BTreeMap::new();
+            for (name, host) in &hosts {
+                if may_read_record(view, &sender, name)? {
+                    readable.insert(name.clone(), Arc::clone(host));
+                }
+            }
+            Ok(readable)
+        });
+        let readable = readable.await?;
+        let completed = |instance: &Arc<ListedInstance>| {
+            let record = instance.document.host().and_then(|name| readable.get(name)?.record.as_ref());
+            record.map_or_else(|| Arc::clone(instance), |it| Arc::new(instance.with_host_metadata(&it.metadata)))
+        };
+        listing.services = ListedService::group(listing.instances().map(completed).collect());
+        Ok(())
     }
 
     /// The instances of Consul's API that belong to the caller's host, as far as the caller may read them.

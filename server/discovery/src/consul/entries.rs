@@ -129,7 +129,7 @@ impl Services {
             if asked.address.is_empty() {
                 address_of(host, Some(&record)).unwrap_or_default().clone_into(&mut asked.address);
             }
-            asked.on_host = Some(OnHost::new(stored.name, Some(record)));
+            asked.on_host = Some(OnHost::new(stored.name, Some(self.copy_of(record))));
             if !self.plan_registration(asked, entry.replace_checks, RegisteredBy::Catalog, &mut plan).await? {
                 return Ok(None);
             }

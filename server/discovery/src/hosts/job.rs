@@ -186,11 +186,16 @@ impl<'a> HostWrites<'a> {
         self.decide_losses(host).await
     }
 
+    fn copy_of(&self, host: &ListedHost) -> Option<HostRecord> {
+        host.record.clone().map(|record| self.discovery.copy_of(record))
+    }
+
     async fn copy(&mut self, host: &ListedHost) -> Result<(), DiscoveryError> {
+        let copy = self.copy_of(host);
         for instance in host.instances() {
-            if !host.is_copied_in(instance) {
+            if !has_copy(instance, copy.as_ref()) {
                 let mut document = instance.as_stored().clone();
-                document.copy_host(host.record.as_ref(), Some(&instance.document));
+                document.copy_host(copy.as_ref(), Some(&instance.document));
                 self.add(host, Some(instance), put_document(&instance.name, &document)).await?;
             }
         }
@@ -198,10 +203,11 @@ impl<'a> HostWrites<'a> {
     }
 
     async fn decide_losses(&mut self, host: &ListedHost) -> Result<(), DiscoveryError> {
+        let copy = self.copy_of(host);
         for instance in host.instances() {
             let Some(loss) = instance.document.on_host.as_ref().and_then(|on_host| on_host.loss) else { continue };
             let next = loss.next(self.discovery.shared().protections.keeps(&instance.name));
-            if next != Some(loss) && host.is_copied_in(instance) {
+            if next != Some(loss) && has_copy(instance, copy.as_ref()) {
                 let mut document = instance.as_stored().clone();
                 if let Some(on_host) = &mut document.on_host {
                     on_host.loss = next;
@@ -241,6 +247,10 @@ impl<'a> HostWrites<'a> {
         }
         Ok(())
     }
+}
+
+fn has_copy(instance: &ListedInstance, copy: Option<&HostRecord>) -> bool {
+    instance.document.on_host.as_ref().is_none_or(|on_host| on_host.record.as_ref() == copy)
 }
 
 impl Services {

@@ -27,6 +27,7 @@ use quorate_services::hosts::{AliveKey, HostName, HostRecord, address_of};
 use quorate_state::accounts::{Access, Right};
 use quorate_state::command::{Compare, Owner, Put, Span, Target, TxnOp};
 use quorate_state::outcome::Meta;
+use quorate_state::versions;
 use quorate_state::view::ReadError;
 
 use super::Services;
@@ -59,10 +60,10 @@ impl StoredHost {
 }
 
 impl Services {
-    /// The record of the caller's own host, from this member's store. Each caller may name any host, and would get the
-    /// record as the copy in an instance. So it needs no right.
+    /// The record of the caller's own host as instances get it, from this member's store. Each caller may name any host,
+    /// so it needs no right.
     pub async fn host_record(&self, host: &HostName) -> Result<Option<HostRecord>, DiscoveryError> {
-        Ok(self.read_host(host, Freshness::LOCAL, Needs::Login).await?.record)
+        Ok(self.read_host(host, Freshness::LOCAL, Needs::Login).await?.record.map(|record| self.copy_of(record)))
     }
 
     /// The address of a host for DNS, from this member's store. Refused if the caller may not read its record.
@@ -76,7 +77,18 @@ impl Services {
     /// The record for the copy in an instance. The write of the instance checks the rights.
     pub(super) async fn record_for(&self, host: Option<&HostName>) -> Result<Option<HostRecord>, DiscoveryError> {
         let Some(host) = host else { return Ok(None) };
-        Ok(self.read_host(host, Freshness::LOCAL, Needs::Nothing).await?.record)
+        Ok(self.read_host(host, Freshness::LOCAL, Needs::Nothing).await?.record.map(|record| self.copy_of(record)))
+    }
+
+    /// The part of a record that instances get.
+    pub(super) fn copy_of(&self, record: HostRecord) -> HostRecord {
+        if self.hides_host_metadata() { record.without_metadata() } else { record }
+    }
+
+    /// Each team may register on any host, and reads its own instances.
+    pub(super) fn hides_host_metadata(&self) -> bool {
+        let member = self.call.member();
+        member.has_access_control() && member.state_version() >= versions::HOST_METADATA
     }
 
     pub(super) async fn read_host(

@@ -108,7 +108,7 @@ fn write_urls(tree: &mut TreeWriter, document: &Document, is_secure: bool) {
     let host = if address.contains(':') { format!("{scheme}://[{address}]") } else { format!("{scheme}://{address}") };
     let port = stated("management.port").and_then(|port| port.parse().ok()).unwrap_or(document.port);
     let management = format!("{host}:{port}{}", path("management.context-path", "actuator"));
-    let checked = document.checks.iter().find_map(|check| check.http.as_deref().map(escape_url));
+    let checked = document.checks.iter().find_map(|check| check.shown_url().map(escape_url));
     let health = checked.unwrap_or_else(|| format!("{management}{}", path("health.path", "health")));
     tree.text("homePageUrl", &format!("{host}:{}/", document.port));
     tree.text("statusPageUrl", &format!("{management}/info"));

@@ -22,7 +22,7 @@ mod tests;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use quorate_base::error::shorten::shortened;
-use quorate_state::accounts::{Binding, Issuer, JwtLogin, KeySource};
+use quorate_state::accounts::{Binding, Issuer, JwtLogin, JwtProof, KeySource, PublicKey};
 use quorate_state::flaw::Flaw;
 use serde_json::Value as Json;
 
@@ -124,22 +124,25 @@ impl TrustedIssuers {
                 continue;
             }
             let checked = jwt.check_audience(name, issuer).and_then(|()| jwt.check_times(ends_ms, now_ms));
-            let failure = checked.and_then(|()| jwt.check_signature(name, issuer)).err();
-            if failure.is_none() {
-                matches.extend(self.bindings.iter().filter(|(_, it)| it.issuer == *name && jwt.matches(it)));
+            let signed = checked.and_then(|()| jwt.check_signature(name, issuer));
+            if let Ok(key) = signed {
+                let bindings = self.bindings.iter().filter(|(_, it)| it.issuer == *name && jwt.matches(it));
+                matches.extend(bindings.map(|(id, binding)| (*id, binding, issuer, key)));
             }
             let unbound = || JwtRefusal::Unbound { issuer: name.clone(), subject: jwt.quoted("sub") };
-            refusal = refusal.max(failure.unwrap_or_else(unbound));
+            refusal = refusal.max(signed.err().unwrap_or_else(unbound));
         }
-        let (id, first) = *matches.first().ok_or(refusal)?;
-        if let Some((_, other)) = matches.iter().find(|(_, other)| other.user != first.user)
+        let (id, first, issuer, key) = *matches.first().ok_or(refusal)?;
+        if let Some((_, other, ..)) = matches.iter().find(|(_, other, ..)| other.user != first.user)
             && !Flaw::JwtTakesFirstUser.is_planted()
         {
             return Err(JwtRefusal::TwoUsers(first.user.clone(), other.user.clone()));
         }
         let subject = jwt.claims["sub"].as_str().unwrap_or_default().replace(char::is_control, " ");
         let subject = shortened(subject, SUBJECT_BYTES_MAX);
-        let login = JwtLogin { issuer: first.issuer.clone(), subject, binding: *id, ends_ms };
+        let proof =
+            key.map(|key| JwtProof { url: issuer.url.clone(), audience: issuer.audience.clone(), key: key.clone() });
+        let login = JwtLogin { issuer: first.issuer.clone(), subject, binding: id, ends_ms, proof };
         Ok(AcceptedJwt { user: first.user.clone(), login })
     }
 }
@@ -192,11 +195,12 @@ impl<'t> ParsedJwt<'t> {
         Err(JwtRefusal::Early)
     }
 
-    fn check_signature(&self, name: &str, issuer: &Issuer) -> Result<(), JwtRefusal> {
+    /// The key that has signed the token. Only a planted flaw passes without one.
+    fn check_signature<'i>(&self, name: &str, issuer: &'i Issuer) -> Result<Option<&'i PublicKey>, JwtRefusal> {
         let (algorithm, id) = (&self.header["alg"], &self.header["kid"]);
         if !matches!(algorithm.as_str(), Some("RS256" | "ES256" | "EdDSA")) {
             let is_trusted = Flaw::JwtTrustsAlgorithm.is_planted();
-            return if is_trusted { Ok(()) } else { Err(JwtRefusal::Algorithm(quoted(algorithm))) };
+            return if is_trusted { Ok(None) } else { Err(JwtRefusal::Algorithm(quoted(algorithm))) };
         }
         let mut named = issuer.keys.iter().filter(|key| key.id.is_empty() || id.is_null() || *id == key.id).peekable();
         if named.peek().is_none() {
@@ -204,11 +208,11 @@ impl<'t> ParsedJwt<'t> {
             let issued_ms = self.time_ms("iat");
             return Err(JwtRefusal::UnknownKey { issuer: name.to_owned(), id: quoted(id), keys_changed_ms, issued_ms });
         }
-        let is_signed = named.any(|key| {
+        let signer = named.find(|key| {
             *algorithm == key.public.algorithm() && keys::verifies(&key.public, self.signed.as_bytes(), &self.signature)
         });
-        if is_signed || Flaw::JwtIgnoresSignature.is_planted() {
-            Ok(())
+        if signer.is_some() || Flaw::JwtIgnoresSignature.is_planted() {
+            Ok(signer.map(|key| &key.public))
         } else {
             Err(JwtRefusal::Signature(name.to_owned()))
         }

@@ -31,3 +31,4 @@ pub(crate) use audit::KeyNames;
 pub use authenticator::LoginError;
 pub use jwt::fetch::NewKeys;
 pub use meter::{Meter, Meters};
+pub use passwords::hash_new_password;

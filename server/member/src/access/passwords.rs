@@ -98,13 +98,8 @@ impl Passwords {
         if password.is_empty() {
             return Ok(SecretHash::UNUSABLE);
         }
-        if password.len() > PASSWORD_BYTES_MAX {
-            return Err(RequestError::Invalid("the password is too long; it may have 1024 bytes"));
-        }
-        let hashed = timeout_at(caller.deadline, self.on_thread(caller.client, "", move || hash(&password)))
-            .await
-            .map_err(|_| late())??;
-        hashed.map_err(|_| RequestError::Invalid("the password cannot be hashed; choose another one"))
+        let hashing = self.on_thread(caller.client, "", move || hash_new_password(&password));
+        timeout_at(caller.deadline, hashing).await.map_err(|_| late())??
     }
 
     /// Whether a password belongs to the stored hash of a user. Without a hash, the answer takes as long.
@@ -236,6 +231,14 @@ fn network_of(address: IpAddr) -> IpAddr {
 
 fn late() -> ConsensusError {
     ConsensusError::Deadline { waiting_for: "the check of a password", happened: Happened::No }
+}
+
+/// Blocks its thread for about 100 ms.
+pub fn hash_new_password(password: &str) -> Result<SecretHash, RequestError> {
+    if password.len() > PASSWORD_BYTES_MAX {
+        return Err(RequestError::Invalid("the password is too long; it may have 1024 bytes"));
+    }
+    hash(password).map_err(|_| RequestError::Invalid("the password cannot be hashed; choose another one"))
 }
 
 fn hash(password: &str) -> Result<SecretHash, HashError> {

@@ -131,6 +131,13 @@ impl Connection {
         self.member.meters.guests.user(path, self.address()?.ip())
     }
 
+    /// Whether the client is on this machine, and needs no credentials. A page in a browser may have sent any header, so
+    /// the headers of a request prove nothing.
+    pub(crate) fn is_open_to_local_pages(&self) -> bool {
+        let local = self.address().map(|from| from.ip().to_canonical()).filter(std::net::IpAddr::is_loopback);
+        local.is_some_and(|from| !self.member.has_access_control() || self.member.meters.guests.cover(from))
+    }
+
     /// A client that has shown a password must be refused, because only then it logs in again.
     fn has_own_user(&self) -> bool {
         if self.ignores_certificate {

@@ -5,6 +5,7 @@
 //! | `connection` | begins: it is counted, and its sender is recognised |
 //! | `needs` | states what it needs. All guards of a read follow from that |
 //! | `write`, `read`, `answer`, `watches`, `changes` | uses keys |
+//! | `withheld` | keeps refused values out of the log |
 //! | `fences` | writes only while locks are held |
 //! | `run`, `nodes` | serves a session whose writes, reads and events keep their order |
 //! | `rights`, `login` | checks rights, renews leases, and logs users in |
@@ -40,6 +41,7 @@ pub(crate) mod scan;
 pub(crate) mod schemas;
 pub(crate) mod trusted;
 pub(crate) mod watches;
+mod withheld;
 pub(crate) mod write;
 
 use std::sync::Arc;

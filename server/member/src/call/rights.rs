@@ -11,7 +11,7 @@ use quorate_base::error::RequestError;
 use quorate_base::runtime::due;
 use quorate_consensus::leader_call::{GuardedRenewal, KeepAliveGuard};
 use quorate_proto::{ApiTokenId, LeaseId};
-use quorate_state::accounts::Verdict;
+use quorate_state::accounts::{AccountChange, Verdict};
 use quorate_state::command::{Command, Compare, Envelope, Fingerprint, Principal};
 use quorate_state::nodes::LeaseSecret;
 use quorate_state::outcome::{AccessError, Rejection};
@@ -79,11 +79,27 @@ impl Call {
 
     /// Refuses a write of a client without the right before it takes room in the log of all members.
     pub(super) async fn authorise(&self, envelope: &Envelope, attempt: Attempt) -> Result<(), RequestError> {
+        if !self.member.has_access_control() && envelope.command == Command::Accounts(AccountChange::Enable) {
+            return Box::pin(self.refuse_bypasses()).await;
+        }
         if self.who == Principal::Cluster || !self.member.has_access_control() {
             return Ok(());
         }
         // Boxed, so that the futures of writes without access control do not grow.
         Box::pin(self.refuse_without_right(envelope, attempt)).await
+    }
+
+    /// Access control would only seem to protect a cluster whose peer ports let everybody in.
+    async fn refuse_bypasses(&self) -> Result<(), RequestError> {
+        let names = self.member.consensus.bypasses().await.join(", ");
+        if names.is_empty() {
+            return Ok(());
+        }
+        Err(Rejection::from(AccessError::InvalidChange(format!(
+            "other machines reach the peer port of {names} without TLS, which bypasses access control; restart each with \
+             tls-dir and without `tls = optional`. If a firewall closes that port, restart each with --open-access"
+        )))
+        .into())
     }
 
     async fn refuse_without_right(&self, envelope: &Envelope, attempt: Attempt) -> Result<(), RequestError> {
@@ -111,7 +127,7 @@ impl Call {
         if self.member.consensus.applied_now().state_version < versions::ORIGINS {
             return Ok(());
         }
-        let command = Command::Refused(Fingerprint::of(&envelope.command));
+        let command = Command::Refused(Fingerprint::of(&envelope.command), None);
         let stand_in = Envelope::new(envelope.request, envelope.principal.clone(), command);
         match self.send_to_leader(self.encode(&stand_in)).await {
             Ok(_) => Ok(()),

@@ -6,8 +6,8 @@
 //!
 //! Invariants:
 //! - No command takes effect after a later one of its run.
-//! - A command leaves its run only while no attempt may have reached a log: for its size, a limit, a missing right, or
-//!   disk space.
+//! - A command leaves its run only while no attempt may have reached a log: for its size, a limit, a missing right, a
+//!   schema, or disk space.
 //! - All commands of an attempt have one sender. So apply refuses the credentials of all of them, or of none.
 //! - A long run is sent in parts. A part is sent only when the outcome of all earlier parts is known.
 
@@ -24,6 +24,7 @@ use quorate_state::nodes::{PlacedRead, Placement};
 use quorate_state::outcome::{AccessError, Rejection};
 use tokio::time::Instant;
 
+use super::withheld::{Loggable, may_be_withheld};
 use super::write::{Attempt, Attempts, check_sizes};
 use crate::access::meter::PendingWrite;
 use crate::{Call, Position, Written};
@@ -88,7 +89,13 @@ async fn run(
         }
         let call = call.until(end);
         let mut envelope = call.envelope(Some(minted.nth(offset)), command);
-        let checked = run.check(&call, &mut envelope).await.map(|pending| {
+        let mut checked = run.check(&call, &mut envelope).await;
+        if checked.is_ok() && may_be_withheld(&envelope) {
+            // The write is decided on the store, which must have the earlier writes.
+            run.send(std::mem::take(&mut part)).await;
+            (checked, bytes) = (Box::pin(run.withhold(&call, &mut envelope, checked)).await, 0);
+        }
+        let checked = checked.map(|pending| {
             let encoded = call.encode(&envelope);
             bytes += encoded.envelope.len();
             part.push(RunWrite { offset, call, sender: envelope.principal, encoded, pending });
@@ -137,13 +144,41 @@ impl Run {
         if (call.member.has_access_control() || call.may_meet_schemas(envelope))
             && let Err(error) = Box::pin(check(call, envelope)).await
         {
-            if let RequestError::Consensus(failure) = &error {
-                self.failure = Some(failure.clone());
-            }
-            call.end_write(pending, Err(&error));
-            return Err(error);
+            return Err(self.refuse(call, pending, error));
         }
         Ok(pending)
+    }
+
+    /// Replaces or refuses a write whose value must not reach the log.
+    async fn withhold(
+        &mut self,
+        call: &Call,
+        envelope: &mut Envelope,
+        checked: Result<PendingWrite, RequestError>,
+    ) -> Result<PendingWrite, RequestError> {
+        let pending = checked?;
+        let loggable = match &self.failure {
+            Some(failure) => Err(failure.clone().into()),
+            None => call.loggable(envelope).await,
+        };
+        let error = match loggable {
+            Ok(Loggable::Whole) => return Ok(pending),
+            Ok(Loggable::StandIn(stand_in)) => {
+                *envelope = *stand_in;
+                return Ok(pending);
+            }
+            Ok(Loggable::Nothing(rejection)) => rejection.into(),
+            Err(error) => error,
+        };
+        Err(self.refuse(call, pending, error))
+    }
+
+    fn refuse(&mut self, call: &Call, pending: PendingWrite, error: RequestError) -> RequestError {
+        if let RequestError::Consensus(failure) = &error {
+            self.failure = Some(failure.clone());
+        }
+        call.end_write(pending, Err(&error));
+        error
     }
 
     /// Submits a part until its outcome is known, and notes the results.

@@ -24,6 +24,7 @@ use quorate_state::rules::{MoveStep, MovedRecord, RuleChange};
 use quorate_state::versions;
 use tokio::time::Instant;
 
+use super::withheld::{Loggable, may_be_withheld};
 use crate::access::meter::{OpenStep, PendingWrite, first_keys};
 use crate::{Call, Member, Needs, Weight};
 
@@ -180,7 +181,7 @@ impl Call {
                 checked = Box::pin(self.add_fences(&mut envelope, attempt)).await;
             }
             if checked.is_ok() && self.may_meet_schemas(&envelope) {
-                checked = Box::pin(self.add_verdict(&mut envelope)).await;
+                checked = Box::pin(self.check_schemas(&mut envelope, attempt)).await;
             }
             if let Err(error) = checked {
                 return (Err(error), encode_envelope(&envelope));
@@ -189,6 +190,19 @@ impl Call {
         };
         let sent = command.envelope.clone();
         (self.send_to_leader(command).await, sent)
+    }
+
+    /// Adds the verdict of the schemas. Refuses a write that they refuse, unless an earlier attempt has taken effect.
+    async fn check_schemas(&self, envelope: &mut Envelope, attempt: Attempt) -> Result<(), RequestError> {
+        self.add_verdict(envelope).await?;
+        if !may_be_withheld(envelope) {
+            return Ok(());
+        }
+        match self.loggable(envelope).await? {
+            Loggable::Whole => Ok(()),
+            Loggable::StandIn(stand_in) => self.send_to_leader(self.encode(&stand_in)).await.map(drop),
+            Loggable::Nothing(rejection) => self.refuse_unless_done(envelope, attempt, rejection).await,
+        }
     }
 
     /// Whether a schema or the roles of the user have changed since this member has checked the write. It then had no

@@ -90,6 +90,11 @@ impl HostRecord {
         Ok(bytes)
     }
 
+    #[must_use]
+    pub fn without_metadata(self) -> Self {
+        Self { metadata: BTreeMap::new(), ..self }
+    }
+
     pub fn has_failed(&self) -> bool {
         self.agent.as_ref().is_some_and(|agent| agent.failed_ms.is_some())
     }

@@ -20,10 +20,9 @@ fn answers_to_checks() {
     fuzz_in(ROOM, "answers to checks", corpus, |input| {
         let check = Check { http: Some("http://a/b/c?d".to_owned()), ..Check::default() };
         let mut request = CheckRequest::new(&check, &HttpOptions::default()).unwrap();
-        let end = Some(Instant::now() + Duration::from_secs(1));
-        match runtime.block_on(send(Server::new(input, |asked| !asked.is_empty()), request.build().unwrap(), end)) {
-            Ok((answer, body)) => {
-                judge(answer.status, &body);
+        match runtime.block_on(send(Server::new(input, |asked| !asked.is_empty()), request.build().unwrap())) {
+            Ok(answer) => {
+                judge(answer.status);
                 if request.follow(&answer) == Ok(true) {
                     assert!(request.check.address().is_some());
                 }

@@ -2,7 +2,6 @@
 //!
 //! Invariants:
 //! - Headers may be secrets. They follow a redirect only to the same server, or from HTTP to HTTPS on the same host.
-//! - Only these servers get their answer's body into a result.
 //! - No error and no debug text has the value of a header, or the body.
 
 use std::collections::BTreeMap;
@@ -29,14 +28,11 @@ pub struct HttpOptions {
     pub headers: BTreeMap<String, Vec<String>>,
     pub body: String,
     pub follows_redirects: bool,
-    /// A failure shows the beginning of the answer's body. The author of the check can then read from its target.
-    pub shows_body: bool,
 }
 
 pub(super) struct CheckRequest {
     /// The target of this request, and its options for TLS.
     pub check: Check,
-    pub shows_body: bool,
     uri: Uri,
     method: Method,
     headers: HeaderMap,
@@ -76,7 +72,7 @@ impl CheckRequest {
     pub fn new(check: &Check, options: &HttpOptions) -> Result<Self, String> {
         let (method, headers) = options.head()?;
         let (uri, body) = (uri_of(check)?, options.body.clone().into());
-        Ok(Self { check: check.clone(), shows_body: options.shows_body, uri, method, headers, body })
+        Ok(Self { check: check.clone(), uri, method, headers, body })
     }
 
     pub fn has_tls(&self) -> bool {
@@ -121,7 +117,6 @@ impl CheckRequest {
         let is_upgrade = is_same_host && !had_tls && self.has_tls();
         if !is_same_server && !is_upgrade {
             self.headers.clear();
-            self.shows_body = false;
         }
         if !is_same_host {
             self.check.tls_server_name.clear();

@@ -110,7 +110,7 @@ impl<R: Read> Check<'_, R> {
             Command::Edit(edits) => self.edits(edits),
             Command::CopyTree(copy) => self.copy_tree(copy),
             Command::Nodes(nodes) => nodes.steps.iter().try_for_each(|step| self.step(&nodes.root, step)),
-            Command::LeaseGrant { .. } | Command::LeaseClaim(LeaseClaim::Grant { .. }) | Command::Refused(_) => Ok(()),
+            Command::LeaseGrant { .. } | Command::LeaseClaim(LeaseClaim::Grant { .. }) | Command::Refused(..) => Ok(()),
             Command::LeaseClaim(claim) => self.lease(claim.lease(), Access::Write),
             Command::LeaseRevoke { leases, cause: LeaseEnd::Asked } => {
                 leases.iter().try_for_each(|lease| self.lease(*lease, Access::Write))

@@ -82,6 +82,16 @@ pub struct JwtLogin {
     pub binding: u64,
     /// In ms since 1970.
     pub ends_ms: i64,
+    /// The member that has verified the token also demands that its issuer would still accept it. The log does not have this.
+    pub proof: Option<JwtProof>,
+}
+
+/// The settings of an issuer that have let a JWT in.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct JwtProof {
+    pub url: String,
+    pub audience: String,
+    pub key: PublicKey,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -110,6 +120,10 @@ pub enum IssuerChange {
 }
 
 impl Issuer {
+    pub(super) fn accepts(&self, JwtProof { url, audience, key }: &JwtProof) -> bool {
+        (&self.url, &self.audience) == (url, audience) && self.keys.iter().any(|own| own.public == *key)
+    }
+
     /// Whether both get their keys from the same server.
     pub fn has_source_of(&self, other: &Self) -> bool {
         self.url == other.url && self.source == other.source

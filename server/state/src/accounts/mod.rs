@@ -37,7 +37,7 @@ use quorate_proto::{ApiTokenId, Key, MemberId, Path};
 use crate::command::Span;
 use crate::history::Bounds;
 
-pub use issuers::{Binding, Issuer, IssuerChange, IssuerKey, JwtLogin, KeySource, PublicKey};
+pub use issuers::{Binding, Issuer, IssuerChange, IssuerKey, JwtLogin, JwtProof, KeySource, PublicKey};
 pub use rights::Decision;
 pub(crate) use rights::Rights;
 pub(crate) use table::Accounts;

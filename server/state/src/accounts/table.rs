@@ -67,6 +67,9 @@ impl Accounts {
                     && let Some(stored) = store.get(&keys::binding(jwt.binding))?
                 {
                     accounts.bindings.insert(jwt.binding, Arc::new(issuers::read_binding(&stored)?));
+                    if let Some(stored) = store.get(&keys::issuer(&jwt.issuer))? {
+                        accounts.issuers.insert(jwt.issuer.clone(), Arc::new(issuers::read_issuer(&stored)?));
+                    }
                 }
             }
             Principal::ApiToken(id) => {
@@ -163,7 +166,9 @@ impl Accounts {
     fn accepts(&self, jwt: &JwtLogin, name: &str, now_ms: i64) -> bool {
         let is_bound = self.bindings.get(&jwt.binding).is_some_and(|binding| binding.user == name);
         let is_root = self.user(name).is_some_and(|user| user.roles.contains(ROOT));
-        (is_bound || Flaw::JwtOutlivesBinding.is_planted())
+        let issuer = self.issuers.get(&jwt.issuer);
+        let is_proven = jwt.proof.as_ref().is_none_or(|proof| issuer.is_some_and(|issuer| issuer.accepts(proof)));
+        (is_bound && is_proven || Flaw::JwtOutlivesBinding.is_planted())
             && (now_ms < jwt.ends_ms || Flaw::JwtIgnoresExpiry.is_planted())
             && (!is_root || Flaw::JwtGetsRoot.is_planted())
     }

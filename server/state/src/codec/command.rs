@@ -15,7 +15,7 @@ use super::accounts::{read_api_token_id, read_change};
 use super::attributes::read_edit;
 use super::authors::read_author;
 use super::nodes::{read_lease_claim, read_nodes};
-use super::rules::{read_rule_change, read_verdict};
+use super::rules::{read_breach, read_rule_change, read_verdict};
 use super::varint::{DecodeError, Reader, Writer};
 use crate::command::{
     Batch, Command, Compare, CopyTree, Delete, Envelope, Expect, Fence, Fingerprint, LeaseEnd, Owner, Principal, Put,
@@ -175,7 +175,10 @@ impl Writer {
             Command::SetStateVersion(version) => self.byte(9).u64(u64::from(*version)),
             Command::Scrub => self.byte(11),
             Command::Accounts(change) => self.byte(12).account_change(change),
-            Command::Refused(Fingerprint { kind, hash }) => self.byte(13).byte(*kind).fixed(*hash),
+            Command::Refused(Fingerprint { kind, hash }, None) => self.byte(13).byte(*kind).fixed(*hash),
+            Command::Refused(Fingerprint { kind, hash }, Some(breach)) => {
+                self.byte(19).byte(*kind).fixed(*hash).breach(breach)
+            }
             Command::Nodes(nodes) => self.byte(14).nodes(nodes),
             Command::LeaseClaim(claim) => self.byte(15).lease_claim(claim),
             Command::Edit(edits) => self.byte(16).list(edits, Self::edit),
@@ -328,7 +331,10 @@ fn read_command(reader: &mut Reader<'_>) -> Result<Command, DecodeError> {
         10 => Command::Compact { revision: read_asked(reader)?, only_forward: true },
         11 => Command::Scrub,
         12 => Command::Accounts(reader.copying(read_change)?),
-        13 => Command::Refused(Fingerprint { kind: reader.byte()?, hash: reader.fixed()? }),
+        kind @ (13 | 19) => {
+            let fingerprint = Fingerprint { kind: reader.byte()?, hash: reader.fixed()? };
+            Command::Refused(fingerprint, (kind == 19).then(|| read_breach(reader).map(Box::new)).transpose()?)
+        }
         14 => Command::Nodes(read_nodes(reader)?),
         15 => Command::LeaseClaim(read_lease_claim(reader)?),
         16 => Command::Edit(reader.list(read_edit)?),

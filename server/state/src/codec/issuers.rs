@@ -79,7 +79,13 @@ pub(super) fn read_change(reader: &mut Reader<'_>) -> Result<IssuerChange, Decod
 }
 
 pub(super) fn read_jwt_login(reader: &mut Reader<'_>) -> Result<JwtLogin, DecodeError> {
-    Ok(JwtLogin { issuer: reader.string()?, subject: reader.string()?, binding: reader.u64()?, ends_ms: reader.i64()? })
+    Ok(JwtLogin {
+        issuer: reader.string()?,
+        subject: reader.string()?,
+        binding: reader.u64()?,
+        ends_ms: reader.i64()?,
+        proof: None,
+    })
 }
 
 fn read_issuer_fields(reader: &mut Reader<'_>) -> Result<Issuer, DecodeError> {
@@ -134,7 +140,8 @@ mod tests {
         assert_eq!(binding(&bound), b"\x01\x01i\x01\x01s\x01v\x01u");
         assert_eq!(read_binding(&binding(&bound)).unwrap(), bound);
 
-        let jwt = Some(Arc::new(JwtLogin { issuer: "i".into(), subject: "s".into(), binding: 5, ends_ms: 7 }));
+        let jwt =
+            Some(Arc::new(JwtLogin { issuer: "i".into(), subject: "s".into(), binding: 5, ends_ms: 7, proof: None }));
         let who = Principal::User { name: "u".into(), auth_revision: 4, jwt };
         assert_eq!(Writer::with_capacity(16).principal(&who).finish(), b"\0\x03\x01u\x04\x01i\x01s\x05\x0e");
         let (name, with) = (|| "i".to_owned(), |source| Issuer { source, ..stored.clone() });

@@ -111,7 +111,7 @@ fn golden_commands() {
     golden_command(Command::Compact { revision: Revision(7), only_forward: true }, "0a0e");
     golden_command(Command::SetStateVersion(1), "0901");
     golden_command(Command::Scrub, "0b");
-    golden_command(Command::Refused(crate::command::Fingerprint { kind: 3, hash: 258 }), "0d030000000000000102");
+    golden_command(Command::Refused(crate::command::Fingerprint { kind: 3, hash: 258 }, None), "0d030000000000000102");
 }
 
 #[test]

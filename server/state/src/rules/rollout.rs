@@ -60,6 +60,14 @@ impl<R: Read> View<R> {
         let mut draft = Draft::new(&self.read, self.head, Arc::default(), Arc::new(self.rules()?));
         Stop::split(draft.try_edits(edits, Pass::of(envelope)))
     }
+
+    /// Decides any command as apply would at `now_ms`, but checks no rights, and writes nothing.
+    pub fn rehearse(&self, envelope: &Envelope, now_ms: i64) -> Result<Result<(), Rejection>, Fault> {
+        let mut draft = Draft::new(&self.read, self.head, Arc::default(), Arc::new(self.rules()?));
+        draft.head.auth.enabled = false;
+        draft.begin_batch(now_ms);
+        Ok(draft.decide(envelope)?.map(drop))
+    }
 }
 
 impl<S: Read> Draft<'_, S> {

@@ -52,13 +52,13 @@ impl<'c> Written<'c> {
             | Command::SetStateVersion(_)
             | Command::Scrub
             | Command::Accounts(_)
-            | Command::Refused(_) => {}
+            | Command::Refused(..) => {}
         }
         Self::Values(values)
     }
 
     /// A copy has none, because its values are in the store.
-    pub(super) fn values(&self) -> BTreeSet<&[u8]> {
+    pub fn values(&self) -> BTreeSet<&[u8]> {
         match self {
             Self::Values(values) => values.iter().map(|written| &written.value[..]).collect(),
             Self::Edits(edits) => edits.iter().filter_map(|edit| edit.value.as_deref()).collect(),

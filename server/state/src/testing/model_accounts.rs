@@ -251,7 +251,7 @@ impl Accounts {
                 nodes.steps.iter().for_each(|step| needs.step(&nodes.root, step));
                 allowed = !nodes.steps.iter().any(|step| matches!(step, Step::Import(_)));
             }
-            Command::LeaseGrant { .. } | Command::Refused(_) | Command::LeaseClaim(LeaseClaim::Grant { .. }) => {}
+            Command::LeaseGrant { .. } | Command::Refused(..) | Command::LeaseClaim(LeaseClaim::Grant { .. }) => {}
             Command::LeaseClaim(claim) => needs.leases.extend([claim.lease()]),
             Command::LeaseRevoke { leases, .. } => needs.leases.extend(leases),
             Command::Compact { .. } | Command::Scrub | Command::Rules { .. } => {

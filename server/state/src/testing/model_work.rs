@@ -117,8 +117,8 @@ impl<'p> Work<'p> {
                 Done::Nodes(self.nodes(nodes, is_root, &may_write)?)
             }
             Command::LeaseClaim(claim) => self.lease_claim(claim)?,
-            Command::Refused(_) if self.state.version < 4 => return Err(Rejection::Invalid(String::new())),
-            Command::Refused(_) => return Err(crate::outcome::AccessError::Denied(String::new()).into()),
+            Command::Refused(..) if self.state.version < 4 => return Err(Rejection::Invalid(String::new())),
+            Command::Refused(..) => return Err(crate::outcome::AccessError::Denied(String::new()).into()),
             Command::Accounts(_) if self.state.version < 3 => return Err(Rejection::Invalid(String::new())),
             Command::Accounts(change) => {
                 self.state.accounts.change(who, self.before.stamp_ms, change)?;

@@ -32,7 +32,7 @@ async fn requests_are_read_as_clients_write_them() {
     assert!(agent.put("kv//a%2Fb//c+d%20%C3%A4?token=&dc=&ns=default&unknown=1", "1").await.is_true());
     assert_eq!(server.version_of("/a/b/c+d ä"), 1);
     let upgrade = "Connection: Upgrade, close\r\nUpgrade: h2c\r\nContent-Type: x/y\r\nTransfer-Encoding: chunked";
-    let chunked = format!("PUT //v1/kv/k HTTP/1.1\r\nHost: a\r\n{upgrade}\r\n\r\n1\r\nx\r\n2\r\nyz\r\n0\r\n\r\n");
+    let chunked = format!("PUT //v1/kv/k HTTP/1.1\r\nHost: [::1]\r\n{upgrade}\r\n\r\n1\r\nx\r\n2\r\nyz\r\n0\r\n\r\n");
     assert!(exchange(&agent, &chunked).await.ends_with("\r\n\r\ntrue"));
     for query in ["", "&stale=false", "&consistent", "&cached", "&dc=DC1&index=&wait=", "&index=0&wait=1h", "&token=x"]
     {
@@ -90,7 +90,8 @@ async fn each_refusal_has_its_cause_and_none_looks_empty() {
     agent.put("txn", "[".repeat(1_000)).await.is(400, "recursion limit");
     agent.put("txn", format!("[{}0]", "0,".repeat(200_000))).await.is(413, "JSON values");
     agent.put("session/create", r#"{"ttl":"soon"}"#).await.is(400, "Request decode failed: ttl: ");
-    let announced = exchange(&agent, "PUT /v1/kv/a HTTP/1.1\r\nHost: a\r\nContent-Length: 9000000000\r\n\r\n").await;
+    let announced =
+        exchange(&agent, "PUT /v1/kv/a HTTP/1.1\r\nHost: [::1]\r\nContent-Length: 9000000000\r\n\r\n").await;
     assert!(announced.starts_with("HTTP/1.1 413") && announced.contains("body too large"), "{announced}");
     assert_eq!(server.version_of("/a"), 0);
     server.stop().await;
@@ -99,7 +100,11 @@ async fn each_refusal_has_its_cause_and_none_looks_empty() {
 #[tokio::test(flavor = "multi_thread")]
 async fn web_pages_need_a_listed_origin_and_host() {
     let server = TestServer::single().await;
-    let http = HttpAccess { origins: vec!["https://ops.example".into()], hosts: vec!["q.example".into()] };
+    let http = HttpAccess {
+        origins: vec!["https://ops.example".into()],
+        hosts: vec!["q.example".into()],
+        own_hosts: Vec::new(),
+    };
     let agent = TestAgent::open(&server, ConsulSettings::default(), &Config { http, ..Config::default() });
     agent.with_header("origin", "https://other.example").put("kv/a", "1").await.is(403, "http-origins");
     agent.with_header("host", "other.example:8500").put("kv/a", "1").await.is(421, "http-hosts");

@@ -313,6 +313,7 @@ impl Parts {
             client_address: config.listen,
             start: config.start,
             may_found: config.may_found,
+            root_password: None,
             observer: config.observer,
             timing: config.timing,
             tls: MemberTls::default(),

@@ -5,7 +5,7 @@ use std::fs;
 use quorate_tests::cluster::Cluster;
 
 use super::Shell;
-use super::search::{contains, content};
+use quorate_tests::search::{contains, content};
 
 const SECRET: &str = "Zq7sealedField7qZ";
 const CONTROL: &str = "Xw3plainField3wX";

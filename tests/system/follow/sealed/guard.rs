@@ -3,12 +3,13 @@
 use quorate_tests::cluster::Cluster;
 
 use super::Shell;
-use super::search::{contains, content};
+use quorate_tests::search::{contains, content};
 
 const SECRET: &str = "Zq7forgottenSeal7qZ";
 const CONTROL: &str = "Xw3allowedPlain3wX";
 /// Each writes the file `new` to the key `/c/k`.
-const WRITES: [&str; 4] = [
+const WRITES: [&str; 5] = [
+    "mkdir -p tree; cp new tree/k; quorate import file tree --to /c --yes --show-values",
     "quorate put /c/k @new",
     "echo 'put /c/k @new' | quorate txn",
     "printf 'compare missing /c/k\\nelse\\nput /c/k -' > script; cat new | quorate txn script",
@@ -36,7 +37,11 @@ async fn a_plain_value_replaces_a_sealed_one_only_with_the_flag() {
             said += &refusal;
         }
         shell.write("new", CONTROL);
-        said += &shell.ok(&format!("quorate put /c/k {sealed}; {write} --allow-plain; quorate get /c/k"));
+        // The else part of a transaction ends with code 4.
+        said += &shell.ok(&format!("quorate put /c/k {sealed}; {write} --allow-plain || test $? = 4"));
+        let stored = shell.ok("quorate get /c/k");
+        assert_eq!(stored, CONTROL);
+        said += &stored;
     }
     shell.cluster.stop(0);
     for place in [said.into_bytes(), content(&shell.cluster.places[0].data)] {
@@ -48,8 +53,13 @@ async fn a_plain_value_replaces_a_sealed_one_only_with_the_flag() {
 async fn a_plain_value_does_not_look_sealed() {
     let shell = Shell::of(Cluster::start(1).await);
     shell.ok("quorate put /c/k '(sealed)'");
-    for command in ["tree /c --values", "ls /c --long", "history /c/k --diff", "diff /c /nothing", "exec /c --dry-run"]
-    {
+    for command in [
+        "tree /c --values",
+        "ls /c --long",
+        "history /c/k --diff",
+        "diff /c /nothing --show-values",
+        "exec /c --dry-run",
+    ] {
         let text = shell.ok(&format!("quorate {command}"));
         assert!(text.contains("(plain text: sealed)") && !text.contains("(sealed)"), "{command}: {text}");
     }

@@ -4,11 +4,9 @@
 //! - Each searched place has a control: a text in clear, which the same search must find there.
 
 use std::fs;
-use std::path::Path;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD as BASE64;
 use quorate_tests::cluster::Cluster;
+use quorate_tests::search::{contains, content};
 use quorate_tests::wait::until;
 use quorate_tests::web::{Collector, Web};
 use serde_json::json;
@@ -34,23 +32,6 @@ const COMMANDS: [&str; 12] = [
     "rollout c.yaml --to /c2 --dry-run --show-values",
     "txn read.txn",
 ];
-
-/// Whether the bytes have the text: as it is, in hexadecimal, as Rust prints bytes, or in base64 at any offset.
-pub(super) fn contains(bytes: &[u8], text: &str) -> bool {
-    let each = |form: fn(u8) -> String, between: &str| text.bytes().map(form).collect::<Vec<_>>().join(between);
-    let mut forms = vec![text.to_owned(), each(|byte| format!("{byte:02x}"), ""), each(|byte| byte.to_string(), ", ")];
-    forms.extend((0..3).map(|skipped| BASE64.encode(&text[skipped..][..(text.len() - skipped) / 3 * 3])));
-    let searched = String::from_utf8_lossy(bytes);
-    forms.iter().any(|form| searched.contains(form))
-}
-
-/// The content of all files at or below a path.
-pub(super) fn content(path: &Path) -> Vec<u8> {
-    if !path.is_dir() {
-        return fs::read(path).unwrap();
-    }
-    fs::read_dir(path).unwrap().map(|entry| content(&entry.unwrap().path())).collect::<Vec<_>>().concat()
-}
 
 /// The answers from which the console draws the keys, their history and their log.
 async fn answers_of_the_console(cluster: &Cluster) -> Vec<u8> {

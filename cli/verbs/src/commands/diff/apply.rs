@@ -11,6 +11,7 @@
 
 use std::collections::HashSet;
 
+use bytes::Bytes;
 use quorate::{Apply, Client, Error, Key, Revision};
 use serde_json::{Value as Json, json};
 
@@ -29,6 +30,7 @@ use crate::failure::Failure;
 use crate::output::{Output, note, printable};
 use crate::progress::Progress;
 use crate::prompt;
+use crate::sealing::guard::SealGuard;
 
 /// No cluster accepts more bytes in one revision.
 const REVISION_BYTES_MAX: usize = 16 << 20;
@@ -59,9 +61,18 @@ pub struct ApplyArgs {
     #[arg(long)]
     pub widen_access: bool,
     #[command(flatten)]
+    seals: SealGuard,
+    #[command(flatten)]
     values: ValuesArgs,
     #[command(flatten)]
     note: NoteArgs,
+}
+
+/// What a command leaves as it is.
+pub struct Spared {
+    acl_kept: Vec<Bytes>,
+    leased_kept: usize,
+    left_out: LeftOut,
 }
 
 #[derive(Default)]
@@ -83,10 +94,12 @@ impl ApplyArgs {
         client: &Client,
         output: Output,
     ) -> Result<(), Failure> {
-        let mut document = self.prepare(&mut changes, now, left_out, client, output).await?;
-        let summary = changes.summary();
-        let changes = in_order_of_writing(changes);
-        let (fits, warnings) = match self.check(&changes, client).await {
+        let spared = self.prepare(&mut changes, now, left_out, client).await?;
+        let ordered = in_order_of_writing(&changes);
+        let checked = self.check(&ordered, client).await;
+        let mut document = self.show(&changes, spared, checked.as_ref().err(), output)?;
+        let (summary, changes) = (changes.summary(), ordered);
+        let (fits, warnings) = match checked {
             // A pipeline may show the changes of a pull request with a token that only reads.
             Err(Failure::Denied(cause)) if self.dry_run && !self.atomic => {
                 note(&format!("the real run would be refused, so the cluster has checked nothing else: {cause}"));
@@ -121,19 +134,27 @@ impl ApplyArgs {
     }
 
     /// The flags of a verb that writes the changes in another way.
-    pub fn showing(yes: bool, dry_run: bool, widen_access: bool, values: ValuesArgs) -> Self {
-        Self { yes, dry_run, atomic: true, include_leased: false, widen_access, values, note: NoteArgs::default() }
+    pub fn showing(yes: bool, dry_run: bool, widen_access: bool, seals: SealGuard, values: ValuesArgs) -> Self {
+        Self {
+            yes,
+            dry_run,
+            atomic: true,
+            include_leased: false,
+            widen_access,
+            seals,
+            values,
+            note: NoteArgs::default(),
+        }
     }
 
-    /// Leaves out what must not change, and shows the rest. Returns the same as a document for `--json`.
+    /// Leaves out what must not change.
     pub async fn prepare(
         &self,
         changes: &mut Changes,
         now: &Subtree,
         mut left_out: LeftOut,
         client: &Client,
-        output: Output,
-    ) -> Result<Json, Failure> {
+    ) -> Result<Spared, Failure> {
         let acl_kept = if self.widen_access { Vec::new() } else { acl::keep_narrower(changes, &mut left_out) };
         let leased_kept = self.spare_keys_in_use(changes, &mut left_out)?;
         if !self.include_leased {
@@ -143,9 +164,28 @@ impl ApplyArgs {
         }
         spare_parents(changes, now, &mut left_out);
         check_keys(changes)?;
-        self.show(changes, output)?;
+        for Change { key, before, after } in &changes.0 {
+            if let (Some(before), Some(after)) = (before, after) {
+                self.seals.check(key, &before.kv.value, &after.value)?;
+            }
+        }
+        Ok(Spared { acl_kept, leased_kept, left_out })
+    }
+
+    /// Shows the changes after their check, and returns them as a document for `--json`. A refused value may be a password
+    /// that was to be sealed, so no values are shown then.
+    pub fn show(
+        &self,
+        changes: &Changes,
+        Spared { acl_kept, leased_kept, left_out }: Spared,
+        failure: Option<&Failure>,
+        output: Output,
+    ) -> Result<Json, Failure> {
+        let is_refused = failure.is_some_and(|failure| !matches!(failure, Failure::Denied(_)));
+        let shown = if is_refused { Shown::Keys } else { Shown::at(output, self.values) };
+        self.print(changes, shown, output)?;
         left_out.note();
-        let mut document = if output.is_json() { changes.json(Shown::at(output, self.values)) } else { json!({}) };
+        let mut document = if output.is_json() { changes.json(shown) } else { json!({}) };
         document["acl_kept"] = note_keys(acl_kept.iter(), |keys| {
             format!("kept the present ACL of {keys}, because the other one may allow more; --widen-access replaces it")
         });
@@ -175,13 +215,13 @@ impl ApplyArgs {
         Ok(changes.0.extract_if(.., |change| change.in_use().is_some()).count())
     }
 
-    fn show(&self, changes: &Changes, output: Output) -> Result<(), Failure> {
+    fn print(&self, changes: &Changes, shown: Shown, output: Output) -> Result<(), Failure> {
         if (self.yes || self.dry_run) && output.is_json() {
             return Ok(());
         }
         let count_max = if self.dry_run { usize::MAX } else { SHOWN_MAX };
         let output = if output.is_json() { output.to_stderr() } else { output };
-        match changes.print(count_max, Shown::at(output, self.values), output) {
+        match changes.print(count_max, shown, output) {
             // A closed pipe ends a command with code 0, which must not happen before the write.
             Err(Failure::OutputClosed) => Ok(()),
             shown => shown,
@@ -311,10 +351,9 @@ fn note_attributes(changes: &Changes) -> (Json, Json) {
 }
 
 /// A parent is put before its children, and deleted after them.
-fn in_order_of_writing(Changes(mut changes): Changes) -> Vec<Change> {
-    let deletes: Vec<Change> = changes.extract_if(.., |change| change.after.is_none()).collect();
-    changes.extend(deletes.into_iter().rev());
-    changes
+fn in_order_of_writing(Changes(changes): &Changes) -> Vec<Change> {
+    let deletes = changes.iter().rev().filter(|change| change.after.is_none());
+    changes.iter().filter(|change| change.after.is_some()).chain(deletes).cloned().collect()
 }
 
 /// Refuses keys that cannot be written, and warns of documents that discovery cannot read.

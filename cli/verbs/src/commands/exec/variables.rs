@@ -32,7 +32,7 @@ const PROTECTED: &str = "PATH HOME SHELL IFS ENV BASH_ENV BASH_FUNC_* BASHOPTS S
 /// Variables that choose a proxy, or the source of packages. Programs read these in lower case too.
 const PROTECTED_IN_ANY_CASE: &str = "HTTP_PROXY HTTPS_PROXY ALL_PROXY NO_PROXY FTP_PROXY FTPS_PROXY WS_PROXY WSS_PROXY \
     SOCKS_PROXY SOCKS5_PROXY GRPC_PROXY NO_GRPC_PROXY RSYNC_PROXY CGI_HTTP_PROXY NODE_USE_ENV_PROXY GLOBAL_AGENT_* \
-    NPM_CONFIG_* PIP_* UV_INDEX* UV_DEFAULT_INDEX GOPROXY GOFLAGS";
+    SOCKS_SERVER NPM_CONFIG_* YARN_* CARGO_* PIP_* UV_INDEX* UV_DEFAULT_INDEX GOPROXY GOFLAGS";
 
 /// How the name of a key becomes the name of a variable.
 #[derive(Debug, Default, Args)]
@@ -167,7 +167,15 @@ mod tests {
     fn no_key_redirects_the_connections_of_a_program_unasked() {
         for keep_case in [false, true] {
             let naming = |allow: &[String]| Naming { name_prefix: None, keep_case, allow: allow.to_vec() };
-            for key in ["https-proxy", "Http/Proxy", "ALL_PROXY", "no.proxy", "npm_config_registry", "CURL_CA_BUNDLE"] {
+            for key in [
+                "https-proxy",
+                "Http/Proxy",
+                "ALL_PROXY",
+                "no.proxy",
+                "npm_config_registry",
+                "cargo/http-proxy",
+                "CURL_CA_BUNDLE",
+            ] {
                 let refusal = naming(&[]).name_of(key.as_bytes()).unwrap_err();
                 let name = refusal.split(' ').next().unwrap().to_owned();
                 assert_eq!(naming(std::slice::from_ref(&name)).name_of(key.as_bytes()), Ok(name));

@@ -28,18 +28,26 @@ pub struct FlaggedValue {
 pub type KeyWrite = (Key, Option<FlaggedValue>);
 
 /// Fails if the cluster would refuse the largest write. The conditions contradict each other, so nothing changes.
+/// The request reaches the disks of the members, so it has zeros instead of the value.
 pub async fn check_size(writes: &[KeyWrite], client: &Client) -> Result<(), Failure> {
-    let Some(largest @ (key, _)) = writes.iter().max_by_key(|(_, wanted)| value_bytes(wanted.as_ref())) else {
+    let Some((key, wanted)) = writes.iter().max_by_key(|(_, wanted)| value_bytes(wanted.as_ref())) else {
         return Ok(());
     };
     let never = Txn::when(vec![Compare::exists(key), Compare::absent(key)]);
-    match client.txn(with_write(never, largest)).await {
+    let zeros = wanted.as_ref().map(|wanted| FlaggedValue { value: vec![0; wanted.value.len()].into(), ..*wanted });
+    match client.txn(with_write(never, &(key.clone(), zeros))).await {
         Ok(_) => Ok(()),
+        Err(error) if is_refusal_by_rule(&error.to_string()) => Ok(()),
         Err(error) if is_too_large(&error) => {
             Err(Failure::Failed(format!("{key} is too large: {error}. Nothing was changed")))
         }
         Err(error) => Err(before_writing(error)),
     }
+}
+
+/// A schema judges the zeros of a check of the size, which says nothing about the real value. etcd's API has only the text.
+pub fn is_refusal_by_rule(text: &str) -> bool {
+    text.contains("the rule of ")
 }
 
 /// A transaction that the cluster refuses for its size is split.

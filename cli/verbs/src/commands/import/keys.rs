@@ -174,10 +174,13 @@ async fn check_size(ours: &Side, kv: KeyValue) -> Result<(), Failure> {
         target_union: Some(pb::compare::TargetUnion::Version(-1)),
         ..Default::default()
     };
-    let put = pb::PutRequest { key: kv.key, value: kv.value, lease: kv.lease, ..Default::default() };
+    // The request reaches the disks of the members, also in a dry run.
+    let put =
+        pb::PutRequest { key: kv.key, value: vec![0; kv.value.len()].into(), lease: kv.lease, ..Default::default() };
     let success = vec![pb::RequestOp { request: Some(Request::RequestPut(put)) }];
     let trial = pb::TxnRequest { compare: vec![never], success, ..Default::default() };
     match ours.ask(trial, async |it| ours.kv().txn(it).await).await {
+        Err(Failure::Failed(text)) if super::batches::is_refusal_by_rule(&text) => Ok(()),
         Err(Failure::Failed(text)) => Err(Failure::Failed(format!("{context}: {text}"))),
         answer => answer.map(drop),
     }

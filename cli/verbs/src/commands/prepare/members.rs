@@ -89,7 +89,7 @@ impl Member {
         let port = match port.map(str::parse) {
             // The setting `cluster` lists the peer ports, and people copy it.
             None | Some(Ok(PEER_PORT)) => CLIENT_PORT,
-            Some(Ok(port @ 1024..u16::MAX)) => port,
+            Some(Ok(port @ 1024..=65_534)) => port,
             Some(_) => return Err(refuse("has no client port from 1024 to 65534; leave the port out for 2379")),
         };
         let host = host.parse::<IpAddr>().map_or(host, |address| address.to_canonical().to_string());

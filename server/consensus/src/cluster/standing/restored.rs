@@ -52,6 +52,7 @@ impl Bootstrap {
             return Ok(Data::SetAside);
         };
         self.record_proof(taken).await?;
+        self.secure_restored().await?;
         if let Start::Cluster(listed) = &self.start {
             self.await_listed(listed).await?;
         }

@@ -325,6 +325,10 @@ impl Peer for FakePeer {
         Err(Status::unimplemented(""))
     }
 
+    async fn vouch(&self, _: Request<Frame>) -> Result<Response<Frame>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn vote(&self, _: Request<Frame>) -> Result<Response<Frame>, Status> {
         Err(Status::unimplemented(""))
     }

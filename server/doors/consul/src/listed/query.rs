@@ -77,7 +77,8 @@ impl ReadCatalog {
             Ok(Indexed { index: listing.index, revision: listing.revision, value: (listing, call) })
         });
         // The call of the last read has a new deadline, and the caller's current rights.
-        let (listing, call) = read.await?.value;
+        let (mut listing, call) = read.await?.value;
+        call.services().add_host_metadata(&mut listing).await?;
         let mut catalog = Self { index: Some(listing.index), only_node, ..Self::of(listing) };
         if matches!(part, CatalogPart::Node(_) | CatalogPart::AllNodes) {
             catalog.hosts = call.services().list_hosts(None, Freshness::LOCAL).await?.hosts;

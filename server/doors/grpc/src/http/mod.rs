@@ -109,6 +109,10 @@ impl Gateway {
             if let Err(refusal) = self.web_rules().check_host(head) {
                 return refused(refusal);
             }
+        } else if matches!(first, "metrics" | "version")
+            && let Err(refusal) = self.web_rules().check_local_host(head)
+        {
+            return refused(refusal);
         }
         // The gRPC services count the calls of the APIs.
         match first {

@@ -182,7 +182,7 @@ pub fn kind(command: &Command) -> &'static str {
                 _ => "move-subtree",
             },
         },
-        Command::Refused(_) => "refused",
+        Command::Refused(..) => "refused",
     }
 }
 

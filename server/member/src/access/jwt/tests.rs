@@ -137,9 +137,11 @@ fn survived_events() -> Vec<&'static str> {
     let unbind = || change(IssuerChange::Unbind { issuer: "ci".into(), id: with_login().1.jwt().unwrap().binding });
     let rebind = || change(IssuerChange::Bind(binding("ci", &[("sub", "repo:*")], "shop")));
     let add_user = || AccountChange::UserAdd { name: name(), password: None };
-    let new_keys = change(IssuerChange::Add { name: "ci".into(), issuer: issuer("q", 2), replace: true });
+    let replace = |issuer| change(IssuerChange::Add { name: "ci".into(), issuer, replace: true });
     let events = [
-        ("new keys", vec![new_keys, rebind()], NOW_MS + 999),
+        ("the same keys", vec![replace(issuer("q", 1)), rebind()], NOW_MS + 999),
+        ("other keys", vec![replace(issuer("q", 2))], NOW_MS),
+        ("another audience", vec![replace(issuer("other", 1))], NOW_MS),
         ("expiry", vec![], NOW_MS + 1_000),
         ("another binding", vec![unbind(), rebind()], NOW_MS),
         ("no issuer", vec![change(IssuerChange::Delete { name: "ci".into() })], NOW_MS),
@@ -164,8 +166,8 @@ fn each_token_gets_its_user_or_its_refusal() {
 }
 
 #[test]
-fn a_login_ends_with_its_token_its_binding_and_its_user() {
-    assert_eq!(survived_events(), ["new keys"]);
+fn a_login_ends_with_its_token_its_key_its_binding_and_its_user() {
+    assert_eq!(survived_events(), ["the same keys"]);
 }
 
 #[test]

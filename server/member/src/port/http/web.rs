@@ -29,12 +29,17 @@ impl WebRules<'_> {
     /// A web page can point its own host name at this member (DNS rebinding), and then read without an `Origin`. The
     /// certificate prevents that with TLS, and browsers use HTTP/2 only with TLS.
     pub fn check_host(self, head: &Parts) -> Result<(), WebRefusal> {
-        if self.has_tls {
+        if self.has_tls || self.access.hosts.is_empty() && !self.connection.is_open_to_local_pages() {
             return Ok(());
         }
         let Some(named) = foreign_host(self.access, head) else { return Ok(()) };
-        let reason = "the member does not answer for this host name; see http-hosts";
+        let reason = "the member does not answer for this host name; use its address, or add the name to http-hosts";
         Err(self.refuse(head, StatusCode::MISDIRECTED_REQUEST, reason, named))
+    }
+
+    /// The same for metrics, which other machines may read under any name.
+    pub fn check_local_host(self, head: &Parts) -> Result<(), WebRefusal> {
+        if self.connection.is_open_to_local_pages() { self.check_host(head) } else { Ok(()) }
     }
 
     fn refuse(self, head: &Parts, status: StatusCode, reason: &'static str, header: &HeaderValue) -> WebRefusal {

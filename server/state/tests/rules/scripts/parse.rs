@@ -353,7 +353,7 @@ pub fn command(words: &mut Words) -> Option<Command> {
         "scrub" => Command::Scrub,
         "nodes" => Command::Nodes(super::nodes::command(words)),
         "claim" => Command::LeaseClaim(super::nodes::lease_claim(words)),
-        "refused" => Command::Refused(Fingerprint::of(&command(words)?)),
+        "refused" => Command::Refused(Fingerprint::of(&command(words)?), None),
         "auth" | "user" | "role" | "token" | "session-key" => Command::Accounts(account_change(&name, words)),
         _ => {
             let span = span(&name, words);

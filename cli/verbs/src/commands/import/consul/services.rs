@@ -229,9 +229,12 @@ impl<'a> PresentInstances<'a> {
         document.settle();
         document.check()?;
         let value = Bytes::from(document.write()?);
+        // With access control, the cluster removes the metadata from the copy of the record.
+        document.on_host.iter_mut().for_each(|on_host| on_host.record = Some(record.clone().without_metadata()));
+        let without_metadata = document.write()?;
         let is_checked = |old: Document| old.checks.iter().any(|check| check.result_of.is_none());
         match stored(key) {
-            Some(kv) if kv.value == value => Ok(None),
+            Some(kv) if kv.value == value || kv.value == without_metadata => Ok(None),
             Some(kv) if kv.lease.is_some() || Document::read(&kv.value).is_ok_and(is_checked) => {
                 Err(IS_REGISTERED.into())
             }

@@ -1,0 +1,24 @@
+//! The settings that say who may use a new cluster.
+
+use std::path::PathBuf;
+
+use quorate_state::versions::ACCOUNTS;
+
+use super::{ConfigError, Settings, operations};
+
+/// Who may use a cluster that this member founds.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct FirstAccess {
+    /// The file with the first password of `root`. `None`: the cluster begins without access control.
+    pub root_password_file: Option<PathBuf>,
+    /// Strangers on other machines may use the member, or bypass access control at its peer port.
+    pub is_open: bool,
+}
+
+pub(super) fn read(settings: &Settings) -> Result<FirstAccess, ConfigError> {
+    let root_password_file = Some(settings.text("root-password-file")).filter(|file| !file.is_empty()).map(Into::into);
+    if root_password_file.is_some() && operations::state_version_max(settings)? < ACCOUNTS {
+        return Err(settings.refuse("state-version-max", &format!("root-password-file needs at least {ACCOUNTS}")));
+    }
+    Ok(FirstAccess { root_password_file, is_open: operations::switch(settings, "open-access")? })
+}
