@@ -424,7 +424,9 @@ impl Place {
         if let Some(eureka) = &self.eureka {
             flags.extend(["--eureka-listen", eureka]);
         }
-        flags.extend(self.namespace.as_ref().map(|_| "--open-access"));
+        if self.client.parse::<std::net::SocketAddr>().is_ok_and(|address| !address.ip().is_loopback()) {
+            flags.push("--open-access");
+        }
         flags.into_iter().map(str::to_owned).collect()
     }
 }
