@@ -85,7 +85,7 @@ pub enum Command {
     Cp(tree::CopyArgs),
     /// Move a path and everything below it
     #[command(after_help = tree::MV_EXAMPLES)]
-    Mv(tree::CopyArgs),
+    Mv(tree::MoveArgs),
     /// Write a subtree as JSON, YAML, TOML or a folder of files
     #[command(after_help = export::EXAMPLES)]
     Export(export::ExportArgs),

@@ -65,6 +65,27 @@ async fn only_a_flag_opens_a_protected_node() {
 }
 
 #[tokio::test]
+async fn only_a_flag_moves_a_node_below_a_wider_parent() {
+    let mut doors = Doors::start().await;
+    for top in ["/a", "/b", "/c"] {
+        doors.fill(top).await;
+    }
+    for (parent, acl) in [("/a/parent", only_ann()), ("/b/parent", only_ann()), ("/c/parent", published())] {
+        doors.set_acl(parent, acl).await;
+    }
+    doors.user.expect(0, &format!("mv /a/parent/{SECRET} /a/parent/node"));
+    doors.user.expect(0, "mv /a/parent/node /b/parent/node");
+    doors.user.expect(0, &format!("delete /c/parent/{SECRET}"));
+    for parent in ["/b/parent/new", "/b/sibling", "/c/parent"] {
+        let there = format!("mv /b/parent/node {parent}/{SECRET}");
+        assert!(doors.user.expect(4, &there).contains("--widen-access") && !doors.leaks(parent).await);
+        doors.user.expect(0, &format!("{there} --widen-access"));
+        assert!(doors.leaks(parent).await, "the control: {parent}");
+        doors.user.expect(0, &format!("mv {parent}/{SECRET} /b/parent/node"));
+    }
+}
+
+#[tokio::test]
 async fn values_flags_and_narrower_acls_return_without_a_flag() {
     let mut doors = Doors::start().await;
     let open = doors.fill("/a").await;

@@ -130,6 +130,15 @@ pub struct CopyArgs {
     pub note: NoteArgs,
 }
 
+#[derive(Debug, Args)]
+pub struct MoveArgs {
+    #[command(flatten)]
+    pub copy: CopyArgs,
+    /// Also move a node away from a parent with an ACL, if more of ZooKeeper's clients can then list or delete it
+    #[arg(long)]
+    pub widen_access: bool,
+}
+
 pub async fn ls(args: LsArgs, client: &Client, output: Output) -> Result<(), Failure> {
     // Names alone are printed while they arrive. A table and a JSON document need all children first.
     let names_only = !args.long && !output.is_json();
@@ -336,8 +345,11 @@ pub async fn copy(args: CopyArgs, client: &Client, output: Output) -> Result<(),
     copy_or_move(&args, false, client, output).await
 }
 
-pub async fn rename(args: CopyArgs, client: &Client, output: Output) -> Result<(), Failure> {
-    copy_or_move(&args, true, client, output).await
+pub async fn rename(args: MoveArgs, client: &Client, output: Output) -> Result<(), Failure> {
+    if !args.widen_access {
+        super::diff::acl::refuse_wider_parent(&args.copy.from, &args.copy.to, client).await?;
+    }
+    copy_or_move(&args.copy, true, client, output).await
 }
 
 async fn copy_or_move(args: &CopyArgs, remove_source: bool, client: &Client, output: Output) -> Result<(), Failure> {

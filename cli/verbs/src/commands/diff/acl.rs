@@ -6,13 +6,16 @@
 //! - A value whose ACL hides it is not written under a kept ACL that lets everybody read.
 
 use bytes::Bytes;
-use quorate::InspectedKey;
+use quorate::{Client, InspectedKey};
 use quorate_state::key::Attributes;
 use quorate_state::nodes::{AccessEntry, AccessList, permission};
 
 use super::changes::{Change, Changes};
 use super::owners::LeftOut;
+use super::subtree::inspect_parent;
 use super::wanted::{Wanted, WantedAttributes};
+use crate::failure::Failure;
+use crate::output::printable;
 
 /// Whether `wanted` gives any client a permission that `present` denies.
 pub fn widens(present: &AccessList, wanted: &AccessList) -> bool {
@@ -50,6 +53,25 @@ pub fn keep_narrower(changes: &mut Changes, left_out: &mut LeftOut) -> Vec<Bytes
         after.differs_from(before)
     });
     kept
+}
+
+/// The ACL of the parent decides who lists and deletes a node. A directory without a key has none.
+pub async fn refuse_wider_parent(from: &str, to: &str, client: &Client) -> Result<(), Failure> {
+    let old = inspect_parent(from.as_bytes(), client).await?;
+    let Some(old) = old.filter(|parent| parent.restricted) else { return Ok(()) };
+    let new = inspect_parent(to.as_bytes(), client).await?.filter(|parent| parent.restricted);
+    let access = |key: &InspectedKey| Some(Attributes::from_text(key.attributes.as_ref()?.as_str()).ok()?.access);
+    let is_as_narrow = |new: InspectedKey| {
+        new.kv.key == old.kv.key || access(&old).zip(access(&new)).is_some_and(|(old, new)| !widens(&old, &new))
+    };
+    if new.is_some_and(is_as_narrow) {
+        return Ok(());
+    }
+    Err(Failure::Precondition(format!(
+        "the ACL of {} protects {from}, and more of ZooKeeper's clients could list or delete {to}; give its parent an ACL \
+         first, or add --widen-access",
+        printable(&old.kv.key)
+    )))
 }
 
 /// Whether the present ACL would show the wanted value to everybody, although the wanted ACL does not.
