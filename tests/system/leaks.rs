@@ -232,7 +232,7 @@ async fn a_team_does_not_learn_the_metadata_of_a_host_by_registering_there() {
 async fn a_watch_ends_with_the_key_that_has_signed_its_token_but_not_with_a_rotation() {
     const ISSUER: &str = "https://login.invalid";
     let cluster = Cluster::start(1).await;
-    for typed in ["role add app", "role grant app read /c/", "user add app --no-password", "user grant app app"] {
+    for typed in ["role add app", "role grant app read-write /c/", "user add app --no-password", "user grant app app"] {
         ok(&cluster, typed);
     }
     let token = secure(&cluster);
@@ -253,16 +253,21 @@ async fn a_watch_ends_with_the_key_that_has_signed_its_token_but_not_with_a_rota
         assert!(reply.line().await.is_some() && reply.status == 200);
         reply
     };
-    let mut leaked = watch(&old).await;
+    let (mut leaked, file) = (watch(&old).await, cluster.dir().join("token"));
+    let renew = |signer: &Signer| fs::write(&file, signer.sign(&claims(ISSUER, "job", 3_600))).unwrap();
+    renew(&old);
+    let writer = Client::builder().endpoints(cluster.endpoints()).token_file(&file).connect().await.unwrap();
     trust(&[&old, &other]).await;
     let mut rotated = watch(&other).await;
-    root.put("/c/password", CONTROL).await.unwrap();
+    writer.put("/c/password", CONTROL).await.unwrap();
     let mut seen = String::new();
     while !contains(seen.as_bytes(), CONTROL) {
         seen += &leaked.line().await.expect("the watch outlasts a new key").to_string();
     }
     trust(&[&new, &other]).await;
-    root.put("/c/password", SECRET).await.unwrap();
+    // The first attempt of this write still has the old token.
+    renew(&other);
+    writer.put("/c/password", SECRET).await.unwrap();
     assert_only_control("the watch of the old key", seen + &leaked.rest().await.unwrap_or_default());
     while !contains(rotated.line().await.expect("the watch outlasts another key").to_string().as_bytes(), SECRET) {}
 }

@@ -120,7 +120,9 @@ impl Call {
         attempt: Attempt,
         refused: Rejection,
     ) -> Result<(), RequestError> {
-        if attempt == Attempt::First {
+        // Apply does not know the key of a JWT. It would remember a denial, which the retry with a new token would get.
+        let has_jwt_ended = envelope.principal.jwt().is_some() && refused == AccessError::TokenEnded.into();
+        if attempt == Attempt::First || has_jwt_ended {
             return Err(refused.into());
         }
         // An earlier attempt may have passed. Only apply knows that, and it needs only the fingerprint.
