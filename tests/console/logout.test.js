@@ -50,7 +50,9 @@ function reportReturn(page) {
       () => (wasVisible = [...document.querySelectorAll(":root, :modal")].some(isOpaque)),
     );
     window.addEventListener("pageshow", ({ persisted }) => {
-      console.info(JSON.stringify({ persisted, wasVisible, isEmpty: document.body.textContent === "" }));
+      // The page may load again at once. That can lose a message to the browser's console, but no cookie.
+      const report = JSON.stringify({ persisted, wasVisible, isEmpty: document.body.textContent === "" });
+      document.cookie = `report=${encodeURIComponent(report)}; path=/`;
     });
   });
 }
@@ -61,11 +63,10 @@ function reportReturn(page) {
  * @param {{ steps: number, isEmpty: boolean }} expected
  */
 async function assertReturns(page, { steps, isEmpty }) {
-  const [report] = await Promise.all([
-    page.waitForEvent("console", (message) => message.type() === "info"),
-    page.evaluate((delta) => history.go(delta), -steps),
-  ]);
-  assert.deepEqual(JSON.parse(report.text()), { persisted: true, wasVisible: false, isEmpty });
+  await page.evaluate((delta) => history.go(delta), -steps);
+  await page.waitForFunction(() => document.cookie !== "", undefined, { polling: 100 });
+  const reports = (await page.context().cookies()).map(({ value }) => decodeURIComponent(value));
+  assert.deepEqual(reports, [JSON.stringify({ persisted: true, wasVisible: false, isEmpty })]);
 }
 
 /**
