@@ -219,3 +219,22 @@ async fn a_member_with_a_new_address_does_not_join_another_cluster_at_the_addres
     let members = quorate::Client::connect(stranger).await.unwrap().members().await.unwrap().members;
     assert_eq!(members.len(), 1, "{members:?}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_leads_at_once_records_its_new_peer_address() {
+    let mut cluster = Cluster::start(3).await;
+    crate::support::make_leader(&cluster, 2).await;
+    (0..3).for_each(|member| cluster.kill(member));
+    // Alone, it cannot win, because it asks for a vote at the old address.
+    start(&mut cluster, 0, "--election-min-ms 250 --election-max-ms 500");
+    super::secured::until_logged(cluster.process(0), "no quorum").await;
+    let moved = cluster.places[2].peer.replace(":2380", ":2381");
+    cluster.places[2].peer.clone_from(&moved);
+    start(&mut cluster, 2, "--election-min-ms 250 --election-max-ms 500");
+    let client = cluster.client().await;
+    until("the new address", || async {
+        let members = client.members().await.map_err(|error| error.to_string())?.members;
+        if members.iter().any(|member| member.peer_address == moved) { Ok(()) } else { Err(format!("{members:?}")) }
+    })
+    .await;
+}

@@ -31,15 +31,15 @@ impl Bootstrap {
         let mut logged = String::new();
         loop {
             let Some((known, others)) = self.known().await else { return Ok(()) };
-            let own = self.own_node_or(&known);
-            if own == known && others.is_empty() {
-                return Ok(());
-            }
             if others.is_empty() {
-                return Ok(self.move_alone(own).await?);
+                let own = self.own_node_or(&known);
+                return if own == known { Ok(()) } else { Ok(self.move_alone(own).await?) };
             }
             tokio::time::sleep(PAUSE).await;
-            let is_found = self.consensus.contacts().heard_any().is_some() || self.leads();
+            // An earlier request may have changed the record meanwhile.
+            let Some((known, others)) = self.known().await else { return Ok(()) };
+            let (own, leads) = (self.own_node_or(&known), self.leads());
+            let is_found = self.consensus.contacts().heard_any().is_some() || leads && self.is_at(&known, &own).await;
             if own == known && is_found {
                 return Ok(());
             }
@@ -48,6 +48,7 @@ impl Bootstrap {
             let asked = match (is_found, moves) {
                 (true, _) if wanted == known => return Ok(()),
                 (true, _) => self.record(wanted.clone()).await.map_err(|error| error.to_string()),
+                (false, true) if leads => self.record(wanted.clone()).await.map_err(|error| error.to_string()),
                 (false, true) => self.ask_to_record(&wanted, &others).await?,
                 (false, false) if self.is_listed_elsewhere(&wanted, &others).await => {
                     self.ask_to_record(&wanted, &others).await?
@@ -89,6 +90,12 @@ impl Bootstrap {
         if stays && is_usable(&known.peer_address) { known.peer_address.clone() } else { own.peer_address.clone() }
     }
 
+    /// A member wins an election with its own calls. So that proves nothing about the address at which others call it.
+    async fn is_at(&self, known: &Node, own: &Node) -> bool {
+        self.peer_address_for(known, own, false) == known.peer_address
+            || self.links.hello(&known.peer_address).await.is_ok_and(|answer| answer.member_id == self.local().id.get())
+    }
+
     fn leads(&self) -> bool {
         matches!(*self.consensus.leadership().borrow(), Leadership::Leading { .. })
     }
@@ -102,7 +109,7 @@ impl Bootstrap {
         self.record(own).await
     }
 
-    /// Changes the record through the leader, which has found this member.
+    /// Changes the record through the leader, which has found this member, or is this member.
     pub(super) async fn record(&self, own: Node) -> Result<(), ConsensusError> {
         let Node { name, peer_address, client_address, observer } = own;
         let member = MemberRecord { id: self.local().id, name, peer_address, client_address, learner: false, observer };
