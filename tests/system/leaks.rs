@@ -129,6 +129,21 @@ async fn a_value_that_a_schema_refuses_reaches_no_disk_and_no_output() {
     }
 }
 
+/// The transactions of locks and jobs have puts in branches that do not run.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_schema_that_refuses_each_plain_value_stops_no_lock_and_no_job() {
+    let cluster = Cluster::start(1).await;
+    let file = cluster.dir().join("schema.json");
+    for (path, other_keys) in [("/closed", "false"), ("/sealed", r#"{"x-sealed": true}"#)] {
+        fs::write(&file, format!(r#"{{"additionalProperties": {other_keys}}}"#)).unwrap();
+        ok(&cluster, &format!("rule set {path} --schema {}", file.display()));
+        assert_eq!(said(&cluster, &format!("put {path}/key value")).0, 11);
+        for verb in ["lock {}/lock", "elect {}/leader me", "once {}/job --per 1h"] {
+            ok(&cluster, &format!("{} -- true", verb.replace("{}", path)));
+        }
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_dry_run_of_an_import_stores_no_value() {
     let (source, mut cluster) = (Cluster::start(1).await, Cluster::start(1).await);

@@ -4,6 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use quorate::{Client, ClientBuilder};
+use quorate_state::versions::STATE_VERSION;
 use quorate_tests::certificates::Authority;
 use quorate_tests::cluster::Cluster;
 use quorate_tests::netns::Network;
@@ -227,10 +228,10 @@ async fn an_open_cluster_runs_on_without_the_word_but_gets_no_access_control_tha
     without_word(&mut cluster, 1);
     cluster.run_all().await;
 
-    until("a cluster that knows users", || async {
-        Some(quorate(&cluster, "user add root --no-password").await).filter(|ran| ran.code == 0).ok_or(())
-    })
-    .await;
+    cluster.wait_for_state_version(STATE_VERSION).await;
+    let auth = cluster.client().await.auth();
+    auth.user_add("root", "word").await.unwrap();
+    auth.grant_role("root", "root").await.unwrap();
     let refused = quorate(&cluster, "auth enable").await;
     for text in ["n2", "n3", "--open-access"] {
         refused.assert(4, text);
@@ -240,7 +241,6 @@ async fn an_open_cluster_runs_on_without_the_word_but_gets_no_access_control_tha
         cluster.stop(member);
         cluster.run_all().await;
     }
-    quorate(&cluster, "token create --role root").await.ok();
     quorate(&cluster, "auth enable").await.ok();
     quorate(&cluster, "get /a").await.assert(DENIED, "");
 }

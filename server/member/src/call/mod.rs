@@ -75,6 +75,8 @@ pub struct Call {
     may_wait: bool,
     /// Its writes report health or release a lock.
     is_vital: bool,
+    /// Its transactions are those of a client, so a branch that does not run may have a secret.
+    has_foreign_branches: bool,
 }
 
 impl Member {
@@ -87,7 +89,17 @@ impl Member {
 impl Call {
     pub(crate) fn new(member: &Arc<Member>, who: Principal, meter: Option<Arc<Meter>>) -> Self {
         let (member, deadline) = (Arc::clone(member), due::default());
-        Self { member, who, deadline, meter, author: None, fences: None, may_wait: false, is_vital: false }
+        Self {
+            member,
+            who,
+            deadline,
+            meter,
+            author: None,
+            fences: None,
+            may_wait: false,
+            is_vital: false,
+            has_foreign_branches: false,
+        }
     }
 
     pub fn member(&self) -> &Arc<Member> {
@@ -177,6 +189,12 @@ impl Call {
     #[must_use]
     pub fn vital(self) -> Self {
         Self { is_vital: true, ..self }
+    }
+
+    /// Its transactions are refused if any branch has a plain value that must be sealed.
+    #[must_use]
+    pub fn with_foreign_branches(self) -> Self {
+        Self { has_foreign_branches: true, ..self }
     }
 
     pub(crate) fn unhurried(self, may_wait: bool) -> Self {

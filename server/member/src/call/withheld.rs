@@ -5,15 +5,17 @@
 //!
 //! Invariants:
 //! - Only a rejection is decided here. It changes nothing, so the state after the barrier is a valid moment for it.
-//! - A transaction is refused for a value in either branch. Apply would refuse only the branch that runs.
+//! - A client's transaction is refused for an unsealed secret in either branch. Other violations count only in the branch
+//!   that runs, because a put out of its context may look like configuration although it belongs to a lock.
 //! - The stand-in has the id and the fingerprint of the write. So an earlier attempt that took effect still answers for it.
 
 use quorate_base::error::RequestError;
-use quorate_state::command::{Command, Envelope, Fingerprint, TxnOp};
+use quorate_state::command::{Command, Envelope, Fingerprint, Txn, TxnOp};
 use quorate_state::outcome::{Fault, Rejection};
 use quorate_state::rules::{Cause, Written};
 use quorate_state::versions;
 
+use crate::schema::NOT_SEALED;
 use crate::{Call, StoreView, Weight};
 
 /// What the log may get of a write.
@@ -29,17 +31,18 @@ pub(super) fn may_be_withheld(envelope: &Envelope) -> bool {
         && Written::of(&envelope.command).values().iter().any(|value| !value.is_empty())
 }
 
-/// The refusal by a schema that a put of a transaction would get if it ran.
+/// The refusal by `x-sealed` that a put of a transaction would get if it ran.
 fn refusal_of_any_put(view: &StoreView<'_>, envelope: &Envelope, now_ms: i64) -> Result<Option<Rejection>, Fault> {
     let Command::Txn(txn) = &envelope.command else { return Ok(None) };
     let (mut ops, mut alone) = (txn.then.iter().chain(&txn.otherwise).collect::<Vec<_>>(), envelope.clone());
     while let Some(op) = ops.pop() {
         match op {
             TxnOp::Txn(nested) => ops.extend(nested.then.iter().chain(&nested.otherwise)),
-            TxnOp::Put(put) => {
-                alone.command = Command::Put(put.clone());
+            TxnOp::Put(_) => {
+                alone.command = Command::Txn(Txn { then: vec![op.clone()], ..Txn::default() });
                 if let Err(Rejection::Rule(breach)) = view.rehearse(&alone, now_ms)?
                     && breach.cause == Cause::Schema
+                    && breach.detail.contains(NOT_SEALED)
                 {
                     return Ok(Some(Rejection::Rule(breach)));
                 }
@@ -54,11 +57,13 @@ impl Call {
     pub(super) async fn loggable(&self, envelope: &mut Envelope) -> Result<Loggable, RequestError> {
         let (rejection, has_stand_in) = loop {
             self.barrier().await?;
-            let (tried, now_ms) = (envelope.clone(), self.member.tasks.wall_ms());
+            let (tried, now_ms, is_foreign) =
+                (envelope.clone(), self.member.tasks.wall_ms(), self.has_foreign_branches);
             let rehearsed = self.member.read_unchecked(Weight::Heavy, move |view| {
                 Ok(match view.rehearse(&tried, now_ms)? {
                     Err(rejection) => Some((rejection, view.state_version() >= versions::WITHHELD)),
-                    Ok(()) => refusal_of_any_put(view, &tried, now_ms)?.map(|rejection| (rejection, false)),
+                    Ok(()) if is_foreign => refusal_of_any_put(view, &tried, now_ms)?.map(|it| (it, false)),
+                    Ok(()) => None,
                 })
             });
             match rehearsed.await? {

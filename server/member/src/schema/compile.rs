@@ -164,7 +164,7 @@ impl<'s> Compiler<'s> {
         // The other keywords describe the plain value, which no member has. A wrong spelling of `true` must not admit that value.
         if fields.get("x-sealed").is_some_and(|value| *value != false) {
             self.graph.has_sealed = true;
-            let text = "is not sealed; write it with `quorate put --seal` or `quorate seal`".to_owned();
+            let text = format!("{}; write it with `quorate put --seal` or `quorate seal`", super::NOT_SEALED);
             return Ok(vec![Keyword::Assert(Box::new(Assertion::Sealed), text)]);
         }
         // Up to draft 7, a reference hides the keywords beside it.

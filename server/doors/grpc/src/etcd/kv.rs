@@ -93,7 +93,7 @@ async fn txn(call: Call, request: pb::TxnRequest) -> Result<pb::TxnResponse> {
         return Ok(answers::txn(done, header(call.member(), revision)));
     }
     sizes::make_room(&call, &txn).await?;
-    let gives_values = requests::gives_values(&txn);
+    let (call, gives_values) = (call.with_foreign_branches(), requests::gives_values(&txn));
     match complete(call.write(None, Command::Txn(txn)).await?, gives_values)? {
         (Done::Txn(done), header) => Ok(answers::txn(done, header)),
         (done, _) => Err(unexpected_outcome(&done).into()),

@@ -51,7 +51,7 @@ pub async fn delete(call: Call, mut request: v1::DeleteRequest) -> Result<v1::De
 
 /// A transaction that only reads also goes through the log. This makes it linearizable.
 pub async fn txn(call: Call, mut request: v1::TxnRequest) -> Result<v1::TxnResponse> {
-    let call = validate::authored(call, &mut request.note, request.override_rules)?;
+    let call = validate::authored(call, &mut request.note, request.override_rules)?.with_foreign_branches();
     let id = validate::request_id(request.id.as_ref())?;
     if let Some(read) = request.read.filter(|read| read.min_revision != 0) {
         call.wait_until_fresh(Freshness { min_revision: read.min_revision, ..Freshness::LOCAL }).await?;

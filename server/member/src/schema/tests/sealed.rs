@@ -4,7 +4,6 @@ use quorate_base::sealed::{MARK, generate, seal};
 
 use super::*;
 
-const NOT_SEALED: &str = "is not sealed";
 const UNCHECKED: &str = "cannot be checked";
 
 /// Each `$` of the value is a sealed text. An empty `expected` means that the value passes.
