@@ -20,6 +20,7 @@ use quorate_base::sealed::{self, Identities, MARK, RECIPIENTS_MAX, SealFault};
 use crate::failure::Failure;
 use crate::output::printable;
 use crate::read_at_most;
+pub(crate) use document::{NO_ENV_STRING, env_string};
 
 pub(crate) const IDENTITY_VARIABLE: &str = "QUORATE_IDENTITY_FILE";
 /// Room for thousands of keys.

@@ -3,7 +3,8 @@
 // Invariants:
 // - No stored text can look like the label of a sealed one.
 // - The checks stop each value that `cli/verbs/src/sealing/guard.rs` refuses. `tests/console` compares the two.
-// - A field is the last word before a sealed text, which fits all formats. A document may lose a field, except its last one.
+// - A field is the last word before a sealed text, which fits all formats. It may be renamed, or go.
+//   But it does not go beside new plain text, which may be its password, and its name gets no second, plain value.
 
 import { toText } from "../lib/bytes.js";
 import { ask } from "../lib/dialog.js";
@@ -12,14 +13,21 @@ import { icon } from "../lib/icons.js";
 import { userText } from "../lib/text.js";
 import { notice } from "../lib/widgets.js";
 
-/** @typedef {{ all: number, sealed: number }} Uses How often a word is in a value, and how many sealed texts follow it. */
+/**
+ * How often a word is in a value.
+ * @typedef {object} Uses
+ * @property {number} all
+ * @property {number} names As the first word of a line, or before `:` or `=`.
+ * @property {number} sealed The sealed texts that follow it.
+ */
 
 const PREFIX = "sealed:";
 /** The prefix, and `age-encryption.org/v1` in base64. */
 const MARK = `${PREFIX}YWdlLWVuY3J5cHRpb24ub3JnL3Yx`;
 export const SEALED = new RegExp(`${MARK}[A-Za-z0-9+/]*={0,2}`, "g");
 const ALONE = new RegExp(`^\ufeff*${SEALED.source}\\s*$`);
-const BETWEEN_WORDS = /[^\p{Alphabetic}\p{N}_.]/u;
+const WORDS = /([\p{Alphabetic}\p{N}_.]+)(["' \t]*[:=])?/gu;
+const UNUSED = { all: 0, names: 0, sealed: 0 };
 const COMMENT_LINE = /^\s*(#|;|\/\/|<!--)/;
 const LABEL = "(sealed)";
 /** Half of a surrogate pair, which no text from UTF-8 has. */
@@ -123,29 +131,42 @@ function unsealedFields(old, next) {
   if (!old.includes(MARK) || ALONE.test(next)) return [];
   // In an editor, a password is easily typed behind the sealed text that it should replace.
   if (ALONE.test(old)) return [""];
-  const after = wordsOf(next);
-  const keepsSeals = [...after.values()].some(({ sealed }) => sealed > 0);
-  const isLost = (/** @type {[string, Uses]} */ [word, before]) => {
-    const { all, sealed } = after.get(word) ?? { all: 0, sealed: 0 };
-    return sealed < before.sealed && (!keepsSeals || all - sealed > before.all - before.sealed);
+  const [before, after] = [wordsOf(old), wordsOf(next)];
+  const sealedIn = (/** @type {Map<string, Uses>} */ words, /** @type {string} */ word) => words.get(word)?.sealed ?? 0;
+  /** @type {(word: string, count: "all" | "names") => boolean} */
+  const hasMorePlain = (word, count) => {
+    const plain = (uses = UNUSED) => Math.max(0, uses[count] - uses.sealed);
+    return plain(after.get(word)) > plain(before.get(word));
   };
-  return [...wordsOf(old)].filter(isLost).map(([word]) => word);
+  const words = [...after.keys()];
+  const keepsSeals = words.some((word) => sealedIn(after, word) > 0);
+  const hasNewText = words.some((word) => sealedIn(after, word) <= sealedIn(before, word) && hasMorePlain(word, "all"));
+  const isLost = (/** @type {string} */ word) =>
+    (sealedIn(after, word) < sealedIn(before, word) && (hasNewText || !keepsSeals)) ||
+    (sealedIn(before, word) > 0 && hasMorePlain(word, "names"));
+  return [...before.keys()].filter(isLost);
 }
 
 /**
  * Leaves out lines of comments, in which people keep the old sealed text. The empty word is the start of the value.
+ * Lists of names and values repeat the word `value`, so the word before that is their field.
  * @param {string} value
  */
 function wordsOf(value) {
-  let last = { all: 1, sealed: 0 };
+  let last = { ...UNUSED, all: 1 };
   const words = new Map([["", last]]);
   for (const line of value.split("\n").filter((it) => !COMMENT_LINE.test(it))) {
+    let isFirst = true;
     for (const [at, part] of line.split(SEALED).entries()) {
       if (at > 0) last.sealed += 1;
-      for (const word of part.split(BETWEEN_WORDS).filter(Boolean)) {
-        last = words.get(word) ?? { all: 0, sealed: 0 };
-        last.all += 1;
-        words.set(word, last);
+      for (const [, word = "", assignment] of part.matchAll(WORDS)) {
+        if (word !== "value") {
+          last = words.get(word) ?? { ...UNUSED };
+          last.all += 1;
+          if (isFirst || assignment) last.names += 1;
+          words.set(word, last);
+        }
+        isFirst = false;
       }
     }
   }

@@ -1,14 +1,14 @@
 //! Opens the sealed fields of a document by the rules of its format.
 //!
 //! A parser decides what a field is. It first reads the document with a numbered placeholder for each sealed text. It then
-//! reads the result, which must have the same texts, except for the plain values. The password `it's $5` becomes:
+//! reads the result, which must have the same texts, except for the plain values. The password `<$5>` becomes:
 //!
 //! | key | stored | opened |
 //! |---|---|---|
-//! | `/app.yaml` | `password: sealed:…` | `password: "it's $5"` |
-//! | `/app.env` | `PASSWORD=sealed:…` | `PASSWORD="it's \$5"` |
-//! | `/app.properties` | `password="sealed:…"` | `password=it's $5` |
-//! | `/app.xml` | `<password>sealed:…</password>` | `<password>it&#39;s $5</password>` |
+//! | `/app.yaml` | `password: sealed:…` | `password: "<$5>"` |
+//! | `/app.env` | `PASSWORD=sealed:…` | `PASSWORD='<$5>'` |
+//! | `/app.properties` | `password="sealed:…"` | `password=<$5>` |
+//! | `/app.xml` | `<password>sealed:…</password>` | `<password>&#60;$5&#62;</password>` |
 //!
 //! Invariants:
 //! - A field is a whole string of the document. A sealed text in a comment stays sealed.
@@ -35,6 +35,9 @@ const BARE_SIGNS: &str = "_-.+/=:@,";
 /// These further signs mean nothing between the double quotes of common formats.
 const QUOTED_SIGNS: &str = "!?*^~#";
 const NAME_THE_FORMAT: &str = "end the name of the key with its format (.json, .yaml, .toml, .env, .properties, .xml)";
+/// Continues "a value that".
+pub(crate) const NO_ENV_STRING: &str = "shells and dotenv libraries would read differently, because of its quotes, \
+    backslashes, `${` or control characters; give it a key of its own, and pass it on with quorate exec";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Format {
@@ -128,6 +131,9 @@ impl Document<'_> {
         for number in layout.fields.values() {
             plain.insert(*number, open(&self.value[self.spans[*number].clone()])?);
         }
+        if layout.format == Format::File(FileFormat::Env) && plain.values().any(|text| env_string(text).is_none()) {
+            return Err(refusal(self.key, &format!("has a sealed field that {NO_ENV_STRING}")));
+        }
         let result = self.written(layout.format, layout.is_guess, &plain);
         let expected = layout.texts.iter().map(|text| layout.fields.get(text).map_or(text, |number| &plain[number]));
         let mut expected: Vec<&String> = expected.collect();
@@ -179,7 +185,7 @@ impl Document<'_> {
                 Format::Xml => format!("{quote}{}{quote}", xml_text(text)),
                 Format::File(FileFormat::Properties) => property_value(text),
                 Format::File(FileFormat::Env) if text.chars().all(is_bare) => format!("{quote}{text}{quote}"),
-                Format::File(FileFormat::Env) => shell_string(text),
+                Format::File(FileFormat::Env) => env_string(text).unwrap_or_default(),
                 Format::File(format) => json_string(text, is_guess && format != FileFormat::Json),
             };
             written.push_str(&field);
@@ -263,13 +269,16 @@ fn json_string(text: &str, hides_commands: bool) -> String {
     string
 }
 
-/// Prefers single quotes, because the readers of `.env` differ in their escapes.
-fn shell_string(text: &str) -> String {
-    if !text.contains('\'') {
-        return format!("'{text}'");
+/// A string that shells and dotenv libraries read alike. They agree on no escape, so some texts have none.
+pub(crate) fn env_string(text: &str) -> Option<String> {
+    if text.contains(['\0', '\r']) {
+        return None;
     }
-    let escaped = |c: char| "\"\\$`".contains(c).then_some('\\').into_iter().chain([c]);
-    format!("\"{}\"", text.chars().flat_map(escaped).collect::<String>())
+    // Between single quotes, python-dotenv still expands variables, and reads `\\` and `\'` as escapes.
+    if !text.ends_with('\\') && !["'", "\\\\", "${"].iter().any(|piece| text.contains(piece)) {
+        return Some(format!("'{text}'"));
+    }
+    (!text.contains(['"', '\\', '$', '`'])).then(|| format!("\"{text}\""))
 }
 
 /// The result is ASCII, because Java may read the file as ISO 8859-1.

@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - The check comes before the write, so a refused password reaches no member. No refusal quotes a value.
-//! - A field is the last word before a sealed text, which fits all formats. A document may lose a field, except its last one.
+//! - A field is the last word before a sealed text, which fits all formats. It may be renamed, or go.
+//!   But it does not go beside new plain text, which may be its password, and its name gets no second, plain value.
 //! - A key that the caller may not read counts as new, so the right to write is enough for each verb.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,7 +53,8 @@ impl SealGuard {
             format!("{key} is sealed, and the new value is not sealed; seal it with put --seal")
         } else {
             format!(
-                "{key} has a sealed field that is missing or not sealed in the new value; seal it with quorate seal"
+                "{key} has a sealed field that is not sealed in the new value, or is gone beside new plain text; \
+                 seal it with quorate seal, remove it in a step of its own"
             )
         };
         Err(Failure::Refused(format!("{cause}, or add --allow-plain")))
@@ -82,31 +84,55 @@ fn is_unsealed(old: &str, new: &str) -> bool {
         return sealed::alone(new).is_none();
     }
     let (before, after) = (words(old), words(new));
+    let earlier = |word: &str| before.get(word).copied().unwrap_or_default();
     let has_seals = |words: &BTreeMap<&str, Uses>| words.values().any(|uses| uses.sealed > 0);
-    let is_lost = |(word, before): (&&str, &Uses)| {
-        let after = after.get(word).copied().unwrap_or_default();
-        after.sealed < before.sealed && after.all + before.sealed > before.all + after.sealed
-    };
-    has_seals(&before) && !has_seals(&after) || before.iter().any(is_lost)
+    let has_lost_seal = before.iter().any(|(word, uses)| after.get(word).map_or(0, |it| it.sealed) < uses.sealed);
+    let has_new_text =
+        after.iter().any(|(word, uses)| uses.sealed <= earlier(word).sealed && uses.plain() > earlier(word).plain());
+    let is_repeated =
+        after.iter().any(|(word, uses)| earlier(word).sealed > 0 && uses.plain_names() > earlier(word).plain_names());
+    has_lost_seal && (has_new_text || !has_seals(&after)) || is_repeated
 }
 
-/// How often a word is in a value, and how many sealed texts follow it.
+/// How often a word is in a value.
 #[derive(Default, Clone, Copy)]
 struct Uses {
     all: usize,
+    /// As the first word of a line, or before `:` or `=`.
+    names: usize,
+    /// The sealed texts that follow it.
     sealed: usize,
 }
 
+impl Uses {
+    fn plain(self) -> usize {
+        self.all.saturating_sub(self.sealed)
+    }
+
+    fn plain_names(self) -> usize {
+        self.names.saturating_sub(self.sealed)
+    }
+}
+
 /// Leaves out lines of comments, in which people keep the old sealed text. The empty word is the start of the value.
+/// Lists of names and values repeat the word `value`, so the word before that is their field.
 fn words(value: &str) -> BTreeMap<&str, Uses> {
     let is_comment = |line: &&str| ["#", "//", ";", "<!--"].iter().any(|sign| line.trim_start().starts_with(sign));
-    let (mut words, mut last) = (BTreeMap::from([("", Uses { all: 1, sealed: 0 })]), "");
+    let is_in_word = |c: char| c.is_alphanumeric() || "_.".contains(c);
+    let (mut words, mut last) = (BTreeMap::from([("", Uses { all: 1, ..Uses::default() })]), "");
     for line in value.lines().filter(|line| !is_comment(line)) {
-        let mut end = 0;
+        let (mut end, mut is_first) = (0, true);
         for span in sealed::spans(line).chain(std::iter::once(line.len()..line.len())) {
-            for word in line[end..span.start].split(|c: char| !c.is_alphanumeric() && !"_.".contains(c)) {
-                if !word.is_empty() {
-                    words.entry(word).or_default().all += 1;
+            let mut rest = &line[end..span.start];
+            while let Some(start) = rest.find(is_in_word) {
+                let word;
+                (word, rest) =
+                    rest[start..].split_at(rest[start..].find(|c| !is_in_word(c)).unwrap_or(rest.len() - start));
+                let is_name = std::mem::take(&mut is_first)
+                    || rest.trim_start_matches(['"', '\'', ' ', '\t']).starts_with([':', '=']);
+                if word != "value" {
+                    let uses = words.entry(word).or_default();
+                    (uses.all, uses.names) = (uses.all + 1, uses.names + usize::from(is_name));
                     last = word;
                 }
             }
@@ -145,6 +171,16 @@ mod tests {
             (r#"{"a": ["$", "$"]}"#, r#"{"a": ["$", "hunter2"]}"#, true),
             ("<a>$</a><b>$</b>", "<a>hunter2</a><b>$</b>", true),
             ("a: $", "b: hunter2", true),
+            ("a=$", "a=$\na=hunter2", true),
+            ("a $", "a hunter2\na $", true),
+            (r#"{"a": "$"}"#, r#"{"a": "$", "a" : "hunter2"}"#, true),
+            ("a: $\nb: $", "a: $\nc: hunter2", true),
+            ("a: $", "b: $\nc: hunter2", true),
+            ("- name: a\n  value: $\nb: $", "- name: a\n  value: hunter2\nb: $", true),
+            ("- name: a\n  value: $", "- name: a\n  value: $\n- name: b\n  value: 1", false),
+            ("a=$", "a=$\nb=%{a}\nc=$", false),
+            ("<a>$</a>", "<b>$</b>", false),
+            (r#"{"a": ["$", "$"]}"#, r#"{"a": ["$"]}"#, false),
             ("$", "$\n", false),
             ("hunter2", "$", false),
             ("1", "2", false),

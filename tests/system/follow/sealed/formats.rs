@@ -11,13 +11,13 @@ const SECRET: &str = "Zq7sealedField7qZ";
 const CONTROL: &str = "Xw3plainField3wX";
 /// Each password has the secret, and one of these.
 const ENDINGS: [&str; 6] =
-    ["", "$(touch ran)", "`touch ran`'", "\"; touch ran; \"\\", "'; touch ran; '", "\ntouch ran\nä #"];
+    ["", "$(touch ran)", "`touch ran`", "\"; touch ran; \"\\a", "'; touch ran; '", "\ntouch ran\nä #"];
 
 #[tokio::test]
 async fn a_shell_reads_each_password_of_a_rendered_file_and_runs_none() {
     let mut shell = Shell::of(Cluster::start(1).await);
     let dir = shell.cluster.dir().to_owned();
-    shell.write("t", "{{ key('/c/app.env') }}\nD={{ key('/c/whole') | quote }}\n");
+    shell.write("t", "{{ key('/c/app.env') }}\nD={{ key('/c/whole') | quote }}\nE={{ key('/c/whole') | dotenv }}\n");
     let mut said = String::new();
     for ending in ENDINGS {
         let password = format!("{SECRET}{ending}");
@@ -28,8 +28,8 @@ async fn a_shell_reads_each_password_of_a_rendered_file_and_runs_none() {
         said += &shell.ok(&format!("quorate put /c/app.env @stored; quorate put /c/whole {sealed}"));
         said += &shell.ok("quorate render t --identity a.key --to app.env --once; quorate tree /c --values");
         for reader in ["sh", "bash"] {
-            let read = shell.ok(&format!(r#"{reader} -c '. ./app.env; printf "%s|" "$A" "$B" "$C" "$D"'"#));
-            assert_eq!(read, format!("{password}|").repeat(4));
+            let read = shell.ok(&format!(r#"{reader} -c '. ./app.env; printf "%s|" "$A" "$B" "$C" "$D" "$E"'"#));
+            assert_eq!(read, format!("{password}|").repeat(5));
         }
     }
     assert!(!dir.join("ran").exists());

@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::reads::{self, Read};
 use crate::input;
 use crate::output::printable;
-use crate::sealing::needs_opening;
+use crate::sealing::{NO_ENV_STRING, env_string, needs_opening};
 
 /// A read, and the way back for its result.
 pub type Request = (Read, oneshot::Sender<Result<Value, Error>>);
@@ -67,6 +67,9 @@ pub fn add(environment: &mut Environment<'static>, requests: mpsc::Sender<Reques
         serde_json::from_str(text).map(from_json).map_err(|cause| error(format!("the text is not JSON: {cause}")))
     });
     environment.add_filter("quote", |text: &str| format!("'{}'", text.replace('\'', "'\\''")));
+    environment.add_filter("dotenv", |text: &str| {
+        env_string(text).ok_or_else(|| error(format!("dotenv got a value that {NO_ENV_STRING}")))
+    });
     add_conversions(environment);
     environment.set_formatter(print);
 }

@@ -36,6 +36,10 @@ fn each_place_of_a_format_holds_any_password() {
     for (key, value) in places {
         let format = Format::of_key(key.as_bytes()).unwrap();
         for plain in PIECES.iter().flat_map(|first| PIECES.map(|second| format!("{first}{second}"))) {
+            if format == Format::File(FileFormat::Env) && env_string(&plain).is_none() {
+                assert!(open(key, value, &plain).unwrap_err().contains("would read differently"));
+                continue;
+            }
             let result = open(key, value, &plain).unwrap_or_else(|refusal| panic!("{value} {plain:?}: {refusal}"));
             assert!(format.texts(&result).unwrap().contains(&plain), "{value} {plain:?}: {result}");
         }
@@ -47,7 +51,8 @@ fn a_field_gets_the_quotes_and_escapes_of_its_format() {
     for (key, value, plain, result) in [
         ("/a.env", "A=§\nB=\"§\"", "a+b", "A=a+b\nB=\"a+b\""),
         ("/a.env", "A=\"§\"", "$(a)", "A='$(a)'"),
-        ("/a.env", "A=§", "it's $5", "A=\"it's \\$5\""),
+        ("/a.env", "A=§", "it's 5", "A=\"it's 5\""),
+        ("/a.env", "A=§", "a\\b", "A='a\\b'"),
         ("/a.properties", "a=\"§\"", " \\ä", "a=\\ \\\\\\u00e4"),
         ("/a.xml", "<a b=\"§\">\"§\"</a>", "<\"", "<a b=\"&#60;&#34;\">&#60;&#34;</a>"),
         ("/a.yaml", "a: §", "$1", "a: \"$1\""),
@@ -105,7 +110,8 @@ fn any_other_place_is_refused() {
             "{value}: {refusal}"
         );
     }
-    for (key, value, plain) in [("/a.env", "A=§", "\0"), ("/a.env", "A=§", "a\r"), ("/a.xml", "<a>§</a>", "\x01")] {
-        assert!(open(key, value, plain).unwrap_err().contains("cannot hold"), "{key} {plain:?}");
+    assert!(open("/a.xml", "<a>§</a>", "\x01").unwrap_err().contains("cannot hold"));
+    for plain in ["\0", "a\r", "it's $5", "a\\", "a\\\\b", "${A}", "'\""] {
+        assert!(open("/a.env", "A=§", plain).unwrap_err().contains("would read differently"), "{plain:?}");
     }
 }
