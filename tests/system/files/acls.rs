@@ -154,6 +154,21 @@ async fn an_import_from_another_system_keeps_the_acls_of_this_cluster() {
     assert!(doors.leaks("/a/value").await && doors.leaks("/a/parent").await, "the control");
 }
 
+#[tokio::test]
+async fn only_a_flag_prunes_a_node_that_would_return_without_its_acl() {
+    let mut doors = Doors::start().await;
+    doors.fill("/a").await;
+    let (with, without) = (doors.user.path("with.json"), doors.user.file("without.json", r#"{"sibling": 1}"#));
+    doors.user.expect(0, &format!("export /a --to {with}"));
+    doors.set_acl("/a/value", only_ann()).await;
+    for (flag, is_open) in [("", false), (" --widen-access", true)] {
+        let done = doors.user.json(&format!("import file {without} --to /a --prune --yes{flag}"));
+        assert_eq!(done["left_out"][0]["key"] == "/a/value", !is_open, "{done}");
+        doors.user.expect(0, &format!("import file {with} --to /a --yes"));
+        assert_eq!(doors.leaks("/a/value").await, is_open);
+    }
+}
+
 /// Kafka's usual ACL.
 fn published() -> Vec<Acl> {
     [only_ann(), vec![Acl::anyone(permission::READ)]].concat()

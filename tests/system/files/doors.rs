@@ -105,7 +105,7 @@ impl Doors {
         for (line, left_out) in [
             (format!("revert / -r --revision {passing}"), 1),
             (format!("revert / -r --revision {empty}"), 4),
-            (format!("import file {file} --to / --prune"), 4),
+            (format!("import file {file} --to / --prune --widen-access"), 4),
         ] {
             assert_eq!(self.as_announced(&line)["left_out"].as_array().unwrap().len(), left_out, "{line}");
         }

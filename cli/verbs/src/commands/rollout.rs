@@ -20,7 +20,6 @@ use serde_json::Value as Json;
 use self::judge::{Share, Terms};
 use self::steps::{Plan, Steps};
 use super::diff::apply::{ApplyArgs, ask};
-use super::diff::owners::LeftOut;
 use super::diff::send::{Purpose, edit, note_warnings, send_for_warnings};
 use super::diff::subtree::counted;
 use super::diff::values::ValuesArgs;
@@ -150,8 +149,8 @@ async fn prepare(
     client: &Client,
     output: Output,
 ) -> Result<Option<Prepared>, Failure> {
-    let (mut changes, now) = source.changes(false, client).await?;
-    let spared = apply.prepare(&mut changes, &now, LeftOut::default(), client).await?;
+    let (mut changes, now, left_out) = source.changes(apply, client).await?;
+    let spared = apply.prepare(&mut changes, &now, left_out, client).await?;
     let mut warnings = Ok(Vec::new());
     if !changes.0.is_empty() {
         let checked = send_for_warnings(&changes.0, Purpose::Check, &NoteArgs::default(), client).await;

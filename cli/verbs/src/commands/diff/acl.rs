@@ -3,6 +3,7 @@
 //! Invariants:
 //! - An ACL that the user may not read, or that this program cannot decode, counts as wider than any other.
 //! - An ACL that allows less needs no flag.
+//! - A file deletes no key with an ACL, because a later file could bring the key back without it.
 //! - A value whose ACL hides it is not written under a kept ACL that lets everybody read.
 
 use bytes::Bytes;
@@ -16,6 +17,9 @@ use super::subtree::inspect_parent;
 use super::wanted::{Wanted, WantedAttributes};
 use crate::failure::Failure;
 use crate::output::printable;
+
+/// Continues a sentence that begins with a key.
+pub const WOULD_RETURN_OPEN: &str = "has an ACL that a later import would not bring back";
 
 /// Whether `wanted` gives any client a permission that `present` denies.
 pub fn widens(present: &AccessList, wanted: &AccessList) -> bool {
@@ -55,12 +59,22 @@ pub fn keep_narrower(changes: &mut Changes, left_out: &mut LeftOut) -> Vec<Bytes
     kept
 }
 
+/// Keeps the keys with an ACL that a file would delete.
+pub fn keep_unpruned(changes: &mut Changes, left_out: &mut LeftOut) {
+    let is_pruned = |change: &mut Change| {
+        change.after.is_none() && change.in_use().is_none() && change.before.as_ref().is_some_and(|key| key.restricted)
+    };
+    for Change { key, .. } in changes.0.extract_if(.., is_pruned) {
+        left_out.add(&key, WOULD_RETURN_OPEN.to_owned(), "--widen-access deletes such a key");
+    }
+}
+
 /// The ACL of the parent decides who lists and deletes a node. A directory without a key has none.
 pub async fn refuse_wider_parent(from: &str, to: &str, client: &Client) -> Result<(), Failure> {
     let old = inspect_parent(from.as_bytes(), client).await?;
     let Some(old) = old.filter(|parent| parent.restricted) else { return Ok(()) };
     let new = inspect_parent(to.as_bytes(), client).await?.filter(|parent| parent.restricted);
-    let access = |key: &InspectedKey| Some(Attributes::from_text(key.attributes.as_ref()?.as_str()).ok()?.access);
+    let access = |key: &InspectedKey| Some(decode(key.attributes.as_ref()?)?.access);
     let is_as_narrow = |new: InspectedKey| {
         new.kv.key == old.kv.key || access(&old).zip(access(&new)).is_some_and(|(old, new)| !widens(&old, &new))
     };
@@ -76,9 +90,7 @@ pub async fn refuse_wider_parent(from: &str, to: &str, client: &Client) -> Resul
 
 /// Whether the present ACL would show the wanted value to everybody, although the wanted ACL does not.
 fn would_publish(before: &InspectedKey, after: &Wanted) -> bool {
-    let is_public = |attributes: &quorate::Attributes| {
-        Attributes::from_text(attributes.as_str()).is_ok_and(|it| it.access.allows(permission::READ, &[]))
-    };
+    let is_public = |attributes| decode(attributes).is_some_and(|it| it.access.allows(permission::READ, &[]));
     after.value != before.kv.value
         && before.attributes.as_ref().is_some_and(is_public)
         && !matches!(&after.attributes, WantedAttributes::Known(wanted) if is_public(wanted))
@@ -98,7 +110,11 @@ pub fn is_replaced(change: &Change) -> bool {
 /// The present and the wanted attributes.
 fn decoded(before: &InspectedKey, after: &Wanted) -> Option<(Attributes, Attributes)> {
     let WantedAttributes::Known(wanted) = &after.attributes else { return None };
-    Attributes::from_text(before.attributes.as_ref()?.as_str()).ok().zip(Attributes::from_text(wanted.as_str()).ok())
+    decode(before.attributes.as_ref()?).zip(decode(wanted))
+}
+
+fn decode(attributes: &quorate::Attributes) -> Option<Attributes> {
+    Attributes::from_text(attributes.as_str()).ok()
 }
 
 #[cfg(test)]

@@ -193,7 +193,7 @@ async fn import<'a>(
     let mut plan = Plan::new(target, source.provenance.clone(), present, |key| {
         Key::new(key.to_vec()).is_ok_and(|key| source.keys.contains_key(&key))
     })?;
-    plan.spare_parents(source.keys.keys().map(Key::as_bytes));
+    plan.spare_acls(source.keys.keys().map(Key::as_bytes));
     if source.keys.is_empty() {
         if plan.deleted() > 0 && !args.accept_loss {
             return Err(Failure::Usage(format!(

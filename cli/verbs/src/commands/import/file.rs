@@ -14,6 +14,7 @@ use clap::builder::NonEmptyStringValueParser;
 use quorate::Client;
 
 use super::loss::described;
+use crate::commands::diff::acl;
 use crate::commands::diff::apply::{ApplyArgs, on_thread};
 use crate::commands::diff::changes::Changes;
 use crate::commands::diff::owners::LeftOut;
@@ -74,13 +75,13 @@ pub struct SourceArgs {
 }
 
 pub async fn run(FileArgs { source, apply }: FileArgs, client: &Client, output: Output) -> Result<(), Failure> {
-    let (changes, now) = source.changes(apply.include_leased, client).await?;
-    apply.run(changes, &now, LeftOut::default(), client, output).await
+    let (changes, now, left_out) = source.changes(&apply, client).await?;
+    apply.run(changes, &now, left_out, client, output).await
 }
 
 impl SourceArgs {
-    /// The changes that make the subtree match the file, and the subtree as it is.
-    pub async fn changes(self, include_leased: bool, client: &Client) -> Result<(Changes, Subtree), Failure> {
+    /// The changes that make the subtree match the file, the subtree as it is, and the keys that stay despite `--prune`.
+    pub async fn changes(self, apply: &ApplyArgs, client: &Client) -> Result<(Changes, Subtree, LeftOut), Failure> {
         let Self { file, to, format, separator, profile, prune } = self;
         let provenance = provenance_of(&file);
         let wanted =
@@ -96,16 +97,21 @@ impl SourceArgs {
         let now = Subtree::read(&to, None, client).await?;
         let mut changes = Changes::between(&now, wanted);
         changes.0.retain(|change| prune || change.after.is_some());
+        let mut left_out = LeftOut::default();
+        if !apply.widen_access {
+            acl::keep_unpruned(&mut changes, &mut left_out);
+        }
         if prune {
             provenance.announce();
         }
         let undone = changes.0.iter().filter_map(|change| change.before.as_ref());
-        let undone =
-            undone.filter(|it| it.owner.is_none() || include_leased).map(|it| (&it.kv.key, it.kv.modified_unix_ms));
+        let undone = undone
+            .filter(|it| it.owner.is_none() || apply.include_leased)
+            .map(|it| (&it.kv.key, it.kv.modified_unix_ms));
         let newer = undone
             .filter(|(_, at_ms)| provenance.last_write_ms.is_some_and(|file_ms| *at_ms - FILE_TIME_STEP_MS > file_ms));
         described(newer).inspect(|keys| note(&format!("this cluster is newer than the file in {keys}")));
-        Ok((changes, now))
+        Ok((changes, now, left_out))
     }
 }
 

@@ -118,7 +118,7 @@ impl<'s> EtcdKeys<'s> {
         plan.refuse_keys_in_use(|key| self.must_write(key))?;
         // A key with a lease is deleted first, and its ACL ends with it.
         plan.refuse_wider_acls(|key| self.must_write(key) && self.keys.get(key).is_some_and(|it| it.lease != 0))?;
-        plan.spare_parents(self.keys.keys().map(|key| &key[..]));
+        plan.spare_acls(self.keys.keys().map(|key| &key[..]));
         let differing = self.keys.iter().filter(|(_, it)| it.created_here.is_none());
         differing.clone().for_each(|(key, _)| plan.note_write(key));
         Ok(differing.count())

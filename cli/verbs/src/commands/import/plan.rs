@@ -25,6 +25,7 @@ use super::batches;
 use super::loss::WrittenKey;
 use super::present::{PresentKey, PresentKeys};
 use super::target::{SERVICES, Target, TargetArgs, is_within};
+use crate::commands::diff::acl::WOULD_RETURN_OPEN;
 use crate::commands::diff::subtree::{ancestors, counted};
 use crate::failure::Failure;
 use crate::output::{Output, note, printable};
@@ -144,12 +145,17 @@ impl<'a> Plan<'a> {
         )))
     }
 
-    /// Keeps the keys whose ACL guards one of these keys of the source. Only in ZooKeeper does each parent exist.
-    pub fn spare_parents<'k>(&mut self, source: impl Iterator<Item = &'k [u8]>) {
-        for parent in source.flat_map(ancestors).filter_map(|path| self.restricted.get(path)) {
-            if self.changes.get(parent) == Some(&KeyChange::Deleted) {
-                self.changes.remove(parent);
-                self.spared.insert(parent.clone(), "its ACL guards keys of the source".to_owned());
+    /// For a source without ACLs. Keeps the keys whose ACL guards one of its keys. Without `--widen-access`, it keeps each
+    /// key with an ACL.
+    pub fn spare_acls<'k>(&mut self, source: impl Iterator<Item = &'k [u8]>) {
+        let parents = source.flat_map(ancestors).filter_map(|path| self.restricted.get(path));
+        let parents = parents.map(|key| (key, "its ACL guards keys of the source".to_owned()));
+        let others = self.restricted.iter().filter(|_| !self.args.widen_access);
+        let others = others.map(|key| (key, format!("it {WOULD_RETURN_OPEN}; --widen-access deletes it")));
+        for (key, reason) in parents.chain(others) {
+            if self.changes.get(key) == Some(&KeyChange::Deleted) {
+                self.changes.remove(key);
+                self.spared.insert(key.clone(), reason);
             }
         }
     }
