@@ -7,6 +7,7 @@ mod args;
 mod commands;
 mod help;
 mod hints;
+mod typed_secrets;
 
 use std::process::ExitCode;
 
@@ -42,9 +43,15 @@ fn parse_arguments() -> Cli {
     // Help and version go to stdout with code 0, errors to stderr with code 2.
     let mut command = help::with_layout(input::with_home_in_files(Cli::command()));
     let arguments: Vec<_> = std::env::args_os().collect();
-    let matches = command
-        .try_get_matches_from_mut(&arguments)
-        .unwrap_or_else(|error| hints::add_to(error, &mut command, arguments.get(1..).unwrap_or_default()).exit());
+    let matches = command.try_get_matches_from_mut(&arguments).unwrap_or_else(|error| {
+        let error = hints::add_to(error, &mut command, arguments.get(1..).unwrap_or_default());
+        let text = error.to_string();
+        let masked = typed_secrets::masked(text.clone());
+        if error.use_stderr() && masked != text {
+            clap::Error::raw(error.kind(), masked.trim_start_matches("error: ")).exit()
+        }
+        error.exit()
+    });
     let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut command).exit());
     cli.global.has_timeout_flag = matches.value_source("timeout") == Some(ValueSource::CommandLine);
     if let Some(hint) = hints::for_name(&matches).filter(|_| cli.global.output == output::Format::Table) {
@@ -58,11 +65,12 @@ fn report(failure: &Failure, format: output::Format) {
     if failure.is_silent() {
         return;
     }
+    let text = typed_secrets::masked(failure.to_string());
     match format {
-        output::Format::Table => output::note(&failure.to_string()),
+        output::Format::Table => output::note(&text),
         output::Format::Json => {
             let error = serde_json::json!({
-                "error": failure.to_string(), "kind": failure.kind(), "exit_code": failure.exit_code(),
+                "error": text, "kind": failure.kind(), "exit_code": failure.exit_code(),
             });
             stderr::print(format_args!("{error}\n"));
         }

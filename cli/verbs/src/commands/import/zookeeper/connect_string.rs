@@ -24,6 +24,10 @@ impl ConnectString {
         if text.contains("://") {
             return Err("write HOST:PORT without a scheme; --from-ca turns on TLS".to_owned());
         }
+        // A password may have commas and slashes, and no error may quote a part of it.
+        if text.rsplit_once('@').is_some_and(|(before, after)| !before.contains('/') || after.contains(':')) {
+            return Err("give the login with --from-user and --from-password-file".to_owned());
+        }
         let (servers, chroot) = text.split_at(text.find('/').unwrap_or(text.len()));
         let chroot = match chroot.trim_end_matches('/') {
             "" => "/".to_owned(),
@@ -42,9 +46,6 @@ impl ConnectString {
 }
 
 fn server(text: &str) -> Result<Server, String> {
-    if text.contains('@') {
-        return Err("give the login with --from-user and --from-password-file".to_owned());
-    }
     Server::parse(text, DEFAULT_PORT)
         .ok_or_else(|| format!("{text:?} is not HOST or HOST:PORT; name client ports, and separate them by commas"))
 }
