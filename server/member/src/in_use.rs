@@ -210,6 +210,12 @@ pub(crate) fn job_records<'a>(values: impl Iterator<Item = (&'a Bytes, &'a Bytes
     jobs.flat_map(|job| [SLOT, LAST_RUN].map(|suffix| [job, suffix].concat().into())).collect()
 }
 
+/// Whether a key and its value may be the record of a job, whatever the other keys are.
+pub(crate) fn has_form_of_job_record(key: &[u8], value: &[u8]) -> bool {
+    key.ends_with(LAST_RUN) && is_last_run(value)
+        || key.ends_with(SLOT) && str::from_utf8(value).is_ok_and(|text| text.parse::<i64>().is_ok())
+}
+
 fn is_trace(kv: &KeyValue) -> bool {
     kv.key.as_bytes().ends_with(LAST_RUN) && kv.meta.lease.is_none() && is_last_run(&kv.value)
 }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_base::error::RequestError;
 use quorate_proto::{Key, Revision};
-use quorate_state::command::{CopyTree, Envelope, Principal, RangeQuery, Span};
+use quorate_state::command::{Command, CopyTree, Envelope, Principal, RangeQuery, Span};
 use quorate_state::rules::{
     Rollout, RuleName, RuleOwner, SchemaVerdict, Written, WrittenValue, covers, overlap, paths_above, span_of,
 };
@@ -118,12 +118,34 @@ impl Call {
         };
         let (rules_revision, mut faults) = (known.revision, Vec::new());
         if !known.allows_quickly(&subjects) {
-            for (rule, findings) in self.compute(move || known.findings(&subjects)).await? {
+            for (rule, findings) in self.compute(move || known.findings(&subjects, &mut Allowance::default())).await? {
                 faults.extend(self.first_shown(findings).await?.map(|fault| (rule, fault)));
             }
         }
         envelope.verdict = Some(Box::new(SchemaVerdict { rules_revision, read_at, faults }));
         Ok(())
+    }
+
+    /// Those of the puts that violate a schema with `x-sealed`, each with a verdict of only these schemas.
+    pub(super) async fn unsealed_suspects(
+        &self,
+        puts: Vec<Command>,
+    ) -> Result<Vec<(Command, SchemaVerdict)>, RequestError> {
+        if puts.is_empty() {
+            return Ok(Vec::new());
+        }
+        let (known, mut allowance) = (self.known_rules().await?, Allowance::default());
+        let suspect = move |put: Command| {
+            let Written::Values(values) = Written::of(&put) else { return None };
+            let violated = known.findings(&single_keys(&known, values), &mut allowance).into_iter();
+            let faults: Vec<_> = violated
+                .filter(|(rule, _)| known.demands_sealing(rule))
+                .filter_map(|(rule, findings)| Some((rule, findings.first()?.fault.to_string())))
+                .collect();
+            let verdict = SchemaVerdict { rules_revision: known.revision, read_at: Revision::ZERO, faults };
+            (!verdict.faults.is_empty()).then_some((put, verdict))
+        };
+        self.compute(move || puts.into_iter().filter_map(suspect).collect()).await
     }
 
     /// The violation to tell the sender. A missing key that it may not read is not its fault.
@@ -222,12 +244,16 @@ impl KnownRules {
     }
 
     /// The violated rules, each with its violations.
-    fn findings(&self, subjects: &BTreeMap<Bytes, Subject>) -> Vec<(RuleName, Vec<PlacedFault>)> {
-        let (mut allowance, mut violated) = (Allowance::default(), Vec::new());
+    fn findings(
+        &self,
+        subjects: &BTreeMap<Bytes, Subject>,
+        allowance: &mut Allowance,
+    ) -> Vec<(RuleName, Vec<PlacedFault>)> {
+        let mut violated = Vec::new();
         for (path, subject) in subjects {
             for (owner, known) in self.schemas.get(path).into_iter().flatten() {
                 let findings = match self.compiled(known) {
-                    Ok(schema) => subject.findings(&schema, path, &mut allowance),
+                    Ok(schema) => subject.findings(&schema, path, allowance),
                     Err(text) => {
                         vec![PlacedFault {
                             fault: SchemaFault { key: path.clone(), is_missing: false, text },
@@ -239,6 +265,11 @@ impl KnownRules {
             }
         }
         violated
+    }
+
+    fn demands_sealing(&self, rule: &RuleName) -> bool {
+        let known = self.schemas.get(&rule.path).and_then(|schemas| schemas.get(&rule.owner));
+        known.is_some_and(|known| self.compiled(known).is_ok_and(|schema| schema.demands_sealing()))
     }
 
     fn compiled(&self, known: &KnownSchema) -> Result<Arc<JsonSchema>, String> {

@@ -5,18 +5,18 @@
 //!
 //! Invariants:
 //! - Only a rejection is decided here. It changes nothing, so the state after the barrier is a valid moment for it.
-//! - A client's transaction is refused for an unsealed secret in either branch. Other violations count only in the branch
-//!   that runs, because a put out of its context may look like configuration although it belongs to a lock.
+//! - Under a schema with `x-sealed`, each violation refuses a client's transaction, also in a branch that does not run. A
+//!   secret may lie behind a mistyped name or a syntax error. The keys of locks and jobs are no such violations.
 //! - The stand-in has the id and the fingerprint of the write. So an earlier attempt that took effect still answers for it.
 
 use quorate_base::error::RequestError;
-use quorate_state::command::{Command, Envelope, Fingerprint, Txn, TxnOp};
-use quorate_state::outcome::{Fault, Rejection};
-use quorate_state::rules::{Cause, Written};
+use quorate_state::command::{Command, Envelope, Fingerprint, Owner, Put, Txn, TxnOp};
+use quorate_state::key::is_contender;
+use quorate_state::outcome::Rejection;
+use quorate_state::rules::Written;
 use quorate_state::versions;
 
-use crate::schema::NOT_SEALED;
-use crate::{Call, StoreView, Weight};
+use crate::{Call, Weight, in_use};
 
 /// What the log may get of a write.
 pub(super) enum Loggable {
@@ -31,40 +31,48 @@ pub(super) fn may_be_withheld(envelope: &Envelope) -> bool {
         && Written::of(&envelope.command).values().iter().any(|value| !value.is_empty())
 }
 
-/// The refusal by `x-sealed` that a put of a transaction would get if it ran.
-fn refusal_of_any_put(view: &StoreView<'_>, envelope: &Envelope, now_ms: i64) -> Result<Option<Rejection>, Fault> {
-    let Command::Txn(txn) = &envelope.command else { return Ok(None) };
-    let (mut ops, mut alone) = (txn.then.iter().chain(&txn.otherwise).collect::<Vec<_>>(), envelope.clone());
+/// The puts of all branches that may write configuration. Each is a plain put, so that only a rule can refuse it.
+fn lone_puts(command: &Command) -> Vec<Command> {
+    let Command::Txn(txn) = command else { return Vec::new() };
+    let (mut ops, mut puts) = (txn.then.iter().chain(&txn.otherwise).collect::<Vec<_>>(), Vec::new());
     while let Some(op) = ops.pop() {
         match op {
             TxnOp::Txn(nested) => ops.extend(nested.then.iter().chain(&nested.otherwise)),
-            TxnOp::Put(_) => {
-                alone.command = Command::Txn(Txn { then: vec![op.clone()], ..Txn::default() });
-                if let Err(Rejection::Rule(breach)) = view.rehearse(&alone, now_ms)?
-                    && breach.cause == Cause::Schema
-                    && breach.detail.contains(NOT_SEALED)
-                {
-                    return Ok(Some(Rejection::Rule(breach)));
+            TxnOp::Put(Put { key, owner: Owner::Lease(lease), .. }) if is_contender(key, *lease) => {}
+            TxnOp::Put(put @ Put { value: Some(value), .. }) if !value.is_empty() => {
+                if !in_use::has_form_of_job_record(put.key.as_bytes(), value) {
+                    let plain = Put::new(put.key.clone(), value.clone(), Owner::Keep);
+                    let then = vec![TxnOp::Put(Put { sequential: put.sequential, ..plain })];
+                    puts.push(Command::Txn(Txn { then, ..Txn::default() }));
                 }
             }
-            TxnOp::Range(_) | TxnOp::Delete(_) => {}
+            TxnOp::Put(_) | TxnOp::Range(_) | TxnOp::Delete(_) => {}
         }
     }
-    Ok(None)
+    puts
 }
 
 impl Call {
     pub(super) async fn loggable(&self, envelope: &mut Envelope) -> Result<Loggable, RequestError> {
         let (rejection, has_stand_in) = loop {
             self.barrier().await?;
-            let (tried, now_ms, is_foreign) =
-                (envelope.clone(), self.member.tasks.wall_ms(), self.has_foreign_branches);
+            let puts = if self.has_foreign_branches { lone_puts(&envelope.command) } else { Vec::new() };
+            let suspects = self.unsealed_suspects(puts).await?;
+            let (tried, now_ms) = (envelope.clone(), self.member.tasks.wall_ms());
             let rehearsed = self.member.read_unchecked(Weight::Heavy, move |view| {
-                Ok(match view.rehearse(&tried, now_ms)? {
-                    Err(rejection) => Some((rejection, view.state_version() >= versions::WITHHELD)),
-                    Ok(()) if is_foreign => refusal_of_any_put(view, &tried, now_ms)?.map(|it| (it, false)),
-                    Ok(()) => None,
-                })
+                if let Err(rejection) = view.rehearse(&tried, now_ms)? {
+                    return Ok(Some((rejection, view.state_version() >= versions::WITHHELD)));
+                }
+                let mut alone = tried.clone();
+                for (put, verdict) in &suspects {
+                    (alone.command, alone.verdict) = (put.clone(), Some(Box::new(verdict.clone())));
+                    if let Err(rejection @ (Rejection::Rule(_) | Rejection::Unchecked)) =
+                        view.rehearse(&alone, now_ms)?
+                    {
+                        return Ok(Some((rejection, false)));
+                    }
+                }
+                Ok(None)
             });
             match rehearsed.await? {
                 None => return Ok(Loggable::Whole),

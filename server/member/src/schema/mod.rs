@@ -41,7 +41,7 @@ use keyword::SchemaGraph;
 pub use version_8::refusal_of_version_8;
 
 /// The beginning of the fault of `x-sealed`.
-pub(crate) const NOT_SEALED: &str = "is not sealed";
+const NOT_SEALED: &str = "is not sealed";
 
 const FAULTS_MAX: usize = 100;
 const FAULT_BYTES_MAX: usize = 400;
