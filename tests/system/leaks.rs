@@ -24,6 +24,8 @@ use tokio::time::timeout;
 
 use crate::support::{command, run};
 
+mod generated;
+
 const SECRET: &str = "Zq7markedSecret7qZ";
 const CONTROL: &str = "Xw3plainControl3wX";
 
@@ -161,14 +163,15 @@ async fn the_dry_run_of_an_import_stores_no_value() {
     assert_only_control("the data", content(&cluster.places[0].data));
 }
 
-/// Answers each request with an error that has the secret. Returns its address, and tells of a request with the secret.
-async fn failing_service() -> (String, Arc<Notify>) {
+/// Answers each request with an error that has the secret. Returns its address, and tells of a request with `awaited`.
+async fn failing_service(awaited: &str) -> (String, Arc<Notify>) {
+    let awaited = awaited.to_owned();
     let (listener, asked) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::new(Notify::new()));
     let found = (listener.local_addr().unwrap().to_string(), Arc::clone(&asked));
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
             let mut request = [0; 1_024];
-            if stream.read(&mut request).await.is_ok_and(|length| contains(&request[..length], SECRET)) {
+            if stream.read(&mut request).await.is_ok_and(|length| contains(&request[..length], &awaited)) {
                 asked.notify_one();
             }
             let answer = format!("HTTP/1.1 500 {SECRET}\r\ncontent-length: {}\r\n\r\n{SECRET}", SECRET.len());
@@ -183,7 +186,7 @@ async fn the_lists_of_a_service_have_neither_the_query_of_a_check_nor_its_answer
     let mut cluster = Cluster::prepare(1, &["--check-networks", "127.0.0.1/32"]);
     cluster.places[0].open_consul_port();
     cluster.places[0].open_eureka_port();
-    let (cluster, (address, asked)) = (cluster.started().await, failing_service().await);
+    let (cluster, (address, asked)) = (cluster.started().await, failing_service(SECRET).await);
     let check =
         json!({"HTTP": format!("http://{address}/{CONTROL}?token={SECRET}"), "Interval": "1s", "Name": CONTROL});
     let service = json!({"Name": "web", "Address": "127.0.0.1", "Port": 80, "Check": check});
@@ -199,6 +202,35 @@ async fn the_lists_of_a_service_have_neither_the_query_of_a_check_nor_its_answer
         Web::new(&cluster.places[0].client).text("GET /v1/services/web?worst=CRITICAL", "").await.1,
     );
     assert_only_control("Eureka's API", Web::new(cluster.eureka(0)).text("GET /eureka/apps/WEB", "").await.1);
+    assert_only_control("the key", ok(&cluster, "get /services/web/ --prefix"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reader_cannot_send_the_query_of_a_check_to_its_own_server() {
+    let cluster = Cluster::start_with(1, &["--check-networks", "127.0.0.1/32"]).await;
+    let ((address, asked), (other, _)) = (failing_service(SECRET).await, failing_service(SECRET).await);
+    let register = format!(
+        "service register web a --address a --port 1 --permanent --check-interval 1s --check http://{address}/?{SECRET}"
+    );
+    ok(&cluster, &register);
+    timeout(PATIENCE, asked.notified()).await.expect("a probe with the query");
+    let stored = || ok(&cluster, "get /services/web/a");
+    let query = || serde_json::from_str::<serde_json::Value>(&stored()).unwrap()["checks"][0]["encrypted_query"].take();
+    let first = query();
+    ok(&cluster, &register);
+    assert!(first.is_string() && query() == first);
+
+    cluster
+        .client()
+        .await
+        .put("/services/copy/a", stored().replace(&address, &other).replace("critical", "passing"))
+        .await
+        .unwrap();
+    until("the refusal of the copy", || async {
+        let listed = ok(&cluster, "get /services/copy/a");
+        if listed.contains("encrypted for another URL") { Ok(()) } else { Err(listed) }
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -67,6 +67,7 @@ impl Services {
         asked.checks.iter_mut().try_for_each(prepare)?;
         let name = checked_origin(&asked)?.instance_name()?;
         self.require_version(versions::HOLDS).await?;
+        self.encrypt_queries(&mut asked.checks).await?;
         let attempt = || async {
             let mut plan = self.begin_claiming().await?;
             let record = self.record_for(self.host.as_ref()).await?;
@@ -149,7 +150,8 @@ impl Services {
     /// Adds a check to an instance, or replaces the one with this id.
     pub async fn add_consul_check(&self, service_id: &str, mut check: Check) -> Result<(), DiscoveryError> {
         prepare(&mut check)?;
-        let added = [check];
+        let mut added = [check];
+        self.encrypt_queries(&mut added).await?;
         let add = |document: &mut Document| document.checks = merged(&document.checks, &added, false);
         self.edit(ConsulId::Instance(service_id), add).await
     }

@@ -12,6 +12,7 @@
 //! | `catalog/` | all instances in memory, for reads with an index |
 //! | `resolve.rs`, `watch.rs`, `parents.rs`, `instance_cache.rs` | reads |
 //! | `checks/` | health checks that the cluster makes |
+//! | `queries.rs` | the encryption of the queries in their URLs |
 //! | `protection.rs` | protection of a service whose instances expire or fall silent at once |
 //!
 //! This crate may use `quorate-member`, `quorate-services` and the crates below them.
@@ -35,6 +36,7 @@ mod members;
 mod owners;
 mod parents;
 mod protection;
+mod queries;
 mod register;
 mod report;
 mod resolve;

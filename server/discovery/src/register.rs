@@ -8,6 +8,7 @@
 //! - Every write compares that the keys are as they were read.
 //! - An instance in maintenance is registered in maintenance, even if its earlier registration has ended.
 
+use std::borrow::Cow;
 use std::num::NonZeroU16;
 
 use quorate_base::error::RequestError;
@@ -22,6 +23,7 @@ use quorate_state::outcome::{Done, KeyValue, Meta, Rejection, TxnResult};
 use quorate_state::view::LeaseRecord;
 
 use super::handover::{self, Succession};
+use super::queries::has_plain_query;
 use super::report::RENEWAL_PAUSE;
 use super::ttl_keys::TtlKeys;
 use super::{Services, changing, get, maintenance, put, retry};
@@ -74,6 +76,11 @@ impl Services {
         held: Option<LeaseId>,
     ) -> Result<v1::RegisterResponse, DiscoveryError> {
         self.require_version(asked.document.state_version()).await?;
+        let mut asked = Cow::Borrowed(asked);
+        if asked.document.checks.iter().any(has_plain_query) {
+            self.encrypt_queries(&mut asked.to_mut().document.checks).await?;
+        }
+        let asked = &*asked;
         let attempt = || async {
             let (mut held, mut alive) = (held, self.keep_alive(held).await? > 0);
             self.call.barrier().await?;

@@ -28,6 +28,7 @@ pub use access::method::{KnownMethod, Login, Method};
 pub use call::Call;
 pub use call::answer::AnswerRoom;
 pub use call::changes::ChangeWait;
+pub use call::cipher::Cipher;
 pub use call::compact::HistoryGuard;
 pub use call::connection::{Connection, RefusedCall};
 pub use call::needs::{Needs, SenderRights};

@@ -3,6 +3,7 @@
 //! Invariants:
 //! - A check that passed [`Check::check`] has exactly one kind, or is only a result. All its numbers are within bounds.
 
+use quorate_base::net::web::without_credentials;
 use quorate_proto::v1;
 use serde::{Deserialize, Serialize};
 
@@ -45,6 +46,7 @@ pub const FIELDS: &Fields = &[
     ("grpc_tls", Form::Added(&Form::Flag)),
     ("result_of", Form::Added(&Form::Text)),
     ("silent", Form::Added(&Form::Flag)),
+    ("encrypted_query", Form::Added(&Form::Text)),
 ];
 
 /// Numbers that are 0 or absent mean their defaults.
@@ -61,6 +63,9 @@ pub struct Check {
     pub notes: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub http: Option<String>,
+    /// The query of `http`, which only the members can read. It may have a token.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub encrypted_query: String,
     /// Connect to this `host:port`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tcp: Option<String>,
@@ -226,6 +231,16 @@ impl Check {
         bare(self) == bare(other)
     }
 
+    /// The same, but the queries of their URLs may differ.
+    pub fn is_same_but_for_query(&self, other: &Self) -> bool {
+        let bare = |check: &Self| Self {
+            http: check.shown_url().map(str::to_owned),
+            encrypted_query: String::new(),
+            ..check.clone()
+        };
+        bare(self).is_same(&bare(other))
+    }
+
     pub fn fill_defaults(&mut self) {
         let or = |number: &mut u64, default| {
             if *number == 0 {
@@ -339,7 +354,7 @@ fn bounds(what: &str, number: u64, bounds: std::ops::RangeInclusive<u64>) -> Str
 }
 
 fn check_url(url: &str) -> Result<(), String> {
-    let wrong = |reason: &str| Err(format!("the URL {:?} of a check {reason}", note(url)));
+    let wrong = |reason: &str| Err(format!("the URL {:?} of a check {reason}", note(&without_credentials(url))));
     if url.len() > TARGET_BYTES_MAX {
         return wrong("is too long");
     }
@@ -361,7 +376,7 @@ fn check_url(url: &str) -> Result<(), String> {
 
 /// `host:port`.
 fn check_target(target: &str) -> Result<(), String> {
-    let wrong = || Err(format!("the target {:?} of a check is not host:port", note(target)));
+    let wrong = || Err(format!("the target {:?} of a check is not host:port", note(&without_credentials(target))));
     let Some((host, port)) = target.rsplit_once(':') else { return wrong() };
     let bracketed = host.starts_with('[') && host.ends_with(']');
     let plain = !host.is_empty() && host.len() <= TARGET_BYTES_MAX && (bracketed || !host.contains(':'));

@@ -98,8 +98,12 @@ impl Registration {
             new.reported.clone_from(&old.reported);
         }
         for check in &mut new.checks {
-            if let Some(before) = old.checks.iter().find(|before| before.is_same(check)) {
-                check.clone_from(before);
+            // A new token, or the first encryption of a query, must not take an instance out of service.
+            let same = old.checks.iter().find(|before| before.is_same(check));
+            if let Some(before) = same.or_else(|| old.checks.iter().find(|before| before.is_same_but_for_query(check)))
+            {
+                (check.status, check.silent) = (before.status, before.silent);
+                check.note.clone_from(&before.note);
             }
         }
         new.settle();

@@ -68,6 +68,9 @@ impl<R: Read> View<R> {
         if self.head.state_version >= versions::ATTRIBUTES {
             walk.hash.numbers([self.attributes_since()?.0]);
         }
+        if let Some(secret) = self.secret()? {
+            walk.hash.0.update(&secret.0);
+        }
         Ok(all.then(|| DigestMark { index: self.digest().index, digest: walk.hash.0.digest() }))
     }
 

@@ -19,7 +19,7 @@
 //! | 7 | [`Command::Edit`], and the rules of [`key`](crate::key). The time of the store can fall. [`Right::Compact`]. A grant includes the way to its nodes |
 //! | 8 | [`Command::Rules`], [`Envelope::verdict`], and the author of each revision. Members write the Raft log into segment files |
 //! | 9 | [`RuleChange::Abort`]. The ends of rollouts and the changes of rules are stored as events. [`RuleOwner::Team`], [`Right::Rules`], larger schemas, the last violations, and another judge. [`AccountChange::Issuers`], and users with a JWT. [`RuleChange::Move`] |
-//! | 10 | [`Envelope::fences`]. [`Command::Refused`] with a breach. Locks and jobs end no rollout. Each user may compare whether the record of a session exists |
+//! | 10 | [`Envelope::fences`]. [`Command::Refused`] with a breach. Locks and jobs end no rollout. Each user may compare whether the record of a session exists. [`AccountChange::Secret`] |
 
 use crate::accounts::{AccountChange, ApiToken, Right};
 use crate::command::{Command, Compare, CopyTree, Delete, Envelope, Put, RangeQuery, Refine, Txn, TxnOp};
@@ -118,6 +118,9 @@ pub const WITHHELD: u32 = 10;
 
 /// The first version in which members look up the metadata of a host, so that its instances need no copy.
 pub const HOST_METADATA: u32 = 10;
+
+/// The first version in which the cluster can have a secret.
+pub const SECRET: u32 = 10;
 
 /// The first release that knows a version of this program.
 pub fn first_release(version: u32) -> &'static str {
@@ -236,6 +239,7 @@ fn of_change(change: &AccountChange) -> u32 {
         | AccountChange::TokenDelete { id: _ }
         | AccountChange::SessionKey { member: _, public_key: _ } => ACCOUNTS,
         AccountChange::Issuers(_) => ISSUERS,
+        AccountChange::Secret(_) => SECRET,
         AccountChange::RoleGrant { name: _, right } | AccountChange::RoleRevoke { name: _, right } => match right {
             Right::Keys { span: _, access: _ } | Right::Cluster | Right::Snapshot => ACCOUNTS,
             Right::Compact => COMPACT_RIGHT,

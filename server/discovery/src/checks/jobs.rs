@@ -18,6 +18,7 @@ use quorate_state::flaw::Flaw;
 use tokio::sync::Semaphore;
 
 use super::{CheckId, witnesses};
+use crate::queries::FOREIGN_QUERY;
 use crate::report::unchanged_since;
 use crate::{Services, get};
 
@@ -122,6 +123,10 @@ impl Job {
         let call = &discovery.call;
         match self {
             Self::Probe { witnesses, .. } => {
+                let Some(check) = &discovery.with_plain_query(check).await? else {
+                    let outcome = Some(Outcome::Fail(FOREIGN_QUERY.to_owned()));
+                    return Ok(JobResult::Probed { outcome, was_silent: false });
+                };
                 let outcome = prober.probe(check).await;
                 let was_silent = matches!(outcome, Outcome::Silent(_));
                 let outcome = match witnesses.filter(|_| outcome.is_failure() && !Flaw::ProbeDecidesAlone.is_planted())

@@ -87,8 +87,12 @@ impl CatalogEntry {
 impl Services {
     /// Writes a host, an instance on it, and results of checks.
     pub async fn register_in_catalog(&self, mut entry: CatalogEntry) -> Result<(), DiscoveryError> {
-        let others = entry.sort_checks()?;
+        let mut others = entry.sort_checks()?;
         self.require_version(versions::HOSTS).await?;
+        let of_instance = entry.instance.as_mut().map(|instance| &mut instance.checks);
+        let checks: Vec<&mut Check> =
+            others.values_mut().chain(of_instance).flatten().chain(&mut entry.node.checks).collect();
+        self.encrypt_queries(checks).await?;
         let own = self.clone().of_host(Some(entry.host.clone()));
         let attempt = || async {
             let Some(plan) = Box::pin(own.plan_entry(&entry, &others)).await? else { return Ok(None) };

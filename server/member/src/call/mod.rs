@@ -22,6 +22,7 @@
 
 pub(crate) mod answer;
 pub(crate) mod changes;
+pub(crate) mod cipher;
 pub(crate) mod compact;
 pub(crate) mod connection;
 mod fences;
@@ -191,7 +192,7 @@ impl Call {
         Self { is_vital: true, ..self }
     }
 
-    /// Its transactions are refused if any branch has a plain value that must be sealed.
+    /// Its transactions are refused if any branch violates a schema with `x-sealed`.
     #[must_use]
     pub fn with_foreign_branches(self) -> Self {
         Self { has_foreign_branches: true, ..self }

@@ -18,7 +18,7 @@ use crate::codec::{accounts as records, keys};
 use crate::command::Principal;
 use crate::draft::{Draft, Stop};
 use crate::history;
-use crate::outcome::{AccessError, Rejection};
+use crate::outcome::{AccessError, Fault, Rejection};
 use crate::store::Read;
 
 impl<S: Read> Draft<'_, S> {
@@ -54,6 +54,12 @@ impl<S: Read> Draft<'_, S> {
             }
             AccountChange::SessionKey { member, public_key } => {
                 self.save(keys::session_key(*member), public_key.as_ref().map(|key| records::session_key(key)));
+                return Ok(());
+            }
+            AccountChange::Secret(secret) => {
+                if self.store.get(keys::SECRET).map_err(Fault::from)?.is_none() {
+                    self.save(keys::SECRET.to_vec(), Some(records::secret(secret)));
+                }
                 return Ok(());
             }
         }

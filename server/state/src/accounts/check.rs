@@ -91,7 +91,9 @@ impl<R: Read> Check<'_, R> {
             Command::LeaseRevoke { cause: LeaseEnd::Expired, .. }
             | Command::LeaseCheckpoint(_)
             | Command::SetStateVersion(_)
-            | Command::Accounts(AccountChange::SessionKey { .. }) => self.refuse(&"do the jobs of the leader"),
+            | Command::Accounts(AccountChange::SessionKey { .. } | AccountChange::Secret(_)) => {
+                self.refuse(&"do the jobs of the leader")
+            }
             Command::Accounts(AccountChange::Issuers(change)) if matches!(**change, IssuerChange::Fetched { .. }) => {
                 self.refuse(&"do the jobs of the leader")
             }

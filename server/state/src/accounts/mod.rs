@@ -190,6 +190,18 @@ pub enum AccountChange {
         public_key: Option<Bytes>,
     },
     Issuers(Box<IssuerChange>),
+    /// Stores the secret of the cluster, unless it has one. Only the members send this.
+    Secret(ClusterSecret),
+}
+
+/// With it, members hide parts of keys from their readers. Each backup has it, so it must grant no right.
+#[derive(Clone, PartialEq, Eq)]
+pub struct ClusterSecret(pub [u8; 32]);
+
+impl fmt::Debug for ClusterSecret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("(hidden)")
+    }
 }
 
 impl User {

@@ -15,7 +15,7 @@ use quorate_proto::{ApiTokenId, Key, LeaseId, MemberId};
 use super::check::Check;
 use super::rights::{KnownRole, Rights};
 use super::table::{stored_api_token, stored_role, stored_user};
-use super::{Access, AccountChange, Accounts, ApiToken, Binding, Decision, Issuer, Right, Role, User};
+use super::{Access, AccountChange, Accounts, ApiToken, Binding, ClusterSecret, Decision, Issuer, Right, Role, User};
 use crate::codec::{accounts as records, issuers, keys};
 use crate::command::{Command, Principal, Span};
 use crate::draft::Stop;
@@ -251,6 +251,11 @@ impl<R: Read> View<R> {
         self.all(keys::table::SESSION_KEY, |key, value| {
             Ok((keys::split_session_key(key)?, Bytes::copy_from_slice(records::read_session_key(value)?)))
         })
+    }
+
+    /// `None`: no member has needed one yet.
+    pub fn secret(&self) -> Result<Option<ClusterSecret>, Fault> {
+        Ok(self.read.get(keys::SECRET)?.map(|stored| records::read_secret(&stored)).transpose()?)
     }
 
     fn all<T>(&self, table: u8, read: impl Fn(&[u8], &[u8]) -> Result<T, Fault>) -> Result<Vec<T>, Fault> {

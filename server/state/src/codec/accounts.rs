@@ -9,7 +9,7 @@ use quorate_proto::{ApiTokenId, MemberId};
 
 use super::command::read_span;
 use super::varint::{DecodeError, Reader, Writer};
-use crate::accounts::{Access, AccountChange, ApiToken, AuthStatus, Right, Role, SecretHash, User};
+use crate::accounts::{Access, AccountChange, ApiToken, AuthStatus, ClusterSecret, Right, Role, SecretHash, User};
 use crate::outcome::AccessError;
 
 const FORMAT: u8 = 1;
@@ -68,6 +68,19 @@ pub(crate) fn read_session_key(bytes: &[u8]) -> Result<&[u8], DecodeError> {
     Ok(reader.rest())
 }
 
+/// Value of `s secret`.
+pub(crate) fn secret(secret: &ClusterSecret) -> Vec<u8> {
+    Writer::with_capacity(RECORD_BYTES).byte(FORMAT).bytes(&secret.0).finish()
+}
+
+pub(crate) fn read_secret(bytes: &[u8]) -> Result<ClusterSecret, DecodeError> {
+    Reader::new(bytes).record("s secret", FORMAT, read_secret_bytes)
+}
+
+fn read_secret_bytes(reader: &mut Reader<'_>) -> Result<ClusterSecret, DecodeError> {
+    reader.bytes()?[..].try_into().map(ClusterSecret).map_err(|_| DecodeError::Invalid("a secret of another length"))
+}
+
 impl Writer {
     pub(super) fn text(&mut self, text: &String) -> &mut Self {
         self.bytes(text.as_bytes())
@@ -112,6 +125,7 @@ impl Writer {
                 self.byte(14).u64(member.get()).option(public_key.as_ref(), |out, key| out.bytes(key))
             }
             AccountChange::Issuers(change) => self.byte(15).issuer_change(change),
+            AccountChange::Secret(secret) => self.byte(16).bytes(&secret.0),
         }
     }
 
@@ -196,6 +210,7 @@ pub(super) fn read_change(reader: &mut Reader<'_>) -> Result<AccountChange, Deco
             public_key: reader.option(Reader::bytes)?,
         },
         15 => AccountChange::Issuers(Box::new(super::issuers::read_change(reader)?)),
+        16 => AccountChange::Secret(read_secret_bytes(reader)?),
         found => return Err(DecodeError::UnknownKind { what: "a change of accounts", found }),
     })
 }

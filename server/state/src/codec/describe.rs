@@ -117,6 +117,7 @@ fn describe_value(key: &[u8], value: &[u8]) -> Result<String, DecodeError> {
             keys::HEAD => format!("{:?}", records::Head::decode(value)?),
             keys::MEMBERSHIP => format!("{:?}", records::read_membership(&Bytes::copy_from_slice(value))?),
             keys::RESTORED_OVER => format!("{:?}", crate::restore::Succession::decode(value)?),
+            keys::SECRET => format!("{:?}", accounts::read_secret(value)?),
             keys::PURGED => format!("{:?}", records::Purged::decode(value)?),
             _ => records::read_number(value)?.to_string(),
         },

@@ -68,6 +68,7 @@ pub(crate) const HEAD: &[u8] = b"shead";
 pub(crate) const MEMBERSHIP: &[u8] = b"smembership";
 pub(crate) const HOLDS_SINCE: &[u8] = b"sholds";
 pub(crate) const ATTRIBUTES_SINCE: &[u8] = b"sattributes";
+pub(crate) const SECRET: &[u8] = b"ssecret";
 pub(crate) const RULES_REVISION: &[u8] = b"srules";
 /// It lies in the table of the events, so that the scrub covers it.
 pub(crate) const EVENT_COUNTS: &[u8] = &[table::EVENT];

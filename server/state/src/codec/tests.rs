@@ -138,6 +138,7 @@ fn golden_changes_of_accounts() {
         (AccountChange::TokenAdd { id, token }, "0cac02016801720102016e"),
         (AccountChange::TokenDelete { id }, "0dac02"),
         (AccountChange::SessionKey { member, public_key: Some(Bytes::from("p")) }, "0e07010170"),
+        (AccountChange::Secret(crate::accounts::ClusterSecret([1; 32])), &format!("1020{}", "01".repeat(32))),
     ] {
         golden_command(Command::Accounts(change), &format!("0c{bytes}"));
     }
@@ -309,6 +310,7 @@ fn golden_accounts() {
     let token = ApiToken { hash, role: "r".into(), expires_ms: None, note: "n".into() };
     assert_eq!(hex(&accounts::api_token(&token)), "010168017200016e");
     assert_eq!(hex(&accounts::session_key(b"p")), "0170");
+    assert_eq!(hex(&accounts::secret(&crate::accounts::ClusterSecret([2; 32]))), format!("0120{}", "02".repeat(32)));
     assert_eq!(format!("{:?} {:?}", user.password, token.hash), "Some((hidden)) (hidden)");
 }
 

@@ -246,6 +246,7 @@ fn account(change: &AccountChange) -> String {
         AccountChange::SessionKey { member, public_key: Some(_) } => format!("store the session key of {member}"),
         AccountChange::SessionKey { member, public_key: None } => format!("delete the session key of {member}"),
         AccountChange::Issuers(change) => issuers(change),
+        AccountChange::Secret(_) => "store the secret of the cluster".to_owned(),
     }
 }
 

@@ -7,7 +7,7 @@
 //! COMPARE: version|create|mod|lease|value SPAN [or-missing] =|!=|>|< X, or exists|missing|exists> SPAN; SPAN is KEY or START..END
 //! copy FROM TO [keep] [limit=N] | move …     grant ID MS     revoke ID… | expire ID…     checkpoint ID=MS|ID=-
 //! compact N [forward]     version N     scrub     refused COMMAND
-//! auth enable|disable     session-key MEMBER [KEY]     token add ID ROLE [expires=MS] | token delete ID
+//! auth enable|disable|secret LETTER     session-key MEMBER [KEY]     token add ID ROLE [expires=MS] | token delete ID
 //! user add NAME [HASH] | user delete NAME | user password NAME [HASH] | user grant NAME ROLE | user revoke NAME ROLE
 //! role add NAME | role delete NAME | role grant NAME RIGHT | role revoke NAME RIGHT
 //! RIGHT: cluster, snapshot, or read|write|both and then KEY, tree PATH, prefix TEXT or range START END|-
@@ -284,6 +284,7 @@ fn account_change(object: &str, words: &mut Words) -> AccountChange {
     match (object, verb.as_str()) {
         ("auth", "enable") => AccountChange::Enable,
         ("auth", "disable") => AccountChange::Disable,
+        ("auth", "secret") => AccountChange::Secret(quorate_state::accounts::ClusterSecret([name.as_bytes()[0]; 32])),
         ("session-key", member) => {
             let public_key = (!name.is_empty()).then(|| bytes(&name));
             AccountChange::SessionKey { member: MemberId::new(number(member)).unwrap(), public_key }
