@@ -26,7 +26,7 @@ LIMITS = {
     "`--writes`": ["set", "--writes", "0/1d"],
     "`--deletes`": ["set", "--deletes", "0/1d"],
     "schema": ["set", "--schema", str(HERE / "closed.json")],
-    "freeze": ["freeze"],
+    "freeze": ["freeze", "--yes"],
 }
 
 

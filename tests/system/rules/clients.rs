@@ -94,7 +94,7 @@ async fn a_freeze_stops_the_failover_of_vault_until_it_ends() {
         }
         assert_eq!(first.text("PUT /v1/cubbyhole/a", r#"{"pin": "7"}"#).await.0, 204);
 
-        operator.expect(0, &format!("rule freeze /vault-{api}"));
+        operator.expect(0, &format!("rule freeze /vault-{api} --yes"));
         assert_eq!(first.ok("GET /v1/cubbyhole/a", "").await["data"]["pin"], "7");
         assert_eq!(first.text("PUT /v1/cubbyhole/a", r#"{"pin": "8"}"#).await.0, 500);
         active.stop();

@@ -121,7 +121,7 @@ async fn a_team_at_its_quota_or_in_a_freeze_stays_alive() {
     let lock = async |verb: &str| consul.ok(&format!("PUT /v1/kv/team/leader?{verb}={session}"), "a holder").await;
     let service = r#"{"Name": "web", "Address": "127.0.0.1", "Port": 80, "Check": {"TTL": "1h", "Status": "passing"}}"#;
     for (round, limits) in
-        ["freeze", "set --keys 1 --bytes 1 --writes 0/1d --deletes 0/1d --value-bytes 1"].into_iter().enumerate()
+        ["freeze --yes", "set --keys 1 --bytes 1 --writes 0/1d --deletes 0/1d --value-bytes 1"].into_iter().enumerate()
     {
         let held = client.lock("/team/lock").ttl(Duration::from_mins(1)).acquire().await.unwrap();
         let lease = client.lease(Duration::from_mins(1)).grant().await.unwrap();

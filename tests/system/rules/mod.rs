@@ -181,3 +181,18 @@ async fn below_state_version_8_there_are_readers_but_no_rules() {
         assert!(operator.expect(1, &line).contains("state version"), "{line}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_freeze_names_the_holders_in_its_subtree_and_asks() {
+    let operator = Operator::of(Cluster::start(1).await).await;
+    let _held = operator.client.lock("/vault/core/lock").acquire().await.unwrap();
+    operator.expect(0, "put /patroni/leader a --ttl 1h");
+    operator.expect(0, "rule freeze /vau");
+    for (path, key) in [("/vault", "/vault/core/lock/"), ("/patroni", "/patroni/leader")] {
+        let said = operator.expect(2, &format!("rule freeze {path}"));
+        assert!(said.contains(key) && said.contains("--yes"), "{said}");
+        operator.expect(0, &format!("put {path}/a 1"));
+        assert!(operator.expect(0, &format!("rule freeze {path} --yes")).contains(key));
+        operator.expect(11, &format!("put {path}/a 2"));
+    }
+}

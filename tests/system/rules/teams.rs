@@ -71,7 +71,7 @@ async fn no_value_that_consul_acquires_in_a_freeze_lasts() {
     }
     operator.expect(0, "put /c/data 1");
     operator.expect(0, "put /c/pool 1");
-    operator.expect(0, "rule freeze /c");
+    operator.expect(0, "rule freeze /c --yes");
 
     for key in ["pool", "data"] {
         assert_eq!(write(key, &format!("acquire={first}")).await, 400);

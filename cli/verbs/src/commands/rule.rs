@@ -5,6 +5,7 @@
 
 mod apply;
 mod file;
+mod freeze;
 pub mod limits;
 mod list;
 mod plan;
@@ -66,6 +67,9 @@ pub enum RuleCommand {
         /// Why; each refusal shows it
         #[arg(long, value_name = "TEXT", value_parser = parse_note)]
         note: Option<String>,
+        /// Do not ask if programs hold locks or leases in the subtree
+        #[arg(long, short)]
+        yes: bool,
         #[command(flatten)]
         kind: KindArgs,
     },
@@ -192,9 +196,8 @@ pub async fn run(verb: RuleCommand, client: &Client, output: Output) -> Result<(
         RuleCommand::Export { path, kind } => apply::export(path, &kind, client, output).await,
         RuleCommand::Delete(RuleArgs { subtree, why }) => delete(&subtree.path, &why, client, output).await,
         RuleCommand::Unfreeze(RuleArgs { subtree, why }) => unfreeze(&subtree.path, &why, client, output).await,
-        RuleCommand::Freeze { subtree, note, kind } => {
-            let limits = Limits { frozen: Some(true), freeze_note: note, ..Limits::default() };
-            set(&subtree.path, limits, &WhyArgs { note: None, kind }, client, output).await
+        RuleCommand::Freeze { subtree, note, yes, kind } => {
+            Box::pin(freeze::run(&subtree.path, note, yes, kind, client, output)).await
         }
         RuleCommand::Close { subtree, note } => {
             let rule = client.close_subtree(subtree.path, note.unwrap_or_default()).await.map_err(too_old)?;

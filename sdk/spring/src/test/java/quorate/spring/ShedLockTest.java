@@ -79,7 +79,7 @@ class ShedLockTest extends WithMember {
     void aFreezeLetsTheLockPassOnUnderAnOldNameAndANewOne() throws Exception {
         var provider = new QuorateLockProvider(q, "/frozen");
         SimpleLock held = provider.lock(times("old", LONG, Duration.ZERO)).orElseThrow();
-        command(member, "rule freeze /frozen");
+        command(member, "rule freeze /frozen --yes");
         held.unlock();
         for (String name : List.of("old", "new")) {
             provider.lock(times(name, LONG, SHORT))
