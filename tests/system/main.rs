@@ -52,6 +52,7 @@ mod single_member;
 mod slow_watchers;
 mod spellings;
 mod split;
+mod targets;
 mod two_teams;
 mod ways_back;
 mod zookeeper;

@@ -11,6 +11,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate::{Client, ClientBuilder, Error, Happened, Reason, Tls, TlsFault};
+use quorate_base::runtime::wall_clock::unix_ms;
+use quorate_base::tls::certificates::{Facts, Lifetime, day};
+use quorate_base::tls::pem::PemFile;
 
 use crate::commands::fence::Fencing;
 use crate::failure::Failure;
@@ -59,6 +62,9 @@ impl Connection {
                 "other users of this machine can see the password in --user; use --password-file or QUORATE_PASSWORD, \
                  also for a name with ':'",
             );
+        }
+        if let Some(warning) = connection.values.get("cert").and_then(|file| expiry_warning(Path::new(file))) {
+            note(&warning);
         }
         Ok(connection)
     }
@@ -180,12 +186,12 @@ impl Connection {
         let endpoints: Vec<String> = self.endpoints.iter().map(|endpoint| format!("{scheme}{endpoint}")).collect();
         let mut variables = vec![("QUORATE_ENDPOINTS", endpoints.join(",").into())];
         let (user, password) = self.login().unwrap_or_default();
-        for option in OPTIONS.iter().filter(|option| !["endpoints", "at"].contains(&option.name)) {
+        for option in OPTIONS.iter().filter(|option| option.name != "endpoints") {
             let inherited = std::env::var_os(option.variable).unwrap_or_default();
             let value = match (option.name, self.values.get(option.name)) {
                 // The command may be a member, for which this variable means another directory.
                 ("tls-dir", Some(dir)) if inherited == **dir => continue,
-                ("tls-dir", _) | (_, None) => OsString::new(),
+                ("tls-dir" | "at", _) | (_, None) => OsString::new(),
                 ("server-name" | "token", Some(text)) => text.into(),
                 ("user", Some(_)) => OsString::from(&user),
                 (_, Some(path)) => std::path::absolute(path).map_or_else(|_| path.into(), Into::into),
@@ -269,6 +275,15 @@ fn tls(values: &Values) -> Result<Option<Tls>, Failure> {
         tls = tls.server_name(name);
     }
     Ok(Some(tls))
+}
+
+/// Warns as early as a member does for its own certificate.
+fn expiry_warning(file: &Path) -> Option<String> {
+    // A pipe gives its content only once.
+    let chain = file.is_file().then(|| PemFile::read(file.to_owned()))?.certificates().ok()?;
+    let Facts { begins, ends, .. } = Facts::of(chain.first()?)?;
+    Lifetime { of: String::new(), begins, ends }.warning(unix_ms() / 1_000)?;
+    Some(format!("the client certificate {} is valid only until {}; replace it", file.display(), day(ends)))
 }
 
 /// The flag with which a user corrects the fault.

@@ -3,12 +3,12 @@
 //! Each option is a flag, a variable, and a key of a [named cluster](crate::clusters).
 //!
 //! Invariants:
-//! - A flag wins over a named cluster, and a named cluster over the variables. `QUORATE_ENDPOINTS` wins over
-//!   `QUORATE_AT`, so that scripts which set it never reach another cluster.
+//! - A flag wins over a named cluster, and a named cluster over the variables.
+//! - `QUORATE_ENDPOINTS` and `QUORATE_AT` must name the same cluster, unless a flag chooses one.
 //! - A named cluster replaces all variables, so that the credentials for one cluster are not sent to another.
 //! - `Debug` shows the names of the options, because a value may be a secret.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -124,6 +124,7 @@ impl TargetArgs {
 
     /// The value of each option. Those of `tls-dir` are also in `ca`, `cert` and `key`.
     pub fn resolve(&self) -> Result<Values, Failure> {
+        self.refuse_two_clusters()?;
         let mut values = self.chosen()?;
         values.remove(TLS.0);
         // This variable also holds for a named cluster, so that nothing is sent in clear against it.
@@ -131,6 +132,24 @@ impl TargetArgs {
             values.insert(TLS.0, "required".to_owned());
         }
         Ok(values)
+    }
+
+    /// Either variable may be the forgotten one, so neither wins.
+    fn refuse_two_clusters(&self) -> Result<(), Failure> {
+        let (Some(name), Some(endpoints)) = (self.variables.get("at"), self.variables.get("endpoints")) else {
+            return Ok(());
+        };
+        if self.flags.contains_key("at") || self.flags.contains_key("endpoints") {
+            return Ok(());
+        }
+        let named = Clusters::read()?.all.remove(name).and_then(|mut cluster| cluster.remove("endpoints"));
+        if named.is_some_and(|named| are_of_one_cluster(&named, endpoints)) {
+            return Ok(());
+        }
+        Err(Failure::Usage(format!(
+            "QUORATE_AT names the cluster {name:?}, but QUORATE_ENDPOINTS names others than its members: {endpoints}; \
+             unset one of these variables, or choose with --at or --endpoints"
+        )))
     }
 
     fn chosen(&self) -> Result<Values, Failure> {
@@ -154,6 +173,13 @@ impl fmt::Debug for TargetArgs {
         let mut shown = f.debug_struct("TargetArgs");
         shown.field("flags", &names(&self.flags)).field("variables", &names(&self.variables)).finish()
     }
+}
+
+/// Whether one list of endpoints has all addresses of the other.
+fn are_of_one_cluster(one: &str, other: &str) -> bool {
+    let [one, other] = [one, other]
+        .map(|list| list.split(',').map(|endpoint| endpoint.trim_start_matches("https://")).collect::<BTreeSet<_>>());
+    one.is_subset(&other) || other.is_subset(&one)
 }
 
 /// Flags, and the other options that they replace: those that belong to the old value.
@@ -284,7 +310,13 @@ mod tests {
     }
 
     #[test]
-    fn the_endpoints_of_a_script_win_over_the_variable_with_a_name() {
+    fn two_lists_of_endpoints_agree_if_one_has_all_of_the_other() {
+        assert!(are_of_one_cluster("a:1,b:1", "https://b:1") && are_of_one_cluster("a:1", "b:1,a:1"));
+        assert!(!are_of_one_cluster("a:1", "a:2") && !are_of_one_cluster("a:1,b:1", "b:1,c:1"));
+    }
+
+    #[test]
+    fn the_variable_with_a_name_counts_only_without_that_of_the_endpoints() {
         let at = |flags, variables| TargetArgs { flags, variables }.cluster_name().cloned();
         let script = || values([("endpoints", "test:1"), ("at", "prod")]);
         assert_eq!(at(values([]), values([("at", "prod")])).as_deref(), Some("prod"));

@@ -179,3 +179,28 @@ async fn a_step_tries_each_program_and_goes_back_for_a_reader_or_an_instance_tha
         operator.expect(2, wrong);
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_check_of_a_rollout_reaches_the_cluster_of_the_flags() {
+    let operator = Operator::of(Cluster::start(1).await).await;
+    operator.expect(0, "put /c/pool 1");
+    let _programs = operator.programs("/c", 1).await;
+    let (file, endpoint) = (operator.file("c.yaml", "pool: 2"), &operator.cluster.places[0].client);
+    let check = format!(r#"test "$QUORATE_ENDPOINTS" = {endpoint}"#);
+    let mut rollout = crate::support::command();
+    rollout.args([
+        "--endpoints",
+        endpoint,
+        "rollout",
+        &file,
+        "--to",
+        "/c",
+        "--yes",
+        "--wait",
+        "1ms",
+        "--check",
+        &check,
+    ]);
+    let ended = tokio::process::Command::from(rollout).output().await.unwrap();
+    assert!(ended.status.success(), "{ended:?}");
+}

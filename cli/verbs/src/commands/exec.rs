@@ -126,7 +126,7 @@ pub async fn run(args: ExecArgs, connection: &Connection, output: Output) -> Res
     let mut program = Program::new(args.grace, args.signal)?;
     loop {
         let mut command = Command::new(name);
-        command.env_remove(IDENTITY_VARIABLE);
+        command.envs(connection.environment()).env_remove(IDENTITY_VARIABLE);
         command.args(arguments).envs(run.variables.iter().map(|(name, kv)| (name, OsStr::from_bytes(&kv.value))));
         run.report();
         run = match program.run(command, &mut changes, on_fault).await {

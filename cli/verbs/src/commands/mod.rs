@@ -134,17 +134,13 @@ fn run_watch_command(args: watch::WatchArgs, global: &Global, output: Output) ->
 
 fn run_register(args: service::RegisterArgs, global: &Global, output: Output) -> Result<(), Failure> {
     holding(!args.command.is_empty(), global, output, async |connection| {
-        service::register(args, &connection.client()?, output).await
+        service::register(args, &connection.client()?, connection.environment(), output).await
     })
 }
 
 fn run_rollout(args: rollout::RolloutArgs, global: &Global, output: Output) -> Result<(), Failure> {
     let connection = &global.connection()?;
-    block_on(naming_silent_members(
-        async { rollout::run(args, &connection.client()?, output).await },
-        connection,
-        output,
-    ))
+    block_on(naming_silent_members(rollout::run(args, connection, output), connection, output))
 }
 
 fn run_once(args: once::OnceArgs, global: &Global, output: Output) -> Result<(), Failure> {

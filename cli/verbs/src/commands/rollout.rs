@@ -27,6 +27,7 @@ use super::hold::until_signal;
 use super::import::file::SourceArgs;
 use super::log::{NoteArgs, parse_note};
 use super::readers::shared_names;
+use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::output::{Output, note, printable};
 use crate::signals::{self, Signals};
@@ -106,7 +107,8 @@ fn target(text: &str) -> Result<String, String> {
     if text.is_empty() { Ok(String::new()) } else { input::directory(text) }
 }
 
-pub async fn run(args: RolloutArgs, client: &Client, output: Output) -> Result<(), Failure> {
+pub async fn run(args: RolloutArgs, connection: &Connection, output: Output) -> Result<(), Failure> {
+    let client = &connection.client()?;
     let (apply, values) =
         (ApplyArgs::showing(args.yes, args.dry_run, args.widen_access, args.seals, args.values), args.values);
     let RolloutArgs { source, path, steps, at_once, wait, check, service, answer, replace, ttl, note, .. } = args;
@@ -124,7 +126,8 @@ pub async fn run(args: RolloutArgs, client: &Client, output: Output) -> Result<(
         };
     }
     let terms = Terms { at_once, wait, answer, replace, services: service };
-    let plan = Plan { path: source.to.clone(), shares: steps, terms, check, ttl, note };
+    let plan =
+        Plan { path: source.to.clone(), shares: steps, terms, check, environment: connection.environment(), ttl, note };
     let prepared = until_signal(&mut signals, prepare(source, &plan, &apply, client, output)).await?;
     let Some(Prepared { edits, summary, mut document }) = prepared else { return Ok(()) };
     let say = |text: &str| if output.is_json() { drop(output.to_stderr().line(text)) } else { drop(output.line(text)) };

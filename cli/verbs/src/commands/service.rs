@@ -160,7 +160,7 @@ fn reported_health() -> impl TypedValueParser<Value = Health> {
 pub async fn run(command: ServiceCommand, client: &Client, output: Output) -> Result<(), Failure> {
     match command {
         // `commands::run` starts this one in two processes.
-        ServiceCommand::Register(args) => register(*args, client, output).await,
+        ServiceCommand::Register(args) => register(*args, client, Vec::new(), output).await,
         ServiceCommand::List(args) => list(args, client, output).await,
         ServiceCommand::Resolve(args) => show(&args.service, &args.filter, client, output).await,
         ServiceCommand::Watch(args) => watch(args, client, output).await,

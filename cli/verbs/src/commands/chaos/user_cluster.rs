@@ -5,6 +5,7 @@
 //! - `quorate chaos` never stops or removes a member of this cluster. Only commands of the owner may do that.
 //! - If the command that starts a fault was run, the command that ends it runs too, even if the first one failed.
 
+use std::ffi::OsString;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -82,20 +83,27 @@ impl UserCluster {
         }
         let fault = self.faults[rng.below(self.faults.len())].clone();
         let FaultCommands { name, start, .. } = self.current.insert(fault);
-        shell(start).await.map_err(|error| Failure::Failed(format!("cannot start the fault {name}: {error}")))?;
+        shell(start, self.connection.environment())
+            .await
+            .map_err(|error| Failure::Failed(format!("cannot start the fault {name}: {error}")))?;
         Ok(name.clone())
     }
 
     pub async fn heal(&mut self) -> Result<(), Failure> {
         let Some(FaultCommands { name, end, .. }) = self.current.take() else { return Ok(()) };
-        let ended = shell(&end).await;
+        let ended = shell(&end, self.connection.environment()).await;
         ended.map_err(|error| Failure::Failed(format!("cannot end the fault {name}, please repair it: {error}")))
     }
 }
 
-async fn shell(command: &str) -> Result<(), String> {
-    let run =
-        Command::new("sh").args(["-c", command]).stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true).status();
+async fn shell(command: &str, environment: Vec<(&'static str, OsString)>) -> Result<(), String> {
+    let run = Command::new("sh")
+        .args(["-c", command])
+        .envs(environment)
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .kill_on_drop(true)
+        .status();
     match timeout(COMMAND_PATIENCE, run).await {
         Ok(Ok(status)) if status.success() => Ok(()),
         Ok(Ok(status)) => Err(format!("{command:?} ended with {status}")),
@@ -134,7 +142,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_command_fails_by_its_exit_code() {
-        assert_eq!(shell("true").await, Ok(()));
-        assert!(shell("exit 3").await.unwrap_err().contains("exit status: 3"));
+        assert_eq!(shell("true", Vec::new()).await, Ok(()));
+        assert!(shell("exit 3", Vec::new()).await.unwrap_err().contains("exit status: 3"));
     }
 }

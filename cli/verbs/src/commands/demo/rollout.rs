@@ -35,6 +35,7 @@ pub async fn goes_back(client: &Client, narrator: Narrator) -> Result<(), Failur
             services: Vec::new(),
         },
         check: None,
+        environment: Vec::new(),
         ttl: PATIENCE,
         note: "a larger pool".to_owned(),
     };

@@ -7,6 +7,7 @@
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
+use std::ffi::OsString;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -41,6 +42,8 @@ pub struct Plan {
     pub shares: Vec<Share>,
     pub terms: Terms,
     pub check: Option<String>,
+    /// The variables with which the check reaches the same cluster.
+    pub environment: Vec<(&'static str, OsString)>,
     pub ttl: Duration,
     pub note: String,
 }
@@ -144,7 +147,7 @@ impl<'a> Steps<'a> {
                 continue;
             }
             let (passed, is_checked) = (Notify::new(), Cell::new(plan.check.is_none()));
-            let checks = async { run_checks(plan.check.as_deref(), &passed).await.map(|()| is_checked.set(true)) };
+            let checks = async { run_checks(plan, &passed).await.map(|()| is_checked.set(true)) };
             tokio::try_join!(checks, self.observe(&passed, &is_checked))?;
         }
         Ok(())
@@ -221,12 +224,12 @@ impl<'a> Steps<'a> {
 }
 
 /// Runs the check regularly, and a last time once the step has passed.
-async fn run_checks(check: Option<&str>, passed: &Notify) -> Result<(), Failure> {
-    let Some(check) = check else { return Ok(()) };
+async fn run_checks(plan: &Plan, passed: &Notify) -> Result<(), Failure> {
+    let Some(check) = plan.check.as_deref() else { return Ok(()) };
     loop {
         let is_last = timeout(CHECK_EVERY, passed.notified()).await.is_ok();
         let mut command = Command::new("/bin/sh");
-        command.args(["-c", check]).stdin(Stdio::null()).stdout(std::io::stderr());
+        command.args(["-c", check]).envs(plan.environment.clone()).stdin(Stdio::null()).stdout(std::io::stderr());
         let started = Processes::start(command, false);
         let mut processes = started.map_err(|error| went_back(&format!("the check cannot be started: {error}")))?;
         match timeout(CHECK_WITHIN, processes.ended(false)).await {

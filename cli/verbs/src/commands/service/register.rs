@@ -82,7 +82,13 @@ pub struct RegisterArgs {
     pub command: Vec<OsString>,
 }
 
-pub async fn run(args: RegisterArgs, client: &Client, output: Output) -> Result<(), Failure> {
+/// The command gets the variables of `environment`.
+pub async fn run(
+    args: RegisterArgs,
+    client: &Client,
+    environment: Vec<(&'static str, OsString)>,
+    output: Output,
+) -> Result<(), Failure> {
     let mut signals = Signals::listen(&signals::ending())?;
     let instance = instance(&args);
     // The command must start only when the instance is its own.
@@ -118,11 +124,12 @@ pub async fn run(args: RegisterArgs, client: &Client, output: Output) -> Result<
         registration.deregister().await?;
         return Err(Failure::Interrupted);
     }
-    run_command(args.command, registration, notes, &mut signals).await
+    run_command(args.command, environment, registration, notes, &mut signals).await
 }
 
 async fn run_command(
     words: Vec<OsString>,
+    environment: Vec<(&'static str, OsString)>,
     registration: Registration,
     notes: impl Future<Output = ()>,
     signals: &mut Signals,
@@ -142,7 +149,7 @@ async fn run_command(
         std::future::pending().await
     };
     let ended = tokio::select! {
-        ended = command.run(Vec::new(), std::future::pending::<()>(), signals, &mut deregister) => ended,
+        ended = command.run(environment, std::future::pending::<()>(), signals, &mut deregister) => ended,
         never = notes => never,
     };
     deregister().await;
