@@ -1,6 +1,7 @@
 //! Runs the commands of the guides in `docs/move` and of `docs/reference/imports.md`, for the tests of the imports.
 
 mod protected;
+mod repeated;
 mod several;
 
 use std::path::Path;

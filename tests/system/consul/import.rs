@@ -93,7 +93,9 @@ async fn an_export_is_checked_first_and_a_repetition_writes_only_the_differences
     );
     write(&as_of_powershell(&json!(entries).to_string()));
     assert_ends(&import(&cluster, "--file kv.json --merge").await, 4, "/many/07 belongs to the Consul session");
-    assert_ends(&import(&cluster, "--file kv.json --overwrite --include-leased").await, 0, "written: 3, deleted: 1,");
+    let again = "--file kv.json --overwrite --include-leased";
+    assert_ends(&import(&cluster, again).await, 4, "/many/00 was written here");
+    assert_ends(&import(&cluster, &format!("{again} --accept-loss")).await, 0, "written: 3, deleted: 1,");
     assert_eq!(keys(&ours).await, imported);
     assert_eq!(ours.ok("GET /v1/kv/many/07", "").await[0]["Session"], Json::Null);
     assert_ends(&import(&cluster, "--file kv.json --overwrite -o json").await, 0, "\"written\": 0");
@@ -105,7 +107,7 @@ async fn assert_other_sources_delete_nothing(cluster: &Cluster) {
     let (ours, client) = (Web::new(cluster.consul(0)), cluster.client().await);
     let write = |bytes: &[u8]| std::fs::write(cluster.dir().join("kv.json"), bytes).unwrap();
     write(b"[]");
-    assert_ends(&import(cluster, "--file kv.json --overwrite").await, 2, "the source has no keys");
+    assert_ends(&import(cluster, "--file kv.json --overwrite").await, 4, "the source has no keys");
     write(br#"[{"key": "services/x", "flags": 2, "value": "MQ=="}]"#);
     assert_ends(&import(cluster, "--file kv.json --root /consul --overwrite").await, 0, "written: 1, deleted: 0,");
     assert_eq!(ours.ok("GET /v1/kv/consul/services/x", "").await[0]["Flags"], 2);
@@ -183,17 +185,15 @@ async fn the_guide_leads_from_consul_to_quorate() {
     }
     run(register).await;
     assert_has_instances(&ours).await;
-    // The programs of the trial end their sessions when they stop.
-    for key in ["leader", "trial"] {
-        ours.ok(&lock(&ours, key, "release").await, "").await;
-    }
+    // A write that leaves a key equal to the source's is no loss.
+    ours.ok(&lock(&ours, "leader", "release").await, "").await;
 
     for line in holders.iter().map(String::as_str).chain(["DELETE /v1/kv/app/4/?recurse", "PUT /v1/kv/app/0/1?flags=2"])
     {
         theirs.ok(line, "").await;
     }
     let said = run(last).await;
-    assert_ends(&said, 0, "written: 1, deleted: 61, unlocked: 0,");
+    assert_ends(&said, 0, "written: 1, deleted: 60, unlocked: 0,");
     assert_eq!(keys(&ours).await, keys(&theirs).await);
     assert_has_instances(&ours).await;
     run(export).await;

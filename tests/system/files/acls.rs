@@ -143,14 +143,14 @@ async fn an_import_from_another_system_keeps_the_acls_of_this_cluster() {
     let zookeeper = format!("zookeeper --from {}", members.zookeeper(0));
     for (import, code) in [(&etcd, 0), (&consul, 0), (&zookeeper, 4)] {
         for flags in ["--overwrite --dry-run", "--overwrite", "--merge"] {
-            doors.user.expect(code, &format!("import {import} {flags}"));
+            doors.user.expect(code, &format!("import {import} {flags} --accept-loss"));
             assert!(!doors.leaks("/a/value").await && !doors.leaks("/a/parent").await, "{import} {flags}");
         }
     }
     let lease = source.user.client.put("/a/value", SECRET).ttl(std::time::Duration::from_hours(1)).await;
     assert!(lease.is_ok() && doors.user.expect(4, &format!("import {etcd} --merge")).contains("--widen-access"));
     source.user.put("/a/value", SECRET).await;
-    doors.user.expect(0, &format!("import {zookeeper} --merge --widen-access"));
+    doors.user.expect(0, &format!("import {zookeeper} --merge --widen-access --accept-loss"));
     assert!(doors.leaks("/a/value").await && doors.leaks("/a/parent").await, "the control");
 }
 

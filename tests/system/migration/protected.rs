@@ -96,6 +96,7 @@ async fn an_account_of_this_cluster_gains_rights_from_etcd_only_with_the_flag() 
     let (source, target) = tokio::join!(Cluster::start(1), Cluster::start(1));
     let (theirs, dir) = (source.client().await, target.dir());
     theirs.auth().role_add("app").await.unwrap();
+    theirs.put("/app", "").await.unwrap();
     let prepare =
         format!("quorate put /team/password {SECRET}; quorate role add app; quorate token create --role app > app");
     assert_ends(&shell(&target, dir, &prepare).await, 0, "");

@@ -54,11 +54,11 @@ impl Site {
         shell(&self.cluster, self.cluster.dir(), line).await
     }
 
-    /// All keys but those by which members share out health checks.
+    /// All keys but the records of imports, and those by which members share out health checks.
     async fn keys(&self) -> BTreeMap<String, KeyValue> {
         let all = self.native.range("", "").await.unwrap().kvs.into_iter();
         all.map(|kv| (kv.key_text().into_owned(), kv))
-            .filter(|(key, _)| !key.starts_with("quorate.checkers/"))
+            .filter(|(key, _)| !key.starts_with("quorate.checkers/") && !key.starts_with("quorate.imports/"))
             .collect()
     }
 
@@ -124,14 +124,18 @@ impl Site {
         self.consul.ok(&format!("PUT /v1/kv/vault/lock?acquire={}", session["ID"].as_str().unwrap()), "").await
     }
 
-    /// Moves the systems one after the other, with a trial after each import.
+    /// Moves the systems one after the other, with a trial that writes to the copy after each import.
     async fn move_in(&mut self, order: [&str; 3], commands: &[(String, Vec<String>)]) {
         for system in order {
             let earlier = self.keys().await;
             for (command, shown) in commands.iter().filter(|(it, _)| it.contains(&format!("import {system} "))) {
-                let said = self.import(command).await;
+                let is_last = command.contains("--overwrite");
+                if is_last {
+                    assert_ends(&self.shell(command).await, 4, &format!("/trial-of-{system} was written here"));
+                }
+                let said = self.import(&format!("{command}{}", if is_last { " --accept-loss" } else { "" })).await;
                 assert!(begins_as_shown(&said, shown), "{command}: {said}");
-                assert_eq!(said.contains(&format!("/trial-of-{system}\n")), command.contains("--overwrite"), "{said}");
+                assert_eq!(said.contains(&format!("/trial-of-{system}\n")), is_last, "{said}");
                 let now = self.keys().await;
                 assert_eq!(earlier.iter().find(|(key, kv)| now.get(*key) != Some(*kv)), None, "{order:?}: {command}");
                 self.write(system, "trial").await;
@@ -179,10 +183,10 @@ async fn the_guide_moves_three_systems_into_one_cluster_and_the_earlier_ones_los
 
     let mut site = Site::start(&[]).await;
     site.move_in(SYSTEMS, &merging).await;
-    // In a shared directory, the wrong flag deletes plain keys of the others, but no lock.
+    // In a shared directory, the wrong flags delete plain keys of the others, but no lock.
     for (command, _) in &merging {
         assert_ends(&site.shell(&command.replace("--merge", "")).await, 4, "--merge deletes none");
-        let said = site.import(&command.replace("--merge", "--overwrite")).await;
+        let said = site.import(&command.replace("--merge", "--overwrite --accept-loss")).await;
         assert!(said.contains("= /vault/lock stays: it belongs to the Consul session"), "{said}");
     }
     site.assert_locks_are_held().await;

@@ -103,7 +103,7 @@ impl<'a> Run<'a> {
         let earlier = self.views[step.back % (self.views.len() - 1).max(1)].clone();
         let (verb, revision) = (step.tool.command().replace('-', " "), earlier.revision);
         let flag = |flag| if step.back.is_multiple_of(2) { flag } else { "" };
-        let mode = ["--overwrite", "--merge", "--overwrite", ""][step.other % 4];
+        let mode = ["--overwrite --accept-loss", "--merge --accept-loss", "--overwrite", ""][step.other % 4];
         let import = |from: &str| format!("{verb} --from {from} --to {directory} {mode}");
         let key = self.now().key_in_use(&path);
         match step.tool {

@@ -11,10 +11,11 @@ use serde_json::{Value as Json, json};
 
 use super::{etcdctl, quorate, run, web};
 
-/// All keys with their values and leases.
+/// All keys with their values and leases, except for the records of imports.
 async fn content(client: &mut Client) -> Vec<(Vec<u8>, Vec<u8>, i64)> {
     let all = client.get("", Some(GetOptions::new().with_all_keys())).await.unwrap();
-    all.kvs().iter().map(|kv| (kv.key().to_vec(), kv.value().to_vec(), kv.lease())).collect()
+    let copied = all.kvs().iter().filter(|kv| !kv.key().starts_with(b"quorate.imports/"));
+    copied.map(|kv| (kv.key().to_vec(), kv.value().to_vec(), kv.lease())).collect()
 }
 
 /// Writes 2 503 keys: more than two pages.
@@ -67,7 +68,7 @@ async fn an_import_copies_everything_and_a_repetition_only_the_differences() {
     std::fs::write(&password, "pw\n").unwrap();
     let login = format!("--from-user root --from-password-file {}", password.display());
     import(&format!("{login} --overwrite")).await.assert(4, "etcd has access control, but this cluster has no");
-    let login = format!("{login} --accept-open");
+    let login = format!("{login} --accept-open --accept-sessions");
     import(&login).await.assert(4, "--overwrite replaces them by those of etcd, and would delete 100 keys");
     assert_eq!(figures(import(&format!("{login} --overwrite")).await.ok()), json!([2_404, 3, 100, 2, []]));
     assert!(content(&mut ours).await == expected);

@@ -54,7 +54,8 @@ async fn an_empty_or_older_source_overwrites_only_with_consent() {
         quorate(&target, &format!("{import} -o json")).await.assert(0, r#""last_write_unix_ms": 1000"#);
     }
     quorate(&target, "put /app/trial 1").await.ok();
-    quorate(&target, &zookeeper).await.assert(0, "deletes 1 key; the newest is /app/trial");
+    assert_refused(&target, &zookeeper, &["/app/trial was written here"]).await;
+    quorate(&target, &format!("{zookeeper} --accept-loss")).await.assert(0, "deletes 1 key; the newest is /app/trial");
 
     quorate(&target, "put /app new").await.ok();
     let put_back = quorate(&target, &format!("import file {} --to / --prune --yes", document.display())).await;

@@ -199,11 +199,10 @@ async fn the_guide_leads_from_zookeeper_to_a_cluster_with_higher_revisions() {
     run(first, &cluster).await;
     let mut trial = Session::open(cluster.zookeeper(0)).await;
     assert_eq!(trial.assert_same(&mut theirs, "/").await, 1_380);
-    assert_eq!(trial.append("/app/queue").await.0, "/app/queue/0000000002");
 
     theirs.all([delete("/app/ttl"), set("/app/config", None), Request::CloseSession]).await;
     let said = run(last, &cluster).await;
-    assert!(said.contains("written: 2, deleted: 2, left out because they are ephemeral: 0"), "{said}");
+    assert!(said.contains("written: 1, deleted: 1, left out because they are ephemeral: 0"), "{said}");
     let zxid = said.split_once("--revision-above ").unwrap().1.split_once('`').unwrap().0;
     let with_tls = format!("{} --accept-open --from-ca ca.crt", last.0.replace("zk1:2181,zk2:2181,zk3:2181", from));
     assert_ends(&shell(&cluster, dir, &with_tls).await, 5, "--from-cert");
@@ -290,13 +289,14 @@ async fn an_import_checks_first_and_a_repetition_writes_only_the_differences() {
     assert_eq!(counts(&import(&target, &as_ann).await), json!([1_108, 1_108, 0, 1]));
     assert_eq!(ours.assert_same(&mut theirs, "/app").await, 1_108);
     assert_ends(&import(&target, &as_ann).await, 4, "--overwrite replaces them");
-    let again = format!("{as_ann} --overwrite");
+    let again = format!("{as_ann} --overwrite --accept-sessions");
     assert_eq!(counts(&import(&target, &again).await), json!([1_108, 0, 0, 1]));
 
     ours.all([create("/app/queue/", None, Mode::EphemeralSequential), delete("/app/ä b")]).await;
     theirs.all([delete("/app/many/0000000007"), protect("/app/null", 0)]).await;
     assert_ends(&import(&target, &again).await, 4, "who may read /app/null");
-    let again = format!("{again} --accept-open");
+    assert_ends(&import(&target, &format!("{again} --accept-open")).await, 4, "/zk/app/ä b was deleted here");
+    let again = format!("{again} --accept-open --accept-loss");
     // The ephemeral node stays, and a new contender comes after it.
     assert_eq!(counts(&import(&target, &again).await), json!([1_107, 2, 1, 1]));
     assert_eq!(ours.append("/app/queue").await.0, "/app/queue/0000000003");

@@ -16,7 +16,9 @@ mod cluster;
 mod consul;
 mod digest;
 pub mod file;
+mod inspect;
 mod keys;
+mod last;
 mod leases;
 mod loss;
 mod open;
@@ -36,7 +38,10 @@ use crate::failure::Failure;
 use crate::output::{Output, note};
 use crate::provenance::Provenance;
 use access::{SourceLoginArgs, SourceTlsArgs};
+use accounts::Rights;
 use keys::EtcdKeys;
+use last::LastImport;
+pub use last::RECORDS_PREFIX;
 use leases::Leases;
 use plan::Plan;
 use prefix::KeyPrefix;
@@ -59,8 +64,8 @@ Repeat the import with --overwrite or --merge until you switch: it then writes o
 before the last run. Keys get new revisions. etcd does not reveal passwords, so users arrive without one.
 The path in --to stands before each key and permission, like a namespace of etcd's clients. End it with / if etcd has \
 keys that do not begin with /.
-Exit code 4 if the directory has keys and both flags are missing, if a key to replace is in use, or if an empty etcd would delete keys. \
-Also if etcd is protected and this cluster is not, or if accounts of this cluster would gain rights.
+Exit code 4 if the directory has keys and both flags are missing, if a key to replace is in use, or if etcd is empty. \
+Also if the import would undo writes of this cluster, if --overwrite finds locks in etcd, if etcd is protected and this cluster is not, or if accounts of this cluster would gain rights.
 
 Examples:
   quorate import etcd --from 10.0.0.5:2379
@@ -122,13 +127,17 @@ async fn from_etcd(args: EtcdArgs, connection: &Connection, output: Output) -> R
         accounts::refuse_wider_rights(&etcd, &ours, &args.target).await?;
     }
     leases.read_all().await?;
-    let mut all = EtcdKeys::read(&etcd, &ours, theirs, KeyPrefix::new(args.target.to.as_deref()), &leases).await?;
+    let (prefix, last) = (KeyPrefix::new(args.target.to.as_deref()), LastImport::read(&target, &client).await?);
+    let rights = Rights::read(&etcd, prefix).await?;
+    let undone = rights.undone(&ours, &last, &args.target).await?;
+    let mut all = EtcdKeys::read(&etcd, &ours, theirs, prefix, &leases).await?;
     let midway = |failure| args.target.failed_midway(failure);
     let (written, plan) = tokio::select! {
-        copied = copy(&target, provenance, &mut all, &leases, &client) => copied?,
+        copied = Box::pin(copy(&target, provenance, &mut all, &leases, &last, undone, &client)) => copied?,
         failure = leases.keep_alive(), if !dry_run => return Err(midway(failure)),
     };
     let accounts = accounts::copy(&etcd, &ours, &args.target).await.map_err(midway)?;
+    last.replace(|key| all.has(key), rights.digests(), &client).await;
     let (revision, keys, digest) = (theirs.revision, all.content.keys, format!("{:016x}", all.content.digest()));
     let (deleted, expired, leases) = (plan.deleted(), all.expired, leases.count());
     let revision_above = (ours.summary().await.map_err(midway)?.revision < revision).then_some(revision);
@@ -147,12 +156,7 @@ async fn from_etcd(args: EtcdArgs, connection: &Connection, output: Output) -> R
         "users_without_password": accounts.new_users, "accounts_changed": accounts.changed, "revision_above": revision_above,
     });
     plan.report(lines.join("\n"), document, output)?;
-    if !accounts.changed.is_empty() {
-        note(&format!("these exist on both sides, and get etcd's rights: {}", accounts.changed.join(", ")));
-    }
-    if !dry_run {
-        advise(&accounts);
-    }
+    advise(&accounts, dry_run);
     if let Some(theirs) = revision_above {
         SourceKind::Etcd.warn_of_lower_revision(theirs);
     }
@@ -169,12 +173,14 @@ async fn check(etcd: &Side, ours: &Side) -> Result<(), Failure> {
     accounts::check_rights(ours).await
 }
 
-/// Returns the number of written keys, and the plan.
+/// Returns the number of written keys, and the plan. `undone` has the lines for the accounts.
 async fn copy<'a>(
     target: &Target<'a>,
     provenance: Provenance,
     keys: &mut EtcdKeys<'_>,
     leases: &Leases<'_>,
+    last: &LastImport<'_>,
+    mut undone: Vec<String>,
     client: &Client,
 ) -> Result<(usize, Plan<'a>), Failure> {
     let args = target.args;
@@ -188,8 +194,11 @@ async fn copy<'a>(
     }
     let mut plan = Plan::new(target, provenance, present, |key| keys.has(key))?;
     let written = keys.compare(&mut plan).await?;
-    plan.refuse_empty_source(keys.content.keys == 0)?;
+    plan.refuse_empty_source(keys.content.keys > 0, false)?;
     plan.refuse_newer(plan.undone_keys())?;
+    undone.extend(last.undone(&plan.present, keys.differing().chain(plan.keys_to_delete()), client).await?);
+    plan.refuse_undoing(&undone)?;
+    plan.inspect(target, last, keys.names(), &keys.contenders(), client).await?;
     if !args.dry_run {
         let midway = |failure| args.failed_midway(failure);
         // etcd's API has no fences. But the copy changes no key that was written after the plan, as by a later holder.
@@ -201,7 +210,13 @@ async fn copy<'a>(
     Ok((written, plan))
 }
 
-fn advise(accounts: &accounts::Copied) {
+fn advise(accounts: &accounts::Copied, dry_run: bool) {
+    if !accounts.changed.is_empty() {
+        note(&format!("these exist on both sides, and get etcd's rights: {}", accounts.changed.join(", ")));
+    }
+    if dry_run {
+        return;
+    }
     if !accounts.new_users.is_empty() {
         let users = accounts.new_users.join(", ");
         note(&format!("these users have no password yet; set one with `quorate user password NAME`: {users}"));

@@ -13,6 +13,7 @@ use quorate::{
 };
 
 use super::wanted::Wanted;
+use crate::commands::import::RECORDS_PREFIX;
 use crate::input::prefix_below;
 use crate::output::{note, printable};
 use crate::progress::Progress;
@@ -73,6 +74,7 @@ impl Subtree {
             let mut pages = Pages::of_range(start.into(), end.into(), Some(self.revision), client).keys_only();
             while let Some(mut page) = unless_denied(pages.next().await)? {
                 page.retain(|key| key.owner.as_ref().is_none_or(|owner| owner.kind != OwnerKind::Cluster));
+                page.retain(|key| !key.kv.key.starts_with(RECORDS_PREFIX.as_bytes()));
                 count += page.len();
                 first = first.or_else(|| page.first().map(|key| printable(&key.kv.key)));
             }

@@ -6,9 +6,13 @@
 //! - With access control, an account that exists here gains rights only with `--widen-access`. It may be another team's.
 //! - Passwords that were set here stay, and so do accounts that etcd does not have.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use quorate_proto::etcd::authpb::{Permission, permission};
 use quorate_proto::etcd::etcdserverpb as pb;
+use xxhash_rust::xxh3::xxh3_64;
 
+use super::last::{AccountDigests, LastImport};
 use super::prefix::KeyPrefix;
 use super::side::Side;
 use super::target::TargetArgs;
@@ -16,6 +20,9 @@ use crate::failure::Failure;
 use crate::output::printable;
 
 const ROOT: &str = "root";
+
+/// The permissions of each role and the roles of each user but `root`, by names such as `the role app`.
+pub struct Rights(BTreeMap<String, BTreeSet<String>>);
 
 pub struct Copied {
     pub users: usize,
@@ -26,6 +33,47 @@ pub struct Copied {
     pub only_here: Vec<String>,
     /// Users and roles that exist on both sides, and get other rights here.
     pub changed: Vec<String>,
+}
+
+impl Rights {
+    pub async fn read(side: &Side, prefix: KeyPrefix<'_>) -> Result<Self, Failure> {
+        let mut all = BTreeMap::new();
+        let text =
+            |it: Permission| format!("{} {} {}", it.perm_type, it.key.escape_ascii(), it.range_end.escape_ascii());
+        for role in roles(side).await?.iter().filter(|role| *role != ROOT) {
+            let granted = permissions(side, role).await?.into_iter().filter_map(|it| prefix.permission(it));
+            all.insert(format!("the role {role}"), granted.map(text).collect());
+        }
+        for user in users(side).await?.iter().filter(|user| *user != ROOT) {
+            all.insert(format!("the user {user}"), roles_of(side, user).await?.into_iter().collect());
+        }
+        Ok(Self(all))
+    }
+
+    pub fn digests(&self) -> AccountDigests {
+        self.0.iter().map(|(name, rights)| (name.clone(), digest(rights))).collect()
+    }
+
+    /// For the rights in etcd: one line for each account whose change in this cluster the import would undo.
+    pub async fn undone(&self, ours: &Side, last: &LastImport<'_>, args: &TargetArgs) -> Result<Vec<String>, Failure> {
+        if !args.may_replace() || args.accept_loss {
+            return Ok(Vec::new());
+        }
+        let (present, mut lines) = (Self::read(ours, KeyPrefix::NONE).await?, Vec::new());
+        for (name, wanted) in &self.0 {
+            let (here, imported) = (present.0.get(name), last.account(name));
+            let revokes = args.overwrite && here.is_some_and(|here| !here.is_subset(wanted));
+            let brings_back = imported.is_some() && here.is_none_or(|here| !wanted.is_subset(here));
+            if here.map(digest) != imported && (revokes || brings_back) {
+                lines.push(format!("{} was changed here", printable(name.as_bytes())));
+            }
+        }
+        Ok(lines)
+    }
+}
+
+fn digest(rights: &BTreeSet<String>) -> u64 {
+    xxh3_64(rights.iter().flat_map(|right| [right.as_str(), "\n"]).collect::<String>().as_bytes())
 }
 
 /// Only a user with the role root may list the users.

@@ -12,6 +12,7 @@ mod entries;
 mod hosts;
 mod services;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -20,9 +21,10 @@ use serde_json::json;
 
 use super::access::SourceTlsArgs;
 use super::batches;
+use super::last::{AccountDigests, LastImport};
 use super::plan::Plan;
 use super::present::PresentKeys;
-use super::target::{SourceKind, Target, TargetArgs};
+use super::target::{SERVICES, SourceKind, Target, TargetArgs};
 use crate::commands::diff::apply::on_thread;
 use crate::commands::diff::subtree::counted;
 use crate::commands::export::formats::{folder, text};
@@ -44,7 +46,8 @@ before the last run.
 Without --from-token and --from-token-file, the token is CONSUL_HTTP_TOKEN, or in the file CONSUL_HTTP_TOKEN_FILE.
 Limit: 1 GiB of JSON. The command needs about three times that size in memory.
 Exit code 2 if the file has a fault, 4 if the directory has keys and both flags are missing, or if a key to replace is in use. \
---overwrite also refuses a file that is older than the keys to replace or delete. A Consul with ACLs needs a cluster with access control.
+Also if the source is empty, or if the import would undo writes of this cluster. \
+--overwrite also refuses a Consul with held keys, and a file that is older than the keys to replace or delete. A Consul with ACLs needs a cluster with access control.
 
 Examples:
   quorate import consul --from http://10.0.0.5:8500
@@ -90,7 +93,7 @@ pub async fn run(mut args: ConsulArgs, connection: &Connection, output: Output) 
     let (source, mut instances) = read_source(&args, &target.directory, connection).await?;
     check_open_copy(&args, &source, &client).await?;
     let wanted_instances = args.services.then_some(&mut instances);
-    let (written, plan) = import(&target, &source, wanted_instances, &client, connection.timeout).await?;
+    let (written, plan) = Box::pin(import(&target, &source, wanted_instances, &client, connection.timeout)).await?;
     let (digest, deleted) = (format!("{:016x}", source.content().digest()), plan.deleted());
     let (copied, left_out) = (instances.documents.len(), &instances.left_out);
     let (keys, root) = (counted(source.keys.len(), "key"), printable(target.directory.as_bytes()));
@@ -190,19 +193,12 @@ async fn import<'a>(
     let present = PresentKeys::read(target, client).await?;
     let here = copy::read_keys(client, root).await?;
     source.refuse_own_sessions(&here)?;
-    let mut plan = Plan::new(target, source.provenance.clone(), present, |key| {
-        Key::new(key.to_vec()).is_ok_and(|key| source.keys.contains_key(&key))
-    })?;
+    let source_has = |key: &[u8]| Key::new(key.to_vec()).is_ok_and(|key| source.keys.contains_key(&key));
+    let mut plan = Plan::new(target, source.provenance.clone(), present, source_has)?;
     plan.spare_acls(source.keys.keys().map(Key::as_bytes));
+    let has_instances = instances.as_ref().is_some_and(|it| !it.documents.is_empty() || it.hosts.count() > 0);
+    plan.refuse_empty_source(!source.keys.is_empty(), has_instances)?;
     if source.keys.is_empty() {
-        if plan.deleted() > 0 && !args.accept_loss {
-            return Err(Failure::Usage(format!(
-                "the source has no keys, so --overwrite would delete {} at {}. Check the source and its token; \
-                 if it is rightly empty, add --accept-loss",
-                counted(plan.deleted(), "key"),
-                printable(root.as_bytes())
-            )));
-        }
         note("the source has no keys; with ACLs, Consul shows only the keys that the token may read");
     }
     let mut writes = copy::differences(&here, source, args.include_leased);
@@ -212,16 +208,32 @@ async fn import<'a>(
         plan.note_write(key.as_bytes());
     }
     plan.refuse_newer(plan.undone_keys())?;
-    let count = writes.len();
+    let (count, last) = (writes.len(), LastImport::read(target, client).await?);
+    let changed = writes.iter().map(|(key, _)| key.to_bytes()).chain(plan.keys_to_delete());
+    let mut undone = last.undone(&plan.present, changed, client).await?;
+    // The instances may be outside the target, so they have a record of their own.
+    let catalog = Target { directory: SERVICES.to_owned(), settings: target.settings.clone(), ..*target };
+    let mut of_catalog = None;
     if let Some(instances) = instances {
-        writes.extend(instances.changed(client, args.may_replace(), &mut plan).await?);
+        let changed = instances.changed(client, args.may_replace(), &mut plan).await?;
+        let keys: BTreeSet<_> = changed.iter().map(|(key, _)| key.to_bytes()).collect();
+        let (last, present) = (LastImport::read(&catalog, client).await?, PresentKeys::read(&catalog, client).await?);
+        undone.extend(last.undone(&present, keys.iter().cloned(), client).await?);
+        writes.extend(changed);
+        of_catalog = Some((last, keys));
     }
+    plan.refuse_undoing(&undone)?;
+    plan.inspect(target, &last, source.keys.keys().map(Key::as_bytes), &source.held, client).await?;
     batches::check_size(&writes, client).await?;
     if !args.dry_run {
         let midway = |failure| args.failed_midway(failure);
         plan.delete_others(client).await.map_err(midway)?;
         batches::write(&writes, plan.revision, client).await.map_err(midway)?;
         copy::check(client, root, source).await.map_err(midway)?;
+    }
+    last.replace(source_has, AccountDigests::new(), client).await;
+    if let Some((last, keys)) = of_catalog {
+        last.replace(|key| keys.contains(key), AccountDigests::new(), client).await;
     }
     Ok((count, plan))
 }

@@ -7,14 +7,16 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use quorate::{Key, Revision};
+use quorate::{Key, LeaseId, Revision};
 use quorate_proto::etcd::etcdserverpb as pb;
 use quorate_proto::etcd::etcdserverpb::request_op::Request;
 use quorate_proto::etcd::mvccpb::KeyValue;
+use quorate_state::key::is_contender;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::batches::written_meanwhile;
 use super::digest::Content;
+use super::last::RECORDS_PREFIX;
 use super::leases::Leases;
 use super::plan::Plan;
 use super::prefix::KeyPrefix;
@@ -63,9 +65,14 @@ impl<'s> EtcdKeys<'s> {
         let (revision, content) = (theirs.revision, Content::default());
         let mut all = Self { etcd, ours, prefix, revision, keys: BTreeMap::new(), content, expired: 0 };
         let (mut pages, mut progress) = (Pages::new(etcd, KeyPrefix::NONE, revision), Progress::new());
-        let mut largest = None::<KeyValue>;
+        let (mut largest, mut records) = (None::<KeyValue>, 0);
         while let Some(kv) = pages.next().await? {
             let (lease, create_revision) = (kv.lease, kv.create_revision);
+            // A mirror of a cluster of Quorate has the records of its imports, which mean nothing here.
+            if kv.key.starts_with(RECORDS_PREFIX.as_bytes()) {
+                records += 1;
+                continue;
+            }
             if lease != 0 && !leases.has(lease) {
                 all.expired += 1;
                 continue;
@@ -79,7 +86,7 @@ impl<'s> EtcdKeys<'s> {
                 largest = Some(kv);
             }
         }
-        let sent = all.content.keys + all.expired;
+        let sent = all.content.keys + all.expired + records;
         if sent != theirs.keys.unsigned_abs() {
             return Err(Failure::Failed(format!("etcd counts {} keys, but has sent {sent}", theirs.keys)));
         }
@@ -91,6 +98,24 @@ impl<'s> EtcdKeys<'s> {
 
     pub fn has(&self, key: &[u8]) -> bool {
         self.keys.contains_key(key)
+    }
+
+    pub fn names(&self) -> impl Iterator<Item = &Bytes> + Clone {
+        self.keys.keys()
+    }
+
+    /// Follows [`Self::compare`].
+    pub fn differing(&self) -> impl Iterator<Item = Bytes> {
+        self.keys.iter().filter(|(_, it)| it.created_here.is_none()).map(|(key, _)| key.clone())
+    }
+
+    /// One line for each holder and waiter of a lock or an election. Other leases often outlive their programs on purpose.
+    pub fn contenders(&self) -> Vec<String> {
+        let line = |(key, it): (&Bytes, &EtcdKey)| {
+            let (lease, key) = (LeaseId::new(it.lease)?, Key::new(key.clone()).ok()?);
+            is_contender(&key, lease).then(|| format!("{} holds or awaits a lock", printable(key.as_bytes())))
+        };
+        self.keys.iter().filter_map(line).collect()
     }
 
     fn must_write(&self, key: &[u8]) -> bool {
@@ -119,9 +144,8 @@ impl<'s> EtcdKeys<'s> {
         // A key with a lease is deleted first, and its ACL ends with it.
         plan.refuse_wider_acls(|key| self.must_write(key) && self.keys.get(key).is_some_and(|it| it.lease != 0))?;
         plan.spare_acls(self.keys.keys().map(|key| &key[..]));
-        let differing = self.keys.iter().filter(|(_, it)| it.created_here.is_none());
-        differing.clone().for_each(|(key, _)| plan.note_write(key));
-        Ok(differing.count())
+        self.differing().for_each(|key| plan.note_write(&key));
+        Ok(self.differing().count())
     }
 
     /// Writes the keys that differ, and checks the result.

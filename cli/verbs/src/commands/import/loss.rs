@@ -1,8 +1,8 @@
-//! Stops an import with `--overwrite` whose source is empty, or older than the keys that it would undo.
+//! Stops an import that would undo changes of this cluster, or whose source is empty or older.
 //!
 //! Invariants:
-//! - Only keys that the import changes count, so a repetition is never refused.
-//! - A trial writes to the copy, and the last import must delete the trial's keys. So a running source may delete newer keys.
+//! - Only keys that the import changes count, so a repetition without differences is never refused.
+//! - The writes of a trial look like those after the switch. Only the operator can tell them apart, with `--accept-loss`.
 
 use bytes::Bytes;
 use quorate_base::runtime::wall_clock::unix_ms;
@@ -27,14 +27,32 @@ pub fn described<'k>(keys: impl Iterator<Item = WrittenKey<'k>> + Clone) -> Opti
 }
 
 impl Plan<'_> {
-    pub fn refuse_empty_source(&self, is_empty: bool) -> Result<(), Failure> {
-        if !is_empty || self.deleted() == 0 || self.args.accept_loss {
+    /// `has_instances`: the source has something to import besides keys.
+    pub fn refuse_empty_source(&self, has_keys: bool, has_instances: bool) -> Result<(), Failure> {
+        if has_keys || self.args.accept_loss || has_instances && self.deleted() == 0 {
+            return Ok(());
+        }
+        let effect = match self.deleted() {
+            0 => String::new(),
+            keys => format!(", so --overwrite would delete {}", counted(keys, "key")),
+        };
+        Err(Failure::Precondition(format!(
+            "the source has no keys{effect}; nothing was changed. Check the source, and that its credentials may read \
+             all keys. If it is rightly empty, add --accept-loss"
+        )))
+    }
+
+    /// `undone` has a line for each change of this cluster that no import has made.
+    pub fn refuse_undoing(&self, undone: &[String]) -> Result<(), Failure> {
+        if undone.is_empty() || self.args.accept_loss {
             return Ok(());
         }
         Err(Failure::Precondition(format!(
-            "the source has no keys, so --overwrite would delete {}; nothing was changed. Check the source and its \
-             credentials. If it is rightly empty, add --accept-loss",
-            counted(self.deleted(), "key")
+            "the import would undo {} that no completed import has made; nothing was changed. If programs have switched \
+             to this cluster, import into another directory with --to, and compare with `quorate diff`. If a trial or an \
+             interrupted import has made them, add --accept-loss\n{}",
+            counted(undone.len(), "change"),
+            self.shortened(undone.iter().map(|line| format!("  {line}"))).join("\n")
         )))
     }
 

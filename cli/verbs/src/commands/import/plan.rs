@@ -38,8 +38,9 @@ const LINES_MAX: usize = 20;
 pub struct Plan<'a> {
     pub args: &'a TargetArgs,
     pub provenance: Provenance,
-    /// The keys of the target, with the times of their last writes.
-    written_ms: Vec<(Bytes, i64)>,
+    pub present: PresentKeys,
+    /// One sentence for each thing of the source that would not work here.
+    pub findings: Vec<String>,
     began: Instant,
     /// The plan knows nothing of later changes.
     pub revision: Revision,
@@ -75,15 +76,25 @@ impl<'a> Plan<'a> {
         if target.args.may_replace() {
             provenance.announce();
         }
-        let written_ms = present.keys.iter().map(|it| (it.key.clone(), it.modified_ms)).collect();
         let (args, foreign) = (target.args, foreign_directories(target, &present, &source_has));
         let (common, occupied) = (BTreeMap::new(), BTreeMap::new());
         let (spared, restricted, changes) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
-        let (began, revision) = (target.began, present.revision);
-        let mut plan =
-            Self { args, provenance, written_ms, began, revision, common, occupied, spared, restricted, changes };
+        let (began, revision, findings) = (target.began, present.revision, Vec::new());
+        let mut plan = Self {
+            args,
+            provenance,
+            present,
+            findings,
+            began,
+            revision,
+            common,
+            occupied,
+            spared,
+            restricted,
+            changes,
+        };
         // In this order, a key comes after the keys below it.
-        for PresentKey { key, owner, restricted, .. } in present.keys.into_iter().rev() {
+        for PresentKey { key, owner, restricted, .. } in plan.present.keys.clone().into_iter().rev() {
             let is_record = is_of_cluster(&key);
             let owner = owner.filter(|_| is_record || !args.include_leased);
             plan.restricted.extend(restricted.then(|| key.clone()));
@@ -199,11 +210,15 @@ impl<'a> Plan<'a> {
 
     /// The keys to delete, and the keys to replace that are noted so far.
     pub fn undone_keys(&self) -> impl Iterator<Item = WrittenKey<'_>> + Clone {
-        self.written_ms.iter().filter(|(key, _)| self.changes.contains_key(key)).map(|(key, at_ms)| (key, *at_ms))
+        self.present.keys.iter().filter(|it| self.changes.contains_key(&it.key)).map(|it| (&it.key, it.modified_ms))
     }
 
     pub fn common_keys(&self) -> impl Iterator<Item = WrittenKey<'_>> + Clone {
-        self.written_ms.iter().filter(|(key, _)| self.common.contains_key(key)).map(|(key, at_ms)| (key, *at_ms))
+        self.present.keys.iter().filter(|it| self.common.contains_key(&it.key)).map(|it| (&it.key, it.modified_ms))
+    }
+
+    pub fn keys_to_delete(&self) -> impl Iterator<Item = Bytes> {
+        self.keys_with(KeyChange::Deleted).cloned()
     }
 
     pub fn deleted(&self) -> usize {
@@ -212,7 +227,7 @@ impl<'a> Plan<'a> {
 
     /// Deletes the keys that the source lacks, unless this is a dry run.
     pub async fn delete_others(&self, client: &Client) -> Result<(), Failure> {
-        self.delete(self.keys_with(KeyChange::Deleted).cloned().collect(), client).await
+        self.delete(self.keys_to_delete().collect(), client).await
     }
 
     /// Treats keys that the source has lost during the import like those that it lacked before. They must be in order.
@@ -238,12 +253,14 @@ impl<'a> Plan<'a> {
             document["took_ms"] = u64::try_from(took.as_millis()).unwrap_or(u64::MAX).into();
             let entry = |key: &Bytes, fields: Json| with_bytes([("key", &key[..])], fields);
             document["provenance"] = self.provenance.json();
+            document["findings"] = self.findings.clone().into();
             document["dry_run"] = self.args.dry_run.into();
             document["changes"] = self.changes.iter().map(|(key, it)| entry(key, json!({"change": it}))).collect();
             document["spared"] = self.spared.iter().map(|(key, it)| entry(key, json!({"reason": it}))).collect();
             return output.json(&document);
         }
         let mut lines = vec![summary];
+        lines.extend(self.findings.iter().map(|finding| format!("! {finding}")));
         for (sign, change) in [('-', KeyChange::Deleted), ('~', KeyChange::Changed)] {
             lines.extend(self.shortened(self.keys_with(change).map(|key| format!("{sign} {}", printable(key)))));
         }
@@ -253,7 +270,7 @@ impl<'a> Plan<'a> {
             let prediction = if self.args.may_replace() {
                 "expect as much for the last one, while the programs are stopped"
             } else {
-                "repeat it with --overwrite to learn how long the last one will stop the programs"
+                "repeat it with --overwrite --accept-sessions to learn how long the last one will stop the programs"
             };
             note(&format!("this pass took {took:.1?}; {prediction}"));
         }
@@ -264,7 +281,7 @@ impl<'a> Plan<'a> {
         self.changes.iter().filter(move |(_, it)| **it == change).map(|(key, _)| key)
     }
 
-    fn shortened(&self, mut lines: impl Iterator<Item = String>) -> Vec<String> {
+    pub fn shortened(&self, mut lines: impl Iterator<Item = String>) -> Vec<String> {
         let mut shown: Vec<_> = lines.by_ref().take(if self.args.dry_run { usize::MAX } else { LINES_MAX }).collect();
         let more = lines.count();
         shown.extend((more > 0).then(|| format!("… and {more} more")));
@@ -295,6 +312,7 @@ mod tests {
             overwrite: true,
             include_leased: false,
             accept_loss: false,
+            accept_sessions: false,
             widen_access: false,
             open: OpenArgs::default(),
             dry_run: false,
@@ -311,6 +329,8 @@ mod tests {
         let present = |key: &str| PresentKey {
             restricted: false,
             modified_ms: 0,
+            create_revision: Revision(1),
+            mod_revision: Revision(1),
             key: key.to_owned().into(),
             lease: None,
             owner: key.ends_with('!').then(String::new),

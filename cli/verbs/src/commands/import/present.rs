@@ -2,12 +2,11 @@
 
 use bytes::Bytes;
 use futures::TryStreamExt as _;
-use quorate::{Client, InspectedKey, Key, LeaseId, Revision};
+use quorate::{Client, Error, InspectedKey, Key, LeaseId, Revision};
 use quorate_state::holds::HELD_PREFIX;
 
 use super::target::{SourceKind, Target};
 use crate::commands::diff::subtree::Pages;
-use crate::failure::Failure;
 use crate::input::prefix_below;
 
 pub struct PresentKeys {
@@ -16,6 +15,7 @@ pub struct PresentKeys {
     pub keys: Vec<PresentKey>,
 }
 
+#[derive(Clone)]
 pub struct PresentKey {
     pub key: Bytes,
     pub lease: Option<LeaseId>,
@@ -24,12 +24,18 @@ pub struct PresentKey {
     /// It has an ACL other than the open one.
     pub restricted: bool,
     pub modified_ms: i64,
+    pub create_revision: Revision,
+    pub mod_revision: Revision,
 }
 
 impl PresentKeys {
-    pub async fn read(target: &Target<'_>, client: &Client) -> Result<Self, Failure> {
+    pub async fn read(target: &Target<'_>, client: &Client) -> Result<Self, Error> {
+        let first = client.prefix(prefix_below(&target.directory)).keys_only().limit(1).page().await?;
+        Self::read_at(target, first.header.revision, client).await
+    }
+
+    pub async fn read_at(target: &Target<'_>, revision: Revision, client: &Client) -> Result<Self, Error> {
         let (top, below) = (Bytes::from(target.directory.clone()), prefix_below(&target.directory));
-        let revision = client.prefix(&below).keys_only().limit(1).page().await?.header.revision;
         let end = Key::prefix_end(&below).unwrap_or_default();
         let ranges = match target.kind {
             SourceKind::Etcd if top == "/" => vec![(Bytes::new(), Bytes::new())],
@@ -52,7 +58,7 @@ impl PresentKeys {
     }
 
     /// A member of version 0.3 names only leases. Its records show the keys that Consul's sessions hold.
-    async fn add_consul_holders(&mut self, directory: &str, client: &Client) -> Result<(), Failure> {
+    async fn add_consul_holders(&mut self, directory: &str, client: &Client) -> Result<(), Error> {
         let prefix = HELD_PREFIX.trim_end_matches('/').as_bytes();
         let mut records = client.prefix([prefix, &prefix_below(directory)].concat()).at(self.revision).stream();
         while let Some(record) = records.try_next().await? {
@@ -71,6 +77,14 @@ impl PresentKeys {
 impl From<InspectedKey> for PresentKey {
     fn from(InspectedKey { kv, owner, restricted, .. }: InspectedKey) -> Self {
         let owner = owner.map(|owner| owner.description);
-        Self { key: kv.key, lease: kv.lease, owner, restricted, modified_ms: kv.modified_unix_ms }
+        Self {
+            key: kv.key,
+            lease: kv.lease,
+            owner,
+            restricted,
+            modified_ms: kv.modified_unix_ms,
+            create_revision: kv.create_revision,
+            mod_revision: kv.mod_revision,
+        }
     }
 }

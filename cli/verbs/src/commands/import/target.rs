@@ -9,6 +9,7 @@ use std::time::Instant;
 
 use quorate::{Client, Path};
 
+use super::last::RECORDS_PREFIX;
 use super::open::OpenArgs;
 use crate::failure::Failure;
 use crate::output::{note, printable};
@@ -33,9 +34,12 @@ pub struct TargetArgs {
     /// Also replace or delete keys that are in use. Their holders lose their locks
     #[arg(long, requires = "existing_keys")]
     pub include_leased: bool,
-    /// Overwrite although the source is empty, or older than keys of this cluster
-    #[arg(long, requires = "existing_keys")]
+    /// Import although that undoes writes of this cluster, or although the source is empty or older
+    #[arg(long)]
     pub accept_loss: bool,
+    /// Import although programs still have sessions or locks at the source
+    #[arg(long)]
+    pub accept_sessions: bool,
     /// Also replace an ACL of this cluster by a wider one, and give its users and roles further rights
     #[arg(long)]
     pub widen_access: bool,
@@ -127,7 +131,7 @@ impl<'a> Target<'a> {
     pub fn covers(&self, key: &[u8]) -> bool {
         let text = str::from_utf8(key);
         match self.kind {
-            SourceKind::Etcd => true,
+            SourceKind::Etcd => !key.starts_with(RECORDS_PREFIX.as_bytes()),
             SourceKind::ZooKeeper => text.is_ok_and(|text| text == "/" || Path::new(text.to_owned()).is_ok()),
             SourceKind::Consul => text.is_ok() && input::prefix_below(&self.directory) != key,
         }
@@ -144,7 +148,7 @@ impl SourceKind {
         ));
     }
 
-    fn root_setting(self) -> Option<&'static str> {
+    pub fn root_setting(self) -> Option<&'static str> {
         match self {
             Self::Etcd => None,
             Self::ZooKeeper => Some("zookeeper-root"),

@@ -18,11 +18,13 @@ mod source;
 mod tree;
 mod walk;
 
+use bytes::Bytes;
 use quorate::{Client, LeaseId};
 use quorate_zookeeper_wire::REQUEST_BYTES_MAX;
 use serde_json::json;
 
 use super::access::{SourceLoginArgs, SourceTlsArgs};
+use super::last::{AccountDigests, LastImport};
 use super::loss::described;
 use super::plan::Plan;
 use super::present::PresentKeys;
@@ -45,7 +47,8 @@ Repeat the import with --overwrite or --merge until you switch: it then writes o
 before the last run.
 Memory: about 200 bytes and the path for each node, and for each key that the directory has. Data is not kept.
 Exit code 4 if the directory has keys and both flags are missing, if a key to replace is in use, or if ZooKeeper has changed during the import. \
---overwrite also refuses a ZooKeeper that is empty, or older than the keys to replace. A protected ZooKeeper needs a cluster with \
+Also if ZooKeeper is empty, or if the import would undo writes of this cluster. \
+--overwrite also refuses a ZooKeeper with live sessions, or one that is older than the keys to replace. A protected ZooKeeper needs a cluster with \
 access control, and a wider ACL for an existing node needs --widen-access.
 
 Examples:
@@ -79,7 +82,7 @@ struct ImportedNodes<'a> {
 pub async fn run(args: ZooKeeperArgs, connection: &Connection, output: Output) -> Result<(), Failure> {
     let client = connection.client()?;
     let mut source = Source::connect(ensemble(&args, connection)?).await?;
-    let imported = import(&args, &mut source, &client).await;
+    let imported = Box::pin(import(&args, &mut source, &client)).await;
     let zxid = source.last_zxid();
     source.close().await;
     let ImportedNodes { tree, plan, counts: CopyCounts { nodes, written, revision }, gaps } = imported?;
@@ -127,27 +130,28 @@ async fn import<'a>(
     let protection = protection(args, &tree, source).await;
     source.stay_alive(args.target.open.check(protection, client)).await?;
     let present = source.stay_alive(PresentKeys::read(&target, client)).await?;
-    let mut plan = Plan::new(&target, provenance(&tree, source), present, |key| {
-        str::from_utf8(key).is_ok_and(|key| tree.find_key(key).is_some())
-    })?;
+    let last = source.stay_alive(LastImport::read(&target, client)).await?;
+    let mut plan = Plan::new(&target, provenance(&tree, source), present, |key| has_key(&tree, key))?;
     plan.refuse_keys_in_use(|_| true)?;
-    plan.refuse_empty_source(tree.entries.len() == 1 && tree.entries[0].data_bytes == 0)?;
+    plan.refuse_empty_source(tree.entries.len() > 1 || tree.entries[0].data_bytes > 0, false)?;
     // A copy has the time of its node. So a newer key differs, and would be replaced.
     plan.refuse_newer(plan.common_keys())?;
     described(plan.undone_keys()).inspect(|keys| note(&format!("the import deletes {keys}")));
     directory.check_sizes(&tree)?;
-    source.stay_alive(directory.compare(&mut tree, &plan)).await?;
+    let acls = source.stay_alive(directory.compare(&mut tree, &plan)).await?;
+    source.stay_alive(check_loss(&target, &last, &tree, acls, &mut plan, client)).await?;
     let bytes_max = target.settings.get("zookeeper-request-bytes-max").and_then(|bytes| bytes.parse().ok());
-    let mut gaps = gaps::find(source, &tree, bytes_max.unwrap_or(REQUEST_BYTES_MAX)).await?;
+    let mut gaps = gaps::find(source, &tree, bytes_max.unwrap_or(REQUEST_BYTES_MAX), directory.value_bytes_max).await?;
     let rules = quotas::read(source, &tree).await?;
     let midway = |failure| args.target.failed_midway(failure);
     let counts = directory.copy(source, &mut tree, &mut plan).await.map_err(midway)?;
+    source.stay_alive(last.replace(|key| has_key(&tree, key), AccountDigests::new(), client)).await;
     gaps.extend(source.stay_alive(quotas::set(rules, args.target.dry_run, client)).await);
     if !args.target.dry_run
         && let Some((count, example)) = tree.changes(source).await.map_err(midway)?
     {
-        for gap in &gaps {
-            note(gap);
+        for line in gaps.iter().chain(&plan.findings) {
+            note(line);
         }
         return Err(Failure::Precondition(format!(
             "{} nodes are copied, but {count} have changed in ZooKeeper meanwhile, such as {example}. The copy is good \
@@ -157,6 +161,27 @@ async fn import<'a>(
         )));
     }
     Ok(ImportedNodes { tree, plan, counts, gaps })
+}
+
+/// `undone` has the lines for the ACLs.
+async fn check_loss(
+    target: &Target<'_>,
+    last: &LastImport<'_>,
+    tree: &Tree,
+    mut undone: Vec<String>,
+    plan: &mut Plan<'_>,
+    client: &Client,
+) -> Result<(), Failure> {
+    let differing = tree.entries.iter().filter(|entry| !entry.is_present);
+    let changed = differing.map(|entry| Bytes::from(tree.key(&entry.path))).chain(plan.keys_to_delete());
+    undone.extend(last.undone(&plan.present, changed, client).await?);
+    plan.refuse_undoing(&undone)?;
+    let keys = tree.entries.iter().map(|entry| tree.key(&entry.path));
+    plan.inspect(target, last, keys, &tree.session_lines(), client).await
+}
+
+fn has_key(tree: &Tree, key: &[u8]) -> bool {
+    str::from_utf8(key).is_ok_and(|key| tree.find_key(key).is_some())
 }
 
 fn provenance(tree: &Tree, source: &Source) -> Provenance {

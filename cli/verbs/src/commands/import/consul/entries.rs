@@ -19,7 +19,7 @@ use crate::commands::diff::subtree::counted;
 use crate::commands::export::formats::{folder, text};
 use crate::failure::Failure;
 use crate::input::prefix_below;
-use crate::output::note;
+use crate::output::{note, printable};
 use crate::provenance::Provenance;
 use crate::render::short_value;
 
@@ -30,6 +30,8 @@ pub struct SourceKeys {
     pub unlocked: usize,
     /// The number of keys that are left out, because the end of their session would delete them.
     pub ephemeral: usize,
+    /// One line for each key that a session of a running Consul holds.
+    pub held: Vec<String>,
     /// The highest `ModifyIndex`.
     pub index: i64,
     pub provenance: Provenance,
@@ -93,10 +95,12 @@ impl SourceKeys {
         }
         let ids = entries.iter().filter_map(|entry| SessionId::parse(entry.holder()?)).collect();
         let index = entries.iter().map(|entry| entry.index).max().unwrap_or(0);
+        let line = |entry: &SourceEntry| Some(format!("the session {} holds {}", entry.holder()?, entry.key));
+        let held = entries.iter().filter_map(line).map(|line| printable(line.as_bytes())).collect();
         entries.retain(|entry| entry.holder().is_none_or(|id| deletes.get(id) != Some(&true)));
         let (ending, source) = (count - entries.len(), Self::of_entries(entries, root)?);
         let provenance = agent.provenance(index).await;
-        Ok(Self { ephemeral: source.ephemeral + ending, index, provenance, sessions: ids, ..source })
+        Ok(Self { ephemeral: source.ephemeral + ending, held, index, provenance, sessions: ids, ..source })
     }
 
     /// Of two entries with one key, the later one counts, as in `consul kv import`.

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
 use super::super::batches::{FlaggedValue, KeyWrite};
+use super::super::open::has_access_control;
 use super::super::plan::Plan;
 use super::agent::Agent;
 use super::copy::INSTANCES;
@@ -44,6 +45,8 @@ struct PresentInstances<'a> {
     /// By their ids in Consul's API. Instances of other APIs have the empty id.
     by_id: BTreeMap<String, Vec<(&'a KeyValue, Document)>>,
     may_replace: bool,
+    /// With access control, the leader would remove the metadata of hosts from the instances, as a write of its own.
+    hides_metadata: bool,
 }
 
 pub struct CopiedInstance {
@@ -151,7 +154,7 @@ impl SourceInstances {
     ) -> Result<Vec<KeyWrite>, Failure> {
         let kvs = client.prefix(Bytes::from_static(INSTANCES)).stream();
         let kvs: BTreeMap<Bytes, KeyValue> = kvs.map_ok(|kv| (kv.key.clone(), kv)).try_collect().await?;
-        let here = PresentInstances::new(&kvs, may_replace);
+        let here = PresentInstances::new(&kvs, may_replace, has_access_control(client).await?);
         let in_use = here.by_id.values().flatten().filter_map(|(_, document)| document.host()).collect();
         // The hosts come first, or the leader would remove their records from the instances.
         let mut changed = self.hosts.changed(&kvs, &in_use, may_replace).map_err(Failure::Failed)?;
@@ -185,7 +188,7 @@ impl SourceInstances {
 }
 
 impl<'a> PresentInstances<'a> {
-    fn new(kvs: &'a BTreeMap<Bytes, KeyValue>, may_replace: bool) -> Self {
+    fn new(kvs: &'a BTreeMap<Bytes, KeyValue>, may_replace: bool, hides_metadata: bool) -> Self {
         let mut by_id = BTreeMap::<_, Vec<_>>::new();
         for kv in kvs.values() {
             if let Ok(document) = Document::read(&kv.value) {
@@ -193,7 +196,7 @@ impl<'a> PresentInstances<'a> {
                 by_id.entry(id).or_default().push((kv, document));
             }
         }
-        Self { kvs, by_id, may_replace }
+        Self { kvs, by_id, may_replace, hides_metadata }
     }
 
     /// The write that copies an instance, or `None` if the copy exists. `taken` has the keys of the earlier instances.
@@ -241,7 +244,7 @@ impl<'a> PresentInstances<'a> {
             Some(_) if !self.may_replace => {
                 Err("another instance is registered here with its id; --merge or --overwrite replaces that".into())
             }
-            _ => Ok(Some((key.clone(), value))),
+            _ => Ok(Some((key.clone(), if self.hides_metadata { without_metadata.into() } else { value }))),
         }
     }
 }

@@ -3,6 +3,7 @@
 //! Invariants:
 //! - Keys are deleted first, because a node's next sequence number cannot be lower than the number of its children.
 //! - That number does not fall while other children stay. A new contender would otherwise overtake a lock's holder.
+//! - Otherwise it falls only with `--accept-loss`, because clients of this cluster may have got those numbers.
 //! - Keys that are no paths, such as `/a//b`, are no nodes, and stay as they are.
 //! - The data in memory is bounded: one page of this cluster, one batch, and the replies that are in flight.
 
@@ -16,7 +17,7 @@ use quorate_zookeeper_wire::{Acl, Request, Response, Stat};
 
 use super::super::plan::Plan;
 use super::source::{Source, unexpected_reply};
-use super::tree::{Fingerprint, Tree, changes_of, check_unmasked, children_created, hash, shown};
+use super::tree::{Fingerprint, Tree, changes_of, check_unmasked, children_created, hash, shown, stamp};
 use super::walk::{REQUESTS_MAX, is_ephemeral};
 use crate::commands::diff::acl::widens;
 use crate::failure::Failure;
@@ -42,7 +43,7 @@ pub struct CopyCounts {
 pub struct TargetDirectory<'c> {
     client: &'c Client,
     root: String,
-    value_bytes_max: usize,
+    pub value_bytes_max: usize,
     batch_bytes_max: usize,
     dry_run: bool,
 }
@@ -95,24 +96,35 @@ impl<'c> TargetDirectory<'c> {
     }
 
     /// Notes the nodes that this cluster has already. Fails if ZooKeeper's ACL would open one to more clients.
-    pub async fn compare(&self, tree: &mut Tree, plan: &Plan<'_>) -> Result<(), Failure> {
-        let mut opened = BTreeSet::new();
+    /// Returns a line for each ACL that was set here. No revision of a key shows that, but the version of its ACL does.
+    pub async fn compare(&self, tree: &mut Tree, plan: &Plan<'_>) -> Result<Vec<String>, Failure> {
+        let (mut opened, mut set_here) = (BTreeSet::new(), Vec::new());
         let (mut cursor, mut progress, mut seen) = (Some(Bytes::new()), Progress::new(), 0);
         while let Some(page) = self.page(&mut cursor).await? {
             seen += page.nodes.len();
             for node in page.nodes {
                 if let Some(index) = tree.find_key(&node.path) {
                     tree.entries[index].existing = Some((digest(&node), node.children_created));
+                    let (versions, bytes) =
+                        ([node.version, node.access_version], node.data.as_ref().map_or(0, Bytes::len));
+                    let here = stamp(versions, [node.created_unix_ms, node.modified_unix_ms], bytes);
+                    tree.entries[index].is_present = here == tree.entries[index].stamp;
                     let entry = |v1::AccessEntry { permissions, scheme, id }| AccessEntry { permissions, scheme, id };
                     let present = AccessList::new(node.access.into_iter().map(entry).collect());
-                    if widens(&present, &tree.entries[index].access) {
+                    let theirs = &tree.entries[index];
+                    let is_newer =
+                        node.created_unix_ms == theirs.created_ms && node.access_version >= theirs.access_version;
+                    if is_newer && present != theirs.access {
+                        set_here.push(format!("the ACL of {} was set here", shown(&node.path)));
+                    }
+                    if widens(&present, &theirs.access) {
                         opened.insert(node.path.into_bytes());
                     }
                 }
             }
             progress.show(|| format!("compared {seen} existing keys"));
         }
-        plan.refuse_wider_acls(|key| opened.contains(key))
+        plan.refuse_wider_acls(|key| opened.contains(key)).map(|()| set_here)
     }
 
     /// Reads all nodes from ZooKeeper, and returns the number of those that it had to write.
@@ -197,7 +209,8 @@ async fn receive(
     let mut node = node_of(tree.key(&tree.entries[index].path), data.as_deref(), &stat, acl);
     let (entry, digest) = (&mut tree.entries[index], digest(&node));
     entry.copied = Some(Fingerprint { digest, children_created: node.children_created, changes: changes_of(&stat) });
-    if let Some(lowest) = plan.number_after_kept_children(node.path.as_bytes()) {
+    let kept = plan.number_after_kept_children(node.path.as_bytes());
+    if let Some(lowest) = kept.or((!plan.args.accept_loss).then_some(0)) {
         node.children_created = node.children_created.max(lowest).max(entry.existing.map_or(0, |(_, here)| here));
     }
     Ok((entry.existing != Some((digest, node.children_created))).then_some(node))

@@ -19,7 +19,12 @@ pub fn has_other_hash(entry: &Acl) -> bool {
 }
 
 /// One sentence for each difference, with its remedy. `request_bytes_max` is the limit of the members' ZooKeeper port.
-pub async fn find(source: &mut Source, tree: &Tree, request_bytes_max: usize) -> Result<Vec<String>, Failure> {
+pub async fn find(
+    source: &mut Source,
+    tree: &Tree,
+    request_bytes_max: usize,
+    value_bytes_max: usize,
+) -> Result<Vec<String>, Failure> {
     let mut gaps = if tree.chroot == "/" { reserved(source).await? } else { parents(source, &tree.chroot).await? };
     let sizes = tree.entries.iter().map(|entry| (SET_DATA_BYTES + entry.path.len() + entry.data_bytes, &entry.path));
     let large = sizes.filter(|(bytes, _)| *bytes > request_bytes_max);
@@ -29,6 +34,17 @@ pub async fn find(source: &mut Source, tree: &Tree, request_bytes_max: usize) ->
              ZooKeeper port accepts {request_bytes_max}. Raise the setting zookeeper-request-bytes-max",
             counted(large.count(), "node"),
             shown(path)
+        ));
+    }
+    if let Some((count, refusal)) = &tree.refused_ephemeral {
+        let nodes = counted(*count, "ephemeral node");
+        gaps.push(format!("programs cannot create {nodes} here, such as {refusal}. Change these names first"));
+    }
+    let bytes_max = value_bytes_max.min(request_bytes_max);
+    if let Some((bytes, path)) = tree.largest_ephemeral.as_ref().filter(|(bytes, _)| *bytes > bytes_max) {
+        gaps.push(format!(
+            "the ephemeral node {path} has {bytes} bytes, but this cluster allows {bytes_max}. Raise the settings \
+             value-bytes-max and zookeeper-request-bytes-max"
         ));
     }
     if let Some((count, path)) = &tree.other_hashes {

@@ -14,6 +14,7 @@ use xxhash_rust::xxh3::Xxh3;
 use super::gaps::has_other_hash;
 use super::source::{NEEDS_SUPERUSER, Source};
 use super::walk::{Visited, Walk, is_ephemeral};
+use crate::commands::diff::subtree::counted;
 use crate::failure::Failure;
 use crate::output::printable;
 use crate::progress::Progress;
@@ -29,6 +30,12 @@ pub struct Tree {
     pub entries: Vec<Entry>,
     /// The number of nodes that are left out.
     pub ephemeral: u64,
+    /// By the id of each session: the number of its ephemeral nodes, and one of them.
+    sessions: BTreeMap<i64, (usize, String)>,
+    /// The number of ephemeral nodes whose path this cluster refuses, and the refusal of one.
+    pub refused_ephemeral: Option<(usize, String)>,
+    /// The size of the largest data of an ephemeral node, and its path.
+    pub largest_ephemeral: Option<(usize, String)>,
     /// The newest `mtime`, also of ephemeral nodes. A delete leaves no time.
     pub last_write_ms: Option<i64>,
     /// The number of ACL entries with each scheme.
@@ -49,6 +56,12 @@ pub struct Entry {
     pub data_bytes: usize,
     /// The ACL at the first walk.
     pub access: AccessList,
+    pub access_version: i32,
+    pub created_ms: i64,
+    /// See [`stamp`].
+    pub stamp: u64,
+    /// This cluster had the node with the same stamp before the import.
+    pub is_present: bool,
     /// The digest and the next sequence number of the node that this cluster had before the import.
     pub existing: Option<(u64, u32)>,
     /// `None` until the node is read, and if it was gone by then.
@@ -70,6 +83,11 @@ pub fn hash(value: &impl Hash) -> u64 {
     let mut hasher = Xxh3::new();
     value.hash(&mut hasher);
     hasher.finish()
+}
+
+/// A hash of the versions and times of a node. It shows a difference without the data, and so before the first write.
+pub fn stamp(versions: [i32; 2], times_ms: [i64; 2], data_bytes: usize) -> u64 {
+    hash(&(versions, times_ms, data_bytes))
 }
 
 /// A hash that moves with each change of a node that the copy must have. `pzxid` is left out, because it also moves when
@@ -113,6 +131,9 @@ impl Tree {
             prefix,
             entries: Vec::new(),
             ephemeral: 0,
+            sessions: BTreeMap::new(),
+            refused_ephemeral: None,
+            largest_ephemeral: None,
             last_write_ms: None,
             schemes: BTreeMap::new(),
             other_hashes: None,
@@ -128,6 +149,14 @@ impl Tree {
 
     pub fn key(&self, path: &str) -> String {
         if path == "/" && !self.prefix.is_empty() { self.prefix.clone() } else { [&self.prefix, path].concat() }
+    }
+
+    /// One line for each session that has ephemeral nodes.
+    pub fn session_lines(&self) -> Vec<String> {
+        let line = |(id, (nodes, example)): (&i64, &(usize, String))| {
+            format!("the session {id:#x} has {}, such as {example}", counted(*nodes, "ephemeral node"))
+        };
+        self.sessions.iter().map(line).collect()
     }
 
     /// The index of the entry with this key.
@@ -173,7 +202,7 @@ impl Tree {
     fn add(&mut self, Visited { path, stat, acl }: Visited) -> Result<(), Failure> {
         self.last_write_ms = self.last_write_ms.max(Some(stat.mtime).filter(|at_ms| *at_ms > 0));
         if is_ephemeral(&stat) {
-            self.ephemeral += 1;
+            self.add_ephemeral(&path, &stat);
             return Ok(());
         }
         check_unmasked(&path, &acl)?;
@@ -198,10 +227,27 @@ impl Tree {
             order: stat.czxid,
             data_bytes,
             access,
+            stamp: stamp([stat.version, stat.aversion], [stat.ctime, stat.mtime], data_bytes),
+            access_version: stat.aversion,
+            created_ms: stat.ctime,
+            is_present: false,
             existing: None,
             copied: None,
         });
         Ok(())
+    }
+
+    /// The node is not copied, but its program will create it again in this cluster.
+    fn add_ephemeral(&mut self, path: &str, stat: &Stat) {
+        self.ephemeral += 1;
+        self.sessions.entry(stat.ephemeral_owner).or_insert_with(|| (0, shown(path))).0 += 1;
+        if let Err(error) = Path::new(self.key(path)) {
+            self.refused_ephemeral.get_or_insert_with(|| (0, format!("{}: {error}", shown(path)))).0 += 1;
+        }
+        let bytes = usize::try_from(stat.data_length).unwrap_or(0);
+        if self.largest_ephemeral.as_ref().is_none_or(|(largest, _)| *largest < bytes) {
+            self.largest_ephemeral = Some((bytes, shown(path)));
+        }
     }
 
     fn shared(&mut self, acl: Vec<Acl>) -> AccessList {

@@ -1,0 +1,180 @@
+//! The record of the last import, from which a repetition learns what this cluster has written or deleted since.
+//!
+//! Example: an import from etcd ends at revision 90 with 5 keys. One of them is `/team/a`, which a team wrote at revision 7.
+//! The key `quorate.imports/etcd/` then has `{"revision":90,"lasting_keys":5,"foreign":[[7,7]],"accounts":{}}`.
+//!
+//! Invariants:
+//! - Without a readable record, each key counts as written here. So a lost record allows no further overwrite.
+//! - A key that the source lacks stays foreign, however many imports pass it by.
+//! - Compaction hides no delete, because the record counts the keys.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use quorate::{Client, Key, Reason, Revision};
+use serde::{Deserialize, Serialize};
+
+use super::present::{PresentKey, PresentKeys};
+use super::target::{SourceKind, Target};
+use crate::commands::diff::subtree::{ancestors, counted, inspect_if_readable};
+use crate::failure::Failure;
+use crate::output::{note, printable};
+
+/// The records are no paths, so the tools for subtrees leave them alone.
+pub const RECORDS_PREFIX: &str = "quorate.imports/";
+/// This many spans take about 2 KiB. An `--overwrite` that would delete the keys of further spans stops at these.
+const FOREIGN_SPANS_MAX: usize = 50;
+
+/// The digest of the rights that the source gave to each account.
+pub type AccountDigests = BTreeMap<String, u64>;
+
+pub struct LastImport<'a> {
+    target: &'a Target<'a>,
+    record: Option<Record>,
+    /// The record is that of a directory above the target.
+    is_wider: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Record {
+    /// The revision of this cluster at the end of the import.
+    revision: i64,
+    /// The number of keys without a lease in the target at that revision.
+    lasting_keys: usize,
+    /// The first and the last revision of each span in which others wrote keys of the target.
+    foreign: Vec<(i64, i64)>,
+    accounts: AccountDigests,
+}
+
+impl<'a> LastImport<'a> {
+    pub async fn read(target: &'a Target<'a>, client: &Client) -> Result<Self, Failure> {
+        let own = target.directory.as_bytes();
+        // An import with a chroot may follow one of the whole tree.
+        let wider = ancestors(own).filter(|_| target.kind == SourceKind::ZooKeeper);
+        let mut last = Self { target, record: None, is_wider: false };
+        for directory in wider.chain([own]) {
+            let Ok(key) = Key::new(record_key(target.kind, directory)) else { continue };
+            let found = inspect_if_readable(key.as_bytes(), None, client).await?;
+            let record = found.and_then(|found| serde_json::from_slice::<Record>(&found.kv.value).ok());
+            if record.as_ref().map(|it| it.revision) > last.record.as_ref().map(|it| it.revision) {
+                (last.record, last.is_wider) = (record, directory != own);
+            }
+        }
+        Ok(last)
+    }
+
+    pub fn exists(&self) -> bool {
+        self.record.is_some()
+    }
+
+    pub fn account(&self, name: &str) -> Option<u64> {
+        self.record.as_ref()?.accounts.get(name).copied()
+    }
+
+    /// One line for each write or delete of this cluster that the import would undo. It writes or deletes `changed`.
+    pub async fn undone(
+        &self,
+        present: &PresentKeys,
+        changed: impl Iterator<Item = Bytes>,
+        client: &Client,
+    ) -> Result<Vec<String>, Failure> {
+        let args = self.target.args;
+        if !args.may_replace() || args.accept_loss {
+            return Ok(Vec::new());
+        }
+        let (mut added, mut lines) = (changed.collect::<BTreeSet<_>>(), Vec::new());
+        for key in &present.keys {
+            let has_consent = args.include_leased && key.lease.is_some();
+            if added.remove(&key.key) && !self.has_written(key) && !has_consent {
+                lines.push(format!("{} was written here", printable(&key.key)));
+            }
+        }
+        if let Some(record) = self.record.as_ref().filter(|it| !added.is_empty() && self.may_miss_keys(it, present)) {
+            lines.extend(self.returning(&added, Revision(record.revision), client).await?);
+        }
+        Ok(lines)
+    }
+
+    /// Writes the record of this import, whose keys are those of `is_copied`. The copy is good without it.
+    pub async fn replace(&self, is_copied: impl Fn(&[u8]) -> bool, accounts: AccountDigests, client: &Client) {
+        if self.target.args.dry_run {
+            return;
+        }
+        let write = async {
+            let PresentKeys { revision, keys } = PresentKeys::read(self.target, client).await?;
+            let is_foreign = |key: &PresentKey| !is_copied(&key.key) && !self.has_written(key);
+            let foreign = foreign_spans(keys.iter().map(|key| (key.mod_revision.get(), is_foreign(key))).collect());
+            let lasting_keys = keys.iter().filter(|key| key.lease.is_none()).count();
+            let record = Record { revision: revision.get(), lasting_keys, foreign, accounts };
+            let value = serde_json::to_vec(&record).map_err(|error| Failure::Failed(error.to_string()))?;
+            client.put(record_key(self.target.kind, self.target.directory.as_bytes()), value).await?;
+            Ok::<(), Failure>(())
+        };
+        if let Err(failure) = Box::pin(write).await {
+            note(&format!(
+                "the import cannot write its record below {RECORDS_PREFIX}: {failure}. A repetition needs --accept-loss \
+                 to change these keys, and does not notice that one was deleted here"
+            ));
+        }
+    }
+
+    /// Whether the key is as an import has left it.
+    fn has_written(&self, key: &PresentKey) -> bool {
+        let at = key.mod_revision.get();
+        self.record.as_ref().is_some_and(|record| {
+            at <= record.revision && !record.foreign.iter().any(|(first, last)| (*first..=*last).contains(&at))
+        })
+    }
+
+    fn may_miss_keys(&self, record: &Record, present: &PresentKeys) -> bool {
+        let old = present.keys.iter().filter(|it| it.lease.is_none() && it.create_revision.get() <= record.revision);
+        if self.is_wider { old.count() > 0 } else { old.count() < record.lasting_keys }
+    }
+
+    /// The lines for those of the keys to add that the last import had left here.
+    async fn returning(&self, added: &BTreeSet<Bytes>, at: Revision, client: &Client) -> Result<Vec<String>, Failure> {
+        match PresentKeys::read_at(self.target, at, client).await {
+            Ok(then) => {
+                let lasting = then.keys.iter().filter(|it| it.lease.is_none() && self.has_written(it));
+                let deleted = lasting.filter(|it| added.contains(&it.key));
+                Ok(deleted.map(|it| format!("{} was deleted here", printable(&it.key))).collect())
+            }
+            Err(error) if error.reason() == Some(Reason::Compacted) => {
+                let line = |key: &Bytes| format!("{} may have been deleted here", printable(key));
+                note(&format!(
+                    "the history of the last import is compacted, so it cannot tell new keys from deleted ones. The \
+                     import would add {}",
+                    counted(added.len(), "key")
+                ));
+                Ok(added.iter().map(line).collect())
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+fn record_key(kind: SourceKind, directory: &[u8]) -> Bytes {
+    [RECORDS_PREFIX.as_bytes(), kind.to_string().to_lowercase().as_bytes(), directory].concat().into()
+}
+
+/// Joins the revisions of foreign keys that no imported key separates. The spans with the most revisions stay.
+fn foreign_spans(writes: BTreeSet<(i64, bool)>) -> Vec<(i64, i64)> {
+    let writes: Vec<_> = writes.into_iter().collect();
+    let runs = writes.chunk_by(|(_, one), (_, next)| one == next);
+    let mut runs: Vec<_> = runs.filter(|run| run.iter().all(|(_, is_foreign)| *is_foreign)).collect();
+    runs.sort_by_key(|run| std::cmp::Reverse(run.len()));
+    runs.iter().take(FOREIGN_SPANS_MAX).filter_map(|run| Some((run.first()?.0, run.last()?.0))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn foreign_revisions_are_joined_and_bounded() {
+        let writes = [(2, true), (4, true), (5, false), (6, false), (6, true), (8, false)];
+        assert_eq!(foreign_spans(writes.into()), [(2, 4), (6, 6)]);
+        let spans = foreign_spans((0..1_000).map(|at| (at, at % 2 == 0 || at > 900)).collect());
+        assert_eq!((spans.len(), spans[0]), (FOREIGN_SPANS_MAX, (900, 999)));
+    }
+}
