@@ -51,7 +51,7 @@ impl Client {
         match &self.state().config.fences {
             // Boxed, so that the futures of other calls do not grow.
             Some(source) if call.writes_keys() => Box::pin(self.run_while_held(call, options, source)).await,
-            _ => self.run_with(call, options, None).await,
+            _ => self.run_with(call, options, self.state().config.metadata.clone()).await,
         }
     }
 

@@ -71,6 +71,8 @@ pub(crate) struct Config {
     pub(crate) login: Arc<Login>,
     pub(crate) received: Arc<Received>,
     pub(crate) fences: Option<Arc<dyn FenceSource>>,
+    /// Further metadata of the calls without fences.
+    pub(crate) metadata: Option<Arc<http::HeaderMap>>,
 }
 
 impl Default for ClientBuilder {
@@ -94,6 +96,7 @@ impl Default for ClientBuilder {
                 login: Arc::default(),
                 received: Arc::default(),
                 fences: None,
+                metadata: None,
             },
         }
     }
@@ -194,6 +197,15 @@ impl ClientBuilder {
     #[must_use]
     pub fn spread(mut self, within: Duration) -> Self {
         self.config.spread = within;
+        self
+    }
+
+    /// Lets reads of ranges see the old copy of a subtree that has moved to another cluster.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn old_copies(mut self) -> Self {
+        let flag = (http::HeaderName::from_static("quorate-old-copy"), http::HeaderValue::from_static("1"));
+        self.config.metadata = Some(Arc::new([flag].into_iter().collect()));
         self
     }
 

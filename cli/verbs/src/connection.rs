@@ -30,6 +30,8 @@ pub struct Connection {
     pub tls: Option<Tls>,
     pub timeout: Duration,
     pub fencing: Fencing,
+    /// Its clients see the old copy of a subtree that has moved.
+    sees_old_copies: bool,
     /// The named cluster in use.
     name: Option<String>,
     credentials: Credentials,
@@ -115,7 +117,7 @@ impl Connection {
         let credentials = credentials(&values, ask)?;
         let name = target.cluster_name().cloned();
         let endpoints = endpoints.split(',').map(bare).collect();
-        Ok(Self { endpoints, tls, timeout, fencing: Fencing::Off, name, credentials, values })
+        Ok(Self { endpoints, tls, timeout, fencing: Fencing::Off, sees_old_copies: false, name, credentials, values })
     }
 
     /// For people: the name of the cluster, or else its endpoints.
@@ -158,6 +160,11 @@ impl Connection {
         Self { fencing, ..self }
     }
 
+    #[must_use]
+    pub fn with_old_copies(self, sees_old_copies: bool) -> Self {
+        Self { sees_old_copies, ..self }
+    }
+
     /// Makes a client, which connects at its first request.
     pub fn client(&self) -> Result<Client, Failure> {
         Ok(self.fencing.apply_to(self.builder()).build()?)
@@ -165,6 +172,7 @@ impl Connection {
 
     pub fn builder(&self) -> ClientBuilder {
         let builder = Client::builder().endpoints(&self.endpoints).deadline(self.timeout);
+        let builder = if self.sees_old_copies { builder.old_copies() } else { builder };
         // A pipe gives its secret only once.
         let file = |option: &str| self.values.get(option).map(PathBuf::from).filter(|file| file.is_file());
         let builder = match (&self.credentials, file("password-file"), file("token-file")) {

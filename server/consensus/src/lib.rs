@@ -67,6 +67,8 @@ pub trait ApplySink: Send + Sync + 'static {
     /// Rights may have ended. This comes before the changes of the same entry, so that no change outruns it. The first
     /// call has the state at the start.
     fn accounts_changed(&self, _auth: AuthStatus) {}
+    /// This comes before the store has these rules, so that no view outruns it. The first call has the rules at the start.
+    fn rules_changing(&self, _rules: &quorate_state::rules::Rules) {}
     /// The whole result of an entry, before [`Self::applied`] gets its changes. It has node events only after
     /// [`Consensus::collect_node_events`].
     fn nodes_applied(&self, _applied: &Applied) {}

@@ -127,6 +127,9 @@ impl Watching {
                 WatchNotice::Ended { over: WatchOver::Refused(refused), .. } => {
                     return Err(RequestError::from(Rejection::from(refused)).into());
                 }
+                WatchNotice::Ended { over: WatchOver::Moved(refusal), .. } => {
+                    return Err(RequestError::from(Rejection::Rule(refusal)).into());
+                }
                 WatchNotice::Ended { over: WatchOver::Cancelled, .. }
                 | WatchNotice::Created { .. }
                 | WatchNotice::Mark { .. }

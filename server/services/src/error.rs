@@ -5,6 +5,7 @@
 
 use quorate_base::error::{ConsensusError, RequestError};
 use quorate_state::outcome::Rejection;
+use quorate_state::rules::Cause;
 
 #[derive(Debug, thiserror::Error)]
 pub enum DiscoveryError {
@@ -40,6 +41,11 @@ impl From<ConsensusError> for DiscoveryError {
 impl DiscoveryError {
     pub fn invalid(reason: impl Into<String>) -> Self {
         Self::Invalid(reason.into())
+    }
+
+    /// Whether the service has moved to another cluster.
+    pub fn has_moved(&self) -> bool {
+        matches!(self, Self::Request(RequestError::Rejected(Rejection::Rule(refusal))) if refusal.cause == Cause::Moved)
     }
 
     /// Whether a right is missing.

@@ -81,6 +81,13 @@ pub struct Decided {
     applied: Vec<Applied>,
 }
 
+impl Decided {
+    /// The rules after these entries.
+    pub fn rules(&self) -> &Rules {
+        &self.rules
+    }
+}
+
 /// The state machine over a store. Others may write only how far history is purged, and the results of scrubs.
 #[derive(Debug)]
 pub struct Machine<S> {
@@ -150,6 +157,10 @@ impl<S: Store> Machine<S> {
     /// The state of access control.
     pub fn auth(&self) -> AuthStatus {
         self.head.auth
+    }
+
+    pub fn rules(&self) -> &Rules {
+        &self.rules
     }
 
     /// The number of changes of rules and rollouts.

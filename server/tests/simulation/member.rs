@@ -153,6 +153,10 @@ impl ApplySink for RecordingSink {
         self.then.accounts_changed(auth);
     }
 
+    fn rules_changing(&self, rules: &quorate_state::rules::Rules) {
+        self.then.rules_changing(rules);
+    }
+
     fn placed_reads(&self) -> Option<Arc<quorate_state::nodes::PlacedReads>> {
         self.then.placed_reads()
     }

@@ -142,6 +142,7 @@ async fn move_and_compare(both: &TwoClusters, mut clients: Clients) -> ClientAns
     clients.end_consul_session().await;
     clients.end().await;
     let moved = both.json(&format!("--at shard import quorate /{name} --from-at main --skip-leased"));
+    both.json(&format!("--at main rule open /{name} --accept-loss"));
 
     // The copy must be the tree as it is after the end of the keys that were left out.
     let leased: Vec<_> = keys().await.into_iter().filter(|key| key.kv.lease.is_some()).collect();
@@ -149,7 +150,6 @@ async fn move_and_compare(both: &TwoClusters, mut clients: Clients) -> ClientAns
     for key in leased {
         native.delete(key.kv.key).await.unwrap();
     }
-    both.json(&format!("--at main rule open /{name} --accept-loss"));
     let (source, copy) = (answers_of(&both.main, &name).await, answers_of(&both.shard, &name).await);
     let questions: BTreeSet<_> = source.keys().chain(copy.keys()).collect();
     let differing = questions.into_iter().filter(|it| source.get(*it) != copy.get(*it));

@@ -37,7 +37,6 @@ const GRANTS: usize = 5;
 struct Contest {
     both: TwoClusters,
     contenders: Contenders,
-    source: Doors,
     destination: Doors,
     rng: Rng,
 }
@@ -64,7 +63,7 @@ impl Contest {
         let mut contenders = Contenders::default();
         contenders.start(Side::Main, &source);
         contenders.wait_for(GRANTS, Tally::Grants, Side::Main).await;
-        Self { both, contenders, source, destination, rng }
+        Self { both, contenders, destination, rng }
     }
 
     fn run(&self, line: &str) {
@@ -106,7 +105,8 @@ impl Contest {
             self.contenders.wait_for(GRANTS, Tally::Writes, Side::Shard)
         );
         let mut ledger = self.contenders.finish().await;
-        let (old, new) = (keys(&self.source.native).await, keys(&self.destination.native).await);
+        let source = Client::builder().endpoints(self.both.main.endpoints()).old_copies().build().unwrap();
+        let (old, new) = (keys(&source).await, keys(&self.destination.native).await);
         ledger.find_writes(&new);
         ledger.compare(&old, &new);
         println!("{} keys at the source, {} acknowledged new keys", old.len(), ledger.written.len());

@@ -58,6 +58,9 @@ pub struct ExportArgs {
     /// Also export the records of jobs, instances and keys that have a lease, but no locks; the file does not hold the lease
     #[arg(long)]
     include_leased: bool,
+    /// Export the outdated keys of a subtree that has moved to another cluster
+    #[arg(long)]
+    old_copy: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -70,7 +73,8 @@ enum ExportFormat {
 }
 
 pub fn run(args: ExportArgs, global: &Global, output: Output) -> Result<(), Failure> {
-    super::request(global, output, async |client| export(args, client, output).await)
+    let connection = global.connection()?.with_old_copies(args.old_copy);
+    super::request_on(&connection, output, async |client| export(args, client, output).await)
 }
 
 async fn export(args: ExportArgs, client: &Client, output: Output) -> Result<(), Failure> {

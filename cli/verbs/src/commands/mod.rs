@@ -83,7 +83,7 @@ pub fn run(command: Command, global: &Global) -> Result<(), Failure> {
         Command::Service(ServiceCommand::Register(args)) => run_register(*args, global, output),
         Command::Get(args) => request(global, output, async |client| kv::get(args, client, output).await),
         Command::Put(args) => run_put(args, global, output),
-        Command::Delete(args) => request(global, output, async |client| kv::delete(args, client, output).await),
+        Command::Delete(args) => run_delete(args, global, output),
         Command::Ls(args) => request(global, output, async |client| tree::ls(args, client, output).await),
         Command::Tree(args) => request(global, output, async |client| tree::tree(args, client, output).await),
         Command::Stat(args) => request(global, output, async |client| tree::stat(args, client, output).await),
@@ -97,7 +97,7 @@ pub fn run(command: Command, global: &Global) -> Result<(), Failure> {
         Command::Log(args) => log::run(args, global, output),
         Command::Diff(args) => diff::run(args, global, output),
         Command::Revert(args) => revert::run(args, global, output),
-        Command::Rule(verb) => request(global, output, async |client| rule::run(verb, client, output).await),
+        Command::Rule(verb) => run_rule(verb, global, output),
         Command::Readers(args) => request(global, output, async |client| readers::run(args, client, output).await),
         Command::Rollout(args) => run_rollout(*args, global, output),
         Command::Seal(args) => seal::run(args, global, output),
@@ -165,6 +165,19 @@ fn run_user(verb: user::UserCommand, global: &Global, output: Output) -> Result<
     let connection = &global.connection()?;
     let password = verb.ask()?;
     request_on(connection, output, async |client| user::run(verb, password, client, output).await)
+}
+
+/// With `--override`, it frees the old copy of a subtree that has moved, and looks at those keys first.
+fn run_delete(args: kv::DeleteArgs, global: &Global, output: Output) -> Result<(), Failure> {
+    let connection = global.connection()?.with_old_copies(args.note.overrides);
+    request_on(&connection, output, async |client| kv::delete(args, client, output).await)
+}
+
+/// A rule can lie in an old copy, and a freeze looks at the keys in use.
+fn run_rule(verb: rule::RuleCommand, global: &Global, output: Output) -> Result<(), Failure> {
+    request_on(&global.connection()?.with_old_copies(true), output, async |client| {
+        rule::run(verb, client, output).await
+    })
 }
 
 /// Runs a verb that needs a client, until it ends or the user presses Ctrl-C.

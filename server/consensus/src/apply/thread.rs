@@ -105,6 +105,7 @@ impl ApplyThread {
             collects_node_events: AtomicBool::new(false),
         });
         sink.accounts_changed(machine.auth());
+        sink.rules_changing(machine.rules());
         Ok(Self { machine, dir, caches, shared, snapshots, sink, scrubber, unflushed: Unflushed::default() })
     }
 
@@ -174,6 +175,9 @@ impl ApplyThread {
         let mut applied = Vec::with_capacity(entries.len());
         for part in entries.split_inclusive(asks_for_scrub) {
             let decided = self.machine.decide(part).map_err(io::Error::other)?;
+            if decided.rules().revision != self.machine.rules_revision() {
+                self.sink.rules_changing(decided.rules());
+            }
             let opened = self.shared.store.cached();
             let update = opened.read_cache.begin_update();
             let written = self.machine.write(decided).map_err(io::Error::other)?;
@@ -225,6 +229,7 @@ impl ApplyThread {
         self.machine = machine;
         self.unflushed = Unflushed::default();
         self.snapshots.adopt(meta, snapshot)?;
+        self.sink.rules_changing(self.machine.rules());
         self.shared.store.replace(CachedStore::of(&self.machine, self.caches.read_cache_bytes));
         *self.shared.positions.lock() = (found.last_log_id, found.last_membership);
         self.sink.accounts_changed(self.machine.auth());

@@ -59,7 +59,7 @@ pub(crate) fn refuse(call: &Call, error: RequestError) -> Result<ErrorCode, Hang
         | RequestError::Invalid(_)
         | RequestError::TooLarge(_) => (Code::InvalidArgument, Some(ErrorCode::BadArguments)),
         RequestError::Rejected(Rejection::Rule(breach)) => match breach.cause {
-            Cause::Freeze | Cause::Close => (Code::InvalidArgument, Some(ErrorCode::NoAuth)),
+            Cause::Freeze | Cause::Close | Cause::Moved => (Code::InvalidArgument, Some(ErrorCode::NoAuth)),
             _ => (Code::InvalidArgument, Some(OVER_LIMIT)),
         },
         // The later writes of the session have their outcome, so this one cannot be repeated in its place.

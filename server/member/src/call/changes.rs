@@ -71,6 +71,7 @@ fn ended(over: WatchOver, revision: Revision) -> Result<Revision, RequestError> 
         WatchOver::Compacted { compacted } => Ok(compacted),
         WatchOver::Cancelled => Ok(revision),
         WatchOver::Refused(refused) => Err(Rejection::Access(refused).into()),
+        WatchOver::Moved(refusal) => Err(Rejection::Rule(refusal).into()),
         WatchOver::Unavailable(reason) => Err(ConsensusError::NoQuorum { reason, happened: Happened::No }.into()),
     }
 }

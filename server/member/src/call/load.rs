@@ -85,7 +85,8 @@ impl Call {
         let span = Span::Range { start: cursor.max(prefix.clone()), end: Key::prefix_end(&prefix) };
         let query = RangeQuery { limit: Some(PAGE_KEYS), bytes_max: Some(PAGE_BYTES), ..RangeQuery::all(span) };
         let needs = Needs::Keys(with_prefix(&prefix));
-        self.read(Freshness::LOCAL, needs, Weight::Heavy, move |view| Ok(sizes_of(&view.range(&query)?, &grouping)))
+        let call = self.clone().with_old_copies();
+        call.read(Freshness::LOCAL, needs, Weight::Heavy, move |view| Ok(sizes_of(&view.range(&query)?, &grouping)))
             .await
     }
 }

@@ -30,6 +30,7 @@ mod load;
 mod login;
 pub(crate) mod needs;
 pub(crate) mod nodes;
+mod old_copies;
 pub(crate) mod operator;
 pub(crate) mod read;
 pub(crate) mod reader;
@@ -78,6 +79,8 @@ pub struct Call {
     is_vital: bool,
     /// Its transactions are those of a client, so a branch that does not run may have a secret.
     has_foreign_branches: bool,
+    /// Its reads see the old copies of subtrees that have moved.
+    sees_old_copies: bool,
 }
 
 impl Member {
@@ -100,6 +103,7 @@ impl Call {
             may_wait: false,
             is_vital: false,
             has_foreign_branches: false,
+            sees_old_copies: false,
         }
     }
 

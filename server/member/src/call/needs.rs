@@ -153,6 +153,6 @@ impl Needs {
 }
 
 /// A path that is too long for a key needs the right to read all keys.
-fn node_span(path: &Bytes) -> Span {
+pub(super) fn node_span(path: &Bytes) -> Span {
     Key::new(path.clone()).map_or(Span::Range { start: Bytes::new(), end: None }, |key| read_span(&key))
 }

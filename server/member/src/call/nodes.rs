@@ -67,7 +67,8 @@ impl Member {
 
 impl Call {
     /// Reads nodes from this member's store, without a read barrier. `read` gets a verdict for each need: whether the
-    /// roles of the sender allow it. It may run twice. The call itself is refused only for void credentials.
+    /// roles of the sender allow it, and the node has not moved to another cluster.
+    /// It may run twice. The call itself is refused only for void credentials.
     pub async fn read_nodes<T: Send + 'static>(
         &self,
         each: Vec<Needs>,
@@ -75,10 +76,12 @@ impl Call {
         read: impl Fn(&StoreView<'_>, &Principal, &[Result<(), Rejection>]) -> Result<T, ReadError> + Send + 'static,
     ) -> Result<(T, Position), RequestError> {
         let (needs, sender) = (Needs::All(each), self.sender());
+        let guard = self.old_copy_guard();
         let _timed = self.begin_read(Freshness::LOCAL, &needs).await?;
         let read = self.read_checked(Needs::Login, weight, move |view| {
             let Needs::All(each) = &needs else { unreachable!("it was made above") };
-            let verdicts = each.iter().map(|needs| sender.verdict(view, needs)).collect::<Result<Vec<_>, _>>()?;
+            let verdicts =
+                each.iter().map(|needs| guard.verdict(view, &sender, needs)).collect::<Result<Vec<_>, _>>()?;
             Ok((read(view, &sender.who, &verdicts)?, Position::of(view)))
         });
         read.await
@@ -168,7 +171,8 @@ impl NodeWatches {
     /// [`NodeNotice::AccountsChanged`].
     pub async fn check_rights(&mut self) -> Result<(), RequestError> {
         self.passes_access_lists = None;
-        if !self.call.member.hub.accounts().borrow().enabled {
+        let hub = &self.call.member.hub;
+        if !hub.accounts().borrow().enabled && !hub.old_copies().exist() {
             return Ok(());
         }
         let paths: Vec<_> = self.watcher.paths().cloned().map(Needs::Node).collect();

@@ -213,8 +213,8 @@ impl Call {
         weight: Weight,
         read: impl Fn(&StoreView<'_>) -> Result<T, ReadError> + Send + 'static,
     ) -> Result<T, RequestError> {
-        let sender = self.sender();
-        let checked = self.read_view(weight, move |view| match sender.verdict(view, &needs)? {
+        let (sender, guard) = (self.sender(), self.old_copy_guard());
+        let checked = self.read_view(weight, move |view| match guard.verdict(view, &sender, &needs)? {
             Ok(()) => Ok(Ok(read(view)?)),
             Err(refused) => Ok(Err(refused)),
         });

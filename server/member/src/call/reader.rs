@@ -54,6 +54,11 @@ pub struct ReaderStream {
 impl Call {
     /// The door has checked path and name.
     pub async fn open_reader(&self, first: v1::ReadRequest) -> Result<ReaderStream, RequestError> {
+        // A closed subtree has no candidates, and its operator looks for the readers that have stayed behind.
+        self.clone().with_old_copies().open_any_reader(first).await
+    }
+
+    async fn open_any_reader(&self, first: v1::ReadRequest) -> Result<ReaderStream, RequestError> {
         let (member, span) = (&self.member, span_of(first.path.as_bytes()));
         let needs = Needs::Keys(span.clone());
         self.read(Freshness::LINEARIZABLE, needs.clone(), Weight::Light, |_| Ok(())).await?;

@@ -34,7 +34,8 @@ impl Call {
         path: String,
     ) -> Result<(v1::ReadersResponse, Vec<(Bytes, Arc<Rollout>)>), RequestError> {
         let member = &self.member;
-        let steps = self.reading(Freshness::LINEARIZABLE, Needs::Keys(span_of(path.as_bytes()))).await?;
+        let call = self.clone().with_old_copies();
+        let steps = call.reading(Freshness::LINEARIZABLE, Needs::Keys(span_of(path.as_bytes()))).await?;
         steps.check().await?;
         let mut others = member.members();
         others.retain(|other| other.id != member.identity.member_id && !other.client_address.is_empty());

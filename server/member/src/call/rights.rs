@@ -31,7 +31,9 @@ impl Call {
         // No view is needed for this, because the hub learns of a change before a barrier passes it.
         if !self.member.hub.accounts().borrow().enabled {
             self.rehearse(&needs);
-            return Ok(());
+            if !self.member.hub.old_copies().exist() {
+                return Ok(());
+            }
         }
         self.read_checked(needs, Weight::Light, |_| Ok(())).await
     }

@@ -39,7 +39,11 @@ impl Call {
     /// Watches that are not counted.
     pub(crate) fn session(&self, on_contact_loss: OnContactLoss) -> WatchSession {
         let MemberFields { consensus, hub, tasks, wake_batchers, .. } = &**self.member;
-        let history = Arc::new(ConsensusHistory { consensus: Arc::clone(consensus), who: self.who.clone() });
+        let history = Arc::new(ConsensusHistory {
+            consensus: Arc::clone(consensus),
+            hub: Arc::clone(hub),
+            who: self.who.clone(),
+        });
         let session = WatchSession::new(Arc::clone(hub), history, on_contact_loss, tasks.clone());
         let client = self.meter().and_then(|meter| {
             let api = if meter.path().starts_with("/etcdserverpb.") { "etcd" } else { "native" };

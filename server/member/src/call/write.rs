@@ -177,6 +177,9 @@ impl Call {
         let command = {
             let mut envelope = self.envelope(request, command);
             let mut checked = self.authorise(&envelope, attempt).await;
+            if checked.is_ok() && self.member.hub.old_copies().exist() {
+                checked = Box::pin(self.refuse_old_copies(&envelope, attempt)).await;
+            }
             if checked.is_ok() && self.fences.is_some() {
                 checked = Box::pin(self.add_fences(&mut envelope, attempt)).await;
             }

@@ -11,6 +11,7 @@ use quorate_state::accounts::AuthStatus;
 use quorate_state::apply::Applied;
 use quorate_state::nodes::PlacedReads;
 use quorate_state::outcome::{Changes, LeaseChange};
+use quorate_state::rules::Rules;
 
 use super::Lessor;
 use crate::access::lease_counts::LeaseCounts;
@@ -37,6 +38,10 @@ impl Listeners {
 impl ApplySink for Listeners {
     fn accounts_changed(&self, auth: AuthStatus) {
         self.hub.accounts_changed(auth);
+    }
+
+    fn rules_changing(&self, rules: &Rules) {
+        self.hub.rules_changing(rules);
     }
 
     fn nodes_applied(&self, applied: &Applied) {

@@ -19,6 +19,7 @@ use quorate_state::store::{Pinned, Read, Store as _};
 use quorate_state::view::{ReadError, View};
 use tokio::time::Instant;
 
+use super::hub::Hub;
 use super::interest::{Interest, Scope};
 use super::notice::MatchedRevision;
 use super::watcher::Watcher;
@@ -58,6 +59,7 @@ pub trait History: Send + Sync + 'static {
 /// The history in this member's store.
 pub struct ConsensusHistory {
     pub consensus: Arc<Consensus>,
+    pub hub: Arc<Hub>,
     /// The client.
     pub who: Principal,
 }
@@ -70,6 +72,9 @@ impl ConsensusHistory {
                 view.may_read(&self.who, &span).map_err(ReadError::from)??;
             }
         }
+        if self.hub.old_copies().exist() && self.who != Principal::Cluster {
+            self.hub.old_copies().check(view, &scope.spans())??;
+        }
         Ok(auth)
     }
 }
@@ -80,7 +85,10 @@ impl History for ConsensusHistory {
         // The read cache has all accounts. Without it, for example during a write, they come from the store.
         if let Some(read_cache) = opened.read_cache.current() {
             let store = Pinned::cached(&*opened.store, &read_cache);
-            return self.check(&View::of_read_cache(read_cache, store), scope);
+            match self.check(&View::of_read_cache(read_cache, store), scope) {
+                Err(RequestError::Unreadable(error)) if error.is_not_cached() => {}
+                checked => return checked,
+            }
         }
         self.check(&View::new(opened.store.snapshot()).map_err(ReadError::from)?, scope)
     }

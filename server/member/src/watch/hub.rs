@@ -21,11 +21,13 @@ use quorate_state::accounts::AuthStatus;
 use quorate_state::command::Span;
 use quorate_state::flaw::Flaw;
 use quorate_state::outcome::Changes;
+use quorate_state::rules::Rules;
 
 use super::index::Index;
 use super::interest::Interest;
 use super::nodes::NodeIndex;
 use super::notice::MatchedRevision;
+use super::old_copies::OldCopies;
 use super::watcher::{Mailbox, Watcher, WindowPosition};
 use super::window::{Published, Window};
 
@@ -43,6 +45,7 @@ pub struct Hub {
     contact_lost: latest::Sender<bool>,
     accounts: latest::Sender<AuthStatus>,
     nodes: Arc<NodeIndex>,
+    old_copies: OldCopies,
 }
 
 struct HubState {
@@ -90,6 +93,7 @@ impl Hub {
             contact_lost: latest::Sender::new(false),
             accounts: latest::Sender::new(auth),
             nodes: Arc::default(),
+            old_copies: OldCopies::default(),
         }
     }
 
@@ -124,7 +128,21 @@ impl Hub {
         self.accounts.send_replace(auth);
     }
 
-    /// The state of access control. Receivers hear of each change of users, roles and API tokens once the store has it.
+    /// Call this before the store has the rules. The end of a move makes all waiting calls check their keys again, as the
+    /// end of a right does.
+    pub(crate) fn rules_changing(&self, rules: &Rules) {
+        if self.old_copies.update(rules) {
+            self.accounts.send_modify(|_| ());
+            self.nodes.ask_for_checks();
+        }
+    }
+
+    pub(crate) fn old_copies(&self) -> &OldCopies {
+        &self.old_copies
+    }
+
+    /// The state of access control. Receivers hear of each change of users, roles and API tokens once the store has it, and
+    /// of the end of a move.
     pub fn accounts(&self) -> latest::Receiver<AuthStatus> {
         self.accounts.subscribe()
     }

@@ -20,6 +20,7 @@ mod index;
 mod interest;
 pub(crate) mod nodes;
 mod notice;
+mod old_copies;
 pub(crate) mod position;
 mod ranges;
 mod room;

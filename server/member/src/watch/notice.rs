@@ -10,6 +10,7 @@ use std::time::Duration;
 use quorate_base::error::RequestError;
 use quorate_proto::Revision;
 use quorate_state::outcome::{AccessError, Change, ChangeKind, KeyValue, Rejection, RevisionChanges};
+use quorate_state::rules::Breach;
 use quorate_state::view::ReadError;
 use tokio::time::Instant;
 
@@ -100,6 +101,8 @@ pub enum WatchOver {
     },
     /// The client may not watch these keys, or not any longer.
     Refused(AccessError),
+    /// The keys have moved to another cluster.
+    Moved(Box<Breach>),
     /// This member cannot serve the watch now.
     Unavailable(String),
 }
@@ -115,6 +118,7 @@ impl From<RequestError> for WatchOver {
         match error {
             RequestError::Unreadable(ReadError::Compacted { compacted, .. }) => Self::Compacted { compacted },
             RequestError::Rejected(Rejection::Access(refused)) => Self::Refused(refused),
+            RequestError::Rejected(Rejection::Rule(refusal)) => Self::Moved(refusal),
             error => Self::Unavailable(error.to_string()),
         }
     }

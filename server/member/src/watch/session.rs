@@ -98,6 +98,8 @@ pub struct WatchSession {
     member_changes: SelectAll<Pin<Box<dyn Stream<Item = ()> + Send + Sync>>>,
     /// The credentials of the client end at this time.
     until: Option<Instant>,
+    /// The version of the old copies against which all watches were checked.
+    old_copies_checked: u64,
 }
 
 impl WatchSession {
@@ -123,6 +125,7 @@ impl WatchSession {
             is_internal: false,
             contact_lost,
             until: None,
+            old_copies_checked: 0,
         }
     }
 
@@ -311,11 +314,12 @@ impl WatchSession {
 
     /// Takes the pending changes of a live watch.
     fn take_changes(&mut self, tag: u64) {
+        let Some(watch) = self.watches.get(&tag).filter(|watch| watch.phase == Phase::Live) else { return };
+        let taken = self.hub.take(&watch.watcher, TAKE_BYTES_MAX, watch.checked);
+        // The changes may be the deletion of an old copy, which a client would take for that of its keys.
+        self.end_moved_watches();
         let Some(watch) = self.watches.get_mut(&tag) else { return };
-        if watch.phase != Phase::Live {
-            return;
-        }
-        match self.hub.take(&watch.watcher, TAKE_BYTES_MAX, watch.checked) {
+        match taken {
             Taken::Unchecked => {
                 if self.check_rights(tag) {
                     self.mailbox.put(tag);

@@ -193,6 +193,8 @@ pub enum Cause {
     Freeze = 5,
     Schema = 6,
     Close = 7,
+    /// A member refuses a read of a subtree that has moved. It is never stored.
+    Moved = 8,
 }
 
 impl Cause {
@@ -217,7 +219,7 @@ impl Cause {
             Self::Deletes => "deletes",
             Self::Freeze => "freeze",
             Self::Schema => "schema",
-            Self::Close => "close",
+            Self::Close | Self::Moved => "close",
         }
     }
 }
@@ -253,6 +255,9 @@ impl Breach {
     }
 
     fn worded(&self, verb: &str) -> String {
+        if self.cause == Cause::Moved {
+            return format!("{} {verb} the read: {}; {}", self.rule, self.fault(), self.advice());
+        }
         // A violation names its key itself.
         let of_key = if self.cause == Cause::Schema { String::new() } else { format!(" of {}", self.key) };
         format!("{} {verb} the change{of_key}: {}; {}", self.rule, self.fault(), self.advice())
@@ -270,7 +275,7 @@ impl Breach {
             Cause::Deletes => format!("it allows {amount} deletions in {seconds} s"),
             Cause::Freeze if detail.is_empty() => "the subtree is frozen".to_owned(),
             Cause::Freeze => format!("the subtree is frozen ({detail})"),
-            Cause::Schema => detail,
+            Cause::Schema | Cause::Moved => detail,
             Cause::Close if detail.is_empty() => "the subtree is closed".to_owned(),
             Cause::Close => format!("the subtree is closed ({detail})"),
         }
@@ -285,6 +290,10 @@ impl Breach {
             Cause::Freeze => return "wait until it is unfrozen".to_owned(),
             Cause::Schema => return "correct it to fit the schema".to_owned(),
             Cause::Close => return "use the cluster that has it now, or wait until it is opened".to_owned(),
+            Cause::Moved => {
+                return "use that cluster. Here, only `quorate export --old-copy` and `quorate delete --override` reach its keys"
+                    .to_owned();
+            }
         };
         let owner = if self.rule.owner == RuleOwner::Team { "the team" } else { "an operator" };
         format!("{own_step}, or let {owner} raise --{} with `quorate rule set`", self.cause.name())

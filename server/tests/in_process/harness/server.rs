@@ -313,6 +313,7 @@ impl Parts {
             client_address: config.listen,
             start: config.start,
             may_found: config.may_found,
+            founds_with_majority: config.founds_with_majority,
             root_password: None,
             observer: config.observer,
             timing: config.timing,
@@ -373,6 +374,9 @@ pub struct Recorder {
 impl ApplySink for Recorder {
     fn accounts_changed(&self, auth: AuthStatus) {
         self.listeners.accounts_changed(auth);
+    }
+    fn rules_changing(&self, rules: &quorate_state::rules::Rules) {
+        self.listeners.rules_changing(rules);
     }
     fn placed_reads(&self) -> Option<Arc<quorate_state::nodes::PlacedReads>> {
         self.listeners.placed_reads()

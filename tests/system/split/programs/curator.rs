@@ -87,8 +87,8 @@ async fn curator_goes_on_with_its_nodes_and_counters_in_the_second_cluster() {
     let (sequence, czxid) = tokens(&mut at_shard).await;
     assert!(sequence == old_sequence + 1 && czxid > old_czxid, "{sequence}, and {czxid} after {old_czxid}");
 
-    // A client that has not switched still reads the old nodes, but cannot queue for the lock.
-    assert_eq!(lasting(&mut at_main).await, old_nodes);
+    // A client that has not switched can neither read the old nodes, nor queue for the lock.
+    at_main.expect("get /shop/app", "Insufficient permission : /shop/app").await;
     at_main.expect("create -e -s /shop/lock/late-", "Insufficient permission : /shop/lock/late-").await;
     program.finish().await;
     at_main.quit().await;

@@ -120,7 +120,11 @@ pub async fn list(prefix: &[u8], client: &Client, output: Output) -> Result<(), 
     while let Some(kv) = keys.try_next().await? {
         names.extend([SLOT, LAST_RUN].into_iter().find_map(|end| kv.key.strip_suffix(end)).map(<[u8]>::to_vec));
     }
-    let reads = names.iter().map(async |name| JobRecords::read(name, client).await.map(|records| (name, records)));
+    let reads = names.iter().map(async |name| match JobRecords::read(name, client).await {
+        // The job has moved to another cluster with its subtree.
+        Err(error) if error.reason() == Some(Reason::Rule) => Ok((name, JobRecords { slot: None, run: None })),
+        read => read.map(|records| (name, records)),
+    });
     let mut jobs: Vec<_> = futures::stream::iter(reads).buffered(READS_AT_ONCE).try_collect().await?;
     jobs.retain(|(_, records)| records.slot.is_some() || records.run.is_some());
     if output.is_json() {

@@ -102,6 +102,10 @@ impl WatchApi for EtcdWatches {
                 }
                 match over {
                     WatchOver::Refused(error) => self.refused(error, is_created, response)?,
+                    WatchOver::Moved(refusal) if is_created => {
+                        pb::WatchResponse { canceled: true, cancel_reason: refusal.to_string(), ..response }
+                    }
+                    WatchOver::Moved(refusal) => self.not_created(refusal.to_string()),
                     WatchOver::Cancelled => pb::WatchResponse { canceled: true, ..response },
                     WatchOver::Compacted { compacted } => pb::WatchResponse {
                         header: Some(header(&self.member, Revision::ZERO)),

@@ -73,6 +73,8 @@ async fn groups(call: &Call, head: &Parts) -> Result<String> {
         match append(&services, name, &choice, &mut text).await {
             // The right has ended since the services were listed. Credentials that have ended fail below.
             Err(error) if error.is_refusal() && !is_named => call.check(Needs::Login).await?,
+            // The other cluster lists this service.
+            Err(error) if error.has_moved() && !is_named => {}
             appended => appended?,
         }
     }

@@ -120,7 +120,7 @@ impl Kv for KvService {
     }
 
     async fn range(&self, request: Request<v1::RangeRequest>) -> Reply<v1::RangeResponse> {
-        unary(request, reads::range).await
+        super::of_range(request, reads::range).await
     }
 
     async fn list(&self, request: Request<v1::ListRequest>) -> Reply<v1::ListResponse> {
@@ -164,7 +164,7 @@ impl Kv for KvService {
     }
 
     async fn inspect(&self, request: Request<v1::InspectRequest>) -> Reply<v1::InspectResponse> {
-        unary(request, whole_keys::inspect).await
+        super::of_range(request, whole_keys::inspect).await
     }
 
     async fn apply(&self, request: Request<v1::ApplyRequest>) -> Reply<v1::ApplyResponse> {

@@ -57,6 +57,15 @@ where
     Ok(Response::new(handle(call, request.into_inner()).await?))
 }
 
+/// Handles one request that reads a range. Its metadata may ask for the old copy of a subtree that has moved.
+async fn of_range<Q, A, F>(request: Request<Q>, handle: impl FnOnce(Call, Q) -> F) -> Result<Response<A>, Status>
+where
+    F: Future<Output = Result<A, Refusal>>,
+{
+    let wants_old_copy = request.metadata().contains_key("quorate-old-copy");
+    unary(request, |call, request| handle(if wants_old_copy { call.with_old_copies() } else { call }, request)).await
+}
+
 /// Handles one request that writes keys. Its metadata may have fences.
 async fn fenced<Q, A, F>(mut request: Request<Q>, handle: impl FnOnce(Call, Q) -> F) -> Result<Response<A>, Status>
 where

@@ -222,6 +222,8 @@ pub async fn history(call: Call, request: v1::HistoryRequest) -> Result<v1::Hist
 
 /// The revisions that have changed a subtree, the newest first.
 pub async fn log(call: Call, request: v1::LogRequest) -> Result<v1::LogResponse> {
+    // The log has no values, and tells who has moved a subtree.
+    let call = call.with_old_copies();
     let query = LogQuery {
         span: validate::logged_span(request.key, request.prefix)?,
         before: validate::at_revision(request.before_revision)?,

@@ -210,6 +210,7 @@ impl NativeWatches {
                 return Err(Refusal::from(Rejection::from(error)).into());
             }
             WatchOver::Refused(error) => self.end(tag, Reason::PermissionDenied, error.to_string(), Revision::ZERO),
+            WatchOver::Moved(refusal) => self.end(tag, Reason::Invalid, refusal.to_string(), Revision::ZERO),
             WatchOver::Unavailable(message) => self.end(tag, Reason::Unavailable, message, Revision::ZERO),
         })
     }

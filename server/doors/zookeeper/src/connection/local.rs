@@ -105,7 +105,7 @@ impl<'d, S: Stream> SessionConnection<'_, 'd, S> {
             }
         }
         // ClickHouse probes below `/keeper` when it starts, and fails if that is refused.
-        let is_probe = found.is_err() && is_within(path, "/keeper");
+        let is_probe = matches!(found, Err(quorate_state::outcome::Rejection::Access(_))) && is_within(path, "/keeper");
         let result = match found {
             Ok(_) if query == Query::Watch => ended(call, Ok(Ok(Response::WatchAdded))),
             found => ended(call, found),

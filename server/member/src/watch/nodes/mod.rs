@@ -98,6 +98,15 @@ impl NodeIndex {
         NodeWatcher { index: self, id, queue, paths: Default::default(), lease: None }
     }
 
+    /// Makes each connection check its watches before it sends an event that is published later.
+    pub(super) fn ask_for_checks(&self) {
+        self.tables
+            .lock()
+            .queues
+            .values()
+            .for_each(|queue| queue.push(Position::default(), NodeNotice::AccountsChanged));
+    }
+
     /// Queues the notices of one log entry.
     pub(crate) fn publish(&self, applied: &Applied) {
         if applied.node_events.is_empty() && applied.leases.is_empty() && applied.auth.is_none() {

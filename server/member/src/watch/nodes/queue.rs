@@ -29,7 +29,7 @@ pub enum NodeNotice {
         /// The list that the node had at the change.
         access: AccessList,
     },
-    /// Rights may have ended. Check them before the next event is sent.
+    /// Rights may have ended, or a subtree has moved. Check the watches before the next event is sent.
     AccountsChanged,
 }
 

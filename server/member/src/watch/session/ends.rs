@@ -1,4 +1,4 @@
-//! Ends the watches of a session whose client has no right to them, or has to go to another member.
+//! Ends the watches of a session whose client has no right to them, or has to go to another member or cluster.
 //!
 //! Invariants:
 //! - Each watch knows the state of access control at which its client had the right. The hub gives it no change from
@@ -51,13 +51,24 @@ impl WatchSession {
                 self.end(tag, WatchOver::Refused(AccessError::TokenEnded));
             }
         }
+        self.end_moved_watches();
         let auth = *self.hub.accounts().borrow();
         for (tag, _) in self.watches.iter().filter(|(_, watch)| watch.checked < auth) {
             self.mailbox.put(*tag);
         }
     }
 
-    /// Ends the watch if its client has no right to it. Returns whether the watch goes on.
+    /// Ends the watches of the subtrees that have moved since the last call.
+    pub(super) fn end_moved_watches(&mut self) {
+        let version = self.hub.old_copies().version();
+        if std::mem::replace(&mut self.old_copies_checked, version) != version {
+            for tag in self.watches.keys().copied().collect::<Vec<_>>() {
+                self.check_rights(tag);
+            }
+        }
+    }
+
+    /// Ends the watch if its client has no right to it, or if its keys have moved. Returns whether the watch goes on.
     pub(super) fn check_rights(&mut self, tag: u64) -> bool {
         if self.is_client_over() {
             self.end(tag, WatchOver::Refused(AccessError::TokenEnded));
