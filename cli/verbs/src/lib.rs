@@ -27,6 +27,7 @@ pub mod stderr;
 mod target;
 
 pub use args::{Command, Global};
+pub use commands::at::records::of_named_clusters as moves_of_named_clusters;
 pub use commands::export::formats::folder::read_at_most;
 pub use commands::hold::ended_by;
 pub use commands::{block_on, request, run, run_to_end};

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use quorate_member::{StoreView, Weight, new_lease_id, scan};
 use quorate_proto::{LeaseId, Revision, v1};
-use quorate_services::maintenance::{MaintenanceValue, Record, Records};
+use quorate_services::maintenance::{AWAY_MAX_MS, MaintenanceValue, Record, Records};
 use quorate_services::names::{MAINTENANCE_PREFIX, maintenance_of, span_of_prefix};
 use quorate_services::{DiscoveryError, Health, HostName, InstanceName, Maintenance, ServiceName};
 use quorate_state::command::{Compare, Delete, Owner, Put, Span, Target, Txn, TxnOp};
@@ -25,8 +25,6 @@ use super::register::Found;
 use super::report::{put_document, unchanged_since};
 use super::{Services, retry};
 
-/// A record outlives its instance by this: 90 days, because a repair can take weeks.
-const AWAY_MAX_MS: u64 = 90 * 24 * 3_600_000;
 /// The records of registered instances are renewed this often.
 const RENEWED_EVERY: Duration = Duration::from_mins(10);
 const PATIENCE: Duration = Duration::from_secs(5);

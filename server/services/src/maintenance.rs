@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{HostName, Maintenance, ServiceName};
 
+/// A record outlives its instance by this: 90 days, because a repair can take weeks.
+pub const AWAY_MAX_MS: u64 = 90 * 24 * 3_600_000;
+
 /// An instance with a record is in maintenance, whether it is registered or not.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Record {

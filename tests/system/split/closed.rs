@@ -68,7 +68,7 @@ fn expect(cluster: &Cluster, line: &str, code: i32, parts: &[&str]) {
 
 /// Starts a cluster of one member from a backup.
 pub(super) async fn restored(backup: &Path) -> Cluster {
-    let cluster = Cluster::prepare(1, &[]);
+    let cluster = Cluster::prepare(1, &["--replace"]);
     let flags = cluster.places[0].arguments().join(" ");
     expect(&cluster, &format!("snapshot restore {} {flags}", backup.display()), 0, &[]);
     cluster.started().await

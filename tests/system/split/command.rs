@@ -6,6 +6,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use quorate_proto::v1::move_subtree_request::Step;
+use quorate_proto::v1::{MoveSubtreeRequest, OtherCluster};
 use quorate_state::versions::MOVES;
 use quorate_tests::cluster::Cluster;
 use quorate_tests::process::released;
@@ -17,17 +19,17 @@ use serde_json::{Value as Json, json};
 use super::closed::{assert_ends, restored};
 use super::{TwoClusters, with_doors};
 
-const CLOSE: &str = "--at main rule close /k --note now-at-shard";
-const IMPORT: &str = "--at shard import quorate /k --from-at main";
+pub(super) const CLOSE: &str = "--at main rule close /k --note now-at-shard";
+pub(super) const IMPORT: &str = "--at shard import quorate /k --from-at main";
 const HOUR: Duration = Duration::from_hours(1);
 
 #[track_caller]
-fn expect(both: &TwoClusters, line: &str, code: i32, parts: &[&str]) {
+pub(super) fn expect(both: &TwoClusters, line: &str, code: i32, parts: &[&str]) {
     assert_ends(line, &both.run(line), code, parts);
 }
 
 #[track_caller]
-fn run_each(both: &TwoClusters, lines: &[&str]) {
+pub(super) fn run_each(both: &TwoClusters, lines: &[&str]) {
     for line in lines {
         expect(both, line, 0, &[]);
     }
@@ -41,7 +43,7 @@ fn stored(both: &TwoClusters) -> [(Json, String); 2] {
 
 /// The import and its dry run are refused, and change neither cluster.
 #[track_caller]
-fn assert_refused(both: &TwoClusters, line: &str, code: i32, parts: &[&str]) {
+pub(super) fn assert_refused(both: &TwoClusters, line: &str, code: i32, parts: &[&str]) {
     let before = stored(both);
     expect(both, &format!("{line} --dry-run"), code, parts);
     expect(both, line, code, parts);
@@ -54,7 +56,7 @@ async fn keys_below(cluster: &Cluster, prefix: &str) -> Vec<String> {
 }
 
 /// Starts both clusters, and puts `/k/a` into the source.
-async fn start() -> TwoClusters {
+pub(super) async fn start() -> TwoClusters {
     let both = TwoClusters::start(1).await;
     run_each(&both, &["--at main put /k/a 1"]);
     both
@@ -102,7 +104,7 @@ async fn a_subtree_moves_with_its_rules_and_a_second_run_changes_nothing() {
         ("--at shard put /k/frozen 1", 11, "frozen (incident)"),
         ("--at shard rule list", 0, "imported from main"),
         ("--at shard log /k", 0, "open after its import"),
-        ("--at main get /k/a", 0, "1"),
+        ("--at main get /k/a", 11, "has moved to the cluster shard"),
         ("--at main put /k/a 3", 11, "closed (now-at-shard)"),
         ("--at main rule list", 0, "moved to shard"),
         ("--at main log /k", 0, "move to the cluster shard"),
@@ -110,7 +112,7 @@ async fn a_subtree_moves_with_its_rules_and_a_second_run_changes_nothing() {
         ("--at shard get /k/a", 0, "3"),
         ("--at main rm -r /k/team", 11, "closed"),
         ("--at main rm -r /k/team --override --note moved", 0, ""),
-        ("--at main get /k/team/b", 3, ""),
+        ("--at main export /k/team --old-copy", 3, "no key"),
         ("--at main put /k/team/b 1 --override --note back", 11, "closed"),
     ] {
         expect(&both, line, code, &[words]);
@@ -131,6 +133,54 @@ async fn an_open_source_the_same_cluster_and_a_destination_with_keys_are_refused
 }
 
 #[tokio::test]
+async fn swapped_ends_are_named_at_each_step() {
+    let (both, swapped) = (start().await, "--at main import quorate /k --from-at shard");
+    for step in ["at", "--at shard rule close /k", CLOSE, IMPORT] {
+        run_each(&both, &[step]);
+        assert_refused(&both, swapped, 4, &["swapped"]);
+    }
+}
+
+#[tokio::test]
+async fn a_move_whose_end_the_source_does_not_record_fails() {
+    let both = start().await;
+    run_each(&both, &[CLOSE]);
+    // The source has promised nothing, so it refuses the last step.
+    let source = both.main.client().await.rule_list().await.unwrap();
+    let other = Some(OtherCluster { id: source.origin_id, name: "main".to_owned() });
+    let close_id = source.rules[0].close.as_ref().unwrap().id;
+    let request = MoveSubtreeRequest { path: "/k".to_owned(), other, close_id, ..Default::default() };
+    for step in [Step::Expect, Step::Complete] {
+        both.shard
+            .client()
+            .await
+            .move_subtree(MoveSubtreeRequest { step: step.into(), ..request.clone() })
+            .await
+            .unwrap();
+    }
+    expect(&both, IMPORT, 1, &["its source does not know that", "repeat the command"]);
+}
+
+#[tokio::test]
+async fn maintenance_moves_along_and_a_query_that_only_the_source_can_read_is_named_first() {
+    let both = start().await;
+    let register =
+        |at: &str, id: &str| format!("--at {at} service register web {id} --address 127.0.0.1 --port 1 --permanent");
+    let with_query = format!("{} --check http://127.0.0.1:1/health?token=1", register("main", "probed"));
+    run_each(&both, &[&register("main", "resting"), &with_query, "--at main service maintenance on web resting"]);
+    run_each(&both, &["--at main rule close /services/web"]);
+    let import = "--at shard import quorate /services/web --from-at main";
+    expect(&both, import, 4, &["1 permanent instance: /services/web/probed.", "--accept-loss"]);
+    assert_eq!(both.shard.client().await.rules().await.unwrap(), []);
+
+    expect(&both, &format!("{import} --accept-loss"), 0, &["/services/web/probed;", "maintenance of 1 instance"]);
+    run_each(&both, &[&register("shard", "resting")]);
+    let stored = both.shard.client().await.get("/services/web/resting").await.unwrap().kv.unwrap();
+    let document: Json = serde_json::from_slice(&stored.value).unwrap();
+    assert_eq!(document["health"], "maintenance", "{document}");
+}
+
+#[tokio::test]
 async fn a_destination_with_a_low_revision_is_refused_and_the_advice_works() {
     let mut both = TwoClusters::of(with_doors(1, &[]).await, with_doors(1, &[]).await);
     let lock = both.main.client().await.lock("/k/lock").acquire().await.unwrap();
@@ -143,7 +193,9 @@ async fn a_destination_with_a_low_revision_is_refused_and_the_advice_works() {
     both.shard = with_doors(1, &["--revision-above", &revision]).await;
     both.name_them("");
     run_each(&both, &[IMPORT]);
-    assert!(both.shard.client().await.lock("/k/lock").acquire().await.unwrap().token() > token);
+    let lock = both.shard.client().await.lock("/k/lock").acquire().await.unwrap();
+    assert!(lock.token() > token);
+    assert!(lock.token().to_string().len() <= 14, "Lua writes numbers with 14 digits");
 }
 
 #[tokio::test]

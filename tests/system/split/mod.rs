@@ -3,7 +3,9 @@
 mod closed;
 mod command;
 mod contenders;
+mod old_copy;
 mod programs;
+mod restores;
 
 use std::process::{Command, Output, Stdio};
 

@@ -5,6 +5,7 @@
 
 mod moves;
 mod overview;
+pub mod records;
 
 use serde_json::{Value as Json, json};
 
@@ -22,7 +23,7 @@ The names are in ~/.config/quorate/config.toml. Each cluster has the options of 
   endpoints = [\"10.0.0.1:2379\", \"10.0.0.2:2379\", \"10.0.0.3:2379\"]
   tls-dir = \"prod\"          # ~/.config/quorate/prod has ca.crt, client.crt and client.key
 
-With --status, the exit code is 5 if a cluster has no leader. It is 1 if a subtree has moved, and is open in two clusters.
+With --status, the exit code is 5 if a cluster has no leader, or does not answer in time. It is 1 if a subtree has moved, and is open in two clusters.
 
 Examples:
   quorate at

@@ -26,6 +26,8 @@ use crate::view::View;
 use crate::{history, scan};
 
 pub(super) const IS_CLOSED: &str = "it is closed";
+/// The step in the event of [`MoveStep::Complete`].
+pub(super) const IMPORT_ENDED: &str = "open after its import";
 const IS_OPEN: &str = "it has no close of its own";
 const WAS_OPENED: &str = "it was opened since the import began";
 const HAS_KEYS: &str = "this cluster has keys there";
@@ -260,12 +262,23 @@ impl<S: Read> Draft<'_, S> {
             }
             MoveStep::Confirm { .. } => RuleEventKind::Closed("move complete".to_owned()),
             MoveStep::Open { .. } => RuleEventKind::Opened("open".to_owned()),
-            MoveStep::Complete { .. } => RuleEventKind::Opened("open after its import".to_owned()),
+            MoveStep::Complete { .. } => RuleEventKind::Opened(IMPORT_ENDED.to_owned()),
         };
         if self.rules.get(&name).is_none() {
             let uncounted = matches!(step, MoveStep::Close { .. }).then_some(self.head.revision);
             self.set_usage(&name, &Usage { uncounted, kept_after: self.head.revision, ..Usage::default() });
         }
+        Ok(self.store_move(name, rule, event, pass)?)
+    }
+
+    /// Writes a rule whose close or arrival has changed. It must have a usage.
+    pub(super) fn store_move(
+        &mut self,
+        name: RuleName,
+        rule: Rule,
+        event: RuleEventKind,
+        pass: Pass<'_>,
+    ) -> Result<(), Fault> {
         self.add_event(name.clone(), event, pass)?;
         if rule.close.is_some() {
             self.end_rollouts(RolloutEnd::OvertakenByClose, pass, |_, other, _| overlap(other, &name.path))?;
@@ -278,7 +291,7 @@ impl<S: Read> Draft<'_, S> {
     }
 }
 
-fn has_keys<R: Read>(read: &R, path: &Key) -> Result<bool, Fault> {
+pub(super) fn has_keys<R: Read>(read: &R, path: &Key) -> Result<bool, Fault> {
     let mut is_found = false;
     for bounds in ranges_of(path.as_bytes()) {
         scan::scan_current(read, &bounds, false, |_, _| {

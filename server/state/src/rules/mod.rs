@@ -5,6 +5,7 @@
 //! | `change.rs` | the commands that set, count and delete rules |
 //! | `close.rs` | the commands that close a subtree, open it, and move it to another cluster |
 //! | `moved.rs` | the content of a subtree that moves |
+//! | `recovery.rs` | the paths that a restore leaves closed |
 //! | `events.rs` | the last ends of rollouts and changes of rules |
 //! | `judge.rs` | counts the changes of each command, and refuses it if it breaks a rule |
 //! | `room.rs` | how many rules, schemas and histories the operator and each team may have |
@@ -27,6 +28,7 @@ mod judge;
 pub(crate) mod kept;
 mod limits;
 mod moved;
+mod recovery;
 mod rollout;
 mod room;
 mod violations;
@@ -46,6 +48,7 @@ pub use events::{EventCounts, RolloutEnd, RuleEvent, RuleEventKind};
 pub(crate) use judge::Pass;
 pub use limits::{Breach, Budget, Cause, Limits, LimitsChange, Spent, Usage};
 pub use moved::{MOVED_RECORDS_MAX, MovedKey, MovedRecord, SubtreePage, SubtreeQuery};
+pub use recovery::{MoveRecord, MoveRecords, close_rewound, keep_closed};
 pub(crate) use rollout::advice;
 pub use rollout::{OFFERED_BYTES_MAX, Offer, Rollout};
 pub use violations::Violation;

@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! - All clusters are asked at once, each with its own credentials. One that does not answer has a row too.
+//! - A cluster whose rules do not arrive counts as one that does not serve, because its moves are unknown.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,12 +14,11 @@ use quorate_base::runbook::split_alarm;
 use serde_json::{Value as Json, json};
 
 use super::moves::{self, MoveFindings};
+use super::records;
 use crate::clusters::Clusters;
 use crate::commands::status::{self, PATIENCE, Row};
-use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::output::{Output, byte_count, note, printable, without_controls};
-use crate::target::{TargetArgs, Values};
 
 /// The answers of one cluster.
 struct ClusterView<'a> {
@@ -31,7 +31,7 @@ struct ClusterView<'a> {
 }
 
 pub async fn run(clusters: &Clusters, timeout: Duration, output: Output) -> Result<(), Failure> {
-    let views = join_all(clusters.all.keys().map(|name| ClusterView::ask(name, timeout.min(PATIENCE)))).await;
+    let views = join_all(clusters.all.keys().map(|name| ClusterView::ask(name, timeout))).await;
     let answered: Vec<_> = views.iter().filter_map(|view| Some((view.name, view.rules.as_ref()?))).collect();
     let MoveFindings { dangers, mut notes } = moves::check(&answered);
     for view in &views {
@@ -64,14 +64,24 @@ pub async fn run(clusters: &Clusters, timeout: Duration, output: Output) -> Resu
 
 impl<'a> ClusterView<'a> {
     async fn ask(name: &'a str, timeout: Duration) -> Self {
-        let target = TargetArgs { flags: [("at", name.to_owned())].into(), variables: Values::new() };
-        let connected = Connection::unattended(&target, timeout).and_then(|it| Ok((it.client()?, it)));
-        let (client, connection) = match connected {
+        // The rules need a quorum, so they get the whole time.
+        let connected = records::connect(name, timeout).and_then(|whole| {
+            let short = whole.within(timeout.min(PATIENCE));
+            Ok((whole.client()?, short.client()?, short))
+        });
+        let (patient, client, connection) = match connected {
             Ok(connected) => connected,
             Err(failure) => return Self { name, rows: Vec::new(), failure: Some(failure), rules: None },
         };
-        let (rows, rules) = tokio::join!(status::of_members(&client, &connection, false), client.rule_list());
-        Self { name, failure: status::verdict(&rows).err(), rows, rules: rules.ok().filter(|it| !it.caller_is_team) }
+        let rows = status::of_members(&client, &connection, false).await;
+        let rules = match status::verdict(&rows) {
+            Ok(()) => readable(patient.rule_list().await.map_err(Failure::from)),
+            Err(failure) => Err(failure),
+        };
+        match rules {
+            Ok(rules) => Self { name, rows, failure: None, rules },
+            Err(failure) => Self { name, rows, failure: Some(failure), rules: None },
+        }
     }
 
     fn answers(&self) -> impl Iterator<Item = &Status> {
@@ -122,5 +132,26 @@ impl<'a> ClusterView<'a> {
             "keys": self.newest().map(|it| it.keys), "store_bytes": self.newest().map(|it| it.store_bytes),
             "alarms": self.alarms(), "closed": closed, "error": self.failure.as_ref().map(ToString::to_string),
         })
+    }
+}
+
+/// `None`: the login may not see all rules.
+fn readable(answer: Result<RuleList, Failure>) -> Result<Option<RuleList>, Failure> {
+    match answer {
+        Ok(list) => Ok(Some(list).filter(|list| !list.caller_is_team)),
+        Err(Failure::Denied(_)) => Ok(None),
+        Err(failure) => Err(Failure::Unavailable(format!("its moves were not checked: {failure}"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_missing_right_excuses_missing_rules() {
+        assert!(matches!(readable(Err(Failure::Denied("no login".to_owned()))), Ok(None)));
+        let slow = readable(Err(Failure::Unavailable("no answer within 1 s".to_owned())));
+        assert!(matches!(slow, Err(Failure::Unavailable(text)) if text.ends_with("no answer within 1 s")));
     }
 }

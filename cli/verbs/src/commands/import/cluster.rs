@@ -8,6 +8,10 @@
 
 mod content;
 mod hints;
+mod instances;
+mod plan;
+#[cfg(test)]
+mod search;
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +25,9 @@ use serde_json::json;
 
 use self::content::Counts;
 use self::hints::Hints;
+use self::plan::{STAGES, Stage, Start};
 use super::open::OpenArgs;
+use crate::commands::at::records;
 use crate::commands::diff::subtree::counted;
 use crate::commands::rule::limits::subtree;
 use crate::connection::Connection;
@@ -33,7 +39,8 @@ use crate::{candidates, input};
 pub const EXAMPLES: &str = "\
 Close the subtree at the source first. The import waits until no key in it is in use. It then copies keys, attributes, \
 counters and rules, compares the copy, and opens the subtree here. The source stays closed. If the command fails, repeat it.
-Keys get new revisions. History, leases, instances and accounts do not move. With access control, it needs the role root in both clusters.
+The source then refuses reads of the subtree. Keys get new revisions. History, leases, instances and accounts do not move.
+With access control, it needs the role root in both clusters.
 Exit code 4 if the move would not be safe, 7 if a key is still in use after --wait.
 
 Examples:
@@ -59,6 +66,9 @@ pub struct ClusterArgs {
     /// Leave out keys with a plain lease, such as the events of Kubernetes. Unsafe if a program uses such a key as a lock
     #[arg(long)]
     skip_leased: bool,
+    /// Move although the checks of permanent instances have queries that only the source can read
+    #[arg(long)]
+    accept_loss: bool,
     #[command(flatten)]
     open: OpenArgs,
     /// Make all checks, also of an open source, count the keys and name those in use, but change nothing
@@ -78,27 +88,40 @@ struct SubtreeMove {
     args: ClusterArgs,
     source: MoveSide,
     here: MoveSide,
+    start: Start,
     /// That of the source. 0 only in a dry run.
     close_id: u64,
+}
+
+/// What has moved, or would move.
+#[derive(Default)]
+struct Moved {
+    counts: Counts,
+    rules: usize,
+    maintenance: usize,
+    /// `None` in a dry run.
+    digest: Option<u64>,
 }
 
 pub async fn run(args: ClusterArgs, connection: &Connection, output: Output) -> Result<(), Failure> {
     let (began, path) = (Instant::now(), printable(args.path.as_bytes()));
     let moving = SubtreeMove::new(args, connection).await?;
     let (from, dry_run) = (&moving.source.cluster.name, moving.args.dry_run);
-    if moving.is_complete() {
-        moving.confirm().await;
+    if let Start::AlreadyMoved { is_confirmed } = moving.start {
+        if !is_confirmed && !dry_run {
+            moving.confirm().await?;
+        }
         let text = || format!("{path} has already moved here from {from}");
         return output.either(text, || json!({"path": moving.args.path, "dry_run": dry_run, "already_moved": true}));
     }
     moving.check().await?;
     let hints = Hints::read(&moving).await?;
-    let (counts, rules, digest) = if dry_run {
-        (moving.survey().await?, moving.moved_rules().await?.len(), None)
+    let Moved { counts, rules, maintenance, digest } = if dry_run {
+        let (counts, rules) = (moving.survey().await?, moving.moved_rules().await?.len());
+        Moved { counts, rules, maintenance: moving.maintenance().await?.len(), digest: None }
     } else {
         moving.carry_out().await?
     };
-    moving.confirm().await;
     let Counts { keys, leased, instances, in_use, in_use_count } = &counts;
     let took_ms = began.elapsed().as_millis();
     let digest = digest.map(|digest| format!("{digest:016x}"));
@@ -112,9 +135,12 @@ pub async fn run(args: ClusterArgs, connection: &Connection, output: Output) -> 
     let document = json!({
         "path": moving.args.path, "dry_run": dry_run, "already_moved": false, "keys": keys, "rules": rules, "digest": digest,
         "skipped_leased": leased, "skipped_instances": instances, "in_use": in_use, "in_use_count": in_use_count,
-        "roles": hints.roles, "warnings": hints.warnings, "took_ms": took_ms,
+        "roles": hints.roles, "warnings": hints.warnings, "maintenance": maintenance, "took_ms": took_ms,
     });
     output.either(|| format!("{first}\n{left_out}; it took {took_ms} ms"), || document)?;
+    if maintenance > 0 {
+        note(&format!("the maintenance of {} moves along", counted(maintenance, "instance")));
+    }
     hints.print(&counts);
     Ok(())
 }
@@ -151,34 +177,36 @@ impl SubtreeMove {
             return Err(Failure::Usage(text.to_owned()));
         }
         let close_id = source.rule(&args.path).and_then(|rule| rule.close.as_ref()).map_or(0, |close| close.id);
-        Ok(Self { args, source, here, close_id })
-    }
-
-    fn is_complete(&self) -> bool {
-        let arrival = self.here.rule(&self.args.path).and_then(|rule| rule.arrival.as_ref());
-        let of_source = arrival.filter(|it| it.source.as_ref().is_some_and(|it| it.id == self.source.cluster.id));
-        of_source.is_some_and(|arrival| arrival.complete && arrival.close_id == self.close_id)
-    }
-
-    /// The id of the cluster to which the source has handed over the subtree.
-    fn confirmed_destination(&self) -> Option<u64> {
-        let close = self.source.rule(&self.args.path)?.close.as_ref().filter(|close| close.confirmed)?;
-        close.destination.as_ref().map(|destination| destination.id)
+        let [theirs, ours] = [&source, &here].map(|side| records::of(&side.cluster.name, &side.rules));
+        let start = plan::start(args.path.as_bytes(), &theirs, &ours);
+        Ok(Self { args, source, here, start, close_id })
     }
 
     async fn check(&self) -> Result<(), Failure> {
-        let (path, from) = (printable(self.args.path.as_bytes()), &self.source.cluster.name);
-        if self.confirmed_destination() == Some(self.here.cluster.id) {
-            return Err(Failure::Precondition(format!(
+        let (path, from, to) =
+            (printable(self.args.path.as_bytes()), &self.source.cluster.name, &self.here.cluster.name);
+        let refusal = match self.start {
+            Start::Swapped => Some(format!(
+                "{path} moves from {to} to {from}, so the ends are swapped; name the destination with --at, and the source \
+                 with --from-at"
+            )),
+            Start::Forgotten => Some(format!(
                 "{from} says that {path} has moved to this cluster, which has no record of a complete import. If this \
                  cluster was restored, use a later backup, or see docs/operate/split.md"
-            )));
-        }
-        if self.close_id == 0 {
-            if !self.args.dry_run {
-                let text = format!("{path} is not closed at {from}; run `quorate rule close {path}` there first");
-                return Err(Failure::Precondition(text));
+            )),
+            _ if self.looks_swapped().await => Some(format!(
+                "{path} has keys at the destination {to}, and none at the source {from}, so the ends may be swapped; name \
+                 the destination with --at, and the source with --from-at. If they are right, delete the keys here"
+            )),
+            Start::NotClosed if !self.args.dry_run => {
+                Some(format!("{path} is not closed at {from}; run `quorate rule close {path}` there first"))
             }
+            _ => None,
+        };
+        if let Some(text) = refusal {
+            return Err(Failure::Precondition(text));
+        }
+        if self.start == Start::NotClosed {
             note(&format!("{path} is not closed at {from} yet, which only the real run needs"));
         } else {
             self.step(Step::Promise, true).await?;
@@ -186,11 +214,22 @@ impl SubtreeMove {
         let protection = self.source.has_access_control.then(|| format!("{from} has access control"));
         self.args.open.check(protection, &self.here.client).await?;
         // The advice for a low revision would lead to a second destination, if this cluster has the subtree already.
-        if self.here.rule(&self.args.path).is_none_or(|rule| rule.arrival.is_none() || rule.close.is_some()) {
-            self.check_revision().await?;
-        }
         self.step(Step::Expect, true).await?;
-        self.check_slot().await
+        self.check_revision().await?;
+        self.check_slot().await?;
+        self.check_queries().await
+    }
+
+    /// Only the advice depends on it, because a destination with keys is refused anyway.
+    async fn looks_swapped(&self) -> bool {
+        let path = &self.args.path;
+        let has_keys = async |side: &MoveSide| {
+            let below = side.client.prefix(input::prefix_below(path)).keys_only().limit(1).await.ok()?;
+            Some(!below.kvs.is_empty() || side.client.get(path.clone()).await.ok()?.kv.is_some())
+        };
+        self.here.rule(path).is_none_or(|rule| rule.arrival.is_none())
+            && has_keys(&self.here).await == Some(true)
+            && has_keys(&self.source).await == Some(false)
     }
 
     /// A job whose lock has the path itself as its name keeps its slot beside the subtree.
@@ -213,14 +252,13 @@ impl SubtreeMove {
         }
     }
 
-    /// Each token, zxid and index of the source is at most its revision. That rises for ever, so the check ends with the promise.
     async fn check_revision(&self) -> Result<(), Failure> {
-        if self.source.rule(&self.args.path).and_then(|rule| rule.close.as_ref()?.destination.as_ref()).is_some() {
+        if matches!(self.start, Start::Move { compares_revisions: false, .. }) {
             return Ok(());
         }
         let (theirs, ours) = tokio::try_join!(self.source.client.rule_list(), self.here.client.rule_list())?;
         let (theirs, ours) = (theirs.revision, ours.revision);
-        if ours > theirs {
+        if plan::keeps_tokens_rising(theirs, ours) {
             return Ok(());
         }
         Err(Failure::Precondition(format!(
@@ -230,36 +268,46 @@ impl SubtreeMove {
         )))
     }
 
-    /// Returns the counts, the number of rules, and the digest of the copy.
-    async fn carry_out(&self) -> Result<(Counts, usize, Option<u64>), Failure> {
-        let steps = async {
-            self.step(Step::Expect, false).await?;
-            let counts = self.wait_until_unused().await?;
-            tokio::try_join!(self.check_revision(), self.check_slot())?;
-            self.step(Step::Promise, false).await?;
-            let digest = self.copy_and_compare(counts.keys).await?;
-            let rules = self.copy_rules().await?;
-            self.step(Step::Complete, false).await?;
-            Ok((counts, rules, Some(digest)))
-        };
-        steps.await.map_err(|failure| match failure {
-            Failure::Busy(_) | Failure::Precondition(_) => failure,
-            Failure::Denied(text) => Failure::Denied(format!("{text}. {UNFINISHED}")),
-            Failure::OutcomeUnknown(text) => Failure::Failed(format!("{text}. {UNFINISHED}")),
-            other => Failure::Failed(format!("{other}. {UNFINISHED}")),
-        })
+    async fn carry_out(&self) -> Result<Moved, Failure> {
+        let mut moved = Moved::default();
+        for stage in STAGES {
+            self.take(stage, &mut moved).await.map_err(|failure| match failure {
+                _ if stage == Stage::Confirm => failure,
+                Failure::Busy(_) | Failure::Precondition(_) => failure,
+                Failure::Denied(text) => Failure::Denied(format!("{text}. {UNFINISHED}")),
+                Failure::OutcomeUnknown(text) => Failure::Failed(format!("{text}. {UNFINISHED}")),
+                other => Failure::Failed(format!("{other}. {UNFINISHED}")),
+            })?;
+        }
+        Ok(moved)
     }
 
-    /// The subtree is open here, so a failure of this step is only a note.
-    async fn confirm(&self) {
-        if !self.args.dry_run
-            && self.confirmed_destination().is_none()
-            && let Err(failure) = self.step(Step::Confirm, false).await
-        {
-            note(&format!(
-                "the move is complete, but its source does not know that; repeat the command before you delete the old copy ({failure})"
-            ));
+    async fn take(&self, stage: Stage, moved: &mut Moved) -> Result<(), Failure> {
+        match stage {
+            Stage::Expect => self.step(Step::Expect, false).await?,
+            Stage::Wait => moved.counts = self.wait_until_unused().await?,
+            Stage::Recheck => {
+                tokio::try_join!(self.check_revision(), self.check_slot())?;
+            }
+            Stage::Promise => self.step(Step::Promise, false).await?,
+            Stage::Copy => {
+                moved.digest = Some(self.copy_and_compare(moved.counts.keys).await?);
+                moved.rules = self.copy_rules().await?;
+                moved.maintenance = self.copy_maintenance().await?;
+            }
+            Stage::Complete => self.step(Step::Complete, false).await?,
+            Stage::Confirm => self.confirm().await?,
         }
+        Ok(())
+    }
+
+    async fn confirm(&self) -> Result<(), Failure> {
+        self.step(Step::Confirm, false).await.map_err(|failure| {
+            Failure::Failed(format!(
+                "the subtree is open here, but its source does not know that, and still answers reads with the old values; \
+                 repeat the command ({failure})"
+            ))
+        })
     }
 
     async fn step(&self, step: Step, dry_run: bool) -> Result<(), Failure> {
