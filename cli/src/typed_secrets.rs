@@ -1,11 +1,13 @@
-//! Keeps the credentials of a URL among the arguments out of error messages, which pipelines record.
+//! Keeps the credentials of a URL among the arguments and variables out of error messages, which pipelines record.
 //!
 //! Invariants:
 //! - It needs to know no flag. So it also covers the messages of the parser, and of verbs that are added later.
 
 /// Replaces each part of the message that repeats the user, the password or the query of an argument.
 pub fn masked(message: String) -> String {
-    std::env::args_os().skip(1).fold(message, |message, argument| without(&argument.to_string_lossy(), message))
+    let variables = std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"QUORATE_"));
+    let typed = std::env::args_os().skip(1).chain(variables.map(|(_, value)| value));
+    typed.fold(message, |message, argument| without(&argument.to_string_lossy(), message))
 }
 
 fn without(argument: &str, mut message: String) -> String {
@@ -14,7 +16,16 @@ fn without(argument: &str, mut message: String) -> String {
     // A password may have any character, so the last `@` ends it.
     let user = rest.rsplit_once('@').map(|(user, _)| user).filter(|user| has_scheme || user.contains(':'));
     let query = rest.rsplit_once('?').map(|(_, query)| query).filter(|_| has_scheme);
-    let secrets = [user.map(|user| (format!("{user}@"), "…@")), query.map(|query| (format!("?{query}"), "?…"))];
+    // A parser of lists or of URLs may have cut the password.
+    let start = user.and_then(|user| user.split_once([',', ' ', '/', '?', '#'])).map(|(start, _)| start);
+    let start =
+        start.filter(|start| start.split_once(':').is_some_and(|(_, password)| password.parse::<u16>().is_err()));
+    let secrets = [
+        user.map(|user| (format!("{user}@"), "…@")),
+        start.map(|start| (start.to_owned(), "…")),
+        start.map(|start| (start.to_lowercase(), "…")),
+        query.map(|query| (format!("?{query}"), "?…")),
+    ];
     for (secret, mask) in secrets.into_iter().flatten().filter(|(secret, _)| secret.len() > 1) {
         let escaped = format!("{secret:?}");
         message = message.replace(&secret, mask).replace(&escaped[1..escaped.len() - 1], mask);
@@ -38,5 +49,6 @@ mod tests {
             let message = without(argument, format!("{argument} or {argument:?}"));
             assert_eq!(message, format!("{shown} or \"{shown}\""));
         }
+        assert_eq!(without("http://ann:Pa,ss@db", "`ann:pa` is no host".to_owned()), "`…` is no host");
     }
 }

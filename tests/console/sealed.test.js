@@ -44,6 +44,7 @@ const EDITS = [
   ["$A", "$B\n", "saves"],
   ["a: $A", "$B", "saves"],
   ["a: $A", "renamed: $A", "saves"],
+  ["a: $A\nb: 1", "b: 1", "saves"],
   ["a: $A\nb: $B", "b: $B", "saves"],
   ["# a: $A\nb: 1", "b: 2", "saves"],
   ["plain", "$A", "saves"],

@@ -69,7 +69,7 @@ async fn write_in_each_way(cluster: &Cluster, member: usize, name: &str, value: 
     for typed in [
         format!("put {key} {value}"),
         format!("txn {dir}/c.txn"),
-        format!("import consul --file {dir}/c.json --to /c --merge"),
+        format!("import consul --file {dir}/c.json --to /c --merge --accept-loss"),
         format!("rollout {dir}/c.yaml --to /c --dry-run --show-values"),
         format!("import file {dir}/c.yaml --to /c --dry-run --show-values"),
         format!("import file {dir}/c.yaml --to /c --dry-run --show-values --output json"),

@@ -243,7 +243,7 @@ pub fn endpoint(text: &str) -> Result<String, String> {
     let address = address.trim_end_matches('/');
     let form = "an endpoint is host:port, as in 127.0.0.1:2379";
     let (host, port) = address.rsplit_once(':').ok_or_else(|| form.to_owned())?;
-    if host.is_empty() || host.contains('/') || port.parse::<u16>().is_err() {
+    if host.is_empty() || host.contains(['/', '@']) || port.parse::<u16>().is_err() {
         return Err(form.to_owned());
     }
     Ok(format!("{scheme}{address}"))

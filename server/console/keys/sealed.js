@@ -17,7 +17,7 @@ import { notice } from "../lib/widgets.js";
  * How often a word is in a value.
  * @typedef {object} Uses
  * @property {number} all
- * @property {number} names As the first word of a line, or before `:` or `=`.
+ * @property {number} names As the first word of a line, or before `:` or `=`. Text that is glued to its sealed text counts too.
  * @property {number} sealed The sealed texts that follow it.
  */
 
@@ -27,6 +27,7 @@ const MARK = `${PREFIX}YWdlLWVuY3J5cHRpb24ub3JnL3Yx`;
 export const SEALED = new RegExp(`${MARK}[A-Za-z0-9+/]*={0,2}`, "g");
 const ALONE = new RegExp(`^\ufeff*${SEALED.source}\\s*$`);
 const WORDS = /([\p{Alphabetic}\p{N}_.]+)(["' \t]*[:=])?/gu;
+const GLUED = /^[\p{Alphabetic}\p{N}]/u;
 const UNUSED = { all: 0, names: 0, sealed: 0 };
 const COMMENT_LINE = /^\s*(#|;|\/\/|<!--)/;
 const LABEL = "(sealed)";
@@ -139,10 +140,9 @@ function unsealedFields(old, next) {
     return plain(after.get(word)) > plain(before.get(word));
   };
   const words = [...after.keys()];
-  const keepsSeals = words.some((word) => sealedIn(after, word) > 0);
   const hasNewText = words.some((word) => sealedIn(after, word) <= sealedIn(before, word) && hasMorePlain(word, "all"));
   const isLost = (/** @type {string} */ word) =>
-    (sealedIn(after, word) < sealedIn(before, word) && (hasNewText || !keepsSeals)) ||
+    (sealedIn(after, word) < sealedIn(before, word) && hasNewText) ||
     (sealedIn(before, word) > 0 && hasMorePlain(word, "names"));
   return [...before.keys()].filter(isLost);
 }
@@ -159,6 +159,7 @@ function wordsOf(value) {
     let isFirst = true;
     for (const [at, part] of line.split(SEALED).entries()) {
       if (at > 0) last.sealed += 1;
+      if (at > 0 && GLUED.test(part)) last.names += 1;
       for (const [, word = "", assignment] of part.matchAll(WORDS)) {
         if (word !== "value") {
           last = words.get(word) ?? { ...UNUSED };

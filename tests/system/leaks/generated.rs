@@ -84,6 +84,7 @@ async fn a_marked_secret_is_found_in_no_place_where_it_does_not_belong() {
     let mut sent = Vec::new();
     for (seed, way) in seeds(6, 6).flat_map(|seed| WAYS.map(|way| (seed, way))) {
         let mut case = Case::new(&cluster, seed, way);
+        case.write("secret", &case.secret);
         case.shell("quorate seal keygen > a.key 2> a.pub");
         match way {
             Way::ForeignHost => case.foreign_host().await,
@@ -151,7 +152,7 @@ impl<'a> Case<'a> {
     }
 
     async fn foreign_host(&mut self) {
-        self.shell(r#"quorate put $TOP/secret -- "$SECRET"; quorate put $TOP/control $CONTROL"#);
+        self.shell("quorate put $TOP/secret @secret; quorate put $TOP/control $CONTROL");
         let foreign = [
             *self.rng.choose(&["", "localhost.", "127.0.0.1.", "n1."]),
             "page.example",
@@ -166,7 +167,7 @@ impl<'a> Case<'a> {
     }
 
     async fn tools_and_acl(&mut self) {
-        self.shell(r#"quorate put $TOP/secret -- "$SECRET"; quorate put $TOP/control $CONTROL"#);
+        self.shell("quorate put $TOP/secret @secret; quorate put $TOP/control $CONTROL");
         let client = self.cluster.client().await;
         let mut revisions = vec![client.put("/mark", "").await.unwrap().header.revision];
         client.put("/mark", "").await.unwrap();
@@ -212,7 +213,7 @@ impl<'a> Case<'a> {
             format!("CONSUL_HTTP_TOKEN={token} quorate import {import} --from {from} {login} --merge --to $TOP");
         self.shell(&format!("umask 077; echo 'a long password' > password; {at_source} user password root < password"));
         self.shell(&format!("{at_source} put /key $CONTROL; {import} --accept-open"));
-        self.shell(&format!(r#"{at_source} put /key -- "$SECRET""#));
+        self.shell(&format!("{at_source} put /key @secret"));
         let flags = *self.rng.choose(&["", "--dry-run", "--output json"]);
         self.refused(&format!("{import} {flags}"), "--accept-open");
         self.shell("quorate get $TOP/ --prefix");
@@ -227,7 +228,7 @@ impl<'a> Case<'a> {
         self.write("schema.json", &json!({"properties": fields, "additionalProperties": false}).to_string());
         self.shell("quorate rule set $TOP --schema schema.json; quorate put $TOP/name $CONTROL; quorate get $TOP/name");
         if self.rng.happens(300) {
-            self.shell("quorate rule freeze $TOP --reason test");
+            self.shell("quorate rule freeze $TOP --note test");
         }
         let document = json!({"password": self.secret}).to_string();
         let mut etcd = etcd_client::Client::connect([&self.cluster.places[self.member].client], None).await.unwrap();
@@ -274,12 +275,12 @@ impl<'a> Case<'a> {
 
     fn plain_wire(&mut self) {
         let mode = *self.rng.choose(&["required", "' On '", "true", "1"]);
-        assert!(!self.try_shell(&format!(r#"QUORATE_TLS={mode} quorate --timeout 200ms put $TOP -- "$SECRET""#)));
+        assert!(!self.try_shell(&format!("QUORATE_TLS={mode} quorate --timeout 200ms put $TOP @secret")));
         self.shell("QUORATE_TLS=off quorate put $TOP $CONTROL; quorate history $TOP");
     }
 
     fn diff(&mut self) {
-        self.shell(r#"quorate put $TOP/a/key -- "$SECRET"; quorate put $TOP/b/key $CONTROL"#);
+        self.shell("quorate put $TOP/a/key @secret; quorate put $TOP/b/key $CONTROL");
         self.write("new.json", r#"{"key": "new"}"#);
         let verbs = ["import file new.json --dry-run --to", "rollout new.json --dry-run --to", "diff /nothing"];
         let (verb, format) = (*self.rng.choose(&verbs), *self.rng.choose(&["table", "json"]));

@@ -48,8 +48,13 @@ pub enum MemberCommand {
 #[derive(Debug, Args)]
 pub struct AddArgs {
     /// Address at which the new member will serve other members
-    #[arg(value_name = "HOST:PORT")]
+    #[arg(value_name = "HOST:PORT", value_parser = without_login)]
     pub peer_address: String,
+}
+
+/// The list of members would show a password to each reader.
+fn without_login(address: &str) -> Result<String, &'static str> {
+    if address.contains('@') { Err("a peer address has no login; write host:port") } else { Ok(address.to_owned()) }
 }
 
 #[derive(Debug, Args)]

@@ -39,6 +39,32 @@ impl SealGuard {
         stream::iter(puts).map(check).buffered(READS_AT_ONCE).try_collect().await
     }
 
+    /// A file that moves a password to another key must keep it sealed. Each change has its key and both its values.
+    pub fn check_pruning<'c>(
+        self,
+        changes: impl Iterator<Item = (&'c [u8], Option<&'c [u8]>, Option<&'c [u8]>)>,
+    ) -> Result<(), Failure> {
+        let has_seal = |value| sealed::text_with_seals(value).is_some();
+        let (mut pruned, mut added_plain, mut added_sealed) = (Vec::new(), None, 0);
+        for change in changes {
+            match change {
+                (key, Some(old), None) if has_seal(old) => pruned.push(key),
+                (_, None, Some(new)) if has_seal(new) => added_sealed += 1,
+                (key, None, Some(new)) if !new.is_empty() => added_plain = added_plain.or(Some(key)),
+                _ => {}
+            }
+        }
+        match (pruned.get(added_sealed), added_plain) {
+            (Some(gone), Some(new)) if !self.allow_plain => Err(Failure::Refused(format!(
+                "the sealed key {} would go, and the new key {} is not sealed; seal its value with quorate seal, delete the \
+                 old key in a step of its own, or add --allow-plain",
+                printable(gone),
+                printable(new)
+            ))),
+            _ => Ok(()),
+        }
+    }
+
     /// `old` is empty for a new key.
     pub fn check(self, key: &[u8], old: &[u8], new: &[u8]) -> Result<(), Failure> {
         let (old, new) = (sealed::text_with_seals(old).unwrap_or_default(), str::from_utf8(new).unwrap_or_default());
@@ -85,20 +111,19 @@ fn is_unsealed(old: &str, new: &str) -> bool {
     }
     let (before, after) = (words(old), words(new));
     let earlier = |word: &str| before.get(word).copied().unwrap_or_default();
-    let has_seals = |words: &BTreeMap<&str, Uses>| words.values().any(|uses| uses.sealed > 0);
     let has_lost_seal = before.iter().any(|(word, uses)| after.get(word).map_or(0, |it| it.sealed) < uses.sealed);
     let has_new_text =
         after.iter().any(|(word, uses)| uses.sealed <= earlier(word).sealed && uses.plain() > earlier(word).plain());
     let is_repeated =
         after.iter().any(|(word, uses)| earlier(word).sealed > 0 && uses.plain_names() > earlier(word).plain_names());
-    has_lost_seal && (has_new_text || !has_seals(&after)) || is_repeated
+    has_lost_seal && has_new_text || is_repeated
 }
 
 /// How often a word is in a value.
 #[derive(Default, Clone, Copy)]
 struct Uses {
     all: usize,
-    /// As the first word of a line, or before `:` or `=`.
+    /// As the first word of a line, or before `:` or `=`. Text that is glued to its sealed text counts too.
     names: usize,
     /// The sealed texts that follow it.
     sealed: usize,
@@ -124,6 +149,7 @@ fn words(value: &str) -> BTreeMap<&str, Uses> {
         let (mut end, mut is_first) = (0, true);
         for span in sealed::spans(line).chain(std::iter::once(line.len()..line.len())) {
             let mut rest = &line[end..span.start];
+            words.entry(last).or_default().names += usize::from(end > 0 && rest.starts_with(char::is_alphanumeric));
             while let Some(start) = rest.find(is_in_word) {
                 let word;
                 (word, rest) =
@@ -172,6 +198,7 @@ mod tests {
             ("<a>$</a><b>$</b>", "<a>hunter2</a><b>$</b>", true),
             ("a: $", "b: hunter2", true),
             ("a=$", "a=$\na=hunter2", true),
+            ("a=1\nb=$", "a=1", false),
             ("a $", "a hunter2\na $", true),
             (r#"{"a": "$"}"#, r#"{"a": "$", "a" : "hunter2"}"#, true),
             ("a: $\nb: $", "a: $\nc: hunter2", true),
@@ -205,6 +232,7 @@ mod tests {
         for length in [10, MARK.len(), 200, text.len() - 1] {
             assert!(refusal("", &text[..length]).unwrap().contains("cut off"), "{length}");
         }
+        assert!(refusal(&format!("a={text}"), &format!("a={text}hunter2")).is_some());
         assert_eq!(refusal(&format!("a: {MARK}\nb: 1"), &format!("a: {MARK}\nb: 2")), None);
     }
 }

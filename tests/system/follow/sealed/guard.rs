@@ -50,6 +50,21 @@ async fn a_plain_value_replaces_a_sealed_one_only_with_the_flag() {
 }
 
 #[tokio::test]
+async fn a_file_moves_a_password_to_another_key_only_sealed() {
+    let shell = Shell::of(Cluster::start(1).await);
+    let sealed = shell.ok("echo password | quorate seal @a.pub");
+    shell.ok(&format!("quorate put /c/db/password {sealed}"));
+    shell.write("plain.properties", "db.password=hunter2");
+    for verb in ["import file", "rollout"] {
+        shell.refuses(11, &format!("quorate {verb} plain.properties --to /c --prune --yes"), "is not sealed");
+    }
+    for text in [format!("db.password={sealed}\nport=1"), "port=2".to_owned()] {
+        shell.write("new.properties", &text);
+        shell.ok("quorate import file new.properties --to /c --prune --yes");
+    }
+}
+
+#[tokio::test]
 async fn a_plain_value_does_not_look_sealed() {
     let shell = Shell::of(Cluster::start(1).await);
     shell.ok("quorate put /c/k '(sealed)'");

@@ -61,7 +61,7 @@ pub struct ApplyArgs {
     #[arg(long)]
     pub widen_access: bool,
     #[command(flatten)]
-    seals: SealGuard,
+    pub seals: SealGuard,
     #[command(flatten)]
     values: ValuesArgs,
     #[command(flatten)]

@@ -16,7 +16,7 @@ use quorate::Client;
 use super::loss::described;
 use crate::commands::diff::acl;
 use crate::commands::diff::apply::{ApplyArgs, on_thread};
-use crate::commands::diff::changes::Changes;
+use crate::commands::diff::changes::{Change, Changes};
 use crate::commands::diff::owners::LeftOut;
 use crate::commands::diff::subtree::Subtree;
 use crate::commands::diff::wanted::Wanted;
@@ -101,6 +101,9 @@ impl SourceArgs {
         if !apply.widen_access {
             acl::keep_unpruned(&mut changes, &mut left_out);
         }
+        apply.seals.check_pruning(changes.0.iter().map(|Change { key, before, after }| {
+            (&key[..], before.as_ref().map(|it| &it.kv.value[..]), after.as_ref().map(|it| &it.value[..]))
+        }))?;
         if prune {
             provenance.announce();
         }
