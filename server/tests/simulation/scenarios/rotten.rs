@@ -19,7 +19,7 @@ use super::{Scenario, roles, until};
 use crate::faults::note_leaders;
 use crate::member::{learner, member_id};
 use crate::trace::Keep;
-use crate::world::World;
+use crate::world::{Plan, Watches, World, run_as};
 
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -136,4 +136,31 @@ fn soon() -> Instant {
 #[ignore = "slow: simulates many runs"]
 fn a_damaged_log_entry_costs_no_quorum() {
     crate::assert_scenarios_pass(Some(Scenario::Rotten), &(0..CASES.len() as u64).collect::<Vec<_>>(), Keep::Tail);
+}
+
+/// The damaged member ended, and each write that grows the store was refused.
+#[test]
+fn a_damaged_member_stays_while_another_one_has_a_short_disk() {
+    let report = run_as(Plan { faults: false, ..crate::plan(1) }, None, async |world| {
+        world.settle().await;
+        let (ill, others) = roles(world);
+        let index = fill_log(world, ill).await;
+        let set_free_bytes = |world: &World, free_bytes| world.running[&others[1]].consensus.disk().pretend(free_bytes);
+        set_free_bytes(world, Some(0));
+        world.machines[&ill].stored_log.damage(index);
+        assert!(submit(&world.running[&others[0]].consensus, Command::Scrub, PAUSE_MAX).await);
+        let is_damaged = || world.running[&ill].consensus.condition().fitness == Fitness::Damaged;
+        until(world, "the member is unfit", is_damaged).await;
+        keep_writing(world, others[0]).await;
+        assert!(world.running[&ill].tasks.failed().borrow().is_none());
+
+        world.may_fail.lock().push((ill, world.running[&ill].id.number));
+        set_free_bytes(world, None);
+        until(world, "the damaged member ends", || world.running[&ill].tasks.failed().borrow().is_some()).await;
+        world.crash(ill);
+        world.start(ill).await;
+        world.settle().await;
+        Watches::begin()
+    });
+    assert_eq!(report.wrong, [""; 0]);
 }

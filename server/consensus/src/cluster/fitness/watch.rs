@@ -3,7 +3,7 @@
 //!
 //! Invariants:
 //! - An unfit member campaigns again if no other member leads, because it may have the only complete log.
-//! - A member with a damaged store or log ends only while the others are a quorum without it.
+//! - A member with a damaged store or log ends only while the others can take all writes without it.
 //! - It first purges the damaged entries of its log, so that its next start does not meet them.
 
 use std::convert::Infallible;
@@ -105,7 +105,8 @@ impl Consensus {
     fn report_fitness(&self, look: Look, Finding { condition, waits, .. }: Finding) {
         let (progress, before) = (&self.contacts().progress, self.condition().fitness);
         let now = self.raft().server_metrics().borrow().clone();
-        let is_sound = |voter: u64| self.fitness_of(voter).is_some_and(|fitness| fitness < Fitness::Damaged);
+        // A quorum that needs a short disk takes no write that grows the store. Each worse illness hides a short disk.
+        let is_sound = |voter: u64| self.fitness_of(voter).is_some_and(|fitness| fitness < Fitness::ShortDisk);
         progress.note_own(Vitals {
             applied_next: look.applied_next,
             is_unfit: waits,
