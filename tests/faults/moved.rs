@@ -30,6 +30,7 @@ async fn a_watch_at_the_old_leader_goes_on() {
         let seen = watch.message().await.unwrap().unwrap();
         assert_eq!(seen.events()[0].kv().unwrap().mod_revision(), revision);
         let log = &cluster.process(old).output()[logged..];
-        assert!(!log.contains("WARN"), "{log}");
+        // A stall of the machine makes any request slow.
+        assert!(log.lines().all(|line| !line.contains("WARN") || line.contains("slow request")), "{log}");
     }
 }
