@@ -4,11 +4,13 @@
 //! Invariants:
 //! - The new cluster has its own id, and a revision from the clock. History is compacted and leases get their full
 //!   time. So no token, revision or cache of a client goes back.
+//! - A restored cluster takes its revision again at its first start, because another recovery may have served since.
 //! - The log continues after the last applied position, in a term that is not lower.
 //! - A copy gets a new origin and no proof, so it and its source never end each other.
 //! - An interrupted recovery leaves no directory from which a member would start.
 
 mod forced;
+mod moves;
 pub(crate) mod raised;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +24,7 @@ use quorate_base::runtime::wall_clock::unix_ms;
 use quorate_base::tls::pem::Unusable;
 use quorate_consensus::apply::thread::state_entry;
 use quorate_consensus::archive::{self, ArchiveError};
-use quorate_consensus::cluster::standing::Lineage;
+use quorate_consensus::cluster::standing::{Beginning, Lineage};
 use quorate_consensus::data_dir::{
     DataDir, DataDirError, FORMAT_FILE, Mark, SnapshotSource, VersionNote, entries, is_system_entry,
 };
@@ -38,14 +40,17 @@ use quorate_state::apply::{Entry, Machine};
 use quorate_state::outcome::Fault;
 use quorate_state::restore::{RebaseOptions, Rebased, RestoreNote, Rise, Succession, note_origin, rebase};
 use quorate_state::rewind::{RewindError, rewind};
+use quorate_state::rules::{close_rewound, keep_closed};
 use quorate_state::store::{Store as _, StoreError};
 use quorate_state::view::View;
 use rocksdb::Cache;
 
 pub use forced::{Force, ForcePlan, Forced, force_once, started_without_force};
+pub use moves::moves_in_archive;
 pub use quorate_consensus::data_dir::Survey;
-pub use quorate_state::restore::Summary;
+pub use quorate_state::restore::{FIRST_LONG_REVISION, Summary};
 pub use quorate_state::rewind::{Point, Rewound};
+pub use quorate_state::rules::MoveRecords;
 
 /// A log is replayed in steps of this many bytes.
 const REPLAY_BYTES: u64 = 8 << 20;
@@ -90,6 +95,11 @@ pub enum RestoreError {
          at a terminal, without --yes"
     )]
     CopiedBefore,
+    #[error(
+        "the old cluster knows this member at {0}, which does not lead to its peer-listen. For a clone, add --copy. If the \
+         member has moved, add --replace, after which the old cluster ends when it meets this one"
+    )]
+    NewAddress(String),
     /// Each text names better data, and the safe step.
     #[error("{}. Nothing was changed; --accept-loss goes on with this data", .0.join(". Also, "))]
     Loss(Vec<String>),
@@ -107,11 +117,11 @@ impl From<StoreError> for RestoreError {
 }
 
 /// The state with which the new cluster begins.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Restored {
     /// The only member.
     pub member: MemberId,
-    /// Older revisions are compacted.
+    /// Older revisions are compacted. The first start after a restore raises it again.
     pub revision: Revision,
     /// The number of leases.
     pub leases: u64,
@@ -120,6 +130,9 @@ pub struct Restored {
     /// The clock is this far behind the last write of the data. So an earlier restore may have begun higher.
     pub clock_behind_ms: Option<i64>,
     pub has_access_control: bool,
+    pub state_version: u32,
+    /// A sentence about each subtree that is closed.
+    pub closed: Vec<String>,
 }
 
 /// How a snapshot is restored.
@@ -149,6 +162,8 @@ pub struct Destination<'a> {
     pub scratch: Option<&'a Path>,
     /// The new cluster is for a rehearsal or for staging, and never takes the place of its source.
     pub is_copy: bool,
+    /// What other clusters and newer backups know of moves. The directories beside `data_dir` are added.
+    pub moves: &'a [MoveRecords],
 }
 
 /// Unpacks a snapshot archive into an empty data directory, as a new cluster of one member.
@@ -158,13 +173,14 @@ pub fn restore(
     first_member: Node,
     options: RestoreOptions,
 ) -> Result<Restored, RestoreError> {
-    restore_if(archive, Destination { data_dir, scratch: None, is_copy: false }, first_member, options, |_| Ok(()))
+    let to = Destination { data_dir, scratch: None, is_copy: false, moves: &[] };
+    restore_if(archive, to, first_member, options, |_| Ok(()))
 }
 
 /// The same, unless `approve` refuses the content.
 pub fn restore_if(
     archive: &Path,
-    Destination { data_dir, scratch, is_copy }: Destination<'_>,
+    Destination { data_dir, scratch, is_copy, moves }: Destination<'_>,
     first_member: Node,
     options: RestoreOptions,
     approve: impl FnOnce(&SnapshotSurvey) -> Result<(), RestoreError>,
@@ -180,10 +196,11 @@ pub fn restore_if(
         let has_served = |path: &Path, _| !Mark::Restored.is_in(path) && !Mark::Replaced.is_in(path);
         let siblings = Survey::beside(data_dir, &first_member.name, has_served).into_iter();
         let siblings = siblings.filter(|(_, other)| other.lineage.origin == origin);
-        let siblings = siblings.map(|(path, other)| (path, other.summary)).collect();
+        let (siblings, later): (_, Vec<_>) = siblings.map(|(path, other)| ((path, other.summary), other.moves)).unzip();
         approve(&SnapshotSurvey { cluster, summary: Summary::of(&store, &[])?, siblings })?;
+        keep_closed(&store, origin, &[&later[..], moves].concat(), options.now_ms)?;
         note_origin(&store, origin)?;
-        // The first start decides whose place the cluster takes.
+        // The first start decides which clusters this one replaces.
         Succession::default().write(&store)?;
         let restored = begin_restored(&dir, &store, first_member, options)?;
         dir.set_restored(&source)?;
@@ -253,12 +270,37 @@ fn begin_restored(
 ) -> Result<Restored, RestoreError> {
     let log = MemberLog::open(&dir.log())?;
     let rewound = options.until.map(|point| rewind(store, point)).transpose()?;
+    rewound.map_or(Ok(()), |rewound| close_rewound(store, rewound.revision, options.now_ms))?;
     let rise = Rise::of(store, options.now_ms, Revision::ZERO)?;
     let too_far = rise.clock_behind_ms.filter(|behind_ms| rise.is_blind || *behind_ms > CLOCK_SKEW_MS);
     if let (Some(behind_ms), None) = (too_far, options.revision_above) {
         return Err(RestoreError::Clock { behind_ms });
     }
     begin_cluster(dir, store, &log, first_member, options, rewound)
+}
+
+/// Records how a restored cluster begins, after its first start has stopped for that.
+pub(crate) fn record_beginning(
+    config: &Config,
+    Beginning { replaced, revision }: Beginning,
+) -> Result<(), RestoreError> {
+    let dir = open_member(config)?;
+    let (store, log) = open_store(&dir)?;
+    replay(&mut Machine::open(&store)?, &log)?;
+    let view = View::new(store.snapshot())?;
+    let (restored, from) = (view.revision(), view.restore_note()?.map(|note| note.from));
+    drop(view);
+    let clusters = replaced.iter().map(|cluster| format!("{cluster:016x}")).collect::<Vec<_>>().join(",");
+    Succession { replaced }.write(&store)?;
+    let step =
+        RevisionStep { from: from.unwrap_or(restored), size: revision.get() - restored.get(), now_ms: unix_ms() };
+    let Rebased { revision, .. } = rebase_as_cluster(&dir, &store, &log, recorded_node(config, &dir, &store)?, step)?;
+    if clusters.is_empty() {
+        tracing::info!(%revision, "this cluster begins, and replaces no other one");
+    } else {
+        tracing::warn!(%revision, clusters, "this restored cluster replaces others, whose members end when they meet it");
+    }
+    Ok(())
 }
 
 /// Begins a new cluster from the data of one member. All entries of its log are applied, because any of them may have
@@ -269,9 +311,7 @@ pub fn force_new_cluster(config: &Config, revision_above: Option<Revision>) -> R
 
 fn force_as(config: &Config, revision_above: Option<Revision>, is_copy: bool) -> Result<Restored, RestoreError> {
     let dir = open_member(config)?;
-    let state = StateDir::open(dir.state())?;
-    let store = RocksStore::open(&state.path(), &Cache::new_lru_cache(CACHE_BYTES))?;
-    let log = MemberLog::open(&dir.log())?;
+    let (store, log) = open_store(&dir)?;
     let mut machine = Machine::open(&store)?;
     // The replay applies entries that may not be committed. So the member cannot return to its cluster from here on.
     dir.set(Mark::Forcing)?;
@@ -279,9 +319,12 @@ fn force_as(config: &Config, revision_above: Option<Revision>, is_copy: bool) ->
     drop(machine);
     // The proof must be on disk before the old cluster id is gone.
     let cluster = dir.identity().cluster.map_or(0, ClusterId::get);
-    let (origin, source) = source_of(&store, cluster, is_copy)?;
+    let (origin, mut source) = source_of(&store, cluster, is_copy)?;
+    if dir.has(Mark::Restored) && !is_copy {
+        source.clusters.extend(dir.snapshot_source()?.clusters);
+    }
     note_origin(&store, origin)?;
-    Succession { replaced: source.clusters, place: cluster }.write(&store)?;
+    Succession { replaced: source.clusters }.write(&store)?;
     store.flush(true)?;
     if is_copy {
         dir.begin_cluster_as(chance::id(MemberId::new))?;
@@ -289,9 +332,7 @@ fn force_as(config: &Config, revision_above: Option<Revision>, is_copy: bool) ->
             "this member is a copy or a removed observer, so it takes a new id, and its old cluster goes on"
         );
     }
-    // The next start corrects the addresses if they have changed.
-    let known = meta_of(&store)?.last_membership.membership().get_node(&dir.identity().member.get()).cloned();
-    let node = Node { observer: false, ..known.unwrap_or_else(|| configured_node(config)) };
+    let node = recorded_node(config, &dir, &store)?;
     // A clock that is behind is no reason to refuse: this data is not used twice, and is newer than any backup of it.
     let options = RestoreOptions { now_ms: unix_ms(), until: None, revision_above };
     let restored = begin_cluster(&dir, &store, &log, node, options, None)?;
@@ -302,6 +343,17 @@ fn force_as(config: &Config, revision_above: Option<Revision>, is_copy: bool) ->
     }
     Mark::Forcing.clear(dir.path())?;
     Ok(restored)
+}
+
+fn open_store(dir: &DataDir) -> Result<(RocksStore, MemberLog), RestoreError> {
+    let state = StateDir::open(dir.state())?;
+    Ok((RocksStore::open(&state.path(), &Cache::new_lru_cache(CACHE_BYTES))?, MemberLog::open(&dir.log())?))
+}
+
+/// This member as a voter. The next start corrects its addresses if they have changed.
+fn recorded_node(config: &Config, dir: &DataDir, store: &RocksStore) -> Result<Node, RestoreError> {
+    let known = meta_of(store)?.last_membership.membership().get_node(&dir.identity().member.get()).cloned();
+    Ok(Node { observer: false, ..known.unwrap_or_else(|| configured_node(config)) })
 }
 
 fn configured_node(config: &Config) -> Node {
@@ -344,6 +396,32 @@ fn begin_cluster(
     options: RestoreOptions,
     rewound: Option<Rewound>,
 ) -> Result<Restored, RestoreError> {
+    let Rise { revision_step, clock_behind_ms, .. } =
+        Rise::of(store, options.now_ms, options.revision_above.unwrap_or(Revision::ZERO))?;
+    let from = rewound.map_or(View::new(store.snapshot())?.revision(), |rewound| rewound.revision);
+    let step = RevisionStep { from, size: revision_step, now_ms: options.now_ms };
+    let Rebased { revision, leases, .. } = rebase_as_cluster(dir, store, log, node, step)?;
+    let (member, view) = (dir.identity().member, View::new(store.snapshot())?);
+    let (has_access_control, state_version) = (view.auth().enabled, view.state_version());
+    let closed = moves::closed_paths(store)?;
+    Ok(Restored { member, revision, leases, rewound, clock_behind_ms, has_access_control, state_version, closed })
+}
+
+#[derive(Clone, Copy)]
+struct RevisionStep {
+    /// The keys have their values of this revision of the old cluster.
+    from: Revision,
+    size: i64,
+    now_ms: i64,
+}
+
+fn rebase_as_cluster(
+    dir: &DataDir,
+    store: &RocksStore,
+    log: &MemberLog,
+    node: Node,
+    RevisionStep { from, size, now_ms }: RevisionStep,
+) -> Result<Rebased, RestoreError> {
     let member = dir.identity().member;
     // This comes first: if the process is interrupted later, members of the old cluster ignore this member, and the
     // command can be repeated.
@@ -355,19 +433,13 @@ fn begin_cluster(
     let nodes = BTreeMap::from([(member.get(), node)]);
     let membership = Membership::new(vec![BTreeSet::from([member.get()])], nodes)
         .map_err(|error| Fault::Corrupt(error.to_string()))?;
-    let (now_ms, membership) = (options.now_ms, codec::encode_membership(&membership));
-    let Rise { revision_step, clock_behind_ms, .. } =
-        Rise::of(store, now_ms, options.revision_above.unwrap_or(Revision::ZERO))?;
-    let from = rewound.map_or(View::new(store.snapshot())?.revision(), |rewound| rewound.revision);
-    let rebased = rebase(store, &RebaseOptions { revision_step, now_ms, membership })?;
+    let membership = codec::encode_membership(&membership);
+    let rebased = rebase(store, &RebaseOptions { revision_step: size, now_ms, membership })?;
     RestoreNote { from, to: rebased.revision }.write(store)?;
     store.flush(true)?;
     continue_log(log, &rebased)?;
-    let view = View::new(store.snapshot())?;
-    dir.note_version(&VersionNote::of(view.state_version()))?;
-    let has_access_control = view.auth().enabled;
-    let Rebased { revision, leases, .. } = rebased;
-    Ok(Restored { member, revision, leases, rewound, clock_behind_ms, has_access_control })
+    dir.note_version(&VersionNote::of(View::new(store.snapshot())?.state_version()))?;
+    Ok(rebased)
 }
 
 /// Removes the content of a directory.

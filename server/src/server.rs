@@ -22,7 +22,7 @@ use quorate_consensus::cluster::bootstrap::{Bootstrap, BootstrapError};
 use quorate_consensus::cluster::disk_space::DiskSpace;
 use quorate_consensus::cluster::meeting::MAY_NOT_FOUND;
 use quorate_consensus::cluster::shared_settings::{OwnSetting, SharedSettings};
-use quorate_consensus::cluster::standing::Data;
+use quorate_consensus::cluster::standing::{FirstStart, SecondStart};
 use quorate_consensus::data_dir::DataDir;
 use quorate_consensus::start::assemble::{Assembled, Assembly};
 use quorate_consensus::store::read_cache::Caches;
@@ -40,7 +40,7 @@ use tokio::runtime::Handle;
 use tokio::time::timeout;
 
 use crate::doors::{BoundDoors, Doors, sasl_users};
-use crate::restore::raised;
+use crate::restore::{raised, record_beginning};
 use crate::{StartError, first_access};
 
 /// A part that has failed reports its reason within this time.
@@ -82,10 +82,19 @@ impl Server {
         let password = if is_allowed { first_access::root_password(&config)? } else { None };
         let may_found =
             is_allowed && Box::pin(raised::prepare(&config, password.clone())).await.map_err(StartError::Failed)?;
+        let mut has_begun = false;
         loop {
-            if let Some(server) = Box::pin(Self::open_once(config.clone(), may_found, password.clone())).await? {
-                raised::warn_if_lower(&config, &server.consensus);
-                return Ok(server);
+            match Box::pin(Self::open_once(config.clone(), may_found, password.clone(), has_begun)).await? {
+                Ok(server) => {
+                    raised::warn_if_lower(&config, &server.consensus);
+                    return Ok(server);
+                }
+                Err(SecondStart::Empty) => {}
+                Err(SecondStart::Begin(beginning)) => {
+                    let failed = |error| StartError::Failed(format!("cannot begin the restored cluster: {error}"));
+                    record_beginning(&config, beginning).map_err(failed)?;
+                    has_begun = true;
+                }
             }
         }
     }
@@ -97,12 +106,13 @@ impl Server {
         async move { unless_failed(&tasks, async { consensus.caught_up().await.map_err(StartError::Recovery) }).await }
     }
 
-    /// `None`: the member has set its restored data aside, and must be opened again.
+    /// The inner error says why a restored member must be opened again.
     async fn open_once(
         config: Config,
         may_found: bool,
         root_password: Option<SecretHash>,
-    ) -> Result<Option<Self>, StartError> {
+        has_begun: bool,
+    ) -> Result<Result<Self, SecondStart>, StartError> {
         let tls = MemberTls::open(&config)?;
         let sasl_users = sasl_users(&config)?;
         let tasks = Tasks::default();
@@ -127,10 +137,12 @@ impl Server {
         hub.begin(Revision(consensus.applied_now().revision));
         let election_max = config.timing.election_max;
         quorate_member::watch_contact(Arc::clone(&consensus), Arc::clone(&hub), election_max, &tasks, runtime.handle());
-        if unless_failed(&tasks, enter_cluster(bootstrap, &consensus, &hub)).await? == Data::SetAside {
+        let floor = config.revision_above.unwrap_or(Revision::ZERO);
+        let first_start = FirstStart { peer_listen: peer_address, is_declared: config.replaces, floor, has_begun };
+        if let Some(restart) = unless_failed(&tasks, enter_cluster(bootstrap, first_start, &consensus, &hub)).await? {
             consensus.stop().await;
             tasks.ended().await;
-            return Ok(None);
+            return Ok(Err(restart));
         }
         // The data of an older release has no note of its version.
         check_version(&config, consensus.applied_now().state_version)?;
@@ -152,7 +164,7 @@ impl Server {
         let doors = Doors::open(ports.doors, &owner, &config, runtime.handle())?;
         let (id, clients) = (identity.member_id, doors.clients.address());
         tracing::info!(%id, name = config.name, %clients, peers = %peer_address, "serving");
-        Ok(Some(Self {
+        Ok(Ok(Self {
             peer_address,
             doors,
             meters,
@@ -386,6 +398,7 @@ fn assembly(
         client_address: addresses.client,
         start: config.start.clone(),
         may_found: config.may_found,
+        founds_with_majority: config.founds_with_majority,
         root_password: None,
         observer: config.observer,
         timing: config.timing,
@@ -403,14 +416,19 @@ fn assembly(
 }
 
 /// Waits until this member belongs to its cluster, and has applied the committed entries or has found no quorum.
-async fn enter_cluster(bootstrap: Bootstrap, consensus: &Consensus, hub: &Hub) -> Result<Data, StartError> {
+async fn enter_cluster(
+    bootstrap: Bootstrap,
+    first_start: FirstStart,
+    consensus: &Consensus,
+    hub: &Hub,
+) -> Result<Option<SecondStart>, StartError> {
     // An unfinished first copy would answer that keys do not exist, and that access control is disabled.
     let has_data = consensus.has_member(consensus.id());
     if !has_data && bootstrap.data_dir.identity().cluster.is_some() {
         tracing::info!("this member serves clients once it has its first copy of the data");
     }
-    if bootstrap.settle_restore().await? == Data::SetAside {
-        return Ok(Data::SetAside);
+    if let Some(restart) = bootstrap.settle_restore(first_start).await? {
+        return Ok(Some(restart));
     }
     bootstrap.clone().run().await?;
     let mut applied = consensus.applied();
@@ -426,7 +444,7 @@ async fn enter_cluster(bootstrap: Bootstrap, consensus: &Consensus, hub: &Hub) -
             tracing::warn!("this member has found no quorum yet, and serves from its own disk meanwhile");
         }
     }
-    Ok(Data::Kept)
+    Ok(None)
 }
 
 /// Runs a step of the start, until a part of the member fails.

@@ -129,7 +129,7 @@ fn unit(setting: &Setting) -> &'static str {
 
 pub fn run(args: ServeArgs, output: Output) -> Result<(), Failure> {
     let settings = settings(&args, std::env::vars_os())?;
-    let config = settings.resolve().map_err(|error| refused(&error))?;
+    let config = Config { replaces: args.own.force.replace, ..settings.resolve().map_err(|error| refused(&error))? };
     if args.own.check {
         return check(&settings, &config, output);
     }

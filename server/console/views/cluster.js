@@ -23,7 +23,7 @@ import { Traffic } from "./cluster/traffic.js";
 
 /** The members report at slightly different times. Under load, a smaller lag means nothing. */
 const LAG_WARNING_ENTRIES = 1000;
-/** From here on, a number needs small digits, and may wrap between their groups. After a restore, the revision has 16 digits. */
+/** From here on, a number needs small digits, and may wrap between their groups. After a restore, the revision has 13 to 16 digits. */
 const LONG_NUMBER = 10_000_000;
 
 /** The samples outlive the view, so a short look at another view keeps the graphs. */

@@ -6,6 +6,7 @@
 //! - It never acts while this member and those that answer are a majority.
 //! - It never acts on a member that has not caught up once. Such data may lack most keys, and access control.
 //! - It acts beside better data only if the operator accepts the loss.
+//! - At a new address, it acts only if the operator says whether it is a copy.
 //! - An interrupted attempt is finished without these checks, because the member has left its cluster.
 //! - A copy acts beside a majority, and needs no answer of any member. It gets a new id, so that no older release takes it for
 //!   a successor.
@@ -13,12 +14,15 @@
 //!   removal may have deleted the stored role.
 
 use std::io;
+use std::net::ToSocketAddrs as _;
 use std::path::Path;
 use std::sync::Arc;
 
 use futures::future::join_all;
 use quorate_base::config::{BucketUrl, Config, Uploads};
+use quorate_base::net::addresses::{Addresses, leads_here};
 use quorate_base::tls::MemberTls;
+use quorate_consensus::cluster::standing::replaced_by_recovery;
 use quorate_consensus::data_dir::{DataDir, DataDirError, Mark};
 use quorate_consensus::peers::greeting::HelloReply;
 use quorate_consensus::peers::links::{DISTANT_ANSWER_MAX, Links, LocalMember};
@@ -60,6 +64,8 @@ pub struct ForcePlan {
     pub objections: Vec<String>,
     /// A removed observer and an interrupted attempt have left the cluster already.
     is_member: bool,
+    /// The recorded peer address, if the member is elsewhere and the operator has not said what that means.
+    left_address: Option<String>,
 }
 
 /// Begins a new cluster from the data of one member, unless that would split a cluster or lose better data.
@@ -92,8 +98,9 @@ impl ForcePlan {
         if survey.identity.removed && is_member {
             return Err(DataDirError::Removed { path: path.clone(), id: survey.identity.member }.into());
         }
-        let mut plan = Self { survey, majority: None, objections: Vec::new(), is_member };
+        let mut plan = Self { survey, majority: None, objections: Vec::new(), is_member, left_address: None };
         if is_member && !force.is_copy {
+            plan.left_address = left_address(config, &plan.survey)?;
             let marks = [
                 (
                     Mark::Replaced,
@@ -127,6 +134,9 @@ impl ForcePlan {
     pub fn check(&self) -> Result<(), RestoreError> {
         if self.is_member && self.survey.own.is_none() {
             return Err(RestoreError::Incomplete);
+        }
+        if let Some(address) = &self.left_address {
+            return Err(RestoreError::NewAddress(address.clone()));
         }
         if self.objections.is_empty() { Ok(()) } else { Err(RestoreError::Loss(self.objections.clone())) }
     }
@@ -177,13 +187,29 @@ impl ForcePlan {
     }
 }
 
+fn left_address(config: &Config, survey: &Survey) -> Result<Option<String>, RestoreError> {
+    // A restore records the addresses of its flags, which prove nothing.
+    let recorded = if Mark::Restored.is_in(&config.data_dir) {
+        let members = open_member(config)?.snapshot_source()?.members;
+        members.into_iter().find(|(name, _)| *name == config.name).map(|(_, address)| address)
+    } else {
+        survey.own.as_ref().map(|node| node.peer_address.clone())
+    };
+    let recorded = recorded.unwrap_or_else(|| "no address".to_owned());
+    let first =
+        |address: &str| address.to_socket_addrs()?.next().ok_or(io::Error::from(io::ErrorKind::AddrNotAvailable));
+    let (clients, peers) = (first(&config.listen)?, first(&config.peer_listen)?);
+    let is_here = leads_here(&recorded, peers, &Addresses::new(config, clients, peers).peer);
+    let replaced = replaced_by_recovery(survey.lineage.with_predecessors(), is_here, config.replaces);
+    Ok(replaced.is_none().then_some(recorded))
+}
+
 /// `None`: no member runs there. An error: one runs, but does not tell what it has.
 async fn greet(links: &Links, address: &str) -> Result<Option<HelloResponse>, String> {
     match links.greet(address, DISTANT_ANSWER_MAX).await {
         HelloReply::Answer(answer) => Ok(Some(*answer)),
         HelloReply::Starting(_) => Err("it is starting".to_owned()),
         HelloReply::Unaskable(reason) => Err(reason),
-        HelloReply::Closed => Ok(None),
         HelloReply::Silent(reason) => {
             tracing::info!(address, reason, "a member does not answer");
             Ok(None)

@@ -2,7 +2,7 @@
 //! member whose name sorts first makes that store, and the others follow it.
 //!
 //! Invariants:
-//! - That member begins only if a majority of the listed members is empty, and no listed member answers for a cluster. So
+//! - That member begins only if a usual first start could, and no listed member has a cluster or a restored snapshot. So
 //!   the setting may stay, also when the member loses its disk.
 
 use std::path::Path;
@@ -16,19 +16,15 @@ use quorate_base::runtime::wall_clock::unix_ms;
 use quorate_base::tls::MemberTls;
 use quorate_consensus::Consensus;
 use quorate_consensus::cluster::first_accounts::first_commands;
-use quorate_consensus::cluster::founding::is_starting;
+use quorate_consensus::cluster::founding::{Starting, Turnout};
 use quorate_consensus::data_dir::{DataDir, Mark};
-use quorate_consensus::log::disk::MemberLog;
 use quorate_consensus::peers::links::{Links, LocalMember};
-use quorate_consensus::store::rocks::RocksStore;
-use quorate_consensus::store::state_dir::StateDir;
 use quorate_proto::{MemberId, Revision};
 use quorate_state::accounts::SecretHash;
 use quorate_state::apply::{Entry, LogPosition, Machine, Payload};
 use quorate_state::command::Batch;
-use rocksdb::Cache;
 
-use super::{CACHE_BYTES, RestoreError, RestoreOptions, Restored, begin_cluster, configured_node, fill};
+use super::{RestoreError, RestoreOptions, Restored, begin_cluster, configured_node, fill, open_store};
 
 /// Pause between two rounds of questions.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -44,7 +40,7 @@ pub(crate) async fn prepare(config: &Config, root_password: Option<SecretHash>) 
         Start::Single => true,
         Start::Join(_) => false,
         Start::Cluster(listed) if listed.iter().any(|(name, _)| *name < config.name) => false,
-        Start::Cluster(listed) => are_most_empty(config, listed).await.map_err(failed)?,
+        Start::Cluster(listed) => are_enough_empty(config, listed).await.map_err(failed)?,
     };
     if begins {
         let new = fill(&config.data_dir, |made| make_store(config, root_password, made)).map_err(failed)?;
@@ -63,20 +59,31 @@ pub(crate) fn warn_if_lower(config: &Config, consensus: &Consensus) {
     }
 }
 
-/// Waits until a majority of the listed members is empty, or until one of them belongs to a cluster.
-async fn are_most_empty(config: &Config, listed: &[(String, String)]) -> Result<bool, RestoreError> {
+/// Waits until enough listed members are empty, or until one of them has data.
+async fn are_enough_empty(config: &Config, listed: &[(String, String)]) -> Result<bool, RestoreError> {
     let local = LocalMember::new(chance::id(MemberId::new), config.name.clone(), String::new(), None);
     let links = Links::new(Arc::new(local), config.timing, MemberTls::open(config)?);
     tracing::info!("waiting for the other members of --cluster");
+    let mut has_advised = false;
     loop {
         let others = listed.iter().filter(|(name, _)| *name != config.name);
         let answers = join_all(others.map(|(_, address)| links.hello(address))).await;
-        if answers.iter().flatten().any(|answer| answer.cluster_id != 0) {
+        let starting: Vec<Starting> =
+            answers.iter().filter_map(|answer| Starting::of(answer.as_ref().err()?)).collect();
+        // A restored member waits for the answer of this one.
+        if starting.iter().any(|starting| matches!(starting, Starting::Restored(_)))
+            || answers.iter().flatten().any(|answer| answer.cluster_id != 0)
+        {
             return Ok(false);
         }
-        let may_have_data = answers.iter().any(|answer| answer.as_ref().is_err_and(is_starting));
-        if !may_have_data && answers.iter().flatten().count() + 1 > listed.len() / 2 {
+        let empty = answers.iter().flatten().count() + 1;
+        let turnout = Turnout { listed: listed.len(), empty, is_any_starting: !starting.is_empty() };
+        if turnout.allows_founding(config.founds_with_majority) {
             return Ok(true);
+        }
+        if let Some(advice) = turnout.advice().filter(|_| !has_advised) {
+            tracing::info!("{advice}");
+            has_advised = true;
         }
         tokio::time::sleep(PAUSE).await;
     }
@@ -84,8 +91,7 @@ async fn are_most_empty(config: &Config, listed: &[(String, String)]) -> Result<
 
 fn make_store(config: &Config, root_password: Option<SecretHash>, data_dir: &Path) -> Result<Restored, RestoreError> {
     let dir = DataDir::open(data_dir, &config.name)?;
-    let state = StateDir::open(dir.state())?;
-    let store = RocksStore::open(&state.path(), &Cache::new_lru_cache(CACHE_BYTES))?;
+    let (store, log) = open_store(&dir)?;
     // A cluster begins with its membership, and the first entry of its first leader.
     let blank = |at| Entry { position: LogPosition { term: at, index: at }, payload: Payload::Blank };
     let accounts = root_password.map(|password| {
@@ -97,7 +103,6 @@ fn make_store(config: &Config, root_password: Option<SecretHash>, data_dir: &Pat
     });
     Machine::open(&store)?.apply(&[blank(0), blank(1)].into_iter().chain(accounts).collect::<Vec<_>>())?;
     let options = RestoreOptions { now_ms: unix_ms(), until: None, revision_above: config.revision_above };
-    let log = MemberLog::open(&dir.log())?;
     let restored = begin_cluster(&dir, &store, &log, configured_node(config), options, None)?;
     dir.set(Mark::Restored)?;
     Ok(restored)

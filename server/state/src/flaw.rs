@@ -149,6 +149,10 @@ flaws! {
     CursorWithoutBounds,
     /// An answer that its client does not read keeps its room. A test outside the simulation finds it.
     KeepsUnread,
+    /// A restored cluster begins at the revision that its restore has chosen. The search of recoveries finds it.
+    RestoreKeepsItsRank,
+    /// A recovery at a new address replaces no cluster, although it is no copy. The search of recoveries finds it.
+    RecoveryRunsApart,
     /// A JWT of any issuer counts. Tests outside the simulation find this flaw, and all after it.
     JwtIgnoresIssuer,
     /// A JWT for another audience logs in.

@@ -1,8 +1,12 @@
 //! Prepares a store for a new cluster, after the restore of a snapshot or the loss of a majority.
 //!
 //! The new revision comes from the clock, because a store cannot know what happened after its snapshot: the same one
-//! may have been restored before. A cluster makes fewer than a million revisions a second. So the microseconds since
-//! 1970 are above all its revisions. They stay below 2⁵³ until the year 2255, so readers of JSON keep every digit.
+//! may have been restored before. The clock must count faster than a cluster writes, on average since it began.
+//!
+//! | clock | counts a second | since | stays below |
+//! |---|--:|--:|---|
+//! | short | 100 000 | 2025 | 10¹⁴ until 2056. Lua writes numbers with 14 digits |
+//! | long, for a store or a floor from 10¹⁴ on | 1 000 000 | 1970 | 2⁵³ until 2255. Readers of JSON keep every digit |
 //!
 //! Invariants:
 //! - With a right clock, each restore begins above all earlier ones. A fixed step on top of a revision from the clock
@@ -28,8 +32,17 @@ use crate::view::{LeaseRecord, View};
 
 /// The revision rises at least by this much if the clock is behind the store. The number is a guess.
 const BLIND_STEP: i64 = 1_000_000_000;
-const REVISIONS_PER_MS: i64 = 1_000;
+/// The first revision with more than 14 digits.
+pub const FIRST_LONG_REVISION: Revision = Revision(100_000_000_000_000);
+const SHORT_CLOCK: Clock = Clock { zero_ms: 1_735_689_600_000, revisions_per_ms: 100 };
+const LONG_CLOCK: Clock = Clock { zero_ms: 0, revisions_per_ms: 1_000 };
 const SUCCESSION_FORMAT: u8 = 1;
+
+struct Clock {
+    /// The time of revision 0, in ms since 1970.
+    zero_ms: i64,
+    revisions_per_ms: i64,
+}
 
 /// How far the revision of a store must rise.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,14 +61,18 @@ impl Rise {
         Ok(Self::from_last_write(head.revision, head.stamp_ms, now_ms, floor))
     }
 
-    fn from_last_write(revision: Revision, written_ms: i64, now_ms: i64, floor: Revision) -> Self {
-        let by_clock = now_ms.saturating_mul(REVISIONS_PER_MS).saturating_sub(revision.0);
-        let elapsed_ms = now_ms.saturating_sub(written_ms);
+    /// The same for a store whose last write has made `revision` at the time `written_ms`.
+    pub fn from_last_write(revision: Revision, written_ms: i64, now_ms: i64, floor: Revision) -> Self {
+        let Clock { zero_ms, revisions_per_ms } =
+            if revision.max(floor) < FIRST_LONG_REVISION { SHORT_CLOCK } else { LONG_CLOCK };
+        let by_clock = now_ms.saturating_sub(zero_ms).saturating_mul(revisions_per_ms).saturating_sub(revision.0);
+        // A store without a write has the time 0.
+        let elapsed_ms = now_ms.saturating_sub(written_ms).min(now_ms.saturating_sub(zero_ms).max(0));
         // A floor may have put the store ahead of the clock. It then stays as far ahead as at its last write.
-        let by_store = if elapsed_ms < 0 { BLIND_STEP } else { elapsed_ms.saturating_mul(REVISIONS_PER_MS) };
+        let by_store = if elapsed_ms < 0 { BLIND_STEP } else { elapsed_ms.saturating_mul(revisions_per_ms) };
         let by_floor = floor.0.saturating_add(1).saturating_sub(revision.0);
         Self {
-            revision_step: by_clock.max(by_store).max(by_floor),
+            revision_step: by_clock.max(by_store).max(by_floor).max(1),
             clock_behind_ms: (elapsed_ms < 0).then_some(elapsed_ms.saturating_neg()),
             is_blind: elapsed_ms < 0 && by_clock <= BLIND_STEP,
         }
@@ -156,12 +173,10 @@ pub fn note_origin<S: Store>(store: &S, cluster_id: u64) -> Result<(), Fault> {
     Ok(store.write(batch)?)
 }
 
-/// Whose place a recovery has taken. Apply does not read it, and older releases ignore it.
+/// The clusters that a recovery has replaced. Apply does not read it, and older releases ignore it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Succession {
     pub replaced: BTreeSet<u64>,
-    /// Consensus gives each place a number.
-    pub place: u64,
 }
 
 impl Succession {
@@ -173,14 +188,14 @@ impl Succession {
 
     fn encode(&self, first_revision: Revision) -> Vec<u8> {
         let mut out = Writer::with_capacity(32);
-        out.byte(SUCCESSION_FORMAT).revision(first_revision).fixed(self.place);
+        out.byte(SUCCESSION_FORMAT).revision(first_revision).fixed(0);
         out.list(&self.replaced, |out, id| out.fixed(*id)).finish()
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<(Revision, Self), DecodeError> {
         Reader::new(bytes).record("s", SUCCESSION_FORMAT, |input| {
-            let (first_revision, place) = (input.revision()?, input.fixed()?);
-            Ok((first_revision, Self { replaced: input.list(Reader::fixed)?.into_iter().collect(), place }))
+            let (first_revision, _unused) = (input.revision()?, input.fixed()?);
+            Ok((first_revision, Self { replaced: input.list(Reader::fixed)?.into_iter().collect() }))
         })
     }
 }
@@ -241,7 +256,8 @@ mod tests {
     use super::*;
 
     const NOW_MS: i64 = 1_800_000_000_000;
-    const NOW: i64 = NOW_MS * 1_000;
+    const NOW: i64 = 6_431_040_000_000;
+    const LONG_NOW: i64 = NOW_MS * 1_000;
 
     fn begins_at(revision: i64, written_ms: i64, now_ms: i64, floor: i64) -> i64 {
         revision + Rise::from_last_write(Revision(revision), written_ms, now_ms, Revision(floor)).revision_step
@@ -250,32 +266,42 @@ mod tests {
     #[test]
     fn a_restore_begins_at_the_clock_whatever_the_snapshot() {
         // The last snapshot is of a cluster that was restored a minute ago.
-        for revision in [7, 1_000_000_007, NOW - 60_000_000 + 7] {
+        for revision in [7, 1_000_000_007, NOW - 6_000_000 + 7] {
             assert_eq!(begins_at(revision, NOW_MS - 50_000, NOW_MS, 0), NOW);
-            assert_eq!(begins_at(revision, NOW_MS - 50_000, NOW_MS + 1, 0), NOW + 1_000);
+            assert_eq!(begins_at(revision, NOW_MS - 50_000, NOW_MS + 1, 0), NOW + 100);
         }
+        assert_eq!(begins_at(1, 0, NOW_MS, 0), NOW + 1);
+    }
+
+    #[test]
+    fn revisions_keep_14_digits_for_decades_and_longer_ones_never_return() {
+        const YEAR_2056_MS: i64 = 2_713_910_400_000;
+        assert!(begins_at(NOW, NOW_MS, YEAR_2056_MS, 0) < FIRST_LONG_REVISION.0);
+        // Another restore of this snapshot may have begun at the long clock a moment ago.
+        assert_eq!(begins_at(LONG_NOW - 60_000_000, NOW_MS - 50_000, NOW_MS, 0), LONG_NOW);
+        assert_eq!(begins_at(7, NOW_MS - 50_000, NOW_MS, FIRST_LONG_REVISION.0), LONG_NOW);
     }
 
     #[test]
     fn a_floor_above_the_clock_is_kept_by_later_restores() {
         assert_eq!(begins_at(7, NOW_MS, NOW_MS, 8), NOW);
         assert_eq!(begins_at(7, NOW_MS, NOW_MS, 2 * NOW), 2 * NOW + 1);
-        assert_eq!(begins_at(2 * NOW, NOW_MS, NOW_MS + 5, 0), 2 * NOW + 5_000);
-        assert_eq!(begins_at(2 * NOW, NOW_MS, NOW_MS + 6, 0), 2 * NOW + 6_000);
+        assert_eq!(begins_at(2 * NOW, NOW_MS, NOW_MS + 5, 0), 2 * NOW + 500);
+        assert_eq!(begins_at(2 * NOW, NOW_MS, NOW_MS + 6, 0), 2 * NOW + 600);
     }
 
     #[test]
     fn golden_succession() {
-        let succession = Succession { replaced: [0x0102].into(), place: 7 };
+        let succession = Succession { replaced: [0x0102].into() };
         let bytes = succession.encode(Revision(5));
-        assert_eq!(bytes, [1, 5, 0, 0, 0, 0, 0, 0, 0, 7, 1, 0, 0, 0, 0, 0, 0, 1, 2]);
+        assert_eq!(bytes, [1, 5, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 1, 2]);
         assert_eq!(Succession::decode(&bytes).unwrap(), (Revision(5), succession));
     }
 
     #[test]
     fn a_clock_that_is_behind_is_noticed() {
         let rise = |revision, now_ms| Rise::from_last_write(Revision(revision), NOW_MS, now_ms, Revision::ZERO);
-        let behind = Rise { revision_step: NOW - 9_007, clock_behind_ms: Some(9), is_blind: false };
+        let behind = Rise { revision_step: NOW - 907, clock_behind_ms: Some(9), is_blind: false };
         assert_eq!(rise(7, NOW_MS - 9), behind);
         assert_eq!(rise(NOW, NOW_MS - 9), Rise { revision_step: BLIND_STEP, is_blind: true, ..behind });
         assert_eq!(rise(7, 0), Rise { revision_step: BLIND_STEP, clock_behind_ms: Some(NOW_MS), is_blind: true });

@@ -36,7 +36,7 @@ const COMMANDS_MAX: usize = 64;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Point {
     Revision(Revision),
-    /// The last put up to this time, in ms since 1970. Deletes have no time, so those after that put are undone.
+    /// The last revision up to this time, in ms since 1970.
     Time(i64),
 }
 
@@ -49,8 +49,8 @@ pub struct Rewound {
     pub keys_of_unknown_attributes: u64,
     /// Keys that have lost an access list which they got after the revision.
     pub keys_protected_later: u64,
-    /// The snapshot has no put after the time that was asked for. It may be older than that time.
-    pub has_no_later_put: bool,
+    /// The snapshot has no change after the time that was asked for. It may be older than that time.
+    pub has_no_later_change: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -58,7 +58,7 @@ pub enum RewindError {
     #[error("the snapshot has the revisions {first} to {last}; name one of them, or use another snapshot")]
     OutsideHistory { first: Revision, last: Revision },
     #[error(
-        "the history of the snapshot has no put up to this time; name a revision from {first} to {last}, or use an older snapshot"
+        "the history of the snapshot has no change up to this time; name a revision from {first} to {last}, or use an older snapshot"
     )]
     TooEarly { first: Revision, last: Revision },
     #[error(transparent)]
@@ -74,17 +74,17 @@ pub fn rewind<S: Store>(store: &S, point: Point) -> Result<Rewound, RewindError>
     let revision = match point {
         Point::Revision(revision) if (first..=last).contains(&revision) => revision,
         Point::Revision(_) => return Err(RewindError::OutsideHistory { first, last }),
-        Point::Time(unix_ms) => last_put_until(&view, first, unix_ms)?.ok_or(RewindError::TooEarly { first, last })?,
+        Point::Time(unix_ms) => last_until(&view, first, unix_ms)?.ok_or(RewindError::TooEarly { first, last })?,
     };
-    let (mut changed, mut has_later_put) = (BTreeSet::new(), false);
+    let mut changed = BTreeSet::new();
     visit_history(&view, revision.next(), |changes| {
-        has_later_put |= changes.changes.iter().any(|change| matches!(change.kind, ChangeKind::Put { .. }));
         changed.extend(changes.changes.into_iter().map(|change| change.key));
+        Ok(())
     })?;
     changed.extend(past::changes(&view.read, revision, last)?.into_iter().map(|(_, path)| path));
     let by_age = in_order(&view, changed, revision)?;
 
-    let has_no_later_put = matches!(point, Point::Time(_)) && !has_later_put;
+    let has_no_later_change = matches!(point, Point::Time(_)) && revision == last;
     let (mut machine, mut rewound) = (
         Machine::open(store)?,
         Rewound {
@@ -92,7 +92,7 @@ pub fn rewind<S: Store>(store: &S, point: Point) -> Result<Rewound, RewindError>
             keys_of_ended_leases: 0,
             keys_of_unknown_attributes: 0,
             keys_protected_later: 0,
-            has_no_later_put,
+            has_no_later_change,
         },
     );
     let mut new_leases = (1..=i64::MAX).rev().filter_map(LeaseId::new);
@@ -128,19 +128,22 @@ fn has_flags<R: Read>(view: &View<R>, kv: Option<&KeyValue>, revision: Revision)
     kv.map_or(Ok(false), |kv| Ok(flags::in_force(&view.read, &kv.key, &kv.meta, revision)?.is_some()))
 }
 
-fn last_put_until<R: Read>(view: &View<R>, first: Revision, unix_ms: i64) -> Result<Option<Revision>, ReadError> {
-    // An imported node has its old time, so a put counts as no older than those before it.
+fn last_until<R: Read>(view: &View<R>, first: Revision, unix_ms: i64) -> Result<Option<Revision>, ReadError> {
+    // An imported node has its old time, so a revision counts as no older than those before it.
     let (mut found, mut latest_ms) = (None, i64::MIN);
     visit_history(view, first, |changes| {
-        let times = changes.changes.iter().filter_map(|change| match change.kind {
+        // A revision without an author has only the times of its puts.
+        let of_puts = changes.changes.iter().filter_map(|change| match change.kind {
             ChangeKind::Put { meta, .. } => Some(meta.modified_ms),
             ChangeKind::Delete { .. } => None,
         });
-        // A put under a date that has not come yet would hide all later ones.
-        if let Some(put_ms) = times.filter(|put_ms| *put_ms <= view.head.stamp_ms).max() {
-            latest_ms = latest_ms.max(put_ms);
+        let made_ms = view.authorship(changes.revision)?.map(|authorship| authorship.stamp_ms).or(of_puts.max());
+        // A write under a date that has not come yet would hide all later ones.
+        if let Some(made_ms) = made_ms.filter(|made_ms| *made_ms <= view.head.stamp_ms) {
+            latest_ms = latest_ms.max(made_ms);
             found = if latest_ms <= unix_ms { Some(changes.revision) } else { found };
         }
+        Ok(())
     })?;
     Ok(found)
 }
@@ -148,11 +151,11 @@ fn last_put_until<R: Read>(view: &View<R>, first: Revision, unix_ms: i64) -> Res
 fn visit_history<R: Read>(
     view: &View<R>,
     mut from: Revision,
-    mut visit: impl FnMut(RevisionChanges),
+    mut visit: impl FnMut(RevisionChanges) -> Result<(), Fault>,
 ) -> Result<(), ReadError> {
     while from <= view.revision() {
         let chunk = view.changes(from, CHUNK_BYTES, |_| true)?;
-        chunk.revisions.into_iter().for_each(&mut visit);
+        chunk.revisions.into_iter().try_for_each(&mut visit)?;
         from = chunk.next;
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! New clusters, which a majority of the listed members forms.
+//! New clusters, which all listed members form, or a majority of them.
 //!
 //! Invariants:
 //! - All listed members join one cluster, whatever the order of their starts and crashes.
@@ -15,11 +15,19 @@ use tower::service_fn;
 
 use crate::harness::*;
 
+fn founding_with_majority(size: u64) -> TestCluster {
+    let mut cluster = TestCluster::plan(Options::sockets(size));
+    for n in 1..=size {
+        cluster.config(n).founds_with_majority = true;
+    }
+    cluster
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_two_of_three_members_form_a_cluster_and_the_third_joins() {
     for late in 1..=3 {
         for first in (1..=3).filter(|first| *first != late) {
-            let mut cluster = TestCluster::plan(Options::sockets(3));
+            let mut cluster = founding_with_majority(3);
             let start = cluster.initial_list();
             let second = 6 - late - first;
             cluster.start_as(first, start.clone()).await.unwrap();
@@ -38,7 +46,7 @@ async fn any_two_of_three_members_form_a_cluster_and_the_third_joins() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_of_five_members_form_a_cluster_and_the_others_join() {
-    let mut cluster = TestCluster::plan(Options::sockets(5));
+    let mut cluster = founding_with_majority(5);
     let start = cluster.initial_list();
     for n in [5, 1, 3] {
         cluster.start_as(n, start.clone()).await.unwrap();
@@ -69,7 +77,7 @@ fn answer_hello_at(address: SocketAddr, hello: HelloResponse) {
 /// that moment, and refused to start, although the leader awaited it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_lags_does_not_turn_an_awaited_one_away() {
-    let mut cluster = TestCluster::plan(Options::sockets(5));
+    let mut cluster = founding_with_majority(5);
     let start = cluster.initial_list();
     for n in 1..=3 {
         cluster.start_as(n, start.clone()).await.unwrap();
@@ -89,7 +97,7 @@ async fn a_member_that_lags_does_not_turn_an_awaited_one_away() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn less_than_a_majority_forms_no_cluster() {
-    let mut cluster = TestCluster::plan(Options::sockets(4));
+    let mut cluster = founding_with_majority(4);
     let start = cluster.initial_list();
     cluster.start_as(1, start.clone()).await.unwrap();
     cluster.start_as(2, start.clone()).await.unwrap();

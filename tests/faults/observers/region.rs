@@ -81,7 +81,8 @@ impl Regions {
     /// Stops the standby, and starts it with its usual flags and those of the manual.
     fn fail_over(&mut self) {
         self.cluster.stop(STANDBY);
-        self.cluster.run_joining(STANDBY, 0, &["--observer", "--force-new-cluster", "--yes"]);
+        // Its peer address is that of a forwarder.
+        self.cluster.run_joining(STANDBY, 0, &["--observer", "--force-new-cluster", "--yes", "--replace"]);
     }
 
     async fn assert_replaced(&mut self, voter: usize) {

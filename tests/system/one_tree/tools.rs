@@ -283,7 +283,10 @@ impl<'a> Run<'a> {
         let restored = super::prepare(&self.cluster.places[0].program);
         let flags = restored.places[0].arguments()[..8].join(" ");
         assert_eq!(self.command("snapshot save snapshot --overwrite").0, 0);
-        assert_eq!(self.command(&format!("snapshot restore snapshot {flags} --revision {}", earlier.revision)).0, 0);
+        assert_eq!(
+            self.command(&format!("snapshot restore snapshot {flags} --copy --revision {}", earlier.revision)).0,
+            0
+        );
         let restored = super::start(restored).await;
         let mut clients = Clients::connect(&restored).await;
         clients.name.clone_from(&self.clients.name);

@@ -190,8 +190,8 @@ async fn a_restore_stops_at_a_revision_or_a_time() {
     for point in ["--revision 2", "--revision 16"] {
         restore(&mut cluster, &file, point).await.assert(1, "the snapshot has the revisions 3 to 15");
     }
-    restore(&mut cluster, &file, "--time 2100-01-01T00:00:00Z").await.assert(0, "no put after this time");
-    restore(&mut cluster, &file, "--time 2020-01-01T00:00:00+01:00").await.assert(1, "no put up to this time");
+    restore(&mut cluster, &file, "--time 2100-01-01T00:00:00Z").await.assert(0, "no change after this time");
+    restore(&mut cluster, &file, "--time 2020-01-01T00:00:00+01:00").await.assert(1, "no change up to this time");
     assert_eq!(std::fs::read_dir(&cluster.places[0].data).unwrap().count(), 0, "a refused restore leaves nothing");
     restore(&mut cluster, &file, "--time 2020-01-01T00:00:00").await.assert(2, "a zone");
 }

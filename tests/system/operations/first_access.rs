@@ -150,7 +150,7 @@ async fn a_restored_open_snapshot_gets_access_control_from_the_settings() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_follows_a_running_cluster_needs_no_password() {
-    let mut cluster = Cluster::prepare(3, &[]);
+    let mut cluster = Cluster::prepare(3, &["--found-with", "majority"]);
     (0..2).for_each(|member| cluster.run(member));
     quorate(&cluster, "put /a 1").await.ok();
     cluster.run_with(2, &with_password(&cluster, 2));
@@ -211,7 +211,7 @@ async fn a_founder_that_other_machines_reach_needs_a_protection_or_the_word() {
 #[ignore = "slow: makes network namespaces, which needs root"]
 async fn an_open_cluster_runs_on_without_the_word_but_gets_no_access_control_that_a_peer_port_bypasses() {
     turn::half();
-    let (network, mut cluster) = (Network::new(3), Cluster::prepare(3, &[]));
+    let (network, mut cluster) = (Network::new(3), Cluster::prepare(3, &["--found-with", "majority"]));
     cluster.move_into(&network);
     let without_word = |cluster: &mut Cluster, member: usize| {
         let mut arguments = cluster.arguments(member);

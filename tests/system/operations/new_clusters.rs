@@ -6,8 +6,8 @@ use quorate_tests::wait::until;
 
 use super::run;
 
-/// Above the microseconds since 1970.
-const FLOOR: i64 = 0x20_0000_0000_0000;
+/// Above both clocks of revisions.
+const FLOOR: i64 = 0x10_0000_0000_0000;
 
 async fn logs(cluster: &mut Cluster, member: usize, text: &str) {
     until(text, || std::future::ready(cluster.process(member).output().find(text).ok_or("it is not logged"))).await;
@@ -31,7 +31,7 @@ async fn found_before_lets_empty_members_begin_only_until_its_time() {
 async fn a_single_member_begins_above_the_revision_once() {
     let mut cluster = Cluster::start_with(1, &["--revision-above", "0"]).await;
     let (id, revision) = put(&cluster).await;
-    assert!(revision > 1_700_000_000_000_000, "{revision}");
+    assert!((1_000_000_000_000..100_000_000_000_000).contains(&revision), "{revision}");
     cluster.kill(0);
     cluster.run_all().await;
     assert_eq!(put(&cluster).await, (id, revision + 1));
@@ -45,7 +45,8 @@ async fn a_single_member_begins_above_the_revision_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn listed_members_begin_one_cluster_above_the_revision_whatever_their_order() {
     for (early, late) in [([0, 2], 1), ([1, 2], 0)] {
-        let mut cluster = Cluster::prepare(3, &["--revision-above", &format!("{FLOOR:#x}")]);
+        let mut cluster =
+            Cluster::prepare(3, &["--revision-above", &format!("{FLOOR:#x}"), "--found-with", "majority"]);
         for member in early {
             cluster.run(member);
         }
@@ -56,7 +57,7 @@ async fn listed_members_begin_one_cluster_above_the_revision_whatever_their_orde
         }
         let mut cluster = cluster.started().await;
         let (id, revision) = put(&cluster).await;
-        assert_eq!(revision, FLOOR + 2);
+        assert!((FLOOR..FLOOR + 1_000_000_000).contains(&revision), "{revision}");
         cluster.assert_same_digests().await;
 
         // The member that has begun loses its disk, and starts while the others are down. The setting is still there.
@@ -70,6 +71,6 @@ async fn listed_members_begin_one_cluster_above_the_revision_whatever_their_orde
         let others = format!("{},{}", cluster.places[1].client, cluster.places[2].client);
         run(binary(), &format!("--endpoints {others} --timeout 1m member remove n1")).await.ok();
         cluster.run_all().await;
-        assert_eq!(put(&cluster).await, (id, FLOOR + 3));
+        assert_eq!(put(&cluster).await, (id, revision + 1));
     }
 }

@@ -199,7 +199,7 @@ async fn killed_members_of_a_release_form_their_cluster_again() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_released_snapshot_is_restored() {
     for release in releases() {
-        let mut cluster = Cluster::prepare(1, &[]);
+        let mut cluster = Cluster::prepare(1, &["--replace"]);
         let data = unpack(&release, cluster.dir());
         let restored = Command::new(binary())
             // With a floor, the clock of this machine may be behind the one that made the snapshot.

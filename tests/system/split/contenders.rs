@@ -203,7 +203,7 @@ async fn the_checker_finds_a_move_by_hand_wrong() {
     let mut contest = Contest::begin(both, 0).await;
     let file = contest.both.main.dir().join("app.json").display().to_string();
     contest.contenders.keep_locks().await;
-    contest.run(&format!("--at main rule freeze {PATH}"));
+    contest.run(&format!("--at main rule freeze {PATH} --yes"));
     contest.run(&format!("--at main export {PATH} --to {file}"));
     contest.run(&format!("--at shard import file {file} --to {PATH} --yes"));
     // A freeze loses no write, so the control removes one.

@@ -77,11 +77,21 @@ async fn two_members_without_their_disks_found_no_cluster() {
     assert_ne!(rehearsal.run(0, &put).0, Some(0));
     rehearsal.kill_all();
 
-    // Without the setting, a third member that is starting holds them back.
+    // Without the setting, they wait for its answer. So does the member that would begin above a revision.
+    for flags in [&[][..], &["--revision-above", "0"]] {
+        for i in [0, 1] {
+            rehearsal.serve(i, flags);
+        }
+        rehearsal.logs(0, "--found-with majority").await;
+        assert_ne!(rehearsal.run(0, &put).0, Some(0));
+        rehearsal.kill_all();
+    }
+
+    // A third member that is starting holds them back even with that word.
     let disk = SlowDisk::of(&rehearsal, 2);
     rehearsal.serve(2, &[]);
     for i in [0, 1] {
-        rehearsal.serve(i, &[]);
+        rehearsal.serve(i, &["--found-with", "majority"]);
         rehearsal.logs(i, "it is starting").await;
     }
     assert_ne!(rehearsal.run(0, &put).0, Some(0));
@@ -178,11 +188,44 @@ async fn tokens_grow_however_often_a_backup_is_restored() {
         rehearsal.serve(0, &[]);
         rehearsal.serves(&[0]).await;
         assert_eq!(rehearsal.token > 8_000_000_000_000_000, round >= 3);
+        assert_eq!(rehearsal.token.to_string().len() > 14, round >= 3);
+        let (_, _, notes) = crate::support::run(&rehearsal.cluster, &["doctor"]);
+        assert_eq!(notes.contains("more than 14 digits"), round >= 3, "{notes}");
         if round == 0 || round == 3 {
             file = rehearsal.save(0, &format!("{round}.qsnap"), &[]);
         }
     }
     assert!(rehearsal.token < 1 << 53);
+}
+
+/// Release 0.6.0 began each restore at such a revision.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_from_before_long_revisions_begins_above_them_by_the_old_directory_or_by_the_setting() {
+    let mut rehearsal = super::guards::single().await;
+    let (file, long) = (rehearsal.save(0, "old.qsnap", &[]), ["--revision-above", "100000000000000"]);
+    for (folder, flags) in [("a/1", &long[..]), ("a/2", &[]), ("b/1", &long)] {
+        rehearsal.kill_all();
+        rehearsal.cluster.places[0].data = rehearsal.cluster.dir().join(folder);
+        rehearsal.restore(0, &file, &[]);
+        rehearsal.serve(0, flags);
+        rehearsal.serves(&[0]).await;
+        assert!(rehearsal.token > 1_700_000_000_000_000);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restored_member_begins_beside_empty_ones_that_still_have_revision_above() {
+    let mut rehearsal = Rehearsal::start().await;
+    let file = rehearsal.save(0, "backup.qsnap", &[]);
+    for order in [[0, 2, 1], [1, 0, 2]] {
+        rehearsal.kill_all();
+        rehearsal.lose_disks(&ALL);
+        rehearsal.restore(1, &file, &[]);
+        for i in order {
+            rehearsal.serve(i, &["--revision-above", "0"]);
+        }
+        rehearsal.serves(&ALL).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -320,7 +363,7 @@ async fn a_restored_member_does_not_follow_an_empty_cluster() {
     rehearsal.kill_all();
     rehearsal.lose_disks(&ALL);
     for i in [1, 2] {
-        rehearsal.serve(i, &[]);
+        rehearsal.serve(i, &["--found-with", "majority"]);
     }
     rehearsal.cluster.wait_for_leader().await;
     rehearsal.restore(0, &file, &[]);

@@ -137,7 +137,7 @@ async fn only_a_restore_that_serves_at_the_old_address_replaces_the_old_director
     copy_dir(&old, &unmarked).unwrap();
     for (name, at, replaces) in [("trial", address::free().to_string(), false), ("restored", peer.clone(), true)] {
         (rehearsal.cluster.places[0].data, rehearsal.cluster.places[0].peer) = (old.with_file_name(name), at);
-        rehearsal.restore(0, &file, &[]);
+        rehearsal.restore(0, &file, if replaces { &[] } else { &["--copy"] });
         assert!(!Mark::Replaced.is_in(&old));
         rehearsal.serve(0, &[]);
         rehearsal.serves(&[0]).await;
@@ -230,7 +230,7 @@ async fn an_old_voter_waits_for_the_answer_of_a_distant_standby() {
     place.peer_listen = Some(inner.to_string());
     let route = move |_| Route { to: inner.into(), delay: Arc::new(|_| Duration::from_millis(400)) };
     let _link = Forwarder::open(place.peer.parse().unwrap(), route).await.unwrap();
-    rehearsal.cluster.run_joining(standby, 0, &FORCE);
+    rehearsal.cluster.run_joining(standby, 0, &[&FORCE[..], &["--replace"]].concat());
     rehearsal.serves(&[standby]).await;
     rehearsal.join(0, standby);
     let output = rehearsal.cluster.ended(0).await;

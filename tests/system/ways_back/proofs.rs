@@ -52,7 +52,7 @@ async fn join_staging(programs: [&Path; 2], flags: &[&str]) -> Rehearsal {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_join_to_staging_raises_an_alarm_in_both_clusters_and_ends_none() {
-    let rehearsal = join_staging([&binary(), &binary()], &[]).await;
+    let rehearsal = join_staging([&binary(), &binary()], &["--copy"]).await;
     for i in [0, 1] {
         until_alarm(&rehearsal, i, true).await;
     }
@@ -68,8 +68,8 @@ async fn a_released_program_ends_for_a_failover_but_not_for_staging() {
     let dir = tempfile::tempdir().unwrap();
     let (old, new) = (&*released(dir.path(), 8..=8).remove(0), &*binary());
     join_staging([old, old], &["--copy"]).await;
-    for programs in [[old, new], [new, old]] {
-        let mut rehearsal = join_staging(programs, &[]).await;
+    for (programs, flags) in [([old, new], &["--copy"][..]), ([new, old], &[])] {
+        let mut rehearsal = join_staging(programs, flags).await;
         let standby = rehearsal.cluster.observe(0).await;
         rehearsal.kill_all();
         rehearsal.cluster.places[standby].program = programs[1].into();
@@ -92,9 +92,7 @@ async fn a_rehearsal_or_a_clone_does_not_take_the_place_of_a_running_member() {
         says(&rehearsal, trial, &format!("serve --peer-advertise {peer}"), 4, &["the same peer address", "--copy"]);
     }
     rehearsal.cluster.stop(0);
-    serve_alone(&mut rehearsal, trial, &["--peer-advertise", &peer]);
-    rehearsal.logs(trial, "does not listen there").await;
-    rehearsal.kill_all();
+    says(&rehearsal, trial, &format!("serve --peer-advertise {peer}"), 4, &["--replace", "--copy"]);
 
     rehearsal.cluster.places[trial].data = root.join("clone");
     copy_dir(&root.join("n1"), &root.join("clone")).unwrap();
@@ -112,28 +110,81 @@ async fn a_rehearsal_or_a_clone_does_not_take_the_place_of_a_running_member() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restore_at_an_address_that_its_snapshot_lacks_only_raises_an_alarm() {
+async fn a_restore_at_an_address_that_its_snapshot_lacks_needs_a_word_and_then_replaces_its_source() {
     let mut rehearsal = single().await;
     let file = rehearsal.save(0, "backup.qsnap", &[]);
     let late = rehearsal.cluster.observe(0).await;
     rehearsal.cluster.kill(late);
     rehearsal.lose_disks(&[late]);
     rehearsal.restore(late, &file, &[]);
-    // The member listens for an election timeout. This one outlasts a stall of the machine.
-    serve_alone(&mut rehearsal, late, &["--election-max-ms=6000"]);
-    rehearsal.logs(late, "calls this peer address").await;
+    says(&rehearsal, late, "serve", 4, &["--replace", "--copy"]);
+    serve_alone(&mut rehearsal, late, &["--replace"]);
+    rehearsal.logs(late, "may have newer data").await;
     rehearsal.kill_all();
-    for i in [late, 0] {
-        serve_alone(&mut rehearsal, i, &[]);
-        rehearsal.ok(i, &["put", "/later", "yes"]);
+    serve_alone(&mut rehearsal, late, &["--replace"]);
+    rehearsal.serves(&[late]).await;
+    serve_alone(&mut rehearsal, 0, &[]);
+    assert!(rehearsal.cluster.ended(0).await.contains("was replaced"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_look_at_restored_data_on_other_ports_is_refused_and_the_proper_start_replaces_the_old_cluster() {
+    let mut rehearsal = Rehearsal::start().await;
+    let file = rehearsal.save(0, "backup.qsnap", &[]);
+    rehearsal.kill_all();
+    rehearsal.lose_disks(&[0]);
+    rehearsal.restore(0, &file, &[]);
+    rehearsal.cluster.places[0].peer_listen = Some(quorate_tests::address::free().to_string());
+    for flags in ["", " --force-new-cluster --yes"] {
+        says(&rehearsal, 0, &format!("serve{flags}"), 4, &["--replace", "--copy"]);
     }
-    for i in [late, 0] {
-        until_alarm(&rehearsal, i, true).await;
+    rehearsal.cluster.places[0].peer_listen = None;
+    rehearsal.serve(0, &[]);
+    rehearsal.ok(0, &["put", "/later", "yes"]);
+    for i in [1, 2] {
+        rehearsal.serve(i, &[]);
+        assert!(rehearsal.cluster.ended(i).await.contains("was replaced"));
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_from_before_a_failover_replaces_the_new_cluster_only_at_one_of_its_addresses() {
+async fn a_restore_that_starts_after_a_forced_member_has_higher_tokens_and_replaces_it() {
+    let mut rehearsal = Rehearsal::start().await;
+    let file = rehearsal.save(0, "backup.qsnap", &[]);
+    rehearsal.kill_all();
+    rehearsal.lose_disks(&[0]);
+    rehearsal.restore(0, &file, &[]);
+    rehearsal.serve(1, &FORCE);
+    rehearsal.serves(&[1]).await;
+    rehearsal.kill_all();
+    serve_alone(&mut rehearsal, 0, &[]);
+    rehearsal.serves(&[0]).await;
+    rehearsal.serve(1, &[]);
+    assert!(rehearsal.cluster.ended(1).await.contains("was replaced"));
+    rehearsal.serves(&[0]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_clone_with_the_old_list_of_members_is_not_forced_without_a_word() {
+    let mut rehearsal = Rehearsal::start().await;
+    rehearsal.kill_all();
+    let listed = [0, 1, 2].map(|i| format!("n{}={}", i + 1, rehearsal.cluster.places[i].peer)).join(",");
+    let (data, peer) = (rehearsal.cluster.places[2].data.clone(), rehearsal.cluster.places[2].peer.clone());
+    let (clone, elsewhere) = (rehearsal.cluster.dir().join("far/clone"), quorate_tests::address::free().to_string());
+    copy_dir(&data, &clone).unwrap();
+    (rehearsal.cluster.places[2].data, rehearsal.cluster.places[2].peer) = (clone, elsewhere);
+    let force = format!("serve --cluster {listed} --force-new-cluster --yes");
+    for flags in ["", " --dry-run", " --accept-loss"] {
+        says(&rehearsal, 2, &format!("{force}{flags}"), 4, &["--replace", "--copy"]);
+    }
+    says(&rehearsal, 2, &format!("{force} --copy --replace"), 2, &["a copy replaces no cluster"]);
+    (rehearsal.cluster.places[2].data, rehearsal.cluster.places[2].peer) = (data, peer);
+    (0..3).for_each(|i| rehearsal.serve(i, &[]));
+    rehearsal.serves(&[0, 1, 2]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_from_before_a_failover_replaces_the_new_cluster_too() {
     let mut rehearsal = single().await;
     let standby = rehearsal.cluster.observe(0).await;
     let file = rehearsal.save(0, "backup.qsnap", &[]);
@@ -141,20 +192,14 @@ async fn a_backup_from_before_a_failover_replaces_the_new_cluster_only_at_one_of
     serve_alone(&mut rehearsal, standby, &FORCE);
     let (added, stray) = (rehearsal.cluster.observe(standby).await, rehearsal.cluster.observe(standby).await);
     rehearsal.ok(added, &["get", "/kept"]);
-    for restored in [0, standby] {
-        rehearsal.kill_all();
-        rehearsal.lose_disks(&[restored, stray]);
-        rehearsal.restore(restored, &file, &[]);
-        serve_alone(&mut rehearsal, restored, &[]);
-        rehearsal.cluster.run_joining(stray, restored, &["--observer"]);
-        rehearsal.cluster.wait_for_observer(stray).await;
-        serve_alone(&mut rehearsal, added, &[]);
-        if restored == standby {
-            assert!(rehearsal.cluster.ended(added).await.contains("was replaced"));
-        } else {
-            until_alarm(&rehearsal, added, true).await;
-        }
-    }
+    rehearsal.kill_all();
+    rehearsal.lose_disks(&[0, stray]);
+    rehearsal.restore(0, &file, &[]);
+    serve_alone(&mut rehearsal, 0, &[]);
+    rehearsal.cluster.run_joining(stray, 0, &["--observer"]);
+    rehearsal.cluster.wait_for_observer(stray).await;
+    serve_alone(&mut rehearsal, added, &[]);
+    assert!(rehearsal.cluster.ended(added).await.contains("was replaced"));
 }
 
 /// The way back is that of the runbook. The successor is far ahead of the clock.
@@ -165,7 +210,7 @@ async fn one_meeting_ends_a_whole_cluster_and_the_way_back_keeps_its_writes_and_
     // The old cluster does not know the new address of the forced member, whose list has only n2.
     rehearsal.cluster.places[2].peer = quorate_tests::address::free().to_string();
     let listed = [1, 2].map(|i| format!("n{}={}", i + 1, rehearsal.cluster.places[i].peer)).join(",");
-    serve_alone(&mut rehearsal, 2, &[&FORCE[..], &["--revision-above", "8000000000000000"]].concat());
+    serve_alone(&mut rehearsal, 2, &[&FORCE[..], &["--replace", "--revision-above", "8000000000000000"]].concat());
     rehearsal.serves(&[2]).await;
     says(&rehearsal, 2, "serve --force-new-cluster --dry-run", 4, &["acts only once"]);
     rehearsal.kill_all();

@@ -43,6 +43,9 @@ pub struct ForceArgs {
     /// With --force-new-cluster on a cloned directory: begin a separate cluster, which never ends its source
     #[arg(long, requires = "force_new_cluster")]
     copy: bool,
+    /// Let a forced start, or the first start after a restore, replace the old cluster although the peer address is new
+    #[arg(long, env = "QUORATE_REPLACE", hide_env_values = true, value_parser = FalseyValueParser::new())]
+    pub replace: bool,
     /// Print which data --force-new-cluster would take, or why it would refuse, and change nothing
     #[arg(long, requires = "forcing")]
     dry_run: bool,
@@ -68,6 +71,9 @@ impl ForceArgs {
             return Err(Failure::Precondition(
                 "--force-member does not name this member, so it would not act".to_owned(),
             ));
+        }
+        if self.copy && self.replace {
+            return Err(Failure::Usage("a copy replaces no cluster; leave out --copy or --replace".to_owned()));
         }
         let is_confirmed = self.force_new_cluster && !self.yes;
         let force = Force { is_confirmed, is_copy: self.copy, revision_above: config.revision_above };

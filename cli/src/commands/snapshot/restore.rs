@@ -8,7 +8,8 @@ use quorate_base::config::quantity::{revision_floor, unix_ms};
 use quorate_base::net::addresses::is_usable;
 use quorate_base::runtime::wall_clock;
 use quorate_server::restore::{
-    Destination, Point, RestoreError, RestoreOptions, Restored, SnapshotSurvey, Summary, restore_if,
+    Destination, FIRST_LONG_REVISION, Point, RestoreError, RestoreOptions, Restored, SnapshotSurvey, Summary,
+    restore_if,
 };
 use quorate_verbs::failure::Failure;
 use quorate_verbs::output::{Output, note};
@@ -20,11 +21,13 @@ use super::source::{Archive, SourceArgs};
 
 /// A name with this prefix counts as no content of a data directory.
 const HIDDEN: &str = ".quorate-";
+/// The state version of release 0.6.0, whose recoveries always gave long revisions.
+const LAST_WITH_LONG_RESTORES: u32 = 9;
 
 pub const EXAMPLES: &str = "\
-The new cluster has a new identity. Its revisions continue at the microseconds since 1970, so that no client sees a \
+The new cluster has a new identity. Its revisions continue at a number from the clock, so that no client sees a \
 token or revision twice; the clock of this machine must be right. The history before is compacted. Leases run out after their \
-full time to live, and keep their locks until then. Start the member with its usual settings. \
+full time to live, and keep their locks until then. Start the member with its usual settings, or with --replace at a new address. \
 The other members of its --cluster then follow it, whether they are empty or restored too. Or let them join:
 
 Examples:
@@ -55,7 +58,7 @@ pub struct RestoreArgs {
     /// Give the keys the values that they had at this revision
     #[arg(long, value_name = "REVISION")]
     pub revision: Option<i64>,
-    /// The same for the last put up to this time, such as 2027-01-31T12:00:00Z or "2027-01-31 13:00:00+01:00"
+    /// The same for the last change up to this time, such as 2027-01-31T12:00:00Z or "2027-01-31 13:00:00+01:00"
     #[arg(long, value_name = "TIME", value_parser = unix_ms, conflicts_with = "revision")]
     pub time: Option<i64>,
     /// Begin above this revision, if the clock gives a lower one: the highest token that a client can have seen
@@ -87,7 +90,11 @@ pub fn recovery_failure(what: &str, error: &RestoreError) -> Failure {
     let text = format!("{what}: {error}");
     if matches!(
         error,
-        RestoreError::Loss(_) | RestoreError::Incomplete | RestoreError::Clone(_) | RestoreError::CopiedBefore
+        RestoreError::Loss(_)
+            | RestoreError::NewAddress(_)
+            | RestoreError::Incomplete
+            | RestoreError::Clone(_)
+            | RestoreError::CopiedBefore
     ) {
         Failure::Precondition(text)
     } else {
@@ -121,7 +128,8 @@ pub fn restore(args: &RestoreArgs, output: Output) -> Result<(), Failure> {
     let options = RestoreOptions { now_ms: wall_clock::unix_ms(), until, revision_above: args.revision_above };
     let scratch = args.dry_run.then(|| TempDir::with_prefix_in(HIDDEN, beside(&args.data_dir))).transpose();
     let (scratch, mut source) = (scratch.map_err(|error| failure(error.to_string()))?, Provenance::default());
-    let to = Destination { data_dir: &args.data_dir, scratch: scratch.as_ref().map(TempDir::path), is_copy: args.copy };
+    let (moves, scratch_path) = (evidence_of_moves(args), scratch.as_ref().map(TempDir::path));
+    let to = Destination { data_dir: &args.data_dir, scratch: scratch_path, is_copy: args.copy, moves: &moves };
     let restored = restore_if(file, to, first_member, options, |found| {
         source = provenance(archive.name(), found.cluster, found.summary);
         source.announce();
@@ -144,7 +152,7 @@ pub fn restore(args: &RestoreArgs, output: Output) -> Result<(), Failure> {
             let mut document = json!({
                 "data_dir": data_dir.to_string(), "name": args.name, "revision": restored.revision.get(),
                 "leases": restored.leases, "clock_behind_ms": restored.clock_behind_ms,
-                "copy": args.copy, "dry_run": args.dry_run, "provenance": source.json(),
+                "copy": args.copy, "dry_run": args.dry_run, "provenance": source.json(), "closed": restored.closed,
             });
             if let Some(rewound) = restored.rewound {
                 document["stopped_at_revision"] = rewound.revision.get().into();
@@ -155,6 +163,22 @@ pub fn restore(args: &RestoreArgs, output: Output) -> Result<(), Failure> {
             document
         },
     )
+}
+
+/// What the named clusters and the newest backup beside this one know of moves. A copy has no part in them.
+fn evidence_of_moves(args: &RestoreArgs) -> Vec<quorate_server::restore::MoveRecords> {
+    if args.copy {
+        return Vec::new();
+    }
+    let mut evidence = quorate_verbs::moves_of_named_clusters();
+    if let Some(newer) = quorate_member::newer_backup_beside(&args.source.file) {
+        let scratch = TempDir::with_prefix_in(HIDDEN, beside(&args.data_dir)).map_err(RestoreError::from);
+        match scratch.and_then(|scratch| quorate_server::restore::moves_in_archive(&newer, scratch.path())) {
+            Ok(records) => evidence.push(records),
+            Err(error) => note(&format!("{} was not searched for later moves of subtrees: {error}", newer.display())),
+        }
+    }
+    evidence
 }
 
 /// Refuses a snapshot beside a better one. A newer directory only gets a note, because a restore is meant to go back.
@@ -185,17 +209,23 @@ fn explain(restored: &Restored, is_copy: bool) {
     note(if is_copy {
         "the new cluster is a copy; give it other addresses than its source, and another place for backups"
     } else {
-        "the new cluster replaces the old one only if it starts with the name and peer address of an old member; for a \
-         rehearsal, use --copy"
+        "the new cluster replaces the old one. Its start needs the name and peer address of an old member, or --replace; \
+         for a rehearsal, use --copy"
     });
-    note(&format!("the new cluster begins at revision {}", restored.revision));
+    note(&format!("the new cluster begins above revision {}", restored.revision));
+    if restored.state_version <= LAST_WITH_LONG_RESTORES && restored.revision < FIRST_LONG_REVISION && !is_copy {
+        note(&format!(
+            "if a release up to 0.6.0 has restored or forced this cluster after the snapshot, its tokens have 16 digits; \
+             then start the member with --revision-above {FIRST_LONG_REVISION}"
+        ));
+    }
     if let Some(warning) = clock_warning(restored) {
         note(&warning);
     }
     if let Some(rewound) = restored.rewound {
         note(&format!("the keys have their values of revision {}", rewound.revision));
-        if rewound.has_no_later_put {
-            note("the snapshot has no put after this time; if it was saved earlier, a newer one has more");
+        if rewound.has_no_later_change {
+            note("the snapshot has no change after this time; if it was saved earlier, a newer one has more");
         }
         if rewound.keys_of_unknown_attributes > 0 {
             note(&format!(
@@ -215,6 +245,7 @@ fn explain(restored: &Restored, is_copy: bool) {
             note(&format!("keys that are left out because their lease has ended: {}", rewound.keys_of_ended_leases));
         }
     }
+    restored.closed.iter().for_each(|closed| note(closed));
     if restored.leases > 0 {
         note(
             "the leases of the snapshot cannot be renewed, except those of instances and hosts. Until they run out, their \

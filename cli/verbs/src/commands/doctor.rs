@@ -13,6 +13,7 @@ use std::time::Duration;
 use clap::Args;
 use quorate::{Client, Issuer};
 use quorate_base::runtime::wall_clock::unix_ms;
+use quorate_state::restore::FIRST_LONG_REVISION;
 use serde_json::{Value as Json, json};
 
 use super::issuer;
@@ -96,6 +97,15 @@ pub async fn run(args: DoctorArgs, connection: &Connection, output: Output) -> R
                 "a client has compacted history within the last hour, which ends `history` and `revert` for all keys; a \
                  Kubernetes API server does so every five minutes. If others share this cluster, set history-age-min-s",
             );
+        }
+        // Nor is this one, because most programs are fine with it, and revisions never fall.
+        if rows.iter().any(|row| row.status.as_ref().is_ok_and(|status| status.header.revision >= FIRST_LONG_REVISION))
+        {
+            note(&format!(
+                "revisions have more than 14 digits, so programs in Lua, such as APISIX, miss changes; give them a new \
+                 cluster. Set revision-above = {FIRST_LONG_REVISION} at these members, so that a restore of an older backup \
+                 keeps the tokens growing"
+            ));
         }
     }
     status::verdict(&rows)?;

@@ -71,7 +71,11 @@ pub struct Config {
     pub may_found: bool,
     /// Before this time, in ms since 1970, an empty member may begin a new cluster although `may_found` is false.
     pub found_before_ms: Option<i64>,
-    /// A new or forced cluster begins above this revision.
+    /// A majority of the listed members may begin the cluster: `found-with` is `majority`.
+    pub founds_with_majority: bool,
+    /// A restore or a forced start replaces the old cluster also at a new address. It is a flag, and no setting.
+    pub replaces: bool,
+    /// A new, restored or forced cluster begins above this revision.
     pub revision_above: Option<quorate_proto::Revision>,
     /// An empty member joins as an observer.
     pub observer: bool,

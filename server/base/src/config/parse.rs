@@ -30,6 +30,8 @@ pub fn resolve(settings: &Settings) -> Result<Config, ConfigError> {
     Ok(Config {
         start: start(settings, &name)?,
         may_found: may_found(settings)?,
+        founds_with_majority: founds_with_majority(settings)?,
+        replaces: false,
         found_before_ms: settings.optional("found-before", quantity::unix_ms)?,
         revision_above: settings.optional("revision-above", quantity::revision_floor)?,
         observer: operations::switch(settings, "observer")?,
@@ -234,6 +236,14 @@ fn start(settings: &Settings, name: &str) -> Result<Start, ConfigError> {
             settings.origin("cluster"),
             settings.origin("join"),
         ))),
+    }
+}
+
+fn founds_with_majority(settings: &Settings) -> Result<bool, ConfigError> {
+    match settings.text("found-with").as_str() {
+        "all" => Ok(false),
+        "majority" => Ok(true),
+        _ => Err(settings.refuse("found-with", "write all or majority")),
     }
 }
 

@@ -103,9 +103,10 @@ pub fn unix_ms(text: &str) -> Result<i64, String> {
     Ok(time.seconds.saturating_mul(1_000).saturating_add(i64::from(time.nanos / 1_000_000)))
 }
 
-/// Parses `--revision-above`. ZooKeeper shows its zxids in hexadecimal. Half of all revisions stay for the new cluster.
+/// Parses `--revision-above`. ZooKeeper shows its zxids in hexadecimal. Readers of JSON lose digits from 2⁵³ on,
+/// and the bound leaves the new cluster 7 × 10¹² revisions below that.
 pub fn revision_floor(text: &str) -> Result<Revision, String> {
-    const FLOOR_MAX: i64 = 1 << 62;
+    const FLOOR_MAX: i64 = 9_000_000_000_000_000;
     let text = text.trim().to_ascii_lowercase();
     let floor = text.strip_prefix("0x").map_or_else(|| text.parse(), |digits| i64::from_str_radix(digits, 16));
     let floor = floor.ok().filter(|floor| (0..=FLOOR_MAX).contains(floor));

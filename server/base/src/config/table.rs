@@ -70,6 +70,7 @@ pub const NOT_SETTINGS: &[&str] = &[
     "config",
     "force-member",
     "accept-loss",
+    "replace",
     "color",
 ];
 
@@ -115,7 +116,13 @@ pub const SETTINGS: &[Setting] = &[
         "cluster-state",
         "STATE",
         "new",
-        "new: empty members may begin a cluster; existing: an empty member only joins the running members of `cluster`. Set existing after the first start, so that members that have lost their disks never begin an empty cluster.",
+        "new: empty members may begin a cluster; existing: an empty member only joins the running members of `cluster`. With existing, members that have all lost their disks wait for a restore.",
+    ),
+    text(
+        "found-with",
+        "MEMBERS",
+        "all",
+        "all: a new cluster begins once all members of `cluster` have answered that they are empty; majority: most of them are enough. Set majority for one first start, if the missing members have never had data.",
     ),
     text(
         "found-before",
@@ -127,7 +134,7 @@ pub const SETTINGS: &[Setting] = &[
         "revision-above",
         "REVISION",
         "",
-        "A new or forced cluster begins above this revision, and at least at the microseconds since 1970. Give it to all members of a cluster that replaces etcd, ZooKeeper or Consul; 0 is usually enough.",
+        "A new, restored or forced cluster begins above this revision, and at least at a revision from the clock. Give it to all members of a cluster that replaces etcd, ZooKeeper or Consul; 0 is usually enough.",
     ),
     text(
         "join",

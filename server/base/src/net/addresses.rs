@@ -7,7 +7,7 @@
 //! - A new member without a usable address refuses to start. A member that has data goes on with the addresses that its
 //!   cluster knows.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 
 use crate::config::{Config, Start};
 
@@ -75,6 +75,19 @@ pub fn is_usable(address: &str) -> bool {
         && address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok_and(|n| n > 0))
 }
 
+/// Whether `address` leads to a port of this machine that listens at `listen`. Settings that were copied to another
+/// machine still announce the old address, so `announced` decides only for a name that does not resolve.
+pub fn leads_here(address: &str, listen: SocketAddr, announced: &str) -> bool {
+    let is_own = |ip: IpAddr| match listen.ip().to_canonical() {
+        all if all.is_unspecified() => UdpSocket::bind((ip, 0)).is_ok(),
+        one => one == ip.to_canonical(),
+    };
+    match address.to_socket_addrs() {
+        Ok(mut found) => found.any(|at| at.port() == listen.port() && is_own(at.ip())),
+        Err(_) => is_usable(address) && is_same(address, announced),
+    }
+}
+
 /// Whether two texts name the same `host:port`. Host names are not resolved.
 pub fn is_same(one: &str, other: &str) -> bool {
     canonical(one) == canonical(other)
@@ -125,6 +138,20 @@ mod tests {
         let addresses = Addresses::new(&config, at(&config.listen), at(&config.peer_listen));
         addresses.check(&config).map_err(|error| error.to_string())?;
         Ok((addresses.client, addresses.peer))
+    }
+
+    #[test]
+    fn an_address_leads_here_only_by_its_port_and_its_machine() {
+        for (address, listen, is_here) in [
+            ("127.0.0.1:7", "127.0.0.1:7", true),
+            ("localhost:7", "0.0.0.0:7", true),
+            ("127.0.0.1:7", "127.0.0.1:8", false),
+            ("127.0.0.1:7", "127.0.0.2:7", false),
+            ("192.0.2.1:7", "0.0.0.0:7", false),
+            ("", "0.0.0.0:7", false),
+        ] {
+            assert_eq!(leads_here(address, listen.parse().unwrap(), address), is_here, "{address} at {listen}");
+        }
     }
 
     fn assert_announced(settings: &[(&str, &str)], client: &str, peer: &str) {

@@ -63,6 +63,8 @@ pub struct Bootstrap {
     pub peer_address: String,
     /// How an empty member begins.
     pub start: Start,
+    /// A majority of the listed members may begin the cluster.
+    pub founds_with_majority: bool,
     /// An empty member joins as an observer.
     pub observer: bool,
     /// The first password of `root` in a cluster that this member founds.

@@ -1,5 +1,5 @@
-//! Chooses the member that begins a new cluster. The listed members agree on it as soon as a majority of them is
-//! running.
+//! Chooses the member that begins a new cluster. The listed members agree on it once all of them have answered that
+//! they are empty. An operator may allow a majority instead.
 //!
 //! The chosen member, the founder, begins the cluster alone and records the other listed names as awaited. Every other
 //! member then claims its name: it is added as a learner, and gets a vote once it has caught up. A member that appears
@@ -12,8 +12,8 @@
 //! - A pledge is on disk before it is answered. So a crash between any two steps forgets nothing.
 //! - A member that belongs to a cluster makes no more pledges, and a directory belongs to one cluster for ever.
 //!
-//! This relies on the directories. If a member is emptied while another one is away, the empty members look like new
-//! ones. They begin a new cluster, unless the one that is away holds the majority, or `cluster-state` forbids it.
+//! This relies on the directories. Members that have lost their disks look like new ones, and only a member with data
+//! can tell the difference. So each member must have answered.
 //!
 //! Example: `a`, `b` and `c` are listed, and `c` is down. `a` asks `b` for a promise in ballot (1, a), then to accept
 //! `a`. `b` accepts and `a` crashes. `c` appears and asks `b` for a promise in ballot (2, c). `b` answers that it has
@@ -72,6 +72,31 @@ impl Starting {
 /// Whether a member has refused a `hello` because it is starting.
 pub fn is_starting(refusal: &Status) -> bool {
     Starting::of(refusal).is_some()
+}
+
+/// The answers of the listed members to one round of questions, if none of them has a cluster.
+#[derive(Debug, Clone, Copy)]
+pub struct Turnout {
+    pub listed: usize,
+    /// This member counts too.
+    pub empty: usize,
+    pub is_any_starting: bool,
+}
+
+impl Turnout {
+    /// Whether the empty members may begin a cluster. A member that does not answer may have all the data.
+    pub fn allows_founding(self, with_majority: bool) -> bool {
+        let needed = if with_majority { self.listed / 2 + 1 } else { self.listed };
+        self.empty >= needed && !self.is_any_starting
+    }
+
+    /// Tells an operator why a majority is not enough.
+    pub fn advice(self) -> Option<&'static str> {
+        (self.allows_founding(true) && !self.allows_founding(false)).then_some(
+            "a first start needs all listed members, because a silent one may have the data of this cluster; start it, \
+             or add --found-with majority if it has never had any",
+        )
+    }
 }
 
 /// Identifies one attempt to choose a founder. A higher ballot replaces a lower one.

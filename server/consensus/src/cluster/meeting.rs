@@ -8,7 +8,7 @@
 //! Invariants:
 //! - An empty member never replaces another one. It claims a name that is still free, or refuses to start. With
 //!   `cluster-state = existing` it founds nothing, and joins once its name is free.
-//! - No cluster is founded while a listed member says that it is starting.
+//! - No cluster is founded while a listed member says that it is starting. By default, none while one is silent.
 //! - The first start ends, and clients are served, once a majority of the listed names has votes.
 
 use std::collections::BTreeMap;
@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
 use crate::cluster::bootstrap::{ATTEMPT, Bootstrap, BootstrapError, derive_cluster, refused};
-use crate::cluster::founding::{choose, is_starting, read_pledge};
+use crate::cluster::founding::{Turnout, choose, is_starting, read_pledge};
 use crate::cluster::membership::MembershipLock;
 use crate::data_dir::DataDirError;
 use crate::peers::links::{answer_max, answered, reason};
@@ -99,7 +99,7 @@ impl Bootstrap {
         let own = self.local().id;
         let by_older_rule = self.local().cluster().is_some() && !self.acceptor.is_open();
         let mut round = if by_older_rule { 0 } else { self.acceptor.begin()? };
-        let (mut logged, mut majority_since, mut chosen) = (String::new(), None, None);
+        let (mut logged, mut enough_since, mut chosen) = (String::new(), None, None);
         if self.is_founder() {
             // It was chosen before a restart, and the others may already wait for it.
             return self.begin_for_all().await;
@@ -110,8 +110,8 @@ impl Bootstrap {
                 return self.belong(cluster);
             }
             seen.refuse_if_unknown(own)?;
-            let is_majority = seen.newcomers.len() + 1 > listed.len() / 2 && !seen.is_any_starting;
-            majority_since = majority_since.filter(|_| is_majority).or(is_majority.then(Instant::now));
+            let are_enough = self.are_enough(&mut seen, listed.len());
+            enough_since = enough_since.filter(|_| are_enough).or(are_enough.then(Instant::now));
             let joins = seen.awaited_at.is_none() && !seen.running_at.is_empty();
             // Any of them, because one may be cut off, or be left over from an earlier cluster.
             if let Some(address) = seen.awaited_at.as_ref().or(seen.running_at.iter().min_by_key(|_| chance::draw())) {
@@ -136,14 +136,14 @@ impl Bootstrap {
             } else if let Some(founder) = chosen {
                 // The founder learns of the choice by its own proposal, which a further one of this member could outbid.
                 seen.missing.push(format!("member {founder} is to begin the cluster"));
-            } else if majority_since.is_some_and(|since| self.is_due(&seen, since)) {
+            } else if enough_since.is_some_and(|since| self.is_due(&seen, since)) {
                 round = round.max(self.acceptor.begin()?);
                 match self.choose_founder(&mut seen, listed.len(), round).await {
                     Ok(founder) if founder == own => return self.begin_for_all().await,
                     Ok(founder) => chosen = Some(founder),
                     Err(met) => round = met,
                 }
-                majority_since = Some(Instant::now());
+                enough_since = Some(Instant::now());
             }
             let missing = seen.missing.join("; ");
             if missing != logged && !missing.is_empty() {
@@ -181,10 +181,18 @@ impl Bootstrap {
         Ok(seen)
     }
 
-    fn is_due(&self, seen: &Replies, majority_since: Instant) -> bool {
+    /// Whether the empty members may begin a cluster. If only a word of the operator is missing, the log says so.
+    fn are_enough(&self, seen: &mut Replies, listed: usize) -> bool {
+        let turnout = Turnout { listed, empty: seen.newcomers.len() + 1, is_any_starting: seen.is_any_starting };
+        let is_first_start = self.acceptor.may_found && seen.awaited_at.is_none() && !self.founds_with_majority;
+        seen.missing.extend(turnout.advice().filter(|_| is_first_start).map(str::to_owned));
+        turnout.allows_founding(self.founds_with_majority)
+    }
+
+    fn is_due(&self, seen: &Replies, enough_since: Instant) -> bool {
         let before = seen.newcomers.keys().filter(|id| **id < self.local().id).count();
         let grace = if seen.missing.is_empty() { Duration::ZERO } else { GRACE };
-        majority_since.elapsed() >= grace + TURN * u32::try_from(before).unwrap_or(u32::MAX)
+        enough_since.elapsed() >= grace + TURN * u32::try_from(before).unwrap_or(u32::MAX)
     }
 
     /// Tries to choose a founder. The error is the round that the next attempt has to exceed.

@@ -119,7 +119,7 @@ impl DataDir {
         replace(&self.path, Mark::Restored.file(), source.encode().as_bytes())
     }
 
-    pub(crate) fn snapshot_source(&self) -> Result<SnapshotSource, DataDirError> {
+    pub fn snapshot_source(&self) -> Result<SnapshotSource, DataDirError> {
         let file = self.path.join(Mark::Restored.file());
         Ok(SnapshotSource::decode(&String::from_utf8_lossy(&fs::read(&file).map_err(io_error(&file))?)))
     }

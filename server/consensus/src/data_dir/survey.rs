@@ -8,11 +8,12 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use quorate_state::restore::Summary;
+use quorate_state::rules::{MoveRecords, OtherCluster};
 use rocksdb::Cache;
 
 use super::{DataDir, StoredIdentity};
 use crate::apply::thread::state_entry;
-use crate::cluster::standing::{Lineage, place_of};
+use crate::cluster::standing::Lineage;
 use crate::log::disk::{LogDisk as _, MemberLog};
 use crate::store::rocks::RocksStore;
 use crate::store::snapshot::meta_of;
@@ -25,6 +26,8 @@ pub struct Survey {
     pub identity: StoredIdentity,
     pub lineage: Lineage,
     pub summary: Summary,
+    /// Named after the directory.
+    pub moves: MoveRecords,
     pub log_end: Option<LogId>,
     /// The newest one.
     pub membership: Membership,
@@ -72,9 +75,10 @@ impl Survey {
         }
         let (membership, own) = (membership.clone(), own.cloned());
         let entries = entries.into_iter().map(state_entry).collect::<io::Result<Vec<_>>>()?;
-        let mut lineage = Lineage::of(&store, cluster.get()).map_err(io::Error::other)?;
-        lineage.member_places = membership.nodes().map(|(_, node)| place_of(&node.name, &node.peer_address)).collect();
+        let lineage = Lineage::of(&store, cluster.get()).map_err(io::Error::other)?;
         let summary = Summary::of(&store, &entries).map_err(io::Error::other)?;
-        Ok(Some(Self { identity, lineage, summary, log_end, membership, own }))
+        let named = OtherCluster { id: lineage.origin, name: path.display().to_string() };
+        let moves = MoveRecords::of(&store, &entries, named).map_err(io::Error::other)?;
+        Ok(Some(Self { identity, lineage, summary, moves, log_end, membership, own }))
     }
 }

@@ -19,8 +19,6 @@ pub enum HelloReply {
     Starting(Starting),
     /// A process runs there, but gives no answer for this reason.
     Unaskable(String),
-    /// No process listens there. Only a member's own address is probed for that.
-    Closed,
     /// With the reason.
     Silent(String),
 }

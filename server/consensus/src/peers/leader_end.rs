@@ -171,7 +171,7 @@ impl LeaderEndDetector {
 }
 
 /// Whether no process listens at the address. Every address of the name must refuse at once.
-pub(crate) async fn is_refused(address: &str, patience: Duration) -> bool {
+async fn is_refused(address: &str, patience: Duration) -> bool {
     let attempt = async {
         let mut refused = false;
         for address in lookup_host(address).await? {

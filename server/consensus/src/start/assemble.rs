@@ -51,6 +51,8 @@ pub struct Assembly {
     pub start: Start,
     /// Whether an empty member may take part in founding a cluster.
     pub may_found: bool,
+    /// A majority of the listed members is enough for that.
+    pub founds_with_majority: bool,
     /// The first password of `root` in a cluster that this member founds.
     pub root_password: Option<SecretHash>,
     /// Whether an empty member joins as an observer.
@@ -147,9 +149,18 @@ impl Assembly {
         tasks.spawn_until_stopped(Task::Distance, &runtime, distance::measure(consensus.clone(), leader_stream));
         tasks.spawn_until_stopped(Task::CommitNote, &runtime, consensus.clone().note_commits());
         consensus.run();
-        let Self { data_dir, peer_address, start, observer, root_password, .. } = self;
-        let bootstrap =
-            Bootstrap { consensus, links, data_dir, peer_address, start, observer, root_password, acceptor };
+        let Self { data_dir, peer_address, start, founds_with_majority, observer, root_password, .. } = self;
+        let bootstrap = Bootstrap {
+            consensus,
+            links,
+            data_dir,
+            peer_address,
+            start,
+            founds_with_majority,
+            observer,
+            root_password,
+            acceptor,
+        };
         Ok(Assembled { consensus: bootstrap.consensus.clone(), local, bootstrap, comparison, verdicts: verdicts_seen })
     }
 }

@@ -68,8 +68,8 @@ impl Member {
             (
                 "may_begin_empty",
                 config.may_found_now() && !matches!(config.start, Start::Join(_)),
-                "without its disk, the member could begin an empty cluster; start it with cluster-state = existing, and \
-                 without a future found-before",
+                "if all members lose their disks, they begin an empty cluster; start this one with cluster-state = existing, \
+                 and without a future found-before",
             ),
             ("no_bucket", !uploads, "no backup leaves the machines; set backup-url"),
             (

@@ -82,6 +82,20 @@ fn the_old_time_of_an_imported_node_does_not_mislead_a_restore_to_a_time() {
 }
 
 #[test]
+fn a_restore_to_a_time_keeps_each_delete_before_it() {
+    for (unix_ms, revision) in [(199, 2), (200, 3), (299, 3), (300, 4)] {
+        let store = store();
+        run(&store, 0, None, Command::SetStateVersion(quorate_state::versions::STATE_VERSION));
+        let put = || Command::Put(Put::new(key("/a"), Bytes::new(), Owner::None));
+        let delete = quorate_state::command::Delete::new(quorate_state::command::Span::Key(key("/a")));
+        for (stamp_ms, command) in [(100, put()), (200, Command::Delete(delete)), (300, put())] {
+            run(&store, stamp_ms, None, command);
+        }
+        assert_eq!(rewind(&store, Point::Time(unix_ms)).unwrap().revision, Revision(revision));
+    }
+}
+
+#[test]
 fn a_put_under_a_wrong_date_does_not_mislead_a_restore_to_a_time() {
     let store = store();
     run(&store, 0, None, Command::SetStateVersion(quorate_state::versions::FALLING_TIME));

@@ -101,7 +101,8 @@ async fn a_stale_directory_is_not_forced_beside_a_newer_object_or_directory() {
         (&beside, Some(501), 4, "has a newer log"),
     ] {
         s3.bucket.lock().list_failure = list_failure;
-        let flags = s3.flags(&format!("--name n1 --data-dir {} --force-new-cluster --dry-run", dir.display()));
+        let flags =
+            s3.flags(&format!("--name n1 --data-dir {} --force-new-cluster --replace --dry-run", dir.display()));
         run(binary(), &format!("serve {}", flags.join(" "))).await.assert(code, text);
     }
 }
@@ -196,7 +197,7 @@ async fn found_before_begins_no_empty_cluster_beside_backups() {
     }
     s3.snapshot(&format!("restore {URL}/ {}", new.places[1].arguments().join(" "))).await.ok();
     new.stop(1);
-    new.run(1);
+    new.run_with(1, &[new.arguments(1), vec!["--replace".to_owned()]].concat());
     new.wait_for_leader().await;
     new.wait_for_voters(3).await;
     assert_eq!(quorate(&new, "get /kept").await.ok().trim(), "yes");

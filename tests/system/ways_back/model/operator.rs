@@ -175,7 +175,7 @@ impl Operator {
         }
         self.kill_all();
         link.heal().await.unwrap();
-        self.serve_with_kill(STANDBY, FORCE).await;
+        self.serve_with_kill(STANDBY, &format!("{FORCE} --replace")).await;
         if self.serves(STANDBY).await {
             self.written.clear();
             self.check(STANDBY).await;

@@ -1,9 +1,9 @@
-//! The descent of a cluster, and its proof that it has replaced others.
+//! The proof that a cluster has replaced others.
 //!
-//! A forced start and a restore record the ids of the clusters whose place they take. The record is in the store, so each
-//! member that joins gets it. Example: B is restored in the place of A, and C is forced from B. Then C has `{A, B}`. A restore
-//! for staging has `{}`. A later restore of A's backup has `{A}`, and knows nothing of C. It replaces C too if it has begun with
-//! the name and address of one of C's members.
+//! Each restore and each forced start either replaces its source, or is a declared copy. The record is in the store, so
+//! each member that joins gets it. Example: B is restored from A, and C is forced from B. Then C has replaced `{A, B}`, and
+//! a copy has `{}`. A later restore of A's backup has `{A}`, and knows nothing of C. Both have replaced A, so the one with the
+//! higher first revision replaces the other.
 //!
 //! Invariants:
 //! - Two clusters never replace each other.
@@ -11,20 +11,19 @@
 
 use std::collections::BTreeSet;
 
-use quorate_base::net::addresses::canonical;
 use quorate_proto::Revision;
 use quorate_proto::peer::{self, HelloResponse};
+use quorate_state::flaw::Flaw;
 use quorate_state::outcome::Fault;
 use quorate_state::restore::Succession;
 use quorate_state::store::Store as _;
 use quorate_state::view::View;
-use xxhash_rust::xxh3::xxh3_64;
 
 use crate::Consensus;
 use crate::data_dir::is_recovered;
 use crate::store::rocks::RocksStore;
 
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct Lineage {
     pub cluster: u64,
     /// The id of the founded cluster from which the data descends. A copy has a random one.
@@ -33,35 +32,34 @@ pub struct Lineage {
     pub first_revision: Revision,
     /// The clusters whose place this one has taken. Releases up to 0.5.0 record none.
     pub replaced: BTreeSet<u64>,
-    /// After a forced start: the cluster of the forced member. After a restore: `place_of` the restored member.
-    pub place: u64,
-    /// `place_of` each member, as far as it is known.
-    pub member_places: Vec<u64>,
 }
 
-pub(crate) fn place_of(name: &str, peer_address: &str) -> u64 {
-    xxh3_64(format!("{} {name}", canonical(peer_address)).as_bytes())
+/// The clusters that a recovery of `source` replaces. A copy has no source.
+///
+/// `None`: at a new address, the recovery may be a rehearsal as well as a move. So the operator must say which.
+pub fn replaced_by_recovery(
+    source: BTreeSet<u64>,
+    is_at_old_address: bool,
+    is_declared: bool,
+) -> Option<BTreeSet<u64>> {
+    if source.is_empty() || is_at_old_address || is_declared {
+        return Some(source);
+    }
+    Flaw::RecoveryRunsApart.is_planted().then(BTreeSet::new)
 }
 
 impl Lineage {
     pub fn of(store: &RocksStore, cluster: u64) -> Result<Self, Fault> {
         let view = View::new(store.snapshot())?;
         let (origin, first_revision) = (view.origin()?.unwrap_or(cluster), view.first_revision()?);
-        let Succession { replaced, place } = view.succession()?;
-        Ok(Self { cluster, origin, first_revision, replaced, place, member_places: Vec::new() })
+        let Succession { replaced } = view.succession()?;
+        Ok(Self { cluster, origin, first_revision, replaced })
     }
 
     pub(super) fn of_answer(answer: &HelloResponse) -> Self {
-        let peer::Lineage { origin, first_revision, replaced, place } = answer.lineage.clone().unwrap_or_default();
+        let peer::Lineage { origin, first_revision, replaced, .. } = answer.lineage.clone().unwrap_or_default();
         let replaced = replaced.into_iter().collect();
-        Self {
-            cluster: answer.cluster_id,
-            origin,
-            first_revision: Revision(first_revision),
-            replaced,
-            place,
-            member_places: Vec::new(),
-        }
+        Self { cluster: answer.cluster_id, origin, first_revision: Revision(first_revision), replaced }
     }
 
     /// The clusters that a successor of this one replaces.
@@ -69,11 +67,9 @@ impl Lineage {
         self.replaced.iter().copied().chain([self.cluster]).collect()
     }
 
-    /// Whether this cluster has taken the place of `other`, or a place that `other` had taken earlier.
+    /// Whether this cluster has replaced `other`, or has later replaced a cluster that `other` had replaced.
     pub fn replaces(&self, other: &Self) -> bool {
-        let shares_place = other.replaced.contains(&self.place) || other.member_places.contains(&self.place);
-        let is_later_heir =
-            shares_place && self.first_revision > other.first_revision && !self.replaced.is_disjoint(&other.replaced);
+        let is_later_heir = self.first_revision > other.first_revision && !self.replaced.is_disjoint(&other.replaced);
         !other.with_predecessors().contains(&self.cluster) && (self.replaced.contains(&other.cluster) || is_later_heir)
     }
 
@@ -102,7 +98,7 @@ impl Lineage {
             origin: if self.replaced.contains(&hearer) { self.origin } else { self.cluster },
             first_revision: self.first_revision.get(),
             replaced: self.replaced.iter().copied().collect(),
-            place: self.place,
+            place: self.origin,
         })
     }
 }

@@ -10,6 +10,8 @@
 
 mod lineage;
 mod restored;
+#[cfg(all(test, debug_assertions))]
+mod search_tests;
 mod strangers;
 mod verdict;
 
@@ -23,14 +25,12 @@ use tokio::time::sleep;
 
 use crate::cluster::bootstrap::{Bootstrap, BootstrapError};
 use crate::data_dir::{DataDir, DataDirError, Mark, Survey, is_recovered};
-use crate::peers::greeting::HelloReply;
-use crate::peers::leader_end::is_refused;
 use crate::peers::links::{ANSWER_MAX, DISTANT_ANSWER_MAX};
 use crate::types::RaftMetrics;
-pub use lineage::Lineage;
-pub(crate) use lineage::place_of;
-pub use restored::Data;
+pub use lineage::{Lineage, replaced_by_recovery};
+pub use restored::{FirstStart, SecondStart};
 use strangers::{Strangers, tell};
+pub use verdict::Beginning;
 use verdict::{Encounter, Evidence, KnownAs, Moment, Ruling, Sibling, StartRefusal, judge};
 
 /// Pause between two rounds of greetings to `--cluster`.
@@ -117,7 +117,7 @@ impl Bootstrap {
                 self.pass_on(successor).await;
                 Err(error_of(StartRefusal::Marked(Mark::Replaced), &self.data_dir))
             }
-            Ruling::Serve | Ruling::Follow | Ruling::Wait(_) | Ruling::Hold(_) => Ok(()),
+            Ruling::Serve | Ruling::Begin(_) | Ruling::Follow | Ruling::Wait(_) | Ruling::Hold(_) => Ok(()),
         }
     }
 
@@ -131,12 +131,9 @@ impl Bootstrap {
 
     fn own_evidence(&self) -> Evidence {
         let (cluster, members) = (self.cluster(), self.consensus.status().members);
-        let mut own = self.consensus.lineage(cluster).unwrap_or(Lineage { cluster, ..Lineage::default() });
-        own.member_places = members.iter().map(|member| place_of(&member.name, &member.peer_address)).collect();
         Evidence {
-            own,
+            own: self.consensus.lineage(cluster).unwrap_or(Lineage { cluster, ..Lineage::default() }),
             name: self.local().name.clone(),
-            addresses: self.own_addresses(),
             members: members.iter().map(|member| member.id.get()).collect(),
             ..Evidence::default()
         }
@@ -151,9 +148,9 @@ impl Bootstrap {
         });
         let is_own = |address: &str| addresses.iter().any(|own| is_same(own, address));
         found.retain(|(_, survey)| survey.own.as_ref().is_some_and(|node| is_own(&node.peer_address)));
-        let siblings = found.into_iter().map(|(path, Survey { lineage, .. })| {
+        let siblings = found.into_iter().map(|(path, Survey { lineage, summary, .. })| {
             let (is_in_use, is_replaced) = (DataDir::is_in_use(&path), Mark::Replaced.is_in(&path));
-            Sibling { path, lineage, is_in_use, is_replaced }
+            Sibling { path, lineage, revision: summary.revision, is_in_use, is_replaced }
         });
         siblings.collect()
     }
@@ -164,12 +161,7 @@ impl Bootstrap {
     }
 
     async fn greet(&self, known_as: KnownAs, name: &str, address: &str, patience: Duration) -> Encounter {
-        let reply = match self.links.greet(address, patience).await {
-            HelloReply::Silent(_) if known_as == KnownAs::Own && is_refused(address, patience).await => {
-                HelloReply::Closed
-            }
-            reply => reply,
-        };
+        let reply = self.links.greet(address, patience).await;
         Encounter { known_as, name: name.to_owned(), address: address.to_owned(), reply }
     }
 

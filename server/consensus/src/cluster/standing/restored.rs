@@ -5,22 +5,25 @@
 //! their names. The other restored members set their data aside, and do the same.
 //!
 //! Invariants:
-//! - The restore does not know at which address it will serve. So this start records whose place the cluster takes.
+//! - The restore does not know at which address it will serve. Nor does it know when. So this start decides
+//!   which clusters it replaces, and at which revision it begins.
+//! - Only a closed store can take a new revision. So the member stops, records its [`Beginning`], and starts again.
+//!   The mark stays until then, so after a crash it decides anew.
 //! - Until the member begins, it serves no client. To the other members it says that it is starting, so that they found
 //!   no cluster without it.
 
-use std::collections::BTreeSet;
 use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
 use quorate_base::config::Start;
-use quorate_base::runtime::tasks::Work;
-use quorate_state::restore::Succession;
+use quorate_base::net::addresses::leads_here;
+use quorate_proto::Revision;
+use quorate_state::restore::Summary;
 use tokio::time::{Instant, sleep};
 
-use super::place_of;
-use super::verdict::{Encounter, Evidence, KnownAs, Moment, Restore, Ruling, judge};
+use super::verdict::{Beginning, Encounter, Evidence, KnownAs, Moment, Restore, Ruling, judge};
 use crate::Leadership;
 use crate::cluster::bootstrap::{Bootstrap, BootstrapError};
 use crate::cluster::membership::MembershipLock;
@@ -33,52 +36,61 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// Members greet each other once a second, and a leader calls a silent member twice a second.
 const LISTENING_MIN: Duration = Duration::from_secs(2);
 
-/// The fate of the data of this member.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Data {
-    Kept,
-    /// The member must stop, and start again as an empty one.
-    SetAside,
+/// The first start after a restore.
+#[derive(Debug, Clone, Copy)]
+pub struct FirstStart {
+    pub peer_listen: SocketAddr,
+    /// The operator has said that the restore replaces its source.
+    pub is_declared: bool,
+    pub floor: Revision,
+    /// This process has recorded the [`Beginning`] already.
+    pub has_begun: bool,
+}
+
+/// Why a restored member must stop, and start again.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum SecondStart {
+    /// It has set its data aside, and is empty then.
+    Empty,
+    /// This must be in its store by then.
+    Begin(Beginning),
 }
 
 impl Bootstrap {
     /// Returns at once, unless this is the first start after a restore. Call it before [`Bootstrap::run`].
-    pub async fn settle_restore(&self) -> Result<Data, BootstrapError> {
+    pub async fn settle_restore(&self, start: FirstStart) -> Result<Option<SecondStart>, BootstrapError> {
         if !self.data_dir.has(Mark::Restored) {
-            return Ok(Data::Kept);
+            return Ok(None);
         }
-        let Some(taken) = self.wait_for_turn().await? else {
-            self.data_dir.set_aside()?;
-            return Ok(Data::SetAside);
-        };
-        self.record_proof(taken).await?;
+        if !start.has_begun {
+            return Ok(Some(self.wait_for_turn(start).await?));
+        }
         self.secure_restored().await?;
         if let Start::Cluster(listed) = &self.start {
             self.await_listed(listed).await?;
         }
         Mark::Restored.clear(self.data_dir.path())?;
-        Ok(Data::Kept)
+        Ok(None)
     }
 
-    /// Waits until this member may begin, and gives the clusters that it replaces. `None`: another restored member has begun.
-    async fn wait_for_turn(&self) -> Result<Option<BTreeSet<u64>>, DataDirError> {
-        let (source, revision) =
-            (self.data_dir.snapshot_source()?, self.consensus.restore_note().map(|note| note.from.get()));
+    /// Waits until this member may begin, or until another restored member has begun.
+    async fn wait_for_turn(&self, start: FirstStart) -> Result<SecondStart, DataDirError> {
+        let (mut restore, addresses) = (self.restore_at(start)?, self.own_addresses());
         let mut evidence = Evidence { siblings: self.siblings(true), ..self.own_evidence() };
-        let (taken, joins) = (evidence.taken_places(&source), matches!(self.start, Start::Join(_)));
-        // A restore that replaces no cluster leaves its source alone.
-        let old_members = if taken.is_empty() { &[][..] } else { &source.members };
+        // A copy has none, and leaves its source alone.
+        let old_members = restore.source.members.clone();
         let (began, listening) = (Instant::now(), LISTENING_MIN.max(self.links.timing.election_max));
         let mut logged = String::new();
         loop {
-            evidence.greetings = self.greet_as_restored(&evidence.addresses, old_members).await;
+            evidence.greetings = self.greet_as_restored(&addresses, &old_members).await;
             let call = self.local().foreign_call.lock().filter(|(at, _)| at.elapsed() < listening);
-            let (called_by, has_listened) = (call.map(|(_, cluster)| cluster), began.elapsed() >= listening);
-            evidence.moment =
-                Moment::Restored(Restore { source: source.clone(), revision, joins, called_by, has_listened });
+            (restore.called_by, restore.has_listened) =
+                (call.map(|(_, cluster)| cluster), began.elapsed() >= listening);
+            restore.now_ms = quorate_base::runtime::wall_clock::unix_ms();
+            evidence.moment = Moment::Restored(restore.clone());
             match judge(&evidence) {
-                Ruling::Serve => return Ok(Some(taken)),
-                Ruling::Follow => return Ok(None),
+                Ruling::Begin(beginning) => return Ok(SecondStart::Begin(beginning)),
+                Ruling::Follow => return self.data_dir.set_aside().map(|()| SecondStart::Empty),
                 Ruling::Hold(reason) => {
                     tracing::error!("this member was restored, and does not serve: {reason}");
                     return std::future::pending().await;
@@ -97,30 +109,31 @@ impl Bootstrap {
         }
     }
 
+    /// The evidence that does not change while the member waits.
+    fn restore_at(&self, start: FirstStart) -> Result<Restore, DataDirError> {
+        let is_here = |address: &str| leads_here(address, start.peer_listen, &self.peer_address);
+        let (source, store) = (self.data_dir.snapshot_source()?, self.consensus.store());
+        let summary = Summary::of(&*store, &[])
+            .map_err(|error| DataDirError::Io { path: self.data_dir.state(), error: io::Error::other(error) })?;
+        Ok(Restore {
+            has_address_of_source: source.members.iter().any(|(name, at)| *name == self.local().name && is_here(at)),
+            has_announced_address: is_here(&self.peer_address),
+            source,
+            revision: self.consensus.restore_note().map(|note| note.from.get()),
+            joins: matches!(self.start, Start::Join(_)),
+            is_declared: start.is_declared,
+            restored_ms: summary.last_write_ms.unwrap_or(0),
+            floor: start.floor,
+            ..Restore::default()
+        })
+    }
+
     async fn greet_as_restored(&self, own: &[String], old_members: &[(String, String)]) -> Vec<Encounter> {
         let own = own.iter().map(|address| (KnownAs::Own, &self.local().name, address));
         let old = self.others(old_members).map(|(name, address)| (KnownAs::Member, name, address));
         let unlisted = own.chain(old).map(|(known_as, name, at)| self.greet(known_as, name, at, self.voter_patience()));
         let (listed, unlisted) = tokio::join!(self.greet_listed(), join_all(unlisted));
         [listed, unlisted].concat()
-    }
-
-    /// Puts the proof into the store, and into the snapshot that new members get. It is durable when this returns.
-    async fn record_proof(&self, taken: BTreeSet<u64>) -> Result<(), DataDirError> {
-        if taken.is_empty() {
-            tracing::warn!("this restored cluster runs apart, and replaces no other one");
-        } else {
-            let clusters = taken.iter().map(|cluster| format!("{cluster:016x}")).collect::<Vec<_>>().join(",");
-            tracing::warn!(clusters, "this restored cluster replaces others, whose members end when they meet it");
-        }
-        let succession = Succession { replaced: taken, place: place_of(&self.local().name, &self.peer_address) };
-        let parts = self.consensus.parts.clone();
-        let record = move || {
-            succession.write(&*parts.applied.store.get()).map_err(io::Error::other)?;
-            parts.snapshots.build(&parts.applied.store).map(drop)
-        };
-        let recorded = self.consensus.parts.tasks.blocking(Work::Snapshot, record).await.map_err(io::Error::other);
-        recorded.flatten().map_err(|error| DataDirError::Io { path: self.data_dir.state(), error })
     }
 
     /// Records the addresses of this member, and the other listed names. A repetition after a crash does no harm.

@@ -5,14 +5,14 @@
 //! | always | the mark `forcing`, `replaced` or `outdated` | refuse |
 //! | restored | `--join` | refuse |
 //! | restored | another process has this member's peer address, or its old directory | refuse |
-//! | restored | a later recovery has served in a directory beside this one | refuse |
 //! | restored | another restored member of `--cluster` has begun | follow, or refuse if its snapshot differs |
+//! | restored | it is no copy, has no address of an old member, and lacks `--replace` | refuse |
 //! | restored | a cluster runs that lists this address, or that the restore may replace | wait; hold without `--cluster` |
 //! | restored | a member of `--cluster` has another cluster or snapshot, or may go first | wait |
-//! | restored | it would take a place, but that address does not lead to it | wait |
+//! | restored | anything else | begin, at a revision of this moment |
 //! | start, running | a greeting or a directory beside this one has proof of a replacement | end |
 //! | start | each other member and each other name of `--cluster` answers for another cluster | refuse |
-//! | always | anything else | serve |
+//! | start, running | anything else | serve |
 //!
 //! Invariants:
 //! - Only proof ends a member. A quorum or newer writes never outweigh it.
@@ -23,11 +23,12 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use quorate_base::net::addresses::is_same;
-use quorate_proto::ClusterId;
 use quorate_proto::peer::HelloResponse;
+use quorate_proto::{ClusterId, Revision};
+use quorate_state::flaw::Flaw;
+use quorate_state::restore::Rise;
 
-use super::lineage::Lineage;
+use super::lineage::{Lineage, replaced_by_recovery};
 use crate::cluster::founding::Starting;
 use crate::data_dir::{Mark, SnapshotSource, is_recovered};
 use crate::peers::greeting::HelloReply;
@@ -38,8 +39,6 @@ pub(super) struct Evidence {
     pub marks: Vec<Mark>,
     pub own: Lineage,
     pub name: String,
-    /// The peer addresses that the settings give this member.
-    pub addresses: Vec<String>,
     /// The ids in its member list.
     pub members: Vec<u64>,
     pub siblings: Vec<Sibling>,
@@ -61,6 +60,17 @@ pub(super) struct Restore {
     /// The revision of the snapshot.
     pub revision: Option<i64>,
     pub joins: bool,
+    /// The snapshot has a member with this name, whose peer address leads to this one.
+    pub has_address_of_source: bool,
+    /// The peer address that this member announces leads to it.
+    pub has_announced_address: bool,
+    /// The operator has said that the restore replaces its source.
+    pub is_declared: bool,
+    /// The time of the restore, and the present one, in ms since 1970.
+    pub restored_ms: i64,
+    pub now_ms: i64,
+    /// The setting `revision-above`.
+    pub floor: Revision,
     /// A running cluster that calls this peer address as that of its own member.
     pub called_by: Option<u64>,
     /// Such a call would have arrived by now.
@@ -72,6 +82,7 @@ pub(super) struct Restore {
 pub(super) struct Sibling {
     pub path: PathBuf,
     pub lineage: Lineage,
+    pub revision: Revision,
     pub is_in_use: bool,
     pub is_replaced: bool,
 }
@@ -99,6 +110,7 @@ pub(super) enum KnownAs {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Ruling {
     Serve,
+    Begin(Beginning),
     /// The member sets its restored data aside, and starts again as an empty one.
     Follow,
     /// The member looks again soon. The text has the obstacles, and is empty while the member only listens.
@@ -108,6 +120,13 @@ pub(super) enum Ruling {
     Refuse(StartRefusal),
     /// The cluster with this id has replaced the member's. The directory gets the mark `replaced`.
     End(u64),
+}
+
+/// How a restored cluster begins. Its revision ranks it among the other recoveries, so it must be that of this moment.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Beginning {
+    pub replaced: BTreeSet<u64>,
+    pub revision: Revision,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -125,6 +144,10 @@ pub(super) enum StartRefusal {
 const FOR_A_REHEARSAL: &str =
     "a rehearsal needs a restore with --copy, and other addresses, also in peer-advertise and --cluster";
 
+const AT_A_NEW_ADDRESS: &str = "no member of the snapshot has this name and peer address, so this start may be a \
+    rehearsal or a move. Start it with the settings of an old member, or add --replace, after which the old cluster ends when \
+    it meets this one. To look at the data, restore it with --copy into another directory";
+
 pub(super) fn judge(evidence: &Evidence) -> Ruling {
     if let Some(mark) = Mark::BARRING.into_iter().find(|mark| evidence.marks.contains(mark)) {
         return Ruling::Refuse(StartRefusal::Marked(mark));
@@ -138,13 +161,22 @@ pub(super) fn judge(evidence: &Evidence) -> Ruling {
 }
 
 impl Evidence {
-    /// The clusters that a restored member replaces when it begins. It takes a place by having a member's name and peer
-    /// address, as the snapshot or an old directory shows them.
-    pub(super) fn taken_places(&self, source: &SnapshotSource) -> BTreeSet<u64> {
-        let is_own = |address: &str| !address.is_empty() && self.addresses.iter().any(|own| is_same(own, address));
-        let is_in_source = source.members.iter().any(|(name, address)| *name == self.name && is_own(address));
-        let beside = self.related_siblings().flat_map(|sibling| sibling.lineage.with_predecessors());
-        source.clusters.iter().copied().filter(|_| is_in_source).chain(beside).collect()
+    /// The clusters that a restored member replaces when it begins. An old directory beside it shows an address that the
+    /// member has got after the snapshot, and the clusters that have served there.
+    pub(super) fn replaced_by(&self, restore: &Restore) -> Option<BTreeSet<u64>> {
+        let beside: BTreeSet<u64> = self.related_siblings().flat_map(|it| it.lineage.with_predecessors()).collect();
+        let follows_sibling = restore.has_announced_address && !beside.is_disjoint(&restore.source.clusters);
+        let is_at_old_address = restore.has_address_of_source || follows_sibling;
+        let source = replaced_by_recovery(restore.source.clusters.clone(), is_at_old_address, restore.is_declared)?;
+        Some(&source | &beside)
+    }
+
+    fn beginning(&self, restore: &Restore, replaced: BTreeSet<u64>) -> Beginning {
+        let restored = self.own.first_revision;
+        let floor = self.related_siblings().map(|sibling| sibling.revision).fold(restore.floor, Revision::max);
+        let step = Rise::from_last_write(restored, restore.restored_ms, restore.now_ms, floor).revision_step;
+        let step = if Flaw::RestoreKeepsItsRank.is_planted() { 1 } else { step };
+        Beginning { replaced, revision: Revision(restored.get().saturating_add(step)) }
     }
 
     fn successor(&self) -> Option<u64> {
@@ -178,8 +210,8 @@ impl Evidence {
             return difference
                 .map_or(Ruling::Follow, |it| refuse(format!("{} has begun the cluster: {it}", begun.name)));
         }
-        let taken = self.taken_places(&restore.source);
-        let running = self.running_cluster(restore, &taken);
+        let Some(replaced) = self.replaced_by(restore) else { return refuse(AT_A_NEW_ADDRESS.to_owned()) };
+        let running = self.running_cluster(restore, &replaced);
         if let (Some(running), None) = (&running, self.greeted(KnownAs::Listed).next()) {
             return Ruling::Hold(format!(
                 "{running}. If the restore replaces that cluster, stop its members, and restart this one. To join it, move \
@@ -187,11 +219,14 @@ impl Evidence {
             ));
         }
         let obstacles = self.greetings.iter().filter_map(|greeting| {
-            let obstacle = self.obstacle(greeting, restore.revision, !taken.is_empty())?;
+            let obstacle = self.obstacle(greeting, restore.revision)?;
             Some(format!("{} at {}: {obstacle}", greeting.name, greeting.address))
         });
         let obstacles: Vec<_> = obstacles.chain(running).collect();
-        if obstacles.is_empty() && restore.has_listened { Ruling::Serve } else { Ruling::Wait(obstacles.join("; ")) }
+        if obstacles.is_empty() && restore.has_listened {
+            return Ruling::Begin(self.beginning(restore, replaced));
+        }
+        Ruling::Wait(obstacles.join("; "))
     }
 
     /// Why the restored data can never begin with these settings.
@@ -203,27 +238,19 @@ impl Evidence {
         }
         let in_use = self.related_siblings().find(|sibling| sibling.is_in_use).map(|it| it.path.display().to_string());
         let answering = self.greeted(KnownAs::Own).find(|own| own.answer().is_some()).map(|own| own.address.clone());
-        if let Some(place) = in_use.or(answering) {
-            return Some(format!(
-                "the running member at {place} has the same peer address; to replace its cluster, stop that cluster first; \
-                 {FOR_A_REHEARSAL}"
-            ));
-        }
-        let is_later = |it: &&Sibling| !it.is_replaced && it.lineage.first_revision > self.own.first_revision;
-        let later = self.related_siblings().find(is_later)?;
+        let place = in_use.or(answering)?;
         Some(format!(
-            "{} has served at higher revisions, so fencing tokens would fall; restore the snapshot again, with \
-             --revision-above if that cluster had it",
-            later.path.display()
+            "the running member at {place} has the same peer address; to replace its cluster, stop that cluster first; \
+             {FOR_A_REHEARSAL}"
         ))
     }
 
-    fn running_cluster(&self, restore: &Restore, taken: &BTreeSet<u64>) -> Option<String> {
+    fn running_cluster(&self, restore: &Restore, replaced: &BTreeSet<u64>) -> Option<String> {
         let calling = restore.called_by.map(|cluster| (cluster, "calls this peer address".to_owned()));
         let answering = self.greeted(KnownAs::Member).find_map(|greeting| {
             let other = Lineage::of_answer(greeting.answer()?);
-            let has_place = !other.with_predecessors().is_disjoint(taken);
-            has_place.then(|| (other.cluster, format!("answers at {}", greeting.address)))
+            let would_end = !other.with_predecessors().is_disjoint(replaced);
+            would_end.then(|| (other.cluster, format!("answers at {}", greeting.address)))
         });
         let Some((cluster, sign)) = calling.or(answering) else {
             return self.greeted(KnownAs::Member).find_map(|Encounter { name, address, reply, .. }| {
@@ -235,7 +262,7 @@ impl Evidence {
     }
 
     /// Why a reply keeps a restored member from beginning now.
-    fn obstacle(&self, greeting: &Encounter, revision: Option<i64>, takes_a_place: bool) -> Option<String> {
+    fn obstacle(&self, greeting: &Encounter, revision: Option<i64>) -> Option<String> {
         let if_it_goes_first = |reason: &str| {
             (greeting.name < self.name).then(|| {
                 format!(
@@ -246,10 +273,6 @@ impl Evidence {
         };
         match (greeting.known_as, &greeting.reply) {
             (_, HelloReply::Starting(Starting::Opening)) => Some("it is starting".to_owned()),
-            (KnownAs::Own, HelloReply::Closed) if takes_a_place => Some(format!(
-                "this member announces that address, but does not listen there; correct the settings, or leave the \
-                 address out for one start, so that it replaces no cluster; {FOR_A_REHEARSAL}"
-            )),
             // With different snapshots, both members wait. If one ended instead, the other could begin with the older data.
             (KnownAs::Listed, HelloReply::Starting(Starting::Restored(other))) => {
                 other_snapshot(revision, *other).or_else(|| if_it_goes_first("it is starting from a restored snapshot"))

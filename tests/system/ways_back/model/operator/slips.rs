@@ -127,12 +127,12 @@ impl Operator {
         self.staging = Some(staging);
     }
 
-    /// Starts staging at its first use, without `--copy`.
+    /// Starts staging at its first use.
     async fn staging_address(&mut self) -> String {
         if self.staging.is_none() {
             let member = self.any_voter();
             let dir = self.dir_beside(member);
-            let restored = self.restore_for(member, &dir, "");
+            let restored = self.restore_for(member, &dir, "--copy");
             let peer = self.cluster.places[STAGING].peer.clone();
             let mut process = self.outsider(&format!("{restored} {}", self.ports_of(STAGING)));
             assert!(settles(&mut process).await, "{}", process.output());

@@ -28,14 +28,19 @@ fn answer(from: &Lineage, hearer: u64) -> HelloResponse {
 }
 
 fn member(own: Lineage, moment: Moment) -> Evidence {
-    let (name, addresses) = ("n2".to_owned(), vec!["two:2380".to_owned()]);
-    Evidence { moment, own, name, addresses, members: vec![1, 2, 3], ..Evidence::default() }
+    Evidence { moment, own, name: "n2".to_owned(), members: vec![1, 2, 3], ..Evidence::default() }
 }
 
-/// The member n2 of cluster 5, whose snapshot has n2 at this address.
-fn restored(address: &str, change: impl FnOnce(&mut Restore)) -> Evidence {
-    let source = SnapshotSource { clusters: [PRODUCTION].into(), members: vec![("n2".to_owned(), address.to_owned())] };
-    let mut restore = Restore { source, revision: Some(7), has_listened: true, ..Restore::default() };
+/// The member n2 of cluster 5, at its address in the snapshot.
+fn restored(change: impl FnOnce(&mut Restore)) -> Evidence {
+    let mut restore = Restore {
+        source: SnapshotSource { clusters: [PRODUCTION].into(), members: Vec::new() },
+        revision: Some(7),
+        has_address_of_source: true,
+        has_announced_address: true,
+        has_listened: true,
+        ..Restore::default()
+    };
     change(&mut restore);
     member(recovered(5, &[]), Moment::Restored(restore))
 }
@@ -52,7 +57,7 @@ impl Evidence {
     }
 
     fn beside(mut self, lineage: Lineage, is_in_use: bool) -> Self {
-        self.siblings.push(Sibling { lineage, is_in_use, ..Sibling::default() });
+        self.siblings.push(Sibling { revision: lineage.first_revision, lineage, is_in_use, ..Sibling::default() });
         self
     }
 }
@@ -88,7 +93,7 @@ fn a_member_with_data_ends_only_on_proof() {
 
 #[test]
 fn a_restored_member_begins_only_where_it_disturbs_no_cluster() {
-    let (in_place, apart) = (|| restored("TWO:2380", |_| ()), || restored("old:2380", |_| ()));
+    let (in_place, apart) = (|| restored(|_| ()), || restored(|it| it.has_address_of_source = false));
     let begun = |restored_from| {
         let awaited = vec!["n2".to_owned()];
         HelloReply::Answer(Box::new(HelloResponse {
@@ -98,22 +103,21 @@ fn a_restored_member_begins_only_where_it_disturbs_no_cluster() {
         }))
     };
     assert_verdicts(&[
-        (in_place(), "Serve"),
-        (restored("", |it| it.has_listened = false), "Wait(\"\")"),
-        (restored("", |it| it.joins = true), "Refuse … without --join"),
-        (restored("", |it| it.called_by = Some(PRODUCTION)), "Hold … calls this peer address"),
+        (in_place(), "Begin"),
+        (restored(|it| it.has_listened = false), "Wait(\"\")"),
+        (restored(|it| it.joins = true), "Refuse … without --join"),
+        (restored(|it| it.called_by = Some(PRODUCTION)), "Hold … calls this peer address"),
         (in_place().beside(founded(), true), "Refuse … the same peer address"),
         (apart().meets(KnownAs::Own, &founded()), "Refuse … the same peer address"),
-        (in_place().hears(KnownAs::Own, HelloReply::Closed), "Wait … does not listen there"),
-        (apart().hears(KnownAs::Own, HelloReply::Closed), "Serve"),
-        (in_place().hears(KnownAs::Own, HelloReply::Silent(String::new())), "Serve"),
-        (in_place().beside(recovered(6, &[]), false), "Refuse … tokens would fall"),
+        (apart(), "Refuse … --replace … --copy"),
+        (in_place().hears(KnownAs::Own, HelloReply::Silent(String::new())), "Begin"),
+        (in_place().beside(recovered(6, &[]), false), "Begin … Revision(601)"),
         (in_place().meets(KnownAs::Member, &founded()), "Hold … answers at one:2380"),
         (in_place().meets(KnownAs::Member, &recovered(1, &[PRODUCTION])), "Hold"),
-        (in_place().meets(KnownAs::Member, &recovered(1, &[])), "Serve"),
+        (in_place().meets(KnownAs::Member, &recovered(1, &[])), "Begin"),
         (in_place().hears(KnownAs::Member, HelloReply::Unaskable(String::new())), "Hold … check tls-dir"),
         (in_place().meets(KnownAs::Listed, &founded()), "Wait … it belongs to cluster"),
-        (in_place().meets(KnownAs::Listed, &Lineage::default()), "Serve"),
+        (in_place().meets(KnownAs::Listed, &Lineage::default()), "Begin"),
         (in_place().hears(KnownAs::Listed, HelloReply::Silent(String::new())), "Wait … goes first"),
         (in_place().hears(KnownAs::Listed, HelloReply::Starting(Starting::Restored(Some(8)))), "Wait … revision 8"),
         (in_place().hears(KnownAs::Listed, begun(Some(7))), "Follow"),
@@ -122,35 +126,27 @@ fn a_restored_member_begins_only_where_it_disturbs_no_cluster() {
 }
 
 #[test]
-fn a_restore_takes_a_place_only_with_the_name_and_the_address_of_a_member() {
-    let (in_place, apart) = (|| restored("two:2380", |_| ()), || restored("old:2380", |_| ()));
-    for (evidence, taken) in [
-        (in_place(), vec![PRODUCTION]),
-        (apart(), vec![]),
-        (Evidence { name: "staging".to_owned(), ..in_place() }, vec![]),
-        (Evidence { addresses: vec![String::new()], ..restored("", |_| ()) }, vec![]),
-        (apart().beside(recovered(2, &[1]), false), vec![1, 2]),
-        (apart().beside(Lineage { origin: 8, ..recovered(2, &[1]) }, false), vec![]),
+fn a_restore_replaces_its_source_at_an_old_address_or_by_a_word() {
+    let moved = |change: fn(&mut Restore)| {
+        restored(|it| {
+            it.has_address_of_source = false;
+            change(it);
+        })
+    };
+    let heir = || recovered(2, &[PRODUCTION]);
+    for (evidence, replaced) in [
+        (restored(|_| ()), Some(vec![PRODUCTION])),
+        (moved(|_| ()), None),
+        (moved(|it| it.is_declared = true), Some(vec![PRODUCTION])),
+        (moved(|it| it.source = SnapshotSource::default()), Some(vec![])),
+        (moved(|_| ()).beside(heir(), false), Some(vec![2, PRODUCTION])),
+        (moved(|it| it.has_announced_address = false).beside(heir(), false), None),
+        // A directory of staging does not make its address one of production.
+        (moved(|_| ()).beside(recovered(2, &[]), false), None),
     ] {
         let Moment::Restored(restore) = &evidence.moment else { panic!("not restored") };
-        assert_eq!(Vec::from_iter(evidence.taken_places(&restore.source)), taken, "{evidence:?}");
+        assert_eq!(evidence.replaced_by(restore).map(Vec::from_iter), replaced, "{evidence:?}");
     }
-}
-
-#[test]
-fn of_two_successors_the_earlier_ends_only_if_the_later_has_taken_its_place() {
-    let (listed, freed) = (77, 88);
-    let failover = Lineage { member_places: vec![listed], ..recovered(1, &[PRODUCTION]) };
-    let meets = |place, replaced: &[u64]| {
-        member(failover.clone(), Moment::Running).meets(KnownAs::Caller, &Lineage { place, ..recovered(3, replaced) })
-    };
-    assert_verdicts(&[
-        (meets(PRODUCTION, &[PRODUCTION]), "End(3)"),
-        (meets(listed, &[PRODUCTION]), "End(3)"),
-        (meets(listed, &[2]), "Serve"),
-        (meets(freed, &[PRODUCTION]), "Serve"),
-        (meets(2, &[PRODUCTION, 2]), "Serve"),
-    ]);
 }
 
 /// Each of five restores uses the data of any earlier cluster, and takes its place or begins a new one.
@@ -160,12 +156,7 @@ fn in_each_family_of_clusters_exactly_the_earlier_ones_of_a_place_end() {
         let mut family = vec![(founded(), PRODUCTION)];
         for cluster in 1..=5 {
             let (source, place) = family[choices / 2 % family.len()].clone();
-            let heir = Lineage {
-                replaced: source.with_predecessors(),
-                place: !place,
-                member_places: vec![!place],
-                ..recovered(cluster, &[])
-            };
+            let heir = Lineage { replaced: source.with_predecessors(), ..recovered(cluster, &[]) };
             let next = if choices % 2 == 0 { (heir, place) } else { (recovered(cluster, &[]), cluster) };
             choices /= 2 * family.len();
             family.push(next);
