@@ -179,8 +179,8 @@ func parseTimeout(text string) (time.Duration, error) {
 // endpoints returns host:port of each member, and whether one of them asks for TLS.
 func (s *settings) endpoints() (addresses []string, secure bool, err error) {
 	list := s.get("ENDPOINTS")
-	if list == "" && s.get("AT") != "" {
-		return nil, false, invalid("only the command line reads QUORATE_AT; set QUORATE_ENDPOINTS")
+	if _, isGiven := s.given["ENDPOINTS"]; !isGiven && s.get("AT") != "" {
+		return nil, false, invalid("only the command line reads QUORATE_AT; unset it, and set QUORATE_ENDPOINTS")
 	}
 	isSeparator := func(r rune) bool { return r == ',' || unicode.IsSpace(r) }
 	for _, given := range strings.FieldsFunc(cmp.Or(list, "127.0.0.1"), isSeparator) {

@@ -29,7 +29,7 @@ impl ClientBuilder {
     /// | `QUORATE_CACHE_DIR` | the folder for [copies](Self::cache_dir) |
     ///
     /// The client reads the files again when they change. Only the command line knows named clusters, so `QUORATE_AT`
-    /// without `QUORATE_ENDPOINTS` is an error.
+    /// is an error. It may name another cluster than `QUORATE_ENDPOINTS`.
     ///
     /// ```no_run
     /// # async fn example() -> quorate::Result<()> {
@@ -60,8 +60,8 @@ impl Variables<'_> {
 
     fn builder(&self) -> Result<ClientBuilder> {
         let endpoints = self.text("QUORATE_ENDPOINTS");
-        if endpoints.is_none() && self.text("QUORATE_AT").is_some() {
-            return Err(Error::invalid("only the command line knows the cluster of QUORATE_AT; set QUORATE_ENDPOINTS"));
+        if self.text("QUORATE_AT").is_some() {
+            return Err(Error::invalid("only the command line reads QUORATE_AT; unset it, and set QUORATE_ENDPOINTS"));
         }
         let builder = ClientBuilder::default().endpoints([endpoints.as_deref().unwrap_or(ENDPOINT_DEFAULT)]);
         let builder = ClientBuilder { cache_dir: self.path("QUORATE_CACHE_DIR"), ..builder };
@@ -145,13 +145,14 @@ mod tests {
         let empty = builder(&[("ENDPOINTS", ""), ("AT", ""), ("CA", ""), ("USER", "")]).unwrap();
         assert_eq!(empty.endpoints, [ENDPOINT_DEFAULT]);
         assert!(empty.tls.is_none() && matches!(empty.credentials, Credentials::None));
-        assert_eq!(builder(&[("ENDPOINTS", "a:1, b:2"), ("AT", "prod")]).unwrap().endpoints, ["a:1", "b:2"]);
+        assert_eq!(builder(&[("ENDPOINTS", "a:1, b:2"), ("AT", "")]).unwrap().endpoints, ["a:1", "b:2"]);
     }
 
     #[test]
     fn an_incomplete_setting_is_refused_with_the_name_of_a_variable() {
         for (variables, advice) in [
             (&[("AT", "prod")][..], "QUORATE_ENDPOINTS"),
+            (&[("AT", "prod"), ("ENDPOINTS", "a:1")], "unset it"),
             (&[("KEY", "k")], "QUORATE_CERT"),
             (&[("USER", "alice")], "QUORATE_PASSWORD"),
             (&[("USER", "alice:hunter2"), ("TOKEN", "hunter2")], "QUORATE_USER"),

@@ -148,8 +148,8 @@ export function settingsOf(options: ConnectOptions): Settings {
   }
 
   const given = options.endpoints ?? variable("QUORATE_ENDPOINTS");
-  if (given === undefined && variable("QUORATE_AT") !== undefined) {
-    throw invalid("only the command line reads QUORATE_AT; set QUORATE_ENDPOINTS to the members of that cluster");
+  if (options.endpoints === undefined && variable("QUORATE_AT") !== undefined) {
+    throw invalid("only the command line reads QUORATE_AT; unset it, and set QUORATE_ENDPOINTS");
   }
   const list = typeof given === "string" ? given : stringsOf("endpoints", given ?? ["127.0.0.1"]).join();
   if (list.includes("@")) throw invalid("an endpoint cannot have a password; set QUORATE_USER and QUORATE_PASSWORD");

@@ -107,6 +107,10 @@ pub async fn wrong_settings(scene: &mut Scene) -> Outcome {
         first_error(&adapter, |error| same(&what, error, &expected).and(names(error, value))).await?;
         adapter.finish().await?;
     }
+    // The variable may name another cluster than the endpoints do.
+    let adapter = scene.start(&[("QUORATE_AT", "staging")])?;
+    first_error(&adapter, |error| names(error, "QUORATE_AT")).await?;
+    adapter.finish().await?;
     tls_modes(scene).await
 }
 

@@ -127,8 +127,8 @@ def resolve(
             values.pop(replaced, None)
     values.update(given)
     if endpoints is None:
-        if "endpoints" not in values and "at" in values:
-            raise InvalidArgument("QUORATE_AT names a cluster for the command line only; set QUORATE_ENDPOINTS")
+        if "at" in values:
+            raise InvalidArgument("only the command line reads QUORATE_AT; unset it, and set QUORATE_ENDPOINTS")
         endpoints = values.get("endpoints", f"127.0.0.1:{_DEFAULT_PORT}")
     with checked_arguments:
         text = endpoints if isinstance(endpoints, str) else ",".join(endpoints)

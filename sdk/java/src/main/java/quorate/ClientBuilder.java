@@ -28,6 +28,7 @@ public final class ClientBuilder {
 
     /** Sets {@code QUORATE_ENDPOINTS}: the members as {@code host:port}. The default is {@code 127.0.0.1:2379}. */
     public ClientBuilder endpoints(String... endpoints) {
+        values.remove("AT");
         return set("ENDPOINTS", String.join(",", endpoints));
     }
 

@@ -39,8 +39,8 @@ record Settings(
             Map.of("ms", 1L, "s", 1000L, "m", 60_000L, "h", 3_600_000L, "d", 86_400_000L);
 
     static Settings of(Map<String, String> values, Lifetime lifetime) {
-        if (values.containsKey("AT") && !values.containsKey("ENDPOINTS")) {
-            throw Failure.invalid("only the command line reads QUORATE_AT; set QUORATE_ENDPOINTS to that cluster");
+        if (values.containsKey("AT")) {
+            throw Failure.invalid("only the command line reads QUORATE_AT; unset it, and set QUORATE_ENDPOINTS");
         }
         String list = values.getOrDefault("ENDPOINTS", "127.0.0.1");
         List<String> given = Arrays.stream(list.split("[,\\s]+"))
