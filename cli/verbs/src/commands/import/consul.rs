@@ -231,9 +231,10 @@ async fn import<'a>(
         batches::write(&writes, plan.revision, client).await.map_err(midway)?;
         copy::check(client, root, source).await.map_err(midway)?;
     }
-    last.replace(source_has, AccountDigests::new(), client).await;
-    if let Some((last, keys)) = of_catalog {
-        last.replace(|key| keys.contains(key), AccountDigests::new(), client).await;
+    // Keys and instances share revisions, by which a record knows its keys.
+    let is_copied = |key: &[u8]| source_has(key) || of_catalog.as_ref().is_some_and(|(_, keys)| keys.contains(key));
+    for last in [&last].into_iter().chain(of_catalog.as_ref().map(|(last, _)| last)) {
+        last.replace(is_copied, AccountDigests::new(), client).await;
     }
     Ok((count, plan))
 }
