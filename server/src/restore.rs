@@ -292,6 +292,9 @@ pub(crate) fn record_beginning(
     drop(view);
     let clusters = replaced.iter().map(|cluster| format!("{cluster:016x}")).collect::<Vec<_>>().join(",");
     Succession { replaced }.write(&store)?;
+    if config.replaces {
+        dir.set_old_members(&dir.snapshot_source()?)?;
+    }
     let step =
         RevisionStep { from: from.unwrap_or(restored), size: revision.get() - restored.get(), now_ms: unix_ms() };
     let Rebased { revision, .. } = rebase_as_cluster(&dir, &store, &log, recorded_node(config, &dir, &store)?, step)?;
@@ -321,7 +324,11 @@ fn force_as(config: &Config, revision_above: Option<Revision>, is_copy: bool) ->
     let cluster = dir.identity().cluster.map_or(0, ClusterId::get);
     let (origin, mut source) = source_of(&store, cluster, is_copy)?;
     if dir.has(Mark::Restored) && !is_copy {
-        source.clusters.extend(dir.snapshot_source()?.clusters);
+        let SnapshotSource { clusters, members } = dir.snapshot_source()?;
+        source = SnapshotSource { clusters: &source.clusters | &clusters, members };
+    }
+    if config.replaces {
+        dir.set_old_members(&source)?;
     }
     note_origin(&store, origin)?;
     Succession { replaced: source.clusters }.write(&store)?;

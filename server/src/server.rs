@@ -137,8 +137,7 @@ impl Server {
         hub.begin(Revision(consensus.applied_now().revision));
         let election_max = config.timing.election_max;
         quorate_member::watch_contact(Arc::clone(&consensus), Arc::clone(&hub), election_max, &tasks, runtime.handle());
-        let floor = config.revision_above.unwrap_or(Revision::ZERO);
-        let first_start = FirstStart { peer_listen: peer_address, is_declared: config.replaces, floor, has_begun };
+        let first_start = FirstStart::new(&config, peer_address, has_begun);
         if let Some(restart) = unless_failed(&tasks, enter_cluster(bootstrap, first_start, &consensus, &hub)).await? {
             consensus.stop().await;
             tasks.ended().await;

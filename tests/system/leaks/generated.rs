@@ -259,7 +259,7 @@ impl<'a> Case<'a> {
     fn sealed_field(&mut self) {
         self.write(
             "template",
-            *self.rng.choose(&["{{ key(env('TOP') ~ '/a.env') }}", "A={{ key(env('TOP') ~ '/a') | dotenv }}"]),
+            self.rng.choose::<&str>(&["{{ key(env('TOP') ~ '/a.env') }}", "A={{ key(env('TOP') ~ '/a') | dotenv }}"]),
         );
         let quote = *self.rng.choose(&["", "\\\"", "'"]);
         self.shell(&format!(

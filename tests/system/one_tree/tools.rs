@@ -281,12 +281,10 @@ impl<'a> Run<'a> {
 
     async fn restore_snapshot(&mut self, earlier: &View) {
         let restored = super::prepare(&self.cluster.places[0].program);
-        let flags = restored.places[0].arguments()[..8].join(" ");
+        let copy = if self.cluster.places[0].program == binary() { " --copy" } else { "" };
+        let flags = restored.places[0].arguments()[..8].join(" ") + copy;
         assert_eq!(self.command("snapshot save snapshot --overwrite").0, 0);
-        assert_eq!(
-            self.command(&format!("snapshot restore snapshot {flags} --copy --revision {}", earlier.revision)).0,
-            0
-        );
+        assert_eq!(self.command(&format!("snapshot restore snapshot {flags} --revision {}", earlier.revision)).0, 0);
         let restored = super::start(restored).await;
         let mut clients = Clients::connect(&restored).await;
         clients.name.clone_from(&self.clients.name);

@@ -128,6 +128,30 @@ async fn a_restore_at_an_address_that_its_snapshot_lacks_needs_a_word_and_then_r
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recovery_at_a_new_address_finds_the_old_members_that_do_not_know_it() {
+    for is_forced in [false, true] {
+        let mut rehearsal = single().await;
+        let (file, moved) = (rehearsal.save(0, "backup.qsnap", &[]), rehearsal.cluster.add_place());
+        "n1".clone_into(&mut rehearsal.cluster.places[moved].name);
+        rehearsal.cluster.stop(0);
+        if is_forced {
+            copy_dir(&rehearsal.cluster.places[0].data, &rehearsal.cluster.places[moved].data).unwrap();
+        } else {
+            rehearsal.restore(moved, &file, &[]);
+        }
+        let force: &[&str] = if is_forced { &FORCE } else { &[] };
+        serve_alone(&mut rehearsal, moved, &[force, &["--replace"]].concat());
+        rehearsal.ok(moved, &["put", "/later", "yes"]);
+        rehearsal.kill_all();
+        for i in [moved, 0] {
+            serve_alone(&mut rehearsal, i, &[]);
+        }
+        assert!(rehearsal.cluster.ended(0).await.contains("was replaced"));
+        assert_eq!(rehearsal.ok(moved, &["get", "/later"]), "yes");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_look_at_restored_data_on_other_ports_is_refused_and_the_proper_start_replaces_the_old_cluster() {
     let mut rehearsal = Rehearsal::start().await;
     let file = rehearsal.save(0, "backup.qsnap", &[]);

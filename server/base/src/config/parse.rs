@@ -25,6 +25,7 @@ const DOMAIN_BYTES_MAX: usize = 128;
 const ROOT_BYTES_MAX: usize = 1_024;
 
 /// Checks all values and fills in the defaults.
+#[expect(clippy::too_many_lines, reason = "each field has one line")]
 pub fn resolve(settings: &Settings) -> Result<Config, ConfigError> {
     let (name, [client_tls, peer_tls], domains) = (name(settings)?, tls(settings)?, dns_domains(settings)?);
     Ok(Config {

@@ -118,6 +118,12 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_floor_leaves_room_below_the_numbers_that_json_rounds() {
+        assert_eq!(revision_floor("9000000000000000"), Ok(Revision(9_000_000_000_000_000)));
+        assert!(revision_floor("0x20000000000000").is_err());
+    }
+
+    #[test]
     fn numbers_may_have_units() {
         for (text, unit, number) in [
             ("75", "MS", 75),

@@ -63,8 +63,6 @@ pub struct Bootstrap {
     pub peer_address: String,
     /// How an empty member begins.
     pub start: Start,
-    /// A majority of the listed members may begin the cluster.
-    pub founds_with_majority: bool,
     /// An empty member joins as an observer.
     pub observer: bool,
     /// The first password of `root` in a cluster that this member founds.
@@ -117,6 +115,10 @@ impl Bootstrap {
             tasks.spawn_until_stopped(Task::ComeBack, runtime, self.clone().come_back());
         }
         tasks.spawn_until_stopped(Task::Strangers, runtime, self.clone().watch_strangers());
+        let old_members = self.data_dir.old_members();
+        if !old_members.is_empty() {
+            tasks.spawn_until_stopped(Task::Strangers, runtime, self.clone().seek_replaced(old_members));
+        }
         if belongs && matches!(self.start, Start::Cluster(_)) {
             tasks.spawn_until_stopped(Task::Strangers, runtime, self.clone().seek_listed());
         }

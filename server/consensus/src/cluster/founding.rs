@@ -171,6 +171,8 @@ pub struct Acceptor {
     pledge: Mutex<Option<Pledge>>,
     /// Whether this member may take part in founding a cluster.
     pub(crate) may_found: bool,
+    /// A majority of the listed members is enough for that.
+    pub(crate) founds_with_majority: bool,
     /// A cluster that this member founds has access control.
     pub(crate) founds_secured: bool,
 }
@@ -181,6 +183,7 @@ impl Acceptor {
         data_dir: Arc<DataDir>,
         start: &Start,
         may_found: bool,
+        founds_with_majority: bool,
         founds_secured: bool,
     ) -> Result<Self, DataDirError> {
         let mut names: Vec<String> = start.listed().iter().map(|(name, _)| name.clone()).collect();
@@ -190,7 +193,14 @@ impl Acceptor {
         if let Some(note) = note.as_ref().filter(binds).filter(|note| note.names != names) {
             return Err(DataDirError::OtherList { path: data_dir.path().to_owned(), names: note.names.join(", ") });
         }
-        Ok(Self { names, pledge: Mutex::new(note.map(|note| note.pledge)), data_dir, may_found, founds_secured })
+        Ok(Self {
+            names,
+            pledge: Mutex::new(note.map(|note| note.pledge)),
+            data_dir,
+            may_found,
+            founds_with_majority,
+            founds_secured,
+        })
     }
 
     /// Whether the first start of this member is in progress.

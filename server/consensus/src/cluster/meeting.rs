@@ -184,9 +184,10 @@ impl Bootstrap {
     /// Whether the empty members may begin a cluster. If only a word of the operator is missing, the log says so.
     fn are_enough(&self, seen: &mut Replies, listed: usize) -> bool {
         let turnout = Turnout { listed, empty: seen.newcomers.len() + 1, is_any_starting: seen.is_any_starting };
-        let is_first_start = self.acceptor.may_found && seen.awaited_at.is_none() && !self.founds_with_majority;
+        let is_first_start =
+            self.acceptor.may_found && seen.awaited_at.is_none() && !self.acceptor.founds_with_majority;
         seen.missing.extend(turnout.advice().filter(|_| is_first_start).map(str::to_owned));
-        turnout.allows_founding(self.founds_with_majority)
+        turnout.allows_founding(self.acceptor.founds_with_majority)
     }
 
     fn is_due(&self, seen: &Replies, enough_since: Instant) -> bool {

@@ -18,6 +18,8 @@ use super::{
 
 /// The subdirectory into which the parts move. It gets a name of its own when it has all of them.
 const SETTING_ASIDE: &str = "set-aside.new";
+/// The file with the members of the cluster that this member has replaced from a new address.
+const OLD_MEMBERS: &str = "old-members";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mark {
@@ -122,6 +124,16 @@ impl DataDir {
     pub fn snapshot_source(&self) -> Result<SnapshotSource, DataDirError> {
         let file = self.path.join(Mark::Restored.file());
         Ok(SnapshotSource::decode(&String::from_utf8_lossy(&fs::read(&file).map_err(io_error(&file))?)))
+    }
+
+    /// The change is durable when this returns.
+    pub fn set_old_members(&self, source: &SnapshotSource) -> Result<(), DataDirError> {
+        replace(&self.path, OLD_MEMBERS, source.encode().as_bytes())
+    }
+
+    /// Their names and peer addresses. Most directories have none.
+    pub(crate) fn old_members(&self) -> Vec<(String, String)> {
+        SnapshotSource::decode(&fs::read_to_string(self.path.join(OLD_MEMBERS)).unwrap_or_default()).members
     }
 
     /// The next [`DataDir::open`] moves this member into a subdirectory, and finds the directory empty.

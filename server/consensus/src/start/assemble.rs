@@ -106,7 +106,8 @@ impl Assembly {
         let (verdicts, verdicts_seen) = latest::channel(Verdicts::default());
         let leader_stream = Arc::new(LeaderStream::new(links.clone()));
         let ends = leader_stream.ends();
-        let acceptor = Acceptor::open(self.data_dir.clone(), &self.start, self.may_found, self.root_password.is_some());
+        let (dir, is_secured) = (self.data_dir.clone(), self.root_password.is_some());
+        let acceptor = Acceptor::open(dir, &self.start, self.may_found, self.founds_with_majority, is_secured);
         let (acceptor, callers) =
             (Arc::new(acceptor?), Recognition { links: links.clone(), start: self.start.clone() });
         let (receiver, dir) = (SnapshotReceiver::new(self.data_dir.snapshots()), self.data_dir.clone());
@@ -149,18 +150,9 @@ impl Assembly {
         tasks.spawn_until_stopped(Task::Distance, &runtime, distance::measure(consensus.clone(), leader_stream));
         tasks.spawn_until_stopped(Task::CommitNote, &runtime, consensus.clone().note_commits());
         consensus.run();
-        let Self { data_dir, peer_address, start, founds_with_majority, observer, root_password, .. } = self;
-        let bootstrap = Bootstrap {
-            consensus,
-            links,
-            data_dir,
-            peer_address,
-            start,
-            founds_with_majority,
-            observer,
-            root_password,
-            acceptor,
-        };
+        let Self { data_dir, peer_address, start, observer, root_password, .. } = self;
+        let bootstrap =
+            Bootstrap { consensus, links, data_dir, peer_address, start, observer, root_password, acceptor };
         Ok(Assembled { consensus: bootstrap.consensus.clone(), local, bootstrap, comparison, verdicts: verdicts_seen })
     }
 }

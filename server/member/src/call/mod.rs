@@ -63,6 +63,7 @@ use crate::{KnownMethod, Member};
 
 /// Clones belong to the same request. It is measured until the last of them is dropped.
 #[derive(Clone)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a separate property of a request")]
 pub struct Call {
     pub(crate) member: Arc<Member>,
     who: Principal,

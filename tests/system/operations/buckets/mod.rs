@@ -111,7 +111,7 @@ async fn the_bucket_and_the_identity_are_enough_for_a_restore() {
     std::fs::write(&copy, &whole[..whole.len() - 1]).unwrap();
     s3.verify(&copy).await.assert(1, "damaged or incomplete");
 
-    let mut restored = prepare(3, &s3.flags("1s"));
+    let mut restored = prepare(3, &[s3.flags("1s"), vec!["--replace".to_owned()]].concat());
     let target = format!("--name n1 --data-dir {}", restored.places[0].data.display());
     s3.snapshot(&format!("restore {URL} --identity {} {target}", s3.file("identity"))).await.assert(0, newest);
     restored.run_all().await;
@@ -155,7 +155,7 @@ async fn backups_and_a_restore_work_at_minio_with_object_lock() {
     s3.curl("--head", &format!("/{name}?versionId={id}")).await.assert(0, "COMPLIANCE");
     s3.curl("-X DELETE", &format!("/{name}?versionId={id}")).await.assert(22, "400");
 
-    let mut restored = Cluster::prepare(1, &[]);
+    let mut restored = Cluster::prepare(1, &["--replace"]);
     let target = restored.places[0].arguments().join(" ");
     s3.snapshot(&format!("restore {URL}/ --identity {} {target}", s3.file("identity"))).await.ok();
     restored.run_all().await;

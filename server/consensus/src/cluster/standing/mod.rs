@@ -95,6 +95,25 @@ impl Bootstrap {
         }
     }
 
+    /// Calls the old members after a recovery at a new address, because they cannot know that address. Their addresses may be
+    /// used again, so only a replaced cluster is told. Works until the member ends.
+    pub(crate) async fn seek_replaced(self, old_members: Vec<(String, String)>) -> Result<(), DataDirError> {
+        let Some(own) = self.consensus.lineage(self.cluster()) else { return Ok(()) };
+        loop {
+            let greet = |(name, address): &(String, String)| {
+                let (name, address, this) = (name.clone(), address.clone(), &self);
+                async move { this.greet(KnownAs::Member, &name, &address, DISTANT_ANSWER_MAX).await }
+            };
+            let greetings: Vec<_> = old_members.iter().map(greet).collect();
+            for greeting in join_all(greetings).await {
+                if let Some(answer) = greeting.answer().filter(|answer| own.replaces(&Lineage::of_answer(answer))) {
+                    self.consensus.note_answer(&self.links, &greeting.address, answer).await;
+                }
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
     /// Marks the directories beside this one that its cluster has replaced, so that a rollback of the settings cannot bring
     /// them back. The proof arrives with the member's data.
     pub fn mark_predecessors(&self) {

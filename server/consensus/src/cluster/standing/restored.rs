@@ -17,7 +17,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
-use quorate_base::config::Start;
+use quorate_base::config::{Config, Start};
 use quorate_base::net::addresses::leads_here;
 use quorate_proto::Revision;
 use quorate_state::restore::Summary;
@@ -39,12 +39,19 @@ const LISTENING_MIN: Duration = Duration::from_secs(2);
 /// The first start after a restore.
 #[derive(Debug, Clone, Copy)]
 pub struct FirstStart {
-    pub peer_listen: SocketAddr,
+    peer_listen: SocketAddr,
     /// The operator has said that the restore replaces its source.
-    pub is_declared: bool,
-    pub floor: Revision,
-    /// This process has recorded the [`Beginning`] already.
-    pub has_begun: bool,
+    is_declared: bool,
+    floor: Revision,
+    has_begun: bool,
+}
+
+impl FirstStart {
+    /// `has_begun`: this process has recorded the [`Beginning`] already.
+    pub fn new(config: &Config, peer_listen: SocketAddr, has_begun: bool) -> Self {
+        let floor = config.revision_above.unwrap_or(Revision::ZERO);
+        Self { peer_listen, is_declared: config.replaces, floor, has_begun }
+    }
 }
 
 /// Why a restored member must stop, and start again.
@@ -129,8 +136,10 @@ impl Bootstrap {
     }
 
     async fn greet_as_restored(&self, own: &[String], old_members: &[(String, String)]) -> Vec<Encounter> {
+        // At a new address, this member may have a namesake among the old ones.
+        let old = old_members.iter().filter(|(_, address)| !own.contains(address));
+        let old = old.map(|(name, address)| (KnownAs::Member, name, address));
         let own = own.iter().map(|address| (KnownAs::Own, &self.local().name, address));
-        let old = self.others(old_members).map(|(name, address)| (KnownAs::Member, name, address));
         let unlisted = own.chain(old).map(|(known_as, name, at)| self.greet(known_as, name, at, self.voter_patience()));
         let (listed, unlisted) = tokio::join!(self.greet_listed(), join_all(unlisted));
         [listed, unlisted].concat()

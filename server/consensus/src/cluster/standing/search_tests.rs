@@ -300,7 +300,7 @@ impl World {
     /// A member that ends passes the proof on to the running members of its cluster.
     fn obey(&mut self, cluster: u8, evidence: &Evidence) -> Result<(), RunEnd> {
         let Ruling::End(successor) = judge(evidence) else { return Ok(()) };
-        let (ended, successor) = (self.cluster(cluster), self.cluster(u8::try_from(successor - 1).unwrap()));
+        let (ended, successor) = (self.cluster(cluster), self.cluster(successor.to_le_bytes()[0] - 1));
         require(successor.is_meant && successor.origin == ended.origin, RunEnd::Violation(SOUND_CLUSTER_ENDS))?;
         require(successor.first_revision > ended.first_revision, RunEnd::Violation(TOKEN_FALLS))?;
         for at in (0..3).filter(|at| self.running_at(*at) == Some(cluster)).collect::<Vec<_>>() {

@@ -55,6 +55,7 @@ pub(super) enum Moment {
 }
 
 #[derive(Debug, Clone, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a separate observation")]
 pub(super) struct Restore {
     pub source: SnapshotSource,
     /// The revision of the snapshot.

@@ -111,6 +111,7 @@ struct Search {
 }
 
 #[test]
+#[expect(clippy::disallowed_macros, reason = "the size of the search is its result")]
 fn no_order_of_a_move_and_its_restores_grants_a_lock_twice_or_lets_a_token_fall() {
     for left in [Allowance { locks: 2, opens: 1, restores: 1 }, Allowance { locks: 1, opens: 0, restores: 2 }] {
         let began = Instant::now();

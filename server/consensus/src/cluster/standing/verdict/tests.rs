@@ -9,13 +9,7 @@ const PRODUCTION: u64 = 1 << 63;
 /// A cluster with a higher id has begun later.
 fn recovered(cluster: u64, replaced: &[u64]) -> Lineage {
     let first_revision = Revision(100 * cluster.cast_signed());
-    Lineage {
-        cluster,
-        origin: PRODUCTION,
-        first_revision,
-        replaced: replaced.iter().copied().collect(),
-        ..Lineage::default()
-    }
+    Lineage { cluster, origin: PRODUCTION, first_revision, replaced: replaced.iter().copied().collect() }
 }
 
 fn founded() -> Lineage {
