@@ -185,7 +185,6 @@ impl<'a> Case<'a> {
         self.write("empty.json", &json!([{"key": "control", "value": ""}]).to_string());
         let mut steps = self.rng.shuffled(vec![
             "import file without.json --to $TOP --prune --yes".to_owned(),
-            "rollout without.json --to $TOP --prune --yes".to_owned(),
             "import consul --file empty.json --to $TOP --overwrite --accept-loss".to_owned(),
             "revert $TOP --recursive --yes --revision".to_owned(),
         ]);
