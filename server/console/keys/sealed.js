@@ -29,7 +29,11 @@ const ALONE = new RegExp(`^\ufeff*${SEALED.source}\\s*$`);
 const WORDS = /([\p{Alphabetic}\p{N}_.]+)(["' \t]*[:=])?/gu;
 const GLUED = /^[\p{Alphabetic}\p{N}]/u;
 const UNUSED = { all: 0, names: 0, sealed: 0 };
-const COMMENT_LINE = /^\s*(#|;|\/\/|<!--)/;
+/** A comment, or an anchor, an alias or a tag of YAML. */
+const PARTS = new RegExp(
+  String.raw`<!--[^]*?-->|^[ \t]*(?:#|//|;|<!--).*|[ \t](?:&([\w-]+)[ \t]+(["']?${MARK})?|\*([\w-]+)|!![a-z]+)`,
+  "gm",
+);
 const LABEL = "(sealed)";
 /** Half of a surrogate pair, which no text from UTF-8 has. */
 const PLACEHOLDER = "\udc00";
@@ -148,14 +152,29 @@ function unsealedFields(old, next) {
 }
 
 /**
- * Leaves out lines of comments, in which people keep the old sealed text. The empty word is the start of the value.
+ * Leaves out comments, in which people keep the old sealed text, and the tags and anchors of YAML.
+ * An alias of a sealed text becomes that text.
+ * @param {string} value
+ */
+function bare(value) {
+  const sealedAnchors = new Set();
+  return value.replace(PARTS, (part, anchor, start, alias) => {
+    if (start) sealedAnchors.add(anchor);
+    if (start || sealedAnchors.has(alias)) return ` ${start ?? MARK}`;
+    // Outside YAML, such a word may be a password.
+    return anchor || alias ? part : " ";
+  });
+}
+
+/**
+ * The empty word is the start of the value.
  * Lists of names and values repeat the word `value`, so the word before that is their field.
  * @param {string} value
  */
 function wordsOf(value) {
   let last = { ...UNUSED, all: 1 };
   const words = new Map([["", last]]);
-  for (const line of value.split("\n").filter((it) => !COMMENT_LINE.test(it))) {
+  for (const line of bare(value).split("\n")) {
     let isFirst = true;
     for (const [at, part] of line.split(SEALED).entries()) {
       if (at > 0) last.sealed += 1;

@@ -236,6 +236,8 @@ async fn render_hides_its_file_and_quotes_no_opened_value() {
         (1, "{{ fail(key('/c/password') | upper) }}", "could quote a sealed value"),
         (1, "{{ env(tree('/c').password) }}", "could quote a sealed value"),
         (1, "{{ ls(key('/c/password')) }}", "could quote a sealed value"),
+        (3, "{{ key('/users/' ~ key('/c/password')) }}", "does not exist (the details could quote a sealed value"),
+        (2, "{{ key(key('/c/password') * 9000) }}", "could quote a sealed value"),
         (3, "{{ key('/c/password') }}{{ key('/missing') }}", "/missing does not exist"),
     ] {
         shell.write("t", template);

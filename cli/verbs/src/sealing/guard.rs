@@ -7,12 +7,14 @@
 //! - A key that the caller may not read counts as new, so the right to write is enough for each verb.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
 
 use bytes::Bytes;
 use clap::Args;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use quorate::{Access, Client, Grant, KeySet};
 use quorate_base::sealed::{self, MARK};
+use regex_lite::{Captures, Regex};
 
 use crate::commands::diff::subtree::unless_denied;
 use crate::failure::Failure;
@@ -109,7 +111,8 @@ fn is_unsealed(old: &str, new: &str) -> bool {
     if sealed::alone(new).is_some() || sealed::alone(old).is_some() {
         return sealed::alone(new).is_none();
     }
-    let (before, after) = (words(old), words(new));
+    let (old, new) = (bare(old), bare(new));
+    let (before, after) = (words(&old), words(&new));
     let earlier = |word: &str| before.get(word).copied().unwrap_or_default();
     let has_lost_seal = before.iter().any(|(word, uses)| after.get(word).map_or(0, |it| it.sealed) < uses.sealed);
     let has_new_text =
@@ -139,13 +142,35 @@ impl Uses {
     }
 }
 
-/// Leaves out lines of comments, in which people keep the old sealed text. The empty word is the start of the value.
+/// Leaves out comments, in which people keep the old sealed text, and the tags and anchors of YAML.
+/// An alias of a sealed text becomes that text.
+fn bare(value: &str) -> String {
+    #[expect(clippy::expect_used, reason = "the pattern is constant")]
+    static PARTS: LazyLock<Regex> = LazyLock::new(|| {
+        let comment = r"<!--(?s:.*?)-->|(?m:^[ \t]*(?:#|//|;|<!--).*)";
+        let pattern = format!(r#"{comment}|[ \t](?:&([\w-]+)[ \t]+(["']?{MARK})?|\*([\w-]+)|!![a-z]+)"#);
+        Regex::new(&pattern).expect("the pattern is valid")
+    });
+    let mut sealed_anchors = BTreeSet::new();
+    let replaced = PARTS.replace_all(value, |part: &Captures<'_>| match (part.get(1), part.get(2), part.get(3)) {
+        (Some(anchor), Some(start), _) => {
+            sealed_anchors.insert(anchor.as_str().to_owned());
+            format!(" {}", start.as_str())
+        }
+        (_, _, Some(alias)) if sealed_anchors.contains(alias.as_str()) => format!(" {MARK}"),
+        // Outside YAML, such a word may be a password.
+        (Some(_), ..) | (_, _, Some(_)) => part[0].to_owned(),
+        _ => " ".to_owned(),
+    });
+    replaced.into_owned()
+}
+
+/// The empty word is the start of the value.
 /// Lists of names and values repeat the word `value`, so the word before that is their field.
 fn words(value: &str) -> BTreeMap<&str, Uses> {
-    let is_comment = |line: &&str| ["#", "//", ";", "<!--"].iter().any(|sign| line.trim_start().starts_with(sign));
     let is_in_word = |c: char| c.is_alphanumeric() || "_.".contains(c);
     let (mut words, mut last) = (BTreeMap::from([("", Uses { all: 1, ..Uses::default() })]), "");
-    for line in value.lines().filter(|line| !is_comment(line)) {
+    for line in value.lines() {
         let (mut end, mut is_first) = (0, true);
         for span in sealed::spans(line).chain(std::iter::once(line.len()..line.len())) {
             let mut rest = &line[end..span.start];
@@ -197,6 +222,13 @@ mod tests {
             (r#"{"a": ["$", "$"]}"#, r#"{"a": ["$", "hunter2"]}"#, true),
             ("<a>$</a><b>$</b>", "<a>hunter2</a><b>$</b>", true),
             ("a: $", "b: hunter2", true),
+            ("a: &x $", "a: hunter2\nb: &x $", true),
+            ("a: &x $", "a: &x hunter2", true),
+            ("a: &x '$'\nb: *x", "a: &x '$'\nb: hunter2", true),
+            ("a: !!str $", "a: hunter2\nb: !!str $", true),
+            ("<b><a>$</a></b>", "<b><!-- <a>$</a> --><a>hunter2</a></b>", true),
+            ("<b><a>$</a></b>", "<b><!--\n<a>$</a>\n--><a>hunter2</a></b>", true),
+            ("a: $\nb: $", "a: &x $\nb: *x\nc: 1", false),
             ("a=$", "a=$\na=hunter2", true),
             ("a=1\nb=$", "a=1", false),
             ("a $", "a hunter2\na $", true),

@@ -56,6 +56,13 @@ pub(super) fn compile(schema: &Json, draft: Draft, is_trusted: bool) -> Result<S
     for id in 0..sizes.len() {
         summarize(&mut graph.subschemas, &mut sizes, id, 0)?;
     }
+    for keyword in graph.subschemas.iter().flat_map(|subschema| &subschema.keywords) {
+        let Keyword::Properties(properties) = keyword else { continue };
+        let names = properties.declared.iter().filter(|(_, id)| graph.subschemas[**id].is_sealed);
+        graph.sealed_names.extend(names.map(|(name, _)| folded(name)));
+        let patterns = properties.patterns.iter().filter(|(_, id)| graph.subschemas[*id].is_sealed);
+        graph.sealed_patterns.extend(patterns.map(|(pattern, _)| *pattern));
+    }
     let keywords: usize = graph.subschemas.iter().map(|subschema| subschema.keywords.len()).sum();
     graph.memory_bytes += room_bytes - left_bytes + 128 * graph.subschemas.len() + 320 * keywords;
     Ok(graph)
@@ -91,7 +98,7 @@ fn summarize(
              refer back only from a property or an item"
         ));
     }
-    let (mut size, mut named, mut implied) = (1, JsonTypes::NONE, JsonTypes::NONE);
+    let (mut size, mut named, mut implied, mut is_sealed) = (1, JsonTypes::NONE, JsonTypes::NONE, false);
     for at in 0..subschemas[id].keywords.len() {
         for part in subschemas[id].keywords[at].in_place(true) {
             size += summarize(subschemas, sizes, part, depth + 1)?;
@@ -101,9 +108,10 @@ fn summarize(
             (named, implied) = (named | subschemas[part].named, implied | subschemas[part].implied);
         }
         match keyword {
+            Keyword::AllOf(parts) => is_sealed |= parts.iter().any(|part| subschemas[*part].is_sealed),
             Keyword::Assert(assertion, _) => match **assertion {
                 Assertion::Type(kinds) | Assertion::Among { kinds, .. } => named = named | kinds,
-                Assertion::Sealed => named = named | JsonTypes::TEXT,
+                Assertion::Sealed => (named, is_sealed) = (named | JsonTypes::TEXT, true),
                 Assertion::Bound { .. } | Assertion::MultipleOf { .. } => implied = implied | JsonTypes::NUMBER,
                 Assertion::Pattern(_) | Assertion::Count { of: JsonTypes::TEXT, .. } => {
                     implied = implied | JsonTypes::TEXT;
@@ -120,6 +128,7 @@ fn summarize(
         return Err(format!("checks one value with more than {IN_PLACE_MAX} parts; simplify it"));
     }
     (subschemas[id].named, subschemas[id].implied, sizes[id]) = (named, implied, Some(size));
+    subschemas[id].is_sealed = is_sealed;
     Ok(size)
 }
 

@@ -36,6 +36,8 @@ pub(super) struct DocumentBuilder<'b> {
     /// The path of the rule.
     pub path: &'b [u8],
     pub extent: Extent,
+    /// The schema has `x-sealed`.
+    pub has_secrets: bool,
     pub steps: &'b mut Steps,
     pub violations: &'b mut Vec<Violation>,
 }
@@ -120,8 +122,9 @@ impl DocumentBuilder<'_> {
             let text = str::from_utf8(stored.value).ok().filter(|_| stored.key.len() > self.path.len())?;
             Some(Rc::from(text.trim_start_matches('\u{feff}')))
         };
-        let read = ValueReader::new(&key, self.steps).read(stored.value);
-        let read = read.map(|value| Value { spelling: value.spelling.or_else(text), ..value });
+        let mut reader = ValueReader::new(&key, self.steps);
+        reader.has_secrets = self.has_secrets;
+        let read = reader.read(stored.value).map(|value| Value { spelling: value.spelling.or_else(text), ..value });
         match (read, inherited) {
             (Err(_), _) if self.steps.are_spent() => Err(Excess::Work),
             (Err(cause), _) => {

@@ -27,6 +27,9 @@ pub(super) struct SchemaGraph {
     pub has_unevaluated: bool,
     /// A subschema has the keyword `x-sealed`.
     pub has_sealed: bool,
+    /// The fields with that keyword, wherever they are declared: their folded names, and their patterns.
+    pub sealed_names: HashSet<String>,
+    pub sealed_patterns: Vec<usize>,
     pub memory_bytes: usize,
 }
 
@@ -37,6 +40,8 @@ pub(super) struct Subschema {
     pub named: JsonTypes,
     /// The types for which it has other keywords.
     pub implied: JsonTypes,
+    /// It has `x-sealed`, or includes a subschema that has.
+    pub is_sealed: bool,
 }
 
 impl Subschema {

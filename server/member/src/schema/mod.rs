@@ -182,7 +182,8 @@ impl JsonSchema {
         steps: &mut Steps,
         violations: &mut Vec<Violation>,
     ) -> Result<(), Excess> {
-        let document = DocumentBuilder { path, extent, steps, violations }.build(keys)?;
+        let has_secrets = self.graph.has_sealed;
+        let document = DocumentBuilder { path, extent, has_secrets, steps, violations }.build(keys)?;
         document.map_or(Ok(()), |document| Evaluation::run(&self.graph, &document, steps, violations))
     }
 }

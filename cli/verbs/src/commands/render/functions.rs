@@ -20,7 +20,7 @@ pub type Request = (Read, oneshot::Sender<Result<Value, Error>>);
 /// The source of the error for a key that does not exist.
 #[derive(Debug, thiserror::Error)]
 #[error("the key does not exist")]
-pub struct MissingKey;
+pub struct MissingKey(pub String);
 
 /// The source of an error that names a key, and quotes no value.
 #[derive(Debug, thiserror::Error)]
@@ -111,7 +111,7 @@ fn key(reader: &Reader, name: &Value, default: Option<Value>) -> Result<Value, E
         Some(bytes) => reads::text(name.as_bytes(), bytes),
         None => default.ok_or_else(|| {
             error(format!("{} does not exist; put it, or add a default", printable(name.as_bytes())))
-                .with_source(MissingKey)
+                .with_source(MissingKey(name.clone()))
         }),
     }
 }

@@ -34,6 +34,15 @@ pub enum Read {
 }
 
 impl Read {
+    /// The name that the template has given.
+    pub fn name(&self) -> &str {
+        match self {
+            Self::Key(name) | Self::Opened(name, _) | Self::Names(name) | Self::Tree(name) | Self::Leader(name) => name,
+            Self::Instances { service, .. } => service,
+            Self::Services => "",
+        }
+    }
+
     /// The outer error is a failure of the cluster. The inner one is about the data, and gets the line of the template.
     pub async fn run(&self, reading: &mut Reading, opening: &mut Opening<'_>) -> Result<Result<Value, Error>, Failure> {
         Ok(match self {

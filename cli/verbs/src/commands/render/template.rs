@@ -5,7 +5,8 @@
 //! Invariants:
 //! - One rendering makes each read once, so equal calls give equal results.
 //! - An undefined name is an error, never an empty text.
-//! - After a sealed value was opened, an error has no details that could quote it.
+//! - After a sealed value was opened, an error has no details that could quote it. That includes a name which the template
+//!   has computed.
 
 use std::collections::HashMap;
 use std::error::Error as _;
@@ -33,6 +34,7 @@ const STEPS_MAX: u64 = 5_000_000;
 const READS_MAX: usize = 1_000;
 /// Enough for the deepest recursion that the engine allows, also without optimisation.
 const STACK_BYTES: usize = 64 << 20;
+const WITHHELD: &str = "(the details could quote a sealed value)";
 
 pub struct Template {
     name: String,
@@ -52,7 +54,7 @@ impl Template {
             .map_err(|error| Failure::io(&format!("cannot read {name}"), &error))?
             .ok_or_else(|| Failure::Usage(format!("{name} is too large: a template has at most 1 MiB")))?;
         let source = decode(&bytes).map_err(|fault| Failure::Usage(format!("{name}, {fault}")))?;
-        let invalid = |error: Error| Failure::Usage(describe(&name, &error, false));
+        let invalid = |error: Error| Failure::Usage(describe(&name, &error, |_| true));
         let mut environment = Environment::new();
         environment.set_syntax(SyntaxConfig::builder().keep_trailing_newline(true).build().map_err(invalid)?);
         environment.set_undefined_behavior(UndefinedBehavior::Strict);
@@ -95,20 +97,36 @@ impl Template {
                 None if known.len() >= READS_MAX => Err(functions::error(format!(
                     "a template makes at most {READS_MAX} different reads; tree() reads many keys at once"
                 ))),
-                None => read.run(reading, &mut opening).await?.inspect(|value| drop(known.insert(read, value.clone()))),
+                None => match read.run(reading, &mut opening).await {
+                    Ok(result) => result.inspect(|value| drop(known.insert(read, value.clone()))),
+                    Err(failure) if !opening.has_opened() || self.spells(read.name()) => return Err(failure),
+                    Err(failure) => {
+                        let text = format!("{}: a read has failed: {} {WITHHELD}", self.name, failure.kind());
+                        return Err(failure.reworded(|_| text));
+                    }
+                },
             };
             let _ = reply.send(result);
         };
         let is_secret = opening.has_opened();
+        let may_quote = |error: &Error| {
+            let missing = error.source().and_then(|source| source.downcast_ref::<MissingKey>());
+            let is_of_stored_key = error.source().is_some_and(<dyn std::error::Error>::is::<UnusableKey>);
+            !is_secret || is_of_stored_key || missing.is_some_and(|key| self.spells(&key.0))
+        };
         match rendered {
             Ok(Ok(text)) if text.len() <= RESULT_BYTES_MAX => Ok(Rendered { text, is_secret }),
             Ok(Ok(_)) => Err(Failure::Failed(format!("the result of {} is larger than 16 MiB", self.name))),
             Ok(Err(error)) if root(&error).source().is_some_and(<dyn std::error::Error>::is::<MissingKey>) => {
-                Err(Failure::NotFound(describe(&self.name, &error, is_secret)))
+                Err(Failure::NotFound(describe(&self.name, &error, may_quote)))
             }
-            Ok(Err(error)) => Err(Failure::Failed(describe(&self.name, &error, is_secret))),
+            Ok(Err(error)) => Err(Failure::Failed(describe(&self.name, &error, may_quote))),
             Err(_) => Err(Failure::Failed(format!("the template engine has failed on {}", self.name))),
         }
+    }
+
+    fn spells(&self, name: &str) -> bool {
+        self.environment.get_template(&self.name).is_ok_and(|template| template.source().contains(name))
     }
 }
 
@@ -117,13 +135,15 @@ fn root(error: &Error) -> &Error {
     error.source().and_then(|source| source.downcast_ref()).map_or(error, root)
 }
 
-fn describe(name: &str, error: &Error, is_secret: bool) -> String {
+fn describe(name: &str, error: &Error, may_quote: impl Fn(&Error) -> bool) -> String {
     let error = root(error);
-    let is_of_key = error.source().is_some_and(|source| source.is::<MissingKey>() || source.is::<UnusableKey>());
     let cause = match (error.kind(), error.detail()) {
         (ErrorKind::OutOfFuel, _) => format!("the template takes more than {STEPS_MAX} steps"),
         (ErrorKind::TemplateNotFound, _) => "a template cannot include other files".to_owned(),
-        (kind, Some(_)) if is_secret && !is_of_key => format!("{kind} (the details could quote a sealed value)"),
+        (kind, Some(_)) if !may_quote(error) => match error.source() {
+            Some(missing) if missing.is::<MissingKey>() => format!("{missing} {WITHHELD}"),
+            _ => format!("{kind} {WITHHELD}"),
+        },
         (ErrorKind::InvalidOperation, Some(detail)) => detail.to_owned(),
         (kind, Some(detail)) => format!("{kind}: {detail}"),
         (kind, None) => kind.to_string(),

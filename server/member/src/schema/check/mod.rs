@@ -12,6 +12,7 @@ mod assertions;
 mod branches;
 mod lists;
 mod objects;
+mod secrets;
 
 use std::collections::HashSet;
 use std::rc::Rc;

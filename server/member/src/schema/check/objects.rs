@@ -19,10 +19,13 @@ use crate::schema::value::{JsonTypes, Value, ValueContent, folded};
 /// Missing directories may nest this deep. A recursive schema could require them without end.
 const ASSUMED_LEVELS_MAX: usize = 8;
 /// For a search among the names of an object, beside the steps for the name's bytes.
-const NAME_STEPS: usize = 8;
+pub(super) const NAME_STEPS: usize = 8;
 
 impl<'c> Evaluation<'c> {
     pub(super) fn properties(&mut self, properties: &Properties, object: &Value) -> Validity {
+        if let ValueContent::Text(text) = &object.content {
+            return self.fields_of_text(properties, text, object);
+        }
         self.all(object.members().into_iter().flatten().enumerate(), |check, (at, (name, member))| {
             check.member(properties, object, at, name, member)
         })
@@ -80,7 +83,7 @@ impl<'c> Evaluation<'c> {
     }
 
     /// The subschemas of `properties` and `patternProperties` for a name.
-    fn subschemas_of(&mut self, properties: &Properties, name: &str) -> Result<Vec<SubschemaId>, Excess> {
+    pub(super) fn subschemas_of(&mut self, properties: &Properties, name: &str) -> Result<Vec<SubschemaId>, Excess> {
         self.steps.take(NAME_STEPS + name.len() / 4)?;
         let mut ids = Vec::from_iter(properties.declared.get(name).copied());
         for (pattern, id) in &properties.patterns {

@@ -1,7 +1,8 @@
 //! Reads JSON with `serde_json`, and keeps the spelling of its numbers: for a string, `1.10` is not `1.1`.
 //!
 //! Invariants:
-//! - As in the libraries, the last of two members with one name wins.
+//! - As in the libraries, the last of two members with one name wins. The first could be a plain secret, so a schema with
+//!   `x-sealed` refuses the value.
 //! - The parser refuses more than 128 levels.
 
 use std::collections::BTreeMap;
@@ -108,7 +109,11 @@ impl<'de> Visitor<'de> for &mut JsonBuilder<'_, '_> {
     fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
         let mut members = BTreeMap::new();
         while let Some(name) = access.next_key::<String>()? {
-            members.insert(name.into(), access.next_value_seed(&mut *self)?);
+            let earlier = members.insert(name.into(), access.next_value_seed(&mut *self)?);
+            if earlier.is_some() && self.reader.has_secrets {
+                self.reader.is_document = true;
+                return Err(de::Error::custom("a name is repeated"));
+            }
         }
         Ok(self.value(object(members), || None))
     }

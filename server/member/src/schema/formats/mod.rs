@@ -30,13 +30,15 @@ pub(super) struct ValueReader<'r> {
     steps: &'r mut Steps,
     /// The parts so far.
     values: usize,
-    /// The value was refused for its size, not for its syntax.
-    is_too_large: bool,
+    /// The value was refused although its syntax is right.
+    is_document: bool,
+    /// The schema has `x-sealed`.
+    pub has_secrets: bool,
 }
 
 impl<'r> ValueReader<'r> {
     pub(super) fn new(key: &'r Rc<[u8]>, steps: &'r mut Steps) -> Self {
-        Self { key, steps, values: 0, is_too_large: false }
+        Self { key, steps, values: 0, is_document: false, has_secrets: false }
     }
 
     pub(super) fn read(mut self, bytes: &[u8]) -> Result<Value, String> {
@@ -63,8 +65,8 @@ impl<'r> ValueReader<'r> {
         let may_be_json = trimmed.starts_with(|first| matches!(first, '{' | '[' | '-' | '0'..='9' | 't' | 'f' | 'n'));
         let content = match may_be_json.then(|| self.json(trimmed, true)) {
             Some(Ok(json)) => json.content,
-            // As text, a large document would escape the schema of its parts.
-            Some(Err(cause)) if self.is_too_large => return Err(cause),
+            // As text, such a document would escape the schema of its parts.
+            Some(Err(cause)) if self.is_document => return Err(cause),
             _ => ValueContent::Text(Rc::clone(&spelling)),
         };
         Ok(Value { spelling: Some(spelling), is_loose: true, is_unset, ..Value::exact(content, self.key) })
@@ -108,7 +110,7 @@ impl<'r> ValueReader<'r> {
         } else {
             self.steps.take(values * VALUE_STEPS).map_err(String::from)
         };
-        self.is_too_large |= counted.is_err();
+        self.is_document |= counted.is_err();
         counted
     }
 }

@@ -59,15 +59,44 @@ fn the_keyword_admits_only_sealed_values_and_hides_the_keywords_beside_it() {
 
 #[test]
 fn the_keyword_holds_for_the_fields_of_a_document() {
-    let field = json!({"properties": {"password": {"x-sealed": true}}});
-    for (key, document) in [
+    let secret = json!({"x-sealed": true});
+    let fields = [
+        json!({"properties": {"password": secret}}),
+        json!({"patternProperties": {"(?i)password$": {"allOf": [secret]}}}),
+        json!({"additionalProperties": secret, "properties": {"user": true, "db": true, "key": true}}),
+    ];
+    let documents = [
         ("/c/a", r#"{"password": "$"}"#),
         ("/c/a.json", r#"{"password": "$"}"#),
         ("/c/a.yaml", r#"password: "$""#),
         ("/c/a.toml", r#"password = "$""#),
-    ] {
-        check(&field, key, document, "");
-        check(&field, key, &document.replace('$', "hunter2"), NOT_SEALED);
+        ("/c/a.env", "user=ä\nexport PASSWORD='$'\n"),
+        ("/c/a.properties", "user = a\ndb.password = $"),
+        ("/c/a.xml", "<db><password>$</password></db>"),
+        ("/c/a.xml", r#"<entry key="password">$</entry>"#),
+        ("/c/a", "db:\n  password: $"),
+        ("/c/a", r#"{"password": "$",}"#),
+    ];
+    for (field, (key, document)) in fields.iter().flat_map(|field| documents.map(|document| (field, document))) {
+        check(field, key, document, "");
+        check(field, key, &document.replace('$', "hunter2"), NOT_SEALED);
+    }
+}
+
+#[test]
+fn a_plain_secret_does_not_hide_behind_a_repeated_name() {
+    let repeated = r#"{"password": "hunter2", "password": "$"}"#;
+    for key in ["/c/a", "/c/a.json"] {
+        check(&json!({"properties": {"password": {"x-sealed": true}}}), key, repeated, "repeated");
+        check(&json!({"properties": {"password": {"type": "string"}}}), key, repeated, "");
+    }
+}
+
+#[test]
+fn a_schema_that_seals_each_password_passes_other_texts() {
+    let field = json!({"properties": {"password": {"x-sealed": true}}, "additionalProperties": {"$ref": "#"}});
+    for text in ["5s", "Forgot your password?", "https://db:5432/?user=a", "password_length=12", "$"] {
+        check(&field, "/c/a", text, "");
     }
 }
 
