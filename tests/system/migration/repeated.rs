@@ -96,6 +96,12 @@ async fn changes_of_this_cluster_need_consent(system: &str) {
 
     // An import of an older release has left no record.
     ours.delete(format!("quorate.imports/{system}/")).await.unwrap();
+    ours.delete("/b").await.unwrap();
+    for flags in ["--overwrite", "--merge"] {
+        import(flags, 4, "/b was deleted here").await;
+    }
+    compact().await;
+    import("--overwrite", 4, "/b may have been deleted here").await;
     theirs.put("/a", "3").await.unwrap();
     import("--overwrite", 4, "/a was written here").await;
 }
@@ -170,6 +176,17 @@ async fn a_last_import_names_the_programs_that_still_use_the_source() {
             assert!(sides.import(system, &format!("{to} {flags}"), 4, "--accept-sessions").await.contains(sign));
         }
         sides.import(system, &format!("{to} --overwrite --accept-sessions"), 0, "").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_short_lease_of_etcd_is_the_sign_of_a_program() {
+    let sides = Sides::start(&[]).await;
+    let mut etcd = etcd_client::Client::connect(sides.source.endpoints(), None).await.unwrap();
+    for (ttl_s, code, text) in [(3_600, 0, ""), (60, 4, "/patroni/leader has a lease of 60 s")] {
+        let lease = etcd_client::PutOptions::new().with_lease(etcd.lease_grant(ttl_s, None).await.unwrap().id());
+        etcd.put("/patroni/leader", "", Some(lease)).await.unwrap();
+        sides.import("etcd", "--to /leases/ --overwrite", code, text).await;
     }
 }
 

@@ -198,7 +198,7 @@ async fn copy<'a>(
     plan.refuse_newer(plan.undone_keys())?;
     undone.extend(last.undone(&plan.present, keys.differing().chain(plan.keys_to_delete()), client).await?);
     plan.refuse_undoing(&undone)?;
-    plan.inspect(target, last, keys.names(), &keys.contenders(), client).await?;
+    plan.inspect(target, last, keys.names(), &keys.signs_of_life(leases), client).await?;
     if !args.dry_run {
         let midway = |failure| args.failed_midway(failure);
         // etcd's API has no fences. But the copy changes no key that was written after the plan, as by a later holder.

@@ -211,7 +211,7 @@ async fn import<'a>(
     let (count, last) = (writes.len(), LastImport::read(target, client).await?);
     let changed = writes.iter().map(|(key, _)| key.to_bytes()).chain(plan.keys_to_delete());
     let mut undone = last.undone(&plan.present, changed, client).await?;
-    // The instances may be outside the target, so they have a record of their own.
+    // The instances may be outside the target, so they have a separate record.
     let catalog = Target { directory: SERVICES.to_owned(), settings: target.settings.clone(), ..*target };
     let mut of_catalog = None;
     if let Some(instances) = instances {

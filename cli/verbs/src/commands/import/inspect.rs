@@ -67,7 +67,7 @@ fn collisions<K: AsRef<[u8]>>(target: &Target<'_>, keys: &(impl Iterator<Item = 
     roots.chain([(SERVICES, services)]).filter_map(collision).collect()
 }
 
-/// The users of etcd and the ACLs of ZooKeeper are copied, and have notes of their own.
+/// The users of etcd and the ACLs of ZooKeeper are copied, and have separate notes.
 fn logins(kind: SourceKind, source_has_control: Option<bool>, cluster_has_control: bool) -> Option<String> {
     match (kind, source_has_control) {
         (SourceKind::Consul, Some(true)) => {

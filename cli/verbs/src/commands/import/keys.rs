@@ -109,11 +109,14 @@ impl<'s> EtcdKeys<'s> {
         self.keys.iter().filter(|(_, it)| it.created_here.is_none()).map(|(key, _)| key.clone())
     }
 
-    /// One line for each holder and waiter of a lock or an election. Other leases often outlive their programs on purpose.
-    pub fn contenders(&self) -> Vec<String> {
+    /// One line for each key that shows a running program.
+    pub fn signs_of_life(&self, leases: &Leases<'_>) -> Vec<String> {
         let line = |(key, it): (&Bytes, &EtcdKey)| {
             let (lease, key) = (LeaseId::new(it.lease)?, Key::new(key.clone()).ok()?);
-            is_contender(&key, lease).then(|| format!("{} holds or awaits a lock", printable(key.as_bytes())))
+            if is_contender(&key, lease) {
+                return Some(format!("{} holds or awaits a lock", printable(key.as_bytes())));
+            }
+            Some(format!("{} has a lease of {} s", printable(key.as_bytes()), leases.short_ttl_s(it.lease)?))
         };
         self.keys.iter().filter_map(line).collect()
     }

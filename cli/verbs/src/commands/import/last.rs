@@ -11,6 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use quorate::{Client, Key, Reason, Revision};
 use serde::{Deserialize, Serialize};
 
@@ -24,6 +25,8 @@ use crate::output::{note, printable};
 pub const RECORDS_PREFIX: &str = "quorate.imports/";
 /// This many spans take about 2 KiB. An `--overwrite` that would delete the keys of further spans stops at these.
 const FOREIGN_SPANS_MAX: usize = 50;
+/// Reads in flight, so that many share one round to the leader.
+const READS_AT_ONCE: usize = 64;
 
 /// The digest of the rights that the source gave to each account.
 pub type AccountDigests = BTreeMap<String, u64>;
@@ -83,14 +86,22 @@ impl<'a> LastImport<'a> {
             return Ok(Vec::new());
         }
         let (mut added, mut lines) = (changed.collect::<BTreeSet<_>>(), Vec::new());
+        let mut staying = Vec::new();
         for key in &present.keys {
             let has_consent = args.include_leased && key.lease.is_some();
-            if added.remove(&key.key) && !self.has_written(key) && !has_consent {
+            if !added.remove(&key.key) {
+                staying.extend(key.owner.is_none().then_some(key.create_revision));
+            } else if !self.has_written(key) && !has_consent {
                 lines.push(format!("{} was written here", printable(&key.key)));
             }
         }
-        if let Some(record) = self.record.as_ref().filter(|it| !added.is_empty() && self.may_miss_keys(it, present)) {
-            lines.extend(self.returning(&added, Revision(record.revision), client).await?);
+        match (&self.record, staying.into_iter().min()) {
+            _ if added.is_empty() => {}
+            (Some(record), _) if self.may_miss_keys(record, present) => {
+                lines.extend(self.returning(&added, Revision(record.revision), client).await?);
+            }
+            (None, Some(since)) => lines.extend(self.deleted_since(since, &added, client).await?),
+            _ => {}
         }
         Ok(lines)
     }
@@ -113,7 +124,7 @@ impl<'a> LastImport<'a> {
         if let Err(failure) = Box::pin(write).await {
             note(&format!(
                 "the import cannot write its record below {RECORDS_PREFIX}: {failure}. A repetition needs --accept-loss \
-                 to change these keys, and does not notice that one was deleted here"
+                 to change these keys"
             ));
         }
     }
@@ -139,18 +150,38 @@ impl<'a> LastImport<'a> {
                 let deleted = lasting.filter(|it| added.contains(&it.key));
                 Ok(deleted.map(|it| format!("{} was deleted here", printable(&it.key))).collect())
             }
-            Err(error) if error.reason() == Some(Reason::Compacted) => {
-                let line = |key: &Bytes| format!("{} may have been deleted here", printable(key));
-                note(&format!(
-                    "the history of the last import is compacted, so it cannot tell new keys from deleted ones. The \
-                     import would add {}",
-                    counted(added.len(), "key")
-                ));
-                Ok(added.iter().map(line).collect())
-            }
+            Err(error) if error.reason() == Some(Reason::Compacted) => Ok(unknown(added)),
             Err(error) => Err(error.into()),
         }
     }
+
+    /// The same without a record. `since` is the creation of the oldest key that the import leaves as it is.
+    async fn deleted_since(
+        &self,
+        since: Revision,
+        added: &BTreeSet<Bytes>,
+        client: &Client,
+    ) -> Result<Vec<String>, Failure> {
+        let deleted = async |key: &Bytes| match client.history(key.clone()).limit(1).await {
+            Ok(page) => Ok((page.versions.first().is_some_and(|it| it.revision > since), page.compact_revision)),
+            Err(error) => Err(Failure::from(error)),
+        };
+        let found: Vec<_> = stream::iter(added).map(deleted).buffered(READS_AT_ONCE).try_collect().await?;
+        // With --merge, the keys that stay may be those of others, and so no sign of an earlier import.
+        if self.target.args.overwrite && found.iter().any(|(is_deleted, compacted)| !is_deleted && *compacted > since) {
+            return Ok(unknown(added));
+        }
+        let deleted = added.iter().zip(found).filter(|(_, (is_deleted, _))| *is_deleted);
+        Ok(deleted.map(|(key, _)| format!("{} was deleted here", printable(key))).collect())
+    }
+}
+
+fn unknown(added: &BTreeSet<Bytes>) -> Vec<String> {
+    note(&format!(
+        "the history of the last import is compacted, so it cannot tell new keys from deleted ones. The import would add {}",
+        counted(added.len(), "key")
+    ));
+    added.iter().map(|key| format!("{} may have been deleted here", printable(key))).collect()
 }
 
 fn record_key(kind: SourceKind, directory: &[u8]) -> Bytes {

@@ -19,6 +19,8 @@ use crate::progress::Progress;
 const IN_FLIGHT: usize = 64;
 /// The shortest time to live in etcd's API is two seconds.
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+/// Programs renew leases up to this time to live, as Patroni does with 30 s. Longer ones often outlive their programs on purpose.
+const SHORT_TTL_S: i64 = 60;
 
 pub struct Leases<'s> {
     etcd: &'s Side,
@@ -38,6 +40,11 @@ impl<'s> Leases<'s> {
 
     pub fn has(&self, id: i64) -> bool {
         self.copied.borrow().contains_key(&id)
+    }
+
+    /// `None` for a long lease.
+    pub fn short_ttl_s(&self, id: i64) -> Option<i64> {
+        self.copied.borrow().get(&id).map(|(ttl_s, _)| *ttl_s).filter(|ttl_s| *ttl_s <= SHORT_TTL_S)
     }
 
     /// Reads the leases of etcd. It changes nothing.

@@ -45,7 +45,7 @@ struct PresentInstances<'a> {
     /// By their ids in Consul's API. Instances of other APIs have the empty id.
     by_id: BTreeMap<String, Vec<(&'a KeyValue, Document)>>,
     may_replace: bool,
-    /// With access control, the leader would remove the metadata of hosts from the instances, as a write of its own.
+    /// With access control, the leader would remove the metadata of hosts from the instances, in a separate write.
     hides_metadata: bool,
 }
 
