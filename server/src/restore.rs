@@ -309,10 +309,15 @@ pub(crate) fn record_beginning(
 /// Begins a new cluster from the data of one member. All entries of its log are applied, because any of them may have
 /// been acknowledged. [`force_once`] first checks that this splits no cluster.
 pub fn force_new_cluster(config: &Config, revision_above: Option<Revision>) -> Result<Restored, RestoreError> {
-    force_as(config, revision_above, is_rehearsal(config))
+    force_as(config, revision_above, is_rehearsal(config), &[])
 }
 
-fn force_as(config: &Config, revision_above: Option<Revision>, is_copy: bool) -> Result<Restored, RestoreError> {
+fn force_as(
+    config: &Config,
+    revision_above: Option<Revision>,
+    is_copy: bool,
+    moves: &[MoveRecords],
+) -> Result<Restored, RestoreError> {
     let dir = open_member(config)?;
     let (store, log) = open_store(&dir)?;
     let mut machine = Machine::open(&store)?;
@@ -329,6 +334,9 @@ fn force_as(config: &Config, revision_above: Option<Revision>, is_copy: bool) ->
     }
     if config.replaces {
         dir.set_old_members(&source)?;
+    }
+    if !is_copy {
+        keep_closed(&store, origin, moves, unix_ms())?;
     }
     note_origin(&store, origin)?;
     Succession { replaced: source.clusters }.write(&store)?;

@@ -32,7 +32,7 @@ use quorate_proto::peer::HelloResponse;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
-use super::{RestoreError, Restored, Survey, force_as, is_rehearsal, open_member};
+use super::{MoveRecords, RestoreError, Restored, Survey, force_as, is_rehearsal, open_member};
 
 /// A request for a new cluster from the data of one member.
 #[derive(Debug, Clone, Copy)]
@@ -62,6 +62,8 @@ pub struct ForcePlan {
     pub majority: Option<Vec<String>>,
     /// Each sign of better data, with its safe step. An operator who accepts the loss clears them.
     pub objections: Vec<String>,
+    /// What the directories beside this one know of moves. The caller adds what other clusters know.
+    pub moves: Vec<MoveRecords>,
     /// A removed observer and an interrupted attempt have left the cluster already.
     is_member: bool,
     /// The recorded peer address, if the member is elsewhere and the operator has not said what that means.
@@ -98,7 +100,8 @@ impl ForcePlan {
         if survey.identity.removed && is_member {
             return Err(DataDirError::Removed { path: path.clone(), id: survey.identity.member }.into());
         }
-        let mut plan = Self { survey, majority: None, objections: Vec::new(), is_member, left_address: None };
+        let mut plan =
+            Self { survey, majority: None, objections: Vec::new(), moves: Vec::new(), is_member, left_address: None };
         if is_member && !force.is_copy {
             plan.left_address = left_address(config, &plan.survey)?;
             let marks = [
@@ -124,6 +127,7 @@ impl ForcePlan {
             {
                 if found.log_end > plan.survey.log_end && other.canonicalize().ok() != own {
                     plan.objections.push(format!("{} has a newer log of this cluster; use it", other.display()));
+                    plan.moves.push(found.moves);
                 }
             }
         }
@@ -148,7 +152,7 @@ impl ForcePlan {
             return Ok(Forced::Needless(names));
         }
         self.check()?;
-        force_as(config, force.revision_above, force.is_copy || is_rehearsal(config)).map(Forced::Now)
+        force_as(config, force.revision_above, force.is_copy || is_rehearsal(config), &self.moves).map(Forced::Now)
     }
 
     async fn ask_members(&mut self, config: &Config) -> Result<(), RestoreError> {

@@ -3,6 +3,8 @@
 use std::path::Path;
 
 use quorate_tests::cluster::{Cluster, Place};
+use quorate_tests::process::{Process, binary};
+use quorate_tests::wait::until;
 
 use super::closed::assert_ends;
 use super::command::{CLOSE, IMPORT, expect, run_each, start};
@@ -72,6 +74,43 @@ async fn a_restored_source_learns_of_the_move_from_a_newer_backup() {
     save(&both, "main", &newer);
     let restored = Cluster::prepare(1, &["--replace"]);
     restore_alone(&restore_line(&older, &restored, " --accept-loss"), &restored, "has moved to the cluster shard");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restored_source_learns_of_the_move_from_an_encrypted_backup() {
+    let (both, key) = (start().await, quorate_base::sealed::generate(false));
+    let [identity, older, newer] = ["identity", "n1-2027-01-31T110000Z.qsnap", "n1-2027-01-31T120000Z.qsnap"]
+        .map(|name| both.shard.dir().join(name));
+    std::fs::write(&identity, key.file).unwrap();
+    save(&both, "main", &older);
+    run_each(&both, &[CLOSE, IMPORT, "--at main put /other 1"]);
+    let header = both.main.client().await.get("/other").await.unwrap().header;
+    let cluster = quorate_consensus::archive::origin(std::fs::File::open(&older).unwrap()).unwrap().cluster_id;
+    let newer =
+        newer.display().to_string().replace(".qsnap", &format!("-{cluster:016x}-{}-v10.qsnap.age", header.revision));
+    run_each(&both, &[&format!("--at main snapshot save {newer} --recipients {}", key.recipient)]);
+    let (restored, flags) = (Cluster::prepare(1, &[]), format!(" --accept-loss --identity {}", identity.display()));
+    restore_alone(&restore_line(&older, &restored, &flags), &restored, "has moved to the cluster shard");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_forced_member_that_has_missed_the_move_learns_of_it_from_a_named_cluster() {
+    let mut both = TwoClusters::beside(with_doors(3, &[]).await, 1, &[]).await;
+    both.main.wait_for_state_version(quorate_state::versions::SECRET).await;
+    run_each(&both, &["--at main put /k/a 1"]);
+    both.main.assert_same_digests().await;
+    both.main.stop(2);
+    run_each(&both, &[CLOSE, IMPORT]);
+    (0..2).for_each(|member| both.main.kill(member));
+    let variable = format!("XDG_CONFIG_HOME={}", both.home.path().display());
+    let arguments =
+        [vec![variable, binary().display().to_string(), "serve".to_owned()], both.main.arguments(2)].concat();
+    let arguments = [arguments, vec!["--force-new-cluster".to_owned(), "--yes".to_owned()]].concat();
+    let forced = Process::start_program(Path::new("env"), &arguments, &both.main.dir().join("forced.log"));
+    until("the forced start", || async { both.main.status(2).await }).await;
+    assert!(forced.output().contains("/k stays closed"), "{}", forced.output());
+    expect(&both, "--at main lock /k/lock -- true", 11, &["closed"]);
+    expect(&both, "--at main get /k/a", 11, &["has moved"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -148,6 +148,11 @@ async fn a_recovery_at_a_new_address_finds_the_old_members_that_do_not_know_it()
         }
         assert!(rehearsal.cluster.ended(0).await.contains("was replaced"));
         assert_eq!(rehearsal.ok(moved, &["get", "/later"]), "yes");
+
+        rehearsal.kill_all();
+        std::fs::write(rehearsal.cluster.places[moved].data.join("old-members"), "member 127.").unwrap();
+        serve_alone(&mut rehearsal, moved, &[]);
+        assert!(rehearsal.cluster.ended(moved).await.contains("old-members: it is damaged"));
     }
 }
 
@@ -232,7 +237,7 @@ async fn one_meeting_ends_a_whole_cluster_and_the_way_back_keeps_its_writes_and_
     let mut rehearsal = Rehearsal::start().await;
     rehearsal.kill_all();
     // The old cluster does not know the new address of the forced member, whose list has only n2.
-    rehearsal.cluster.places[2].peer = quorate_tests::address::free().to_string();
+    let old = std::mem::replace(&mut rehearsal.cluster.places[2].peer, quorate_tests::address::free().to_string());
     let listed = [1, 2].map(|i| format!("n{}={}", i + 1, rehearsal.cluster.places[i].peer)).join(",");
     serve_alone(&mut rehearsal, 2, &[&FORCE[..], &["--replace", "--revision-above", "8000000000000000"]].concat());
     rehearsal.serves(&[2]).await;
@@ -242,7 +247,15 @@ async fn one_meeting_ends_a_whole_cluster_and_the_way_back_keeps_its_writes_and_
         serve_alone(&mut rehearsal, i, &[]);
     }
     rehearsal.ok(0, &["put", "/of", "the ended cluster"]);
+    // The old voters wait for this silent address when they pass the proof on.
+    let silent = std::net::TcpListener::bind(old).unwrap();
+    let client = quorate::Client::connect([&rehearsal.cluster.places[0].client]).await.unwrap();
     serve_alone(&mut rehearsal, 2, &["--cluster", &listed]);
+    let log = rehearsal.cluster.dir().join("n2.log");
+    let has_met = || std::fs::read_to_string(&log).unwrap().contains("has taken the place of this one");
+    until("the meeting", || async { has_met().then_some(()).ok_or(()) }).await;
+    assert!(client.put("/of", "too late").deadline(std::time::Duration::from_millis(500)).await.is_err());
+    drop(silent);
     for i in [0, 1] {
         let output = rehearsal.cluster.ended(i).await;
         assert!(

@@ -99,11 +99,15 @@ impl ForcedStart {
                 plan = self.plan(config).await?;
             }
         }
+        if let Some(plan) = plan.as_mut().filter(|plan| plan.majority.is_none() && !self.force.is_copy) {
+            let asked = tokio::task::spawn_blocking(quorate_verbs::moves_of_named_clusters).await;
+            plan.moves.extend(asked.map_err(|error| Failure::Failed(error.to_string()))?);
+        }
         let forced = plan.map_or(Ok(Forced::Before), |plan| plan.carry_out(config, self.force));
         match forced.map_err(|error| failure(&error))? {
             Forced::Now(new) => {
                 tracing::warn!(member = %new.member, revision = %new.revision, "this member is now a new cluster of one");
-                if let Some(warning) = clock_warning(&new) {
+                for warning in clock_warning(&new).iter().chain(&new.closed) {
                     tracing::warn!("{warning}");
                 }
             }

@@ -8,8 +8,8 @@ use quorate_base::config::quantity::{revision_floor, unix_ms};
 use quorate_base::net::addresses::is_usable;
 use quorate_base::runtime::wall_clock;
 use quorate_server::restore::{
-    Destination, FIRST_LONG_REVISION, Point, RestoreError, RestoreOptions, Restored, SnapshotSurvey, Summary,
-    restore_if,
+    Destination, FIRST_LONG_REVISION, MoveRecords, Point, RestoreError, RestoreOptions, Restored, SnapshotSurvey,
+    Summary, moves_in_archive, restore_if,
 };
 use quorate_verbs::failure::Failure;
 use quorate_verbs::output::{Output, note};
@@ -17,7 +17,7 @@ use quorate_verbs::provenance::Provenance;
 use serde_json::json;
 use tempfile::{NamedTempFile, TempDir};
 
-use super::source::{Archive, SourceArgs};
+use super::source::{Archive, Location, SourceArgs};
 
 /// A name with this prefix counts as no content of a data directory.
 const HIDDEN: &str = ".quorate-";
@@ -128,12 +128,14 @@ pub fn restore(args: &RestoreArgs, output: Output) -> Result<(), Failure> {
     let options = RestoreOptions { now_ms: wall_clock::unix_ms(), until, revision_above: args.revision_above };
     let scratch = args.dry_run.then(|| TempDir::with_prefix_in(HIDDEN, beside(&args.data_dir))).transpose();
     let (scratch, mut source) = (scratch.map_err(|error| failure(error.to_string()))?, Provenance::default());
-    let (moves, scratch_path) = (evidence_of_moves(args), scratch.as_ref().map(TempDir::path));
+    let newer = (!args.copy).then(|| archive.newer()).flatten();
+    let (moves, scratch_path) =
+        (evidence_of_moves(args, &archive, newer.as_ref()), scratch.as_ref().map(TempDir::path));
     let to = Destination { data_dir: &args.data_dir, scratch: scratch_path, is_copy: args.copy, moves: &moves };
     let restored = restore_if(file, to, first_member, options, |found| {
         source = provenance(archive.name(), found.cluster, found.summary);
         source.announce();
-        check_loss(args, &archive, found)
+        check_loss(args, newer.as_ref(), found)
     });
     let restored = restored.map_err(|error| recovery_failure(&format!("cannot restore {}", archive.name()), &error))?;
     if !output.is_json() {
@@ -166,24 +168,28 @@ pub fn restore(args: &RestoreArgs, output: Output) -> Result<(), Failure> {
 }
 
 /// What the named clusters and the newest backup beside this one know of moves. A copy has no part in them.
-fn evidence_of_moves(args: &RestoreArgs) -> Vec<quorate_server::restore::MoveRecords> {
+fn evidence_of_moves(args: &RestoreArgs, archive: &Archive<'_>, newer: Option<&Location>) -> Vec<MoveRecords> {
     if args.copy {
         return Vec::new();
     }
     let mut evidence = quorate_verbs::moves_of_named_clusters();
-    if let Some(newer) = quorate_member::newer_backup_beside(&args.source.file) {
-        let scratch = TempDir::with_prefix_in(HIDDEN, beside(&args.data_dir)).map_err(RestoreError::from);
-        match scratch.and_then(|scratch| quorate_server::restore::moves_in_archive(&newer, scratch.path())) {
+    // Without these flags, the newer backup stops the restore.
+    if let Some(newer) = newer.filter(|_| args.accept_loss || args.revision.is_some() || args.time.is_some()) {
+        let search = || -> Result<MoveRecords, Box<dyn std::error::Error>> {
+            let scratch = TempDir::with_prefix_in(HIDDEN, beside(&args.data_dir))?;
+            Ok(moves_in_archive(archive.read_at(newer)?, newer.to_string(), scratch.path())?)
+        };
+        match search() {
             Ok(records) => evidence.push(records),
-            Err(error) => note(&format!("{} was not searched for later moves of subtrees: {error}", newer.display())),
+            Err(error) => note(&format!("{newer} was not searched for later moves of subtrees: {error}")),
         }
     }
     evidence
 }
 
 /// Refuses a snapshot beside a better one. A newer directory only gets a note, because a restore is meant to go back.
-fn check_loss(args: &RestoreArgs, archive: &Archive<'_>, found: &SnapshotSurvey) -> Result<(), RestoreError> {
-    let newer = (!args.copy && args.revision.is_none() && args.time.is_none()).then(|| archive.newer()).flatten();
+fn check_loss(args: &RestoreArgs, newer: Option<&Location>, found: &SnapshotSurvey) -> Result<(), RestoreError> {
+    let newer = newer.filter(|_| args.revision.is_none() && args.time.is_none());
     let mut objections =
         Vec::from_iter(newer.map(|name| format!("{name} is a newer backup of this cluster; restore that")));
     for (path, other) in &found.siblings {

@@ -7,6 +7,7 @@
 //! - A URL that names both an object and a prefix with backups is refused. Otherwise one old object would hide all of them.
 
 use std::cell::OnceCell;
+use std::fmt;
 use std::fs::File;
 use std::io::{self, BufReader, Cursor, Read};
 use std::path::{Path, PathBuf};
@@ -15,6 +16,7 @@ use age::{DecryptError, Decryptor};
 use clap::Args;
 use quorate_base::config::BucketUrl;
 use quorate_base::sealed::Identities;
+use quorate_consensus::archive::{self, ArchiveOrigin};
 use quorate_member::{Bucket, newer_backup_beside};
 use quorate_verbs::failure::Failure;
 use quorate_verbs::output::note;
@@ -52,6 +54,21 @@ pub struct Archive<'a> {
     object: Option<(Bucket, BucketUrl, u64)>,
     /// They may come from stdin, which can be read only once.
     identities: OnceCell<Identities>,
+}
+
+pub enum Location {
+    File(PathBuf),
+    /// With its size in bytes.
+    Object(BucketUrl, u64),
+}
+
+impl fmt::Display for Location {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::File(file) => file.display().fmt(formatter),
+            Self::Object(url, _) => url.fmt(formatter),
+        }
+    }
 }
 
 /// `None`: the name is that of a file.
@@ -121,7 +138,7 @@ impl<'a> Archive<'a> {
         let (mut prefix, mut backups) = (url.clone(), bucket.own_backups(&url.path));
         // MinIO lists nothing directly below an object. It still lists the folder of the object's cluster.
         if backups.as_ref().is_ok_and(Vec::is_empty)
-            && let Some(origin) = quorate_consensus::archive::origin(self.read()?)
+            && let Some(origin) = archive::origin(self.read()?)
         {
             prefix.path = format!("{}/{:016x}", url.path, origin.cluster_id);
             backups = bucket.own_backups(&prefix.path);
@@ -145,19 +162,36 @@ impl<'a> Archive<'a> {
         }
     }
 
-    pub fn name(&self) -> String {
-        self.object.as_ref().map_or_else(|| self.args.file.display().to_string(), |(_, url, _)| url.to_string())
+    fn location(&self) -> Location {
+        match &self.object {
+            Some((_, url, bytes)) => Location::Object(url.clone(), *bytes),
+            None => Location::File(self.args.file.clone()),
+        }
     }
 
-    /// If the archive is a scheduled backup: the name of one beside it, of the same cluster and with a higher revision. `None`
+    pub fn name(&self) -> String {
+        self.location().to_string()
+    }
+
+    /// If the archive is a scheduled backup: the newest one beside it, of the same cluster and with a higher revision. `None`
     /// also if the place cannot be listed.
-    pub fn newer(&self) -> Option<String> {
-        let Some((bucket, ..)) = &self.object else {
-            return newer_backup_beside(&self.args.file).map(|file| file.display().to_string());
+    pub fn newer(&self) -> Option<Location> {
+        let Some((bucket, own, _)) = &self.object else {
+            return newer_backup_beside(&self.args.file).map(Location::File);
         };
-        // The URL as the user wrote it: a prefix has given its newest backup, even if another one has arrived since.
         let url = bucket_url(&self.args.file).ok()??;
-        Some(BucketUrl { path: bucket.newer_backup_beside(&url.path)?.path, ..url }.to_string())
+        if url.path == own.path {
+            let newer = bucket.newer_backup_beside(&url.path)?;
+            return Some(Location::Object(BucketUrl { path: newer.path, ..url }, newer.bytes));
+        }
+        // A prefix has given its newest scheduled backup. But `snapshot save` may have put a newer object there.
+        let origin_of = |location: &Location| archive::origin(self.read_at(location).ok()?);
+        let later = bucket.saved_since(&url.path, &own.path).ok().filter(|later| !later.is_empty())?;
+        let own = origin_of(&self.location())?;
+        let is_newer = |it: ArchiveOrigin| it.cluster_id == own.cluster_id && it.revision > own.revision;
+        let mut later =
+            later.into_iter().map(|(path, bytes)| Location::Object(BucketUrl { path, ..url.clone() }, bytes));
+        later.find(|location| origin_of(location).is_some_and(is_newer))
     }
 
     /// Whether the archive is a regular file without encryption.
@@ -171,10 +205,18 @@ impl<'a> Archive<'a> {
 
     /// The decrypted bytes.
     pub fn read(&self) -> Result<Box<dyn Read + '_>, Failure> {
-        let failure = |error| Failure::io(&format!("cannot read {}", self.name()), &error);
-        let mut input: Box<dyn Read> = match &self.object {
-            Some((bucket, url, bytes)) => Box::new(bucket.download(&url.path, *bytes).map_err(failure)?),
-            None => output_file::read(&self.args.file).map_err(failure)?,
+        self.read_at(&self.location())
+    }
+
+    /// The same for another archive in the same directory or bucket.
+    pub fn read_at(&self, location: &Location) -> Result<Box<dyn Read + '_>, Failure> {
+        let failure = |error| Failure::io(&format!("cannot read {location}"), &error);
+        let mut input: Box<dyn Read> = match (location, &self.object) {
+            (Location::File(file), _) => output_file::read(file).map_err(failure)?,
+            (Location::Object(url, bytes), Some((bucket, ..))) => {
+                Box::new(bucket.download(&url.path, *bytes).map_err(failure)?)
+            }
+            (Location::Object(..), None) => return Err(failure(io::ErrorKind::NotFound.into())),
         };
         let first = first_bytes(&mut input).map_err(failure)?;
         let (is_encrypted, input) = (first == AGE, Cursor::new(first).chain(input));
@@ -183,7 +225,7 @@ impl<'a> Archive<'a> {
         }
         let files = if self.identities.get().is_none() { &self.args.identity[..] } else { &[] };
         let unread = read_identities(files, OTHER_KEYS)?;
-        let (name, identities) = (self.name(), self.identities.get_or_init(|| unread));
+        let (name, identities) = (location, self.identities.get_or_init(|| unread));
         if identities.is_empty() {
             return Err(Failure::Usage(format!(
                 "{name} is encrypted; name the file with its secret key in --identity"

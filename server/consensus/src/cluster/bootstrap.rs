@@ -115,7 +115,7 @@ impl Bootstrap {
             tasks.spawn_until_stopped(Task::ComeBack, runtime, self.clone().come_back());
         }
         tasks.spawn_until_stopped(Task::Strangers, runtime, self.clone().watch_strangers());
-        let old_members = self.data_dir.old_members();
+        let old_members = self.data_dir.old_members()?;
         if !old_members.is_empty() {
             tasks.spawn_until_stopped(Task::Strangers, runtime, self.clone().seek_replaced(old_members));
         }

@@ -5,8 +5,8 @@
 //! - The parts move when the directory is next opened, because no database is open then. A crash only delays that.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::Path;
+use std::{fs, io};
 
 use quorate_base::files::{remove_if_exists, sync_parent};
 use quorate_base::runtime::chance;
@@ -132,8 +132,18 @@ impl DataDir {
     }
 
     /// Their names and peer addresses. Most directories have none.
-    pub(crate) fn old_members(&self) -> Vec<(String, String)> {
-        SnapshotSource::decode(&fs::read_to_string(self.path.join(OLD_MEMBERS)).unwrap_or_default()).members
+    pub(crate) fn old_members(&self) -> Result<Vec<(String, String)>, DataDirError> {
+        let file = self.path.join(OLD_MEMBERS);
+        let text = match fs::read_to_string(&file) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            read => read.map_err(io_error(&file))?,
+        };
+        let source = SnapshotSource::decode(&text);
+        if source.encode() != text {
+            let cause = "it is damaged; make sure that the old cluster has stopped, and delete this file";
+            return Err(io_error(&file)(io::Error::other(cause)));
+        }
+        Ok(source.members)
     }
 
     /// The next [`DataDir::open`] moves this member into a subdirectory, and finds the directory empty.

@@ -83,6 +83,20 @@ async fn a_restore_refuses_a_backup_beside_a_newer_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_restore_of_a_prefix_refuses_to_skip_a_newer_saved_snapshot() {
+    let (s3, cluster, _) = with_one_backup("").await;
+    let save = async |name| s3.snapshot(&format!("save {URL}/{name} --endpoints {}", cluster.places[0].client)).await;
+    let restore = format!("restore {URL}/ --dry-run --data-dir {}/new", cluster.dir().display());
+    save("same.qsnap").await.ok();
+    s3.bucket.lock().objects.insert("teams/a/README".to_owned(), "no snapshot".into());
+    s3.snapshot(&restore).await.ok();
+    quorate(&cluster, "put /a 1").await.ok();
+    save("later.qsnap").await.ok();
+    s3.snapshot(&restore).await.assert(4, &format!("{URL}/later.qsnap is a newer backup"));
+    s3.snapshot(&format!("{restore} --accept-loss")).await.ok();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_stale_directory_is_not_forced_beside_a_newer_object_or_directory() {
     let (s3, mut cluster, _) = with_one_backup("--backup-interval-s=1s").await;
     cluster.stop(0);

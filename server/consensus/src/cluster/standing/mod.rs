@@ -6,6 +6,7 @@
 //! - A member that returns greets all others before it serves, because the old voters may all come back with their data.
 //! - A replaced member does not start again with its data, unless it is forced itself.
 //! - It passes the proof on to its own cluster, whose other members may have a quorum, and no contact with the successor.
+//!   It commits nothing while it waits for their answers.
 //! - A directory that another process uses is never marked.
 
 mod lineage;
@@ -19,6 +20,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use quorate_base::net::addresses::is_same;
+use quorate_base::runtime::tasks::Task;
 use quorate_proto::ClusterId;
 use quorate_proto::peer::{self, HelloRequest};
 use tokio::time::sleep;
@@ -68,7 +70,14 @@ impl Bootstrap {
     pub(crate) async fn watch_strangers(self) -> Result<(), DataDirError> {
         let mut met = self.consensus.raft().extension::<Strangers>().0.subscribe();
         loop {
-            self.obey(judge(&Evidence { greetings: self.consensus.strangers(), ..self.own_evidence() })).await?;
+            let verdict = judge(&Evidence { greetings: self.consensus.strangers(), ..self.own_evidence() });
+            if let Ruling::End(successor) = verdict {
+                // The member's stop must not cancel the proof for the others.
+                let (tasks, runtime) = (self.consensus.parts.tasks.clone(), self.consensus.parts.runtime.clone());
+                tasks.spawn(Task::Strangers, &runtime, self.end_running(successor));
+                return Ok(());
+            }
+            self.obey(verdict).await?;
             if met.changed().await.is_err() {
                 return Ok(());
             }
@@ -131,7 +140,6 @@ impl Bootstrap {
         match verdict {
             Ruling::Refuse(refusal) => Err(error_of(refusal, &self.data_dir)),
             Ruling::End(successor) => {
-                tracing::error!("the restored or forced cluster {successor:016x} has taken the place of this one");
                 self.data_dir.set(Mark::Replaced)?;
                 self.pass_on(successor).await;
                 Err(error_of(StartRefusal::Marked(Mark::Replaced), &self.data_dir))
@@ -140,7 +148,18 @@ impl Bootstrap {
         }
     }
 
+    /// Ends Raft first, because a silent member delays the proof.
+    async fn end_running(self, successor: u64) -> Result<(), DataDirError> {
+        self.data_dir.set(Mark::Replaced)?;
+        // Only the first reason is kept, and the end of Raft gives one too.
+        self.consensus.parts.tasks.fail(error_of(StartRefusal::Marked(Mark::Replaced), &self.data_dir).to_string());
+        drop(self.consensus.raft().shutdown().await);
+        self.pass_on(successor).await;
+        Ok(())
+    }
+
     async fn pass_on(&self, successor: u64) {
+        tracing::error!("the restored or forced cluster {successor:016x} has taken the place of this one");
         let proof = peer::Lineage { replaced: vec![self.cluster()], ..peer::Lineage::default() };
         let greeting = HelloRequest { cluster_id: successor, lineage: Some(proof), ..HelloRequest::default() };
         let members = self.consensus.status().members;

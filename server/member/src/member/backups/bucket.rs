@@ -113,6 +113,16 @@ impl Bucket {
         all.rfind(|other| other.cluster_id == own.cluster_id && other.revision > own.revision)
     }
 
+    /// The path and the size of the objects directly below a prefix that are not older than `backup`. The newest comes first.
+    pub fn saved_since(&self, prefix: &str, backup: &str) -> io::Result<Vec<(String, u64)>> {
+        let mut listed: Vec<_> = self.call(self.store.list(Some(&object_path(prefix)?)).try_collect())?;
+        let since = listed.iter().find(|it| it.location.as_ref() == backup).map(|it| it.last_modified);
+        let depth = object_path(prefix)?.parts().count() + 1;
+        listed.retain(|it| it.location.parts().count() == depth && Some(it.last_modified) >= since);
+        listed.sort_by_key(|it| std::cmp::Reverse(it.last_modified));
+        Ok(listed.into_iter().map(|it| (it.location.into(), it.size)).collect())
+    }
+
     /// The size of an object. `None`: it does not exist.
     pub fn size(&self, path: &str) -> io::Result<Option<u64>> {
         let (store, path) = (Arc::clone(&self.store), object_path(path)?);

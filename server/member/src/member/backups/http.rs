@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_rustls::rustls::ClientConfig;
 
 use super::bucket::PART_BYTES;
-use super::listing::only_backups;
+use super::listing::only_readable;
 use crate::outbound::{self, SendFailure};
 
 const SILENCE_MAX: Duration = Duration::from_secs(20);
@@ -68,7 +68,7 @@ impl BucketHttp {
             }
             SendFailure::Broken(_) => failure(HttpErrorKind::Interrupted, error.to_string()),
         })?;
-        Ok(answer.map(|body| if is_list { only_backups(&body) } else { body }.into()))
+        Ok(answer.map(|body| if is_list { only_readable(&body) } else { body }.into()))
     }
 }
 
