@@ -49,7 +49,7 @@ impl<'c> Evaluation<'c> {
             ids.extend(self.other_spelling(properties, object, name, member)?.or(properties.additional));
         }
         if ids.is_empty() {
-            return Ok(Fit::Exact);
+            return self.dotted_member(name, member);
         }
         self.mark_evaluated(at)?;
         let direct = |check: &mut Self| check.all(&ids, |check, id| check.member_value(*id, at, name, member));

@@ -72,14 +72,30 @@ fn the_keyword_holds_for_the_fields_of_a_document() {
         ("/c/a.toml", r#"password = "$""#),
         ("/c/a.env", "user=ä\nexport PASSWORD='$'\n"),
         ("/c/a.properties", "user = a\ndb.password = $"),
-        ("/c/a.xml", "<db><password>$</password></db>"),
-        ("/c/a.xml", r#"<entry key="password">$</entry>"#),
+        ("/c/a.properties", "# password: ask ops\npassword $"),
+        ("/c/a.yaml", "db.password: $"),
         ("/c/a", "db:\n  password: $"),
         ("/c/a", r#"{"password": "$",}"#),
     ];
     for (field, (key, document)) in fields.iter().flat_map(|field| documents.map(|document| (field, document))) {
         check(field, key, document, "");
         check(field, key, &document.replace('$', "hunter2"), NOT_SEALED);
+    }
+    for element in [
+        "<password>$</password>",
+        "<!-- password: ask ops -->\n<password encrypted='no'><!-- a > b -->$</password>",
+        "<password><![CDATA[$]]></password>",
+        r#"<entry key="password">$</entry>"#,
+        r#"<property name="db.password" value="$"/>"#,
+        r#"<password value="$"/>"#,
+        r#"<db user="a" password="$"/>"#,
+        "<name>password</name>\n<value>$</value>",
+    ] {
+        let document = format!("<c>{element}<hint>Forgot your password?</hint></c>");
+        for field in &fields[..2] {
+            check(field, "/c/a.xml", &document, "");
+            check(field, "/c/a.xml", &document.replace('$', "hunter2"), NOT_SEALED);
+        }
     }
 }
 
