@@ -180,6 +180,27 @@ async fn a_last_import_names_the_programs_that_still_use_the_source() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_key_with_a_lease_stays_deleted_too() {
+    for revokes in [false, true] {
+        let sides = Sides::start(&[]).await;
+        let (theirs, ours) = (sides.source.client().await, sides.target.client().await);
+        theirs.put("/keep", "1").await.unwrap();
+        theirs.put("/token", "valid").ttl(std::time::Duration::from_hours(1)).await.unwrap();
+        sides.import("etcd", "", 0, "").await;
+        let lease = ours.get("/token").await.unwrap().kv.unwrap().lease.unwrap();
+        let line = if revokes {
+            format!("quorate lease revoke {lease} --force")
+        } else {
+            "quorate delete /token --force".into()
+        };
+        assert_ends(&shell(&sides.target, sides.target.dir(), &line).await, 0, "");
+        for flags in ["--merge", "--overwrite"] {
+            sides.import("etcd", flags, 4, "/token was deleted here").await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_short_lease_of_etcd_is_the_sign_of_a_program() {
     let sides = Sides::start(&[]).await;
     let mut etcd = etcd_client::Client::connect(sides.source.endpoints(), None).await.unwrap();

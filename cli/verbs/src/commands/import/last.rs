@@ -6,18 +6,18 @@
 //! Invariants:
 //! - Without a readable record, each key counts as written here. So a lost record allows no further overwrite.
 //! - A key that the source lacks stays foreign, however many imports pass it by.
-//! - Compaction hides no delete, because the record counts the keys.
+//! - Compaction hides no delete of a key without a lease, because the record counts these keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use quorate::{Client, Key, Reason, Revision};
+use quorate::{Client, Key, Revision};
 use serde::{Deserialize, Serialize};
 
 use super::present::{PresentKey, PresentKeys};
 use super::target::{SourceKind, Target};
-use crate::commands::diff::subtree::{ancestors, counted, inspect_if_readable};
+use crate::commands::diff::subtree::{ancestors, inspect_if_readable};
 use crate::failure::Failure;
 use crate::output::{note, printable};
 
@@ -95,13 +95,13 @@ impl<'a> LastImport<'a> {
                 lines.push(format!("{} was written here", printable(&key.key)));
             }
         }
-        match (&self.record, staying.into_iter().min()) {
-            _ if added.is_empty() => {}
-            (Some(record), _) if self.may_miss_keys(record, present) => {
-                lines.extend(self.returning(&added, Revision(record.revision), client).await?);
-            }
-            (None, Some(since)) => lines.extend(self.deleted_since(since, &added, client).await?),
-            _ => {}
+        // With --merge, the keys that stay may be those of others, and so no sign of an earlier import.
+        let (since, may_miss_keys) = match &self.record {
+            Some(record) => (Some(Revision(record.revision)), self.may_miss_keys(record, present)),
+            None => (staying.into_iter().min(), args.overwrite),
+        };
+        if let Some(since) = since {
+            lines.extend(deleted_since(since, may_miss_keys, &added, client).await?);
         }
         Ok(lines)
     }
@@ -141,47 +141,25 @@ impl<'a> LastImport<'a> {
         let old = present.keys.iter().filter(|it| it.lease.is_none() && it.create_revision.get() <= record.revision);
         if self.is_wider { old.count() > 0 } else { old.count() < record.lasting_keys }
     }
-
-    /// The lines for those of the keys to add that the last import had left here.
-    async fn returning(&self, added: &BTreeSet<Bytes>, at: Revision, client: &Client) -> Result<Vec<String>, Failure> {
-        match PresentKeys::read_at(self.target, at, client).await {
-            Ok(then) => {
-                let lasting = then.keys.iter().filter(|it| it.lease.is_none() && self.has_written(it));
-                let deleted = lasting.filter(|it| added.contains(&it.key));
-                Ok(deleted.map(|it| format!("{} was deleted here", printable(&it.key))).collect())
-            }
-            Err(error) if error.reason() == Some(Reason::Compacted) => Ok(unknown(added)),
-            Err(error) => Err(error.into()),
-        }
-    }
-
-    /// The same without a record. `since` is the creation of the oldest key that the import leaves as it is.
-    async fn deleted_since(
-        &self,
-        since: Revision,
-        added: &BTreeSet<Bytes>,
-        client: &Client,
-    ) -> Result<Vec<String>, Failure> {
-        let deleted = async |key: &Bytes| match client.history(key.clone()).limit(1).await {
-            Ok(page) => Ok((page.versions.first().is_some_and(|it| it.revision > since), page.compact_revision)),
-            Err(error) => Err(Failure::from(error)),
-        };
-        let found: Vec<_> = stream::iter(added).map(deleted).buffered(READS_AT_ONCE).try_collect().await?;
-        // With --merge, the keys that stay may be those of others, and so no sign of an earlier import.
-        if self.target.args.overwrite && found.iter().any(|(is_deleted, compacted)| !is_deleted && *compacted > since) {
-            return Ok(unknown(added));
-        }
-        let deleted = added.iter().zip(found).filter(|(_, (is_deleted, _))| *is_deleted);
-        Ok(deleted.map(|(key, _)| format!("{} was deleted here", printable(key))).collect())
-    }
 }
 
-fn unknown(added: &BTreeSet<Bytes>) -> Vec<String> {
-    note(&format!(
-        "the history of the last import is compacted, so it cannot tell new keys from deleted ones. The import would add {}",
-        counted(added.len(), "key")
-    ));
-    added.iter().map(|key| format!("{} may have been deleted here", printable(key))).collect()
+/// A line for each key to add that a client has deleted here. The expiry of a copied lease does not count.
+async fn deleted_since(
+    since: Revision,
+    may_miss_keys: bool,
+    added: &BTreeSet<Bytes>,
+    client: &Client,
+) -> Result<Vec<String>, Failure> {
+    let line = async |key: &Bytes| {
+        let page = client.history(key.clone()).limit(1).await?;
+        let words = match page.versions.first().filter(|last| last.revision > since) {
+            Some(last) => last.author.as_ref().is_none_or(|author| !author.is_cluster).then_some("was deleted here"),
+            None => (may_miss_keys && page.compact_revision > since)
+                .then_some("may have been deleted here, and the history is compacted"),
+        };
+        Ok(words.map(|words| format!("{} {words}", printable(key))))
+    };
+    stream::iter(added).map(line).buffered(READS_AT_ONCE).try_filter_map(async |line| Ok(line)).try_collect().await
 }
 
 fn record_key(kind: SourceKind, directory: &[u8]) -> Bytes {

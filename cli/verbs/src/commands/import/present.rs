@@ -31,10 +31,7 @@ pub struct PresentKey {
 impl PresentKeys {
     pub async fn read(target: &Target<'_>, client: &Client) -> Result<Self, Error> {
         let first = client.prefix(prefix_below(&target.directory)).keys_only().limit(1).page().await?;
-        Self::read_at(target, first.header.revision, client).await
-    }
-
-    pub async fn read_at(target: &Target<'_>, revision: Revision, client: &Client) -> Result<Self, Error> {
+        let revision = first.header.revision;
         let (top, below) = (Bytes::from(target.directory.clone()), prefix_below(&target.directory));
         let end = Key::prefix_end(&below).unwrap_or_default();
         let ranges = match target.kind {
