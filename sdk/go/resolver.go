@@ -6,12 +6,15 @@
 package quorate
 
 import (
+	"cmp"
 	"context"
+	"maps"
 	"net/url"
 	"slices"
 	"strings"
 	"time"
 
+	"google.golang.org/grpc/attributes"
 	"google.golang.org/grpc/resolver"
 
 	pb "quorate.invalid/quorate/internal/quoratev1"
@@ -25,19 +28,22 @@ const (
 	freshSetWait = 500 * time.Millisecond
 )
 
-// Resolver lets gRPC call the healthy instances of a service in turn, without regard to their weights:
+// Resolver lets gRPC call the healthy instances of a service. Those with a ready connection share the calls by weight:
 //
 //	grpc.NewClient("quorate:///orders?tag=v2", grpc.WithResolvers(q.Resolver()), creds)
 //
 // The parameter tag may be repeated, and works like [Tags]. With zone, the channel calls only instances of that zone.
 // During an outage and after the client is closed, a channel keeps its last instances, also if it was idle.
 func (c *Client) Resolver() resolver.Builder {
-	return resolverBuilder{c, recent.NewMap[[]string](idleTargetsMax)}
+	return resolverBuilder{c, recent.NewMap[addressWeights](idleTargetsMax)}
 }
+
+// addressWeights has the weight of each host:port. Instances at one address add their weights.
+type addressWeights map[string]uint64
 
 type resolverBuilder struct {
 	client    *Client
-	lastKnown *recent.Map[[]string] // The addresses of each target whose resolver was closed.
+	lastKnown *recent.Map[addressWeights] // The addresses of each target whose resolver was closed.
 }
 
 func (resolverBuilder) Scheme() string { return "quorate" }
@@ -61,13 +67,16 @@ func (b resolverBuilder) Build(target resolver.Target, channel resolver.ClientCo
 }
 
 // feed gives the channel each set of instances. known has the addresses from before the channel was idle.
-func feed(channel resolver.ClientConn, s *Service, known []string) {
-	config := channel.ParseServiceConfig(`{"loadBalancingConfig":[{"round_robin":{}}]}`)
-	update := func(addresses []string) {
+func feed(channel resolver.ClientConn, s *Service, known addressWeights) {
+	config := channel.ParseServiceConfig(`{"loadBalancingConfig":[{"` + weightedPolicy + `":{}}]}`)
+	update := func(addresses addressWeights) {
 		state := resolver.State{ServiceConfig: config}
-		for _, address := range addresses {
+		var weights []uint64
+		for _, address := range slices.Sorted(maps.Keys(addresses)) {
 			state.Addresses = append(state.Addresses, resolver.Address{Addr: address})
+			weights = append(weights, addresses[address])
 		}
+		state.Attributes = attributes.New(weightsKey{}, &weights)
 		// gRPC refuses only an empty set. Its calls then fail until the next change.
 		_ = channel.UpdateState(state)
 	}
@@ -105,20 +114,21 @@ func (s *Service) isLoaded() bool {
 	return s.seen != nil
 }
 
-func (s *Service) addresses() (addresses []string) {
+func (s *Service) addresses() addressWeights {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	addresses := addressWeights{}
 	for _, b := range s.backends {
-		addresses = append(addresses, Instance{Address: b.instance.Address, Port: int(b.instance.Port)}.Authority())
+		address := Instance{Address: b.instance.Address, Port: int(b.instance.Port)}.Authority()
+		addresses[address] += uint64(cmp.Or(b.instance.Weight, defaultWeight))
 	}
-	slices.Sort(addresses)
-	return slices.Compact(addresses)
+	return addresses
 }
 
 type serviceResolver struct {
 	service   *Service
 	target    string
-	lastKnown *recent.Map[[]string]
+	lastKnown *recent.Map[addressWeights]
 }
 
 // ResolveNow has nothing to do, because the cluster sends each change.
