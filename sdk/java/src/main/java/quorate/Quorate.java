@@ -200,7 +200,7 @@ public final class Quorate extends Writes implements AutoCloseable {
 
     /**
      * Returns the provider for gRPC targets such as {@code quorate:///orders?tag=v2&zone=east}. Their channels call the
-     * healthy instances in turn, without weights. {@link #close} removes the provider from the default registry.
+     * healthy instances by weight. {@link #close} removes the provider from the default registry.
      * The application brings its own gRPC.
      *
      * <pre>{@code

@@ -1,9 +1,11 @@
 package quorate;
 
+import io.grpc.Attributes;
 import io.grpc.EquivalentAddressGroup;
 import io.grpc.NameResolver;
 import io.grpc.Status;
 import java.net.InetSocketAddress;
+import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.Future;
@@ -90,7 +92,7 @@ final class Resolver extends NameResolver {
     }
 
     private void useLastKnown() {
-        List<EquivalentAddressGroup> addresses = addressesOf(lastKnown.get());
+        Map<EquivalentAddressGroup, Long> addresses = addressesOf(lastKnown.get());
         args.getSynchronizationContext().execute(() -> {
             if (service == null && !shutDown) {
                 publish(addresses);
@@ -110,7 +112,7 @@ final class Resolver extends NameResolver {
             live.onChange(instances -> refreshSoon());
         }
         List<Instance> instances = live.instances();
-        List<EquivalentAddressGroup> addresses = addressesOf(instances);
+        Map<EquivalentAddressGroup, Long> addresses = addressesOf(instances);
         finish(live, () -> {
             lastKnown.set(instances);
             publish(addresses);
@@ -118,7 +120,7 @@ final class Resolver extends NameResolver {
     }
 
     private void failed(QuorateException error) {
-        List<EquivalentAddressGroup> addresses = addressesOf(lastKnown.get());
+        Map<EquivalentAddressGroup, Long> addresses = addressesOf(lastKnown.get());
         finish(null, () -> {
             if (addresses.isEmpty()) {
                 listener.onError(
@@ -130,13 +132,16 @@ final class Resolver extends NameResolver {
         });
     }
 
-    private static List<EquivalentAddressGroup> addressesOf(List<Instance> instances) {
-        return instances.stream()
-                .map(instance -> new InetSocketAddress(instance.address(), instance.port()))
-                .filter(address -> !address.isUnresolved())
-                .distinct()
-                .map(EquivalentAddressGroup::new)
-                .toList();
+    /** Returns the weight of each address. Instances at one address add their weights. */
+    private static Map<EquivalentAddressGroup, Long> addressesOf(List<Instance> instances) {
+        Map<EquivalentAddressGroup, Long> weights = new LinkedHashMap<>();
+        for (Instance instance : instances) {
+            var address = new InetSocketAddress(instance.address(), instance.port());
+            if (!address.isUnresolved()) {
+                weights.merge(new EquivalentAddressGroup(address), (long) instance.weight(), Long::sum);
+            }
+        }
+        return weights;
     }
 
     private void finish(Service live, Runnable report) {
@@ -155,13 +160,13 @@ final class Resolver extends NameResolver {
     }
 
     @SuppressWarnings("deprecation") // The application's gRPC may be older than the replacements.
-    private void publish(List<EquivalentAddressGroup> addresses) {
-        // round_robin refuses an empty list, and would go on calling the last instance. Another policy drops its
-        // connections.
-        String policy = addresses.isEmpty() ? "pick_first" : "round_robin";
-        var config = Map.of("loadBalancingConfig", List.of(Map.of(policy, Map.of())));
+    private void publish(Map<EquivalentAddressGroup, Long> addresses) {
+        var config = Map.of("loadBalancingConfig", List.of(Map.of(WeightedPolicy.NAME, Map.of())));
         listener.onResult(ResolutionResult.newBuilder()
-                .setAddresses(addresses)
+                .setAddresses(List.copyOf(addresses.keySet()))
+                .setAttributes(Attributes.newBuilder()
+                        .set(WeightedPolicy.WEIGHTS, addresses)
+                        .build())
                 .setServiceConfig(args.getServiceConfigParser().parseServiceConfig(config))
                 .build());
     }

@@ -1,5 +1,6 @@
 package quorate;
 
+import io.grpc.LoadBalancerRegistry;
 import io.grpc.NameResolver;
 import io.grpc.NameResolverProvider;
 import io.grpc.NameResolverRegistry;
@@ -18,6 +19,11 @@ final class ResolverProvider extends NameResolverProvider implements Core.Resour
 
     /** Below the 5 of DNS, so that a target without a scheme stays a host name. */
     private static final int PRIORITY = 4;
+
+    // The policy stays registered, because a channel outlasts its client.
+    static {
+        LoadBalancerRegistry.getDefaultRegistry().register(new WeightedPolicy.Provider());
+    }
 
     private final Core core;
 
