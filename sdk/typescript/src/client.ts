@@ -241,7 +241,7 @@ export class Client implements AsyncDisposable {
 
   /**
    * The options with which a channel of grpc-js resolves `quorate:///SERVICE?tag=TAG&zone=ZONE` through this client.
-   * Calls go to the instances in turn, without weights.
+   * The instances with a ready connection share the calls by weight.
    *
    * @example
    * const orders = new OrdersClient("quorate:///orders?tag=v2", credentials, client.channelOptions());

@@ -1,4 +1,4 @@
-// `quorate:///orders?tag=v2` as a target of grpc-js. The live instances of the service feed gRPC's `round_robin`.
+// `quorate:///orders?tag=v2` as a target of grpc-js. The live instances of the service feed the policy of weighted.ts.
 //
 // Invariant: once a channel has had instances, no outage or refusal takes them away, even if it was idle meanwhile.
 
@@ -8,6 +8,7 @@ import type { Cluster } from "./cluster.js";
 import { invalid, messageOf, QuorateError } from "./errors.js";
 import { type Instance, Service, type ServiceOptions } from "./service.js";
 import { onAbort, pause, Timer } from "./time.js";
+import { WEIGHTED, WEIGHTS } from "./weighted.js";
 
 /** With `useLast`, it tries until the signal aborts or the client closes, and calls that if the answer is late. */
 type Follow = (name: string, options: ServiceOptions, useLast?: () => void) => Promise<Service>;
@@ -79,9 +80,17 @@ class QuorateResolver implements experimental.Resolver {
 
   #update(instances: readonly Instance[]): void {
     this.#last = instances;
-    const endpoints = instances.map(({ address, port }) => ({ addresses: [{ host: address, port }] }));
-    this.#listener(experimental.statusOrFromValue(endpoints), {}, null, "");
-    // After an empty list alone, `round_robin` of grpc-js is idle, and lets all calls wait until their deadlines.
+    const endpoints: experimental.Endpoint[] = [];
+    const weights = new Map<string, number>();
+    for (const { address, port, weight } of instances) {
+      const endpoint = { addresses: [{ host: address, port }] };
+      const key = experimental.endpointToString(endpoint);
+      endpoints.push(endpoint);
+      // Instances at one address add their weights.
+      weights.set(key, (weights.get(key) ?? 0) + weight);
+    }
+    this.#listener(experimental.statusOrFromValue(endpoints), { [WEIGHTS]: weights }, null, "");
+    // A program may choose `round_robin`. After an empty list alone, that lets all calls wait until their deadlines.
     if (instances.length === 0) this.#fail("the service has no healthy instance that matches");
   }
 
@@ -115,7 +124,7 @@ export function channelOptions(cluster: Cluster): Record<string, unknown> {
   };
   return {
     [FOLLOW]: follow,
-    "grpc.service_config": JSON.stringify({ loadBalancingConfig: [{ round_robin: {} }] }),
+    "grpc.service_config": JSON.stringify({ loadBalancingConfig: [{ [WEIGHTED]: {} }] }),
     // With `https_proxy` set, grpc-js would send the name of the service to the proxy, and never ask this resolver.
     "grpc.enable_http_proxy": 0,
   };
