@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import random
 from collections.abc import Iterator
 
 import pytest
@@ -17,6 +18,12 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     for package in ("_plain", "aio"):
         monkeypatch.setattr(f"quorate.{package}._jobs.now_ms", lambda: times[-1])
     return times
+
+
+@pytest.fixture
+def seeded_draws(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The choice of instances is the same in each run."""
+    monkeypatch.setattr("quorate._balance.entropy", random.Random(1))
 
 
 @pytest.fixture(scope="session")

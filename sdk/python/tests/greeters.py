@@ -90,15 +90,15 @@ class Fleet(contextlib.ExitStack):
         self.q = q
         self.registrations: dict[str, quorate.Registration] = {}
 
-    def register(self, name: str, port: int) -> None:
+    def register(self, name: str, port: int, weight: int = 100) -> None:
         self.registrations[name] = self.q.register(
-            "greeter", name, address="127.0.0.1", port=port, zone=name, tags=[name], ttl=600
+            "greeter", name, address="127.0.0.1", port=port, zone=name, tags=[name], weight=weight, ttl=600
         )
 
-    def add(self, name: str, credentials: grpc.ServerCredentials | None = None) -> Greeter:
+    def add(self, name: str, credentials: grpc.ServerCredentials | None = None, *, weight: int = 100) -> Greeter:
         greeter = Greeter(name, credentials)
         self.callback(lambda: greeter.server.stop(None).wait())
-        self.register(name, greeter.port)
+        self.register(name, greeter.port, weight)
         return greeter
 
     def add_broken(self, name: str, *, accepts: bool = False) -> None:

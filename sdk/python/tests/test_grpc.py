@@ -49,6 +49,16 @@ def test_the_example_of_the_readme_spreads_its_calls(fleet: Fleet) -> None:
     assert {tagged.Hello("x") for _ in range(20)} == {"b:x"}
 
 
+@pytest.mark.usefixtures("seeded_draws")
+def test_a_canary_gets_its_share_of_the_calls(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("quorate._grpc.routes.CONNECT_WITHIN_S", PATIENCE)
+    canary, _ = fleet.add("canary", weight=1), fleet.add("stable", weight=99)
+    stub = stub_of(fleet)
+    for _ in range(2000):
+        stub.Hello("x")
+    assert 10 <= len(canary.calls) <= 30
+
+
 @pytest.mark.parametrize("form", FORMS)
 def test_each_form_of_call_passes_a_dead_instance(fleet: Fleet, form: str) -> None:
     fleet.add_broken("dead")

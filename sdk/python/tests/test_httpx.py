@@ -56,6 +56,19 @@ def test_only_a_body_in_memory_is_repeated_and_other_hosts_pass(q: quorate.Clien
                 http.put("http://empty/")
 
 
+@pytest.mark.usefixtures("seeded_draws")
+def test_a_canary_gets_its_share_of_requests_and_picks(q: quorate.Client) -> None:
+    with serve(200) as stable, serve(202) as canary:
+        q.register("drawn", "stable", address="127.0.0.1", port=stable, weight=99, ttl=600)
+        q.register("drawn", "canary", address="127.0.0.1", port=canary, weight=1, ttl=600)
+        service = q.service("drawn")
+        with httpx.Client(transport=Transport(service), timeout=PATIENCE) as http:
+            statuses = [http.put("http://drawn/", content="x").status_code for _ in range(2000)]
+        picks = [service.pick().id for _ in range(20_000)]
+    assert 10 <= statuses.count(202) <= 30
+    assert 160 <= picks.count("canary") <= 240
+
+
 def test_tls_checks_the_name_of_the_service(q: quorate.Client, tmp_path: Path) -> None:
     for command in ("ca", "member n1 --host secure"):
         program = os.environ.get("QUORATE_BIN") or "quorate"
