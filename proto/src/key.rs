@@ -15,24 +15,40 @@ pub enum KeyError {
     #[error("the key is empty; a key has 1 to {} bytes", Key::BYTES_MAX)]
     Empty,
     /// There are too many bytes.
-    #[error("the key has {bytes} bytes; a key has 1 to {} bytes", Key::BYTES_MAX)]
+    #[error("the key has {bytes} bytes; a key has 1 to {bytes_max} bytes")]
     TooLong {
         /// The number of bytes.
         bytes: usize,
+        /// The limit for this key.
+        bytes_max: usize,
     },
 }
 
+/// A write to a path also writes each directory above it. So a path with more levels has the lower limit.
+const LONG_PATH_LEVELS_MAX: usize = 64;
+
 impl Key {
     /// The longest key, in bytes.
-    pub const BYTES_MAX: usize = 4096;
+    pub const BYTES_MAX: usize = 16 << 10;
+    /// The limit before state version 10, and for a path with more than 64 levels.
+    pub const SHORT_BYTES_MAX: usize = 4096;
 
     /// Checks the length.
     pub fn new(bytes: impl Into<Bytes>) -> Result<Self, KeyError> {
-        let bytes = bytes.into();
+        Self::within(bytes.into(), Self::BYTES_MAX)
+    }
+
+    /// The same with a limit below [`Self::BYTES_MAX`].
+    pub fn within(bytes: Bytes, bytes_max: usize) -> Result<Self, KeyError> {
+        let is_deep =
+            || bytes.starts_with(b"/") && bytes.split(|byte| *byte == b'/').nth(LONG_PATH_LEVELS_MAX + 1).is_some();
         match bytes.len() {
             0 => Err(KeyError::Empty),
-            1..=Self::BYTES_MAX => Ok(Self(bytes)),
-            bytes => Err(KeyError::TooLong { bytes }),
+            bytes if bytes > bytes_max => Err(KeyError::TooLong { bytes, bytes_max }),
+            bytes if bytes > Self::SHORT_BYTES_MAX && is_deep() => {
+                Err(KeyError::TooLong { bytes, bytes_max: Self::SHORT_BYTES_MAX })
+            }
+            _ => Ok(Self(bytes)),
         }
     }
 
@@ -93,10 +109,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_has_one_to_4096_bytes() {
+    fn a_key_has_up_to_16_kib_unless_it_is_a_deep_path() {
         assert_eq!(Key::new(&b""[..]), Err(KeyError::Empty));
-        assert!(Key::new(vec![0; 4096]).is_ok());
-        assert_eq!(Key::new(vec![0; 4097]), Err(KeyError::TooLong { bytes: 4097 }));
+        assert!(Key::new(vec![0; 16_384]).is_ok());
+        assert_eq!(Key::new(vec![0; 16_385]), Err(KeyError::TooLong { bytes: 16_385, bytes_max: 16_384 }));
+        let path = |levels| Key::new("/a".repeat(levels) + &"a".repeat(4_096));
+        assert!(path(64).is_ok() && Key::new("/a".repeat(2_048)).is_ok());
+        assert_eq!(path(65), Err(KeyError::TooLong { bytes: 4_226, bytes_max: 4_096 }));
     }
 
     #[test]

@@ -108,7 +108,7 @@ fn no_verb_is_wrong_usage() {
 fn bad_arguments_are_refused_with_the_way_out() {
     refused(&["get"], "KEY");
     refused(&["get", ""], "the key is empty");
-    refused(&["get", &"k".repeat(4097)], "4097 bytes");
+    refused(&["get", &"k".repeat(16_385)], "16385 bytes");
     refused(&["get", "/a", "--revision", "0"], "--revision");
     refused(&["get", "/a", "--limit", "3"], "--prefix");
     refused(&["put", "/a"], "VALUE");

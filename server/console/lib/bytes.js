@@ -1,7 +1,7 @@
 // Keys, names and values are bytes. The API sends them as text if they are UTF-8, and otherwise in `NAME_base64`.
 
 /** The member also refuses a longer bound of a range. */
-const KEY_BYTES_MAX = 4096;
+const KEY_BYTES_MAX = 16384;
 
 const encoder = new TextEncoder();
 // A byte order mark is a part of the value, so the decoder must keep it.

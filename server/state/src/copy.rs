@@ -41,7 +41,7 @@ impl<S: Read> Draft<'_, S> {
         let found = if has_attributes { self.travelling(found, copy)? } else { found };
         let mut targets = Vec::with_capacity(found.len());
         for (key, _) in &found {
-            targets.push(destination(key, copy)?);
+            targets.push(destination(key, copy, versions::key_bytes_max(self.head.state_version))?);
         }
         for ((key, meta), target) in found.iter().zip(&targets) {
             let value = history::value_of(&self.store, key, meta)?.value;
@@ -118,10 +118,10 @@ fn overlap(from: &Path, to: &Path) -> bool {
     inside(from.as_bytes(), to.as_bytes()) || inside(to.as_bytes(), from.as_bytes())
 }
 
-fn destination(key: &Key, copy: &CopyTree) -> Result<Key, Stop> {
+fn destination(key: &Key, copy: &CopyTree, bytes_max: usize) -> Result<Key, Stop> {
     let Some(rest) = key.as_bytes().strip_prefix(copy.from.as_bytes()) else {
         return Err(Fault::Corrupt(format!("{key} is not below {}", copy.from)).into());
     };
-    Ok(Key::new([copy.to.as_bytes(), rest].concat())
+    Ok(Key::within([copy.to.as_bytes(), rest].concat().into(), bytes_max)
         .map_err(|error| Rejection::Invalid(format!("at its destination, {error}")))?)
 }

@@ -215,7 +215,8 @@ impl<'s, S: Read> Draft<'s, S> {
 
     pub(crate) fn put(&mut self, put: &Put) -> Result<PutDone, Stop> {
         let (key, sequence) = if put.sequential {
-            let (key, sequence) = tree::sequence_key(&self.store, put)?;
+            let (key, sequence) =
+                tree::sequence_key(&self.store, put, versions::key_bytes_max(self.head.state_version))?;
             (key, Some(sequence))
         } else {
             (put.key.clone(), None)

@@ -24,7 +24,7 @@ pub const HELD_PREFIX: &str = "quorate.held/";
 pub const SESSIONS_PREFIX: &str = "quorate.sessions/";
 
 /// The longest key that can have records, which are keys too.
-pub const KEY_BYTES_MAX: usize = Key::BYTES_MAX + 1 - FLAGS_PREFIX.len();
+pub const KEY_BYTES_MAX: usize = Key::SHORT_BYTES_MAX + 1 - FLAGS_PREFIX.len();
 
 /// The prefixes of the records that belong to a key.
 pub(crate) const OF_KEYS: [&str; 2] = [FLAGS_PREFIX, HELD_PREFIX];

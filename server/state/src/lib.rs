@@ -30,7 +30,7 @@ mod leases;
 mod list;
 pub mod nodes;
 pub mod outcome;
-mod prefixes;
+pub mod prefixes;
 pub mod range_counts;
 pub mod read_cache;
 mod refine;

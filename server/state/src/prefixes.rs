@@ -113,7 +113,7 @@ impl Onward {
 }
 
 /// A key up to the end of its first separator at or after the offset `from`.
-fn folder_of<'k>(key: &'k [u8], from: usize, separator: &[u8]) -> Option<&'k [u8]> {
+pub fn folder_of<'k>(key: &'k [u8], from: usize, separator: &[u8]) -> Option<&'k [u8]> {
     if separator.is_empty() {
         return None;
     }

@@ -237,7 +237,7 @@ fn parent_path(path: &Path) -> Result<Option<Path>, Fault> {
 }
 
 /// The key that a sequential put writes, and its sequence number.
-pub(crate) fn sequence_key<R: Read>(read: &R, put: &Put) -> Result<(Key, u64), Stop> {
+pub(crate) fn sequence_key<R: Read>(read: &R, put: &Put, bytes_max: usize) -> Result<(Key, u64), Stop> {
     let path = path_of(&put.key)?;
     if matches!(put.expect, Expect::Present | Expect::ModRevision(_)) || put.value.is_none() || put.owner == Owner::Keep
     {
@@ -249,7 +249,7 @@ pub(crate) fn sequence_key<R: Read>(read: &R, put: &Put) -> Result<(Key, u64), S
     let mut sequence = directory(read, path.as_bytes())?.map_or(0, |record| record.next_sequence);
     loop {
         let name = format!("/{sequence:0SEQUENCE_DIGITS$}");
-        let key = Key::new([path.as_bytes(), name.as_bytes()].concat())
+        let key = Key::within([path.as_bytes(), name.as_bytes()].concat().into(), bytes_max)
             .map_err(|error| Rejection::Invalid(format!("with its sequence, {error}")))?;
         if history::current(read, key.as_bytes())?.is_none() {
             return Ok((key, sequence));

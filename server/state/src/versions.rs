@@ -19,10 +19,12 @@
 //! | 7 | [`Command::Edit`], and the rules of [`key`](crate::key). The time of the store can fall. [`Right::Compact`]. A grant includes the way to its nodes |
 //! | 8 | [`Command::Rules`], [`Envelope::verdict`], and the author of each revision. Members write the Raft log into segment files |
 //! | 9 | [`RuleChange::Abort`]. The ends of rollouts and the changes of rules are stored as events. [`RuleOwner::Team`], [`Right::Rules`], larger schemas, the last violations, and another judge. [`AccountChange::Issuers`], and users with a JWT. [`RuleChange::Move`] |
-//! | 10 | [`Envelope::fences`]. [`Command::Refused`] with a breach. Locks and jobs end no rollout. Each user may compare whether the record of a session exists. [`AccountChange::Secret`] |
+//! | 10 | [`Envelope::fences`]. [`Command::Refused`] with a breach. Locks and jobs end no rollout. Each user may compare whether the record of a session exists. [`AccountChange::Secret`]. Keys above 4 KiB |
+
+use quorate_proto::Key;
 
 use crate::accounts::{AccountChange, ApiToken, Right};
-use crate::command::{Command, Compare, CopyTree, Delete, Envelope, Put, RangeQuery, Refine, Txn, TxnOp};
+use crate::command::{Command, Compare, CopyTree, Delete, Envelope, Put, RangeQuery, Refine, Span, Txn, TxnOp};
 use crate::key::{Attributes, KeyEdit};
 use crate::nodes::{Create, Import, LeaseClaim, Nodes, Step};
 use crate::rules::{Limits, LimitsChange, Offer, RuleChange, RuleOwner};
@@ -122,6 +124,17 @@ pub const HOST_METADATA: u32 = 10;
 /// The first version in which the cluster can have a secret.
 pub const SECRET: u32 = 10;
 
+/// The first version with keys above [`Key::SHORT_BYTES_MAX`].
+pub const LONG_KEYS: u32 = 10;
+
+/// The first version in which each registration keeps the weight that an operator has set.
+pub const STEERED_WEIGHTS: u32 = 10;
+
+/// The longest key that apply may make.
+pub(crate) fn key_bytes_max(version: u32) -> usize {
+    if version >= LONG_KEYS { Key::BYTES_MAX } else { Key::SHORT_BYTES_MAX }
+}
+
 /// The first release that knows a version of this program.
 pub fn first_release(version: u32) -> &'static str {
     RELEASES[version.clamp(FIRST, STATE_VERSION) as usize - 1]
@@ -141,21 +154,26 @@ pub fn since(command: &Command) -> u32 {
         Command::Put(put) => of_put(put),
         Command::Delete(delete) => of_delete(delete),
         Command::Txn(txn) => of_txn(txn),
-        Command::CopyTree(CopyTree { from: _, to: _, keep_leases: _, remove_source: _, limit: _ })
-        | Command::LeaseGrant { lease: _, ttl_ms: _ }
+        Command::CopyTree(CopyTree { from, to, keep_leases: _, remove_source: _, limit: _ }) => {
+            of_key(from.as_key()).max(of_key(to.as_key()))
+        }
+        Command::LeaseGrant { lease: _, ttl_ms: _ }
         | Command::LeaseRevoke { leases: _, cause: _ }
         | Command::LeaseCheckpoint(_)
         | Command::Compact { revision: _, only_forward: _ }
         | Command::SetStateVersion(_) => FIRST,
         Command::Scrub => 2,
-        Command::Rules { path: _, owner: RuleOwner::Operator, change } => of_rule_change(change),
-        Command::Rules { path: _, owner: RuleOwner::Team, change } => of_rule_change(change).max(TEAM_RULES),
+        Command::Rules { path, owner: RuleOwner::Operator, change } => of_rule_change(change).max(of_key(path)),
+        Command::Rules { path, owner: RuleOwner::Team, change } => {
+            of_rule_change(change).max(of_key(path)).max(TEAM_RULES)
+        }
         Command::Edit(edits) => edits.iter().map(of_edit).max().unwrap_or(ATTRIBUTES),
         Command::Accounts(change) => of_change(change),
         Command::Refused(_, None) => ORIGINS,
         Command::Refused(_, Some(_)) => WITHHELD,
-        Command::Nodes(Nodes { root: _, session: _, identities: _, steps }) => {
-            steps.iter().map(of_step).max().unwrap_or(NODES)
+        Command::Nodes(Nodes { root, session: _, identities: _, steps }) => {
+            let paths = steps.iter().filter_map(Step::path).chain([root]);
+            steps.iter().map(of_step).chain(paths.map(of_key)).fold(NODES, u32::max)
         }
         Command::LeaseClaim(
             LeaseClaim::Grant { lease: _, ttl_ms: _, secret: _ }
@@ -197,9 +215,11 @@ fn of_rule_change(change: &RuleChange) -> u32 {
 }
 
 fn of_edit(edit: &KeyEdit) -> u32 {
-    let KeyEdit { key: _, value: _, lease: _, expect: _, attributes, force: _ } = edit;
+    let KeyEdit { key, value: _, lease: _, expect: _, attributes, force: _ } = edit;
     match attributes {
-        None | Some(Attributes { access: _, kind: _, is_null: _, flags: _, sequence: _ }) => ATTRIBUTES,
+        None | Some(Attributes { access: _, kind: _, is_null: _, flags: _, sequence: _ }) => {
+            ATTRIBUTES.max(of_key(key))
+        }
     }
 }
 
@@ -241,7 +261,8 @@ fn of_change(change: &AccountChange) -> u32 {
         AccountChange::Issuers(_) => ISSUERS,
         AccountChange::Secret(_) => SECRET,
         AccountChange::RoleGrant { name: _, right } | AccountChange::RoleRevoke { name: _, right } => match right {
-            Right::Keys { span: _, access: _ } | Right::Cluster | Right::Snapshot => ACCOUNTS,
+            Right::Keys { span, access: _ } => ACCOUNTS.max(of_span(span)),
+            Right::Cluster | Right::Snapshot => ACCOUNTS,
             Right::Compact => COMPACT_RIGHT,
             Right::Rules => TEAM_RULES,
         },
@@ -249,13 +270,13 @@ fn of_change(change: &AccountChange) -> u32 {
 }
 
 fn of_put(put: &Put) -> u32 {
-    let Put { key: _, value: _, owner: _, expect: _, return_previous: _, must_have_parent: _, sequential: _ } = put;
-    FIRST
+    let Put { key, value: _, owner: _, expect: _, return_previous: _, must_have_parent: _, sequential: _ } = put;
+    of_key(key)
 }
 
 fn of_delete(delete: &Delete) -> u32 {
-    let Delete { span: _, expect: _, must_be_empty: _, return_previous: _, limit: _ } = delete;
-    FIRST
+    let Delete { span, expect: _, must_be_empty: _, return_previous: _, limit: _ } = delete;
+    of_span(span)
 }
 
 fn of_txn(txn: &Txn) -> u32 {
@@ -274,13 +295,13 @@ fn of_op(op: &TxnOp) -> u32 {
 }
 
 fn of_compare(compare: &Compare) -> u32 {
-    let Compare { span: _, empty_as_missing: _, relation: _, target: _ } = compare;
-    FIRST
+    let Compare { span, empty_as_missing: _, relation: _, target: _ } = compare;
+    of_span(span)
 }
 
 fn of_query(query: &RangeQuery) -> u32 {
     let RangeQuery {
-        span: _,
+        span,
         revision: _,
         limit: _,
         bytes_max: _,
@@ -290,5 +311,18 @@ fn of_query(query: &RangeQuery) -> u32 {
         count_all: _,
         refine: Refine { sort: _, window_first: _, mod_min: _, mod_max: _, create_min: _, create_max: _ },
     } = query;
-    FIRST
+    of_span(span)
+}
+
+fn of_key(key: &Key) -> u32 {
+    if key.as_bytes().len() > Key::SHORT_BYTES_MAX { LONG_KEYS } else { FIRST }
+}
+
+/// The bounds of a range are no keys, so each version reads long ones.
+fn of_span(span: &Span) -> u32 {
+    match span {
+        Span::Key(key) => of_key(key),
+        Span::Subtree(path) => of_key(path.as_key()),
+        Span::Range { start: _, end: _ } => FIRST,
+    }
 }

@@ -232,7 +232,7 @@ async fn invalid_requests_are_refused_with_code_and_details() {
     kv.put(put("/a", "1")).await.unwrap();
     let invalid = (Code::InvalidArgument, Kind::InvalidArgument);
     assert_refused(kv.put(put("", "v")).await, invalid.0, invalid.1);
-    assert_refused(kv.put(put(&"k".repeat(4097), "v")).await, invalid.0, invalid.1);
+    assert_refused(kv.put(put(&"k".repeat(16_385), "v")).await, invalid.0, invalid.1);
     for path in ["", "a", "/a//b", "//", "/a/"] {
         assert_refused(kv.list(list(path, 0)).await, invalid.0, invalid.1);
         assert_refused(kv.stat(v1::StatRequest { path: path.into(), read: None }).await, invalid.0, invalid.1);

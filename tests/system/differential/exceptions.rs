@@ -214,10 +214,10 @@ pub const EXCEPTIONS: &[Exception] = &[
         reason: "this limits the tree and its indexes; etcd limits only the request",
         even_out: |step, etcd, ours| {
             let Step::Put(put) = step else { return false };
-            put.key.len() > 4096 && refused_by_quorate(etcd, ours, "etcdserver: request is too large")
+            put.key.len() > 16_384 && refused_by_quorate(etcd, ours, "etcdserver: request is too large")
         },
         diverges: true,
-        witness: || vec![Step::Put(PutRequest { key: vec![b'k'; 4097].into(), ..PutRequest::default() })],
+        witness: || vec![Step::Put(PutRequest { key: vec![b'k'; 16_385].into(), ..PutRequest::default() })],
     },
     Exception {
         name: "a transaction may be larger than a put",

@@ -367,7 +367,8 @@ fn keys_in_words(span: &Span) -> String {
 
 /// Bytes that may be no key, such as the end of a range.
 fn text(bytes: &Bytes) -> String {
-    Key::new(bytes.clone()).map_or_else(|_| format!("\"{}\"", bytes.escape_ascii()), |key| key.to_string())
+    Key::within(bytes.clone(), Key::SHORT_BYTES_MAX)
+        .map_or_else(|_| format!("\"{}\"", bytes.escape_ascii()), |key| key.to_string())
 }
 
 /// Whether no key can be in a range.

@@ -68,6 +68,7 @@ struct Run<'r, R> {
     /// The revision and the time of all changes.
     revision: Revision,
     stamp_ms: i64,
+    key_bytes_max: usize,
     nodes: BTreeMap<Key, Box<Scratch>>,
     events: Vec<(Key, NodeEventKind)>,
 }
@@ -85,7 +86,8 @@ impl<S: Read> Draft<'_, S> {
         }
         let rights = rights.map(|rights| rights.at_version(self.head.state_version));
         let (nodes, events) = (BTreeMap::new(), Vec::new());
-        let mut run = Run { store: &self.store, command, rights, revision, stamp_ms, nodes, events };
+        let key_bytes_max = crate::versions::key_bytes_max(self.head.state_version);
+        let mut run = Run { store: &self.store, command, rights, revision, stamp_ms, key_bytes_max, nodes, events };
         let mut results = Vec::with_capacity(command.steps.len());
         let mut lists = Vec::new();
         for (index, step) in command.steps.iter().enumerate() {
@@ -176,7 +178,8 @@ impl<R: Read> Run<'_, R> {
         let sequence = self.allowed(&parent, CREATE)?.records.directory.created;
         let path = if create.sequential {
             let number = format!("{sequence:0SEQUENCE_DIGITS$}");
-            Key::new([create.path.as_bytes(), number.as_bytes()].concat()).map_err(|_| StepFailure::BadArgument)?
+            Key::within([create.path.as_bytes(), number.as_bytes()].concat().into(), self.key_bytes_max)
+                .map_err(|_| StepFailure::BadArgument)?
         } else {
             create.path.clone()
         };

@@ -282,3 +282,19 @@ fn ten_thousand_edits_are_one_revision_or_none() {
     keys.edit(edits(EDITS_MAX)).unwrap();
     assert_eq!((keys.view().revision(), keys.view().counts().keys), (Revision(2), 10_000));
 }
+
+#[test]
+fn a_key_above_4_kib_needs_state_version_10_also_if_apply_makes_it() {
+    let (near, long) = (format!("/{}", "n".repeat(4_094)), format!("/{}", "l".repeat(16_383)));
+    let put = |name: &str| Put::new(key(name), "".into(), Owner::None);
+    let copy = CopyTree { from: path("/a"), to: path(&near), keep_leases: false, remove_source: false, limit: 9 };
+    let commands =
+        [Command::Put(put(&long)), Command::Put(Put { sequential: true, ..put(&near) }), Command::CopyTree(copy)];
+    for (nth, command) in commands.into_iter().enumerate() {
+        for version in [9, 10] {
+            let keys = Keys::at_version(version);
+            keys.put("/a/child", "", Owner::None);
+            assert_eq!(keys.run(command.clone()).is_ok(), version == 10, "{nth} at {version}");
+        }
+    }
+}

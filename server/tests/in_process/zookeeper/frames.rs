@@ -95,7 +95,7 @@ async fn a_bad_frame_ends_only_its_own_connection() {
         let Ok(Incoming::Reply(reply)) = session.next().await else { panic!("no reply to {op}") };
         assert_eq!(reply.result, Err(ErrorCode::Marshalling), "{op}");
     }
-    assert_eq!(session.ask(create(&format!("/{}", "a".repeat(5_000)))).await, Err(ErrorCode::BadArguments));
+    assert_eq!(session.ask(create(&format!("/{}", "a".repeat(17_000)))).await, Err(ErrorCode::BadArguments));
     session.ok(set("/a", vec![7; REQUEST_BYTES_MAX - 22])).await;
 
     // The requests before an unknown operation are answered, and the session outlives its connection.
