@@ -86,7 +86,7 @@ pub enum Command {
     /// Move a path and everything below it
     #[command(after_help = tree::MV_EXAMPLES)]
     Mv(tree::MoveArgs),
-    /// Write a subtree as JSON, YAML, TOML or a folder of files
+    /// Write a subtree as JSON, YAML, TOML or a folder of files, or into ZooKeeper
     #[command(after_help = export::EXAMPLES)]
     Export(export::ExportArgs),
     /// Change the value of a key in your editor

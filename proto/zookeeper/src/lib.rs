@@ -18,7 +18,7 @@ pub use codes::{ANY_VERSION, AddWatchMode, ErrorCode, EventType, Mode, Op, Watch
 pub use fields::Malformed;
 pub use frame::{BadLength, Opening, REQUEST_BYTES_MAX, split_frame, split_opening};
 pub use handshake::{ConnectAnswer, ConnectRequest, PASSWORD_BYTES};
-pub use node::{Acl, Stat};
+pub use node::{Acl, Stat, is_valid_path};
 pub use reply::{Event, Identity, ItemResult, Reply, Response};
 pub use request::{BadRequest, Create, CreateOp, ReadItem, Request, Watches, WriteItem};
 

@@ -1,4 +1,4 @@
-//! The records that describe a node: its `Stat` and the entries of its ACL.
+//! The records that describe a node: its `Stat` and the entries of its ACL. Also the rule for its path.
 //!
 //! They hold the fields as sent. The server checks their meaning.
 
@@ -89,4 +89,16 @@ impl Writer<'_> {
             out.i32(entry.permissions).string(&entry.scheme).string(&entry.id);
         })
     }
+}
+
+/// Whether ZooKeeper lets a write name this path. The last segment of a `sequential` one still gets its number.
+pub fn is_valid_path(path: &str, sequential: bool) -> bool {
+    // Java's strings have the characters above U+FFFF as surrogates, which are forbidden too.
+    let is_forbidden =
+        |character: char| character.is_control() || matches!(character, '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..);
+    let Some(segments) = path.strip_prefix('/') else { return false };
+    let is_plain = path.bytes().all(|byte| matches!(byte, b' '..=b'~'));
+    let mut checked = segments.as_bytes().rsplit(|byte| *byte == b'/').skip(usize::from(sequential));
+    (is_plain || !path.contains(is_forbidden))
+        && (segments.is_empty() || checked.all(|segment| !matches!(segment, b"" | b"." | b"..")))
 }

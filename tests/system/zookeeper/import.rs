@@ -354,3 +354,48 @@ async fn disturb(relay: TcpListener, source: &str, writer: &mut Session) {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: runs ZooKeeper"]
+async fn an_export_brings_data_acls_and_sequence_numbers_back_and_undoes_nothing_unasked() {
+    let cluster = Cluster::start_with_zookeeper(1, &[]).await;
+    let zookeeper = Reference::start_with(&[SUPERUSER]).await;
+    let (at, mut theirs) = (zookeeper.address(), Session::open(zookeeper.address()).await);
+    fill(&mut theirs).await;
+    std::fs::write(cluster.dir().join("pw"), "secret\n").unwrap();
+    assert_ends(&import(&cluster, &format!("--from {at}")).await, 0, "");
+    let mut ours = Session::open(cluster.zookeeper(0)).await;
+    ours.all([create("/app/new", Some("1"), Mode::Persistent), protect("/app/new", 0), protect("/app/config", 0)])
+        .await;
+    ours.all([delete("/app/ä b"), set("/app/null", Some("")), set("/app/config", None)]).await;
+    for _ in 0..50 {
+        let (path, _) = ours.append("/app/queue").await;
+        ours.ok(delete(&path)).await;
+    }
+    let export = async |flags: &str| shell(&cluster, cluster.dir(), &format!("quorate export zookeeper {flags}")).await;
+    let (before, all) =
+        (theirs.nodes("/").await, format!("--to {at} --overwrite --to-user super --to-password-file pw"));
+    for (flags, code, text) in [
+        (format!("--to {}", cluster.zookeeper(0)), 2, "--to names this cluster itself"),
+        (all.clone(), 4, "a program still has /app/queue/"),
+        (format!("--to {at} --accept-sessions"), 4, "--overwrite"),
+        (format!("--to {at} --accept-sessions --overwrite"), 4, "the ACL of /app/"),
+        (format!("{all} --accept-sessions --sequence-steps-max 49"), 4, "need 50 steps"),
+        (format!("{all} --accept-sessions --dry-run"), 0, "written: 3, deleted: 1, steps of sequence numbers: 50"),
+    ] {
+        assert_ends(&export(&flags).await, code, text);
+        assert!(theirs.nodes("/").await == before, "{flags}");
+    }
+    theirs.ok(Request::CloseSession).await;
+    let mut theirs = Session::open(at).await;
+    theirs.ok(set("/app/ttl", Some("later"))).await;
+    assert_ends(&export(&all).await, 4, "has changed in ZooKeeper");
+    assert_ends(&export(&format!("{all} --accept-loss")).await, 0, "the check found no difference");
+    assert_ends(&export(&all).await, 0, "written: 0, deleted: 0, steps of sequence numbers: 0");
+
+    let contents = |nodes: BTreeMap<String, Kept>| nodes.into_iter().map(|(path, node)| (path, node.data, node.acl));
+    assert!(contents(ours.nodes("/").await).eq(contents(theirs.nodes("/").await)));
+    for parent in ["/app", "/app/queue", "/app/many"] {
+        assert_eq!(ours.append(parent).await.0, theirs.append(parent).await.0);
+    }
+}

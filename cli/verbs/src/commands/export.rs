@@ -19,6 +19,7 @@ use self::formats::{BYTES_MAX, FileFormat, VALUES_MAX, Values, attributes_entry,
 use super::diff::owners::{LeftOut, NEVER_COPIED, is_never_copied, note_keys, outlives_owner, unknown_attributes};
 use super::diff::subtree::{Subtree, counted};
 use super::diff::wanted::{Wanted, has_unknown_attributes};
+use super::import::to_zookeeper;
 use crate::args::Global;
 use crate::failure::Failure;
 use crate::output::{Output, note};
@@ -36,13 +37,24 @@ Examples:
   quorate export /config --format yaml
   quorate export /config --to config.toml --overwrite
   quorate export /config --to config/                    a new folder, with a file for each key
-  quorate export /config --revision 42";
+  quorate export /config --revision 42
+  quorate export zookeeper --to zk1:2181 --overwrite     the way back to ZooKeeper";
+
+#[derive(Debug, clap::Subcommand)]
+enum OtherSystem {
+    /// Copy the nodes into a running ZooKeeper, with their ACLs and sequence numbers
+    #[command(name = "zookeeper", after_help = to_zookeeper::EXAMPLES)]
+    ZooKeeper(Box<to_zookeeper::BackArgs>),
+}
 
 #[derive(Debug, clap::Args)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub struct ExportArgs {
+    #[command(subcommand)]
+    system: Option<OtherSystem>,
     /// Key or directory to export, or / for all paths
-    #[arg(value_parser = input::directory, add = candidates::keys())]
-    path: String,
+    #[arg(required = true, value_parser = input::directory, add = candidates::keys())]
+    path: Option<String>,
     /// Format [default: by the name after --to, or json]
     #[arg(long)]
     format: Option<ExportFormat>,
@@ -72,12 +84,19 @@ enum ExportFormat {
     Folder,
 }
 
-pub fn run(args: ExportArgs, global: &Global, output: Output) -> Result<(), Failure> {
+pub fn run(mut args: ExportArgs, global: &Global, output: Output) -> Result<(), Failure> {
     let connection = global.connection()?.with_old_copies(args.old_copy);
-    super::request_on(&connection, output, async |client| export(args, client, output).await)
+    match (args.system.take(), args.path.take().unwrap_or_default()) {
+        (Some(OtherSystem::ZooKeeper(args)), _) => {
+            super::block_on(super::until_interrupted(Box::pin(to_zookeeper::run(*args, &connection, output))))
+        }
+        (None, path) => {
+            super::request_on(&connection, output, async |client| export(&path, args, client, output).await)
+        }
+    }
 }
 
-async fn export(args: ExportArgs, client: &Client, output: Output) -> Result<(), Failure> {
+async fn export(path: &str, args: ExportArgs, client: &Client, output: Output) -> Result<(), Failure> {
     let to = args.to.as_deref().unwrap_or(Path::new("-"));
     let as_text: Option<fn(&Values) -> String> = match args.format.map_or_else(|| format_of(to), Ok)? {
         ExportFormat::Json => Some(write::json),
@@ -88,7 +107,7 @@ async fn export(args: ExportArgs, client: &Client, output: Output) -> Result<(),
     };
     let document =
         as_text.map(|as_text| OutputFile::open(to, args.overwrite).map(|file| (as_text, file))).transpose()?;
-    let mut subtree = Subtree::read(&args.path, args.revision, client).await?;
+    let mut subtree = Subtree::read(path, args.revision, client).await?;
     let outside = subtree.note_keys_outside(client).await?;
     let left_out = leave_out_owned(&mut subtree, args.include_leased);
     left_out.note();
@@ -99,7 +118,7 @@ async fn export(args: ExportArgs, client: &Client, output: Output) -> Result<(),
     });
     let values = entries(&subtree);
     if values.is_empty() {
-        return Err(Failure::NotFound(format!("{} has no key to export", args.path)));
+        return Err(Failure::NotFound(format!("{path} has no key to export")));
     }
     let mut bytes = values.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>();
     if let Some((as_text, mut file)) = document {

@@ -48,6 +48,7 @@ use prefix::KeyPrefix;
 use present::PresentKeys;
 use side::{Product, Side};
 use target::{SourceKind, Target, TargetArgs};
+pub use zookeeper::back as to_zookeeper;
 
 pub const EXAMPLES: &str = "\
 Examples:

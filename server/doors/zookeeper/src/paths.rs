@@ -110,18 +110,6 @@ pub(crate) fn is_within(path: &str, top: &str) -> bool {
     path.strip_prefix(top).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// Whether ZooKeeper lets a write name this path. The last segment of a `sequential` one still gets its number.
-pub(crate) fn is_valid(path: &str, sequential: bool) -> bool {
-    // Java's strings have the characters above U+FFFF as surrogates, which are forbidden too.
-    let is_forbidden =
-        |character: char| character.is_control() || matches!(character, '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..);
-    let Some(segments) = path.strip_prefix('/') else { return false };
-    let is_plain = path.bytes().all(|byte| matches!(byte, b' '..=b'~'));
-    let mut checked = segments.as_bytes().rsplit(|byte| *byte == b'/').skip(usize::from(sequential));
-    (is_plain || !path.contains(is_forbidden))
-        && (segments.is_empty() || checked.all(|segment| !matches!(segment, b"" | b"." | b"..")))
-}
-
 impl BuiltIn {
     pub const COUNT: u64 = 3;
 
@@ -155,6 +143,8 @@ impl BuiltIn {
 
 #[cfg(test)]
 mod tests {
+    use quorate_zookeeper_wire::is_valid_path;
+
     use super::*;
 
     #[test]
@@ -177,10 +167,10 @@ mod tests {
 
     #[test]
     fn writes_need_the_syntax_of_zookeeper() {
-        assert!(["/", "/a", "/a/..b", "/ä/\u{f900}"].iter().all(|path| is_valid(path, false)));
+        assert!(["/", "/a", "/a/..b", "/ä/\u{f900}"].iter().all(|path| is_valid_path(path, false)));
         let wrong = ["", "a", "/a/", "//a", "/.", "/a/../b", "/\u{1f}", "/\u{9f}", "/\u{e000}", "/\u{fff0}", "/🙂"];
-        assert!(wrong.iter().all(|path| !is_valid(path, false)));
-        assert!(["/", "/a/", "/a/.."].iter().all(|path| is_valid(path, true)));
-        assert!(["//", "/../a", "a/"].iter().all(|path| !is_valid(path, true)));
+        assert!(wrong.iter().all(|path| !is_valid_path(path, false)));
+        assert!(["/", "/a/", "/a/.."].iter().all(|path| is_valid_path(path, true)));
+        assert!(["//", "/../a", "a/"].iter().all(|path| !is_valid_path(path, true)));
     }
 }

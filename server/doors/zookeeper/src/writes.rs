@@ -10,12 +10,12 @@ use quorate_proto::Key;
 use quorate_state::nodes::{self, AccessList, Identity, LONG_STEPS_MAX, NodeKind, Step, StepDone, StepFailure};
 use quorate_state::outcome::{Done, Rejection};
 use quorate_zookeeper_wire::{
-    ANY_VERSION, Acl, Create, CreateOp, ErrorCode, ItemResult, Mode, Request, Response, WriteItem,
+    ANY_VERSION, Acl, Create, CreateOp, ErrorCode, ItemResult, Mode, Request, Response, WriteItem, is_valid_path,
 };
 
 use crate::acl;
 use crate::hangup::{Hangup, end, refuse};
-use crate::paths::{BuiltIn, Root, is_hidden, is_valid, stat};
+use crate::paths::{BuiltIn, Root, is_hidden, stat};
 
 /// ZooKeeper has 40 bits for a TTL.
 const TTL_MS_MAX: u64 = (1 << 40) - 1;
@@ -102,7 +102,7 @@ impl Translator<'_> {
         if is_hidden(parent) || !path.starts_with('/') {
             return Err(if BuiltIn::at(parent).is_some() { StepFailure::NotAllowed } else { StepFailure::NoNode });
         }
-        let has_bad_name = !is_valid(&path, sequential);
+        let has_bad_name = !is_valid_path(&path, sequential);
         let key = if sequential { self.root.joined(&path) } else { self.root.key_of(&path) };
         let path = key.ok_or(StepFailure::BadArgument)?;
         Ok(Step::Create(nodes::Create { path, has_bad_name, sequential, kind, data, access }))
@@ -127,7 +127,7 @@ impl Translator<'_> {
 
     /// The key of a node that a step changes or checks.
     fn existing(&self, path: &str) -> Result<Key, StepFailure> {
-        let key = self.root.key_of(path).filter(|_| is_valid(path, false)).ok_or(StepFailure::BadArgument)?;
+        let key = self.root.key_of(path).filter(|_| is_valid_path(path, false)).ok_or(StepFailure::BadArgument)?;
         match BuiltIn::at(path) {
             Some(_) => Err(StepFailure::NotAllowed),
             None if is_hidden(path) => Err(StepFailure::NoNode),

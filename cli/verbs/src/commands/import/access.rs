@@ -18,23 +18,23 @@ pub const NO_ANSWER: &str = "no answer in time; raise --timeout";
 pub struct SourceTlsArgs {
     /// Certificate of the authority that has signed the source's, or the source's if it is self-signed; turns on TLS
     #[arg(long = "from-ca", id = "from_ca", value_name = "FILE")]
-    ca: Option<PathBuf>,
+    pub ca: Option<PathBuf>,
     /// Client certificate for the source
     #[arg(long = "from-cert", id = "from_cert", value_name = "FILE", requires = "from_key")]
-    cert: Option<PathBuf>,
+    pub cert: Option<PathBuf>,
     /// Key of that certificate
     #[arg(long = "from-key", id = "from_key", value_name = "FILE", requires = "from_cert")]
-    key: Option<PathBuf>,
+    pub key: Option<PathBuf>,
 }
 
 #[derive(Debug, clap::Args)]
 pub struct SourceLoginArgs {
     /// User at the source: for etcd one with the role root, for ZooKeeper a digest login, usually its superuser
     #[arg(long, value_name = "NAME")]
-    from_user: Option<String>,
+    pub from_user: Option<String>,
     /// File with the password of that user; without it, the command asks
     #[arg(long, value_name = "FILE", requires = "from_user")]
-    from_password_file: Option<PathBuf>,
+    pub from_password_file: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

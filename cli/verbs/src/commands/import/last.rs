@@ -36,6 +36,8 @@ pub struct LastImport<'a> {
     record: Option<Record>,
     /// The record is that of a directory above the target.
     is_wider: bool,
+    /// For the next record: the zxid at which this import has begun to read ZooKeeper.
+    pub next_zxid: Option<i64>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -47,6 +49,8 @@ struct Record {
     /// The first and the last revision of each span in which others wrote keys of the target.
     foreign: Vec<(i64, i64)>,
     accounts: AccountDigests,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    zxid: Option<i64>,
 }
 
 impl<'a> LastImport<'a> {
@@ -54,7 +58,7 @@ impl<'a> LastImport<'a> {
         let own = target.directory.as_bytes();
         // An import with a chroot may follow one of the whole tree.
         let wider = ancestors(own).filter(|_| target.kind == SourceKind::ZooKeeper);
-        let mut last = Self { target, record: None, is_wider: false };
+        let mut last = Self { target, record: None, is_wider: false, next_zxid: None };
         for directory in wider.chain([own]) {
             let Ok(key) = Key::new(record_key(target.kind, directory)) else { continue };
             let found = inspect_if_readable(key.as_bytes(), None, client).await?;
@@ -68,6 +72,11 @@ impl<'a> LastImport<'a> {
 
     pub fn exists(&self) -> bool {
         self.record.is_some()
+    }
+
+    /// This cluster has all changes of ZooKeeper up to this zxid.
+    pub fn zxid(&self) -> Option<i64> {
+        self.record.as_ref()?.zxid
     }
 
     pub fn account(&self, name: &str) -> Option<u64> {
@@ -116,7 +125,7 @@ impl<'a> LastImport<'a> {
             let is_foreign = |key: &PresentKey| !is_copied(&key.key) && !self.has_written(key);
             let foreign = foreign_spans(keys.iter().map(|key| (key.mod_revision.get(), is_foreign(key))).collect());
             let lasting_keys = keys.iter().filter(|key| key.lease.is_none()).count();
-            let record = Record { revision: revision.get(), lasting_keys, foreign, accounts };
+            let record = Record { revision: revision.get(), lasting_keys, foreign, accounts, zxid: self.next_zxid };
             let value = serde_json::to_vec(&record).map_err(|error| Failure::Failed(error.to_string()))?;
             client.put(record_key(self.target.kind, self.target.directory.as_bytes()), value).await?;
             Ok::<(), Failure>(())

@@ -18,7 +18,7 @@ use crate::{candidates, input};
 /// The directory of the instances of services.
 pub const SERVICES: &str = "/services";
 
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 #[command(group = clap::ArgGroup::new("existing_keys"))]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub struct TargetArgs {

@@ -10,6 +10,7 @@
 //! - Rights and sizes are checked before the first write.
 //! - The import succeeds only if the nodes, read back from this cluster, are those that ZooKeeper still has.
 
+pub mod back;
 mod connect_string;
 mod copy;
 mod gaps;
@@ -19,7 +20,7 @@ mod tree;
 mod walk;
 
 use bytes::Bytes;
-use quorate::{Client, LeaseId};
+use quorate::Client;
 use quorate_zookeeper_wire::REQUEST_BYTES_MAX;
 use serde_json::json;
 
@@ -118,19 +119,14 @@ async fn import<'a>(
     let mut tree = Tree::new(&args.from.chroot, &target.directory);
     target.directory = tree.root_key();
     let directory = source.stay_alive(TargetDirectory::open(client, tree.root_key(), args.target.dry_run)).await?;
-    // A session of Quorate's ZooKeeper port is a lease with the same id.
-    if let Some(session) = LeaseId::new(source.session_id())
-        && client.lease_time_to_live(session).page().await?.remaining.is_some()
-    {
-        return Err(Failure::Usage(
-            "--from names this cluster itself; name ZooKeeper there, and Quorate in --endpoints".to_owned(),
-        ));
-    }
+    source.refuse_own_cluster(client).await?;
+    let zxid = source.last_zxid();
     tree.fill(source).await?;
     let protection = protection(args, &tree, source).await;
     source.stay_alive(args.target.open.check(protection, client)).await?;
     let present = source.stay_alive(PresentKeys::read(&target, client)).await?;
-    let last = source.stay_alive(LastImport::read(&target, client)).await?;
+    let mut last = source.stay_alive(LastImport::read(&target, client)).await?;
+    last.next_zxid = Some(zxid);
     let mut plan = Plan::new(&target, provenance(&tree, source), present, |key| has_key(&tree, key))?;
     plan.refuse_keys_in_use(|_| true)?;
     plan.refuse_empty_source(tree.entries.len() > 1 || tree.entries[0].data_bytes > 0, false)?;

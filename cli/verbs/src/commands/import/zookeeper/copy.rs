@@ -18,7 +18,7 @@ use quorate_zookeeper_wire::{Acl, Request, Response, Stat};
 use super::super::plan::Plan;
 use super::source::{Source, unexpected_reply};
 use super::tree::{Fingerprint, Tree, changes_of, check_unmasked, children_created, hash, shown, stamp};
-use super::walk::{REQUESTS_MAX, is_ephemeral};
+use super::walk::{IN_FLIGHT_BYTES_MAX, REQUESTS_MAX, is_ephemeral};
 use crate::commands::diff::acl::widens;
 use crate::failure::Failure;
 use crate::progress::Progress;
@@ -28,8 +28,6 @@ const BATCH_NODES_MAX: usize = 1_000;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 /// A node and each entry of its ACL count this much besides their texts. This also bounds the entries of a batch.
 const OVERHEAD_BYTES: usize = 64;
-/// The data of the unanswered reads. ZooKeeper holds their replies in its heap.
-const IN_FLIGHT_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Default)]
 pub struct CopyCounts {

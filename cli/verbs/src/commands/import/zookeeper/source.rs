@@ -1,15 +1,15 @@
-//! The connection to the ensemble that is imported.
+//! The connection to the ensemble that is imported, or that gets an export.
 //!
 //! Invariants:
-//! - Only reads are sent. So after a lost connection, the unanswered ones are sent again in a new session.
+//! - After a lost connection, the unanswered reads are sent again in a new session. A write is never sent again.
 //! - Each session begins with a `sync`, so it never shows an older tree than the one before it.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate::Tls;
-use quorate_zookeeper_wire::{Client, ClientError, ConnectRequest, ErrorCode, Incoming, Request, Response};
+use quorate::{LeaseId, Tls};
+use quorate_zookeeper_wire::{Client, ClientError, ConnectRequest, ErrorCode, Incoming, ItemResult, Request, Response};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::commands::import::access::{ConnectFault, NO_ANSWER, Server, Stream, is_of_settings};
@@ -73,8 +73,29 @@ impl Source {
         self.stay_alive(Box::pin(attempt)).await
     }
 
-    pub fn session_id(&self) -> i64 {
-        self.session.session().session_id
+    /// A session of Quorate's ZooKeeper port is a lease with the same id.
+    pub async fn refuse_own_cluster(&self, client: &quorate::Client) -> Result<(), Failure> {
+        if let Some(session) = LeaseId::new(self.session.session().session_id)
+            && client.lease_time_to_live(session).page().await?.remaining.is_some()
+        {
+            let cause = "--from names this cluster itself; name ZooKeeper there, and Quorate in --endpoints";
+            return Err(Failure::Usage(cause.to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Sends a write once, while no read is unanswered. The inner error is that of the write, or of its first failed item.
+    pub async fn write(&mut self, request: &Request) -> Result<Result<(), ErrorCode>, Failure> {
+        let reply = timeout(self.ensemble.timeout, self.session.call(request)).await;
+        let reply = reply.map_or(Err(NO_ANSWER.to_owned()), |reply| reply.map_err(|error| error.to_string()));
+        let reply = reply.map_err(|cause| {
+            Failure::Failed(format!("a write to ZooKeeper at {} has failed: {cause}", self.server()))
+        })?;
+        let failure = |item: &ItemResult| if let ItemResult::Failed(code) = item { Some(*code) } else { None };
+        Ok(match reply.result {
+            Ok(Response::Multi(items)) => items.iter().find_map(failure).map_or(Ok(()), Err),
+            result => result.map(drop),
+        })
     }
 
     pub fn server(&self) -> &Server {

@@ -161,8 +161,12 @@ impl Tree {
 
     /// The index of the entry with this key.
     pub fn find_key(&self, key: &str) -> Option<usize> {
-        let path = key.strip_prefix(&self.prefix)?;
-        self.find(if path.is_empty() { "/" } else { path })
+        self.find(self.path_of(key)?)
+    }
+
+    /// The reverse of [`Self::key`].
+    pub fn path_of<'k>(&self, key: &'k str) -> Option<&'k str> {
+        key.strip_prefix(&self.prefix).map(|path| if path.is_empty() { "/" } else { path })
     }
 
     fn find(&self, path: &str) -> Option<usize> {

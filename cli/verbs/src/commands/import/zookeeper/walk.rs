@@ -13,6 +13,8 @@ pub const RESERVED: &str = "/zookeeper";
 
 /// The unanswered requests. ZooKeeper slows all its clients down once it has 1 000 in its queue.
 pub const REQUESTS_MAX: usize = 400;
+/// The data of the unanswered reads. ZooKeeper holds their replies in its heap.
+pub const IN_FLIGHT_BYTES_MAX: usize = 4 << 20;
 
 pub struct Walk<'s> {
     source: &'s mut Source,
