@@ -140,3 +140,16 @@ async fn a_pick_goes_by_weight_and_prefers_the_zone_of_the_caller() {
         assert!(expected.contains(&light), "{zone}: {light}");
     }
 }
+
+#[tokio::test]
+async fn a_canary_with_one_percent_of_the_weight_gets_one_percent_of_the_picks() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client().await;
+    for (id, weight) in [("stable", 99), ("canary", 1)] {
+        drop(client.register(instance(id).weight(weight)).permanent().await.unwrap());
+    }
+    let orders = client.service("orders").instances().await.unwrap();
+    let canary = (0..100_000).filter(|_| orders.pick().unwrap().id == "canary").count();
+    println!("the canary got {canary} of 100000 picks");
+    assert!((800..1_200).contains(&canary), "{canary}");
+}

@@ -164,3 +164,36 @@ async fn the_doctor_names_the_proxies_if_reports_come_from_another_address() {
     }
     assert_commands(&cluster, &[("doctor", 1, "quorate host configure --proxies")]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_weight_of_an_operator_outlasts_each_kind_of_registration() {
+    let cluster = Cluster::start_with_consul(1, &[]).await;
+    let (client, consul) = (cluster.client().await, Web::new(cluster.consul(0)));
+    let register = async |port: u16| {
+        let native = Instance::new("web", "a").address("10.0.0.8").port(port).weight(300);
+        drop(client.register(native).permanent().await.unwrap());
+        let definition = json!({"Name": "web", "ID": "b", "Address": "10.0.0.9", "Port": port});
+        assert_eq!(consul.text("PUT /v1/agent/service/register", definition.to_string()).await.0, 200);
+        let found = client.service("web").resolve().await.unwrap();
+        found.instances.iter().map(|instance| instance.weight).collect::<Vec<_>>()
+    };
+    assert_eq!(register(80).await, [300, 100]);
+    let commands = [
+        ("service weight web a 99", 0, "has the weight 99"),
+        ("service weight web b 1", 0, "has the weight 1"),
+        ("service weight web b 0", 2, "service maintenance on"),
+        ("service weight web c 1", 3, "is not registered"),
+        ("service configure web --dns-ttl 1s", 0, "weights.a = 99 weights.b = 1"),
+        ("service deregister web a", 0, ""),
+        ("service deregister web b", 0, ""),
+    ];
+    assert_commands(&cluster, &commands).await;
+    assert_eq!(register(81).await, [99, 1]);
+    let listed = consul.ok("GET /v1/health/service/web", "").await;
+    assert_eq!([0, 1].map(|nth| listed[nth]["Service"]["Weights"]["Passing"].clone()), [99, 1].map(|it| json!(it)));
+    // A program that compares must find its own registration.
+    assert_eq!(consul.ok("GET /v1/agent/service/b", "").await["Weights"], json!({"Passing": 1, "Warning": 1}));
+
+    assert_commands(&cluster, &[("service weight web a --reset", 0, "has the weight 300")]).await;
+    assert_eq!(register(82).await, [300, 1]);
+}

@@ -1,7 +1,7 @@
 //! An instance of a service: its address and its health.
 //!
 //! Invariants:
-//! - Fields that only the cluster sets (revisions, lease, `expired`, `malformed`, `absent`, `consul_id`,
+//! - Fields that only the cluster sets (revisions, lease, `expired`, `spare`, `malformed`, `absent`, `consul_id`,
 //!   `warning_weight`) are never sent to it.
 
 use std::collections::BTreeMap;
@@ -125,6 +125,8 @@ pub struct Instance {
     /// The lease has ended, but the cluster keeps the instance because many leases ended at once. Use it while it
     /// answers.
     pub expired: bool,
+    /// The instance is expired, nothing shows that it still runs, and the others can serve. Call it only if they fail.
+    pub spare: bool,
     /// The instance is in maintenance and not registered now, so it has no address. It will still be in maintenance
     /// when it registers again.
     pub absent: bool,
@@ -256,6 +258,7 @@ impl From<&Instance> for v1::Instance {
             lease_id: LeaseId::wire(instance.lease),
             malformed: instance.malformed.clone().unwrap_or_default(),
             expired: instance.expired,
+            spare: instance.spare,
             absent: instance.absent,
             consul_id: instance.consul_id.clone().unwrap_or_default(),
             warning_weight: instance.warning_weight,
@@ -284,6 +287,7 @@ impl From<v1::Instance> for Instance {
             lease: LeaseId::new(wire.lease_id),
             malformed: (!wire.malformed.is_empty()).then_some(wire.malformed),
             expired: wire.expired,
+            spare: wire.spare,
             absent: wire.absent,
             consul_id: (!wire.consul_id.is_empty()).then_some(wire.consul_id),
             warning_weight: wire.warning_weight,

@@ -15,14 +15,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join;
 use http::{Response, StatusCode};
+use quorate::{Access, Grant, KeySet};
 use quorate_consul_wire::{
     Answered, CheckDefinition, ConsulError, ServiceDefinition, decode, parse_status, unknown_check, unknown_service,
 };
 use quorate_services::Health;
+use quorate_services::names::ROOT;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::MutexGuard;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::AgentCore;
 use crate::definitions::{HOST, OwnEntry, id_of};
@@ -32,6 +34,8 @@ use crate::upstream::{Relayed, SenderLogin};
 const DEFINITION_BYTES_MAX: usize = 256 << 10;
 /// A report waits for the cluster for a quarter of its TTL, but at most this long. The agent notices an outage earlier.
 const REPORT_WAIT_MAX: Duration = Duration::from_secs(30);
+/// Other changes wait meanwhile.
+const RIGHTS_WAIT_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Deserialize, Default)]
 #[serde(default)]
@@ -64,9 +68,31 @@ impl AgentCore {
         {
             return Ok(refusal);
         }
+        let login = match old.as_ref().filter(|old| old.login == SenderLogin::Agent && self.link.has_outage()) {
+            _ if !caller.is_jwt() => caller.clone(),
+            Some(old) => old.login.clone(),
+            None => self.own_login_for(&service.name).await?,
+        };
         let mut entry = old.filter(|_| !replaces_checks).unwrap_or_default();
-        entry.set_service(service, caller.clone(), false);
+        entry.set_service(service, login, false);
         self.change(turn, caller, &id, Some(entry)).await
+    }
+
+    /// A JWT ends within minutes or hours. So the agent must be able to keep its instance with its own credentials.
+    async fn own_login_for(&self, service: &str) -> Answered<SenderLogin> {
+        let directory = format!("{ROOT}/{}/", service.to_ascii_lowercase());
+        let auth = self.link.client.auth();
+        let asked = auth.can("", Grant::keys(Access::ReadWrite, KeySet::prefix(directory.clone())));
+        match timeout(RIGHTS_WAIT_MAX, Box::pin(asked)).await {
+            Ok(Ok(decision)) if decision.allowed => Ok(SenderLogin::Agent),
+            Ok(Ok(_)) => Err(ConsulError::invalid(format!(
+                "The instance would end with your JWT; give the agent's role read-write on {directory}, or register with an \
+                 API token"
+            ))),
+            Ok(Err(_)) | Err(_) => {
+                Err(ConsulError::failed("No cluster leader: the agent cannot check its rights; try again later"))
+            }
+        }
     }
 
     pub(crate) async fn deregister(self: &Arc<Self>, caller: &SenderLogin, id: &str) -> Relayed {

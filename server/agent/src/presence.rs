@@ -231,7 +231,7 @@ impl AgentCore {
     async fn claim(&self, own: &AgentMark) -> Result<LeaseId, JoinFailure> {
         let client = &self.link.client;
         if client.status().await?.state_version < versions::HOSTS {
-            let reason = "the cluster does not know hosts yet; upgrade all members, and run `quorate upgrade finish`";
+            let reason = "the cluster does not know hosts yet; a new one soon does, and an older one after `quorate upgrade finish`";
             return Err(JoinFailure::Temporary(reason.to_owned()));
         }
         self.standing.send_replace(HostStanding::Joining);

@@ -77,8 +77,11 @@ impl HostContents {
         if result.status != status {
             tracing::info!(check = id, ?status, "a check has a new status");
         }
-        let is_news = result.status != status || result.published.is_empty() && !output.is_empty();
         output[..output.floor_char_boundary(OUTPUT_BYTES_MAX)].clone_into(&mut result.output);
+        let has_new_reason = status != Health::Passing && result.output != result.published;
+        let is_news = result.status != status
+            || result.published.is_empty() && !output.is_empty()
+            || has_new_reason && running.state.admits_reason(Instant::now());
         (result.status, result.reported_ms) = (status, unix_ms());
         running.saw(status);
         if is_news {

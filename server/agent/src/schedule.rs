@@ -29,7 +29,7 @@ pub(crate) struct ScheduledCheck {
     /// The end of the TTL.
     expires: Option<Instant>,
     planned: Box<Check>,
-    state: CheckState,
+    pub state: CheckState,
     _probing: Option<AbortOnDropHandle<()>>,
 }
 

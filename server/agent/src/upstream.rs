@@ -73,6 +73,12 @@ impl SenderLogin {
         Self::Authorization(format!("Bearer {}", token.trim()))
     }
 
+    /// Each JWT begins with `{"` in base64. No API token does.
+    pub fn is_jwt(&self) -> bool {
+        let Self::Authorization(value) = self else { return false };
+        value.split_once(' ').is_some_and(|(_, token)| token.starts_with("eyJ") && token.matches('.').count() == 2)
+    }
+
     /// The first credentials that a request has, in the order of the door.
     fn of_request(head: &Parts, query: &QueryPairs) -> Self {
         let header = |name| head.headers.get(name).filter(|value| !value.is_empty());

@@ -13,15 +13,12 @@
 mod entries;
 mod placement;
 
-use std::sync::Arc;
-
 use quorate_member::Freshness;
 use quorate_proto::Revision;
-use quorate_services::document::{WEIGHT_DEFAULT, note};
+use quorate_services::document::note;
 use quorate_services::maintenance::Record;
 use quorate_services::{
-    Check, ConsulOrigin, DiscoveryError, Document, Health, HostName, InstanceName, ListedInstance, Maintenance, OnHost,
-    Reported,
+    Check, ConsulOrigin, DiscoveryError, Document, Health, HostName, InstanceName, Maintenance, OnHost, Reported,
 };
 use quorate_state::command::{Expect, Owner, Txn, TxnOp};
 use quorate_state::versions;
@@ -87,7 +84,6 @@ impl Services {
         by: RegisteredBy,
         plan: &mut ClaimingTxn,
     ) -> Result<bool, DiscoveryError> {
-        self.drop_unstated_weights(&mut asked).await?;
         let origin = checked_origin(&asked)?;
         let Some(placed) = Box::pin(self.place(&asked, origin, by)).await? else { return Ok(false) };
         for replaced in [&placed.at].into_iter().chain(&placed.elsewhere) {
@@ -111,20 +107,6 @@ impl Services {
         };
         Box::pin(self.plan_replacement(Replacement { old, at: &placed.at, earlier, document }, plan)).await?;
         Ok(true)
-    }
-
-    /// The weights 1 and 1 mean none, unless the service uses weights. There they are those of a canary.
-    async fn drop_unstated_weights(&self, asked: &mut Document) -> Result<(), DiscoveryError> {
-        if asked.has_default_weights_of_consul() {
-            let service = checked_origin(asked)?.instance_name()?.service;
-            let has_weight = |instance: &Arc<ListedInstance>| instance.document.weight != WEIGHT_DEFAULT;
-            let read =
-                self.read_catalog(|all| all.services.get(&service).is_some_and(|it| it.instances().any(has_weight)));
-            if !read.await? {
-                asked.set_consul_weights(0, 0);
-            }
-        }
-        Ok(())
     }
 
     /// Removes an instance, and ends its maintenance.
@@ -232,6 +214,7 @@ impl Services {
             // Maintenance outlasts a deregistration through the native API.
             document.maintenance = at.maintenance();
         }
+        document.steer(self.steered_weight(&at.name).await?);
         document.settle();
         document.check().map_err(DiscoveryError::Invalid)?;
         if moved.is_none() && at.found.document() == Some(&document) && at.found.is_recorded() {

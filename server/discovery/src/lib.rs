@@ -125,6 +125,7 @@ pub fn start(owner: &MemberOwner, networks: CheckNetworks) -> io::Result<Handle>
     let (own, tasks) = (owner.extend(discovery).services(), owner.member().tasks());
     let runtime = tasks.own_runtime(Task::Discovery, "q-found")?;
     tasks.spawn_until_stopped(Task::Protection, &runtime, protection::record::run(own.clone()));
+    tasks.spawn_until_stopped(Task::Protection, &runtime, protection::ports::run(own.clone()));
     tasks.spawn_until_stopped(Task::Maintenance, &runtime, maintenance::run(own.clone()));
     tasks.spawn_until_stopped(Task::Catalog, &runtime, follower::run(own.clone()));
     tasks.spawn_until_stopped(Task::Catalog, &runtime, own.clone().age_journal());

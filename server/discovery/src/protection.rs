@@ -5,6 +5,8 @@
 //! these are more than `protect_share` of all. Instances that are back, deregistered or long replaced do not count. The
 //! protection ends when enough instances exist again, or after `protect_for_s` with a quorum.
 //!
+//! The protection withholds a lost instance that is seen dead, or that the others can do without. [`ports`] has the evidence.
+//!
 //! Each member finds out by itself, from its follower. A [`record`] gives members that start later the same losses and the
 //! same end. A silent check or host is marked in the document, and passes there during the protection.
 //!
@@ -14,6 +16,7 @@
 
 mod life;
 mod losses;
+pub(super) mod ports;
 pub(super) mod record;
 mod roster;
 mod silence;
@@ -39,6 +42,7 @@ use super::Services;
 use super::follower::ParsedChange;
 use super::resolve::settings;
 use losses::{Losses, Lost, is_mass_expiry};
+use ports::{Probed, Targets};
 pub use record::StoredLosses;
 use roster::{LeaseTimes, Roster, lease_of, ttl_of};
 use silence::Silence;
@@ -49,10 +53,13 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone)]
 pub struct Protection {
-    /// The expired instances by id, with their last documents.
+    /// The expired instances by id, with their last documents. Those that are seen dead are missing.
     pub expired: Arc<BTreeMap<String, Arc<ListedInstance>>>,
     /// The ids of the instances whose silent checks and hosts pass.
     pub silent: Arc<BTreeSet<String>>,
+    /// The ids of the lost instances that get no calls. Those that `expired` has are spare.
+    pub withheld: Arc<BTreeSet<String>>,
+    targets: Arc<Targets>,
     /// The revision of the first loss.
     since: Revision,
     registered_by: Option<i64>,
@@ -62,7 +69,7 @@ impl PartialEq for Protection {
     /// Compares no documents, because this runs for each change and each watcher.
     fn eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.expired, &other.expired)
-            || (self.since, &self.silent) == (other.since, &other.silent)
+            || (self.since, &self.silent, &self.withheld) == (other.since, &other.silent, &other.withheld)
                 && self.expired.values().map(Arc::as_ptr).eq(other.expired.values().map(Arc::as_ptr))
     }
 }
@@ -75,6 +82,7 @@ pub struct Protections {
     current: latest::Sender<Protected>,
     /// The protections that have ended here, until their records are deleted.
     ended: Mutex<BTreeMap<ServiceName, Revision>>,
+    probed: latest::Sender<BTreeMap<ServiceName, Probed>>,
 }
 
 pub struct Tracker<'a> {
@@ -88,6 +96,7 @@ pub struct Tracker<'a> {
     /// After a failed read, the next look comes at this time.
     retry: Option<Instant>,
     outages: Outages,
+    probed: latest::Receiver<BTreeMap<ServiceName, Probed>>,
 }
 
 impl Protections {
@@ -110,6 +119,11 @@ impl Protections {
     /// Whether the silent checks and the failed host of an instance pass.
     pub fn keeps(&self, name: &InstanceName) -> bool {
         self.current.borrow().get(&name.service).is_some_and(|protection| protection.silent.contains(&name.id))
+    }
+
+    /// Whether the instance counts as lost for a protection, but gets no calls.
+    pub fn withholds(&self, name: &InstanceName) -> bool {
+        self.current.borrow().get(&name.service).is_some_and(|protection| protection.withheld.contains(&name.id))
     }
 }
 
@@ -180,6 +194,7 @@ impl<'a> Tracker<'a> {
             protected,
             retry: None,
             outages: Outages::of(discovery.call.member()),
+            probed: discovery.shared().protections.probed.subscribe(),
         }
     }
 
@@ -241,13 +256,15 @@ impl<'a> Tracker<'a> {
         self.losses.values().flat_map(|losses| losses.lost.values()).any(|lost| lost.revision > revision)
     }
 
-    /// Completes when a protection, a window or an outage ends. Safe to cancel.
+    /// Completes when a protection, a window or an outage ends, or a probe has news. Safe to cancel.
     pub async fn until_due(&mut self) {
         let due = self.losses.values().filter_map(Losses::due).min().filter(|_| !self.outages.is_on());
         tokio::select! {
             biased;
             outage = self.outages.next_end() => self.losses.values_mut().for_each(|losses| losses.excuse(outage)),
             () = due::at(self.retry.or(due)) => {}
+            // The sender lives in the discovery.
+            _ = self.probed.changed() => self.changed.extend(self.protected.keys().cloned()),
         }
     }
 
@@ -263,7 +280,13 @@ impl<'a> Tracker<'a> {
                 self.retry = Some(now + RETRY_PAUSE);
             }
             // The published map shares this one, so the first difference makes a copy.
-            match self.losses.get(&service).and_then(Losses::protection) {
+            let protection = |losses: &Losses| {
+                losses.protection(
+                    self.roster.serving(&service),
+                    self.probed.borrow().get(&service).unwrap_or(&Probed::default()),
+                )
+            };
+            match self.losses.get(&service).and_then(protection) {
                 new if new.as_ref() == self.protected.get(&service) => {}
                 Some(new) => drop(Arc::make_mut(&mut self.protected).insert(service, new)),
                 None => drop(Arc::make_mut(&mut self.protected).remove(&service)),

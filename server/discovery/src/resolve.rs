@@ -282,7 +282,7 @@ fn some_services(
         };
         known.each(view, cache, "", None, |instance| {
             service.instances += u64::from(!instance.absent);
-            service.healthy += u64::from(is_healthy(&instance));
+            service.healthy += u64::from(is_healthy(&instance) && !instance.spare);
             service.unreadable += u64::from(!instance.malformed.is_empty());
             true
         })?;
@@ -325,7 +325,9 @@ impl ServiceFacts<'_> {
     pub fn show(&self, id: &str, stored: Option<&ParsedInstance>) -> Option<v1::Instance> {
         let (expired, record) =
             (self.protection.and_then(|it| it.expired.get(id)), self.records.and_then(|it| it.get(id)));
-        listed_natively((self.name, id), stored, expired, record)
+        let mut shown = listed_natively((self.name, id), stored, expired, record)?;
+        shown.spare = shown.expired && self.protection.is_some_and(|it| it.withheld.contains(id));
+        Some(shown)
     }
 
     /// Visits the listed instances in order of their ids, from an id on, until `visit` says false.

@@ -222,8 +222,11 @@ impl Watching {
             if now != self.protection {
                 let [old, new] = [&self.protection, &now].map(|each| {
                     each.iter()
-                        .flat_map(|it| it.expired.iter())
-                        .map(|(id, it)| (id, Arc::as_ptr(it).addr()))
+                        .flat_map(|it| {
+                            it.expired
+                                .iter()
+                                .map(|(id, last)| (id, (Arc::as_ptr(last).addr(), it.withheld.contains(id))))
+                        })
                         .collect::<BTreeSet<_>>()
                 });
                 touched.extend(old.symmetric_difference(&new).map(|(id, _)| (*id).clone()));

@@ -9,11 +9,16 @@ use tokio::time::Instant;
 
 use crate::{Check, Health};
 
+/// A check that keeps failing gets a new reason at most this often. A reason may differ at each probe.
+const REASON_PAUSE: Duration = Duration::from_mins(1);
+
 #[derive(Debug, Clone, Default)]
 pub struct CheckState {
     passes: u32,
     failures: u32,
     critical_since: Option<Instant>,
+    /// The time of the last new reason without a new status.
+    reason_at: Option<Instant>,
 }
 
 impl CheckState {
@@ -25,6 +30,12 @@ impl CheckState {
         }
         (self.passes, self.failures) = (self.passes.saturating_add(1), 0);
         (self.passes >= check.passes).then_some(result)
+    }
+
+    /// Whether a new reason may be written now. That begins the next pause.
+    pub fn admits_reason(&mut self, now: Instant) -> bool {
+        self.reason_at.take_if(|at| now >= *at + REASON_PAUSE);
+        self.reason_at.is_none() && self.reason_at.replace(now).is_none()
     }
 
     pub fn failures_in_a_row(&self) -> u32 {

@@ -206,6 +206,7 @@ impl StoredInstance {
 
 pub(crate) fn to_wire(name: &InstanceName, document: &Document, meta: Meta) -> v1::Instance {
     let metadata = document.shown_metadata().map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let [weight, warning_weight] = document.shares();
     v1::Instance {
         service: name.service.as_str().to_owned(),
         id: name.id.clone(),
@@ -216,12 +217,12 @@ pub(crate) fn to_wire(name: &InstanceName, document: &Document, meta: Meta) -> v
         port: document.port.into(),
         tags: document.tags.clone(),
         metadata: metadata.chain(document.port_metadata()).collect(),
-        weight: document.weight.into(),
+        weight,
         zone: document.zone.clone(),
         health: v1::Health::from(document.health()).into(),
         checks: document.checks.iter().map(Check::to_wire).collect(),
         health_note: document.health_note.clone(),
-        warning_weight: document.consul.as_ref().map(|origin| origin.warning_weight.into()),
+        warning_weight: document.consul.as_ref().map(|_| warning_weight),
         consul_id: document.consul.as_ref().map(|origin| origin.id.clone()).unwrap_or_default(),
         host: document.host().map(HostName::to_string).unwrap_or_default(),
         expired: document.on_host.as_ref().is_some_and(OnHost::is_kept),

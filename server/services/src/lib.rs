@@ -6,7 +6,8 @@
 //! | `document.rs`, `check.rs`, `settings.rs`, `maintenance.rs`, `hosts/` | the JSON documents at these keys |
 //! | `origin.rs`, `endpoints.rs`, `eureka.rs` | the fields that only Consul's or Eureka's API has |
 //! | `written.rs`, `faults.rs` | tolerant reading of JSON, and reports of documents that cannot be read |
-//! | `instance.rs`, `listed.rs` | instances in requests, and the rule for what is listed |
+//! | `instance.rs`, `listed.rs`, `kept.rs` | instances in requests, and the rules for what is listed |
+//! | `weights.rs` | the share of an instance, in the units of each API |
 //! | `probe.rs`, `check_state.rs` | makes one health check, and counts its results |
 //! | `holds.rs` | the records of Consul's sessions and flags |
 //!
@@ -23,12 +24,14 @@ pub mod faults;
 pub mod holds;
 pub mod hosts;
 pub mod instance;
+pub mod kept;
 pub mod listed;
 pub mod maintenance;
 pub mod names;
 pub mod origin;
 pub mod probe;
 pub mod settings;
+pub mod weights;
 mod written;
 
 pub use check::Check;

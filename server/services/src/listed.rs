@@ -12,6 +12,7 @@ use quorate_state::outcome::Meta;
 use crate::instance::{malformed, to_wire};
 use crate::maintenance::Record;
 use crate::names::check_id;
+use crate::weights::WeightScale;
 use crate::{Document, Health, InstanceName, ServiceName, ServiceSettings};
 
 /// The value at the key of an instance. The error says why it cannot be read.
@@ -80,9 +81,15 @@ pub fn listed_natively(
 
 impl FoundService {
     pub fn new(mut instances: Vec<v1::Instance>, settings: ServiceSettings) -> Self {
-        instances.retain(|instance| !instance.absent);
+        instances.retain(|instance| !instance.absent && !instance.spare);
         for warned in instances.iter_mut().filter(|instance| instance.health() == v1::Health::Warning) {
             warned.weight = warned.warning_weight.unwrap_or(warned.weight);
+        }
+        if instances.iter().any(|instance| instance.warning_weight.is_some()) {
+            let scale = WeightScale::of_consul(instances.iter().map(|instance| instance.weight));
+            for instance in &mut instances {
+                instance.weight = scale.apply(instance.weight).into();
+            }
         }
         Self { instances, settings }
     }

@@ -5,17 +5,20 @@
 //!   change, because stored instances depend on them.
 //! - The field counts only at these keys. A copy of the document at another key is an ordinary instance.
 
-use std::collections::BTreeMap;
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::document::{Document, WEIGHT_DEFAULT, text};
+use super::document::{Document, text};
 use super::error::DiscoveryError;
-use super::hosts::{HostName, scoped_id};
+use super::hosts::{HostName, OnHost, scoped_id};
 use super::names::{InstanceName, check_id};
 
+/// The field with the rest of a registration. Older members would reject the field `consul` if it had more.
+pub const SENT: &str = "consul_sent";
 const TEXT_BYTES_MAX: usize = 512;
 const TAGGED_ADDRESSES_MAX: usize = 64;
 /// A derived id keeps this many characters. With its hash it fills a DNS label of 63 bytes.
@@ -100,17 +103,41 @@ fn with_hash(id: &str, hashed: &str) -> String {
 }
 
 impl Document {
-    /// Takes the weights of a registration. 0 and 0 mean none.
-    pub fn set_consul_weights(&mut self, passing: u16, warning: u16) {
-        self.weight = if passing == 0 { WEIGHT_DEFAULT } else { passing };
-        if let Some(origin) = &mut self.consul {
-            origin.warning_weight = if (passing, warning) == (0, 0) { WEIGHT_DEFAULT } else { warning };
+    /// A part of the registration that the other fields have lost.
+    pub fn sent(&self, name: &str) -> Option<&Value> {
+        self.consul.as_ref().and(self.unknown.get(SENT))?.get(name)
+    }
+
+    pub fn note_sent(&mut self, name: &str, value: Value) {
+        if let Value::Object(fields) = self.unknown.entry(SENT).or_insert_with(|| Map::new().into()) {
+            fields.insert(name.to_owned(), value);
         }
     }
 
-    /// Consul's own tools send 1 and 1 if the user has stated no weights.
-    pub fn has_default_weights_of_consul(&self) -> bool {
-        self.weight == 1 && self.consul.as_ref().is_some_and(|origin| origin.warning_weight == 1)
+    /// Takes the tags of a registration. The other APIs have no empty or repeated tags.
+    pub fn set_consul_tags(&mut self, sent: Vec<String>) {
+        self.tags = distinct(sent.iter().map(String::as_str)).map(str::to_owned).collect();
+        if self.tags != sent {
+            self.note_sent("tags", sent.into());
+        }
+    }
+
+    /// The tags as they were registered, unless another API has changed them.
+    pub fn consul_tags(&self) -> Cow<'_, [String]> {
+        let sent = self.sent("tags").and_then(|tags| Vec::<String>::deserialize(tags).ok());
+        sent.filter(|sent| distinct(sent.iter().map(String::as_str)).eq(&self.tags))
+            .map_or((&self.tags).into(), Cow::Owned)
+    }
+
+    /// The address is that of the host, because the registration had none.
+    pub fn set_default_address(&mut self) {
+        self.note_sent("address", "".into());
+    }
+
+    /// Empty if the registration had none, and clients find the address at the node.
+    pub fn consul_address(&self) -> &str {
+        let of_node = self.on_host.as_ref().and_then(OnHost::address);
+        if self.sent("address").is_some() && of_node.is_none_or(|it| it == self.address) { "" } else { &self.address }
     }
 
     pub fn drop_misplaced_origin(&mut self, name: &InstanceName) {
@@ -118,4 +145,9 @@ impl Document {
         self.consul.take_if(|origin| origin.is_misplaced(name, host));
         self.eureka.take_if(|origin| origin.is_misplaced(name));
     }
+}
+
+fn distinct<'t>(tags: impl Iterator<Item = &'t str>) -> impl Iterator<Item = &'t str> {
+    let mut seen = BTreeSet::new();
+    tags.filter(move |tag| !tag.is_empty() && seen.insert(*tag))
 }

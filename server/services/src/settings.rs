@@ -3,15 +3,20 @@
 //! Invariants:
 //! - A setting that cannot be read has its default. The others stay in force.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::written::{self, Fields, Form};
 
+/// The field with the weights that operators have set, by the ids of the instances.
+pub const WEIGHTS: &str = "weights";
 const FIELDS: &Fields = &[
     ("protect_share", Form::Decimal),
     ("protect_for_s", Form::Number(u64::MAX)),
     ("dns_ttl_s", Form::Number(u32::MAX as u64)),
+    (WEIGHTS, Form::Pairs),
 ];
 /// One day.
 const PROTECT_FOR_MAX_S: u64 = 86_400;
@@ -46,6 +51,9 @@ impl ServiceSettings {
         let unknown = fields.keys().filter(|name| !FIELDS.iter().any(|(known, _)| known == name));
         let names = "protect_share, protect_for_s and dns_ttl_s";
         faults.extend(unknown.map(|name| format!("{name} is no setting; there are {names}")));
+        let weights = fields.get(WEIGHTS).and_then(Value::as_object).into_iter().flatten();
+        let wrong = weights.filter(|(_, weight)| weight_of(weight).is_none());
+        faults.extend(wrong.map(|(id, _)| format!("the weight of {id} is not from 1 to 65535")));
         let given: Self = serde_json::from_value(fields.into()).unwrap_or_default();
         let settings = Self {
             protect_share: given.protect_share.clamp(0.0, 1.0),
@@ -58,6 +66,13 @@ impl ServiceSettings {
         (settings, faults)
     }
 
+    /// The weights that operators have set, by the ids of the instances.
+    pub fn weights(bytes: &[u8]) -> BTreeMap<String, u16> {
+        let weights = Self::fields(bytes, &mut Vec::new()).ok().and_then(|mut fields| fields.remove(WEIGHTS));
+        let Some(Value::Object(weights)) = weights else { return BTreeMap::new() };
+        weights.into_iter().filter_map(|(id, weight)| Some((id, weight_of(&weight)?))).collect()
+    }
+
     /// The fields of a document under their proper names.
     pub fn fields(bytes: &[u8], faults: &mut Vec<String>) -> Result<Map<String, Value>, String> {
         // `quorate put /services/web ''` and tools for ZooKeeper or etcd make such a key as a directory.
@@ -66,6 +81,10 @@ impl ServiceSettings {
         }
         Ok(written::normalize(written::object(bytes)?, FIELDS, faults))
     }
+}
+
+fn weight_of(value: &Value) -> Option<u16> {
+    value.as_str()?.parse().ok().filter(|weight| *weight > 0)
 }
 
 #[cfg(test)]

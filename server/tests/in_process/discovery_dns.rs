@@ -410,12 +410,12 @@ async fn a_member_serves_dns_at_the_configured_address_and_domain() {
         if status == 200 { Ok(()) } else { Err(text) }
     })
     .await;
-    for domain in ["sd.example", "second.example", "consul", "dc1.consul"] {
+    for domain in ["sd.example", "second.example", "consul", "dc1.consul", "dc1.dc.consul"] {
         for name in ["web", "V2.web"] {
             assert_eq!(dig(at.into(), &format!("{name}.service.{domain} A")).await.answers(), ["10.0.0.7"], "{domain}");
         }
         let records = dig(at.into(), &format!("_web._tcp.service.{domain} SRV")).await.answers();
-        assert_eq!(records, [format!("1 100 80 0a000007.addr.{domain}.")]);
+        assert_eq!(records, [format!("1 1 80 0a000007.addr.{domain}.")]);
     }
     assert_eq!(dig(at.into(), "web.service.dc2.consul A").await.status, "NXDOMAIN");
     let other = quorate_server::config::Config { data_dir: dir.path().join("other"), ..config };

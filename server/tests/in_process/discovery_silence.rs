@@ -11,12 +11,14 @@ use quorate_proto::v1::health_check::Kind;
 use quorate_proto::{Key, LeaseId};
 use quorate_server::config::Networks;
 use quorate_state::command::{Command, Owner, Put};
+use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::authentication::run;
 use crate::consul::TestAgent;
 use crate::consul::sessions::expire;
 use crate::discovery_checks::{HealthEndpoint, SILENT, check, register};
+use crate::discovery_dns::{dig, serve};
 use crate::discovery_support::{client, instance, register_permanently, watch_all};
 use crate::harness::{Options, TestCluster, TestServer, soon, until_true};
 
@@ -258,4 +260,38 @@ async fn a_member_that_knows_only_some_losses_ends_no_protection_at_the_others()
     raised(&cluster[leader], 5).await;
     assert!(cluster[leader].local(&format!("quorate.protected/web/{first:016x}")).is_some());
     cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_expired_instance_is_listed_while_its_port_is_open() {
+    let server = TestServer::single().await;
+    let (agent, dns, mut programs) = (TestAgent::at(&server), serve(&server), Vec::new());
+    for id in 1..=5 {
+        programs.push(TcpListener::bind(quorate_tests::address::free()).await.unwrap());
+        let (at, lease) = (programs[programs.len() - 1].local_addr().unwrap(), LeaseId::new(id).unwrap());
+        let (key, value) = (Key::new(format!("/services/web/i{id}")).unwrap(), format!(r#"{{"address":"{at}"}}"#));
+        run(&server, Command::Put(Put::new(key, value.into(), Owner::Ttl { lease, ttl_ms: 600_000 }))).await;
+    }
+    let mut watch = watch_all(&server, 0).await;
+    let mut until_listed = async |count: usize| {
+        watch.until(|known, protected| protected && known.len() == count && known.values().all(|it| !it.spare)).await;
+        let mut answer = agent.get("health/service/web?passing").await;
+        while answer.json().as_array().unwrap().len() != count {
+            let index = answer.index();
+            answer = agent.get(&format!("health/service/web?passing&index={index}&wait=30s")).await;
+            assert!(answer.index() > index);
+        }
+        assert_eq!(dig(dns, "web.service.q.example SRV").await.answers().len(), count);
+    };
+    for id in 3..=5 {
+        expire(&server, LeaseId::new(id).unwrap()).await;
+    }
+    until_listed(5).await;
+
+    let last = programs[4].local_addr().unwrap();
+    programs.truncate(2);
+    until_listed(2).await;
+    let _again = TcpListener::bind(last).await.unwrap();
+    until_listed(3).await;
+    server.stop().await;
 }

@@ -94,6 +94,8 @@ pub struct FleetRules {
     pub faulty: Option<u64>,
     /// No list of [`MASS`] may be shorter.
     pub mass_min: usize,
+    /// Replaces the answer of each port of [`MASS`], by whether its instance still renews.
+    pub mass_ports: Option<fn(bool) -> Option<Outcome>>,
     /// The kinds of instances that a list had to contain.
     pub judged: BTreeSet<u8>,
 }
@@ -125,7 +127,10 @@ impl FleetTruth {
         CheckNetworks::simulated(Arc::new(move |check: &Check| {
             let (_, port) = check.address()?;
             let instance = &self.instances.lock()[&port];
-            if instance.is_alive {
+            let mass_ports = self.rules.lock().mass_ports;
+            if let Some(answer) = mass_ports.filter(|_| instance.service == MASS) {
+                answer(instance.is_alive)
+            } else if instance.is_alive {
                 (u64::from(port % 3) + 1 != member || self.rules.lock().ready_at == 0).then_some(Outcome::Pass)
             } else {
                 (instance.service == MIXED && port % 2 == 0).then(|| Outcome::Fail("refused".to_owned()))

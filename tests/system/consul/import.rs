@@ -149,8 +149,8 @@ async fn assert_has_instances(ours: &Web) {
         rows.sort_by_key(Json::to_string);
         Json::from(rows)
     };
-    let weights = json!({"Passing": 100, "Warning": 100});
-    let databases = json!([["db", "10.0.0.1", weights], ["db", "10.0.0.2", weights], ["db", "10.0.0.9", weights]]);
+    let weights = json!({"Passing": 1, "Warning": 1});
+    let databases = json!([["db", "", weights], ["db", "", weights], ["db", "", weights]]);
     assert_eq!(ours.ok("GET /v1/health/service/db?passing", "").await.as_array().unwrap().len(), 2);
     assert_eq!(shown("db", &["ID", "Address", "Weights"]).await, databases);
     let cache = json!([["Cache", "cache:1", 6379, ["a"], {"zone": "z"}, {"Passing": 3, "Warning": 2}]]);

@@ -2,7 +2,6 @@
 
 mod clients;
 mod differential;
-mod doctor;
 mod import;
 
 pub use clients::run_guide;

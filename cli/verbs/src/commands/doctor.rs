@@ -4,7 +4,6 @@
 //! - It changes nothing. Without a quorum, it leaves out only the rules, the services and the issuers.
 //! - The exit code is 0 only if nothing was found.
 
-mod consul_keys;
 mod findings;
 mod production;
 
@@ -109,10 +108,6 @@ pub async fn run(args: DoctorArgs, connection: &Connection, output: Output) -> R
         }
     }
     status::verdict(&rows)?;
-    if !output.is_json() && !args.quiet {
-        // Nor is this a finding, because clients of Consul may not need these keys.
-        consul_keys::advice(&client).await.inspect(|text| note(text));
-    }
     match findings.len() {
         0 => Ok(()),
         1 => Err(Failure::Failed("1 problem was found".to_owned())),

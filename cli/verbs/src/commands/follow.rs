@@ -151,7 +151,9 @@ impl Reading {
             service = service.worst(Health::Maintenance);
         }
         self.follow_state(service.watch()).await?;
-        Ok(service.resolve().await?.instances)
+        let mut instances = service.resolve().await?.instances;
+        instances.retain(|instance| filter.all || !instance.spare);
+        Ok(instances)
     }
 
     /// The names of all services as they are now.

@@ -17,6 +17,7 @@ use crate::output::{Output, Style, note, printable};
 mod configure;
 mod protected;
 mod register;
+mod weight;
 
 pub use configure::ConfigureArgs;
 pub use protected::protected_among;
@@ -57,6 +58,9 @@ pub enum ServiceCommand {
     #[command(after_help = "Examples:\n  quorate service maintenance on orders orders-1 --note 'new disk'\n  \
                             quorate service maintenance off orders orders-1")]
     Maintenance(MaintenanceArgs),
+    /// Change an instance's share of the calls; this lasts even if its program restarts
+    #[command(after_help = weight::EXAMPLES)]
+    Weight(weight::WeightArgs),
     /// Report the health of an instance, as its TTL check requires
     #[command(after_help = "Examples:\n  quorate service report orders orders-1 warning --note 'queue is long'\n  \
                             quorate service report orders orders-1 passing --check queue")]
@@ -166,6 +170,7 @@ pub async fn run(command: ServiceCommand, client: &Client, output: Output) -> Re
         ServiceCommand::Watch(args) => watch(args, client, output).await,
         ServiceCommand::Deregister(args) => deregister(args, client, output).await,
         ServiceCommand::Maintenance(args) => maintenance(args, client, output).await,
+        ServiceCommand::Weight(args) => weight::run(args, client, output).await,
         ServiceCommand::Report(args) => report(args, client, output).await,
         ServiceCommand::Configure(args) => configure::run(args, client, output).await,
     }
@@ -205,7 +210,8 @@ async fn list(args: ListArgs, client: &Client, output: Output) -> Result<(), Fai
 }
 
 async fn show(service: &str, filter: &FilterArgs, client: &Client, output: Output) -> Result<(), Failure> {
-    let resolved = filtered(service, filter, client).resolve().await?;
+    let mut resolved = filtered(service, filter, client).resolve().await?;
+    resolved.instances.retain(|instance| filter.all || !instance.spare);
     if resolved.instances.is_empty() {
         return Err(Failure::NotFound(format!(
             "no instance of {service} matches; `quorate service resolve {service} --all` also shows unhealthy ones"
@@ -233,7 +239,7 @@ async fn show(service: &str, filter: &FilterArgs, client: &Client, output: Outpu
 
 fn note_protection(service: &str) {
     note(&format!(
-        "too many instances of {service} expired at once, or fell silent; they are kept for a while. See {}",
+        "too many instances of {service} expired at once, or fell silent; those that may work are kept for a while. See {}",
         Symptom::ProtectedService.link()
     ));
 }
@@ -350,6 +356,7 @@ pub fn row_of(instance: &Instance) -> Vec<String> {
     let health = match instance {
         Instance { malformed: Some(_), .. } => "unreadable".to_owned(),
         Instance { absent: true, .. } => format!("{} (not registered)", instance.health),
+        Instance { spare: true, .. } => format!("{} (expired, spare)", instance.health),
         Instance { expired: true, .. } => format!("{} (expired)", instance.health),
         _ => instance.health.to_string(),
     };
@@ -369,6 +376,6 @@ pub fn json_of(instance: &Instance) -> Json {
         "create_revision": instance.create_revision.get(), "mod_revision": instance.mod_revision.get(),
         "lease": instance.lease.map(|lease| lease.to_string()), "malformed": instance.malformed,
         "expired": instance.expired, "absent": instance.absent, "consul_id": instance.consul_id,
-        "host": instance.host,
+        "host": instance.host, "spare": instance.spare,
     })
 }

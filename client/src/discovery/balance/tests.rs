@@ -78,6 +78,24 @@ async fn one_of_three_is_killed_under_load_and_no_idempotent_call_fails() {
 }
 
 #[tokio::test]
+async fn a_canary_with_one_percent_of_the_weight_gets_about_one_percent_of_the_calls() {
+    let registry = Registry::new();
+    let member = registry.member();
+    let [stable, canary] = [("stable", 99), ("canary", 1)].map(|(id, weight)| {
+        let fake = Script::default().without_batch().start();
+        registry.put(instance(id, &fake.address).weight(weight).wire());
+        fake
+    });
+    let channel = channel(&member).await;
+    for _ in 0..3_000 {
+        get(&channel).await.unwrap();
+    }
+    println!("the canary got {} of 3000 calls", calls(&canary));
+    // The upper bound leaves room for the calls that avoid a slow answer of the other instance.
+    assert!((1..=100).contains(&calls(&canary)), "{} and {}", calls(&canary), calls(&stable));
+}
+
+#[tokio::test]
 async fn only_idempotent_calls_are_made_again_after_an_instance_worked_on_them() {
     let registry = Registry::new();
     let member = registry.member();

@@ -147,7 +147,8 @@ type Instance struct {
 	// At most 256, of at most 4 096 bytes each.
 	Tags     []string          `protobuf:"bytes,5,rep,name=tags,proto3" json:"tags,omitempty"`
 	Metadata map[string]string `protobuf:"bytes,6,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// The share of the load, relative to other instances: 1 to 65 535. 0 means 100.
+	// The share of the load, relative to other instances: 1 to 65 535. 0 means 100. In responses, an instance of
+	// Consul's API has 100 times its weight there.
 	Weight uint32 `protobuf:"varint,7,opt,name=weight,proto3" json:"weight,omitempty"`
 	Zone   string `protobuf:"bytes,8,opt,name=zone,proto3" json:"zone,omitempty"`
 	// In responses: MAINTENANCE if it is set, otherwise the worst of the reported health and all checks. In a
@@ -176,6 +177,8 @@ type Instance struct {
 	ConsulId string `protobuf:"bytes,18,opt,name=consul_id,json=consulId,proto3" json:"consul_id,omitempty"`
 	// The weight in DNS answers while the health is WARNING. Only a registration through Consul's API sets it.
 	WarningWeight *uint32 `protobuf:"varint,20,opt,name=warning_weight,json=warningWeight,proto3,oneof" json:"warning_weight,omitempty"`
+	// The instance is expired, nothing shows that it still runs, and the others can serve. Call it only if they fail.
+	Spare         bool `protobuf:"varint,21,opt,name=spare,proto3" json:"spare,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -348,6 +351,13 @@ func (x *Instance) GetWarningWeight() uint32 {
 		return *x.WarningWeight
 	}
 	return 0
+}
+
+func (x *Instance) GetSpare() bool {
+	if x != nil {
+		return x.Spare
+	}
+	return false
 }
 
 // A check that the cluster makes regularly.
@@ -2684,7 +2694,7 @@ var File_quorate_v1_discovery_proto protoreflect.FileDescriptor
 const file_quorate_v1_discovery_proto_rawDesc = "" +
 	"\n" +
 	"\x1aquorate/v1/discovery.proto\x12\n" +
-	"quorate.v1\x1a\x17quorate/v1/common.proto\"\xc4\x05\n" +
+	"quorate.v1\x1a\x17quorate/v1/common.proto\"\xda\x05\n" +
 	"\bInstance\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x18\n" +
@@ -2707,7 +2717,8 @@ const file_quorate_v1_discovery_proto_rawDesc = "" +
 	"\aexpired\x18\x10 \x01(\bR\aexpired\x12\x16\n" +
 	"\x06absent\x18\x11 \x01(\bR\x06absent\x12\x1b\n" +
 	"\tconsul_id\x18\x12 \x01(\tR\bconsulId\x12*\n" +
-	"\x0ewarning_weight\x18\x14 \x01(\rH\x00R\rwarningWeight\x88\x01\x01\x1a;\n" +
+	"\x0ewarning_weight\x18\x14 \x01(\rH\x00R\rwarningWeight\x88\x01\x01\x12\x14\n" +
+	"\x05spare\x18\x15 \x01(\bR\x05spare\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x11\n" +

@@ -61,8 +61,10 @@ impl ServiceListing {
             Some(Some(service)) => (vec![Arc::clone(service)], service.index),
         };
         let wanted = protected.iter().filter(|(service, _)| only.is_none_or(|only| only == *service));
-        for expired in wanted.flat_map(|(_, protection)| protection.expired.values()) {
-            contents.add_expired(&mut services, expired);
+        for (_, protection) in wanted {
+            for (_, expired) in protection.expired.iter().filter(|(id, _)| !protection.withheld.contains(*id)) {
+                contents.add_expired(&mut services, expired);
+            }
         }
         Self { services, index: index.max(contents.index_min), revision: contents.revision }
     }

@@ -165,12 +165,12 @@ async fn write_silence(
             write_result(discovery, id, result.clone()).await?;
         }
     }
-    let is_kept = discovery.current_protections().await?.keeps(name);
-    match (is_kept, check.status) {
+    let protections = discovery.current_protections().await?;
+    match (protections.keeps(name), check.status) {
         (true, Health::Critical) => result.status = Health::Passing,
         (true, _) | (false, Health::Critical) => {}
         // A silence that has outlasted a protection counts no longer, also at members whose protection began later.
-        (false, _) => (result.status, result.silent) = (Health::Critical, !check.silent),
+        (false, _) => (result.status, result.silent) = (Health::Critical, !check.silent || protections.withholds(name)),
     }
     if result == *check { Ok(JobResult::Nothing) } else { write_result(discovery, id, result).await }
 }

@@ -5,7 +5,8 @@
 //! are its own ([`assignment`]). When a member dies, its key ends ([`checker_key`]), and the others make its checks.
 //!
 //! Invariants:
-//! - A document is written only when the status of a check changes, or when its silence begins or ends.
+//! - A document is written when the status of a check changes, or when its silence begins or ends. A new reason of a
+//!   failure is written at a bounded rate.
 //! - For a moment two members may make the same check. This does no harm, because a write compares that the document is
 //!   as it was read.
 //! - A check has at most one job.
@@ -96,7 +97,7 @@ async fn make_checks(discovery: &Services, wanted: &latest::Sender<bool>) {
                 table.checks.values_mut().for_each(|tracked| tracked.state.excuse(outage, Instant::now()));
             }),
             _ = protections.changed() => shared.checks.send_modify(|table| {
-                let kept = table.checks.iter().filter(|(id, tracked)| checker.must_pass_again(id, tracked));
+                let kept = table.checks.iter().filter(|(id, tracked)| checker.must_follow_protection(id, tracked));
                 for id in kept.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
                     table.schedule(&id, Instant::now());
                 }
@@ -166,9 +167,11 @@ impl CheckTable {
 }
 
 impl Checker<'_> {
-    /// Whether a check fell silent just before the protection of its service began.
-    fn must_pass_again(&self, id: &CheckId, TrackedCheck { check, .. }: &TrackedCheck) -> bool {
-        check.silent && check.status == Health::Critical && self.discovery.shared().protections.keeps(&id.0)
+    /// Whether the protection has another verdict on a silent check than its status shows.
+    fn must_follow_protection(&self, id: &CheckId, TrackedCheck { check, .. }: &TrackedCheck) -> bool {
+        let protections = &self.discovery.shared().protections;
+        check.silent
+            && if check.status == Health::Critical { protections.keeps(&id.0) } else { protections.withholds(&id.0) }
     }
 
     /// Starts the jobs that are due.
@@ -184,7 +187,9 @@ impl Checker<'_> {
             } else if tracked.job.is_none() {
                 let job = match tracked.check.kind() {
                     Some(Kind::Ttl(_)) => Job::FindReport,
-                    _ if self.must_pass_again(&id, tracked) => Job::WriteSilence { note: tracked.check.note.clone() },
+                    _ if self.must_follow_protection(&id, tracked) => {
+                        Job::WriteSilence { note: tracked.check.note.clone() }
+                    }
                     _ => Job::Probe {
                         was_silent: tracked.was_silent,
                         witnesses: tracked.is_at_stake().then(|| table.members.clone()),
@@ -215,7 +220,7 @@ impl Checker<'_> {
             JobResult::MissingReport => (true, Some(Job::WriteSilence { note: NO_REPORT.to_owned() })),
             JobResult::StillCritical => (true, None),
             JobResult::Written => {
-                if self.must_pass_again(&id, tracked) {
+                if self.must_follow_protection(&id, tracked) {
                     table.schedule(&id, Instant::now());
                 }
                 return;

@@ -9,6 +9,7 @@ use quorate_services::{Check, CheckState, Health, Outcome};
 use tokio::time::Instant;
 
 use super::jobs::Job;
+use super::witnesses::without_witnesses;
 
 #[derive(Debug, Clone)]
 pub struct TrackedCheck {
@@ -71,8 +72,12 @@ impl TrackedCheck {
         let unexplained = self.check.note.is_empty() || self.check.note == NOT_CHECKED;
         let explains = status == Health::Critical && self.check.status == Health::Critical && unexplained;
         let confirms = status == self.check.status && self.check.note == NOT_CHECKED;
-        (explains || confirms || enough && (status != self.check.status || self.check.silent))
-            .then(|| (status, note(&text)))
+        let (is_news, note) =
+            (explains || confirms || enough && (status != self.check.status || self.check.silent), note(&text));
+        let has_new_reason =
+            status == self.check.status && without_witnesses(&note) != without_witnesses(&self.check.note);
+        (is_news || has_new_reason && status != Health::Passing && self.state.admits_reason(Instant::now()))
+            .then_some((status, note))
     }
 
     /// The time at which the instance is removed.
@@ -114,6 +119,17 @@ mod tests {
         check.update(Check { status: written.0, note: written.1, ..check.check.clone() }, Instant::now());
         assert_eq!((check.count(fail()), check.count(Outcome::Pass)), (None, None));
         assert_eq!(check.count(Outcome::Pass), Some((Health::Passing, String::new())));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_new_reason_is_written_at_once_and_then_once_a_minute() {
+        let mut check = tracked(1, 1, Health::Critical);
+        let mut write_after = |reason: &str| check.count(Outcome::Fail(reason.to_owned())).map(|(_, note)| note);
+        assert_eq!(write_after("once (probed by a, b)"), None);
+        assert_eq!(write_after("HTTP 404").as_deref(), Some("HTTP 404"));
+        assert_eq!(write_after("HTTP 500"), None);
+        tokio::time::advance(Duration::from_mins(1)).await;
+        assert_eq!(write_after("HTTP 500").as_deref(), Some("HTTP 500"));
     }
 
     #[test]

@@ -23,6 +23,12 @@ use tokio::time::timeout;
 
 /// The time for the way to a witness and back, with a new connection between continents.
 const TRAVEL_MAX: Duration = Duration::from_secs(2);
+const PROBED_BY: &str = " (probed by ";
+
+/// The reason in a note.
+pub fn without_witnesses(note: &str) -> &str {
+    note.rsplit_once(PROBED_BY).map_or(note, |(reason, _)| reason)
+}
 
 /// Makes the checks of other members on the current runtime, so that they delay no heartbeat.
 pub fn serve(call: &TrustedCall, prober: Arc<Prober>) {
@@ -93,7 +99,7 @@ fn verdict(seen: &[(&str, Outcome)]) -> Option<Outcome> {
     let names: Vec<&str> = failed.iter().map(|(name, _)| *name).collect();
     let mut outcome = failed.iter().min_by_key(|(_, outcome)| matches!(outcome, Outcome::Silent(_)))?.1.clone();
     if let Outcome::Fail(reason) | Outcome::Silent(reason) = &mut outcome {
-        *reason = format!("{reason} (probed by {})", names.join(", "));
+        *reason = format!("{reason}{PROBED_BY}{})", names.join(", "));
     }
     Some(outcome)
 }

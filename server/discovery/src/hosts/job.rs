@@ -206,7 +206,8 @@ impl<'a> HostWrites<'a> {
         let copy = self.copy_of(host);
         for instance in host.instances() {
             let Some(loss) = instance.document.on_host.as_ref().and_then(|on_host| on_host.loss) else { continue };
-            let next = loss.next(self.discovery.shared().protections.keeps(&instance.name));
+            let protections = &self.discovery.shared().protections;
+            let next = loss.next(protections.keeps(&instance.name), protections.withholds(&instance.name));
             if next != Some(loss) && has_copy(instance, copy.as_ref()) {
                 let mut document = instance.as_stored().clone();
                 if let Some(on_host) = &mut document.on_host {

@@ -9,11 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_proto::Revision;
-use quorate_services::{ListedInstance, ServiceSettings};
+use quorate_services::kept::{Fate, Fleet, PortState};
+use quorate_services::{Health, ListedInstance, ServiceSettings};
 use tokio::time::Instant;
 
 use super::life::{Life, fullest_moment};
-use super::{Protection, Silence};
+use super::{Probed, Protection, Silence};
 
 /// Losses within this time count as one event. A check adds its period, because the checks of a service take turns.
 pub(super) const WINDOW: Duration = Duration::from_secs(30);
@@ -34,13 +35,25 @@ pub(super) struct Lost {
     pub at: Instant,
     /// Read as soon as the service is protected.
     pub last: Option<Arc<ListedInstance>>,
+    /// The address and the port of a silent instance.
+    pub endpoint: Option<(String, u16)>,
 }
 
 impl Lost {
     /// Without a silence, the instance has expired.
     pub fn new(revision: Revision, life: Life, silence: Option<Silence>, now: Instant) -> Self {
         let at = silence.map_or(now, |it| now + it.period);
-        Self { revision, life, is_new: true, is_expiry: silence.is_none(), at, last: None }
+        Self { revision, life, is_new: true, is_expiry: silence.is_none(), at, last: None, endpoint: None }
+    }
+
+    fn target(&self) -> Option<(String, u16)> {
+        let of_expired = self.last.as_ref().map(|last| (last.document.address.clone(), last.document.port));
+        of_expired.or_else(|| self.endpoint.clone())
+    }
+
+    /// False if the instance was out of service when it expired.
+    fn is_healthy(&self) -> bool {
+        self.last.as_ref().is_none_or(|last| last.document.health() <= Health::Warning)
     }
 }
 
@@ -86,20 +99,26 @@ impl Losses {
         self.registered_by.is_none_or(|bound| life.registered <= bound)
     }
 
-    pub fn protection(&self) -> Option<Protection> {
+    /// `serving` counts the healthy instances that are not lost.
+    pub fn protection(&self, serving: u64, probed: &Probed) -> Option<Protection> {
         let since = self.since?;
+        let port_of = |id: &String| probed.ports.get(id).copied().unwrap_or_default();
+        let open = self.lost.iter().filter(|(id, lost)| lost.is_healthy() && port_of(id) == PortState::Open).count();
+        let fleet =
+            Fleet { serving, is_reachable: probed.is_reachable, lost: self.lost.len() as u64, open: open as u64 };
+        let with_fate =
+            |is_wanted: fn(Fate) -> bool| self.lost.iter().filter(move |(id, _)| is_wanted(fleet.fate(port_of(id))));
         let expired =
-            Arc::new(self.lost.iter().filter_map(|(id, lost)| Some((id.clone(), lost.last.clone()?))).collect());
+            with_fate(|fate| fate != Fate::Dead).filter_map(|(id, lost)| Some((id.clone(), lost.last.clone()?)));
+        let silent = with_fate(|fate| fate == Fate::Listed).filter(|(_, lost)| !lost.is_expiry);
         Some(Protection {
-            expired,
+            expired: Arc::new(expired.collect()),
+            silent: Arc::new(silent.map(|(id, _)| id.clone()).collect()),
+            withheld: Arc::new(with_fate(|fate| fate != Fate::Listed).map(|(id, _)| id.clone()).collect()),
+            targets: Arc::new(self.lost.iter().filter_map(|(id, lost)| Some((id.clone(), lost.target()?))).collect()),
             since,
             registered_by: self.registered_by,
-            silent: Arc::new(self.silent().cloned().collect()),
         })
-    }
-
-    fn silent(&self) -> impl Iterator<Item = &String> {
-        self.lost.iter().filter(|(_, lost)| !lost.is_expiry).map(|(id, _)| id)
     }
 
     pub fn first_loss(&self) -> Option<Revision> {

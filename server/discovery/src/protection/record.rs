@@ -5,10 +5,11 @@
 //! - A record names only the first loss, and the latest registration that is kept. The history has the instances.
 //! - A record ends with its lease, or when a member ends its protection. That ends the protection at all members.
 //! - A member that catches up after a start or a long absence does not know when losses happened. It trusts the records.
-//! - Each member raises the index after its own protection has begun or ended. So its blocking queries see the change.
+//! - Each member raises the index after its own protection has begun, changed or ended. So its blocking queries see the change.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -96,15 +97,19 @@ pub async fn run(discovery: Services) -> Result<(), Infallible> {
 }
 
 async fn keep_recorded(discovery: &Services, recorded: &mut FirstLosses) -> Infallible {
-    let mut protected = discovery.shared().protections.changes();
+    let (mut protected, mut shown) = (discovery.shared().protections.changes(), Vec::new());
     loop {
-        let wanted = first_losses(&protected.borrow_and_update());
-        if wanted == *recorded {
+        let now = protected.borrow_and_update().clone();
+        // A probe changes the lists without a write.
+        let withheld: Vec<_> = now.values().map(|it| Arc::clone(&it.withheld)).filter(|it| !it.is_empty()).collect();
+        if first_losses(&now) == *recorded && withheld == shown {
             // The sender lives in the discovery.
             let _ = protected.changed().await;
         } else if let Err(error) = update(discovery, recorded).await {
             tracing::debug!(%error, "a protection was not recorded");
             sleep(RETRY_PAUSE).await;
+        } else {
+            shown = withheld;
         }
     }
 }

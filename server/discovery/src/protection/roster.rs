@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use quorate_member::StoreView;
 use quorate_proto::LeaseId;
 use quorate_services::hosts::HostKey;
-use quorate_services::{HostName, InstanceName, ServiceName};
+use quorate_services::{Health, HostName, InstanceName, ServiceName};
 use quorate_state::view::ReadError;
 use tokio::time::Instant;
 
@@ -29,6 +29,7 @@ struct RosterEntry {
     registered_ms: i64,
     ttl_ms: Option<u64>,
     is_silent: bool,
+    is_healthy: bool,
 }
 
 /// The facts about a change that its event lacks.
@@ -60,9 +61,16 @@ impl Roster {
             let life = Life::of_lease(entry.registered_ms, times.expired_ms, entry.ttl_ms);
             return Some(Lost::new(change.revision, life, None, now));
         };
-        let new = RosterEntry { registered_ms: returned.unwrap_or(meta.created_ms), ttl_ms: None, is_silent: false };
+        let new = RosterEntry {
+            registered_ms: returned.unwrap_or(meta.created_ms),
+            ttl_ms: None,
+            is_silent: false,
+            is_healthy: false,
+        };
         let entry = self.services.entry(name.service.clone()).or_default().entry(name.id.clone()).or_insert(new);
         entry.ttl_ms = times.ttl_ms.or(entry.ttl_ms);
+        let document = change.instance.as_ref().map(|instance| &instance.document);
+        entry.is_healthy = document.is_some_and(|document| document.health() <= Health::Warning);
         let silence = Silence::after(change);
         let was_silent = std::mem::replace(&mut entry.is_silent, silence.is_some());
         let silence = silence.filter(|_| !was_silent)?;
@@ -72,7 +80,15 @@ impl Roster {
             let ttl_ms = change.instance.as_ref().and_then(|it| self.agents.get(it.document.host()?)).copied();
             Life::of_lease(entry.registered_ms, meta.modified_ms, ttl_ms)
         };
-        Some(Lost::new(change.revision, life, Some(silence), now))
+        let mut lost = Lost::new(change.revision, life, Some(silence), now);
+        lost.endpoint = document.map(|document| (document.address.clone(), document.port));
+        Some(lost)
+    }
+
+    /// The number of the healthy instances that are not silent.
+    pub fn serving(&self, service: &ServiceName) -> u64 {
+        let entries = self.services.get(service).into_iter().flat_map(BTreeMap::values);
+        entries.filter(|entry| entry.is_healthy && !entry.is_silent).count() as u64
     }
 
     /// `stored` is the number of the service's instances in the store. Those that registered after `bound` are not alive yet.

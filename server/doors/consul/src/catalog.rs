@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::listed::{
     CatalogPart, FlatServiceJson, ListNarrowing, MEMBERS_SERVICE, NodeJson, ReadCatalog, ServiceJson, ShownNode,
-    name_in_path, schemas,
+    name_in_path, schemas, weight_scale,
 };
 use crate::{Answered, ConsulReply, ConsulRequest};
 
@@ -42,7 +42,9 @@ pub(crate) async fn services(request: &ConsulRequest) -> Answered {
     let written = catalog.write(request, move |shown| {
         let mut names = BTreeMap::<&str, BTreeSet<&String>>::new();
         let on_nodes = shown.instances.iter().filter(|it| narrowing.keeps_node(ShownNode::of_instance(it)));
-        for instance in on_nodes.filter(|it| narrowing.keeps(&FlatServiceJson::new(it, shown.datacenter))) {
+        for instance in
+            on_nodes.filter(|it| narrowing.keeps(&FlatServiceJson::new(it, shown.datacenter, weight_scale(&[it]))))
+        {
             names.entry(instance.shown_name()).or_default().extend(&instance.document.tags);
         }
         Ok(ConsulReply::json(&names))
@@ -55,7 +57,8 @@ pub(crate) async fn service(request: &ConsulRequest) -> Answered {
     let narrowing = ListNarrowing::new(&request.query, &schemas::FLAT_SERVICE)?;
     let written = ReadCatalog::read(request, CatalogPart::Service(name)).await?.write(request, move |shown| {
         let chosen = shown.instances.iter().filter(|instance| narrowing.keeps_instance(instance));
-        let flat = chosen.map(|instance| FlatServiceJson::new(instance, shown.datacenter));
+        let scale = weight_scale(&shown.instances);
+        let flat = chosen.map(|instance| FlatServiceJson::new(instance, shown.datacenter, scale));
         Ok(ConsulReply::json(&flat.filter(|flat| narrowing.keeps(flat)).collect::<Vec<_>>()))
     });
     written.await

@@ -1,11 +1,12 @@
 //! The routes `health/…`: the instances that the caller may read, from any API, and their checks.
 
+use quorate_services::weights::WeightScale;
 use quorate_services::{Health, ListedInstance};
 use serde::Serialize;
 
 use crate::listed::{
     CatalogPart, CheckJson, ListNarrowing, NodeJson, ReadCatalog, ServiceJson, ShownNode, name_in_path, overall_health,
-    schemas,
+    schemas, weight_scale,
 };
 use crate::{Answered, ConsulReply, ConsulRequest};
 
@@ -18,11 +19,11 @@ struct HealthEntryJson<'a> {
 }
 
 impl<'a> HealthEntryJson<'a> {
-    fn new(instance: &'a ListedInstance, datacenter: &'a str) -> Self {
+    fn new(instance: &'a ListedInstance, datacenter: &'a str, scale: WeightScale) -> Self {
         let node = ShownNode::of_instance(instance);
         let mut checks = node.checks();
         checks.extend(CheckJson::all_of(instance));
-        Self { node: node.json(datacenter), service: ServiceJson::new(instance), checks }
+        Self { node: node.json(datacenter), service: ServiceJson::scaled(instance, scale), checks }
     }
 }
 
@@ -33,7 +34,8 @@ pub(crate) async fn service(request: &ConsulRequest) -> Answered {
     let narrowing = ListNarrowing::new(&request.query, &schemas::HEALTH_ENTRY)?;
     let written = ReadCatalog::read(request, CatalogPart::Service(name)).await?.write(request, move |shown| {
         let chosen = shown.instances.iter().filter(|it| overall_health(it) <= worst && narrowing.keeps_instance(it));
-        let entries = chosen.map(|instance| HealthEntryJson::new(instance, shown.datacenter));
+        let scale = weight_scale(&shown.instances);
+        let entries = chosen.map(|instance| HealthEntryJson::new(instance, shown.datacenter, scale));
         Ok(ConsulReply::json(&entries.filter(|entry| narrowing.keeps(entry)).collect::<Vec<_>>()))
     });
     written.await

@@ -3,6 +3,7 @@
 //! | file | job |
 //! |---|---|
 //! | `names` | the keys of the store for a client's key or prefix |
+//! | `instances` | the keys of discovery, which lists and recursive deletes skip |
 //! | `entry`, `reads` | entries, listings and their indexes |
 //! | `operation` | the operations of a request, and the rights that they need |
 //! | `plan`, `effect` | run operations in memory, and turn the result into one transaction |
@@ -13,6 +14,7 @@ mod commit;
 mod effect;
 mod entry;
 mod flaw;
+mod instances;
 mod names;
 mod operation;
 mod plan;
@@ -120,16 +122,20 @@ pub(crate) async fn delete(request: &ConsulRequest) -> Answered {
     refuse_conflict(request, &["cas", "recurse"])?;
     refuse_empty_part(request.rest())?;
     let root = KvRoot::of(request.door());
-    let spans = if request.has("recurse") {
-        root.prefix(request.rest())?.spans().collect()
+    let span = if request.has("recurse") {
+        let prefix = root.prefix(request.rest())?;
+        if prefix.among_instances().is_some() {
+            return decide(request, KeyOperation::DeleteTree(prefix)).await;
+        }
+        prefix.span()
     } else {
         let key = key_in_path(request, &root)?;
         if let Some(index) = request.number("cas")? {
             return decide(request, KeyOperation::OnKey(key, KeyVerb::Delete(Some(index)))).await;
         }
-        vec![Span::Key(key)]
+        Span::Key(key)
     };
-    commit::delete_plain(request, spans).await?;
+    commit::delete_plain(request, span).await?;
     Ok(ConsulReply::boolean(true))
 }
 

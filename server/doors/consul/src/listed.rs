@@ -5,7 +5,7 @@ mod query;
 pub(crate) use quorate_consul_wire::ListNarrowing;
 pub(crate) use quorate_consul_wire::listed::{
     CheckJson, EmptyJson, FlatServiceJson, MAINTENANCE_CHECK_PREFIX, NODE_CHECK, NODE_MAINTENANCE_CHECK, NodeJson,
-    ServiceJson, ShownNode, overall_health, schemas,
+    ServiceJson, ShownNode, overall_health, schemas, weight_scale,
 };
 use quorate_discovery::ListedHost;
 pub(crate) use quorate_discovery::member_instances;

@@ -95,7 +95,7 @@ impl NameServer {
     fn new(member: &Member, domains: Vec<Name>) -> Self {
         let method =
             Method { kind: Some(MethodKind::Unary), login: Login::Role(DNS_ROLE), ..Method::new("/dns/Query") };
-        Self { method: member.register(method), domains }
+        Self { method: member.register(method), domains: quorate_dns_wire::with_datacenter_names(domains) }
     }
 
     /// The answer to a query that came to the address `server` of this member. `None`: send no answer.

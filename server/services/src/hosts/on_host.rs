@@ -39,11 +39,11 @@ pub enum HostLoss {
 
 impl HostLoss {
     /// `None`: the loss has outlasted a protection. It counts no longer, also at members whose protection began later.
-    pub fn next(self, is_protected: bool) -> Option<Self> {
+    pub fn next(self, is_kept: bool, is_withheld: bool) -> Option<Self> {
         match self {
-            _ if is_protected => Some(Self::Kept),
-            Self::Noticed | Self::Counted => Some(Self::Counted),
-            Self::Kept => None,
+            _ if is_kept => Some(Self::Kept),
+            Self::Kept if !is_withheld => None,
+            Self::Noticed | Self::Counted | Self::Kept => Some(Self::Counted),
         }
     }
 }

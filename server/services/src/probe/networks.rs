@@ -16,6 +16,7 @@ use tokio::time::timeout;
 
 use super::{Outcome, ProbeFailure};
 use crate::check::Check;
+use crate::kept::PortState;
 
 /// A registration waits at most this long for DNS.
 const LOOKUP_MAX: Duration = Duration::from_secs(1);
@@ -71,7 +72,26 @@ impl CheckNetworks {
 
     /// Connects to the first allowed address of a host that answers.
     pub async fn connect(&self, host: &str, port: u16) -> Result<TcpStream, ProbeFailure> {
-        let allowed = self.allowed(host, port).await?;
+        Self::connect_to(self.allowed(host, port).await?).await
+    }
+
+    /// Connects to a port, and closes the connection again. The caller limits the time.
+    pub async fn port_state(&self, host: &str, port: u16) -> PortState {
+        if self.1.is_some() {
+            return match self.simulate(&Check { tcp: Some(format!("{host}:{port}")), ..Check::default() }).await {
+                Some(Outcome::Fail(_)) => PortState::Refused,
+                _ => PortState::Open,
+            };
+        }
+        let Ok(allowed) = self.allowed(host, port).await else { return PortState::Unknown };
+        match Self::connect_to(allowed).await {
+            Ok(_) => PortState::Open,
+            Err(failure) if failure.is_silence || port == 0 => PortState::Unknown,
+            Err(_) => PortState::Refused,
+        }
+    }
+
+    async fn connect_to(allowed: Vec<SocketAddr>) -> Result<TcpStream, ProbeFailure> {
         let mut failed = ProbeFailure::silence(String::new());
         for address in allowed {
             match TcpStream::connect(address).await {

@@ -140,20 +140,21 @@ async fn the_catalog_takes_nodes_instances_and_results_and_all_lists_show_them()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_weight_1_is_a_canary_only_in_a_service_with_weights() {
+async fn weights_come_back_as_they_were_sent_in_each_order() {
     let server = TestServer::single().await;
     let agent = TestAgent::at(&server);
-    let weights = |passing: u16| json!({"Weights": {"Passing": passing, "Warning": 1}});
-    // The weight 1 of the first instance in `old` is that of an earlier release.
-    let old = json!({"Weights": {"Passing": 1, "Warning": 0}});
-    for (name, first, wanted) in [("plain", json!({}), "100 100"), ("split", weights(9), "9 1"), ("old", old, "1 1")] {
-        register(&agent, service(name, &format!("{name}-a"), first)).await;
-        register(&agent, service(name, &format!("{name}-b"), weights(1))).await;
-        let listed = agent.get(&format!("catalog/service/{name}")).await.json();
-        assert_eq!(
-            format!("{} {}", listed[0]["ServiceWeights"]["Passing"], listed[1]["ServiceWeights"]["Passing"]),
-            wanted
-        );
+    let sent =
+        |passing: u16| if passing == 0 { json!({}) } else { json!({"Weights": {"Passing": passing, "Warning": 1}}) };
+    for pair in [0, 1, 9, 100].into_iter().flat_map(|first| [0, 1, 9, 100].map(|second| [first, second])) {
+        let name = format!("s{}-{}", pair[0], pair[1]);
+        for (id, passing) in ["a", "b"].into_iter().zip(pair) {
+            register(&agent, service(&name, &format!("{name}-{id}"), sent(passing))).await;
+        }
+        let (listed, wanted) = (agent.get(&format!("catalog/service/{name}")).await.json(), pair.map(|it| it.max(1)));
+        assert_eq!([0, 1].map(|nth| listed[nth]["ServiceWeights"]["Passing"].clone()), wanted.map(Value::from));
+        let request = quorate_proto::v1::ResolveRequest { service: name, ..Default::default() };
+        let native = crate::discovery_support::resolve(&server, request).await.instances;
+        assert_eq!([0, 1].map(|nth| native[nth].weight), wanted.map(|it| 100 * u32::from(it)));
     }
     server.stop().await;
 }

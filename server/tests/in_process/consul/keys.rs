@@ -175,9 +175,10 @@ async fn listings_have_odd_names_and_leave_out_the_instances() {
         assert_eq!(agent.get(&format!("kv/{path}?raw")).await.text(), path);
     }
     transact(&agent, [set("d//e", "")]).await.json();
-    for key in [&b"/"[..], b"/d/\xff", b"/services/web/a", b"plain"] {
+    for key in [&b"/"[..], b"/d/\xff", b"plain"] {
         native_put(&server, key, "native").await;
     }
+    super::services::register(&agent, super::services::service("web", "a", json!({}))).await;
     let below = ["d/", "d/../x", "d//e", "d/a/b", "d/sp ace+", "d/ä/z"];
     let all = [&below[..], &["dz", "services", "servicesx"]].concat();
     for (query, names) in [
@@ -187,7 +188,6 @@ async fn listings_have_odd_names_and_leave_out_the_instances() {
         ("d/?keys&seperator=/", &["d/", "d/../", "d//", "d/a/", "d/sp ace+", "d/ä/"]),
         ("d/s?keys&separator=ac", &["d/sp ac"]),
         ("services?keys", &["services", "servicesx"]),
-        ("services/?keys", &["services/web/a"]),
     ] {
         assert_eq!(agent.get(&format!("kv/{query}")).await.json(), json!(names), "{query}");
     }
@@ -195,7 +195,7 @@ async fn listings_have_odd_names_and_leave_out_the_instances() {
     let listed: Vec<_> =
         entries.as_array().unwrap().iter().map(|entry| json!([entry["Key"], entry["Flags"]])).collect();
     assert_eq!(listed, all.iter().map(|name| json!([name, u8::from(*name != "d//e")])).collect::<Vec<_>>());
-    for query in ["none", "none?raw", "none?recurse", "none?keys"] {
+    for query in ["none", "none?raw", "none?recurse", "none?keys", "services/?keys", "services/?recurse"] {
         let missing = agent.get(&format!("kv/{query}")).await;
         assert!(missing.status == 404 && missing.body.is_empty() && missing.index() > 0, "{missing:?}");
     }
@@ -213,8 +213,41 @@ async fn listings_have_odd_names_and_leave_out_the_instances() {
     transact(&agent, [bare("delete-tree", "")]).await.json();
     assert_eq!(native_keys(&server, "/").await, ["/", "/services/web/a"]);
     assert!(native_keys(&server, "quorate.flags").await.is_empty());
-    assert!(agent.delete("kv/services/?recurse").await.is_true());
-    assert_eq!(native_keys(&server, "/").await, ["/"]);
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lists_and_recursive_deletes_have_each_key_of_a_client_and_none_of_discovery() {
+    let server = TestServer::single().await;
+    let agent = TestAgent::at(&server);
+    for (name, id) in [("orders", "m"), ("web", "a"), ("web", "z")] {
+        super::services::register(&agent, super::services::service(name, id, json!({}))).await;
+    }
+    native_put(&server, "/services/web", r#"{"dns_ttl_s": 1}"#).await;
+    let of_discovery = native_keys(&server, "/services").await;
+    let names = ["", "/", "/a", "/orders", "/orders/", "/orders/a", "/orders/m/deep", "/orders/timeout", "/web/m", "x"];
+    let names = names.map(|name| format!("services{name}"));
+    for prefix in
+        ["", "s", "services", "services/", "services/o", "services/orders/", "services/orders/m", "services/web"]
+    {
+        for name in &names {
+            assert!(agent.put(&format!("kv/{name}?flags=3"), "5").await.is_true());
+        }
+        let (inside, outside): (Vec<_>, Vec<_>) = names.iter().partition(|name| name.starts_with(prefix));
+        assert_eq!(agent.get(&format!("kv/{prefix}?keys")).await.json(), json!(inside), "{prefix}");
+        let entries = agent.get(&format!("kv/{prefix}?recurse")).await.json();
+        assert_eq!(entries.as_array().unwrap().iter().map(|it| it["Key"].clone()).collect::<Value>(), json!(inside));
+        let folder = |name: &&String| name[prefix.len()..].find('/').map_or(name.len(), |at| prefix.len() + at + 1);
+        let mut folders: Vec<_> = inside.iter().map(|name| &name[..folder(name)]).collect();
+        folders.dedup();
+        assert_eq!(agent.get(&format!("kv/{prefix}?keys&separator=/")).await.json(), json!(folders), "{prefix}");
+
+        assert!(agent.delete(&format!("kv/{prefix}?recurse")).await.is_true());
+        assert_eq!(agent.get("kv/?keys").await.json(), json!(outside), "{prefix}");
+        let left = native_keys(&server, "/services").await;
+        assert!(of_discovery.iter().all(|key| left.contains(key)), "{prefix}: {left:?}");
+        assert_eq!(native_keys(&server, "quorate.flags").await.len(), outside.len(), "{prefix}");
+    }
     server.stop().await;
 }
 
@@ -275,7 +308,9 @@ async fn a_query_waits_for_a_change_of_its_own_answer() {
         ("app/?recurse", "other/d", ("DELETE", "app/dir/deep/")),
         ("app/?keys", "app/a", ("PUT", "app/dir/c")),
         ("app/?keys&separator=/", "app/dir/d", ("PUT", "app/a/below")),
-        ("?recurse", "services/web/b", ("DELETE", "app/dir/?recurse")),
+        ("app/?recurse", "services/web/b", ("DELETE", "app/dir/?recurse")),
+        ("services/?keys", "app/a", ("PUT", "services/web/c")),
+        ("?keys&separator=/", "app/a", ("DELETE", "services/?recurse")),
     ];
     for (round, (query, ignored, (verb, waking))) in cases.into_iter().enumerate() {
         let path = format!("kv/{query}");
@@ -305,7 +340,7 @@ async fn names_values_and_answers_have_limits() {
         assert!(agent.delete(&format!("kv/{}?recurse", name(4_095))).await.is_true());
     }
     for (verb, query) in [("PUT", ""), ("GET", ""), ("GET", "?keys"), ("DELETE", "?recurse")] {
-        agent.send(verb, &format!("kv/{}{query}", name(4_096)), "").await.is(400, "at most 4095");
+        agent.send(verb, &format!("kv/{}{query}", name(16_384)), "").await.is(400, "at most 16383");
     }
     for query in ["", "?cas=7"] {
         agent.put(&format!("kv/large{query}"), vec![0; (1 << 20) + 1]).await.is(413, "value-bytes-max");

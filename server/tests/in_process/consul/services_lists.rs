@@ -180,7 +180,7 @@ async fn an_instance_of_this_door_is_in_the_native_api_and_in_dns() {
     register(&agent, service("Web", "pg/p1", more)).await;
     let found = resolve(&server, v1::ResolveRequest { service: "web".into(), ..Default::default() }).await;
     let [native] = &found.instances[..] else { panic!("{found:?}") };
-    assert_eq!((&*native.address, native.weight, &*native.zone), ("10.0.0.7", 7, "eu-1"));
+    assert_eq!((&*native.address, native.weight, &*native.zone), ("10.0.0.7", 700, "eu-1"));
     assert!(native.id.starts_with("pg-p1-") && native.checks[0].id == "service:pg/p1", "{native:?}");
     let records = async || dig(dns, "v2.web.service.q.example SRV").await.answers();
     assert_eq!(records().await, ["1 7 80 0a000007.addr.q.example."]);

@@ -55,6 +55,7 @@ impl ListDoor {
                 .await?
                 .instances
                 .iter()
+                .filter(|it| !it.spare)
                 .map(|it| it.port as u16)
                 .collect(),
             Self::Dns => {

@@ -1,5 +1,6 @@
 //! A fleet registers, and lives through one episode of faults and deaths. Then it must be listed as it is, and rest.
 
+mod evidence;
 mod turnover;
 
 use std::sync::atomic::Ordering;
@@ -20,6 +21,7 @@ use crate::fleet::{BUSY, DIFFERENT, Fleet, Liveness, MASS, MIXED, TTL, UNPROTECT
 use crate::guests::raise_state_version;
 use crate::trace::Keep;
 use crate::world::World;
+use evidence::MassLoss;
 use turnover::Turnover;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -47,6 +49,8 @@ pub enum Episode {
     /// A member misses losses that are too far apart for a protection.
     Absence,
     Turnover(Turnover),
+    /// A mass loss, about which the ports of the instances tell more.
+    Evidence(MassLoss),
 }
 
 struct FleetRun<'a> {
@@ -67,6 +71,7 @@ impl Episode {
             4 | 20 => Self::Outage,
             5 => Self::Absence,
             9 => Self::Turnover(Turnover::CrashLoops),
+            13 => Self::Evidence(MassLoss::ALL[seed as usize / 32 % MassLoss::ALL.len()]),
             17 => Self::Turnover(Turnover::Deployment),
             25 => Self::Turnover(Turnover::CutBesideLoop),
             even if even % 2 == 0 => Self::Grey,
@@ -96,6 +101,7 @@ pub async fn run(world: &mut World) {
         Episode::Protection => run.protection().await,
         Episode::Absence => run.absence().await,
         Episode::Turnover(turnover) => run.turnover(turnover).await,
+        Episode::Evidence(loss) => run.evidence(loss).await,
     }
     run.until_true(HEALED_BOUND).await;
     run.rest().await;
@@ -127,6 +133,7 @@ impl FleetRun<'_> {
         raise_state_version(at).await;
         let (protection, mass) = match episode {
             Episode::Turnover(turnover) => (turnover::PROTECTION, turnover.replicas()),
+            Episode::Evidence(_) => (turnover::PROTECTION, 4),
             Episode::Random | Episode::Protection | Episode::Absence => (PROTECTION, 3),
             _ => (PROTECTION, 0),
         };
@@ -159,7 +166,11 @@ impl FleetRun<'_> {
 
     /// The kind of the instances of [`MASS`].
     fn liveness(&self) -> Liveness {
-        Liveness::ALL[self.world.plan.seed as usize % Liveness::ALL.len()]
+        match (Liveness::ALL[self.world.plan.seed as usize % Liveness::ALL.len()], Episode::of(self.world.plan.seed)) {
+            // A probed instance whose port answers is not lost.
+            (Liveness::Probe, Episode::Evidence(loss)) if loss != MassLoss::Vanished => Liveness::Lease,
+            (liveness, _) => liveness,
+        }
     }
 
     /// The member keeps its store, so it learns of earlier losses only from the records.

@@ -4,16 +4,16 @@
 //! - A field that asks for something which Quorate lacks is refused. The same field with only empty values is ignored,
 //!   because clients send their whole structures.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use quorate_services::endpoints::{ConsulEndpoints, NamedPort};
 use quorate_services::{ConsulOrigin, Document, TaggedAddress};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::check_definition::CheckDefinition;
-use crate::listed::ZONE;
+use crate::listed::{LOCALITY, ZONE};
 use crate::{Answered, ConsulError};
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -36,6 +36,8 @@ pub struct ServiceDefinition {
     pub weights: WeightsDefinition,
     pub tagged_addresses: BTreeMap<String, AddressDefinition>,
     pub enable_tag_override: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub locality: Option<Locality>,
     pub check: Option<CheckDefinition>,
     pub checks: Vec<CheckDefinition>,
     pub kind: String,
@@ -57,6 +59,13 @@ pub struct WeightsDefinition {
 pub struct AddressDefinition {
     pub address: String,
     pub port: u16,
+}
+
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Locality {
+    pub region: String,
+    pub zone: String,
 }
 
 /// Whether a value has anything but the zero values of Go.
@@ -125,8 +134,13 @@ impl ServiceDefinition {
         }
         let endpoints = ConsulEndpoints { ports: self.ports, socket_path: self.socket_path };
         document.set_consul_endpoints(&endpoints).map_err(ConsulError::invalid)?;
-        let mut seen = BTreeSet::new();
-        document.tags = self.tags.iter().filter(|tag| !tag.is_empty() && seen.insert(*tag)).cloned().collect();
+        document.set_consul_tags(self.tags);
+        if self.address.trim().is_empty() {
+            document.set_default_address();
+        }
+        if let Some(Locality { region, zone }) = self.locality.filter(|it| *it != Locality::default()) {
+            document.note_sent(LOCALITY, json!({"Region": region, "Zone": zone}));
+        }
         document.zone = self.meta.get(ZONE).cloned().unwrap_or_default();
         document.metadata = self.meta;
         let tagged = self.tagged_addresses.into_iter();

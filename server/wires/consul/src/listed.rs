@@ -1,7 +1,8 @@
 //! Instances as Consul's nodes, services and checks. `schemas` has their selectors.
 //!
 //! Invariants:
-//! - The JSON of an instance depends on no other instance. So the index of its service covers it.
+//! - The JSON of an instance depends on no instance of another service. So the index of its service covers it.
+//! - `agent/…` shows an instance as it was registered, so that a program which compares finds no difference.
 //! - The worst check of an instance and its node is as bad as its health in the native API.
 
 mod node;
@@ -11,8 +12,10 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use quorate_services::endpoints::{ConsulEndpoints, NamedPort};
+use quorate_services::weights::WeightScale;
 use quorate_services::{Check, Health, ListedInstance};
 use serde::Serialize;
+use serde_json::Value;
 
 pub use node::{NodeJson, ShownNode};
 
@@ -24,6 +27,8 @@ pub const MAINTENANCE_CHECK_PREFIX: &str = "_service_maintenance:";
 pub const NATIVE_CHECK_PREFIX: &str = "quorate:";
 /// The key of `Meta` that is the zone of an instance.
 pub const ZONE: &str = "zone";
+/// The part of a registration that has `Locality`.
+pub const LOCALITY: &str = "locality";
 const NO_REASON: &str =
     "Maintenance mode is enabled for this service, but no reason was provided. This is a default message.";
 
@@ -43,7 +48,7 @@ pub struct ServiceJson<'a> {
     #[serde(rename = "ID")]
     id: &'a str,
     service: &'a str,
-    tags: &'a [String],
+    tags: Cow<'a, [String]>,
     address: &'a str,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     tagged_addresses: BTreeMap<&'a str, AddressJson<'a>>,
@@ -55,6 +60,8 @@ pub struct ServiceJson<'a> {
     socket_path: String,
     weights: WeightsJson,
     enable_tag_override: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    locality: Option<&'a Value>,
     /// An agent shows none.
     #[serde(flatten)]
     indexes: Option<IndexesJson>,
@@ -75,7 +82,7 @@ pub struct FlatServiceJson<'a> {
     #[serde(rename = "ServiceID")]
     service_id: &'a str,
     service_name: &'a str,
-    service_tags: &'a [String],
+    service_tags: Cow<'a, [String]>,
     service_address: &'a str,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     service_tagged_addresses: BTreeMap<&'a str, AddressJson<'a>>,
@@ -87,6 +94,8 @@ pub struct FlatServiceJson<'a> {
     service_socket_path: String,
     service_weights: WeightsJson,
     service_enable_tag_override: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    service_locality: Option<&'a Value>,
     #[serde(flatten)]
     indexes: Option<IndexesJson>,
 }
@@ -146,6 +155,10 @@ pub fn overall_health(instance: &ListedInstance) -> Health {
     causes.filter(|_| document.consul.is_some()).fold(document.health(), Health::max)
 }
 
+pub fn weight_scale(instances: &[&ListedInstance]) -> WeightScale {
+    WeightScale::of_consul(instances.iter().flat_map(|instance| instance.document.shares()))
+}
+
 impl IndexesJson {
     fn of(instance: &ListedInstance) -> Self {
         Self { create_index: instance.meta.create_revision.get(), modify_index: instance.meta.mod_revision.get() }
@@ -154,7 +167,14 @@ impl IndexesJson {
 
 impl<'a> ServiceJson<'a> {
     pub fn new(instance: &'a ListedInstance) -> Self {
-        Self { indexes: Some(IndexesJson::of(instance)), ..Self::of_agent(instance) }
+        Self::scaled(instance, weight_scale(&[instance]))
+    }
+
+    /// For a list of one service, whose weights clients compare.
+    pub fn scaled(instance: &'a ListedInstance, scale: WeightScale) -> Self {
+        let [passing, warning] = instance.document.shares().map(|share| scale.apply(share));
+        let (weights, indexes) = (WeightsJson { passing, warning }, Some(IndexesJson::of(instance)));
+        Self { weights, indexes, ..Self::of_agent(instance) }
     }
 
     pub fn of_agent(instance: &'a ListedInstance) -> Self {
@@ -165,12 +185,12 @@ impl<'a> ServiceJson<'a> {
         }
         let ConsulEndpoints { ports, socket_path } = document.consul_endpoints();
         let tagged = origin.into_iter().flat_map(|origin| &origin.tagged_addresses);
-        let warning = origin.map_or(document.weight, |origin| origin.warning_weight);
+        let (passing, warning) = document.consul_weights().unwrap_or((1, 1));
         Self {
             id: instance.shown_id(),
             service: instance.shown_name(),
-            tags: &document.tags,
-            address: &document.address,
+            tags: document.consul_tags(),
+            address: document.consul_address(),
             tagged_addresses: tagged
                 .map(|(tag, at)| (&**tag, AddressJson { address: &at.address, port: at.port }))
                 .collect(),
@@ -178,7 +198,8 @@ impl<'a> ServiceJson<'a> {
             port: document.port,
             ports,
             socket_path,
-            weights: WeightsJson { passing: document.weight, warning },
+            weights: WeightsJson { passing, warning },
+            locality: document.sent(LOCALITY),
             enable_tag_override: origin.is_some_and(|origin| origin.enable_tag_override),
             indexes: None,
         }
@@ -186,8 +207,8 @@ impl<'a> ServiceJson<'a> {
 }
 
 impl<'a> FlatServiceJson<'a> {
-    pub fn new(instance: &'a ListedInstance, datacenter: &'a str) -> Self {
-        let (node, service) = (ShownNode::of_instance(instance), ServiceJson::new(instance));
+    pub fn new(instance: &'a ListedInstance, datacenter: &'a str, scale: WeightScale) -> Self {
+        let (node, service) = (ShownNode::of_instance(instance), ServiceJson::scaled(instance, scale));
         Self {
             id: node.id(),
             node: node.name,
@@ -207,6 +228,7 @@ impl<'a> FlatServiceJson<'a> {
             service_socket_path: service.socket_path,
             service_weights: service.weights,
             service_enable_tag_override: service.enable_tag_override,
+            service_locality: service.locality,
             indexes: service.indexes,
         }
     }

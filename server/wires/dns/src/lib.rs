@@ -27,7 +27,7 @@ use quorate_base::net::socket::pause_after;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, Interest};
 use tokio::time::timeout;
 
-pub use server::{Lookup, Transport, failure, query_head};
+pub use server::{Lookup, Transport, failure, query_head, with_datacenter_names};
 pub use source::{LookupFailure, NameSource};
 
 /// UDP queries that are in progress at the same time.
@@ -75,7 +75,7 @@ impl Sockets {
         domains: Vec<Name>,
         udp_bytes_max: u16,
     ) -> io::Result<impl Future<Output = ()> + Send> {
-        let state = prepare(&self.udp)?;
+        let (state, domains) = (prepare(&self.udp)?, with_datacenter_names(domains));
         let (udp, tcp) = (tokio::net::UdpSocket::from_std(self.udp)?, tokio::net::TcpListener::from_std(self.tcp)?);
         Ok(async move {
             let (source, domains) = (&*source, &domains[..]);

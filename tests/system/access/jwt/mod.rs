@@ -11,6 +11,7 @@
 //! | etcd #12385, #21909 | watches broke at the expiry | `a_renewed_token_file_keeps_a_lock_and_a_watch` |
 //! | Keycloak #42816 | an administrator's URL got the server's token | `an_issuer_gets_no_credentials_and_only_sound_keys_are_stored` |
 
+mod agent;
 mod callers;
 mod doors;
 mod flood;

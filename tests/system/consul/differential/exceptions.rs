@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Value as Json, json};
+use serde_json::Value as Json;
 
 use super::compare::Difference;
 use super::step::{HOSTS, Step, operations};
@@ -18,9 +18,7 @@ pub enum Exception {
     OnlyHolder,
     SameInstance,
     NodeWithoutRecord,
-    DefaultAddress,
     ServiceConsul,
-    DefaultWeight,
     ServicesAreNoKeys,
     RefusedRoutes,
     RefusedFields,
@@ -32,7 +30,6 @@ pub enum Exception {
     InstanceIndexes,
     ChecksFollowInstance,
     Maintenance,
-    TagsAreASet,
     OnlyGivenAddresses,
     RawIsText,
     SessionNode,
@@ -52,10 +49,8 @@ impl Exception {
         (Self::OnlyHolder, "An id that the caller's host lacks reaches the one instance with that id"),
         (Self::SameInstance, "An equal id, address and port are one instance"),
         (Self::NodeWithoutRecord, "A node has only the fields that were registered"),
-        (Self::DefaultAddress, "An instance without `Address` gets that of its host"),
         (Self::ServiceConsul, "The service `consul` lists the members"),
-        (Self::DefaultWeight, "The default weight is 100"),
-        (Self::ServicesAreNoKeys, "The keys below `services/` are the instances"),
+        (Self::ServicesAreNoKeys, "A read of one key below `services/` can find an instance"),
         (Self::RefusedRoutes, "Routes get 501"),
         (Self::RefusedFields, "Fields get 400"),
         (Self::LockIndexStays, "A plain put keeps `LockIndex`"),
@@ -66,7 +61,6 @@ impl Exception {
         (Self::InstanceIndexes, "An instance, its checks and its node share their indexes"),
         (Self::ChecksFollowInstance, "A check shows the current name and tags of its instance"),
         (Self::Maintenance, "Maintenance outlasts `?replace-existing-checks`"),
-        (Self::TagsAreASet, "Empty and repeated tags are dropped"),
         (Self::OnlyGivenAddresses, "`TaggedAddresses` has only the registered entries"),
         (Self::RawIsText, "`?raw` is always `text/plain`"),
         (Self::SessionNode, "The `Node` of a session need not exist"),
@@ -202,10 +196,6 @@ impl History {
             "TaggedAddresses" | "ServiceTaggedAddresses" if got.is_none() => {
                 let is_added = |name: &String| ["lan_ipv4", "wan_ipv4"].contains(&name.as_str());
                 (*expected)?.as_object()?.keys().all(is_added).then_some(Exception::OnlyGivenAddresses)
-            }
-            "Address" | "ServiceAddress" if difference.is("", "~.invalid") => Some(Exception::DefaultAddress),
-            "Passing" | "Warning" if (*expected, *got) == (Some(&json!(1)), Some(&json!(100))) => {
-                Some(Exception::DefaultWeight)
             }
             _ => None,
         }

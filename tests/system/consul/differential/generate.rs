@@ -42,7 +42,7 @@ pub const VERBS: [&str; 12] = [
 const INSTANCES: [(&str, &str); 4] = [("~-web", "~-web"), ("~-web", "~-web"), ("~:w/2", "~-web"), ("~-Db1", "~-Db")];
 const NAMES: [&str; 5] = ["~-web", "~-web", "~-WEB", "~-Db", "~-none"];
 const STATUSES: [&str; 4] = ["passing", "passing", "warning", "critical"];
-const TAGS: [&[&str]; 4] = [&[], &["v1"], &["v1", "Blue"], &["traefik.rule=Host(`a`)", "v1"]];
+const TAGS: [&[&str]; 5] = [&[], &["v1"], &["v1", "", "v1"], &["v1", "Blue"], &["traefik.rule=Host(`a`)", "v1"]];
 const SERVICE_FILTERS: [&str; 9] = [
     "v1+in+@Tags",
     "@Tags+is+empty",
@@ -237,7 +237,7 @@ impl Dice {
             "Port": self.pick(&[80, 80, 0, 65_535]),
             "Tags": self.pick(&TAGS),
             "Meta": self.pick(&[None, Some("prod"), Some("test")]).map(|env| json!({"env": env, "zone": "east"})),
-            "Weights": {"Passing": self.pick(&[1, 1, 30]), "Warning": self.pick(&[0, 1, 1])},
+            "Weights": {"Passing": self.pick(&[1, 1, 30, 100]), "Warning": self.pick(&[0, 1, 1, 100])},
             "EnableTagOverride": false,
         });
         if self.one_in(4) {

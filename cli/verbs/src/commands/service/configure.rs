@@ -65,12 +65,15 @@ pub async fn run(args: ConfigureArgs, client: &Client, output: Output) -> Result
         };
         put.await?;
     }
-    let (settings, others) = ServiceSettings::read(Json::Object(document.clone()).to_string().as_bytes());
+    let text = Json::Object(document.clone()).to_string();
+    let ((settings, others), weights) =
+        (ServiceSettings::read(text.as_bytes()), ServiceSettings::weights(text.as_bytes()));
     faults.extend(others);
     if output.is_json() {
         let ServiceSettings { protect_share, protect_for_s, dns_ttl_s } = settings;
         return output.json(&json!({
             "protect_share": protect_share, "protect_for_s": protect_for_s, "dns_ttl_s": dns_ttl_s, "faults": faults,
+            "weights": weights,
         }));
     }
     for fault in &faults {
@@ -82,7 +85,8 @@ pub async fn run(args: ConfigureArgs, client: &Client, output: Output) -> Result
     };
     line("protect_share", settings.protect_share.to_string())?;
     line("protect_for_s", settings.protect_for_s.to_string())?;
-    line("dns_ttl_s", settings.dns_ttl_s.to_string())
+    line("dns_ttl_s", settings.dns_ttl_s.to_string())?;
+    weights.iter().try_for_each(|(id, weight)| output.line(&format!("weights.{} = {weight}", printable(id.as_bytes()))))
 }
 
 fn changes(args: &ConfigureArgs) -> Map<String, Json> {

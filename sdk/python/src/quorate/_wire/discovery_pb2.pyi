@@ -170,7 +170,7 @@ class HostsResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., hosts: _Optional[_Iterable[_Union[Host, _Mapping]]] = ..., more: bool = ..., proxies: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Instance(_message.Message):
-    __slots__ = ["absent", "address", "checks", "consul_id", "create_revision", "expired", "health", "health_note", "host", "id", "lease_id", "malformed", "metadata", "mod_revision", "port", "service", "tags", "warning_weight", "weight", "zone"]
+    __slots__ = ["absent", "address", "checks", "consul_id", "create_revision", "expired", "health", "health_note", "host", "id", "lease_id", "malformed", "metadata", "mod_revision", "port", "service", "spare", "tags", "warning_weight", "weight", "zone"]
     class MetadataEntry(_message.Message):
         __slots__ = ["key", "value"]
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -194,6 +194,7 @@ class Instance(_message.Message):
     MOD_REVISION_FIELD_NUMBER: _ClassVar[int]
     PORT_FIELD_NUMBER: _ClassVar[int]
     SERVICE_FIELD_NUMBER: _ClassVar[int]
+    SPARE_FIELD_NUMBER: _ClassVar[int]
     TAGS_FIELD_NUMBER: _ClassVar[int]
     WARNING_WEIGHT_FIELD_NUMBER: _ClassVar[int]
     WEIGHT_FIELD_NUMBER: _ClassVar[int]
@@ -214,11 +215,12 @@ class Instance(_message.Message):
     mod_revision: int
     port: int
     service: str
+    spare: bool
     tags: _containers.RepeatedScalarFieldContainer[str]
     warning_weight: int
     weight: int
     zone: str
-    def __init__(self, service: _Optional[str] = ..., id: _Optional[str] = ..., address: _Optional[str] = ..., port: _Optional[int] = ..., tags: _Optional[_Iterable[str]] = ..., metadata: _Optional[_Mapping[str, str]] = ..., weight: _Optional[int] = ..., zone: _Optional[str] = ..., health: _Optional[_Union[Health, str]] = ..., checks: _Optional[_Iterable[_Union[HealthCheck, _Mapping]]] = ..., health_note: _Optional[str] = ..., host: _Optional[str] = ..., create_revision: _Optional[int] = ..., mod_revision: _Optional[int] = ..., lease_id: _Optional[int] = ..., malformed: _Optional[str] = ..., expired: bool = ..., absent: bool = ..., consul_id: _Optional[str] = ..., warning_weight: _Optional[int] = ...) -> None: ...
+    def __init__(self, service: _Optional[str] = ..., id: _Optional[str] = ..., address: _Optional[str] = ..., port: _Optional[int] = ..., tags: _Optional[_Iterable[str]] = ..., metadata: _Optional[_Mapping[str, str]] = ..., weight: _Optional[int] = ..., zone: _Optional[str] = ..., health: _Optional[_Union[Health, str]] = ..., checks: _Optional[_Iterable[_Union[HealthCheck, _Mapping]]] = ..., health_note: _Optional[str] = ..., host: _Optional[str] = ..., create_revision: _Optional[int] = ..., mod_revision: _Optional[int] = ..., lease_id: _Optional[int] = ..., malformed: _Optional[str] = ..., expired: bool = ..., absent: bool = ..., consul_id: _Optional[str] = ..., warning_weight: _Optional[int] = ..., spare: bool = ...) -> None: ...
 
 class Leave(_message.Message):
     __slots__ = []

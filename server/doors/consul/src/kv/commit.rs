@@ -82,8 +82,8 @@ pub(super) async fn put_plain(request: &ConsulRequest, key: &Key, value: Bytes) 
     }
 }
 
-pub(super) async fn delete_plain(request: &ConsulRequest, spans: Vec<Span>) -> Answered<()> {
-    submit(&request.call, Txn { then: spans.into_iter().flat_map(removal).collect(), ..Txn::default() }).await?;
+pub(super) async fn delete_plain(request: &ConsulRequest, span: Span) -> Answered<()> {
+    submit(&request.call, Txn { then: removal(span), ..Txn::default() }).await?;
     Ok(())
 }
 
@@ -170,7 +170,11 @@ async fn attempt(
 }
 
 fn reads_tree(operations: &[KeyOperation]) -> bool {
-    operations.iter().any(|operation| matches!(operation, KeyOperation::GetTree(_)))
+    operations.iter().any(|operation| match operation {
+        KeyOperation::GetTree(_) => true,
+        KeyOperation::DeleteTree(prefix) => prefix.among_instances().is_some(),
+        KeyOperation::OnKey(..) | KeyOperation::Malformed(_) => false,
+    })
 }
 
 fn needs(operations: &[KeyOperation]) -> Needs {

@@ -77,6 +77,12 @@ impl KeyPlan {
         if !DoorFlaw::UncomparedTree.is_planted() {
             compares.extend(self.tree_compares()?);
         }
+        compares.extend(merged(&self.scanned_trees).into_iter().map(|range| Compare {
+            span: span_of(range),
+            empty_as_missing: false,
+            relation: Relation::Less,
+            target: Target::CreateRevision(self.revision.next()),
+        }));
         if self.may_compare_sessions && !DoorFlaw::UncomparedSession.is_planted() {
             let sessions: BTreeSet<_> = self.keys.values().flat_map(PlannedKey::passing_holders).collect();
             compares.extend(sessions.into_iter().map(|session| Compare::equal(session.key(), Target::Exists(true))));

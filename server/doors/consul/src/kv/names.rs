@@ -2,7 +2,6 @@
 //!
 //! Invariants:
 //! - A name is appended to the root as it is. `..` and `//` have no meaning, so no name leaves the root.
-//! - A prefix shorter than `/services/` leaves out the instances. Otherwise a recursive delete would remove them all.
 
 use bytes::Bytes;
 use quorate_member::Needs;
@@ -10,11 +9,8 @@ use quorate_member::watch::Scope;
 use quorate_proto::{Key, Path, Revision};
 use quorate_state::command::Span;
 
+use super::instances::{AFTER_INSTANCES, INSTANCES};
 use crate::{Answered, ConsulError, DoorParts};
-
-const INSTANCES: &[u8] = b"/services/";
-/// The first key after all instances: `0` follows `/`.
-const AFTER_INSTANCES: &[u8] = b"/services0";
 
 /// `start <= key < end`.
 pub(super) type KeyRange = (Bytes, Bytes);
@@ -33,8 +29,7 @@ pub(crate) struct KeyPrefix {
     pub(super) root: KvRoot,
     /// The root and the client's prefix.
     pub(super) start: Key,
-    /// One range, or two around the instances. They are in order.
-    pub(super) ranges: Vec<KeyRange>,
+    pub(super) range: KeyRange,
 }
 
 impl KvRoot {
@@ -59,19 +54,11 @@ impl KvRoot {
         let first = if text.is_empty() { Key::after(start.as_bytes()).into() } else { start.to_bytes() };
         // A prefix begins with `/`, so it has an end.
         let end = Key::prefix_end(start.as_bytes()).unwrap_or_default();
-        let ranges = if hides_instances(&start) {
-            vec![(first, Bytes::from_static(INSTANCES)), (Bytes::from_static(AFTER_INSTANCES), end)]
-        } else {
-            vec![(first, end)]
-        };
-        Ok(KeyPrefix { root: self.clone(), start, ranges })
+        Ok(KeyPrefix { root: self.clone(), start, range: (first, end) })
     }
 
-    /// The prefix `a/` for `a/b` and `a/b/`. It has all their keys, so the instances are their own parent.
+    /// The prefix `a/` for `a/b` and `a/b/`. It has all their keys.
     pub fn parent_of(&self, text: &str) -> Answered<KeyPrefix> {
-        if self.key(text)?.as_bytes() == INSTANCES {
-            return self.prefix(text);
-        }
         let name = text.strip_suffix('/').unwrap_or(text);
         self.prefix(name.rfind('/').map_or("", |slash| &name[..=slash]))
     }
@@ -82,14 +69,14 @@ impl KvRoot {
     }
 }
 
-fn hides_instances(start: &Key) -> bool {
-    INSTANCES.starts_with(start.as_bytes()) && start.as_bytes() != INSTANCES
-}
-
 impl KeyPrefix {
-    /// The longer prefix that this one leaves out.
-    pub(super) fn except(&self) -> Option<&'static [u8]> {
-        hides_instances(&self.start).then_some(INSTANCES)
+    /// The part of the range in which keys of discovery can lie.
+    pub(super) fn among_instances(&self) -> Option<KeyRange> {
+        let start = self.range.0.clone().max(Bytes::from_static(INSTANCES));
+        let end = self.range.1.clone().min(Bytes::from_static(AFTER_INSTANCES));
+        let below = self.start.as_bytes().strip_prefix(INSTANCES).unwrap_or_default();
+        let is_deeper = !below.starts_with(b"@") && below.split(|byte| *byte == b'/').count() > 2;
+        (start < end && !is_deeper).then_some((start, end))
     }
 
     /// Whether the client has sent the empty prefix.
@@ -97,16 +84,20 @@ impl KeyPrefix {
         self.root.name(self.start.as_bytes()).is_none()
     }
 
-    pub(super) fn spans(&self) -> impl Iterator<Item = Span> {
-        self.ranges.iter().cloned().map(span_of)
+    pub(super) fn span(&self) -> Span {
+        span_of(self.range.clone())
+    }
+
+    pub(super) fn contains(&self, key: &Key) -> bool {
+        is_within(std::slice::from_ref(&self.range), key)
     }
 
     pub(super) fn reading(&self) -> Needs {
-        Needs::All(self.spans().map(Needs::Keys).collect())
+        Needs::Keys(self.span())
     }
 
     pub(super) fn scope(&self) -> Scope {
-        Scope::AnyOf(self.ranges.iter().cloned().map(|(start, end)| Scope::Range { start, end: Some(end) }).collect())
+        Scope::Range { start: self.range.0.clone(), end: Some(self.range.1.clone()) }
     }
 }
 

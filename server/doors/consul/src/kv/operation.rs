@@ -81,7 +81,7 @@ impl KeyOperation {
         let access = if self.written_key().is_some() { Access::ReadWrite } else { Access::Read };
         let spans = match self {
             Self::OnKey(key, _) => vec![Span::Key(key.clone())],
-            Self::GetTree(prefix) | Self::DeleteTree(prefix) => prefix.spans().collect(),
+            Self::GetTree(prefix) | Self::DeleteTree(prefix) => vec![prefix.span()],
             Self::Malformed(_) => Vec::new(),
         };
         spans.into_iter().map(|span| Right::Keys { span, access }).collect()

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use bytes::Bytes;
-use quorate_member::StoreView;
 use quorate_member::holds::{self, FlagsRecord, LEASED_FLAGS, SessionId};
+use quorate_member::{StoreView, scan};
 use quorate_proto::{Key, Revision};
 use quorate_state::holds::{flags_key, held_key};
 use quorate_state::outcome::KeyValue;
@@ -18,6 +18,7 @@ use quorate_state::versions;
 use quorate_state::view::ReadError;
 
 use super::entry::{AnswerSize, KeyEntry};
+use super::instances::is_of_discovery;
 use super::names::{KeyPrefix, KeyRange, KvRoot, is_within};
 use super::operation::{KeyCondition, KeyOperation, KeyVerb, KeyWrite, SessionText};
 use super::reads::{record_at, visit_entries};
@@ -76,6 +77,8 @@ pub(super) struct KeyPlan {
     pub may_compare_sessions: bool,
     pub keys: BTreeMap<Key, PlannedKey>,
     pub deleted_trees: Vec<KeyRange>,
+    /// The ranges in which a delete has looked for keys of discovery. A new key there could be one.
+    pub scanned_trees: Vec<KeyRange>,
     /// The trees that were read, and the stored keys in them.
     pub read_trees: Vec<KeyRange>,
     pub tree_keys: Vec<Key>,
@@ -106,7 +109,7 @@ impl KeyPlan {
                     Err(refusal) => plan.refusals.push((position, refusal)),
                 },
                 KeyOperation::GetTree(prefix) => plan.get_tree(view, prefix)?,
-                KeyOperation::DeleteTree(prefix) => plan.delete_tree(prefix),
+                KeyOperation::DeleteTree(prefix) => plan.delete_tree(view, prefix)?,
                 KeyOperation::Malformed(text) => plan.refusals.push((position, OpRefusal::Invalid(text.clone()))),
             }
             if plan.size.check().is_err() {
@@ -159,21 +162,44 @@ impl KeyPlan {
             }
             fits
         })?;
-        let planned = self.keys.iter().filter(|(key, _)| is_within(&prefix.ranges, key));
+        let planned = self.keys.iter().filter(|(key, _)| prefix.contains(key));
         for entry in planned.filter_map(|(_, planned)| planned.current.clone()) {
             self.size.add(entry.json_bytes());
             entries.push(entry);
         }
         entries.sort_by(|left, right| left.name.cmp(&right.name));
         self.results.extend(entries.into_iter().map(|entry| PlannedResult { entry, exists: true }));
-        self.read_trees.extend(prefix.ranges.iter().cloned());
+        self.read_trees.push(prefix.range.clone());
         Ok(())
     }
 
-    fn delete_tree(&mut self, prefix: &KeyPrefix) {
-        let inside = self.keys.iter_mut().filter(|(key, _)| is_within(&prefix.ranges, key));
-        inside.for_each(|(_, planned)| planned.delete());
-        self.deleted_trees.extend(prefix.ranges.iter().cloned());
+    fn delete_tree(&mut self, view: &StoreView<'_>, prefix: &KeyPrefix) -> Result<(), ReadError> {
+        let (mut start, end) = prefix.range.clone();
+        if let Some(shared) = prefix.among_instances() {
+            // The keys between two keys of discovery go as one range.
+            let (mut has_keys, mut owned) = (start < shared.0, Ok(false));
+            scan(view, shared.clone(), None, |kv| {
+                owned = is_of_discovery(view, &kv);
+                if matches!(owned, Ok(true)) {
+                    let first = std::mem::replace(&mut start, Key::after(kv.key.as_bytes()).into());
+                    self.deleted_trees.extend(std::mem::take(&mut has_keys).then(|| (first, kv.key.to_bytes())));
+                } else {
+                    has_keys = true;
+                }
+                owned.is_ok()
+            })?;
+            owned?;
+            self.scanned_trees.push(shared);
+        }
+        self.deleted_trees.push((start, end));
+        let is_deleted = |key: &Key, planned: &PlannedKey| {
+            prefix.contains(key) && (planned.is_written() || is_within(&self.deleted_trees, key))
+        };
+        self.keys
+            .iter_mut()
+            .filter(|(key, planned)| is_deleted(key, planned))
+            .for_each(|(_, planned)| planned.delete());
+        Ok(())
     }
 }
 

@@ -4,7 +4,7 @@
 //! - A change of a flags record also puts its key. So the revisions of keys and directories cover the whole answer.
 //! - A listing stops at the size limit of an answer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate_member::{StoreView, scan};
@@ -12,10 +12,12 @@ use quorate_proto::Key;
 use quorate_state::command::{RangeQuery, Span};
 use quorate_state::holds::{flags_key, flags_span};
 use quorate_state::outcome::KeyValue;
+use quorate_state::prefixes::folder_of;
 use quorate_state::view::ReadError;
 use serde::Serialize;
 
 use super::entry::{AnswerSize, KeyEntry};
+use super::instances::{INSTANCES, is_of_discovery};
 use super::names::{KeyPrefix, KvRoot, span_of};
 use crate::{Answered, ConsulError, Indexed};
 
@@ -45,7 +47,7 @@ pub(super) fn record_at(view: &StoreView<'_>, record_key: Option<Key>) -> Result
 }
 
 pub(super) fn entries(view: &StoreView<'_>, prefix: &KeyPrefix) -> Result<Indexed<ListingJson>, ReadError> {
-    let mut index = view.names_revision(prefix.start.as_bytes(), prefix.except())?;
+    let mut index = view.names_revision(prefix.start.as_bytes(), None)?;
     let mut list = JsonList::default();
     visit_entries(view, prefix, |_, entry| {
         index = index.max(entry.modified);
@@ -60,12 +62,25 @@ pub(super) fn names(
     prefix: &KeyPrefix,
     separator: &[u8],
 ) -> Result<Indexed<ListingJson>, ReadError> {
-    let (start, except) = (prefix.start.as_bytes(), prefix.except());
-    let index = if separator == b"/" { view.home_revision(start)? } else { view.names_revision(start, except)? };
-    let mut list = JsonList::default();
-    view.visit_names(start, separator, except, |key| {
-        prefix.root.name(key).is_none_or(|name| list.add(&name, key.len() + size_of::<String>()))
+    let (start, shared) = (prefix.start.as_bytes(), prefix.among_instances());
+    let mut index = if separator == b"/" { view.home_revision(start)? } else { view.names_revision(start, None)? };
+    // Only its value tells a key of a client from an instance.
+    let mut among_instances = BTreeSet::new();
+    if let Some(range) = shared.clone() {
+        index = index.max(view.names_revision(if start.starts_with(INSTANCES) { start } else { INSTANCES }, None)?);
+        let mut size = AnswerSize::default();
+        visit_entries(view, &KeyPrefix { range, ..prefix.clone() }, |key, _| {
+            let name = folder_of(key.as_bytes(), start.len(), separator).unwrap_or(key.as_bytes());
+            !among_instances.insert(name.to_vec()) || size.add(name.len() + size_of::<String>())
+        })?;
+    }
+    let (mut list, mut waiting) = (JsonList::default(), among_instances.iter().peekable());
+    let mut add =
+        |key: &[u8]| prefix.root.name(key).is_none_or(|name| list.add(&name, key.len() + size_of::<String>()));
+    view.visit_names(start, separator, shared.map(|_| INSTANCES), |key| {
+        std::iter::from_fn(|| waiting.next_if(|name| &name[..] <= key)).all(|name| name == key || add(name)) && add(key)
     })?;
+    waiting.all(|name| add(name));
     let value = list.end().map(|json| json.or_else(|| prefix.is_root().then(|| vec![Bytes::from_static(b"[]")])));
     Ok(Indexed { value, index, revision: view.revision() })
 }
@@ -111,30 +126,26 @@ pub(super) fn visit_entries(
     prefix: &KeyPrefix,
     mut visit: impl FnMut(&Key, KeyEntry) -> bool,
 ) -> Result<(), ReadError> {
-    for (mut start, end) in prefix.ranges.iter().cloned() {
-        loop {
-            let all = RangeQuery::all(span_of((start.clone(), end.clone())));
-            let step = view.range(&RangeQuery { limit: Some(STEP_KEYS), bytes_max: Some(STEP_BYTES), ..all })?;
-            let Some(last) = step.kvs.last() else { break };
-            let next = Bytes::from(Key::after(last.key.as_bytes()));
-            let records = records_of(view, &span_of((start, next.clone())))?;
-            for kv in &step.kvs {
-                let Some(name) = prefix.root.name(kv.key.as_bytes()) else { continue };
-                let record = if records.is_empty() { None } else { flags_key(&kv.key) };
-                if !visit(
-                    &kv.key,
-                    KeyEntry::of(view, &prefix.root, name, kv, record.and_then(|record| records.get(&record)))?,
-                ) {
-                    return Ok(());
-                }
+    let (mut start, end) = prefix.range.clone();
+    loop {
+        let all = RangeQuery::all(span_of((start.clone(), end.clone())));
+        let step = view.range(&RangeQuery { limit: Some(STEP_KEYS), bytes_max: Some(STEP_BYTES), ..all })?;
+        let Some(last) = step.kvs.last() else { return Ok(()) };
+        let next = Bytes::from(Key::after(last.key.as_bytes()));
+        let records = records_of(view, &span_of((start, next.clone())))?;
+        for kv in &step.kvs {
+            let Some(name) = prefix.root.name(kv.key.as_bytes()) else { continue };
+            let record = if records.is_empty() { None } else { flags_key(&kv.key) };
+            let record = record.and_then(|record| records.get(&record));
+            if !is_of_discovery(view, kv)? && !visit(&kv.key, KeyEntry::of(view, &prefix.root, name, kv, record)?) {
+                return Ok(());
             }
-            if !step.more {
-                break;
-            }
-            start = next;
         }
+        if !step.more {
+            return Ok(());
+        }
+        start = next;
     }
-    Ok(())
 }
 
 /// The flags records of the keys of a range, by the keys of the records.

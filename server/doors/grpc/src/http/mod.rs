@@ -144,6 +144,9 @@ impl Gateway {
             ("metrics", "") if is_get => metrics::serve(&call).await,
             ("livez" | "readyz" | "health" | "version" | "metrics", "") => not_allowed("GET"),
             _ if self.grpc.is_none() => text(StatusCode::NOT_FOUND, ONLY_PROBES),
+            ("v2", _) => {
+                text(StatusCode::NOT_FOUND, "Quorate lacks version 2 of etcd's API; use a client of version 3\n")
+            }
             _ if self.console.is_some() && is_get && console::is_page_request(head) => {
                 text(StatusCode::NOT_FOUND, console::UNKNOWN_PAGE)
             }

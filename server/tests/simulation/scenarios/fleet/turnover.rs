@@ -41,8 +41,8 @@ impl Turnover {
         match self {
             Self::CrashLoops => 1,
             Self::Deployment => 4,
-            // More than the registrations that the loop holds at once.
-            Self::CutBesideLoop => 7,
+            // So many that the registrations which the loop holds at once could not serve alone.
+            Self::CutBesideLoop => 12,
         }
     }
 }

@@ -65,6 +65,16 @@ pub fn failure(query: &[u8], code: ResponseCode) -> Option<Vec<u8>> {
     Message::error_msg(id, op_code, code).to_vec().ok()
 }
 
+/// Adds `dc1.dc.consul` for `dc1.consul`, because Consul has both forms.
+pub fn with_datacenter_names(mut domains: Vec<Name>) -> Vec<Name> {
+    let long_form = |domain: &Name| match domain.iter().collect::<Vec<_>>()[..] {
+        [datacenter, top] if top.eq_ignore_ascii_case(b"consul") => Name::from_labels([datacenter, b"dc", top]).ok(),
+        _ => None,
+    };
+    domains.extend(domains.iter().filter_map(long_form).collect::<Vec<_>>());
+    domains
+}
+
 impl<'a, S: NameSource> Lookup<'a, S> {
     pub fn new(source: &'a S, domains: &'a [Name]) -> Self {
         Self { source, domains, refusal: OnceLock::new() }

@@ -28,7 +28,6 @@ use crate::progress::Progress;
 
 /// The service of Consul's own servers.
 const SERVERS: &str = "consul";
-const DEFAULT_WEIGHTS: CatalogWeights = CatalogWeights { passing: 1, warning: 1 };
 const HAS_CHECKS: &str = "it has checks, or is in maintenance";
 const IS_REGISTERED: &str = "its program has registered it here";
 
@@ -102,7 +101,7 @@ struct CatalogAddress {
     port: u16,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct CatalogWeights {
     passing: u16,
@@ -119,14 +118,7 @@ impl SourceInstances {
         let (mut entries, mut progress) = (Vec::<CatalogEntry>::new(), Progress::new());
         for (done, name) in names.iter().enumerate() {
             let path = format!("health/service/{}?consistent", utf8_percent_encode(name, NON_ALPHANUMERIC));
-            let mut found: Vec<CatalogEntry> = agent.get(&path).await?;
-            // Consul's default becomes Quorate's, which instances get when they register later without a weight.
-            if found.iter().filter_map(|entry| entry.service.weights).all(|weights| weights == DEFAULT_WEIGHTS) {
-                for entry in &mut found {
-                    entry.service.weights = None;
-                }
-            }
-            entries.extend(found);
+            entries.extend(agent.get::<Vec<CatalogEntry>>(&path).await?);
             progress.show(|| format!("read {done} of {} services", names.len()));
         }
         let mut uses = BTreeMap::<String, usize>::new();
@@ -272,18 +264,16 @@ impl CatalogEntry {
             return Err(format!("Quorate has no service mesh, and its kind is {}", service.kind));
         }
         let port = u16::try_from(service.port).map_err(|_| format!("its port is {}", service.port))?;
-        let mut document = Document::new(if service.address.is_empty() { node.address } else { service.address }, port);
+        let mut document = Document::new(service.address, port);
+        if document.address.is_empty() {
+            document.address = node.address;
+            document.set_default_address();
+        }
         let endpoints = ConsulEndpoints { ports: service.ports.unwrap_or_default(), socket_path: service.socket_path };
         document.set_consul_endpoints(&endpoints)?;
-        for tag in service.tags.unwrap_or_default() {
-            if !tag.is_empty() && !document.tags.contains(&tag) {
-                document.tags.push(tag);
-            }
-        }
+        document.set_consul_tags(service.tags.unwrap_or_default());
         document.metadata = service.meta.unwrap_or_default();
         document.zone = document.metadata.get("zone").cloned().unwrap_or_default();
-        let weights = service.weights.unwrap_or(CatalogWeights { passing: document.weight, warning: document.weight });
-        document.weight = weights.passing.max(1);
         document.checks = own.iter().map(CatalogCheck::result).collect();
         let tagged = service.tagged_addresses.unwrap_or_default().into_iter();
         let origin = ConsulOrigin {
@@ -292,13 +282,15 @@ impl CatalogEntry {
             tagged_addresses: tagged
                 .map(|(tag, it)| (tag, TaggedAddress { address: it.address, port: it.port }))
                 .collect(),
-            warning_weight: weights.warning,
+            warning_weight: 0,
             enable_tag_override: service.enable_tag_override,
         };
         let host = HostName::new(node.node).map_err(|error| error.to_string())?;
         let plain = origin.instance_name().map_err(|error| error.to_string())?;
         let hashed = origin.instance_name_on(Some(&host)).map_err(|error| error.to_string())?;
         document.consul = Some(origin);
+        let CatalogWeights { passing, warning } = service.weights.unwrap_or_default();
+        document.set_consul_weights(passing, warning);
         Ok(CopiedInstance { host, keys: [plain.key(), hashed.key()], document, is_shared, names })
     }
 }
