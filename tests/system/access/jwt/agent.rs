@@ -33,7 +33,7 @@ async fn an_instance_outlasts_its_jwt_or_the_agent_refuses_it_at_once() {
     agent.start().await;
     until("the agent registers the instance again", || async {
         let found = site.root.service(USER).resolve().await.unwrap().instances;
-        if found.len() == 1 { Ok(()) } else { Err(agent.process().output()) }
+        if found.len() == 1 { Ok(()) } else { Err(found) }
     })
     .await;
 }
