@@ -169,6 +169,7 @@ stage-lint:
 	@scripts/announce-build
 	$(CARGO) fmt --all --check
 	shellcheck .ci/run scripts/ci scripts/cross scripts/previous-manual scripts/release-tuned scripts/run-tests scripts/sdk-check scripts/test-groups tests/conformance/rules/build
+	shellcheck tests/conformance/dubbo/build tests/conformance/rabbitmq/build
 	shellcheck --external-sources --check-sourced $(addprefix tests/package/,containers.sh debian.sh engine.sh image.sh run.sh)
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --no-deps $(DOCUMENTED)
