@@ -3,7 +3,7 @@ import java.io.InputStreamReader;
 import java.nio.charset.StandardCharsets;
 import java.util.function.BooleanSupplier;
 
-/** The command loop of both Java programs. ../README.md has the commands. */
+/** The command loop of the Java programs. ../README.md has the commands. */
 abstract class Contender {
     abstract Object answer(String[] command) throws Exception;
 
