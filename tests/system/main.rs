@@ -41,6 +41,7 @@ mod lock_names;
 mod once;
 mod one_tree;
 mod operations;
+mod rabbitmq;
 mod recipes;
 mod released;
 mod rules;

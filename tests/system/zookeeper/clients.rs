@@ -4,7 +4,9 @@
 //! Invariants:
 //! - The tests of this file use one member and no faults. `faults` has the rest.
 
+mod dubbo;
 mod faults;
+mod moves;
 pub mod program;
 
 use std::path::Path;
