@@ -46,10 +46,9 @@ public final class Shop {
 
     /** Keeps Dubbo at one address, and its caches in one folder. */
     private static void confine(String address, Path home) throws IOException {
-        // Without a network interface, Dubbo takes the address of the machine's name as its own.
+        // Dubbo would probe the address of each interface. Without one it logs many harmless warnings.
         System.setProperty("dubbo.network.interface.ignored", ".*");
-        String machine = Files.readAllLines(Path.of("/proc/sys/kernel/hostname")).get(0);
-        Path hosts = Files.writeString(home.resolve("hosts"), address + " " + HOST + " " + machine + "\n");
+        Path hosts = Files.writeString(home.resolve("hosts"), address + " " + HOST + "\n");
         System.setProperty("jdk.net.hosts.file", hosts.toString());
         System.setProperty("DUBBO_IP_TO_BIND", HOST);
         System.setProperty("DUBBO_IP_TO_REGISTRY", HOST);
