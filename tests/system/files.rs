@@ -103,7 +103,7 @@ async fn every_format_is_read_back_without_loss(user: &User) {
     }
     assert_eq!(user.json("export /trip/text"), json!({"$value": "one\ntwo\n"}));
     user.expect(3, "export /tri");
-    let longest = format!("/{}", "x".repeat(4095));
+    let longest = format!("/{}", "x".repeat(quorate::Key::BYTES_MAX - 1));
     user.put(&longest, "1").await;
     assert_eq!(user.json(&format!("mv {longest} /short"))["moved"], 1);
 }

@@ -183,7 +183,7 @@ async fn the_weight_of_an_operator_outlasts_each_kind_of_registration() {
         ("service weight web b 1", 0, "has the weight 1"),
         ("service weight web b 0", 2, "service maintenance on"),
         ("service weight web c 1", 3, "is not registered"),
-        ("service configure web --dns-ttl 1s", 0, "weights.a = 99 weights.b = 1"),
+        ("service configure web --dns-ttl 1s", 0, "weights.a = 99 weights.b-"),
         ("service deregister web a", 0, ""),
         ("service deregister web b", 0, ""),
     ];
@@ -196,4 +196,31 @@ async fn the_weight_of_an_operator_outlasts_each_kind_of_registration() {
 
     assert_commands(&cluster, &[("service weight web a --reset", 0, "has the weight 300")]).await;
     assert_eq!(register(82).await, [300, 1]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_weight_stays_with_its_host_if_several_use_one_id() {
+    let cluster = Cluster::start_with_consul(1, &[]).await;
+    let (client, consul) = (cluster.client().await, Web::new(cluster.consul(0)));
+    let register = async |hosts: [u8; 2]| {
+        for host in hosts {
+            consul.ok("PUT /v1/catalog/deregister", json!({"Node": format!("h{host}")}).to_string()).await;
+        }
+        for host in hosts {
+            let (name, address) = (format!("h{host}"), format!("10.0.0.{host}"));
+            let node = json!({"Node": name, "Address": address, "Service": {"Service": "api", "Port": 80}});
+            consul.ok("PUT /v1/catalog/register", node.to_string()).await;
+        }
+        let mut found = client.service("api").resolve().await.unwrap().instances;
+        found.sort_by(|one, other| one.address.cmp(&other.address));
+        found.iter().map(|instance| instance.weight).collect::<Vec<_>>()
+    };
+    assert_eq!(register([1, 2]).await, [100, 100]);
+    client.put("/services/api", r#"{"timeout": 5}"#).await.unwrap();
+    assert_commands(&cluster, &[("service weight api api 1", 1, "timeout is no setting")]).await;
+    client.delete("/services/api").await.unwrap();
+    assert_commands(&cluster, &[("service weight api api 1", 0, "")]).await;
+    for hosts in [[2, 1], [1, 2]] {
+        assert_eq!(register(hosts).await, [1, 100]);
+    }
 }

@@ -214,7 +214,7 @@ impl Services {
             // Maintenance outlasts a deregistration through the native API.
             document.maintenance = at.maintenance();
         }
-        document.steer(self.steered_weight(&at.name).await?);
+        document.steer(&at.name.id, &self.steered_weights(&at.name.service).await?);
         document.settle();
         document.check().map_err(DiscoveryError::Invalid)?;
         if moved.is_none() && at.found.document() == Some(&document) && at.found.is_recorded() {

@@ -202,7 +202,7 @@ impl Services {
         document.maintenance = record.map(|record| record.maintenance().clone()).or_else(|| old?.maintenance.clone());
         let amazon_zone = || document.eureka.as_ref()?.amazon.as_ref()?.get("availability-zone");
         document.zone = document.metadata.get("zone").or_else(amazon_zone).cloned().unwrap_or_default();
-        document.steer(self.steered_weight(name).await?);
+        document.steer(&name.id, &self.steered_weights(&name.service).await?);
         document.settle();
         document.check().map_err(DiscoveryError::Invalid)?;
         if owner == Owner::Keep && old == Some(&document) {

@@ -9,6 +9,7 @@
 //! - An instance in maintenance is registered in maintenance, even if its earlier registration has ended.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::num::NonZeroU16;
 
 use quorate_base::error::RequestError;
@@ -17,7 +18,9 @@ use quorate_proto::{LeaseId, Revision, v1};
 use quorate_services::endpoints::PORT_METADATA_PREFIX;
 use quorate_services::instance::{StoredInstance, new_meta};
 use quorate_services::maintenance::Record;
-use quorate_services::{Check, DiscoveryError, Document, HostRecord, InstanceName, Registration, ServiceSettings};
+use quorate_services::{
+    Check, DiscoveryError, Document, HostRecord, InstanceName, Registration, ServiceName, ServiceSettings,
+};
 use quorate_state::command::{Command, Compare, Delete, Expect, Owner, Span, Target, Txn, TxnOp};
 use quorate_state::outcome::{Done, KeyValue, Meta, Rejection, TxnResult};
 use quorate_state::view::LeaseRecord;
@@ -99,9 +102,9 @@ impl Services {
                 return Ok(None);
             }
             let host = self.record_for(asked.document.host()).await?;
-            let weight = self.steered_weight(&asked.name).await?;
+            let weights = self.steered_weights(&asked.name.service).await?;
             let Some(PlannedWrite { owner, lease, document, renewed }) =
-                plan(asked, held, alive, succession, &found, host.as_ref(), weight)?
+                plan(asked, held, alive, succession, &found, host.as_ref(), &weights)?
             else {
                 let Some(stored) = &found.stored else { return Ok(None) };
                 let ttl_ms = found.lease.map_or(0, |lease| lease.ttl_ms);
@@ -204,11 +207,11 @@ impl Services {
         Ok((written.header, deleted))
     }
 
-    /// The weight that an operator has set. Call it after the read of the document, which the operator writes too.
-    pub(super) async fn steered_weight(&self, name: &InstanceName) -> Result<Option<u16>, DiscoveryError> {
-        let key = name.service.key();
+    /// The weights that operators have set. Call it after the read of the document, which an operator writes too.
+    pub(super) async fn steered_weights(&self, service: &ServiceName) -> Result<BTreeMap<String, u16>, DiscoveryError> {
+        let key = service.key();
         let settings = self.call.read_unchecked(Weight::Light, move |view| view.get(&key, None)).await?;
-        Ok(settings.and_then(|kv| ServiceSettings::weights(&kv.value).remove(&name.id)))
+        Ok(settings.map(|kv| ServiceSettings::weights(&kv.value)).unwrap_or_default())
     }
 
     /// Renews a lease. Returns its time to live, or 0 if there is no lease or it has ended.
@@ -292,7 +295,7 @@ fn plan(
     succession: Succession,
     found: &Found,
     host: Option<&HostRecord>,
-    steered_weight: Option<u16>,
+    steered_weights: &BTreeMap<String, u16>,
 ) -> Result<Option<PlannedWrite>, DiscoveryError> {
     let takes_over = succession == Succession::TakeOver;
     let document = match &found.stored {
@@ -305,7 +308,7 @@ fn plan(
     };
     let mut document = found.with_maintenance(document);
     document.copy_host(host, found.document());
-    document.steer(steered_weight);
+    document.steer(&asked.name.id, steered_weights);
     let keeps_lease = match (asked.ttl_ms, &found.lease) {
         (None, _) => true,
         // A lease that the client was granted separately keeps its own time to live.

@@ -10,6 +10,8 @@
 //! - A share depends only on its own document. So the order of the registrations does not matter.
 //! - The weight of an operator replaces that of the registration, which stays in the document.
 
+use std::collections::BTreeMap;
+
 use crate::document::{Document, WEIGHT_DEFAULT};
 
 /// The field with the weight of an operator. Older members keep it among the unknown ones.
@@ -68,10 +70,16 @@ impl Document {
         }
     }
 
-    /// `None`: the weight of the registration counts.
-    pub fn steer(&mut self, weight: Option<u16>) {
+    /// The id in the settings of the service. Several hosts may use one id of Consul, and the first one gets the plain native id.
+    pub fn steered_id(&self, id: &str) -> String {
+        let on_host = self.consul.as_ref().zip(self.host()).map(|(origin, host)| origin.instance_name_on(Some(host)));
+        on_host.and_then(Result::ok).map_or_else(|| id.to_owned(), |name| name.id)
+    }
+
+    /// Takes its weight from those that operators have set. Without one, the weight of the registration counts.
+    pub fn steer(&mut self, id: &str, weights: &BTreeMap<String, u16>) {
         self.unknown.remove(STEERED);
-        self.unknown.extend(weight.map(|weight| (STEERED.to_owned(), weight.into())));
+        self.unknown.extend(weights.get(&self.steered_id(id)).map(|weight| (STEERED.to_owned(), (*weight).into())));
     }
 }
 
@@ -111,9 +119,9 @@ mod tests {
     #[test]
     fn the_weight_of_an_operator_replaces_the_registered_one_until_it_ends() {
         let mut document = of_consul(9, 0);
-        document.steer(Some(5));
+        document.steer("web", &[("web".to_owned(), 5)].into());
         assert_eq!((document.shares(), document.consul_weights()), ([5, 0], Some((9, 0))));
-        document.steer(None);
+        document.steer("web", &BTreeMap::new());
         assert_eq!(document, of_consul(9, 0));
     }
 }

@@ -226,7 +226,7 @@ async fn what_is_wrong_is_said() {
     let none = LeaseId::new(99).unwrap();
     for (error, reason, kind) in [
         (client.put("", "1").await.unwrap_err(), Reason::InvalidArgument, ErrorKind::FixRequest),
-        (client.put(vec![b'a'; 5000], "1").await.unwrap_err(), Reason::InvalidArgument, ErrorKind::FixRequest),
+        (client.put(vec![b'a'; 17_000], "1").await.unwrap_err(), Reason::InvalidArgument, ErrorKind::FixRequest),
         (client.list("/a//b").await.unwrap_err(), Reason::InvalidArgument, ErrorKind::FixRequest),
         (client.delete_subtree("/a/").await.unwrap_err(), Reason::InvalidArgument, ErrorKind::FixRequest),
         (client.get("/a").at(Revision(1000)).await.unwrap_err(), Reason::FutureRevision, ErrorKind::FixRequest),

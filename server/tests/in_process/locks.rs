@@ -424,7 +424,7 @@ async fn nested_lock_names_and_invalid_requests_are_refused() {
     let wrong = [
         v1::AcquireRequest { name: "".into(), ..base.clone() },
         v1::AcquireRequest { name: "l/".into(), ..base.clone() },
-        v1::AcquireRequest { name: "x".repeat(4_090).into(), ..base.clone() },
+        v1::AcquireRequest { name: "x".repeat(16_378).into(), ..base.clone() },
         v1::AcquireRequest { acquire_id: 0, ..base.clone() },
         v1::AcquireRequest { mode: 9, ..base.clone() },
         v1::AcquireRequest { permits: 2, ..base.clone() },

@@ -90,7 +90,7 @@ async fn the_address_comes_from_the_files_and_never_silently_from_loopback() {
     let web = Web::new(&listen.to_string());
     until_listed(&web, "web", &["h3/web:80 passing"]).await;
     let found = &web.ok("GET /v1/catalog/service/web", "").await[0];
-    assert_eq!([&found["ServiceAddress"], &found["TaggedAddresses"]["wan"]], ["127.0.7.1", "127.0.7.2"]);
+    assert_eq!([&found["Address"], &found["TaggedAddresses"]["wan"]], ["127.0.7.1", "127.0.7.2"]);
 }
 
 #[tokio::test]

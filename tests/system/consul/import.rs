@@ -74,7 +74,7 @@ async fn an_export_is_checked_first_and_a_repetition_writes_only_the_differences
     write(format!("\u{feff}{}\r\n", json!(entries)).as_bytes());
     client.put("/services/web/a", r#"{"address": "10.0.0.1", "port": 80}"#).await.unwrap();
     assert_ends(&import(&cluster, "--file kv.json --dry-run").await, 0, "written: 32,");
-    assert_eq!(ours.ok("GET /v1/kv/?keys", "").await, json!([]), "nothing has been written so far");
+    assert_eq!(ours.ok("GET /v1/kv/?keys", "").await, json!(["services/web/a"]), "the import has written nothing");
     assert_ends(&import(&cluster, "--file - < kv.json").await, 0, "32 keys of Consul copied to /,");
     let imported = keys(&ours).await;
     let expected = [json!(["dir/", null, 0]), json!(["many/29", "MQ==", 29]), json!(["ä b", null, u64::MAX])];

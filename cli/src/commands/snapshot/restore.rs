@@ -216,7 +216,7 @@ fn explain(restored: &Restored, is_copy: bool) {
         "the new cluster is a copy; give it other addresses than its source, and another place for backups"
     } else {
         "the new cluster replaces the old one. Its start needs the name and peer address of an old member, or --replace; \
-         for a rehearsal, use --copy"
+         for a rehearsal, restore with --copy"
     });
     note(&format!("the new cluster begins above revision {}", restored.revision));
     if restored.state_version <= LAST_WITH_LONG_RESTORES && restored.revision < FIRST_LONG_REVISION && !is_copy {

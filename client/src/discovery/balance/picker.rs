@@ -6,6 +6,7 @@
 //!
 //! Invariants:
 //! - The result is `None` only if there is no instance.
+//! - A light instance relieves a heavy one only in the ratio of their weights. So a canary stays a canary.
 
 use std::time::Duration;
 
@@ -30,7 +31,8 @@ pub(super) fn choose(chance: &mut impl Rng, costs: &[Cost]) -> Option<usize> {
     let first = *instances.choose_weighted(chance, weight).ok()?;
     instances.retain(|at| *at != first);
     let Ok(&second) = instances.choose_weighted(chance, weight) else { return Some(first) };
-    Some(if is_clearly_less(costs[second], costs[first]) { second } else { first })
+    let may_relieve = chance.random_range(0..weight(&first)) < weight(&second);
+    Some(if may_relieve && is_clearly_less(costs[second], costs[first]) { second } else { first })
 }
 
 fn is_clearly_less(one: Cost, than: Cost) -> bool {
@@ -83,6 +85,12 @@ mod tests {
     fn a_slow_one_is_left_alone_while_another_is_there() {
         let costs = [1, 50].map(|ms| Cost { latency: Some(Duration::from_millis(ms)), ..idle(100) });
         assert_close(&shares(&costs), &[1.0, 0.0]);
+    }
+
+    #[test]
+    fn a_fast_and_idle_canary_gets_at_most_twice_its_share() {
+        let busy = Cost { in_flight: 50, latency: Some(Duration::from_millis(50)), weight: 99 };
+        assert!((0.015..0.025).contains(&shares(&[busy, idle(1)])[1]));
     }
 
     #[test]

@@ -42,7 +42,8 @@ async fn each_source_address_has_its_own_ids_unless_it_is_an_alias_or_a_proxy() 
         ["127.0.0.11", "127.0.0.12", "127.0.0.13", "127.0.0.14"].map(|it| agent.with_source(it));
     let same = json!({"Name": "web", "Port": 80, "Check": ttl("passing")});
     futures::future::join_all([&one, &two, &three].map(|host| register(host, same.clone()))).await;
-    for pointer in ["/Node/Node", "/Node/Address", "/Service/Address"] {
+    assert_eq!(agent.column("health/service/web", "/Service/Address").await.trim(), "");
+    for pointer in ["/Node/Node", "/Node/Address"] {
         assert_eq!(agent.column("health/service/web", pointer).await, "127.0.0.11 127.0.0.12 127.0.0.13");
     }
     two.put("agent/check/warn/service:web", "").await.is(200, "");
@@ -107,7 +108,7 @@ async fn the_catalog_takes_nodes_instances_and_results_and_all_lists_show_them()
         ("catalog/nodes?node-meta=rack:a:1&node-meta=other", "/ID", ""),
         ("catalog/service/db?node-meta=rack:a:1", "/TaggedAddresses/wan", "10.1.0.1"),
         ("health/service/db?filter=rack+in+Node.Meta", "/Checks/0/CheckID", "disk"),
-        ("health/service/db?passing", "/Service/Address", "10.0.0.2"),
+        ("health/service/db?passing", "/Node/Address", "10.0.0.2"),
         ("health/checks/db?node-meta=rack:a:1", "/Type", "http"),
         ("health/state/any?node-meta=rack:a:1", "/Status", "passing critical"),
         (&format!("health/node/{id}"), "/CheckID", "disk up"),

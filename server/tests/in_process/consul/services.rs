@@ -106,8 +106,9 @@ async fn each_client_registers_in_its_own_spelling_and_finds_what_it_wrote() {
     let own = agent.get("agent/self").await.json();
     assert!(own.as_object().unwrap().values().all(Value::is_object), "{own}");
     let entry = &agent.get("health/service/bare").await.json()[0];
-    assert_eq!((&entry["Service"]["ID"], &entry["Service"]["Tags"]), (&json!("bare"), &json!(["b", "a"])));
-    assert_eq!((&entry["Service"]["Address"], &own["Member"]["Addr"]), (&json!("127.0.0.1"), &json!("127.0.0.1")));
+    assert_eq!((&entry["Service"]["ID"], &entry["Service"]["Tags"]), (&json!("bare"), &json!(["b", "", "a", "b", ""])));
+    assert_eq!((&entry["Node"]["Address"], &own["Member"]["Addr"]), (&json!("127.0.0.1"), &json!("127.0.0.1")));
+    assert_eq!(entry["Service"]["Address"], "");
     assert_eq!((&entry["Node"]["ID"], &entry["Node"]["Node"]), (&own["Config"]["NodeID"], &own["Config"]["NodeName"]));
     server.stop().await;
 }

@@ -150,9 +150,8 @@ async fn an_empty_prefix_does_not_keep_a_client_with_an_old_index_waiting() {
     let answer = waiting.answer().await;
     assert_eq!(answer.json()[0]["Key"], "config/application/mode");
 
-    // The root leaves out the instances, so it cannot stand for this prefix.
     let waiting = agent.begin_wait("kv/services/?recurse", answer.index()).await;
-    assert_eq!(agent.put("agent/service/register", r#"{"Name":"web","Port":80}"#).await.status, 200);
+    assert!(agent.put("kv/services/web/timeout", "5").await.is_true());
     let answer = tokio::time::timeout(quorate_tests::wait::PATIENCE, waiting.answer()).await.unwrap();
-    assert_eq!(answer.json()[0]["Key"], "services/web/web");
+    assert_eq!(answer.json()[0]["Key"], "services/web/timeout");
 }

@@ -69,34 +69,35 @@ async fn plan(name: &InstanceName, weight: Option<u16>, client: &Client) -> Resu
     let keys = [name.service.key(), name.key()].map(quorate::Key::into_bytes);
     let (settings, stored) = (client.get(keys[0].clone()).await?.kv, client.get(keys[1].clone()).await?.kv);
     let unreadable =
-        |key: &str, reason| Failure::Failed(format!("{key} cannot be read ({reason}); correct or delete it"));
+        |key: &str, reason: &str| Failure::Failed(format!("{key} cannot be read ({reason}); correct or delete it"));
     let text = settings.as_ref().map_or(&[][..], |kv| &kv.value);
-    let mut fields = ServiceSettings::fields(text, &mut Vec::new())
-        .map_err(|reason| unreadable(&name.service.directory(), reason))?;
+    // Such a key may belong to another program.
+    if let Some(fault) = ServiceSettings::read(text).1.first() {
+        return Err(unreadable(&name.service.directory(), fault));
+    }
+    let document = stored.as_ref().map(|stored| Document::read(&stored.value)).transpose();
+    let document = document.map_err(|reason| unreadable(&name.to_string(), &reason))?;
+    let id = document.as_ref().map_or_else(|| name.id.clone(), |document| document.steered_id(&name.id));
     let mut weights = ServiceSettings::weights(text);
-    if weights.remove(&name.id).is_none() && stored.is_none() {
+    if weights.remove(&id).is_none() && document.is_none() {
         return Err(Failure::NotFound(format!(
-            "{name} is not registered; `quorate service list {}` has the ids",
+            "{name} is not registered, or has expired; use an id from `quorate service list {}`, also for an instance of \
+             Consul or Eureka",
             name.service
         )));
     }
-    weights.extend(weight.map(|weight| (name.id.clone(), weight)));
-    fields.remove(WEIGHTS);
-    fields.extend((!weights.is_empty()).then(|| (WEIGHTS.to_owned(), json!(weights))));
+    weights.extend(weight.map(|weight| (id, weight)));
+    let mut fields = ServiceSettings::fields(text, &mut Vec::new()).unwrap_or_default();
+    fields.insert(WEIGHTS.to_owned(), json!(weights));
 
     let unchanged = |key, kv: Option<&KeyValue>| {
         Compare::mod_revision(key, Relation::Equal, kv.map_or(Revision::ZERO, |kv| kv.mod_revision))
     };
     let txn = Txn::when([unchanged(keys[0].clone(), settings.as_ref()), unchanged(keys[1].clone(), stored.as_ref())]);
     let [settings_key, key] = keys;
-    let txn = txn.then(if fields.is_empty() {
-        Op::delete(settings_key)
-    } else {
-        Op::put(settings_key, Json::Object(fields).to_string())
-    });
-    let Some(stored) = stored else { return Ok((txn, None)) };
-    let mut document = Document::read(&stored.value).map_err(|reason| unreadable(&name.to_string(), reason))?;
-    document.steer(weight);
+    let txn = txn.then(Op::put(settings_key, Json::Object(fields).to_string()));
+    let Some(mut document) = document else { return Ok((txn, None)) };
+    document.steer(&name.id, &weights);
     let put = client.put(key, document.write().map_err(Failure::Failed)?).keep_lease();
     Ok((txn.then(put), Some(document.shares()[0])))
 }

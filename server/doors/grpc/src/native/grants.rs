@@ -138,7 +138,7 @@ mod tests {
             (read(What::Cluster(false)), "left out"),
             (read(What::Key(Bytes::new())), "empty"),
             (read(What::Subtree("a".into())), "\"/a\""),
-            (read(What::Prefix(vec![b'a'; 5000].into())), "5000 bytes"),
+            (read(What::Prefix(vec![b'a'; 17_000].into())), "17000 bytes"),
             (read(range("b", "a")), "before it starts"),
         ] {
             let refusal = right(made).unwrap_err();

@@ -31,7 +31,7 @@ use differences::{Differences, OurNodes};
 pub const EXAMPLES: &str = "\
 Stop the programs first, and start them again with the old connect string. Fencing tokens from zxids fall.
 Copies data, ACLs and sequence numbers. Versions and times are new, and containers and TTL nodes become persistent.
-Memory: the data and the paths of all nodes.
+With access control, it needs the role root. Memory: the data and the paths of all nodes.
 Exit code 4 if ZooKeeper has other nodes and --overwrite is missing, if it has changed since the last import, or if programs have sessions.
 
 Examples:

@@ -132,7 +132,7 @@ mod tests {
     /// Apply refuses a right on a range without keys as `invalid auth management`.
     #[test]
     fn a_permission_without_keys_or_with_an_unknown_type_grants_a_right_without_keys() {
-        let long: Bytes = vec![b'k'; 5_000].into();
+        let long: Bytes = vec![b'k'; 17_000].into();
         let too_long = Permission { key: long, ..Permission::default() };
         for permission in [asked(0, "", ""), asked(2, "", "\0"), asked(0, "", "b"), asked(7, "a", ""), too_long] {
             assert_eq!(granted(permission.clone()), range("\0", Some("\0"), Access::Read), "{permission:?}");

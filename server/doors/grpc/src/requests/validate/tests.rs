@@ -29,8 +29,8 @@ fn put_refused(request: v1::PutRequest, says: &str) {
 #[test]
 fn keys_and_values() {
     put_refused(put_of(""), "empty");
-    put_refused(put_of(&"k".repeat(4097)), "4097 bytes");
-    assert!(put(put_of(&"k".repeat(4096))).is_ok());
+    put_refused(put_of(&"k".repeat(16_385)), "16385 bytes");
+    assert!(put(put_of(&"k".repeat(16_384))).is_ok());
     assert!(put(put_of("/a//b/")).is_ok(), "any bytes are a key");
 }
 
@@ -55,7 +55,7 @@ fn paths() {
     refused(directory(&b"/a/\xff"[..]), "not UTF-8");
     assert!(directory("/").is_ok());
     put_refused(v1::PutRequest { sequential: true, ..put_of("/") }, "root");
-    put_refused(v1::PutRequest { sequential: true, ..put_of(&format!("/{}", "d".repeat(4090))) }, "too long");
+    put_refused(v1::PutRequest { sequential: true, ..put_of(&format!("/{}", "d".repeat(16_378))) }, "too long");
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn request_ids() {
 fn ranges_pages_and_revisions() {
     refused(bounds("b".into(), "a".into()), "ends before");
     refused(bounds("b".into(), "b".into()), "ends before");
-    refused(bounds("b".into(), vec![b'z'; 4097].into()), "4097");
+    refused(bounds("b".into(), vec![b'z'; 16_385].into()), "16385");
     refused(page(10_001), "10001");
     assert_eq!((page(0).unwrap(), page(10_000).unwrap()), (1_000, 10_000));
     refused(at_revision(-1), "negative");

@@ -69,7 +69,10 @@ impl OurNodes {
             }
         }
         if ours.nodes.is_empty() {
-            return Err(Failure::NotFound(format!("this cluster has no node at {}; check the chroot", shown(&root))));
+            return Err(Failure::NotFound(format!(
+                "this cluster has no node at {}; check the directory and the chroot",
+                shown(&root)
+            )));
         }
         Ok(ours)
     }
