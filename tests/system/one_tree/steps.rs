@@ -25,7 +25,7 @@ listed!(Tool, TOOLS:
 pub const OUTSIDE: [&str; 4] = [
     // These change no key.
     "get ls tree stat log readers history diff watch exec render wait* status doctor top at completions manual \
-     import prepare snapshot snapshot-save snapshot-list snapshot-verify seal seal-keygen",
+     import export-zookeeper prepare snapshot snapshot-save snapshot-list snapshot-verify seal seal-keygen",
     // These are clients, as `Tool::Traffic` is.
     "lease* lock elect once service* host* agent",
     // These manage members, accounts, rules and history.

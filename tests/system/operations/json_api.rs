@@ -115,7 +115,8 @@ async fn a_wrong_request_is_refused_with_its_reason_and_changes_nothing() {
         ("POST /v1/kv/put", "key=/a", 400, "not JSON"),
         ("POST /v1/watch/watch", "{\"create\":", 400, "not JSON"),
         ("GET /v1/keys/a?revision=99", "", 400, "future_revision"),
-        ("GET /v2/keys/a", "", 404, "/v1/openapi.json"),
+        ("GET /v2/keys/a", "", 404, "version 2 of etcd"),
+        ("GET /v9/keys/a", "", 404, "/v1/openapi.json"),
     ] {
         let answer = web.text(line, body).await;
         assert!(answer.0 == status && answer.1.contains(reason), "{line}: {answer:?}");

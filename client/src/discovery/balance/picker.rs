@@ -10,8 +10,8 @@
 
 use std::time::Duration;
 
-use rand::Rng;
 use rand::seq::IndexedRandom as _;
+use rand::{Rng, RngExt as _};
 
 /// The first instance is skipped if its load is this many times that of the second.
 const CLEARLY: f64 = 1.5;
