@@ -129,6 +129,11 @@ impl Document {
             .map_or((&self.tags).into(), Cow::Owned)
     }
 
+    /// Each of these tags once.
+    pub fn distinct_consul_tags(&self) -> impl Iterator<Item = &str> {
+        self.tags.iter().map(String::as_str).chain(self.consul_tags().iter().any(String::is_empty).then_some(""))
+    }
+
     /// The address is that of the host, because the registration had none.
     pub fn set_default_address(&mut self) {
         self.note_sent("address", "".into());

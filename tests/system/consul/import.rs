@@ -78,7 +78,7 @@ async fn an_export_is_checked_first_and_a_repetition_writes_only_the_differences
     assert_ends(&import(&cluster, "--file - < kv.json").await, 0, "32 keys of Consul copied to /,");
     let imported = keys(&ours).await;
     let expected = [json!(["dir/", null, 0]), json!(["many/29", "MQ==", 29]), json!(["ä b", null, u64::MAX])];
-    assert_eq!([0, 30, 31].map(|at| imported[at].clone()), expected);
+    assert_eq!([0, 30, 32].map(|at| imported[at].clone()), expected);
 
     // A trial changes a value and flags, adds a key, and takes a lock.
     for (line, value) in [("many/01?flags=1", "2"), ("many/00?flags=9", "1"), ("trial?flags=1", "")] {

@@ -90,11 +90,13 @@ impl ListedService {
     /// The tags of all instances, by the [shown name](ListedInstance::shown_name). They are collected once after a change.
     pub fn tags(&self) -> &BTreeMap<String, BTreeSet<String>> {
         self.tags.get_or_init(|| {
-            let mut tags: BTreeMap<&str, BTreeSet<&String>> = BTreeMap::new();
+            let mut tags: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
             for instance in self.instances() {
-                tags.entry(instance.shown_name()).or_default().extend(&instance.document.tags);
+                tags.entry(instance.shown_name()).or_default().extend(instance.document.distinct_consul_tags());
             }
-            tags.into_iter().map(|(name, tags)| (name.to_owned(), tags.into_iter().cloned().collect())).collect()
+            tags.into_iter()
+                .map(|(name, tags)| (name.to_owned(), tags.into_iter().map(str::to_owned).collect()))
+                .collect()
         })
     }
 }

@@ -40,12 +40,12 @@ pub(crate) async fn services(request: &ConsulRequest) -> Answered {
         return Ok(catalog.indexed(ConsulReply::json(&names)));
     }
     let written = catalog.write(request, move |shown| {
-        let mut names = BTreeMap::<&str, BTreeSet<&String>>::new();
+        let mut names = BTreeMap::<&str, BTreeSet<&str>>::new();
         let on_nodes = shown.instances.iter().filter(|it| narrowing.keeps_node(ShownNode::of_instance(it)));
         for instance in
             on_nodes.filter(|it| narrowing.keeps(&FlatServiceJson::new(it, shown.datacenter, weight_scale(&[it]))))
         {
-            names.entry(instance.shown_name()).or_default().extend(&instance.document.tags);
+            names.entry(instance.shown_name()).or_default().extend(instance.document.distinct_consul_tags());
         }
         Ok(ConsulReply::json(&names))
     });

@@ -52,7 +52,7 @@ async fn each_source_address_has_its_own_ids_unless_it_is_an_alias_or_a_proxy() 
     one.get("agent/health/service/name/web?format=text").await.is(200, "passing");
     assert_eq!(other.get("agent/services").await.json(), json!({}));
     other.with_header("x-forwarded-for", "127.0.0.11").get("agent/service/web").await.is(404, "catalog/deregister");
-    other.on_host("127.0.0.12").get("agent/service/web").await.is(200, "127.0.0.12");
+    other.on_host("127.0.0.12").get("agent/health/service/id/web?format=text").await.is(429, "warning");
     other.on_host("a/b").get("agent/services").await.is(400, "no name of a host");
 
     for end in ["maintenance?enable=false", "check/deregister/_node_maintenance"] {

@@ -127,7 +127,7 @@ pub struct CheckJson<'a> {
     #[serde(rename = "ServiceID")]
     service_id: &'a str,
     service_name: &'a str,
-    service_tags: &'a [String],
+    service_tags: Cow<'a, [String]>,
     #[serde(rename = "Type")]
     kind: &'a str,
     /// The target of a check stays hidden, as in Consul.
@@ -287,7 +287,7 @@ impl<'a> CheckJson<'a> {
             status: status_word(health),
             service_id: instance.shown_id(),
             service_name: instance.shown_name(),
-            service_tags: &instance.document.tags,
+            service_tags: instance.document.consul_tags(),
             indexes: IndexesJson::of(instance),
             ..Self::default()
         }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate_member::{StoreView, scan};
-use quorate_proto::Key;
+use quorate_proto::{Key, Revision};
 use quorate_state::command::{RangeQuery, Span};
 use quorate_state::holds::{flags_key, flags_span};
 use quorate_state::outcome::KeyValue;
@@ -47,7 +47,7 @@ pub(super) fn record_at(view: &StoreView<'_>, record_key: Option<Key>) -> Result
 }
 
 pub(super) fn entries(view: &StoreView<'_>, prefix: &KeyPrefix) -> Result<Indexed<ListingJson>, ReadError> {
-    let mut index = view.names_revision(prefix.start.as_bytes(), None)?;
+    let mut index = view.names_revision(prefix.start.as_bytes(), None)?.max(shared_revision(view, prefix)?);
     let mut list = JsonList::default();
     visit_entries(view, prefix, |_, entry| {
         index = index.max(entry.modified);
@@ -63,11 +63,10 @@ pub(super) fn names(
     separator: &[u8],
 ) -> Result<Indexed<ListingJson>, ReadError> {
     let (start, shared) = (prefix.start.as_bytes(), prefix.among_instances());
-    let mut index = if separator == b"/" { view.home_revision(start)? } else { view.names_revision(start, None)? };
+    let index = if separator == b"/" { view.home_revision(start)? } else { view.names_revision(start, None)? };
     // Only its value tells a key of a client from an instance.
     let mut among_instances = BTreeSet::new();
     if let Some(range) = shared.clone() {
-        index = index.max(view.names_revision(if start.starts_with(INSTANCES) { start } else { INSTANCES }, None)?);
         let mut size = AnswerSize::default();
         visit_entries(view, &KeyPrefix { range, ..prefix.clone() }, |key, _| {
             let name = folder_of(key.as_bytes(), start.len(), separator).unwrap_or(key.as_bytes());
@@ -82,7 +81,13 @@ pub(super) fn names(
     })?;
     waiting.all(|name| add(name));
     let value = list.end().map(|json| json.or_else(|| prefix.is_root().then(|| vec![Bytes::from_static(b"[]")])));
-    Ok(Indexed { value, index, revision: view.revision() })
+    Ok(Indexed { value, index: index.max(shared_revision(view, prefix)?), revision: view.revision() })
+}
+
+/// The last change among the instances. A put can turn a key of a client into an instance, which leaves the list, and the reverse.
+fn shared_revision(view: &StoreView<'_>, prefix: &KeyPrefix) -> Result<Revision, ReadError> {
+    let start = Some(prefix.start.as_bytes()).filter(|start| start.starts_with(INSTANCES)).unwrap_or(INSTANCES);
+    prefix.among_instances().map_or(Ok(Revision::ZERO), |_| view.prefix_revision(start, None))
 }
 
 /// The JSON is written while a listing is read. That runs on a blocking thread, and keeps no second copy of the values.
