@@ -185,9 +185,9 @@ impl MemberLink {
                 }
                 Err(error) => error.to_string(),
             };
-            if request.wait.is_some() && began.elapsed() > RETRY_PATIENCE {
-                // A member has served the query in between.
-                first_failure = None;
+            if request.wait.is_some() {
+                // The time for which a member has held the query is no time of failure.
+                first_failure = first_failure.map(|first: Instant| first + began.elapsed());
             }
             if self.has_outage() || first_failure.get_or_insert_with(Instant::now).elapsed() > RETRY_PATIENCE {
                 return Err(ConsulError::failed(format!("No cluster leader: no member serves this agent: {error}")));
