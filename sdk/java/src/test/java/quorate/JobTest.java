@@ -62,7 +62,7 @@ class JobTest extends WithMember {
 
     @Test
     void aScheduleThatCanNeverRunEndsAloud() {
-        Job<Void> job = q.job("/" + "n".repeat(5000)).every(LONG, (guard, slot) -> {});
+        Job<Void> job = q.job("/" + "n".repeat(17_000)).every(LONG, (guard, slot) -> {});
         assertThrows(CompletionException.class, job.result()::join);
         assertEquals(1, warnings("has ended for good"));
     }
