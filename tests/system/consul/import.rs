@@ -72,13 +72,13 @@ async fn an_export_is_checked_first_and_a_repetition_writes_only_the_differences
     entries.extend((0..30).map(|number| json!({"key": format!("many/{number:02}"), "flags": number, "value": "MQ=="})));
     entries.push(json!({"key": "contender", "flags": quorate_member::holds::LEASED_FLAGS}));
     write(format!("\u{feff}{}\r\n", json!(entries)).as_bytes());
-    client.put("/services/web/a", r#"{"address": "10.0.0.1", "port": 80}"#).await.unwrap();
+    client.put("/services/web/a", r#"{"address":"10.0.0.1","port":80,"health":"passing"}"#).await.unwrap();
     assert_ends(&import(&cluster, "--file kv.json --dry-run").await, 0, "written: 32,");
-    assert_eq!(ours.ok("GET /v1/kv/?keys", "").await, json!(["services/web/a"]), "the import has written nothing");
+    assert_eq!(ours.ok("GET /v1/kv/?keys", "").await, json!([]), "nothing has been written so far");
     assert_ends(&import(&cluster, "--file - < kv.json").await, 0, "32 keys of Consul copied to /,");
     let imported = keys(&ours).await;
     let expected = [json!(["dir/", null, 0]), json!(["many/29", "MQ==", 29]), json!(["ä b", null, u64::MAX])];
-    assert_eq!([0, 30, 32].map(|at| imported[at].clone()), expected);
+    assert_eq!([0, 30, 31].map(|at| imported[at].clone()), expected);
 
     // A trial changes a value and flags, adds a key, and takes a lock.
     for (line, value) in [("many/01?flags=1", "2"), ("many/00?flags=9", "1"), ("trial?flags=1", "")] {
