@@ -18,7 +18,7 @@ systemd-analyze security --threshold 20 quorate@n1 | tail -n 1
 # The guide's restore has made one cluster of three, and the checks above found it closed.
 voters() { [ "$(quorate member list --output json | grep -Eo '"role": *"(leader|voter)"' | wc -l)" = 3 ]; }
 eventually voters
-has '"revision": *[0-9]\{16\}' quorate put /restored yes --output json
+has '"revision": *[0-9]\{13,14\}\b' quorate put /restored yes --output json
 
 # A removed member is not restarted. Without its directory it joins again, because its unit says that the cluster exists.
 quorate member remove n3
