@@ -2,6 +2,8 @@
 //
 // It is gRPC's round_robin with another picker: endpointsharding keeps one connection to each address, also when a weight
 // changes. gRPC's own weighted policies need xDS, or load reports from the servers.
+//
+// Calls wait while one opening connection outweighs all ready ones. Otherwise a canary that connects first would get them all.
 
 package quorate
 
@@ -9,16 +11,23 @@ import (
 	"cmp"
 	"math/rand/v2"
 	"slices"
+	"sync"
 	"sync/atomic"
+	"time"
 
 	"google.golang.org/grpc/balancer"
+	"google.golang.org/grpc/balancer/base"
 	"google.golang.org/grpc/balancer/endpointsharding"
 	"google.golang.org/grpc/balancer/pickfirst"
 	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/resolver"
 )
 
-const weightedPolicy = "quorate_weighted"
+const (
+	weightedPolicy = "quorate_weighted"
+	// Calls wait at most this long for an opening connection, because a dead host does not refuse it.
+	openingWait = time.Second
+)
 
 func init() { balancer.Register(weightedBuilder{}) }
 
@@ -39,14 +48,24 @@ type weightedBuilder struct{}
 func (weightedBuilder) Name() string { return weightedPolicy }
 
 func (weightedBuilder) Build(channel balancer.ClientConn, opts balancer.BuildOptions) balancer.Balancer {
-	weighted := &weightedChannel{ClientConn: channel}
+	weighted := &weightedChannel{ClientConn: channel, connections: resolver.NewEndpointMap[connection]()}
 	// Channels that start together must not call the same instance first.
 	weighted.position.Store(rand.Uint64())
 	child := balancer.Get(pickfirst.Name).Build
-	return weightedBalancer{endpointsharding.NewBalancer(weighted, opts, child, endpointsharding.Options{})}
+	return weightedBalancer{endpointsharding.NewBalancer(weighted, opts, child, endpointsharding.Options{}), weighted}
 }
 
-type weightedBalancer struct{ balancer.Balancer }
+type weightedBalancer struct {
+	balancer.Balancer
+	channel *weightedChannel
+}
+
+func (b weightedBalancer) Close() {
+	b.Balancer.Close()
+	b.channel.mu.Lock()
+	defer b.channel.mu.Unlock()
+	b.channel.stopWait()
+}
 
 func (b weightedBalancer) UpdateClientConnState(update balancer.ClientConnState) error {
 	state := update.ResolverState
@@ -65,23 +84,92 @@ func (b weightedBalancer) UpdateClientConnState(update balancer.ClientConnState)
 
 func shareOf(endpoint resolver.Endpoint) share { return endpoint.Attributes.Value(shareKey{}).(share) }
 
+// connection is what a channel remembers of one endpoint since it was last ready.
+type connection struct {
+	opening   time.Time // The start of the first attempt.
+	hasFailed bool
+}
+
 // weightedChannel replaces the picker of endpointsharding while a connection is ready.
 type weightedChannel struct {
 	balancer.ClientConn
 	position atomic.Uint64 // It outlasts the pickers, so an update without a change keeps the order of the calls.
+
+	mu          sync.Mutex // Also orders the updates of the channel.
+	connections *resolver.EndpointMap[connection]
+	wait        *time.Timer // Nil unless calls wait for an opening connection.
 }
 
 func (c *weightedChannel) UpdateState(state balancer.State) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.stopWait()
+	children := endpointsharding.ChildStatesFromPicker(state.Picker)
+	c.track(children)
 	var ready []endpointsharding.ChildState
-	for _, child := range endpointsharding.ChildStatesFromPicker(state.Picker) {
+	var readyWeight uint64
+	for _, child := range children {
 		if child.State.ConnectivityState == connectivity.Ready {
-			ready = append(ready, child)
+			ready, readyWeight = append(ready, child), readyWeight+shareOf(child.Endpoint).weight
 		}
 	}
 	if len(ready) > 0 {
 		state.Picker = newWeightedPicker(ready, &c.position)
+		if left := c.waitLeft(readyWeight, children); left > 0 {
+			c.updateAfter(left, state)
+			state = balancer.State{ConnectivityState: connectivity.Connecting, Picker: base.NewErrPicker(balancer.ErrNoSubConnAvailable)}
+		}
 	}
 	c.ClientConn.UpdateState(state)
+}
+
+// track also forgets the endpoints that have gone.
+func (c *weightedChannel) track(children []endpointsharding.ChildState) {
+	before := c.connections
+	c.connections = resolver.NewEndpointMap[connection]()
+	for _, child := range children {
+		known, _ := before.Get(child.Endpoint)
+		switch state := child.State.ConnectivityState; {
+		case state == connectivity.Ready:
+			known = connection{}
+		case state == connectivity.TransientFailure:
+			known.hasFailed = true
+		case known.opening.IsZero(): // An idle connection opens again at once.
+			known.opening = time.Now()
+		}
+		c.connections.Set(child.Endpoint, known)
+	}
+}
+
+// waitLeft returns how long an opening connection still counts as heavier than readyWeight.
+func (c *weightedChannel) waitLeft(readyWeight uint64, children []endpointsharding.ChildState) (left time.Duration) {
+	for _, child := range children {
+		known, _ := c.connections.Get(child.Endpoint)
+		if !known.hasFailed && !known.opening.IsZero() && shareOf(child.Endpoint).weight > readyWeight {
+			left = max(left, openingWait-time.Since(known.opening))
+		}
+	}
+	return left
+}
+
+// updateAfter gives the channel state after a wait, unless a newer state comes first.
+func (c *weightedChannel) updateAfter(left time.Duration, state balancer.State) {
+	var own *time.Timer
+	own = time.AfterFunc(left, func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		if c.wait == own {
+			c.ClientConn.UpdateState(state)
+		}
+	})
+	c.wait = own
+}
+
+func (c *weightedChannel) stopWait() {
+	if c.wait != nil {
+		c.wait.Stop()
+		c.wait = nil
+	}
 }
 
 // weightedPicker gives each connection a range of slots, as long as its weight in lowest terms. Each call advances by a

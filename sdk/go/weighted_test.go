@@ -10,6 +10,7 @@ import (
 	"net/http/httptest"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/types/known/wrapperspb"
@@ -92,6 +93,19 @@ func TestChannelObeysWeights(t *testing.T) {
 	// The instance stays registered, but has no ready connection.
 	stable.server.Stop()
 	wantShares(ctx, t, channel, map[string]int{"canary": 100})
+}
+
+// opening_test.go has the other cases, in simulated time.
+func TestChannelWaitsForAHeavyServerThatNeverAnswers(t *testing.T) {
+	t.Parallel()
+	ctx, q := connect(t)
+	silent := must(net.Listen("tcp", "127.0.0.1:0"))
+	defer silent.Close()
+	putWeight(ctx, q, "silent/stable", silent, 99)
+	putWeight(ctx, q, "silent/canary", startWeighted(t, "canary"), 1)
+	began := time.Now()
+	wantEqual(t, "the instance", must(callBackend(ctx, dial(t, q, "quorate:///silent"))), "canary")
+	wantEqual(t, "the call has waited", time.Since(began) >= time.Second, true)
 }
 
 func TestChannelKeepsThePolicyOfTheProgram(t *testing.T) {
