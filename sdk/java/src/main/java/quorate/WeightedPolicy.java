@@ -12,24 +12,30 @@ import io.grpc.EquivalentAddressGroup;
 import io.grpc.LoadBalancer;
 import io.grpc.LoadBalancerProvider;
 import io.grpc.Status;
+import io.grpc.SynchronizationContext.ScheduledHandle;
 import java.util.Arrays;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.ThreadLocalRandom;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicLong;
 
 /**
  * The load-balancing policy of a {@code quorate:///} target: the ready connections share the calls by weight. gRPC's own
  * weighted policies need xDS. The state belongs to the channel's synchronization context.
  *
- * <p>Each address has one connection, which stays when a weight changes.
+ * <p>Each address has one connection, which stays when a weight changes. Calls wait while a connection that is being opened
+ * outweighs all ready ones together. Otherwise a canary that connects first would get all calls.
  */
 final class WeightedPolicy extends LoadBalancer {
     static final String NAME = "quorate_weighted";
 
     /** An attribute of the whole resolution, so that another policy sees no change of an address with its weight. */
     static final Attributes.Key<Map<EquivalentAddressGroup, Long>> WEIGHTS = Attributes.Key.create("quorate.weights");
+
+    /** Calls wait at most this long for one attempt to connect, because its server may never answer. */
+    private static final long OPENING_MS = 1000;
 
     private final Helper helper;
 
@@ -61,7 +67,7 @@ final class WeightedPolicy extends LoadBalancer {
         } else {
             publish();
         }
-        gone.values().forEach(backend -> backend.subchannel.shutdown());
+        gone.values().forEach(Backend::shutDown);
         return status;
     }
 
@@ -86,7 +92,7 @@ final class WeightedPolicy extends LoadBalancer {
 
     @Override
     public void shutdown() {
-        backends.values().forEach(backend -> backend.subchannel.shutdown());
+        backends.values().forEach(Backend::shutDown);
         backends.clear();
     }
 
@@ -98,8 +104,21 @@ final class WeightedPolicy extends LoadBalancer {
                 changed(backend, change);
             }
         });
-        backend.subchannel.requestConnection();
+        open(backend);
         return backend;
+    }
+
+    private void open(Backend backend) {
+        backend.endOpening();
+        if (backend.failure == null) {
+            Runnable giveUp = () -> {
+                backend.endOpening();
+                publish();
+            };
+            backend.opening = helper.getSynchronizationContext()
+                    .schedule(giveUp, OPENING_MS, TimeUnit.MILLISECONDS, helper.getScheduledExecutorService());
+        }
+        backend.subchannel.requestConnection();
     }
 
     private void changed(Backend backend, ConnectivityStateInfo change) {
@@ -109,7 +128,9 @@ final class WeightedPolicy extends LoadBalancer {
             helper.refreshNameResolution();
         }
         if (state == IDLE) {
-            backend.subchannel.requestConnection();
+            open(backend);
+        } else if (state != CONNECTING) {
+            backend.endOpening();
         }
         // A failure lasts until a connection is ready. Otherwise calls would wait for each attempt to connect.
         if (state == READY || state == TRANSIENT_FAILURE || backend.failure == null) {
@@ -122,7 +143,9 @@ final class WeightedPolicy extends LoadBalancer {
     private void publish() {
         List<Backend> all = List.copyOf(backends.values());
         List<Backend> ready = all.stream().filter(backend -> backend.ready).toList();
-        if (!ready.isEmpty()) {
+        long readyWeight = ready.stream().mapToLong(backend -> backend.weight).sum();
+        boolean waits = all.stream().anyMatch(backend -> backend.opening != null && backend.weight > readyWeight);
+        if (!ready.isEmpty() && !waits) {
             helper.updateBalancingState(READY, new Picker(ready, position));
         } else if (all.stream().anyMatch(backend -> backend.failure == null)) {
             publish(CONNECTING, PickResult.withNoResult());
@@ -148,8 +171,23 @@ final class WeightedPolicy extends LoadBalancer {
         /** Null unless the last attempt to connect has failed. */
         Status failure;
 
+        /** Null unless calls may still wait for this connection. */
+        ScheduledHandle opening;
+
         Backend(Subchannel subchannel) {
             this.subchannel = subchannel;
+        }
+
+        void endOpening() {
+            if (opening != null) {
+                opening.cancel();
+                opening = null;
+            }
+        }
+
+        void shutDown() {
+            endOpening();
+            subchannel.shutdown();
         }
     }
 

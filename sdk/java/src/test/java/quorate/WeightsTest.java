@@ -20,6 +20,7 @@ import io.grpc.stub.StreamObserver;
 import java.io.IOException;
 import java.net.InetAddress;
 import java.net.InetSocketAddress;
+import java.net.ServerSocket;
 import java.net.URI;
 import java.net.http.HttpClient;
 import java.net.http.HttpRequest;
@@ -155,6 +156,17 @@ class WeightsTest extends WithMember {
         canary.shutdownNow().awaitTermination();
         var error = assertThrows(StatusRuntimeException.class, () -> call(channel));
         assertEquals(Status.Code.UNAVAILABLE, error.getStatus().getCode());
+    }
+
+    @Test
+    void aHeavyServerThatNeverAnswersOnlyDelaysTheFirstCall() throws Exception {
+        try (var silent = new ServerSocket(0, 1, InetAddress.getLoopbackAddress())) {
+            putWeight("silent/stable", silent.getLocalPort(), 99);
+            putWeight("silent/canary", serve("canary").getPort(), 1);
+            long beganMs = Loop.nowMs();
+            assertEquals("canary", call(open(to("silent"))));
+            assertTrue(Loop.nowMs() - beganMs >= 1000);
+        }
     }
 
     @Test
