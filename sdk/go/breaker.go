@@ -50,6 +50,8 @@ type breaker struct {
 	windowBegan             time.Time
 }
 
+func (b *breaker) isOpen() bool { return b.rests > 0 }
+
 func (b *breaker) isResting(now time.Time) bool { return b.rests > 0 && now.Before(b.until) }
 
 func (b *breaker) begin(now time.Time) role {

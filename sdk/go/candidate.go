@@ -25,7 +25,7 @@ type candidate[T any] struct {
 	parsed  parsedTree[T] // The newest tree with the changes.
 	fault   string        // Empty if the candidate is valid.
 
-	isShown    bool // The program has got it, with the change that since counts.
+	isShown    bool // The program has it, from the change that since counts.
 	since      int
 	isAccepted bool
 }

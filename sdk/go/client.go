@@ -91,6 +91,7 @@ func New(opts ...ClientOption) (*Client, error) {
 	c.pool.init(c, addresses)
 	c.keeper.client, c.keeper.leases, c.keeper.delays = c, map[int64]*renewal{}, map[int64]*renewal{}
 	c.watches.client, c.monitor.client = c, c
+	c.monitor.states.kept = statesKept
 	c.monitor.states.add(ClientConnected)
 	c.alive, c.finish = context.WithCancel(context.Background())
 	c.closing, c.beginClose = context.WithCancel(c.alive)

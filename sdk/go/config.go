@@ -22,7 +22,7 @@ import (
 type ConfigUpdate[T any] struct {
 	Value    T        // The last valid value.
 	Revision int64    // The revision of the change.
-	Keys     []string // The keys whose values differ from those of the valid value before, in byte order.
+	Keys     []string // The keys whose values differ from those of the value that the listener got before, in byte order.
 }
 
 // Config is a typed value that follows a key or a subtree. An invalid change is logged once, and leaves the value as it is.
@@ -45,7 +45,6 @@ type Config[T any] struct {
 	mu        sync.Mutex    // Guards the rest, and orders the calls of parse, the states and the reports.
 	seen      *Tree         // The last tree, valid or not.
 	lastValid parsedTree[T] // Of the cluster or the copy, never a candidate.
-	shown     *Tree         // The source of the program's value.
 	candidate candidate[T]
 	expiry    *time.Timer
 	refusal   refusal
@@ -59,6 +58,7 @@ type parsedTree[T any] struct {
 
 type configState[T any] struct {
 	tree           *Tree // The last valid one, never a candidate.
+	shown          *Tree // The source of the valid value.
 	changes        int   // Of the valid value.
 	valid, refused ConfigUpdate[T]
 	failure        *Error // Nil unless the cluster has an invalid tree, which refused describes.
@@ -160,8 +160,8 @@ func faultText(failure *Error) string {
 func (c *Config[T]) begin(tree *Tree) *Error {
 	value, failure := c.read(tree)
 	if failure == nil {
-		c.seen, c.shown, c.lastValid = tree, tree, parsedTree[T]{tree, value}
-		c.publish(configState[T]{valid: ConfigUpdate[T]{value, tree.revision, differingKeys(new(Tree), tree)}})
+		c.seen, c.lastValid = tree, parsedTree[T]{tree, value}
+		c.publish(configState[T]{shown: tree, valid: ConfigUpdate[T]{value, tree.revision, differingKeys(new(Tree), tree)}})
 	}
 	return failure
 }
@@ -206,14 +206,15 @@ func (c *Config[T]) publish(state configState[T]) {
 	if state.isCandidate = c.candidate.id != 0 && c.candidate.fault == ""; state.isCandidate {
 		next = c.candidate.parsed
 	}
-	if keys := differingKeys(c.shown, next.tree); len(keys) > 0 {
+	if keys := differingKeys(state.shown, next.tree); len(keys) > 0 {
 		state.changes++
 		state.valid = ConfigUpdate[T]{next.value, next.tree.revision, keys}
 	}
-	c.shown, state.tree, state.refused.Value = next.tree, c.lastValid.tree, state.valid.Value
+	state.shown, state.tree, state.refused.Value = next.tree, c.lastValid.tree, state.valid.Value
 	if state.isCandidate && !c.candidate.isShown {
-		c.candidate.isShown, c.candidate.since = true, state.changes
+		c.candidate.since = state.changes
 	}
+	c.candidate.isShown = state.isCandidate
 	c.states.add(state)
 	c.report()
 }

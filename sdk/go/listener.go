@@ -11,7 +11,7 @@ import (
 )
 
 // Updates yields the present value, and then each change. An invalid change comes with an error, and the loop goes on.
-// A candidate and the return from it are changes too. Quick changes may come as one. The loop ends with ctx, or at Close.
+// A candidate and the return from it are changes too. A slow loop skips to the newest value. It ends with ctx, or at Close.
 //
 // A candidate is accepted when the body of the loop has finished with it. A panic in the body refuses the candidate, and goes on.
 func (c *Config[T]) Updates(ctx context.Context) iter.Seq2[ConfigUpdate[T], error] {
@@ -22,6 +22,7 @@ func (c *Config[T]) Updates(ctx context.Context) iter.Seq2[ConfigUpdate[T], erro
 }
 
 // OnChange calls apply with the present value, and then with each valid change, in a goroutine that ends at Close.
+// A slow apply skips to the newest value.
 //
 // A candidate is accepted when apply has returned. If apply panics, the candidate is refused, and apply gets the last valid
 // value again. A panic with any other value ends the program.
@@ -40,10 +41,13 @@ type listener[T any] struct {
 	yield    func(ConfigUpdate[T], error) bool
 	recovers bool // Go does not let an iterator stop the panic of a loop's body.
 	applied  int  // The last change from which yield has returned. Only follow changes it, with the lock.
+
+	seen         *Tree // The source of the last value that yield has got.
+	sawCandidate bool
 }
 
 // join returns the first state that the listener gets.
-func (l *listener[T]) join() *link[configState[T]] {
+func (l *listener[T]) join() *moment[configState[T]] {
 	c := l.config
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -51,12 +55,12 @@ func (l *listener[T]) join() *link[configState[T]] {
 	return c.states.latest()
 }
 
-func (l *listener[T]) follow(ctx context.Context, first *link[configState[T]]) {
+func (l *listener[T]) follow(ctx context.Context, first *moment[configState[T]]) {
 	c, lastFailure := l.config, (*Error)(nil)
 	defer l.record(func() {
 		c.listeners = slices.DeleteFunc(c.listeners, func(other *listener[T]) bool { return other == l })
 	})
-	first.follow(ctx, c.running, func(state configState[T]) bool {
+	c.states.follow(ctx, c.running, first, func(state configState[T]) bool {
 		if state.changes != l.applied {
 			if !l.apply(state) {
 				return false
@@ -70,6 +74,13 @@ func (l *listener[T]) follow(ctx context.Context, first *link[configState[T]]) {
 }
 
 func (l *listener[T]) apply(state configState[T]) (goesOn bool) {
+	if l.seen != nil {
+		// The listener may have failed with a candidate, so it also gets an equal value after one.
+		if state.valid.Keys = differingKeys(l.seen, state.shown); len(state.valid.Keys) == 0 && !l.sawCandidate {
+			return true
+		}
+	}
+	l.seen, l.sawCandidate = state.shown, state.isCandidate
 	if c := l.config; state.isCandidate {
 		defer func() {
 			cause := recover()

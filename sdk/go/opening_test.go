@@ -36,7 +36,7 @@ func slowChannel(t *testing.T, weight uint64, delay time.Duration, refusal error
 	instances := manual.NewBuilderWithScheme("test")
 	instances.InitialState(resolver.State{
 		Addresses:  []resolver.Address{{Addr: "canary"}, {Addr: "stable"}},
-		Attributes: attributes.New(weightsKey{}, &[]uint64{1, weight}),
+		Attributes: attributes.New(sharesKey{}, &[]share{{weight: 1}, {weight: weight}}),
 	})
 	dial := func(ctx context.Context, address string) (net.Conn, error) {
 		if address == "canary" {

@@ -80,11 +80,24 @@ func (s *Service) noInstances() error {
 	return newError(Retry, ErrInstanceNotFound, "the service %s has no healthy instance", s.name)
 }
 
-func (s *Service) settle(c choice, v verdict) {
+// settle calls cause only if the breaker opens.
+func (s *Service) settle(c choice, v verdict, cause func() string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	wasOpen := c.backend.breaker.isOpen()
 	if c.backend.breaker.end(time.Now(), c.role, v); v == succeeded {
 		s.budget.earn()
+	}
+	s.logBreaker(c.backend, wasOpen, cause)
+}
+
+// logBreaker runs with the lock, which orders its lines.
+func (s *Service) logBreaker(b *backend, wasOpen bool, cause func() string) {
+	switch isOpen := b.breaker.isOpen(); {
+	case isOpen && !wasOpen:
+		logStopped(s.client.logger, s.name+"/"+b.instance.Id+" at "+instanceOf(b.instance).Authority(), cause())
+	case wasOpen && !isOpen:
+		logResumed(s.client.logger, s.name+"/"+b.instance.Id)
 	}
 }
 
@@ -100,7 +113,9 @@ func (s *Service) ReportFailure(instance Instance) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if b, now := s.backends[instance.ID], time.Now(); b != nil && (b.breaker.onTrial || !b.breaker.isResting(now)) {
+		wasOpen := b.breaker.isOpen()
 		b.breaker.rest(now)
+		s.logBreaker(b, wasOpen, func() string { return "the program has reported a failure" })
 	}
 }
 
@@ -109,6 +124,8 @@ func (s *Service) ReportSuccess(instance Instance) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if b := s.backends[instance.ID]; b != nil {
+		wasOpen := b.breaker.isOpen()
 		b.breaker.end(time.Now(), trial, succeeded)
+		s.logBreaker(b, wasOpen, nil) // A success opens no breaker.
 	}
 }

@@ -83,6 +83,7 @@ func (c *Client) Register(ctx context.Context, instance Instance, opts ...Regist
 		started: make(chan *Error, 1), done: make(chan struct{}), pauses: backoff{limit: streamPauseMax},
 		awaited: !o.background, reported: make(chan struct{}, 1),
 	}
+	r.states.kept = statesKept
 	r.states.add(Registering)
 	r.leaving, r.leave = context.WithCancel(c.stopping)
 	r.expiry = time.AfterFunc(r.ttl, r.expire)
@@ -285,18 +286,19 @@ func (r *Registration) lastFailure() *Error {
 	return r.failure
 }
 
-func (r *Registration) lastLink() *link[RegistrationState] {
+func (r *Registration) present() *moment[RegistrationState] {
 	r.expire()
 	return r.states.latest()
 }
 
 // State returns the present state.
-func (r *Registration) State() RegistrationState { return r.lastLink().value }
+func (r *Registration) State() RegistrationState { return r.present().value }
 
-// States yields the present state, and then every later one. The loop ends with ctx, or after [Ended].
+// States yields the present state, and then the later ones. A slow loop gets the newest 16.
+// The loop ends with ctx, or after [Ended].
 func (r *Registration) States(ctx context.Context) iter.Seq[RegistrationState] {
 	return func(yield func(RegistrationState) bool) {
-		r.lastLink().follow(ctx, context.Background(), func(state RegistrationState) bool { return yield(state) && state != Ended })
+		r.states.follow(ctx, context.Background(), r.present(), func(state RegistrationState) bool { return yield(state) && state != Ended })
 	}
 }
 

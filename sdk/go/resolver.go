@@ -71,12 +71,12 @@ func feed(channel resolver.ClientConn, s *Service, known addressWeights) {
 	config := channel.ParseServiceConfig(`{"loadBalancingConfig":[{"` + weightedPolicy + `":{}}]}`)
 	update := func(addresses addressWeights) {
 		state := resolver.State{ServiceConfig: config}
-		var weights []uint64
+		var shares []share
 		for _, address := range slices.Sorted(maps.Keys(addresses)) {
 			state.Addresses = append(state.Addresses, resolver.Address{Addr: address})
-			weights = append(weights, addresses[address])
+			shares = append(shares, share{weight: addresses[address], name: "of " + s.name + " at " + address, logger: s.client.logger})
 		}
-		state.Attributes = attributes.New(weightsKey{}, &weights)
+		state.Attributes = attributes.New(sharesKey{}, &shares)
 		// gRPC refuses only an empty set. Its calls then fail until the next change.
 		_ = channel.UpdateState(state)
 	}

@@ -3,6 +3,7 @@
 package quorate
 
 import (
+	"log/slog"
 	"testing"
 	"time"
 
@@ -10,7 +11,7 @@ import (
 )
 
 func TestExpiredInstancesAreNotPreferred(t *testing.T) {
-	s := &Service{ctx: t.Context(), zone: "east", backends: map[string]*backend{}}
+	s := &Service{client: &Client{logger: slog.New(slog.DiscardHandler)}, ctx: t.Context(), zone: "east", backends: map[string]*backend{}}
 	picks := func(want string) {
 		t.Helper()
 		for range 30 {

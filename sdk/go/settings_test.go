@@ -30,3 +30,9 @@ func TestTimeoutIsReadAsByTheCommandLine(t *testing.T) {
 		}
 	}
 }
+
+func TestHostNamesMayHaveUnderscores(t *testing.T) {
+	if address, _, err := parseEndpoint("quorate_1:2379"); err != nil || address != "quorate_1:2379" {
+		t.Fatalf("got %q and %v", address, err)
+	}
+}

@@ -36,9 +36,11 @@ const (
 // State returns the present state. The client logs each change once, as a warning.
 func (c *Client) State() ClientState { return c.monitor.states.latest().value }
 
-// States yields the present state, and then every later one. The loop ends with ctx, or when the client is closed.
+// States yields the present state, and then the later ones. A slow loop gets the newest 16.
+// The loop ends with ctx, or when the client is closed.
 func (c *Client) States(ctx context.Context) iter.Seq[ClientState] {
-	return func(yield func(ClientState) bool) { c.monitor.states.latest().follow(ctx, c.closing, yield) }
+	states := &c.monitor.states
+	return func(yield func(ClientState) bool) { states.follow(ctx, c.closing, states.latest(), yield) }
 }
 
 type monitor struct {

@@ -9,6 +9,7 @@ package quorate
 
 import (
 	"cmp"
+	"log/slog"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -31,9 +32,9 @@ const (
 
 func init() { balancer.Register(weightedBuilder{}) }
 
-// weightsKey names the resolver's attribute with the weights, a *[]uint64 in the order of the addresses.
+// sharesKey names the resolver's attribute with the shares, a *[]share in the order of the addresses.
 // Attributes of single addresses would be lost where gRPC replaces an address with that of a proxy.
-type weightsKey struct{}
+type sharesKey struct{}
 
 // shareKey names the attribute of an endpoint with its share.
 type shareKey struct{}
@@ -41,6 +42,8 @@ type shareKey struct{}
 type share struct {
 	index  int // The position in the resolver's list. endpointsharding reports its children in random order.
 	weight uint64
+	name   string       // For the log.
+	logger *slog.Logger // Nil with another resolver.
 }
 
 type weightedBuilder struct{}
@@ -69,13 +72,14 @@ func (b weightedBalancer) Close() {
 
 func (b weightedBalancer) UpdateClientConnState(update balancer.ClientConnState) error {
 	state := update.ResolverState
-	weights, _ := state.Attributes.Value(weightsKey{}).(*[]uint64)
+	shares, _ := state.Attributes.Value(sharesKey{}).(*[]share)
 	state.Endpoints = slices.Clone(state.Endpoints)
 	for i, endpoint := range state.Endpoints {
-		own := share{index: i, weight: 1} // Another resolver gives no weights.
-		if weights != nil && len(*weights) == len(state.Endpoints) {
-			own.weight = (*weights)[i]
+		own := share{weight: 1} // Another resolver gives no weights.
+		if shares != nil && len(*shares) == len(state.Endpoints) {
+			own = (*shares)[i]
 		}
+		own.index = i
 		state.Endpoints[i].Attributes = endpoint.Attributes.WithValue(shareKey{}, own)
 	}
 	// As in round_robin, the health checks of a service config can take a connection out.
@@ -129,6 +133,7 @@ func (c *weightedChannel) track(children []endpointsharding.ChildState) {
 	c.connections = resolver.NewEndpointMap[connection]()
 	for _, child := range children {
 		known, _ := before.Get(child.Endpoint)
+		logChange(child, known.hasFailed)
 		switch state := child.State.ConnectivityState; {
 		case state == connectivity.Ready:
 			known = connection{}
@@ -138,6 +143,18 @@ func (c *weightedChannel) track(children []endpointsharding.ChildState) {
 			known.opening = time.Now()
 		}
 		c.connections.Set(child.Endpoint, known)
+	}
+}
+
+func logChange(child endpointsharding.ChildState, hadFailed bool) {
+	switch own, state := shareOf(child.Endpoint), child.State.ConnectivityState; {
+	case own.logger == nil:
+	case state == connectivity.Ready && hadFailed:
+		logResumed(own.logger, own.name)
+	case state == connectivity.TransientFailure && !hadFailed:
+		// In this state, the picker only returns the error of the connection.
+		_, err := child.State.Picker.Pick(balancer.PickInfo{})
+		logStopped(own.logger, own.name, causeOf(nil, err))
 	}
 }
 

@@ -1,0 +1,80 @@
+// Slow listeners, in simulated time. reader_test.go has the helpers.
+
+package quorate
+
+import (
+	"fmt"
+	"io"
+	"runtime"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"weak"
+)
+
+func TestSlowListenerSkipsToTheNewestValue(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, _ := offlineConfig(t, io.Discard)
+		heard := make(chan string)
+		c.OnChange(func(update ConfigUpdate[int]) { heard <- fmt.Sprint(update.Value, update.Keys) })
+		synctest.Wait()
+		change := func(revision int64, text, below string) weak.Pointer[Tree] {
+			tree := treeAt(revision, text)
+			tree.keys["/c/below"] = &KeyValue{Value: below}
+			c.take(tree)
+			return weak.Make(tree)
+		}
+		skipped := change(2, "2", "a")
+		change(3, "2", "b")
+		change(4, "3", "b")
+		if runtime.GC(); skipped.Value() != nil {
+			t.Error("the listener keeps a tree that it will skip")
+		}
+		<-heard
+		synctest.Wait()
+		// These changes cancel each other while the listener is busy.
+		change(5, "4", "b")
+		change(6, "3", "b")
+		first := <-heard
+		synctest.Wait()
+		change(7, "5", "b")
+		if second := <-heard; first != "3 [/c /c/below]" || second != "5 [/c]" {
+			t.Fatalf("got %s, and then %s", first, second)
+		}
+	})
+}
+
+func TestSlowListenerTriesAnEqualCandidateAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, respond := offlineConfig(t, io.Discard)
+		gate := make(chan struct{})
+		c.OnChange(func(update ConfigUpdate[int]) {
+			if update.Value == 2 {
+				<-gate
+				panic("secret")
+			}
+		})
+		respond(7, "2")
+		wantVerdict(t, c, "2 0")
+		respond(0, "")
+		respond(8, "2")
+		close(gate)
+		wantVerdict(t, c, "1 8 a callback has panicked with string")
+	})
+}
+
+func TestSlowReaderGetsTheNewestStates(t *testing.T) {
+	h := history[int]{kept: 3}
+	h.add(0)
+	var got []int
+	h.follow(t.Context(), t.Context(), h.latest(), func(value int) bool {
+		for _, next := range map[int][]int{0: {1, 2}, 2: {3, 4, 5, 6, 7}}[value] {
+			h.add(next)
+		}
+		got = append(got, value)
+		return value < 7
+	})
+	if want := []int{0, 1, 2, 5, 6, 7}; !slices.Equal(got, want) {
+		t.Fatalf("got %v, want %v", got, want)
+	}
+}
