@@ -1,9 +1,13 @@
 // The load-balancing policy of a `quorate:///` target: the ready connections share the calls by weight.
 // The weighted policies of grpc-js need xDS, or load reports from the servers.
 //
-// Invariant: each endpoint has one child, which keeps its connection when a weight changes.
+// Invariants:
+// - Each endpoint has one child, which keeps its connection when a weight changes.
+// - Calls wait while one opening connection outweighs all ready ones. Otherwise a canary that is ready first gets all calls.
 
 import { type ChannelOptions, connectivityState as State, experimental } from "@grpc/grpc-js";
+
+import { Timer } from "./time.js";
 
 export const WEIGHTED = "quorate_weighted";
 /** The resolver's attribute with a `Weights`. With this prefix, a change of it opens no new connections. */
@@ -11,9 +15,15 @@ export const WEIGHTS = `${experimental.SUBCHANNEL_ARGS_EXCLUDE_KEY_PREFIX}.quora
 /** The weight of each endpoint, by its `endpointToString`. */
 export type Weights = ReadonlyMap<string, number>;
 
+/** Calls wait at most this long for a connection, so that a silent instance does not stop the channel. */
+const OPENING_MS = 1000;
+
 interface Child {
   readonly leaf: experimental.LeafLoadBalancer;
-  readonly weight: number;
+  weight: number;
+  state: State;
+  /** Calls may wait for the connection until this time of `performance.now`. It is 0 after a failure. */
+  awaitedUntil: number;
 }
 
 const gcd = (a: number, b: number): number => (b === 0 ? a : gcd(b, a % b));
@@ -34,7 +44,7 @@ class WeightedConfig implements experimental.TypedLoadBalancingConfig {
 
 class WeightedBalancer implements experimental.LoadBalancer {
   readonly #channel: experimental.ChannelControlHelper;
-  readonly #childChannel: experimental.ChannelControlHelper;
+  readonly #endOfWait = new Timer();
   #children = new Map<string, Child>();
   #isUpdating = false;
   #lastError = "";
@@ -43,13 +53,6 @@ class WeightedBalancer implements experimental.LoadBalancer {
 
   constructor(channel: experimental.ChannelControlHelper) {
     this.#channel = channel;
-    this.#childChannel = experimental.createChildChannelControlHelper(channel, {
-      updateState: (state, _, error) => {
-        this.#lastError = error ?? this.#lastError;
-        if (state === State.IDLE) channel.requestReresolution();
-        if (!this.#isUpdating) this.#publish();
-      },
-    });
   }
 
   updateAddressList(
@@ -68,13 +71,10 @@ class WeightedBalancer implements experimental.LoadBalancer {
     this.#isUpdating = true;
     for (const endpoint of endpoints.value) {
       const key = experimental.endpointToString(endpoint);
-      let leaf = (before.get(key) ?? this.#children.get(key))?.leaf;
-      if (!leaf) {
-        leaf = new experimental.LeafLoadBalancer(endpoint, this.#childChannel, options, note);
-        leaf.startConnecting();
-      }
+      const child = before.get(key) ?? this.#children.get(key) ?? this.#connect(endpoint, options, note);
       // Another resolver gives no weights.
-      this.#children.set(key, { leaf, weight: weights?.get(key) ?? 1 });
+      child.weight = weights?.get(key) ?? 1;
+      this.#children.set(key, child);
     }
     for (const [key, { leaf }] of before) if (!this.#children.has(key)) leaf.destroy();
     this.#isUpdating = false;
@@ -82,11 +82,34 @@ class WeightedBalancer implements experimental.LoadBalancer {
     return true;
   }
 
+  #connect(endpoint: experimental.Endpoint, options: ChannelOptions, note: string): Child {
+    const helper = experimental.createChildChannelControlHelper(this.#channel, {
+      updateState: (state, _, error) => this.#changed(child, state, error),
+    });
+    const leaf = new experimental.LeafLoadBalancer(endpoint, helper, options, note);
+    const child: Child = { leaf, weight: 1, state: State.IDLE, awaitedUntil: performance.now() + OPENING_MS };
+    leaf.startConnecting();
+    return child;
+  }
+
+  #changed(child: Child, state: State, error: string | null): void {
+    if (state === State.TRANSIENT_FAILURE) child.awaitedUntil = 0;
+    else if (child.state === State.READY) child.awaitedUntil = performance.now() + OPENING_MS;
+    child.state = state;
+    this.#lastError = error ?? this.#lastError;
+    if (state === State.IDLE) this.#channel.requestReresolution();
+    if (!this.#isUpdating) this.#publish();
+  }
+
   #publish(): void {
     const children = [...this.#children.values()];
-    const inState = (state: State): Child[] => children.filter(({ leaf }) => leaf.getConnectivityState() === state);
-    const ready = inState(State.READY);
-    if (ready.length > 0) {
+    const inState = (state: State): Child[] => children.filter((child) => child.state === state);
+    const [ready, now] = [inState(State.READY), performance.now()];
+    const readyWeight = ready.reduce((sum, { weight }) => sum + weight, 0);
+    const awaited = children.find(({ weight, awaitedUntil }) => weight > readyWeight && awaitedUntil > now);
+    this.#endOfWait.clear();
+    if (awaited) this.#endOfWait.set(awaited.awaitedUntil - now, () => this.#publish());
+    if (ready.length > 0 && !awaited) {
       this.#channel.updateState(State.READY, this.#pickerOf(ready), null);
     } else if (inState(State.TRANSIENT_FAILURE).length < children.length) {
       this.#channel.updateState(State.CONNECTING, new experimental.QueuePicker(this), null);
@@ -130,6 +153,7 @@ class WeightedBalancer implements experimental.LoadBalancer {
   }
 
   destroy(): void {
+    this.#endOfWait.clear();
     for (const { leaf } of this.#children.values()) leaf.destroy();
     this.#children.clear();
   }

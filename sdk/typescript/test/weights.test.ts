@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { createServer } from "node:http";
-import type { AddressInfo } from "node:net";
+import { type AddressInfo, createConnection, createServer as createTcpServer, type Socket } from "node:net";
 import { test, type TestContext } from "node:test";
 import { isDeepStrictEqual, promisify } from "node:util";
 
@@ -11,6 +11,7 @@ import * as grpc from "@grpc/grpc-js";
 import { ServiceDispatcher } from "quorate/undici";
 import { request } from "undici";
 
+import { deferred, ignore } from "../src/time.js";
 import { q } from "./shared.js";
 import { PATIENT } from "./support.js";
 
@@ -33,6 +34,43 @@ async function serve(t: TestContext, id: string, options: grpc.ServerOptions = {
   server.register(PATH, answer, encode, decode, "unary");
   const port = await promisify(server.bindAsync.bind(server))("127.0.0.1:0", grpc.ServerCredentials.createInsecure());
   return { server, port, peers };
+}
+
+/** Listens in front of the server at `port`, and passes its connections on only after `open`. */
+async function gateBefore(t: TestContext, port: number) {
+  const [opened, sockets] = [deferred(), new Array<Socket>()];
+  const gate = createTcpServer((socket) => {
+    sockets.push(socket.on("error", ignore));
+    void opened.promise.then(() => {
+      const server = createConnection(port, "127.0.0.1").on("error", ignore);
+      sockets.push(server);
+      socket.pipe(server).pipe(socket);
+    });
+  });
+  await once(gate.listen(0, "127.0.0.1"), "listening");
+  t.after(() => {
+    gate.close();
+    for (const socket of sockets) socket.destroy();
+  });
+  return { port: (gate.address() as AddressInfo).port, reached: once(gate, "connection"), open: opened.resolve };
+}
+
+/** Stops the clock of the policy, so that a busy machine ends no wait. */
+function stopClock(t: TestContext): void {
+  const [real, now] = [performance.now.bind(performance), performance.now()];
+  performance.now = () => now;
+  t.after(() => (performance.now = real));
+}
+
+/** Starts a service whose stable instance is behind a gate. New channels share the ready connection to its canary. */
+async function lateService(t: TestContext, name: string, stableWeight: number) {
+  const [stable, canary] = [await serve(t, "stable"), await serve(t, "canary")];
+  const gate = await gateBefore(t, stable.port);
+  await putWeight(`${name}-canary/canary`, canary.port, 1);
+  await putWeight(`${name}/canary`, canary.port, 1);
+  await putWeight(`${name}/stable`, gate.port, stableWeight);
+  assert.equal(await callerOf(t, `${name}-canary`)(), "canary");
+  return gate;
 }
 
 /** Creates or changes the instance SERVICE/ID. */
@@ -90,6 +128,32 @@ test("a channel obeys the weights and their changes, and keeps its connections",
   await assertShares(call, { canary: 100 });
   canary.server.forceShutdown();
   await assertShares(call, { UNAVAILABLE: 100 });
+});
+
+test("a new channel waits for a heavy instance that accepts late", async (t) => {
+  const gate = await lateService(t, "late", 99);
+  stopClock(t);
+  const call = callerOf(t, "late");
+  const calls = Array.from({ length: 100 }, async () => call());
+  await gate.reached;
+  gate.open();
+  assert.equal((await Promise.all(calls)).filter((id) => id === "stable").length, 99);
+});
+
+test("a new channel waits one second for a heavy instance that never answers", async (t) => {
+  await lateService(t, "silent", 99);
+  const [call, began] = [callerOf(t, "silent"), performance.now()];
+  assert.equal(await call(), "canary");
+  assert.ok(performance.now() - began >= 1000);
+});
+
+test("a new channel waits neither for an equal weight, nor for an instance that has failed", async (t) => {
+  await lateService(t, "equal", 1);
+  const dead = await serve(t, "dead");
+  dead.server.forceShutdown();
+  await putWeight("equal/dead", dead.port, 99);
+  stopClock(t);
+  assert.deepEqual(await count(10, callerOf(t, "equal")), { canary: 10 });
 });
 
 test("a channel replaces a lost connection", async (t) => {
