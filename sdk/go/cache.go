@@ -23,6 +23,8 @@ type Tree struct {
 	reloads  int
 	cluster  uint64
 	copied   *Error // Why the tree comes from a copy on disk. Nil for a tree from the cluster.
+
+	unsealer *unsealer // Nil unless a parser gets the tree.
 }
 
 // Revision returns the revision of the store that the tree shows.
@@ -37,10 +39,15 @@ func (t *Tree) Len() int { return len(t.keys) }
 
 // Get returns a key by its whole path, and whether it exists.
 func (t *Tree) Get(key string) (KeyValue, bool) {
-	if kv := t.keys[key]; kv != nil {
-		return *kv, true
+	stored := t.keys[key]
+	if stored == nil {
+		return KeyValue{}, false
 	}
-	return KeyValue{}, false
+	kv := *stored
+	if t.unsealer != nil {
+		kv.Value = t.unsealer.open(kv)
+	}
+	return kv, true
 }
 
 // Text returns the value of a key, or "" if it does not exist.
@@ -53,7 +60,7 @@ func (t *Tree) Text(key string) string {
 func (t *Tree) All() iter.Seq[KeyValue] {
 	return func(yield func(KeyValue) bool) {
 		for _, key := range slices.Sorted(maps.Keys(t.keys)) {
-			if !yield(*t.keys[key]) {
+			if kv, _ := t.Get(key); !yield(kv) {
 				return
 			}
 		}

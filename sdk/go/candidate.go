@@ -117,9 +117,9 @@ func (c *Config[T]) judgeCandidate() {
 	tree.keys = make(map[string]*KeyValue, len(c.seen.keys))
 	maps.Copy(tree.keys, c.seen.keys)
 	tree.applyEvents(held.changes)
-	value, failure := c.read(&tree)
+	parsed, failure := c.read(&tree)
 	if failure != nil && held.fault == "" {
 		c.cache.client.logger.Warn(refusedCandidate, "path", c.path, "keys", differingKeys(c.seen, &tree), "cause", faultText(failure))
 	}
-	held.parsed, held.fault = parsedTree[T]{&tree, value}, faultText(failure)
+	held.parsed, held.fault = parsed, faultText(failure)
 }

@@ -30,6 +30,7 @@ type Client struct {
 
 	shutdownWait time.Duration
 	cacheDir     string
+	identityFile string
 	readerName   string
 	program      string
 	copyFailed   atomic.Bool
@@ -86,7 +87,7 @@ func New(opts ...ClientOption) (*Client, error) {
 	if c.login, err = newLogin(s); err != nil {
 		return nil, err
 	}
-	c.readerName, c.program = s.get("READER"), s.get("PROGRAM")
+	c.readerName, c.program, c.identityFile = s.get("READER"), s.get("PROGRAM"), s.path("IDENTITY_FILE")
 	c.refusedLastRuns = recent.NewMap[struct{}](refusedJobsMax)
 	c.pool.init(c, addresses)
 	c.keeper.client, c.keeper.leases, c.keeper.delays = c, map[int64]*renewal{}, map[int64]*renewal{}

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	pb "quorate.invalid/quorate/internal/quoratev1"
+	"quorate.invalid/quorate/internal/sealed"
 )
 
 // ConfigUpdate is one change of a [Config].
@@ -52,8 +53,9 @@ type Config[T any] struct {
 }
 
 type parsedTree[T any] struct {
-	tree  *Tree
-	value T
+	tree   *Tree
+	value  T
+	opener *sealed.Opener // It saves the next tree the key exchanges for unchanged values.
 }
 
 type configState[T any] struct {
@@ -78,6 +80,9 @@ type configState[T any] struct {
 // An empty key for a number, boolean or duration takes the default, and is invalid without one.
 // Other keys are ignored. If *T has a method Validate() error, it decides too.
 //
+// A sealed value that a field binds is opened, and then read like stored text: see [WithIdentityFile] and [SealedText].
+// If it does not open, the configuration is invalid.
+//
 // If the value is invalid at the start and there is no valid copy, LoadConfig fails with [ErrInvalidArgument].
 func LoadConfig[T any](ctx context.Context, c *Client, path string) (*Config[T], error) {
 	return LoadConfigAs[T](ctx, c, path, "")
@@ -89,6 +94,9 @@ func LoadConfigAs[T any](ctx context.Context, c *Client, path, readerName string
 }
 
 // ParseConfig is [LoadConfig] with the caller's own parser, which must not block.
+//
+// The parser's tree opens each value that the parser reads: a sealed key, or the sealed strings of a JSON document.
+// If one does not open, the configuration is invalid. [Tree.Sealed] gives the stored texts.
 func ParseConfig[T any](ctx context.Context, c *Client, path string, parse func(*Tree) (T, error)) (*Config[T], error) {
 	return openConfig(ctx, c, path, "", parse)
 }
@@ -131,20 +139,23 @@ func openConfig[T any](ctx context.Context, c *Client, path, readerName string, 
 
 func (c *Config[T]) state() configState[T] { return c.states.latest().value }
 
-func (c *Config[T]) read(tree *Tree) (value T, failure *Error) {
+func (c *Config[T]) read(tree *Tree) (parsed parsedTree[T], failure *Error) {
+	client, view := c.cache.client, *tree
+	parsed = parsedTree[T]{tree: tree, opener: sealed.NewOpener(client.identityFile, c.lastValid.opener, c.candidate.parsed.opener)}
+	view.unsealer = &unsealer{logger: client.logger, opener: parsed.opener}
 	var err error
 	defer func() {
 		// One bad value must not crash all programs that follow it.
 		if cause := recover(); cause != nil {
 			err = fmt.Errorf("the parser has panicked: %v", cause)
 		}
-		if err != nil {
+		if err = view.unsealer.finish(err); err != nil {
 			failure = invalid("invalid configuration at %s: %v", c.path, err)
 			failure.causes = []error{err}
 		}
 	}()
-	value, err = c.parse(tree)
-	return value, nil
+	parsed.value, err = c.parse(&view)
+	return parsed, nil
 }
 
 // faultText never quotes a value. The text of the program's own parser may quote a secret, so it is left out.
@@ -158,10 +169,10 @@ func faultText(failure *Error) string {
 }
 
 func (c *Config[T]) begin(tree *Tree) *Error {
-	value, failure := c.read(tree)
+	parsed, failure := c.read(tree)
 	if failure == nil {
-		c.seen, c.lastValid = tree, parsedTree[T]{tree, value}
-		c.publish(configState[T]{shown: tree, valid: ConfigUpdate[T]{value, tree.revision, differingKeys(new(Tree), tree)}})
+		c.seen, c.lastValid = tree, parsed
+		c.publish(configState[T]{shown: tree, valid: ConfigUpdate[T]{parsed.value, tree.revision, differingKeys(new(Tree), tree)}})
 	}
 	return failure
 }
@@ -188,9 +199,9 @@ func (c *Config[T]) judgeTree(isNewCluster bool) (refused ConfigUpdate[T], failu
 	if len(keys) == 0 { // An invalid change was undone, or another cluster has the same tree.
 		return refused, nil
 	}
-	value, failure := c.read(c.seen)
+	parsed, failure := c.read(c.seen)
 	if failure == nil {
-		c.lastValid = parsedTree[T]{c.seen, value}
+		c.lastValid = parsed
 		return refused, nil
 	}
 	if isNewCluster && c.seen.cluster != c.lastValid.tree.cluster {

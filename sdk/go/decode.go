@@ -17,6 +17,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"quorate.invalid/quorate/internal/sealed"
 )
 
 // A number with more digits, or a larger exponent, is not expanded. That would take time, and it fits no integer.
@@ -40,10 +42,14 @@ type node struct {
 	above    []json.RawMessage // The objects that the documents above have for this path, the nearest first.
 	isKey    bool              // The tree has a key at or below this path.
 	children map[string]*node
+
+	opener   *sealed.Opener
+	isOpened bool // The text is the plain value of a sealed one.
+	isSecret bool // The node is opened, or is a part of an opened document.
 }
 
 func decodeTree[T any](tree *Tree, path string) (value T, err error) {
-	root := &node{key: strings.TrimSuffix(path, "/")}
+	root := &node{key: strings.TrimSuffix(path, "/"), opener: tree.unsealer.opener}
 	for key, kv := range tree.keys {
 		if kv.Value == "" && strings.HasSuffix(key, "/") {
 			continue // A folder of Consul.
@@ -77,7 +83,7 @@ func (n *node) child(name string) *node {
 		n.children = map[string]*node{}
 	}
 	if n.children[name] == nil {
-		n.children[name] = &node{key: n.key + "/" + name}
+		n.children[name] = &node{key: n.key + "/" + name, opener: n.opener, isSecret: n.isSecret}
 	}
 	return n.children[name]
 }
@@ -137,8 +143,11 @@ func (n *node) wrong(format string, args ...any) error {
 	return decodeError(n.key + " " + fmt.Sprintf(format, args...))
 }
 
-func (n *node) decode(target reflect.Value) error {
+func (n *node) decode(target reflect.Value) (err error) {
 	t := target.Type()
+	if n, err = n.opened(t); err != nil {
+		return err
+	}
 	switch kind := t.Kind(); {
 	case parsesItself(t), t == urlType && n.hasPlainText():
 		return n.decodeLeaf(target)
@@ -153,7 +162,7 @@ func (n *node) decode(target reflect.Value) error {
 		return n.decodeArray(target)
 	case t == reflect.TypeFor[any]() && len(n.children) > 0:
 		nested := reflect.New(reflect.TypeFor[map[string]any]()).Elem()
-		err := n.decodeObject(nested)
+		err = n.decodeObject(nested)
 		target.Set(nested)
 		return err
 	}
@@ -193,11 +202,18 @@ func (n *node) decodeObject(target reflect.Value) error {
 	}
 	target.Set(reflect.MakeMap(t))
 	for _, name := range names {
-		if n.children[name].isAbsent(t.Elem()) {
+		if child := n.children[name]; child.isSecret {
+			child.key = n.key + "/*" // The name is a part of the plain value.
+		}
+		child, err := n.children[name].opened(t.Elem())
+		if err != nil {
+			return err
+		}
+		if child.isAbsent(t.Elem()) {
 			continue
 		}
 		element := reflect.New(t.Elem()).Elem()
-		isNull, err := n.children[name].decodeUnlessNull(element)
+		isNull, err := child.decodeUnlessNull(element)
 		if err != nil {
 			return err
 		}
@@ -222,9 +238,14 @@ func (n *node) decodeFields(target reflect.Value, names []string, outer []reflec
 		_, flag, _ := strings.Cut(field.Tag.Get("quorate"), ",")
 		name := cmp.Or(taggedName(field), strings.ToLower(field.Name))
 		found := n.find(name, names)
-		missing := &node{key: n.key + "/" + name}
+		missing := &node{key: n.key + "/" + name, opener: n.opener}
 		missing.text, missing.hasText = field.Tag.Lookup("default")
 		isStruct, isEmbedded := field.Type.Kind() == reflect.Struct, field.Anonymous && taggedName(field) == ""
+		if isBound := field.IsExported() && name != "-" && !(isEmbedded && isStruct); found != nil && isBound {
+			if found, err = found.opened(field.Type); err != nil {
+				return err
+			}
+		}
 		isPresent := found != nil && !found.isAbsent(field.Type)
 		hasOwnObject := field.IsExported() && (isPresent && !found.hasPlainText() || missing.hasText)
 		switch {
@@ -319,6 +340,9 @@ func (n *node) decodeLeaf(target reflect.Value) (err error) {
 	if !n.hasText {
 		return n.wrong("is missing")
 	}
+	if n, err = n.openedLeaf(target); err != nil {
+		return err
+	}
 	text, document := strings.TrimSpace(n.withoutBOM()), n.json
 	if document == nil {
 		document = []byte(text)
@@ -356,7 +380,9 @@ func (n *node) decodeLeaf(target reflect.Value) (err error) {
 func (n *node) decodeByKind(target reflect.Value, text string) error {
 	switch kind := target.Kind(); {
 	case kind == reflect.String && string(n.json) != "null" && (n.json == nil || n.json[0] != '{' && n.json[0] != '['):
-		target.SetString(n.withoutBOM())
+		if target.SetString(n.withoutBOM()); target.Type() == sealedTextType {
+			target.SetString(n.text)
+		}
 		return nil
 	case kind == reflect.Slice:
 		target.SetBytes([]byte(n.text))

@@ -125,6 +125,10 @@ func WithTokenFile(file string) ClientOption { return setCredentials("TOKEN_FILE
 // The copies are not encrypted. The default is QUORATE_CACHE_DIR, or else no copies.
 func WithCacheDir(dir string) ClientOption { return set("CACHE_DIR", dir) }
 
+// WithIdentityFile names the file with the keys of age that open sealed values. It is read whenever a value must be opened.
+// The default is QUORATE_IDENTITY_FILE.
+func WithIdentityFile(file string) ClientOption { return set("IDENTITY_FILE", file) }
+
 // WithReader names the client's configurations in "quorate readers" and in rollouts, with at most 128 bytes.
 // The default is QUORATE_READER, or else HOST-PID.
 func WithReader(name string) ClientOption { return set("READER", name) }

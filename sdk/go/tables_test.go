@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"quorate.invalid/quorate/internal/sealed"
 )
 
 func readTable[T any](t *testing.T, name string) (cases []T) {
@@ -23,7 +25,7 @@ func readTable[T any](t *testing.T, name string) (cases []T) {
 }
 
 func decodeKeys[T any](keys map[string]string) (T, error) {
-	tree := &Tree{keys: map[string]*KeyValue{}}
+	tree := &Tree{keys: map[string]*KeyValue{}, unsealer: &unsealer{opener: sealed.NewOpener("")}}
 	for key, value := range keys {
 		tree.keys[key] = &KeyValue{Key: key, Value: value}
 	}

@@ -4,6 +4,7 @@ package quoratekoanf
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"sync/atomic"
 
@@ -12,34 +13,69 @@ import (
 
 // Provider offers a subtree as nested fields, or one key as a document for a parser. It reads from memory.
 type Provider struct {
-	path  string
-	trees *quorate.Config[*quorate.Tree]
-	read  atomic.Pointer[quorate.Tree] // The last tree that koanf has got.
+	path   string
+	sealed []string // The keys that stay sealed, with the keys below them.
+	trees  *quorate.Config[*values]
+	read   atomic.Pointer[values] // The last ones that koanf has got.
 }
 
-// New loads path, like [quorate.ParseConfig].
-func New(ctx context.Context, client *quorate.Client, path string) (*Provider, error) {
-	trees, err := quorate.ParseConfig(ctx, client, path, func(tree *quorate.Tree) (*quorate.Tree, error) { return tree, nil })
-	if err != nil {
+// values has the opened keys of one tree, in byte order.
+type values []quorate.KeyValue
+
+// An Option changes [New].
+type Option func(*Provider)
+
+// KeepSealed gives koanf the stored text of these keys, and of the keys below them. They need no identity.
+// A name that does not begin with "/" is relative to the path of the provider, such as "db/password".
+func KeepSealed(keys ...string) Option {
+	return func(p *Provider) {
+		for _, key := range keys {
+			if !strings.HasPrefix(key, "/") {
+				key = folder(p.path) + key
+			}
+			p.sealed = append(p.sealed, key)
+		}
+	}
+}
+
+func folder(key string) string { return strings.TrimSuffix(key, "/") + "/" }
+
+// New loads path, like [quorate.ParseConfig]. It opens all sealed values, because koanf has no types that could ask for some.
+func New(ctx context.Context, client *quorate.Client, path string, opts ...Option) (_ *Provider, err error) {
+	p := &Provider{path: path}
+	for _, opt := range opts {
+		opt(p)
+	}
+	if p.trees, err = quorate.ParseConfig(ctx, client, path, p.open); err != nil {
 		return nil, err
 	}
-	p := &Provider{path: path, trees: trees}
-	p.read.Store(trees.Value())
+	p.read.Store(p.trees.Value())
 	return p, nil
 }
 
-func (p *Provider) tree() *quorate.Tree {
-	tree := p.trees.Value()
-	p.read.Store(tree)
-	return tree
+func (p *Provider) open(tree *quorate.Tree) (*values, error) {
+	var opened values
+	for kv := range tree.Sealed().All() {
+		if !slices.ContainsFunc(p.sealed, func(key string) bool { return strings.HasPrefix(folder(kv.Key), folder(key)) }) {
+			kv, _ = tree.Get(kv.Key)
+		}
+		opened = append(opened, kv)
+	}
+	return &opened, nil
+}
+
+func (p *Provider) values() values {
+	present := p.trees.Value()
+	p.read.Store(present)
+	return *present
 }
 
 // Read returns the keys below the path as nested maps of strings. A key that is also a directory is left out.
 func (p *Provider) Read() (map[string]any, error) {
 	root := map[string]any{}
 	// A key comes before the keys below it, which then replace it.
-	for kv := range p.tree().All() {
-		relative, isBelow := strings.CutPrefix(kv.Key, strings.TrimSuffix(p.path, "/")+"/")
+	for _, kv := range p.values() {
+		relative, isBelow := strings.CutPrefix(kv.Key, folder(p.path))
 		if isFolder := kv.Value == "" && strings.HasSuffix(kv.Key, "/"); isFolder || !isBelow {
 			continue
 		}
@@ -57,11 +93,12 @@ func (p *Provider) Read() (map[string]any, error) {
 
 // ReadBytes returns the value of the path's own key.
 func (p *Provider) ReadBytes() ([]byte, error) {
-	kv, exists := p.tree().Get(p.path)
-	if !exists {
-		return nil, fmt.Errorf("quoratekoanf: %w: %s; load a subtree without a parser", quorate.ErrKeyNotFound, p.path)
+	for _, kv := range p.values() {
+		if kv.Key == p.path {
+			return []byte(text(kv)), nil
+		}
 	}
-	return []byte(text(kv)), nil
+	return nil, fmt.Errorf("quoratekoanf: %w: %s; load a subtree without a parser", quorate.ErrKeyNotFound, p.path)
 }
 
 func text(kv quorate.KeyValue) string { return strings.TrimPrefix(kv.Value, "\uFEFF") }
@@ -71,9 +108,9 @@ func text(kv quorate.KeyValue) string { return strings.TrimPrefix(kv.Value, "\uF
 // A panic refuses a candidate, as in [quorate.Config.OnChange].
 func (p *Provider) Watch(changed func(event any, err error)) error {
 	known := p.read.Load()
-	p.trees.OnChange(func(update quorate.ConfigUpdate[*quorate.Tree]) {
+	p.trees.OnChange(func(update quorate.ConfigUpdate[*values]) {
 		if update.Value != known {
-			known = update.Value // The first tree comes again after a candidate.
+			known = update.Value // The first values come again after a candidate.
 			changed(update.Keys, nil)
 		}
 	})

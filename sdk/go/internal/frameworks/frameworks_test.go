@@ -15,11 +15,13 @@ import (
 	"testing"
 	"time"
 
+	"filippo.io/age"
 	"github.com/go-co-op/gocron/v2"
 	"github.com/google/uuid"
 	"github.com/knadh/koanf/v2"
 
 	"quorate.invalid/quorate"
+	"quorate.invalid/quorate/internal/sealed/sealedtest"
 	"quorate.invalid/quorate/quorategocron"
 	"quorate.invalid/quorate/quoratekoanf"
 	"quorate.invalid/quorate/quoratetest"
@@ -70,6 +72,27 @@ func TestKoanf(t *testing.T) {
 	keys := (<-events).([]string)
 	if check(k.Load(provider, nil)); k.Int("db.pool") != 30 || !slices.Equal(keys, []string{"/app/db/pool"}) {
 		t.Fatalf("got %v after a change of %v", k.All(), keys)
+	}
+}
+
+func TestKoanfOpensSealedValues(t *testing.T) {
+	t.Parallel()
+	ctx, identity, file := t.Context(), must(age.GenerateX25519Identity()), filepath.Join(t.TempDir(), "identity")
+	check(os.WriteFile(file, []byte(identity.String()), 0o600))
+	q := quoratetest.Start(t).Connect(t, quorate.WithTimeout(time.Minute), quorate.WithIdentityFile(file))
+	own, foreign := identity.Recipient(), must(age.GenerateX25519Identity()).Recipient()
+	kept := sealedtest.Seal("theirs", foreign)
+	must(q.Put(ctx, "/app", `{"token": "`+sealedtest.Seal(`a"b`, own)+`"}`))
+	must(q.Put(ctx, "/app/db/password", sealedtest.Seal("ours", own)))
+	must(q.Put(ctx, "/app/other/password", kept))
+	if _, err := quoratekoanf.New(ctx, q, "/app"); err == nil || !strings.Contains(err.Error(), "/app/other/password is sealed for other") {
+		t.Fatalf("got %v for a value that does not open", err)
+	}
+	provider, k := must(quoratekoanf.New(ctx, q, "/app", quoratekoanf.KeepSealed("other"))), koanf.New(".")
+	check(k.Load(provider, nil))
+	check(k.Load(provider, jsonParser{}))
+	if k.String("db.password") != "ours" || k.String("token") != `a"b` || k.String("other.password") != kept {
+		t.Fatalf("got %v", k.All())
 	}
 }
 
