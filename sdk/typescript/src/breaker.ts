@@ -3,6 +3,7 @@
 // Invariants:
 // - A resting instance gets no request while another one is available. After its rest, it gets one trial at a time.
 // - Only the failure of a trial makes the next rest longer. Older requests in flight give no new information.
+// - The owner hears once that the breaker opens, and once that it closes. It hears nothing of failed trials.
 
 /** An instance rests after this many failures in a row, or if half of at least 20 requests within 10 s have failed. */
 const FAILURES_IN_A_ROW = 5;
@@ -18,6 +19,15 @@ const RETRIES_PER_SECOND = 10;
 const RETRIES_MAX = 100;
 
 export type Outcome = "succeeded" | "failed" | "refused" | "cancelled";
+
+/** Takes the outcome of a request. The cause of a failure is for the log, so it has no URL, header or body. */
+export type Settle = (outcome: Outcome, cause?: string) => void;
+
+/** The line for the log when calls to an instance stop for a cause, or go on without one. */
+export function lineOfCalls(instance: string, authority: string, cause: string | undefined): string {
+  if (cause === undefined) return `calling the instance ${instance} again`;
+  return `stopped calling the instance ${instance} at ${authority}: ${cause}`;
+}
 
 /** The successes and failures of the current window of time. */
 class Counts {
@@ -36,35 +46,43 @@ export class Breaker {
   #rests = 0;
   #failuresInARow = 0;
   #counts = new Counts();
+  readonly #changed: ((cause?: string) => void) | undefined;
+
+  /** `changed` gets the cause when the breaker opens, and nothing when it closes. */
+  constructor(changed?: (cause?: string) => void) {
+    this.#changed = changed;
+  }
 
   get isAvailable(): boolean {
     return this.#phase === "working" || performance.now() >= this.#until;
   }
 
   /** Starts a request. Returns a function that takes its outcome. */
-  begin(): (outcome: Outcome) => void {
-    if (this.#phase === "working") return (outcome) => this.#count(outcome);
+  begin(): Settle {
+    if (this.#phase === "working") return (outcome, cause = outcome) => this.#count(outcome, cause);
     const isTrial = this.isAvailable;
     if (isTrial) [this.#phase, this.#until] = ["trial", performance.now() + REST_MAX_MS];
     return (outcome) => {
       if (outcome === "succeeded") return this.recover();
       if (!isTrial || this.#phase !== "trial") return;
       if (outcome === "cancelled") this.#until = 0;
-      else this.rest();
+      else this.rest(outcome);
     };
   }
 
-  rest(): void {
+  rest(cause: string): void {
+    if (this.#phase === "working") this.#changed?.(cause);
     if (this.#phase === "resting" && !this.isAvailable) return;
     const restMs = Math.min(REST_MIN_MS * 2 ** this.#rests++, REST_MAX_MS) * (0.75 + Math.random() / 2);
     [this.#phase, this.#until] = ["resting", performance.now() + restMs];
   }
 
   recover(): void {
+    if (this.#phase !== "working") this.#changed?.();
     [this.#phase, this.#rests, this.#failuresInARow, this.#counts] = ["working", 0, 0, new Counts()];
   }
 
-  #count(outcome: Outcome): void {
+  #count(outcome: Outcome, cause: string): void {
     if (outcome === "cancelled" || this.#phase !== "working") return;
     const counts = (this.#counts = this.#counts.current());
     if (outcome === "succeeded") {
@@ -74,7 +92,7 @@ export class Breaker {
     }
     counts.failures++;
     const failsOften = counts.failures + counts.successes >= WINDOW_REQUESTS && counts.failures >= counts.successes;
-    if (++this.#failuresInARow >= FAILURES_IN_A_ROW || failsOften || outcome === "refused") this.rest();
+    if (++this.#failuresInARow >= FAILURES_IN_A_ROW || failsOften || outcome === "refused") this.rest(cause);
   }
 }
 

@@ -14,7 +14,7 @@ import { type Client, connectivityState, Metadata, type StatusObject } from "@gr
 import type { Addresses } from "./addresses.js";
 import type { Copies } from "./copies.js";
 import { invalid, messageOf } from "./errors.js";
-import { Fault } from "./fault.js";
+import { Fault, withoutNotes } from "./fault.js";
 import { Admin, type StatusResponse } from "./gen/quorate/v1/admin_pb.js";
 import { Auth } from "./gen/quorate/v1/auth_pb.js";
 import { Watch } from "./gen/quorate/v1/watch_pb.js";
@@ -316,10 +316,7 @@ export class Connection {
       return Fault.unusable(`${this.address} is not the client port of a Quorate member`, fault.reason);
     }
     if (fault.reason !== undefined) return fault;
-    const message = fault.message.replace(
-      /No connection established\. Last error: (Error: )?|\.? Resolution note:.*/g,
-      "",
-    );
+    const message = withoutNotes(fault.message);
     if (!this.#transport?.wasAccepted) return new Fault(`${message}; check the endpoint, and that the member runs`);
     const other = this.#context.tls
       ? "does not use TLS, connect without it"

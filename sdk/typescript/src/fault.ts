@@ -100,6 +100,11 @@ export function timedOut(afterMs: number, last: Fault | undefined, happened?: Ha
   return fault.toError(happened, id, `no success within ${Math.round(afterMs)} ms: ${fault.message}`);
 }
 
+/** Removes the words that grpc-js puts around the cause of a failed connection. */
+export function withoutNotes(message: string): string {
+  return message.replace(/No connection established\. Last error: (Error: )?|\.? Resolution note:.*/g, "");
+}
+
 /** Finds the details in field 3 of a `google.rpc.Status`. */
 function detailOf(status: string | Buffer | undefined): ErrorDetail | undefined {
   if (!Buffer.isBuffer(status)) return undefined;

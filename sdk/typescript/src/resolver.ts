@@ -4,11 +4,13 @@
 
 import { type ChannelOptions, experimental, status as Code } from "@grpc/grpc-js";
 
+import { lineOfCalls } from "./breaker.js";
 import type { Cluster } from "./cluster.js";
 import { invalid, messageOf, QuorateError } from "./errors.js";
+import { withoutNotes } from "./fault.js";
 import { type Instance, Service, type ServiceOptions } from "./service.js";
 import { onAbort, pause, Timer } from "./time.js";
-import { WEIGHTED, WEIGHTS } from "./weighted.js";
+import { LOG_CALLS, type LogCalls, WEIGHTED, WEIGHTS } from "./weighted.js";
 
 /** With `useLast`, it tries until the signal aborts or the client closes, and calls that if the answer is late. */
 type Follow = (name: string, options: ServiceOptions, useLast?: () => void) => Promise<Service>;
@@ -20,11 +22,14 @@ const RETRY_MS = 500;
 
 /** The channel option that names the client. With this prefix, channels still share their connections. */
 const FOLLOW = `${experimental.SUBCHANNEL_ARGS_EXCLUDE_KEY_PREFIX}.quorate`;
+/** The channel option with the client's log. */
+const WARN = `${FOLLOW}_warn`;
 
 class QuorateResolver implements experimental.Resolver {
   readonly #path: string;
   readonly #listener: experimental.ResolverListener;
   readonly #follow: Follow | undefined;
+  readonly #warn: ((message: string) => void) | undefined;
   /** Exists while the service is loaded or followed. */
   #running: AbortController | undefined;
   /** An idle channel follows no service, but keeps this resolver. */
@@ -34,6 +39,7 @@ class QuorateResolver implements experimental.Resolver {
     this.#path = target.path;
     this.#listener = listener;
     this.#follow = options[FOLLOW] as Follow | undefined;
+    this.#warn = options[WARN] as ((message: string) => void) | undefined;
   }
 
   static getDefaultAuthority(target: experimental.GrpcUri): string {
@@ -82,17 +88,24 @@ class QuorateResolver implements experimental.Resolver {
     this.#last = instances;
     const endpoints: experimental.Endpoint[] = [];
     const weights = new Map<string, number>();
-    for (const { address, port, weight } of instances) {
-      const endpoint = { addresses: [{ host: address, port }] };
+    for (const instance of instances) {
+      const endpoint = endpointOf(instance);
       const key = experimental.endpointToString(endpoint);
       endpoints.push(endpoint);
       // Instances at one address add their weights.
-      weights.set(key, (weights.get(key) ?? 0) + weight);
+      weights.set(key, (weights.get(key) ?? 0) + instance.weight);
     }
-    this.#listener(experimental.statusOrFromValue(endpoints), { [WEIGHTS]: weights }, null, "");
+    const attributes = { [WEIGHTS]: weights, [LOG_CALLS]: this.#logCalls };
+    this.#listener(experimental.statusOrFromValue(endpoints), attributes, null, "");
     // A program may choose `round_robin`. After an empty list alone, that lets all calls wait until their deadlines.
     if (instances.length === 0) this.#fail("the service has no healthy instance that matches");
   }
+
+  readonly #logCalls: LogCalls = (key, cause) => {
+    const instance = this.#last?.find((each) => experimental.endpointToString(endpointOf(each)) === key);
+    const name = this.#path.replace(/\?.*/, "");
+    if (instance) this.#warn?.(lineOfCalls(`${name}/${instance.id}`, instance.authority, cause && withoutNotes(cause)));
+  };
 
   #fail(why: string): void {
     const details = `cannot resolve quorate:///${this.#path}: ${why}`;
@@ -101,6 +114,10 @@ class QuorateResolver implements experimental.Resolver {
 }
 
 experimental.registerResolver("quorate", QuorateResolver);
+
+function endpointOf({ address, port }: Instance): experimental.Endpoint {
+  return { addresses: [{ host: address, port }] };
+}
 
 async function loadAgain(cluster: Cluster, name: string, options: ServiceOptions): Promise<Service> {
   const refusals = cluster.refusals(`the service ${name} is stale`);
@@ -124,6 +141,7 @@ export function channelOptions(cluster: Cluster): Record<string, unknown> {
   };
   return {
     [FOLLOW]: follow,
+    [WARN]: (message: string) => cluster.warn(message),
     "grpc.service_config": JSON.stringify({ loadBalancingConfig: [{ [WEIGHTED]: {} }] }),
     // With `https_proxy` set, grpc-js would send the name of the service to the proxy, and never ask this resolver.
     "grpc.enable_http_proxy": 0,

@@ -3,7 +3,7 @@
 import { fromBinary } from "@bufbuild/protobuf";
 
 import { stringOf, stringsOf } from "./arguments.js";
-import { Breaker, type Outcome, RetryBudget } from "./breaker.js";
+import { Breaker, lineOfCalls, RetryBudget, type Settle } from "./breaker.js";
 import { type Cluster, READ } from "./cluster.js";
 import { encode } from "./connection.js";
 import type { Copy } from "./copies.js";
@@ -163,7 +163,7 @@ export class Service implements AsyncIterable<readonly Instance[]>, Disposable {
 
   /** Lets an instance rest, so that `pick` and HTTP by name avoid it. After the rest, it is picked once as a trial. */
   reportFailure(instance: Instance | string): void {
-    this.#breakerOf(instance)?.rest();
+    this.#breakerOf(instance)?.rest("the program has reported a failure");
   }
 
   /** Ends the rest or the trial of an instance. Both reports also take its id. */
@@ -172,7 +172,7 @@ export class Service implements AsyncIterable<readonly Instance[]>, Disposable {
   }
 
   /** @internal Starts a request at an instance whose authority is not `excluded`. */
-  choose(excluded?: ReadonlySet<string>): { instance: Instance; settle: (outcome: Outcome) => void } | undefined {
+  choose(excluded?: ReadonlySet<string>): { instance: Instance; settle: Settle } | undefined {
     let candidates = this.#instances.filter(({ authority }) => !excluded?.has(authority));
     const prefer = (isBetter: (instance: Instance) => boolean | undefined): void => {
       const better = candidates.filter(isBetter);
@@ -228,6 +228,11 @@ export class Service implements AsyncIterable<readonly Instance[]>, Disposable {
     return this.#breakers.get(typeof instance === "string" ? instance : instance.id);
   }
 
+  #addBreaker({ id, authority }: Instance): void {
+    const log = (cause?: string): void => this.#cluster.warn(lineOfCalls(`${this.name}/${id}`, authority, cause));
+    this.#breakers.set(id, new Breaker(log));
+  }
+
   #received(change: wire.WatchServiceResponse): void {
     const { revision = 0n, clusterId = 0n } = change.header ?? {};
     this.#cluster.copies?.sawCluster(clusterId);
@@ -258,7 +263,7 @@ export class Service implements AsyncIterable<readonly Instance[]>, Disposable {
       const now = byId.get(id);
       if (now?.authority !== authority || (expired && !now.expired)) this.#breakers.delete(id);
     }
-    for (const id of byId.keys()) if (!this.#breakers.has(id)) this.#breakers.set(id, new Breaker());
+    for (const instance of byId.values()) if (!this.#breakers.has(instance.id)) this.#addBreaker(instance);
     this.#instances = Object.freeze([...byId.values()].sort((a, b) => (a.id < b.id ? -1 : 1)));
     this.#feed.changed();
     return true;

@@ -8,7 +8,7 @@ import "./dispose.js";
 
 import { Agent, Dispatcher, getGlobalDispatcher } from "undici";
 
-import type { Outcome } from "./breaker.js";
+import type { Settle } from "./breaker.js";
 import { invalid } from "./errors.js";
 import { checkOptions } from "./options.js";
 import { RequestBody } from "./request-body.js";
@@ -117,8 +117,8 @@ class Exchange {
     if (!choice) return this.#fail(undefined, lastError ?? this.#service.noInstance());
     const [{ authority }, handler] = [choice.instance, this.#handler];
     let phase: "connecting" | "sent" | "answered" | "discarded" | "over" = "connecting";
-    const settle = (outcome: Outcome): void => {
-      choice.settle(outcome);
+    const settle: Settle = (outcome, cause) => {
+      choice.settle(outcome, cause);
       if (outcome === "succeeded") this.#service.budget.deposit();
     };
     this.#tried.add(authority);
@@ -137,7 +137,7 @@ class Exchange {
       },
       onResponseStart: (controller, status, ...rest) => {
         if (status >= 200) {
-          settle(UNAVAILABLE.has(status) ? "failed" : "succeeded");
+          settle(UNAVAILABLE.has(status) ? "failed" : "succeeded", `it has answered with the status ${status}`);
           phase = UNAVAILABLE.has(status) && this.#mayRepeat() ? "discarded" : "answered";
         }
         if (phase === "discarded") controller.abort(new Error(`${authority} has answered with the status ${status}`));
@@ -156,10 +156,13 @@ class Exchange {
         if (reached !== "discarded") {
           if (controller?.aborted || this.#body.hasFailed || OF_THE_CALLER.test(error.code ?? "")) {
             // `AbortSignal.timeout` is the only timeout that `fetch` has.
-            settle(error.name === "TimeoutError" ? "failed" : "cancelled");
+            settle(error.name === "TimeoutError" ? "failed" : "cancelled", "it has not answered in time");
             return this.#fail(controller, error);
           }
-          settle(reached === "connecting" ? "refused" : "failed");
+          // The message of an error may quote the URL.
+          const code = error.code ?? error.name;
+          if (reached === "connecting") settle("refused", `no connection has opened (${code})`);
+          else settle("failed", `a request has got no answer (${code})`);
           if (reached === "connecting") this.#refused.add(authority);
           else if (!this.#mayRepeat()) return this.#fail(controller, error);
         }

@@ -15,6 +15,11 @@ export const WEIGHTS = `${experimental.SUBCHANNEL_ARGS_EXCLUDE_KEY_PREFIX}.quora
 /** The weight of each endpoint, by its `endpointToString`. */
 export type Weights = ReadonlyMap<string, number>;
 
+/** The resolver's attribute with a `LogCalls`. */
+export const LOG_CALLS = `${experimental.SUBCHANNEL_ARGS_EXCLUDE_KEY_PREFIX}.quorate_log_calls`;
+/** Gets the cause when the connection to an endpoint fails, and nothing when it is ready again. */
+export type LogCalls = (endpoint: string, cause?: string) => void;
+
 /** Calls wait at most this long for a connection, so that a silent instance does not stop the channel. */
 const OPENING_MS = 1000;
 
@@ -22,7 +27,7 @@ interface Child {
   readonly leaf: experimental.LeafLoadBalancer;
   weight: number;
   state: State;
-  /** Calls may wait for the connection until this time of `performance.now`. It is 0 after a failure. */
+  /** Calls may wait for the connection until this time of `performance.now`. It is 0 from a failure until it is ready. */
   awaitedUntil: number;
 }
 
@@ -83,8 +88,14 @@ class WeightedBalancer implements experimental.LoadBalancer {
   }
 
   #connect(endpoint: experimental.Endpoint, options: ChannelOptions, note: string): Child {
+    const [log, key] = [options[LOG_CALLS] as LogCalls | undefined, experimental.endpointToString(endpoint)];
     const helper = experimental.createChildChannelControlHelper(this.#channel, {
-      updateState: (state, _, error) => this.#changed(child, state, error),
+      updateState: (state, _, error) => {
+        const hasFailed = child.awaitedUntil === 0;
+        if (state === State.TRANSIENT_FAILURE && !hasFailed) log?.(key, error ?? "the connection has failed");
+        if (state === State.READY && hasFailed) log?.(key);
+        this.#changed(child, state, error);
+      },
     });
     const leaf = new experimental.LeafLoadBalancer(endpoint, helper, options, note);
     const child: Child = { leaf, weight: 1, state: State.IDLE, awaitedUntil: performance.now() + OPENING_MS };
@@ -94,7 +105,7 @@ class WeightedBalancer implements experimental.LoadBalancer {
 
   #changed(child: Child, state: State, error: string | null): void {
     if (state === State.TRANSIENT_FAILURE) child.awaitedUntil = 0;
-    else if (child.state === State.READY) child.awaitedUntil = performance.now() + OPENING_MS;
+    else if (state === State.READY || child.state === State.READY) child.awaitedUntil = performance.now() + OPENING_MS;
     child.state = state;
     this.#lastError = error ?? this.#lastError;
     if (state === State.IDLE) this.#channel.requestReresolution();

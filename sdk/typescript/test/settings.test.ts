@@ -23,12 +23,12 @@ test("empty variables give the defaults of the command line", () => {
 });
 
 test("endpoints and times are read as people write them", () => {
-  const env = { QUORATE_ENDPOINTS: "https://a.invalid:1/, [::1]:2 b.invalid", QUORATE_TIMEOUT: "1m1.5s" };
+  const env = { QUORATE_ENDPOINTS: "https://a.invalid:1/, [::1]:2 b_1.invalid", QUORATE_TIMEOUT: "1m1.5s" };
   const { endpoints, timeoutMs, tls } = settingsOf({ env });
   assert.deepEqual(endpoints, [
     { host: "a.invalid", port: 1 },
     { host: "::1", port: 2 },
-    { host: "b.invalid", port: 2379 },
+    { host: "b_1.invalid", port: 2379 },
   ]);
   assert.equal(timeoutMs, 61_500);
   assert.ok(tls);

@@ -4,7 +4,8 @@ import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { promisify } from "node:util";
 
-import { QuorateError } from "quorate";
+import { type Client, type ConnectOptions, QuorateError } from "quorate";
+import type { TestMember } from "quorate/testing";
 
 /** No call of a test may run out of time on a busy machine. */
 export const PATIENT = { timeoutMs: 60_000 };
@@ -25,6 +26,12 @@ export async function run(program: string, args: string[], env: NodeJS.ProcessEn
 
 export function variablesFor(endpoint: string): NodeJS.ProcessEnv {
   return { QUORATE_ENDPOINTS: endpoint, QUORATE_TIMEOUT: "1m" };
+}
+
+/** Connects a client whose warnings go to `log`. */
+export async function withLog(member: TestMember, options: ConnectOptions = {}): Promise<[Client, string[]]> {
+  const log: string[] = [];
+  return [await member.connect({ ...PATIENT, logger: { warn: (line) => log.push(line) }, ...options }), log];
 }
 
 export async function failureOf(call: Promise<unknown>): Promise<QuorateError> {

@@ -16,8 +16,8 @@ import { ServiceDispatcher } from "quorate/undici";
 import { fetch as undiciFetch, request } from "undici";
 
 import { ignore } from "../src/time.js";
-import { q } from "./shared.js";
-import { PATIENT, run } from "./support.js";
+import { member, q } from "./shared.js";
+import { PATIENT, run, withLog } from "./support.js";
 
 const echo =
   (status: number): RequestListener =>
@@ -57,6 +57,24 @@ test("the caller gets a 503 if the other instance is dead, and other hosts pass 
   assert.equal((await undiciFetch("http://busy/", { dispatcher })).status, 503);
   const { authority } = service.pick();
   assert.equal(await (await undiciFetch(`http://${authority}/`, { dispatcher })).text(), `${authority} `);
+});
+
+test("a breaker logs once that it opens, without the URL, and once that it closes", async (t) => {
+  const [[client, log], server] = [await withLog(member), createServer(echo(200))];
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  const { address, port } = server.address() as AddressInfo;
+  await once(server.close(), "close");
+  await q.put("/services/logged/a", JSON.stringify({ address, port }));
+  const dispatcher = new ServiceDispatcher([await client.service("logged")], { agent: { connectTimeout: 60_000 } });
+  t.after(() => dispatcher.destroy());
+  for (let i = 0; i < 3; i++) await assert.rejects(request("http://logged/?password=1", { dispatcher }));
+  await once(server.listen(port, address), "listening");
+  t.after(() => server.close().closeAllConnections());
+  for (let i = 0; i < 3; i++) await (await request("http://logged/", { dispatcher })).body.text();
+  assert.deepEqual(log, [
+    `stopped calling the instance logged/a at ${address}:${port}: no connection has opened (ECONNREFUSED)`,
+    "calling the instance logged/a again",
+  ]);
 });
 
 test("a cancel or a wrong request is no failure of the instance", async (t) => {

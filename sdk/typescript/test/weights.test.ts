@@ -5,6 +5,7 @@ import { once } from "node:events";
 import { createServer } from "node:http";
 import { type AddressInfo, createConnection, createServer as createTcpServer, type Socket } from "node:net";
 import { test, type TestContext } from "node:test";
+import { setImmediate } from "node:timers/promises";
 import { isDeepStrictEqual, promisify } from "node:util";
 
 import * as grpc from "@grpc/grpc-js";
@@ -12,8 +13,8 @@ import { ServiceDispatcher } from "quorate/undici";
 import { request } from "undici";
 
 import { deferred, ignore } from "../src/time.js";
-import { q } from "./shared.js";
-import { PATIENT } from "./support.js";
+import { member, q } from "./shared.js";
+import { PATIENT, withLog } from "./support.js";
 
 type Call = () => Promise<string> | string;
 type Counts = Record<string, number>;
@@ -23,7 +24,7 @@ const encode = (text: string): Buffer => Buffer.from(text);
 const decode = (bytes: Buffer): string => bytes.toString();
 
 /** Starts a gRPC server that answers with its id. `peers` has one item for each connection that had a call. */
-async function serve(t: TestContext, id: string, options: grpc.ServerOptions = {}) {
+async function serve(t: TestContext, id: string, options: grpc.ServerOptions = {}, given = 0) {
   const server = new grpc.Server(options);
   t.after(() => server.forceShutdown());
   const peers = new Set<string>();
@@ -32,7 +33,10 @@ async function serve(t: TestContext, id: string, options: grpc.ServerOptions = {
     reply(null, id);
   };
   server.register(PATH, answer, encode, decode, "unary");
-  const port = await promisify(server.bindAsync.bind(server))("127.0.0.1:0", grpc.ServerCredentials.createInsecure());
+  const port = await promisify(server.bindAsync.bind(server))(
+    `127.0.0.1:${given}`,
+    grpc.ServerCredentials.createInsecure(),
+  );
   return { server, port, peers };
 }
 
@@ -154,6 +158,21 @@ test("a new channel waits neither for an equal weight, nor for an instance that 
   await putWeight("equal/dead", dead.port, 99);
   stopClock(t);
   assert.deepEqual(await count(10, callerOf(t, "equal")), { canary: 10 });
+});
+
+test("a channel logs once that a connection fails, and once that it is ready again", async (t) => {
+  const [client, log] = await withLog(member);
+  const { server, port } = await serve(t, "a");
+  await putWeight("logged/a", port, 1);
+  const call = callerOf(t, "logged", { ...client.channelOptions(), "grpc.initial_reconnect_backoff_ms": 10 });
+  assert.equal(await call(), "a");
+  server.forceShutdown();
+  while (log.length === 0) await call();
+  await serve(t, "a", {}, port);
+  while ((await call()) !== "a") await setImmediate();
+  assert.equal(log.length, 2);
+  assert.match(log[0] ?? "", new RegExp(`^stopped calling the instance logged/a at 127.0.0.1:${port}: \\w`));
+  assert.equal(log[1], "calling the instance logged/a again");
 });
 
 test("a channel replaces a lost connection", async (t) => {
