@@ -75,7 +75,7 @@ func (c *Client) acquire(ctx context.Context, g *Guard, cl claim, o *options) er
 // awaitGrant repeats ask until the grant, a refusal or the limit. The outcome of an error says whether a claim may exist.
 func (c *Client) awaitGrant(ctx context.Context, limit *time.Duration, ask request) *Error {
 	// The attempts have no deadline, because a member removes a waiter whose deadline is near.
-	waiting, cancel := context.WithCancel(c.stopping)
+	waiting, cancel := context.WithCancel(c.admitting)
 	defer cancel()
 	defer context.AfterFunc(ctx, cancel)()
 
@@ -116,7 +116,7 @@ func (c *Client) awaitGrant(ctx context.Context, limit *time.Duration, ask reque
 			c.sleep(waiting, pause)
 		}
 	}
-	if c.stopping.Err() != nil {
+	if c.admitting.Err() != nil {
 		return closedError("client").withOutcome(outcome)
 	}
 	return stopped(ctx, last).withOutcome(outcome)

@@ -25,6 +25,7 @@ type Client struct {
 	watches watchHub
 	monitor monitor
 	owned   sync.Map // The *ownedHold of each ownerKey.
+	drains  sync.Map // The drain of each *Registration that a member has confirmed, until that drain is over.
 
 	refusedLastRuns *recent.Map[struct{}] // The names of the jobs for which a refusal of the key NAME.last-run was logged.
 
@@ -36,12 +37,12 @@ type Client struct {
 	copyFailed   atomic.Bool
 	progressed   atomic.Pointer[time.Time] // When a part of a large answer last arrived.
 
-	// Close ends these in order: jobs, waits and registrations; guards; holdings and streams; connections.
-	stopping, working, closing, alive       context.Context
-	stop, signalHolders, beginClose, finish context.CancelFunc
-	patient                                 context.Context // Ends if Close meets an outage.
-	hurry                                   context.CancelFunc
-	closeOnce                               sync.Once
+	// Close ends these in order: jobs and registrations; waits for locks; guards; holdings and streams; connections.
+	stopping, admitting, working, closing, alive    context.Context
+	stop, refuse, signalHolders, beginClose, finish context.CancelFunc
+	patient                                         context.Context // Ends if Close meets an outage.
+	hurry                                           context.CancelFunc
+	closeOnce                                       sync.Once
 
 	mu                   sync.Mutex     // Guards the counters, and orders additions to the wait groups before the waits of Close.
 	holdings             sync.WaitGroup // The locks, leases, registrations and readers that exist in the cluster, or may.
@@ -98,7 +99,8 @@ func New(opts ...ClientOption) (*Client, error) {
 	c.closing, c.beginClose = context.WithCancel(c.alive)
 	c.patient, c.hurry = context.WithCancel(c.alive)
 	c.working, c.signalHolders = context.WithCancel(c.closing)
-	c.stopping, c.stop = context.WithCancel(c.working)
+	c.admitting, c.refuse = context.WithCancel(c.working)
+	c.stopping, c.stop = context.WithCancel(c.admitting)
 	return c, nil
 }
 
@@ -123,7 +125,7 @@ func (c *Client) spawn(f func()) {
 func (c *Client) addHolding() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.stopping.Err() != nil {
+	if c.admitting.Err() != nil {
 		return closedError("client")
 	}
 	c.holdings.Add(1)

@@ -29,7 +29,7 @@ func TestCloseEndsEverything(t *testing.T) {
 	leadership := must(q.Campaign(ctx, "/close/election", "me", quorate.TTL(patience)))
 	lease := must(q.Lease(ctx, patience))
 	must(q.Put(ctx, "/close/owned", "", quorate.OnLease(lease)))
-	registration := must(q.Register(ctx, quorate.Instance{Service: "close", ID: "a", Address: "127.0.0.1", Port: 1}))
+	registration := must(q.Register(ctx, quorate.Instance{Service: "close", ID: "a", Address: "127.0.0.1", Port: 1}, quorate.Drain(0)))
 	watch, cache, service := must(q.Watch(ctx, "/unchanged")), must(q.Cache(ctx, "/close")), must(q.Service(ctx, "close"))
 
 	var readers sync.WaitGroup
@@ -211,6 +211,9 @@ func TestWrongArgumentsNameTheCause(t *testing.T) {
 		"is empty":         errorOf(q.Txn(ctx, quorate.Txn{Then: make([]quorate.Op, 1)})),
 		"port":             errorOf(q.Register(ctx, quorate.Instance{Service: "wrong"})),
 		"at least 1s":      errorOf(q.Register(ctx, instance, quorate.TTL(time.Millisecond))),
+		"exactly one":      errorOf(q.Register(ctx, instance, quorate.Checks(quorate.Check{TCP: "127.0.0.1:1", TTL: time.Second}))),
+		"the drain":        errorOf(q.Register(ctx, instance, quorate.Drain(-time.Second))),
+		"health interval":  errorOf(q.Register(ctx, instance, quorate.HealthInterval(2))),
 		"UTF-8":            errorOf(q.Copy(ctx, "/\xff", "/wrong")),
 	} {
 		e := wantError(t, err, quorate.ErrInvalidArgument)

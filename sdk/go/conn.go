@@ -9,6 +9,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"net/netip"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -57,10 +58,12 @@ type conn struct {
 	users    int           // Guarded by the pool.
 	login    *pendingLogin // Guarded by the login.
 
-	ready     chan struct{} // Closed when the next four fields are set.
+	ready     chan struct{} // Closed when the next six fields are set.
 	failure   *Error
 	channel   *grpc.ClientConn
 	cluster   uint64
+	local     netip.Addr // This end of the socket.
+	announced string     // The client address of the member, as it says.
 	connected atomic.Bool
 
 	received   atomic.Int64 // Bytes since the last tick.
@@ -141,7 +144,8 @@ func (cn *conn) handshake(ctx context.Context, socket net.Conn) (err error) {
 		return unusable(ErrUnimplemented, "the member at %s has version %s, which ignores fences; upgrade it to 0.3.0 or later",
 			cn.endpoint.address, status.Version)
 	}
-	cn.cluster = status.Header.GetClusterId()
+	cn.cluster, cn.announced = status.Header.GetClusterId(), status.Member.GetClientAddress()
+	cn.local = socket.LocalAddr().(*net.TCPAddr).AddrPort().Addr()
 	return nil
 }
 

@@ -23,13 +23,16 @@ const (
 	Critical Health = "critical" // The instance must get no requests.
 )
 
+// Error returns the name of the health, so that a [HealthFunc] can return it.
+func (h Health) Error() string { return string(h) }
+
 var healths = map[Health]pb.Health{Passing: pb.Health_PASSING, Warning: pb.Health_WARNING, Critical: pb.Health_CRITICAL}
 
 // Instance is one running program of a service.
 type Instance struct {
 	Service  string // 1 to 253 lower-case letters, digits, "-", "_" and ".".
 	ID       string // Unique within the service.
-	Address  string // An IP address or a host name.
+	Address  string // An IP address or a host name. [Client.Register] finds one if it is empty, "0.0.0.0" or "::".
 	Port     int
 	Tags     []string
 	Metadata map[string]string
@@ -54,6 +57,9 @@ func (i Instance) wire() (*pb.Instance, error) {
 		return nil, invalid("the weight of the instance is %d; it must be 1 to 65535, or 0 for the default", i.Weight)
 	case !known && i.Health != "":
 		return nil, unknownHealth(i.Health)
+	}
+	if isUnspecified(i.Address) {
+		i.Address = ""
 	}
 	return &pb.Instance{
 		Service: i.Service, Id: i.ID, Address: i.Address, Port: uint32(i.Port), Weight: uint32(i.Weight), Zone: i.Zone,

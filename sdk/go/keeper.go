@@ -92,7 +92,7 @@ func (r *renewal) awaitProof(ctx context.Context) error {
 	select {
 	case <-r.proven:
 	case <-r.ctx.Done():
-	case <-r.keeper.client.stopping.Done():
+	case <-r.keeper.client.admitting.Done():
 		return closedError("client")
 	case <-ctx.Done():
 		return stopped(ctx, nil)

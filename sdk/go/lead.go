@@ -38,6 +38,9 @@ func (c *Client) lead(ctx context.Context, name, value string, work func(context
 			result         error
 		)
 		err := c.WithLeadership(ctx, name, value, func(ctx context.Context, l *Leadership) error {
+			if c.stopping.Err() != nil { // The client drains, and would cancel the work in a moment.
+				return nil
+			}
 			began, term, failures.warned = time.Now(), l.token, false
 			result = work(ctx, l)
 			ended, leads, failing = time.Now(), l.Check() == nil, c.monitor.failing.Load()

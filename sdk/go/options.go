@@ -3,6 +3,7 @@
 package quorate
 
 import (
+	"context"
 	"time"
 
 	pb "quorate.invalid/quorate/internal/quoratev1"
@@ -29,6 +30,11 @@ type options struct {
 	delay   time.Duration
 
 	reentrant, atLeastOnce, background bool
+
+	checks                        []*pb.HealthCheck
+	health                        func(context.Context) error
+	healthInterval, healthTimeout time.Duration
+	drain                         *time.Duration
 
 	tags     []string
 	zone     string
@@ -272,6 +278,15 @@ func AtLeastOnce() JobOption { return option(func(o *options) { o.atLeastOnce = 
 
 // Background makes [Client.Register] return at once, in the state [Registering]. See [Registration.Err] for failures.
 func Background() RegisterOption { return option(func(o *options) { o.background = true }) }
+
+// Drain sets how long [Registration.Close] and [Client.Close] wait after the removal of the instance. The program serves
+// meanwhile, because callers learn of the removal a moment later. The default is 1 s, and 0 means no wait.
+func Drain(wait time.Duration) RegisterOption {
+	return option(func(o *options) {
+		o.require(wait == 0 || wait >= time.Millisecond, "the drain is "+wait.String()+"; give 0, or a duration such as time.Second")
+		o.drain = &wait
+	})
+}
 
 // Tags selects the instances that have all these tags.
 func Tags(tags ...string) ServiceOption {

@@ -20,6 +20,8 @@ import (
 const (
 	defaultInstanceTTL = 15 * time.Second
 	healthNoteBytesMax = 1024
+	// A removal reaches the callers within milliseconds. The rest is a margin for busy machines.
+	defaultDrain = time.Second
 )
 
 // RegistrationState says whether callers can find a registered instance.
@@ -38,22 +40,27 @@ const (
 type Registration struct {
 	client  *Client
 	ttl     time.Duration
+	drain   time.Duration
 	started chan *Error
 	leaving context.Context
 	leave   context.CancelFunc
-	done    chan struct{}
+	done    chan struct{} // Closed after the drain.
 	result  error
 
-	reported chan struct{} // Tells the stream that the instance has changed.
+	reported    chan struct{} // Tells the stream that the instance has changed.
+	checked     chan struct{} // Closed after the first result of the health function. Nil without one.
+	hasTTLCheck bool
 
 	// Only the goroutine of run uses these.
 	leaseID  int64
 	mayExist bool
 	inLine   bool // The last answer said that another registration has the id. The member may pass it to leaseID.
 	pauses   backoff
+	warnings []string // The last ones of a member, which are in the log.
 
 	mu        sync.Mutex
 	instance  *pb.Instance // Replaced, and never changed.
+	unrenewed bool         // The TTL checks have not got the last report.
 	stored    signal       // Fired when a member has stored the present instance.
 	states    history[RegistrationState]
 	awaited   bool // Register has not returned, and reports a refusal itself.
@@ -65,6 +72,8 @@ type Registration struct {
 
 // Register announces an instance, and returns once the cluster lists it.
 //
+// Without an address, the instance gets the local address of the route to the cluster: see [Registration.Instance].
+//
 // If the id is registered with the same address and port, as by another worker or before a crash, Register returns at once.
 // The registration then stands by as [Registering], and takes over when the other one ends. With another address, Register
 // waits for the TTL and the timeout of a call before it fails with [ErrInstanceExists].
@@ -72,7 +81,10 @@ func (c *Client) Register(ctx context.Context, instance Instance, opts ...Regist
 	o := collect(opts)
 	o.require(o.ttl == 0 || o.ttl >= time.Second, "the TTL of an instance is "+o.ttl.String()+"; it must be at least 1s")
 	wire, err := instance.wire()
-	if err = cmp.Or(err, o.err); err == nil {
+	if err = cmp.Or(err, o.err); err == nil && c.stopping.Err() != nil {
+		err = closedError("client")
+	}
+	if err == nil {
 		err = c.addHolding()
 	}
 	if err != nil {
@@ -82,17 +94,27 @@ func (c *Client) Register(ctx context.Context, instance Instance, opts ...Regist
 		client: c, ttl: cmp.Or(o.ttl, defaultInstanceTTL), instance: wire, leaseID: int64(randomID()),
 		started: make(chan *Error, 1), done: make(chan struct{}), pauses: backoff{limit: streamPauseMax},
 		awaited: !o.background, reported: make(chan struct{}, 1),
+		drain: defaultDrain, hasTTLCheck: slices.ContainsFunc(o.checks, isTTLCheck),
+	}
+	if wire.Checks = o.checks; o.drain != nil {
+		r.drain = *o.drain
 	}
 	r.states.kept = statesKept
 	r.states.add(Registering)
 	r.leaving, r.leave = context.WithCancel(c.stopping)
 	r.expiry = time.AfterFunc(r.ttl, r.expire)
 	c.count(&c.registrations, 1)
+	limit := r.ttl + c.timeout
+	if o.health != nil {
+		f := healthFunc{o.health, cmp.Or(o.healthInterval, defaultHealthInterval), cmp.Or(o.healthTimeout, defaultHealthTimeout)}
+		r.checked, limit = make(chan struct{}), max(limit, limit+f.timeout) // max guards against an overflow.
+		c.spawn(func() { r.followHealth(f) })
+	}
 	c.spawn(r.run)
 	if o.background {
 		return r, nil
 	}
-	waiting, cancel := context.WithTimeout(ctx, r.ttl+c.timeout)
+	waiting, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	if err := c.awaitStart(ctx, waiting.Done(), r.started, r.lastFailure); err != nil {
 		r.leave()
@@ -105,10 +127,24 @@ func (c *Client) Register(ctx context.Context, instance Instance, opts ...Regist
 }
 
 func (r *Registration) run() {
+	defer close(r.done)
+	r.keepUntilLeft()
+	if _, wasConfirmed := r.client.drains.Load(r); wasConfirmed {
+		r.client.sleep(r.client.alive, r.drain)
+		r.client.drains.Delete(r)
+	}
+}
+
+func (r *Registration) keepUntilLeft() {
 	c := r.client
 	defer c.holdings.Done()
 	defer c.count(&c.registrations, -1)
-	defer close(r.done)
+	if r.checked != nil {
+		select {
+		case <-r.checked:
+		case <-r.leaving.Done():
+		}
+	}
 	for r.leaving.Err() == nil {
 		ctx, abandon := context.WithCancelCause(c.alive)
 		late := time.AfterFunc(patience(r.ttl), func() { abandon(errLate) })
@@ -140,6 +176,15 @@ func (r *Registration) run() {
 // serve runs one stream, with one unanswered message at a time. late abandons the stream. Nil means that the instance
 // has left.
 func (r *Registration) serve(ctx context.Context, cn *conn, late *time.Timer) error {
+	if r.current().Address == "" {
+		late.Stop() // A lookup has its own limit.
+		address := cn.ownAddress(r.leaving)
+		if r.leaving.Err() != nil {
+			return nil
+		}
+		r.change(func(instance *pb.Instance) { instance.Address = address })
+		late.Reset(patience(r.ttl))
+	}
 	s, err := openStream(ctx, cn, pb.Discovery_Register_FullMethodName)
 	if err != nil {
 		return err
@@ -173,8 +218,11 @@ func (r *Registration) serve(ctx context.Context, cn *conn, late *time.Timer) er
 		case err := <-ended:
 			return err
 		case answer := <-answers:
+			r.confirm(answer, sent)
+			if err := r.finishReport(ctx, cn, registered); err != nil {
+				return err
+			}
 			late.Stop()
-			r.confirm(answer, registered, sent)
 		}
 		select {
 		case err := <-ended:
@@ -193,11 +241,17 @@ func (r *Registration) serve(ctx context.Context, cn *conn, late *time.Timer) er
 	}
 }
 
-func (r *Registration) confirm(answer *pb.RegisterResponse, registered *pb.Instance, sent time.Time) {
+func (r *Registration) confirm(answer *pb.RegisterResponse, sent time.Time) {
 	r.leaseID, r.inLine, r.pauses.failures = answer.LeaseId, false, 0
 	r.client.monitor.sawQuorum()
+	r.client.drains.Store(r, r.drain)
 	for _, warning := range answer.Warnings {
-		r.client.logger.Warn("quorate: "+warning, "instance", r.current().Id)
+		if !slices.Contains(r.warnings, warning) {
+			r.client.logger.Warn("quorate: "+warning, "instance", r.current().Id)
+		}
+	}
+	if len(answer.Warnings) > 0 { // The answer to a heartbeat has none.
+		r.warnings = answer.Warnings
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -205,9 +259,50 @@ func (r *Registration) confirm(answer *pb.RegisterResponse, registered *pb.Insta
 	r.expiry.Reset(safeLife(r.ttl) - elapsed(sent))
 	r.enter(Registered)
 	offer(r.started, nil)
+}
+
+// finishReport renews the TTL checks, which the stream cannot do. ReportHealth names no lease, and would also change a
+// successor with the same id. So it is sent only right after a member has confirmed this registration.
+func (r *Registration) finishReport(ctx context.Context, cn *conn, registered *pb.Instance) error {
+	r.mu.Lock()
+	isDue := r.unrenewed
+	r.mu.Unlock()
+	if isDue && registered.Health != pb.Health_HEALTH_UNSPECIFIED {
+		in := &pb.ReportHealthRequest{Service: registered.Service, Id: registered.Id, Health: registered.Health, Note: registered.HealthNote}
+		if err := unary(pb.Discovery_ReportHealth_FullMethodName, in, new(pb.ReportHealthResponse))(ctx, cn); err != nil {
+			return err
+		}
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	if registered == r.instance {
+		r.unrenewed = false
 		r.stored.fire()
 	}
+	return nil
+}
+
+// change replaces the instance. edit runs with the lock.
+func (r *Registration) change(edit func(*pb.Instance)) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.instance = proto.CloneOf(r.instance)
+	edit(r.instance)
+}
+
+// setHealth lets the stream carry a report. It returns the signal of its arrival, or nil for a registration that stands by.
+// An unspecified health repeats the last report.
+func (r *Registration) setHealth(health pb.Health, note string) (stored <-chan struct{}) {
+	r.change(func(instance *pb.Instance) {
+		if health != pb.Health_HEALTH_UNSPECIFIED {
+			instance.Health, instance.HealthNote = health, note
+		}
+		if r.unrenewed = r.hasTTLCheck; !r.standby {
+			stored = r.stored.wait()
+		}
+	})
+	offer(r.reported, struct{}{})
+	return stored
 }
 
 // failed returns the pause before the next stream.
@@ -291,6 +386,17 @@ func (r *Registration) present() *moment[RegistrationState] {
 	return r.states.latest()
 }
 
+// Instance returns the instance with its last reported health. An address that the client must find is empty until a member
+// has answered.
+func (r *Registration) Instance() Instance {
+	present := r.current()
+	instance := instanceOf(present)
+	if present.Health == pb.Health_HEALTH_UNSPECIFIED {
+		instance.Health = ""
+	}
+	return instance
+}
+
 // State returns the present state.
 func (r *Registration) State() RegistrationState { return r.present().value }
 
@@ -307,7 +413,8 @@ func (r *Registration) Err() error { return r.lastFailure().orNil() }
 
 // Report sets the health of the instance, with a note for people, and waits until the cluster has it. After a timeout,
 // the client still delivers the report once a member answers. Report is safe to repeat. A registration that stands by
-// keeps the report until it takes over, and returns at once.
+// keeps the report until it takes over, and returns at once. A report renews the TTL checks, and lasts until the next
+// report, or the next new result of a [HealthFunc].
 func (r *Registration) Report(ctx context.Context, health Health, note string) error {
 	wire, known := healths[health]
 	switch {
@@ -318,15 +425,8 @@ func (r *Registration) Report(ctx context.Context, health Health, note string) e
 	case r.leaving.Err() != nil:
 		return closedError("registration")
 	}
-	r.mu.Lock()
-	instance := proto.CloneOf(r.instance)
-	instance.Health, instance.HealthNote = wire, note
-	r.instance = instance
-	stored, standby := r.stored.wait(), r.standby
-	r.mu.Unlock()
-	// The stream carries the report. ReportHealth names no lease, so it would also change a successor with the same id.
-	offer(r.reported, struct{}{})
-	if standby {
+	stored := r.setHealth(wire, note)
+	if stored == nil {
 		return nil
 	}
 	select {
@@ -340,7 +440,8 @@ func (r *Registration) Report(ctx context.Context, health Health, note string) e
 	return stopped(ctx, r.lastFailure()).withOutcome(HappenedUnknown)
 }
 
-// Close removes the instance. After an error, the instance disappears when its TTL is over.
+// Close removes the instance, and then waits for the [Drain], unless no member has ever confirmed the registration.
+// Stop the server only afterwards. After an error, the instance disappears when its TTL is over.
 // Later calls return the same result.
 func (r *Registration) Close() error {
 	r.leave()

@@ -28,7 +28,7 @@ func startBackend(ctx context.Context, t *testing.T, q *quorate.Client, id strin
 	t.Cleanup(server.Stop)
 	return must(q.Register(ctx, quorate.Instance{
 		Service: "backend", ID: id, Address: "127.0.0.1", Port: listener.Addr().(*net.TCPAddr).Port, Tags: tags, Zone: id,
-	}, quorate.TTL(patience)))
+	}, quorate.TTL(patience), quorate.Drain(0)))
 }
 
 func dial(t *testing.T, q *quorate.Client, target string, opts ...grpc.DialOption) *grpc.ClientConn {

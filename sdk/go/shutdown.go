@@ -17,12 +17,13 @@ const (
 
 // Close ends the client in this order:
 //
-//  1. It starts no more jobs, ends the waits for locks, and removes its instances.
-//  2. It cancels the contexts of its guards, but still renews their locks.
-//  3. It waits for the work of [Client.WithLock], [Client.WithLeadership] and jobs: see [WithShutdownWait].
-//  4. It releases its locks and revokes its leases. A lock whose work still runs is left to end by its [TTL].
+//  1. It starts no more jobs, and removes its instances.
+//  2. It waits once for their longest [Drain]. Calls and locks still work, so the program can serve its last requests.
+//  3. It ends the waits for locks, and cancels the contexts of its guards, but still renews their locks.
+//  4. It waits for the work of [Client.WithLock], [Client.WithLeadership] and jobs: see [WithShutdownWait].
+//  5. It releases its locks and revokes its leases. A lock whose work still runs is left to end by its [TTL].
 //
-// Steps 1 and 4 together take at most the timeout of a call, and a few seconds during an outage; the rest then expires.
+// Steps 1 and 5 together take at most the timeout of a call, and a few seconds during an outage; the rest then expires.
 // Running calls fail with [ErrClosed], and all goroutines of the client end.
 // Close does not wait for a work that calls it. The result is always nil.
 func (c *Client) Close() error {
@@ -34,7 +35,9 @@ func (c *Client) Close() error {
 		c.locked(c.stop)
 		c.awaitZero(c.patient, &c.registrations, limit/2)
 		limit -= min(time.Since(began), limit/2)
+		time.Sleep(c.longestDrain())
 
+		c.locked(c.refuse)
 		c.signalHolders()
 		c.awaitZero(c.alive, &c.works, c.shutdownWait)
 
@@ -50,6 +53,13 @@ func (c *Client) Close() error {
 		c.goroutines.Wait()
 	})
 	return nil
+}
+
+func (c *Client) longestDrain() (longest time.Duration) {
+	for _, drain := range c.drains.Range {
+		longest = max(longest, drain.(time.Duration))
+	}
+	return longest
 }
 
 func (c *Client) closeLimit() time.Duration {

@@ -24,7 +24,7 @@ func serviceOf(t *testing.T, name string, servers ...*httptest.Server) *quorate.
 	for i, server := range servers {
 		t.Cleanup(server.Close)
 		id, port := fmt.Sprint(i), server.Listener.Addr().(*net.TCPAddr).Port
-		must(q.Register(ctx, quorate.Instance{Service: name, ID: id, Zone: id, Address: "127.0.0.1", Port: port}, quorate.TTL(patience)))
+		must(q.Register(ctx, quorate.Instance{Service: name, ID: id, Zone: id, Address: "127.0.0.1", Port: port}, quorate.TTL(patience), quorate.Drain(0)))
 	}
 	return must(q.Service(ctx, name, quorate.PreferZone("0")))
 }

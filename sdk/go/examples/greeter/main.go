@@ -63,15 +63,18 @@ func run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	failed := make(chan error, 2)
+	go func() { failed <- server.Serve(listener) }()
 	port := listener.Addr().(*net.TCPAddr).Port
 	instance := quorate.Instance{Service: service, ID: fmt.Sprintf("%s-%d", address, port), Address: address, Port: port}
-	me, err := q.Register(ctx, instance, quorate.Background())
+	me, err := q.Register(ctx, instance, quorate.Background(), quorate.HealthFunc(func(ctx context.Context) error {
+		// A real program also checks what it cannot serve without, such as its database: return db.PingContext(ctx).
+		return answers(ctx, "http://"+instance.Authority()+"/hello")
+	}))
 	if err != nil {
 		return err
 	}
 
-	failed := make(chan error, 2)
-	go func() { failed <- server.Serve(listener) }()
 	go func() { failed <- q.Every(context.Background(), "jobs/tick", time.Second, tick) }()
 	select {
 	case err := <-failed:
@@ -79,11 +82,28 @@ func run(ctx context.Context) error {
 	case <-ctx.Done():
 	}
 
-	// Callers stop choosing this instance before its port closes. If the removal fails, the instance expires.
+	// Close removes the instance, and waits until the callers know that. If the removal fails, the instance expires.
+	// The server then finishes its requests, and the client closes last.
 	_ = me.Close()
-	draining, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+	finishing, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancel()
-	return server.Shutdown(draining)
+	return server.Shutdown(finishing)
+}
+
+// answers fails unless the server of this program still handles requests.
+func answers(ctx context.Context, url string) error {
+	request, err := http.NewRequestWithContext(ctx, http.MethodHead, url, nil)
+	if err != nil {
+		return err
+	}
+	answer, err := (&http.Transport{DisableKeepAlives: true}).RoundTrip(request) // It uses no proxy.
+	if err != nil {
+		return err
+	}
+	if answer.Body.Close(); answer.StatusCode != http.StatusOK {
+		return errors.New(answer.Status)
+	}
+	return nil
 }
 
 func hello(config *quorate.Config[settings]) http.HandlerFunc {
