@@ -17,7 +17,7 @@ PROTOS := $(patsubst %,quorate/v1/%.proto,admin auth cluster common config disco
 MODULE := quorate.invalid/quorate
 ARCHIVE := $(OUT)/dist/quorate-go-$(shell sed -n 's/^const Version = "\(.*\)"/\1/p' doc.go).tar.gz
 STUBS := internal/quoratev1
-MODULES := . quorategocron internal/frameworks
+MODULES := . quorategocron quorateotel internal/adapter internal/frameworks
 
 # The version is part of each path, so a new pin installs the tool again.
 GEN_GO := $(OUT)/tools/google.golang.org/protobuf/cmd/protoc-gen-go@v1.36.11/protoc-gen-go
@@ -32,7 +32,7 @@ verify: fresh-stubs $(STATICCHECK)
 		|| { echo "run gofmt -w on: $$files"; exit 1; }
 	for module in $(MODULES); do \
 		(cd $$module && go mod tidy -diff && go vet ./... && $(STATICCHECK) -checks all ./...) || exit; done
-	for system in windows darwin; do for module in . quorategocron; do \
+	for system in windows darwin; do for module in . quorategocron quorateotel; do \
 		GOOS=$$system GOFLAGS='$(PLAIN)' go vet -C $$module ./... || exit; done; done
 
 $(OUT)/tools/%:
@@ -60,12 +60,12 @@ test:
 	go test -C internal/frameworks -vet=off -count=1 -parallel 4 -timeout 5m .
 
 adapter:
-	go build -o $(OUT)/adapter ./internal/adapter
+	go build -C internal/adapter -o $(abspath $(OUT))/adapter .
 
 # The tests of decoding need the shared tables, which only a clone has.
 package:
 	rm -rf $(OUT)/package $(OUT)/dist && mkdir -p $(OUT)/package/quorate-go $(OUT)/dist
-	cp -R *.go go.mod go.sum LICENSE README.md examples internal quorategocron quoratekoanf quoratetest $(OUT)/package/quorate-go
+	cp -R *.go go.mod go.sum LICENSE README.md examples internal quorategocron quoratekoanf quorateotel quoratetest $(OUT)/package/quorate-go
 	tar -czf $(ARCHIVE) --exclude tables_test.go --exclude decode_test.go -C $(OUT)/package quorate-go
 
 # Builds the example in a separate module, from the archive. Go's build cache goes by contents, and skips what is unchanged.

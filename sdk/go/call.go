@@ -75,6 +75,9 @@ func (c *Client) attemptAt(ctx context.Context, cn *conn, do request) *Error {
 	} else if _, ok := metadata.FromOutgoingContext(ctx); ok {
 		ctx = metadata.NewOutgoingContext(ctx, nil)
 	}
+	if parent := c.tracer.Traceparent(ctx); parent != "" {
+		ctx = metadata.AppendToOutgoingContext(ctx, "traceparent", parent)
+	}
 	err := do(ctx, cn)
 	cn.answered.Store(true)
 	if err == nil {

@@ -20,6 +20,7 @@ type claim struct {
 	ask func(ctx context.Context, cn *conn, ttlMs, waitMs uint64) (*pb.AcquireResponse, error)
 	// withdraw leaves the queue, or releases a grant whose answer was lost.
 	withdraw request
+	tracer   Tracer
 }
 
 // acquire makes g the guard of a granted claim. After an error, no claim stays behind.
@@ -36,6 +37,19 @@ func (c *Client) acquire(ctx context.Context, g *Guard, cl claim, o *options) er
 	if err := c.addHolding(); err != nil {
 		return err
 	}
+	wait := cl.tracer.StartWait(ctx, cl.name)
+	h, err := c.awaitHold(wait.Context(ctx), cl, o)
+	if wait.End(err != nil); err != nil {
+		return err
+	}
+	h.beginSpan(cl.tracer.StartHold(ctx, cl.name, h.token))
+	h.guards.Store(1)
+	g.open(h)
+	return nil
+}
+
+// awaitHold takes over the caller's count in the holdings.
+func (c *Client) awaitHold(ctx context.Context, cl claim, o *options) (*hold, error) {
 	var (
 		ttl       = cmp.Or(o.ttl, defaultLockTTL).Truncate(time.Millisecond)
 		requested = time.Now()
@@ -55,7 +69,7 @@ func (c *Client) acquire(ctx context.Context, g *Guard, cl claim, o *options) er
 		} else {
 			c.dropHolding(ttl, func(ctx context.Context) *Error { return c.call(ctx, writesWithoutID, cl.withdraw) })
 		}
-		return failure.withOutcome(HappenedNo)
+		return nil, failure.withOutcome(HappenedNo)
 	}
 	c.monitor.sawQuorum()
 	h := &hold{name: cl.name, owner: o.owner, mode: o.mode, key: string(granted.Key), token: granted.Token}
@@ -64,19 +78,18 @@ func (c *Client) acquire(ctx context.Context, g *Guard, cl claim, o *options) er
 		h.release = &pb.ReleaseRequest{Name: []byte(cl.name), AcquireId: cl.id, Token: h.token}
 	}
 	if err := h.begin(ctx, granted.LeaseId, requested, cl.label, ErrLockLost); err != nil {
-		return err
+		return nil, err
 	}
 	h.watchKey(granted.Header)
-	h.guards.Store(1)
-	g.open(h)
-	return nil
+	return h, nil
 }
 
 // awaitGrant repeats ask until the grant, a refusal or the limit. The outcome of an error says whether a claim may exist.
 func (c *Client) awaitGrant(ctx context.Context, limit *time.Duration, ask request) *Error {
-	// The attempts have no deadline, because a member removes a waiter whose deadline is near.
-	waiting, cancel := context.WithCancel(c.admitting)
+	// The attempts have no deadline, because a member removes a waiter whose deadline is near. They keep the caller's trace.
+	waiting, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
+	defer context.AfterFunc(c.admitting, cancel)()
 	defer context.AfterFunc(ctx, cancel)()
 
 	var last *Error

@@ -17,6 +17,7 @@ import (
 type Client struct {
 	timeout time.Duration
 	logger  *slog.Logger
+	tracer  Tracer
 	tls     *tlsFiles
 	login   *login
 	pool    pool
@@ -89,6 +90,9 @@ func New(opts ...ClientOption) (*Client, error) {
 		return nil, err
 	}
 	c.readerName, c.program, c.identityFile = s.get("READER"), s.get("PROGRAM"), s.path("IDENTITY_FILE")
+	if c.tracer = s.tracer; c.tracer == nil {
+		c.tracer = noTrace{}
+	}
 	c.refusedLastRuns = recent.NewMap[struct{}](refusedJobsMax)
 	c.pool.init(c, addresses)
 	c.keeper.client, c.keeper.leases, c.keeper.delays = c, map[int64]*renewal{}, map[int64]*renewal{}

@@ -39,7 +39,8 @@ func (c *Client) Campaign(ctx context.Context, name, value string, opts ...Campa
 		return &pb.AcquireResponse{Header: won.GetHeader(), Key: won.GetKey(), Token: won.GetTerm(), LeaseId: won.GetLeaseId()}, err
 	}
 	withdraw := unary(pb.Election_Resign_FullMethodName, &pb.ResignRequest{Name: l.name, CampaignId: l.campaignID}, new(pb.ResignResponse))
-	if err := c.acquire(ctx, &l.Guard, claim{name, "leadership of " + name, l.campaignID, ask, withdraw}, collect(opts)); err != nil {
+	// A term may last for days, so it has no spans.
+	if err := c.acquire(ctx, &l.Guard, claim{name, "leadership of " + name, l.campaignID, ask, withdraw, noTrace{}}, collect(opts)); err != nil {
 		return nil, err
 	}
 	return l, nil

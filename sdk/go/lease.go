@@ -25,6 +25,7 @@ type holding struct {
 	release *pb.ReleaseRequest
 
 	mu         sync.Mutex
+	span       Span // Of a hold. It does not change once the program has the holding.
 	unregister func()
 	forgotten  bool // The lease is lost, and the client neither counts it nor refers to it.
 	closed     bool
@@ -34,6 +35,7 @@ type holding struct {
 // begin starts the renewals. After an error, the lease is revoked in the background.
 func (h *holding) begin(ctx context.Context, id int64, requested time.Time, label string, reason Reason) error {
 	c := h.client
+	h.span = noTrace{}
 	h.renewal = c.keeper.keep(id, h.delayID, h.ttl, requested, label, reason)
 	if err := h.renewal.awaitProof(ctx); err != nil {
 		_ = h.renewal.release() // err says more.
@@ -56,6 +58,7 @@ func (h *holding) forget() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if !h.closed {
+		h.span.End(true)
 		h.forgotten = true
 		h.unregister()
 		h.client.holdings.Done()
@@ -69,7 +72,8 @@ func (h *holding) close(byClient bool) error {
 	if !h.closed {
 		h.closed = true
 		h.unregister()
-		if h.result = h.giveBack(byClient); byClient {
+		h.result = h.giveBack(byClient)
+		if h.endSpan(h.result); byClient {
 			h.result = h.renewal.check()
 		}
 	}
@@ -90,7 +94,7 @@ func (h *holding) giveBack(byClient bool) error {
 		h.endLater(h.revoke)
 		return lost
 	}
-	deleted, failure := h.free(h.client.alive)
+	deleted, failure := h.free(h.span.Context(h.client.alive))
 	if failure != nil && failure.Reason != ErrLeaseNotFound {
 		h.endLater(h.free)
 		return failure

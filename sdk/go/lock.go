@@ -58,7 +58,7 @@ type hold struct {
 // open makes g a guard of h, which has counted it.
 func (g *Guard) open(h *hold) {
 	g.hold = h
-	g.ctx, g.cancel = context.WithCancelCause(h.renewal.ctx)
+	g.ctx, g.cancel = context.WithCancelCause(h.span.Context(h.renewal.ctx))
 	unregister := context.AfterFunc(h.client.working, func() { _ = g.Check() })
 	atLoss := context.AfterFunc(h.renewal.ctx, func() { unregister() })
 	g.leave = sync.OnceValue(func() (err error) {
@@ -102,7 +102,7 @@ func (c *Client) lock(ctx context.Context, name string, o *options) (*Guard, err
 		return pb.NewLockClient(cn.channel).Acquire(ctx, in)
 	}
 	withdraw := unary(pb.Lock_Release_FullMethodName, &pb.ReleaseRequest{Name: []byte(name), AcquireId: id}, new(pb.ReleaseResponse))
-	if err := c.acquire(ctx, g, claim{name, "lock " + name, id, ask, withdraw}, o); err != nil {
+	if err := c.acquire(ctx, g, claim{name, "lock " + name, id, ask, withdraw, c.tracer}, o); err != nil {
 		return nil, err
 	}
 	return g, nil
@@ -124,7 +124,7 @@ func (c *Client) WithLock(ctx context.Context, name string, work func(context.Co
 
 // scope runs work, and closes the guard. worksOnStack looks for its name.
 func (g *Guard) scope(ctx context.Context, work func(context.Context) error) (err error) {
-	ctx, cancel := context.WithCancelCause(ctx)
+	ctx, cancel := context.WithCancelCause(g.span.Context(ctx))
 	defer cancel(nil)
 	defer context.AfterFunc(g.Context(), func() { cancel(context.Cause(g.Context())) })()
 	defer func() {

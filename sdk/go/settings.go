@@ -33,6 +33,7 @@ type settings struct {
 	givenTimeout      *time.Duration
 	ignoreEnvironment bool
 	logger            *slog.Logger
+	tracer            Tracer
 	shutdownWait      time.Duration
 }
 

@@ -13,6 +13,8 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"go.opentelemetry.io/otel/sdk/trace/tracetest"
+
 	"quorate.invalid/quorate"
 )
 
@@ -28,6 +30,7 @@ type adapter struct {
 	writeIDs   sync.Map // The *quorate.WriteID of each failed request, by its id.
 	webClients sync.Map // The *http.Client of each service, by its handle.
 
+	exported   tracetest.InMemoryExporter
 	works      atomic.Int32
 	inputEnded chan struct{}
 }
@@ -61,7 +64,7 @@ func main() {
 
 // serve answers a request, and then sends the events of its handle.
 func (a *adapter) serve(ctx context.Context, r *request) {
-	result, err := a.run(ctx, r)
+	result, err := a.run(withParent(ctx, r.Traceparent), r)
 	answer := object{"id": r.ID}
 	switch {
 	case errors.Is(err, context.Canceled):

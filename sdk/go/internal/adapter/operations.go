@@ -28,6 +28,9 @@ func (a *adapter) run(ctx context.Context, r *request) (result, error) {
 		if r.ShutdownWait != nil {
 			opts = append(opts, quorate.WithShutdownWait(r.ShutdownWait.duration()))
 		}
+		if r.Traced {
+			opts = append(opts, a.tracing())
+		}
 		client, err := quorate.Connect(ctx, opts...)
 		a.mu.Lock()
 		defer a.mu.Unlock()
@@ -63,6 +66,8 @@ func (a *adapter) run(ctx context.Context, r *request) (result, error) {
 		return result{}, nil
 	case "close":
 		return result{}, a.close(r.Handle)
+	case "spans":
+		return result{fields: object{"spans": a.spans()}}, nil
 	case "usage":
 		return result{fields: a.usage()}, nil
 	case "check":
@@ -117,7 +122,7 @@ func (a *adapter) run(ctx context.Context, r *request) (result, error) {
 	case "value":
 		config := a.handle(r.Handle).(*quorate.Config[settings])
 		stale, isCandidate, value := config.Stale(), config.IsCandidate(), config.Value()
-		return result{fields: object{"name": value.Name, "size": value.Size, "stale": stale != nil, "candidate": isCandidate}}, nil
+		return result{fields: value.with(object{"stale": stale != nil, "candidate": isCandidate})}, nil
 	case "watch":
 		watch, err := q.Watch(ctx, r.Key, optionsOf[quorate.WatchOption](a, r)...)
 		if err != nil || r.Unread {
@@ -139,16 +144,12 @@ func (a *adapter) run(ctx context.Context, r *request) (result, error) {
 		return result{fields: object{"revision": decimal(tree.Revision()), "kvs": kvs, "stale": cache.Stale() != nil}}, nil
 
 	case "register":
-		registration, err := q.Register(ctx, quorate.Instance{
-			Service: r.Service, ID: r.Instance, Address: r.Address, Port: r.Port, Tags: r.Tags, Zone: r.Zone, Weight: r.Weight,
-		}, optionsOf[quorate.RegisterOption](a, r)...)
-		return result{handle: registration, events: func(emit emit) {
-			for state := range registration.States(ctx) {
-				emit("state", object{"state": state})
-			}
-		}}, err
+		return a.register(ctx, q, r)
+	case "set_health":
+		a.handle(r.Handle).(*registration).setMode(r.Health)
+		return result{}, nil
 	case "report":
-		return result{}, a.handle(r.Handle).(*quorate.Registration).Report(ctx, r.Health, "")
+		return result{}, a.handle(r.Handle).(*registration).Report(ctx, r.Health, "")
 	case "service":
 		service, err := q.Service(ctx, r.Service, quorate.Tags(r.Tags...), quorate.PreferZone(r.PreferZone))
 		return result{handle: service}, err
@@ -312,8 +313,15 @@ func cache(ctx context.Context, q *quorate.Client, path string) (result, error) 
 }
 
 type settings struct {
-	Name string `quorate:"name,required"`
-	Size int64  `quorate:"size,required"`
+	Name   string `quorate:"name,required"`
+	Size   int64  `quorate:"size,required"`
+	Secret *string
+	Sealed *quorate.SealedText
+}
+
+func (s settings) with(fields object) object {
+	fields["name"], fields["size"], fields["secret"], fields["sealed"] = s.Name, s.Size, s.Secret, s.Sealed
+	return fields
 }
 
 func config(ctx context.Context, q *quorate.Client, path, reader string) (result, error) {
@@ -323,7 +331,7 @@ func config(ctx context.Context, q *quorate.Client, path, reader string) (result
 			if err != nil {
 				emit("invalid", object{"keys": u.Keys})
 			} else {
-				emit("changed", object{"revision": decimal(u.Revision), "keys": u.Keys, "name": u.Value.Name, "size": u.Value.Size})
+				emit("changed", u.Value.with(object{"revision": decimal(u.Revision), "keys": u.Keys}))
 			}
 		}
 	}}, err

@@ -26,7 +26,8 @@ type request struct {
 	Permits, Count                               int
 
 	Owner, Record, Method, Body string
-	Reader                      string
+	Reader, Traceparent         string
+	Traced                      bool
 	Reentrant, Background, Fail bool
 	Steered, Fenced, Hide       bool
 	Slot                        int64 `json:"slot,string"`
@@ -38,16 +39,26 @@ type request struct {
 	Port, Weight                     int
 	Tags                             []string
 	Health                           quorate.Health
+	Checks                           []check
 	PreferZone                       string `json:"prefer_zone"`
 
-	Timeout       *milliseconds `json:"timeout_ms"`
-	TTL           *milliseconds `json:"ttl_ms"`
-	Wait          *milliseconds `json:"wait_ms"`
-	ShutdownWait  *milliseconds `json:"shutdown_wait_ms"`
-	LockDelay     *milliseconds `json:"lock_delay_ms"`
-	Period        milliseconds  `json:"period_ms"`
-	StartRevision int64         `json:"start_revision,string"`
-	MinRevision   int64         `json:"min_revision,string"`
+	Timeout        *milliseconds `json:"timeout_ms"`
+	TTL            *milliseconds `json:"ttl_ms"`
+	Wait           *milliseconds `json:"wait_ms"`
+	ShutdownWait   *milliseconds `json:"shutdown_wait_ms"`
+	LockDelay      *milliseconds `json:"lock_delay_ms"`
+	HealthInterval *milliseconds `json:"health_interval_ms"`
+	HealthTimeout  *milliseconds `json:"health_timeout_ms"`
+	Drain          milliseconds  `json:"drain_ms"`
+	Period         milliseconds  `json:"period_ms"`
+	StartRevision  int64         `json:"start_revision,string"`
+	MinRevision    int64         `json:"min_revision,string"`
+}
+
+type check struct {
+	HTTP, TCP, GRPC string
+	Interval        milliseconds `json:"interval_ms"`
+	Failures        int
 }
 
 type compare struct {
