@@ -1,7 +1,7 @@
 // The adapter's operations for the client's state, jobs, typed configuration, HTTP by name and the test server.
 
 import type { Config, Guard, Service } from "quorate";
-import { QuorateError } from "quorate";
+import { QuorateError, SealedText } from "quorate";
 import { startMember } from "quorate/testing";
 import type { ServiceDispatcher } from "quorate/undici";
 
@@ -111,7 +111,12 @@ export const APPLICATION_OPS: Ops = {
   },
   async config({ path, reader }) {
     const { z } = await import("zod");
-    const schema = z.object({ name: z.string(), size: z.int() });
+    const schema = z.object({
+      name: z.string(),
+      size: z.int(),
+      secret: z.string().nullable().default(null),
+      sealed: z.instanceof(SealedText).nullable().default(null),
+    });
     const config = await (reader === undefined ? q().config(path, schema) : q().configAs(reader, path, schema));
     const follow = (emit: Emit): void => {
       let last = config.value;

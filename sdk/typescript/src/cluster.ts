@@ -96,6 +96,7 @@ export class Cluster {
   readonly login: Login;
   readonly reachability = new Reachability(this);
   readonly copies: Copies | undefined;
+  readonly identityFile: string | undefined;
   /** The name under which configurations report to the cluster. */
   readonly reader: string;
   readonly program: string;
@@ -115,6 +116,7 @@ export class Cluster {
   readonly #cleanUps = new Set<Promise<unknown>>();
 
   constructor(settings: Settings, { onError, logger }: ConnectOptions) {
+    this.identityFile = settings.identityFile;
     this.reader = settings.reader;
     this.program = settings.program;
     this.#timeoutMs = settings.timeoutMs;

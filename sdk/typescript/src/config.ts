@@ -5,15 +5,18 @@
 // - A candidate counts as accepted only after the listeners have returned. A refused candidate stays refused.
 // - The copy on disk always comes from the last valid tree, and has its cluster id.
 // - Messages name keys and never values, which may be secrets.
+// - While sealed values are opened, changes wait. Only the newest tree and candidate are judged afterwards.
 
 import { stringOf } from "./arguments.js";
 import { Cache, Tree } from "./cache.js";
 import type { Cluster } from "./cluster.js";
 import type { Copy } from "./copies.js";
-import { invalid, isError, type QuorateError } from "./errors.js";
+import { Decoder } from "./decoder.js";
+import { invalid, type QuorateError, typeOf } from "./errors.js";
 import { Feed, Listeners } from "./inbox.js";
-import { checkParser, type Parser, parseTree } from "./parser.js";
+import { checkParser, type Parser } from "./parser.js";
 import { type Candidate, Reader, type Verdicts } from "./reader.js";
+import { within } from "./time.js";
 import type { CallOptions } from "./types.js";
 import type { WatchHub } from "./watch-hub.js";
 
@@ -27,7 +30,7 @@ export interface ConfigChange {
 
 /** A change that the parser has refused. */
 export interface InvalidChange extends ConfigChange {
-  /** Its `cause` comes from the parser, and may show values. */
+  /** Its `cause` comes from the parser, and may show values. It is missing if a sealed value was opened. */
   readonly error: QuorateError;
 }
 
@@ -41,6 +44,11 @@ interface JudgedCandidate<T> extends Candidate {
   readonly awaited?: Set<symbol>;
 }
 
+interface Valid<T> {
+  readonly value: T;
+  readonly tree: Tree;
+}
+
 interface Source {
   readonly path: string;
   /** The name of the reader. */
@@ -52,44 +60,59 @@ export class Config<T> implements Disposable {
   readonly #cluster: Cluster;
   readonly #cache: Cache;
   readonly #path: string;
-  readonly #parser: Parser<T>;
+  readonly #decoder: Decoder<T>;
   readonly #copy: Copy | undefined;
   readonly #feed = new Feed(() => this.#published);
   readonly #listeners = new Set<symbol>();
   readonly #reader: Reader;
   readonly #onInvalid: Listeners<InvalidChange>;
   readonly #disown: () => void;
-  #valid: { value: T; tree: Tree };
+  #valid: Valid<T>;
   /** The last tree that the parser has seen. */
   #seen: Tree;
   #invalid: InvalidChange | undefined;
+  /** What the reader reports about `#invalid`. */
+  #fault = "";
   /** The newest tree that was valid. Unlike `#valid`, it also moves with a write of equal values. */
   #lastAccepted: Tree;
+  /** The candidate of the reader. It may wait for its sealed values before it is judged. */
+  #offered: Candidate | undefined;
   #candidate: JudgedCandidate<T> | undefined;
+  #isOpening = false;
+  #isClosed = false;
   /** The last refusal. It outlasts its candidate, which may expire and return. */
   #refusal: { id: bigint; fault: string } | undefined;
 
   /** @internal */
-  private constructor(cluster: Cluster, cache: Cache, source: Source, parser: Parser<T>, copy: Copy | undefined) {
+  private constructor(
+    cluster: Cluster,
+    cache: Cache,
+    source: Source,
+    decoder: Decoder<T>,
+    copy: Copy | undefined,
+    valid: Valid<T>,
+  ) {
     this.#cluster = cluster;
     this.#cache = cache;
     this.#path = source.path;
-    this.#parser = parser;
+    this.#decoder = decoder;
     this.#copy = copy;
     this.#onInvalid = new Listeners(cluster);
-    this.#valid = this.#firstValid(cache.tree);
+    this.#valid = valid;
     this.#seen = this.#lastAccepted = this.#valid.tree;
-    this.#update(cache.tree);
     this.#reader = new Reader(cluster, source.path, source.reader, {
       connection: () => cache.connection,
       verdicts: () => this.#verdicts(),
-      offered: (candidate) => this.#judge(candidate),
+      offered: (candidate) => {
+        this.#offered = candidate;
+        this.#advance();
+      },
     });
     cache.applied = () => {
-      this.#update(cache.tree);
-      if (this.#candidate) this.#judge(this.#candidate);
+      this.#advance();
       this.#reader.report();
     };
+    this.#advance();
     this.#disown = cluster.own(() => this.close());
     // The client may have closed its handles while the cache was loading.
     if (cluster.closing.aborted) this.close();
@@ -107,7 +130,9 @@ export class Config<T> implements Disposable {
     const copy = cluster.copies?.of("config", source.path);
     const cache = await Cache.load(cluster, hub, source.path, options, { copy });
     try {
-      const config = new Config(cluster, cache, source, parser, copy);
+      const decoder = new Decoder(parser, source.path, cluster.identityFile);
+      const valid = await within(firstValid(cache, source.path, decoder, copy), [options.signal, cluster.closing]);
+      const config = new Config(cluster, cache, source, decoder, copy, valid);
       await copy?.written;
       return config;
     } catch (error) {
@@ -197,6 +222,7 @@ export class Config<T> implements Disposable {
   /** Stops the updates and listeners. `value` stays readable, and is no candidate any more. */
   close(): void {
     this.#disown();
+    this.#isClosed = true;
     this.#reader.close();
     this.#candidate = undefined;
     this.#cache.close();
@@ -214,18 +240,26 @@ export class Config<T> implements Disposable {
     return candidate?.valid ? { value: candidate.valid.value, tree: candidate.tree, candidate } : this.#valid;
   }
 
-  #firstValid(tree: Tree): { value: T; tree: Tree } {
-    const parsed = parseTree(this.#parser, this.#path, tree);
-    if ("value" in parsed) {
-      if (!this.#cache.stale) this.#copy?.store(() => tree.encode());
-      return { value: parsed.value, tree };
-    }
-    const content = this.#copy?.read();
-    const stored = content && Tree.decode(content);
-    const earlier = stored && parseTree(this.#parser, this.#path, stored);
-    if (earlier && "value" in earlier) return { value: earlier.value, tree: stored };
-    const keys = parsed.refused.length > 0 ? parsed.refused : tree.differences();
-    throw invalid(`invalid configuration at ${this.#path}; check ${keys.join(", ") || "that it exists"}`, parsed.cause);
+  /** Judges the newest tree and the candidate, or first opens their sealed values. */
+  #advance(): void {
+    if (this.#isClosed) return;
+    const [{ tree }, offered] = [this.#cache, this.#offered];
+    // The end of a candidate must not wait for the identity file.
+    if (this.#candidate && this.#candidate.id !== offered?.id) this.#judge(undefined);
+    if (this.#isOpening) return;
+    const missing = this.#decoder.missing(offered ? [tree, tree.withChanges(offered.changes)] : [tree]);
+    if (missing.length > 0) return void this.#open(missing);
+    this.#update(tree);
+    if (offered) this.#judge(offered);
+    this.#decoder.forgetFaults();
+  }
+
+  async #open(texts: string[]): Promise<void> {
+    this.#isOpening = true;
+    await this.#decoder.open(texts);
+    this.#isOpening = false;
+    this.#advance();
+    this.#reader.report();
   }
 
   #update(tree: Tree): void {
@@ -249,13 +283,14 @@ export class Config<T> implements Disposable {
     this.#invalid = undefined;
     const keys = tree.differences(this.#valid.tree);
     if (keys.length === 0) return;
-    const parsed = parseTree(this.#parser, this.#path, tree);
+    const parsed = this.#decoder.parse(tree);
     if ("value" in parsed) {
       this.#valid = { value: parsed.value, tree };
       this.#copy?.store(() => tree.encode());
       return this.#feed.changed();
     }
-    const message = `invalid configuration at ${this.#path}, so the last valid one stays; check ${keys.join(", ")}`;
+    const message = `invalid configuration at ${this.#path}, so the last valid one stays; ${advice(keys, parsed.why)}`;
+    this.#fault = parsed.why ?? faultOf(keys);
     this.#invalid = { revision: tree.revision, keys, error: invalid(message, parsed.cause) };
     this.#cluster.warn(message);
     this.#onInvalid.call(this.#invalid);
@@ -271,9 +306,9 @@ export class Config<T> implements Disposable {
     const [tree, before] = [this.#seen.withChanges(changes), this.#candidate];
     if (this.#refusal?.id === id) return { id, changes, tree, fault: this.#refusal.fault };
     if (before?.id === id && tree.differences(before.tree).length === 0) return { ...before, tree };
-    const parsed = parseTree(this.#parser, this.#path, tree);
+    const parsed = this.#decoder.parse(tree);
     if ("value" in parsed) return { id, changes, tree, valid: parsed, fault: "", awaited: new Set(this.#listeners) };
-    const fault = faultOf(tree.differences(this.#valid.tree));
+    const fault = parsed.why ?? faultOf(tree.differences(this.#valid.tree));
     this.#noteRefusal(id, fault);
     return { id, changes, tree, fault };
   }
@@ -292,16 +327,35 @@ export class Config<T> implements Disposable {
       // The revision of a copy from another cluster means nothing in this one.
       revision: this.#lastAccepted.hasClusterOf(this.#seen) ? this.#lastAccepted.revision : 0n,
       refusedRevision: this.#invalid ? this.#seen.revision : 0n,
-      fault: this.#invalid ? faultOf(this.#invalid.keys) : "",
+      fault: this.#invalid ? this.#fault : "",
       candidateId: this.#candidate && !this.#candidate.awaited?.size ? this.#candidate.id : 0n,
       candidateFault: this.#candidate?.fault ?? "",
     };
   }
 }
 
-/** The message of an error may quote values. Many subclasses keep the `name` "Error". */
-function typeOf(error: unknown): string {
-  return isError(error) ? error.constructor.name || "Error" : `a value of the type ${typeof error}`;
+/** The value of the cluster's tree, or else that of the copy on disk. */
+async function firstValid<T>(cache: Cache, path: string, decoder: Decoder<T>, copy?: Copy): Promise<Valid<T>> {
+  const { tree, stale } = cache;
+  await decoder.openAll([tree]);
+  const parsed = decoder.parse(tree);
+  if ("value" in parsed) {
+    if (!stale) copy?.store(() => tree.encode());
+    return { value: parsed.value, tree };
+  }
+  const content = copy?.read();
+  const stored = content && Tree.decode(content);
+  if (stored) {
+    await decoder.openAll([tree, stored]);
+    const earlier = decoder.parse(stored);
+    if ("value" in earlier) return { value: earlier.value, tree: stored };
+  }
+  const keys = parsed.refused.length > 0 ? parsed.refused : tree.differences();
+  throw invalid(`invalid configuration at ${path}; ${advice(keys, parsed.why)}`, parsed.cause);
+}
+
+function advice(keys: readonly string[], why: string | undefined): string {
+  return `check ${keys.join(", ") || "that it exists"}${why === undefined ? "" : `: ${why}`}`;
 }
 
 /** The parser's own message may quote values, so a fault names only the changed keys. */

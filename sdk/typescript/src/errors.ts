@@ -131,6 +131,11 @@ export function messageOf(error: unknown): string {
   return typeof message === "string" ? message : inspect(message, { breakLength: Infinity });
 }
 
+/** @internal The message of an error may quote secrets. Many subclasses keep the `name` "Error". */
+export function typeOf(error: unknown): string {
+  return isError(error) ? error.constructor.name || "Error" : `a value of the type ${typeof error}`;
+}
+
 /** @internal Whether the cluster could not serve a call for now. */
 export function isOutage(error: unknown): boolean {
   if (!(error instanceof QuorateError)) return false;

@@ -1,8 +1,13 @@
 // One field of a configuration, with all the ways in which a parser may want to read it.
+//
+// Invariant: no reading is a string with the mark of a sealed text.
 
 import { isUtf8 } from "node:buffer";
 
+import { textOf } from "./arguments.js";
 import { documentOf, flagOf, isObject, merge, numberOf, Numeral } from "./literals.js";
+import { SealedText } from "./sealed-text.js";
+import { hasMark } from "./sealed.js";
 import type { KeyValue } from "./types.js";
 
 /** A path of the tree. */
@@ -12,7 +17,11 @@ class Key {
 }
 
 /** A map stands for an object. */
-export type Reading = string | number | bigint | boolean | null | undefined | Uint8Array | Field[] | Map<string, Field>;
+export type Reading = Scalar | Field[] | Map<string, Field>;
+type Scalar = string | number | bigint | boolean | null | undefined | Uint8Array | SealedText;
+
+/** Gives the plain bytes of a value with the mark, if it has been opened. */
+export type Reveal = (value: string, path: string) => Uint8Array | undefined;
 
 export function hasParts(reading: Reading): reading is Field[] | Map<string, Field> {
   return Array.isArray(reading) || reading instanceof Map;
@@ -26,15 +35,17 @@ export class Field {
   readonly #key: Key | undefined;
   /** What the documents above say about this field. */
   readonly #member: unknown;
+  readonly #reveal: Reveal | undefined;
   #readings: Reading[] | undefined;
 
-  private constructor(path: string, key: Key | undefined, member: unknown) {
+  private constructor(path: string, key: Key | undefined, member: unknown, reveal: Reveal | undefined) {
     this.path = path;
     this.#key = key;
     this.#member = member;
+    this.#reveal = reveal;
   }
 
-  static of(path: string, tree: Iterable<KeyValue>): Field {
+  static of(path: string, tree: Iterable<KeyValue>, reveal?: Reveal): Field {
     const [root, top] = [path === "/" ? "" : path, new Key()];
     for (const kv of tree) {
       // Consul stores a folder in this way.
@@ -45,9 +56,9 @@ export class Field {
         key.below.set(name, child);
         key = child;
       }
-      key.stored = isUtf8(kv.value) ? kv.text.replace(/^\uFEFF/, "") : kv.value;
+      key.stored = isUtf8(kv.value) ? kv.text : kv.value;
     }
-    return new Field(root, top, undefined);
+    return new Field(root, top, undefined, reveal);
   }
 
   /** The readings that the parser has not refused. It gets the first. */
@@ -61,15 +72,28 @@ export class Field {
 
   /** Whether the field says "no value". A string keeps blank text and the text `null`. */
   get isNull(): boolean {
-    const [own, [reading]] = [this.#key?.stored ?? this.#member, this.readings];
-    if (typeof reading === "string") return this.#key?.stored === "";
+    const [own, [reading]] = [this.#own(), this.readings];
+    if (typeof reading === "string" || reading instanceof SealedText) return own === "" && this.#isStored;
     if (hasParts(reading) && (this.#key?.below.size || isObject(this.#member))) return false;
     return own === null || (typeof own === "string" && /^(null)?$/.test(own.trim()));
   }
 
+  /** The text of the field, if it has the mark even after all that is opened. */
+  get marked(): string | undefined {
+    const own = this.#own();
+    return hasMark(own) ? own : undefined;
+  }
+
+  /** Offers the stored text, whether it is sealed or not. */
+  keepSealed(): void {
+    const stored = this.#key?.stored ?? this.#member;
+    const readings = typeof stored === "string" ? [stored] : this.readings;
+    this.readings = readings.map((each) => (typeof each === "string" ? new SealedText(each) : each));
+  }
+
   /** The same field before any refusal. */
   fresh(): Field {
-    return new Field(this.path, this.#key, this.#member);
+    return new Field(this.path, this.#key, this.#member, this.#reveal);
   }
 
   input(): unknown {
@@ -119,18 +143,34 @@ export class Field {
       const inDocument = fields.find((field) => field.#member !== undefined);
       const winner = fields.find((field) => field.#key) ?? inDocument;
       for (const spelling of spellings) members.delete(spelling);
-      if (winner) members.set(name, new Field(winner.path, winner.#key, inDocument && inDocument.#member));
+      const member = inDocument && inDocument.#member;
+      if (winner) members.set(name, new Field(winner.path, winner.#key, member, this.#reveal));
     }
     return members;
   }
 
+  get #isStored(): boolean {
+    return this.#key?.stored !== undefined;
+  }
+
+  /** The value of the key, or else of the document above. Plain bytes take the place of their sealed text. */
+  #own(): unknown {
+    let own = this.#isStored ? withoutBom(this.#key?.stored) : this.#member;
+    while (hasMark(own)) {
+      const plain = this.#reveal?.(own, this.path);
+      if (!plain) break;
+      own = isUtf8(plain) ? withoutBom(textOf(plain)) : plain;
+    }
+    return own;
+  }
+
   #allReadings(): Reading[] {
-    const { stored, below } = this.#key ?? {};
-    const own = stored ?? this.#member;
-    const isBlank = typeof stored === "string" && stored.trim() === "";
+    const [own, below] = [this.#own(), this.#key?.below];
+    const isBlank = this.#isStored && typeof own === "string" && own.trim() === "";
     const json = isBlank ? null : typeof own === "string" ? merge(this.#member, documentOf(own.trim())) : own;
-    const text = typeof own === "string" ? [own] : [];
-    const part = (name: string, member: unknown): Field => new Field(`${this.path}/${name}`, below?.get(name), member);
+    const text = typeof own === "string" && !hasMark(own) ? [own] : [];
+    const part = (name: string, member: unknown): Field =>
+      new Field(`${this.path}/${name}`, below?.get(name), member, this.#reveal);
     const object = (document: unknown): Reading => {
       const members = new Map(isObject(document) ? Object.entries(document) : []);
       const names = new Set([...(below?.keys() ?? []), ...members.keys()]);
@@ -139,6 +179,8 @@ export class Field {
 
     if (Array.isArray(json)) return [...text, json.map((item, index) => part(String(index), item))];
     if (isObject(json)) return below?.size ? [object(json), ...text] : [...text, object(json)];
+    // No field binds this value, so the parser drops it.
+    if (hasMark(own)) return [NaN];
     if (own !== undefined && json !== null) return scalarsOf(own as string | boolean | Numeral | Uint8Array);
     const nulls = own === undefined ? [undefined] : [...text, null, [], undefined];
     return below?.size || (isBlank && isObject(this.#member)) ? [object(this.#member), ...nulls] : nulls;
@@ -163,6 +205,10 @@ function scalarsOf(own: string | boolean | Numeral | Uint8Array): Reading[] {
   const number = float !== undefined && /^[+-]?[\d_]+$/.test(text) && BigInt(float) !== whole ? undefined : float;
   const readings = typeof own === "string" ? [own, number, whole, flag, number] : [float, whole, flag, text, float];
   return readings.filter((reading) => reading !== undefined);
+}
+
+function withoutBom(value: unknown): unknown {
+  return typeof value === "string" ? value.replace(/^\uFEFF/, "") : value;
 }
 
 function loose(name: string): string {

@@ -19,6 +19,7 @@ export type { Lease } from "./lease.js";
 export type { Leader, Observer } from "./observer.js";
 export type { Parser } from "./parser.js";
 export type { Health, NewInstance, RegisterOptions, Registration, RegistrationState } from "./registration.js";
+export { SealedText } from "./sealed-text.js";
 export type { Instance, Service, ServiceOptions, ServiceSummary } from "./service.js";
 export type { ConnectOptions } from "./settings.js";
 export type { Bytes, CallOptions, ClientState, KeyValue, WriteOptions } from "./types.js";

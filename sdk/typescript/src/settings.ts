@@ -39,6 +39,8 @@ export interface ConnectOptions {
   tokenFile?: string | undefined;
   /** A folder for copies of caches and services, with which the program starts during an outage. `QUORATE_CACHE_DIR`. */
   cacheDir?: string | undefined;
+  /** The file with the secret keys that open sealed values. It is read for each new value. `QUORATE_IDENTITY_FILE`. */
+  identityFile?: string | undefined;
   /** The name of this process in `quorate readers` and in rollouts, in at most 128 bytes. `QUORATE_READER`, else `HOST-PID`. */
   reader?: string | undefined;
   /** The program to which the reader belongs. Each step of a rollout tries each program. `QUORATE_PROGRAM`. */
@@ -78,6 +80,7 @@ export interface Settings {
   readonly tls: TlsSettings | undefined;
   readonly login: LoginSettings;
   readonly cacheDir: string | undefined;
+  readonly identityFile: string | undefined;
   readonly reader: string;
   readonly program: string;
   readonly shutdownWaitMs: number;
@@ -105,6 +108,7 @@ const VARIABLES = {
   token: "QUORATE_TOKEN",
   tokenFile: "QUORATE_TOKEN_FILE",
   cacheDir: "QUORATE_CACHE_DIR",
+  identityFile: "QUORATE_IDENTITY_FILE",
   program: "QUORATE_PROGRAM",
 } as const;
 type Name = keyof typeof VARIABLES;
@@ -165,6 +169,7 @@ export function settingsOf(options: ConnectOptions): Settings {
     tls: needsTls || (options.tls ?? parseTlsMode(variable("QUORATE_TLS") ?? "off")) ? tlsOf(values) : undefined,
     login: loginOf(values),
     cacheDir: pathOf(values.cacheDir),
+    identityFile: pathOf(values.identityFile),
     reader: readerOf(nonEmpty(options.reader), variable("QUORATE_READER")),
     program: cutText(values.program ?? "", READER_MAX_BYTES),
     shutdownWaitMs: millisecondsOf("shutdownWaitMs", options.shutdownWaitMs ?? SHUTDOWN_WAIT_DEFAULT_MS, 0),

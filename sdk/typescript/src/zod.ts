@@ -1,11 +1,14 @@
 // Reads from a schema of zod 3 or 4 what its issues do not show: the names of fields, fallbacks, unions and coercions.
+// The schema also says which sealed values the program needs.
 //
 // Invariants:
 // - This file only chooses readings. The caller's whole schema still checks them, and makes the value.
-// - An unknown kind of schema changes nothing. The package does not depend on zod.
+// - An unknown kind of schema changes no reading, and binds all that its field holds. So does a function.
+// - The package does not depend on zod.
 
 import { type Field, hasParts, inputOf, type Reading } from "./field.js";
 import type { Parser } from "./parser.js";
+import { SealedText } from "./sealed-text.js";
 import { parse, search } from "./search.js";
 
 type Schema = Parser<unknown>;
@@ -20,6 +23,7 @@ interface Definition extends Partial<Record<Part, Schema>> {
   options?: Schema[];
   discriminator?: string;
   coerce?: boolean;
+  unknownKeys?: string;
   getter?: () => Schema;
 }
 
@@ -31,10 +35,57 @@ interface Definition3 extends Omit<Definition, "type" | "shape"> {
   effect?: { type: string };
 }
 
+/** These schemas read a field's own text, and nothing below it. */
+const SCALAR = /^(string|number|bigint|boolean|date|(native)?enum|literal|template_literal)$/;
+/** These accept no text. */
+const EMPTY = /^(never|null|undefined|void)$/;
+
+/** Yields the fields that a schema binds, and that still have the mark. A union binds what any of its options binds. */
+export function* sealsBoundBy(schema: Schema | undefined, field: Field): Generator<Field> {
+  const def = definitionOf(schema);
+  if (EMPTY.test(def.type ?? "") || (schema && asksForSealedText(schema, def))) return;
+  const [wrapped, isScalar] = [wrappedBy(def), SCALAR.test(def.type ?? "")];
+  if (wrapped.length > 0) for (const each of wrapped) yield* sealsBoundBy(each, field.fresh());
+  else if (field.marked !== undefined && (isScalar || !field.readings.some(hasParts))) yield field;
+  else if (!isScalar) for (const [each, part] of boundParts(def, field)) yield* sealsBoundBy(each, part);
+}
+
+/** The schemas that get the same input. */
+function wrappedBy(def: Definition): Schema[] {
+  // zod 3 has the element of an array where wrappers have their schema.
+  if (def.type === "array") return [];
+  const passesOn = /^(unknown|any)$/.test(definitionOf(def.in).type ?? "");
+  const wrapped = def.options ?? [def.left, def.right, passesOn ? def.out : def.in, def.innerType, def.getter?.()];
+  return wrapped.filter((each) => each !== undefined);
+}
+
+function boundParts(def: Definition, field: Field): [Schema | undefined, Field][] {
+  if (def.type === "array" || def.type === "tuple") {
+    return field.items()?.map((item, index) => [def.element ?? def.items?.[index] ?? def.rest, item]) ?? [];
+  }
+  if (def.type !== "object") {
+    const parts = field.readings.filter(hasParts).flatMap((reading) => [...reading.values()]);
+    return parts.map((part) => [def.valueType, part]);
+  }
+  const shape = new Map(Object.entries(def.shape ?? {}));
+  return [...(field.members([...shape.keys()]) ?? [])].flatMap(([name, part]): [Schema | undefined, Field][] => {
+    const schema = shape.get(name) ?? def.catchall;
+    if (!shape.has(name) && def.unknownKeys === "passthrough") return [[undefined, part]];
+    return schema ? [[schema, part]] : [];
+  });
+}
+
+/** The definition of `z.instanceof(SealedText)` does not show its class, so this tries it. */
+function asksForSealedText(schema: Schema, { type, innerType }: Definition): boolean {
+  if (type !== "custom" && !(type === "effects" && definitionOf(innerType).type === "any")) return false;
+  return "value" in parse(schema, new SealedText("")) && "issues" in parse(schema, { text: "" });
+}
+
 /** Narrows the readings of a field and its parts. `takesNull` says that an enclosing schema handles null. */
 export function guide(schema: Schema | undefined, field: Field, takesNull = false): void {
   if (!schema) return;
   const def = definitionOf(schema);
+  if (asksForSealedText(schema, def)) return field.keepSealed();
   if (def.type === "number") refuseRounding(schema, field);
   if (def.coerce) return limitCoercion(def.type, field, takesNull);
   switch (def.type) {

@@ -9,8 +9,10 @@ import { dirname, join } from "node:path";
 import { after, describe, test } from "node:test";
 import { pathToFileURL } from "node:url";
 
+import { generateIdentity } from "age-encryption";
 import { startMember } from "quorate/testing";
 
+import { seal } from "./seal.js";
 import { PATIENT, run, variablesFor } from "./support.js";
 
 const { TARBALL, SOURCE, QUORATE_BIN } = process.env;
@@ -52,6 +54,20 @@ async function runJobs(project: string): Promise<void> {
   assert.match(output, /^pool size: 20\norders is at 10\.0\.0\.7:8080\nbackup with token \d+n\n$/);
   const q = await member.connect(PATIENT);
   assert.equal((await q.get("/backup/last"))?.text, "today");
+}
+
+async function runWithoutAge(project: string): Promise<void> {
+  await using member = await startMember(PATIENT);
+  const identity = await generateIdentity();
+  await writeFile(join(project, "identity"), identity);
+  await (await member.connect(PATIENT)).put("/c", await seal("secret", identity));
+  const code = `
+    import { connect } from "quorate";
+    const q = await connect({ identityFile: "identity" });
+    await q.config("/c", String).catch((error) => console.log(error.message));
+    await q.close();`;
+  const args = ["--input-type=module", "--eval", code];
+  assert.match(await run(process.execPath, args, variablesFor(member.endpoint), project), /npm install age-encryption/);
 }
 
 /** One test is CommonJS from the compiler's old resolution, which ignores `exports`. The other is an ES module. */
@@ -99,6 +115,7 @@ describe("an empty project runs the README", { concurrency: true }, () => {
     assert.ok(!existsSync(join(project, "node_modules/quorate/node_modules/@grpc")), "a second grpc-js is installed");
     assert.ok(!existsSync(join(project, "node_modules/undici")), "the core depends on undici");
     await compile(project, EXAMPLES, "--skipDefaultLibCheck");
+    await runWithoutAge(project);
     await runJobs(project);
     const output = await run(process.execPath, ["--test-reporter=tap", "helper.js"], { QUORATE_BIN }, project);
     assert.match(output, /^ok 1 - a value is stored$/m);

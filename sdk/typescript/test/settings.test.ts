@@ -10,16 +10,20 @@ import { type ConnectOptions, settingsOf } from "../src/settings.js";
 import { Tls } from "../src/tls.js";
 
 test("empty variables give the defaults of the command line", () => {
-  assert.deepEqual(settingsOf({ env: { QUORATE_ENDPOINTS: "", QUORATE_CA: "", QUORATE_USER: "" } }), {
-    endpoints: [{ host: "127.0.0.1", port: 2379 }],
-    timeoutMs: 5000,
-    tls: undefined,
-    login: { secret: undefined, secretFile: undefined },
-    cacheDir: undefined,
-    reader: `${hostname()}-${process.pid}`,
-    program: "",
-    shutdownWaitMs: 5000,
-  });
+  assert.deepEqual(
+    settingsOf({ env: { QUORATE_ENDPOINTS: "", QUORATE_CA: "", QUORATE_USER: "", QUORATE_IDENTITY_FILE: "" } }),
+    {
+      endpoints: [{ host: "127.0.0.1", port: 2379 }],
+      timeoutMs: 5000,
+      tls: undefined,
+      login: { secret: undefined, secretFile: undefined },
+      cacheDir: undefined,
+      identityFile: undefined,
+      reader: `${hostname()}-${process.pid}`,
+      program: "",
+      shutdownWaitMs: 5000,
+    },
+  );
 });
 
 test("endpoints and times are read as people write them", () => {

@@ -2,6 +2,8 @@
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
+import { readFile, writeFile } from "node:fs/promises";
+import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 
 import { type Client, type ConnectOptions, QuorateError } from "quorate";
@@ -22,6 +24,17 @@ export async function run(program: string, args: string[], env: NodeJS.ProcessEn
     const { message, stdout } = error as Error & { stdout: string };
     throw new Error(`${message}\n${stdout}`, { cause: error });
   }
+}
+
+/** Compiles the first example below a heading of the README, and returns the file of that program. */
+export async function exampleBelow(heading: string): Promise<string> {
+  const readme = await readFile(new URL("../../README.md", import.meta.url), "utf8");
+  const source = new RegExp(`^#+ ${heading}$[^]*?^\`\`\`ts\\n([^]*?)^\`\`\`$`, "m").exec(readme)?.[1];
+  const { default: ts } = await import("typescript");
+  const compilerOptions = { target: ts.ScriptTarget.ES2022, module: ts.ModuleKind.ES2022 };
+  const file = new URL(`readme-${heading.replaceAll(" ", "-")}.js`, import.meta.url);
+  await writeFile(file, ts.transpile(source ?? assert.fail(`no example below "${heading}"`), compilerOptions));
+  return fileURLToPath(file);
 }
 
 export function variablesFor(endpoint: string): NodeJS.ProcessEnv {

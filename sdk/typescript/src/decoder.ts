@@ -1,0 +1,99 @@
+// Parses the trees of one configuration, and opens the sealed values that its parser binds.
+//
+// age is asynchronous, and parsers are not. So the owner first opens all that is `missing`, and then calls `parse`.
+//
+// Invariants:
+// - A bound value that does not open makes the tree invalid, even below a fallback.
+// - Plain texts are kept only for the trees of the last `missing`. A change of another key costs no key exchange.
+// - An outcome that is invalid shows no plain text: no error of the parser, and no name from an opened document.
+
+import type { Tree } from "./cache.js";
+import { Field, type Reveal } from "./field.js";
+import { type Parsed, type Parser, parseTree } from "./parser.js";
+import { hasMark, sealedTextOf, SealFault, unseal } from "./sealed.js";
+import { sealsBoundBy } from "./zod.js";
+
+/** A bound field with the mark. `text` is missing if the field is not just one sealed text. */
+interface Seal {
+  readonly path: string;
+  readonly text: string | undefined;
+}
+
+/** `why` names the first key that does not open, and the cause. */
+export type Decoded<T> = Parsed<T> & { why?: string };
+
+export class Decoder<T> {
+  readonly #parser: Parser<T>;
+  readonly #path: string;
+  readonly #identityFile: string | undefined;
+  /** By sealed text. */
+  readonly #results = new Map<string, Uint8Array | SealFault>();
+
+  constructor(parser: Parser<T>, path: string, identityFile: string | undefined) {
+    this.#parser = parser;
+    this.#path = path;
+    this.#identityFile = identityFile;
+  }
+
+  /** The sealed texts that these trees need, and that were not tried yet. An opened document may show further ones. */
+  missing(trees: readonly Tree[]): string[] {
+    const seals = trees.flatMap((tree) => Object.values(this.#sealsOf(tree)).flat());
+    const needed = new Set(seals.flatMap(({ text }) => text ?? []));
+    for (const text of this.#results.keys()) if (!needed.has(text)) this.#results.delete(text);
+    return [...needed].filter((text) => !this.#results.has(text));
+  }
+
+  async open(texts: readonly string[]): Promise<void> {
+    for (const text of texts) this.#results.set(text, await unseal(text, this.#identityFile));
+  }
+
+  async openAll(trees: readonly Tree[]): Promise<void> {
+    for (let texts = this.missing(trees); texts.length > 0; texts = this.missing(trees)) await this.open(texts);
+  }
+
+  /** The next change tries these texts again, because the identity file may have been replaced. */
+  forgetFaults(): void {
+    for (const [text, result] of this.#results) if (result instanceof SealFault) this.#results.delete(text);
+  }
+
+  parse(tree: Tree): Decoded<T> {
+    const { opened, shut } = this.#sealsOf(tree);
+    const outside = (path: string): string => opened.find((seal) => path.startsWith(`${seal.path}/`))?.path ?? path;
+    const [first] = shut;
+    if (first) {
+      const fault = first.text === undefined ? undefined : this.#results.get(first.text);
+      const cause =
+        fault instanceof SealFault ? fault.message : "has a sealed text in other text; seal the whole value";
+      const refused = [...new Set(shut.map(({ path }) => outside(path)))];
+      return { refused, cause: undefined, why: `${outside(first.path) || "/"} ${cause}` };
+    }
+    const parsed = parseTree(this.#parser, this.#path, tree, (value) => this.#plainOf(value));
+    if ("value" in parsed || opened.length === 0) return parsed;
+    return { refused: [...new Set(parsed.refused.map(outside))], cause: undefined };
+  }
+
+  #plainOf(value: string): Uint8Array | undefined {
+    const result = this.#results.get(sealedTextOf(value) ?? "");
+    return result instanceof SealFault ? undefined : result;
+  }
+
+  /** In `opened`, a document comes before its parts. */
+  #sealsOf(tree: Tree): { opened: Seal[]; shut: Seal[] } {
+    const [opened, shut] = [new Array<Seal>(), new Array<Seal>()];
+    if (![...tree].some(({ text }) => hasMark(text))) return { opened, shut };
+    const reveal: Reveal = (value, path) => {
+      const plain = this.#plainOf(value);
+      if (plain) opened.push({ path, text: sealedTextOf(value) });
+      return plain;
+    };
+    try {
+      for (const { path, marked = "" } of sealsBoundBy(this.#parser, Field.of(this.#path, tree, reveal))) {
+        shut.push({ path, text: sealedTextOf(marked) });
+      }
+    } catch {
+      // A very deep document overflows the stack. Its sealed values are unknown, so it cannot be valid.
+      shut.push({ path: this.#path, text: undefined });
+    }
+    return { opened, shut };
+  }
+}

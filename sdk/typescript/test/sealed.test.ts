@@ -1,0 +1,184 @@
+// Sealed values: what each kind of parser binds, and the faults. The conformance suite has rollouts and copies.
+
+import assert from "node:assert/strict";
+import { mkdtemp, open, rm, writeFile } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { after, test } from "node:test";
+import { inspect } from "node:util";
+
+import { generateHybridIdentity, generateX25519Identity } from "age-encryption";
+import { type Client, type Config, type Parser, SealedText } from "quorate";
+import { z } from "zod";
+import { z as z3 } from "zod/v3";
+
+import { deferred } from "../src/time.js";
+import { seal, textOfMessage } from "./seal.js";
+import { member, q } from "./shared.js";
+import { exampleBelow, failureOf, run, variablesFor, withLog } from "./support.js";
+
+type Keys = Record<string, string>;
+
+const folder = await mkdtemp(join(tmpdir(), "quorate-"));
+after(() => rm(folder, { recursive: true }));
+const [own, other] = [await generateX25519Identity(), await generateX25519Identity()];
+const identityFile = await fileWith("identity", `\uFEFF# a comment\r\n\r\n${own}\r\n`);
+const [mine, foreign] = [await seal("12-secret", own), await seal("12-secret", other)];
+let paths = 0;
+
+async function fileWith(name: string, content: string): Promise<string> {
+  await writeFile(join(folder, name), content);
+  return join(folder, name);
+}
+
+/** Stores the keys below a new path. The name "" is that path itself. */
+async function load<T>(client: Client, parser: Parser<T>, keys: Keys, path = `/c${++paths}`): Promise<Config<T>> {
+  const then = Object.entries(keys).map(([name, value]) => ({ op: "put" as const, key: join(path, name), value }));
+  await q.txn({ then });
+  return client.config(path, parser);
+}
+
+function until<T>(config: Config<T>, matches: (value: T) => boolean): Promise<void> {
+  return new Promise((resolve) => config.onChange((value) => matches(value) && resolve()));
+}
+
+test("a schema of zod 3 or 4 opens what it binds, and nothing else", async () => {
+  const [client] = await withLog(member, { identityFile });
+  const [json, seven] = [JSON.stringify, await seal("7", own)];
+  const document = await seal(json({ a: mine, unbound: foreign }), own);
+  for (const zod of [z, z3 as unknown as typeof z]) {
+    const [string, kept] = [zod.string(), zod.instanceof(SealedText)];
+    const struct = zod.object({ a: string });
+    const rows: [z.ZodType, Keys, unknown][] = [
+      [string, { v: `\uFEFF${mine}\r\n`, "v/below": foreign }, "12-secret"],
+      [string, { v: await seal(mine, own) }, "12-secret"],
+      [string, { "": json({ v: mine }).replace("sealed", "\\u0073ealed"), unbound: "" }, "12-secret"],
+      [string.nullable(), { v: await seal("", own) }, null],
+      [zod.number().catch(1), { v: seven }, 7],
+      [zod.union([zod.boolean(), zod.number()]), { v: seven }, 7],
+      [zod.array(zod.number()), { "v/0": "1", "v/1": seven }, [1, 7]],
+      [zod.record(string, string), { v: json({ a: mine }) }, { a: "12-secret" }],
+      [struct, { v: document }, { a: "12-secret" }],
+      [struct.transform(({ a }) => a), { v: json({ a: mine, b: foreign }) }, "12-secret"],
+      [zod.object({ dbPassword: string }), { "v/db-password": mine }, { dbPassword: "12-secret" }],
+      [
+        zod === z ? struct.loose() : (z3.object({}).passthrough() as never),
+        { "v/a": "x", "v/b/c": mine },
+        { a: "x", b: { c: "12-secret" } },
+      ],
+      [zod.unknown(), { v: json([{ a: mine }]) }, [{ a: "12-secret" }]],
+      [zod.preprocess((input) => input, string), { v: mine }, "12-secret"],
+      [zod.instanceof(Uint8Array).transform((bytes) => [...bytes]), { v: await seal(Buffer.of(255), own) }, [255]],
+      [kept, { v: `${foreign}\n` }, new SealedText(`${foreign}\n`)],
+      [kept, { "": json({ v: 1.5 }) }, new SealedText("1.5")],
+      [zod.union([kept, zod.null()]), { v: "plain" }, new SealedText("plain")],
+      [zod.array(kept.optional()), { v: json([foreign]) }, [new SealedText(foreign)]],
+      [zod.object({ a: string, b: kept }), { "v/a": mine, "v/b": mine }, { a: "12-secret", b: new SealedText(mine) }],
+    ];
+    for (const [row, [v, keys, expected]] of rows.entries()) {
+      using config = await load(client, zod.object({ v }), { unbound: foreign, ...keys });
+      assert.deepEqual([row, config.value], [row, { v: expected }]);
+    }
+  }
+});
+
+test("a function binds each sealed value, and never gets a sealed text", async () => {
+  const [client] = await withLog(member, { identityFile });
+  const inputs: unknown[] = [];
+  const parser = (input: unknown): unknown => (inputs.push(input), input);
+  using config = await load(client, parser, { a: mine, b: JSON.stringify({ c: mine }) });
+  assert.deepEqual(config.value, { a: "12-secret", b: { c: "12-secret" } });
+  assert.match((await failureOf(load(client, parser, { a: mine, b: foreign }))).message, /\/b is sealed for other/);
+  assert.doesNotMatch(JSON.stringify(inputs), /sealed:/);
+});
+
+test("a value that does not open is invalid even below a fallback, and the error names only the cause", async () => {
+  const header = (stanzas: string): string => textOfMessage(`age-encryption.org/v1\n${stanzas}--- mac\n`);
+  const changed = Buffer.from(mine.slice(7), "base64");
+  changed.writeUInt8(changed.readUInt8(changed.length - 1) ^ 1, changed.length - 1);
+  const rows: [string | undefined, string, RegExp][] = [
+    [undefined, mine, /QUORATE_IDENTITY_FILE.*SealedText/],
+    [own, mine, /a key instead of the path/],
+    [join(folder, "missing"), mine, /missing cannot be read \(ENOENT\)/],
+    [await fileWith("empty", "# nothing\n"), mine, /has no key/],
+    [await fileWith("cut", own.slice(0, -1)), mine, /no secret key/],
+    [identityFile, foreign, /other recipients/],
+    [identityFile, mine.slice(0, -3), /damaged/],
+    [identityFile, textOfMessage(changed), /damaged/],
+    [identityFile, header("-> scrypt salt 30\nbody\n"), /passphrase/],
+    [identityFile, header("-> X25519 share\nbody\n".repeat(64)), /too many recipients/],
+    [identityFile, header(`-> X25519 ${"a".repeat(64 << 10)}\n\n`), /too many recipients/],
+    [identityFile, `postgres://app:${mine}@db`, /seal the whole value/],
+    [identityFile, JSON.stringify({ a: mine }), /seal the whole value/],
+  ];
+  for (const [file, v, cause] of rows) {
+    const [client] = await withLog(member, { identityFile: file });
+    const error = await failureOf(load(client, z.object({ v: z.string().catch("") }), { v }));
+    assert.equal(error.kind, "fix_request");
+    assert.match(error.message, /: \/c\d+\/v (is|has) /);
+    assert.match(error.message, cause);
+    assert.doesNotMatch(inspect(error), /12-secret|AGE-SECRET/);
+  }
+});
+
+test("a refusal by the parser shows no plain text", async () => {
+  const [client] = await withLog(member, { identityFile });
+  const names = await seal('{"12-secret": "many"}', own);
+  const rows: [Parser<unknown>, string][] = [
+    [z3.object({ v: z3.enum(["a"]) }), mine],
+    [z.object({ v: z.record(z.string(), z.int()) }), names],
+    [z.object({ v: z.unknown() }), await seal(JSON.stringify({ "12-secret": foreign }), own)],
+    [(input) => assert.fail(JSON.stringify(input)), mine],
+  ];
+  for (const [parser, v] of rows) {
+    assert.doesNotMatch(inspect(await failureOf(load(client, parser, { v })), { depth: null }), /12-secret/);
+  }
+});
+
+test("a change of another key needs no identity, and a value that has gone is not kept", async () => {
+  const hybrid = await generateHybridIdentity();
+  const [file, first] = [await fileWith("hybrid", hybrid), await seal("first", hybrid)];
+  const [client] = await withLog(member, { identityFile: file });
+  using config = await load(client, z.object({ a: z.string(), b: z.int() }), { a: first, b: "1" }, "/kept");
+  await rm(file);
+  await q.put("/kept/b", "2");
+  await until(config, ({ a, b }) => a === "first" && b === 2);
+  await q.put("/kept/a", "plain");
+  await until(config, ({ a }) => a === "plain");
+  const invalid = deferred<Error>();
+  config.onInvalid(({ error }) => invalid.resolve(error));
+  await q.put("/kept/a", first);
+  assert.match((await invalid.promise).message, /cannot be read/);
+
+  await writeFile(file, hybrid);
+  await q.put("/kept/b", "3");
+  await until(config, ({ a, b }) => a === "first" && b === 3);
+});
+
+test("changes during a slow opening become one", async () => {
+  const pipe = join(folder, "pipe");
+  await run("mkfifo", [pipe]);
+  const [client] = await withLog(member, { identityFile: pipe });
+  using config = await load(client, z.object({ a: z.string(), b: z.int() }), { a: "plain", b: "0" }, "/slow");
+  using cache = await client.cache("/slow");
+  const seen: string[] = [];
+  config.onChange(({ a, b }) => seen.push(`${a} ${b}`));
+  await q.put("/slow/a", mine);
+  // The pipe opens when the library begins to read it.
+  const writer = await open(pipe, "w");
+  await q.put("/slow/b", "1");
+  await cache.waitUntil((await q.put("/slow/b", "2")).revision);
+  assert.equal(config.value.a, "plain");
+  await writer.writeFile(own);
+  await writer.close();
+  await until(config, ({ b }) => b === 2);
+  assert.deepEqual([seen[0], seen.at(-1), seen.includes("12-secret 0")], ["plain 0", "12-secret 2", false]);
+});
+
+test("the example of the README opens its password", async () => {
+  await q.put("/config/orders/db-password", mine);
+  await q.put("/config/orders/partner-key", foreign);
+  const env = { ...variablesFor(member.endpoint), QUORATE_IDENTITY_FILE: identityFile };
+  const output = await run(process.execPath, [await exampleBelow("Sealed values")], env);
+  assert.equal(output, "the password has 9 characters, and the key stays sealed\n");
+});
