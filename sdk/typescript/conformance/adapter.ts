@@ -4,12 +4,13 @@ import { createInterface } from "node:readline";
 import { setImmediate } from "node:timers/promises";
 
 import type { Cache, Client, Compare, Guard, KeyValue, Leader, Leadership, Lease } from "quorate";
-import type { LockOptions, Operation, Registration, Service, WriteId } from "quorate";
+import type { LockOptions, Operation, Service, WriteId } from "quorate";
 import { connect, QuorateError } from "quorate";
 
 import { APPLICATION_OPS, closeHelpers, finishWorks, forgetDispatcher, OutsideError } from "./application-ops.js";
 import type { Emit, Fields, Handle, Ops, Request, WireOperation } from "./protocol.js";
 import { handles, open, q, session, unhex, valueOf } from "./protocol.js";
+import { REGISTRATION_OPS } from "./registration-ops.js";
 import { usage } from "./usage.js";
 
 const TARGETS = {
@@ -83,6 +84,7 @@ async function disconnect(): Promise<void> {
 
 const OPS: Ops = {
   ...APPLICATION_OPS,
+  ...REGISTRATION_OPS,
   async connect(request) {
     session.client = await connect({ timeoutMs: request.timeout_ms, shutdownWaitMs: request.shutdown_wait_ms });
     return {};
@@ -192,21 +194,6 @@ const OPS: Ops = {
     const cache = valueOf(handle) as Cache;
     const tree = min_revision === undefined ? cache.tree : await cache.waitUntil(BigInt(min_revision));
     return { revision: tree.revision, kvs: [...tree].map(kvOf), stale: cache.stale };
-  },
-  async register({ service, instance, address, port, tags, zone, weight, ttl_ms, background }) {
-    const me = await q().register(
-      { service, id: instance, address, port, tags, zone, weight },
-      { ttlMs: ttl_ms, background },
-    );
-    return open({
-      value: me,
-      close: () => me.close(),
-      follow: (emit) => me.onState((state) => emit("state", { state })),
-    });
-  },
-  async report({ handle, health }) {
-    await (valueOf(handle) as Registration).report(health);
-    return {};
   },
   async service({ service, tags, prefer_zone }) {
     const value = await q().service(service, { tags, preferZone: prefer_zone });

@@ -22,9 +22,13 @@ export interface Request {
   count: number;
   service: string;
   instance: string;
-  address: string;
+  address?: string;
   port: number;
-  health: Health;
+  health?: Health | "throw" | "hang";
+  health_interval_ms?: number;
+  health_timeout_ms?: number;
+  drain_ms?: number;
+  checks?: { http?: string; tcp?: string; grpc?: string; interval_ms?: number; failures?: number }[];
   timeout_ms?: number;
   ttl_ms?: number;
   wait_ms?: number;

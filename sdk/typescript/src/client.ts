@@ -6,6 +6,7 @@ import { Cluster } from "./cluster.js";
 import { Config } from "./config.js";
 import { QuorateError } from "./errors.js";
 import { Guard, Leadership } from "./guard.js";
+import type { NewInstance } from "./instance.js";
 import { type EveryOptions, type Job, Jobs, type LeadOptions, type OnceOptions, type SlotWork } from "./jobs.js";
 import { Keeper } from "./keeper.js";
 import type { Child, CopyOptions, CopyResult, DeleteOptions, DeleteResult, PutOptions, PutResult } from "./kv.js";
@@ -14,7 +15,7 @@ import { grant, type Lease } from "./lease.js";
 import { type Leader, Observer, readLeader } from "./observer.js";
 import { CALL, checkOptions, optionsAndWork } from "./options.js";
 import type { Parser } from "./parser.js";
-import { type NewInstance, type RegisterOptions, Registration } from "./registration.js";
+import { type RegisterOptions, Registration } from "./registration.js";
 import { channelOptions } from "./resolver.js";
 import { currentScopes } from "./scope.js";
 import { listServices, Service, type ServiceOptions, type ServiceSummary } from "./service.js";
@@ -251,9 +252,9 @@ export class Client implements AsyncDisposable {
   }
 
   /**
-   * Removes all registrations, aborts the signals of all guards, and waits up to `shutdownWaitMs` for their works. Then
-   * it releases locks and leases, and ends all watches and calls. It never rejects. A lock ends with its TTL instead if
-   * its work still runs, or if no member answers.
+   * Removes all registrations, and waits for the longest drain. It aborts the signals of all guards, and waits up to
+   * `shutdownWaitMs` for their works. Then it releases locks and leases, and ends all watches and calls. It never
+   * rejects. A lock ends with its TTL instead if its work still runs, or if no member answers.
    */
   close(): Promise<void> {
     for (const { hold, skipWait } of currentScopes()) if (hold.cluster === this.#cluster) skipWait();

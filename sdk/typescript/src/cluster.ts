@@ -4,7 +4,7 @@
 // - After an attempt with an unknown outcome, a write is repeated only with the same write id. Its outcome stays
 //   unknown until a member gives a final answer.
 // - A call ends by its deadline, whatever the members do. Only a read goes on while a large answer arrives.
-// - `close` has one order: end waits, deregister, signal the holders, wait for their works, release, disconnect.
+// - `close` has one order: deregister, drain, end waits, signal the holders, wait for their works, release, disconnect.
 
 import { debuglog } from "node:util";
 
@@ -91,6 +91,13 @@ export interface Refusals {
   clear(): void;
 }
 
+/** A registration, as a closing client sees it. */
+export interface Leaver {
+  leave(): Promise<void>;
+  /** How long callers may still use the instance. It shrinks after `leave` has ended. */
+  drainLeftMs(): number;
+}
+
 export class Cluster {
   readonly endpoints: Endpoints;
   readonly login: Login;
@@ -102,6 +109,8 @@ export class Cluster {
   readonly program: string;
   /** The ends of the works that run under a lock. */
   readonly works = new Set<Promise<void>>();
+  /** `close` has begun. No registration starts afterwards. */
+  isLeaving = false;
   readonly #timeoutMs: number;
   readonly #shutdownWaitMs: number;
   readonly #logger: { warn(message: string): unknown; info?(message: string): unknown };
@@ -111,7 +120,7 @@ export class Cluster {
   readonly #draining = new AbortController();
   readonly #closing = new AbortController();
   readonly #closed = new AbortController();
-  readonly #registrations = new Set<() => unknown>();
+  readonly #registrations = new Set<Leaver>();
   readonly #resources = new Set<() => unknown>();
   readonly #cleanUps = new Set<Promise<unknown>>();
 
@@ -131,7 +140,7 @@ export class Cluster {
     this.endpoints = new Endpoints(settings.endpoints, context);
   }
 
-  /** Aborts when `close` begins. No lock, job or registration starts afterwards. */
+  /** Aborts when `close` has drained the instances. No lock or job starts afterwards. */
   get stopping(): AbortSignal {
     return this.#stopping.signal;
   }
@@ -188,10 +197,15 @@ export class Cluster {
   }
 
   /** `close` is called when the client closes. Returns a function that prevents this. */
-  own(close: () => unknown, when: "first" | "last" = "last"): () => void {
-    const owned = when === "first" ? this.#registrations : this.#resources;
-    owned.add(close);
-    return () => owned.delete(close);
+  own(close: () => unknown): () => void {
+    this.#resources.add(close);
+    return () => this.#resources.delete(close);
+  }
+
+  /** Like `own`, for the first step of closing. */
+  ownFirst(registration: Leaver): () => void {
+    this.#registrations.add(registration);
+    return () => this.#registrations.delete(registration);
   }
 
   /** Notes the failure of one attempt of a call or stream. */
@@ -237,9 +251,14 @@ export class Cluster {
 
   /** Ends all resources. Their releases get the time of one call together. */
   async close(): Promise<void> {
-    this.#stopping.abort(closed());
-    const leaving = [...this.#registrations].map((close) => close());
+    this.isLeaving = true;
+    const drainMs = (): number => Math.max(0, ...[...this.#registrations].map((each) => each.drainLeftMs()));
+    // A program that drains still serves its callers, and may need locks for that.
+    if (drainMs() === 0) this.#stopping.abort(closed());
+    const leaving = [...this.#registrations].map((each) => each.leave());
     if (leaving.length > 0) await this.#whileReachable(Promise.allSettled(leaving), DEREGISTER_MS);
+    if (drainMs() > 0) await pause(drainMs());
+    this.#stopping.abort(closed());
     this.#draining.abort(closed());
     if (this.works.size > 0) await within(Promise.all(this.works), [], this.#shutdownWaitMs).catch(ignore);
     this.#closing.abort(closed());

@@ -61,6 +61,8 @@ export class Connection {
   readonly address: string;
   /** The cluster of the member at its last status. */
   clusterId = 0n;
+  /** The address that the member announces to clients. It is empty while the member does not know it. */
+  announced = "";
   /** Resolves when the socket is closed. */
   readonly gone: Promise<void>;
   readonly #gone = deferred();
@@ -92,6 +94,10 @@ export class Connection {
   get isUsable(): boolean {
     if (this.#retired) return false;
     return !this.#checked || this.#client.getChannel().getConnectivityState(false) === connectivityState.READY;
+  }
+
+  get localAddress(): string {
+    return this.#transport?.localAddress ?? "";
   }
 
   get ageMs(): number {
@@ -304,6 +310,7 @@ export class Connection {
       throw fault;
     }
     this.#checked = true;
+    this.announced = status.member?.clientAddress ?? "";
     this.clusterId = status.header?.clusterId ?? 0n;
     this.#context.writeIds.sawLogIndex(this.clusterId, status.appliedIndex);
     this.#context.copies?.sawCluster(this.clusterId);

@@ -11,6 +11,8 @@ export type { Config, ConfigChange, InvalidChange } from "./config.js";
 export type { ErrorKind, Happened, Reason, WriteId } from "./errors.js";
 export { LockBusyError, LockLostError, QuorateError } from "./errors.js";
 export type { Guard, Leadership } from "./guard.js";
+export type { Health, HealthOptions } from "./health.js";
+export type { HealthCheck, NewInstance } from "./instance.js";
 export type { EveryOptions, Job, LeadOptions, OnceOptions, SlotWork } from "./jobs.js";
 export type { Child, CopyOptions, CopyResult, DeleteOptions, DeleteResult, Expect } from "./kv.js";
 export type { PutFields, PutOptions, PutResult } from "./kv.js";
@@ -18,7 +20,7 @@ export type { Compare, Operation, OperationResult, ReadOptions, Stat, Txn, TxnRe
 export type { Lease } from "./lease.js";
 export type { Leader, Observer } from "./observer.js";
 export type { Parser } from "./parser.js";
-export type { Health, NewInstance, RegisterOptions, Registration, RegistrationState } from "./registration.js";
+export type { RegisterOptions, Registration, RegistrationState } from "./registration.js";
 export { SealedText } from "./sealed-text.js";
 export type { Instance, Service, ServiceOptions, ServiceSummary } from "./service.js";
 export type { ConnectOptions } from "./settings.js";

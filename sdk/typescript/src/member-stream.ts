@@ -28,6 +28,8 @@ export interface StreamOwner<O extends DescMessage> {
    * of members to the other one. So its own failures cause no failover and no outage.
    */
   readonly follows?: () => Connection | undefined;
+  /** Runs before each attempt, after the member has answered. The signal aborts when the attempt ends. */
+  prepare?(connection: Connection, signal: AbortSignal): Promise<void>;
   /** A new stream is open, and has no requests yet. */
   opened(connection: Connection): void;
   received(message: MessageShape<O>): void;
@@ -170,6 +172,7 @@ export class MemberStream<I extends DescMessage, O extends DescMessage> {
     this.#attempt = { connection, ended, bytesBefore: connection.bulkBytes };
     try {
       const token = await within(connection.prepare(), [ended.signal]);
+      if (this.#owner.prepare) await within(this.#owner.prepare(connection, ended.signal), [ended.signal]);
       ended.signal.throwIfAborted();
       this.#attempt.token = token;
       const received = (message: MessageShape<O>): void => this.#owner.received(message);

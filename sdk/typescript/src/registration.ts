@@ -6,53 +6,37 @@
 // - The client chooses the lease id. If the first answer is lost, the repeated message finds its own lease.
 // - Only `Leave` and `Deregister` remove the instance. Both name the lease, so a successor with the same id stays.
 // - A standby keeps its lease id, because the member passes the instance to that lease. So it deregisters at its end too.
-// - Reports use the stream. `ReportHealth` names no lease, so it would also change such a successor.
+// - Reports use the stream. `ReportHealth` names no lease, so it would also change such a successor. It only
+//   renews TTL checks, after the stream has confirmed the report.
+// - The instance has the worse of the program's last report and the last result of its health function.
 // - A stream has at most one unanswered message, apart from `Leave`.
 
 import type { MessageInitShape } from "@bufbuild/protobuf";
 
-import { choiceOf, countOf, millisecondsOf, randomId, stringOf, stringsOf } from "./arguments.js";
+import { choiceOf, millisecondsOf, randomId, stringOf } from "./arguments.js";
 import type { Cluster, Refusals } from "./cluster.js";
-import { encode } from "./connection.js";
+import { type Connection, encode } from "./connection.js";
 import { closed, invalid, QuorateError } from "./errors.js";
 import { type Fault, timedOut } from "./fault.js";
 import * as wire from "./gen/quorate/v1/discovery_pb.js";
+import { type Health, HealthMonitor, type HealthOptions, NOTE_BYTES_MAX } from "./health.js";
 import { Listeners } from "./inbox.js";
+import { instanceOf, type NewInstance } from "./instance.js";
 import { Kv } from "./kv.js";
 import { MemberStream, PATIENCE_MS } from "./member-stream.js";
 import { CALL, checkOptions } from "./options.js";
-import { type Deferred, deferred, ignore, Instant, Timer, within } from "./time.js";
+import { ownAddress } from "./own-address.js";
+import { type Deferred, deferred, ignore, Instant, pause, Timer, within } from "./time.js";
 import type { CallOptions } from "./types.js";
 
-/** How an instance is doing. Callers find instances that are `passing` or `warning`. */
-export type Health = "passing" | "warning" | "critical";
-
-/** An instance of a service, as it registers itself. */
-export interface NewInstance {
-  /** The name of the service: lower-case letters, digits, `-`, `_` and `.`. */
-  service: string;
-  /** Unique within the service. */
-  id: string;
-  /** An IP address or a host name. */
-  address: string;
-  /** From 1 to 65 535. */
-  port: number;
-  /** Labels by which callers can select instances. */
-  tags?: readonly string[] | undefined;
-  /** More information for callers. */
-  metadata?: Readonly<Record<string, string>> | undefined;
-  /** The zone, which callers in the same zone prefer. */
-  zone?: string | undefined;
-  /** The share of the load, from 1 to 65 535. The default is 100. */
-  weight?: number | undefined;
-}
-
-/** The options of {@link Client.register}. The default of `timeoutMs` is that of the client plus the TTL. */
-export interface RegisterOptions extends CallOptions {
+/** The options of {@link Client.register}. The default of `timeoutMs` adds those of a call and of `health` to the TTL. */
+export interface RegisterOptions extends CallOptions, HealthOptions {
   /** The instance disappears this long after its program has died, at least 1 000. The default is 15 000. */
   ttlMs?: number | undefined;
   /** Resolves at once in the state `registering`, so that the program can start during an outage. */
   background?: boolean | undefined;
+  /** Closing waits this long after the removal, while callers learn of it. The default is 1 000. */
+  drainMs?: number | undefined;
 }
 
 /**
@@ -67,7 +51,7 @@ export interface RegisterOptions extends CallOptions {
 export type RegistrationState = "registering" | "registered" | "interrupted" | "lost" | "ended";
 
 const TTL_DEFAULT_MS = 15_000;
-const NOTE_BYTES_MAX = 1024;
+const DRAIN_DEFAULT_MS = 1000;
 const HEALTHS = { passing: wire.Health.PASSING, warning: wire.Health.WARNING, critical: wire.Health.CRITICAL };
 
 /** A registered instance. Made by {@link Client.register}. The client heals the registration until it is closed. */
@@ -76,7 +60,10 @@ export class Registration implements AsyncDisposable {
   readonly #stream: MemberStream<typeof wire.RegisterRequestSchema, typeof wire.RegisterResponseSchema>;
   readonly #instance: ReturnType<typeof instanceOf>;
   readonly #ttlMs: number;
+  readonly #drainMs: number;
+  readonly #monitor: HealthMonitor | undefined;
   readonly #disown: () => void;
+  readonly #warnings = new Set<string>();
   readonly #registered = deferred();
   readonly #listeners: Listeners<RegistrationState>;
   readonly #refusals: Refusals;
@@ -85,7 +72,8 @@ export class Registration implements AsyncDisposable {
   /** The calls of `report` that wait, and whether the stream has sent each report or a later one. */
   readonly #waiting = new Set<{ stored: Deferred<void>; isSent: boolean }>();
   #leaseId = randomId();
-  #report = { health: wire.Health.HEALTH_UNSPECIFIED, healthNote: "" };
+  #ownReport = { health: wire.Health.HEALTH_UNSPECIFIED, healthNote: "" };
+  #report = this.#ownReport;
   /** The report in the last message with the whole instance. */
   #sentReport = this.#report;
   #sentAt: Instant | undefined;
@@ -94,45 +82,42 @@ export class Registration implements AsyncDisposable {
   #isReturned = false;
   #rival: "unknown" | "reading" | "equal" = "unknown";
   #state: RegistrationState = "registering";
+  #wasConfirmed = false;
   #left: Deferred<void> | undefined;
+  #leaving: Promise<void> | undefined;
+  #endedAt: number | undefined;
   #closed: Promise<void> | undefined;
 
   /** @internal */
-  private constructor(cluster: Cluster, instance: NewInstance, ttlMs: number) {
+  private constructor(cluster: Cluster, instance: NewInstance, options: RegisterOptions) {
     this.#cluster = cluster;
     this.#instance = instanceOf(instance);
-    this.#ttlMs = ttlMs;
+    this.#ttlMs = millisecondsOf("ttlMs", options.ttlMs ?? TTL_DEFAULT_MS);
+    this.#drainMs = millisecondsOf("drainMs", options.drainMs ?? DRAIN_DEFAULT_MS, 0);
     this.#listeners = new Listeners(cluster);
     this.#refusals = cluster.refusals(`the registration of ${instance.service}/${instance.id} is refused`);
     // A field of the wrong type must fail here, and not later in the background.
     encode(wire.InstanceSchema, this.#instance);
+    if (options.health !== undefined)
+      this.#monitor = new HealthMonitor(cluster, this.#label, options, () => this.#sendHealth());
     this.#stream = new MemberStream(cluster, wire.Discovery.method.register, {
+      prepare: (connection, signal) => this.#prepare(connection, signal),
       opened: () => this.#sendInstance(),
       received: (answer) => this.#received(answer),
       broke: (fault, final) => this.#broke(fault, final),
     });
-    this.#disown = cluster.own(() => this.close(), "first");
+    this.#disown = cluster.ownFirst({ leave: () => this.#leaveOnce(), drainLeftMs: () => this.#drainLeftMs() });
   }
 
   /** @internal */
   static async start(cluster: Cluster, instance: NewInstance, options: RegisterOptions): Promise<Registration> {
-    cluster.stopping.throwIfAborted();
-    checkOptions("register", options, { ...CALL, ttlMs: 0, background: 0 });
-    checkOptions("an instance", instance, {
-      service: 0,
-      id: 0,
-      address: 0,
-      port: 0,
-      tags: 0,
-      metadata: 0,
-      zone: 0,
-      weight: 0,
-    });
+    if (cluster.isLeaving) throw closed();
+    const health = { health: 0, healthIntervalMs: 0, healthTimeoutMs: 0 };
+    checkOptions("register", options, { ...CALL, ttlMs: 0, background: 0, drainMs: 0, ...health });
     options.signal?.throwIfAborted();
-    const ttlMs = millisecondsOf("ttlMs", options.ttlMs ?? TTL_DEFAULT_MS);
+    const me = new Registration(cluster, instance, options);
     // After a crash, the earlier registration of the same program keeps the id until its lease ends.
-    const timeoutMs = options.timeoutMs ?? cluster.timeoutOf() + ttlMs;
-    const me = new Registration(cluster, instance, ttlMs);
+    const timeoutMs = options.timeoutMs ?? cluster.timeoutOf() + me.#ttlMs + (me.#monitor?.timeoutMs ?? 0);
     if (!options.background)
       await me.#stream.started(me.#registered.promise, { ...options, timeoutMs }, () => void me.close());
     me.#isReturned = true;
@@ -142,6 +127,11 @@ export class Registration implements AsyncDisposable {
   /** The current state. */
   get state(): RegistrationState {
     return this.#state;
+  }
+
+  /** The address of the instance. One that the library must find is missing until a member has answered. */
+  get address(): string | undefined {
+    return this.#instance.address || undefined;
   }
 
   /** Why the registration is interrupted or lost. */
@@ -160,20 +150,21 @@ export class Registration implements AsyncDisposable {
   /**
    * Reports the health of the instance, with a reason for people, and waits until the cluster has it. After a timeout,
    * the client still delivers the report. It outlasts a new registration, and never changes a successor with this id.
+   * It also renews the TTL checks. A worse result of the health function wins.
    */
   async report(health: Health, options: CallOptions & { note?: string | undefined } = {}): Promise<void> {
     checkOptions("report", options, { ...CALL, note: 0 });
-    if (this.#closed) throw closed("the registration");
+    if (this.#left) throw closed("the registration");
     options.signal?.throwIfAborted();
     const timeoutMs = this.#cluster.timeoutOf(options);
     const healthNote = stringOf("note", options.note ?? "");
     if (Buffer.byteLength(healthNote) > NOTE_BYTES_MAX) throw invalid(`the note has more than ${NOTE_BYTES_MAX} bytes`);
-    this.#report = { health: choiceOf("health", health, HEALTHS), healthNote };
+    this.#ownReport = { health: choiceOf("health", health, HEALTHS), healthNote };
+    const [call, deadline] = [{ stored: deferred(), isSent: false }, performance.now() + timeoutMs];
     // A standby has nothing in the cluster. It sends the report when it takes over.
-    if (this.#rival === "equal" && this.#state === "registering") return;
-    const call = { stored: deferred(), isSent: false };
+    if (this.#rival === "equal" && this.#state === "registering") return this.#sendHealth();
     this.#waiting.add(call);
-    if (this.#stream.isOpen && !this.#awaitsAnswer) this.#sendInstance();
+    this.#sendHealth();
     const late = (): Error => timedOut(timeoutMs, this.#stream.lastFault, "unknown");
     try {
       await within(call.stored.promise, [options.signal], timeoutMs, late);
@@ -188,11 +179,19 @@ export class Registration implements AsyncDisposable {
     } finally {
       this.#waiting.delete(call);
     }
+    await this.#renewChecks({ signal: options.signal, timeoutMs: Math.max(1, deadline - performance.now()) });
   }
 
-  /** Removes the instance. After an error, the instance disappears with its TTL. */
+  /**
+   * Removes the instance, and then waits for `drainMs`. Keep serving until this resolves. After an error, the instance
+   * disappears with its TTL.
+   */
   close(): Promise<void> {
-    return (this.#closed ??= this.#cluster.track(this.#leave()));
+    const drain = async (): Promise<void> => {
+      if (this.#drainLeftMs() > 0) await pause(this.#drainLeftMs(), this.#cluster.closing);
+      this.#disown();
+    };
+    return (this.#closed ??= this.#cluster.track(this.#leaveOnce().finally(drain)));
   }
 
   /** Removes the instance at the end of an `await using` scope. An error goes to the client's `onError`. */
@@ -202,6 +201,36 @@ export class Registration implements AsyncDisposable {
 
   get #patienceMs(): number {
     return Math.min(this.#ttlMs / 4, PATIENCE_MS);
+  }
+
+  get #label(): string {
+    return `the instance ${this.#instance.service}/${this.#instance.id}`;
+  }
+
+  /** No caller knows an instance that the cluster has never confirmed. */
+  #drainLeftMs(): number {
+    if (!this.#wasConfirmed) return 0;
+    return this.#endedAt === undefined ? this.#drainMs : this.#endedAt + this.#drainMs - performance.now();
+  }
+
+  async #prepare(connection: Connection, signal: AbortSignal): Promise<void> {
+    this.#instance.address ||= await ownAddress(connection, signal);
+    await this.#monitor?.first;
+  }
+
+  #sendHealth(): void {
+    const result = this.#monitor?.last;
+    const isWorse = result && HEALTHS[result.health] > this.#ownReport.health;
+    this.#report = isWorse ? { health: HEALTHS[result.health], healthNote: result.note } : this.#ownReport;
+    if (this.#stream.isOpen && !this.#awaitsAnswer && !this.#left) this.#sendInstance();
+  }
+
+  async #renewChecks(options: CallOptions): Promise<void> {
+    const { service, id, checks } = this.#instance;
+    for (const check of checks.filter(({ kind }) => kind.case === "ttlMs")) {
+      const request = { service, id, check: check.id, health: wire.Health.PASSING };
+      await this.#cluster.call(wire.Discovery.method.reportHealth, { effect: "idempotent" }, options, () => request);
+    }
   }
 
   #sendInstance(): void {
@@ -227,7 +256,12 @@ export class Registration implements AsyncDisposable {
     this.#rival = "unknown";
     this.#leaseId = answer.leaseId;
     this.#awaitsAnswer = false;
+    this.#wasConfirmed = true;
     if (this.#left) return;
+    for (const warning of answer.warnings) {
+      if (!this.#warnings.has(warning)) this.#cluster.warn(`${this.#label} is registered, but ${warning}`);
+      this.#warnings.add(warning);
+    }
     for (const { stored, isSent } of this.#waiting) if (isSent) stored.resolve();
     const ageMs = this.#sentAt?.elapsedMs() ?? 0;
     this.#expiry.set(this.#ttlMs - ageMs, () => this.#enter("lost"));
@@ -268,9 +302,12 @@ export class Registration implements AsyncDisposable {
     if (isEqual) this.#registered.resolve();
   }
 
+  #leaveOnce(): Promise<void> {
+    return (this.#leaving ??= this.#cluster.track(this.#leave()));
+  }
+
   async #leave(): Promise<void> {
     this.#registered.reject(closed());
-    this.#disown();
     this.#heartbeat.clear();
     this.#expiry.clear();
     this.#left = deferred();
@@ -279,6 +316,8 @@ export class Registration implements AsyncDisposable {
         new QuorateError("the registration was closed during the report", { kind: "give_up", happened: "unknown" }),
       );
     }
+    // A listener of the health function's signal may call `close`, and must already see this one.
+    queueMicrotask(() => this.#monitor?.stop());
     try {
       if (!this.#stream.isOpen) this.#left.reject(undefined);
       this.#stream.send({ message: { case: "leave", value: {} } });
@@ -293,6 +332,7 @@ export class Registration implements AsyncDisposable {
       // Another process has the instance, so a failure here is none of this registration.
       await (this.#rival === "unknown" ? deregistered : deregistered.catch(ignore));
     } finally {
+      this.#endedAt = performance.now();
       this.#enter("ended");
     }
   }
@@ -302,17 +342,4 @@ export class Registration implements AsyncDisposable {
     this.#state = state;
     this.#listeners.call(state);
   }
-}
-
-function instanceOf({ service, id, address, port, tags, metadata, zone, weight }: NewInstance) {
-  return {
-    service: stringOf("service", service),
-    id: stringOf("id", id),
-    address: stringOf("address", address),
-    port: countOf("port", port, 65_535),
-    tags: stringsOf("tags", tags),
-    metadata: { ...metadata },
-    zone: stringOf("zone", zone ?? ""),
-    weight: weight === undefined ? 0 : countOf("weight", weight, 65_535),
-  };
 }

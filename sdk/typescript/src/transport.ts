@@ -47,6 +47,8 @@ export class Transport extends ChannelCredentials {
   readonly client: Client;
   /** Why the handshake of TLS has failed. */
   tlsFault: Fault | undefined;
+  /** This end of the socket, once it is accepted. */
+  localAddress = "";
   readonly #address: Address;
   readonly #tls: Tls | undefined;
   readonly #dialing = new AbortController();
@@ -114,6 +116,7 @@ export class Transport extends ChannelCredentials {
   #connect(plain: Socket): Promise<experimental.SecureConnectResult> {
     plain.on("error", ignore);
     if (plain.destroyed || this.#isDestroyed) return Promise.reject(new Error("the connection has ended"));
+    this.localAddress = plain.localAddress ?? "";
     const socket = (this.#socket = this.#tls?.secure(plain, this.#address.host) ?? plain);
     this.#socketClosed = new Promise((resolve) => socket.once("close", () => resolve()));
     if (socket === plain) return Promise.resolve({ socket, secure: false });

@@ -14,7 +14,7 @@ import { q } from "./shared.js";
 import { failureOf, first, PATIENT } from "./support.js";
 
 /** With this TTL, no heartbeat tells a registration that it was replaced. */
-const LONG = { ttlMs: 3_600_000 };
+const LONG = { ttlMs: 3_600_000, drainMs: 0 };
 
 test("a report leaves a successor alone", async () => {
   const key = "/services/replaced/a";

@@ -20,7 +20,10 @@ async function startInstance(service: string, id: string, tags: string[]) {
   const answer: grpc.handleUnaryCall<string, string> = (_, reply) => reply(null, id);
   server.register(PATH, answer, encode, decode, "unary");
   const port = await promisify(server.bindAsync.bind(server))("127.0.0.1:0", grpc.ServerCredentials.createInsecure());
-  const registration = await q.register({ service, id, address: "127.0.0.1", port, tags }, { ttlMs: 600_000 });
+  const registration = await q.register(
+    { service, id, address: "127.0.0.1", port, tags },
+    { ttlMs: 600_000, drainMs: 0 },
+  );
   return { registration, [Symbol.asyncDispose]: () => registration.close().finally(() => server.forceShutdown()) };
 }
 

@@ -1,4 +1,4 @@
-// An Express application with typed configuration, calls by service name, and a job that runs once in the cluster.
+// An Express application with typed configuration, a health function, calls by service name, and a periodic job.
 
 const events = require("node:events");
 
@@ -34,14 +34,15 @@ async function main() {
   await events.once(server, "listening");
 
   const instance = { service: SERVICE, id: `${ADDRESS}-${PORT}`, address: ADDRESS, port: Number(PORT) };
-  const me = await q.register(instance, { background: true });
+  // A real application asks its database here, as in `() => pool.query("select 1")`.
+  const me = await q.register(instance, { background: true, health: () => server.listening });
   q.every("jobs/tick", 1000, async (guard, slot) => {
     console.log(`tick ${String(slot)}`);
     await guard.put("/jobs/last-tick", String(slot));
   });
 
   await Promise.race([events.once(process, "SIGTERM"), events.once(process, "SIGINT")]);
-  // If the cluster is down, the instance disappears with its TTL.
+  // The server still answers while its callers learn of the removal. In an outage, the instance ends with its TTL.
   await me.close().catch(() => undefined);
   // A caller that keeps using its connection would otherwise hold the server open.
   server.prependListener("request", (_, response) => response.setHeader("connection", "close"));

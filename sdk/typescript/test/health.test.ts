@@ -1,0 +1,163 @@
+// Health functions, checks, draining and the own address: the parts that the conformance suite does not reach.
+
+import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
+import { createSocket } from "node:dgram";
+import { once } from "node:events";
+import { type AddressInfo, createServer } from "node:net";
+import { networkInterfaces } from "node:os";
+import { test } from "node:test";
+
+import type { NewInstance } from "quorate";
+import { startMember } from "quorate/testing";
+
+import { Inbox } from "../src/inbox.js";
+import { type Deferred, deferred } from "../src/time.js";
+import { member, q } from "./shared.js";
+import { exampleBelow, failureOf, first, PATIENT, variablesFor, withLog } from "./support.js";
+
+const QUICK = { ttlMs: 600_000, drainMs: 0, healthIntervalMs: 1, healthTimeoutMs: 600_000 };
+const instanceOf = (service: string): NewInstance => ({ service, id: "a", address: "127.0.0.1", port: 1 });
+
+/** Waits until the stored instance matches, and returns its document. */
+async function stored(service: string, pattern: RegExp): Promise<string> {
+  const key = `/services/${service}/a`;
+  using cache = await q.cache(key);
+  return (await first(cache, (tree) => pattern.test(tree.text(key) ?? ""))).text(key) ?? "";
+}
+
+/** A health function that returns only when the test settles its call. */
+function steered() {
+  const calls = new Inbox<Deferred<unknown> & { signal: AbortSignal }>();
+  const health = (signal: AbortSignal): Promise<unknown> => {
+    const call = deferred<unknown>();
+    calls.push({ ...call, signal });
+    return call.promise;
+  };
+  return { health, next: async () => (await calls.next()).value ?? assert.fail("no call") };
+}
+
+test("only a changed result is logged and sent, and only the log has the message", async () => {
+  const [[client, log], { health, next }] = [await withLog(member), steered()];
+  await using me = await client.register(instanceOf("changes"), { ...QUICK, health, background: true });
+  (await next()).resolve({ rows: [] });
+  await stored("changes", /127/);
+  for (const attempt of [1, 2, 3]) (await next()).reject(new RangeError(`hunter2, attempt ${attempt}`));
+  assert.doesNotMatch(await stored("changes", /has thrown RangeError/), /hunter2/);
+  (await next()).resolve(false);
+  await stored("changes", /has returned false/);
+  (await next()).resolve(undefined);
+  const last = await next();
+  assert.deepEqual(log, [
+    "the instance changes/a is critical: the health function has thrown RangeError: hunter2, attempt 1",
+    "the instance changes/a is critical: the health function has returned false",
+    "the instance changes/a is passing again",
+  ]);
+  await me.close();
+  assert.ok(last.signal.aborted);
+});
+
+test("a late call is critical and is cancelled, and no second call runs beside it", async () => {
+  const [client] = await withLog(member);
+  const signals: AbortSignal[] = [];
+  const health = (signal: AbortSignal): Promise<void> => (signals.push(signal), deferred().promise);
+  await using me = await client.register(instanceOf("late"), { ...QUICK, health, healthTimeoutMs: 20 });
+  // The worse result wins over a report.
+  await me.report("warning", { note: "reported" });
+  assert.match((await q.get("/services/late/a"))?.text ?? "", /has not returned within 20ms/);
+  assert.deepEqual(
+    signals.map(({ aborted }) => aborted),
+    [true],
+  );
+});
+
+test("a report renews a TTL check", async () => {
+  await using me = await q.register({ ...instanceOf("ttl"), checks: [{ ttlMs: 600_000 }] }, QUICK);
+  using service = await q.service("ttl");
+  assert.equal(service.instances.length, 0);
+  await me.report("passing");
+  await first(service, (instances) => instances.length === 1);
+
+  await using short = await q.register({ ...instanceOf("short"), checks: [{ ttlMs: 1000 }] }, QUICK);
+  await short.report("passing");
+  await stored("short", /critical/);
+  const { revision } = await q.put("/before-the-report", "");
+  await short.report("passing");
+  assert.ok(((await q.get("/services/short/a"))?.modRevision ?? 0n) > revision);
+});
+
+test("the warning about a check that members may not run is logged once", async () => {
+  const [client, log] = await withLog(member);
+  await using me = await client.register({ ...instanceOf("warned"), checks: [{ tcp: member.endpoint }] }, QUICK);
+  await me.report("warning");
+  assert.equal(log.length, 1);
+  assert.match(log[0] ?? "", /^the instance warned\/a is registered, but .*127\.0\.0\.1/);
+});
+
+test("wrong checks and health options are refused", async () => {
+  const wrong: [object, object, RegExp][] = [
+    [{ checks: [{}] }, {}, /exactly one of/],
+    [{ checks: [{ tcp: member.endpoint, ttlMs: 1000 }] }, {}, /exactly one of/],
+    [{ checks: [{ ttlMs: 1000, interval: 1 }] }, {}, /no option interval;/],
+    [{}, { health: "passing" }, /must be a function/],
+    [{}, { drainMs: -1 }, /drainMs/],
+  ];
+  for (const [instance, options, message] of wrong) {
+    await assert.rejects(q.register({ ...instanceOf("wrong"), ...instance }, options), {
+      kind: "fix_request",
+      message,
+    });
+  }
+});
+
+test("a client that drains still takes locks, but no registration", async () => {
+  const client = await member.connect(PATIENT);
+  await client.register(instanceOf("draining"), { ...QUICK, drainMs: 1000 });
+  await using holder = await q.lock("draining", { ttlMs: 600_000 });
+  const closed = client.close();
+  const waiting = failureOf(client.lock("draining")).then(() => performance.now());
+  const began = performance.now();
+  assert.match((await failureOf(client.register(instanceOf("too-late")))).message, /closed/);
+  assert.ok((await waiting) - began >= 990, "the wait for the lock has ended before the drain");
+  await closed;
+});
+
+const external = Object.values(networkInterfaces())
+  .flat()
+  .find((each) => each?.family === "IPv4" && !each.internal)?.address;
+
+test(
+  "a program beside a member takes the route to the address that the member announces",
+  { skip: !external },
+  async (t) => {
+    const socket = createSocket("udp4");
+    t.after(() => socket.close());
+    await once(socket.bind(0, external), "listening");
+    await using beside = await startMember({
+      ...PATIENT,
+      args: ["--advertise", `${String(external)}:${socket.address().port}`],
+    });
+    const client = await beside.connect(PATIENT);
+    const me = await client.register({ service: "beside", id: "a", port: 1 }, QUICK);
+    assert.deepEqual([me.address, (await client.service("beside")).pick().address], [external, external]);
+  },
+);
+
+test("the server of the README finds its address, and drains for a second", async (t) => {
+  const free = createServer().listen(0);
+  await once(free, "listening");
+  const { port } = free.address() as AddressInfo;
+  await once(free.close(), "close");
+  const env = { ...variablesFor(member.endpoint), PORT: String(port) };
+  const program = spawn(process.execPath, [await exampleBelow("Health and draining")], { env });
+  t.after(() => program.kill("SIGKILL"));
+  const exited = once(program, "exit");
+  assert.equal(String(await once(program.stdout, "data")), "serving at 127.0.0.1\n");
+  using service = await q.service("files");
+  assert.equal(await (await fetch(`http://${service.pick().authority}/`)).text(), "ok");
+  const began = performance.now();
+  program.kill("SIGTERM");
+  await first(service, (instances) => instances.length === 0);
+  assert.deepEqual(await exited, [0, null]);
+  assert.ok(performance.now() - began >= 1000);
+});
