@@ -15,10 +15,12 @@ from dataclasses import asdict, dataclass
 from typing import Any
 
 import quorate
-from forms import Json, changes_json, compare_of, error_json, kv_json, leader_json, operation_of, seconds
+from forms import Json, changes_json, check_of, compare_of, error_json, kv_json, leader_json, operation_of, seconds
+from health import HealthMode
 from modes import END, PLAIN, call, collect, leave, on_thread, step
 from plants import plant
 from quorate.testing import Member
+from traces import ended_spans, record_spans, within
 from usage import measure
 
 
@@ -30,6 +32,8 @@ def say(message: Json) -> None:
 class Settings:
     name: str
     size: int
+    secret: str | None = None
+    sealed: quorate.SealedText | None = None
 
 
 class WorkFailed(Exception):
@@ -105,6 +109,7 @@ class Adapter:
         self.numbers = itertools.count(1)
         self.works: dict[int, Work] = {}
         self.http: dict[int, Any] = {}
+        self.healths: dict[int, HealthMode] = {}
         self.write_ids: dict[int, quorate.WriteId | None] = {}
 
     async def serve(self) -> None:
@@ -175,7 +180,12 @@ class Adapter:
     def writer(self, request: Json) -> Any:
         return self.handles[request["guard"]] if "guard" in request else self.client
 
+    async def op_spans(self, _: Json) -> Json:
+        return {"spans": ended_spans()}
+
     async def op_connect(self, request: Json) -> None:
+        if request.get("traced"):
+            record_spans()
         self.client = await call(
             quorate.connect if PLAIN else quorate.aio.connect,
             timeout=seconds(request, "timeout_ms"),
@@ -192,7 +202,7 @@ class Adapter:
     async def op_put(self, request: Json) -> Json:
         expect = request.get("expect")
         result = await call(
-            self.writer(request).put,
+            within(request, self.writer(request).put),
             request["key"],
             bytes.fromhex(request["value"]),
             expect=int(expect) if expect and expect.isdigit() else expect,
@@ -230,7 +240,7 @@ class Adapter:
 
     async def claim(self, request: Json, function: Callable[..., Any], **keywords: Any) -> Json:
         ttl, wait = seconds(request, "ttl_ms"), seconds(request, "wait_ms")
-        guard = await call(function, request["name"], ttl=ttl, wait=wait, **keywords)
+        guard = await call(within(request, function), request["name"], ttl=ttl, wait=wait, **keywords)
         return {**self.keep_held(guard), "token": str(guard.token), "key": guard.key}
 
     async def op_lock(self, request: Json) -> Json:
@@ -278,9 +288,18 @@ class Adapter:
 
     async def op_register(self, request: Json) -> Json:
         fields = {name: request.get(name) for name in ("address", "port", "tags", "zone", "weight", "background")}
-        ttl = seconds(request, "ttl_ms")
-        registration = await call(self.client.register, request["service"], request["instance"], ttl=ttl, **fields)
-        return self.keep_reading(registration, registration.changes(), "state", lambda state: {"state": state})
+        fields |= {name: seconds(request, f"{name}_ms") for name in ("ttl", "health_interval", "health_timeout")}
+        fields |= {"drain": seconds(request, "drain_ms") or 0, "checks": list(map(check_of, request.get("checks", ())))}
+        if health := HealthMode(request["health"]) if "health" in request else None:
+            fields["health"] = health.run_plain if PLAIN else health.run
+        registration = await call(self.client.register, request["service"], request["instance"], **fields)
+        answer = self.keep_reading(registration, registration.changes(), "state", lambda state: {"state": state})
+        if health:
+            self.healths[answer["handle"]] = health
+        return answer
+
+    async def op_set_health(self, request: Json) -> None:
+        self.healths[request["handle"]].set(request["health"])
 
     async def op_report(self, request: Json) -> None:
         await call(self.handles[request["handle"]].report, request["health"])
@@ -427,6 +446,7 @@ class Adapter:
             {number: each for number, each in known.items() if number not in ended}
             for known in (self.handles, self.works, self.http)
         )
+        self.healths = {number: each for number, each in self.healths.items() if number not in ended}
         self.write_ids = {}
         for http in clients:
             await call(http.close if PLAIN else http.aclose)

@@ -41,6 +41,11 @@ def compare_of(fields: Json) -> quorate.Compare:
     return quorate.Compare(fields["key"], fields["target"], fields["relation"], operand)
 
 
+def check_of(fields: Json) -> quorate.Check:
+    given: Json = {name: fields.get(name) for name in ("http", "tcp", "grpc", "failures")}
+    return quorate.Check(interval=seconds(fields, "interval_ms"), **given)
+
+
 def operation_of(fields: Json) -> quorate.Operation:
     if fields["op"] == "put":
         return quorate.Put(fields["key"], bytes.fromhex(fields["value"]))

@@ -33,7 +33,7 @@ class GreeterStub:
 class Greeter:
     """An instance. Each answer begins with its name."""
 
-    def __init__(self, name: str, credentials: grpc.ServerCredentials | None = None) -> None:
+    def __init__(self, name: str, credentials: grpc.ServerCredentials | None = None, *, starts: bool = True) -> None:
         self.name = name
         self.calls: list[dict[str, Any]] = []
         # Each call of `Hello` ends with this status.
@@ -51,7 +51,8 @@ class Greeter:
             if credentials
             else self.server.add_insecure_port(any_port)
         )
-        self.server.start()
+        if starts:
+            self.server.start()
 
     def hello(self, request: str, context: Any) -> str:
         self.calls.append({"left": context.time_remaining(), **dict(context.invocation_metadata())})
@@ -92,7 +93,7 @@ class Fleet(contextlib.ExitStack):
 
     def register(self, name: str, port: int, weight: int = 100) -> None:
         self.registrations[name] = self.q.register(
-            "greeter", name, address="127.0.0.1", port=port, zone=name, tags=[name], weight=weight, ttl=600
+            "greeter", name, address="127.0.0.1", port=port, zone=name, tags=[name], weight=weight, ttl=600, drain=0
         )
 
     def add(self, name: str, credentials: grpc.ServerCredentials | None = None, *, weight: int = 100) -> Greeter:

@@ -14,7 +14,7 @@ from typing import Any
 import quorate
 
 q = quorate.connect(timeout=60)
-q.register("hosted", "a", address="127.0.0.1", port=1, ttl=600)
+q.register("hosted", "a", address="127.0.0.1", port=1, ttl=600, drain=0)
 cache, config, service = q.cache("/size"), q.config("/size", int), q.service("hosted")
 sizes = [0]
 config.on_change(lambda change: sizes.append(change.value))

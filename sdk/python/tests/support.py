@@ -19,10 +19,19 @@ MANUAL = Path(os.environ.get("TEST_MANUAL", HOME / "../.."))
 
 def run_example(text: str, **names: Any) -> dict[str, Any]:
     """Runs the README's example that contains a text, with its keys below /t. Returns its variables."""
-    examples = re.findall(r"```python\n(.*?)```", (MANUAL / "sdk/python/README.md").read_text(), re.DOTALL)
+    return _run(MANUAL / "sdk/python/README.md", text, names)
+
+
+def run_new_example(text: str, **names: Any) -> dict[str, Any]:
+    """The same for an example that the README of the previous release lacks."""
+    return _run(HOME / "README.md", text, names)
+
+
+def _run(readme: Path, text: str, names: dict[str, Any]) -> dict[str, Any]:
+    examples = re.findall(r"```python\n(.*?)```", readme.read_text(), re.DOTALL)
     [code] = (each for each in examples if text in each)
     names["__name__"] = "readme"
-    exec(re.sub(r'"(/|(?=jobs/|planner"))', '"/t/', code), names)
+    exec(compile(re.sub(r'"(/|(?=jobs/|planner"))', '"/t/', code), readme, "exec", dont_inherit=True), names)
     return names
 
 

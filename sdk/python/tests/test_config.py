@@ -7,7 +7,7 @@ from pydantic import BaseModel, BeforeValidator, Field, Json, SecretStr, field_v
 from pydantic_settings import BaseSettings, PydanticBaseSettingsSource
 
 import quorate
-from quorate._decode import parser_of
+from quorate._decode import Parser
 from quorate.pydantic_settings import QuorateSettingsSource
 from support import eventually, tree_of
 
@@ -51,7 +51,7 @@ def test_the_type_decides_how_text_is_read(q: quorate.Client, kind: Any, caplog:
 
 
 def decode(target: Any, **keys: str) -> Any:
-    return parser_of("/c", target)(tree_of({f"/c/{key}": text for key, text in keys.items()}))
+    return Parser("/c", target)(tree_of({f"/c/{key}": text for key, text in keys.items()}))
 
 
 def test_the_common_rules_leave_exact_matches_alone() -> None:

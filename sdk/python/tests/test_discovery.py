@@ -12,9 +12,9 @@ from support import PATIENCE, eventually
 def test_a_report_leaves_a_successor_alone(q: quorate.Client) -> None:
     key = "/services/replaced/a"
     # With this TTL, no heartbeat tells the old registration that it was replaced.
-    old = q.register("replaced", "a", address="127.0.0.1", port=1, ttl=3600)
+    old = q.register("replaced", "a", address="127.0.0.1", port=1, ttl=3600, drain=0)
     q.delete(key)
-    q.register("replaced", "a", address="127.0.0.1", port=1, ttl=3600)
+    q.register("replaced", "a", address="127.0.0.1", port=1, ttl=3600, drain=0)
     before = q.get(key)
     with ThreadPoolExecutor() as pool, old:
         report = pool.submit(old.report, "critical", "shutting down")
@@ -24,7 +24,7 @@ def test_a_report_leaves_a_successor_alone(q: quorate.Client) -> None:
 
 
 def test_a_report_returns_when_the_cluster_has_it(q: quorate.Client) -> None:
-    with q.register("reports", "a", address="127.0.0.1", port=1, ttl=3600) as me:
+    with q.register("reports", "a", address="127.0.0.1", port=1, ttl=3600, drain=0) as me:
         with pytest.raises(quorate.InvalidArgument, match="1024 bytes"):
             me.report("critical", "ä" * 513)
         with ThreadPoolExecutor() as pool:
@@ -39,7 +39,7 @@ def test_a_reported_failure_decides_the_trial(q: quorate.Client, monkeypatch: py
     now = 1.0
     monkeypatch.setattr("quorate._balance.time", MagicMock(monotonic=lambda: now))
     for zone in ("near", "far"):
-        q.register("trials", zone, address="127.0.0.1", port=1, zone=zone)
+        q.register("trials", zone, address="127.0.0.1", port=1, zone=zone, drain=0)
     service = q.service("trials", prefer_zone="near")
     far, near = service.instances
     for rest in (0.5, 1):

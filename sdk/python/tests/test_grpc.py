@@ -14,7 +14,7 @@ import grpc
 import pytest
 
 import quorate
-from greeters import Fleet, GreeterStub
+from greeters import Fleet, Greeter, GreeterStub
 from quorate._grpc.routes import Route
 from support import PATIENCE, eventually, run_example
 
@@ -195,3 +195,41 @@ def test_tls_checks_the_name_of_the_service(fleet: Fleet, tmp_path: Path) -> Non
     assert stub_of(fleet, credentials=tls, prefer_zone="wrong").Hello("x", credentials=token) == "right:x"
     assert greeters["right"].calls[0]["authorization"] == "Bearer secret"
     assert error_of(stub_of(fleet, credentials=tls, tags=["wrong"]).Hello, "x").code() is Code.UNAVAILABLE
+
+
+@pytest.mark.usefixtures("seeded_draws")
+def test_a_canary_gets_no_calls_that_wait_for_a_late_instance(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("quorate._grpc.routes.CONNECT_WITHIN_S", PATIENCE)
+    canary = fleet.add("canary", weight=1)
+    stub = stub_of(fleet)
+    assert stub.Hello("x") == "canary:x"
+    # The port accepts connections, but the server answers only after its start.
+    heavy = Greeter("heavy", starts=False)
+    fleet.callback(lambda: heavy.server.stop(None).wait())
+    fleet.register("heavy", heavy.port, 65535)
+    eventually(lambda: len(stub.Hello._links.resolver().instances) == 2)
+    calls = [stub.Hello.future("x") for _ in range(20)]
+    heavy.server.start()
+    assert ({call.result(PATIENCE) for call in calls}, len(canary.calls)) == ({"heavy:x"}, 1)
+
+
+def test_a_breaker_logs_when_it_opens_and_closes(fleet: Fleet, caplog: pytest.LogCaptureFixture) -> None:
+    ill = fleet.add("ill")
+    ill.failure, stub = (Code.UNAVAILABLE, "hunter2"), stub_of(fleet)
+    for _ in range(10):
+        error_of(stub.Hello, "x")
+    ill.failure = None
+    assert [stub.Hello("x") for _ in range(2)] == ["ill:x"] * 2
+    assert caplog.messages == [
+        f"stopped calling the instance greeter/ill at 127.0.0.1:{ill.port}: the status UNAVAILABLE",
+        "calling the instance greeter/ill again",
+    ]
+
+
+def test_a_call_passes_an_instance_that_has_died_since_the_last_one(fleet: Fleet) -> None:
+    dying, _ = fleet.add("dying"), fleet.add("good")
+    stub = stub_of(fleet, prefer_zone="dying")
+    eventually(lambda: stub.Hello("x") == "dying:x")
+    dying.server.stop(None).wait()
+    eventually(lambda: not dying.connections())
+    assert stub.Hello("x") == "good:x"

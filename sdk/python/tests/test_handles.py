@@ -88,7 +88,9 @@ def test_a_service_yields_its_states(q: quorate.Client) -> None:
     assert next(states) == ()
     with pytest.raises(quorate.NoInstances, match="orders"):
         service.pick()
-    with q.register("orders", "a", address="::1", port=80, tags=["v2"], metadata={"build": "7"}) as registration:
+    with q.register(
+        "orders", "a", address="::1", port=80, tags=["v2"], metadata={"build": "7"}, drain=0
+    ) as registration:
         [instance] = next(states)
         assert (instance.authority, instance.metadata, registration.state) == ("[::1]:80", {"build": "7"}, "registered")
     assert next(states) == ()
@@ -105,7 +107,7 @@ def test_close_ends_waits_and_leaves_no_thread_or_file(q: quorate.Client, member
     with ThreadPoolExecutor() as pool:
         with member.connect() as client:
             client.cache("/t").on_change(lambda _: None)
-            client.register("orders", "a", address="h", port=1, ttl=600)
+            client.register("orders", "a", address="h", port=1, ttl=600, drain=0)
             waits: list[Future[Any]] = [
                 pool.submit(client.lock, "/t/lock", ttl=600),
                 pool.submit(client.watch("/t/a").next),

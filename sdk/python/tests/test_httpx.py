@@ -44,8 +44,8 @@ def patient_connections(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_only_a_body_in_memory_is_repeated_and_other_hosts_pass(q: quorate.Client) -> None:
     with serve(503) as bad, serve(200) as good:
-        q.register("web", "bad", address="127.0.0.1", port=bad, zone="near")
-        q.register("web", "good", address="127.0.0.1", port=good)
+        q.register("web", "bad", address="127.0.0.1", port=bad, zone="near", drain=0)
+        q.register("web", "good", address="127.0.0.1", port=good, drain=0)
         transport = Transport(q.service("web", prefer_zone="near"), q.service("empty"))
         with httpx.Client(transport=transport, timeout=PATIENCE) as http:
             response = http.put("http://web/a%2Fb?c", content="x")
@@ -59,8 +59,8 @@ def test_only_a_body_in_memory_is_repeated_and_other_hosts_pass(q: quorate.Clien
 @pytest.mark.usefixtures("seeded_draws")
 def test_a_canary_gets_its_share_of_requests_and_picks(q: quorate.Client) -> None:
     with serve(200) as stable, serve(202) as canary:
-        q.register("drawn", "stable", address="127.0.0.1", port=stable, weight=99, ttl=600)
-        q.register("drawn", "canary", address="127.0.0.1", port=canary, weight=1, ttl=600)
+        q.register("drawn", "stable", address="127.0.0.1", port=stable, weight=99, ttl=600, drain=0)
+        q.register("drawn", "canary", address="127.0.0.1", port=canary, weight=1, ttl=600, drain=0)
         service = q.service("drawn")
         with httpx.Client(transport=Transport(service), timeout=PATIENCE) as http:
             statuses = [http.put("http://drawn/", content="x").status_code for _ in range(2000)]
@@ -77,7 +77,7 @@ def test_tls_checks_the_name_of_the_service(q: quorate.Client, tmp_path: Path) -
     tls.load_cert_chain(folder / "member.crt", folder / "member.key")
     with serve(200, tls) as port:
         for name in ("secure", "other"):
-            q.register(name, "a", address="127.0.0.1", port=port)
+            q.register(name, "a", address="127.0.0.1", port=port, drain=0)
         verify = ssl.create_default_context(cafile=folder / "ca.crt")
         transport = Transport(q.service("secure"), q.service("other"), verify=verify)
         with httpx.Client(transport=transport, timeout=PATIENCE) as http:

@@ -30,7 +30,7 @@ def test_a_service_is_called_by_name(member: Member, tmp_path: Path) -> None:
     handler = functools.partial(SimpleHTTPRequestHandler, directory=str(tmp_path))
     with member.connect() as q, HTTPServer(("127.0.0.1", 0), handler) as server:
         threading.Thread(target=server.handle_request, daemon=True).start()
-        q.register("orders", "orders-1", address="127.0.0.1", port=server.server_port)
+        q.register("orders", "orders-1", address="127.0.0.1", port=server.server_port, drain=0)
         assert start("discovery.md", member).communicate()[0] == "hello from orders\n"
 
 

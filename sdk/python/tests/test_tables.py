@@ -6,13 +6,14 @@ from dataclasses import asdict, field, make_dataclass
 from datetime import timedelta
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import MagicMock
 
 import pytest
 from pydantic import ValidationError, create_model
 from pydantic_settings import BaseSettings, SettingsError
 
 from quorate._balance import Attempt, Balancer
-from quorate._decode import Mismatch, parser_of
+from quorate._decode import Mismatch, Parser
 from quorate._types import instance_of
 from quorate._wire.discovery_pb2 import Instance
 from quorate.pydantic_settings import QuorateSettingsSource
@@ -36,7 +37,7 @@ FIELDS: dict[str, tuple[Any, Any]] = {
     "string_list": (list[str], []),
     "integer_map": (dict[str, int], {}),
 }
-CACHE: Any = SimpleNamespace(path="/c", tree=None)
+CACHE: Any = SimpleNamespace(path="/c", tree=None, _resource=MagicMock())
 
 
 class Settings(BaseSettings, extra="ignore"):
@@ -72,7 +73,7 @@ def test_decoding(case: dict[str, Any]) -> None:
     CACHE.tree = tree_of(case["tree"])
     for reader in READERS:
         kind = type_of(case["type"], reader)
-        read = kind if reader == "settings" else functools.partial(parser_of("/c", kind), CACHE.tree)
+        read = kind if reader == "settings" else functools.partial(Parser("/c", kind), CACHE.tree)
         if "value" in case:
             value = asdict(read()) if reader == "dataclass" else read().model_dump()
             if case["type"] in ("long", "duration"):
@@ -97,8 +98,8 @@ def test_breaker(case: dict[str, Any], monkeypatch: pytest.MonkeyPatch) -> None:
     balancer.update([instance_of(Instance(id=zone, zone=zone)) for zone in ("near", "far")])
     ends: dict[str, Any] = {
         "succeeded": balancer.succeeded,
-        "failed": functools.partial(balancer.failed, at_once=False),
-        "refused": functools.partial(balancer.failed, at_once=True),
+        "failed": functools.partial(balancer.failed, cause="failed", at_once=False),
+        "refused": functools.partial(balancer.failed, cause="refused", at_once=True),
         "dropped": balancer.dropped,
     }
 

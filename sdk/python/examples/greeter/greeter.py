@@ -17,6 +17,8 @@ from quorate.httpx import AsyncTransport
 SERVICE = os.environ.get("SERVICE", "greeter")
 UPSTREAM = os.environ.get("UPSTREAM", SERVICE)
 ADDRESS, PORT = os.environ.get("ADDRESS", "127.0.0.1"), int(os.environ.get("PORT", "8080"))
+# The "host:port" of a database without which this service cannot work.
+DATABASE = os.environ.get("DATABASE")
 
 logging.basicConfig(format="[%(process)d] %(levelname)s %(name)s: %(message)s")
 
@@ -31,12 +33,20 @@ async def tick(guard: quorate.aio.Guard, slot: int) -> None:
     await guard.put("/jobs/last-tick", str(slot))
 
 
+async def check_health() -> None:
+    """An exception hides this instance from callers. So does a blocked event loop, because this runs on it."""
+    if DATABASE:
+        host, _, port = DATABASE.rpartition(":")
+        _, connection = await asyncio.open_connection(host, port)
+        connection.close()
+
+
 def deregister_at_sigterm(registration: quorate.aio.Registration) -> None:
     """Lets uvicorn stop only after callers no longer find this instance. The lifespan ends too late for that."""
     loop, stop_server = asyncio.get_running_loop(), signal.getsignal(signal.SIGTERM)
 
     async def leave() -> None:
-        await registration.close()
+        await registration.close()  # deregisters, and drains while the server still serves
         if callable(stop_server):
             stop_server(signal.SIGTERM, None)
 
@@ -50,7 +60,8 @@ async def lifespan(_: FastAPI) -> AsyncIterator[dict[str, object]]:
         async with httpx.AsyncClient(transport=AsyncTransport(await q.service(UPSTREAM))) as http:
             await q.every("jobs/tick", 1, tick)
             # gunicorn has bound the port. One worker registers it, and the other stands by.
-            me = await q.register(SERVICE, f"{ADDRESS}-{PORT}", address=ADDRESS, port=PORT, background=True)
+            name = f"{ADDRESS}-{PORT}"
+            me = await q.register(SERVICE, name, address=ADDRESS, port=PORT, health=check_health, background=True)
             deregister_at_sigterm(me)
             yield {"config": config, "http": http}
 

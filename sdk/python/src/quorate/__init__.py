@@ -26,10 +26,12 @@ from quorate._errors import (
     Unavailable,
     WriteId,
 )
+from quorate._health import Check
 from quorate._plain._client import Client, connect
 from quorate._plain._guards import Guard, Leadership, Lease
 from quorate._plain._handles import Cache, Config, Observation, Registration, Service, Watch
 from quorate._plain._jobs import Job
+from quorate._sealed import SealedText
 from quorate._txn import Compare, Delete, Get, Operation, Put, TxnResult
 from quorate._types import (
     Change,
@@ -56,6 +58,7 @@ __all__ = [
     "Cache",
     "Change",
     "Changes",
+    "Check",
     "Child",
     "Client",
     "ClientState",
@@ -96,6 +99,7 @@ __all__ = [
     "QuorateError",
     "Registration",
     "RegistrationState",
+    "SealedText",
     "Service",
     "Tree",
     "TxnResult",

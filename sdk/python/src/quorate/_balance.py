@@ -8,7 +8,7 @@ import time
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
-from quorate._io import entropy
+from quorate._io import entropy, log
 from quorate._types import Instance
 
 # These numbers are the same in all of Quorate's libraries.
@@ -109,13 +109,17 @@ class Balancer:
         key = _key(attempt.instance)
         with self._lock:
             self._budget += _RETRIES_PER_SUCCESS
-            if (rest := self._rests.get(key)) and attempt.sent >= rest.began:
+            if recovers := (rest := self._rests.get(key)) and attempt.sent >= rest.began:
                 del self._rests[key]
             if window := self._windows.get(key):
                 window.count(time.monotonic(), failed=False)
+        if recovers:
+            log.warning("calling the instance %s/%s again", attempt.instance.service, attempt.instance.id)
 
-    def failed(self, attempt: Attempt, *, at_once: bool) -> None:
-        key, now = _key(attempt.instance), time.monotonic()
+    def failed(self, attempt: Attempt, cause: str, *, at_once: bool) -> None:
+        """`cause` is for the log, so it must not quote a URL, a header or a body."""
+        instance = attempt.instance
+        key, now = _key(instance), time.monotonic()
         with self._lock:
             if rest := self._rests.get(key):
                 if attempt is not rest.trial and not (attempt.is_reported and (rest.trial or now >= rest.until)):
@@ -125,6 +129,9 @@ class Balancer:
             length = min(2 * rest.length, _REST_MAX_S) if rest else _REST_S
             self._rests[key] = _Rest(now + length * entropy.uniform(0.75, 1.25), length, now)
             self._windows[key] = _Window()
+        if not rest:
+            name = f"{instance.service}/{instance.id}"
+            log.warning("stopped calling the instance %s at %s: %s", name, instance.authority, cause)
 
     def dropped(self, attempt: Attempt) -> None:
         """Makes the next request the trial, because this one has no result."""

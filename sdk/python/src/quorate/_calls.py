@@ -26,9 +26,10 @@ from quorate._io import ASYNC, Io, entropy, log, post
 from quorate._login import Login
 from quorate._runtime import Runtime
 from quorate._settings import Settings
+from quorate._traces import traceparent
 from quorate._wire import admin_pb2, common_pb2, lease_pb2
 
-_STATUS = Method("Admin/Status", admin_pb2.StatusResponse)
+STATUS = Method("Admin/Status", admin_pb2.StatusResponse)
 # Only the leader of a quorum answers this, and it needs no right.
 _PROBE = Method("Lease/TimeToLive", lease_pb2.TimeToLiveResponse)
 _PROBE_WITHIN_S = 2.0
@@ -101,6 +102,7 @@ class Caller:
     def __init__(self, settings: Settings) -> None:
         self.timeout = settings.timeout
         self.default_reader, self.default_program = settings.reader, settings.program
+        self.identity_file = settings.identity_file
         self.endpoints = Endpoints(settings)
         self.login = Login(settings)
         self.ids = WriteIds()
@@ -175,7 +177,7 @@ class Caller:
 
     async def _greet(self, connection: Connection) -> admin_pb2.StatusResponse:
         try:
-            status = await connection.send(ASYNC, _STATUS, admin_pb2.StatusRequest(), (), max(self.timeout, SILENCE_S))
+            status = await connection.send(ASYNC, STATUS, admin_pb2.StatusRequest(), (), max(self.timeout, SILENCE_S))
         except Failure as failure:
             if failure.reason == "UNIMPLEMENTED":
                 raise unusable(f"{connection.address} is not the client port of a Quorate member") from None
@@ -232,7 +234,7 @@ class Caller:
     async def connect(self, io: Io) -> None:
         self.contact.connecting = True
         try:
-            await self.read(io, _STATUS, admin_pb2.StatusRequest())
+            await self.read(io, STATUS, admin_pb2.StatusRequest())
         except QuorateError as error:
             if not (self._has_copies and error._is_outage) or self.endpoints.any_unusable():
                 raise
@@ -266,6 +268,7 @@ class Call(Generic[M]):
         # An attempt may have been applied.
         self.in_doubt = repeat is not None
         self._is_first = True
+        self._traceparent = traceparent()
         if repeat is not None and wire_id is not None:
             if not isinstance(repeat, WriteId) or repeat.client_id != caller.ids.client_id:
                 raise InvalidArgument("write_id must come from an error of this client, in this process")
@@ -344,12 +347,12 @@ class Call(Generic[M]):
                     caller.ids.begin(wire_id)
                 wire_id.lowest_unacknowledged = caller.ids.lowest_unacknowledged(wire_id.sequence)
             left = (deadline if large else until) - time.monotonic()
-            response = await connection.send(io, self._method, self._request, metadata, left)
+            response = await connection.send(io, self._method, self._request, metadata + self._traceparent, left)
         except Failure as failure:
             raise caller.failed(connection, failure, metadata) from None
         finally:
             caller.endpoints.give_back(connection)
-        is_local = self._method is _STATUS or getattr(getattr(self._request, "read", None), "serializable", False)
+        is_local = self._method is STATUS or getattr(getattr(self._request, "read", None), "serializable", False)
         caller.succeeded(connection, quorum=not is_local)
         if wire_id is not None and (log_index := getattr(response, "log_index", 0)):
             caller.ids.saw(log_index, wire_id.seen_log_index)

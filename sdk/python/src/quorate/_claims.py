@@ -32,6 +32,7 @@ from quorate._io import ASYNC, Io, Signal, entropy, log
 from quorate._leases import KEEP_ALIVE, Keeper, KeptLease, Moment, level_of
 from quorate._scopes import Scope, enclosing
 from quorate._streams import Stream, read_error
+from quorate._traces import ClaimTrace
 from quorate._types import to_millis, to_text
 from quorate._watches import Watches
 from quorate._wire.election_pb2 import (
@@ -81,6 +82,8 @@ class Claim:
             self.request.lease_id = self.session.id
         else:
             self.request.ttl_ms = to_millis(self.ttl)
+        is_lock = isinstance(self.request, AcquireRequest)
+        self.trace = ClaimTrace(self.request.name.decode(errors="replace") if is_lock else None)
 
     @property
     def label(self) -> str:
@@ -106,7 +109,7 @@ class Claim:
     async def ask(self, connection: Connection, metadata: Metadata) -> Any:
         """Sends no deadline, because a deadline at a live member would cost the position in the queue."""
         method: Method[Any] = _ACQUIRE if isinstance(self.request, AcquireRequest) else _CAMPAIGN
-        return await connection.send(ASYNC, method, self.request, metadata, None)
+        return await connection.send(ASYNC, method, self.request, metadata + self.trace.header, None)
 
     async def release(self, caller: Caller, token: int) -> bool:
         """Returns False if it is certain that there was nothing to release."""
@@ -164,8 +167,9 @@ class Claims:
                 f"the caller already holds {claim.label}, and would wait for itself; "
                 "pass the guard on, or take a lock with reentrant=True each time"
             )
-        opening: Coroutine[Any, Any, Grip] = self._join(claim, wait) if claim.owner else self.acquire(claim, wait)
-        return await self.caller.runtime.open(io, opening)
+        with claim.trace.waiting():
+            opening: Coroutine[Any, Any, Grip] = self._join(claim, wait) if claim.owner else self.acquire(claim, wait)
+            return await self.caller.runtime.open(io, opening)
 
     async def _join(self, claim: Claim, wait: float | None) -> Share:
         known, identity, began = self._reentrant, claim.identity, Moment()

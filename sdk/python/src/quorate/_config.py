@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from quorate._caches import CacheWatcher, tree_of
 from quorate._callbacks import Callback
-from quorate._decode import Mismatch, parser_of
+from quorate._decode import Parser, fault_of
 from quorate._errors import Failure, InvalidConfig, Kind
 from quorate._io import log, post
 from quorate._reader import Offer, Reader, identity
@@ -32,11 +32,6 @@ _NAMED_KEYS = 20
 def differences(old: Tree, new: Tree) -> tuple[str, ...]:
     differing = (key for key in {*old, *new} if key not in old or key not in new or old[key].value != new[key].value)
     return tuple(sorted(differing))
-
-
-def _fault_of(cause: Exception) -> str:
-    # The text of another exception may quote a secret.
-    return str(cause) if isinstance(cause, Mismatch) else f"the parser has raised {type(cause).__name__}"
 
 
 class ChangeCallback(Callback[T]):
@@ -81,7 +76,7 @@ class ConfigWatcher(CacheWatcher, Generic[T]):
         self._given_name = watches.caller.default_reader if reader is None else reader
         self._program = watches.caller.default_program if program is None else program
         who = identity(self._given_name, self._program)
-        self._target, self._parse = target, parser_of(path, target)
+        self._target, self._parse = target, Parser(path, target, watches.caller.identity_file)
         super().__init__(watches, path, configuration_only=True)
         self.label = f"the configuration {path}"
         self.file = self.caller.copies.file("config", path, getattr(target, "__qualname__", ""))
@@ -226,9 +221,9 @@ class ConfigWatcher(CacheWatcher, Generic[T]):
         elif offer:
             changed = await self.runtime.off_loop(lambda: offer.applied_to(tree))
             try:
-                candidate = await self.runtime.off_loop(lambda: self._parse(changed)), changed
+                candidate = await self.runtime.off_loop(lambda: self._parse(changed, is_candidate=True)), changed
             except Exception as cause:
-                fault = _fault_of(cause)
+                fault = fault_of(cause)
         old, new = self.published(), candidate or self.valid
         differs = old is not new and await self._differences(old[1], new[1])
         # A candidate that was withdrawn or refused meanwhile must not reach the program.
@@ -262,7 +257,7 @@ class ConfigWatcher(CacheWatcher, Generic[T]):
         if not self.valid:
             await self.open_copy()
         keys = await self._differences(self.stored()[0], tree)
-        fault = self._fault = _fault_of(cause)
+        fault = self._fault = fault_of(cause)
         named = ", ".join(keys[:_NAMED_KEYS]) + ", …" * (len(keys) > _NAMED_KEYS)
         error = InvalidConfig(f"invalid configuration at {self.path}: {fault}; changed keys: {named or 'none'}")
         error.keys, error.__cause__ = keys, cause

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import threading
+import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from operator import methodcaller
@@ -18,6 +19,7 @@ from quorate._io import Io
 from quorate._meter import Meter
 from quorate._runtime import Job
 from quorate._settings import Tls
+from quorate._traces import uninstrumented
 from quorate._wire import common_pb2, status_pb2
 
 M = TypeVar("M", bound=Message)
@@ -35,7 +37,8 @@ _OPTIONS: list[tuple[str, int | str]] = [
     ("grpc.enable_http_proxy", 0),
     ("grpc.primary_user_agent", "quorate-python/0.7.0"),
 ]
-_READY = grpc.ChannelConnectivity.READY.value[0]
+# Where the socket cannot be seen, an unused connection counts as dropped after this time. A new member needs longer.
+_TRUSTED_IDLE_S = 1.0
 _SERIALIZE = methodcaller("SerializeToString")
 _TEMPORARY = {"NO_QUORUM", "DEADLINE", "SHUTTING_DOWN", "MEMBER_FAILED", "OVERLOADED"}
 # Refusals without details, which come from a proxy or from the member's gRPC layer.
@@ -85,6 +88,7 @@ class Connection:
         self.meter = Meter()
         # The member has answered here, so a later fault of TLS may come from files that have changed since.
         self._answered = False
+        self.used_at = time.monotonic()
         self._lock = threading.Lock()
         self._channel: grpc.Channel | None = None
         self._unary: dict[str, Any] = {}
@@ -149,16 +153,14 @@ class Connection:
     def has_dropped(self) -> bool:
         """Says whether gRPC would connect again by itself: with old certificates, and perhaps to an unchecked member.
 
-        gRPC's public way to ask this needs a polling thread for each channel, and its answer is late.
+        gRPC's own `subscribe` needs a thread that stays inside gRPC, so each fork and each close would wait for it.
         """
-        inner = getattr(self._channel, "_channel", None)
-        if not self._answered or inner is None:
+        if not self._answered:
             return False
-        try:
-            with gate:
-                return bool(inner.check_connectivity_state(False) != _READY)
-        except ValueError:
-            return True
+        if (connected := self.meter.is_connected()) is not None:
+            return not connected
+        # A drop fails the calls and streams that use the connection, and that retires it.
+        return not self.users and time.monotonic() - self.used_at > _TRUSTED_IDLE_S
 
     def close(self) -> None:
         """Ends all calls and streams of the connection with an error."""
@@ -180,7 +182,7 @@ class Connection:
         # Under gevent, each blocking call would occupy a thread of the small pool that the streams need too.
         blocks = (io.blocks or gate.threadless) and not gate.cooperative
         try:
-            with gate:
+            with gate, uninstrumented():
                 unary = self._unary.get(method.name)
                 if not unary:
                     unary = self._unary[method.name] = self._stub(self._open().unary_unary, method)
@@ -193,7 +195,9 @@ class Connection:
         if response is None:
             # gRPC can drop the answer and still report success, if the channel is closed at that moment.
             raise Failure(f"the answer from {self.address} was lost", happened=Happened.UNKNOWN)
-        self._answered = True
+        if not self._answered:
+            self.meter.find_socket()
+            self._answered = True
         return response
 
     async def _result(self, io: Io, call: Any) -> Any:
@@ -208,7 +212,7 @@ class Connection:
 
     def start_stream(self, method: Method[M], requests: Message | Iterator[Message], metadata: Metadata) -> Any:
         try:
-            with gate:
+            with gate, uninstrumented():
                 channel = self._open()
                 form = channel.unary_stream if isinstance(requests, Message) else channel.stream_stream
                 return self._stub(form, method)(requests, None, metadata)

@@ -53,6 +53,7 @@ class Core:
         self.warned_jobs: collections.deque[str] = collections.deque(maxlen=_WARNED_JOBS_MAX)
         # The scopes that wait in `close`, and so cannot end before it.
         self._closers: set[Scope] = set()
+        self._has_begun_to_close = False
 
     async def load(self, make: Callable[[Core], L]) -> L:
         resource = make(self)
@@ -93,21 +94,23 @@ class Core:
             self.runtime.start_thread(lambda: None, "quorate-exit")
         except RuntimeError:
             gate.threadless = True
-        if complete(self.runtime.submit(self._close(())).wait(BLOCKING, self.shutdown_wait + 2 * self.caller.timeout)):
+        drain = max([self.runtime.drained_at - time.monotonic(), 0, *(each.drain for each in self._registrars())])
+        limit = drain + self.shutdown_wait + 2 * self.caller.timeout
+        if complete(self.runtime.submit(self._close(())).wait(BLOCKING, limit)):
             complete(self.runtime.join(BLOCKING))
 
     async def _close(self, own: Collection[Scope]) -> None:
         """`own` has the scopes around the call of `close`."""
         runtime = self.runtime
         self._closers.update(own)
-        if runtime.closing:
+        if self._has_begun_to_close:
             return
-        runtime.closing = True
+        self._has_begun_to_close = True
         try:
+            await self._drain()
+            runtime.closing = True
             for task in runtime.calls:
                 task.cancel()
-            registrars: list[Resource] = [each for each in list(runtime.resources) if isinstance(each, Registrar)]
-            await asyncio.wait([runtime.spawn(self._end(registrars))], timeout=_DEREGISTER_WITHIN_S)
             for hold in list(self.claims.holds):
                 hold.client_closes()
             in_use = await self._await_works()
@@ -118,6 +121,20 @@ class Core:
         finally:
             self.caller.endpoints.close()
             runtime.stop()
+
+    def _registrars(self) -> list[Registrar]:
+        return [each for each in list(self.runtime.resources) if isinstance(each, Registrar)]
+
+    async def _drain(self) -> None:
+        """Deregisters all instances. The program still serves meanwhile, so its calls and locks must still work."""
+        if registrars := self._registrars():
+            for each in registrars:
+                each.client_closes()
+            limit = _STEP_IN_OUTAGE_S if self.caller.contact.interrupted else _DEREGISTER_WITHIN_S
+            await asyncio.wait([self.runtime.clean_up(each.release()) for each in registrars], timeout=limit)
+        # A deregistration that ends meanwhile moves the time.
+        while (left := self.runtime.drained_at - time.monotonic()) > 0:  # noqa: ASYNC110
+            await asyncio.sleep(left)
 
     async def _await_works(self) -> Collection[Resource]:
         """Returns the leases under which a work still runs."""

@@ -13,11 +13,13 @@ import typing
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import timedelta
 from decimal import Decimal
-from typing import Any, TypeVar
+from pathlib import Path
+from typing import Any, Generic, TypeVar
 
 from quorate._errors import InvalidArgument
-from quorate._nodes import ABSENT, Fraction, Node, nest
+from quorate._nodes import ABSENT, Fraction, Node, fold, nest
 from quorate._scalars import READERS
+from quorate._sealed import OpenedTree, Opener, SealedText, Unopened
 from quorate._types import Tree
 
 T = TypeVar("T")
@@ -34,12 +36,39 @@ class Mismatch(ValueError):
     """A key does not fit its type."""
 
 
-def parser_of(path: str, target: Callable[..., T]) -> Callable[[Tree], T]:
-    if isinstance(target, type) or typing.get_origin(target):
-        return lambda tree: typing.cast("T", _read(nest(tree, path), target, path))
-    if not callable(target):
-        raise InvalidArgument(f"the target must be a type or a function, not {type(target).__name__}")
-    return target
+def fault_of(cause: Exception) -> str:
+    # The text of another exception may quote a secret.
+    return str(cause) if isinstance(cause, Mismatch | Unopened) else f"the parser has raised {type(cause).__name__}"
+
+
+class Parser(Generic[T]):
+    """Reads trees as one target. It keeps the opened values of the last valid tree, to spare their key exchanges."""
+
+    def __init__(self, path: str, target: Callable[..., T], identity_file: Path | None = None) -> None:
+        self._is_type = isinstance(target, type) or bool(typing.get_origin(target)) or target is SealedText
+        if not self._is_type and not callable(target):
+            raise InvalidArgument(f"the target must be a type or a function, not {type(target).__name__}")
+        self._path, self._target, self._identity_file = path, target, identity_file
+        self._known: dict[str, bytes] = {}
+
+    def __call__(self, tree: Tree, *, is_candidate: bool = False) -> T:
+        opener = Opener(self._identity_file, self._known)
+        try:
+            if self._is_type:
+                value = typing.cast("T", _read(nest(tree, self._path, opener), self._target, self._path))
+            else:
+                value = self._target(OpenedTree(tree, opener))
+        except Exception as error:
+            if not opener.keys:
+                raise
+            fault = fault_of(error)
+        else:
+            if not is_candidate:
+                self._known = opener.opened
+            return value
+        # The new error has no cause, because that may quote a plain text. So may a path into a sealed document.
+        documents = [key for key in sorted(opener.keys) if f"{fold(key)}/" in fold(fault)]
+        raise Mismatch(f"the sealed document in {documents[0]} does not fit its type" if documents else fault)
 
 
 def _read(node: Node, target: Any, key: str) -> Any:
@@ -55,6 +84,7 @@ def _read(node: Node, target: Any, key: str) -> Any:
 
 
 def _convert(node: Node, target: Any, key: str) -> Any:
+    node, target = _bound(node, target), str if target is SealedText else target
     kind, arguments = typing.get_origin(target) or target, typing.get_args(target)
     if kind in _UNIONS:
         return None if _is_none(node, target) else _first_fit(node, target, key)
@@ -76,12 +106,17 @@ def _convert(node: Node, target: Any, key: str) -> Any:
     if kind is Any:
         return for_pydantic(node, Any)
     if kind is bytes and isinstance(node.value, bytes):
-        return node.value
+        return node.single()
     text = node.text()
+    node.single()
     if constants := _constants(target):
         return constants[text.strip()]
     reader: Any = READERS.get(kind) or getattr(kind, "fromisoformat", kind)
     return text if kind is str else reader(text.strip())
+
+
+def _bound(node: Node, target: Any) -> Node:
+    return node.as_stored() if SealedText in _choices(target) else node
 
 
 def _constants(target: Any) -> dict[str, Any]:
@@ -128,10 +163,20 @@ def _fields(node: Node, target: Any) -> Iterator[tuple[str, Node, Any]]:
     records = [_declared(kind) for kind in _kinds(target) if _is_record(kind)]
     maps = [each for each in _choices(target) if typing.get_origin(each) in _MAPPINGS]
     entries = [of for each in maps for of in typing.get_args(each)[1:]]
+    takes_all = any(map(_takes_all_names, _kinds(target)))
     for name, child in node.fields({name: None for record in records for name in record}).items():
-        of = (*(record[name] for record in records if name in record), *entries) or Any
-        if not _is_absent(child, of):
-            yield name, child, of
+        of = (*(record[name] for record in records if name in record), *entries)
+        read = _bound(child, of) if of or takes_all else child.as_stored()
+        if not _is_absent(read, of or Any):
+            yield name, read, of or Any
+
+
+def _takes_all_names(kind: Any) -> bool:
+    """Whether the program may get the values of names that it has not declared."""
+    if not _is_record(kind):
+        return kind is not types.NoneType
+    config = getattr(kind, "model_config", None) or getattr(kind, "__pydantic_config__", {})
+    return config.get("extra") == "allow" or (typing.is_typeddict(kind) and not _declared(kind))
 
 
 def _declared(kind: Any) -> dict[str, Any]:
@@ -221,7 +266,7 @@ def _is_absent(node: Node, target: Any) -> bool:
 
 
 def _kinds(target: Any) -> list[Any]:
-    return [typing.get_origin(each) or each for each in _choices(target)]
+    return [str if each is SealedText else typing.get_origin(each) or each for each in _choices(target)]
 
 
 def _choices(target: Any) -> list[Any]:
@@ -237,6 +282,7 @@ def _choices(target: Any) -> list[Any]:
 
 def for_pydantic(node: Node, target: Any) -> Any:
     """Parses JSON where the type has parts. A wrong value stays, so that pydantic refuses it and names its field."""
+    node = _bound(node, target)
     if _is_none(node, target):
         return None
     kinds, value = _kinds(target), node.value
@@ -254,14 +300,21 @@ def for_pydantic(node: Node, target: Any) -> Any:
         is_object = value is ABSENT or isinstance(value, dict) or (node.below and (has_fields or Any in kinds))
         if is_object or (has_fields and not takes_text):
             return {name: for_pydantic(each, of) for name, each, of in _fields(node, target)}
+    single = _single_for_pydantic(node, kinds, None if others or object in kinds else only)
+    return node.opener.shown(node.key, single) if node.opener else single
+
+
+def _single_for_pydantic(node: Node, kinds: list[Any], only: Any) -> Any:
+    """`only` is the one type whose spelling the library decides, or None."""
+    value = node.single()
     if (text := _text_or_none(node)) is None or (isinstance(value, bytes) and bytes in kinds):
         return value
-    if object not in kinds and not others and (spelled := _respelled(value, text, only)) is not None:
+    if only and (spelled := _respelled(value, text, only)) is not None:
         return spelled
     if isinstance(value, Fraction):
         return text if float not in kinds and (str in kinds or Decimal in kinds) else float(text)
     if isinstance(value, bytes):
-        return text.strip() if not takes_text and {bool, int, float} & set(kinds) else text
+        return text.strip() if str not in kinds and {bool, int, float} & set(kinds) else text
     return value
 
 

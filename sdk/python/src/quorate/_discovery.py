@@ -5,19 +5,22 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import time
 from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from quorate._balance import Attempt, Balancer
 from quorate._calls import SILENCE_S, Call, Caller
-from quorate._connection import Connection, Method
+from quorate._connection import Connection, Metadata, Method
 from quorate._errors import Failure, Happened, InvalidArgument, Kind, NoInstances, QuorateError
+from quorate._health import HealthFunction
 from quorate._io import ASYNC, entropy, log
 from quorate._leases import Moment, level_of, patience_of
 from quorate._mirror import Mirror
+from quorate._own_address import find_own_address, is_unspecified
 from quorate._streams import Follower, Loading, Stream, read_error
-from quorate._types import Instance, RegistrationState, instance_of, to_millis
+from quorate._types import Health, Instance, RegistrationState, instance_of, to_health, to_millis
 from quorate._wire import discovery_pb2 as wire
 from quorate._wire.kv_pb2 import GetRequest, GetResponse
 
@@ -26,6 +29,7 @@ if TYPE_CHECKING:
 
 _GET = Method("Kv/Get", GetResponse)
 _DEREGISTER = Method("Discovery/Deregister", wire.DeregisterResponse)
+_REPORT = Method("Discovery/ReportHealth", wire.ReportHealthResponse)
 _NOTE_BYTES_MAX = 1024
 # The id often belongs to the previous run of the program. A start waits for its TTL, and this much longer.
 _PREDECESSOR_SLACK_S = 5.0
@@ -36,7 +40,16 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
 
     method = Method("Discovery/Register", wire.RegisterResponse)
 
-    def __init__(self, caller: Caller, instance: wire.Instance, ttl: float, *, background: bool) -> None:
+    def __init__(
+        self,
+        caller: Caller,
+        instance: wire.Instance,
+        ttl: float,
+        health: HealthFunction | None,
+        *,
+        drain: float,
+        background: bool,
+    ) -> None:
         Follower.__init__(self, caller)
         Loading.__init__(self, caller)
         self.state: RegistrationState = "registering"
@@ -59,13 +72,57 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
         self._background = background
         # The end of the stream on which `Leave` was sent.
         self._left: asyncio.Future[Failure | None] | None = None
+        self.drain, self._drained_at = drain, 0.0
+        self._health = health
+        self._following: asyncio.Task[None] | None = None
+        self._renewing: asyncio.Task[None] | None = None
+        self._warnings: set[str] = set()
+        if is_unspecified(instance.address):
+            instance.address = ""
+
+    @property
+    def address(self) -> str | None:
+        return self._instance.address or None
 
     async def begin(self) -> None:
-        self.start()
+        if self._health:
+            label = f"the instance {self._instance.service}/{self._instance.id}"
+            self._following = self.runtime.spawn(self._health.follow(label, self._took_health, self._renew_soon))
+        else:
+            self.start()
         if not self._background:
             await self.load(self)
 
+    def _took_health(self, health: Health, note: str) -> None:
+        self._set_health(to_health(health), note)
+        self.start()
+        self.signal.notify()
+
+    def _renew_soon(self) -> None:
+        async def renew() -> None:
+            try:
+                await self._renew_checks()
+            except QuorateError as error:
+                log.debug("the TTL checks of %s were not renewed: %s", self._instance.id, error)
+
+        if self._instance.checks and (not self._renewing or self._renewing.done()):
+            self._renewing = self.runtime.spawn(renew())
+
+    async def _renew_checks(self) -> None:
+        """A repeated registration renews no TTL check. Only the holder of the instance may do so."""
+        own = self._instance
+        for check in own.checks:
+            if check.ttl_ms and self.state == "registered":
+                request = wire.ReportHealthRequest(service=own.service, id=own.id, health=wire.PASSING, check=check.id)
+                await Call(self.caller, _REPORT, request, writes=True).run(ASYNC)
+
+    async def prepare(self, connection: Connection, metadata: Metadata) -> None:
+        if not self._instance.address:
+            self._instance.address = await find_own_address(self.runtime, connection, metadata)
+
     async def wait_ready(self, follower: Follower[Any]) -> None:
+        # The first call of the health function has its own time limit.
+        await ASYNC.until(self.signal, lambda: self._task or self.error, None)
         if not await ASYNC.until(self.signal, lambda: self.ready or self.error or self._was_taken, self.caller.timeout):
             raise read_error(self.caller.timed_out(self.caller.timeout, self.last_failure))
         limit = self._ttl + _PREDECESSOR_SLACK_S
@@ -132,7 +189,8 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
         sent, self._asked_at = self._asked_at, None
         stream.due.stop()
         self._lease_id, self._ttl = message.lease_id, message.ttl_ms / 1000 or self._ttl
-        for warning in message.warnings:
+        for warning in sorted(set(message.warnings) - self._warnings):
+            self._warnings.add(warning)
             log.warning("the registration of %s has a problem: %s", self._instance.id, warning)
         self._cancel_timers()
         loop, elapsed = self.runtime.loop, sent.elapsed()
@@ -180,10 +238,8 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
         note = wire.Instance(health_note=note).health_note
         if len(note.encode()) > _NOTE_BYTES_MAX:
             raise InvalidArgument(f"the note has more than {_NOTE_BYTES_MAX} bytes")
-        self._instance.health, self._instance.health_note = health, note
-        number = self._last_report = self._last_report + 1
-        if not self._asked_at:
-            self._send(heartbeat=False)
+        self._set_health(health, note)
+        number = self._last_report
         if self._stands_by and not self.ready:
             return
         timeout = self.caller.timeout
@@ -193,6 +249,13 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
             if self.state == "ended":
                 failure = Failure("the registration was closed during the report", Kind.GIVE_UP, temporary=False)
             raise replace(failure, happened=Happened.UNKNOWN).error()
+        await self._renew_checks()
+
+    def _set_health(self, health: wire.Health, note: str) -> None:
+        self._instance.health, self._instance.health_note = health, note
+        self._last_report += 1
+        if not self._asked_at:
+            self._send(heartbeat=False)
 
     def _cancel_timers(self) -> None:
         for timer in (self._heartbeat, self._expiry):
@@ -203,6 +266,10 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
         """Leaves an open stream to `release`, which sends `Leave` on it."""
         self._cancel_timers()
         self.state = "ended"
+        for task in (self._following, self._renewing):
+            if task:
+                task.cancel()
+        self._begin_drain()
         if self.stream:
             self.stream.due.start(2.0)
             self.stream.send(wire.RegisterRequest(leave=wire.Leave()))
@@ -211,7 +278,21 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
         else:
             Follower.stop(self)
 
+    def _begin_drain(self) -> None:
+        if self.ready:
+            self._drained_at = time.monotonic() + self.drain
+            self.runtime.drained_at = max(self.runtime.drained_at, self._drained_at)
+
+    async def close(self) -> None:
+        await super().close()
+        await asyncio.sleep(self._drained_at - time.monotonic())
+
     async def release(self) -> None:
+        await self._deregister()
+        # The drain starts again, because callers learn of the end only now.
+        self._begin_drain()
+
+    async def _deregister(self) -> None:
         if not self._may_exist and not self._was_taken:
             return
         # The open attempt is answered first, or it could put this lease in line again.

@@ -85,6 +85,7 @@ class Endpoints:
     def give_back(self, connection: Connection) -> None:
         with self._lock:
             connection.users -= 1
+            connection.used_at = time.monotonic()
             unused = connection.retired and not connection.users
         if unused:
             connection.close()

@@ -73,7 +73,10 @@ class InvalidArgument(QuorateError, ValueError):
 
 
 class InvalidConfig(InvalidArgument):
-    """The keys of a configuration do not fit its type. The message has no values, but its `__cause__` may."""
+    """The keys of a configuration do not fit its type. The message has no values, but its `__cause__` may.
+
+    No cause has the plain text of a sealed value.
+    """
 
     keys: tuple[str, ...] = ()
     """The keys whose values differ from those of the last valid state."""

@@ -61,6 +61,12 @@ class _Helper:
             self._grpc.gevent_increment_channel_count()
 
 
+def grow_pool(threads: int) -> None:
+    """Each wait of gRPC occupies a real thread of gevent's small pool, so a lasting wait must bring its own."""
+    if gate.cooperative:
+        sys.modules["gevent"].get_hub().threadpool.maxsize += threads
+
+
 def hide_loop() -> None:
     """Hides the loop of the current greenlet from all others.
 

@@ -77,6 +77,7 @@ class Hold(Grip):
         self.runtime.resources.pop(self._watcher)
         self._timer = self.runtime.loop.call_later(_WATCH_AFTER_S, claims.watches.add, self._watcher)
         lease.signal.subscribe(self._lease_changed)
+        claim.trace.granted(self.token)
 
     @property
     def hold(self) -> Hold:
@@ -100,6 +101,8 @@ class Hold(Grip):
         self.lease.delays.discard(self._delay_id)
         if not self.claim.session:
             self.lease.lose("its hold has ended")
+        if end_span := self.claim.trace.ending(lost=True):
+            self.runtime.clean_up(self.runtime.off_loop(end_span))
 
     def lost_error(self, cause: str) -> QuorateError:
         return LockLost(f"{self.claim.label} is lost: {cause}; another client may hold it now")
@@ -143,16 +146,22 @@ class Hold(Grip):
             return
         self._releasing = True
         caller, claim = self.caller, self.claim
+        leave_span, held = claim.trace.enter(), False
         try:
             if not self.error or (self._dismissed and not self.overdue()):
-                await self._release_held()
+                held = await self._release_held()
             elif not self._delay_id:
                 self.runtime.clean_up(claim.withdraw(caller) if claim.session else revoke(caller, self.lease.id))
         finally:
+            leave_span()
+            end_span = claim.trace.ending(lost=not held)
             self.released = True
             self.abandon()
+        if end_span:
+            await self.runtime.off_loop(end_span)
 
-    async def _release_held(self) -> None:
+    async def _release_held(self) -> bool:
+        """Returns False if the hold had ended before."""
         caller, claim = self.caller, self.claim
         try:
             if claim.session or self._delay_id:
@@ -165,13 +174,14 @@ class Hold(Grip):
             log.log(level_of(error), "%s is released in the background: %s", claim.label, error)
             if not self.runtime.closing:
                 self.runtime.clean_up(claim.withdraw(caller))
-            return
+            return True
         if not held:
             self.error = self.error or self.lost_error("it had ended before its release")
         elif self._delay_id and claim.released:
             self.runtime.clean_up(revoke(caller, self._delay_id))
             if not claim.session:
                 self.runtime.clean_up(revoke(caller, self.lease.id))
+        return held
 
 
 class Share(Grip):

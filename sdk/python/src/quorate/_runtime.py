@@ -53,6 +53,8 @@ class Runtime:
         self.cleanups: set[asyncio.Task[Any]] = set()
         self._background: set[asyncio.Task[Any]] = set()
         self.closing = False
+        # Callers may use a deregistered instance of this client until this time.
+        self.drained_at = 0.0
         # The program may end with a failure, so a rollout must not take the close for an orderly one.
         self.program_failed = False
         self._stopped = False
@@ -78,9 +80,11 @@ class Runtime:
         task.add_done_callback(_log_error)
         return task
 
-    def clean_up(self, coroutine: Coroutine[Any, Any, None]) -> None:
+    def clean_up(self, coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Starts a task that `close` awaits. Only for the client's own thread."""
-        self._start(coroutine, self.cleanups).add_done_callback(_log_error)
+        task = self._start(coroutine, self.cleanups)
+        task.add_done_callback(_log_error)
+        return task
 
     def _start(self, coroutine: Coroutine[Any, Any, T], group: set[asyncio.Task[Any]]) -> asyncio.Task[T]:
         task = self.loop.create_task(coroutine)

@@ -23,7 +23,7 @@ _TIMEOUT_MAX_S = 10_000 * 86400
 _UNITS_S = {"ms": 0.001, "s": 1, "m": 60, "h": 3600, "d": 86400}
 _NAMES = (
     "endpoints at timeout tls tls_dir ca cert key server_name user password password_file token token_file cache_dir "
-    "reader program"
+    "reader program identity_file"
 )
 VARIABLES = {name: f"QUORATE_{name.upper()}" for name in _NAMES.split()}
 # An argument also replaces the variables that belong to the old value.
@@ -110,6 +110,8 @@ class Settings:
     cache_dir: Path | None = None
     reader: str | None = None
     program: str | None = None
+    # By mistake, the variable may hold a key instead of a path.
+    identity_file: Path | None = field(default=None, repr=False)
 
 
 def resolve(
@@ -151,6 +153,7 @@ def resolve(
         cache_dir=_path(values, "cache_dir") if values.get("cache_dir") else None,
         reader=values.get("reader"),
         program=values.get("program"),
+        identity_file=_path(values, "identity_file") if values.get("identity_file") else None,
     )
 
 

@@ -189,6 +189,9 @@ class Follower(ABC, Generic[M]):
     def take_connection(self) -> Connection:
         return self.caller.endpoints.take()
 
+    async def prepare(self, connection: Connection, metadata: Metadata) -> None:
+        """Runs before each new stream. A `Failure` counts as that of the stream."""
+
     def request(self, connection: Connection) -> Message | None:
         """Returns the request for a new stream, or None if the method takes a stream of requests."""
         return None
@@ -271,6 +274,7 @@ class Follower(ABC, Generic[M]):
         try:
             needs_login = caller.login.metadata() is None
             metadata = await caller.prepare(ASYNC, connection, max(self.patience(), caller.timeout * needs_login))
+            await self.prepare(connection, metadata)
             request = self.request(connection)
             stream = self.stream = Stream(
                 caller, connection, self.method, request, metadata, received, large=self.large, auxiliary=self.auxiliary

@@ -132,7 +132,8 @@ class ConfigChange(Generic[T]):
         keys: The sorted keys whose values differ from those that this listener got last. At first, these are all.
     """
 
-    value: T
+    # The value may have the plain text of a sealed one.
+    value: T = field(repr=False)
     revision: int
     keys: tuple[str, ...]
 

@@ -50,7 +50,7 @@ class _Attempts:
         try:
             yield self._addressed()
         except (*_NOT_CONNECTED, *_BROKEN) as error:
-            self._failed(connected=not isinstance(error, _NOT_CONNECTED))
+            self._failed(type(error).__name__, connected=not isinstance(error, _NOT_CONNECTED))
             if self.done and not self.response:
                 raise
         except BaseException:
@@ -58,7 +58,7 @@ class _Attempts:
             raise
         else:
             if self.response and self.response.status_code in _UNAVAILABLE:
-                self._failed(connected=True)
+                self._failed(f"the status {self.response.status_code}", connected=True)
             else:
                 self._balancer.succeeded(self._attempt)
                 self.done = True
@@ -71,9 +71,9 @@ class _Attempts:
         url = request.url.copy_with(host=instance.address, port=instance.port)
         return httpx.Request(request.method, url, headers=request.headers, stream=request.stream, extensions=extensions)
 
-    def _failed(self, *, connected: bool) -> None:
+    def _failed(self, cause: str, *, connected: bool) -> None:
         balancer = self._balancer
-        balancer.failed(self._attempt, at_once=not connected)
+        balancer.failed(self._attempt, cause, at_once=not connected)
         self._tried.add(self._attempt.instance.id)
         self._retries -= connected
         may_retry = not connected or (self._retries >= 0 and balancer.take_retry())

@@ -281,7 +281,7 @@ class _Channel(grpc.aio.Channel):
             raise grpc.aio.UsageError("the channel is closed")
 
     async def close(self, grace: float | None = None) -> None:
-        await asyncio.gather(self._service.close(), *(channel.close(grace) for channel in self._links.close()))
+        await asyncio.gather(self._service.close(), *(link.channel.close(grace) for link in self._links.close()))
 
     async def __aenter__(self) -> _Channel:
         return self

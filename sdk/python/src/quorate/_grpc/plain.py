@@ -3,24 +3,30 @@
 from __future__ import annotations
 
 import contextlib
+import contextvars
 import functools
 import sys
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future, wait
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import grpc
 
+from quorate import _gevent
 from quorate._fork import gate
 from quorate._grpc.routes import ChannelSettings, Code, Link, Links, Route, Shape, State, Unsent
 from quorate._io import BLOCKING, Signal, complete
+from quorate._traces import uninstrumented, with_propagation
 
 if TYPE_CHECKING:
     from quorate import Service
 
-_STATES = {state.value[0]: state for state in State}
+# gRPC's polling thread ends within 0.2 s after its last subscriber has left.
+_POLL_S = 0.25
+# A link that seems ready gets this long to report a lost connection. An instance's own errors wait as long.
+_READY_LAG_S = 0.05
 
 
 def _on_thread(function: Callable[[], None]) -> None:
@@ -28,32 +34,53 @@ def _on_thread(function: Callable[[], None]) -> None:
 
 
 class _Link(Link):
-    """Asks the inner channel for its state. gRPC's public way needs a polling thread, and its answer is late."""
+    """Follows the state of its channel by `subscribe`. gRPC polls on a thread for that, so the state may be late."""
 
     def __init__(self, settings: ChannelSettings, authority: str) -> None:
         target, credentials, options = f"dns:///{authority}", settings.credentials, settings.options
         self.channel = (
             grpc.secure_channel(target, credentials, options) if credentials else grpc.insecure_channel(target, options)
         )
+        self._state, self._signal = State.IDLE, Signal()
+        _gevent.grow_pool(1)
+        self.channel.subscribe(self._changed, try_to_connect=True)
+
+    def _changed(self, state: State) -> None:
+        if self._state is not State.SHUTDOWN:
+            self._state = state
+            self.has_connected |= state is State.READY
+            self._signal.notify()
 
     def state(self, *, connect: bool = False) -> State:
-        try:
-            return _STATES[self.channel._channel.check_connectivity_state(connect)]
-        except ValueError:
-            return State.SHUTDOWN
+        return self._state
 
     async def wait_for_change(self, state: State, seconds: float) -> None:
-        with contextlib.suppress(ValueError):
-            self.channel._channel.watch_connectivity_state(state.value[0], time.time() + seconds)
+        if not await BLOCKING.until(self._signal, lambda: self._state is not state, seconds) and state is State.IDLE:
+            # A connection may have opened and closed between two polls. This asks for another one.
+            grpc.channel_ready_future(self.channel).cancel()
+
+    def has_failed_to_connect(self) -> bool:
+        lag = _READY_LAG_S if self._state is State.READY else _POLL_S
+        return complete(BLOCKING.until(self._signal, lambda: self._state is State.TRANSIENT_FAILURE, lag))
+
+    def unsubscribe(self) -> None:
+        self.channel.unsubscribe(self._changed)
+        self._changed(State.SHUTDOWN)
 
     def close_soon(self) -> None:
-        def close() -> None:
-            with gate:
-                self.channel.close()
-
+        self.unsubscribe()
         # The caller may be the channel's own thread, for which `close` waits. Without a thread, the collector closes.
         with contextlib.suppress(RuntimeError):
-            _on_thread(close)
+            _on_thread(lambda: _close_unsubscribed([self]))
+
+
+def _close_unsubscribed(links: Sequence[Link]) -> None:
+    # gRPC's polling thread raises an exception if it meets a closed channel.
+    time.sleep(_POLL_S)
+    for link in links:
+        with gate:
+            link.channel.close()
+        _gevent.grow_pool(-1)
 
 
 class _UnsentError(grpc.RpcError, grpc.Call):
@@ -117,12 +144,14 @@ class _Flight:
         self.current: Any = None
         self.last: Future[Any] = Future()
         self._signal = Signal()
+        # An attempt on another thread belongs to the caller's trace too.
+        self._context = contextvars.copy_context()
 
     def start(self) -> None:
         self._guard(lambda: self._attempt() if self.route.is_ready() else self._attempt_on_thread())
 
     def _attempt_on_thread(self) -> None:
-        _on_thread(lambda: self._guard(self._attempt))
+        _on_thread(lambda: self._context.copy().run(self._guard, self._attempt))
 
     def _guard(self, step: Callable[[], None]) -> None:
         try:
@@ -289,7 +318,10 @@ class _Method:
 
         def begin(channel: Any) -> Any:
             method = getattr(channel, self._shape.kind)(self._name, serialize, self._deserialize)
-            return getattr(method, form)(request, route.left(), metadata, credentials, False, compression)
+            if self._shape.kind != "unary_stream":
+                return getattr(method, form)(request, route.left(), metadata, credentials, False, compression)
+            with uninstrumented():
+                return method(request, route.left(), with_propagation(metadata), credentials, False, compression)
 
         return route, begin
 
@@ -357,8 +389,11 @@ class _Channel(grpc.Channel):
             self._links.signal.unsubscribe(look)
 
     def close(self) -> None:
-        for channel in self._links.close():
-            channel.close()
+        links = cast("list[_Link]", self._links.close())
+        for link in links:
+            link.unsubscribe()
+        if links:
+            _close_unsubscribed(links)
         self._service.close()
 
     def __enter__(self) -> _Channel:

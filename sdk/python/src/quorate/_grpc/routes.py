@@ -28,6 +28,7 @@ Code = grpc.StatusCode
 _LOOK_EVERY_S = 0.1
 # A call that waits or is repeated pauses this long after it has tried all instances.
 _PAUSE_S = 0.25
+_NO_CONNECTION = "no connection has opened"
 
 
 class ChannelSettings:
@@ -78,6 +79,9 @@ class Link(ABC):
 
     @abstractmethod
     def close_soon(self) -> None: ...
+
+    def has_failed_to_connect(self) -> bool:
+        return self.state() is State.TRANSIENT_FAILURE
 
     def is_broken(self) -> bool:
         # In this order, a connection that another thread has just seen does not count as dropped.
@@ -140,12 +144,12 @@ class Links:
             if link.retired:
                 self._retire(link)
 
-    def close(self) -> list[Any]:
-        """Returns the channels that the caller must close."""
+    def close(self) -> list[Link]:
+        """Returns the links whose channels the caller must close."""
         with self._lock:
             links, self._open, self._current, self._closed = self._open, set(), {}, True
         self.signal.notify()
-        return [link.channel for link in links]
+        return list(links)
 
 
 @dataclass(frozen=True)
@@ -234,7 +238,7 @@ class Route:
                 elif await self._connects(link):
                     return link.channel
                 else:
-                    self._resolver.balancer.failed(self._release(), at_once=True)
+                    self._resolver.balancer.failed(self._release(), _NO_CONNECTION, at_once=True)
         except BaseException:
             self.drop()
             raise
@@ -275,8 +279,8 @@ class Route:
             balancer.succeeded(self._release())
             return False
         # The text alone proves nothing, because an instance may pass on the error of its own call.
-        unsent = (details or "").startswith("failed to connect to all") and link.state() is State.TRANSIENT_FAILURE
-        balancer.failed(self._release(), at_once=unsent)
+        unsent = (details or "").startswith("failed to connect to all") and link.has_failed_to_connect()
+        balancer.failed(self._release(), _NO_CONNECTION if unsent else f"the status {code.name}", at_once=unsent)
         if code is not Code.UNAVAILABLE or shape.streams_requests or self.cancelled or self.left() == 0:
             return False
         if unsent:

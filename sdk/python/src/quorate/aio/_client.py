@@ -20,6 +20,7 @@ from quorate._discovery import Registrar, Resolver
 from quorate._elections import Observer
 from quorate._errors import InvalidArgument, checked_arguments
 from quorate._grpc.routes import ChannelSettings
+from quorate._health import Check, HealthFunction, to_check
 from quorate._holds import Grip
 from quorate._leases import KeptLease
 from quorate._scopes import current_owner
@@ -72,6 +73,7 @@ async def connect(
     token: str | None = None,
     token_file: File | None = None,
     cache_dir: File | None = None,
+    identity_file: File | None = None,
     shutdown_wait: Duration = 5,
     environ: Mapping[str, str] | None = None,
 ) -> Client:
@@ -96,6 +98,7 @@ async def connect(
         token_file: A file whose first line is the token.
         cache_dir: A folder for copies of caches, configurations and services. With it, a program starts during an
             outage.
+        identity_file: A file with secret keys of age, with which typed configurations open sealed values.
         shutdown_wait: How long `close` waits for the blocks and jobs that work under a lock.
         environ: The variables to use instead of `os.environ`.
 
@@ -113,7 +116,7 @@ async def connect(
         "token": token,
         "token_file": token_file,
     }
-    arguments = tls | login | {"cache_dir": cache_dir}
+    arguments = tls | login | {"cache_dir": cache_dir, "identity_file": identity_file}
     settings = resolve(endpoints, timeout, arguments, os.environ if environ is None else environ)
     client = Client(Cores(settings, to_seconds(shutdown_wait, "shutdown_wait", zero=True)))
     try:
@@ -138,7 +141,7 @@ class Client(Jobs, Closing):
         return self._cores.current()
 
     async def close(self) -> None:
-        """Ends all waits, deregisters, signals the holders, waits for them, releases, and stops the client's threads.
+        """Deregisters, drains, ends all waits, signals the holders, waits for them, releases, and stops all threads.
 
         A block or job that outlasts `shutdown_wait`, or makes this call, keeps its lock until the TTL is over. A normal
         exit of the program closes the client too.
@@ -190,7 +193,8 @@ class Client(Jobs, Closing):
     ) -> Config[T]:
         """Keeps a key or a subtree in memory as a typed value, and returns once it has a valid one.
 
-        The keys of locks, elections and jobs are no part of it.
+        The keys of locks, elections and jobs are no part of it. A sealed value is opened if `target` reads it, unless
+        its field is a `SealedText`.
 
         Args:
             path: A key with JSON or a single value, or a directory whose relative paths are nested fields.
@@ -304,13 +308,17 @@ class Client(Jobs, Closing):
         service: str,
         instance: str,
         *,
-        address: str,
+        address: str | None = None,
         port: int,
         tags: Iterable[str] = (),
         metadata: Mapping[str, str] | None = None,
         zone: str = "",
         weight: int = 100,
-        health: Health = "passing",
+        health: Health | Callable[[], object] | None = None,
+        health_interval: Duration = 2,
+        health_timeout: Duration = 5,
+        checks: Iterable[Check] = (),
+        drain: Duration = 1,
         ttl: Duration = 15,
         background: bool = False,
     ) -> Registration:
@@ -323,25 +331,42 @@ class Client(Jobs, Closing):
         Args:
             service: The name of the service, of lower-case letters, digits, "-", "_" and ".".
             instance: The id of the instance within the service.
-            address: The IP address or host name at which callers reach the instance.
+            address: The IP address or host name at which callers reach the instance. Without it, or with "0.0.0.0" or
+                "::", the library takes the local address of its route to the cluster.
             port: Its port.
             tags: The tags by which callers can filter.
             metadata: Further information for callers.
             zone: The zone, which callers can prefer.
             weight: The share of the load, relative to other instances: 1 to 65 535.
-            health: The first health. `Registration.report` changes it.
+            health: The first health, which `Registration.report` changes. The default is "passing", or "critical" until
+                `checks` have passed. Or a function that the library calls, also once before it registers: False or an
+                exception is critical, a `Health` is itself, and any other result is passing. A plain function has its
+                own thread. In `quorate.aio`, a coroutine runs on the caller's event loop.
+            health_interval: The pause between two calls of that function.
+            health_timeout: A call that takes longer makes the instance critical. A coroutine is then cancelled.
+            checks: The checks that the members run.
+            drain: How long `close` waits after the deregistration, so that the callers learn of it.
             ttl: The instance is removed this long after the program has died.
             background: Return at once, and register when the cluster answers. Refusals are logged.
         """
-        seconds = to_seconds(ttl, "ttl")
+        seconds, drain_s = to_seconds(ttl, "ttl"), to_seconds(drain, "drain", zero=True)
+        timing = to_seconds(health_interval, "health_interval"), to_seconds(health_timeout, "health_timeout")
+        function = HealthFunction(IO, health, *timing) if callable(health) else None
         if weight == 0:
             raise InvalidArgument('weight must be at least 1; for an instance without load, report "critical"')
         with checked_arguments:
             wire = discovery_pb2.Instance(service=service, id=instance, address=address, port=port, zone=zone)
-            wire.weight, wire.health = weight, to_health(health)
+            wire.weight = weight
+            wire.checks.extend(to_check(check, position) for position, check in enumerate(checks))
+            if not callable(health) and (health is not None or not wire.checks):
+                wire.health = to_health("passing" if health is None else health)
             wire.tags.extend(to_tags(tags))
             wire.metadata.update(metadata or {})
-        return Registration(await self._load(lambda core: Registrar(core.caller, wire, seconds, background=background)))
+
+        def registrar(core: Core) -> Registrar:
+            return Registrar(core.caller, wire, seconds, function, drain=drain_s, background=background)
+
+        return Registration(await self._load(registrar))
 
     @opens
     async def service(self, name: str, *, tags: Iterable[str] = (), prefer_zone: str | None = None) -> Service:

@@ -370,7 +370,7 @@ class Service(Mirrored[Resolver, tuple[Instance, ...]]):
 
         Report successes too. Without a result, the next trial comes after 30 s, which is also the longest rest.
         """
-        self._resource.balancer.failed(_reported(instance), at_once=True)
+        self._resource.balancer.failed(_reported(instance), "the program has reported a failure", at_once=True)
 
     def report_success(self, instance: Instance) -> None:
         """Ends the rest of an instance."""
@@ -384,7 +384,10 @@ def _reported(instance: Instance) -> Attempt:
 
 
 class Registration(Live[Registrar, RegistrationState]):
-    """Keeps an instance registered, and registers it again after a loss. `close` deregisters it."""
+    """Keeps an instance registered, and registers it again after a loss.
+
+    `close` deregisters it, and then waits for `drain`. Stop the server only afterwards.
+    """
 
     def _version(self) -> object:
         return self._resource.state
@@ -398,11 +401,18 @@ class Registration(Live[Registrar, RegistrationState]):
         self._resource.refuse_inherited()
         return self._value()
 
+    @property
+    def address(self) -> str | None:
+        """The address of the instance. It is None until a background registration has found its own."""
+        return self._resource.address
+
     async def report(self, health: Health, note: str = "") -> None:
         """Reports the health of the instance. Callers do not see a "critical" one. `note` gives people the reason.
 
         The call waits until the cluster has the report. It never changes a successor with the same id. A
         registration that stands by returns at once, and keeps the report until it takes over.
+
+        A report renews the TTL checks. With a health function, it holds until the result of that function changes.
 
         Raises:
             OutcomeUnknown: No member has confirmed the report in time. The client still delivers it, until `close`.

@@ -18,6 +18,7 @@ from quorate._io import log
 from quorate._jobs import Runner, check_slot, is_passing, now_ms, slot_of
 from quorate._runs import LastRun, summary_of
 from quorate._schedulers import Periods, without_guard
+from quorate._traces import leave_trace
 from quorate._types import Data, Duration, to_bytes, to_limit, to_millis, to_seconds, to_text
 from quorate._wire.election_pb2 import CampaignRequest
 from quorate._wire.lock_pb2 import AcquireRequest
@@ -267,8 +268,10 @@ class _Schedule:
     async def _attempt(self, runner: Runner, slot: int) -> None:
         slots = self._slots
         if await slots.is_due(slot) and (left := self._left(slot)) > 0:
+            claim = slots.claim()
             try:
-                guard = Guard(await run(runner.runtime.open(IO, runner.acquire(slots.claim(), left))))
+                with claim.trace.waiting():
+                    guard = Guard(await run(runner.runtime.open(IO, runner.acquire(claim, left))))
             except LockBusy:
                 return
             if self._left(slot) > 0:
@@ -416,6 +419,7 @@ class Jobs(Keys):
         runner = await run(core.runtime.open(IO, core.new_runner(to_text(to_bytes(name)))))
 
         async def main() -> None:
+            leave_trace()
             try:
                 runner.result = await body(runner)
             except BaseException as error:

@@ -1,0 +1,206 @@
+"""The health, the address and the drain of a registration."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import json
+import queue
+import socket
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+from unittest import mock
+
+import grpc
+import pytest
+
+import quorate
+from greeters import GreeterStub
+from quorate._own_address import local_end
+from quorate.testing import Member
+from support import PATIENCE, eventually, run_new_example
+
+QUICK: dict[str, Any] = {"port": 1, "health_interval": 0.01, "drain": 0}
+
+
+def stored(q: quorate.Client, service: str, instance: str = "a") -> str:
+    return kv.text if (kv := q.get(f"/services/{service}/{instance}")) else ""
+
+
+def test_the_instance_follows_its_function(q: quorate.Client, caplog: pytest.LogCaptureFixture) -> None:
+    function = mock.Mock(side_effect=OSError("postgres://app:hunter2@db"))
+    with q.register("follows", "a", health=function, **QUICK), q.service("follows") as service:
+        first = q.get("/services/follows/a")
+        assert (service.instances, "has raised OSError" in stored(q, "follows")) == ((), True)
+        calls = function.call_count
+        eventually(lambda: function.call_count > calls + 3)
+        assert (q.get("/services/follows/a"), caplog.text.count("hunter2")) == (first, 1)
+        assert "hunter2" not in stored(q, "follows")
+
+        def shows(result: object, health: list[str]) -> None:
+            function.side_effect = lambda: result
+            eventually(lambda: [each.health for each in service.instances] == health)
+
+        for result, health in ((None, ["passing"]), (False, []), ("warning", ["warning"]), (0, ["passing"])):
+            shows(result, health)
+    eventually(lambda: all(each.name != "quorate-health" for each in threading.enumerate()))
+
+
+def test_a_hung_function_is_critical_and_blocks_nothing(member: Member, q: quorate.Client) -> None:
+    returns = threading.Event()
+    function = mock.Mock(side_effect=lambda: returns.wait(2 * PATIENCE))
+    with member.connect() as client:
+        client.register("hangs", "a", health=function, health_timeout=0.05, background=True, **QUICK)
+        eventually(lambda: "the health function has not returned within 0.05s" in stored(q, "hangs"))
+    assert (stored(q, "hangs"), function.call_count) == ("", 1)
+    returns.set()
+
+
+@pytest.mark.parametrize("wrapped", [False, True])
+def test_a_coroutine_runs_on_the_callers_loop_and_is_cancelled(member: Member, wrapped: bool) -> None:
+    async def main() -> None:
+        hangs, loops = True, set()
+
+        async def check() -> None:
+            loops.add(asyncio.get_running_loop())
+            if hangs:
+                await asyncio.Event().wait()
+
+        async with member.connect_aio() as q:
+            await q.register(
+                "cancels", "a", health=(lambda: check()) if wrapped else check, health_timeout=0.3, **QUICK
+            )
+            service = await q.service("cancels")
+            assert not service.instances
+            hangs = False
+            await asyncio.to_thread(eventually, lambda: service.instances)
+        assert loops == {asyncio.get_running_loop()}
+
+    asyncio.run(main())
+
+
+def test_a_standby_takes_over_with_its_own_health(member: Member, q: quorate.Client) -> None:
+    holder = q.register("standby", "a", **QUICK)
+    before = stored(q, "standby")
+    with member.connect() as other:
+        other.register("standby", "a", health=lambda: False, **QUICK)
+        assert stored(q, "standby") == before
+        holder.close()
+        eventually(lambda: "has returned False" in stored(q, "standby"))
+
+
+def test_checks_reach_the_member(q: quorate.Client) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        authority, database = f"127.0.0.1:{listener.getsockname()[1]}", mock.Mock()
+        me = run_new_example("ping_database", q=q, quorate=quorate, database=database, authority=authority)["me"]
+        assert (me.address, authority in stored(q, "orders", "orders-1")) == ("127.0.0.1", True)
+        database.execute.assert_called_with("SELECT 1")
+        me.close()
+    with pytest.raises(quorate.InvalidArgument, match="exactly one"):
+        q.register("checks", "a", port=1, checks=[quorate.Check(tcp=authority, ttl=1)])
+
+
+def test_a_report_or_a_function_renews_a_ttl_check(q: quorate.Client) -> None:
+    service = q.service("renews")
+    with q.register("renews", "a", checks=[quorate.Check(ttl=600)], **QUICK) as me:
+        assert not q.service("renews").instances
+        me.report("passing")
+        eventually(lambda: service.instances)
+    results = queue.SimpleQueue[bool]()
+    results.put(True)
+    with q.register("renews", "b", checks=[quorate.Check(ttl=1)], health=results.get, health_timeout=600, **QUICK):
+        eventually(lambda: not q.service("renews").instances)
+        results.put(True)
+        eventually(lambda: [each.id for each in service.instances] == ["b"])
+    results.put(True)
+
+
+@pytest.mark.parametrize("address", [None, "0.0.0.0", "::"])
+def test_the_own_address_is_found(q: quorate.Client, address: str | None) -> None:
+    with q.register("found", "a", address=address, **QUICK) as me:
+        assert me.address == json.loads(stored(q, "found"))["address"] == "127.0.0.1"
+
+
+def test_a_program_beside_a_member_takes_the_route_to_its_public_address(q: quorate.Client, member: Member) -> None:
+    routes = mock.Mock(side_effect=[local_end(member.endpoint), "192.0.2.7"])
+    with mock.patch("quorate._own_address.local_end", routes), q.register("beside", "a", **QUICK) as me:
+        assert (me.address, routes.call_args_list) == ("192.0.2.7", [mock.call(member.endpoint)] * 2)
+
+
+def test_a_background_registration_finds_its_address_after_an_outage() -> None:
+    with Member() as member, member.connect() as q:
+        member.kill()
+        # Neither of them may wait for its drain before it was confirmed.
+        q.register("outage", "b", port=1, background=True, drain=600).close()
+        me = q.register("outage", "a", background=True, **QUICK)
+        assert me.address is None
+        member.start()
+        eventually(lambda: (me.state, me.address) == ("registered", "127.0.0.1"))
+
+
+def test_a_closing_client_still_works_during_its_drain(member: Member, q: quorate.Client) -> None:
+    client = member.connect()
+    client.register("drains", "a", port=1, drain=600)
+    guard = client.lock("/t/held")
+    runtime = client._core().runtime
+    with ThreadPoolExecutor() as pool, mock.patch("quorate._core.asyncio", wraps=asyncio) as patched:
+        # The test ends the drain itself.
+        patched.sleep = lambda _: asyncio.sleep(0.01)
+        closing = pool.submit(client.close)
+        try:
+            eventually(lambda: not stored(q, "drains") and not runtime.cleanups)
+            with client.lock("/t/new") as new:
+                new.put("/t/key", "1")
+            assert (guard.lost, closing.done()) == (False, False)
+            assert runtime.drained_at - time.monotonic() > 500
+        finally:
+            runtime.drained_at = 0
+        closing.result(PATIENCE)
+    assert guard.lost
+
+
+def test_a_rolling_restart_of_grpc_workers_loses_no_call(q: quorate.Client) -> None:
+    executed: list[str] = []
+    numbers, done = itertools.count(), threading.Event()
+
+    def hello(request: str, _: object) -> str:
+        executed.append(request)
+        return request
+
+    def start_worker() -> Callable[[], object]:
+        handlers = {"Hello": grpc.unary_unary_rpc_method_handler(hello, bytes.decode, str.encode)}
+        server = grpc.server(pool, [grpc.method_handlers_generic_handler("test.Greeter", handlers)])
+        stopping, count = threading.Event(), len(service.instances)
+        names = {"q": q, "server": server, "stopping": stopping, "host": "127.0.0.1", "socket": socket}
+        running = pool.submit(run_new_example, "stopping.wait()", **names)
+        stoppings.append(stopping)
+        eventually(lambda: running.done() or len(service.instances) > count)
+
+        def stop() -> None:
+            stopping.set()
+            running.result(PATIENCE)
+
+        return stop
+
+    def load() -> None:
+        while not done.is_set():
+            stub.Hello(str(next(numbers)), PATIENCE)
+
+    service, stub = q.service("greeter"), GreeterStub(q.grpc_channel("greeter"))
+    stoppings = [done]
+    with ThreadPoolExecutor(16) as pool:
+        try:
+            workers = [start_worker(), start_worker()]
+            callers = [pool.submit(load) for _ in range(4)]
+            for stop in workers:
+                stop()
+                start_worker()
+            done.set()
+            assert [each.exception(PATIENCE) for each in callers] == [None] * 4
+        finally:
+            for each in stoppings:
+                each.set()
+    assert sorted(map(int, executed)) == list(range(next(numbers))) != []
