@@ -104,13 +104,13 @@ $(VERIFIED): | $(STUBS) $(TOOLS) $(EXAMPLES)
 	@$(JAVAC) $(addprefix -J,$(INTERNALS)) --release 17 -Xlint:all -Werror -Xdoclint:all,-missing \
 		-XDcompilePolicy=simple --should-stop=ifError=FLOW -processorpath $$(cat $(OUT)/tools/classpath) \
 		'-Xplugin:ErrorProne -Xep:DefaultPackage:OFF' -cp $(WITH_EXAMPLES) -d $(@D)/classes $(SOURCES)
-	@$(JAVAC) -Xdoclint:missing/protected -Xmaxwarns 9999 -cp $(DEPENDENCIES) -d $(@D)/classes $(LIBRARY) 2> $(@D)/doclint
+	@$(JAVAC) -Xdoclint:missing/protected -Xmaxwarns 9999 -cp $(WITH_EXAMPLES) -d $(@D)/classes $(LIBRARY) 2> $(@D)/doclint
 	! grep 'no comment' $(@D)/doclint
 	@touch $@
 
-$(PACKAGED): | $(STUBS)
+$(PACKAGED): | $(STUBS) $(EXAMPLES)
 	@$(EMPTY)
-	@$(JAVAC) --release 17 -cp $(DEPENDENCIES) -d $(@D)/classes $(LIBRARY)
+	@$(JAVAC) --release 17 -cp $(WITH_EXAMPLES) -d $(@D)/classes $(LIBRARY)
 	@mkdir -p $(@D)/classes/META-INF/maven/quorate/quorate
 	@cp quorate.pom $(@D)/classes/META-INF/maven/quorate/quorate/pom.xml
 	@cp NOTICE ../../LICENSE $(@D)/classes/META-INF

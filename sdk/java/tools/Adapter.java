@@ -10,7 +10,6 @@ import java.net.http.HttpRequest;
 import java.net.http.HttpResponse;
 import java.nio.charset.StandardCharsets;
 import java.security.Security;
-import java.time.Duration;
 import java.util.Map;
 import java.util.Optional;
 import java.util.Set;
@@ -45,7 +44,7 @@ import quorate.Op;
 import quorate.Put;
 import quorate.Quorate;
 import quorate.QuorateException;
-import quorate.Registration;
+import quorate.SealedText;
 import quorate.Service;
 import quorate.ServiceHttp;
 import quorate.ServiceQuery;
@@ -64,7 +63,7 @@ public final class Adapter {
     /** An answer with a handle. Its events begin after the answer is written. */
     record Opened(AutoCloseable handle, Json answer, Consumer<Consumer<Json>> events) {}
 
-    private record Sized(String name, long size) {}
+    private record Sized(String name, long size, String secret, SealedText sealed) {}
 
     private final Handles handles = new Handles();
 
@@ -108,7 +107,9 @@ public final class Adapter {
     private void serve(Request request) {
         long id = request.number("id");
         try {
-            Object result = run(request);
+            Object result = request.has("traceparent")
+                    ? Spans.under(request.text("traceparent"), () -> run(request))
+                    : run(request);
             if (result instanceof Opened opened) {
                 long handle = handles.add(opened.handle());
                 write(opened.answer().with("id", id).with("handle", handle));
@@ -138,6 +139,9 @@ public final class Adapter {
     private Object run(Request r) throws Exception {
         return switch (r.text("op")) {
             case "connect" -> {
+                if (r.isTrue("traced")) {
+                    Spans.install();
+                }
                 ClientBuilder builder = Quorate.builder();
                 r.millis("shutdown_wait_ms").ifPresent(builder::shutdownWait);
                 q = r.millis("timeout_ms").map(builder::timeout).orElse(builder).connect();
@@ -150,7 +154,11 @@ public final class Adapter {
             case "states" -> states();
             case "services" -> Json.of("names", q.services());
             case "config" -> {
-                Config.Parser<Sized> parser = fields -> new Sized(fields.text("name"), fields.number("size"));
+                Config.Parser<Sized> parser = fields -> new Sized(
+                        fields.text("name"),
+                        fields.number("size"),
+                        fields.text("secret", null),
+                        fields.has("sealed") ? fields.sealedText("sealed") : null);
                 yield config(
                         r.has("reader")
                                 ? q.config(r.text("path"), r.text("reader"), parser)
@@ -183,7 +191,8 @@ public final class Adapter {
                 watched(election(r).observe(), leader -> Json.leader(leader).with("event", "leader"));
             case "watch" -> watch(r);
             case "cache" -> cache(q.cache(r.text("path")));
-            case "register" -> register(r);
+            case "register" -> Registered.open(q, r);
+            case "spans" -> Spans.ended();
             case "service" -> {
                 var query = ServiceQuery.of(r.text("service")).tagged(r.texts("tags"));
                 yield new Opened(
@@ -246,7 +255,8 @@ public final class Adapter {
                         .with("candidate", config.isCandidate());
             }
             case "proclaim" -> ((Leadership) handle).proclaim(r.bytes("value"));
-            case "report" -> ((Registration) handle).report(r.constant("health", Health.class));
+            case "report" -> ((Registered) handle).registration.report(r.constant("health", Health.class));
+            case "set_health" -> ((Registered) handle).setHealth(r.text("health"));
             case "snapshot" -> {
                 Tree tree = r.has("min_revision")
                         ? ((Cache) handle).awaitRevision(r.number("min_revision"))
@@ -307,7 +317,10 @@ public final class Adapter {
     }
 
     private static Json sized(Sized value) {
-        return Json.of("name", value.name()).with("size", value.size());
+        return Json.of("name", value.name())
+                .with("size", value.size())
+                .with("secret", value.secret())
+                .with("sealed", value.sealed() == null ? null : value.sealed().text());
     }
 
     private static Opened config(Config<Sized> config) {
@@ -449,26 +462,5 @@ public final class Adapter {
                     .with("reset", generation.getAndSet(tree.generation()) != tree.generation())));
             errorEvent(cache.ended(), events);
         });
-    }
-
-    private Opened register(Request r) {
-        Instance instance = Instance.of(
-                        r.text("service"), r.text("instance"), r.text("address"), (int) r.number("port"))
-                .withTags(r.texts("tags"))
-                .withZone(r.optional("zone").orElse(""));
-        instance = r.has("weight") ? instance.withWeight((int) r.number("weight")) : instance;
-        Optional<Duration> ttl = r.millis("ttl_ms");
-        Registration registration;
-        if (r.isTrue("background")) {
-            registration =
-                    ttl.isPresent() ? q.registerInBackground(instance, ttl.get()) : q.registerInBackground(instance);
-        } else {
-            registration = ttl.isPresent() ? q.register(instance, ttl.get()) : q.register(instance);
-        }
-        return new Opened(
-                registration,
-                new Json(),
-                events -> registration.onState(
-                        state -> events.accept(Json.of("event", "state").with("state", Json.name(state)))));
     }
 }

@@ -4,7 +4,6 @@ import java.io.IOException;
 import java.net.InetAddress;
 import java.net.InetSocketAddress;
 import java.net.SocketAddress;
-import java.net.URI;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.Collections;
@@ -42,9 +41,9 @@ final class Addresses {
 
     Addresses(String endpoint) {
         this.endpoint = endpoint;
-        URI uri = URI.create("//" + endpoint);
-        host = uri.getHost().replaceAll("[\\[\\]]", "");
-        port = uri.getPort();
+        int colon = endpoint.lastIndexOf(':');
+        host = endpoint.substring(0, colon).replaceAll("[\\[\\]]", "");
+        port = Integer.parseInt(endpoint.substring(colon + 1));
     }
 
     /** Lets the next connection begin after this address. Null has no effect. */
@@ -87,8 +86,9 @@ final class Addresses {
     }
 
     private List<SocketAddress> lookUp(ProxyDetector proxies) throws IOException {
-        // An HTTP proxy resolves the name itself.
-        SocketAddress proxied = proxies.proxyFor(InetSocketAddress.createUnresolved(host, port));
+        // An HTTP proxy resolves the name itself. The JDK selects proxies by URI, which cannot have an underscore.
+        SocketAddress proxied =
+                host.contains("_") ? null : proxies.proxyFor(InetSocketAddress.createUnresolved(host, port));
         if (proxied != null) {
             return List.of(proxied);
         }

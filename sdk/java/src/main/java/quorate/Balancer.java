@@ -88,9 +88,27 @@ final class Balancer {
     synchronized void report(Instance instance, boolean works) {
         Breaker breaker = breakers.get(Target.of(instance));
         if (breaker != null && works) {
-            breaker.succeeded(clockMs.getAsLong(), Breaker.Role.TRIAL);
+            succeed(instance, breaker, Breaker.Role.TRIAL);
         } else if (breaker != null) {
-            breaker.failed(clockMs.getAsLong(), Breaker.Role.TRIAL, true);
+            fail(instance, breaker, Breaker.Role.TRIAL, true, "the program has reported a failure");
+        }
+    }
+
+    private void succeed(Instance instance, Breaker breaker, Breaker.Role role) {
+        boolean wasOpen = breaker.isOpen();
+        breaker.succeeded(clockMs.getAsLong(), role);
+        if (wasOpen && !breaker.isOpen()) {
+            Log.warn("calling the instance %s/%s again", service, instance.id());
+        }
+    }
+
+    private void fail(Instance instance, Breaker breaker, Breaker.Role role, boolean atOnce, String cause) {
+        boolean wasOpen = breaker.isOpen();
+        breaker.failed(clockMs.getAsLong(), role, atOnce);
+        if (!wasOpen && breaker.isOpen()) {
+            Log.warn(
+                    "stopped calling the instance %s/%s at %s: %s",
+                    service, instance.id(), instance.authority(), cause);
         }
     }
 
@@ -142,11 +160,11 @@ final class Balancer {
         /** Returns true if the request goes on, at the new {@link #instance}. */
         boolean answered(boolean isFailure) {
             if (isFailure) {
-                return failed(false);
+                return failed(false, "it has repeatedly answered that it cannot serve");
             }
             synchronized (Balancer.this) {
                 if (breaker != null) {
-                    breaker.succeeded(clockMs.getAsLong(), role);
+                    succeed(instance, breaker, role);
                     breaker = null;
                     budget = Math.min(budget + RETRIES_PER_SUCCESS, RETRIES_MAX);
                 }
@@ -155,12 +173,18 @@ final class Balancer {
         }
 
         /** Returns true if the request goes on, at the new {@link #instance}. */
-        boolean failed(boolean unsent) {
+        boolean failed(boolean unsent, Throwable error) {
+            // The message of an error may have a URL.
+            String type = error.getClass().getName();
+            return failed(unsent, unsent ? "no connection (" + type + ")" : "repeated failures (" + type + ")");
+        }
+
+        private boolean failed(boolean unsent, String cause) {
             synchronized (Balancer.this) {
                 if (breaker == null) {
                     return false;
                 }
-                breaker.failed(clockMs.getAsLong(), role, unsent);
+                fail(instance, breaker, role, unsent, cause);
                 breaker = null;
                 tried.add(Target.of(instance));
                 List<Instance> others = all.stream()

@@ -33,6 +33,10 @@ final class Breaker {
     private int calls;
     private int failures;
 
+    boolean isOpen() {
+        return rests > 0;
+    }
+
     boolean admits(long nowMs) {
         return rests == 0 || nowMs >= untilMs;
     }

@@ -51,6 +51,7 @@ final class Call<Q, A> {
     private final ToLongFunction<A> logIndex;
 
     private Consumer<Failure> onFailure = failure -> {};
+    private Trace trace = Trace.NONE;
     private long timeoutMs;
     private long deadlineMs;
     private int failures;
@@ -113,6 +114,12 @@ final class Call<Q, A> {
         return this;
     }
 
+    /** Makes the member's span a child of this one. A user's call takes the current span by itself. */
+    Call<Q, A> in(Trace parent) {
+        trace = parent;
+        return this;
+    }
+
     /** Whether an attempt without an answer may have been applied. */
     synchronized boolean wasInDoubt() {
         return inDoubt;
@@ -134,6 +141,7 @@ final class Call<Q, A> {
     }
 
     private Call<Q, A> startForUser() {
+        trace = Trace.current();
         if (core.isClosing()) {
             abort(Failure.CLOSED);
         }
@@ -205,7 +213,7 @@ final class Call<Q, A> {
         var check = connection.unary(
                 ClusterGrpc.getMemberListMethod(),
                 MemberListRequest.getDefaultInstance(),
-                token,
+                Connection.headers(token, trace),
                 Math.max(1, untilMs - core.transport.nowMs()));
         Core.when(check, (answer, error) -> {
             if (error != null && Failure.of(error).isTemporary()) {
@@ -219,8 +227,8 @@ final class Call<Q, A> {
     private void transmit(Connection connection, Q message, String token, long untilMs) {
         long leftMs = Math.max(1, untilMs - core.transport.nowMs());
         Connection.Exchange<A> sent = writes
-                ? connection.unary(method, message, token, leftMs)
-                : connection.read(method, message, token, leftMs);
+                ? connection.unary(method, message, Connection.headers(token, trace), leftMs)
+                : connection.read(method, message, Connection.headers(token, trace), leftMs);
         exchange = sent;
         Core.when(sent, (answer, error) -> {
             if (error == null) {

@@ -9,6 +9,7 @@ import quorate.QuorateException.Happened;
 import quorate.internal.google.protobuf.ByteString;
 import quorate.internal.grpc.MethodDescriptor;
 import quorate.internal.v1.AcquireResponse;
+import quorate.internal.v1.LockGrpc;
 
 /**
  * Waits for a lock or a leadership, at any member. It runs on the loop.
@@ -68,6 +69,11 @@ final class Claim<Q, A> implements Core.Resource {
     private final long waitMs;
     private final Moment asked = Moment.now();
     private final CompletableFuture<Hold> result = new CompletableFuture<>();
+    private final Trace caller = Trace.current();
+
+    /** The parent of the member's span: the span of the wait for a lock, and the caller's in an election. */
+    private volatile Trace waiting = caller;
+
     private final Loop.Timer step;
     private final Loop.Timer limit;
     private Attempt current;
@@ -86,20 +92,34 @@ final class Claim<Q, A> implements Core.Resource {
         limit = core.loop.timer();
     }
 
-    <G extends Guard> G await(Function<Hold, G> wrap) {
+    <G extends Guard> G await(Function<Hold, G> wrap, boolean isInterruptible) {
         if (waitMs != 0) {
             core.scopes.checkWait(protocol.terms(), protocol.label());
         }
-        start();
-        G guard = wrap.apply(Core.await(result, this::abandon));
+        CompletableFuture<Hold> outcome = startTraced();
+        G guard = wrap.apply(isInterruptible ? Core.await(outcome, this::abandon) : Core.join(outcome));
         guard.thread = Thread.currentThread();
         core.scopes.add(guard);
         return checked(guard);
     }
 
     <G extends Guard> CompletableFuture<G> async(Function<Hold, G> wrap) {
+        return core.publish(startTraced(), granted -> checked(wrap.apply(granted)), this::abandon, Hold::leave);
+    }
+
+    /** The span of the wait has ended when the returned future completes. */
+    private CompletableFuture<Hold> startTraced() {
+        Trace span = lockSpan("quorate.lock.wait");
+        if (!span.equals(Trace.NONE)) {
+            waiting = span;
+        }
         start();
-        return core.publish(result, granted -> checked(wrap.apply(granted)), this::abandon, Hold::leave);
+        return result.whenComplete((granted, error) -> span.end(error != null));
+    }
+
+    private Trace lockSpan(String name) {
+        boolean isLock = protocol.method().equals(LockGrpc.getAcquireMethod());
+        return isLock ? caller.child(name, protocol.terms().name().toStringUtf8()) : Trace.NONE;
     }
 
     /** The guard is attached first, so that it misses no signal. */
@@ -200,14 +220,16 @@ final class Claim<Q, A> implements Core.Resource {
                 grant.getKey(), grant.getToken(), grant.getHeader(), protocol.terms(), grant.getDelayLeaseId());
         core.reach.sawQuorum();
         hold = new Hold(core, protocol.label(), grant.getLeaseId(), ttlMs, key);
+        hold.span = lockSpan("quorate.lock.hold");
+        hold.span.setToken(grant.getToken());
         hold.begin(asked);
         Core.when(hold.ready, (ready, error) -> {
             core.forget(this);
             if (error != null || !result.complete(ready)) {
                 core.loop.run(() -> end(error == null ? Failure.INTERRUPTED : Failure.of(error)));
             } else if (protocol.terms().sharing() != null) {
-                for (Claim<?, ?> waiting : core.all(Claim.class)) {
-                    waiting.join(ready);
+                for (Claim<?, ?> other : core.all(Claim.class)) {
+                    other.join(ready);
                 }
             }
         });
@@ -254,7 +276,8 @@ final class Claim<Q, A> implements Core.Resource {
             }
             long leftMs = waitMs <= 0 ? waitMs : Math.max(1, waitMs - (Loop.nowMs() - asked.monotonicMs()));
             // A gRPC deadline would end the position, so a waiting call has none.
-            exchange = connection.unary(protocol.method(), protocol.request().apply(leftMs), token, 0);
+            exchange = connection.unary(
+                    protocol.method(), protocol.request().apply(leftMs), Connection.headers(token, waiting), 0);
             core.sentinels.add(connection, this);
             if (waitMs == 0) {
                 step.set(core.attemptMs(), this::late);

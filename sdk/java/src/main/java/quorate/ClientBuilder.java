@@ -90,6 +90,11 @@ public final class ClientBuilder {
         return set("CACHE_DIR", folder);
     }
 
+    /** Sets {@code QUORATE_IDENTITY_FILE}: the secret keys with which typed configurations open sealed values. */
+    public ClientBuilder identityFile(Path file) {
+        return set("IDENTITY_FILE", file);
+    }
+
     /** Sets {@code QUORATE_READER}: the name under which configurations take part in rollouts. The default is {@code HOST-PID}. */
     public ClientBuilder reader(String name) {
         return set("READER", name);

@@ -4,6 +4,7 @@ import java.util.List;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.Consumer;
 import quorate.internal.v1.ReadRequest;
 import quorate.internal.v1.WatchResponse;
@@ -35,26 +36,44 @@ public final class Config<T> implements AutoCloseable {
      * @param <T> the type of the value
      * @param value the result of the parser
      * @param revision the revision of the store that the value shows. A candidate has the revision of the tree that it changes
-     * @param keys the whole keys that differ from the value before, in order
+     * @param keys the whole keys that differ from the value that the listener saw last, in order
      */
-    public record Change<T>(T value, long revision, List<String> keys) {}
+    public record Change<T>(T value, long revision, List<String> keys) {
+        /** Leaves out the value, which may have opened secrets. */
+        @Override
+        public String toString() {
+            return "Change[revision=" + revision + ", keys=" + keys + "]";
+        }
+    }
 
     /**
      * A tree that the parser has refused.
      *
      * @param revision the revision of the tree
      * @param keys the whole keys that differ from the last valid tree, in order
-     * @param cause what the parser has thrown
+     * @param cause what the parser has thrown. Once a sealed value was opened, it has no foreign message and no cause
      */
     public record Invalid(long revision, List<String> keys, Exception cause) {}
 
+    /** One published value. It is equal only to itself, because a listener must also try a repeated candidate. */
+    private static final class Version<T> {
+        final Change<T> change;
+        final Tree tree;
+
+        Version(Change<T> change, Tree tree) {
+            this.change = change;
+            this.tree = tree;
+        }
+    }
+
     private final String path;
+    private final Seals seals;
     private final Parser<T> parser;
     private final Cache cache;
     private final Reader reader;
-    private final Listeners<Change<T>> changes;
+    private final Listeners<Version<T>> changes;
     private final Listeners<Invalid> refusals;
-    private volatile Change<T> current;
+    private volatile Version<T> current;
     private volatile Invalid invalid;
     private volatile boolean isCandidate;
 
@@ -82,8 +101,9 @@ public final class Config<T> implements AutoCloseable {
     Config(Core core, String path, String name, Parser<T> parser) {
         Reader.checkName(name);
         this.path = path;
+        seals = new Seals(core.settings.identityFile());
         this.parser = Objects.requireNonNull(parser);
-        changes = new Listeners<>(core.loop, () -> current, false);
+        changes = new Listeners<>(core.loop, () -> current, true);
         refusals = new Listeners<>(core.loop, () -> invalid, false);
         var copy = new Copy(core, "config", Arguments.utf8(path));
         cache = new Cache(core, path, copy, Cache.Role.TYPED);
@@ -104,7 +124,7 @@ public final class Config<T> implements AutoCloseable {
 
     /** Returns the last valid value, without a call. */
     public T get() {
-        return current.value();
+        return current.change.value();
     }
 
     /** Returns true while the value is the candidate of a rollout, which may still be withdrawn. */
@@ -131,20 +151,30 @@ public final class Config<T> implements AutoCloseable {
     }
 
     /**
-     * Calls the listener with the present value, and with each later one. Quick changes may come as one. A rollout waits
-     * until the listener has returned from its candidate, and an exception refuses that candidate.
+     * Calls the listener with the present value, and with each later one. A slow listener skips to the newest. A rollout
+     * waits until the listener has returned from its candidate, and an exception refuses that candidate.
      */
     public void onChange(Consumer<? super Change<T>> listener) {
         Objects.requireNonNull(listener);
-        changes.add(change -> {
+        var last = new AtomicReference<Tree>();
+        changes.add(version -> {
+            Tree before = last.getAndSet(version.tree);
+            Change<T> change = version.change;
             try {
-                listener.accept(change);
+                listener.accept(
+                        before == null
+                                ? change
+                                : new Change<>(change.value(), change.revision(), version.tree.differences(before)));
             } catch (Throwable error) {
                 synchronized (judging) {
                     // A slow call may fail after its value has been replaced.
-                    if (change.equals(current)) {
+                    if (version.equals(current)) {
                         refuse("a listener has thrown " + error.getClass().getName());
                     }
+                }
+                if (seals.hasOpened()) {
+                    throw withoutValues(
+                            error, "a listener has thrown " + error.getClass().getName());
                 }
                 throw error;
             }
@@ -167,7 +197,7 @@ public final class Config<T> implements AutoCloseable {
         }
     }
 
-    /** Calls the listener once for each invalid tree, also for the present one. */
+    /** Calls the listener once for each invalid tree, also for the present one. A slow listener misses older ones. */
     public void onInvalid(Consumer<? super Invalid> listener) {
         refusals.add(listener);
     }
@@ -236,7 +266,7 @@ public final class Config<T> implements AutoCloseable {
         if (offer.id() != 0 && offer.id() != refusedId) {
             Tree candidate = seen.with(offer.changes());
             try {
-                publish(parser.parse(new Fields(path, candidate)), candidate, true);
+                publish(parse(candidate, true), candidate, true);
                 return;
             } catch (Exception cause) {
                 noteRefusal(candidate, fault(cause));
@@ -254,9 +284,10 @@ public final class Config<T> implements AutoCloseable {
     private void publish(T value, Tree tree, boolean ofCandidate) {
         List<String> keys = tree.differences(published);
         published = tree;
+        seals.keepOnly(valid, tree);
         isCandidate = ofCandidate;
         if (current == null || !keys.isEmpty()) {
-            current = new Change<>(value, tree.revision(), keys);
+            current = new Version<>(new Change<>(value, tree.revision(), keys), tree);
             changes.changed();
             if (ofCandidate) {
                 reportAfterListeners();
@@ -290,7 +321,7 @@ public final class Config<T> implements AutoCloseable {
     /** Makes the tree the last valid one, or returns the exception of the parser. */
     private Optional<Exception> accept(Tree tree) {
         try {
-            validValue = parser.parse(new Fields(path, tree));
+            validValue = parse(tree, false);
         } catch (Exception cause) {
             return Optional.of(cause);
         }
@@ -298,6 +329,21 @@ public final class Config<T> implements AutoCloseable {
         invalid = null;
         keep(tree);
         return Optional.empty();
+    }
+
+    private T parse(Tree tree, boolean ofCandidate) throws Exception {
+        try {
+            return parser.parse(new Fields(path, tree, ofCandidate, seals));
+        } catch (Exception error) {
+            throw seals.hasOpened() ? withoutValues(error, fault(error)) : error;
+        }
+    }
+
+    /** The message and the causes of an exception may quote an opened value. Its stack trace cannot. */
+    private static InvalidConfigException withoutValues(Throwable error, String message) {
+        var safe = new InvalidConfigException(message);
+        safe.setStackTrace(error.getStackTrace());
+        return safe;
     }
 
     private void keep(Tree tree) {

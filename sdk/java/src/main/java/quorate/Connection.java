@@ -33,6 +33,9 @@ final class Connection {
     private static final Metadata.Key<String> TIMEOUT =
             Metadata.Key.of("grpc-timeout", Metadata.ASCII_STRING_MARSHALLER);
 
+    private static final Metadata.Key<String> TRACEPARENT =
+            Metadata.Key.of("traceparent", Metadata.ASCII_STRING_MARSHALLER);
+
     /** The header has at most eight digits. */
     private static final long TIMEOUT_MAX_MS = 99_999_999;
 
@@ -169,7 +172,7 @@ final class Connection {
         if (broken != null) {
             return CompletableFuture.failedFuture(broken.thrown());
         }
-        return read(AdminGrpc.getStatusMethod(), StatusRequest.getDefaultInstance(), "", core.preparationMs())
+        return read(AdminGrpc.getStatusMethod(), StatusRequest.getDefaultInstance(), headers(""), core.preparationMs())
                 .handle((answer, error) -> {
                     if (error != null) {
                         throw diagnose(Failure.of(error).with(Happened.NO)).thrown();
@@ -218,14 +221,13 @@ final class Connection {
     }
 
     /** Sends one request. A timeout of 0 means none. */
-    <Q, A> Exchange<A> unary(MethodDescriptor<Q, A> method, Q request, String token, long timeoutMs) {
-        return exchange(method, request, headers(token), new Traffic(), timeoutMs);
+    <Q, A> Exchange<A> unary(MethodDescriptor<Q, A> method, Q request, Metadata headers, long timeoutMs) {
+        return exchange(method, request, headers, new Traffic(), timeoutMs);
     }
 
     /** Like {@link #unary}, but the timeout starts again whenever bytes of the answer arrive. */
-    <Q, A> Exchange<A> read(MethodDescriptor<Q, A> method, Q request, String token, long timeoutMs) {
+    <Q, A> Exchange<A> read(MethodDescriptor<Q, A> method, Q request, Metadata headers, long timeoutMs) {
         var traffic = new Traffic();
-        Metadata headers = headers(token);
         headers.put(TIMEOUT, Math.min(timeoutMs, TIMEOUT_MAX_MS) + "m");
         Exchange<A> exchange = exchange(method, request, headers, traffic, 0);
         endIfStalled(exchange, traffic, timeoutMs, timeoutMs);
@@ -290,6 +292,15 @@ final class Connection {
         var headers = new Metadata();
         if (!token.isEmpty()) {
             headers.put(AUTHORIZATION, "Bearer " + token);
+        }
+        return headers;
+    }
+
+    static Metadata headers(String token, Trace trace) {
+        Metadata headers = headers(token);
+        String parent = trace.traceparent();
+        if (parent != null) {
+            headers.put(TRACEPARENT, parent);
         }
         return headers;
     }

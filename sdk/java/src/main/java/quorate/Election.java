@@ -50,7 +50,7 @@ public final class Election {
     /** Like {@link #campaign(String)}, for bytes. */
     public Leadership campaign(byte[] value) {
         long id = Core.randomId();
-        return claim(id, value).await(hold -> new Leadership(core, hold, name, id));
+        return claim(id, value).await(hold -> new Leadership(core, hold, name, id), true);
     }
 
     /** Like {@link #campaign(String)}, without blocking. A cancel or a timeout of this future ends the candidacy. */

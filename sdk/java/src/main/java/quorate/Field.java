@@ -28,7 +28,8 @@ import quorate.internal.google.gson.stream.JsonToken;
  * One path of a configuration, with its sources: members of the JSON documents above, its own key, and the keys below.
  * The later source wins. The rules are in sdk/conformance/tables.
  *
- * <p>A key is parsed only when the caller asks for its parts, and only once for all its fields. No error quotes a value.
+ * <p>A key is parsed only when the caller asks for its parts, and only once for all its fields. A sealed text is opened
+ * only when the caller asks for its value or its parts. No error quotes a value.
  */
 final class Field {
     /** Values by their stored names. */
@@ -62,12 +63,14 @@ final class Field {
     /** The members from the outermost document on, and then the text of the own key. */
     private final List<JsonElement> sources;
 
+    private final Seals seals;
     private final Index<List<KeyValue>> below;
     private final Map<String, Field> fields = new HashMap<>();
     private List<Index<JsonElement>> documents;
     private volatile boolean readAsText;
 
-    Field(String key, String prefix, Collection<KeyValue> subtree, List<JsonElement> members) {
+    Field(String key, String prefix, Collection<KeyValue> subtree, List<JsonElement> members, Seals seals) {
+        this.seals = seals;
         this.key = key;
         this.prefix = prefix;
         keys = subtree.stream()
@@ -94,7 +97,7 @@ final class Field {
     }
 
     boolean isEmptyKey() {
-        return own != null && own.wire.getValue().isEmpty();
+        return own != null && (own.wire.getValue().isEmpty() || (isSealed(last()) && text().isEmpty()));
     }
 
     boolean hasText() {
@@ -105,7 +108,22 @@ final class Field {
         return !sources.isEmpty() && !isNull(last());
     }
 
+    /** Like {@link #hasValue}, but a sealed text counts as its content. */
+    boolean hasPlainValue() {
+        return hasValue() && !isNull(opened(last()));
+    }
+
     String text() {
+        String text = plain(key, storedText());
+        readAsText = true;
+        return text;
+    }
+
+    String plain(String name, String stored) {
+        return Seals.requirePlain(name, seals.open(name, stored));
+    }
+
+    String storedText() {
         if (!hasText()) {
             throw new InvalidConfigException(key + " is missing");
         }
@@ -113,7 +131,6 @@ final class Field {
             throw new InvalidConfigException(key + " is not a single value");
         }
         checkEncoding();
-        readAsText = true;
         return last().getAsString();
     }
 
@@ -134,7 +151,7 @@ final class Field {
     }
 
     List<Field> items() {
-        if (!hasValue()) {
+        if (!hasPlainValue()) {
             return below.exact.keySet().stream()
                     .sorted(Comparator.comparing(name -> new BigInteger(name.matches("[0-9]+") ? name : "-1")))
                     .map(name -> child(name, List.of()))
@@ -149,7 +166,7 @@ final class Field {
     }
 
     private Field child(String name, List<JsonElement> members) {
-        return new Field(prefix + name, prefix + name + "/", below.exact.getOrDefault(name, List.of()), members);
+        return new Field(prefix + name, prefix + name + "/", below.exact.getOrDefault(name, List.of()), members, seals);
     }
 
     private List<JsonElement> members(Function<Index<JsonElement>, String> name) {
@@ -183,7 +200,8 @@ final class Field {
     }
 
     /** Reads a text that is a JSON object or array. Any other source stays as it is. */
-    private JsonElement parsed(JsonElement source) {
+    private JsonElement parsed(JsonElement stored) {
+        JsonElement source = opened(stored);
         String text = source.isJsonPrimitive() ? source.getAsString().strip() : "";
         if (!text.startsWith("{") && !text.startsWith("[")) {
             return source;
@@ -196,6 +214,14 @@ final class Field {
         } catch (IOException | JsonParseException malformed) {
             return source;
         }
+    }
+
+    private JsonElement opened(JsonElement source) {
+        return isSealed(source) ? new JsonPrimitive(seals.open(key, source.getAsString())) : source;
+    }
+
+    private static boolean isSealed(JsonElement source) {
+        return source.isJsonPrimitive() && Seals.alone(source.getAsString()) != null;
     }
 
     private void checkEncoding() {

@@ -12,31 +12,39 @@ import java.util.function.Function;
  * the path's own key. A missing or malformed field throws an {@link IllegalArgumentException} that names its key.
  *
  * <p>A field is a key, or else a member of a JSON object above it. Its name matches without regard to case, {@code -} and
- * {@code _}, and the exact spelling wins.
+ * {@code _}, and the exact spelling wins. A sealed field is opened when the parser reads it.
  */
 public final class Fields {
     private final Tree tree;
+    private final boolean isCandidate;
     private final Field root;
 
-    Fields(String path, Tree tree) {
-        this(tree, new Field(path, path.endsWith("/") ? path : path + "/", tree.all(), List.of()));
+    Fields(String path, Tree tree, boolean isCandidate, Seals seals) {
+        this(tree, isCandidate, new Field(path, path.endsWith("/") ? path : path + "/", tree.all(), List.of(), seals));
     }
 
-    private Fields(Tree tree, Field root) {
+    private Fields(Tree tree, boolean isCandidate, Field root) {
         this.tree = tree;
+        this.isCandidate = isCandidate;
         this.root = root;
     }
 
-    /** Returns all keys of the configuration, with their bytes and revisions. */
+    /** Returns true for the candidate of a rollout. A parser should refuse one whose effect would need a restart. */
+    public boolean isCandidate() {
+        return isCandidate;
+    }
+
+    /** Returns all keys of the configuration, with their stored bytes and revisions. */
     public Tree tree() {
         return tree;
     }
 
-    /** Returns the texts of all keys by their names, in order, without Consul's folders. */
+    /** Returns the texts of all keys by their names, in order, without Consul's folders. This opens each sealed key. */
     public Map<String, String> asMap() {
         Map<String, String> all = new LinkedHashMap<>();
         for (KeyValue kv : root.keys) {
-            all.put(kv.key().startsWith(root.prefix) ? kv.key().substring(root.prefix.length()) : "", Field.textOf(kv));
+            String name = kv.key().startsWith(root.prefix) ? kv.key().substring(root.prefix.length()) : "";
+            all.put(name, root.plain(kv.key(), Field.textOf(kv)));
         }
         return Collections.unmodifiableMap(all);
     }
@@ -52,6 +60,11 @@ public final class Fields {
         return !field.hasText() || (fallback == null && field.isEmptyKey()) ? fallback : field.text();
     }
 
+    /** Reads a required field as it is stored, sealed or not. This needs no identity. */
+    public SealedText sealedText(String name) {
+        return new SealedText(find(name).storedText());
+    }
+
     /** Reads a required field as an integer of 32 bits. */
     public int integer(String name) {
         return read(name, "an integer of 32 bits", text -> Scalars.number(text).intValueExact());
@@ -59,7 +72,7 @@ public final class Fields {
 
     /** Like {@link #integer(String)}, with a value for a missing or empty key. */
     public int integer(String name, int fallback) {
-        return has(name) ? integer(name) : fallback;
+        return find(name).hasPlainValue() ? integer(name) : fallback;
     }
 
     /** Reads a required field as an integer of 64 bits. */
@@ -69,7 +82,7 @@ public final class Fields {
 
     /** Like {@link #number(String)}, with a value for a missing or empty key. */
     public long number(String name, long fallback) {
-        return has(name) ? number(name) : fallback;
+        return find(name).hasPlainValue() ? number(name) : fallback;
     }
 
     /** Reads a required field as a decimal number. */
@@ -79,7 +92,7 @@ public final class Fields {
 
     /** Like {@link #decimal(String)}, with a value for a missing or empty key. */
     public double decimal(String name, double fallback) {
-        return has(name) ? decimal(name) : fallback;
+        return find(name).hasPlainValue() ? decimal(name) : fallback;
     }
 
     /** Reads a required field as true or false, yes or no, on or off, 1 or 0. */
@@ -89,7 +102,7 @@ public final class Fields {
 
     /** Like {@link #flag(String)}, with a value for a missing or empty key. */
     public boolean flag(String name, boolean fallback) {
-        return has(name) ? flag(name) : fallback;
+        return find(name).hasPlainValue() ? flag(name) : fallback;
     }
 
     /** Reads a required field as a time with units, such as {@code 250ms}, {@code 1h30m} or {@code PT1M}. */
@@ -99,7 +112,7 @@ public final class Fields {
 
     /** Like {@link #duration(String)}, with a value for a missing or empty key. */
     public Duration duration(String name, Duration fallback) {
-        return has(name) ? duration(name) : fallback;
+        return find(name).hasPlainValue() ? duration(name) : fallback;
     }
 
     /** Returns false if the field is missing, blank or {@code null}. Keys below it do not count; {@link #map} has those. */
@@ -109,13 +122,15 @@ public final class Fields {
 
     /** Returns the items of a JSON array, or else the keys below the field. The empty name reads an item itself. */
     public List<Fields> list(String name) {
-        return find(name).items().stream().map(item -> new Fields(tree, item)).toList();
+        return find(name).items().stream()
+                .map(item -> new Fields(tree, isCandidate, item))
+                .toList();
     }
 
     /** Returns the members of a JSON object and the keys below the field, in order. The empty name reads an entry itself. */
     public Map<String, Fields> map(String name) {
         Map<String, Fields> all = new LinkedHashMap<>();
-        find(name).entries().forEach((key, entry) -> all.put(key, new Fields(tree, entry)));
+        find(name).entries().forEach((key, entry) -> all.put(key, new Fields(tree, isCandidate, entry)));
         return Collections.unmodifiableMap(all);
     }
 

@@ -78,6 +78,7 @@ public sealed class Guard extends Writes implements AutoCloseable permits Leader
         synchronized (signals) {
             working = true;
         }
+        Trace.Exit exit = hold.span.enter();
         try {
             check();
             return work.call();
@@ -95,6 +96,7 @@ public sealed class Guard extends Writes implements AutoCloseable permits Leader
             }
             throw error instanceof RuntimeException unchecked ? unchecked : new CompletionException(error);
         } finally {
+            exit.run();
             synchronized (signals) {
                 working = false;
                 if (signalled && !endedInTime) {

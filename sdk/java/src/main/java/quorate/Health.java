@@ -15,7 +15,7 @@ public enum Health {
 
     static Health of(quorate.internal.v1.Health wire) {
         return switch (wire) {
-            case PASSING -> PASSING;
+            case HEALTH_UNSPECIFIED, PASSING -> PASSING;
             case WARNING -> WARNING;
             default -> CRITICAL;
         };

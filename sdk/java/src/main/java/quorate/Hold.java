@@ -42,6 +42,9 @@ final class Hold implements Core.Resource, Watches.Sink {
     /** The future for the user of a plain lease. It completes on a callback thread. */
     final CompletableFuture<QuorateException> lost = new CompletableFuture<>();
 
+    /** From the grant of a lock to its release or loss. It is set before {@link #begin}. */
+    volatile Trace span = Trace.NONE;
+
     private final Core core;
     private final String label;
     private final CompletableFuture<Void> released = new CompletableFuture<>();
@@ -143,6 +146,9 @@ final class Hold implements Core.Resource, Watches.Sink {
             loss = why;
             // The release itself deletes the key and the lease, so only its answer shows a loss.
             tell = !releasing;
+        }
+        if (tell) {
+            span.end(true);
         }
         core.loop.run(this::stop);
         ready.completeExceptionally(failure(why).thrown());
@@ -299,7 +305,7 @@ final class Hold implements Core.Resource, Watches.Sink {
             core.cleanUp(() -> revoke(leaseId), ttlMs);
             answered.complete(null);
         } else {
-            Core.when(revoke(leaseId).start().result, (answer, error) -> {
+            Core.when(revoke(leaseId).in(span).start().result, (answer, error) -> {
                 Failure failure = error == null ? null : Failure.of(error);
                 finish.accept(
                         failure == null
@@ -317,7 +323,7 @@ final class Hold implements Core.Resource, Watches.Sink {
                 .setAcquireId(key.terms().id())
                 .setToken(key.token())
                 .build();
-        var call = Call.idempotent(core, LockGrpc.getReleaseMethod(), request);
+        var call = Call.idempotent(core, LockGrpc.getReleaseMethod(), request).in(span);
         Core.when(call.start().result, (answer, error) -> {
             if (error != null) {
                 finish.accept(false, Failure.of(error));
@@ -332,6 +338,7 @@ final class Hold implements Core.Resource, Watches.Sink {
     }
 
     private void finishRelease(boolean gone, Failure failure) {
+        span.end(gone);
         core.loop.run(this::stop);
         String why = gone ? "it had ended before its release" : "it was released";
         synchronized (this) {

@@ -120,7 +120,8 @@ final class HttpTarget {
                 if (superseded.get() || result.isDone()) {
                     return;
                 }
-                if (Failure.unwrap(error) instanceof IOException && route.failed(Balancer.isUnsent(error))) {
+                if (Failure.unwrap(error) instanceof IOException cause
+                        && route.failed(Balancer.isUnsent(cause), cause)) {
                     attempt();
                 } else {
                     Core.settle(result, answer, error);

@@ -19,7 +19,7 @@ public final class Instance {
      *
      * @param service lower-case letters, digits, {@code -}, {@code _} and {@code .}
      * @param id unique within the service
-     * @param address an IP address or a host name
+     * @param address an IP address or a host name. {@code 0.0.0.0} and {@code ::} count as no address
      */
     public static Instance of(String service, String id, String address, int port) {
         return new Instance(quorate.internal.v1.Instance.newBuilder()
@@ -28,8 +28,12 @@ public final class Instance {
                 .setAddress(address)
                 .setPort(inRange(port, "the port"))
                 .setWeight(WEIGHT_DEFAULT)
-                .setHealth(Health.PASSING.wire())
                 .build());
+    }
+
+    /** Describes an instance whose address the registration finds, from the route to the cluster. */
+    public static Instance of(String service, String id, int port) {
+        return of(service, id, "", port);
     }
 
     /** Replaces the tags, by which callers can filter. */

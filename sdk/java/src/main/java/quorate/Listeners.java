@@ -11,6 +11,9 @@ import java.util.function.Supplier;
 
 /** Tells users of a value and its changes. The calls of one listener are in order, and do not delay other listeners. */
 final class Listeners<T> {
+    /** A listener that does not skip gets short states too. Beyond this many waiting values, it loses the oldest. */
+    static final int PENDING_MAX = 16;
+
     private final Loop loop;
 
     /** Gives null while there is nothing to tell. */
@@ -37,7 +40,7 @@ final class Listeners<T> {
         all.forEach(Listener::schedule);
     }
 
-    /** Completes when all calls that are scheduled now have returned. Only for listeners that skip no value. */
+    /** Completes when all calls that are scheduled now have returned. The future of an earlier call may never complete. */
     CompletableFuture<Void> drained() {
         return CompletableFuture.allOf(all.stream().map(Listener::drained).toArray(CompletableFuture<?>[]::new));
     }
@@ -53,6 +56,12 @@ final class Listeners<T> {
         private boolean running;
         private T last;
 
+        /** The future of {@link #drained}, and the number of calls that it still waits for. */
+        private CompletableFuture<Void> waiter;
+
+        private int awaited;
+        private boolean inCall;
+
         Listener(Consumer<? super T> action) {
             this.action = action;
         }
@@ -60,6 +69,9 @@ final class Listeners<T> {
         synchronized void schedule() {
             if (!skips) {
                 T value = present.get();
+                if (pending.size() == PENDING_MAX) {
+                    pending.remove();
+                }
                 pending.add(() -> value);
             } else if (pending.isEmpty()) {
                 pending.add(present);
@@ -71,19 +83,25 @@ final class Listeners<T> {
         }
 
         synchronized CompletableFuture<Void> drained() {
-            if (!running) {
-                return CompletableFuture.completedFuture(null);
+            awaited = pending.size() + (inCall ? 1 : 0);
+            waiter = awaited == 0 ? CompletableFuture.completedFuture(null) : new CompletableFuture<>();
+            return waiter;
+        }
+
+        private void returned() {
+            CompletableFuture<Void> reached;
+            synchronized (this) {
+                inCall = false;
+                reached = awaited > 0 && --awaited == 0 ? waiter : null;
             }
-            var reached = new CompletableFuture<Void>();
-            pending.add(() -> {
+            if (reached != null) {
                 reached.complete(null);
-                return null;
-            });
-            return reached;
+            }
         }
 
         private synchronized Supplier<T> next() {
             running = !pending.isEmpty();
+            inCall = running;
             return pending.poll();
         }
 
@@ -99,6 +117,7 @@ final class Listeners<T> {
                         Log.error("a listener has failed, and will be called again at the next change", error);
                     }
                 }
+                returned();
             }
         }
     }

@@ -98,7 +98,16 @@ public final class LockBuilder {
      * @throws LockBusyException if the limit of {@link #waitFor} is over
      */
     public Guard acquire() {
-        return claim().await(hold -> new Guard(core, hold));
+        return acquire(waitMs, true);
+    }
+
+    Guard acquire(long limitMs, boolean isInterruptible) {
+        return claim(limitMs).await(hold -> new Guard(core, hold), isInterruptible);
+    }
+
+    /** Returns the lock as a {@link java.util.concurrent.locks.Lock}. It ignores {@link #waitFor}, and belongs to a thread. */
+    public FencedLock asLock() {
+        return new FencedLock(core, this, template.getName().toStringUtf8());
     }
 
     /**
@@ -116,7 +125,7 @@ public final class LockBuilder {
 
     /** Like {@link #acquire}, without blocking. A cancel or a timeout of this future leaves the queue. */
     public CompletableFuture<Guard> acquireAsync() {
-        return claim().async(hold -> new Guard(core, hold));
+        return claim(waitMs).async(hold -> new Guard(core, hold));
     }
 
     /** Takes the lock only if it is free now. */
@@ -128,7 +137,7 @@ public final class LockBuilder {
         }
     }
 
-    private Claim<AcquireRequest, AcquireResponse> claim() {
+    private Claim<AcquireRequest, AcquireResponse> claim(long limitMs) {
         var request = template.toBuilder().setAcquireId(Core.randomId()).build();
         var release = ReleaseRequest.newBuilder()
                 .setName(request.getName())
@@ -146,6 +155,6 @@ public final class LockBuilder {
                         .build(),
                 grant -> grant,
                 () -> Call.idempotent(core, LockGrpc.getReleaseMethod(), release));
-        return new Claim<>(core, protocol, request.getTtlMs(), waitMs);
+        return new Claim<>(core, protocol, request.getTtlMs(), limitMs);
     }
 }

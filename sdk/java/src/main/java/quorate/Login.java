@@ -90,7 +90,7 @@ final class Login {
                     LoginRequest.newBuilder().setName(user).setPassword(secret).build();
         }
         return connection
-                .unary(AuthGrpc.getLoginMethod(), request, "", timeoutMs)
+                .unary(AuthGrpc.getLoginMethod(), request, Connection.headers(""), timeoutMs)
                 .handle((answer, error) -> {
                     if (error != null) {
                         throw loginFailed(Failure.of(error).with(Happened.NO)).thrown();

@@ -82,7 +82,7 @@ final class Loop {
     }
 
     void callback(Runnable task) {
-        callbacks.execute(task);
+        callbacks.execute(Trace.detached(task));
     }
 
     /** Ends the threads. A callback may call this too. */

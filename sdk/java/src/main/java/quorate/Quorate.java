@@ -1,6 +1,5 @@
 package quorate;
 
-import io.grpc.NameResolverProvider;
 import java.time.Duration;
 import java.util.List;
 import java.util.Map;
@@ -158,29 +157,29 @@ public final class Quorate extends Writes implements AutoCloseable {
         return new Election(core, Arguments.utf8(name), Claim.TTL_DEFAULT_MS, Claim.UNLIMITED);
     }
 
-    /** Like {@link #register(Instance, Duration)}, with a TTL of 15 s. */
+    /** Prepares a registration with checks, a health function or a drain. {@link RegistrationBuilder#register} makes it. */
+    public RegistrationBuilder registration(Instance instance) {
+        return new RegistrationBuilder(core, instance);
+    }
+
+    /** Like {@link RegistrationBuilder#register}, with the default options. */
     public Registration register(Instance instance) {
-        return register(instance, Duration.ofMillis(Registrar.TTL_DEFAULT_MS));
+        return registration(instance).register();
     }
 
-    /**
-     * Registers an instance, and keeps it registered. If a predecessor still has the id, this waits up to the TTL and 5 s
-     * for its end. If that one has the same address and port, this returns at once, and takes over when it ends.
-     *
-     * @param ttl how long the instance outlives a dead program, at least 1 s
-     */
+    /** Like {@link #register(Instance)}, with another {@link RegistrationBuilder#ttl}. */
     public Registration register(Instance instance, Duration ttl) {
-        return new Registrar(core, instance, Arguments.positiveMillis(ttl, "the TTL")).open(false);
+        return registration(instance).ttl(ttl).register();
     }
 
-    /** Like {@link #registerInBackground(Instance, Duration)}, with a TTL of 15 s. */
+    /** Like {@link RegistrationBuilder#registerInBackground}, with the default options. */
     public Registration registerInBackground(Instance instance) {
-        return registerInBackground(instance, Duration.ofMillis(Registrar.TTL_DEFAULT_MS));
+        return registration(instance).registerInBackground();
     }
 
-    /** Like {@link #register(Instance, Duration)}, but returns at once. It logs a refusal, and keeps trying. */
+    /** Like {@link #registerInBackground(Instance)}, with another {@link RegistrationBuilder#ttl}. */
     public Registration registerInBackground(Instance instance, Duration ttl) {
-        return new Registrar(core, instance, Arguments.positiveMillis(ttl, "the TTL")).open(true);
+        return registration(instance).ttl(ttl).registerInBackground();
     }
 
     /** Lists the names of all services, in order. */
@@ -206,18 +205,21 @@ public final class Quorate extends Writes implements AutoCloseable {
      * <pre>{@code
      * NameResolverRegistry.getDefaultRegistry().register(q.nameResolver());
      * }</pre>
+     *
+     * @param <P> {@code io.grpc.NameResolverProvider}. If the signature named it, mocks and Spring would need gRPC too
      */
-    public synchronized NameResolverProvider nameResolver() {
+    @SuppressWarnings({"unchecked", "TypeParameterUnusedInFormals"})
+    public synchronized <P> P nameResolver() {
         if (resolver == null) {
             resolver = ResolverProvider.create(core);
         }
-        return (NameResolverProvider) resolver;
+        return (P) resolver;
     }
 
     /**
-     * Stops jobs and waits, deregisters, and signals the holders of locks. It then waits up to {@link
-     * ClientBuilder#shutdownWait} for other threads to close their guards, and ends everything else. A lock whose thread
-     * still works is not released, and ends by its TTL. An outage adds a few seconds.
+     * Deregisters, waits for the longest drain, stops jobs and waits, and signals the holders of locks. It then waits
+     * up to {@link ClientBuilder#shutdownWait} for other threads to close their guards, and ends everything else. A lock
+     * whose thread still works is not released, and ends by its TTL. An outage adds a few seconds.
      */
     @Override
     public void close() {

@@ -15,6 +15,7 @@ import quorate.internal.v1.Leave;
 import quorate.internal.v1.RegisterInstance;
 import quorate.internal.v1.RegisterRequest;
 import quorate.internal.v1.RegisterResponse;
+import quorate.internal.v1.ReportHealthRequest;
 import quorate.internal.v1.ResolveRequest;
 
 /** The stream of a {@link Registration}. It runs on the loop, and has at most one unanswered message. */
@@ -28,7 +29,9 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
 
     final Listeners<State> listeners;
     private final long ttlMs;
+    private final long drainMs;
     private final String label;
+    private final HealthProbe probe;
     private final Loop.Timer next;
     private final Loop.Timer expiry;
     private final CompletableFuture<Void> registered = new CompletableFuture<>();
@@ -40,7 +43,14 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
 
     private final List<CompletableFuture<Void>> unanswered = new ArrayList<>();
     private volatile State state = State.REGISTERING;
-    private quorate.internal.v1.Instance instance;
+
+    /** It has the health that the program has reported. The result of the health function may be worse. */
+    private volatile quorate.internal.v1.Instance instance;
+
+    /** Null before the first result of the health function. */
+    private volatile HealthProbe.Result probed;
+
+    private volatile long drainUntilMs = Loop.NEVER_MS;
     private long leaseId = Core.randomId();
 
     /** The send time of the unanswered message, or null. */
@@ -49,6 +59,11 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
     /** The cluster may have the instance, or have this lease as the next in line for it. */
     private boolean mayExist;
 
+    /** The member does not have the newest result of the health function yet. */
+    private boolean outdated;
+
+    private boolean wasConfirmed;
+    private boolean findingAddress;
     private boolean hasPredecessor;
     private boolean leaving;
     private boolean comparing;
@@ -57,11 +72,15 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
     /** Another program has registered the same id, address and port. */
     private boolean standsBy;
 
-    Registrar(Core core, Instance instance, long ttlMs) {
+    Registrar(Core core, quorate.internal.v1.Instance instance, long ttlMs, long drainMs, HealthProbe.Plan plan) {
         super(core, DiscoveryGrpc.getRegisterMethod(), PAUSE_MAX_DEFAULT_MS);
-        this.instance = instance.wire;
+        boolean findsAddress = OwnAddress.isMissing(instance.getAddress());
+        this.instance = findsAddress ? instance.toBuilder().clearAddress().build() : instance;
+        this.drainMs = drainMs;
         this.ttlMs = ttlMs;
-        label = "the instance " + instance;
+        label = "the instance "
+                + (findsAddress ? instance.getService() + "/" + instance.getId() : new Instance(instance));
+        probe = new HealthProbe(core.loop, plan, label, this::probed);
         listeners = new Listeners<>(core.loop, () -> state, false);
         next = core.loop.timer();
         expiry = core.loop.timer();
@@ -71,12 +90,21 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
         if (inBackground) {
             registered.complete(null);
         }
-        Runnable begin = () -> {
+        core.open(this, probe::call, registered);
+        return new Registration(this);
+    }
+
+    /** The stream starts with the first result, so that an unhealthy instance never gets a call. */
+    private void probed(HealthProbe.Result result) {
+        boolean isFirst = probed == null;
+        probed = result;
+        outdated = true;
+        if (isFirst) {
             expiry.set(core.timeoutMs(), this::limitStart);
             start();
-        };
-        core.open(this, begin, registered);
-        return new Registration(this);
+        } else {
+            sendIfIdle();
+        }
     }
 
     private void limitStart() {
@@ -122,11 +150,40 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
         return state;
     }
 
+    String ownAddress() {
+        return instance.getAddress();
+    }
+
     /** Any thread may call this. */
-    void report(quorate.internal.v1.Health health, String note) {
+    void report(HealthProbe.Result reported) {
         if (closing.get()) {
             throw ENDED.exception();
         }
+        try {
+            answerTtlChecks(reported);
+        } finally {
+            // This comes last, because the health function may have a new result by now.
+            reportOnStream(reported.health().wire(), reported.note());
+        }
+    }
+
+    /** Only this call renews TTL checks. It names no lease, so a standby would change the instance of its holder. */
+    private void answerTtlChecks(HealthProbe.Result reported) {
+        boolean holds = state == State.REGISTERED || state == State.INTERRUPTED;
+        if (holds && instance.getChecksList().stream().anyMatch(check -> check.hasTtlMs())) {
+            HealthProbe.Result worse = reported.orWorse(probed);
+            var request = ReportHealthRequest.newBuilder()
+                    .setService(instance.getService())
+                    .setId(instance.getId())
+                    .setHealth(worse.health().wire())
+                    .setNote(worse.note())
+                    .build();
+            Call.idempotent(core, DiscoveryGrpc.getReportHealthMethod(), request)
+                    .await();
+        }
+    }
+
+    private void reportOnStream(quorate.internal.v1.Health health, String note) {
         var done = new CompletableFuture<Void>();
         core.track(done);
         core.loop.run(() -> {
@@ -141,9 +198,7 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
             if (standsBy && state == State.REGISTERING) {
                 done.complete(null);
             }
-            if (isOpen() && sent == null) {
-                sendInstance();
-            }
+            sendIfIdle();
         });
         Future<?> timer = core.loop.after(
                 core.timeoutMs(), () -> inDoubt(done, Failure.timedOut(core.timeoutMs(), lastFailure())));
@@ -160,16 +215,42 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
 
     @Override
     void opened(Connection connection) {
-        sendInstance();
+        if (!ownAddress().isEmpty()) {
+            sendInstance();
+        } else if (!findingAddress) {
+            findingAddress = true;
+            core.then(OwnAddress.find(core, connection.dialer.address()), this::foundAddress);
+        }
+    }
+
+    private void foundAddress(String address, Throwable error) {
+        findingAddress = false;
+        if (error == null) {
+            instance = instance.toBuilder().setAddress(address).build();
+            sendIfIdle();
+        } else if (isOpen()) {
+            fail(Failure.of(error).with(Failure.Nature.PASSING));
+        }
+    }
+
+    private void sendIfIdle() {
+        if (isOpen() && sent == null && !ownAddress().isEmpty()) {
+            sendInstance();
+        }
     }
 
     private void sendInstance() {
         mayExist = true;
+        outdated = false;
+        var own = instance.toBuilder();
+        if (probed.health().compareTo(Health.of(instance.getHealth())) > 0) {
+            own.setHealth(probed.health().wire()).setHealthNote(probed.note());
+        }
         unanswered.addAll(unsent);
         unanswered.removeIf(CompletableFuture::isDone);
         unsent.clear();
         var register = RegisterInstance.newBuilder()
-                .setInstance(instance)
+                .setInstance(own)
                 .setTtlMs(ttlMs)
                 .setLeaseId(leaseId)
                 .setStandby(true);
@@ -197,11 +278,12 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
         leaseId = answer.getLeaseId();
         expiry.set(Hold.sureForMs(ttlMs) - ageMs, () -> lose(lastFailure()));
         warned = false;
+        wasConfirmed = true;
         enter(State.REGISTERED);
         registered.complete(null);
         unanswered.forEach(report -> report.complete(null));
         unanswered.clear();
-        if (unsent.isEmpty()) {
+        if (unsent.isEmpty() && !outdated) {
             next.set(
                     ttlMs / 3 - ageMs,
                     () -> ask(RegisterRequest.newBuilder().setHeartbeat(Heartbeat.getDefaultInstance())));
@@ -262,7 +344,6 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
     public void shutDown() {
         if (!closing.getAndSet(true)) {
             core.track(ended);
-            core.forget(this);
             registered.completeExceptionally(Failure.CLOSED.thrown());
             core.loop.run(this::leave);
         }
@@ -270,16 +351,28 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
 
     void awaitEnd() {
         ended.exceptionally(clientClosed -> null).join();
+        Shutdown.sleepUntil(drainUntilMs);
+    }
+
+    /** Callers learn of the removal a moment later, and their requests must still find the port open. */
+    private void end() {
+        if (wasConfirmed) {
+            drainUntilMs = Loop.nowMs() + drainMs;
+            core.shutdown.drainUntil(drainUntilMs);
+        }
+        core.forget(this);
+        ended.complete(null);
     }
 
     /** The member handles a leave after all earlier messages, so none of them can register the instance again. */
     private void leave() {
         leaving = true;
+        probe.stop();
         expiry.cancel();
         unsent.forEach(report -> report.completeExceptionally(ENDED.thrown()));
         unanswered.forEach(report -> inDoubt(report, ENDED));
         enter(State.ENDED);
-        if (isOpen()) {
+        if (isOpen() && mayExist) {
             ask(RegisterRequest.newBuilder().setLeave(Leave.getDefaultInstance()));
         } else {
             deregister();
@@ -300,7 +393,7 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
         next.cancel();
         stop();
         if (!mayExist) {
-            ended.complete(null);
+            end();
             return;
         }
         var request = DeregisterRequest.newBuilder()
@@ -319,7 +412,7 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
                                 label, ttlMs, Failure.of(error).message());
                         core.cleanUp(() -> Call.idempotent(core, DiscoveryGrpc.getDeregisterMethod(), request), ttlMs);
                     }
-                    ended.complete(null);
+                    end();
                 });
     }
 }

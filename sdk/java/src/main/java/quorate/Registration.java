@@ -31,7 +31,12 @@ public final class Registration implements AutoCloseable {
         return registrar.state();
     }
 
-    /** Calls the listener with the present state, and with each later one. */
+    /** Returns the address of the instance. If the client finds it, it is empty until a member has answered. */
+    public String address() {
+        return registrar.ownAddress();
+    }
+
+    /** Calls the listener with the present state, and with each later one. A very slow listener misses older ones. */
     public void onState(Consumer<? super State> listener) {
         registrar.listeners.add(listener);
     }
@@ -43,7 +48,8 @@ public final class Registration implements AutoCloseable {
 
     /**
      * Changes the health of the instance, and waits until the cluster has it. After a timeout, the client still delivers
-     * the report once a member answers. A registration that stands by keeps the report for its own turn.
+     * the report once a member answers. A registration that stands by keeps the report for its own turn. A report
+     * also answers the TTL checks.
      *
      * @param note the reason for people, at most 1 024 bytes
      */
@@ -51,10 +57,13 @@ public final class Registration implements AutoCloseable {
         if (Arguments.utf8(note).size() > NOTE_BYTES_MAX) {
             throw Failure.invalid("the note has more than " + NOTE_BYTES_MAX + " bytes");
         }
-        registrar.report(health.wire(), note);
+        registrar.report(new HealthProbe.Result(health, note));
     }
 
-    /** Deregisters the instance, unless a successor has its id. If no member answers, it expires within its TTL. */
+    /**
+     * Deregisters the instance, unless a successor has its id. If no member answers, it expires within its TTL. Then this
+     * waits for the {@link RegistrationBuilder#drain}, unless the thread is interrupted. Stop the server afterwards.
+     */
     @Override
     public void close() {
         registrar.shutDown();

@@ -1,5 +1,6 @@
 package quorate;
 
+import java.util.Deque;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
@@ -14,6 +15,9 @@ final class Scopes {
             return new Scope(guard.hold.key.terms().name(), guard.thread);
         }
     }
+
+    /** The guards of {@link FencedLock}s. They stay after a loss, until their threads unlock. */
+    final Map<FencedLock.Holder, Deque<Guard>> locked = new ConcurrentHashMap<>();
 
     private final Map<Scope, List<Guard>> guards = new ConcurrentHashMap<>();
     private final AtomicBoolean warned = new AtomicBoolean();

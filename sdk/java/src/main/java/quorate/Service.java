@@ -133,7 +133,7 @@ public final class Service implements AutoCloseable {
                 try {
                     answer = attempt.send(route.instance());
                 } catch (IOException error) {
-                    if (!Thread.currentThread().isInterrupted() && route.failed(attempt.isUnsent(error))) {
+                    if (!Thread.currentThread().isInterrupted() && route.failed(attempt.isUnsent(error), error)) {
                         continue;
                     }
                     throw error;

@@ -16,6 +16,7 @@ import java.util.regex.Pattern;
  * @param addresses {@code host:port} of each member
  * @param tls null for plain text
  * @param cacheDir the folder for copies, or null
+ * @param identityFile the file with the keys for sealed values, or null
  * @param reader the name of configurations that have no name of their own
  * @param program the program of all readers, or empty
  */
@@ -25,6 +26,7 @@ record Settings(
         Tls tls,
         Login login,
         Path cacheDir,
+        Path identityFile,
         String reader,
         String program,
         Lifetime lifetime) {
@@ -59,6 +61,7 @@ record Settings(
                 secure ? Tls.of(values) : null,
                 Login.of(values),
                 path(values, "CACHE_DIR"),
+                path(values, "IDENTITY_FILE"),
                 values.containsKey("READER") ? values.get("READER") : Owner.READER,
                 Arguments.cut(values.getOrDefault("PROGRAM", ""), Reader.NAME_BYTES_MAX),
                 lifetime);
@@ -93,14 +96,16 @@ record Settings(
             throw Failure.invalid(wrong + "has a scheme other than http and https; write it as host:port");
         }
         try {
-            URI uri = new URI("//" + bare).parseServerAuthority();
-            if (uri.getHost() == null || !bare.equals(uri.getRawAuthority())) {
+            // URI refuses an underscore, which the names of containers have.
+            String checked = bare.replace('_', 'x');
+            URI uri = new URI("//" + checked).parseServerAuthority();
+            if (uri.getHost() == null || !checked.equals(uri.getRawAuthority())) {
                 throw Failure.invalid(wrong + "has more than a host and a port; write it as host:port");
             }
             if (uri.getPort() == 0 || uri.getPort() > 65_535) {
                 throw Failure.invalid(wrong + "has a port outside 1 to 65535");
             }
-            return uri.getHost() + ":" + (uri.getPort() < 0 ? PORT_DEFAULT : uri.getPort());
+            return bare.substring(0, uri.getHost().length()) + ":" + (uri.getPort() < 0 ? PORT_DEFAULT : uri.getPort());
         } catch (URISyntaxException malformed) {
             throw Failure.invalid(wrong + "is malformed (" + malformed.getReason()
                     + "); write it as host:port or [IPv6 address]:port");

@@ -5,9 +5,12 @@ import java.util.List;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicLong;
 
 /**
- * Ends a client in one order: stop jobs and waits, deregister, signal the holders, wait for them, release, disconnect.
+ * Ends a client in one order: deregister, drain, stop jobs and waits, signal the holders, wait for them, release,
+ * disconnect.
  *
  * <p>A lock is never released while another thread still works under it. It then ends by its TTL.
  */
@@ -18,9 +21,24 @@ final class Shutdown {
     private final Core core;
     private final Thread hook = new Thread(this::run, "quorate-exit");
     private final Set<Thread> closers = ConcurrentHashMap.newKeySet();
+    private final AtomicLong drainedAtMs = new AtomicLong(Loop.NEVER_MS);
 
     Shutdown(Core core) {
         this.core = core;
+    }
+
+    /** The client works until this time, also if another thread has closed the registration. */
+    void drainUntil(long untilMs) {
+        drainedAtMs.accumulateAndGet(untilMs, Math::max);
+    }
+
+    /** An interrupt ends the wait, and stays set. */
+    static void sleepUntil(long untilMs) {
+        try {
+            TimeUnit.MILLISECONDS.sleep(untilMs - Loop.nowMs());
+        } catch (InterruptedException interrupted) {
+            Thread.currentThread().interrupt();
+        }
     }
 
     void runAtExit() {
@@ -50,12 +68,13 @@ final class Shutdown {
 
     private void endResources() {
         long cleanUpMs = core.timeoutMs();
-        long beganMs = Loop.nowMs();
+        long spentMs = drain(cleanUpMs / 2);
+        long beganMs = Loop.nowMs() - spentMs;
         core.refuseResources();
         core.all(Core.Resource.class).stream()
                 .filter(each -> !each.servesHolders())
                 .forEach(Core.Resource::shutDown);
-        core.awaitTracked(cleanUpMs / 2);
+        core.awaitTracked(Math.max(0, cleanUpMs / 2 - spentMs));
         long leftMs = Math.max(cleanUpMs / 2, cleanUpMs - (Loop.nowMs() - beganMs));
 
         List<Hold> locks =
@@ -68,6 +87,19 @@ final class Shutdown {
         core.all(Core.Resource.class).forEach(Core.Resource::shutDown);
         core.awaitTracked(leftMs);
         core.disconnect();
+    }
+
+    /** The program still serves meanwhile, so it may still take locks. Returns the time that deregistering has taken. */
+    private long drain(long limitMs) {
+        long beganMs = Loop.nowMs();
+        List<Registrar> registrars = core.all(Registrar.class);
+        registrars.forEach(Registrar::shutDown);
+        if (!registrars.isEmpty()) {
+            core.awaitTracked(limitMs);
+        }
+        long spentMs = Loop.nowMs() - beganMs;
+        sleepUntil(drainedAtMs.get());
+        return spentMs;
     }
 
     private void awaitHolders(List<Hold> locks) {

@@ -66,6 +66,9 @@ record Tls(Path ca, Path certificate, Path key, String serverName) {
         if (text.contains("subject alternative") || text.contains("no name matching")) {
             return "the member's certificate is for another name; set QUORATE_SERVER_NAME";
         }
+        if (text.contains("illegal given domain name")) {
+            return "Java checks no certificate for a name with an underscore; set QUORATE_SERVER_NAME to another name";
+        }
         if (causes.stream().anyMatch(CertificateException.class::isInstance)) {
             return "the member's certificate is not trusted; set QUORATE_CA to the certificate of its CA";
         }

@@ -101,6 +101,7 @@ final class WeightedPolicy extends LoadBalancer {
                 CreateSubchannelArgs.newBuilder().setAddresses(address).build()));
         backend.subchannel.start(change -> {
             if (backends.get(address) == backend) {
+                log(address, backend, change);
                 changed(backend, change);
             }
         });
@@ -119,6 +120,21 @@ final class WeightedPolicy extends LoadBalancer {
                     .schedule(giveUp, OPENING_MS, TimeUnit.MILLISECONDS, helper.getScheduledExecutorService());
         }
         backend.subchannel.requestConnection();
+    }
+
+    private void log(EquivalentAddressGroup address, Backend backend, ConnectivityStateInfo change) {
+        String place = address.getAddresses().get(0).toString().replaceFirst("^[^/]*/", "");
+        if (change.getState() == TRANSIENT_FAILURE && backend.failure == null) {
+            Status status = change.getStatus();
+            String cause = status.getCause() == null
+                    ? status.getCode().name()
+                    : status.getCause().getClass().getSimpleName();
+            Log.warn(
+                    "stopped calling the instance of %s at %s: no connection (%s)",
+                    helper.getAuthority(), place, cause);
+        } else if (change.getState() == READY && backend.failure != null) {
+            Log.warn("calling the instance of %s at %s again", helper.getAuthority(), place);
+        }
     }
 
     private void changed(Backend backend, ConnectivityStateInfo change) {

@@ -5,6 +5,10 @@ import static org.junit.jupiter.api.Assertions.assertNotNull;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.io.IOException;
+import java.net.URI;
+import java.net.http.HttpClient;
+import java.net.http.HttpRequest;
+import java.net.http.HttpResponse.BodyHandlers;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -50,6 +54,43 @@ class ExamplesTest extends WithMember {
         assertEquals("2", q.get("/counter").orElseThrow().text());
     }
 
+    /** Connects by a name that only its file of hosts has. */
+    static final class Underscore {
+        public static void main(String[] arguments) throws IOException {
+            Path hosts = Files.writeString(Files.createTempFile("hosts", ""), "127.0.0.1 quorate_1\n");
+            hosts.toFile().deleteOnExit();
+            System.setProperty("jdk.net.hosts.file", hosts.toString());
+            String endpoint = System.getenv("QUORATE_ENDPOINTS").replaceFirst(".*:", "quorate_1:");
+            try (Quorate q = Quorate.builder().endpoints(endpoint).connect()) {
+                q.put("/underscore", "reached");
+            }
+        }
+    }
+
+    @Test
+    void theNameOfAMemberMayHaveAnUnderscore() throws IOException, InterruptedException {
+        finish(start(Underscore.class.getName()));
+        assertEquals("reached", q.get("/underscore").orElseThrow().text());
+    }
+
+    @Test
+    void theServerRegistersAndEndsInOrder() throws IOException, InterruptedException {
+        Process server = start("OrdersServer");
+        Service orders = q.service("orders");
+        await(1, () -> orders.instances().size());
+        var request = HttpRequest.newBuilder(
+                        URI.create("http://" + orders.pick().authority()))
+                .build();
+        assertEquals(
+                204,
+                HttpClient.newHttpClient()
+                        .send(request, BodyHandlers.discarding())
+                        .statusCode());
+        server.getOutputStream().close();
+        finish(server);
+        assertEquals(List.of(), q.range("/services/orders/"));
+    }
+
     @Test
     void theIndexerLeadsAgainAfterALoss() throws IOException {
         try (Watch<Changes> updates = q.watch("/index/updated").open()) {
@@ -65,7 +106,13 @@ class ExamplesTest extends WithMember {
     @Test
     void theReadmeShowsTheTestedCode() throws IOException {
         String readme = Files.readString(Path.of("README.md"));
-        for (var section : Map.of("### A leader", "Indexer", "### A daily job", "DailyReport")
+        for (var section : Map.of(
+                        "### Register a server",
+                        "OrdersServer",
+                        "### A leader",
+                        "Indexer",
+                        "### A daily job",
+                        "DailyReport")
                 .entrySet()) {
             String block = readme.substring(readme.indexOf(section.getKey())).split("```(java)?", 3)[1];
             String source = Files.readString(Path.of("examples", section.getValue() + ".java"));

@@ -16,7 +16,7 @@ class FieldsTest {
                 .getKvBuilder()
                 .setKey(Arguments.utf8(key))
                 .setValue(Arguments.utf8(text)));
-        return new Fields(path, Tree.of(state.build()));
+        return new Fields(path, Tree.of(state.build()), false, new Seals(null));
     }
 
     @Test

@@ -49,7 +49,7 @@ class HttpTest extends WithMember {
     /** The first port is in the preferred zone. */
     private Service service(String name, int... ports) {
         for (int at = 0; at < ports.length; at++) {
-            q.register(Instance.of(name, "i" + at, "localhost", ports[at]).withZone("z" + at), LONG);
+            register(Instance.of(name, "i" + at, "localhost", ports[at]).withZone("z" + at));
         }
         return q.service(ServiceQuery.of(name).preferZone("z0"));
     }
@@ -102,6 +102,20 @@ class HttpTest extends WithMember {
         HttpClient client = ServiceHttp.client(base, service("secure", port), service("other", port));
         assertThrows(IOException.class, () -> send(client, to("https://other/")));
         assertEquals(List.of(200), send(client, to("https://secure/")));
+    }
+
+    @Test
+    void aBreakerLogsOnceWhenItOpensAndOnceWhenItCloses() throws IOException, InterruptedException {
+        Service service = service("logged", 1, 2);
+        assertEquals("i1", service.call(false, failingNear(new ConnectException("http://user:s3cret@host"))));
+        Instance near = service.instances().get(0);
+        service.reportFailure(near);
+        service.reportSuccess(near);
+        service.reportSuccess(near);
+        assertEquals(1, warnings("stopped calling the instance logged/i0 at localhost:1: no connection"));
+        assertEquals(1, warnings("calling the instance logged/i0 again"));
+        assertEquals(2, warnings("calling the instance"));
+        assertEquals(0, warnings("s3cret"));
     }
 
     private static Service.Attempt<String> failingNear(IOException error) {

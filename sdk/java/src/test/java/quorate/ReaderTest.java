@@ -9,6 +9,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.api.Test;
 import quorate.internal.v1.Event;
 import quorate.internal.v1.Header;
@@ -98,14 +99,18 @@ class ReaderTest extends WithMember {
     @Test
     void anExceptionOfAListenerRefusesTheCandidate() throws InterruptedException {
         playTheMember();
+        var seen = new CompletableFuture<Void>();
         config.onChange(change -> {
             if (change.value() == 2) {
+                seen.join();
                 throw new IllegalStateException("s3cret");
             }
         });
         respond(offer(7, "2"));
+        assertEquals(2, values.take());
+        seen.complete(null);
         assertEquals("a listener has thrown java.lang.IllegalStateException", faultOf(7));
-        assertEquals(List.of(2, 1), List.of(values.take(), values.take()));
+        assertEquals(1, values.take());
         assertFalse(config.isCandidate());
     }
 
@@ -118,6 +123,7 @@ class ReaderTest extends WithMember {
         config.refuse("no pool");
         config.refuse("a second reason");
         assertEquals(1, config.get());
+        assertEquals(List.of(2, 1), List.of(values.take(), values.take()));
         assertEquals("no pool", faultOf(7));
         respond(offer(7, "2").setValidMs(1));
         assertEquals("", faultOf(0));
@@ -127,9 +133,54 @@ class ReaderTest extends WithMember {
 
         respond(offer(8, "3"));
         assertEquals("", faultOf(8));
-        assertEquals(List.of(2, 1, 3), List.of(values.take(), values.take(), values.take()));
+        assertEquals(3, values.take());
         config.refuse("");
         assertEquals("the program has given no reason", faultOf(8));
+    }
+
+    @Test
+    void aSlowListenerSkipsToTheNewestValueAndGetsAllItsKeys() throws InterruptedException {
+        playTheMember();
+        var gate = new CompletableFuture<Void>();
+        var changes = new LinkedBlockingQueue<Config.Change<Integer>>();
+        config.onChange(change -> {
+            changes.add(change);
+            gate.join();
+        });
+        assertEquals(1, changes.take().value());
+        q.put("/late/other", "x");
+        for (int size = 2; size <= 5; size++) {
+            q.put("/late/size", "" + size);
+            await(size, config::get);
+        }
+        respond(offer(7, "6"));
+        await(6, config::get);
+        assertEquals(0, state().getCandidateId());
+        gate.complete(null);
+        assertEquals("", faultOf(7));
+        Config.Change<Integer> newest = changes.take();
+        assertEquals(6, newest.value());
+        assertEquals(List.of("/late/other", "/late/size"), newest.keys());
+        assertEquals(0, changes.size());
+        q.delete("/late/other");
+    }
+
+    @Test
+    void aHangingListenerOfStatesKeepsOnlyTheNewest() throws InterruptedException {
+        var state = new AtomicInteger();
+        var gate = new CompletableFuture<Void>();
+        var listeners = new Listeners<>(q.core.loop, state::get, false);
+        listeners.add(value -> {
+            values.add(value);
+            gate.join();
+        });
+        assertEquals(0, values.take());
+        while (state.get() < 1000) {
+            state.incrementAndGet();
+            listeners.changed();
+        }
+        gate.complete(null);
+        assertEquals(1001 - Listeners.PENDING_MAX, values.take());
     }
 
     /** Opens a configuration with the size 1, and stops its stream. */

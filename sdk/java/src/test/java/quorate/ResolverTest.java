@@ -60,7 +60,7 @@ class ResolverTest extends WithMember {
                 .build()
                 .start();
         servers.add(server);
-        return q.register(Instance.of("orders", id, address, server.getPort()).withTags(tag), LONG);
+        return register(Instance.of("orders", id, address, server.getPort()).withTags(tag));
     }
 
     private ManagedChannel channel(String target) {

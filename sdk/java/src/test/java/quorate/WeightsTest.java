@@ -137,7 +137,8 @@ class WeightsTest extends WithMember {
     void aChannelObeysTheWeights() throws Exception {
         Server stable = serve("stable");
         Server canary = serve("canary");
-        putWeight("weighted/stable", stable.getPort(), 990);
+        int stablePort = stable.getPort();
+        putWeight("weighted/stable", stablePort, 990);
         putWeight("weighted/canary", canary.getPort(), 10);
         ManagedChannel channel = open(to("weighted"));
         assertShares(channel, Map.of("stable", 99, "canary", 1));
@@ -153,6 +154,7 @@ class WeightsTest extends WithMember {
         // The instances stay registered, but have no ready connection.
         stable.shutdownNow().awaitTermination();
         assertShares(channel, Map.of("canary", 100));
+        await(1L, () -> warnings("stopped calling the instance of weighted at 127.0.0.1:" + stablePort + ":"));
         canary.shutdownNow().awaitTermination();
         var error = assertThrows(StatusRuntimeException.class, () -> call(channel));
         assertEquals(Status.Code.UNAVAILABLE, error.getStatus().getCode());

@@ -3,6 +3,7 @@ package quorate;
 import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.function.Supplier;
 import java.util.logging.Level;
 import java.util.logging.Logger;
 import org.junit.jupiter.api.AfterAll;
@@ -26,6 +27,17 @@ abstract class WithMember {
     /** Counts the library's warnings of this test that contain the text. */
     long warnings(String text) {
         return warnings.stream().filter(line -> line.contains(text)).count();
+    }
+
+    Registration register(Instance instance) {
+        return q.registration(instance).ttl(LONG).drain(Duration.ZERO).register();
+    }
+
+    /** Waits for a state that has no signal. The timeout of the test ends a wait in vain. */
+    static void await(Object expected, Supplier<?> actual) throws InterruptedException {
+        while (!expected.equals(actual.get())) {
+            Thread.sleep(5);
+        }
     }
 
     @BeforeAll

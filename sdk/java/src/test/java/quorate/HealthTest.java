@@ -1,0 +1,109 @@
+package quorate;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import java.time.Duration;
+import java.util.List;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.atomic.AtomicInteger;
+import org.junit.jupiter.api.Test;
+import quorate.internal.v1.DiscoveryGrpc;
+import quorate.internal.v1.ResolveRequest;
+
+/** The conformance suite has the usual course of a health function, and of a drain. */
+class HealthTest extends WithMember {
+    private RegistrationBuilder registration(String service) {
+        return q.registration(Instance.of(service, "a", "127.0.0.1", 1))
+                .ttl(LONG)
+                .drain(Duration.ZERO)
+                .healthInterval(Duration.ofMillis(10))
+                .healthTimeout(LONG);
+    }
+
+    private quorate.internal.v1.Instance stored(String service) {
+        var request = ResolveRequest.newBuilder().setService(service).setWorst(quorate.internal.v1.Health.MAINTENANCE);
+        return Call.read(q.core, DiscoveryGrpc.getResolveMethod(), request.build())
+                .await()
+                .getInstances(0);
+    }
+
+    private Health health(String service) {
+        return Health.of(stored(service).getHealth());
+    }
+
+    @Test
+    void theWorseOfTheFunctionAndTheReportCounts() throws InterruptedException {
+        var works = new AtomicBoolean();
+        Registration me = registration("worse")
+                .healthyIf(() -> {
+                    if (!works.get()) {
+                        throw new IllegalStateException("s3cret");
+                    }
+                    return true;
+                })
+                .register();
+        me.report(Health.PASSING);
+        assertEquals(Health.CRITICAL, health("worse"));
+        assertEquals(
+                "the health function has thrown java.lang.IllegalStateException",
+                stored("worse").getHealthNote());
+        me.report(Health.WARNING, "busy");
+        works.set(true);
+        await(Health.WARNING, () -> health("worse"));
+        assertEquals(1, warnings("s3cret"));
+    }
+
+    @Test
+    void aFunctionThatIgnoresInterruptsRunsOnceAndDelaysNoClose() {
+        var calls = new AtomicInteger();
+        var gate = new CompletableFuture<Health>();
+        Registration me = registration("hung")
+                .health(() -> {
+                    calls.incrementAndGet();
+                    return gate.join();
+                })
+                .healthTimeout(Duration.ofMillis(200))
+                .register();
+        assertEquals(
+                "the health function has not returned within 200ms",
+                stored("hung").getHealthNote());
+        me.close();
+        q.close();
+        assertTrue(calls.get() <= 1);
+        gate.complete(null);
+    }
+
+    @Test
+    void aReportAnswersATtlCheck() throws InterruptedException {
+        Registration me = registration("ttl").checks(HealthCheck.ttl(LONG)).register();
+        assertEquals(Health.CRITICAL, health("ttl"));
+        me.report(Health.PASSING);
+        await(Health.PASSING, () -> health("ttl"));
+    }
+
+    @Test
+    void anUnspecifiedAddressIsFound() {
+        for (String address : List.of("", "0.0.0.0", "::", "[::]")) {
+            try (Registration me = register(Instance.of("found", "a", address, 1))) {
+                assertEquals("127.0.0.1", me.address());
+                assertEquals("127.0.0.1", stored("found").getAddress());
+            }
+        }
+        assertFalse(OwnAddress.isMissing("10.0.0.0"));
+    }
+
+    @Test
+    void theClientStillWorksWhileItDrains() throws InterruptedException {
+        registration("drained").drain(LONG).register();
+        var closing = new Thread(q::close);
+        closing.start();
+        await(List.of(), () -> q.range("/services/drained/"));
+        await(Thread.State.TIMED_WAITING, closing::getState);
+        q.lock("/drained").call(guard -> guard.put("/drained-write", "1"));
+        closing.interrupt();
+        closing.join();
+    }
+}
