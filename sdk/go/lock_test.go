@@ -148,3 +148,12 @@ func TestWaitingCallsOfOneOwnerJoin(t *testing.T) {
 	rival.Close()
 	wantEqual(t, "the tokens", <-tokens, <-tokens)
 }
+
+func TestRefusedLockNamesItsHolder(t *testing.T) {
+	t.Parallel()
+	ctx, q := connect(t)
+	must(q.Lock(ctx, "/named", quorate.Owner("the nightly backup"), quorate.TTL(patience)))
+	for _, wait := range []time.Duration{0, 50 * time.Millisecond} {
+		wantText(t, wantError(t, errorOf(q.Lock(ctx, "/named", quorate.Wait(wait))), quorate.ErrLockBusy), "the nightly backup")
+	}
+}
