@@ -11,6 +11,7 @@ import { APPLICATION_OPS, closeHelpers, finishWorks, forgetDispatcher, OutsideEr
 import type { Emit, Fields, Handle, Ops, Request, WireOperation } from "./protocol.js";
 import { handles, open, q, session, unhex, valueOf } from "./protocol.js";
 import { REGISTRATION_OPS } from "./registration-ops.js";
+import { inRemoteSpan, spans, startTracing } from "./spans.js";
 import { usage } from "./usage.js";
 
 const TARGETS = {
@@ -85,7 +86,9 @@ async function disconnect(): Promise<void> {
 const OPS: Ops = {
   ...APPLICATION_OPS,
   ...REGISTRATION_OPS,
+  spans: () => ({ spans: spans() }),
   async connect(request) {
+    if (request.traced) await startTracing();
     session.client = await connect({ timeoutMs: request.timeout_ms, shutdownWaitMs: request.shutdown_wait_ms });
     return {};
   },
@@ -222,7 +225,7 @@ async function serve(request: Request): Promise<void> {
   try {
     const op = OPS[request.op];
     if (!op) throw new Error(`there is no op ${request.op}`);
-    answer = await op(request);
+    answer = await inRemoteSpan(request.traceparent, () => op(request));
   } catch (error) {
     if (error instanceof QuorateError && error.writeId) writeIds.set(id, error.writeId);
     return write(error === CANCELLED ? { id, cancelled: true } : { id, error: errorOf(error) });

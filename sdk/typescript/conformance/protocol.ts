@@ -70,6 +70,8 @@ export interface Request {
   steered?: boolean;
   fenced?: boolean;
   hide?: boolean;
+  traced?: boolean;
+  traceparent?: string;
 }
 
 export type Fields = Record<string, unknown>;

@@ -22,6 +22,7 @@ import { CAMPAIGN, checkOptions } from "./options.js";
 import { currentScopes } from "./scope.js";
 import { Share } from "./share.js";
 import { deferred, Instant, onAbort, Timer, within } from "./time.js";
+import { startSpan } from "./tracing.js";
 import type { Bytes, CallOptions } from "./types.js";
 import type { WatchHub } from "./watch-hub.js";
 
@@ -137,8 +138,10 @@ export class Claims {
         })),
       withdraw: (call) => cluster.call(Lock.method.release, CLEAN_UP, call, () => ({ name, acquireId: id })),
     };
-    const acquire = async (waitMs = options.waitMs): Promise<Share> =>
-      new Share({ ...(await this.#acquire({ ...options, waitMs }, claim)), name, id, mode, owner });
+    const acquire = async (waitMs = options.waitMs): Promise<Share> => {
+      const hold = await traced(textOf(name), () => this.#acquire({ ...options, waitMs }, claim));
+      return new Share({ ...hold, name, id, mode, owner });
+    };
     return options.reentrant && owner !== "" ? this.#joinOwner(name, mode, options, acquire) : acquire();
   }
 
@@ -273,6 +276,20 @@ export class Claims {
 /** @internal Only people read this name. It joins no reentrant hold. */
 export function defaultOwner(): string {
   return `${textOf(Buffer.from(hostname()).subarray(0, HOST_BYTES_MAX))}:${process.pid}`;
+}
+
+/** Makes the wait a span, and starts that of the hold beside it. */
+async function traced<H extends Pick<Hold, "tenure" | "token">>(name: string, acquire: () => Promise<H>): Promise<H> {
+  const attributes = { "quorate.lock.name": name };
+  const wait = startSpan("quorate.lock.wait", attributes);
+  const hold = await wait.run(acquire).catch((error: unknown) => {
+    wait.end(true);
+    throw error;
+  });
+  wait.end(false);
+  hold.tenure.span = startSpan("quorate.lock.hold", { ...attributes, "quorate.lock.token": String(hold.token) });
+  if (hold.tenure.signal.aborted) hold.tenure.span.end(true);
+  return hold;
 }
 
 function waitOf({ waitMs = Infinity }: CampaignOptions): number {

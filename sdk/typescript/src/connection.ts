@@ -22,6 +22,7 @@ import type { Login } from "./login.js";
 import { authorityOf } from "./settings.js";
 import { deferred, ignore, onAbort, pause, PROGRESS_BYTES, TIMER_MAX_MS, Watchdog } from "./time.js";
 import type { Tls } from "./tls.js";
+import { traceparent, untraced } from "./tracing.js";
 import { Transport } from "./transport.js";
 import type { WriteIds } from "./write-ids.js";
 
@@ -117,7 +118,7 @@ export class Connection {
   /** Checks the member and logs in, and returns the token. Concurrent callers share both requests. */
   async prepare(needsLogIndex = false): Promise<string> {
     if (!this.#checked || needsLogIndex)
-      await (this.#status ??= this.#check().finally(() => (this.#status = undefined)));
+      await (this.#status ??= untraced(() => this.#check()).finally(() => (this.#status = undefined)));
     const { login } = this.#context;
     const logIn = (): Promise<string> =>
       login
@@ -125,7 +126,7 @@ export class Connection {
           this.unary(Auth.method.login, encode(Auth.method.login.input, request), undefined, LOGIN_MS),
         )
         .finally(() => (this.#loggingIn = undefined));
-    return login.token() ?? (this.#loggingIn ??= logIn());
+    return login.token() ?? (this.#loggingIn ??= untraced(logIn));
   }
 
   /**
@@ -237,7 +238,8 @@ export class Connection {
 
   /** Watches for silence until the returned function is called. */
   monitor(): () => void {
-    if (this.#slowCalls++ === 0) void this.#monitorMember((this.#monitor = new AbortController()).signal);
+    if (this.#slowCalls++ === 0)
+      void untraced(() => this.#monitorMember((this.#monitor = new AbortController()).signal));
     return () => {
       if (--this.#slowCalls === 0) this.#monitor?.abort();
     };
@@ -384,5 +386,8 @@ function pathOf(method: DescMethod): string {
 function metadataOf(token: string | undefined): Metadata {
   const metadata = new Metadata();
   if (token) metadata.set("authorization", `Bearer ${token}`);
+  // The instrumentation of grpc-js replaces this header with that of its own span.
+  const parent = traceparent();
+  if (parent) metadata.set("traceparent", parent);
   return metadata;
 }

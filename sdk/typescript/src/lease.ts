@@ -3,11 +3,12 @@
 import { millisecondsOf } from "./arguments.js";
 import type { Cluster } from "./cluster.js";
 import { WRITE } from "./cluster.js";
-import { newError, QuorateError } from "./errors.js";
+import { LockLostError, newError, QuorateError } from "./errors.js";
 import { Lease as LeaseService } from "./gen/quorate/v1/lease_pb.js";
 import type { Keeper, KeptLease, LeaseIds } from "./keeper.js";
 import { checkOptions, WRITE_CALL } from "./options.js";
 import { deferred, ignore, Instant } from "./time.js";
+import { NO_SPAN, type Span } from "./tracing.js";
 import type { WriteOptions } from "./types.js";
 
 /** @internal The life of a lease in the hands of a caller: its loss, its signal and its end. */
@@ -16,6 +17,8 @@ export class Tenure {
   /** The unreleased guards of a lock, and the works that run under it. */
   guards = 0;
   works = 0;
+  /** The span of a lock's hold. It ends with the loss, or after the answer to the release. */
+  span: Span = NO_SPAN;
   readonly #cluster: Cluster;
   readonly #label: string;
   readonly #reason: "LOCK_LOST" | "LEASE_NOT_FOUND";
@@ -33,6 +36,7 @@ export class Tenure {
     // A loss does not revoke the lease, because the holder needs the rest of the TTL to stop its work.
     kept.onLost = (why) => {
       this.#disown();
+      this.span.end(true);
       this.#ended.abort(this.lost(why));
     };
     if (kept.ended !== undefined) kept.onLost(kept.ended);
@@ -53,7 +57,7 @@ export class Tenure {
     this.kept.check();
     const ids = this.kept.ended === undefined ? this.kept.ids : { leaseId: this.kept.id };
     this.kept.lose(why);
-    void this.#cluster.track(revoke(this.#cluster, ids));
+    void this.#cluster.track(this.span.run(() => revoke(this.#cluster, ids)));
   }
 
   /** Revokes the lease once. Rejects if it was lost before. */
@@ -90,9 +94,15 @@ export class Tenure {
     this.#disown();
     this.kept.stop("it was released");
     this.#ended.abort(this.released());
-    const deleted = await revoke(this.#cluster, this.kept.ids);
-    if (deleted === undefined) throw this.lost("it has expired or was revoked");
-    if (deleted === 0n && this.#reason === "LOCK_LOST") throw this.lost(KEY_DELETED);
+    try {
+      const deleted = await this.span.run(() => revoke(this.#cluster, this.kept.ids));
+      if (deleted === undefined) throw this.lost("it has expired or was revoked");
+      if (deleted === 0n && this.#reason === "LOCK_LOST") throw this.lost(KEY_DELETED);
+    } catch (error) {
+      this.span.end(error instanceof LockLostError);
+      throw error;
+    }
+    this.span.end(false);
   }
 
   released(): QuorateError {

@@ -7,6 +7,7 @@ import type { Connection, Method, OpenStream } from "./connection.js";
 import { messageOf } from "./errors.js";
 import { Fault, timedOut } from "./fault.js";
 import { backoffMs, ignore, pause, PROGRESS_BYTES, Watchdog, within } from "./time.js";
+import { untraced } from "./tracing.js";
 import type { CallOptions } from "./types.js";
 
 /** A member that has not answered a request of a stream for this time is left. */
@@ -57,7 +58,7 @@ export class MemberStream<I extends DescMessage, O extends DescMessage> {
     this.#owner = owner;
     // The owner gets no call before it has stored this stream.
     const run = (): Promise<void> => (owner.follows ? this.#follow(owner.follows) : this.#run());
-    queueMicrotask(() => void run().catch((error: unknown) => cluster.report(error)));
+    queueMicrotask(() => void untraced(run).catch((error: unknown) => cluster.report(error)));
   }
 
   get isOpen(): boolean {

@@ -8,6 +8,7 @@ import type { Cluster } from "./cluster.js";
 import { QuorateError } from "./errors.js";
 import { Cluster as ClusterService } from "./gen/quorate/v1/cluster_pb.js";
 import { Listeners } from "./inbox.js";
+import { untraced } from "./tracing.js";
 import type { ClientState } from "./types.js";
 
 /** Failures for this long are an outage. An election or a move to another member takes less. */
@@ -58,7 +59,8 @@ export class Reachability {
   }
 
   #probeLater(): void {
-    if (this.isInDoubt && !this.#closed) this.#timer ??= setTimeout(() => void this.#probe(), PROBE_PAUSE_MS).unref();
+    if (this.isInDoubt && !this.#closed)
+      this.#timer ??= setTimeout(() => void untraced(() => this.#probe()), PROBE_PAUSE_MS).unref();
   }
 
   async #probe(): Promise<void> {

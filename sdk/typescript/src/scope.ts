@@ -6,6 +6,7 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 
 import type { Hold } from "./guard.js";
+import { outsideTraces } from "./tracing.js";
 
 export interface RunningWork {
   readonly hold: Hold;
@@ -29,7 +30,7 @@ export function inScope<T>(scope: Scope, work: () => T): T {
   return storage.run([...enclosing, scope], work);
 }
 
-/** Listeners and background jobs are tasks of their own, even if a work has started them. */
+/** Listeners and background jobs are tasks of their own, even if a work or a span has started them. */
 export function outsideScopes<T>(task: () => T): T {
-  return storage.getStore() ? storage.run([], task) : task();
+  return outsideTraces(() => (storage.getStore() ? storage.run([], task) : task()));
 }

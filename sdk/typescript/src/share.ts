@@ -82,7 +82,7 @@ export class Share {
     try {
       cluster.stopping.throwIfAborted();
       this.check();
-      result = await inScope(scope, work);
+      result = await tenure.span.run(() => inScope(scope, work));
     } catch (error) {
       const isLoss = this.isAbort(error);
       await leave().catch(ignore);

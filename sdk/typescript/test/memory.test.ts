@@ -5,6 +5,7 @@ import { getEventListeners } from "node:events";
 import { test } from "node:test";
 
 import { usage } from "../conformance/usage.js";
+import { Inbox } from "../src/inbox.js";
 import { deferred } from "../src/time.js";
 import { q } from "./shared.js";
 
@@ -44,4 +45,17 @@ test("calls that give up behind the wait of their owner leave nothing", async ()
   assert.ok(late - early < 500_000, `the heap has grown by ${late - early} bytes`);
   stop.abort();
   await waiting;
+});
+
+test("a slow listener of a configuration skips to the newest value, and gets all keys that differ", async () => {
+  await q.put("/skipped/a", "0");
+  using config = await q.config("/skipped", (input) => input);
+  const [calls, slow] = [new Inbox<[unknown, readonly string[]]>(), deferred()];
+  config.onChange((value, { keys }) => (calls.push([value, keys]), slow.promise));
+  await calls.next();
+  for (const key of ["b", "c", "a"]) await q.put(`/skipped/${key}`, "1");
+  const { revision } = await q.delete("/skipped/c");
+  await new Promise((resolve) => config.onChange((_, change) => change.revision >= revision && resolve(undefined)));
+  slow.resolve();
+  assert.deepEqual((await calls.next()).value, [{ a: "1", b: "1" }, ["/skipped/a", "/skipped/b"]]);
 });
