@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 import quorate
+from greeters import Fleet
 from support import HOME, PATIENCE, eventually
 
 pytestmark = pytest.mark.usefixtures("quorate_member")
@@ -41,6 +42,31 @@ def test_fork() -> None:
 
 def test_a_holder_that_forks_often_keeps_its_lock() -> None:
     assert output_of(start(HOME / "tests/spawning.py")) == "done\n"
+
+
+def test_a_fork_after_a_call_by_name(quorate_client: quorate.Client) -> None:
+    code = """
+import os, quorate, sys, traceback
+sys.path.append(sys.argv[1])
+from support import eventually
+
+def polls():
+    return any("_poll_connectivity" in str(traceback.extract_stack(each)) for each in sys._current_frames().values())
+
+quorate._grpc.plain._POLL_S = 1.5  # for a busy machine
+q = quorate.connect(timeout=60)
+hello = q.grpc_channel("greeter").unary_unary("/test.Greeter/Hello")
+os.register_at_fork(after_in_parent=lambda: print(polls()))
+hello(b"x")
+eventually(polls)
+if not (child := os.fork()):
+    q.get("/a")
+    os._exit(0)
+print(os.waitpid(child, 0)[1], hello(b"x").decode())
+"""
+    with Fleet(quorate_client) as fleet:
+        fleet.add("a")
+        assert output_of(start("-W", "ignore::DeprecationWarning", "-c", code, HOME / "tests")) == "False\n0 a:x\n"
 
 
 def test_a_normal_exit_closes_the_client(quorate_client: quorate.Client) -> None:

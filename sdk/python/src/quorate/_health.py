@@ -86,6 +86,7 @@ class HealthFunction:
         self._loop = None if io.blocks else asyncio.get_running_loop()
         self._calls: queue.SimpleQueue[Job[object] | None] = queue.SimpleQueue()
         self._has_thread = False
+        self._cancelled: Job[object] | None = None
 
     async def follow(self, label: str, took: Callable[[Health, str], None], returned: Callable[[], None]) -> None:
         """Runs on the client's loop until it is cancelled. `took` gets the first result, and each changed one."""
@@ -116,6 +117,7 @@ class HealthFunction:
 
     def _cancel(self, call: Job[object]) -> None:
         if self._loop and not call.done():
+            self._cancelled = call
             post(self._loop, lambda: call.task and call.task.cancel())
 
     def _begin(self, call: Job[object]) -> None:
@@ -163,6 +165,9 @@ class HealthFunction:
         def start() -> None:
             call.task = start_task(main())
             call.task.add_done_callback(ended)
+            # A plain function may return its coroutine after the timeout.
+            if self._cancelled is call:
+                post(call.task.get_loop(), call.task.cancel)
 
         assert self._loop
         post(self._loop, start)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import contextvars
 import functools
+import math
 import sys
 import threading
 import time
@@ -42,30 +43,58 @@ class _Link(Link):
             grpc.secure_channel(target, credentials, options) if credentials else grpc.insecure_channel(target, options)
         )
         self._state, self._signal = State.IDLE, Signal()
+        self._lock, self._was_ready = threading.RLock(), False
+        # It is None while the link is subscribed.
+        self._unsubscribed_at: float | None = -math.inf
         _gevent.grow_pool(1)
-        self.channel.subscribe(self._changed, try_to_connect=True)
 
     def _changed(self, state: State) -> None:
-        if self._state is not State.SHUTDOWN:
-            self._state = state
-            self.has_connected |= state is State.READY
-            self._signal.notify()
+        with self._lock:
+            if self._unsubscribed_at is None:
+                self._state = state
+                self._was_ready |= state is State.READY
+        self._signal.notify()
 
     def state(self, *, connect: bool = False) -> State:
+        if connect and self._unsubscribed_at is not None:
+            with gate, self._lock:
+                if self._unsubscribed_at is not None and self._state is not State.SHUTDOWN:
+                    self._unsubscribed_at = None
+                    gate.closers.add(self._before_fork)
+                    self.channel.subscribe(self._changed, try_to_connect=True)
         return self._state
+
+    def is_broken(self) -> bool:
+        # `has_connected` may be ahead of the late state, which would look like a drop.
+        with self._lock:
+            has_dropped = self._was_ready and self._state is not State.READY
+            return has_dropped or self._state in (State.TRANSIENT_FAILURE, State.SHUTDOWN)
+
+    def unsubscribe(self, state: State = State.SHUTDOWN) -> float:
+        """Returns the seconds since the end of the subscription."""
+        with self._lock:
+            if self._unsubscribed_at is None:
+                self.channel.unsubscribe(self._changed)
+                self._unsubscribed_at = time.monotonic()
+            if self._state is not State.SHUTDOWN:
+                self._was_ready, self._state = False, state
+            elapsed = time.monotonic() - self._unsubscribed_at
+        self._signal.notify()
+        return elapsed
+
+    def _before_fork(self) -> None:
+        """The gate repeats this until the polling thread has left gRPC. The connection and its calls go on."""
+        if self.unsubscribe(State.IDLE) >= _POLL_S:
+            gate.closers.discard(self._before_fork)
 
     async def wait_for_change(self, state: State, seconds: float) -> None:
         if not await BLOCKING.until(self._signal, lambda: self._state is not state, seconds) and state is State.IDLE:
-            # A connection may have opened and closed between two polls. This asks for another one.
-            grpc.channel_ready_future(self.channel).cancel()
+            # A connection may have opened and closed between two polls. A new subscription asks for another one.
+            self.unsubscribe(State.IDLE)
 
     def has_failed_to_connect(self) -> bool:
-        lag = _READY_LAG_S if self._state is State.READY else _POLL_S
+        lag = _READY_LAG_S if self.state(connect=True) is State.READY else _POLL_S
         return complete(BLOCKING.until(self._signal, lambda: self._state is State.TRANSIENT_FAILURE, lag))
-
-    def unsubscribe(self) -> None:
-        self.channel.unsubscribe(self._changed)
-        self._changed(State.SHUTDOWN)
 
     def close_soon(self) -> None:
         self.unsubscribe()
@@ -74,12 +103,13 @@ class _Link(Link):
             _on_thread(lambda: _close_unsubscribed([self]))
 
 
-def _close_unsubscribed(links: Sequence[Link]) -> None:
+def _close_unsubscribed(links: Sequence[_Link]) -> None:
     # gRPC's polling thread raises an exception if it meets a closed channel.
     time.sleep(_POLL_S)
     for link in links:
         with gate:
             link.channel.close()
+            gate.closers.discard(link._before_fork)
         _gevent.grow_pool(-1)
 
 
