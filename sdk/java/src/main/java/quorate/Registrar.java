@@ -62,6 +62,7 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
     /** The member does not have the newest result of the health function yet. */
     private boolean outdated;
 
+    private boolean statesHealth;
     private boolean wasConfirmed;
     private boolean findingAddress;
     private boolean hasPredecessor;
@@ -245,6 +246,11 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
         var own = instance.toBuilder();
         if (probed.health().compareTo(Health.of(instance.getHealth())) > 0) {
             own.setHealth(probed.health().wire()).setHealthNote(probed.note());
+        }
+        // Without a health, a new instance waits for its checks, but an existing one keeps its last report.
+        statesHealth |= own.getHealthValue() != 0 || own.getChecksCount() == 0 || standsBy;
+        if (statesHealth) {
+            own.setHealth(Health.of(own.getHealth()).wire());
         }
         unanswered.addAll(unsent);
         unanswered.removeIf(CompletableFuture::isDone);

@@ -57,6 +57,15 @@ class HealthTest extends WithMember {
     }
 
     @Test
+    void anInstanceReturnsWithItsFunction() throws InterruptedException {
+        var works = new AtomicBoolean();
+        registration("returns").healthyIf(works::get).register();
+        assertEquals(Health.CRITICAL, health("returns"));
+        works.set(true);
+        await(Health.PASSING, () -> health("returns"));
+    }
+
+    @Test
     void aFunctionThatIgnoresInterruptsRunsOnceAndDelaysNoClose() {
         var calls = new AtomicInteger();
         var gate = new CompletableFuture<Health>();
