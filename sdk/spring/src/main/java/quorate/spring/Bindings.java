@@ -41,6 +41,7 @@ import org.springframework.boot.convert.ApplicationConversionService;
 import org.springframework.boot.logging.LogLevel;
 import org.springframework.boot.validation.MessageInterpolatorFactory;
 import org.springframework.core.MethodParameter;
+import org.springframework.core.NestedExceptionUtils;
 import org.springframework.core.annotation.AnnotatedElementUtils;
 import org.springframework.core.convert.TypeDescriptor;
 import org.springframework.core.env.ConfigurableEnvironment;
@@ -55,6 +56,7 @@ import org.springframework.validation.Validator;
 import org.springframework.validation.annotation.Validated;
 import org.springframework.validation.beanvalidation.OptionalValidatorFactoryBean;
 import quorate.InvalidConfigException;
+import quorate.SealedText;
 
 /**
  * Binds properties to new objects of the types that the application's beans ask for, and so finds invalid values before a
@@ -62,10 +64,11 @@ import quorate.InvalidConfigException;
  */
 final class Bindings {
     /** An object that a {@code @Bean} method prepares is not {@code complete} here, so its constraints are not checked. */
-    private record Target(Class<?> type, ConfigurationProperties annotation, BindMethod method, boolean complete) {}
+    record Target(
+            String bean, Class<?> type, ConfigurationProperties annotation, BindMethod method, boolean complete) {}
 
     /** The application may never create a {@code lazy} bean, and then needs none of its properties. */
-    private record Placeholder(String expression, TypeDescriptor type, boolean lazy) {}
+    private record Placeholder(String expression, TypeDescriptor type, boolean lazy, boolean singleton) {}
 
     private final ConfigurableListableBeanFactory beans;
     private final Imports imports;
@@ -88,6 +91,18 @@ final class Bindings {
                 }
             }
         }
+    }
+
+    List<Target> targets() {
+        return targets;
+    }
+
+    /** The expressions of {@code @Value} that Spring never evaluates again. */
+    List<String> singletonExpressions() {
+        return placeholders.stream()
+                .filter(Placeholder::singleton)
+                .map(Placeholder::expression)
+                .toList();
     }
 
     static MutablePropertySources copy(ConfigurableEnvironment environment) {
@@ -125,6 +140,10 @@ final class Bindings {
         beans.copyRegisteredEditorsTo(converter);
         List<Placeholder> valid = new ArrayList<>();
         for (Placeholder each : placeholders) {
+            if (each.type().getType() == SealedText.class) {
+                throw new InvalidConfigException(
+                        each.expression() + " would be opened; a SealedText needs @ConfigurationProperties");
+            }
             String text = null;
             try {
                 text = resolver.resolveRequiredPlaceholders(each.expression());
@@ -136,6 +155,7 @@ final class Bindings {
                 }
                 valid.add(each);
             } catch (RuntimeException error) {
+                rethrowSealFault(error, each.expression());
                 // For a lazy bean, only the faults of an import count.
                 if (!each.lazy() || onceValid.contains(each) || imports.hasValue(text)) {
                     throw new InvalidConfigException(each.expression() + " is missing or no valid "
@@ -157,37 +177,41 @@ final class Bindings {
                 + " in @EnableConfigurationProperties");
     }
 
+    Object create(MutablePropertySources sources, Target target) {
+        return bind(sources, binder(sources), target);
+    }
+
     private void inspect(String name, RootBeanDefinition definition, Class<?> type) {
         Method factory = definition.getResolvedFactoryMethod();
         var annotation = beans.findAnnotationOnBean(name, ConfigurationProperties.class, false);
         if (annotation != null) {
             if (definition.getAttribute(BindMethod.class.getName()) == BindMethod.VALUE_OBJECT) {
-                targets.add(new Target(type, annotation, BindMethod.VALUE_OBJECT, true));
+                targets.add(new Target(name, type, annotation, BindMethod.VALUE_OBJECT, true));
                 return;
             }
             if (Arrays.stream(type.getDeclaredConstructors()).anyMatch(each -> each.getParameterCount() == 0)) {
-                targets.add(
-                        new Target(type, annotation, BindMethod.JAVA_BEAN, definition.getFactoryMethodName() == null));
+                targets.add(new Target(
+                        name, type, annotation, BindMethod.JAVA_BEAN, definition.getFactoryMethodName() == null));
             }
         }
-        boolean lazy = definition.isLazyInit() || definition.isPrototype();
         ReflectionUtils.doWithFields(
                 type,
-                field -> note(field, lazy, () -> new TypeDescriptor(field)),
+                field -> note(field, definition, () -> new TypeDescriptor(field)),
                 field -> !Modifier.isStatic(field.getModifiers()));
         Executable[] creators = factory == null ? type.getDeclaredConstructors() : new Executable[] {factory};
         if (creators.length == 1) {
             for (Parameter parameter : creators[0].getParameters()) {
-                note(parameter, lazy, () -> new TypeDescriptor(MethodParameter.forParameter(parameter)));
+                note(parameter, definition, () -> new TypeDescriptor(MethodParameter.forParameter(parameter)));
             }
         }
     }
 
-    private void note(AnnotatedElement element, boolean lazy, Supplier<TypeDescriptor> type) {
+    private void note(AnnotatedElement element, RootBeanDefinition bean, Supplier<TypeDescriptor> type) {
         Value value = element.getAnnotation(Value.class);
         // An expression can come from a placeholder configurer that tolerates or supplies missing properties.
         if (value != null && hasOnlyDefaultConfigurer()) {
-            placeholders.add(new Placeholder(value.value(), type.get(), lazy));
+            boolean lazy = bean.isLazyInit() || bean.isPrototype();
+            placeholders.add(new Placeholder(value.value(), type.get(), lazy, bean.isSingleton()));
         }
     }
 
@@ -208,7 +232,8 @@ final class Bindings {
     }
 
     private Object bind(MutablePropertySources sources, Binder binder, Target target) {
-        BindHandler handler = new IgnoreTopLevelConverterNotFoundBindHandler(new FiniteNumbers(sources));
+        BindHandler handler =
+                new IgnoreTopLevelConverterNotFoundBindHandler(Imports.opening(new FiniteNumbers(sources)));
         if (target.annotation().ignoreInvalidFields()) {
             handler = new IgnoreErrorsBindHandler(handler);
         }
@@ -231,7 +256,15 @@ final class Bindings {
         }
     }
 
+    /** The library's message says why a sealed value does not open, and quotes no value. */
+    private static void rethrowSealFault(RuntimeException error, Object reader) {
+        if (NestedExceptionUtils.getMostSpecificCause(error) instanceof InvalidConfigException fault) {
+            throw new InvalidConfigException(reader + ": " + fault.getMessage());
+        }
+    }
+
     private static InvalidConfigException describe(BindException error) {
+        rethrowSealFault(error, error.getName());
         String text = "the property " + error.getName() + " is no valid "
                 + error.getTarget().getType();
         if (error.getCause() instanceof BindValidationException broken) {

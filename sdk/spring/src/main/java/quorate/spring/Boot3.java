@@ -5,6 +5,7 @@ import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.beans.factory.annotation.Qualifier;
 import org.springframework.boot.actuate.autoconfigure.health.ConditionalOnEnabledHealthIndicator;
 import org.springframework.boot.actuate.health.Health;
+import org.springframework.boot.actuate.health.HealthEndpoint;
 import org.springframework.boot.actuate.health.HealthIndicator;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnClass;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnMissingBean;
@@ -32,6 +33,14 @@ final class Boot3 {
     @Configuration(proxyBeanMethods = false)
     @ConditionalOnClass(name = HEALTH)
     static class Actuator {
+        @Bean
+        Readiness quorateReadiness(ObjectProvider<HealthEndpoint> endpoint) {
+            return new Readiness(() -> Optional.ofNullable(endpoint.getIfAvailable())
+                    .map(health -> health.healthForPath(Readiness.GROUP))
+                    .map(group -> group.getStatus().getCode())
+                    .orElse(null));
+        }
+
         @Bean
         @ConditionalOnEnabledHealthIndicator("quorate")
         @ConditionalOnMissingBean(name = "quorateHealthIndicator")

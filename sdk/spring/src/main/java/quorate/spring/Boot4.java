@@ -6,6 +6,7 @@ import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.beans.factory.annotation.Qualifier;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnClass;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnMissingBean;
+import org.springframework.boot.health.actuate.endpoint.HealthEndpoint;
 import org.springframework.boot.health.autoconfigure.contributor.ConditionalOnEnabledHealthIndicator;
 import org.springframework.boot.health.contributor.Health;
 import org.springframework.boot.health.contributor.HealthIndicator;
@@ -36,6 +37,14 @@ final class Boot4 {
     @Configuration(proxyBeanMethods = false)
     @ConditionalOnClass(name = HEALTH)
     static class Actuator {
+        @Bean
+        Readiness quorateReadiness(ObjectProvider<HealthEndpoint> endpoint) {
+            return new Readiness(() -> Optional.ofNullable(endpoint.getIfAvailable())
+                    .map(health -> health.healthForPath(Readiness.GROUP))
+                    .map(group -> group.getStatus().getCode())
+                    .orElse(null));
+        }
+
         @Bean
         @ConditionalOnEnabledHealthIndicator("quorate")
         @ConditionalOnMissingBean(name = "quorateHealthIndicator")

@@ -29,6 +29,7 @@ final class Clients {
             "key",
             "server-name",
             "cache-dir",
+            "identity-file",
             "reader",
             "program");
 

@@ -26,6 +26,7 @@ import org.springframework.core.io.ByteArrayResource;
 import org.springframework.util.StringUtils;
 import quorate.InvalidConfigException;
 import quorate.KeyValue;
+import quorate.SealedText;
 import quorate.Tree;
 
 /**
@@ -66,7 +67,8 @@ final class Documents {
     }
 
     private void addDocuments(KeyValue key) {
-        String text = text(key);
+        boolean isSealed = new SealedText(text(key)).isSealed();
+        String text = isSealed ? new SealedProperty(key.key(), text(key), environment).toString() : text(key);
         for (Map<String, Object> document : parse(text)) {
             // Spring gives this name to the content of a document that is no mapping.
             if (!text.contains("document")
@@ -76,7 +78,7 @@ final class Documents {
             Map<String, Object> values = new LinkedHashMap<>();
             Set<String> replaced = new HashSet<>();
             document.forEach((name, value) -> {
-                values.put(name, tracked(value, key));
+                values.put(name, tracked(value, key, isSealed));
                 int firstItem = name.indexOf("[0]");
                 replaced.add(uniform(firstItem < 0 ? name : name.substring(0, firstItem)));
             });
@@ -94,7 +96,7 @@ final class Documents {
             if (!key.key().equals(source.path) && !(text.isEmpty() && isDirectory(keys, key.key()))) {
                 String below = key.key().substring(source.path.length() + 1);
                 String name = below.replaceAll("/(\\d+)(?=/|$)", "[$1]").replace('/', '.');
-                TextYaml.items(text).forEach((index, value) -> values.put(name + index, tracked(value, key)));
+                TextYaml.items(text).forEach((index, value) -> values.put(name + index, tracked(value, key, false)));
                 replaced.add(uniform(name));
             }
         }
@@ -166,9 +168,12 @@ final class Documents {
         return text.startsWith("\uFEFF") ? text.substring(1) : text;
     }
 
-    private static Object tracked(Object value, KeyValue key) {
-        Object plain = value instanceof OriginTrackedValue inFile ? inFile.getValue() : value;
-        return OriginTrackedValue.of(plain, new KeyOrigin(key.key()));
+    private Object tracked(Object value, KeyValue key, boolean inSealedDocument) {
+        Object bare = value instanceof OriginTrackedValue inFile ? inFile.getValue() : value;
+        if (bare instanceof String text && (inSealedDocument || new SealedText(text).hasSeal())) {
+            bare = new SealedProperty(key.key(), text, environment);
+        }
+        return OriginTrackedValue.of(bare, new KeyOrigin(key.key()));
     }
 
     private List<Map<String, Object>> parse(String text) {

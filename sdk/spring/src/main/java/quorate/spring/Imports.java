@@ -9,6 +9,7 @@ import java.util.Map;
 import java.util.Objects;
 import java.util.Set;
 import java.util.function.Supplier;
+import java.util.stream.Stream;
 import org.springframework.boot.context.properties.ConfigurationPropertiesBindHandlerAdvisor;
 import org.springframework.boot.context.properties.bind.AbstractBindHandler;
 import org.springframework.boot.context.properties.bind.BindContext;
@@ -17,6 +18,7 @@ import org.springframework.boot.context.properties.bind.Bindable;
 import org.springframework.boot.context.properties.source.ConfigurationPropertyCaching;
 import org.springframework.boot.context.properties.source.ConfigurationPropertyName;
 import org.springframework.boot.env.OriginTrackedMapPropertySource;
+import org.springframework.boot.origin.OriginTrackedValue;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.core.env.ConfigurableEnvironment;
 
@@ -71,9 +73,38 @@ final class Imports implements ConfigurationPropertiesBindHandlerAdvisor {
     }
 
     boolean hasValue(Object text) {
+        return bareValues()
+                .anyMatch(value -> value instanceof SealedProperty secret
+                        ? value.equals(text)
+                                || secret.opened()
+                                        .filter(plain -> plain.equals(text))
+                                        .isPresent()
+                        : value.toString().equals(text));
+    }
+
+    /** The plain texts of the sealed values that the application has read. */
+    Stream<String> openedTexts() {
+        return bareValues()
+                .flatMap(value -> value instanceof SealedProperty secret ? secret.opened().stream() : Stream.empty())
+                .filter(text -> !text.isEmpty());
+    }
+
+    /** Takes over the sealed values that are open already, so that the change of another key costs no key exchange. */
+    Map<String, Object> reusing(ConfigImport source, Map<String, Object> next) {
+        Map<String, Object> before = values(source);
+        next.replaceAll((name, value) ->
+                bare(value) instanceof SealedProperty && value.equals(before.get(name)) ? before.get(name) : value);
+        return next;
+    }
+
+    private Stream<Object> bareValues() {
         return visible().values().stream()
                 .flatMap(values -> values.values().stream())
-                .anyMatch(value -> value.toString().equals(text));
+                .map(Imports::bare);
+    }
+
+    private static Object bare(Object value) {
+        return value instanceof OriginTrackedValue tracked ? tracked.getValue() : value;
     }
 
     /** During the work, this thread sees the present values with these changes, and no later change. */
@@ -90,13 +121,25 @@ final class Imports implements ConfigurationPropertiesBindHandlerAdvisor {
     /** Spring caches the names of a source during a binding. After two overlapping bindings, it would cache them for good. */
     @Override
     public BindHandler apply(BindHandler parent) {
-        return new AbstractBindHandler(parent) {
+        return new AbstractBindHandler(opening(parent)) {
             @Override
             public <T> Bindable<T> onStart(ConfigurationPropertyName name, Bindable<T> target, BindContext context) {
                 if (context.getDepth() == 0) {
                     ConfigurationPropertyCaching.get(context.getSources()).clear();
                 }
                 return super.onStart(name, target, context);
+            }
+        };
+    }
+
+    /** Spring converts nothing for a field of the type Object, as in an untyped map. */
+    static BindHandler opening(BindHandler parent) {
+        return new AbstractBindHandler(parent) {
+            @Override
+            public Object onSuccess(
+                    ConfigurationPropertyName name, Bindable<?> target, BindContext context, Object result) {
+                return super.onSuccess(
+                        name, target, context, result instanceof SealedProperty ? result.toString() : result);
             }
         };
     }

@@ -28,14 +28,14 @@ import org.springframework.core.env.ConfigurableEnvironment;
 import org.springframework.util.function.SingletonSupplier;
 import quorate.Cache;
 import quorate.Config;
+import quorate.Fields;
 import quorate.Quorate;
 import quorate.QuorateException;
-import quorate.Tree;
 
 /**
  * The newest valid configuration. This bean follows the {@code quorate:} imports. A change reaches the environment only if all
  * beans can be bound to it. The library keeps the last valid tree, and reports an invalid one. The candidate of a rollout
- * passes the same check, and is also refused if a bean or a listener fails with it.
+ * passes the same check. It is also refused if it needs a restart, or if a bean or a listener fails with it.
  *
  * <p>This object's monitor keeps the events of changes in order. A manual refresh holds a lock of Spring, and so never takes it.
  */
@@ -59,8 +59,14 @@ public final class LiveProperties {
     /** The values to which an import returns if its candidate is withdrawn. */
     private final Map<ConfigImport, Map<String, Object>> beforeCandidate = new ConcurrentHashMap<>();
 
+    /** The values of the last valid tree of each import, with which its candidate is compared. */
+    private final Map<ConfigImport, Map<String, Object>> lastValid = new ConcurrentHashMap<>();
+
     /** The values of the last event. A manual refresh may have installed newer ones. */
     private final Map<ConfigImport, Map<String, Object>> announced = new HashMap<>();
+
+    /** The properties of a candidate that ended during its own event. A listener that has refused them must get them again. */
+    private final Map<ConfigImport, Set<String>> overtaken = new HashMap<>();
 
     /** Keeps a replaced configuration from installing its values after those of its successor. */
     private final Object installing = new Object();
@@ -157,11 +163,15 @@ public final class LiveProperties {
             caches.computeIfAbsent(source.path, client::configurationCache);
         }
         Bindings checks = bindings.get();
-        return client.config(source.path, fields -> withClasses(() -> check(checks, source, fields.tree())));
+        return client.config(source.path, fields -> withClasses(() -> check(checks, source, fields)));
     }
 
-    private Map<String, Object> check(Bindings checks, ConfigImport source, Tree tree) {
-        Map<String, Object> values = Documents.read(source, tree, environment);
+    private Map<String, Object> check(Bindings checks, ConfigImport source, Fields fields) {
+        Map<String, Object> values = imports.reusing(source, Documents.read(source, fields.tree(), environment));
+        if (fields.isCandidate()) {
+            new Restarts(context.getBeanFactory(), environment, checks)
+                    .check(imports, Map.of(source, lastValid.get(source)), Map.of(source, values));
+        }
         Config<Map<String, Object>> own = configs.get(source);
         if (own != null && !own.isCandidate()) {
             beforeCandidate.put(source, own.get());
@@ -176,6 +186,9 @@ public final class LiveProperties {
             }
             return checkTogether(checks, after);
         });
+        if (!fields.isCandidate()) {
+            lastValid.put(source, values);
+        }
         return values;
     }
 
@@ -185,6 +198,10 @@ public final class LiveProperties {
             checks.check(Bindings.copy(environment));
             return all;
         });
+    }
+
+    boolean hasCandidate() {
+        return sources.stream().anyMatch(this::isCandidate);
     }
 
     private boolean isCandidate(ConfigImport source) {
@@ -267,13 +284,17 @@ public final class LiveProperties {
         Set<String> changed = new TreeSet<>(before.keySet());
         changed.addAll(values.keySet());
         changed.removeIf(name -> Objects.equals(before.get(name), values.get(name)));
+        changed.addAll(Objects.requireNonNullElse(overtaken.remove(source), Set.of()));
         if (changed.isEmpty()) {
             return;
         }
+        boolean wasCandidate = isCandidate(source);
         LOG.info(source + " has changed the properties " + changed);
         try {
             withClasses(() -> {
-                announce(changed);
+                Set<String> removed = new TreeSet<>(changed);
+                removed.removeAll(values.keySet());
+                announce(changed, removed);
                 if (isCandidate(source)) {
                     createRefreshedBeans();
                 }
@@ -282,22 +303,50 @@ public final class LiveProperties {
         } catch (Throwable error) {
             // The library would blame the change of this call, but the installed values may be newer.
             Config<Map<String, Object>> config = configs.get(source);
+            Throwable cause = NestedExceptionUtils.getMostSpecificCause(error);
+            String fault = "a bean or a listener has thrown " + cause.getClass().getName();
             if (config.get().equals(values)) {
-                Throwable cause = NestedExceptionUtils.getMostSpecificCause(error);
-                config.refuse(
-                        "a bean or a listener has thrown " + cause.getClass().getName());
+                config.refuse(fault);
+            }
+            if (imports.openedTexts().findAny().isPresent()) {
+                // The library logs the error, whose messages may quote an opened value.
+                var safe = new IllegalStateException(fault);
+                safe.setStackTrace(cause.getStackTrace());
+                throw safe;
             }
             throw error;
+        } finally {
+            // The next values may equal these, if the return to the valid ones is skipped.
+            if (wasCandidate && !isSame(configs.get(source).get(), values)) {
+                overtaken.put(source, changed);
+            }
         }
     }
 
-    private void announce(Set<String> changed) {
+    /** Each check makes a new map, also for equal values. */
+    @SuppressWarnings("ReferenceEquality")
+    private static boolean isSame(Map<String, Object> present, Map<String, Object> announced) {
+        return present == announced;
+    }
+
+    private void announce(Set<String> changed, Set<String> removed) {
         try {
+            undo(removed);
             context.publishEvent(new EnvironmentChangeEvent(context, changed));
         } finally {
             // A wrapper may have had decrypted values in a cache until the event.
             bound = new ConcurrentHashMap<>();
             context.getBeanProvider(RefreshScope.class).ifAvailable(RefreshScope::refreshAll);
+        }
+    }
+
+    /** A setter may refuse its own default. That must not keep the change from the other beans. */
+    private void undo(Set<String> removed) {
+        try {
+            Removals.undo(context, bindings.get(), removed);
+        } catch (RuntimeException error) {
+            LOG.warn("a bean keeps one of the removed properties " + removed + ": "
+                    + error.getClass().getName());
         }
     }
 

@@ -16,6 +16,7 @@ import org.springframework.cloud.commons.util.InetUtils;
 import org.springframework.context.ApplicationContext;
 import org.springframework.core.env.Environment;
 import org.springframework.util.function.SingletonSupplier;
+import quorate.HealthCheck;
 import quorate.Instance;
 
 /** Describes this application as an instance. Its port and its id are final once the web server has started. */
@@ -30,7 +31,9 @@ final class OwnRegistration implements Registration {
             @DefaultValue Map<String, String> metadata,
             @DefaultValue("100") int weight,
             @DefaultValue("15s") Duration ttl,
-            @DefaultValue("1s") Duration drain) {}
+            @DefaultValue("1s") Duration drain,
+            @DefaultValue("true") boolean readiness,
+            @DefaultValue List<String> checks) {}
 
     final Settings settings;
     private final ApplicationContext context;
@@ -109,6 +112,13 @@ final class OwnRegistration implements Registration {
                 .withZone(environment.getProperty("quorate.zone", instance.zone()));
     }
 
+    /** A check is a URL, or a path of this application. */
+    HealthCheck[] checks() {
+        return settings.checks().stream()
+                .map(check -> HealthCheck.http(check.startsWith("/") ? getUri() + check : check))
+                .toArray(HealthCheck[]::new);
+    }
+
     /** Reads the values that are known only once the web server runs. */
     void prepare() {
         fixedName = configuredName();
@@ -149,7 +159,8 @@ final class OwnRegistration implements Registration {
     }
 
     private String findAddress() {
-        if (settings.address() != null) {
+        // An unspecified address would give all instances the same id.
+        if (settings.address() != null && !settings.address().matches("[0.:\\[\\]]*")) {
             return settings.address();
         }
         InetAddress found = Binder.get(environment)

@@ -1,12 +1,15 @@
 package quorate.spring;
 
+import com.zaxxer.hikari.HikariDataSource;
 import net.javacrumbs.shedlock.core.LockProvider;
 import org.springframework.beans.factory.config.BeanDefinition;
 import org.springframework.beans.factory.config.BeanPostProcessor;
+import org.springframework.boot.actuate.endpoint.SanitizingFunction;
 import org.springframework.boot.autoconfigure.AutoConfiguration;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnBooleanProperty;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnClass;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnMissingBean;
+import org.springframework.boot.context.properties.ConfigurationPropertiesBinding;
 import org.springframework.cloud.client.CommonsClientAutoConfiguration;
 import org.springframework.cloud.client.ReactiveCommonsClientAutoConfiguration;
 import org.springframework.cloud.client.discovery.simple.SimpleDiscoveryClientAutoConfiguration;
@@ -17,9 +20,11 @@ import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Conditional;
 import org.springframework.context.annotation.Configuration;
 import org.springframework.context.annotation.Import;
+import org.springframework.context.annotation.Lazy;
 import org.springframework.context.annotation.Role;
 import org.springframework.core.Ordered;
 import org.springframework.core.env.Environment;
+import org.springframework.integration.support.locks.LockRegistry;
 import quorate.Quorate;
 
 /** Defines the client and the integrations whose libraries are present. {@code quorate.enabled=false} turns all of them off. */
@@ -31,9 +36,22 @@ import quorate.Quorate;
             SimpleDiscoveryClientAutoConfiguration.class
         })
 @ConditionalOnBooleanProperty(name = "quorate.enabled", matchIfMissing = true)
-@Import({ClientRegistrar.class, DiscoveryConfiguration.class, RegistryConfiguration.class, Boot3.class, Boot4.class})
+@Import({DiscoveryConfiguration.class, RegistryConfiguration.class, Boot3.class, Boot4.class})
 public final class QuorateAutoConfiguration {
     QuorateAutoConfiguration() {}
+
+    @Bean
+    @Role(BeanDefinition.ROLE_INFRASTRUCTURE)
+    static Quorate quorate(Environment environment) {
+        return Clients.connect(environment);
+    }
+
+    @Bean
+    @Role(BeanDefinition.ROLE_INFRASTRUCTURE)
+    @ConfigurationPropertiesBinding
+    static SealedProperty.Keeper quorateSealedTextConverter() {
+        return new SealedProperty.Keeper();
+    }
 
     @Bean
     @Role(BeanDefinition.ROLE_INFRASTRUCTURE)
@@ -64,6 +82,40 @@ public final class QuorateAutoConfiguration {
     @Configuration(proxyBeanMethods = false)
     @Conditional(DeclaredServices.class)
     static class HttpDependencies {}
+
+    @Configuration(proxyBeanMethods = false)
+    @ConditionalOnClass(SanitizingFunction.class)
+    static class Secrets {
+        /** Hides sealed values in the endpoints env and configprops, even if these show other values. */
+        @Bean
+        SanitizingFunction quorateSanitizingFunction(ConfigurableApplicationContext context) {
+            Imports imports = Imports.of(context);
+            return data -> data.getValue() instanceof SealedProperty
+                            || imports.openedTexts().anyMatch(String.valueOf(data.getValue())::contains)
+                    ? data.withSanitizedValue()
+                    : data;
+        }
+    }
+
+    @Configuration(proxyBeanMethods = false)
+    @ConditionalOnClass(HikariDataSource.class)
+    static class Hikari {
+        @Bean(PoolCredentials.BEAN)
+        @Lazy(false) // It remembers the credentials of the start.
+        PoolCredentials quoratePoolCredentials(ApplicationContext context, LiveProperties properties) {
+            return new PoolCredentials(context, properties);
+        }
+    }
+
+    @Configuration(proxyBeanMethods = false)
+    @ConditionalOnClass(LockRegistry.class)
+    static class Integration {
+        @Bean
+        @ConditionalOnMissingBean(LockRegistry.class)
+        QuorateLockRegistry quorateLockRegistry(Quorate client, Environment environment) {
+            return new QuorateLockRegistry(client, environment.getProperty("quorate.locks.directory", "/locks"));
+        }
+    }
 
     @Configuration(proxyBeanMethods = false)
     @ConditionalOnClass(LockProvider.class)

@@ -14,6 +14,7 @@ import quorate.Health;
 import quorate.Instance;
 import quorate.Quorate;
 import quorate.Registration.State;
+import quorate.RegistrationBuilder;
 
 /** Registers instances in the background, and keeps them registered through outages. */
 final class QuorateServiceRegistry implements ServiceRegistry<Registration> {
@@ -25,6 +26,7 @@ final class QuorateServiceRegistry implements ServiceRegistry<Registration> {
 
     private final Quorate client;
     private final Duration ttl;
+    private final Optional<Readiness> readiness;
     private final Map<String, Entry> entries = new ConcurrentHashMap<>();
 
     /**
@@ -33,7 +35,8 @@ final class QuorateServiceRegistry implements ServiceRegistry<Registration> {
      */
     private final Map<String, String> withdrawn = new ConcurrentHashMap<>();
 
-    QuorateServiceRegistry(Quorate client, Duration ttl) {
+    QuorateServiceRegistry(Quorate client, Duration ttl, Optional<Readiness> readiness) {
+        this.readiness = readiness;
         this.client = client;
         this.ttl = ttl;
     }
@@ -49,7 +52,16 @@ final class QuorateServiceRegistry implements ServiceRegistry<Registration> {
         Entry entry = entries.get(key);
         if (entry == null || !entry.instance().equals(instance)) {
             remove(key);
-            entry = new Entry(instance, client.registerInBackground(instance.withHealth(health(key)), ttl));
+            // AutoRegistration drains once, at the shutdown.
+            RegistrationBuilder builder = client.registration(
+                            withdrawn.containsKey(key) ? instance.withHealth(Health.CRITICAL) : instance)
+                    .ttl(ttl)
+                    .drain(Duration.ZERO);
+            if (registration instanceof OwnRegistration own) {
+                builder = builder.checks(own.checks());
+                builder = readiness.isPresent() ? builder.healthyIf(readiness.get()::isReady) : builder;
+            }
+            entry = new Entry(instance, builder.registerInBackground());
             entries.put(key, entry);
         }
         return entry.handle();

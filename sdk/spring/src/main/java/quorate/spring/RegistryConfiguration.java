@@ -1,10 +1,13 @@
 package quorate.spring;
 
+import java.util.Optional;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnBooleanProperty;
+import org.springframework.boot.availability.ApplicationAvailability;
 import org.springframework.context.ApplicationContext;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
 import org.springframework.context.annotation.Fallback;
+import org.springframework.context.annotation.Lazy;
 import quorate.Quorate;
 
 /**
@@ -24,8 +27,9 @@ final class RegistryConfiguration {
 
     @Bean
     @Fallback
-    QuorateServiceRegistry quorateServiceRegistry(Quorate client, OwnRegistration own) {
-        return new QuorateServiceRegistry(client, own.settings.ttl());
+    QuorateServiceRegistry quorateServiceRegistry(Quorate client, OwnRegistration own, Optional<Readiness> readiness) {
+        return new QuorateServiceRegistry(
+                client, own.settings.ttl(), readiness.filter(group -> own.settings.readiness()));
     }
 
     @Bean
@@ -33,8 +37,12 @@ final class RegistryConfiguration {
     @ConditionalOnBooleanProperty(
             name = "spring.cloud.service-registry.auto-registration.enabled",
             matchIfMissing = true)
+    @Lazy(false)
     AutoRegistration quorateRegistration(
             QuorateServiceRegistry registry, OwnRegistration own, ApplicationContext context) {
+        // Once this listener exists, it gets the readiness event first. Otherwise the first health could be the old
+        // state.
+        context.getBeanProvider(ApplicationAvailability.class).getIfUnique();
         return new AutoRegistration(registry, own, context);
     }
 }

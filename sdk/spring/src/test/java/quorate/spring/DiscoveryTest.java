@@ -92,7 +92,10 @@ class DiscoveryTest extends WithMember {
     }
 
     private static void register(Quorate client, String service) {
-        client.register(Instance.of(service, "1", "127.0.0.1", 80), Duration.ofHours(1));
+        client.registration(Instance.of(service, "1", "127.0.0.1", 80))
+                .ttl(Duration.ofHours(1))
+                .drain(Duration.ZERO)
+                .register();
     }
 
     @Test

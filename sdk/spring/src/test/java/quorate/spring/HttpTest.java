@@ -14,6 +14,7 @@ import java.net.SocketTimeoutException;
 import java.net.URI;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Path;
+import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
@@ -77,7 +78,9 @@ class HttpTest extends WithMember {
     }
 
     private static void register(String service, int port, int weight) {
-        q.register(Instance.of(service, "at-" + port, "127.0.0.1", port).withWeight(weight));
+        q.registration(Instance.of(service, "at-" + port, "127.0.0.1", port).withWeight(weight))
+                .drain(Duration.ZERO)
+                .register();
     }
 
     /** Answers with the Host header, the URI and the body, and counts the requests. */

@@ -5,14 +5,14 @@ import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.io.IOException;
-import java.io.UncheckedIOException;
-import java.nio.charset.StandardCharsets;
-import java.nio.file.Files;
-import java.nio.file.Path;
 import java.util.List;
+import java.util.Map;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.Supplier;
+import org.apache.commons.logging.Log;
+import org.apache.commons.logging.LogFactory;
 import org.junit.jupiter.api.Test;
-import org.junit.jupiter.api.io.TempDir;
 import org.springframework.beans.factory.InitializingBean;
 import org.springframework.beans.factory.annotation.Value;
 import org.springframework.boot.context.properties.ConfigurationProperties;
@@ -28,13 +28,22 @@ import org.springframework.context.event.EventListener;
 import org.springframework.util.Assert;
 
 /** Runs {@code quorate rollout} with values that pass the starter's checks. The value names the part that fails with it. */
-class RolloutTest extends WithMember {
-    private static final int WENT_BACK = 11;
+class RolloutTest extends WithRollouts {
     private static final String SECRET = "s3cret";
 
     @ConfigurationProperties("trial")
     static class Trial implements InitializingBean {
         volatile String fails;
+        volatile int size = 3;
+        final Map<String, String> extra = new ConcurrentHashMap<>();
+
+        public void setSize(int size) {
+            this.size = size;
+        }
+
+        public Map<String, String> getExtra() {
+            return extra;
+        }
 
         public void setFails(String fails) {
             this.fails = fails;
@@ -46,10 +55,18 @@ class RolloutTest extends WithMember {
         }
     }
 
+    @ConfigurationProperties("fixed")
+    record Fixed(String name) {}
+
     @Configuration(proxyBeanMethods = false)
     @Import(ConfigTest.App.class)
-    @EnableConfigurationProperties(Trial.class)
+    @EnableConfigurationProperties({Trial.class, Fixed.class})
     static class App {
+        @Bean
+        String once(@Value("${once:a}") String once, @Value("${own:a}") String own, Fixed fixed) {
+            return once + own + fixed;
+        }
+
         @Bean
         @RefreshScope
         Supplier<String> scoped(@Value("${trial.fails}") String fails) {
@@ -63,9 +80,6 @@ class RolloutTest extends WithMember {
             Assert.state(!"listener".equals(context.getEnvironment().getProperty("trial.fails")), SECRET);
         }
     }
-
-    @TempDir
-    Path folder;
 
     @Test
     void aBeanOrAListenerThatFailsRefusesTheCandidate() throws Exception {
@@ -96,6 +110,58 @@ class RolloutTest extends WithMember {
     }
 
     @Test
+    void aSlowListenerAlsoTriesARepeatedCandidate() throws Exception {
+        try (var app = start("/again")) {
+            var properties = app.getBean(LiveProperties.class);
+            var gate = new CompletableFuture<Void>();
+            app.addApplicationListener(event -> {
+                if (event instanceof EnvironmentChangeEvent) {
+                    properties.refuse("never");
+                    gate.join();
+                }
+            });
+            try {
+                outputOf(rollOut("/again", "twice", "0s"), WENT_BACK);
+                Process second = rollOut("/again", "twice", "0s");
+                await(true, properties::hasCandidate);
+                gate.complete(null);
+                outputOf(second, WENT_BACK);
+            } finally {
+                gate.complete(null);
+            }
+        }
+    }
+
+    @Test
+    void aCandidateThatNeedsARestartIsRefused() throws Exception {
+        q.put("/restart/spring/mail/host", "${mail-host:a}");
+        try (var app = start("/restart")) {
+            var cases = Map.of("mail-host", "spring.mail.host", "once", "@Value ${once:a}", "fixed.name", "fixed.name");
+            for (var each : cases.entrySet()) {
+                String output = outputOf(rollOutYaml("/restart", each.getKey() + ": b", "0s"), WENT_BACK);
+                assertTrue(output.contains("only a restart applies " + each.getValue() + ","), output);
+            }
+            assertEquals(List.of(), app.getBean(ConfigTest.App.class).changes);
+            outputOf(rollOutYaml("/restart", "own: b", "0s"), 0);
+        }
+    }
+
+    @Test
+    void goingBackUndoesThePropertiesThatOnlyTheCandidateHad() throws Exception {
+        try (var app = start("/undone")) {
+            Trial trial = app.getBean(Trial.class);
+            Log log = LogFactory.getLog("undone");
+            Supplier<?> effects = () -> List.of(trial.size, Map.copyOf(trial.extra), log.isDebugEnabled());
+            String yaml = "{trial: {size: 9, extra: {a: b}}, logging: {level: {undone: debug}}}";
+            Process rollout = rollOutYaml("/undone", yaml, "2m");
+            await(List.of(9, Map.of("a", "b"), true), effects);
+            app.getBean(LiveProperties.class).refuse("no");
+            outputOf(rollout, WENT_BACK);
+            await(List.of(3, Map.of(), false), effects);
+        }
+    }
+
+    @Test
     void theProgramIsTheApplicationUnlessAPropertyNamesIt() throws Exception {
         for (String program : List.of("", "billing")) {
             String path = "/named" + program.length();
@@ -118,6 +184,7 @@ class RolloutTest extends WithMember {
                 "spring.config.import=quorate:" + path,
                 "spring.application.name=orders",
                 "quorate.reader=canary",
+                "quorate.config.live=own",
                 "quorate.program=" + program,
                 "logging.level.quorate=off");
         await(true, () -> readers(path).contains("canary"));
@@ -125,30 +192,6 @@ class RolloutTest extends WithMember {
     }
 
     private Process rollOut(String path, String fails, String wait) throws IOException {
-        Files.writeString(folder.resolve("next.yaml"), "trial: {fails: " + fails + "}");
-        return command("rollout", "next.yaml", "--to", path, "--yes", "--steps=100%", "--answer=2m", "--wait", wait);
-    }
-
-    private String readers(String path) {
-        try {
-            return outputOf(command("readers", path), 0);
-        } catch (IOException error) {
-            throw new UncheckedIOException(error);
-        }
-    }
-
-    private Process command(String... arguments) throws IOException {
-        var builder = new ProcessBuilder(System.getenv().getOrDefault("QUORATE_BIN", "quorate"));
-        builder.command().addAll(List.of(arguments));
-        builder.environment().clear();
-        builder.environment().put("QUORATE_ENDPOINTS", member.endpoint());
-        builder.environment().put("QUORATE_TIMEOUT", "1m");
-        return builder.directory(folder.toFile()).redirectErrorStream(true).start();
-    }
-
-    private static String outputOf(Process command, int exitCode) throws IOException {
-        String output = new String(command.getInputStream().readAllBytes(), StandardCharsets.UTF_8);
-        assertEquals(exitCode, command.onExit().join().exitValue(), output);
-        return output;
+        return rollOutYaml(path, "trial: {fails: " + fails + "}", wait);
     }
 }

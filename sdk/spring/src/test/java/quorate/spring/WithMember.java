@@ -46,6 +46,7 @@ abstract class WithMember {
                         "quorate.timeout=1m",
                         "spring.main.web-application-type=none",
                         "spring.main.banner-mode=off",
+                        "spring.autoconfigure.exclude=org.springframework.boot.autoconfigure.integration.IntegrationAutoConfiguration",
                         "logging.level.root=warn")
                 .properties(properties)
                 .run();
