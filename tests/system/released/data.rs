@@ -239,7 +239,7 @@ async fn a_released_member_keeps_its_accounts_locks_and_services() {
             (&orders, "put /other changed", 10, "may not write /other"),
             (&root, "service resolve web", 0, "w1"),
             (&root, "service list web", 0, "maintenance"),
-            (&root, "lock backup --try -- true", 7, "backup is held by others"),
+            (&root, "lock backup --try -- true", 7, "backup is held by "),
         ] {
             let mut command = without_settings(Command::new(binary()));
             command.args(["--endpoints", &cluster.places[0].client, "--timeout", "1m"]).args(typed.split(' '));

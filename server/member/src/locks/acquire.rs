@@ -265,14 +265,14 @@ impl Acquiring<'_> {
                 } else if view.queue.holds(key) {
                     self.hold_again(kv.meta.create_revision).await
                 } else {
-                    Err(self.busy())
+                    Err(self.handle.busy(&view))
                 };
             }
             if let Some(error) = self.handle.conflict(&view.queue, key, mode) {
                 return Err(error);
             }
             if !view.queue.would_hold(mode) {
-                return Err(self.busy());
+                return Err(self.handle.busy(&view));
             }
             let unchanged = Compare {
                 span: self.handle.name.span(),
@@ -283,7 +283,7 @@ impl Acquiring<'_> {
                 return Ok(held);
             }
         }
-        Err(self.busy())
+        Err(self.busy().await)
     }
 
     /// An earlier attempt of this acquire holds already. This call rewrites the contender, so that the earlier attempt
@@ -301,7 +301,7 @@ impl Acquiring<'_> {
             return Ok(self.held(kv, view.revision));
         }
         contender.withdraw(self.withdraw_until()).await;
-        Err(self.busy())
+        Err(self.handle.busy(&view))
     }
 
     /// Puts the contender only if `condition` holds, which means that it holds the lock at once.
@@ -396,7 +396,7 @@ impl Acquiring<'_> {
             None => false,
         };
         match why {
-            Interrupted::Waited if is_withdrawn => self.busy(),
+            Interrupted::Waited if is_withdrawn => self.busy().await,
             _ if is_withdrawn => LockError::deadline(Happened::No),
             _ => LockError::deadline(Happened::Unknown),
         }
@@ -423,7 +423,8 @@ impl Acquiring<'_> {
         Held { key: kv.key.clone(), token: kv.meta.create_revision, delay_lease, revision }
     }
 
-    fn busy(&self) -> LockError {
-        LockError::Busy { name: self.handle.name.to_string() }
+    /// The refusal does not depend on the read, which only names the holders.
+    async fn busy(&self) -> LockError {
+        self.handle.busy(&self.handle.read_queue().await.unwrap_or_default())
     }
 }

@@ -13,8 +13,8 @@ use super::contender::{LockMode, Name};
 #[derive(Debug, thiserror::Error)]
 pub enum LockError {
     /// Other callers hold it, and the call does not wait, or not any longer.
-    #[error("{name} is held by others; try again later, or wait for it")]
-    Busy { name: String },
+    #[error("{name} is held by {holders}; try again later, or wait for it")]
+    Busy { name: String, holders: String },
     #[error(
         "{what} of {name} is gone: its lease ended, or its key was deleted; begin again with a lease that is kept alive"
     )]

@@ -21,6 +21,9 @@ use super::queue::ContenderQueue;
 use super::queues::FollowedQueues;
 use crate::{Call, Freshness, Needs, StoreView, Weight, scan};
 
+/// The characters of an owner in a refusal. `Acquire` accepts no longer one.
+const OWNER_SHOWN_MAX: usize = 256;
+
 impl Call {
     pub fn lock(&self, name: &[u8]) -> LockHandle {
         self.named(QueueKind::Lock, name)
@@ -46,6 +49,7 @@ pub struct LockHandle {
 }
 
 /// The queue and its keys at one revision.
+#[derive(Default)]
 pub struct QueueView {
     pub queue: ContenderQueue,
     /// All keys below the name. Values that do not matter to the queue are left out, such as those of candidates.
@@ -131,6 +135,21 @@ impl LockHandle {
              elections do not nest, and need all keys below their name; choose another name, such as {name}.lock or \
              {name}/lock"
         )))
+    }
+
+    /// The refusal of a caller that does not wait. It names the owner of the first hold.
+    pub(super) fn busy(&self, view: &QueueView) -> LockError {
+        let mut holds = view.queue.entries().take_while(|entry| entry.holds);
+        let first = holds.next().and_then(|entry| view.kvs.get(&entry.first()?.key));
+        let owner = first.and_then(|kv| self.document(kv)).map(|document| document.owner).unwrap_or_default();
+        // A client may have written the document itself, and the message travels in a header.
+        let owner: String = owner.chars().take(OWNER_SHOWN_MAX).collect();
+        let holders = match holds.count() {
+            _ if owner.is_empty() => "others".to_owned(),
+            0 => format!("{owner:?}"),
+            others => format!("{owner:?} and {others} more"),
+        };
+        LockError::Busy { name: self.name.to_string(), holders }
     }
 
     /// Why a new contender does not fit into the queue.
