@@ -176,5 +176,9 @@ fn response_of(reply: ConsulReply, request: &ConsulRequest) -> Response<Body> {
     let has_leader = HeaderValue::from_static(if has_leader { "true" } else { "false" });
     headers.insert(const { HeaderName::from_static("x-consul-knownleader") }, has_leader);
     headers.insert(const { HeaderName::from_static("x-consul-lastcontact") }, silence_ms.into());
+    if request.query.first("cached").is_some() {
+        // A member answers from its own store, and has no cache beside it.
+        headers.insert(const { HeaderName::from_static("x-cache") }, HeaderValue::from_static("MISS"));
+    }
     response
 }

@@ -38,6 +38,7 @@ async fn requests_are_read_as_clients_write_them() {
     {
         agent.get(&format!("kv/k?raw{query}")).await.is(200, "xyz");
     }
+    assert_eq!(agent.get("catalog/services?cached").await.header("x-cache"), "MISS");
     for path in ["kv/k", "kv/missing", "kv/missing?stale", "catalog/services/", "session/list"] {
         let answer = agent.get(path).await;
         assert!(answer.index() > 0 && answer.header("x-consul-knownleader") == "true", "{path}");

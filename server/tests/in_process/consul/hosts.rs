@@ -227,6 +227,13 @@ async fn an_agent_comes_through_the_client_port_and_its_failure_shows_everywhere
     agent.put("session/create", "").await.is(500, "Check 'serfHealth' is in critical state");
     agent.put("agent/force-leave/h1", "").await.is(200, "");
     assert_eq!(agent.column("catalog/nodes", "/Node").await, "127.0.0.1 m1");
+
+    // An agent on a member's machine has that member's name.
+    let (key, owner) = (HostName::new("m1").unwrap().alive_key().to_bytes(), v1::put_request::Owner::TtlMs(3_600_000));
+    server.kv().put(v1::PutRequest { key, owner: Some(owner), ..Default::default() }).await.unwrap();
+    let beside = Web::new(&server.client_port.address().to_string()).with_header("quorate-host", "m1");
+    beside.ok("PUT /consul/v1/catalog/register", json!({"Node": "m1", "Address": "10.0.0.2"}).to_string()).await;
+    assert_eq!(agent.column("agent/members", "/Name").await, "m1");
     server.stop().await;
 }
 

@@ -94,7 +94,10 @@ pub(crate) async fn members(request: &ConsulRequest) -> Answered {
             json
         });
         let hosts = shown.hosts.iter().map(|host| node_of(host));
-        let agents = hosts.filter(|node| node.has_agent()).map(|node| member_json(node, None, shown.datacenter));
+        let is_member = |name: &str| shown.instances.iter().any(|it| ShownNode::of_instance(it).name == name);
+        let agents = hosts
+            .filter(|node| node.has_agent() && !is_member(node.name))
+            .map(|node| member_json(node, None, shown.datacenter));
         Ok(ConsulReply::json(&members.chain(agents).collect::<Vec<_>>()))
     });
     written.await
