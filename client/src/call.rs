@@ -17,6 +17,7 @@ use crate::client::{Client, ClientState};
 use crate::config::bounded;
 use crate::endpoints::Endpoint;
 use crate::error::{Error, Happened, Reason, Result};
+use crate::trace;
 use crate::write_id::WriteId;
 
 mod requests;
@@ -77,7 +78,7 @@ impl Client {
         let mut run = Run {
             shared,
             safety,
-            metadata,
+            metadata: trace::with_parent(metadata),
             after,
             deadline: Instant::now() + after,
             // A given id was already sent in an earlier call.

@@ -66,6 +66,8 @@ pub(crate) struct Config {
     pub(crate) spread: Duration,
     pub(crate) batching: bool,
     pub(crate) shutdown_wait: Duration,
+    #[cfg(feature = "serde")]
+    pub(crate) identity_file: Option<PathBuf>,
     /// `None`: all connections are plain text.
     pub(crate) tls: Option<Arc<TlsClient>>,
     pub(crate) login: Arc<Login>,
@@ -92,6 +94,8 @@ impl Default for ClientBuilder {
                 spread: Duration::ZERO,
                 batching: true,
                 shutdown_wait: Duration::from_secs(5),
+                #[cfg(feature = "serde")]
+                identity_file: None,
                 tls: None,
                 login: Arc::default(),
                 received: Arc::default(),
@@ -247,6 +251,15 @@ impl ClientBuilder {
     #[must_use]
     pub fn cache_dir(mut self, folder: impl Into<PathBuf>) -> Self {
         self.cache_dir = Some(folder.into());
+        self
+    }
+
+    /// Names the file with the secret keys that open the sealed values of typed configurations. The default is the
+    /// variable `QUORATE_IDENTITY_FILE`.
+    #[cfg(feature = "sealed")]
+    #[must_use]
+    pub fn identity_file(mut self, file: impl Into<PathBuf>) -> Self {
+        self.config.identity_file = Some(file.into());
         self
     }
 

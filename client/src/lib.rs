@@ -109,6 +109,7 @@ mod tasks;
 #[cfg(feature = "testing")]
 pub mod testing;
 mod tls;
+mod trace;
 mod transport;
 mod txn;
 mod types;
@@ -159,7 +160,7 @@ pub use reader::{Candidate, Reader, ReaderBuilder};
 pub use recipes::{Barrier, Counter, DoubleBarrier, MultiLock, MultiLockGuard, Queue, QueueFull};
 pub use reflector::{Change, Changes, Reflector, ReflectorBuilder, Tree};
 #[cfg(feature = "serde")]
-pub use reflector::{Configuration, Configured, InvalidConfig};
+pub use reflector::{Configuration, Configured, InvalidConfig, SealedText};
 pub use tls::{Tls, TlsFault};
 pub use tonic;
 pub use txn::{Compare, Op, OpResult, Relation, Txn, TxnCall, TxnResponse};

@@ -51,6 +51,8 @@ pub struct ReaderBuilder {
     pub(crate) client: Client,
     pub(crate) first: v1::ReadRequest,
     name: Option<String>,
+    /// The end of a default name.
+    suffix: &'static str,
 }
 
 /// An entry in `quorate readers`, for a program that judges its keys itself. A typed configuration has one already.
@@ -69,7 +71,7 @@ impl Client {
     pub fn reader(&self, path: impl Into<String>) -> ReaderBuilder {
         let first = v1::ReadRequest { path: path.into(), session: rand::random(), pulse: 1, ..Default::default() };
         let executable = std::path::PathBuf::from(std::env::args_os().next().unwrap_or_default());
-        ReaderBuilder { client: self.clone(), first, name: None }
+        ReaderBuilder { client: self.clone(), first, name: None, suffix: "" }
             .executable(&executable.file_name().unwrap_or_default().to_string_lossy())
     }
 }
@@ -99,6 +101,12 @@ impl ReaderBuilder {
         self
     }
 
+    /// For `quorate exec`, whose program inherits the name. The members still know a default name then.
+    #[doc(hidden)]
+    pub fn inheritable(self) -> Self {
+        Self { suffix: "+exec", ..self }
+    }
+
     /// The reader takes no candidates.
     pub fn passive(mut self) -> Self {
         self.first.passive = true;
@@ -107,14 +115,14 @@ impl ReaderBuilder {
 
     /// Starts in the background, and never waits for the cluster.
     pub fn start(self) -> Result<Reader> {
-        let Self { client, mut first, name } = self;
+        let Self { client, mut first, name, suffix } = self;
         if first.program.is_empty() {
             first.program = cut(&std::env::var("QUORATE_PROGRAM").unwrap_or_default(), NAME_BYTES_MAX);
         }
         let name =
             name.or_else(|| std::env::var("QUORATE_READER").ok().filter(|it| !it.is_empty()).map(|it| end_of(&it)));
         first.has_default_name = name.is_none();
-        let name = name.unwrap_or_else(|| end_of(&crate::lock::default_owner().replace(':', "-")));
+        let name = name.unwrap_or_else(|| end_of(&(crate::lock::default_owner().replace(':', "-") + suffix)));
         if !(1..=NAME_BYTES_MAX).contains(&name.len()) {
             return Err(Error::invalid(format!(
                 "the name of a reader has 1 to {NAME_BYTES_MAX} bytes; choose another"
@@ -132,6 +140,11 @@ impl ReaderBuilder {
 }
 
 impl Reader {
+    /// The name in `quorate readers`.
+    pub fn name(&self) -> String {
+        self.state.borrow().name.clone()
+    }
+
     /// Reports the verdict on the keys at a revision. A fault must not quote values.
     pub fn report(&self, revision: Revision, fault: Option<&str>) {
         self.state.send_modify(|state| match fault {

@@ -31,7 +31,7 @@ mod typed;
 use follow::Subtree;
 use mirror::Mirror;
 #[cfg(feature = "serde")]
-pub use typed::{Configuration, Configured, InvalidConfig};
+pub use typed::{Configuration, Configured, InvalidConfig, SealedText};
 
 /// The first and the longest pause between requests for progress while a caller waits for a revision.
 const ASK_FIRST: Duration = Duration::from_millis(20);

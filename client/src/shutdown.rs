@@ -1,4 +1,4 @@
-//! Closes a client in one order: deregister, signal the holders, wait for their work, release.
+//! Closes a client in one order: deregister, drain, signal the holders, wait for their work, release.
 //!
 //! Invariants:
 //! - Leases are renewed until the wait for the holders has ended.
@@ -30,6 +30,8 @@ const LATE_STEP_WITHIN: Duration = Duration::from_millis(500);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Step {
     Deregister,
+    /// Callers learn that the instances are gone.
+    Drain,
     /// Locks and leaderships end.
     Release,
     /// Leases end.
@@ -152,7 +154,8 @@ impl Client {
     /// Closes this client and all its clones. Call it before `main` returns: an ending runtime cancels the releases of
     /// dropped guards, and other programs must then wait for each time to live.
     ///
-    /// 1. Waits for locks end, no further job starts, and instances are deregistered.
+    /// 1. Waits for locks end, no further job starts, and instances are deregistered. The longest
+    ///    [`drain`](crate::Register::drain) passes.
     /// 2. Guards report [`Lost::Closed`](crate::Lost::Closed). Their locks are still held, so fenced writes still work.
     /// 3. The work of [`Lock::with`](crate::Lock::with), of jobs and of leaders is dropped, unless it is cooperative. The
     ///    client waits for its end, at most for [`shutdown_wait`](crate::ClientBuilder::shutdown_wait).
@@ -178,6 +181,7 @@ impl Client {
     async fn close_in_order(self) {
         let shutdown = &self.state().shutdown;
         shutdown.finish(shutdown.start(Step::Deregister)).await;
+        shutdown.start(Step::Drain).await;
         let _ = shutdown.signalled.set(());
         // The next step finds each work that still runs.
         let _ = timeout(self.state().config.shutdown_wait, shutdown.works.closed()).await;

@@ -41,6 +41,8 @@ pub(crate) enum Task {
     ServiceWatch,
     /// Keeps an instance registered. Owner: the registration.
     Registration,
+    /// Makes one call of a health function. Owner: the task of the registration.
+    Health,
     /// Removes the instance of a dropped registration. Ends by itself.
     Deregister,
     /// Closes the client. Ends by itself.

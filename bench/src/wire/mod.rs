@@ -261,7 +261,7 @@ impl Connection {
             Self::Native(client) => {
                 let instance = Instance::new(service, id).address("127.0.0.1").port(8080);
                 let instance = instance.metadata("rest", "x".repeat(150));
-                let registration = client.register(instance).await.map_err(call("register"))?;
+                let registration = client.register(instance).drain(Duration::ZERO).await.map_err(call("register"))?;
                 let existed = registration.deregister().await.map_err(call("deregister"))?;
                 if existed { Ok(()) } else { wrong("an instance was gone before it was deregistered") }
             }

@@ -23,6 +23,7 @@ use crate::fenced_write::Fence;
 use crate::lease::{LeaseGuard, LeaseState, revoke_later};
 use crate::shutdown::{Hook, Shutdown, Step, Ticket};
 use crate::tasks::{self, Task};
+use crate::trace::Span;
 use crate::txn::{Compare, Relation};
 use crate::types::Header;
 
@@ -105,6 +106,7 @@ pub(crate) struct Held {
     own_session: Option<LeaseGuard>,
     delay: Option<LockDelay>,
     released: bool,
+    pub(super) span: Span,
     _at_close: Hook,
 }
 
@@ -142,6 +144,7 @@ impl Held {
         let status = HoldStatus { label: claim.label().into(), lease, lost, usage, shutdown };
         let at_close = release_at_close(client.clone(), claim.clone(), status.clone(), delay.clone());
         Self {
+            span: Span::begin("quorate.lock.hold", &claim.name, Some(token)),
             client: client.clone(),
             claim,
             key,
@@ -209,13 +212,13 @@ impl Held {
         *self.status.usage.lock() = Usage::Ended;
         let released = match &self.own_session {
             // Revoking the claim's own session also deletes its key. This is one write, and it has a write id.
-            Some(own) if !self.claim.delayed => match self.client.lease_revoke(own.id()).await {
+            Some(own) if !self.claim.delayed => match self.span.around(self.client.lease_revoke(own.id())).await {
                 Ok(0) => Released::Earlier,
                 Ok(_) => Released::Now,
                 Err(error) if error.kind() == ErrorKind::Reacquire => Released::Earlier,
                 Err(error) => return Err(error),
             },
-            _ => self.claim.release(&self.client, Some(self.token)).await?,
+            _ => self.span.around(self.claim.release(&self.client, Some(self.token))).await?,
         };
         let lost = match released {
             Released::Now => None,
@@ -229,7 +232,7 @@ impl Held {
         if let Some(revoked) = self.own_session.take().filter(|_| !self.claim.delayed) {
             revoked.leave();
         }
-        lost.map_or(Ok(()), |reason| Err(self.status.lost_by(reason)))
+        lost.inspect(|_| self.span.fail()).map_or(Ok(()), |reason| Err(self.status.lost_by(reason)))
     }
 
     /// The session was already revoked, and the claim with it: nothing is left to release.
@@ -243,6 +246,9 @@ impl Drop for Held {
         // Closing must not overtake the clean-up that starts here.
         let _ticket = self.status.shutdown.begin_cleanup();
         *self.status.usage.lock() = Usage::Ended;
+        if !self.released && self.status.loss().is_some_and(|reason| reason != Lost::Closed) {
+            self.span.fail();
+        }
         // After a loss, a release would also end the lock delay.
         let stays_delayed = self.claim.delayed && self.status.loss().is_some();
         if !self.released && !stays_delayed {

@@ -89,7 +89,7 @@ impl Held {
         tokio::select! {
             biased;
             reason = self.until_lost(), if at_loss == AtLoss::Drop => Err(self.status.lost_by(reason)),
-            done = SCOPES.scope(scopes, work) => Ok(done),
+            done = SCOPES.scope(scopes, self.span.around(work)) => Ok(done),
         }
     }
 

@@ -20,6 +20,7 @@ use crate::client::Client;
 use crate::endpoints::Endpoint;
 use crate::error::{Error, Happened, Reason, Result};
 use crate::lease::BootInstant;
+use crate::trace::{self, Span};
 
 /// The longest pause between attempts.
 const PAUSE_MAX: Duration = Duration::from_millis(250);
@@ -55,13 +56,15 @@ pub(crate) async fn wait(
     // Closing waits until the claim has left the queue.
     let _ticket = client.state().shutdown.begin_cleanup();
     let (since, asked) = (Instant::now(), BootInstant::now());
+    let span = Span::begin("quorate.lock.wait", &claim.name, None);
     let mut waiting =
         Waiting { client, claim, session, limit, since, asked, may_exist: false, failures: 0, refused_at: None };
+    let span = &span;
     let attempts = async move {
         loop {
             let endpoint = client.state().endpoints.pick();
             let sent = Instant::now();
-            match waiting.attempt(&endpoint, request.clone()).await {
+            match span.around(waiting.attempt(&endpoint, request.clone())).await {
                 Ok(answer) => {
                     client.state().endpoints.succeeded(&endpoint);
                     return waiting.granted(answer, &endpoint).await;
@@ -73,7 +76,7 @@ pub(crate) async fn wait(
             }
         }
     };
-    client.state().shutdown.while_open(Box::pin(attempts)).await?
+    client.state().shutdown.while_open(Box::pin(attempts)).await.flatten().inspect_err(|_| span.fail())
 }
 
 struct Waiting<'a> {
@@ -112,7 +115,8 @@ impl Waiting<'_> {
 
     async fn attempt(&mut self, endpoint: &Arc<Endpoint>, request: impl ClaimRequest) -> Result<v1::AcquireResponse> {
         self.session.check()?;
-        let answer = request.send(self.limit_left(), endpoint.clone());
+        let traced = trace::with_parent(None).map(|header| Arc::new(endpoint.with_metadata(&header)));
+        let answer = request.send(self.limit_left(), traced.unwrap_or_else(|| endpoint.clone()));
         let ambiguous = std::mem::replace(&mut self.may_exist, true);
         let until = OptionFuture::from(self.attempt_deadline().map(tokio::time::sleep_until));
         let answer = tokio::select! {

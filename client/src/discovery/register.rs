@@ -5,32 +5,46 @@
 //!   same lease. The instance does not disappear meanwhile.
 //! - After `deregister`, the guard never registers the instance again.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_proto::{LeaseId, v1};
+use quorate_proto::{Revision, v1};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::instance::{Health, Instance};
 use crate::call::CallOptions;
 use crate::client::Client;
+use crate::config::bounded;
 use crate::error::{Error, Happened, Reason, Result};
 use crate::kv::into_future;
 use crate::shutdown::{Hook, Step};
 use crate::tasks::{self, Task, TaskGuard};
 
+mod address;
 mod cut;
+mod health;
 mod keep;
+mod status;
 
+use health::HealthFunction;
 use keep::{Command, Leftover, RegistrationTask};
+pub use status::{RegistrationState, RegistrationStatus};
 
 /// The default time to live of a registration.
 const TTL_DEFAULT: Duration = Duration::from_secs(15);
+/// Callers learn of a removal within milliseconds. This also covers one that changes its member meanwhile.
+const DRAIN_DEFAULT: Duration = Duration::from_secs(1);
+/// A shorter pause between the calls of a health function would keep a core busy.
+const HEALTH_INTERVAL_MIN: Duration = Duration::from_millis(10);
 /// The longest wait for the clean end of a registration's stream.
 const CLOSE_WITHIN: Duration = Duration::from_secs(3);
 /// The pause between two reads of the instance that has the id.
 const COMPARE_EVERY: Duration = Duration::from_secs(1);
 
 /// An instance that is ready to be registered; made by [`Client::register`].
+///
+/// An instance without an address, or with `0.0.0.0` or `::`, gets the local address of the route to the cluster. That does not
+/// hold for a permanent one.
 ///
 /// An error with [`Reason::InstanceExists`] means that another live registration has the id: choose another id, or wait
 /// for its end. For other errors, see [`ErrorKind`](crate::ErrorKind).
@@ -52,6 +66,8 @@ pub struct Register {
     background: bool,
     standby: bool,
     deadline: Option<Duration>,
+    drain: Duration,
+    health: HealthFunction,
     status: watch::Sender<RegistrationStatus>,
 }
 
@@ -73,6 +89,8 @@ impl Register {
             background: false,
             standby: true,
             deadline: None,
+            drain: DRAIN_DEFAULT,
+            health: HealthFunction::default(),
             status,
         }
     }
@@ -130,8 +148,51 @@ impl Register {
         self
     }
 
+    /// Lets the instance follow the program's health. The client calls the function before it registers the instance, and
+    /// then regularly. An error, a panic and a call that takes too long make the instance critical.
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate::Client, instance: quorate::Instance) -> quorate::Result<()> {
+    /// let database = || async { tokio::net::TcpStream::connect("db:5432").await.map(|_| quorate::Health::Passing) };
+    /// let registration = client.register(instance).health(database).await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn health<F, E>(mut self, function: impl Fn() -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<Health, E>> + Send + 'static,
+        E: std::fmt::Display,
+    {
+        self.health.function = Some(Arc::new(move || {
+            let call = function();
+            Box::pin(async move { call.await.map_err(|error| error.to_string()) })
+        }));
+        self
+    }
+
+    /// Sets the pause between two calls of the [health function](Self::health). Default: 2 s.
+    pub fn health_interval(mut self, interval: Duration) -> Self {
+        self.health.interval = bounded(interval).max(HEALTH_INTERVAL_MIN);
+        self
+    }
+
+    /// Limits the time of one call of the [health function](Self::health). Default: 5 s.
+    pub fn health_timeout(mut self, timeout: Duration) -> Self {
+        self.health.timeout = bounded(timeout);
+        self
+    }
+
+    /// Sets how long [`Registration::deregister`] and [`Client::close`] wait after the removal. Default: 1 s. Serve on
+    /// meanwhile, because some callers do not know of the removal yet.
+    pub fn drain(mut self, drain: Duration) -> Self {
+        self.drain = bounded(drain);
+        self
+    }
+
     async fn run(self) -> Result<Registration> {
-        let within = self.deadline.unwrap_or(self.client.state().config.deadline.saturating_add(self.ttl));
+        let first_call = if self.health.function.is_some() { self.health.timeout } else { Duration::ZERO };
+        let default = (self.client.state().config.deadline + first_call).saturating_add(self.ttl);
+        let (within, drain) =
+            (self.deadline.unwrap_or(default), if self.permanent { Duration::ZERO } else { self.drain });
         let (commands, queue) = mpsc::channel(16);
         let (first, registered) = oneshot::channel();
         let (client, permanent, status) = (self.client.clone(), self.permanent, self.status.subscribe());
@@ -139,7 +200,8 @@ impl Register {
         // The hook comes first, so that closing either sees the registration or prevents it.
         let at_close = (!permanent).then(|| {
             let ending = end(client.clone(), commands.clone(), status.clone(), None);
-            client.state().shutdown.on(Step::Deregister, move || ending)
+            let (shutdown, draining) = (&client.state().shutdown, wait_for_callers(status.clone(), drain));
+            [shutdown.on(Step::Deregister, move || ending), shutdown.on(Step::Drain, move || draining)]
         });
         client.state().check_usable()?;
         if client.state().shutdown.is_closing() {
@@ -148,7 +210,7 @@ impl Register {
         let task = RegistrationTask::new(self, queue, first);
         let task = Some(tasks::spawn_until_closed(client.state(), Task::Registration, task.run()));
         let mut registration =
-            Registration { client, commands, status, permanent, task, released: false, _at_close: at_close };
+            Registration { client, commands, status, permanent, drain, task, released: false, _at_close: at_close };
         if background {
             return Ok(registration);
         }
@@ -179,54 +241,6 @@ impl Register {
 
 into_future!(Register => Registration);
 
-/// The state of a [`Registration`].
-///
-/// ```no_run
-/// # fn example(registration: quorate::Registration) {
-/// if registration.status().state == quorate::RegistrationState::Lost { eprintln!("callers cannot find this instance"); }
-/// # }
-/// ```
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum RegistrationState {
-    /// No member has confirmed the registration yet, or it stands by.
-    Registering,
-    /// The cluster has confirmed the registration.
-    Registered,
-    /// No member currently confirms the registration. The client tries other members, and callers still see the
-    /// instance.
-    Interrupted,
-    /// The registration was not confirmed within its time to live, so callers may no longer see the instance. The
-    /// client registers it again as soon as a member answers.
-    Lost,
-    /// The registration was stopped.
-    Ended,
-}
-
-/// The status of a [`Registration`].
-///
-/// ```no_run
-/// # fn example(registration: quorate::Registration) {
-/// println!("registered again {} times", registration.status().renewals);
-/// # }
-/// ```
-#[derive(Debug, Clone)]
-#[non_exhaustive]
-pub struct RegistrationStatus {
-    /// The state.
-    pub state: RegistrationState,
-    /// The instance as the cluster last stored it.
-    pub instance: Instance,
-    /// The lease of the instance.
-    pub lease: Option<LeaseId>,
-    /// How often the instance was registered again, because its lease had ended or another client had removed it.
-    pub renewals: u64,
-    /// Problems of a registered instance, for operators: for example, health checks that no member is allowed to make.
-    pub warnings: Vec<String>,
-    /// The last error, while the registration is not confirmed.
-    pub last_error: Option<Error>,
-}
-
 /// The guard of a registered instance; made by [`Client::register`].
 ///
 /// Dropping the guard deregisters the instance in the background. [`Registration::deregister`] waits for that. If the
@@ -249,9 +263,10 @@ pub struct Registration {
     commands: mpsc::Sender<Command>,
     status: watch::Receiver<RegistrationStatus>,
     permanent: bool,
+    drain: Duration,
     task: Option<TaskGuard>,
     released: bool,
-    _at_close: Option<Hook>,
+    _at_close: Option<[Hook; 2]>,
 }
 
 impl Registration {
@@ -327,24 +342,27 @@ impl Registration {
         self.client.set_maintenance(service, id, on, note).await
     }
 
-    /// Removes the instance, or passes it on to a registration that stands by. Returns whether it was still registered.
-    /// If this future is dropped, the removal continues in the background.
+    /// Removes the instance, or passes it on to a registration that stands by. It then waits for the
+    /// [drain](Register::drain), and returns whether the instance was still registered. If this future is dropped, the removal continues in the background.
     pub async fn deregister(mut self) -> Result<bool> {
         let leftover = stop(&self.commands).await;
         self.permanent = false;
         let was_there = remove(&self.client, &self.status, leftover).await?;
         self.released = true;
+        wait_for_callers(self.status.clone(), self.drain).await;
         Ok(was_there)
     }
 
     /// Completes when the id belongs to another registration with the same address and port.
     async fn finds_its_equal(&self) {
-        let (mut status, own) = (self.status.clone(), self.status().instance);
+        let mut status = self.status.clone();
         let is_taken = |status: &RegistrationStatus| {
             status.last_error.as_ref().and_then(Error::reason) == Some(Reason::InstanceExists)
         };
-        let is_equal = |other: &Instance| other.id == own.id && other.authority() == own.authority();
         while status.wait_for(is_taken).await.is_ok() {
+            // The task may have found the address only now.
+            let own = self.status().instance;
+            let is_equal = |other: &Instance| other.id == own.id && other.authority() == own.authority();
             let stored = self.client.service(&own.service).worst(Health::Maintenance).resolve().await;
             if stored.is_ok_and(|stored| stored.instances.iter().any(is_equal)) {
                 return;
@@ -383,6 +401,13 @@ impl std::fmt::Debug for Registration {
         let mut shown = f.debug_struct("Registration");
         shown.field("service", &status.instance.service).field("id", &status.instance.id);
         shown.field("state", &status.state).finish_non_exhaustive()
+    }
+}
+
+/// An instance that was never stored has no callers.
+async fn wait_for_callers(status: watch::Receiver<RegistrationStatus>, drain: Duration) {
+    if !drain.is_zero() && status.borrow().instance.create_revision != Revision::ZERO {
+        tokio::time::sleep(drain).await;
     }
 }
 

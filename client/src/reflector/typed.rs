@@ -2,11 +2,13 @@
 //!
 //! Invariants:
 //! - The value is that of the last valid tree, or of a valid candidate. The copy on disk never has a candidate.
+//! - Only the value has the plain text of a sealed one.
 //! - A tree with the same values as the one before it is not reported.
 //! - A value keeps the id of the cluster that it came from, and is stale while another cluster answers.
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use quorate_proto::Revision;
@@ -28,7 +30,10 @@ mod document;
 mod fault;
 mod fields;
 mod numbers;
+mod sealed;
 mod visit;
+
+pub use sealed::SealedText;
 
 const OTHER_CLUSTER: &str = "the value comes from another cluster than the one that answers now";
 
@@ -70,13 +75,14 @@ impl Client {
         let subtree = Subtree { configuration_only: true, ..self.reflector(path).0 };
         let path = String::from_utf8_lossy(&subtree.path).into_owned();
         let copy = CopyFile::new(self, "config", &subtree.path);
+        let parser = Parser { path: path.clone(), identity_file: self.state().config.identity_file.clone() };
         // A new version of the program may have another type.
-        let stored = copy.read().await.map(Tree::of).and_then(|tree| Some((parse::<T>(&tree, &path).ok()?, tree)));
+        let stored = copy.read().await.map(Tree::of).and_then(|tree| Some((parser.parse::<T>(&tree).ok()?, tree)));
         let fallback = stored.as_ref().map(|(_, tree)| tree.clone());
         let reflector = Box::pin(subtree.open(fallback, CopyFile::default())).await?;
         let (first, changes) = reflector.mirror.subscribe();
         let is_stored = stored.as_ref().is_some_and(|(_, tree)| *tree == first);
-        let (value, valid) = match parse(&first, &path) {
+        let (value, valid) = match parser.parse(&first) {
             Ok(value) => (value, first.clone()),
             Err(error) => stored.filter(|(_, tree)| self.state().admits_copy(tree.cluster_id, &path)).ok_or(error)?,
         };
@@ -96,7 +102,7 @@ impl Client {
         let (faults, invalid) = watch::channel(None);
         let (latest, shown) = (valid.clone(), valid.clone());
         let mut task =
-            ConfigurationTask { path, latest, valid, value, shown, candidate: None, reader, values, faults, copy };
+            ConfigurationTask { parser, latest, valid, value, shown, candidate: None, reader, values, faults, copy };
         if !is_stored && task.valid == first {
             task.store();
             task.copy.flush().await;
@@ -235,7 +241,7 @@ pub struct InvalidConfig {
 }
 
 struct ConfigurationTask<T> {
-    path: String,
+    parser: Parser,
     latest: Tree,
     valid: Tree,
     /// The value of `valid`.
@@ -295,7 +301,7 @@ impl<T: DeserializeOwned> ConfigurationTask<T> {
             return self.reader.report(self.latest.revision, fault.as_deref());
         }
         let (revision, keys) = (self.latest.revision, different_keys(&self.valid, &self.latest));
-        match parse(&self.latest, &self.path) {
+        match self.parser.parse(&self.latest) {
             Ok(value) => {
                 self.faults.send_if_modified(|fault| fault.take().is_some());
                 if !keys.is_empty() || is_foreign {
@@ -307,7 +313,7 @@ impl<T: DeserializeOwned> ConfigurationTask<T> {
             }
             Err(error) => {
                 if is_new_cluster && is_foreign {
-                    tracing::warn!("the configuration {} is stale: {OTHER_CLUSTER}", self.path);
+                    tracing::warn!("the configuration {} is stale: {OTHER_CLUSTER}", self.parser.path);
                 }
                 tracing::warn!("{error}; the last valid value stays; changed keys: {}", keys.join(", "));
                 self.faults.send_replace(Some(InvalidConfig { revision, keys, message: error.to_string() }));
@@ -322,7 +328,7 @@ impl<T: DeserializeOwned> ConfigurationTask<T> {
         let candidate = self.candidate.as_ref().filter(|it| self.reader.refusal_of(it.id).is_none());
         let tried = candidate.map(|candidate| {
             let tree = self.latest.with(candidate);
-            parse(&tree, &self.path).map(|value| (Arc::new(value), tree))
+            self.parser.parse(&tree).map(|value| (Arc::new(value), tree))
         });
         let (is_candidate, (value, tree), fault) = match tried {
             Some(Ok(tried)) => (true, tried, None),
@@ -349,10 +355,18 @@ impl<T: DeserializeOwned> ConfigurationTask<T> {
     }
 }
 
-/// A panic in the caller's `Deserialize` must not end the updates.
-fn parse<T: DeserializeOwned>(tree: &Tree, path: &str) -> Result<T> {
-    catch_unwind(AssertUnwindSafe(|| tree.parse(path)))
-        .unwrap_or_else(|_| Err(Error::invalid(format!("invalid configuration at {path}: the type has panicked"))))
+struct Parser {
+    path: String,
+    identity_file: Option<PathBuf>,
+}
+
+impl Parser {
+    /// A panic in the caller's `Deserialize` must not end the updates.
+    fn parse<T: DeserializeOwned>(&self, tree: &Tree) -> Result<T> {
+        let Self { path, identity_file } = self;
+        catch_unwind(AssertUnwindSafe(|| tree.parse_with(path, identity_file.clone())))
+            .unwrap_or_else(|_| Err(Error::invalid(format!("invalid configuration at {path}: the type has panicked"))))
+    }
 }
 
 fn different_keys(old: &Tree, new: &Tree) -> Vec<String> {

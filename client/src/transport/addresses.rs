@@ -39,6 +39,10 @@ impl Addresses {
         self.known.lock().len().max(1)
     }
 
+    pub(crate) fn last(&self) -> Option<IpAddr> {
+        *self.last.lock()
+    }
+
     pub(super) fn connected_to(&self, address: Option<SocketAddr>) {
         *self.last.lock() = address.map(|address| address.ip());
     }

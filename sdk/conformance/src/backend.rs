@@ -31,6 +31,7 @@ pub enum Reply {
 struct Behaviour {
     reply: Reply,
     requests: u128,
+    bodies: Vec<Bytes>,
 }
 
 pub struct Backend {
@@ -42,7 +43,8 @@ pub struct Backend {
 impl Backend {
     pub async fn start(status: u16) -> Outcome<Self> {
         let address = quorate_tests::address::free();
-        let behaviour = Arc::new(Mutex::new(Behaviour { reply: Reply::Status(status), requests: 0 }));
+        let behaviour =
+            Arc::new(Mutex::new(Behaviour { reply: Reply::Status(status), requests: 0, bodies: Vec::new() }));
         let mut listener = JoinSet::new();
         listener.spawn(listen(TcpListener::bind(address).await?, behaviour.clone()));
         Ok(Self { address, behaviour, _listener: listener })
@@ -55,6 +57,10 @@ impl Backend {
     /// The number of requests since the last call.
     pub fn take_requests(&self) -> u128 {
         std::mem::take(&mut self.behaviour.lock().requests)
+    }
+
+    pub fn bodies(&self) -> Vec<Bytes> {
+        self.behaviour.lock().bodies.clone()
     }
 }
 
@@ -75,6 +81,7 @@ async fn respond(
     let body = body.collect().await.map_err(|error| error.to_string())?.to_bytes();
     let mut behaviour = behaviour.lock();
     behaviour.requests += 1;
+    behaviour.bodies.push(body.clone());
     let Reply::Status(status) = behaviour.reply else { return Err("the case breaks the connection".to_owned()) };
     let host = head.headers.get("host").and_then(|host| host.to_str().ok()).unwrap_or_default();
     let echo = format!("{} {host} {} {}", head.method, head.uri, String::from_utf8_lossy(&body));

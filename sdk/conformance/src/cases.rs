@@ -10,6 +10,7 @@ mod delay;
 mod discovery;
 mod endpoints;
 mod growth;
+mod health;
 mod history;
 mod holds;
 mod jobs;
@@ -23,8 +24,10 @@ mod loss;
 mod outages;
 mod outlast;
 mod rollout;
+mod sealed;
 mod shutdown;
 mod test_server;
+mod traces;
 mod watches;
 mod writes;
 
@@ -87,6 +90,10 @@ pub static CASES: &[Case] = &[
     case!("configuration", "21, 23", configuration::configuration),
     case!("own-locks", "16, 21, 23", configuration::own_locks),
     case!("rollout", "27", rollout::rollout),
+    case!("health", "29", health::health),
+    case!("sealed", "30", sealed::sealed),
+    case!("traces", "31", traces::traces),
+    case!("drain", "26", health::drain),
     case!("key-forms", "6", key_forms::key_forms),
     case!("outlast-short", "16, 17, 19, 22, 23", outlast::short),
     case!("other-cluster", "21, 23", copies::other_cluster),

@@ -31,7 +31,8 @@ async fn render_does_not_grow() {
         client.delete(format!("/values/n{}", number - 1)).await.unwrap();
         client.put(&key, "bad").await.unwrap();
         render.says("the check ended with code 1").await;
-        let instance = client.register(Instance::new(&name, "a").address("127.0.0.1").port(1)).await.unwrap();
+        let instance = client.register(Instance::new(&name, "a").address("127.0.0.1").port(1));
+        let instance = instance.drain(std::time::Duration::ZERO).await.unwrap();
         client.put(&key, name.clone()).await.unwrap();
         render.says(&format!("reload {name} 1 true a.")).await;
         // The command reads its template again.

@@ -3,6 +3,7 @@
 //! Invariants:
 //! - Each ticket reports at most one success and one failure, and frees its place when dropped.
 //! - A call in flight keeps its transport alive, even if the instance is removed meanwhile.
+//! - The log gets one line when a breaker opens, and one when it closes.
 
 use std::sync::Arc;
 
@@ -21,6 +22,9 @@ pub(super) struct Backend<S> {
     pub(super) transport: S,
     pub(super) stats: Mutex<InstanceStats>,
     policy: Arc<BalancePolicy>,
+    /// `SERVICE/ID` and the address, for the log.
+    name: String,
+    authority: String,
 }
 
 pub(super) struct InstanceStats {
@@ -30,9 +34,24 @@ pub(super) struct InstanceStats {
 }
 
 impl<S> Backend<S> {
-    pub(super) fn new(transport: S, policy: Arc<BalancePolicy>, now: Instant) -> Self {
+    pub(super) fn new(transport: S, instance: &Instance, policy: Arc<BalancePolicy>, now: Instant) -> Self {
         let stats = InstanceStats { breaker: Breaker::new(now), load: Load::default(), record: Record::default() };
-        Self { transport, stats: Mutex::new(stats), policy }
+        let name = format!("{}/{}", instance.service, instance.id);
+        Self { transport, stats: Mutex::new(stats), policy, name, authority: instance.authority() }
+    }
+
+    /// Records the outcome of a call. `cause` is logged if the breaker opens.
+    fn record(&self, cause: &str, change: impl FnOnce(&mut InstanceStats)) {
+        let mut stats = self.stats.lock();
+        let was_closed = stats.breaker.is_closed();
+        change(&mut stats);
+        match (was_closed, stats.breaker.is_closed()) {
+            (true, false) => {
+                tracing::warn!("stopped calling the instance {} at {}: {cause}", self.name, self.authority);
+            }
+            (false, true) => tracing::warn!("calling the instance {} again", self.name),
+            _ => {}
+        }
     }
 
     pub(super) fn is_usable(&self, now: Instant) -> bool {
@@ -74,15 +93,16 @@ impl<S> Backend<S> {
 
     /// Takes the outcome of a call that the caller has made itself. One failure opens the breaker.
     pub(super) fn report(&self, has_succeeded: bool, now: Instant) {
-        let mut stats = self.stats.lock();
-        if has_succeeded {
-            (stats.breaker, stats.record) = (Breaker::new(now), Record::default());
-            return;
-        }
-        if stats.breaker.allows(now) {
-            stats.breaker.begin(now, &self.policy);
-        }
-        stats.breaker.failed(Failure::Refused, now, Role::Probe, &self.policy, rand::random_range(0.0..1.0));
+        self.record("the program has reported a failure", |stats| {
+            if has_succeeded {
+                (stats.breaker, stats.record) = (Breaker::new(now), Record::default());
+                return;
+            }
+            if stats.breaker.allows(now) {
+                stats.breaker.begin(now, &self.policy);
+            }
+            stats.breaker.failed(Failure::Refused, now, Role::Probe, &self.policy, rand::random_range(0.0..1.0));
+        });
     }
 }
 
@@ -115,17 +135,20 @@ impl<S> Ticket<S> {
         if std::mem::replace(&mut self.reported, true) {
             return;
         }
-        let mut stats = self.backend.stats.lock();
-        stats.breaker.succeeded(now, self.role, &self.backend.policy);
-        stats.record.count(false);
+        self.backend.record("", |stats| {
+            stats.breaker.succeeded(now, self.role, &self.backend.policy);
+            stats.record.count(false);
+        });
     }
 
     pub(super) fn failed(&mut self, how: Failure, now: Instant) {
         self.reported = true;
         let chance = rand::random_range(0.0..1.0);
-        let mut stats = self.backend.stats.lock();
-        stats.breaker.failed(how, now, self.role, &self.backend.policy, chance);
-        stats.record.count(true);
+        let cause = if how == Failure::Refused { "no connection opens" } else { "too many calls fail" };
+        self.backend.record(cause, |stats| {
+            stats.breaker.failed(how, now, self.role, &self.backend.policy, chance);
+            stats.record.count(true);
+        });
     }
 }
 

@@ -96,6 +96,10 @@ impl Breaker {
         }
     }
 
+    pub(super) fn is_closed(&self) -> bool {
+        matches!(self.state, Phase::Closed)
+    }
+
     /// Whether a call is admitted now.
     pub(super) fn allows(&self, now: Instant) -> bool {
         match self.state {
@@ -106,7 +110,7 @@ impl Breaker {
 
     /// Starts a call, which must have been admitted.
     pub(super) fn begin(&mut self, now: Instant, policy: &BalancePolicy) -> Role {
-        if matches!(self.state, Phase::Closed) {
+        if self.is_closed() {
             return Role::Ordinary;
         }
         self.state = Phase::Probing { until: now + policy.open_max };

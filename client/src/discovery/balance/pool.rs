@@ -83,8 +83,9 @@ impl<S> Pool<S> {
 
     /// Creates a pool with a single transport, which is not used while its breaker is open.
     pub(super) fn fixed(transport: S, policy: BalancePolicy) -> Self {
-        let backend = Arc::new(Backend::new(transport, Arc::new(policy.clone()), Instant::now()));
-        let members = vec![Member { instance: Instance::new("", ""), backend }];
+        let instance = Instance::new("", "");
+        let backend = Arc::new(Backend::new(transport, &instance, Arc::new(policy.clone()), Instant::now()));
+        let members = vec![Member { instance, backend }];
         Self::new(None, members, String::new(), policy, Box::new(|_| Err("the transport is fixed".to_owned())))
     }
 
@@ -178,7 +179,7 @@ impl<S> Pool<S> {
             let backend = match known {
                 Some(member) => member.backend.clone(),
                 None => match (self.make)(instance) {
-                    Ok(transport) => Arc::new(Backend::new(transport, self.policy.clone(), Instant::now())),
+                    Ok(transport) => Arc::new(Backend::new(transport, instance, self.policy.clone(), Instant::now())),
                     Err(why) => {
                         tracing::warn!(service = %self.service(), id = %instance.id, why, "no transport to the instance could be created");
                         continue;

@@ -8,11 +8,13 @@
 //! - The stream is cut instead of closed, because a member of 0.2.0 removes the instance when the stream is closed.
 //! - A standby keeps its lease id and repeats its attempt at least each second, because the members hand over to that id.
 //! - A refusal is returned to the caller of the refused update. The registration continues with the previous instance.
+//! - The results of a health function travel in the stream. So they are repeated, and never reach another's instance.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt as _;
 use futures::future::OptionFuture;
 use quorate_proto::v1::discovery_client::DiscoveryClient;
 use quorate_proto::{LeaseId, v1};
@@ -22,7 +24,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tower::ServiceExt as _;
 
 use super::cut::{self, Cut};
-use super::{Register, RegistrationState, RegistrationStatus};
+use super::health::{HealthFunction, Report};
+use super::{Register, RegistrationState, RegistrationStatus, address};
 use crate::client::Client;
 use crate::discovery::instance::{Health, Instance};
 use crate::discovery::watch::is_temporary;
@@ -58,6 +61,11 @@ pub(super) struct RegistrationTask {
     instance: Instance,
     /// The last accepted instance, which is restored if the current one is refused.
     before: Option<Instance>,
+    /// It replaces a missing address of `instance`.
+    own_address: Option<String>,
+    health: HealthFunction,
+    /// The last result of the health function. It replaces the health of `instance`.
+    report: Option<Report>,
     ttl: Duration,
     permanent: bool,
     lease_id: i64,
@@ -84,11 +92,14 @@ pub(super) struct RegistrationTask {
 
 impl RegistrationTask {
     pub(super) fn new(register: Register, queue: mpsc::Receiver<Command>, first: oneshot::Sender<Result<()>>) -> Self {
-        let Register { client, instance, ttl, permanent, status, .. } = register;
+        let Register { client, instance, ttl, permanent, status, health, .. } = register;
         Self {
             client,
             instance,
             before: None,
+            own_address: None,
+            health,
+            report: None,
             ttl,
             permanent,
             lease_id: if permanent { 0 } else { rand::random_range(1..=i64::MAX) },
@@ -107,6 +118,7 @@ impl RegistrationTask {
     }
 
     pub(super) async fn run(mut self) {
+        let mut reports = self.health.clone().reports(self.client.state().runtime.clone()).fuse().boxed();
         loop {
             let due = OptionFuture::from(self.next_due().map(tokio::time::sleep_until));
             tokio::select! {
@@ -130,6 +142,10 @@ impl RegistrationTask {
                     Ok(answer) => self.received(answer),
                     Err(error) => self.failed(error),
                 },
+                Some(report) = reports.next() => {
+                    self.report = Some(report);
+                    self.send_instance();
+                }
                 Some(()) = due => self.due().await,
             }
         }
@@ -145,7 +161,8 @@ impl RegistrationTask {
 
     fn next_due(&self) -> Option<Instant> {
         if !self.stream.is_open() {
-            return self.open_at;
+            // The first message needs the first result of the health function.
+            return self.open_at.filter(|_| self.report.is_some() || self.health.function.is_none());
         }
         Some(match self.unanswered.front() {
             Some(sent) => *sent + self.patience(),
@@ -160,12 +177,28 @@ impl RegistrationTask {
 
     /// Opens the stream, sends a heartbeat, or gives up a stream whose answer is late.
     async fn due(&mut self) {
-        if !self.stream.is_open() {
+        if !self.stream.is_open() && self.lacks_address() {
+            self.find_address().await;
+        } else if !self.stream.is_open() {
             self.open().await;
         } else if self.unanswered.is_empty() {
             self.send(v1::register_request::Message::Heartbeat(v1::Heartbeat {}));
         } else {
             self.failed(self.stream.unserved());
+        }
+    }
+
+    fn lacks_address(&self) -> bool {
+        !self.permanent && self.own_address.is_none() && address::is_missing(&self.instance.address)
+    }
+
+    async fn find_address(&mut self) {
+        match address::find(&self.client, self.patience()).await {
+            Ok(found) => {
+                self.status.send_modify(|status| status.instance.address = found.to_string());
+                self.own_address = Some(found.to_string());
+            }
+            Err(error) => self.failed(error),
         }
     }
 
@@ -191,8 +224,15 @@ impl RegistrationTask {
     }
 
     fn register_message(&self) -> v1::register_request::Message {
+        let mut instance = self.instance.wire();
+        if let Some(own) = self.own_address.as_ref().filter(|_| address::is_missing(&instance.address)) {
+            instance.address.clone_from(own);
+        }
+        if let Some(Report { health, note }) = &self.report {
+            (instance.health, instance.health_note) = (health.wire(), note.clone());
+        }
         v1::register_request::Message::Register(v1::RegisterInstance {
-            instance: Some(self.instance.wire()),
+            instance: Some(instance),
             ttl_ms: if self.permanent { 0 } else { milliseconds(self.ttl) },
             lease_id: self.lease_id,
             permanent: self.permanent,
@@ -220,9 +260,15 @@ impl RegistrationTask {
         if let Some(overtaken) = self.waiting.replace(done) {
             let _ = overtaken.send(Err(Error::invalid("another update came before this one was confirmed")));
         }
+        self.send_instance();
+    }
+
+    fn send_instance(&mut self) {
+        if self.lacks_address() {
+            self.disconnect();
+        }
         if self.stream.is_open() {
-            let message = self.register_message();
-            self.send(message);
+            self.send(self.register_message());
         } else {
             self.open_at.get_or_insert_with(Instant::now);
         }
@@ -249,6 +295,9 @@ impl RegistrationTask {
             }
             // The answer to a heartbeat has no warnings.
             if !answer.warnings.is_empty() || self.waiting.is_some() {
+                for warning in answer.warnings.iter().filter(|warning| !status.warnings.contains(warning)) {
+                    tracing::warn!(id = %self.instance.id, "{warning}");
+                }
                 status.warnings = answer.warnings;
             }
         });

@@ -2,15 +2,20 @@
 //!
 //! Invariants:
 //! - Each further pass has a new hint. A hint covers all items of a collection, so many empty keys take few passes.
+//! - A sealed value is opened only when its type asks for it.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
+use std::path::PathBuf;
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 use super::document::Document;
 use super::fault::{Fault, Hint};
+use super::sealed::{self, Opener};
 use crate::error::Error;
 use crate::reflector::Tree;
 
@@ -26,12 +31,25 @@ impl Tree {
     ///
     /// `#[serde(flatten)]` and untagged enums name no types and no fields. There a text counts as JSON if it is valid JSON,
     /// and names must match exactly.
+    ///
+    /// A sealed value that the type binds is opened with the identities in `QUORATE_IDENTITY_FILE`. That needs the feature
+    /// `sealed`. A [`SealedText`](crate::SealedText) gets the stored text instead.
     pub fn parse<T: DeserializeOwned>(&self, path: &str) -> crate::Result<T> {
-        let mut hints = HashSet::new();
+        self.parse_with(path, None)
+    }
+
+    pub(super) fn parse_with<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        identity_file: Option<PathBuf>,
+    ) -> crate::Result<T> {
+        let (mut hints, opener) = (HashSet::new(), Opener::new(identity_file));
         loop {
             let root = Field {
                 tree: Some(self),
                 hints: &hints,
+                opener: &opener,
+                plain: OnceCell::new(),
                 path: path.to_owned(),
                 member: None,
                 depth: 0,
@@ -55,6 +73,9 @@ pub(super) struct Field<'a> {
     /// `None` for a part of a document that no key overrides. Then `path` is that of the document.
     tree: Option<&'a Tree>,
     hints: &'a HashSet<(Hint, u64)>,
+    opener: &'a Opener,
+    /// The opened value, if the stored one is sealed.
+    plain: OnceCell<Result<Vec<u8>, String>>,
     path: String,
     /// What the documents above say about this field.
     pub(super) member: Option<Document>,
@@ -108,25 +129,46 @@ impl<'a> Field<'a> {
         (!is_directory).then_some(value)
     }
 
-    pub(super) fn text(&self) -> Result<&str, Fault> {
+    /// The text as it is stored, which may be sealed.
+    pub(super) fn stored_text(&self) -> Result<&str, Fault> {
         match (self.stored(), &self.member) {
-            (Some(bytes), _) => {
-                let text = std::str::from_utf8(bytes).map_err(|_| Fault::new("the value is not UTF-8"))?;
-                Ok(text.strip_prefix('\u{feff}').unwrap_or(text))
-            }
+            (Some(bytes), _) => utf8(bytes),
             (None, Some(Document::Scalar(_, text))) => Ok(text),
             (None, Some(_)) => Err(Fault::new("the JSON does not fit the type")),
             (None, None) => Err(self.absent()),
         }
     }
 
+    /// The plain value; `None` unless the stored one is sealed.
+    pub(super) fn opened(&self) -> Result<Option<&[u8]>, Fault> {
+        let Some(text) = self.stored_text().ok().and_then(sealed::alone) else { return Ok(None) };
+        self.plain.get_or_init(|| self.opener.open(text)).as_deref().map(Some).map_err(Fault::new)
+    }
+
+    pub(super) fn text(&self) -> Result<&str, Fault> {
+        self.opened()?.map_or_else(|| self.stored_text(), utf8)
+    }
+
+    /// Opens each string of a document that a field without a type takes whole.
+    pub(super) fn open_strings(&self, json: &mut Value) -> Result<(), Fault> {
+        match json {
+            Value::String(text) => {
+                sealed::refuse_inner(self.child(None, None, Some(Document::text(text))).text()?)?.clone_into(text);
+                Ok(())
+            }
+            Value::Array(items) => items.iter_mut().try_for_each(|item| self.open_strings(item)),
+            Value::Object(members) => members.values_mut().try_for_each(|member| self.open_strings(member)),
+            _ => Ok(()),
+        }
+    }
+
     pub(super) fn is_blank(&self) -> bool {
-        self.stored().is_some() && self.text().is_ok_and(|text| text.trim().is_empty())
+        self.stored().is_some() && self.stored_text().is_ok_and(|text| text.trim().is_empty())
     }
 
     pub(super) fn is_null(&self) -> bool {
         match self.stored() {
-            Some(_) => self.text().is_ok_and(|text| matches!(text.trim(), "" | "null")),
+            Some(_) => self.stored_text().is_ok_and(|text| matches!(text.trim(), "" | "null")),
             None => matches!(self.member, None | Some(Document::Null)),
         }
     }
@@ -154,8 +196,8 @@ impl<'a> Field<'a> {
     pub(super) fn container(&self) -> Result<Document, Fault> {
         match self.json()? {
             _ if self.is_only_text => Err(Fault::new("expected a value")),
-            Document::Scalar(_, text) if self.stored().is_none() && text.trim_start().starts_with(['[', '{']) => {
-                Ok(Document::parse(&text)?)
+            Document::Scalar(..) if self.stored().is_none() && self.text()?.trim_start().starts_with(['[', '{']) => {
+                Ok(Document::parse(self.text()?)?)
             }
             json => Ok(json),
         }
@@ -181,6 +223,8 @@ impl<'a> Field<'a> {
         Self {
             tree: key.and(self.tree),
             hints: self.hints,
+            opener: self.opener,
+            plain: OnceCell::new(),
             path: key.map_or_else(|| self.path.clone(), |name| self.below(name)),
             member,
             depth: self.depth + 1,
@@ -226,6 +270,11 @@ impl<'a> Field<'a> {
             _ => Err(Fault::new("expected a JSON array")),
         }
     }
+}
+
+fn utf8(bytes: &[u8]) -> Result<&str, Fault> {
+    let text = std::str::from_utf8(bytes).map_err(|_| Fault::new("the value is not UTF-8"))?;
+    Ok(text.strip_prefix('\u{feff}').unwrap_or(text))
 }
 
 fn hash(value: impl Hash) -> u64 {

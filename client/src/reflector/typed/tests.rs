@@ -156,7 +156,7 @@ fn a_panic_of_the_type_is_an_invalid_value() {
             panic!("as planned")
         }
     }
-    assert!(parse::<Panics>(&tree(&[]), "/c").is_err());
+    assert!(Parser { path: "/c".to_owned(), identity_file: None }.parse::<Panics>(&tree(&[])).is_err());
 }
 
 /// No event announces such a cluster.
@@ -178,4 +178,67 @@ async fn another_cluster_with_the_same_keys_is_followed() {
     let client = Client::builder().endpoints([&fake.address]).deadline(PATIENCE).build().unwrap();
     let config = client.config::<Nested>("/c").await.unwrap();
     until(|| config.reflector.reloads() > 0 && config.stale().is_none()).await;
+}
+
+#[cfg(feature = "sealed")]
+#[test]
+fn each_kind_of_field_reads_a_sealed_value_as_it_reads_the_plain_one() {
+    use age::secrecy::ExposeSecret as _;
+    use base64::Engine as _;
+
+    #[derive(Debug, PartialEq, Deserialize)]
+    struct Inner {
+        user: String,
+    }
+    #[derive(Debug, PartialEq, Deserialize)]
+    struct All {
+        text: String,
+        number: u16,
+        flag: bool,
+        time: Duration,
+        inner: Inner,
+        list: Vec<String>,
+        optional: Option<String>,
+        any: Value,
+    }
+
+    let (identity, file) = (age::pq::Identity::generate(), tempfile::NamedTempFile::new().unwrap());
+    std::fs::write(&file, identity.to_string().expose_secret()).unwrap();
+    let seal = |plain: &str| {
+        let message = age::encrypt(&identity.to_public(), plain.as_bytes()).unwrap();
+        format!("sealed:{}", base64::prelude::BASE64_STANDARD.encode(message))
+    };
+    let fields = [
+        ("text", "007 secret"),
+        ("number", "1_000"),
+        ("flag", "yes"),
+        ("time", "1m30s"),
+        ("inner", r#"{"user": "secret"}"#),
+        ("list", r#"["a", "secret"]"#),
+        ("optional", "secret"),
+        ("any", "secret"),
+    ];
+    let in_keys = |fields: &[(&str, String)]| {
+        Tree::new(Revision(1), fields.iter().map(|(name, value)| (format!("/c/{name}"), value.clone())))
+    };
+    let in_json = |fields: &[(&str, String)]| {
+        Tree::new(Revision(1), [("/c", fields.iter().cloned().collect::<Value>().to_string())])
+    };
+    let read = |tree: Tree| tree.parse_with::<All>("/c", Some(file.path().to_owned()));
+    let plain = fields.map(|(name, value)| (name, value.to_owned()));
+    for store in [&in_keys as &dyn Fn(&[(&str, String)]) -> Tree, &in_json] {
+        for at in 0..fields.len() {
+            let mut changed = plain.clone();
+            changed[at].1 = seal(fields[at].1);
+            assert_eq!(read(store(&changed)).unwrap(), read(store(&plain)).unwrap(), "{}", fields[at].0);
+            for wrong in [changed[at].1[..200].to_owned(), format!("a {}", changed[at].1)] {
+                changed[at].1 = wrong;
+                let error = read(store(&changed)).unwrap_err().to_string();
+                assert!(!error.contains("secret") && !error.contains("YWdl"), "{error}");
+            }
+        }
+    }
+    let nested = in_keys(&[("v", json!({"deep": [seal("secret")]}).to_string())]);
+    let opened = nested.parse_with::<Value>("/c", Some(file.path().to_owned())).unwrap();
+    assert_eq!(opened, json!({"v": {"deep": ["secret"]}}));
 }

@@ -9,7 +9,7 @@ use serde::de::{self, Deserializer, IntoDeserializer, Unexpected, Visitor};
 use super::document::Document;
 use super::fault::{Fault, Hint};
 use super::fields::Field;
-use super::numbers;
+use super::{numbers, sealed};
 
 /// Whether all items of `T` have one type. An unknown collection only takes more passes.
 fn is_uniform<T>() -> bool {
@@ -78,7 +78,11 @@ impl<'de> Deserializer<'de> for Field<'_> {
             return self.deserialize_map(visitor);
         }
         match self.json() {
-            Ok(json) if !self.is_blank() => self.read(|| Ok(json.into_value().deserialize_any(visitor)?)),
+            Ok(json) if !self.is_blank() => self.read(|| {
+                let mut json = json.into_value();
+                self.open_strings(&mut json)?;
+                Ok(json.deserialize_any(visitor)?)
+            }),
             _ => self.deserialize_str(visitor),
         }
     }
@@ -92,12 +96,15 @@ impl<'de> Deserializer<'de> for Field<'_> {
     }
 
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
-        self.read_value(|| visitor.visit_str(self.text()?))
+        self.read_value(|| visitor.visit_str(sealed::refuse_inner(self.text()?)?))
     }
 
     fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
-        self.read_value(|| match self.stored() {
-            Some(bytes) => visitor.visit_bytes(bytes),
+        self.read_value(|| match self.opened()?.or(self.stored()) {
+            Some(bytes) => {
+                sealed::refuse_inner(&String::from_utf8_lossy(bytes))?;
+                visitor.visit_bytes(bytes)
+            }
             None => Ok(self
                 .member
                 .clone()
@@ -124,7 +131,11 @@ impl<'de> Deserializer<'de> for Field<'_> {
         visitor.visit_some(self).map_err(|fault| Fault { hint, ..fault })
     }
 
-    fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &'static str, visitor: V) -> Result<V::Value, Fault> {
+    fn deserialize_newtype_struct<V: Visitor<'de>>(self, name: &'static str, visitor: V) -> Result<V::Value, Fault> {
+        if name == sealed::SEALED_TEXT {
+            return self
+                .read_value(|| visitor.visit_newtype_struct(de::value::StrDeserializer::new(self.stored_text()?)));
+        }
         visitor.visit_newtype_struct(self)
     }
 

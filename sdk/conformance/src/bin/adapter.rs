@@ -12,8 +12,12 @@ mod jobs;
 mod json;
 #[path = "adapter/ops.rs"]
 mod ops;
+#[path = "adapter/registration.rs"]
+mod registration;
 #[path = "adapter/request.rs"]
 mod request;
+#[path = "adapter/spans.rs"]
+mod spans;
 
 use std::alloc::System;
 use std::collections::HashMap;

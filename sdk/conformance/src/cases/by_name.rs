@@ -142,11 +142,15 @@ async fn breaker(scene: &Scene, adapter: &Adapter, good: &Backend) -> Outcome {
     }
     let failed = bad.take_requests();
     ensure!(failed <= 5 + trials(since), "expected an instance to rest after 5 failures, but it got {failed} requests");
+    let opened = format!("stopped calling the instance {}/near0 at {}", target.name, bad.address);
+    adapter.logs_once(&opened).await?;
 
     bad.reply(Reply::Status(200));
     let is_tried = async || target.answers("GET", 200).await.map(|()| bad.take_requests() > 0);
     eventually("a resting instance gets a trial", is_tried).await?;
-    adapter.until("pick", json!({"handle": target.handle, "count": 2}), json!({"ids": ["near0", "near0"]})).await
+    adapter.until("pick", json!({"handle": target.handle, "count": 2}), json!({"ids": ["near0", "near0"]})).await?;
+    adapter.logs_once(&format!("calling the instance {}/near0 again", target.name)).await?;
+    adapter.logs_once(&opened).await.map(drop)
 }
 
 /// All instances fail. Without a budget, 80 requests would cause 240 retries.

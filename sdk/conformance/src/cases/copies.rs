@@ -101,7 +101,7 @@ fn openings(scene: &Scene) -> [(&'static str, Value); 3] {
 }
 
 /// The files of the folder, largest first.
-fn files(folder: &Path) -> Outcome<Vec<PathBuf>> {
+pub fn files(folder: &Path) -> Outcome<Vec<PathBuf>> {
     let entries = std::fs::read_dir(folder).map_err(|error| format!("expected a folder of copies: {error}"))?;
     let mut files: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
     files.sort_by_cached_key(|file| std::cmp::Reverse(file.metadata().map_or(0, |found| found.len())));

@@ -19,7 +19,7 @@ pub async fn modes(scene: &mut Scene) -> Outcome {
     let busy = json!({"kind": "retry", "reason": "LOCK_BUSY", "happened": "no"});
     for (mode, holders) in [("exclusive", 1), ("shared", 3), ("permit", 2)] {
         let name = scene.key(mode);
-        let mut lock = json!({"name": name, "mode": mode, "ttl_ms": LONG_TTL_MS});
+        let mut lock = json!({"name": name, "mode": mode, "ttl_ms": LONG_TTL_MS, "owner": "first holder"});
         if mode == "permit" {
             lock["permits"] = holders.into();
         }
@@ -30,10 +30,11 @@ pub async fn modes(scene: &mut Scene) -> Outcome {
         if mode == "shared" {
             lock["mode"] = "exclusive".into();
         }
+        lock["owner"] = "next".into();
         for wait_ms in [0, 200] {
             let mut limited = lock.clone();
             limited["wait_ms"] = wait_ms.into();
-            adapter.fails("lock", limited, busy.clone()).await?;
+            crate::check::names(&adapter.fails("lock", limited, busy.clone()).await?, "first holder")?;
         }
         scene.until_contenders(&name, holders).await?;
         let waiting = adapter.send("lock", lock);

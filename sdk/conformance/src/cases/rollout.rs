@@ -11,13 +11,13 @@ use crate::check::{Outcome, ensure, eventually};
 use crate::proxy::ALL_PORTS;
 use crate::scene::Scene;
 
-const READER: &str = "orders-1";
+pub const READER: &str = "orders-1";
 const SECRET: &str = "12-secret";
 const TTL: Duration = Duration::from_secs(5);
 
-struct Subtree<'a> {
-    scene: &'a Scene,
-    path: String,
+pub struct Subtree<'a> {
+    pub scene: &'a Scene,
+    pub path: String,
 }
 
 impl Subtree<'_> {
@@ -38,10 +38,10 @@ impl Subtree<'_> {
         Ok(found.unwrap_or_default())
     }
 
-    /// Begins a rollout of `size`, and waits for the verdict.
-    async fn offer(&self, size: &str) -> Outcome<(LeaseGuard, ReaderState)> {
+    /// Begins a rollout of one field, and waits for the verdict.
+    pub async fn offer(&self, field: &str, value: &str) -> Outcome<(LeaseGuard, ReaderState)> {
         let lease = self.scene.store.lease(TTL).grant().await?;
-        let edits = vec![KeyEdit::put(format!("{}/size", self.path), size)];
+        let edits = vec![KeyEdit::put(format!("{}/{field}", self.path), value)];
         let offer = Offer { edits, readers: vec![READER.to_owned()], ..Offer::default() };
         let id = self.scene.store.offer(&self.path, lease.id(), offer).await?;
         Ok((lease, self.listed("a verdict on the candidate", Presence::Present, |it| it.candidate_id == id).await?))
@@ -66,13 +66,13 @@ pub async fn rollout(scene: &mut Scene) -> Outcome {
     set(scene, &path, &[("size", "7")]).await?;
     tree.listed("the end of the refusal", Presence::Present, |it| it.refused_revision == 0).await?;
 
-    let (lease, verdict) = tree.offer(SECRET).await?;
+    let (lease, verdict) = tree.offer("size", SECRET).await?;
     let fault = verdict.candidate_fault;
     ensure!(!fault.is_empty() && !fault.contains(SECRET), "expected a fault without values, but got {fault:?}");
     adapter.gives("value", of_config(), json!({"size": 7, "candidate": false})).await?;
     lease.revoke().await?;
 
-    let (lease, verdict) = tree.offer("8").await?;
+    let (lease, verdict) = tree.offer("size", "8").await?;
     ensure!(verdict.candidate_fault.is_empty(), "expected the candidate to be accepted: {verdict:?}");
     adapter.gives("value", of_config(), json!({"name": "a", "size": 8, "candidate": true, "stale": false})).await?;
     adapter.later_event(config, json!({"event": "changed", "size": 8})).await?;
@@ -80,7 +80,7 @@ pub async fn rollout(scene: &mut Scene) -> Outcome {
     adapter.next_event(config, json!({"event": "changed", "keys": [format!("{path}/size")], "size": 7})).await?;
 
     // The value does not go back between the end of the candidate and the change of the tree.
-    let (lease, _) = tree.offer("9").await?;
+    let (lease, _) = tree.offer("size", "9").await?;
     adapter.next_event(config, json!({"event": "changed", "size": 9})).await?;
     scene.store.finish_rollout(&path, lease.id(), "").await?;
     adapter.until("value", of_config(), json!({"size": 9, "candidate": false})).await?;
@@ -88,7 +88,7 @@ pub async fn rollout(scene: &mut Scene) -> Outcome {
     adapter.next_event(config, json!({"event": "changed", "name": "b", "size": 9})).await?;
 
     // A reader without a member goes back by itself. It takes the candidate again if that still exists.
-    let (_lease, _) = tree.offer("10").await?;
+    let (_lease, _) = tree.offer("size", "10").await?;
     scene.proxy.take_down(&ALL_PORTS).await?;
     adapter.until("value", of_config(), json!({"size": 9, "candidate": false})).await?;
     scene.proxy.heal();

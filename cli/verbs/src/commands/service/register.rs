@@ -92,7 +92,7 @@ pub async fn run(
     let mut signals = Signals::listen(&signals::ending())?;
     let instance = instance(&args);
     // The command must start only when the instance is its own.
-    let mut register = client.register(instance).ttl(args.ttl).standby(false);
+    let mut register = client.register(instance).ttl(args.ttl).standby(false).drain(Duration::ZERO);
     if args.permanent {
         register = register.permanent();
     }

@@ -16,6 +16,7 @@ use quorate::{
     WatchStream,
 };
 use serde_json::{Value, json};
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::jobs::Work;
@@ -30,7 +31,8 @@ pub enum Resource {
     Lock(LockGuard),
     Leadership(Leadership),
     Cache(Reflector),
-    Registration(Registration),
+    /// With the mode of its health function.
+    Registration(Registration, Arc<watch::Sender<String>>),
     Service(Instances, Box<HttpClient>),
     Configuration(Configuration<Settings>),
     Job(Arc<Work>),
@@ -85,7 +87,7 @@ impl Resource {
             Self::Lease(lease) => lease.revoke().await.map(drop),
             Self::Lock(guard) => guard.release().await,
             Self::Leadership(leadership) => leadership.resign().await,
-            Self::Registration(registration) => registration.deregister().await.map(drop),
+            Self::Registration(registration, _) => registration.deregister().await.map(drop),
             _ => Ok(()),
         }
     }
@@ -133,7 +135,7 @@ impl Handles {
             self.ended.lock().insert(handle, Arc::new(Resource::Ended(fence)));
         }
         // The events of a registration end by themselves, with the state `ended`.
-        let is_registration = matches!(*resource, Resource::Registration(_));
+        let is_registration = matches!(*resource, Resource::Registration(..));
         let printer = if is_registration {
             Some(printer)
         } else {

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
+use opentelemetry::context::FutureExt as _;
 use parking_lot::Mutex;
 use quorate::{
-    Client, ClientBuilder, Compare, Configuration, Error, Health, HttpClient, Instance, Instances, LeaseGuard,
-    LockMode, OpResult, Reflector, Relation, Result, Revision, Token, Txn, WriteId,
+    Client, ClientBuilder, Compare, Configuration, Error, HttpClient, Instances, LeaseGuard, LockMode, OpResult,
+    Reflector, Relation, Result, Revision, Token, Txn, WriteId,
 };
 use serde_json::{Value, json};
 use tokio_stream::wrappers::WatchStream;
@@ -17,6 +18,7 @@ use crate::handles::{Events, Handles, Resource, wrong_handle};
 use crate::jobs::{self, Order};
 use crate::json::{self, invalid};
 use crate::request::{self, Decimal, Hex, Op, Settings, TxnOp};
+use crate::{registration, spans};
 
 pub enum Outcome {
     Answer(Value),
@@ -53,7 +55,13 @@ impl Adapter {
 
     pub async fn run(&self, id: u64, op: Op) -> Result<Outcome> {
         Ok(Outcome::Answer(match op {
-            Op::Connect { timeout_ms, shutdown_wait_ms } => self.connect(timeout_ms, shutdown_wait_ms).await?,
+            Op::Connect { timeout_ms, shutdown_wait_ms, traced } => {
+                if traced == Some(true) {
+                    spans::install();
+                }
+                self.connect(timeout_ms, shutdown_wait_ms).await?
+            }
+            Op::Spans => spans::ended(),
             Op::State => json!({"state": self.client()?.connection_state().to_string()}),
             Op::Usage => {
                 self.handles.forget_ended();
@@ -82,6 +90,7 @@ impl Adapter {
             | Op::Proclaim { handle, .. }
             | Op::Snapshot { handle, .. }
             | Op::Report { handle, .. }
+            | Op::SetHealth { handle, .. }
             | Op::Instances { handle }
             | Op::Value { handle }
             | Op::ReportFailure { handle, .. }
@@ -133,6 +142,7 @@ impl Adapter {
             Some(revision) => call.expect_revision(Revision(revision.parse().map_err(invalid)?)),
         };
         let keep_write_id = |error: &Error| self.write_ids.lock().extend(error.write_id().map(|write| (id, write)));
+        let call = call.into_future().with_context(spans::context(put.traceparent.as_deref()));
         Ok(json!({"revision": call.await.inspect_err(keep_write_id)?.header.revision.to_string()}))
     }
 
@@ -171,7 +181,7 @@ impl Adapter {
             }
             lock = lock.session(&sessions[&owner]).reentrant();
         }
-        let guard = lock.owner(owner).acquire().await?;
+        let guard = lock.owner(owner).acquire().with_context(spans::context(request.traceparent.as_deref())).await?;
         Ok(guarded(hold(guard.key(), guard.token()), Resource::Lock(guard)))
     }
 
@@ -224,11 +234,11 @@ async fn apply(resource: &Resource, op: Op) -> Result<Value> {
     match (resource, op) {
         (_, Op::Check { .. }) => resource.check()?,
         (Resource::Leadership(leadership), Op::Proclaim { value, .. }) => leadership.proclaim(value.0).await?,
-        (Resource::Registration(registration), Op::Report { health, .. }) => {
-            let known = [Health::Passing, Health::Warning, Health::Critical];
-            let health = known.into_iter().find(|known| json::name(known) == health);
-            registration.report(health.ok_or_else(|| invalid("there is no such health"))?, "").await?;
+        (Resource::Registration(registration, _), Op::Report { health, .. }) => {
+            let health = registration::health_named(&health).ok_or_else(|| invalid("there is no such health"))?;
+            registration.report(health, "").await?;
         }
+        (Resource::Registration(_, mode), Op::SetHealth { health, .. }) => drop(mode.send_replace(health)),
         (Resource::Cache(cache), Op::Snapshot { min_revision, .. }) => {
             if let Some(Decimal(revision)) = min_revision {
                 cache.wait_until(Revision(revision)).await?;
@@ -238,9 +248,10 @@ async fn apply(resource: &Resource, op: Op) -> Result<Value> {
             return Ok(json!({"revision": tree.revision().to_string(), "kvs": kvs, "stale": cache.stale().is_some()}));
         }
         (Resource::Configuration(configuration), Op::Value { .. }) => {
-            let value = configuration.get();
-            let (stale, candidate) = (configuration.stale().is_some(), configuration.is_candidate());
-            return Ok(json!({"name": value.name, "size": value.size, "stale": stale, "candidate": candidate}));
+            let mut value = fields(&configuration.get());
+            (value["stale"], value["candidate"]) =
+                (configuration.stale().is_some().into(), configuration.is_candidate().into());
+            return Ok(value);
         }
         (Resource::Job(work), Op::Finish { fail, .. }) => work.order(Order::Finish { fails: fail == Some(true) }),
         (Resource::Job(work), Op::Write { key, fenced, hide, .. }) => {
@@ -311,7 +322,7 @@ async fn open(client: &Client, op: Op) -> Result<Outcome> {
         }
         Op::Watch(request) => watch(client, request).await?,
         Op::Cache { path } => cache(client.reflector(path).await?),
-        Op::Register(request) => register(client, request).await?,
+        Op::Register(request) => registration::register(client, request).await?,
         Op::Service { service, tags, prefer_zone } => {
             let service = tags.into_iter().flatten().fold(client.service(service), quorate::Service::tag);
             let instances = service.zone(prefer_zone.unwrap_or_default()).instances().await?;
@@ -363,38 +374,20 @@ fn cache(reflector: Reflector) -> Outcome {
     opened(Resource::Cache(reflector), events.boxed())
 }
 
-async fn register(client: &Client, request: request::Register) -> Result<Outcome> {
-    let instance = Instance::new(request.service, request.instance).address(request.address).port(request.port);
-    let mut instance = request.tags.into_iter().flatten().fold(instance, Instance::tag);
-    if let Some(zone) = request.zone {
-        instance = instance.zone(zone);
-    }
-    if let Some(weight) = request.weight {
-        instance = instance.weight(weight);
-    }
-    let mut register = client.register(instance);
-    if let Some(ttl_ms) = request.ttl_ms {
-        register = register.ttl(Duration::from_millis(ttl_ms));
-    }
-    if request.background == Some(true) {
-        register = register.background();
-    }
-    let registration = register.await?;
-    let states = stream::unfold((registration.subscribe(), None), |(mut status, last)| async move {
-        let state = status.wait_for(|status| Some(status.state) != last).await.ok()?.state;
-        Some((Ok(json!({"event": "state", "state": json::name(&state)})), (status, Some(state))))
-    });
-    Ok(opened(Resource::Registration(registration), states.boxed()))
-}
-
 fn configuration(configuration: Configuration<Settings>) -> Outcome {
     let valid = WatchStream::from_changes(configuration.subscribe()).map(|now| {
-        let (revision, Settings { name, size }) = (now.revision.to_string(), &*now.value);
-        json!({"event": "changed", "revision": revision, "keys": now.keys, "name": name, "size": size})
+        let mut event = fields(&now.value);
+        (event["event"], event["revision"], event["keys"]) =
+            ("changed".into(), now.revision.to_string().into(), now.keys.into());
+        event
     });
     let refused = WatchStream::from_changes(configuration.invalid())
         .filter_map(|now| std::future::ready(now.map(|change| json!({"event": "invalid", "keys": change.keys}))));
     opened(Resource::Configuration(configuration), stream::select(valid, refused).map(Ok).boxed())
+}
+
+fn fields(Settings { name, size, secret, sealed }: &Settings) -> Value {
+    json!({"name": name, "size": size, "secret": secret, "sealed": sealed.as_ref().map(|text| &text.0)})
 }
 
 async fn test_server() -> Result<Outcome> {

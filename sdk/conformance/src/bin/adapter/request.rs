@@ -13,7 +13,8 @@ pub struct Request {
 #[derive(Deserialize)]
 #[serde(tag = "op", rename_all = "snake_case")]
 pub enum Op {
-    Connect { timeout_ms: Option<u64>, shutdown_wait_ms: Option<u64> },
+    Connect { timeout_ms: Option<u64>, shutdown_wait_ms: Option<u64>, traced: Option<bool> },
+    Spans,
     State,
     States,
     Disconnect,
@@ -38,6 +39,7 @@ pub enum Op {
     Value { handle: u64 },
     Register(Register),
     Report { handle: u64, health: String },
+    SetHealth { handle: u64, health: String },
     Service { service: String, tags: Option<Vec<String>>, prefer_zone: Option<String> },
     Instances { handle: u64 },
     Pick { handle: u64, count: usize },
@@ -63,6 +65,7 @@ pub struct Put {
     pub expect: Option<String>,
     pub guard: Option<u64>,
     pub repeat: Option<u64>,
+    pub traceparent: Option<String>,
 }
 
 #[derive(Deserialize, Default)]
@@ -101,6 +104,7 @@ pub struct Lock {
     pub delay_ms: Option<u64>,
     pub owner: Option<String>,
     pub reentrant: Option<bool>,
+    pub traceparent: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -115,13 +119,34 @@ pub struct Watch {
 pub struct Register {
     pub service: String,
     pub instance: String,
-    pub address: String,
+    pub address: Option<String>,
     pub port: u16,
     pub tags: Option<Vec<String>>,
     pub zone: Option<String>,
     pub weight: Option<u32>,
     pub background: Option<bool>,
     pub ttl_ms: Option<u64>,
+    pub checks: Option<Vec<Check>>,
+    pub drain_ms: Option<u64>,
+    pub health: Option<String>,
+    pub health_interval_ms: Option<u64>,
+    pub health_timeout_ms: Option<u64>,
+}
+
+#[derive(Deserialize)]
+pub struct Check {
+    #[serde(flatten)]
+    pub target: CheckTarget,
+    pub interval_ms: u64,
+    pub failures: u32,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum CheckTarget {
+    Http(String),
+    Tcp(String),
+    Grpc(String),
 }
 
 #[derive(Deserialize)]
@@ -152,6 +177,8 @@ pub struct Lead {
 pub struct Settings {
     pub name: String,
     pub size: i64,
+    pub secret: Option<String>,
+    pub sealed: Option<quorate::SealedText>,
 }
 
 /// A value, in hexadecimal.
