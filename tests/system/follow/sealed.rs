@@ -15,6 +15,7 @@ use super::{Running, has};
 
 mod formats;
 mod guard;
+mod rollouts;
 mod search;
 
 const SCHEMA: &str = r#"{"properties": {"password": {"type": "string", "minLength": 8, "x-sealed": true}}}"#;

@@ -8,6 +8,7 @@
 //! - A running program is only disturbed by a valid environment that differs from the last one. Plain values are compared, so
 //!   sealing a value again disturbs nothing.
 //! - Only the program gets the plain value of a sealed one.
+//! - A reader in the program inherits the name of this one. So a rollout gives the candidate to both, and counts them once.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +19,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use clap::Args;
-use futures::stream::{FuturesUnordered, StreamExt as _};
 use quorate::{Candidate, Client, KeyValue, Reader, Revision, Tree};
 use rustix::process::Signal;
 use serde_json::{Value as Json, json};
@@ -26,7 +26,7 @@ use tokio::sync::watch;
 
 use self::executable::executable_of;
 use self::variables::{Naming, Variables};
-use super::follow::{Pace, Reading, Trouble, tell};
+use super::follow::{Pace, Reading, Trouble, candidate_changed, tell};
 use super::hold::Program;
 use crate::connection::Connection;
 use crate::failure::Failure;
@@ -52,7 +52,8 @@ none at all, two with the same name, a zero byte, a variable above 128 KiB, or a
 Sealed values are unusable too, unless --identity opens them. --dry-run never prints their plain values.
 
 The program takes part in `quorate rollout`, unless --signal is given. QUORATE_READER names the
-reader, and QUORATE_PROGRAM its program. --splay also delays a candidate, and the way back.
+reader, and QUORATE_PROGRAM its program. A library in the program is part of the same reader.
+--splay also delays a candidate, and the way back.
 A program that ends by itself while it has a candidate has refused it, even with the code 0.
 The program must stay in the foreground. quorate forwards signals, and ends when the program ends.
 With --output json, each event is a JSON object on its own line of stderr.
@@ -127,6 +128,7 @@ pub async fn run(args: ExecArgs, connection: &Connection, output: Output) -> Res
     loop {
         let mut command = Command::new(name);
         command.envs(connection.environment()).env_remove(IDENTITY_VARIABLE);
+        command.envs(readers.first().filter(|_| on_fault.is_some()).map(|reader| ("QUORATE_READER", reader.name())));
         command.args(arguments).envs(run.variables.iter().map(|(name, kv)| (name, OsStr::from_bytes(&kv.value))));
         run.report();
         run = match program.run(command, &mut changes, on_fault).await {
@@ -182,11 +184,12 @@ struct Source<'a> {
 
 impl Source<'_> {
     fn start_readers(&mut self) -> Result<(), Failure> {
-        // The verdict on a candidate also waits for the end of the old run.
-        let delay = self.args.pace.splay.saturating_add(self.args.grace);
+        // The verdict on a candidate also waits for the end of the old run. A delay also tells a rollout that this reader
+        // replaces the others of its name.
+        let delay = self.args.pace.splay.saturating_add(self.args.grace).max(Duration::from_millis(1));
         for path in self.args.paths.iter().filter(|_| !self.args.once) {
             let reader = self.client.reader(path).executable(executable_of(&self.args.command)).splay(delay);
-            let reader = if self.args.signal.is_some() { reader.passive() } else { reader }.start()?;
+            let reader = if self.args.signal.is_some() { reader.passive() } else { reader.inheritable() }.start()?;
             reader.report(Revision(self.reading.revision().unwrap_or_default()), None);
             let candidate = reader.candidate();
             self.readers.push((Rc::new(reader), candidate));
@@ -343,14 +346,6 @@ async fn next_round(
     }
     tokio::time::sleep(rand::random_range(Duration::ZERO..=splay)).await;
     true
-}
-
-/// Waits until a candidate comes or goes.
-async fn candidate_changed(offers: &mut [watch::Receiver<Option<Candidate>>]) {
-    let mut changes: FuturesUnordered<_> = offers.iter_mut().map(watch::Receiver::changed).collect();
-    if !matches!(changes.next().await, Some(Ok(()))) {
-        std::future::pending::<()>().await;
-    }
 }
 
 fn print(variables: &Variables, output: Output) -> Result<(), Failure> {

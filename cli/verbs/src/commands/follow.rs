@@ -13,9 +13,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
-use futures::stream::{BoxStream, SelectAll};
+use futures::stream::{BoxStream, FuturesUnordered, SelectAll};
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
-use quorate::{Client, Health, Instance, KeyValue, Leader, Reason, Revision, Watch};
+use quorate::{Candidate, Client, Health, Instance, KeyValue, Leader, Reason, Revision, Tree, Watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::service::FilterArgs;
@@ -48,6 +49,14 @@ pub struct Pace {
     pub splay: Duration,
 }
 
+/// Waits until a candidate comes or goes.
+pub async fn candidate_changed(offers: &mut [watch::Receiver<Option<Candidate>>]) {
+    let mut changes: FuturesUnordered<_> = offers.iter_mut().map(watch::Receiver::changed).collect();
+    if !matches!(changes.next().await, Some(Ok(()))) {
+        std::future::pending::<()>().await;
+    }
+}
+
 /// The reads of one round.
 pub struct Reading {
     client: Client,
@@ -60,6 +69,8 @@ pub struct Reading {
     changes: SelectAll<BoxStream<'static, ()>>,
     /// The keys and directories whose values were read.
     pub paths: BTreeSet<String>,
+    /// They change the results of `key` and `tree`.
+    pub candidates: Vec<Candidate>,
 }
 
 impl Reading {
@@ -71,6 +82,7 @@ impl Reading {
             revision: None,
             changes: SelectAll::new(),
             paths: BTreeSet::new(),
+            candidates: Vec::new(),
         }
     }
 
@@ -98,8 +110,8 @@ impl Reading {
         };
         let answer = answer.map_err(failure_of)?;
         let revision = *self.revision.get_or_insert(answer.header.revision);
-        self.follow_keys(self.client.watch(key), revision).await?;
-        Ok(answer.kv)
+        self.follow_keys(self.client.watch(&key), revision).await?;
+        Ok(self.with_candidates(answer.kv.into_iter().collect(), |it| it == key).pop())
     }
 
     /// The configuration below a directory, in byte order: all keys but those of locks and jobs.
@@ -113,7 +125,17 @@ impl Reading {
             kvs.push(kv);
             check_size(directory, kvs.len(), bytes)?;
         }
-        Ok(kvs)
+        let prefix = prefix_below(directory);
+        Ok(self.with_candidates(kvs, |it| it.starts_with(&prefix)))
+    }
+
+    fn with_candidates(&self, kvs: Vec<KeyValue>, is_read: impl Fn(&[u8]) -> bool) -> Vec<KeyValue> {
+        if self.candidates.is_empty() {
+            return kvs;
+        }
+        let stored = Tree::new(Revision::ZERO, kvs.into_iter().map(|kv| (kv.key, kv.value)));
+        let tree = self.candidates.iter().fold(stored, |tree, candidate| tree.with(candidate));
+        tree.iter().filter(|kv| is_read(&kv.key)).cloned().collect()
     }
 
     pub async fn trees(&mut self, directories: &[String]) -> Result<Vec<Vec<KeyValue>>, Failure> {

@@ -65,8 +65,15 @@ pub async fn run(ReadersArgs { path }: ReadersArgs, client: &Client, output: Out
 pub fn shared_names(readers: &[ListedReader]) -> Vec<String> {
     // One process may read several paths, with a session for each. So only the sessions of one path are compared.
     let mut by_name = BTreeMap::<&str, (BTreeSet<_>, BTreeMap<&str, BTreeSet<u64>>)>::new();
-    for reader in readers.iter().filter(|reader| reader.presence() == Presence::Present) {
+    let present = || readers.iter().filter(|reader| reader.presence() == Presence::Present);
+    // Only `exec` has a splay. The processes of its program share its name on purpose.
+    let states = present().filter_map(|reader| reader.state.as_ref());
+    let of_exec: BTreeSet<_> = states.filter(|state| state.splay_ms > 0).map(|state| &state.name).collect();
+    for reader in present() {
         let Some(state) = reader.state.as_ref().filter(|state| !state.passive) else { continue };
+        if state.splay_ms == 0 && of_exec.contains(&state.name) {
+            continue;
+        }
         let (origins, sessions) = by_name.entry(&state.name).or_default();
         origins.insert((&reader.address, &state.executable));
         // A default name has the id of its process.

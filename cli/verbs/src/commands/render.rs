@@ -4,7 +4,6 @@
 //! - The file is replaced only by a complete result that has passed the check.
 //! - The reload runs only after a replacement, and again until it has succeeded.
 
-use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -15,6 +14,7 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use self::destination::Destination;
+use self::readers::Readers;
 use self::template::{Rendered, Template};
 use super::follow::{Pace, Reading, Trouble};
 use super::hold::{self, Hooks};
@@ -27,11 +27,9 @@ use crate::signals::{self, Signals};
 
 mod destination;
 mod functions;
+mod readers;
 mod reads;
 mod template;
-
-/// Each path in `quorate readers` takes a stream. Those of a larger template appear only as watchers.
-const READERS_MAX: usize = 32;
 
 pub const EXAMPLES: &str = "\
 The template has the syntax of Jinja. quorate follows all that it reads with these functions:
@@ -44,6 +42,7 @@ The file is replaced in one step, and only if its content changes. Then RELOAD r
 until it succeeds. The old file stays if the template, the check or the cluster fails. SIGHUP reads
 the template again. With --output json, each event is a JSON object on its own line.
 key and tree open sealed values with --identity. The output of the check is then hidden.
+With an identity, quorate tries each candidate of `quorate rollout` in memory.
 
 Exit code: 2 if the template has a syntax error, 5 if the cluster is away at the start. With --once
 also 3 if a key is missing, 1 if the template or the check fails, and the code of a failed RELOAD.
@@ -103,27 +102,6 @@ pub async fn run(args: RenderArgs, connection: &Connection, output: Output) -> R
     renderer.follow(template, &client, Signals::listen(&hang_up)?).await
 }
 
-/// Shows the verdict of a round in `quorate readers`. A file must not get a candidate, so these readers take none.
-fn report(
-    readers: &mut BTreeMap<String, quorate::Reader>,
-    reading: &Reading,
-    failure: Option<&Failure>,
-    client: &quorate::Client,
-) {
-    let (Some(revision), None | Some(Failure::Failed(_))) = (reading.revision(), failure) else { return };
-    readers.retain(|path, _| failure.is_some() || reading.paths.contains(path));
-    for path in &reading.paths {
-        if readers.len() < READERS_MAX && !readers.contains_key(path) {
-            readers.extend(client.reader(path).passive().start().map(|reader| (path.clone(), reader)));
-        }
-    }
-    // The text of the failure may quote a value.
-    let fault = failure.map(|_| "the template, the check or the reload has failed; see the output of quorate render");
-    for reader in readers.values() {
-        reader.report(quorate::Revision(revision), fault);
-    }
-}
-
 /// A round that has failed. A later round may succeed.
 struct Setback {
     failure: Failure,
@@ -158,12 +136,12 @@ impl Renderer<'_> {
         client: &quorate::Client,
         mut hang_up: Signals,
     ) -> Result<(), Failure> {
-        let (mut trouble, mut readers) = (Trouble::new(self.output), BTreeMap::new());
+        let (mut trouble, mut readers) = (Trouble::new(self.output), Readers::new(client, self.opener));
         loop {
             let mut reading = Reading::new(client, self.connection.timeout, !self.args.once);
             let round = self.round(&template, &mut reading).await?;
             if !self.args.once {
-                report(&mut readers, &reading, round.as_ref().err().map(|setback| &setback.failure), client);
+                readers.report(&reading, round.as_ref().err().map(|setback| &setback.failure));
             }
             match round {
                 Ok(()) if self.args.once => return Ok(()),
@@ -176,10 +154,12 @@ impl Renderer<'_> {
                 Err(setback) => trouble.failed(&setback.failure, setback.consequence),
             }
             self.is_first = false;
+            let candidates = Box::pin(readers.try_candidates(&template, self.connection.timeout, self.output));
             let next = async {
                 tokio::select! {
                     () = reading.settled(self.args.pace, &trouble) => false,
                     _ = hang_up.next() => true,
+                    never = candidates => match never {},
                 }
             };
             if self.hooks.between(next).await? {

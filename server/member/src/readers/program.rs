@@ -8,6 +8,8 @@ use quorate_proto::v1;
 const SEPARATORS: [char; 5] = ['-', '_', '.', ':', '@'];
 /// Kubernetes generates the ends of names from these characters. They have no vowels, so they rarely form a word.
 const POD_ALPHABET: &str = "bcdfghjklmnpqrstvwxz2456789";
+/// The end of the default name that `quorate exec` shares with its program, whose library takes it for a given one.
+const INHERITED_DEFAULT: &str = "+exec";
 /// Outside a container, Linux gives lower process ids only during the boot.
 const PROCESS_ID_MIN: u32 = 300;
 
@@ -17,14 +19,21 @@ pub(crate) fn program_of(state: &v1::ReadRequest) -> &str {
     if !program.is_empty() {
         return program;
     }
-    let by_name = if state.has_default_name {
+    let by_name = if state.has_default_name || name.ends_with(INHERITED_DEFAULT) {
         name.rsplit_once('-').and_then(|(host, _)| deployment_of(host.split('.').next()?))
     } else if state.pulse == 0 && looks_like_default(name) {
         None
     } else {
         stem_of(name)
     };
-    by_name.filter(|stem| stem.contains(char::is_alphabetic)).unwrap_or(executable)
+    by_name.filter(|stem| stem.contains(char::is_alphabetic)).unwrap_or_else(|| without_version(executable))
+}
+
+/// `orders` for `orders-1.4.2-SNAPSHOT.jar`, so that a program keeps its name during a deployment.
+fn without_version(executable: &str) -> &str {
+    let archive = executable.strip_suffix(".jar").or_else(|| executable.strip_suffix(".war")).unwrap_or_default();
+    let mut stems = archive.match_indices('-').map(|(at, _)| archive.split_at(at));
+    stems.find(|(stem, rest)| !stem.is_empty() && rest[1..].starts_with(is_digit)).map_or(executable, |(stem, _)| stem)
 }
 
 /// Whether a name looks like `HOST-PID`. Libraries without a pulse do not say that.
@@ -87,7 +96,13 @@ mod tests {
         let given = v1::ReadRequest { pulse: 1, executable: "app.py".into(), ..old.clone() };
         let default = v1::ReadRequest { has_default_name: true, ..given.clone() };
         let named = v1::ReadRequest { program: "shop-2".into(), ..given.clone() };
+        let [jar, versioned] = ["s3-sync.jar", "s3-sync-1.4.2-SNAPSHOT.jar"]
+            .map(|name| v1::ReadRequest { executable: name.into(), ..default.clone() });
         let cases = [
+            (&jar, "web-1", "s3-sync.jar"),
+            (&versioned, "web-1", "s3-sync"),
+            (&given, "web-4711+exec", "app.py"),
+            (&given, "orders-7d9f8b6c5-x2k4j-1+exec", "orders"),
             (&named, "orders-1 canary", "shop-2"),
             (&given, "orders-1 orders_2 orders3 orders.4 orders-4711 orders-1-2 orders@10.0.0.7:80", "orders"),
             (&given, "orders-7d9f8b6c5-x2k4j orders-7d9f8b6c5-24567 orders-7d9f8b6c5-x2k4j-3", "orders"),

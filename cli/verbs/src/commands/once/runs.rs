@@ -117,7 +117,15 @@ pub async fn read_slot(name: &[u8], client: &Client) -> quorate::Result<Option<i
 
 pub async fn list(prefix: &[u8], client: &Client, output: Output) -> Result<(), Failure> {
     let (mut keys, mut names) = (client.prefix(prefix).keys_only().stream(), BTreeSet::new());
-    while let Some(kv) = keys.try_next().await? {
+    // The member's advice would be a right on all keys.
+    let narrower = |error: quorate::Error| match error.reason() {
+        Some(Reason::PermissionDenied) if prefix.is_empty() => Failure::Denied(
+            "the caller may not read all keys; give the start of your jobs' names, as in `quorate once --list jobs/`"
+                .to_owned(),
+        ),
+        _ => error.into(),
+    };
+    while let Some(kv) = keys.try_next().await.map_err(narrower)? {
         names.extend([SLOT, LAST_RUN].into_iter().find_map(|end| kv.key.strip_suffix(end)).map(<[u8]>::to_vec));
     }
     let reads = names.iter().map(async |name| match JobRecords::read(name, client).await {

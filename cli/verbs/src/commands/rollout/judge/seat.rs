@@ -2,9 +2,11 @@
 //!
 //! Invariants:
 //! - A name stands for all streams that have it. Each must accept the candidate, and the end of one is a loss.
+//! - A stream with a splay, as that of `quorate exec`, restarts the streams of its name that have none. Their first end is no
+//!   loss, but the reader has the candidate only when as many are back.
 //! - A reader has kept the candidate only up to its last pulse. So a process that hangs proves nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{Holding, SETTLING_MIN, Stream, Terms};
@@ -40,6 +42,8 @@ pub(super) struct Holder {
     pub has_verdict: bool,
     /// The last pulse of each session, with its time.
     pulses: BTreeMap<u64, (u64, Duration)>,
+    /// The sessions that end when their program is restarted with the candidate.
+    restarting: BTreeSet<u64>,
     seated: Duration,
     /// Its time for a verdict counts from here.
     asked: Duration,
@@ -52,6 +56,11 @@ pub(super) fn live(streams: &[Stream]) -> impl Iterator<Item = &Stream> {
     streams.iter().filter(|stream| stream.has != Holding::Gone)
 }
 
+/// Whether a stream belongs to a program that runs under another of these streams.
+fn is_inner(stream: &Stream, all: &[Stream]) -> bool {
+    stream.splay.is_zero() && live(all).any(|other| !other.splay.is_zero())
+}
+
 impl Seat {
     pub fn give(&mut self, name: &str, streams: &[Stream], now: Duration) {
         let pulses: BTreeMap<_, _> = live(streams).map(|stream| (stream.session, (stream.pulse, now))).collect();
@@ -60,6 +69,7 @@ impl Seat {
             width: pulses.len(),
             has_verdict: false,
             pulses,
+            restarting: live(streams).filter(|it| is_inner(it, streams)).map(|it| it.session).collect(),
             seated: now,
             asked: now,
             accepted: None,
@@ -71,7 +81,9 @@ impl Seat {
     /// Takes the streams with the holder's name. Returns the holder if it has gone.
     pub fn observe(&mut self, streams: &[Stream], terms: &Terms, now: Duration) -> Result<Option<Holder>, String> {
         let Some(holder) = &mut self.holder else { return Ok(None) };
-        let Some(absent) = holder.pulses.keys().find(|session| live(streams).all(|it| it.session != **session)) else {
+        let is_absent = |session: &u64| live(streams).all(|it| it.session != *session);
+        holder.pulses.retain(|session, _| !(holder.restarting.contains(session) && is_absent(session)));
+        let Some(absent) = holder.pulses.keys().find(|session| is_absent(session)) else {
             holder.listen(streams, terms, now)?;
             self.opened = self.opened.or(holder.accepted);
             return Ok(None);
@@ -123,7 +135,8 @@ impl Holder {
         if is_back || self.accepted.is_some() {
             self.asked = now;
         }
-        let has_candidate = live(streams).all(|stream| stream.has == Holding::Candidate);
+        let has_candidate =
+            self.pulses.len() >= self.width && live(streams).all(|stream| stream.has == Holding::Candidate);
         self.accepted = has_candidate.then(|| self.accepted.unwrap_or(now));
         self.has_verdict = self.kept() >= Some(terms.settling());
         let splay = live(streams).map(|stream| stream.splay).max().unwrap_or_default();

@@ -141,3 +141,31 @@ fn each_process_of_a_name_and_each_instance_of_a_named_service_counts() {
         assert!(verdict(&[(1, Candidate), (2, second)], instances).unwrap_err().contains(cause), "{cause}");
     }
 }
+
+/// The second in which a reader passes. It is `quorate exec`, whose program ends in second 1. `later` has the program's
+/// sessions in each second from then on.
+fn verdict_under_exec(later: impl Fn(u64) -> Option<u64>) -> Result<u64, String> {
+    let (minute, services) = (Duration::from_mins(1), Vec::new());
+    let mut judge =
+        Judge::new(Terms { at_once: Share::Count(1), wait: minute, answer: minute, replace: minute, services });
+    judge.begin_step(Share::Count(1), true);
+    for second in 0..1_000 {
+        let has = if second == 0 { Holding::Tree } else { Holding::Candidate };
+        let stream = |session, splay| Stream { session, has, pulse: 0, splay };
+        let inner = if second == 0 { Some(2) } else { later(second) };
+        let streams = inner.map(|session| stream(session, Duration::ZERO)).into_iter().chain([stream(1, minute)]);
+        let look = Look { programs: [("", [("a", streams.collect())].into())].into(), ..Look::default() };
+        if judge.judge(&look, Duration::from_secs(second))? {
+            return Ok(second);
+        }
+    }
+    Err("no verdict".to_owned())
+}
+
+#[test]
+fn a_step_waits_until_the_library_in_a_restarted_program_has_tried_the_candidate() {
+    assert_eq!(verdict_under_exec(|_| Some(2)), Ok(61), "the variables stay the same");
+    assert_eq!(verdict_under_exec(|second| (second >= 30).then_some(3)), Ok(90), "a slow start");
+    assert!(verdict_under_exec(|_| None).unwrap_err().contains("not answered"));
+    assert!(verdict_under_exec(|second| Some(3 + second / 5)).unwrap_err().contains("disappeared"));
+}
