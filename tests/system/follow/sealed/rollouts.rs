@@ -4,7 +4,7 @@ use quorate_tests::cluster::Cluster;
 
 use super::Shell;
 
-/// Starts `commands` in the background, waits for so many streams of readers, and runs the script.
+/// Starts `commands` in the background, waits until the member lists `streams` readers, and runs the script.
 fn beside(shell: &Shell, commands: &str, streams: usize, script: &str) -> String {
     shell.write("t.j2", "{{ key('/c/password') }}");
     shell.ok("echo hunter1 | quorate put /c/password --seal @a.pub; quorate put /c/pool 1");
