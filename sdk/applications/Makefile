@@ -1,10 +1,11 @@
-# Runs the example applications together, and readers that fail. `make test-sdk` in the root folder builds them first.
+# Runs the example applications together and with a database, and readers that fail. `make test-sdk` in the root folder builds them first.
 SDK ?= $(abspath ../../target/sdk)
 QUORATE_BIN ?= quorate
 APPLICATIONS ?= rust python go typescript spring
 # It has the reader in Rust.
 TRIAL ?= $(abspath $(SDK)/../debug/examples/trial)
-export SDK QUORATE_BIN TRIAL APPLICATIONS
+FOREIGN ?= $(abspath $(SDK)/../foreign-clients)
+export SDK QUORATE_BIN TRIAL FOREIGN APPLICATIONS
 export PYTHONDONTWRITEBYTECODE := 1
 
 PINS := ../python/tools/requirements.txt
@@ -17,6 +18,7 @@ verify: $(TOOLS)/ready
 	$(TOOLS)/bin/ruff check --no-cache --quiet
 
 test: $(TOOLS)/ready
+	../../scripts/foreign-clients $(FOREIGN) postgresql
 	$(TOOLS)/bin/pytest -q -s --tb=short -p no:cacheprovider $(TESTS)
 
 $(TOOLS)/ready:
