@@ -14,7 +14,7 @@ type Check struct {
 	HTTP string        // A URL to GET. The status 2xx is passing, 429 is a warning, and all others are critical.
 	TCP  string        // A "host:port" to connect to.
 	GRPC string        // A "host:port" or "host:port/service" with grpc.health.v1.
-	TTL  time.Duration // [Registration.Report] or a [HealthFunc] must give a result at least this often.
+	TTL  time.Duration // The program must call [Registration.Report] at least this often.
 
 	Interval    time.Duration // 1 s to a day. The default is 10 s.
 	Timeout     time.Duration // The default is 5 s, or the interval if that is shorter.
@@ -29,7 +29,8 @@ type Check struct {
 	GRPCTLS       bool   // A gRPC check uses TLS.
 }
 
-// Checks lets the cluster check the instance. The instance is critical until they pass, unless it registers with a health.
+// Checks lets the cluster check the instance. The instance is critical until they pass, unless it registers with a health
+// or a [HealthFunc].
 func Checks(checks ...Check) RegisterOption {
 	return option(func(o *options) {
 		for _, check := range checks {

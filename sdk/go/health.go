@@ -24,6 +24,8 @@ const (
 // Nil is passing, and an error or a panic is critical. A [Health] is an error too, so check can return [Warning].
 // After the [HealthTimeout], the instance is critical and the context ends. The next call waits until check has returned.
 // The cluster gets only the type of an error, and the log gets its text.
+//
+// The instance has the worse of the last result and the last [Registration.Report]. Register refuses a TTL check beside it.
 func HealthFunc(check func(context.Context) error) RegisterOption {
 	return option(func(o *options) {
 		o.require(check != nil, "the function of HealthFunc is nil")
@@ -45,6 +47,20 @@ func HealthTimeout(limit time.Duration) RegisterOption {
 		o.require(limit >= time.Millisecond, "the health timeout is "+limit.String()+"; give a duration such as 5*time.Second")
 		o.healthTimeout = limit
 	})
+}
+
+// healthReport is the health of an instance according to one source. The zero value is better than all others.
+type healthReport struct {
+	health pb.Health // A worse health has a larger number.
+	note   string
+}
+
+// worse prefers the program's own note if both have the same health.
+func worse(report, finding healthReport) healthReport {
+	if finding.health > report.health || finding.health == report.health && report.note == "" {
+		return finding
+	}
+	return report
 }
 
 type healthResult struct {
@@ -120,15 +136,11 @@ func (r *Registration) followHealth(f healthFunc) {
 	f.follow(r.leaving, func(result healthResult) {
 		isNews := result.health != last.health || result.note != last.note
 		if last = result; isNews && result.health == Passing {
-			r.client.logger.Warn("quorate: the instance is passing again", "instance", r.current().Id)
+			r.client.logger.Warn("quorate: the health function is passing again", "instance", r.current().Id)
 		} else if isNews {
 			r.client.logger.Warn("quorate: "+result.note, "instance", r.current().Id, "health", result.health, "error", result.detail)
 		}
-		if isNews || isFirst {
-			r.setHealth(healths[result.health], cutText(result.note, healthNoteBytesMax))
-		} else if r.hasTTLCheck {
-			r.setHealth(pb.Health_HEALTH_UNSPECIFIED, "")
-		}
+		r.setFinding(healthReport{healths[result.health], cutText(result.note, healthNoteBytesMax)})
 		if isFirst {
 			isFirst = false
 			close(r.checked)

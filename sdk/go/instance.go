@@ -38,7 +38,7 @@ type Instance struct {
 	Metadata map[string]string
 	Weight   int    // The share of the load, relative to other instances: 1 to 65 535. 0 means 100.
 	Zone     string // See [PreferZone].
-	Health   Health // In a registration, empty means [Passing].
+	Health   Health // In a registration, it counts as the first [Registration.Report]. Empty means [Passing].
 
 	// Expired is set by the cluster if the lease has ended together with most others of the service. The cluster then
 	// suspects its own network, and still lists the instance.

@@ -31,7 +31,10 @@ type Job func(ctx context.Context, guard *Guard, slot int64) error
 //
 // By default it records the slot first, so work runs at most once. See [AtLeastOnce].
 func (c *Client) Once(ctx context.Context, name string, slot int64, work Job, opts ...JobOption) (ran bool, err error) {
-	run := jobRun{client: c, name: name, slot: slot, scheduled: scheduled.From(ctx)}
+	run := jobRun{client: c, name: name, slot: slot, allowed: c.admitting, scheduled: scheduled.From(ctx)}
+	if run.scheduled != nil {
+		run.allowed = c.stopping
+	}
 	o := collect(opts)
 	if err = run.try(ctx, work, *o); err == nil && !run.began {
 		err = run.reportSkip(ctx, o.atLeastOnce)
@@ -46,6 +49,9 @@ type jobRun struct {
 	slot   int64
 	ends   time.Time // After this time the work does not begin. Zero without a limit.
 
+	// No work begins after this has ended. A request may need Once during the drain, but a schedule leaves its slot to others.
+	allowed context.Context
+
 	scheduled *scheduled.Call // Nil unless a scheduler runs the job.
 	early     time.Duration   // The scheduler has called this long before the period of the slot.
 
@@ -59,12 +65,12 @@ type jobRun struct {
 func (r *jobRun) key() string { return r.name + ".slot" }
 
 func (r *jobRun) isDue(ctx context.Context) (bool, error) {
-	ctx, cancel := r.client.untilStopping(ctx)
+	ctx, cancel := alsoUntil(ctx, r.allowed)
 	defer cancel()
 	kv, err := r.client.Get(ctx, r.key())
 	inTime := r.ends.IsZero() || time.Now().Before(r.ends)
 	switch {
-	case r.client.stopping.Err() != nil:
+	case r.allowed.Err() != nil:
 		return false, closedError("client")
 	case errors.Is(err, ErrKeyNotFound):
 		r.hasRecord = false
@@ -174,7 +180,7 @@ func (c *Client) every(ctx context.Context, name string, period time.Duration, w
 	if period < time.Millisecond {
 		return invalid("the period is %v; give a duration such as time.Minute", period)
 	}
-	running, cancel := c.untilStopping(ctx)
+	running, cancel := alsoUntil(ctx, c.stopping)
 	defer cancel()
 	var (
 		o, length   = collect(opts), period.Milliseconds()
@@ -185,7 +191,7 @@ func (c *Client) every(ctx context.Context, name string, period time.Duration, w
 	)
 	for c.endOfJob(ctx) == nil {
 		slot := time.Now().UnixMilli() / length * length
-		run := jobRun{client: c, name: name, slot: slot, ends: time.UnixMilli(slot + length)}
+		run := jobRun{client: c, name: name, slot: slot, allowed: c.stopping, ends: time.UnixMilli(slot + length)}
 		if slot == finished {
 			// The wall clock may be set meanwhile.
 			c.sleep(running, min(time.Until(run.ends), clockInterval))

@@ -129,7 +129,7 @@ func (r *jobRun) isLost(ctx context.Context, last lastRun) bool {
 
 // reportSkip logs a skipped slot. Only a scheduler gets an error, if the slot's run did not succeed.
 func (r *jobRun) reportSkip(ctx context.Context, atLeastOnce bool) error {
-	ctx, cancel := r.client.untilStopping(ctx)
+	ctx, cancel := alsoUntil(ctx, r.allowed)
 	defer cancel()
 	last, logger := lastRun{}, r.client.logger.With("job", r.name, "slot", r.slot)
 	if !atLeastOnce { // Otherwise the record proves a success.

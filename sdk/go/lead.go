@@ -23,7 +23,7 @@ func (c *Client) Lead(ctx context.Context, name, value string, work func(context
 }
 
 func (c *Client) lead(ctx context.Context, name, value string, work func(context.Context, *Leadership) error, opts []CampaignOption) error {
-	running, cancel := c.untilStopping(ctx)
+	running, cancel := alsoUntil(ctx, c.stopping)
 	defer cancel()
 	var (
 		ttl      = cmp.Or(collect(opts).ttl, defaultLockTTL)

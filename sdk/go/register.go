@@ -47,7 +47,7 @@ type Registration struct {
 	done    chan struct{} // Closed after the drain.
 	result  error
 
-	reported    chan struct{} // Tells the stream that the instance has changed.
+	changed     chan struct{} // Tells the stream that the instance has changed.
 	checked     chan struct{} // Closed after the first result of the health function. Nil without one.
 	hasTTLCheck bool
 
@@ -60,6 +60,8 @@ type Registration struct {
 
 	mu        sync.Mutex
 	instance  *pb.Instance // Replaced, and never changed.
+	report    healthReport // The program's last one.
+	finding   healthReport // The last result of the health function.
 	unrenewed bool         // The TTL checks have not got the last report.
 	stored    signal       // Fired when a member has stored the present instance.
 	states    history[RegistrationState]
@@ -80,6 +82,9 @@ type Registration struct {
 func (c *Client) Register(ctx context.Context, instance Instance, opts ...RegisterOption) (*Registration, error) {
 	o := collect(opts)
 	o.require(o.ttl == 0 || o.ttl >= time.Second, "the TTL of an instance is "+o.ttl.String()+"; it must be at least 1s")
+	hasTTLCheck := slices.ContainsFunc(o.checks, isTTLCheck)
+	o.require(o.health == nil || !hasTTLCheck, "a health function and a TTL check cannot be combined; "+
+		"remove the TTL check, because the lease and the function's timeout already notice a hung program")
 	wire, err := instance.wire()
 	if err = cmp.Or(err, o.err); err == nil && c.stopping.Err() != nil {
 		err = closedError("client")
@@ -93,8 +98,8 @@ func (c *Client) Register(ctx context.Context, instance Instance, opts ...Regist
 	r := &Registration{
 		client: c, ttl: cmp.Or(o.ttl, defaultInstanceTTL), instance: wire, leaseID: int64(randomID()),
 		started: make(chan *Error, 1), done: make(chan struct{}), pauses: backoff{limit: streamPauseMax},
-		awaited: !o.background, reported: make(chan struct{}, 1),
-		drain: defaultDrain, hasTTLCheck: slices.ContainsFunc(o.checks, isTTLCheck),
+		awaited: !o.background, changed: make(chan struct{}, 1),
+		drain: defaultDrain, hasTTLCheck: hasTTLCheck, report: healthReport{health: wire.Health},
 	}
 	if wire.Checks = o.checks; o.drain != nil {
 		r.drain = *o.drain
@@ -182,7 +187,7 @@ func (r *Registration) serve(ctx context.Context, cn *conn, late *time.Timer) er
 		if r.leaving.Err() != nil {
 			return nil
 		}
-		r.change(func(instance *pb.Instance) { instance.Address = address })
+		r.setAddress(address)
 		late.Reset(patience(r.ttl))
 	}
 	s, err := openStream(ctx, cn, pb.Discovery_Register_FullMethodName)
@@ -228,7 +233,7 @@ func (r *Registration) serve(ctx context.Context, cn *conn, late *time.Timer) er
 		case err := <-ended:
 			return err
 		case <-time.After(r.ttl/3 - elapsed(sent)):
-		case <-r.reported:
+		case <-r.changed:
 		case <-r.leaving.Done():
 			late.Reset(patience(r.ttl))
 			s.send(&pb.RegisterRequest{Message: &pb.RegisterRequest_Leave{Leave: &pb.Leave{}}})
@@ -267,7 +272,7 @@ func (r *Registration) finishReport(ctx context.Context, cn *conn, registered *p
 	r.mu.Lock()
 	isDue := r.unrenewed
 	r.mu.Unlock()
-	if isDue && registered.Health != pb.Health_HEALTH_UNSPECIFIED {
+	if isDue {
 		in := &pb.ReportHealthRequest{Service: registered.Service, Id: registered.Id, Health: registered.Health, Note: registered.HealthNote}
 		if err := unary(pb.Discovery_ReportHealth_FullMethodName, in, new(pb.ReportHealthResponse))(ctx, cn); err != nil {
 			return err
@@ -282,27 +287,39 @@ func (r *Registration) finishReport(ctx context.Context, cn *conn, registered *p
 	return nil
 }
 
-// change replaces the instance. edit runs with the lock.
-func (r *Registration) change(edit func(*pb.Instance)) {
+func (r *Registration) setAddress(address string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.instance = proto.CloneOf(r.instance)
-	edit(r.instance)
+	r.instance.Address = address
 }
 
-// setHealth lets the stream carry a report. It returns the signal of its arrival, or nil for a registration that stands by.
-// An unspecified health repeats the last report.
-func (r *Registration) setHealth(health pb.Health, note string) (stored <-chan struct{}) {
-	r.change(func(instance *pb.Instance) {
-		if health != pb.Health_HEALTH_UNSPECIFIED {
-			instance.Health, instance.HealthNote = health, note
-		}
-		if r.unrenewed = r.hasTTLCheck; !r.standby {
-			stored = r.stored.wait()
-		}
-	})
-	offer(r.reported, struct{}{})
-	return stored
+// setReport returns the signal of the report's arrival, or nil for a registration that stands by.
+func (r *Registration) setReport(report healthReport) (stored <-chan struct{}) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.report, r.unrenewed = report, r.hasTTLCheck
+	if r.sendHealth(); r.standby {
+		return nil
+	}
+	return r.stored.wait()
+}
+
+func (r *Registration) setFinding(finding healthReport) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.finding = finding
+	if worse(r.report, finding) != (healthReport{r.instance.Health, r.instance.HealthNote}) {
+		r.sendHealth()
+	}
+}
+
+// sendHealth runs with the lock.
+func (r *Registration) sendHealth() {
+	present := worse(r.report, r.finding)
+	r.instance = proto.CloneOf(r.instance)
+	r.instance.Health, r.instance.HealthNote = present.health, present.note
+	offer(r.changed, struct{}{})
 }
 
 // failed returns the pause before the next stream.
@@ -386,8 +403,8 @@ func (r *Registration) present() *moment[RegistrationState] {
 	return r.states.latest()
 }
 
-// Instance returns the instance with its last reported health. An address that the client must find is empty until a member
-// has answered.
+// Instance returns the instance with the health that the client sends. An address that the client must find is empty until
+// a member has answered.
 func (r *Registration) Instance() Instance {
 	present := r.current()
 	instance := instanceOf(present)
@@ -413,8 +430,10 @@ func (r *Registration) Err() error { return r.lastFailure().orNil() }
 
 // Report sets the health of the instance, with a note for people, and waits until the cluster has it. After a timeout,
 // the client still delivers the report once a member answers. Report is safe to repeat. A registration that stands by
-// keeps the report until it takes over, and returns at once. A report renews the TTL checks, and lasts until the next
-// report, or the next new result of a [HealthFunc].
+// keeps the report until it takes over, and returns at once.
+//
+// A report renews the TTL checks, and lasts until the next report. With a [HealthFunc], the instance has the worse of the
+// last report and the last result.
 func (r *Registration) Report(ctx context.Context, health Health, note string) error {
 	wire, known := healths[health]
 	switch {
@@ -425,7 +444,7 @@ func (r *Registration) Report(ctx context.Context, health Health, note string) e
 	case r.leaving.Err() != nil:
 		return closedError("registration")
 	}
-	stored := r.setHealth(wire, note)
+	stored := r.setReport(healthReport{wire, note})
 	if stored == nil {
 		return nil
 	}

@@ -109,7 +109,7 @@ func TestHealthFunctionSendsAndLogsOnlyChanges(t *testing.T) {
 	wantEqual(t, "the healthy instances", len(service.Instances()), 0)
 	works.Store(true)
 	wantListed(ctx, t, service, 1)
-	lines.want(t, "secret 1", "the instance is passing")
+	lines.want(t, "secret 1", "the health function is passing")
 }
 
 func TestHungHealthFunctionBlocksNeitherRegisterNorClose(t *testing.T) {
@@ -147,22 +147,65 @@ func TestMembersRunTheChecks(t *testing.T) {
 	wantListed(ctx, t, service, 0)
 }
 
-func TestResultsRenewATTLCheck(t *testing.T) {
+func TestOnlyReportsRenewATTLCheck(t *testing.T) {
 	t.Parallel()
 	ctx, q := connect(t)
-	register := func(service string, opts ...quorate.RegisterOption) (*quorate.Registration, *quorate.Service) {
-		opts = append(opts, quorate.Drain(0), quorate.TTL(patience), quorate.Checks(quorate.Check{TTL: time.Second}))
-		return must(q.Register(ctx, quorate.Instance{Service: service, ID: "a", Port: 1}, opts...)), must(q.Service(ctx, service))
-	}
-	_, followed := register("ttl-function", quorate.HealthFunc(func(context.Context) error { return nil }), quorate.HealthInterval(100*time.Millisecond))
-	wantListed(ctx, t, followed, 1)
+	instance, check := quorate.Instance{Service: "reporting", ID: "a", Port: 1}, quorate.Checks(quorate.Check{TTL: time.Second})
+	err := errorOf(q.Register(ctx, instance, check, quorate.Background(), quorate.HealthFunc(func(context.Context) error {
+		t.Error("a refused registration has called its function")
+		return nil
+	})))
+	wantEqual(t, "the kind", wantError(t, err, quorate.ErrInvalidArgument).Kind, quorate.FixRequest)
+	wantText(t, err, "a health function and a TTL check cannot be combined; remove the TTL check, because the lease")
 
-	me, reported := register("ttl-report")
-	wantEqual(t, "the instances before a report", len(reported.Instances()), 0)
-	eventually(ctx, t, "a report counts", func() bool { return me.Report(ctx, quorate.Passing, "") == nil && len(reported.Instances()) == 1 })
-	wantListed(ctx, t, reported, 0)
-	// The first result of the function is older than that report, so only a later one can keep this instance.
-	wantListed(ctx, t, followed, 1)
+	me, service := must(q.Register(ctx, instance, check, quorate.Drain(0), quorate.TTL(patience))), must(q.Service(ctx, "reporting"))
+	wantEqual(t, "the instances before a report", len(service.Instances()), 0)
+	for range 2 { // An equal report also counts.
+		eventually(ctx, t, "a report counts", func() bool { return me.Report(ctx, quorate.Passing, "") == nil && len(service.Instances()) == 1 })
+		wantListed(ctx, t, service, 0)
+	}
+}
+
+func TestInstanceHasTheWorseOfReportAndResult(t *testing.T) {
+	t.Parallel()
+	ctx, q := connect(t)
+	const key = "/services/worse/a"
+	var result atomic.Value
+	var calls atomic.Int32
+	setResult := func(health quorate.Health) {
+		result.Store(health)
+		seen := calls.Load()
+		eventually(ctx, t, "the client has the result", func() bool { return calls.Load() > seen+1 })
+	}
+	result.Store(quorate.Passing)
+	check := quorate.HealthFunc(func(context.Context) error {
+		calls.Add(1)
+		return result.Load().(quorate.Health)
+	})
+	instance := quorate.Instance{Service: "worse", ID: "a", Port: 1, Health: quorate.Warning}
+	holder := must(q.Register(ctx, instance, quorate.TTL(patience), quorate.Drain(0)))
+	me := must(q.Register(ctx, instance, check,
+		quorate.HealthInterval(time.Millisecond), quorate.HealthTimeout(patience), quorate.TTL(patience), quorate.Drain(0)))
+	want := func(health quorate.Health, note string) {
+		t.Helper()
+		wantEqual(t, "the health", me.Instance().Health, health)
+		eventually(ctx, t, fmt.Sprint("the cluster has ", health, " and ", note), func() bool {
+			stored := must(q.Get(ctx, key)).Value
+			return strings.Contains(stored, `"`+string(health)+`"`) && strings.Contains(stored, note)
+		})
+	}
+	want(quorate.Warning, "")
+
+	must(0, me.Report(ctx, quorate.Critical, "warming up"))
+	setResult(quorate.Warning)
+	must(0, holder.Close())
+	want(quorate.Critical, "warming up")
+	setResult(quorate.Critical)
+	want(quorate.Critical, "warming up")
+	must(0, me.Report(ctx, quorate.Passing, "warm"))
+	want(quorate.Critical, "has returned critical")
+	setResult(quorate.Passing)
+	want(quorate.Passing, "warm")
 }
 
 func TestWarningOfAMemberIsLoggedOnce(t *testing.T) {
@@ -174,7 +217,7 @@ func TestWarningOfAMemberIsLoggedOnce(t *testing.T) {
 	lines.want(t, "no number of a port")
 }
 
-func TestClientStillGrantsLocksDuringTheDrain(t *testing.T) {
+func TestCallsWorkDuringTheDrain(t *testing.T) {
 	t.Parallel()
 	ctx, q := connect(t)
 	const drain = 3 * time.Second
@@ -183,10 +226,12 @@ func TestClientStillGrantsLocksDuringTheDrain(t *testing.T) {
 	go func() { closed <- q.Close() }()
 	for range me.States(ctx) {
 	}
-	err := q.WithLock(ctx, "/drained", func(ctx context.Context, g *quorate.Guard) error { return g.Put(ctx, "/drained-key", "") })
+	write := func(ctx context.Context, g *quorate.Guard) error { return g.Put(ctx, "/drained-key", "") }
+	ran, err := q.Once(ctx, "/drained-job", 1, func(ctx context.Context, g *quorate.Guard, _ int64) error { return write(ctx, g) })
+	err = errors.Join(err, q.WithLock(ctx, "/drained", write), errorOf(q.Lease(ctx, patience)), errorOf(q.Service(ctx, "drained")))
 	// A busy machine may need longer than the drain.
-	if err != nil && time.Since(began) < drain {
-		t.Error(err)
+	if (err != nil || !ran) && time.Since(began) < drain {
+		t.Errorf("got %v, and the job has run: %v", err, ran)
 	}
 	<-closed
 	wantEqual(t, "Close has waited", time.Since(began) >= drain, true)

@@ -17,7 +17,7 @@ const (
 
 // Close ends the client in this order:
 //
-//  1. It starts no more jobs, and removes its instances.
+//  1. It removes its instances, and takes no new ones. [Client.Every] and [Client.Lead] start no more work.
 //  2. It waits once for their longest [Drain]. Calls and locks still work, so the program can serve its last requests.
 //  3. It ends the waits for locks, and cancels the contexts of its guards, but still renews their locks.
 //  4. It waits for the work of [Client.WithLock], [Client.WithLeadership] and jobs: see [WithShutdownWait].
@@ -94,10 +94,10 @@ func (c *Client) awaitZero(ctx context.Context, counter *int, limit time.Duratio
 	}
 }
 
-// untilStopping returns a context that also ends when Close begins.
-func (c *Client) untilStopping(ctx context.Context) (context.Context, context.CancelFunc) {
+// alsoUntil returns a context like ctx that also ends with other.
+func alsoUntil(ctx, other context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
-	unregister := context.AfterFunc(c.stopping, cancel)
+	unregister := context.AfterFunc(other, cancel)
 	return ctx, func() {
 		unregister()
 		cancel()

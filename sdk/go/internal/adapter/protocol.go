@@ -58,6 +58,7 @@ type request struct {
 type check struct {
 	HTTP, TCP, GRPC string
 	Interval        milliseconds `json:"interval_ms"`
+	TTL             milliseconds `json:"ttl_ms"`
 	Failures        int
 }
 

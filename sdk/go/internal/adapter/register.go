@@ -23,7 +23,7 @@ func (a *adapter) register(ctx context.Context, q *quorate.Client, r *request) (
 	opts := append(optionsOf[quorate.RegisterOption](a, r), quorate.Drain(r.Drain.duration()))
 	for _, c := range r.Checks {
 		opts = append(opts, quorate.Checks(quorate.Check{
-			HTTP: c.HTTP, TCP: c.TCP, GRPC: c.GRPC, Interval: c.Interval.duration(), Failures: c.Failures,
+			HTTP: c.HTTP, TCP: c.TCP, GRPC: c.GRPC, TTL: c.TTL.duration(), Interval: c.Interval.duration(), Failures: c.Failures,
 		}))
 	}
 	if r.Health != "" {
