@@ -64,6 +64,7 @@ final class Registered implements AutoCloseable {
         HealthCheck check = r.optional("http")
                 .map(HealthCheck::http)
                 .or(() -> r.optional("tcp").map(HealthCheck::tcp))
+                .or(() -> r.millis("ttl_ms").map(HealthCheck::ttl))
                 .orElseGet(() -> HealthCheck.grpc(r.text("grpc")));
         check = r.millis("interval_ms").map(check::interval).orElse(check);
         return r.has("failures") ? check.failures((int) r.number("failures")) : check;

@@ -25,7 +25,7 @@ public final class HealthCheck {
         return new HealthCheck(quorate.internal.v1.HealthCheck.newBuilder().setGrpc(target));
     }
 
-    /** Expects a call of {@link Registration#report} at least this often. */
+    /** Expects a call of {@link Registration#report} at least this often. It cannot be combined with a health function. */
     public static HealthCheck ttl(Duration ttl) {
         return new HealthCheck(
                 quorate.internal.v1.HealthCheck.newBuilder().setTtlMs(Arguments.positiveMillis(ttl, "the TTL")));

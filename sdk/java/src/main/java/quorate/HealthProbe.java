@@ -17,10 +17,6 @@ final class HealthProbe {
     /** All callers of the service can read the note, so it never has the message of an exception. */
     record Result(Health health, String note) {
         static final Result PASSING = new Result(Health.PASSING, "");
-
-        Result orWorse(Result other) {
-            return other.health.compareTo(health) > 0 ? other : this;
-        }
     }
 
     private final Loop loop;
@@ -29,7 +25,7 @@ final class HealthProbe {
     private final Consumer<Result> changed;
     private final Loop.Timer timer;
 
-    /** That of the registering thread, which knows the classes of an executable jar. */
+    /** The loader of the registering thread knows the classes of an executable jar. */
     private final ClassLoader loader = Thread.currentThread().getContextClassLoader();
 
     private Thread running;

@@ -48,7 +48,7 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
     private volatile quorate.internal.v1.Instance instance;
 
     /** Null before the first result of the health function. */
-    private volatile HealthProbe.Result probed;
+    private HealthProbe.Result probed;
 
     private volatile long drainUntilMs = Loop.NEVER_MS;
     private long leaseId = Core.randomId();
@@ -77,6 +77,10 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
         super(core, DiscoveryGrpc.getRegisterMethod(), PAUSE_MAX_DEFAULT_MS);
         boolean findsAddress = OwnAddress.isMissing(instance.getAddress());
         this.instance = findsAddress ? instance.toBuilder().clearAddress().build() : instance;
+        if (plan.function() != null && hasTtlCheck()) {
+            throw Failure.invalid("a health function and a TTL check cannot be combined; remove the TTL check, because"
+                    + " the lease and the function's timeout already notice a hung program");
+        }
         this.drainMs = drainMs;
         this.ttlMs = ttlMs;
         label = "the instance "
@@ -156,32 +160,27 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
     }
 
     /** Any thread may call this. */
-    void report(HealthProbe.Result reported) {
+    void report(Health health, String note) {
         if (closing.get()) {
             throw ENDED.exception();
         }
-        try {
-            answerTtlChecks(reported);
-        } finally {
-            // This comes last, because the health function may have a new result by now.
-            reportOnStream(reported.health().wire(), reported.note());
-        }
-    }
-
-    /** Only this call renews TTL checks. It names no lease, so a standby would change the instance of its holder. */
-    private void answerTtlChecks(HealthProbe.Result reported) {
-        boolean holds = state == State.REGISTERED || state == State.INTERRUPTED;
-        if (holds && instance.getChecksList().stream().anyMatch(check -> check.hasTtlMs())) {
-            HealthProbe.Result worse = reported.orWorse(probed);
+        // This comes first, because it waits for a registration that is not confirmed yet.
+        reportOnStream(health.wire(), note);
+        // Only ReportHealth renews TTL checks. It names no lease, so a standby would change the instance of its holder.
+        if (hasTtlCheck() && (state == State.REGISTERED || state == State.INTERRUPTED)) {
             var request = ReportHealthRequest.newBuilder()
                     .setService(instance.getService())
                     .setId(instance.getId())
-                    .setHealth(worse.health().wire())
-                    .setNote(worse.note())
+                    .setHealth(health.wire())
+                    .setNote(note)
                     .build();
             Call.idempotent(core, DiscoveryGrpc.getReportHealthMethod(), request)
                     .await();
         }
+    }
+
+    private boolean hasTtlCheck() {
+        return instance.getChecksList().stream().anyMatch(check -> check.hasTtlMs());
     }
 
     private void reportOnStream(quorate.internal.v1.Health health, String note) {

@@ -57,7 +57,7 @@ public final class Registration implements AutoCloseable {
         if (Arguments.utf8(note).size() > NOTE_BYTES_MAX) {
             throw Failure.invalid("the note has more than " + NOTE_BYTES_MAX + " bytes");
         }
-        registrar.report(new HealthProbe.Result(health, note));
+        registrar.report(health, note);
     }
 
     /**

@@ -2,6 +2,7 @@ package quorate;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.time.Duration;
@@ -10,6 +11,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.function.Executable;
 import quorate.internal.v1.DiscoveryGrpc;
 import quorate.internal.v1.ResolveRequest;
 
@@ -91,6 +93,38 @@ class HealthTest extends WithMember {
         assertEquals(Health.CRITICAL, health("ttl"));
         me.report(Health.PASSING);
         await(Health.PASSING, () -> health("ttl"));
+    }
+
+    @Test
+    void aReportBeforeTheFirstConfirmationAnswersATtlCheck() {
+        Registration me = registration("early").checks(HealthCheck.ttl(LONG)).registerInBackground();
+        me.report(Health.PASSING);
+        assertEquals(Health.PASSING, health("early"));
+    }
+
+    @Test
+    void aFunctionWithATtlCheckIsRefused() {
+        var both = registration("both").checks(HealthCheck.ttl(LONG)).healthyIf(() -> true);
+        for (Executable form : List.<Executable>of(both::register, both::registerInBackground)) {
+            var error = assertThrows(QuorateException.class, form);
+            assertEquals(QuorateException.Kind.FIX_REQUEST, error.kind());
+            assertTrue(error.getMessage().contains("cannot be combined; remove the TTL check"), error.getMessage());
+        }
+        assertEquals(List.of(), q.range("/services/both/"));
+    }
+
+    @Test
+    void aStandbyTakesOverWithTheWorseOfItsOwnResults() throws InterruptedException {
+        Registration holder = registration("standby").register();
+        Registration standby =
+                registration("standby").health(() -> Health.WARNING).register();
+        standby.report(Health.CRITICAL, "busy");
+        assertEquals(Health.PASSING, health("standby"));
+        holder.close();
+        await(Registration.State.REGISTERED, standby::state);
+        assertEquals(Health.CRITICAL, health("standby"));
+        standby.report(Health.PASSING);
+        assertEquals(Health.WARNING, health("standby"));
     }
 
     @Test
