@@ -43,7 +43,7 @@ def compare_of(fields: Json) -> quorate.Compare:
 
 def check_of(fields: Json) -> quorate.Check:
     given: Json = {name: fields.get(name) for name in ("http", "tcp", "grpc", "failures")}
-    return quorate.Check(interval=seconds(fields, "interval_ms"), **given)
+    return quorate.Check(interval=seconds(fields, "interval_ms"), ttl=seconds(fields, "ttl_ms"), **given)
 
 
 def operation_of(fields: Json) -> quorate.Operation:

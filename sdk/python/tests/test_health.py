@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import itertools
 import json
-import queue
 import socket
 import threading
 import time
@@ -86,7 +85,7 @@ def test_a_standby_takes_over_with_its_own_health(member: Member, q: quorate.Cli
     holder = q.register("standby", "a", **QUICK)
     before = stored(q, "standby")
     with member.connect() as other:
-        other.register("standby", "a", health=lambda: False, **QUICK)
+        other.register("standby", "a", health=lambda: False, **QUICK).report("warning")
         assert stored(q, "standby") == before
         holder.close()
         eventually(lambda: "has returned False" in stored(q, "standby"))
@@ -103,19 +102,37 @@ def test_checks_reach_the_member(q: quorate.Client) -> None:
         q.register("checks", "a", port=1, checks=[quorate.Check(tcp=authority, ttl=1)])
 
 
-def test_a_report_or_a_function_renews_a_ttl_check(q: quorate.Client) -> None:
+def test_only_a_report_renews_a_ttl_check(q: quorate.Client) -> None:
     service = q.service("renews")
     with q.register("renews", "a", checks=[quorate.Check(ttl=600)], **QUICK) as me:
         assert not q.service("renews").instances
         me.report("passing")
         eventually(lambda: service.instances)
-    results = queue.SimpleQueue[bool]()
-    results.put(True)
-    with q.register("renews", "b", checks=[quorate.Check(ttl=1)], health=results.get, health_timeout=600, **QUICK):
-        eventually(lambda: not q.service("renews").instances)
-        results.put(True)
-        eventually(lambda: [each.id for each in service.instances] == ["b"])
-    results.put(True)
+    with pytest.raises(quorate.InvalidArgument, match="cannot be combined; remove the TTL check"):
+        q.register("renews", "b", checks=[quorate.Check(ttl=600)], health=lambda: True, background=True, **QUICK)
+
+
+def test_the_instance_has_the_worse_of_report_and_function() -> None:
+    function = mock.Mock(return_value="passing")
+
+    def gives(result: str) -> None:
+        function.return_value, calls = result, function.call_count
+        eventually(lambda: function.call_count > calls + 1)
+
+    with Member() as member, member.connect() as q, q.register("worse", "a", health=function, **QUICK) as me:
+        me.report("critical", "by hand")
+        reported = q.get("/services/worse/a")
+        assert "by hand" in stored(q, "worse")
+        for result in ("critical", "passing", "warning"):
+            gives(result)
+        assert q.get("/services/worse/a") == reported
+        member.kill()
+        eventually(lambda: me.state == "interrupted")
+        member.start()
+        eventually(lambda: me.state == "registered")
+        assert "by hand" in stored(q, "worse")
+        me.report("passing")
+        assert [each.health for each in q.service("worse").instances] == ["warning"]
 
 
 @pytest.mark.parametrize("address", [None, "0.0.0.0", "::"])
@@ -143,7 +160,7 @@ def test_a_background_registration_finds_its_address_after_an_outage() -> None:
 
 def test_a_closing_client_still_works_during_its_drain(member: Member, q: quorate.Client) -> None:
     client = member.connect()
-    client.register("drains", "a", port=1, drain=600)
+    me = client.register("drains", "a", port=1, drain=600)
     guard = client.lock("/t/held")
     runtime = client._core().runtime
     with ThreadPoolExecutor() as pool, mock.patch("quorate._core.asyncio", wraps=asyncio) as patched:
@@ -155,7 +172,11 @@ def test_a_closing_client_still_works_during_its_drain(member: Member, q: quorat
             with client.lock("/t/new") as new:
                 new.put("/t/key", "1")
             assert (guard.lost, closing.done()) == (False, False)
-            assert runtime.drained_at - time.monotonic() > 500
+            assert (drained_at := runtime.drained_at) - time.monotonic() > 500
+            # The program's own `close` joins that drain.
+            me._resource._drained_at = 0
+            pool.submit(me.close).result(PATIENCE)
+            assert runtime.drained_at == drained_at
         finally:
             runtime.drained_at = 0
         closing.result(PATIENCE)

@@ -72,10 +72,12 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
         self._background = background
         # The end of the stream on which `Leave` was sent.
         self._left: asyncio.Future[Failure | None] | None = None
+        self._leaving: asyncio.Task[None] | None = None
         self.drain, self._drained_at = drain, 0.0
         self._health = health
         self._following: asyncio.Task[None] | None = None
-        self._renewing: asyncio.Task[None] | None = None
+        # The program's last report, and the last result of its function. The instance has the worse one.
+        self._reported = self._found = wire.HEALTH_UNSPECIFIED, ""
         self._warnings: set[str] = set()
         if is_unspecified(instance.address):
             instance.address = ""
@@ -87,26 +89,18 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
     async def begin(self) -> None:
         if self._health:
             label = f"the instance {self._instance.service}/{self._instance.id}"
-            self._following = self.runtime.spawn(self._health.follow(label, self._took_health, self._renew_soon))
+            self._following = self.runtime.spawn(self._health.follow(label, self._took_health))
         else:
             self.start()
         if not self._background:
             await self.load(self)
 
     def _took_health(self, health: Health, note: str) -> None:
-        self._set_health(to_health(health), note)
+        self._found = to_health(health), note
+        if self._worse() != (self._instance.health, self._instance.health_note):
+            self._send_health()
         self.start()
         self.signal.notify()
-
-    def _renew_soon(self) -> None:
-        async def renew() -> None:
-            try:
-                await self._renew_checks()
-            except QuorateError as error:
-                log.debug("the TTL checks of %s were not renewed: %s", self._instance.id, error)
-
-        if self._instance.checks and (not self._renewing or self._renewing.done()):
-            self._renewing = self.runtime.spawn(renew())
 
     async def _renew_checks(self) -> None:
         """A repeated registration renews no TTL check. Only the holder of the instance may do so."""
@@ -238,7 +232,8 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
         note = wire.Instance(health_note=note).health_note
         if len(note.encode()) > _NOTE_BYTES_MAX:
             raise InvalidArgument(f"the note has more than {_NOTE_BYTES_MAX} bytes")
-        self._set_health(health, note)
+        self._reported = health, note
+        self._send_health()
         number = self._last_report
         if self._stands_by and not self.ready:
             return
@@ -251,8 +246,12 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
             raise replace(failure, happened=Happened.UNKNOWN).error()
         await self._renew_checks()
 
-    def _set_health(self, health: wire.Health, note: str) -> None:
-        self._instance.health, self._instance.health_note = health, note
+    def _worse(self) -> tuple[wire.Health, str]:
+        """If both are equal, a report with a note wins."""
+        return max(self._reported, self._found, key=lambda each: (each[0], bool(each[1])))
+
+    def _send_health(self) -> None:
+        self._instance.health, self._instance.health_note = self._worse()
         self._last_report += 1
         if not self._asked_at:
             self._send(heartbeat=False)
@@ -266,9 +265,8 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
         """Leaves an open stream to `release`, which sends `Leave` on it."""
         self._cancel_timers()
         self.state = "ended"
-        for task in (self._following, self._renewing):
-            if task:
-                task.cancel()
+        if self._following:
+            self._following.cancel()
         self._begin_drain()
         if self.stream:
             self.stream.due.start(2.0)
@@ -288,6 +286,11 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
         await asyncio.sleep(self._drained_at - time.monotonic())
 
     async def release(self) -> None:
+        # The program and the closing client may both close the registration. They share one drain.
+        self._leaving = self._leaving or self.runtime.clean_up(self._leave())
+        await asyncio.shield(self._leaving)
+
+    async def _leave(self) -> None:
         await self._deregister()
         # The drain starts again, because callers learn of the end only now.
         self._begin_drain()

@@ -30,7 +30,7 @@ class Check:
         http: A URL to GET. The status 2xx is passing, 429 is a warning, and all others are critical.
         tcp: A "host:port" to connect to.
         grpc: The "host:port" or "host:port/service" of a server with `grpc.health.v1`.
-        ttl: `Registration.report` or the health function must give a result at least this often.
+        ttl: The program must call `Registration.report` at least this often. It cannot also have a health function.
         interval: The time between two checks. The default is 10 s.
         timeout: The limit of one check. The default is 5 s, or a shorter interval.
         passes: The number of successes in a row that make the check passing. The default is 1.
@@ -53,9 +53,14 @@ class Check:
     grpc_tls: bool = False
 
 
-def to_check(check: Check, position: int) -> HealthCheck:
+def to_check(check: Check, position: int, *, has_function: bool) -> HealthCheck:
     if not isinstance(check, Check) or [check.http, check.tcp, check.grpc, check.ttl].count(None) != 3:
         raise InvalidArgument("each check must be a quorate.Check with exactly one of http, tcp, grpc and ttl")
+    if has_function and check.ttl is not None:
+        raise InvalidArgument(
+            "a health function and a TTL check cannot be combined; remove the TTL check, "
+            "because the lease and the function's timeout already notice a hung program"
+        )
     fields = dict(vars(check))
     for name in ("ttl", "interval", "timeout"):
         if (duration := fields.pop(name)) is not None:
@@ -88,7 +93,7 @@ class HealthFunction:
         self._has_thread = False
         self._cancelled: Job[object] | None = None
 
-    async def follow(self, label: str, took: Callable[[Health, str], None], returned: Callable[[], None]) -> None:
+    async def follow(self, label: str, took: Callable[[Health, str], None]) -> None:
         """Runs on the client's loop until it is cancelled. `took` gets the first result, and each changed one."""
         last: tuple[Health, str] | None = None
         call: Job[object] = Job()
@@ -104,9 +109,7 @@ class HealthFunction:
                         log.warning("%s is %s%s%s", label, health, note and f": {note}", detail)
                     last = health, note
                     took(health, note)
-                if in_time:
-                    returned()
-                else:
+                if not in_time:
                     # A late result does not count, or a function that is always slow would flap.
                     self._cancel(call)
                     await call.wait(ASYNC, None)

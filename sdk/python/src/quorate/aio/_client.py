@@ -344,7 +344,7 @@ class Client(Jobs, Closing):
                 own thread. In `quorate.aio`, a coroutine runs on the caller's event loop.
             health_interval: The pause between two calls of that function.
             health_timeout: A call that takes longer makes the instance critical. A coroutine is then cancelled.
-            checks: The checks that the members run.
+            checks: The checks that the members run. A TTL check cannot be combined with a health function.
             drain: How long `close` waits after the deregistration, so that the callers learn of it.
             ttl: The instance is removed this long after the program has died.
             background: Return at once, and register when the cluster answers. Refusals are logged.
@@ -357,7 +357,7 @@ class Client(Jobs, Closing):
         with checked_arguments:
             wire = discovery_pb2.Instance(service=service, id=instance, address=address, port=port, zone=zone)
             wire.weight = weight
-            wire.checks.extend(to_check(check, position) for position, check in enumerate(checks))
+            wire.checks.extend(to_check(each, at, has_function=callable(health)) for at, each in enumerate(checks))
             if not callable(health) and (health is not None or not wire.checks):
                 wire.health = to_health("passing" if health is None else health)
             wire.tags.extend(to_tags(tags))

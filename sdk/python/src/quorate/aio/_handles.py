@@ -412,7 +412,8 @@ class Registration(Live[Registrar, RegistrationState]):
         The call waits until the cluster has the report. It never changes a successor with the same id. A
         registration that stands by returns at once, and keeps the report until it takes over.
 
-        A report renews the TTL checks. With a health function, it holds until the result of that function changes.
+        A report renews the TTL checks. With a health function, the instance has the worse of the last report and the
+        function's last result.
 
         Raises:
             OutcomeUnknown: No member has confirmed the report in time. The client still delivers it, until `close`.
