@@ -1,11 +1,15 @@
 """A WSGI application that opens its handles during its import."""
 
+import importlib
 import os
 
 if os.environ.get("PATCH"):
     import gevent.monkey
 
     gevent.monkey.patch_all()
+
+if os.environ.get("PATCH") == "grpc":
+    importlib.import_module("grpc.experimental.gevent").init_gevent()
 
 import asyncio
 import json

@@ -1,9 +1,10 @@
 from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Annotated, Any, Literal
+from unittest import mock
 
 import pytest
-from pydantic import BaseModel, BeforeValidator, Field, Json, SecretStr, field_validator
+from pydantic import BaseModel, BeforeValidator, Field, Json, RootModel, SecretStr, field_validator
 from pydantic_settings import BaseSettings, PydanticBaseSettingsSource
 
 import quorate
@@ -83,6 +84,11 @@ def test_a_model_keeps_its_aliases_parsers_and_spellings() -> None:
 
     own = decode(Own, pool_size="1e3", password="", age="P2D", length="", months="2m", ports="[1]")
     assert list(own.model_dump().values()) == [1000, SecretStr(""), timedelta(2), 0, timedelta(60), [1]]
+    assert decode(RootModel[list[int]], **{"0": "1e3"}).root == [1000]
+    # A later pydantic may describe its validators in another way.
+    with mock.patch.object(Own, "__pydantic_decorators__", None):
+        other = decode(Own, pool_size="1000", password="", age="P2D", length="", months="2m", ports="[1]")
+    assert other == own
 
 
 def test_a_single_key_is_json_or_a_scalar(q: quorate.Client) -> None:

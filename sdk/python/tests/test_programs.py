@@ -75,7 +75,25 @@ def test_a_normal_exit_closes_the_client(quorate_client: quorate.Client) -> None
     assert list(quorate_client.scan()) == []
 
 
-@pytest.mark.parametrize("options", ["-k gevent", "--preload", "-k gevent --preload", "-k gevent --preload -e PATCH=1"])
+@pytest.mark.parametrize("lacks", [False, True])
+def test_gevent_survives_a_grpc_without_the_private_names(lacks: bool) -> None:
+    code = f"""
+import gevent.monkey
+gevent.monkey.patch_all()
+import logging, quorate, sys
+logging.basicConfig(stream=sys.stdout)
+quorate._gevent._HELPER_NEEDS += ("renamed",) * {lacks}
+with quorate.connect(timeout=60) as q:
+    print(q.get("/a"), q._core().caller.endpoints.take().meter.is_connected())
+"""
+    output = output_of(start("-c", code))
+    assert ("this version of grpcio" in output, output.splitlines()[-1]) == (lacks, "None True")
+
+
+PRELOADED = [f"-k gevent --preload {patch}" for patch in ("", "-e PATCH=1", "-e PATCH=grpc")]
+
+
+@pytest.mark.parametrize("options", ["-k gevent", "--preload", *PRELOADED])
 def test_two_workers_of_gunicorn(quorate_client: quorate.Client, options: str) -> None:
     q, workers = quorate_client, set[int]()
 

@@ -13,14 +13,14 @@ from unittest import mock
 
 import pyrage
 import pytest
-from pydantic import BaseModel, SecretStr, ValidationError
-from pydantic_settings import BaseSettings
+from pydantic import BaseModel, Field, SecretStr, ValidationError, model_validator
+from pydantic_settings import BaseSettings, SettingsConfigDict
 
 import quorate
 from quorate import SealedText
 from quorate._decode import Mismatch, Parser
 from quorate._sealed import Unopened
-from quorate.pydantic_settings import QuorateSettingsSource
+from quorate.pydantic_settings import QuorateSettings, QuorateSettingsSource
 from quorate.testing import Member
 from support import PATIENCE, eventually, run_new_example, tree_of
 
@@ -187,17 +187,27 @@ def test_the_example_of_the_readme_follows_a_new_identity(
     assert PLAIN not in caplog.text + repr(quorate.ConfigChange(PLAIN, 1, ()))
 
 
-def settings_of(client: quorate.Client) -> Any:
+def settings_of(client: quorate.Client, base: Any = QuorateSettings) -> Any:
     cache = client.cache("/t", configuration_only=True)
 
-    class Settings(BaseSettings, env_prefix="TEST_", env_nested_delimiter="__", extra="ignore"):
+    class Settings(base):  # type: ignore[misc]
+        model_config = SettingsConfigDict(env_prefix="TEST_", env_nested_delimiter="__", extra="ignore")
+
         token: SecretStr
         db: Login
         mode: Literal["a", "b"] = "a"
+        limits: dict[str, int] = Field(default_factory=dict)
+        raises: str = ""
+
+        @model_validator(mode="after")
+        def quote_the_password(self) -> Any:
+            if self.raises:
+                raise {"value": ValueError, "key": KeyError}[self.raises](self.db.password)
+            return self
 
         @classmethod
         def settings_customise_sources(cls, *_: Any, **sources: Any) -> Any:
-            return sources["env_settings"], QuorateSettingsSource(cls, cache)
+            return sources["env_settings"], QuorateSettingsSource(cls, cache), sources["init_settings"]
 
     return Settings
 
@@ -208,19 +218,52 @@ def test_the_source_for_pydantic_settings(member: Member, q: quorate.Client, ide
     with quorate.connect(member.endpoint, timeout=PATIENCE, identity_file=identity, environ={}) as client:
         settings = settings_of(client)()
         assert (settings.token.get_secret_value(), repr(settings.db), settings.mode) == (PLAIN, repr(Login(PLAIN)), "b")
-        q.txn(then=[quorate.Delete("/t/token"), quorate.Put("/t/db/port", seal(PLAIN))])
-        with pytest.raises(ValidationError, match=r"(?s)token.*db\.port.*\(sealed\)") as raised:
+        with pytest.raises(quorate.InvalidConfig, match=r"is sealed, .* derive the class from .*QuorateSettings$"):
+            settings_of(client, BaseSettings)()
+        # A source after ours may have a required field.
+        q.delete("/t/token")
+        assert settings_of(client)(token="later").token.get_secret_value() == "later"
+        # Without an opened value, pydantic's own error stays.
+        q.delete("/t", subtree=True)
+        with pytest.raises(ValidationError):
             settings_of(client)()
-        assert PLAIN not in str(raised.value) + repr(raised.value.errors())
 
 
-def test_an_overridden_value_needs_no_identity(q: quorate.Client, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(
+    ("key", "text", "told"),
+    [
+        ("token", None, r"/t/token \(missing\)"),
+        ("db/port", seal(PLAIN), r"/t/db/port \(int_parsing\)"),
+        ("limits", seal(json.dumps({PLAIN: PLAIN})), "the sealed document in /t/limits"),
+        ("limits", seal(json.dumps({PLAIN: seal("1", OTHER)})), "the sealed document in /t/limits"),
+        ("raises", "value", r"/t \(value_error\)"),
+        ("raises", "key", "has raised KeyError"),
+    ],
+    ids=["missing", "wrong", "name", "unopened", "validator", "exception"],
+)
+def test_no_error_of_settings_has_the_plain_text(
+    member: Member, q: quorate.Client, identity: Path, key: str, text: str | None, told: str
+) -> None:
+    keys = {"token": "t", "db/password": seal(PLAIN), key: text}
+    q.txn(then=[quorate.Put(f"/t/{name}", each) for name, each in keys.items() if each])
+    with quorate.connect(member.endpoint, timeout=PATIENCE, identity_file=identity, environ={}) as client:
+        with pytest.raises(quorate.InvalidConfig, match=told) as raised:
+            settings_of(client)()
+        assert not isinstance(raised.value.__context__, ValidationError)
+        assert PLAIN not in told_by(raised.value) + repr(raised.value) + repr(vars(raised.value))
+        with pytest.raises(ValidationError, match=told) as wrapped:
+            settings_of(client).model_validate({})
+        assert PLAIN not in wrapped.value.json() + repr(wrapped.value.errors()) + repr(wrapped.value)
+
+
+@pytest.mark.parametrize("base", [QuorateSettings, BaseSettings])
+def test_an_overridden_value_needs_no_identity(q: quorate.Client, monkeypatch: pytest.MonkeyPatch, base: Any) -> None:
     q.txn(then=[quorate.Put("/t/token", seal("1")), quorate.Put("/t/db/password", seal("2"))])
     monkeypatch.setenv("TEST_TOKEN", "1")
     monkeypatch.setenv("TEST_DB__PORT", "7")
     with pytest.raises(quorate.InvalidConfig, match="/t/db/password is sealed"):
-        settings_of(q)()
+        settings_of(q, base)()
     monkeypatch.setenv("TEST_DB__PASSWORD", "2")
-    assert settings_of(q)().db == Login("2", 7)
+    assert settings_of(q, base)().db == Login("2", 7)
     q.put("/t/db", seal("{}"))
-    assert settings_of(q)().db == Login("2", 7)
+    assert settings_of(q, base)().db == Login("2", 7)

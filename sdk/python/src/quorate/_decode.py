@@ -8,6 +8,7 @@ import dataclasses
 import enum
 import functools
 import re
+import sys
 import types
 import typing
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -41,6 +42,19 @@ def fault_of(cause: Exception) -> str:
     return str(cause) if isinstance(cause, Mismatch | Unopened) else f"the parser has raised {type(cause).__name__}"
 
 
+def mismatch_of(error: Exception, target: Any, key: str) -> Mismatch:
+    """Names the keys of a failed validation. pydantic's own text would quote the values."""
+    faults: list[Any] = getattr(error, "errors", list)()
+    named = [f"{'/'.join(map(str, [key, *fault['loc']]))} ({fault['type']})" for fault in faults]
+    return Mismatch(f"{', '.join(named) or key} does not fit {getattr(target, '__name__', target)}")
+
+
+def without_sealed_names(fault: str, opener: Opener) -> str:
+    """A path into a sealed document would quote a part of its plain text."""
+    documents = [key for key in sorted(opener.keys) if f"{fold(key)}/" in fold(fault)]
+    return f"the sealed document in {documents[0]} does not fit its type" if documents else fault
+
+
 class Parser(Generic[T]):
     """Reads trees as one target. It keeps the opened values of the last valid tree, to spare their key exchanges."""
 
@@ -66,9 +80,8 @@ class Parser(Generic[T]):
             if not is_candidate:
                 self._known = opener.opened
             return value
-        # The new error has no cause, because that may quote a plain text. So may a path into a sealed document.
-        documents = [key for key in sorted(opener.keys) if f"{fold(key)}/" in fold(fault)]
-        raise Mismatch(f"the sealed document in {documents[0]} does not fit its type" if documents else fault)
+        # The new error has no cause, because that may quote a plain text.
+        raise Mismatch(without_sealed_names(fault, opener))
 
 
 def _read(node: Node, target: Any, key: str) -> Any:
@@ -77,10 +90,7 @@ def _read(node: Node, target: Any, key: str) -> Any:
     except Mismatch:
         raise
     except _FAULTS as error:
-        # pydantic's own text would quote the values.
-        faults: list[Any] = getattr(error, "errors", list)()
-        named = [f"{'/'.join(map(str, [key, *fault['loc']]))} ({fault['type']})" for fault in faults]
-        raise Mismatch(f"{', '.join(named) or key} does not fit {getattr(target, '__name__', target)}") from error
+        raise mismatch_of(error, target, key) from error
 
 
 def _convert(node: Node, target: Any, key: str) -> Any:
@@ -197,8 +207,7 @@ _hints = functools.lru_cache(typing.get_type_hints)
 
 def _model_fields(model: Any) -> Iterator[tuple[str, Any]]:
     """A field with its own parser also has the type `object`, which keeps its text as it is."""
-    validators = [each.info for each in model.__pydantic_decorators__.field_validators.values()]
-    parsed = {name for info in validators if info.mode != "after" for name in info.fields}
+    parsed = _fields_with_parsers(model)
     by_name = model.model_config.get("populate_by_name") or model.model_config.get("validate_by_name")
     for name, field in model.model_fields.items():
         of = (field.annotation, object) if parsed & {name, "*"} or _has_parser(field.metadata) else field.annotation
@@ -208,6 +217,21 @@ def _model_fields(model: Any) -> Iterator[tuple[str, Any]]:
             yield (alias, of) if isinstance(alias, str) else (alias.path[0], Any)
         if by_name:
             yield name, of
+
+
+def _fields_with_parsers(model: Any) -> set[str]:
+    """Only `__pydantic_decorators__` shows a `field_validator`. pydantic documents that name, but not its content."""
+    try:
+        validators = [each.info for each in model.__pydantic_decorators__.field_validators.values()]
+        return {name for info in validators if info.mode != "after" for name in info.fields}
+    except AttributeError:
+        # All fields then get their stored text. pydantic may refuse a spelling, but no parser gets a changed value.
+        return {"*"}
+
+
+def _is_root_model(kind: Any) -> bool:
+    # pydantic is optional, and a root model has loaded it.
+    return getattr(sys.modules.get("pydantic"), "RootModel", None) in getattr(kind, "__mro__", ())
 
 
 def _has_parser(metadata: Sequence[object]) -> bool:
@@ -287,7 +311,7 @@ def for_pydantic(node: Node, target: Any) -> Any:
         return None
     kinds, value = _kinds(target), node.value
     only, *others = {kind for kind in kinds if kind not in (types.NoneType, object)} or {object}
-    if not others and getattr(only, "__pydantic_root_model__", False):
+    if not others and _is_root_model(only):
         return for_pydantic(node, _declared(only)["root"])
     takes_text, has_fields = str in kinds or bytes in kinds, any(map(_has_fields, kinds))
     is_list = any(kind in _SEQUENCES for kind in kinds) and not (has_fields if value is ABSENT else takes_text)
@@ -300,8 +324,7 @@ def for_pydantic(node: Node, target: Any) -> Any:
         is_object = value is ABSENT or isinstance(value, dict) or (node.below and (has_fields or Any in kinds))
         if is_object or (has_fields and not takes_text):
             return {name: for_pydantic(each, of) for name, each, of in _fields(node, target)}
-    single = _single_for_pydantic(node, kinds, None if others or object in kinds else only)
-    return node.opener.shown(node.key, single) if node.opener else single
+    return _single_for_pydantic(node, kinds, None if others or object in kinds else only)
 
 
 def _single_for_pydantic(node: Node, kinds: list[Any], only: Any) -> Any:

@@ -6,7 +6,6 @@ timeout into the socket's TCP_USER_TIMEOUT, so a unique timeout identifies the s
 
 from __future__ import annotations
 
-import _socket
 import contextlib
 import itertools
 import os
@@ -23,6 +22,10 @@ _RECEIVED = slice(128, 136)
 _ESTABLISHED = b"\x01"
 # Pings and window updates stay below this between two readings.
 _PROGRESS_BYTES = 2048
+
+# gevent's own socket would register the descriptor with its loop.
+_MONKEY = sys.modules.get("gevent.monkey")
+_SOCKET: type[socket.SocketType] = _MONKEY.get_original("socket", "SocketType") if _MONKEY else socket.SocketType
 
 COUNTS_BYTES = sys.platform == "linux"
 
@@ -58,8 +61,8 @@ class Meter:
         """Returns nothing unless the descriptor is a socket of this channel."""
         if sys.platform == "linux":
             with contextlib.suppress(OSError):
-                # With SOCK_NONBLOCK, Python leaves the mode of the descriptor alone. gevent does not patch `_socket`.
-                borrowed = _socket.socket(socket.AF_INET, socket.SOCK_STREAM | socket.SOCK_NONBLOCK, 0, descriptor)
+                # With SOCK_NONBLOCK, Python leaves the mode of the descriptor alone.
+                borrowed = _SOCKET(socket.AF_INET, socket.SOCK_STREAM | socket.SOCK_NONBLOCK, 0, descriptor)
                 try:
                     if borrowed.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == self._mark:
                         return borrowed.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _RECEIVED.stop)

@@ -98,21 +98,11 @@ def _decrypt(text: str, file: Path | None) -> bytes:
     raise Unopened(fault)
 
 
-class _MaskedStr(str):
-    def __repr__(self) -> str:
-        return "(sealed)"
-
-
-class _MaskedBytes(bytes):
-    def __repr__(self) -> str:
-        return "(sealed)"
-
-
 class Opener:
     """Opens the values of one reading of a tree."""
 
-    def __init__(self, identity_file: Path | None, known: Mapping[str, bytes], *, masks: bool = False) -> None:
-        self._file, self._known, self._masks = identity_file, known, masks
+    def __init__(self, identity_file: Path | None, known: Mapping[str, bytes]) -> None:
+        self._file, self._known = identity_file, known
         self.has_identity = identity_file is not None
         # The plain values by their sealed texts, and the keys that had them.
         self.opened: dict[str, bytes] = {}
@@ -133,12 +123,6 @@ class Opener:
     def refuse_mark(self, key: str, value: object) -> None:
         if _has_mark(value):
             raise Unopened(f"{key} has a sealed text that is damaged, or inside other text; seal the whole value")
-
-    def shown(self, key: str, value: Any) -> Any:
-        """Masks the `repr` of a plain value, for a validation whose errors quote their input and reach the program."""
-        if self._masks and type(value) in (str, bytes) and any(f"{key}/".startswith(f"{each}/") for each in self.keys):
-            return _MaskedStr(value) if isinstance(value, str) else _MaskedBytes(value)
-        return value
 
 
 class _OpenedKeyValue(KeyValue):

@@ -1,18 +1,70 @@
-"""A source for pydantic-settings. It needs the extra `quorate[pydantic-settings]`."""
+"""A source for pydantic-settings. It needs the extra `quorate[pydantic-settings]`.
+
+pydantic's errors carry their input, and a source returns before the validation. So the source opens sealed values only
+inside the constructor of a `QuorateSettings`, which replaces those errors.
+"""
 
 from __future__ import annotations
 
+from contextvars import ContextVar
 from typing import Any
 
+from pydantic import ValidationError
 from pydantic.fields import FieldInfo
 from pydantic_settings import BaseSettings, PydanticBaseSettingsSource, SettingsError
 
 import quorate
-from quorate._decode import for_pydantic
+from quorate._decode import fault_of, for_pydantic, mismatch_of, without_sealed_names
 from quorate._nodes import nest
-from quorate._sealed import Opener, Unopened
+from quorate._sealed import Opener, Unopened, is_sealed
 
-__all__ = ["QuorateSettingsSource"]
+__all__ = ["QuorateSettings", "QuorateSettingsSource"]
+
+# The path and the opener of each source that the running constructor has called.
+_READINGS: ContextVar[list[tuple[str, Opener]]] = ContextVar("quorate_readings")
+
+
+class QuorateSettings(BaseSettings):
+    """A `BaseSettings` for which `QuorateSettingsSource` opens sealed values.
+
+    If a value was opened, a failed validation raises `quorate.InvalidConfig`, which names the keys and has no values.
+    Otherwise the class is a plain `BaseSettings`, and raises pydantic's own errors.
+    """
+
+    def __init__(self, /, *arguments: Any, **values: Any) -> None:
+        readings: list[tuple[str, Opener]] = []
+        token = _READINGS.set(readings)
+        try:
+            super().__init__(*arguments, **values)
+        except Exception as error:
+            opened = [(path, opener) for path, opener in readings if opener.keys]
+            if not opened or isinstance(error, quorate.InvalidConfig):
+                raise
+            replacement = _without_values(error, type(self), opened)
+        else:
+            return
+        finally:
+            _READINGS.reset(token)
+        # Inside `except`, the original error would become the context of this one.
+        raise replacement
+
+
+def _without_values(error: Exception, kind: type, opened: list[tuple[str, Opener]]) -> quorate.InvalidConfig:
+    for path, opener in opened:
+        fault = fault_of(mismatch_of(error, kind, path) if isinstance(error, ValidationError) else error)
+        if (shown := without_sealed_names(fault, opener)) != fault:
+            break
+    return quorate.InvalidConfig(f"invalid configuration at {path}: {shown}")
+
+
+class _Refuser(Opener):
+    def open(self, key: str, source: Any) -> Any:
+        if is_sealed(source):
+            raise Unopened(
+                f"{key} is sealed, and the errors of a BaseSettings would show its plain text; "
+                "derive the class from quorate.pydantic_settings.QuorateSettings"
+            )
+        return source
 
 
 class QuorateSettingsSource(PydanticBaseSettingsSource):
@@ -21,8 +73,9 @@ class QuorateSettingsSource(PydanticBaseSettingsSource):
     Paths below that of the cache are nested fields. They override the JSON object in the cache's own key.
     Open the cache with `configuration_only=True`, so that the keys of locks and jobs do not become fields.
 
-    Sealed values are opened with the identity of the cache's client, unless an earlier source overrides them. One that
-    does not open raises `quorate.InvalidConfig`.
+    For a `QuorateSettings`, the source opens sealed values with the identity of the cache's client. It leaves those
+    that an earlier source overrides. A value that does not open, or is for another class, raises
+    `quorate.InvalidConfig`.
     """
 
     def __init__(self, settings_cls: type[BaseSettings], cache: quorate.Cache | quorate.aio.Cache) -> None:
@@ -32,12 +85,17 @@ class QuorateSettingsSource(PydanticBaseSettingsSource):
     def __call__(self) -> dict[str, Any]:
         """Returns all values, from one revision."""
         cache = self._cache
-        root = nest(cache.tree, cache.path, Opener(cache._resource.caller.identity_file, {}, masks=True))
+        if (readings := _READINGS.get(None)) is None:
+            opener: Opener = _Refuser(None, {})
+        else:
+            opener = Opener(cache._resource.caller.identity_file, {})
+            readings.append((cache.path, opener))
+        root = nest(cache.tree, cache.path, opener)
         root.overrides = self.current_state
         try:
             values = for_pydantic(root, self.settings_cls)
         except Unopened as error:
-            raise quorate.InvalidConfig(f"invalid configuration at {cache.path}: {error}") from None
+            raise _without_values(error, self.settings_cls, [(cache.path, opener)]) from None
         if not isinstance(values, dict):
             raise SettingsError(f"the key {self._cache.path} must be a JSON object or a directory")
         return values
