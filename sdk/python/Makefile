@@ -11,7 +11,7 @@ export PYTHONPYCACHEPREFIX := $(OUT)/pycache
 export RUFF_CACHE_DIR := $(OUT)/ruff
 export MYPY_CACHE_DIR := $(OUT)/mypy
 
-PINS := tools/requirements.txt tools/frameworks.txt examples/greeter/requirements.txt
+PINS := tools/requirements.txt tools/frameworks.txt examples/greeter/requirements.txt examples/orders/requirements.txt
 # The pins are part of the path, so new ones install the tools again.
 TOOLS := $(OUT)/tools-$(shell { $(PYTHON) --version; cat $(PINS) tools/oldest.txt; } | cksum | cut -d' ' -f1)
 READY := $(TOOLS)/ready
@@ -58,21 +58,22 @@ package: $(READY)
 	rm -rf $(OUT)/dist && mkdir $(OUT)/dist
 	$(WHEEL) $(OUT)/dist
 
-# The application runs with the installed wheel, and with the pinned frameworks among the tools.
+# The applications run with the installed wheel, and with the pinned frameworks among the tools.
 APP := $(OUT)/application
 APP_READY := $(APP)/ready-$(shell { echo $(TOOLS); \
-	find src examples/greeter pyproject.toml Makefile -type f ! -name '*.pyc' | LC_ALL=C sort | xargs cksum; } | cksum | cut -d' ' -f1)
+	find src examples pyproject.toml Makefile -type f ! -name '*.pyc' | LC_ALL=C sort | xargs cksum; } | cksum | cut -d' ' -f1)
 
 application: $(APP_READY)
 
 $(APP_READY): | $(READY)
-	rm -rf $(APP) && mkdir $(APP) && cp examples/greeter/*.py $(APP)
+	rm -rf $(APP) && mkdir -p $(APP) $(OUT)/orders && cp examples/greeter/*.py examples/orders/*.py $(APP)
 	$(WHEEL) $(APP)
 	$(TOOLS)/bin/pip install --quiet --no-compile --no-index --no-deps --target $(APP)/packages $(APP)/*.whl
 	printf '#!/bin/sh\nPYTHONPATH=%s exec %s -X pycache_prefix=%s "$$@"\n' \
 		$(APP):$(APP)/packages $(TOOLS)/bin/python $(PYTHONPYCACHEPREFIX) >$(APP)/python
 	printf '#!/bin/sh\nexec %s -m gunicorn -c %s "$$@"\n' $(APP)/python $(APP)/gunicorn.conf.py >$(APP)/run
-	chmod +x $(APP)/python $(APP)/run
+	printf '#!/bin/sh\nexec %s -m orders\n' $(APP)/python >$(OUT)/orders/run
+	chmod +x $(APP)/python $(APP)/run $(OUT)/orders/run
 	$(APP)/run --check-config
 	touch $@
 
