@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -33,12 +34,13 @@ type Client struct {
 	shutdownWait time.Duration
 	cacheDir     string
 	identityFile string
+	openedPaths  []string // Without an identity: the directories whose sealed values quorate exec has opened.
 	readerName   string
 	program      string
 	copyFailed   atomic.Bool
 	progressed   atomic.Pointer[time.Time] // When a part of a large answer last arrived.
 
-	// Close ends these in order: jobs and registrations; waits for locks; guards; holdings and streams; connections.
+	// Close ends these in order: schedules and registrations; waits for locks; guards; holdings and streams; connections.
 	stopping, admitting, working, closing, alive    context.Context
 	stop, refuse, signalHolders, beginClose, finish context.CancelFunc
 	patient                                         context.Context // Ends if Close meets an outage.
@@ -90,6 +92,9 @@ func New(opts ...ClientOption) (*Client, error) {
 		return nil, err
 	}
 	c.readerName, c.program, c.identityFile = s.get("READER"), s.get("PROGRAM"), s.path("IDENTITY_FILE")
+	if c.identityFile == "" {
+		c.openedPaths = strings.FieldsFunc(s.get("OPENED_PATHS"), func(r rune) bool { return r == '\n' })
+	}
 	if c.tracer = s.tracer; c.tracer == nil {
 		c.tracer = noTrace{}
 	}

@@ -142,7 +142,7 @@ func (c *Config[T]) state() configState[T] { return c.states.latest().value }
 func (c *Config[T]) read(tree *Tree) (parsed parsedTree[T], failure *Error) {
 	client, view := c.cache.client, *tree
 	parsed = parsedTree[T]{tree: tree, opener: sealed.NewOpener(client.identityFile, c.lastValid.opener, c.candidate.parsed.opener)}
-	view.unsealer = &unsealer{logger: client.logger, opener: parsed.opener}
+	view.unsealer = &unsealer{client: client, opener: parsed.opener}
 	var err error
 	defer func() {
 		// One bad value must not crash all programs that follow it.

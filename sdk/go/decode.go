@@ -45,7 +45,7 @@ type node struct {
 
 	opener   *sealed.Opener
 	isOpened bool // The text is the plain value of a sealed one.
-	isSecret bool // The node is opened, or is a part of an opened document.
+	isSecret bool // The node is opened, or lies below an opened document.
 }
 
 func decodeTree[T any](tree *Tree, path string) (value T, err error) {
@@ -83,7 +83,7 @@ func (n *node) child(name string) *node {
 		n.children = map[string]*node{}
 	}
 	if n.children[name] == nil {
-		n.children[name] = &node{key: n.key + "/" + name, opener: n.opener, isSecret: n.isSecret}
+		n.children[name] = &node{key: n.key + "/" + name, opener: n.opener}
 	}
 	return n.children[name]
 }
@@ -190,6 +190,7 @@ func (n *node) decodeObject(target reflect.Value) error {
 			n.child(name).setJSON(source)
 		}
 	}
+	n.markChildren()
 	t, names := target.Type(), slices.Sorted(maps.Keys(n.children))
 	if t.Kind() == reflect.Struct {
 		// The exact name of one field is no other spelling of a second one.
@@ -202,7 +203,7 @@ func (n *node) decodeObject(target reflect.Value) error {
 	}
 	target.Set(reflect.MakeMap(t))
 	for _, name := range names {
-		if child := n.children[name]; child.isSecret {
+		if child := n.children[name]; n.isSecret && !child.isKey {
 			child.key = n.key + "/*" // The name is a part of the plain value.
 		}
 		child, err := n.children[name].opened(t.Elem())
@@ -316,6 +317,7 @@ func (n *node) decodeArray(target reflect.Value) error {
 			items = append(items, n.children[name])
 		}
 	}
+	n.markChildren()
 	target.Set(reflect.MakeSlice(target.Type(), len(items), len(items)))
 	for i, item := range items {
 		if err := item.decode(target.Index(i)); err != nil {

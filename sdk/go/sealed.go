@@ -11,7 +11,10 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"reflect"
+	"slices"
+	"strings"
 	"sync"
 
 	"quorate.invalid/quorate/internal/sealed"
@@ -40,6 +43,13 @@ func (n *node) opened(t reflect.Type) (*node, error) {
 		plain.json, _ = json.Marshal(text) // A string always has a JSON form.
 	}
 	return &plain, nil
+}
+
+// markChildren also marks the keys below an opened document, because they get its members too.
+func (n *node) markChildren() {
+	for _, child := range n.children {
+		child.isSecret = n.isSecret
+	}
 }
 
 // openedLeaf opens the strings of a document that target takes as a whole. It refuses any other sealed text.
@@ -81,7 +91,7 @@ func (n *node) takesJSON(target reflect.Value) bool {
 
 // unsealer opens the values of the tree that a parser gets. The program may keep that tree.
 type unsealer struct {
-	logger *slog.Logger
+	client *Client
 
 	mu       sync.Mutex
 	opener   *sealed.Opener
@@ -104,7 +114,7 @@ func (u *unsealer) open(kv KeyValue) (text string) {
 	case err == nil:
 		return text
 	case u.isParsed:
-		u.logger.Warn("quorate: a value that the parser has not read does not open", "key", kv.Key, "cause", err)
+		u.client.logger.Warn("quorate: a value that the parser has not read does not open", "key", kv.Key, "cause", err)
 	case u.failure == nil:
 		u.failure = decodeError(kv.Key + " " + err.Error())
 	}
@@ -134,6 +144,31 @@ func (t *Tree) Sealed() *Tree {
 	stored := *t
 	stored.unsealer = nil
 	return &stored
+}
+
+// WithoutOpenedByExec is for a parser of [ParseConfig] that reads all keys. It leaves out the sealed keys and fields of JSON
+// that "quorate exec --identity" has opened, and has given to the program as variables.
+//
+// Those are the ones at or below the paths in QUORATE_OPENED_PATHS. If the client has an identity, the tree stays whole.
+func (t *Tree) WithoutOpenedByExec() *Tree {
+	if t.unsealer == nil || len(t.unsealer.client.openedPaths) == 0 {
+		return t
+	}
+	rest := *t
+	rest.keys = maps.Clone(t.keys)
+	for key, stored := range t.keys {
+		hasKey := func(path string) bool { return strings.HasPrefix(key+"/", strings.TrimSuffix(path, "/")+"/") }
+		if !slices.ContainsFunc(t.unsealer.client.openedPaths, hasKey) {
+			continue
+		}
+		kv, remains := *stored, false
+		if kv.Value, remains = sealed.LeaveOut(kv.Value); remains {
+			rest.keys[key] = &kv
+		} else {
+			delete(rest.keys, key)
+		}
+	}
+	return &rest
 }
 
 // String shows no value, because a value may have been sealed.

@@ -102,6 +102,7 @@ func TestFieldsOpenWhatTheyBind(t *testing.T) {
 		{"/any has a sealed text inside", "/any", `{"a": "` + own + `"}`},
 		{"/size is not a valid int", "/size", own},
 		{"/counts/* is not a valid int", "/counts", seal(`{"secret": "x"}`)},
+		{"/counts/* is not a valid int", "", seal(`{"Counts": {"secret": "x"}}`), "/counts/other", "1"},
 		{"*errors.errorString, whose text is hidden", "/text", seal("weak secret")},
 	} {
 		path := fmt.Sprint("/bound/", i)

@@ -41,6 +41,7 @@ func KeepSealed(keys ...string) Option {
 func folder(key string) string { return strings.TrimSuffix(key, "/") + "/" }
 
 // New loads path, like [quorate.ParseConfig]. It opens all sealed values, because koanf has no types that could ask for some.
+// Under "quorate exec --identity", it leaves out the values that exec has opened: see [quorate.Tree.WithoutOpenedByExec].
 func New(ctx context.Context, client *quorate.Client, path string, opts ...Option) (_ *Provider, err error) {
 	p := &Provider{path: path}
 	for _, opt := range opts {
@@ -55,11 +56,15 @@ func New(ctx context.Context, client *quorate.Client, path string, opts ...Optio
 
 func (p *Provider) open(tree *quorate.Tree) (*values, error) {
 	var opened values
+	bound := tree.WithoutOpenedByExec()
 	for kv := range tree.Sealed().All() {
+		exists := true
 		if !slices.ContainsFunc(p.sealed, func(key string) bool { return strings.HasPrefix(folder(kv.Key), folder(key)) }) {
-			kv, _ = tree.Get(kv.Key)
+			kv, exists = bound.Get(kv.Key)
 		}
-		opened = append(opened, kv)
+		if exists {
+			opened = append(opened, kv)
+		}
 	}
 	return &opened, nil
 }

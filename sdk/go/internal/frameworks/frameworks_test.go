@@ -7,6 +7,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -93,6 +94,79 @@ func TestKoanfOpensSealedValues(t *testing.T) {
 	check(k.Load(provider, jsonParser{}))
 	if k.String("db.password") != "ours" || k.String("token") != `a"b` || k.String("other.password") != kept {
 		t.Fatalf("got %v", k.All())
+	}
+}
+
+// loadAll returns the JSON of all that koanf gets from the keys below /app and from its own key, or else the error.
+func loadAll(ctx context.Context, q *quorate.Client, opts ...quoratekoanf.Option) string {
+	provider, err := quoratekoanf.New(ctx, q, "/app", opts...)
+	if err != nil {
+		return err.Error()
+	}
+	k := koanf.New(".")
+	check(k.Load(provider, nil))
+	return string(must(json.Marshal(k.All()))) + " " + string(must(provider.ReadBytes()))
+}
+
+func TestKoanfLeavesOutWhatExecHasOpened(t *testing.T) {
+	ctx, member := t.Context(), quoratetest.Start(t)
+	identity, file := must(age.GenerateX25519Identity()), filepath.Join(t.TempDir(), "identity")
+	check(os.WriteFile(file, []byte(identity.String()), 0o600))
+	connect := func(paths, identityFile string) *quorate.Client {
+		t.Setenv("QUORATE_OPENED_PATHS", paths)
+		q := must(quorate.Connect(ctx, quorate.WithEndpoints(member.Endpoint), quorate.WithTimeout(time.Minute), quorate.WithIdentityFile(identityFile)))
+		t.Cleanup(func() { q.Close() })
+		return q
+	}
+	q, text := connect("/app", ""), sealedtest.Seal("ours", identity.Recipient())
+	must(q.Put(ctx, "/app", `{"a": {"b": "\u0073`+text[1:]+`", "c": 1.10}, "d": ["`+text+`", null]}`))
+	must(q.Put(ctx, "/app/db/password", text))
+	must(q.Put(ctx, "/app/name", `"\u0061"`))
+	const rest = `{"name":"\"\\u0061\""} {"a":{"c":1.10},"d":[null]}`
+	for _, c := range []struct{ paths, identity, want string }{
+		{"/other\n/app", "", rest},
+		{"/", "", rest},
+		{"/app", file, `"db.password":"ours"`},
+		{"/ap\n/app/db", "", "/app is sealed, but the program has no identity"},
+		{"", "", "/app is sealed, but the program has no identity"},
+	} {
+		if got := loadAll(ctx, connect(c.paths, c.identity)); !strings.Contains(got, c.want) {
+			t.Errorf("%+v: got %s", c, got)
+		}
+	}
+	if got := loadAll(ctx, q, quoratekoanf.KeepSealed("db")); !strings.Contains(got, `"db.password":"`+text) {
+		t.Errorf("got %s with a key that stays sealed", got)
+	}
+	_, err := quorate.LoadConfig[struct{ Password string }](ctx, q, "/app/db")
+	if err == nil || !strings.Contains(err.Error(), "has no identity") {
+		t.Errorf("got %v for a typed field", err)
+	}
+	must(q.Put(ctx, "/app/file.yaml", "password: "+text))
+	if got := loadAll(ctx, q); got != rest {
+		t.Errorf("got %s with a sealed text in YAML", got)
+	}
+}
+
+// The test runs itself as the program of quorate exec.
+func TestKoanfUnderExec(t *testing.T) {
+	t.Parallel()
+	ctx := t.Context()
+	if os.Getenv("IS_UNDER_EXEC") != "" {
+		q := must(quorate.Connect(ctx))
+		defer q.Close()
+		fmt.Println(os.Getenv("DB_PASSWORD"), must(must(quoratekoanf.New(ctx, q, "/app")).Read()))
+		return
+	}
+	member, identity, file := quoratetest.Start(t), must(age.GenerateX25519Identity()), filepath.Join(t.TempDir(), "identity")
+	check(os.WriteFile(file, []byte(identity.String()), 0o600))
+	q := member.Connect(t, quorate.WithTimeout(time.Minute))
+	must(q.Put(ctx, "/app/db-password", sealedtest.Seal("ours", identity.Recipient())))
+	must(q.Put(ctx, "/app/pool", "20"))
+	command := exec.CommandContext(ctx, cmp.Or(os.Getenv("QUORATE_BIN"), "quorate"),
+		"exec", "/app", "--identity", file, "--once", "--", must(os.Executable()), "-test.run=^"+t.Name()+"$")
+	command.Env = []string{"QUORATE_ENDPOINTS=" + member.Endpoint, "QUORATE_TIMEOUT=1m", "IS_UNDER_EXEC=1"}
+	if output, err := command.CombinedOutput(); err != nil || !strings.Contains(string(output), "ours map[pool:20]\n") {
+		t.Fatalf("got %v: %s", err, output)
 	}
 }
 

@@ -57,6 +57,11 @@ func bare(value string) string {
 	return strings.TrimRightFunc(strings.TrimPrefix(value, "\uFEFF"), unicode.IsSpace)
 }
 
+// mayBeSealedJSON also accepts a document with escapes, because they can hide the mark.
+func mayBeSealedJSON(value string) bool {
+	return (HasMark(value) || strings.Contains(value, `\u`)) && json.Valid([]byte(strings.TrimPrefix(value, "\uFEFF")))
+}
+
 // Opener opens the values of one tree. It reads the identity file when it first needs a key exchange.
 // Only one goroutine may call it at a time, but a later opener may read its results meanwhile.
 type Opener struct {
@@ -100,8 +105,7 @@ func (o *Opener) Open(text string) (string, error) {
 // OpenStrings opens each string of a JSON document that is a sealed text. Other bytes stay as they are.
 // Text that is not JSON must not have the mark.
 func (o *Opener) OpenStrings(document string) (_ string, err error) {
-	// An escape can hide the mark.
-	if (HasMark(document) || strings.Contains(document, `\u`)) && json.Valid([]byte(strings.TrimPrefix(document, "\uFEFF"))) {
+	if mayBeSealedJSON(document) {
 		document = jsonString.ReplaceAllStringFunc(document, func(quoted string) string {
 			if err == nil {
 				quoted, err = o.openString(quoted)
