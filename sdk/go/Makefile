@@ -17,7 +17,7 @@ PROTOS := $(patsubst %,quorate/v1/%.proto,admin auth cluster common config disco
 MODULE := quorate.invalid/quorate
 ARCHIVE := $(OUT)/dist/quorate-go-$(shell sed -n 's/^const Version = "\(.*\)"/\1/p' doc.go).tar.gz
 STUBS := internal/quoratev1
-MODULES := . quorategocron quorateotel internal/adapter internal/frameworks
+MODULES := . quorategocron quorateotel examples/orders internal/adapter internal/frameworks
 
 # The version is part of each path, so a new pin installs the tool again.
 GEN_GO := $(OUT)/tools/google.golang.org/protobuf/cmd/protoc-gen-go@v1.36.11/protoc-gen-go
@@ -68,11 +68,12 @@ package:
 	cp -R *.go go.mod go.sum LICENSE README.md examples internal quorategocron quoratekoanf quorateotel quoratetest $(OUT)/package/quorate-go
 	tar -czf $(ARCHIVE) --exclude tables_test.go --exclude decode_test.go -C $(OUT)/package quorate-go
 
-# Builds the example in a separate module, from the archive. Go's build cache goes by contents, and skips what is unchanged.
+# Builds the examples in separate modules, from the archive. Go's build cache goes by contents, and skips what is unchanged.
 application: package
 	rm -rf $(OUT)/application/source && mkdir -p $(OUT)/application/source
 	cd $(OUT)/application/source && tar -xzf $(ARCHIVE) && cp quorate-go/examples/greeter/*.go quorate-go/go.mod quorate-go/go.sum . \
 		&& go mod edit -module app.invalid/greeter -require $(MODULE)@v0.0.0 -replace $(MODULE)=./quorate-go && go build -o ../run .
+	go build -C $(OUT)/application/source/quorate-go/examples/orders -o $(abspath $(OUT))/orders/run .
 
 test-install: package $(GEN_GO)
 	rm -rf $(OUT)/own-stubs && mkdir -p $(OUT)/own-stubs
