@@ -84,9 +84,15 @@ final class Imports implements ConfigurationPropertiesBindHandlerAdvisor {
 
     /** The plain texts of the sealed values that the application has read. */
     Stream<String> openedTexts() {
-        return bareValues()
-                .flatMap(value -> value instanceof SealedProperty secret ? secret.opened().stream() : Stream.empty())
-                .filter(text -> !text.isEmpty());
+        return openedTexts(sealedValues());
+    }
+
+    static Stream<String> openedTexts(Stream<SealedProperty> values) {
+        return values.flatMap(value -> value.opened().stream()).filter(text -> !text.isEmpty());
+    }
+
+    Stream<SealedProperty> sealedValues() {
+        return bareValues().filter(SealedProperty.class::isInstance).map(SealedProperty.class::cast);
     }
 
     /** Takes over the sealed values that are open already, so that the change of another key costs no key exchange. */

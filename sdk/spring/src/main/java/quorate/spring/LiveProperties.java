@@ -108,6 +108,16 @@ public final class LiveProperties {
         configs.values().forEach(config -> config.refuse(reason));
     }
 
+    /** Like {@link #refuse}, but spares a candidate that is newer than the running event. False: nothing was refused. */
+    boolean refuseInstalled(String reason) {
+        List<ConfigImport> tried = sources.stream()
+                .filter(source ->
+                        isCandidate(source) && isSame(configs.get(source).get(), imports.values(source)))
+                .toList();
+        tried.forEach(source -> configs.get(source).refuse(reason));
+        return !tried.isEmpty();
+    }
+
     /** Replaces the unchecked values of {@link FirstRead}, before any bean is bound to them. */
     void load() {
         List<ConfigImport> failed = new ArrayList<>();
@@ -279,7 +289,10 @@ public final class LiveProperties {
         if (closed) {
             return;
         }
+        boolean wasCandidate = isCandidate(source);
         Map<String, Object> values = install(source);
+        // A candidate may begin or end during the installation.
+        wasCandidate |= isCandidate(source);
         Map<String, Object> before = announced.put(source, values);
         Set<String> changed = new TreeSet<>(before.keySet());
         changed.addAll(values.keySet());
@@ -288,7 +301,6 @@ public final class LiveProperties {
         if (changed.isEmpty()) {
             return;
         }
-        boolean wasCandidate = isCandidate(source);
         LOG.info(source + " has changed the properties " + changed);
         try {
             withClasses(() -> {

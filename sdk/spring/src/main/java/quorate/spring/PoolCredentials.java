@@ -13,6 +13,9 @@ import java.util.concurrent.FutureTask;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 import javax.sql.DataSource;
+import org.apache.commons.logging.Log;
+import org.apache.commons.logging.LogFactory;
+import org.springframework.beans.factory.DisposableBean;
 import org.springframework.boot.context.properties.bind.Binder;
 import org.springframework.boot.context.properties.source.ConfigurationPropertyName;
 import org.springframework.cloud.context.environment.EnvironmentChangeEvent;
@@ -24,42 +27,57 @@ import org.springframework.core.annotation.Order;
 /**
  * Hands a changed user name and password to the running Hikari pool of the bean {@code dataSource}.
  *
- * <p>The pool gets those of a candidate only after a connection with them has succeeded.
+ * <p>The pool gets them only after a connection with them has succeeded. A failure refuses a candidate. Stored credentials are
+ * tried again, because the database may be down.
  */
-final class PoolCredentials {
+final class PoolCredentials implements DisposableBean {
     static final String BEAN = "quoratePoolCredentials";
     static final String USERNAME = "spring.datasource.username";
     static final String PASSWORD = "spring.datasource.password";
     static final List<String> NAMES = List.of(USERNAME, PASSWORD);
     private static final String POOL = "dataSource";
+    private static final Log LOG = LogFactory.getLog(PoolCredentials.class);
+
+    /** The pause between the attempts with credentials that have given no connection. */
+    private static final long RETRY_MS = 2000;
 
     /** An empty name leaves the user to the URL or the driver. */
     private record Login(String username, String password) {}
 
     private final ApplicationContext context;
     private final LiveProperties properties;
+    private final Threads threads;
+    private volatile boolean closed;
+    private boolean hasRetry;
 
-    /** Null if the application has no pool. */
+    /** The credentials that the pool has. Null if the application has no pool. */
     private Login applied;
 
     PoolCredentials(ApplicationContext context, LiveProperties properties) {
         this.context = context;
         this.properties = properties;
+        threads = new Threads("quorate-credentials", context.getClassLoader());
         applied = context.containsBean(POOL) ? read() : null;
     }
 
     /** Runs after a manual refresh has installed its values. */
     @EventListener(EnvironmentChangeEvent.class)
     @Order(Ordered.HIGHEST_PRECEDENCE + 1)
-    void follow() throws SQLException, InterruptedException {
+    void follow() {
         String fault = apply();
-        if (fault != null) {
-            properties.refuse(fault);
+        if (fault != null && !properties.refuseInstalled(fault)) {
+            LOG.warn("the pool keeps its credentials, and tries the new ones again: " + fault);
+            retryLater();
         }
     }
 
-    /** Returns why the candidate is refused, or null. */
-    private synchronized String apply() throws SQLException, InterruptedException {
+    @Override
+    public void destroy() {
+        closed = true;
+    }
+
+    /** Returns why the pool has not got the present credentials, or null. */
+    private synchronized String apply() {
         Login next = applied == null ? null : read();
         if (Objects.equals(next, applied)) {
             return null;
@@ -71,16 +89,37 @@ final class PoolCredentials {
             if (properties.hasCandidate() && !isOwn) {
                 return Restarts.refusal("the credentials of this data source");
             }
-        } else {
-            String username = next.username().isEmpty() ? pool.getUsername() : next.username();
-            String fault = properties.hasCandidate() ? tryOut(pool, username, next.password()) : null;
-            if (fault != null) {
-                return fault;
-            }
-            set(pool, username, next.password());
+            applied = next;
+            return null;
         }
-        applied = next;
-        return null;
+        String fault = tryOut(pool, next);
+        if (fault == null) {
+            applied = next;
+        }
+        // Also after a failure, because a lazy pool may have been created with the next credentials.
+        if (!has(pool, applied)) {
+            set(pool, applied);
+        }
+        return fault;
+    }
+
+    private synchronized void retryLater() {
+        if (!hasRetry) {
+            hasRetry = true;
+            threads.after(RETRY_MS, this::retry);
+        }
+    }
+
+    private synchronized void retry() {
+        hasRetry = false;
+        if (closed) {
+            return;
+        }
+        if (apply() == null) {
+            LOG.warn("the pool has the configured credentials again");
+        } else {
+            retryLater();
+        }
     }
 
     private Login read() {
@@ -91,12 +130,16 @@ final class PoolCredentials {
     }
 
     /** Null unless the pool has its credentials from these properties. A lazy pool may have the next ones already. */
-    private HikariDataSource pool(Login next) throws SQLException {
-        if (!(context.getBean(POOL) instanceof DataSource source) || !source.isWrapperFor(HikariDataSource.class)) {
+    private HikariDataSource pool(Login next) {
+        try {
+            if (!(context.getBean(POOL) instanceof DataSource source) || !source.isWrapperFor(HikariDataSource.class)) {
+                return null;
+            }
+            HikariDataSource pool = source.unwrap(HikariDataSource.class);
+            return pool.getJdbcUrl() != null && (has(pool, applied) || has(pool, next)) ? pool : null;
+        } catch (SQLException otherPool) {
             return null;
         }
-        HikariDataSource pool = source.unwrap(HikariDataSource.class);
-        return pool.getJdbcUrl() != null && (has(pool, applied) || has(pool, next)) ? pool : null;
     }
 
     private static boolean has(HikariDataSource pool, Login login) {
@@ -105,10 +148,11 @@ final class PoolCredentials {
     }
 
     /** Returns null if the database accepts the credentials. The driver's message may quote them. */
-    private String tryOut(HikariDataSource pool, String username, String password) throws InterruptedException {
+    private String tryOut(HikariDataSource pool, Login login) {
+        String username = username(pool, login);
         var settings = new Properties();
         settings.putAll(pool.getDataSourceProperties());
-        settings.put("password", password);
+        settings.put("password", login.password());
         if (username != null) {
             settings.put("user", username);
         }
@@ -116,10 +160,13 @@ final class PoolCredentials {
             DriverManager.getConnection(pool.getJdbcUrl(), settings).close();
             return null;
         });
-        new Threads("quorate-credentials", context.getClassLoader()).execute(attempt);
+        threads.execute(attempt);
         try {
             attempt.get(pool.getConnectionTimeout(), TimeUnit.MILLISECONDS);
             return null;
+        } catch (InterruptedException interrupted) {
+            Thread.currentThread().interrupt();
+            return "the attempt with the new credentials was interrupted";
         } catch (ExecutionException | TimeoutException failed) {
             String cause = failed.getCause() instanceof SQLException refusal
                     ? "SQL state " + refusal.getSQLState()
@@ -132,10 +179,15 @@ final class PoolCredentials {
         }
     }
 
-    private static void set(HikariDataSource pool, String username, String password) {
+    private static String username(HikariDataSource pool, Login login) {
+        return login.username().isEmpty() ? pool.getUsername() : login.username();
+    }
+
+    private static void set(HikariDataSource pool, Login login) {
+        String username = username(pool, login);
         HikariConfigMXBean settings = pool.getHikariConfigMXBean();
         boolean isOtherUser = !Objects.equals(username, pool.getUsername());
-        settings.setCredentials(Credentials.of(username, password));
+        settings.setCredentials(Credentials.of(username, login.password()));
         // Open connections outlast a new password, but would keep the rights of the old user.
         if (isOtherUser && pool.getHikariPoolMXBean() != null) {
             pool.getHikariPoolMXBean().softEvictConnections();

@@ -12,6 +12,7 @@ import java.nio.file.Files;
 import java.sql.DriverManager;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.CompletableFuture;
 import java.util.function.Supplier;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
@@ -23,10 +24,14 @@ import org.springframework.boot.context.properties.EnableConfigurationProperties
 import org.springframework.boot.test.system.CapturedOutput;
 import org.springframework.boot.test.system.OutputCaptureExtension;
 import org.springframework.cloud.context.config.annotation.RefreshScope;
+import org.springframework.cloud.context.environment.EnvironmentChangeEvent;
+import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
 import org.springframework.context.annotation.Import;
+import org.springframework.context.annotation.Lazy;
 import org.springframework.core.NestedExceptionUtils;
+import org.springframework.core.env.Environment;
 import org.springframework.web.client.RestClient;
 import quorate.SealedText;
 
@@ -54,6 +59,20 @@ class SealedTest extends WithRollouts {
     @EnableAutoConfiguration
     @EnableConfigurationProperties(Vault.class)
     static class Shop {}
+
+    @Configuration(proxyBeanMethods = false)
+    @Import(ConfigTest.App.class)
+    static class LazyPool {
+        @Bean
+        @Lazy
+        HikariDataSource dataSource(Environment environment) {
+            var pool = new HikariDataSource();
+            pool.setJdbcUrl("jdbc:h2:mem:lazy");
+            pool.setUsername("shop");
+            pool.setPassword(environment.getProperty(PoolCredentials.PASSWORD));
+            return pool;
+        }
+    }
 
     private String identity;
 
@@ -125,54 +144,114 @@ class SealedTest extends WithRollouts {
 
     @Test
     void aRolloutRotatesThePasswordOfARunningPool(CapturedOutput log) throws Exception {
-        String url = "jdbc:h2:mem:rotated";
-        q.put("/db/spring/datasource/url", url);
-        q.put("/db/spring/datasource/password", seal(SECRET + "-1", "own"));
-        q.put("/db/unread", seal(SECRET, "other"));
-        q.put("/db/vault/word", "visible-word");
-        q.put("/db/vault/items/0", "with-${spring.datasource.password}");
-        try (var admin = DriverManager.getConnection(url, "shop", SECRET + "-1");
+        var gate = new CompletableFuture<Void>();
+        try (var admin = DriverManager.getConnection("jdbc:h2:mem:rotated", "shop", SECRET + "-1");
                 var statement = admin.createStatement();
-                var app = run(
-                        Shop.class,
-                        "spring.config.import=quorate:/db",
-                        identity,
-                        "quorate.reader=canary",
-                        "spring.datasource.username=shop",
-                        "spring.main.web-application-type=servlet",
-                        "server.address=127.0.0.1",
-                        "server.port=0",
-                        "management.endpoints.web.exposure.include=env,configprops",
-                        "management.endpoint.env.show-values=always",
-                        "management.endpoint.configprops.show-values=always")) {
+                var app = startShop("rotated")) {
             var pool = app.getBean(HikariDataSource.class);
             pool.getConnection().close();
-            for (String endpoint : List.of("env", "configprops/vault", "configprops/spring.datasource")) {
-                String port = app.getEnvironment().getProperty("local.server.port");
-                String shown = RestClient.create()
-                        .get()
-                        .uri("http://127.0.0.1:" + port + "/actuator/" + endpoint)
-                        .retrieve()
-                        .body(String.class);
-                assertTrue(shown.contains("visible-word") || shown.contains(url), endpoint);
-                assertFalse(shown.contains(SECRET), endpoint);
-            }
+            assertActuatorShowsNoSecret(app);
 
-            await(true, () -> readers("/db").contains("canary"));
-            String output = outputOf(rollOutYaml("/db", "spring: {datasource: {url: wrong}}", "0s"), WENT_BACK);
+            String output = outputOf(rollOutYaml("/rotated", "spring: {datasource: {url: wrong}}", "0s"), WENT_BACK);
             assertTrue(output.contains("only a restart applies spring.datasource.url"), output);
 
-            String next = "spring: {datasource: {password: '" + seal(SECRET + "-2", "own") + "'}}";
-            output = outputOf(rollOutYaml("/db", next, "0s"), WENT_BACK);
-            assertTrue(output.contains("no connection for the new credentials (SQL state 28000)"), output);
-            assertEquals(SECRET + "-1", pool.getPassword());
+            // The event of the refused candidate lasts until an equal one has come, so no event shows the return.
+            app.addApplicationListener(event -> {
+                if (event instanceof EnvironmentChangeEvent) {
+                    gate.join();
+                }
+            });
+            try {
+                String next = "spring: {datasource: {password: '" + seal(SECRET + "-2", "own") + "'}}";
+                output = outputOf(rollOutYaml("/rotated", next, "0s"), WENT_BACK);
+                assertTrue(output.contains("no connection for the new credentials (SQL state 28000)"), output);
+                assertEquals(SECRET + "-1", pool.getPassword());
 
-            statement.execute("SET PASSWORD '" + SECRET + "-2'");
-            outputOf(rollOutYaml("/db", next, "0s"), 0);
+                statement.execute("SET PASSWORD '" + SECRET + "-2'");
+                Process second = rollOutYaml("/rotated", next, "0s");
+                await(true, app.getBean(LiveProperties.class)::hasCandidate);
+                gate.complete(null);
+                outputOf(second, 0);
+            } finally {
+                gate.complete(null);
+            }
             assertEquals(SECRET + "-2", pool.getPassword());
             pool.getHikariPoolMXBean().softEvictConnections();
             pool.getConnection().close();
         }
         assertFalse(log.getAll().contains(SECRET));
+    }
+
+    @Test
+    void aStoredPasswordReachesThePoolOnceTheDatabaseAcceptsIt(CapturedOutput log) throws Exception {
+        try (var admin = DriverManager.getConnection("jdbc:h2:mem:stored", "shop", SECRET + "-2");
+                var statement = admin.createStatement();
+                var app = startShop("stored")) {
+            var pool = app.getBean(HikariDataSource.class);
+            q.put("/stored/spring/datasource/password", seal(SECRET + "-2", "own"));
+            await(SECRET + "-2", pool::getPassword);
+
+            q.put("/stored/spring/datasource/password", seal(SECRET + "-3", "own"));
+            await(true, () -> log.getAll().contains("the pool keeps its credentials"));
+            assertEquals(SECRET + "-2", pool.getPassword());
+            // The record still has the first password, and the pool the second.
+            assertActuatorShowsNoSecret(app);
+
+            statement.execute("SET PASSWORD '" + SECRET + "-3'");
+            await(SECRET + "-3", pool::getPassword);
+        }
+        assertFalse(log.getAll().contains(SECRET));
+    }
+
+    @Test
+    void aLazyPoolDoesNotKeepThePasswordOfARefusedCandidate() throws Exception {
+        var admin = DriverManager.getConnection("jdbc:h2:mem:lazy", "shop", SECRET + "-1");
+        q.put("/lazy/spring/datasource/password", seal(SECRET + "-1", "own"));
+        try (admin;
+                var app =
+                        run(LazyPool.class, "spring.config.import=quorate:/lazy", identity, "quorate.reader=canary")) {
+            await(true, () -> readers("/lazy").contains("canary"));
+            assertFalse(app.getBeanFactory().containsSingleton("dataSource"));
+            String wrong = "spring: {datasource: {password: '" + seal(SECRET + "-2", "own") + "'}}";
+            outputOf(rollOutYaml("/lazy", wrong, "0s"), WENT_BACK);
+            assertEquals(SECRET + "-1", app.getBean(HikariDataSource.class).getPassword());
+        }
+    }
+
+    /** The application imports the path of this name, and uses the database of this name. */
+    private ConfigurableApplicationContext startShop(String name) throws Exception {
+        String path = "/" + name;
+        q.put(path + "/spring/datasource/url", "jdbc:h2:mem:" + name);
+        q.put(path + "/spring/datasource/password", seal(SECRET + "-1", "own"));
+        q.put(path + "/unread", seal(SECRET, "other"));
+        q.put(path + "/vault/word", "visible-word");
+        q.put(path + "/vault/items/0", "with-${spring.datasource.password}");
+        var app = run(
+                Shop.class,
+                "spring.config.import=quorate:" + path,
+                identity,
+                "quorate.reader=canary",
+                "spring.datasource.username=shop",
+                "spring.main.web-application-type=servlet",
+                "server.address=127.0.0.1",
+                "server.port=0",
+                "management.endpoints.web.exposure.include=env,configprops",
+                "management.endpoint.env.show-values=always",
+                "management.endpoint.configprops.show-values=always");
+        await(true, () -> readers(path).contains("canary"));
+        return app;
+    }
+
+    private static void assertActuatorShowsNoSecret(ConfigurableApplicationContext app) {
+        String port = app.getEnvironment().getProperty("local.server.port");
+        for (String endpoint : List.of("env", "configprops/vault", "configprops/spring.datasource")) {
+            String shown = RestClient.create()
+                    .get()
+                    .uri("http://127.0.0.1:" + port + "/actuator/" + endpoint)
+                    .retrieve()
+                    .body(String.class);
+            assertTrue(shown.contains("visible-word") || shown.contains("jdbc:h2:mem:"), endpoint);
+            assertFalse(shown.contains(SECRET), endpoint);
+        }
     }
 }
