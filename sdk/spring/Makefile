@@ -1,4 +1,4 @@
-# Builds and checks the Spring Boot starter and its example. All output goes to OUT, also Maven's repository.
+# Builds and checks the Spring Boot starter and its examples. All output goes to OUT, also Maven's repository.
 #
 # As in ../java, each step leaves a stamp with the checksum of its inputs, and runs again only if they differ.
 
@@ -23,7 +23,7 @@ FORMAT = java $(QUICK) $(INTERNALS) -cp $$(cat $(OUT)/tools/classpath) com.palan
 files = $(sort $(shell find $(1) -type f))
 LIBRARY := $(addprefix ../java/,Makefile quorate.pom wire/pom.xml src/main) ../../proto/quorate
 STARTER := Makefile pom.xml src/main ../../LICENSE $(LIBRARY)
-SOURCES := $(filter %.java,$(call files,src application/src))
+SOURCES := $(filter %.java,$(call files,src application/src orders/src))
 
 stamp = $(OUT)/$(1)/stamp-$(shell sha256sum $(call files,$(2)) | sha256sum | cut -c1-16)
 TOOLS := $(call stamp,tools,../java/tools/pom.xml)
@@ -32,6 +32,7 @@ JARS := $(call stamp,jars,src/test/pom.xml)
 TESTS := $(call stamp,tests,$(STARTER) src/test)
 VERIFIED := $(call stamp,verified,$(STARTER) $(SOURCES) src/test/pom.xml ../java/tools/pom.xml)
 APPLICATION := $(call stamp,application,$(STARTER) application/pom.xml application/src)
+ORDERS := $(call stamp,orders,$(STARTER) orders/pom.xml orders/src)
 EMPTY = echo "spring: making $(@D)" && rm -rf $(@D) && mkdir -p $(@D)
 
 VERSION := $(shell sed -n 's|^  <version>\(.*\)</version>|\1|p' pom.xml)
@@ -72,7 +73,7 @@ test-growth: $(PACKAGED) $(JARS) $(TESTS)
 package: $(PACKAGED)
 	rm -rf $(OUT)/dist && mkdir $(OUT)/dist && cp $(OUT)/packaged/*.jar $(OUT)/dist
 
-application: $(APPLICATION)
+application: $(APPLICATION) $(ORDERS)
 
 $(TOOLS):
 	@$(EMPTY)
@@ -85,7 +86,7 @@ $(JARS):
 		$(MVN) -f src/test/pom.xml -P $$(echo $$suite | tr - ,) $(LIST_JARS) && mv $(@D)/classpath $(@D)/$$suite || exit; done
 	@touch $@
 
-# Both jars go to Maven's repository, where the example finds them.
+# Both jars go to Maven's repository, where the examples find them.
 $(PACKAGED):
 	@$(EMPTY)
 	$(MAKE) -C ../java package OUT=$(JAVA_OUT)
@@ -109,12 +110,14 @@ $(VERIFIED): | $(PACKAGED) $(JARS) $(TOOLS)
 	@touch $@
 
 # The JVM starts faster from extracted jars than from nested ones.
-$(APPLICATION): | $(PACKAGED)
+$(APPLICATION): JAR = greeter-1.jar
+$(ORDERS): JAR = orders-1.jar
+$(APPLICATION) $(ORDERS): | $(PACKAGED)
 	@$(EMPTY)
-	@cp -R application/pom.xml application/src $(@D)
+	@cp -R $(addprefix $(notdir $(@D))/,pom.xml src) $(@D)
 	@$(MVN) -f $(@D)/pom.xml package
-	@java $(QUICK) -Djarmode=tools -jar $(@D)/target/greeter-1.jar extract --destination $(@D)/extracted
+	@java $(QUICK) -Djarmode=tools -jar $(@D)/target/$(JAR) extract --destination $(@D)/extracted
 	@printf '#!/bin/sh\nexec java %s -jar %s "$$@"\n' \
-		"$(QUICK) -Dspring.backgroundpreinitializer.ignore=true" $(@D)/extracted/greeter-1.jar > $(@D)/run
+		"$(QUICK) -Dspring.backgroundpreinitializer.ignore=true" $(@D)/extracted/$(JAR) > $(@D)/run
 	@chmod +x $(@D)/run
 	@touch $@
