@@ -12,8 +12,7 @@ WORK := $(LIBRARY)/work
 BIN := $(OUT)/node_modules/.bin
 CODE := src test examples conformance bench eslint.config.js
 FILES := $(CODE) package.json tsconfig.json README.md
-LOCKS := package-lock.json tools/package-lock.json examples/greeter/package-lock.json
-APPLICATION := $(OUT)/application
+LOCKS := package-lock.json tools/package-lock.json examples/greeter/package-lock.json examples/orders/package-lock.json
 # admin.proto imports cluster.proto.
 PROTOS := $(patsubst %,quorate/v1/%.proto,admin auth cluster common config discovery election kv lease lock watch)
 PRETTIER := $(BIN)/prettier --log-level warn $(CODE) '!src/gen'
@@ -27,6 +26,11 @@ STRIP_ADDRESSES := const file = process.argv[1]; \
 install = mkdir -p $(2) && cd $(1) && pins="package.json package-lock.json .npmrc" && \
 	{ cat $$pins | cmp -s - $(2)/node_modules/.pins || { cp $$pins $(2) && cd $(2) && \
 	npm ci --ignore-scripts --prefer-offline --no-audit --loglevel=error && cat $$pins > node_modules/.pins; }; }
+# Installs the example $(1) with its program $(2) and the packed library into $(3), unless it is from the same build.
+example = $(call install,examples/$(1),$(3)) && { cmp -s $(WORK)/.sum $(3)/node_modules/.sum || { cd $(3) && \
+	rm -rf *.tgz node_modules/quorate && (cd $(WORK) && $(PACK) $(3)) && cp $(WORK)/$(2) . && \
+	npm install --no-save --ignore-scripts --prefer-offline --no-audit --loglevel=error ./quorate-*.tgz && \
+	printf '\#!/bin/sh\nexec node "%s"\n' $(3)/app.js > run && chmod +x run && cp $(WORK)/.sum node_modules; }; }
 stubs = mkdir -p $(1) && protoc -I ../../proto --plugin=$(BIN)/protoc-gen-es --es_out=$(1) \
 	--es_opt=target=ts,import_extension=js $(PROTOS)
 
@@ -60,13 +64,9 @@ package: build
 	rm -rf $(OUT)/dist && mkdir -p $(OUT)/dist && cp ../../LICENSE $(WORK)
 	cd $(WORK) && $(PACK) $(OUT)/dist
 
-# Installs the example with the packed library, unless it is from the same build.
 application: build
-	@$(call install,examples/greeter,$(APPLICATION))
-	@cmp -s $(WORK)/.sum $(APPLICATION)/node_modules/.sum || { cd $(APPLICATION) && rm -rf *.tgz node_modules/quorate && \
-		(cd $(WORK) && $(PACK) $(APPLICATION)) && cp $(WORK)/examples/greeter/app.js . && \
-		npm install --no-save --ignore-scripts --prefer-offline --no-audit --loglevel=error ./quorate-*.tgz && \
-		printf '#!/bin/sh\nexec node "%s"\n' $(APPLICATION)/app.js > run && chmod +x run && cp $(WORK)/.sum node_modules; }
+	@$(call example,greeter,examples/greeter/app.js,$(OUT)/application)
+	@$(call example,orders,dist/examples/orders/app.js,$(OUT)/orders)
 
 test-install: package
 	cd $(WORK) && TARBALL=$(TARBALL) SOURCE=$(CURDIR) node --test --test-reporter=spec dist/test/install.js
