@@ -1,8 +1,13 @@
 // A channel of grpc-js with exactly one socket, which the library can destroy at any time.
 //
-// grpc-js alone keeps a socket whose handshake hangs, even after `close`, and the program then never exits. It also
-// reconnects by itself, possibly to another member behind the same address. This file uses its experimental API to
-// prevent both, so package.json allows only one minor version of grpc-js.
+// The stable API of grpc-js gives no access to a socket. So this file uses three hooks that a minor version may change:
+// - The methods with `_`, which a subclass of `ChannelCredentials` must have, get the socket. Without them, a handshake
+//   that hangs outlasts `close`, and the program never exits. The channel would also reconnect, possibly to a member
+//   that was never checked. The socket also has the local address, the count of received bytes and the errors of TLS.
+// - An experimental resolver gives the channel one address.
+// - That address carries a signal to `net.connect`, which ends a dial that hangs.
+//
+// package.json therefore allows only one minor version of grpc-js. test/transport.test.ts checks that, and each hook.
 
 import type { Socket } from "node:net";
 import { setImmediate } from "node:timers/promises";
@@ -62,7 +67,6 @@ export class Transport extends ChannelCredentials {
     this.#address = address;
     this.#tls = tls;
     this.client = new Client(`${SCHEME}:///${authorityOf(address)}`, this, {
-      // grpc-js passes this object to `net.connect`, which obeys the signal.
       [RESOLVE]: { host: ip, port: address.port, signal: this.#dialing.signal },
       "grpc.use_local_subchannel_pool": 1,
       "grpc.enable_channelz": 0,
