@@ -20,7 +20,7 @@ import { Cluster as ClusterService } from "./gen/quorate/v1/cluster_pb.js";
 import type { Header } from "./gen/quorate/v1/common_pb.js";
 import { Login } from "./login.js";
 import { Reachability } from "./reachability.js";
-import type { ConnectOptions, Settings } from "./settings.js";
+import type { ConnectOptions, Sealing, Settings } from "./settings.js";
 import { backoffMs, ignore, pause, within } from "./time.js";
 import { Tls } from "./tls.js";
 import type { CallOptions, WriteOptions } from "./types.js";
@@ -103,7 +103,7 @@ export class Cluster {
   readonly login: Login;
   readonly reachability = new Reachability(this);
   readonly copies: Copies | undefined;
-  readonly identityFile: string | undefined;
+  readonly sealing: Sealing;
   /** The name under which configurations report to the cluster. */
   readonly reader: string;
   readonly program: string;
@@ -125,7 +125,7 @@ export class Cluster {
   readonly #cleanUps = new Set<Promise<unknown>>();
 
   constructor(settings: Settings, { onError, logger }: ConnectOptions) {
-    this.identityFile = settings.identityFile;
+    this.sealing = { identityFile: settings.identityFile, openedPaths: settings.openedPaths };
     this.reader = settings.reader;
     this.program = settings.program;
     this.#timeoutMs = settings.timeoutMs;
@@ -253,10 +253,9 @@ export class Cluster {
   async close(): Promise<void> {
     this.isLeaving = true;
     const drainMs = (): number => Math.max(0, ...[...this.#registrations].map((each) => each.drainLeftMs()));
-    // A program that drains still serves its callers, and may need locks for that.
-    if (drainMs() === 0) this.#stopping.abort(closed());
     const leaving = [...this.#registrations].map((each) => each.leave());
     if (leaving.length > 0) await this.#whileReachable(Promise.allSettled(leaving), DEREGISTER_MS);
+    // A program that drains still serves its callers, and may need locks for that.
     if (drainMs() > 0) await pause(drainMs());
     this.#stopping.abort(closed());
     this.#draining.abort(closed());

@@ -130,7 +130,7 @@ export class Config<T> implements Disposable {
     const copy = cluster.copies?.of("config", source.path);
     const cache = await Cache.load(cluster, hub, source.path, options, { copy });
     try {
-      const decoder = new Decoder(parser, source.path, cluster.identityFile);
+      const decoder = new Decoder(parser, source.path, cluster.sealing);
       const valid = await within(firstValid(cache, source.path, decoder, copy), [options.signal, cluster.closing]);
       const config = new Config(cluster, cache, source, decoder, copy, valid);
       await copy?.written;

@@ -4,13 +4,15 @@
 //
 // Invariants:
 // - A bound value that does not open makes the tree invalid, even below a fallback.
+// - The exception is a value without a type that `quorate exec` has opened. It counts as missing.
 // - Plain texts are kept only for the trees of the last `missing`. A change of another key costs no key exchange.
 // - An outcome that is invalid shows no plain text: no error of the parser, and no name from an opened document.
 
 import type { Tree } from "./cache.js";
-import { Field, type Reveal } from "./field.js";
+import { Field } from "./field.js";
 import { type Parsed, type Parser, parseTree } from "./parser.js";
 import { hasMark, sealedTextOf, SealFault, unseal } from "./sealed.js";
+import type { Sealing } from "./settings.js";
 import { sealsBoundBy } from "./zod.js";
 
 /** A bound field with the mark. `text` is missing if the field is not just one sealed text. */
@@ -19,32 +21,39 @@ interface Seal {
   readonly text: string | undefined;
 }
 
+interface BoundSeals {
+  /** A document comes before its parts. */
+  readonly opened: Seal[];
+  readonly shut: Seal[];
+  readonly leftOut: ReadonlySet<string>;
+}
+
 /** `why` names the first key that does not open, and the cause. */
 export type Decoded<T> = Parsed<T> & { why?: string };
 
 export class Decoder<T> {
   readonly #parser: Parser<T>;
   readonly #path: string;
-  readonly #identityFile: string | undefined;
+  readonly #sealing: Sealing;
   /** By sealed text. */
   readonly #results = new Map<string, Uint8Array | SealFault>();
 
-  constructor(parser: Parser<T>, path: string, identityFile: string | undefined) {
+  constructor(parser: Parser<T>, path: string, sealing: Sealing) {
     this.#parser = parser;
     this.#path = path;
-    this.#identityFile = identityFile;
+    this.#sealing = sealing;
   }
 
   /** The sealed texts that these trees need, and that were not tried yet. An opened document may show further ones. */
   missing(trees: readonly Tree[]): string[] {
-    const seals = trees.flatMap((tree) => Object.values(this.#sealsOf(tree)).flat());
+    const seals = trees.map((tree) => this.#sealsOf(tree)).flatMap(({ opened, shut }) => [...opened, ...shut]);
     const needed = new Set(seals.flatMap(({ text }) => text ?? []));
     for (const text of this.#results.keys()) if (!needed.has(text)) this.#results.delete(text);
     return [...needed].filter((text) => !this.#results.has(text));
   }
 
   async open(texts: readonly string[]): Promise<void> {
-    for (const text of texts) this.#results.set(text, await unseal(text, this.#identityFile));
+    for (const text of texts) this.#results.set(text, await unseal(text, this.#sealing.identityFile));
   }
 
   async openAll(trees: readonly Tree[]): Promise<void> {
@@ -57,7 +66,7 @@ export class Decoder<T> {
   }
 
   parse(tree: Tree): Decoded<T> {
-    const { opened, shut } = this.#sealsOf(tree);
+    const { opened, shut, leftOut } = this.#sealsOf(tree);
     const outside = (path: string): string => opened.find((seal) => path.startsWith(`${seal.path}/`))?.path ?? path;
     const [first] = shut;
     if (first) {
@@ -67,7 +76,7 @@ export class Decoder<T> {
       const refused = [...new Set(shut.map(({ path }) => outside(path)))];
       return { refused, cause: undefined, why: `${outside(first.path) || "/"} ${cause}` };
     }
-    const parsed = parseTree(this.#parser, this.#path, tree, (value) => this.#plainOf(value));
+    const parsed = parseTree(this.#parser, this.#path, tree, { reveal: (value) => this.#plainOf(value), leftOut });
     if ("value" in parsed || opened.length === 0) return parsed;
     return { refused: [...new Set(parsed.refused.map(outside))], cause: undefined };
   }
@@ -77,23 +86,31 @@ export class Decoder<T> {
     return result instanceof SealFault ? undefined : result;
   }
 
-  /** In `opened`, a document comes before its parts. */
-  #sealsOf(tree: Tree): { opened: Seal[]; shut: Seal[] } {
-    const [opened, shut] = [new Array<Seal>(), new Array<Seal>()];
-    if (![...tree].some(({ text }) => hasMark(text))) return { opened, shut };
-    const reveal: Reveal = (value, path) => {
+  #sealsOf(tree: Tree, leftOut: ReadonlySet<string> = new Set()): BoundSeals {
+    const [opened, shut, missing] = [new Array<Seal>(), new Array<Seal>(), new Set(leftOut)];
+    const keys = [...tree].filter(({ text }) => hasMark(text)).map(({ key }) => key);
+    if (keys.length === 0) return { opened, shut, leftOut };
+    const keysOfExec = keys.filter((key) => this.#sealing.openedPaths.some((path) => isWithin(key, path)));
+    const reveal = (value: string, path: string): Uint8Array | undefined => {
       const plain = this.#plainOf(value);
       if (plain) opened.push({ path, text: sealedTextOf(value) });
       return plain;
     };
     try {
-      for (const { path, marked = "" } of sealsBoundBy(this.#parser, Field.of(this.#path, tree, reveal))) {
-        shut.push({ path, text: sealedTextOf(marked) });
+      for (const { field, hasType } of sealsBoundBy(this.#parser, Field.of(this.#path, tree, { reveal, leftOut }))) {
+        const { path, marked = "" } = field;
+        if (!hasType && !leftOut.has(path) && keysOfExec.some((key) => isWithin(path, key))) missing.add(path);
+        else shut.push({ path, text: sealedTextOf(marked) });
       }
     } catch {
       // A very deep document overflows the stack. Its sealed values are unknown, so it cannot be valid.
       shut.push({ path: this.#path, text: undefined });
     }
-    return { opened, shut };
+    // A value that is left out may have hidden further sealed values, such as those of the keys below it.
+    return shut.length === 0 && missing.size > leftOut.size ? this.#sealsOf(tree, missing) : { opened, shut, leftOut };
   }
+}
+
+function isWithin(path: string, directory: string): boolean {
+  return path === directory || path.startsWith(directory === "/" ? "/" : `${directory}/`);
 }

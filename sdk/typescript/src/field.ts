@@ -20,8 +20,13 @@ class Key {
 export type Reading = Scalar | Field[] | Map<string, Field>;
 type Scalar = string | number | bigint | boolean | null | undefined | Uint8Array | SealedText;
 
-/** Gives the plain bytes of a value with the mark, if it has been opened. */
-export type Reveal = (value: string, path: string) => Uint8Array | undefined;
+/** What becomes of the values with the mark. */
+export interface Seals {
+  /** Gives the plain bytes of a value, if it has been opened. */
+  reveal(value: string, path: string): Uint8Array | undefined;
+  /** The values at these paths count as missing. */
+  readonly leftOut: ReadonlySet<string>;
+}
 
 export function hasParts(reading: Reading): reading is Field[] | Map<string, Field> {
   return Array.isArray(reading) || reading instanceof Map;
@@ -35,21 +40,22 @@ export class Field {
   readonly #key: Key | undefined;
   /** What the documents above say about this field. */
   readonly #member: unknown;
-  readonly #reveal: Reveal | undefined;
+  readonly #seals: Seals | undefined;
   #readings: Reading[] | undefined;
 
-  private constructor(path: string, key: Key | undefined, member: unknown, reveal: Reveal | undefined) {
+  private constructor(path: string, key: Key | undefined, member: unknown, seals: Seals | undefined) {
     this.path = path;
     this.#key = key;
     this.#member = member;
-    this.#reveal = reveal;
+    this.#seals = seals;
   }
 
-  static of(path: string, tree: Iterable<KeyValue>, reveal?: Reveal): Field {
+  static of(path: string, tree: Iterable<KeyValue>, seals?: Seals): Field {
     const [root, top] = [path === "/" ? "" : path, new Key()];
     for (const kv of tree) {
       // Consul stores a folder in this way.
       if (kv.key.endsWith("/") && kv.value.length === 0) continue;
+      if (seals?.leftOut.has(kv.key) && hasMark(kv.text)) continue;
       let key = top;
       for (const name of kv.key === path ? [] : kv.key.slice(root.length + 1).split("/")) {
         const child = key.below.get(name) ?? new Key();
@@ -58,7 +64,7 @@ export class Field {
       }
       key.stored = isUtf8(kv.value) ? kv.text : kv.value;
     }
-    return new Field(root, top, undefined, reveal);
+    return new Field(root, top, undefined, seals);
   }
 
   /** The readings that the parser has not refused. It gets the first. */
@@ -93,7 +99,7 @@ export class Field {
 
   /** The same field before any refusal. */
   fresh(): Field {
-    return new Field(this.path, this.#key, this.#member, this.#reveal);
+    return new Field(this.path, this.#key, this.#member, this.#seals);
   }
 
   input(): unknown {
@@ -144,7 +150,7 @@ export class Field {
       const winner = fields.find((field) => field.#key) ?? inDocument;
       for (const spelling of spellings) members.delete(spelling);
       const member = inDocument && inDocument.#member;
-      if (winner) members.set(name, new Field(winner.path, winner.#key, member, this.#reveal));
+      if (winner) members.set(name, new Field(winner.path, winner.#key, member, this.#seals));
     }
     return members;
   }
@@ -157,7 +163,7 @@ export class Field {
   #own(): unknown {
     let own = this.#isStored ? withoutBom(this.#key?.stored) : this.#member;
     while (hasMark(own)) {
-      const plain = this.#reveal?.(own, this.path);
+      const plain = this.#seals?.reveal(own, this.path);
       if (!plain) break;
       own = isUtf8(plain) ? withoutBom(textOf(plain)) : plain;
     }
@@ -170,14 +176,18 @@ export class Field {
     const json = isBlank ? null : typeof own === "string" ? merge(this.#member, documentOf(own.trim())) : own;
     const text = typeof own === "string" && !hasMark(own) ? [own] : [];
     const part = (name: string, member: unknown): Field =>
-      new Field(`${this.path}/${name}`, below?.get(name), member, this.#reveal);
+      new Field(`${this.path}/${name}`, below?.get(name), member, this.#seals);
+    const entriesOf = (document: object): [string, unknown][] =>
+      Object.entries(document).filter(
+        ([name, member]) => !(this.#seals?.leftOut.has(`${this.path}/${name}`) && hasMark(member)),
+      );
     const object = (document: unknown): Reading => {
-      const members = new Map(isObject(document) ? Object.entries(document) : []);
+      const members = new Map(isObject(document) ? entriesOf(document) : []);
       const names = new Set([...(below?.keys() ?? []), ...members.keys()]);
       return new Map([...names].map((name) => [name, part(name, members.get(name))]));
     };
 
-    if (Array.isArray(json)) return [...text, json.map((item, index) => part(String(index), item))];
+    if (Array.isArray(json)) return [...text, entriesOf(json).map(([index, item]) => part(index, item))];
     if (isObject(json)) return below?.size ? [object(json), ...text] : [...text, object(json)];
     // No field binds this value, so the parser drops it.
     if (hasMark(own)) return [NaN];

@@ -4,7 +4,7 @@
 // again as a number, a boolean or JSON. `12345` therefore stays a string for a string field.
 
 import { invalid } from "./errors.js";
-import { Field, type Reveal } from "./field.js";
+import { Field, type Seals } from "./field.js";
 import { locate, parse, search } from "./search.js";
 import type { KeyValue } from "./types.js";
 import { guide } from "./zod.js";
@@ -31,9 +31,9 @@ export function checkParser(parser: unknown): void {
 }
 
 /** @internal */
-export function parseTree<T>(parser: Parser<T>, path: string, tree: Iterable<KeyValue>, reveal?: Reveal): Parsed<T> {
+export function parseTree<T>(parser: Parser<T>, path: string, tree: Iterable<KeyValue>, seals?: Seals): Parsed<T> {
   try {
-    const top = Field.of(path, tree, reveal);
+    const top = Field.of(path, tree, seals);
     guide(parser, top);
     let outcome = search(parser, top);
     // The type may have a default as a whole, or one for each field.

@@ -74,13 +74,19 @@ export interface LoginSettings {
 }
 
 /** @internal */
-export interface Settings {
+export interface Sealing {
+  readonly identityFile: string | undefined;
+  /** The directories whose sealed values `quorate exec` has put into variables. Empty if the client has an identity. */
+  readonly openedPaths: readonly string[];
+}
+
+/** @internal */
+export interface Settings extends Sealing {
   readonly endpoints: readonly Address[];
   readonly timeoutMs: number;
   readonly tls: TlsSettings | undefined;
   readonly login: LoginSettings;
   readonly cacheDir: string | undefined;
-  readonly identityFile: string | undefined;
   readonly reader: string;
   readonly program: string;
   readonly shutdownWaitMs: number;
@@ -170,6 +176,7 @@ export function settingsOf(options: ConnectOptions): Settings {
     login: loginOf(values),
     cacheDir: pathOf(values.cacheDir),
     identityFile: pathOf(values.identityFile),
+    openedPaths: values.identityFile ? [] : (variable("QUORATE_OPENED_PATHS")?.match(/^\/.*/gm) ?? []),
     reader: readerOf(nonEmpty(options.reader), variable("QUORATE_READER")),
     program: cutText(values.program ?? "", READER_MAX_BYTES),
     shutdownWaitMs: millisecondsOf("shutdownWaitMs", options.shutdownWaitMs ?? SHUTDOWN_WAIT_DEFAULT_MS, 0),

@@ -39,14 +39,22 @@ interface Definition3 extends Omit<Definition, "type" | "shape"> {
 const SCALAR = /^(string|number|bigint|boolean|date|(native)?enum|literal|template_literal)$/;
 /** These accept no text. */
 const EMPTY = /^(never|null|undefined|void)$/;
+/** These say nothing about their value. Functions, and the schemas of other libraries, have no kind. */
+const UNTYPED = /^(unknown|any|)$/;
+
+interface Bound {
+  readonly field: Field;
+  readonly hasType: boolean;
+}
 
 /** Yields the fields that a schema binds, and that still have the mark. A union binds what any of its options binds. */
-export function* sealsBoundBy(schema: Schema | undefined, field: Field): Generator<Field> {
+export function* sealsBoundBy(schema: Schema | undefined, field: Field): Generator<Bound> {
   const def = definitionOf(schema);
   if (EMPTY.test(def.type ?? "") || (schema && asksForSealedText(schema, def))) return;
   const [wrapped, isScalar] = [wrappedBy(def), SCALAR.test(def.type ?? "")];
   if (wrapped.length > 0) for (const each of wrapped) yield* sealsBoundBy(each, field.fresh());
-  else if (field.marked !== undefined && (isScalar || !field.readings.some(hasParts))) yield field;
+  else if (field.marked !== undefined && (isScalar || !field.readings.some(hasParts)))
+    yield { field, hasType: !UNTYPED.test(def.type ?? "") };
   else if (!isScalar) for (const [each, part] of boundParts(def, field)) yield* sealsBoundBy(each, part);
 }
 
