@@ -28,7 +28,7 @@ export interface Request {
   health_interval_ms?: number;
   health_timeout_ms?: number;
   drain_ms?: number;
-  checks?: { http?: string; tcp?: string; grpc?: string; interval_ms?: number; failures?: number }[];
+  checks?: { http?: string; tcp?: string; grpc?: string; ttl_ms?: number; interval_ms?: number; failures?: number }[];
   timeout_ms?: number;
   ttl_ms?: number;
   wait_ms?: number;

@@ -30,7 +30,11 @@ interface Registered {
 export const REGISTRATION_OPS: Ops = {
   async register(request) {
     const { service, instance: id, address, port, tags, zone, weight, background, health } = request;
-    const checks = request.checks?.map(({ interval_ms: intervalMs, ...rest }) => ({ ...rest, intervalMs }));
+    const checks = request.checks?.map(({ ttl_ms: ttlMs, interval_ms: intervalMs, ...rest }) => ({
+      ...rest,
+      ttlMs,
+      intervalMs,
+    }));
     const patient = new Patient();
     patient.set(health);
     const me = await q().register(

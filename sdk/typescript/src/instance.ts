@@ -34,7 +34,7 @@ export interface HealthCheck {
   tcp?: string | undefined;
   /** A call of `grpc.health.v1` at `host:port` or `host:port/service`. */
   grpc?: string | undefined;
-  /** The program must call {@link Registration.report} at least this often. */
+  /** The program must call {@link Registration.report} at least this often. It cannot also have a health function. */
   ttlMs?: number | undefined;
   /** The time between two checks, at least 1 000. The default is 10 000. */
   intervalMs?: number | undefined;

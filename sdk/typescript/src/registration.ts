@@ -53,6 +53,9 @@ export type RegistrationState = "registering" | "registered" | "interrupted" | "
 const TTL_DEFAULT_MS = 15_000;
 const DRAIN_DEFAULT_MS = 1000;
 const HEALTHS = { passing: wire.Health.PASSING, warning: wire.Health.WARNING, critical: wire.Health.CRITICAL };
+const TTL_BESIDE_FUNCTION =
+  "a health function and a TTL check cannot be combined; remove the TTL check, " +
+  "because the lease and the function's timeout already notice a hung program";
 
 /** A registered instance. Made by {@link Client.register}. The client heals the registration until it is closed. */
 export class Registration implements AsyncDisposable {
@@ -98,8 +101,10 @@ export class Registration implements AsyncDisposable {
     this.#refusals = cluster.refusals(`the registration of ${instance.service}/${instance.id} is refused`);
     // A field of the wrong type must fail here, and not later in the background.
     encode(wire.InstanceSchema, this.#instance);
-    if (options.health !== undefined)
+    if (options.health !== undefined) {
+      if (this.#ttlChecks.length > 0) throw invalid(TTL_BESIDE_FUNCTION);
       this.#monitor = new HealthMonitor(cluster, this.#label, options, () => this.#sendHealth());
+    }
     this.#stream = new MemberStream(cluster, wire.Discovery.method.register, {
       prepare: (connection, signal) => this.#prepare(connection, signal),
       opened: () => this.#sendInstance(),
@@ -207,6 +212,10 @@ export class Registration implements AsyncDisposable {
     return `the instance ${this.#instance.service}/${this.#instance.id}`;
   }
 
+  get #ttlChecks(): string[] {
+    return this.#instance.checks.filter(({ kind }) => kind.case === "ttlMs").map(({ id }) => id);
+  }
+
   /** No caller knows an instance that the cluster has never confirmed. */
   #drainLeftMs(): number {
     if (!this.#wasConfirmed) return 0;
@@ -226,9 +235,9 @@ export class Registration implements AsyncDisposable {
   }
 
   async #renewChecks(options: CallOptions): Promise<void> {
-    const { service, id, checks } = this.#instance;
-    for (const check of checks.filter(({ kind }) => kind.case === "ttlMs")) {
-      const request = { service, id, check: check.id, health: wire.Health.PASSING };
+    const { service, id } = this.#instance;
+    for (const check of this.#ttlChecks) {
+      const request = { service, id, check, health: wire.Health.PASSING };
       await this.#cluster.call(wire.Discovery.method.reportHealth, { effect: "idempotent" }, options, () => request);
     }
   }

@@ -71,6 +71,24 @@ test("a late call is critical and is cancelled, and no second call runs beside i
   );
 });
 
+test("the worse of the report and the function's result counts, also after a takeover", async () => {
+  const [[client], { health, next }] = [await withLog(member), steered()];
+  await using holder = await q.register(instanceOf("worse"), QUICK);
+  const registering = client.register(instanceOf("worse"), { ...QUICK, health });
+  (await next()).resolve("warning");
+  await using me = await registering;
+  await me.report("critical", { note: "reported" });
+  assert.doesNotMatch(await stored("worse", /127/), /reported|warning/);
+  await holder.close();
+  assert.match(await stored("worse", /reported/), /critical/);
+  await me.report("passing");
+  await stored("worse", /has returned warning/);
+  await me.report("warning", { note: "reported again" });
+  (await next()).resolve(true);
+  await next();
+  assert.match(await stored("worse", /reported again/), /warning/);
+});
+
 test("a report renews a TTL check", async () => {
   await using me = await q.register({ ...instanceOf("ttl"), checks: [{ ttlMs: 600_000 }] }, QUICK);
   using service = await q.service("ttl");
@@ -99,6 +117,7 @@ test("wrong checks and health options are refused", async () => {
     [{ checks: [{}] }, {}, /exactly one of/],
     [{ checks: [{ tcp: member.endpoint, ttlMs: 1000 }] }, {}, /exactly one of/],
     [{ checks: [{ ttlMs: 1000, interval: 1 }] }, {}, /no option interval;/],
+    [{ checks: [{ ttlMs: 1000 }] }, { health: () => true }, /^a health function and a TTL check cannot be combined; /],
     [{}, { health: "passing" }, /must be a function/],
     [{}, { drainMs: -1 }, /drainMs/],
   ];
@@ -112,13 +131,14 @@ test("wrong checks and health options are refused", async () => {
 
 test("a client that drains still takes locks, but no registration", async () => {
   const client = await member.connect(PATIENT);
-  await client.register(instanceOf("draining"), { ...QUICK, drainMs: 1000 });
+  await client.register(instanceOf("draining"), { ...QUICK, drainMs: 3000 });
   await using holder = await q.lock("draining", { ttlMs: 600_000 });
+  const began = performance.now();
   const closed = client.close();
   const waiting = failureOf(client.lock("draining")).then(() => performance.now());
-  const began = performance.now();
   assert.match((await failureOf(client.register(instanceOf("too-late")))).message, /closed/);
-  assert.ok((await waiting) - began >= 990, "the wait for the lock has ended before the drain");
+  await client.withLock("while-draining", { ttlMs: 600_000 }, (guard) => guard.put("/drained", "yes"));
+  assert.ok((await waiting) - began >= 2990, "the wait for the lock has ended before the drain");
   await closed;
 });
 
@@ -148,8 +168,8 @@ test("the server of the README finds its address, and drains for a second", asyn
   await once(free, "listening");
   const { port } = free.address() as AddressInfo;
   await once(free.close(), "close");
-  const env = { ...variablesFor(member.endpoint), PORT: String(port) };
-  const program = spawn(process.execPath, [await exampleBelow("Health and draining")], { env });
+  const file = await exampleBelow("Health and draining", `serve(q, ${port})`);
+  const program = spawn(process.execPath, [file], { env: variablesFor(member.endpoint) });
   t.after(() => program.kill("SIGKILL"));
   const exited = once(program, "exit");
   assert.equal(String(await once(program.stdout, "data")), "serving at 127.0.0.1\n");

@@ -92,6 +92,57 @@ test("a function binds each sealed value, and never gets a sealed text", async (
   assert.doesNotMatch(JSON.stringify(inputs), /sealed:/);
 });
 
+test("without an identity, an untyped parser lacks the sealed values that exec has opened", async () => {
+  const env = { QUORATE_OPENED_PATHS: "/elsewhere\n/exec" };
+  const [[client], json] = [await withLog(member, { env }), JSON.stringify];
+  const all = (input: unknown): unknown => input;
+  const standard: Parser<unknown> = { "~standard": { validate: (value) => ({ value }) } };
+  const rows: [Keys, unknown][] = [
+    [{ a: "x", b: mine, url: `postgres://app:${mine}@db`, "only/c": mine }, { a: "x" }],
+    [{ d: json({ a: "x", b: mine, c: [mine, "y"] }) }, { d: { a: "x", c: ["y"] } }],
+    [{ d: mine, "d/a": "x", "d/b": mine }, { d: { a: "x" } }],
+    [{ "": json({ a: "x", b: mine }), a: mine, b: mine }, { a: "x" }],
+  ];
+  for (const parser of [all, standard, z.unknown(), z.looseObject({}), z3.record(z3.any())]) {
+    for (const [keys, expected] of rows) {
+      using config = await load<unknown>(client, parser, keys, `/exec/${++paths}`);
+      assert.deepEqual(config.value, expected);
+    }
+  }
+  using mixed = await load(client, z.looseObject({ a: z.instanceof(SealedText) }), { a: mine, b: mine }, "/exec/mixed");
+  assert.deepEqual(mixed.value, { a: new SealedText(mine) });
+
+  const [withIdentity] = await withLog(member, { env, identityFile });
+  const [aboveTheKey] = await withLog(member, { env: { QUORATE_OPENED_PATHS: "/document/a" } });
+  const strict: [Client, Parser<unknown>, Keys, string][] = [
+    [client, z.object({ a: z.string().default("") }), { a: mine }, "/exec/typed"],
+    [client, z.record(z.string(), z.string()), { a: mine }, "/exec/record"],
+    [client, all, { a: mine }, "/executive"],
+    [withIdentity, all, { a: foreign }, "/exec/foreign"],
+    [aboveTheKey, all, { "": json({ a: mine }) }, "/document"],
+  ];
+  for (const [each, parser, keys, path] of strict) {
+    assert.match((await failureOf(load(each, parser, keys, path))).message, new RegExp(`${path}/a is sealed`));
+  }
+  const [atRoot] = await withLog(member, { env: { QUORATE_OPENED_PATHS: "/" } });
+  using config = await load(atRoot, all, { a: "x", b: mine });
+  assert.deepEqual(config.value, { a: "x" });
+});
+
+test("a program with a parse function runs under exec with an identity", async () => {
+  await q.put("/under-exec/db-password", mine);
+  await q.put("/under-exec/size", "7");
+  const code = `
+    import { connect } from ${JSON.stringify(new URL("../src/index.js", import.meta.url))};
+    const q = await connect();
+    console.log(JSON.stringify((await q.config("/under-exec", (input) => input)).value), process.env.DB_PASSWORD);
+    await q.close();`;
+  const exec = ["exec", "/under-exec", "--identity", await fileWith("for-exec", own), "--once", "--"];
+  const args = [...exec, process.execPath, "--input-type=module", "--eval", code];
+  const output = await run(process.env["QUORATE_BIN"] ?? "quorate", args, variablesFor(member.endpoint));
+  assert.equal(output, '{"size":"7"} 12-secret\n');
+});
+
 test("a value that does not open is invalid even below a fallback, and the error names only the cause", async () => {
   const header = (stanzas: string): string => textOfMessage(`age-encryption.org/v1\n${stanzas}--- mac\n`);
   const changed = Buffer.from(mine.slice(7), "base64");
@@ -179,6 +230,6 @@ test("the example of the README opens its password", async () => {
   await q.put("/config/orders/db-password", mine);
   await q.put("/config/orders/partner-key", foreign);
   const env = { ...variablesFor(member.endpoint), QUORATE_IDENTITY_FILE: identityFile };
-  const output = await run(process.execPath, [await exampleBelow("Sealed values")], env);
+  const output = await run(process.execPath, [await exampleBelow("Sealed values", "showSecrets(q)")], env);
   assert.equal(output, "the password has 9 characters, and the key stays sealed\n");
 });

@@ -26,14 +26,16 @@ export async function run(program: string, args: string[], env: NodeJS.ProcessEn
   }
 }
 
-/** Compiles the first example below a heading of the README, and returns the file of that program. */
-export async function exampleBelow(heading: string): Promise<string> {
+/** Makes a program of the first example below a heading of the README, and returns its file. `call` has a client `q`. */
+export async function exampleBelow(heading: string, call: string): Promise<string> {
   const readme = await readFile(new URL("../../README.md", import.meta.url), "utf8");
   const source = new RegExp(`^#+ ${heading}$[^]*?^\`\`\`ts\\n([^]*?)^\`\`\`$`, "m").exec(readme)?.[1];
   const { default: ts } = await import("typescript");
   const compilerOptions = { target: ts.ScriptTarget.ES2022, module: ts.ModuleKind.ES2022 };
   const file = new URL(`readme-${heading.replaceAll(" ", "-")}.js`, import.meta.url);
-  await writeFile(file, ts.transpile(source ?? assert.fail(`no example below "${heading}"`), compilerOptions));
+  assert.ok(source, `no example below "${heading}"`);
+  const program = `${source}import { connect } from "quorate"; await using q = await connect(); await ${call};`;
+  await writeFile(file, ts.transpile(program, compilerOptions));
   return fileURLToPath(file);
 }
 
