@@ -123,11 +123,7 @@ class Shop:
 
     def until_listed(self, instances: list[Program]) -> None:
         def listed() -> list[int]:
-            try:
-                found = json.loads(self.cluster.run("service", "list", "orders", "--output", "json"))
-            except subprocess.CalledProcessError:
-                assert instances, "an unhealthy instance must stay registered"
-                return []
+            found = json.loads(self.cluster.run("service", "list", "orders", "--output", "json"))
             return sorted(one["port"] for one in found["instances"] if one["health"] == "passing")
 
         assert all(one.process.poll() is None for one in instances)
@@ -189,13 +185,15 @@ def start(shop: Shop) -> None:
     shop.database.start()
     shop.database.run(
         "CREATE TABLE orders (id bigint, account text DEFAULT current_user); GRANT INSERT ON orders TO PUBLIC;"
-        f"CREATE USER orders_a PASSWORD '{SECRET}-a'; CREATE USER orders_b PASSWORD '{SECRET} $b@:/'"
+        f"CREATE USER orders_a PASSWORD '{SECRET}-a'; CREATE USER orders_b PASSWORD '{SECRET} $b@:/';"
+        f"CREATE USER orders_c PASSWORD '{SECRET}-c'"
     )
     keygen = '"$0" seal keygen > orders.key 2> orders.pub'
     subprocess.check_call(["sh", "-c", keygen, shop.cluster.quorate], cwd=shop.cluster.folder)
     shop.cluster.run("import", "file", shop.account("orders_a", f"{SECRET}-a"), "--to", "/config/orders", "--yes")
     for one in shop.instances:
         one.start()
+    until("the service exists", lambda: "orders" in shop.cluster.run("service", "list"))
     shop.until_listed(shop.instances)
 
 
@@ -206,11 +204,15 @@ def roll_out_a_wrong_password(shop: Shop) -> None:
     assert shop.cluster.run("get", "/config/orders/db-user").strip() == "orders_a"
 
 
+def until_unused(shop: Shop, account: str) -> None:
+    connections = f"SELECT pid FROM pg_stat_activity WHERE usename = '{account}'"
+    until("the pools have replaced their connections", lambda: shop.database.run(connections) == [])
+
+
 def change_the_password(shop: Shop) -> None:
     command = shop.roll_out("right", "orders_b", f"{SECRET} $b@:/", wait="2s")
     assert command.process.wait(PATIENCE) == 0, command.log()
-    old = "SELECT pid FROM pg_stat_activity WHERE usename = 'orders_a'"
-    until("the pools have replaced their connections", lambda: shop.database.run(old) == [])
+    until_unused(shop, "orders_a")
     shop.database.run("ALTER USER orders_a NOLOGIN")
     shop.more_orders()
     assert shop.database.run("SELECT account FROM orders ORDER BY id DESC LIMIT 1") == ["orders_b"]
@@ -221,9 +223,11 @@ def lose_the_database(shop: Shop) -> None:
     shop.database.stop()
     shop.until_listed([])
     left = time.monotonic() - stopped
+    # No instance can try this account now. It must take effect later, without a further change.
+    shop.cluster.run("import", "file", shop.account("orders_c", f"{SECRET}-c"), "--to", "/config/orders", "--yes")
     shop.database.start()
     started = time.monotonic()
     shop.until_listed(shop.instances)
     print(f"without the database, all leave the list in {left:.1f} s, and return in {time.monotonic() - started:.1f} s")
     with shop.under_load("after the return"):
-        pass
+        until_unused(shop, "orders_b")
