@@ -29,8 +29,8 @@ type Check struct {
 	GRPCTLS       bool   // A gRPC check uses TLS.
 }
 
-// Checks lets the cluster check the instance. The instance is critical until they pass, unless it registers with a health
-// or a [HealthFunc].
+// Checks lets the cluster check the instance. The instance is critical until they pass, unless it registers with a health.
+// A [HealthFunc] that has only passed does not count as one.
 func Checks(checks ...Check) RegisterOption {
 	return option(func(o *options) {
 		for _, check := range checks {

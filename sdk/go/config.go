@@ -43,11 +43,14 @@ type Config[T any] struct {
 	copied  atomic.Pointer[Error] // Why the value comes from the copy, until a tree of the cluster is parsed.
 	running context.Context
 
+	hasOpened atomic.Bool // The program has got a plain value, so the text of its panic may quote one.
+
 	mu        sync.Mutex    // Guards the rest, and orders the calls of parse, the states and the reports.
 	seen      *Tree         // The last tree, valid or not.
 	lastValid parsedTree[T] // Of the cluster or the copy, never a candidate.
 	candidate candidate[T]
 	expiry    *time.Timer
+	reopening *time.Timer // Nil unless the last tree waits for a key in the identity file.
 	refusal   refusal
 	listeners []*listener[T]
 }
@@ -81,7 +84,7 @@ type configState[T any] struct {
 // Other keys are ignored. If *T has a method Validate() error, it decides too.
 //
 // A sealed value that a field binds is opened, and then read like stored text: see [WithIdentityFile] and [SealedText].
-// If it does not open, the configuration is invalid.
+// If it does not open, the configuration is invalid. A running Config tries it again every 2 s, because its key may come later.
 //
 // If the value is invalid at the start and there is no valid copy, LoadConfig fails with [ErrInvalidArgument].
 func LoadConfig[T any](ctx context.Context, c *Client, path string) (*Config[T], error) {
@@ -132,6 +135,9 @@ func openConfig[T any](ctx context.Context, c *Client, path, readerName string, 
 			config.take(tree)
 			config.copied.Store(tree.copied)
 		}
+		config.mu.Lock()
+		defer config.mu.Unlock()
+		config.stopReopening()
 	})
 	config.startReader()
 	return config, nil
@@ -142,7 +148,7 @@ func (c *Config[T]) state() configState[T] { return c.states.latest().value }
 func (c *Config[T]) read(tree *Tree) (parsed parsedTree[T], failure *Error) {
 	client, view := c.cache.client, *tree
 	parsed = parsedTree[T]{tree: tree, opener: sealed.NewOpener(client.identityFile, c.lastValid.opener, c.candidate.parsed.opener)}
-	view.unsealer = &unsealer{client: client, opener: parsed.opener}
+	view.unsealer = &unsealer{client: client, opener: parsed.opener, hasOpened: &c.hasOpened}
 	var err error
 	defer func() {
 		// One bad value must not crash all programs that follow it.
@@ -183,7 +189,7 @@ func (c *Config[T]) take(tree *Tree) {
 	state, isNewCluster := c.state(), tree.cluster != c.seen.cluster
 	differs := isNewCluster || len(differingKeys(c.seen, tree)) > 0
 	if c.seen = tree; differs {
-		state.refused, state.failure = c.judgeTree(isNewCluster)
+		state.refused, state.failure = c.judgeTree(isNewCluster, nil)
 		c.judgeCandidate()
 	}
 	if state.failure == nil {
@@ -194,7 +200,9 @@ func (c *Config[T]) take(tree *Tree) {
 	}
 }
 
-func (c *Config[T]) judgeTree(isNewCluster bool) (refused ConfigUpdate[T], failure *Error) {
+// judgeTree returns known, and logs nothing, if the tree still has that fault.
+func (c *Config[T]) judgeTree(isNewCluster bool, known *Error) (refused ConfigUpdate[T], failure *Error) {
+	c.stopReopening()
 	keys := differingKeys(c.lastValid.tree, c.seen)
 	if len(keys) == 0 { // An invalid change was undone, or another cluster has the same tree.
 		return refused, nil
@@ -204,11 +212,18 @@ func (c *Config[T]) judgeTree(isNewCluster bool) (refused ConfigUpdate[T], failu
 		c.lastValid = parsed
 		return refused, nil
 	}
+	if parsed.opener.LacksKey() {
+		c.reopening = time.AfterFunc(reopenPause, c.reopen)
+	}
+	refused = ConfigUpdate[T]{Revision: c.seen.revision, Keys: keys}
+	if known != nil && faultText(failure) == faultText(known) {
+		return refused, known
+	}
 	if isNewCluster && c.seen.cluster != c.lastValid.tree.cluster {
 		c.cache.client.logger.Warn("quorate: the value is from another cluster, and stays stale until this one has a valid tree", "path", c.path)
 	}
 	c.cache.client.logger.Warn("quorate: invalid configuration; keeping the last valid value", "keys", keys, "cause", faultText(failure))
-	return ConfigUpdate[T]{Revision: c.seen.revision, Keys: keys}, failure
+	return refused, failure
 }
 
 // publish gives the program a valid candidate, or else the last valid tree. Only then does it report to the cluster.

@@ -83,7 +83,11 @@ func (n *node) child(name string) *node {
 		n.children = map[string]*node{}
 	}
 	if n.children[name] == nil {
-		n.children[name] = &node{key: n.key + "/" + name, opener: n.opener}
+		key := n.key + "/" + name
+		if n.isSecret { // The name is a part of the plain value. The keys of the tree have their nodes already.
+			key = strings.TrimSuffix(n.key, "/*") + "/*"
+		}
+		n.children[name] = &node{key: key, opener: n.opener}
 	}
 	return n.children[name]
 }
@@ -203,9 +207,6 @@ func (n *node) decodeObject(target reflect.Value) error {
 	}
 	target.Set(reflect.MakeMap(t))
 	for _, name := range names {
-		if child := n.children[name]; n.isSecret && !child.isKey {
-			child.key = n.key + "/*" // The name is a part of the plain value.
-		}
 		child, err := n.children[name].opened(t.Elem())
 		if err != nil {
 			return err

@@ -22,10 +22,12 @@ const (
 // instance, and then after each [HealthInterval].
 //
 // Nil is passing, and an error or a panic is critical. A [Health] is an error too, so check can return [Warning].
+// An unknown Health is critical, and so is an error that wraps [Passing].
 // After the [HealthTimeout], the instance is critical and the context ends. The next call waits until check has returned.
 // The cluster gets only the type of an error, and the log gets its text.
 //
 // The instance has the worse of the last result and the last [Registration.Report]. Register refuses a TTL check beside it.
+// Other [Checks] must pass too.
 func HealthFunc(check func(context.Context) error) RegisterOption {
 	return option(func(o *options) {
 		o.require(check != nil, "the function of HealthFunc is nil")
@@ -61,6 +63,18 @@ func worse(report, finding healthReport) healthReport {
 		return finding
 	}
 	return report
+}
+
+// statedHealth is the health that the stream carries. It runs with the lock.
+//
+// A member trusts a stated health until the checks have failed. So a result that has always passed is left out, unless it
+// must replace the health of another registration.
+func (r *Registration) statedHealth() healthReport {
+	isUnstated := r.instance.Health == pb.Health_HEALTH_UNSPECIFIED && r.report.health == pb.Health_HEALTH_UNSPECIFIED
+	if isUnstated && r.finding.health == pb.Health_PASSING && len(r.instance.Checks) > 0 && !r.standby {
+		return healthReport{}
+	}
+	return worse(r.report, r.finding)
 }
 
 type healthResult struct {
@@ -120,14 +134,17 @@ func (f healthFunc) callOnce(ctx context.Context, found func(healthResult)) {
 
 func resultOf(err error) healthResult {
 	var health Health
-	errors.As(err, &health)
-	switch _, isKnown := healths[health]; {
-	case err == nil || health == Passing:
+	switch {
+	case err == nil || err == Passing:
 		return healthResult{health: Passing}
-	case isKnown:
-		return healthResult{health, "the health function has returned " + string(health), err.Error()}
+	case !errors.As(err, &health):
+		return healthResult{Critical, fmt.Sprintf("the health function has failed with %T", err), err.Error()}
+	case errors.Is(err, Critical):
+		return healthResult{Critical, "the health function has returned critical", err.Error()}
+	case health == Warning:
+		return healthResult{Warning, "the health function has returned warning", err.Error()}
 	}
-	return healthResult{Critical, fmt.Sprintf("the health function has failed with %T", err), err.Error()}
+	return healthResult{Critical, "the health function has returned an unknown result", err.Error()}
 }
 
 // followHealth closes r.checked after the first result.

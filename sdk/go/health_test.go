@@ -13,6 +13,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	pb "quorate.invalid/quorate/internal/quoratev1"
 )
 
 func TestResultsOfAHealthFunction(t *testing.T) {
@@ -46,7 +48,7 @@ func TestResultsOfAHealthFunction(t *testing.T) {
 			"0s passing: ",
 			"2s warning: the health function has returned warning",
 			"4s critical: the health function has failed with *errors.errorString",
-			"6s critical: the health function has failed with quorate.Health",
+			"6s critical: the health function has returned an unknown result",
 			"8s critical: the health function has panicked with string",
 			"10s critical: the health function has ended its goroutine",
 			"17s critical: the health function has not returned within 5s",
@@ -57,6 +59,62 @@ func TestResultsOfAHealthFunction(t *testing.T) {
 			t.Fatalf("got %q after %v", got, time.Since(began))
 		}
 	})
+}
+
+func TestUnclearResultIsCritical(t *testing.T) {
+	for _, err := range []error{Health(""), Health("PASSING"), errors.Join(Passing, io.EOF), errors.Join(Warning, Critical)} {
+		if got := resultOf(err); got.health != Critical {
+			t.Errorf("%q: got %v", err, got)
+		}
+	}
+}
+
+func TestPassingResultIsStatedOnlyIfNeeded(t *testing.T) {
+	const none, passing, critical = pb.Health_HEALTH_UNSPECIFIED, pb.Health_PASSING, pb.Health_CRITICAL
+	one := []*pb.HealthCheck{{}}
+	for name, c := range map[string]struct {
+		checks          []*pb.HealthCheck
+		standby         bool
+		report, want    pb.Health
+		earlierFindings []pb.Health
+	}{
+		"has always passed": {checks: one, earlierFindings: []pb.Health{passing}, want: none},
+		"has no checks":     {want: passing},
+		"has failed before": {checks: one, earlierFindings: []pb.Health{critical, passing}, want: passing},
+		"has a report":      {checks: one, report: passing, want: passing},
+		"stands by":         {checks: one, standby: true, want: passing},
+	} {
+		r := &Registration{instance: &pb.Instance{Checks: c.checks}, standby: c.standby, report: healthReport{health: c.report}}
+		for _, health := range append(c.earlierFindings, passing) {
+			r.setFinding(healthReport{health: health})
+		}
+		if got := r.current().Health; got != c.want {
+			t.Errorf("%s: got %v, want %v", name, got, c.want)
+		}
+	}
+}
+
+// No host has an address of TEST-NET. The test only binds sockets, and sends nothing.
+func TestLostAddressIsFoundAgain(t *testing.T) {
+	const lost, next, kept = "203.0.113.2", "203.0.113.3", "127.0.0.1"
+	for _, c := range []struct {
+		isNamed            bool
+		known, found, want string
+	}{
+		{known: "", found: kept, want: kept},
+		{known: kept, found: next, want: kept},
+		{known: lost, found: next, want: next},
+		{known: lost, found: kept, want: lost},
+		{isNamed: true, known: lost, found: next, want: lost},
+	} {
+		r := &Registration{instance: &pb.Instance{Address: c.known}, findsAddress: !c.isNamed}
+		if r.lacksAddress() {
+			r.setAddress(c.found)
+		}
+		if got := r.Instance().Address; got != c.want {
+			t.Errorf("%+v: got %s", c, got)
+		}
+	}
 }
 
 func TestOwnAddressAvoidsLoopback(t *testing.T) {

@@ -173,7 +173,7 @@ func (r *jobRun) record(ctx context.Context, g *Guard) error {
 // Every logs the errors of work, and outlasts outages and refusals. It returns only for a wrong argument, which it
 // also logs, at the end of ctx, or with [ErrClosed].
 func (c *Client) Every(ctx context.Context, name string, period time.Duration, work Job, opts ...JobOption) error {
-	return c.logEnd(ctx, "job", name, func() error { return c.every(ctx, name, period, work, opts) })
+	return c.logEnd(ctx, "job", name, func() error { return c.every(c.tracer.Detach(ctx), name, period, work, opts) })
 }
 
 func (c *Client) every(ctx context.Context, name string, period time.Duration, work Job, opts []JobOption) error {

@@ -19,7 +19,7 @@ import (
 // If work otherwise returns while the caller leads, Lead resigns and returns that result. It also returns for a wrong
 // argument, and at the end of a [Wait]. It logs these ends as a warning, but not the end of ctx or [ErrClosed].
 func (c *Client) Lead(ctx context.Context, name, value string, work func(context.Context, *Leadership) error, opts ...CampaignOption) error {
-	return c.logEnd(ctx, "leader", name, func() error { return c.lead(ctx, name, value, work, opts) })
+	return c.logEnd(ctx, "leader", name, func() error { return c.lead(c.tracer.Detach(ctx), name, value, work, opts) })
 }
 
 func (c *Client) lead(ctx context.Context, name, value string, work func(context.Context, *Leadership) error, opts []CampaignOption) error {

@@ -6,9 +6,13 @@ import (
 	"context"
 	"fmt"
 	"iter"
-	"runtime/debug"
+	"runtime"
 	"slices"
+	"strings"
 )
+
+// The report of a panic has at most this many frames, as Go's own has.
+const framesMax = 100
 
 // Updates yields the present value, and then each change. An invalid change comes with an error, and the loop goes on.
 // A candidate and the return from it are changes too. A slow loop skips to the newest value. It ends with ctx, or at Close.
@@ -25,7 +29,8 @@ func (c *Config[T]) Updates(ctx context.Context) iter.Seq2[ConfigUpdate[T], erro
 // A slow apply skips to the newest value.
 //
 // A candidate is accepted when apply has returned. If apply panics, the candidate is refused, and apply gets the last valid
-// value again. A panic with any other value ends the program.
+// value again. Without a candidate, a panic ends the program. If the configuration has opened a sealed value, the crash
+// shows only the type and the frames of the panic, whose text may quote that value.
 func (c *Config[T]) OnChange(apply func(ConfigUpdate[T])) {
 	l := &listener[T]{config: c, recovers: true, yield: func(update ConfigUpdate[T], err error) bool {
 		if err == nil {
@@ -33,7 +38,7 @@ func (c *Config[T]) OnChange(apply func(ConfigUpdate[T])) {
 		}
 		return true
 	}}
-	go l.follow(context.Background(), l.join())
+	go l.run(l.join())
 }
 
 type listener[T any] struct {
@@ -53,6 +58,39 @@ func (l *listener[T]) join() *moment[configState[T]] {
 	defer c.mu.Unlock()
 	l.applied, c.listeners = -1, append(c.listeners, l)
 	return c.states.latest()
+}
+
+// run is the goroutine of OnChange.
+func (l *listener[T]) run(first *moment[configState[T]]) {
+	var hidden string
+	func() {
+		defer func() {
+			if !l.config.hasOpened.Load() {
+				return
+			}
+			if cause := recover(); cause != nil {
+				hidden = fmt.Sprintf("quorate: a callback of %s has panicked with %T, whose text is hidden because it may quote a sealed value\n%s",
+					l.config.path, cause, frames())
+			}
+		}()
+		l.follow(context.Background(), first)
+	}()
+	if hidden != "" {
+		panic(hidden) // After a panic in the deferred call, Go would print the first panic too.
+	}
+}
+
+// frames returns the stack of a deferred call. Unlike Go's own form it has no arguments, which may be opened numbers.
+func frames() string {
+	var text strings.Builder
+	callers := make([]uintptr, framesMax)
+	stack := runtime.CallersFrames(callers[:runtime.Callers(3, callers)]) // Leaves out Callers, frames and the deferred call.
+	for more := true; more; {
+		var frame runtime.Frame
+		frame, more = stack.Next()
+		fmt.Fprintf(&text, "%s\n\t%s:%d\n", frame.Function, frame.File, frame.Line)
+	}
+	return text.String()
 }
 
 func (l *listener[T]) follow(ctx context.Context, first *moment[configState[T]]) {
@@ -92,7 +130,7 @@ func (l *listener[T]) apply(state configState[T]) (goesOn bool) {
 			if !l.recovers {
 				panic(cause)
 			}
-			c.cache.client.logger.Error("quorate: a callback has panicked", "path", c.path, "stack", string(debug.Stack()))
+			c.cache.client.logger.Error("quorate: a callback has panicked", "path", c.path, "stack", frames())
 			goesOn = true
 		}()
 	}

@@ -3,10 +3,12 @@
 package quorate
 
 import (
+	"bytes"
 	"fmt"
 	"io"
 	"runtime"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"weak"
@@ -60,6 +62,47 @@ func TestSlowListenerTriesAnEqualCandidateAgain(t *testing.T) {
 		respond(8, "2")
 		close(gate)
 		wantVerdict(t, c, "1 8 a callback has panicked with string")
+	})
+}
+
+func TestPanicWithoutACandidateEndsTheProgram(t *testing.T) {
+	c, _ := offlineConfig(t, io.Discard)
+	crash := func() (text string) {
+		defer func() { text = fmt.Sprint(recover()) }()
+		l := &listener[int]{config: c, recovers: true, yield: func(update ConfigUpdate[int], _ error) bool {
+			panic(fmt.Errorf("secret %d", update.Value))
+		}}
+		l.run(l.join())
+		return ""
+	}
+	if text := crash(); text != "secret 1" {
+		t.Fatalf("got the panic %q without a sealed value", text)
+	}
+	seal, arrive := lateIdentity(t, c.cache.client)
+	arrive()
+	c.take(treeAt(2, seal("2")))
+	if text := crash(); strings.Contains(text, "secret") || !strings.Contains(text, "*errors.errorString") || !strings.Contains(text, t.Name()) {
+		t.Fatalf("want only the type and the frames: %s", text)
+	}
+}
+
+func TestLogOfAPanicHasNoOpenedValue(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var log bytes.Buffer
+		c, respond := offlineConfig(t, &log)
+		seal, arrive := lateIdentity(t, c.cache.client)
+		arrive()
+		c.OnChange(func(update ConfigUpdate[int]) {
+			if update.Value != 1 {
+				panic(fmt.Errorf("cannot use %d", update.Value))
+			}
+		})
+		respond(7, seal("987654321"))
+		wantVerdict(t, c, "1 7 a callback has panicked with *errors.errorString")
+		text := log.String()
+		if strings.Contains(text, "987654321") || strings.Contains(text, fmt.Sprintf("%x", 987654321)) || !strings.Contains(text, t.Name()) {
+			t.Fatalf("want the frames without the value: %s", text)
+		}
 	})
 }
 

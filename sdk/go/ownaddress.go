@@ -4,11 +4,18 @@ package quorate
 
 import (
 	"context"
+	"errors"
 	"net"
 	"net/netip"
 	"strings"
+	"syscall"
 	"time"
+
+	"google.golang.org/protobuf/proto"
 )
+
+// windowsAddressNotAvailable is WSAEADDRNOTAVAIL, which Go does not map to [syscall.EADDRNOTAVAIL].
+const windowsAddressNotAvailable = syscall.Errno(10049)
 
 // The lookup of a member's name gets this time. A member beside the program has a name that resolves at once.
 const routeLookupWait = 2 * time.Second
@@ -41,4 +48,29 @@ func (cn *conn) ownAddress(ctx context.Context) string {
 		defer socket.Close()
 		return socket.LocalAddr().(*net.UDPAddr).AddrPort().Addr(), nil
 	})
+}
+
+// isGone reports whether the host has lost an IP address, as after a new lease of DHCP.
+func isGone(address string) bool {
+	socket, err := net.ListenPacket("udp", net.JoinHostPort(address, "0"))
+	if err == nil {
+		socket.Close()
+	}
+	return errors.Is(err, syscall.EADDRNOTAVAIL) || errors.Is(err, windowsAddressNotAvailable)
+}
+
+// lacksAddress reports whether the next stream must first find the address.
+func (r *Registration) lacksAddress() bool {
+	address := r.current().Address
+	return r.findsAddress && (address == "" || isGone(address))
+}
+
+// setAddress never replaces a lost address with loopback. The host would never lose that, so the search would end for good.
+func (r *Registration) setAddress(address string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.instance.Address == "" || !net.ParseIP(address).IsLoopback() {
+		r.instance = proto.CloneOf(r.instance)
+		r.instance.Address = address
+	}
 }

@@ -47,9 +47,10 @@ type Registration struct {
 	done    chan struct{} // Closed after the drain.
 	result  error
 
-	changed     chan struct{} // Tells the stream that the instance has changed.
-	checked     chan struct{} // Closed after the first result of the health function. Nil without one.
-	hasTTLCheck bool
+	findsAddress bool          // The program has named no address.
+	changed      chan struct{} // Tells the stream that the instance has changed.
+	checked      chan struct{} // Closed after the first result of the health function. Nil without one.
+	hasTTLCheck  bool
 
 	// Only the goroutine of run uses these.
 	leaseID  int64
@@ -75,6 +76,7 @@ type Registration struct {
 // Register announces an instance, and returns once the cluster lists it.
 //
 // Without an address, the instance gets the local address of the route to the cluster: see [Registration.Instance].
+// If the host has lost that address when the client reconnects, the instance gets the new one.
 //
 // If the id is registered with the same address and port, as by another worker or before a crash, Register returns at once.
 // The registration then stands by as [Registering], and takes over when the other one ends. With another address, Register
@@ -98,7 +100,7 @@ func (c *Client) Register(ctx context.Context, instance Instance, opts ...Regist
 	r := &Registration{
 		client: c, ttl: cmp.Or(o.ttl, defaultInstanceTTL), instance: wire, leaseID: int64(randomID()),
 		started: make(chan *Error, 1), done: make(chan struct{}), pauses: backoff{limit: streamPauseMax},
-		awaited: !o.background, changed: make(chan struct{}, 1),
+		awaited: !o.background, changed: make(chan struct{}, 1), findsAddress: wire.Address == "",
 		drain: defaultDrain, hasTTLCheck: hasTTLCheck, report: healthReport{health: wire.Health},
 	}
 	if wire.Checks = o.checks; o.drain != nil {
@@ -181,7 +183,7 @@ func (r *Registration) keepUntilLeft() {
 // serve runs one stream, with one unanswered message at a time. late abandons the stream. Nil means that the instance
 // has left.
 func (r *Registration) serve(ctx context.Context, cn *conn, late *time.Timer) error {
-	if r.current().Address == "" {
+	if r.lacksAddress() {
 		late.Stop() // A lookup has its own limit.
 		address := cn.ownAddress(r.leaving)
 		if r.leaving.Err() != nil {
@@ -287,13 +289,6 @@ func (r *Registration) finishReport(ctx context.Context, cn *conn, registered *p
 	return nil
 }
 
-func (r *Registration) setAddress(address string) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.instance = proto.CloneOf(r.instance)
-	r.instance.Address = address
-}
-
 // setReport returns the signal of the report's arrival, or nil for a registration that stands by.
 func (r *Registration) setReport(report healthReport) (stored <-chan struct{}) {
 	r.mu.Lock()
@@ -309,14 +304,19 @@ func (r *Registration) setFinding(finding healthReport) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.finding = finding
-	if worse(r.report, finding) != (healthReport{r.instance.Health, r.instance.HealthNote}) {
+	r.sendChangedHealth()
+}
+
+// sendChangedHealth runs with the lock.
+func (r *Registration) sendChangedHealth() {
+	if r.statedHealth() != (healthReport{r.instance.Health, r.instance.HealthNote}) {
 		r.sendHealth()
 	}
 }
 
 // sendHealth runs with the lock.
 func (r *Registration) sendHealth() {
-	present := worse(r.report, r.finding)
+	present := r.statedHealth()
 	r.instance = proto.CloneOf(r.instance)
 	r.instance.Health, r.instance.HealthNote = present.health, present.note
 	offer(r.changed, struct{}{})
@@ -368,6 +368,7 @@ func (r *Registration) standsBy() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.standby, r.awaited = true, false
+	r.sendChangedHealth()
 	offer(r.started, nil)
 	return true
 }

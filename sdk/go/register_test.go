@@ -147,6 +147,23 @@ func TestMembersRunTheChecks(t *testing.T) {
 	wantListed(ctx, t, service, 0)
 }
 
+func TestPassingFunctionVouchesOnlyAtATakeover(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	q := quoratetest.Start(t, "--check-networks", "127.0.0.1/32").Connect(t, quorate.WithTimeout(patience))
+	server := httptest.NewServer(http.NotFoundHandler())
+	defer server.Close()
+	register := func() *quorate.Registration {
+		return must(q.Register(ctx, quorate.Instance{Service: "unproven", ID: "a", Port: 1}, quorate.Drain(0), quorate.TTL(patience),
+			quorate.HealthFunc(func(context.Context) error { return nil }), quorate.HealthTimeout(patience),
+			quorate.Checks(quorate.Check{HTTP: server.URL, Interval: time.Minute, Failures: 3})))
+	}
+	register()
+	wantEqual(t, "the healthy instances", len(must(q.Service(ctx, "unproven")).Instances()), 0)
+	wantEqual(t, "the health of a worker that stands by", register().Instance().Health, quorate.Passing)
+}
+
 func TestOnlyReportsRenewATTLCheck(t *testing.T) {
 	t.Parallel()
 	ctx, q := connect(t)

@@ -16,9 +16,14 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
+	"time"
 
 	"quorate.invalid/quorate/internal/sealed"
 )
+
+// A stored value whose key is missing is tried again after this time. Kubernetes may update the identity file after the value.
+const reopenPause = 2 * time.Second
 
 // SealedText is the type of a field that gets the stored text unchanged, whether it is sealed or not. It needs no identity.
 type SealedText string
@@ -91,7 +96,8 @@ func (n *node) takesJSON(target reflect.Value) bool {
 
 // unsealer opens the values of the tree that a parser gets. The program may keep that tree.
 type unsealer struct {
-	client *Client
+	client    *Client
+	hasOpened *atomic.Bool // Of the configuration.
 
 	mu       sync.Mutex
 	opener   *sealed.Opener
@@ -112,6 +118,7 @@ func (u *unsealer) open(kv KeyValue) (text string) {
 	}
 	switch {
 	case err == nil:
+		u.noteOpened()
 		return text
 	case u.isParsed:
 		u.client.logger.Warn("quorate: a value that the parser has not read does not open", "key", kv.Key, "cause", err)
@@ -121,12 +128,19 @@ func (u *unsealer) open(kv KeyValue) (text string) {
 	return ""
 }
 
+func (u *unsealer) noteOpened() {
+	if u.opener.HasOpened() {
+		u.hasOpened.Store(true)
+	}
+}
+
 // finish returns the verdict on a parse that has ended with err. It drops an error that may quote a plain value.
 func (u *unsealer) finish(err error) error {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	u.isParsed = true
 	u.opener.Detach()
+	u.noteOpened()
 	var own decodeError
 	switch {
 	case u.failure != nil:
@@ -137,6 +151,31 @@ func (u *unsealer) finish(err error) error {
 		return own
 	}
 	return fmt.Errorf("%s with a %T, whose text is hidden because it may quote a sealed value", unexplainedFault, err)
+}
+
+// reopen judges the last tree again, because its key may have reached the identity file.
+func (c *Config[T]) reopen() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.reopening == nil { // A change or Close came while this call waited for the lock.
+		return
+	}
+	state := c.state()
+	known := state.failure
+	if state.refused, state.failure = c.judgeTree(false, known); state.failure == known {
+		return
+	}
+	c.judgeCandidate()
+	if c.publish(state); state.failure == nil {
+		c.file.touch()
+	}
+}
+
+func (c *Config[T]) stopReopening() {
+	if c.reopening != nil {
+		c.reopening.Stop()
+		c.reopening = nil
+	}
 }
 
 // Sealed returns the tree with the stored texts. It differs only for the tree that a parser of [ParseConfig] gets.

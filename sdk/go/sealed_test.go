@@ -103,6 +103,9 @@ func TestFieldsOpenWhatTheyBind(t *testing.T) {
 		{"/size is not a valid int", "/size", own},
 		{"/counts/* is not a valid int", "/counts", seal(`{"secret": "x"}`)},
 		{"/counts/* is not a valid int", "", seal(`{"Counts": {"secret": "x"}}`), "/counts/other", "1"},
+		{"/db/* is not a valid string", "/db", seal(`{"password": {"secret": 1}}`)},
+		{"/* is not a valid int", "", seal(`{"counts": {"secret": "x"}}`)},
+		{"/any/* is sealed for other", "/any", seal(`{"secret": {"secret": "` + foreign + `"}}`), "/any/other", "1"},
 		{"*errors.errorString, whose text is hidden", "/text", seal("weak secret")},
 	} {
 		path := fmt.Sprint("/bound/", i)

@@ -17,6 +17,8 @@ type Tracer interface {
 	StartWait(ctx context.Context, lock string) Span
 	// StartHold does the same for the time from the grant to the release or loss.
 	StartHold(ctx context.Context, lock string, token int64) Span
+	// Detach returns a context like ctx that has no current span. [Client.Lead] and [Client.Every] outlast their caller's trace.
+	Detach(ctx context.Context) context.Context
 }
 
 // A Span is a span of a [Tracer].
@@ -36,6 +38,7 @@ type noTrace struct{}
 func (noTrace) Traceparent(context.Context) string             { return "" }
 func (noTrace) StartWait(context.Context, string) Span         { return noTrace{} }
 func (noTrace) StartHold(context.Context, string, int64) Span  { return noTrace{} }
+func (noTrace) Detach(ctx context.Context) context.Context     { return ctx }
 func (noTrace) Context(parent context.Context) context.Context { return parent }
 func (noTrace) End(bool)                                       {}
 

@@ -43,6 +43,10 @@ func (t tracer) StartHold(ctx context.Context, lock string, token int64) quorate
 	return t.start(ctx, "quorate.lock.hold", lock, attribute.String("quorate.lock.token", strconv.FormatInt(token, 10)))
 }
 
+func (tracer) Detach(ctx context.Context) context.Context {
+	return trace.ContextWithSpanContext(ctx, trace.SpanContext{})
+}
+
 func (t tracer) start(ctx context.Context, name, lock string, more ...attribute.KeyValue) quorate.Span {
 	// A name of a lock may have any bytes, but an exporter refuses a whole batch with invalid UTF-8.
 	more = append(more, attribute.String("quorate.lock.name", strings.ToValidUTF8(lock, "\uFFFD")))

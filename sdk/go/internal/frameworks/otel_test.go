@@ -184,3 +184,28 @@ func TestFailedWaitAndLostHoldAreErrors(t *testing.T) {
 		t.Fatalf("got %q, want %q", got, want)
 	}
 }
+
+func TestLeadAndEveryLeaveTheTraceOfTheirCaller(t *testing.T) {
+	t.Parallel()
+	provider := trace.NewTracerProvider()
+	q := quoratetest.Start(t).Connect(t, quorateotel.WithTracing(provider), quorate.WithTimeout(time.Minute))
+	tracer := provider.Tracer("program")
+	ctx, start := tracer.Start(t.Context(), "start")
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+	var joined []bool
+	note := func(ctx context.Context) error {
+		_, span := tracer.Start(ctx, "work")
+		joined = append(joined, span.SpanContext().TraceID() == start.SpanContext().TraceID())
+		return nil
+	}
+	check(q.WithLock(ctx, "lock", func(ctx context.Context, _ *quorate.Guard) error { return note(ctx) }))
+	check(q.Lead(ctx, "leader", "a", func(ctx context.Context, _ *quorate.Leadership) error { return note(ctx) }))
+	err := q.Every(ctx, "job", time.Hour, func(ctx context.Context, _ *quorate.Guard, _ int64) error {
+		defer stop()
+		return note(ctx)
+	})
+	if !errors.Is(err, context.Canceled) || !slices.Equal(joined, []bool{true, false, false}) {
+		t.Fatalf("got %v; the works of WithLock, Lead and Every have joined the trace: %v", err, joined)
+	}
+}

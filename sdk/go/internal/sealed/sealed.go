@@ -16,6 +16,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"unicode"
 	"unicode/utf8"
 
@@ -69,6 +70,7 @@ type Opener struct {
 	identities []age.Identity
 	earlier    []*Opener
 	opened     sync.Map // The plain value of each sealed text.
+	lacksKey   atomic.Bool
 }
 
 // NewOpener returns an opener that reuses the results of earlier ones, until [Opener.Detach]. Those may be nil.
@@ -86,6 +88,9 @@ func (o *Opener) HasOpened() bool {
 	}
 	return false
 }
+
+// LacksKey reports whether a value has not opened, but may open after a change of the identity file.
+func (o *Opener) LacksKey() bool { return o.lacksKey.Load() }
 
 // Open returns the plain value of a text for which [IsWhole] holds.
 func (o *Opener) Open(text string) (string, error) {
@@ -145,6 +150,7 @@ func (o *Opener) decrypt(text string) (string, error) {
 	}
 	if o.identities == nil {
 		if o.identities, err = readIdentities(o.file); err != nil {
+			o.lacksKey.Store(o.file != "")
 			return "", err
 		}
 	}
@@ -155,6 +161,7 @@ func (o *Opener) decrypt(text string) (string, error) {
 	}
 	switch {
 	case errors.As(err, new(*age.NoIdentityMatchError)):
+		o.lacksKey.Store(true)
 		return "", errRecipients
 	case err != nil:
 		return "", errDamaged
