@@ -43,8 +43,12 @@ def test_the_instance_follows_its_function(q: quorate.Client, caplog: pytest.Log
             function.side_effect = lambda: result
             eventually(lambda: [each.health for each in service.instances] == health)
 
-        for result, health in ((None, ["passing"]), (False, []), ("warning", ["warning"]), (0, ["passing"])):
+        for result, health in ((None, ["passing"]), (False, []), ("warning", ["warning"]), (True, ["passing"])):
             shows(result, health)
+        for unknown in (0, 1, "CRITICAL", (False, "hunter2")):
+            shows(unknown, [])
+            assert '"the health function has returned an unknown result"' in stored(q, "follows")
+            shows("passing", ["passing"])
     eventually(lambda: all(each.name != "quorate-health" for each in threading.enumerate()))
 
 
@@ -102,6 +106,22 @@ def test_checks_reach_the_member(q: quorate.Client) -> None:
         q.register("checks", "a", port=1, checks=[quorate.Check(tcp=authority, ttl=1)])
 
 
+def test_a_passing_function_does_not_vouch_for_checks(member: Member, q: quorate.Client) -> None:
+    function = mock.Mock(return_value=True)
+    with socket.socket() as deaf, member.connect() as other:
+        deaf.bind(("127.0.0.1", 0))
+        checks = [quorate.Check(tcp=f"127.0.0.1:{deaf.getsockname()[1]}", interval=600)]
+        holder = q.register("vouches", "a", health=function, checks=checks, **QUICK)
+        assert not q.service("vouches").instances
+        for result in (False, True, False):
+            function.return_value = result
+            eventually(lambda: ("has returned False" in stored(q, "vouches")) is not function.return_value)
+        # A worker that takes over replaces the last result of its predecessor.
+        standby = other.register("vouches", "a", health=lambda: True, checks=checks, **QUICK)
+        holder.close()
+        eventually(lambda: standby.state == "registered" and "has returned False" not in stored(q, "vouches"))
+
+
 def test_only_a_report_renews_a_ttl_check(q: quorate.Client) -> None:
     service = q.service("renews")
     with q.register("renews", "a", checks=[quorate.Check(ttl=600)], **QUICK) as me:
@@ -145,6 +165,21 @@ def test_a_program_beside_a_member_takes_the_route_to_its_public_address(q: quor
     routes = mock.Mock(side_effect=[local_end(member.endpoint), "192.0.2.7"])
     with mock.patch("quorate._own_address.local_end", routes), q.register("beside", "a", **QUICK) as me:
         assert (me.address, routes.call_args_list) == ("192.0.2.7", [mock.call(member.endpoint)] * 2)
+
+
+def test_only_a_found_address_that_the_host_has_lost_is_found_again() -> None:
+    with Member() as member, member.connect() as q:
+        with mock.patch("quorate._own_address.local_end", return_value="192.0.2.7"):
+            moved = q.register("moves", "moved", **QUICK)
+        kept, named = q.register("moves", "kept", **QUICK), q.register("moves", "named", address="192.0.2.7", **QUICK)
+        assert moved.address == "192.0.2.7"
+        with mock.patch("quorate._own_address.local_end", return_value="192.0.2.8"):
+            member.kill()
+            eventually(lambda: all(each.state != "registered" for each in (moved, kept, named)))
+            member.start()
+            eventually(lambda: all(each.state == "registered" for each in (moved, kept, named)))
+        assert [each.address for each in (moved, kept, named)] == ["192.0.2.8", "127.0.0.1", "192.0.2.7"]
+        assert json.loads(stored(q, "moves", "moved"))["address"] == "192.0.2.8"
 
 
 def test_a_background_registration_finds_its_address_after_an_outage() -> None:

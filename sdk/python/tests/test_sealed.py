@@ -19,7 +19,7 @@ from pydantic_settings import BaseSettings, SettingsConfigDict
 import quorate
 from quorate import SealedText
 from quorate._decode import Mismatch, Parser
-from quorate._sealed import Unopened
+from quorate._sealed import FailedOpening, Unopened
 from quorate.pydantic_settings import QuorateSettings, QuorateSettingsSource
 from quorate.testing import Member
 from support import PATIENCE, eventually, run_new_example, tree_of
@@ -160,6 +160,32 @@ def test_no_error_has_the_plain_text(kind: Any, identity: Path) -> None:
         assert PLAIN not in told_by(raised.value)
 
 
+class Quota(BaseModel):
+    limits: dict[str, int]
+
+
+class Nested(BaseModel):
+    either: Quota | Login | None = None
+    many: list[Quota] = []
+    port: int = 0
+
+
+@pytest.mark.parametrize(
+    ("key", "told"),
+    [("either/limits", r"/c/either/Quota/limits/\* "), ("many/7/limits", r"/c/many/0/limits/\* ")],
+)
+def test_no_path_of_pydantic_has_a_name_from_a_sealed_document(key: str, told: str, identity: Path) -> None:
+    with pytest.raises(Mismatch, match=f"{told}.*/c/port ") as raised:
+        decode(Nested, identity, **{key: seal(json.dumps({PLAIN: "x", "port": 1})), "port": "x"})
+    assert PLAIN not in told_by(raised.value)
+
+
+def test_the_exit_of_a_parser_has_no_plain_text(identity: Path) -> None:
+    with pytest.raises(Mismatch, match="has raised SystemExit") as raised:
+        decode(lambda tree: sys.exit(tree["/c/a"].text), identity, a=seal(PLAIN))
+    assert PLAIN not in told_by(raised.value)
+
+
 def test_only_the_values_of_the_last_tree_are_remembered(identity: Path) -> None:
     parse, (first, second) = Parser("/c", str, identity), (tree_of({"/c": seal(text)}) for text in "12")
     with mock.patch("pyrage.decrypt", wraps=pyrage.decrypt) as decrypt:
@@ -187,8 +213,8 @@ def test_the_example_of_the_readme_follows_a_new_identity(
     assert PLAIN not in caplog.text + repr(quorate.ConfigChange(PLAIN, 1, ()))
 
 
-def settings_of(client: quorate.Client, base: Any = QuorateSettings) -> Any:
-    cache = client.cache("/t", configuration_only=True)
+def settings_of(client: quorate.Client, base: Any = QuorateSettings, cache: quorate.Cache | None = None) -> Any:
+    source = cache or client.cache("/t", configuration_only=True)
 
     class Settings(base):  # type: ignore[misc]
         model_config = SettingsConfigDict(env_prefix="TEST_", env_nested_delimiter="__", extra="ignore")
@@ -207,9 +233,97 @@ def settings_of(client: quorate.Client, base: Any = QuorateSettings) -> Any:
 
         @classmethod
         def settings_customise_sources(cls, *_: Any, **sources: Any) -> Any:
-            return sources["env_settings"], QuorateSettingsSource(cls, cache), sources["init_settings"]
+            return sources["env_settings"], QuorateSettingsSource(cls, source), sources["init_settings"]
 
     return Settings
+
+
+def quote(password: str) -> None:
+    try:
+        int(password)
+    except ValueError as error:
+        raise KeyError(password) from error
+
+
+def test_the_log_has_no_message_of_a_listener_after_an_opening(
+    member: Member, q: quorate.Client, identity: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    q.txn(then=[quorate.Put("/t/token", "t"), quorate.Put("/t/db/password", "unsealed")])
+    with quorate.connect(member.endpoint, timeout=PATIENCE, identity_file=identity, environ={}) as client:
+        config, cache = client.config("/t/db", Login), client.cache("/t")
+        settings = settings_of(client, cache=cache)
+        config.on_change(lambda change: quote(change.value.password))
+        config.on_invalid(lambda _: quote(config.value.password))
+        cache.on_change(lambda _: quote(settings().db.password))
+        eventually(lambda: caplog.text.count("KeyError: 'unsealed'") == 2)
+        q.put("/t/db/password", seal(PLAIN))
+        eventually(lambda: caplog.text.count("caused by ValueError") == 2)
+        cache.close()
+        q.put("/t/db/port", "x")
+        eventually(lambda: caplog.text.count("caused by ValueError") == 3)
+    assert PLAIN not in caplog.text
+    hidden = [each for each in caplog.records if "caused by ValueError" in each.getMessage()]
+    assert all("int(password)" in each.getMessage() and not each.exc_info for each in hidden)
+
+
+@pytest.fixture
+def attempts(monkeypatch: pytest.MonkeyPatch) -> mock.Mock:
+    """Counts the further attempts to open a value, and makes them frequent."""
+    counted = mock.Mock(wraps=FailedOpening.has_new_outcome)
+    monkeypatch.setattr(FailedOpening, "has_new_outcome", lambda failure: counted(failure))
+    monkeypatch.setattr("quorate._key_wait._RETRY_EVERY_S", 0.01)
+    return counted
+
+
+def replace_key(identity: Path) -> None:
+    """Is atomic, so that no attempt meets an empty file."""
+    identity.with_name("new").write_text(f"{OWN}\n{OTHER}")
+    identity.with_name("new").replace(identity)
+
+
+def waits_for_a_key(client: quorate.Client) -> bool:
+    return any("KeyWait" in repr(task) for task in client._core().runtime._background.copy())
+
+
+def test_a_value_opens_when_its_key_arrives(
+    member: Member, q: quorate.Client, identity: Path, attempts: mock.Mock, caplog: pytest.LogCaptureFixture
+) -> None:
+    q.put("/t/password", seal("old"))
+    with quorate.connect(member.endpoint, timeout=PATIENCE, identity_file=identity, environ={}) as client:
+        config, changed, invalid = client.config("/t", Login), mock.Mock(), mock.Mock()
+        config.on_change(changed)
+        config.on_invalid(invalid)
+        q.put("/t/password", "{}" + seal(PLAIN))
+        eventually(lambda: invalid.call_count == 1)
+        assert not waits_for_a_key(client)
+        revision = q.put("/t/password", seal(PLAIN, OTHER)).revision
+        eventually(lambda: attempts.call_count > 3 and invalid.call_count == 2)
+        replace_key(identity)
+        eventually(lambda: changed.call_count == 2)
+        [change] = changed.call_args.args
+        assert (change.value, change.keys, config.invalid) == (Login(PLAIN), ("/t/password",), None)
+        assert (invalid.call_count, caplog.text.count("other recipients")) == (2, 1)
+        state = config._resource._reader._state
+        eventually(lambda: state.revision >= revision and not state.refused_revision and not waits_for_a_key(client))
+
+        q.put("/t/password", seal(PLAIN, pyrage.x25519.Identity.generate()))
+        eventually(lambda: waits_for_a_key(client))
+        config.close()
+        eventually(lambda: not waits_for_a_key(client))
+
+
+def test_a_cache_calls_its_listeners_when_the_key_of_a_setting_arrives(
+    member: Member, q: quorate.Client, identity: Path, attempts: mock.Mock, caplog: pytest.LogCaptureFixture
+) -> None:
+    q.txn(then=[quorate.Put("/t/token", "t"), quorate.Put("/t/db/password", seal(PLAIN, OTHER))])
+    with quorate.connect(member.endpoint, timeout=PATIENCE, identity_file=identity, environ={}) as client:
+        cache, passwords = client.cache("/t"), list[str]()
+        settings = settings_of(client, cache=cache)
+        cache.on_change(lambda _: passwords.append(settings().db.password))
+        eventually(lambda: attempts.call_count > 3)
+        replace_key(identity)
+        eventually(lambda: passwords == [PLAIN] and not waits_for_a_key(client))
+    assert caplog.text.count("a callback has raised") == 1
 
 
 def test_the_source_for_pydantic_settings(member: Member, q: quorate.Client, identity: Path) -> None:
@@ -234,8 +348,8 @@ def test_the_source_for_pydantic_settings(member: Member, q: quorate.Client, ide
     [
         ("token", None, r"/t/token \(missing\)"),
         ("db/port", seal(PLAIN), r"/t/db/port \(int_parsing\)"),
-        ("limits", seal(json.dumps({PLAIN: PLAIN})), "the sealed document in /t/limits"),
-        ("limits", seal(json.dumps({PLAIN: seal("1", OTHER)})), "the sealed document in /t/limits"),
+        ("limits", seal(json.dumps({PLAIN: PLAIN})), r"/t/limits/\* does not fit"),
+        ("limits", seal(json.dumps({PLAIN: seal("1", OTHER)})), r"/t/limits/\* does not open"),
         ("raises", "value", r"/t \(value_error\)"),
         ("raises", "key", "has raised KeyError"),
     ],

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import gc
+import itertools
 import json
 import os
 import subprocess
@@ -21,6 +23,7 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 import quorate
+from quorate._traces import _Block
 from quorate.testing import Member
 from support import HOME, PATIENCE, eventually
 
@@ -62,12 +65,40 @@ def test_the_hold_is_current_in_its_block(q: quorate.Client, exporter: Any, capl
     assert not caplog.messages
 
 
+def test_the_callers_span_returns_after_releases_in_any_order(q: quorate.Client, exporter: Any) -> None:
+    with trace.get_tracer("test").start_as_current_span("outer") as outer:
+        for order in itertools.permutations("abc"):
+            held = {name: (q.lock(f"/t/{name}").__enter__(), trace.get_current_span()) for name in "abc"}
+            for name in order:
+                held.pop(name)[0].__exit__(None, None, None)
+                assert trace.get_current_span() is (held[max(held)][1] if held else outer)
+        with q.lock("/t/a") as first, q.lock("/t/b") as second:
+            first.close()
+            second.close()
+            assert trace.get_current_span() is outer
+        assert trace.get_current_span() is outer
+
+
+def test_overlapping_holds_do_not_pile_up(q: quorate.Client, exporter: Any) -> None:
+    guards = [q.lock(f"/t/{name}").__enter__() for name in "ab"]
+    for number in range(30):
+        guards.append(q.lock(f"/t/{number}").__enter__())
+        guards.pop(0).__exit__(None, None, None)
+    gc.collect()
+    blocks = sum(type(each) is _Block for each in gc.get_objects())
+    for guard in guards:
+        guard.__exit__(None, None, None)
+    assert blocks < 15
+
+
 def test_a_background_job_leaves_the_trace_of_its_starter(member: Member, exporter: Any) -> None:
     async def main() -> None:
         spans: asyncio.Queue[Any] = asyncio.Queue()
         async with member.connect_aio() as q:
             with trace.get_tracer("test").start_as_current_span("starter"):
                 await q.every("/t/traced", 0.1, lambda *_: spans.put(trace.get_current_span()))
+                leader = await q.lead("/t/led", "me", lambda _: asyncio.sleep(0, trace.get_current_span()))
+            assert await leader.result(PATIENCE) is trace.INVALID_SPAN
             span = await asyncio.wait_for(spans.get(), PATIENCE)
         assert (span.name, span.parent) == ("quorate.lock.hold", None)
 

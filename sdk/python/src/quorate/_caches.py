@@ -10,7 +10,9 @@ from typing import TYPE_CHECKING
 from quorate._errors import Failure, Unavailable
 from quorate._fork import gate
 from quorate._io import Io, post
+from quorate._key_wait import KeyWait
 from quorate._mirror import Mirror
+from quorate._sealed import FailedOpening
 from quorate._types import KeyValue, Tree, key_value_of, to_bytes, to_text
 from quorate._watches import PROGRESS_MS, Watcher, Watches, change_of
 from quorate._wire.watch_pb2 import Event, WatchCreate, WatchResponse
@@ -61,8 +63,9 @@ class CacheWatcher(Mirror, Watcher):
         self._tree: Tree | None = None
         self.revision = 0
         self._resets = -1
-        # Rises with each change of the keys, but not with mere progress.
+        # Rises with each change of the keys, and when an awaited key arrives, but not with mere progress.
         self.version = 0
+        self._key_wait = KeyWait(self, self.identity_changed)
 
     def follow(self) -> Watches:
         self.resume()
@@ -78,7 +81,21 @@ class CacheWatcher(Mirror, Watcher):
         self.runtime.loop.call_later(_PAUSE_AFTER_REFUSAL_S, self.resume)
 
     def took_tree(self) -> None:
+        self._key_wait.clear()
         self.keep()
+
+    def await_key(self, failure: FailedOpening, version: int) -> None:
+        """Lets the listeners read this version of the tree again when its value opens."""
+        if version == self.version:
+            self._key_wait.add(failure)
+
+    def identity_changed(self) -> None:
+        self.version += 1
+        self.signal.notify()
+
+    def stop(self) -> None:
+        self._key_wait.clear()
+        super().stop()
 
     def stored(self) -> tuple[Tree, int]:
         """Returns the tree for the copy, and the id of its cluster."""
@@ -99,7 +116,7 @@ class CacheWatcher(Mirror, Watcher):
     def bequeath(self, core: Core) -> CacheWatcher:
         heir = CacheWatcher(core.watches, self.path, self.create.configuration_only)
         heir._keys, heir._shared, heir.revision = self._keys, True, self.revision
-        heir.version, heir._resets = self.version, self._resets
+        heir.version, heir._resets, heir.has_opened = self.version, self._resets, self.has_opened
         return heir
 
     def get(self, key: str) -> KeyValue | None:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import logging
 import threading
+import traceback
 from collections.abc import Callable
 from typing import Generic, TypeVar
 
@@ -20,6 +22,21 @@ def check_function(io: Io, function: object, what: str) -> None:
         raise InvalidArgument(f"the {what} must be a function, not {type(function).__name__}")
     if io.blocks and inspect.iscoroutinefunction(function):
         raise InvalidArgument(f"a coroutine function as the {what} needs quorate.aio")
+
+
+def _without_messages(error: BaseException) -> str:
+    """The types and the stack frames of an error, of its causes, and of the members of a group."""
+    parts, seen = list[str](), set[int]()
+    pending: list[object] = [error]
+    while pending:
+        if not isinstance(each := pending.pop(), BaseException) or id(each) in seen:
+            continue
+        seen.add(id(each))
+        parts.append("".join([f"{type(each).__name__}\n", *traceback.format_tb(each.__traceback__)]))
+        pending.append(each.__cause__ if each.__suppress_context__ else each.__context__)
+        if isinstance(grouped := getattr(each, "exceptions", None), tuple | list):
+            pending += grouped
+    return "caused by ".join(parts).rstrip()
 
 
 class Callback(Generic[T]):
@@ -89,14 +106,20 @@ class Callback(Generic[T]):
                 self._seen = version
             try:
                 await self._call(self._value())
-            except asyncio.CancelledError:
+            except asyncio.CancelledError as error:
                 # The function may have awaited a task that it has cancelled. It must still get later versions.
-                log.debug("a callback was cancelled", exc_info=True)
+                self._log(logging.DEBUG, "a callback was cancelled", error)
             except BaseException as error:
                 if self._loop and not isinstance(error, Exception):
                     self._running = False
                     raise
-                log.exception("a callback has raised an exception")
+                self._log(logging.ERROR, "a callback has raised an exception", error)
+
+    def _log(self, level: int, event: str, error: BaseException) -> None:
+        if self._resource.has_opened:
+            log.log(level, "%s (a message could quote a sealed value): %s", event, _without_messages(error))
+        else:
+            log.log(level, event, exc_info=error)
 
     async def _call(self, value: T) -> None:
         result = self._function(value)

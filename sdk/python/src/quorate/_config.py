@@ -16,6 +16,7 @@ from quorate._decode import Parser, fault_of
 from quorate._errors import Failure, InvalidConfig, Kind
 from quorate._io import log, post
 from quorate._reader import Offer, Reader, identity
+from quorate._sealed import FailedOpening, Unopened
 from quorate._types import Tree
 from quorate._watches import Watches
 
@@ -92,6 +93,9 @@ class ConfigWatcher(CacheWatcher, Generic[T]):
         self.last_invalid: InvalidConfig | None = None
         self._judged: Tree | None = None
         self._judged_version = 0
+        # The value for which the newest tree is invalid, and whether the identity file has changed its outcome.
+        self._unopened: FailedOpening | None = None
+        self._has_new_identity = False
         self._judging: asyncio.Task[None] | None = None
         self.candidate: tuple[T, Tree] | None = None
         self._reader = Reader(watches, self.path, who, self._took_offer)
@@ -171,6 +175,11 @@ class ConfigWatcher(CacheWatcher, Generic[T]):
     def took_tree(self) -> None:
         self._judging = self._judging or self.runtime.spawn(self._judge_all())
 
+    def identity_changed(self) -> None:
+        self._has_new_identity = True
+        super().identity_changed()
+        self.took_tree()
+
     def caught_up(self) -> None:
         # The value is old until the parser has seen the tree.
         if not self._judging and not self._foreign:
@@ -193,11 +202,20 @@ class ConfigWatcher(CacheWatcher, Generic[T]):
             self.signal.notify()
         self._judging = None
 
+    async def _read(self, tree: Tree, *, is_candidate: bool = False) -> T:
+        try:
+            return await self.runtime.off_loop(lambda: self._parse(tree, is_candidate=is_candidate))
+        finally:
+            self.has_opened |= self._parse.has_opened
+
     async def _judge(self, tree: Tree, cluster_id: int) -> None:
-        if self._judged is None or await self._differences(self._judged, tree):
+        if self._judged is None or await self._differences(self._judged, tree) or self._has_new_identity:
+            self._key_wait.clear()
+            self._unopened, self._has_new_identity = None, False
             try:
-                value = await self.runtime.off_loop(lambda: self._parse(tree))
+                value = await self._read(tree)
             except Exception as cause:
+                self._unopened = cause.failure if isinstance(cause, Unopened) else None
                 await self._reject(tree, cause)
             else:
                 if not self.valid or await self._differences(self.valid[1], tree):
@@ -207,6 +225,8 @@ class ConfigWatcher(CacheWatcher, Generic[T]):
                     self.keep()
                 self.invalid = None
             self._judged = tree
+        if self._unopened:
+            self._key_wait.add(self._unopened)
         self._judged_revision = tree.revision
         if not self.invalid:
             self._valid_revision = tree.revision
@@ -221,7 +241,7 @@ class ConfigWatcher(CacheWatcher, Generic[T]):
         elif offer:
             changed = await self.runtime.off_loop(lambda: offer.applied_to(tree))
             try:
-                candidate = await self.runtime.off_loop(lambda: self._parse(changed, is_candidate=True)), changed
+                candidate = await self._read(changed, is_candidate=True), changed
             except Exception as cause:
                 fault = fault_of(cause)
         old, new = self.published(), candidate or self.valid
@@ -273,7 +293,7 @@ class ConfigWatcher(CacheWatcher, Generic[T]):
     async def restore(self, state: bytes) -> None:
         tree, cluster_id = await self.runtime.off_loop(lambda: tree_of(state))
         try:
-            value = await self.runtime.off_loop(lambda: self._parse(tree))
+            value = await self._read(tree)
         except Exception:
             log.debug("the copy of %s does not fit the type", self.label)
         else:
@@ -287,7 +307,7 @@ class ConfigWatcher(CacheWatcher, Generic[T]):
         heir.invalid, heir.last_invalid = self.invalid, self.last_invalid
         heir._origin, heir._foreign = self._origin, self._foreign
         heir._valid_revision, heir._judged_revision = self._valid_revision, self._judged_revision
-        heir._fault = self._fault
+        heir._fault, heir._unopened, heir.has_opened = self._fault, self._unopened, self.has_opened
         # The child is a new reader, which no rollout has chosen yet. So it returns to the tree.
         if self.candidate:
             heir.updates += 1

@@ -37,7 +37,7 @@ class Mismatch(ValueError):
     """A key does not fit its type."""
 
 
-def fault_of(cause: Exception) -> str:
+def fault_of(cause: BaseException) -> str:
     # The text of another exception may quote a secret.
     return str(cause) if isinstance(cause, Mismatch | Unopened) else f"the parser has raised {type(cause).__name__}"
 
@@ -49,10 +49,15 @@ def mismatch_of(error: Exception, target: Any, key: str) -> Mismatch:
     return Mismatch(f"{', '.join(named) or key} does not fit {getattr(target, '__name__', target)}")
 
 
-def without_sealed_names(fault: str, opener: Opener) -> str:
+def without_sealed_names(fault: str, opener: Opener, tree: Tree) -> str:
     """A path into a sealed document would quote a part of its plain text."""
-    documents = [key for key in sorted(opener.keys) if f"{fold(key)}/" in fold(fault)]
-    return f"the sealed document in {documents[0]} does not fit its type" if documents else fault
+    if documents := [key for key in sorted(opener.keys) if f"{fold(key)}/" in fold(fault)]:
+        return f"{documents[0]}/* {'does not open' if opener.failure else 'does not fit its type'}"
+    # pydantic's path can differ from the key: it names the choice of a union, and numbers the items of a list anew.
+    hidden = opener.opened_names() - {"", *(name for key in tree for name in key.split("/"))}
+    for name in sorted((name for name in hidden if name in fault), key=len, reverse=True):
+        fault = re.sub(rf"/{re.escape(name)}(?=[/ ])", "/*", fault)
+    return fault
 
 
 class Parser(Generic[T]):
@@ -64,6 +69,7 @@ class Parser(Generic[T]):
             raise InvalidArgument(f"the target must be a type or a function, not {type(target).__name__}")
         self._path, self._target, self._identity_file = path, target, identity_file
         self._known: dict[str, bytes] = {}
+        self.has_opened = False
 
     def __call__(self, tree: Tree, *, is_candidate: bool = False) -> T:
         opener = Opener(self._identity_file, self._known)
@@ -72,16 +78,19 @@ class Parser(Generic[T]):
                 value = typing.cast("T", _read(nest(tree, self._path, opener), self._target, self._path))
             else:
                 value = self._target(OpenedTree(tree, opener))
-        except Exception as error:
-            if not opener.keys:
+        except BaseException as error:
+            if not opener.keys and not opener.failure:
                 raise
             fault = fault_of(error)
         else:
             if not is_candidate:
                 self._known = opener.opened
             return value
+        finally:
+            self.has_opened |= bool(opener.keys)
         # The new error has no cause, because that may quote a plain text.
-        raise Mismatch(without_sealed_names(fault, opener))
+        fault = without_sealed_names(fault, opener, tree)
+        raise Unopened(fault, opener.failure) if opener.failure else Mismatch(fault)
 
 
 def _read(node: Node, target: Any, key: str) -> Any:

@@ -18,7 +18,7 @@ from quorate._health import HealthFunction
 from quorate._io import ASYNC, entropy, log
 from quorate._leases import Moment, level_of, patience_of
 from quorate._mirror import Mirror
-from quorate._own_address import find_own_address, is_unspecified
+from quorate._own_address import find_own_address, is_gone, is_unspecified
 from quorate._streams import Follower, Loading, Stream, read_error
 from quorate._types import Health, Instance, RegistrationState, instance_of, to_health, to_millis
 from quorate._wire import discovery_pb2 as wire
@@ -79,7 +79,8 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
         # The program's last report, and the last result of its function. The instance has the worse one.
         self._reported = self._found = wire.HEALTH_UNSPECIFIED, ""
         self._warnings: set[str] = set()
-        if is_unspecified(instance.address):
+        self._finds_address = is_unspecified(instance.address)
+        if self._finds_address:
             instance.address = ""
 
     @property
@@ -96,7 +97,9 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
             await self.load(self)
 
     def _took_health(self, health: Health, note: str) -> None:
-        self._found = to_health(health), note
+        # A member trusts a stated health until the checks have failed, so a function that passes must state none.
+        if health != "passing" or self._instance.health or not self._instance.checks:
+            self._found = to_health(health), note
         if self._worse() != (self._instance.health, self._instance.health_note):
             self._send_health()
         self.start()
@@ -111,7 +114,7 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
                 await Call(self.caller, _REPORT, request, writes=True).run(ASYNC)
 
     async def prepare(self, connection: Connection, metadata: Metadata) -> None:
-        if not self._instance.address:
+        if self._finds_address and (not self.address or is_gone(self.address)):
             self._instance.address = await find_own_address(self.runtime, connection, metadata)
 
     async def wait_ready(self, follower: Follower[Any]) -> None:
@@ -130,6 +133,10 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
             other = json.loads((await self.caller.read(ASYNC, _GET, request)).kv.value)
             same = (other["address"], other["port"]) == (own.address, own.port)
             self._stands_by = same and self.state != "registered"
+            if self._stands_by and not own.health and self.state != "ended":
+                # Without a health, the instance would keep the last report of the worker that has it now.
+                self._found = wire.PASSING, ""
+                self._send_health()
             self.signal.notify()
             if not same and not self._warned:
                 self._warned = True

@@ -74,12 +74,14 @@ def _judge(call: Job[object]) -> tuple[Health, str, str]:
     if (error := call.exception()) is not None:
         return "critical", f"the health function has raised {type(error).__name__}", f": {error}"
     result = call.result()
+    if result is None or result is True or (isinstance(result, str) and result == "passing"):
+        return "passing", "", ""
     if result is False:
         return "critical", "the health function has returned False", ""
     for health in ("warning", "critical"):
         if isinstance(result, str) and result == health:
             return health, f"the health function has returned {health}", ""
-    return "passing", "", ""
+    return "critical", "the health function has returned an unknown result", f" of the type {type(result).__name__}"
 
 
 class HealthFunction:

@@ -219,6 +219,8 @@ class Resource:
         self.error: QuorateError | None = None
         # The functions that move the callbacks to the resource that replaces this one in the child of a fork.
         self.movers: list[Callable[[Resource], None]] = []
+        # The program has got the plain text of a sealed value, so an error of a callback may quote it.
+        self.has_opened = False
         runtime.resources[self] = None
 
     @property

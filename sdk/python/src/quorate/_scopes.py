@@ -44,12 +44,12 @@ class Scope:
         self.awaits: list[object] = []
         _ENTERED.set(tuple(map(weakref.ref, [*_entered(), self])))
         hold.claims.scopes.add(self)
-        self._leave_span = hold.claim.trace.enter()
+        self.leave_span = hold.claim.trace.enter()
 
     def end(self) -> None:
         self.owner = None
         self.hold.claims.scopes.discard(self)
-        self._leave_span()
+        self.leave_span()
 
     def runs_at_exit(self) -> bool:
         owner = self.owner

@@ -7,11 +7,12 @@ from __future__ import annotations
 
 import base64
 import codecs
+import contextlib
 import importlib
 import json
 import re
-from collections.abc import Mapping
-from dataclasses import astuple
+from collections.abc import Iterator, Mapping
+from dataclasses import astuple, dataclass
 from pathlib import Path
 from typing import Any, NewType
 
@@ -30,6 +31,10 @@ _DAMAGED = "has a sealed text that is damaged or incomplete; seal the value agai
 
 class Unopened(Exception):
     """A bound value does not open. This is no `ValueError`, so that the decoder tries no other reading of it."""
+
+    def __init__(self, fault: str, failure: FailedOpening | None = None) -> None:
+        super().__init__(fault)
+        self.failure = failure
 
 
 def _has_mark(source: object) -> bool:
@@ -98,6 +103,35 @@ def _decrypt(text: str, file: Path | None) -> bytes:
     raise Unopened(fault)
 
 
+@dataclass(frozen=True, repr=False)
+class FailedOpening:
+    """A sealed text that a later content of the identity file may open."""
+
+    text: str
+    file: Path
+    fault: str
+
+    def has_new_outcome(self) -> bool:
+        try:
+            _decrypt(self.text, self.file)
+        except Unopened as fault:
+            return str(fault) != self.fault
+        return True
+
+
+def _names_in(value: object) -> Iterator[str]:
+    """Yields the names in a JSON document, and in the documents that its strings hold."""
+    if isinstance(value, str | bytes):
+        with contextlib.suppress(ValueError, RecursionError):
+            yield from _names_in(json.loads(value))
+    elif isinstance(value, dict):
+        yield from value
+        yield from _names_in(list(value.values()))
+    elif isinstance(value, list):
+        for each in value:
+            yield from _names_in(each)
+
+
 class Opener:
     """Opens the values of one reading of a tree."""
 
@@ -107,6 +141,10 @@ class Opener:
         # The plain values by their sealed texts, and the keys that had them.
         self.opened: dict[str, bytes] = {}
         self.keys: set[str] = set()
+        self.failure: FailedOpening | None = None
+
+    def opened_names(self) -> set[str]:
+        return set(_names_in(list(self.opened.values())))
 
     def open(self, key: str, source: Any) -> Any:
         """Returns the plain bytes of a sealed text, and any other source as it is."""
@@ -116,6 +154,7 @@ class Opener:
             try:
                 self.opened[text] = self._known[text] if text in self._known else _decrypt(text, self._file)
             except Unopened as fault:
+                self.failure = FailedOpening(text, self._file, str(fault)) if self._file else None
                 raise Unopened(f"{key} {fault}") from None
         self.keys.add(key)
         return self.opened[text]

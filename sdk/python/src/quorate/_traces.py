@@ -14,6 +14,8 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 _NOTHING = contextlib.nullcontext()
+# The key of the innermost `_Block` in OpenTelemetry's context.
+_BLOCK_KEY = "quorate.block"
 
 
 def _loaded(name: str) -> Any:
@@ -36,9 +38,40 @@ def traceparent() -> tuple[tuple[str, str], ...]:
     return _header_of(_current_span())
 
 
-def _make_current(span: Any) -> None:
+def _make_current(span: Any, block: _Block | None) -> None:
+    context, with_span = _loaded("opentelemetry.context"), _loaded("opentelemetry.trace").set_span_in_context(span)
     # `detach` would log an error if a framework leaves a block in another context than the one that has entered it.
-    _loaded("opentelemetry.context").attach(_loaded("opentelemetry.trace").set_span_in_context(span))
+    context.attach(context.set_value(_BLOCK_KEY, block, with_span))
+
+
+def _current_block() -> _Block | None:
+    block = _loaded("opentelemetry.context").get_value(_BLOCK_KEY)
+    return block if block and block.hold is _current_span() else None
+
+
+class _Block:
+    """The time in which a hold is the current span. Blocks may end in any order."""
+
+    def __init__(self, hold: Any) -> None:
+        self.hold, self._has_ended = hold, False
+        # The span that returns afterwards, and its block if that span is a hold.
+        self._before, self._outer = _current_span(), _current_block()
+        self._unlink_ended()
+        _make_current(hold, self)
+
+    def _unlink_ended(self) -> None:
+        block = self
+        while outer := block._outer:
+            if outer._has_ended:
+                block._before, block._outer = outer._before, outer._outer
+            else:
+                block = outer
+
+    def leave(self) -> None:
+        self._has_ended = True
+        if (innermost := _current_block()) and innermost._has_ended:
+            innermost._unlink_ended()
+            _make_current(innermost._before, innermost._outer)
 
 
 def leave_trace() -> None:
@@ -107,11 +140,7 @@ class ClaimTrace:
 
     def enter(self) -> Callable[[], None]:
         """Makes the hold the current span. Returns the function that undoes this."""
-        if not (hold := self._hold):
-            return lambda: None
-        before = _current_span()
-        _make_current(hold)
-        return lambda: _make_current(before) if _current_span() is hold else None
+        return _Block(self._hold).leave if self._hold else lambda: None
 
     def ending(self, *, lost: bool) -> Callable[[], None] | None:
         """Returns the function that ends the span of the hold, to the first caller only."""

@@ -15,13 +15,16 @@ from pydantic_settings import BaseSettings, PydanticBaseSettingsSource, Settings
 
 import quorate
 from quorate._decode import fault_of, for_pydantic, mismatch_of, without_sealed_names
+from quorate._io import post
 from quorate._nodes import nest
 from quorate._sealed import Opener, Unopened, is_sealed
 
 __all__ = ["QuorateSettings", "QuorateSettingsSource"]
 
-# The path and the opener of each source that the running constructor has called.
-_READINGS: ContextVar[list[tuple[str, Opener]]] = ContextVar("quorate_readings")
+# The path, the opener and the tree of one call of a source.
+_Reading = tuple[str, Opener, quorate.Tree]
+# The calls that the running constructor has made.
+_READINGS: ContextVar[list[_Reading]] = ContextVar("quorate_readings")
 
 
 class QuorateSettings(BaseSettings):
@@ -32,12 +35,12 @@ class QuorateSettings(BaseSettings):
     """
 
     def __init__(self, /, *arguments: Any, **values: Any) -> None:
-        readings: list[tuple[str, Opener]] = []
+        readings: list[_Reading] = []
         token = _READINGS.set(readings)
         try:
             super().__init__(*arguments, **values)
         except Exception as error:
-            opened = [(path, opener) for path, opener in readings if opener.keys]
+            opened = [(path, opener, tree) for path, opener, tree in readings if opener.keys]
             if not opened or isinstance(error, quorate.InvalidConfig):
                 raise
             replacement = _without_values(error, type(self), opened)
@@ -49,11 +52,13 @@ class QuorateSettings(BaseSettings):
         raise replacement
 
 
-def _without_values(error: Exception, kind: type, opened: list[tuple[str, Opener]]) -> quorate.InvalidConfig:
-    for path, opener in opened:
+def _without_values(error: Exception, kind: type, opened: list[_Reading]) -> quorate.InvalidConfig:
+    for path, opener, tree in opened:
         fault = fault_of(mismatch_of(error, kind, path) if isinstance(error, ValidationError) else error)
-        if (shown := without_sealed_names(fault, opener)) != fault:
+        if (shown := without_sealed_names(fault, opener, tree)) != fault:
             break
+    for _, opener, tree in opened:
+        shown = without_sealed_names(shown, opener, tree)
     return quorate.InvalidConfig(f"invalid configuration at {path}: {shown}")
 
 
@@ -75,7 +80,7 @@ class QuorateSettingsSource(PydanticBaseSettingsSource):
 
     For a `QuorateSettings`, the source opens sealed values with the identity of the cache's client. It leaves those
     that an earlier source overrides. A value that does not open, or is for another class, raises
-    `quorate.InvalidConfig`.
+    `quorate.InvalidConfig`. When its key reaches the identity file, the cache calls its listeners again.
     """
 
     def __init__(self, settings_cls: type[BaseSettings], cache: quorate.Cache | quorate.aio.Cache) -> None:
@@ -84,18 +89,24 @@ class QuorateSettingsSource(PydanticBaseSettingsSource):
 
     def __call__(self) -> dict[str, Any]:
         """Returns all values, from one revision."""
-        cache = self._cache
+        cache, watcher = self._cache, self._cache._resource
+        version, tree = watcher.version, cache.tree
         if (readings := _READINGS.get(None)) is None:
             opener: Opener = _Refuser(None, {})
         else:
-            opener = Opener(cache._resource.caller.identity_file, {})
-            readings.append((cache.path, opener))
-        root = nest(cache.tree, cache.path, opener)
+            opener = Opener(watcher.caller.identity_file, {})
+            readings.append((cache.path, opener, tree))
+        root = nest(tree, cache.path, opener)
         root.overrides = self.current_state
         try:
             values = for_pydantic(root, self.settings_cls)
         except Unopened as error:
-            raise _without_values(error, self.settings_cls, [(cache.path, opener)]) from None
+            if opener.failure:
+                post(watcher.runtime.loop, watcher.await_key, opener.failure, version)
+            raise _without_values(error, self.settings_cls, [(cache.path, opener, tree)]) from None
+        finally:
+            if opener.keys:
+                watcher.has_opened = True
         if not isinstance(values, dict):
             raise SettingsError(f"the key {self._cache.path} must be a JSON object or a directory")
         return values

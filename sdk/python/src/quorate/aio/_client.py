@@ -339,9 +339,9 @@ class Client(Jobs, Closing):
             zone: The zone, which callers can prefer.
             weight: The share of the load, relative to other instances: 1 to 65 535.
             health: The first health, which `Registration.report` changes. The default is "passing", or "critical" until
-                `checks` have passed. Or a function that the library calls, also once before it registers: False or an
-                exception is critical, a `Health` is itself, and any other result is passing. A plain function has its
-                own thread. In `quorate.aio`, a coroutine runs on the caller's event loop.
+                `checks` have passed. Or a function that the library calls, also once before it registers: None and True
+                are passing, a `Health` is itself, and any other result or an exception is critical. A plain function
+                has its own thread. In `quorate.aio`, a coroutine runs on the caller's event loop.
             health_interval: The pause between two calls of that function.
             health_timeout: A call that takes longer makes the instance critical. A coroutine is then cancelled.
             checks: The checks that the members run. A TTL check cannot be combined with a health function.

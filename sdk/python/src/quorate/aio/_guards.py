@@ -12,7 +12,7 @@ from quorate._connection import M, Method
 from quorate._errors import InvalidArgument, LockLost, QuorateError, WriteId
 from quorate._holds import Grip
 from quorate._leases import KeptLease, Losable
-from quorate._scopes import Blocks, Scope
+from quorate._scopes import Blocks, Scope, enclosing
 from quorate._types import Data, Duration, to_bytes, to_text
 
 from ._handles import Handle
@@ -124,6 +124,10 @@ class Guard(Held[Grip], Writer):
         hold = self._resource
         was_open = not hold.closed and not hold.inherited
         await super().close()
+        # A `with` block may go on after the release.
+        for scope in enclosing():
+            if scope.hold.closed:
+                scope.leave_span()
         if was_open and (loss := hold.loss()):
             raise loss
 
