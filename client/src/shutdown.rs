@@ -48,9 +48,9 @@ pub(crate) type Ticket = watch::Receiver<()>;
 /// The progress of closing, and the handles that take part.
 #[derive(Default)]
 pub(crate) struct Shutdown {
-    /// No further wait or work begins.
-    pub(crate) closing: SetOnce<()>,
-    /// The holders must stop their work.
+    /// No further instance is registered. All else still works, because the program serves until the drain has passed.
+    pub(crate) leaving: SetOnce<()>,
+    /// The holders must stop their work, and no further wait or work begins.
     pub(crate) signalled: SetOnce<()>,
     closed: SetOnce<()>,
     is_late: AtomicBool,
@@ -93,16 +93,16 @@ impl Shutdown {
     }
 
     pub(crate) fn is_closing(&self) -> bool {
-        self.closing.initialized()
+        self.signalled.initialized()
     }
 
     pub(crate) fn is_closed(&self) -> bool {
         self.closed.initialized()
     }
 
-    /// Runs `future` until closing begins.
+    /// Runs `future` until the holders are signalled.
     pub(crate) async fn while_open<T>(&self, future: impl Future<Output = T>) -> Result<T> {
-        unless(&self.closing, future).await
+        unless(&self.signalled, future).await
     }
 
     /// Runs `future` until closing has ended.
@@ -131,14 +131,18 @@ impl Shutdown {
         join_all(actions.into_iter().map(|(_, action)| action()))
     }
 
-    /// Waits for calls to the cluster, and for those that dropped guards have started.
-    async fn finish(&self, calls: impl Future) {
+    async fn in_time(&self, calls: impl Future) {
         let limit = if self.is_late.load(Ordering::Relaxed) { LATE_STEP_WITHIN } else { STEP_WITHIN };
+        self.is_late.store(timeout(limit, calls).await.is_err(), Ordering::Relaxed);
+    }
+
+    /// Waits for calls to the cluster, and for those that dropped guards and ended waits have started.
+    async fn finish(&self, calls: impl Future) {
         let all = async {
             calls.await;
             self.cleanups.closed().await;
         };
-        self.is_late.store(timeout(limit, all).await.is_err(), Ordering::Relaxed);
+        self.in_time(all).await;
     }
 }
 
@@ -154,9 +158,9 @@ impl Client {
     /// Closes this client and all its clones. Call it before `main` returns: an ending runtime cancels the releases of
     /// dropped guards, and other programs must then wait for each time to live.
     ///
-    /// 1. Waits for locks end, no further job starts, and instances are deregistered. The longest
-    ///    [`drain`](crate::Register::drain) passes.
-    /// 2. Guards report [`Lost::Closed`](crate::Lost::Closed). Their locks are still held, so fenced writes still work.
+    /// 1. Instances are deregistered, and the longest [`drain`](crate::Register::drain) passes. Locks still work meanwhile.
+    /// 2. Waits for locks end, and no further job starts. Guards report [`Lost::Closed`](crate::Lost::Closed). Their locks are
+    ///    still held, so fenced writes still work.
     /// 3. The work of [`Lock::with`](crate::Lock::with), of jobs and of leaders is dropped, unless it is cooperative. The
     ///    client waits for its end, at most for [`shutdown_wait`](crate::ClientBuilder::shutdown_wait).
     /// 4. Locks are released and leases revoked. A lock whose work still runs ends by its time to live instead.
@@ -171,7 +175,7 @@ impl Client {
     pub async fn close(&self) {
         let state = self.state();
         claim::stop_awaiting_caller(self);
-        if state.shutdown.closing.set(()).is_ok() {
+        if state.shutdown.leaving.set(()).is_ok() {
             tasks::spawn_detached(&state.runtime, Task::Close, self.clone().close_in_order());
         }
         // After the end of the runtime, no task is left to finish the steps.
@@ -180,7 +184,7 @@ impl Client {
 
     async fn close_in_order(self) {
         let shutdown = &self.state().shutdown;
-        shutdown.finish(shutdown.start(Step::Deregister)).await;
+        shutdown.in_time(shutdown.start(Step::Deregister)).await;
         shutdown.start(Step::Drain).await;
         let _ = shutdown.signalled.set(());
         // The next step finds each work that still runs.

@@ -76,6 +76,21 @@ impl Network {
         self.host(number)
     }
 
+    /// Replaces the address of member `i`, as a new lease of DHCP does.
+    pub fn renumber(&self, i: usize, number: usize) -> Ipv4Addr {
+        let namespace = &self.namespaces[i];
+        ip(&format!("-n {namespace} -4 addr flush dev eth0")).expect("remove an address");
+        ip(&format!("-n {namespace} addr add {}/24 dev eth0", self.host(number))).expect("add an address");
+        self.host(number)
+    }
+
+    /// Gives member `i` an interface whose address no other host reaches, as Docker does.
+    pub fn add_private_bridge(&self, i: usize) {
+        for step in ["link add docker0 type bridge", "addr add 172.17.0.1/16 dev docker0", "link set docker0 up"] {
+            ip(&format!("-n {} {step}", self.namespaces[i])).expect("add a bridge");
+        }
+    }
+
     /// The namespace of member `i`.
     pub fn namespace(&self, i: usize) -> String {
         self.namespaces[i].clone()

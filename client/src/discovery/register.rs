@@ -11,6 +11,7 @@ use std::time::Duration;
 use quorate_proto::{Revision, v1};
 use tokio::sync::{mpsc, oneshot, watch};
 
+use super::check::CheckKind;
 use super::instance::{Health, Instance};
 use crate::call::CallOptions;
 use crate::client::Client;
@@ -149,7 +150,8 @@ impl Register {
     }
 
     /// Lets the instance follow the program's health. The client calls the function before it registers the instance, and
-    /// then regularly. An error, a panic and a call that takes too long make the instance critical.
+    /// then regularly. An error, a panic and a call that takes too long make the instance critical. The instance has the worse
+    /// of the last result and the last [report](Registration::report). It cannot also have a TTL check.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client, instance: quorate::Instance) -> quorate::Result<()> {
@@ -189,7 +191,9 @@ impl Register {
     }
 
     async fn run(self) -> Result<Registration> {
-        let first_call = if self.health.function.is_some() { self.health.timeout } else { Duration::ZERO };
+        let has_function = self.health.function.is_some();
+        refuse_ttl_checks(&self.instance, has_function)?;
+        let first_call = if has_function { self.health.timeout } else { Duration::ZERO };
         let default = (self.client.state().config.deadline + first_call).saturating_add(self.ttl);
         let (within, drain) =
             (self.deadline.unwrap_or(default), if self.permanent { Duration::ZERO } else { self.drain });
@@ -204,13 +208,22 @@ impl Register {
             [shutdown.on(Step::Deregister, move || ending), shutdown.on(Step::Drain, move || draining)]
         });
         client.state().check_usable()?;
-        if client.state().shutdown.is_closing() {
+        if client.state().shutdown.leaving.initialized() {
             return Err(Error::Closed);
         }
         let task = RegistrationTask::new(self, queue, first);
         let task = Some(tasks::spawn_until_closed(client.state(), Task::Registration, task.run()));
-        let mut registration =
-            Registration { client, commands, status, permanent, drain, task, released: false, _at_close: at_close };
+        let mut registration = Registration {
+            client,
+            commands,
+            status,
+            permanent,
+            has_function,
+            drain,
+            task,
+            released: false,
+            _at_close: at_close,
+        };
         if background {
             return Ok(registration);
         }
@@ -263,6 +276,7 @@ pub struct Registration {
     commands: mpsc::Sender<Command>,
     status: watch::Receiver<RegistrationStatus>,
     permanent: bool,
+    has_function: bool,
     drain: Duration,
     task: Option<TaskGuard>,
     released: bool,
@@ -312,10 +326,14 @@ impl Registration {
             let what = format!("this registration is of {service}/{id}; register {} separately", instance.id);
             return Err(Error::invalid(what));
         }
+        refuse_ttl_checks(&instance, self.has_function)?;
+        self.confirmed(|done| Command::Update(Box::new(instance), done)).await
+    }
+
+    async fn confirmed(&self, command: impl FnOnce(oneshot::Sender<Result<()>>) -> Command) -> Result<()> {
         let (done, outcome) = oneshot::channel();
-        let update = Command::Update(Box::new(instance), done);
         let confirmed = async {
-            self.commands.send(update).await.map_err(|_| Error::Closed)?;
+            self.commands.send(command(done)).await.map_err(|_| Error::Closed)?;
             outcome.await.map_err(|_| Error::Closed)?
         };
         let after = self.client.state().config.deadline;
@@ -330,6 +348,11 @@ impl Registration {
     pub async fn report(&self, health: Health, note: impl Into<String>) -> Result<Health> {
         let (service, id) = self.own_names()?;
         let note = note.into();
+        if self.has_function {
+            // Only the task knows the function's last result.
+            self.confirmed(|done| Command::Report(health, note, done)).await?;
+            return Ok(self.status.borrow().instance.health);
+        }
         let counts = self.client.report_health(service, id, health, note.clone()).await?;
         // The task repeats the report when it must register the instance again.
         self.commands.send(Command::Reported(health, note)).await.map_err(|_| Error::Closed)?;
@@ -343,7 +366,8 @@ impl Registration {
     }
 
     /// Removes the instance, or passes it on to a registration that stands by. It then waits for the
-    /// [drain](Register::drain), and returns whether the instance was still registered. If this future is dropped, the removal continues in the background.
+    /// [drain](Register::drain), and returns whether the instance was still registered. If this future is dropped, the
+    /// removal continues in the background.
     pub async fn deregister(mut self) -> Result<bool> {
         let leftover = stop(&self.commands).await;
         self.permanent = false;
@@ -402,6 +426,16 @@ impl std::fmt::Debug for Registration {
         shown.field("service", &status.instance.service).field("id", &status.instance.id);
         shown.field("state", &status.state).finish_non_exhaustive()
     }
+}
+
+fn refuse_ttl_checks(instance: &Instance, has_function: bool) -> Result<()> {
+    if has_function && instance.checks.iter().any(|check| matches!(check.kind, CheckKind::Ttl(_))) {
+        return Err(Error::invalid(
+            "a health function and a TTL check cannot be combined; remove the TTL check, because the lease and the \
+             function's timeout already notice a hung program",
+        ));
+    }
+    Ok(())
 }
 
 /// An instance that was never stored has no callers.

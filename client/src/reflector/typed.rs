@@ -10,11 +10,13 @@ use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_proto::Revision;
 use serde::de::DeserializeOwned;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{broadcast, watch};
+use tokio::time::MissedTickBehavior;
 
 use super::follow::Subtree;
 use super::mirror::Published;
@@ -240,6 +242,9 @@ pub struct InvalidConfig {
     pub message: String,
 }
 
+/// The pause between attempts to open a sealed value, whose key may reach the identity file later.
+const REOPEN_EVERY: Duration = Duration::from_secs(2);
+
 struct ConfigurationTask<T> {
     parser: Parser,
     latest: Tree,
@@ -259,7 +264,10 @@ impl<T: DeserializeOwned> ConfigurationTask<T> {
     /// Parses each revision, so that an invalid change does not hide a valid one just before it.
     async fn run(mut self, reflector: Reflector, mut changes: broadcast::Receiver<Published>) {
         let (mut offered, mut refusals) = (self.reader.candidate(), self.reader.refusals.subscribe());
+        let mut reopen = tokio::time::interval(REOPEN_EVERY);
+        reopen.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
+            let may_open_later = self.faults.borrow().is_some() && self.latest.iter().any(sealed::is_within);
             let received = tokio::select! {
                 biased;
                 Ok(()) = refusals.changed() => {
@@ -271,6 +279,12 @@ impl<T: DeserializeOwned> ConfigurationTask<T> {
                     self.candidate.clone_from(&offered.borrow_and_update());
                     if let Some(error) = self.publish() {
                         tracing::warn!("refused candidate: {error}; the last valid value stays");
+                    }
+                    continue;
+                }
+                _ = reopen.tick(), if may_open_later => {
+                    if let Ok(value) = self.parser.parse(&self.latest) {
+                        self.accept(value);
                     }
                     continue;
                 }
@@ -300,18 +314,10 @@ impl<T: DeserializeOwned> ConfigurationTask<T> {
             let fault = self.faults.borrow().as_ref().map(|invalid| invalid.message.clone());
             return self.reader.report(self.latest.revision, fault.as_deref());
         }
-        let (revision, keys) = (self.latest.revision, different_keys(&self.valid, &self.latest));
         match self.parser.parse(&self.latest) {
-            Ok(value) => {
-                self.faults.send_if_modified(|fault| fault.take().is_some());
-                if !keys.is_empty() || is_foreign {
-                    (self.valid, self.value) = (self.latest.clone(), Arc::new(value));
-                    self.store();
-                }
-                self.publish();
-                self.reader.report(revision, None);
-            }
+            Ok(value) => self.accept(value),
             Err(error) => {
+                let (revision, keys) = (self.latest.revision, different_keys(&self.valid, &self.latest));
                 if is_new_cluster && is_foreign {
                     tracing::warn!("the configuration {} is stale: {OTHER_CLUSTER}", self.parser.path);
                 }
@@ -321,6 +327,17 @@ impl<T: DeserializeOwned> ConfigurationTask<T> {
                 self.reader.report(revision, Some(&error.to_string()));
             }
         }
+    }
+
+    /// Makes the latest tree the valid one.
+    fn accept(&mut self, value: T) {
+        self.faults.send_if_modified(|fault| fault.take().is_some());
+        if self.latest.cluster_id != self.valid.cluster_id || !different_keys(&self.valid, &self.latest).is_empty() {
+            (self.valid, self.value) = (self.latest.clone(), Arc::new(value));
+            self.store();
+        }
+        self.publish();
+        self.reader.report(self.latest.revision, None);
     }
 
     /// Gives the program the candidate if that is valid, and else the last valid value. Returns the fault of the candidate.

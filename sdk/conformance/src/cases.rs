@@ -124,6 +124,7 @@ pub static CASES: &[Case] = &[
 pub static JOINT: &[Case] = &[
     case!("addresses-plain", "4, 5", addresses::plain),
     case!("addresses-tls", "4, 5", addresses::tls),
+    case!("addresses-own", "29", addresses::own),
     case!("counter", "1, 8, 9, 12", counter::counter),
     case!("kubernetes", "6, 14", jwt::kubernetes::kubernetes),
     case!("vault", "6, 14", jwt::vault::vault),

@@ -22,7 +22,7 @@ pub(super) struct Backend<S> {
     pub(super) transport: S,
     pub(super) stats: Mutex<InstanceStats>,
     policy: Arc<BalancePolicy>,
-    /// `SERVICE/ID` and the address, for the log.
+    /// `SERVICE/ID` and the address, for the log. A fixed transport has neither.
     name: String,
     authority: String,
 }
@@ -36,7 +36,7 @@ pub(super) struct InstanceStats {
 impl<S> Backend<S> {
     pub(super) fn new(transport: S, instance: &Instance, policy: Arc<BalancePolicy>, now: Instant) -> Self {
         let stats = InstanceStats { breaker: Breaker::new(now), load: Load::default(), record: Record::default() };
-        let name = format!("{}/{}", instance.service, instance.id);
+        let name = if instance.id.is_empty() { String::new() } else { format!("{}/{}", instance.service, instance.id) };
         Self { transport, stats: Mutex::new(stats), policy, name, authority: instance.authority() }
     }
 
@@ -46,6 +46,8 @@ impl<S> Backend<S> {
         let was_closed = stats.breaker.is_closed();
         change(&mut stats);
         match (was_closed, stats.breaker.is_closed()) {
+            (true, false) if self.name.is_empty() => tracing::warn!("stopped calling a fixed transport: {cause}"),
+            (false, true) if self.name.is_empty() => tracing::warn!("calling a fixed transport again"),
             (true, false) => {
                 tracing::warn!("stopped calling the instance {} at {}: {cause}", self.name, self.authority);
             }

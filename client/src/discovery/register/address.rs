@@ -22,6 +22,11 @@ pub(super) fn is_missing(address: &str) -> bool {
         || address.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.to_canonical().is_unspecified())
 }
 
+/// Whether the host has lost an address, as after a new lease of DHCP.
+pub(super) fn is_gone(address: IpAddr) -> bool {
+    UdpSocket::bind((address, 0)).is_err_and(|error| error.kind() == std::io::ErrorKind::AddrNotAvailable)
+}
+
 pub(super) async fn find(client: &Client, within: Duration) -> Result<IpAddr> {
     let status = client.run(v1::StatusRequest {}, CallOptions { deadline: Some(within), write_id: None }).await?;
     let endpoint = client.state().endpoints.pick();

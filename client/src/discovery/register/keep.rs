@@ -11,6 +11,7 @@
 //! - The results of a health function travel in the stream. So they are repeated, and never reach another's instance.
 
 use std::collections::VecDeque;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,6 +44,9 @@ const QUEUE: usize = 8;
 
 pub(super) enum Command {
     Update(Box<Instance>, oneshot::Sender<Result<()>>),
+    /// A report that the stream must carry.
+    Report(Health, String, oneshot::Sender<Result<()>>),
+    /// A report that a member has stored already.
     Reported(Health, String),
     Stop(oneshot::Sender<Leftover>),
 }
@@ -62,10 +66,13 @@ pub(super) struct RegistrationTask {
     /// The last accepted instance, which is restored if the current one is refused.
     before: Option<Instance>,
     /// It replaces a missing address of `instance`.
-    own_address: Option<String>,
+    own_address: Option<IpAddr>,
     health: HealthFunction,
-    /// The last result of the health function. It replaces the health of `instance`.
+    /// The last result of the health function. It replaces the health of `instance`, unless that is as bad.
     report: Option<Report>,
+    /// A member trusts a stated health until the checks have failed. So a result that has always passed is left out, unless it
+    /// must replace the health of an earlier registration.
+    states_result: bool,
     ttl: Duration,
     permanent: bool,
     lease_id: i64,
@@ -100,6 +107,7 @@ impl RegistrationTask {
             own_address: None,
             health,
             report: None,
+            states_result: false,
             ttl,
             permanent,
             lease_id: if permanent { 0 } else { rand::random_range(1..=i64::MAX) },
@@ -133,6 +141,9 @@ impl RegistrationTask {
                         return;
                     }
                     Some(Command::Update(instance, done)) => self.update(*instance, done),
+                    Some(Command::Report(health, health_note, done)) => {
+                        self.update(Instance { health, health_note, ..self.instance.clone() }, done);
+                    }
                     Some(Command::Reported(health, note)) => {
                         (self.instance.health, self.instance.health_note) = (health, note);
                     }
@@ -143,6 +154,7 @@ impl RegistrationTask {
                     Err(error) => self.failed(error),
                 },
                 Some(report) = reports.next() => {
+                    self.states_result |= report.health != Health::Passing || self.instance.checks.is_empty();
                     self.report = Some(report);
                     self.send_instance();
                 }
@@ -177,6 +189,7 @@ impl RegistrationTask {
 
     /// Opens the stream, sends a heartbeat, or gives up a stream whose answer is late.
     async fn due(&mut self) {
+        self.own_address.take_if(|own| !self.stream.is_open() && address::is_gone(*own));
         if !self.stream.is_open() && self.lacks_address() {
             self.find_address().await;
         } else if !self.stream.is_open() {
@@ -196,7 +209,7 @@ impl RegistrationTask {
         match address::find(&self.client, self.patience()).await {
             Ok(found) => {
                 self.status.send_modify(|status| status.instance.address = found.to_string());
-                self.own_address = Some(found.to_string());
+                self.own_address = Some(found);
             }
             Err(error) => self.failed(error),
         }
@@ -225,10 +238,11 @@ impl RegistrationTask {
 
     fn register_message(&self) -> v1::register_request::Message {
         let mut instance = self.instance.wire();
-        if let Some(own) = self.own_address.as_ref().filter(|_| address::is_missing(&instance.address)) {
-            instance.address.clone_from(own);
+        if let Some(own) = self.own_address.filter(|_| address::is_missing(&instance.address)) {
+            instance.address = own.to_string();
         }
-        if let Some(Report { health, note }) = &self.report {
+        let stated = self.report.as_ref().filter(|it| self.states_result && it.health > self.instance.health);
+        if let Some(Report { health, note }) = stated {
             (instance.health, instance.health_note) = (health.wire(), note.clone());
         }
         v1::register_request::Message::Register(v1::RegisterInstance {
@@ -253,7 +267,10 @@ impl RegistrationTask {
         self.unanswered.push_back(self.sent);
     }
 
-    fn update(&mut self, instance: Instance, done: oneshot::Sender<Result<()>>) {
+    fn update(&mut self, mut instance: Instance, done: oneshot::Sender<Result<()>>) {
+        if instance.health == Health::Unspecified {
+            (instance.health, instance.health_note) = (self.instance.health, self.instance.health_note.clone());
+        }
         let before = std::mem::replace(&mut self.instance, instance);
         // If an update overtakes another, the last accepted instance stays in `before`.
         self.before.get_or_insert(before);
@@ -326,6 +343,7 @@ impl RegistrationTask {
         let mut pause = self.stream.failed(&self.client.state().endpoints, &error);
         let is_taken = error.reason() == Some(Reason::InstanceExists);
         self.may_own_id &= !is_taken;
+        self.states_result |= is_taken;
         if is_taken && self.confirmed.is_none() {
             self.wait_for_id(&error);
         } else if error.reason() == Some(Reason::LeaseNotFound) {

@@ -52,6 +52,10 @@ pub(super) fn alone(value: &str) -> Option<&str> {
     (text.starts_with(MARK) && !text.contains(char::is_whitespace)).then_some(text)
 }
 
+pub(super) fn is_within(kv: &crate::KeyValue) -> bool {
+    str::from_utf8(&kv.value).is_ok_and(|value| value.contains(MARK))
+}
+
 /// Refuses a value that has a sealed text inside, because the program would take that text for the secret.
 pub(super) fn refuse_inner(value: &str) -> Result<&str, Fault> {
     let advice = "a part of the value is sealed; seal the whole value, or give the field the type SealedText";

@@ -24,7 +24,7 @@ use super::endpoints::SILENCE_NOTICED_WITHIN;
 use crate::check::{Outcome, PATIENCE, ensure, eventually};
 use crate::driver::{Adapter, Program};
 use crate::names::{FORMS, Form, NAMES, Names};
-use crate::scene::{Scene, started};
+use crate::scene::{SHORT_TTL_MS, Scene, started};
 
 const LOCK_TTL: Duration = Duration::from_secs(10);
 const WATCHED: &str = "/watched";
@@ -192,6 +192,36 @@ pub async fn plain(scene: &mut Scene) -> Outcome {
 
 pub async fn tls(scene: &mut Scene) -> Outcome {
     addresses(scene, true).await
+}
+
+/// Each adapter has a host of its own, and registers without an address.
+pub async fn own(scene: &mut Scene) -> Outcome {
+    let network = Network::new(1 + scene.programs.len());
+    let mut cluster = Cluster::prepare(1, &[]);
+    cluster.move_into(&network);
+    let cluster = started(cluster).await?;
+    scene.store = cluster.client().await;
+    for (host, program) in (1..).zip(&scene.programs) {
+        network.add_private_bridge(host);
+        let launcher = vec!["ip".to_owned(), "netns".to_owned(), "exec".to_owned(), network.namespace(host)];
+        let (program, id) = (Program { launcher, ..program.clone() }, format!("host-{host}"));
+        let adapter =
+            scene.connect_program(&program, &[("QUORATE_ENDPOINTS", &cluster.places[0].client)], None).await?;
+        let fields = json!({"service": scene.service, "instance": id, "port": 8080, "ttl_ms": SHORT_TTL_MS});
+        let registration = adapter.open("register", fields).await?;
+        let until_at = async |address: String| {
+            let is_listed = async || {
+                let all = scene.store.service(&scene.service).resolve().await?.instances;
+                Ok(all.iter().any(|instance| instance.id == id && instance.address == address))
+            };
+            eventually(&format!("the instance of {} has the address {address}", program.name), is_listed).await
+        };
+        until_at(network.address(host)).await?;
+        until_at(network.renumber(host, 100 + host).to_string()).await?;
+        adapter.close(registration).await?;
+        adapter.finish().await?;
+    }
+    Ok(())
 }
 
 async fn addresses(scene: &mut Scene, is_secure: bool) -> Outcome {

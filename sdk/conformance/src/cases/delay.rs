@@ -121,7 +121,7 @@ async fn take_locks(scene: &Scene, adapter: &Adapter) -> Outcome<Vec<Holder>> {
         scene.until_contenders(&cut.name(scene), 3).await?;
     }
     sleep(LONG_WAIT).await;
-    try_join_all(rivals.into_iter().map(async |rival| rival.release().await)).await?;
+    try_join_all(rivals.into_iter().map(quorate::LockGuard::release)).await?;
     calls.extend(at_once.iter().map(ask));
     try_join_all(calls.into_iter().map(async |(cut, call)| {
         let granted = adapter.success(call).await?;

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::discovery::instance;
 use crate::backend::{Backend, Reply};
-use crate::check::{Outcome, ensure, eventually, same};
+use crate::check::{Outcome, ensure, eventually, names, same};
 use crate::driver::Adapter;
 use crate::proxy::ALL_PORTS;
 use crate::scene::{LONG_TTL_MS, Scene};
@@ -59,6 +59,7 @@ pub async fn health(scene: &mut Scene) -> Outcome {
     scene.proxy.heal();
     until_health(scene, "a", Health::Warning).await?;
 
+    the_worse_counts(scene, &adapter).await?;
     standby(scene, &adapter).await?;
     checks(scene, &adapter).await?;
     own_address(scene, &adapter).await?;
@@ -66,6 +67,30 @@ pub async fn health(scene: &mut Scene) -> Outcome {
     until_health(scene, "a", Health::Critical).await?;
     adapter.close(registration).await?;
     adapter.finish().await
+}
+
+async fn the_worse_counts(scene: &Scene, adapter: &Adapter) -> Outcome {
+    let mut fields = with_function(scene, "both", "critical");
+    let handle = adapter.open("register", fields.clone()).await?;
+    let call = async |op: &str, health: &str| adapter.call(op, json!({"handle": handle, "health": health})).await;
+    call("report", "warning").await?;
+    let now = stored(scene, "both").await?;
+    ensure!(now.health == Health::Critical, "expected the function's result to outweigh the report, but got {now:?}");
+    call("set_health", "passing").await?;
+    until_health(scene, "both", Health::Warning).await?;
+
+    scene.proxy.take_down(&ALL_PORTS).await?;
+    adapter.later_event(handle, json!({"state": "interrupted"})).await?;
+    scene.proxy.heal();
+    adapter.later_event(handle, json!({"state": "registered"})).await?;
+    let now = stored(scene, "both").await?;
+    ensure!(now.health == Health::Warning, "expected the report to outlast a new stream, but got {now:?}");
+    call("report", "passing").await?;
+    until_health(scene, "both", Health::Passing).await?;
+    adapter.close(handle).await?;
+
+    fields["checks"] = json!([{"ttl_ms": LONG_TTL_MS}]);
+    names(&adapter.fails("register", fields, json!({"kind": "fix_request"})).await?, "TTL check")
 }
 
 /// A worker that stands by does not change the instance of another one, but takes over with its own health.
@@ -95,6 +120,14 @@ async fn checks(scene: &Scene, adapter: &Adapter) -> Outcome {
     ensure!(are_as_named, "expected the two checks of the registration, but got {checks:?}");
     backend.reply(Reply::Status(503));
     until_health(scene, "checked", Health::Critical).await?;
+    adapter.close(registration).await?;
+
+    let mut fields = with_function(scene, "unproven", "passing");
+    fields["checks"] =
+        json!([{"http": format!("http://{}/health", backend.address), "interval_ms": 60_000, "failures": 3}]);
+    let registration = adapter.open("register", fields).await?;
+    let now = stored(scene, "unproven").await?;
+    ensure!(now.health == Health::Critical, "expected the function not to vouch for a check, but got {now:?}");
     adapter.close(registration).await
 }
 
@@ -135,6 +168,8 @@ pub async fn drain(scene: &mut Scene) -> Outcome {
         ensure!(waited >= DRAIN, "expected `{op}` to wait {DRAIN:?} after the removal, but it took {waited:?}");
     }
 
+    serves_meanwhile(scene, draining("busy", 4 * DRAIN.as_millis())).await?;
+
     // An instance that no caller has seen needs no drain.
     crate::scene::connect(&adapter, Some(1_000)).await?;
     scene.proxy.take_down(&ALL_PORTS).await?;
@@ -142,5 +177,19 @@ pub async fn drain(scene: &mut Scene) -> Outcome {
     unseen["background"] = true.into();
     adapter.open("register", unseen).await?;
     same("the answer to `disconnect`", &adapter.call("disconnect", json!({})).await?, &json!({"leftovers": []}))?;
+    adapter.finish().await
+}
+
+/// A request that arrives during the drain may need a lock.
+async fn serves_meanwhile(scene: &Scene, instance: Value) -> Outcome {
+    let adapter = scene.connect().await?;
+    adapter.open("register", instance).await?;
+    let closing = adapter.send("disconnect", json!({}));
+    let is_gone = async || Ok(scene.get(&scene.instance_key("busy")).await?.is_none());
+    eventually("the instance is deregistered", is_gone).await?;
+    let guard = adapter.open("lock", json!({"name": scene.key("late"), "ttl_ms": LONG_TTL_MS})).await?;
+    adapter.call("put", json!({"key": scene.key("served"), "value": "01", "guard": guard})).await?;
+    adapter.close(guard).await?;
+    adapter.success(closing).await?;
     adapter.finish().await
 }

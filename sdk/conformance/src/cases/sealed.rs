@@ -59,8 +59,9 @@ pub async fn sealed(scene: &mut Scene) -> Outcome {
     adapter.later_event(config, json!({"event": "invalid", "keys": [format!("{path}/secret")]})).await?;
     has(json!({"secret": SECRET})).await?;
 
-    // A new key in the file needs no restart, and a string of a JSON document opens too.
+    // A new key in the file needs no restart and no further change, and a string of a JSON document opens too.
     std::fs::write(&file, format!("{}{}", own.file, other.file))?;
+    has(json!({"secret": "12-secret-foreign"})).await?;
     set(scene, &path, &[("secret", &seal("12-secret \"new\"", &other)?)]).await?;
     has(json!({"secret": "12-secret \"new\"", "sealed": foreign})).await?;
     scene.put(&path, &json!({"secret": seal("12-secret in JSON", &own)?}).to_string()).await?;

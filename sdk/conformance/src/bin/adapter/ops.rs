@@ -42,10 +42,10 @@ pub struct Adapter {
 
 impl Adapter {
     pub async fn disconnect(&self) {
-        let client = self.client.lock().take();
-        if let Some(client) = client {
+        if let Ok(client) = self.client() {
             client.close().await;
         }
+        self.client.lock().take();
         self.sessions.lock().await.clear();
     }
 

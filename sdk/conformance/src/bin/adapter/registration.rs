@@ -57,10 +57,12 @@ async fn health(mut mode: watch::Receiver<String>) -> Result<Health, &'static st
 }
 
 fn check(Check { target, interval_ms, failures }: Check) -> HealthCheck {
-    let check = match target {
+    let mut check = match target {
         CheckTarget::Http(url) => HealthCheck::http(url),
         CheckTarget::Tcp(address) => HealthCheck::tcp(address),
         CheckTarget::Grpc(address) => HealthCheck::grpc(address),
+        CheckTarget::TtlMs(ttl_ms) => HealthCheck::ttl(Duration::from_millis(ttl_ms)),
     };
-    check.interval(Duration::from_millis(interval_ms)).failures(failures)
+    check.interval = interval_ms.map(Duration::from_millis);
+    failures.into_iter().fold(check, HealthCheck::failures)
 }

@@ -137,16 +137,17 @@ pub struct Register {
 pub struct Check {
     #[serde(flatten)]
     pub target: CheckTarget,
-    pub interval_ms: u64,
-    pub failures: u32,
+    pub interval_ms: Option<u64>,
+    pub failures: Option<u32>,
 }
 
 #[derive(Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[serde(rename_all = "snake_case")]
 pub enum CheckTarget {
     Http(String),
     Tcp(String),
     Grpc(String),
+    TtlMs(u64),
 }
 
 #[derive(Deserialize)]
