@@ -213,7 +213,7 @@ fn settings(args: &ServeArgs, environment: impl Iterator<Item = (OsString, OsStr
             continue;
         }
         let Ok(name) = name.into_string() else { continue };
-        if !name.starts_with("QUORATE_") || is_set_by_kubernetes(&name) || is_set_by_hold(&name) {
+        if !name.starts_with("QUORATE_") || is_set_by_kubernetes(&name) || is_set_by_wrapper(&name) {
             continue;
         }
         let value = value.into_string().map_err(|_| Failure::Usage(format!("the value of {name} is not UTF-8")))?;
@@ -226,9 +226,11 @@ fn settings(args: &ServeArgs, environment: impl Iterator<Item = (OsString, OsStr
     Ok(settings)
 }
 
-/// `quorate lock`, `elect` and `once` set these variables for the command that they run, which may be a member.
-fn is_set_by_hold(name: &str) -> bool {
-    name.starts_with("QUORATE_LOCK_") || name.starts_with("QUORATE_ELECTION_") || name == "QUORATE_JOB_SLOT"
+/// `quorate lock`, `elect`, `once` and `exec` set these variables for the command that they run, which may be a member.
+fn is_set_by_wrapper(name: &str) -> bool {
+    name.starts_with("QUORATE_LOCK_")
+        || name.starts_with("QUORATE_ELECTION_")
+        || matches!(name, "QUORATE_JOB_SLOT" | "QUORATE_OPENED_PATHS")
 }
 
 /// Kubernetes gives every container variables for each service. A service named `quorate` leads to `QUORATE_PORT` and

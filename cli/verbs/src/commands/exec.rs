@@ -69,6 +69,9 @@ Examples:
   quorate exec /config/orders --signal HUP -- ./orders   for a program that reads the keys itself
   quorate exec /config/orders --dry-run                  print the variables";
 
+/// Tells a library in the program that the sealed values of these directories are in variables.
+const OPENED_PATHS_VARIABLE: &str = "QUORATE_OPENED_PATHS";
+
 #[derive(Debug, Args)]
 pub struct ExecArgs {
     /// Directories whose keys become variables
@@ -105,6 +108,7 @@ pub async fn run(args: ExecArgs, connection: &Connection, output: Output) -> Res
     let reading = Reading::new(&client, connection.timeout, !args.once && !args.dry_run);
     let (within, last, warned) = (connection.timeout, Variables::default(), BTreeSet::new());
     let (usable, readers) = (UsableKeys::default(), Vec::new());
+    let opened_paths = opener.has_identity().then(|| (OPENED_PATHS_VARIABLE, args.paths.join("\n")));
     let mut source =
         Source { args: &args, client: client.clone(), opener, within, output, reading, usable, readers, last, warned };
     let mut run = Run { variables: source.read().await?, candidates: Vec::new() };
@@ -127,7 +131,7 @@ pub async fn run(args: ExecArgs, connection: &Connection, output: Output) -> Res
     let mut program = Program::new(args.grace, args.signal)?;
     loop {
         let mut command = Command::new(name);
-        command.envs(connection.environment()).env_remove(IDENTITY_VARIABLE);
+        command.envs(connection.environment()).env_remove(IDENTITY_VARIABLE).envs(opened_paths.clone());
         command.envs(readers.first().filter(|_| on_fault.is_some()).map(|reader| ("QUORATE_READER", reader.name())));
         command.args(arguments).envs(run.variables.iter().map(|(name, kv)| (name, OsStr::from_bytes(&kv.value))));
         run.report();

@@ -9,6 +9,7 @@
 
 use std::collections::BTreeSet;
 use std::convert::identity;
+use std::future::ready;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -67,9 +68,9 @@ pub struct Reading {
     revision: Option<Revision>,
     /// Each item is a change, or the failure of a watch.
     changes: SelectAll<BoxStream<'static, ()>>,
-    /// The keys and directories whose values were read.
+    /// The keys and directories that were read.
     pub paths: BTreeSet<String>,
-    /// They change the results of `key` and `tree`.
+    /// They change the results of `key`, `tree` and `names`.
     pub candidates: Vec<Candidate>,
 }
 
@@ -148,6 +149,7 @@ impl Reading {
 
     /// The names of the keys and directories in a directory.
     pub async fn names(&mut self, directory: &str) -> Result<Vec<String>, Failure> {
+        self.paths.extend(input::directory(directory));
         let revision = self.follow_below(directory, identity).await?;
         let mut stream = self.client.list(directory).at(revision).stream();
         let (mut names, mut bytes) = (Vec::new(), 0);
@@ -159,6 +161,33 @@ impl Reading {
             bytes += name.len();
             names.push(name);
             check_size(directory, names.len(), bytes)?;
+        }
+        self.names_with_candidates(&prefix_below(directory), names, revision).await
+    }
+
+    async fn names_with_candidates(
+        &self,
+        prefix: &[u8],
+        mut names: Vec<String>,
+        revision: Revision,
+    ) -> Result<Vec<String>, Failure> {
+        let name_of = |key: &[u8]| Some(str::from_utf8(key.strip_prefix(prefix)?).ok()?.split('/').next()?.to_owned());
+        let changes = self.candidates.iter().flat_map(|candidate| candidate.changes.iter());
+        let (puts, deletes): (Vec<_>, Vec<_>) = changes.partition(|(_, value)| value.is_some());
+        let deleted: BTreeSet<_> = deletes.into_iter().map(|(key, _)| key).collect();
+        // A name stays if one of its keys does.
+        for name in deleted.iter().filter_map(|key| name_of(key)).collect::<BTreeSet<_>>() {
+            let stored = self.client.prefix([prefix, name.as_bytes()].concat()).at(revision).keys_only().stream();
+            let stays =
+                stored.try_any(|kv| ready(name_of(&kv.key).as_ref() == Some(&name) && !deleted.contains(&kv.key)));
+            if !stays.await.map_err(failure_of)? {
+                names.retain(|listed| *listed != name);
+            }
+        }
+        if !puts.is_empty() {
+            names.extend(puts.into_iter().filter_map(|(key, _)| name_of(key)));
+            names.sort();
+            names.dedup();
         }
         Ok(names)
     }
@@ -227,7 +256,7 @@ impl Reading {
     async fn follow_keys(&mut self, watch: Watch, read_at: Revision) -> Result<(), Failure> {
         if self.is_followed {
             let stream = watch.from(read_at.next()).give_up_after(OUTAGE_AFTER).start().await.map_err(failure_of)?;
-            let changes = stream.try_filter(|changes| std::future::ready(!changes.is_progress()));
+            let changes = stream.try_filter(|changes| ready(!changes.is_progress()));
             self.changes.push(changes.map(drop).boxed());
         }
         Ok(())

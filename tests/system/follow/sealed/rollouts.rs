@@ -32,6 +32,28 @@ async fn render_sends_back_a_candidate_that_it_cannot_open_and_writes_none() {
     assert!(said.contains("other recipients") && said.matches("out: written").count() == 2, "{said}");
 }
 
+#[tokio::test]
+async fn a_template_lists_the_keys_that_a_candidate_adds_and_not_those_that_it_deletes() {
+    let shell = Shell::of(Cluster::start(1).await);
+    shell.write("all.j2", "{% for name in ls('/c') %}{{ name }}={{ key('/c/' ~ name) }} {% endfor %}");
+    let commands = "start quorate render all.j2 --identity a.key --to out";
+    let script = r#"try() { quorate rollout c.yaml --to /c --yes --wait 1s --prune --allow-plain || echo "exit code $?"; }
+        printf 'pool: 2\nnew: %s\n' $(echo hunter2 | quorate seal @b.pub) > c.yaml; try; echo second
+        echo 'pool: 3' > c.yaml; try"#;
+    let said = beside(&shell, commands, 3, script);
+    let (added, deleted) = said.split_once("second").unwrap();
+    assert!(added.contains("exit code 11") && !deleted.contains("exit code"), "{said}");
+}
+
+#[tokio::test]
+async fn exec_names_the_directories_whose_values_it_has_opened() {
+    let shell = Shell::of(Cluster::start(1).await);
+    let script = r#"quorate put /c/a 1 > log; quorate put /d/b 2 > log
+        quorate exec /c/ /d --once --identity a.key -- sh -c 'printenv QUORATE_OPENED_PATHS; quorate serve --check > log'
+        quorate exec /c --once -- printenv QUORATE_OPENED_PATHS || echo none"#;
+    assert_eq!(shell.ok(script).trim(), "/c\n/d\nnone");
+}
+
 /// `render` stands for a program with a library. `exec` can open more values than its program.
 #[tokio::test]
 async fn a_reader_under_exec_is_one_reader_with_it_and_tries_the_candidate_in_the_first_step() {
