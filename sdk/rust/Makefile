@@ -41,6 +41,7 @@ source: package
 application: source
 	$(CARGO) build $(GREETER)
 	install -D $(OUT)/target/debug/greeter $(OUT)/application/run
+	install -D $(OUT)/target/debug/orders $(OUT)/orders/run
 
 test: application
 	$(OUT)/target/debug/tonic_tls
@@ -68,7 +69,7 @@ lacks = $(CARGO) tree --locked -p quorate --edges normal --prefix none --format 
 verify: source
 	touch $(SOURCE)/clippy.toml
 	rustfmt --edition 2024 --check greeter/src/main.rs greeter/src/bin/*.rs
-	for program in greeter readme tonic_tls; do RUSTC_WORKSPACE_WRAPPER=clippy-driver \
+	for program in greeter orders readme tonic_tls; do RUSTC_WORKSPACE_WRAPPER=clippy-driver \
 		$(CARGO) rustc $(GREETER) --bin $$program -- -W clippy::pedantic -D warnings || exit; done
 	$(call lacks,max_level|^axum|^tonic .*server|^aws-lc)
 	$(call lacks,^ring|^aws-lc|^serde|^tempfile,--no-default-features)
