@@ -4,6 +4,7 @@ import java.util.List;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Future;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.Consumer;
 import quorate.internal.v1.ReadRequest;
@@ -66,6 +67,10 @@ public final class Config<T> implements AutoCloseable {
         }
     }
 
+    /** A key may reach the identity file after its sealed value. Such a tree is parsed again after this pause. */
+    private static final long RETRY_MS = 2000;
+
+    private final Loop loop;
     private final String path;
     private final Seals seals;
     private final Parser<T> parser;
@@ -98,8 +103,14 @@ public final class Config<T> implements AutoCloseable {
     /** Completes when the listeners have returned from the last candidate. Until then, the reader does not accept it. */
     private CompletableFuture<Void> applied = CompletableFuture.completedFuture(null);
 
+    /** Null unless the stored tree waits for an identity. */
+    private volatile Future<?> retry;
+
+    private volatile boolean closed;
+
     Config(Core core, String path, String name, Parser<T> parser) {
         Reader.checkName(name);
+        loop = core.loop;
         this.path = path;
         seals = new Seals(core.settings.identityFile());
         this.parser = Objects.requireNonNull(parser);
@@ -157,7 +168,7 @@ public final class Config<T> implements AutoCloseable {
     public void onChange(Consumer<? super Change<T>> listener) {
         Objects.requireNonNull(listener);
         var last = new AtomicReference<Tree>();
-        changes.add(version -> {
+        listen(changes, version -> {
             Tree before = last.getAndSet(version.tree);
             Change<T> change = version.change;
             try {
@@ -172,6 +183,17 @@ public final class Config<T> implements AutoCloseable {
                         refuse("a listener has thrown " + error.getClass().getName());
                     }
                 }
+                throw error;
+            }
+        });
+    }
+
+    /** The exception of a listener goes to the log. */
+    private <V> void listen(Listeners<V> listeners, Consumer<? super V> listener) {
+        listeners.add(value -> {
+            try {
+                listener.accept(value);
+            } catch (Throwable error) {
                 if (seals.hasOpened()) {
                     throw withoutValues(
                             error, "a listener has thrown " + error.getClass().getName());
@@ -199,12 +221,14 @@ public final class Config<T> implements AutoCloseable {
 
     /** Calls the listener once for each invalid tree, also for the present one. A slow listener misses older ones. */
     public void onInvalid(Consumer<? super Invalid> listener) {
-        refusals.add(listener);
+        listen(refusals, Objects.requireNonNull(listener));
     }
 
     /** Stops following the store. The last value stays readable. */
     @Override
     public void close() {
+        closed = true;
+        cancelRetry();
         reader.close();
         cache.close();
     }
@@ -248,6 +272,44 @@ public final class Config<T> implements AutoCloseable {
                 choose();
             }
             report();
+            planRetry();
+        }
+    }
+
+    private boolean awaitsIdentity() {
+        return !closed && invalid != null && Seals.awaitsIdentity(invalid.cause());
+    }
+
+    private void planRetry() {
+        if (retry == null && awaitsIdentity()) {
+            retry = loop.after(RETRY_MS, () -> loop.callback(this::parseAgain));
+        }
+        // This check comes last, because closing does not take the lock.
+        if (!awaitsIdentity()) {
+            cancelRetry();
+        }
+    }
+
+    private void cancelRetry() {
+        Future<?> planned = retry;
+        retry = null;
+        if (planned != null) {
+            planned.cancel(false);
+        }
+    }
+
+    private void parseAgain() {
+        synchronized (judging) {
+            cancelRetry();
+            if (awaitsIdentity()) {
+                String known = fault(invalid.cause());
+                accept(seen).filter(cause -> !fault(cause).equals(known)).ifPresent(this::refuseTree);
+                if (invalid == null) {
+                    choose();
+                }
+                report();
+                planRetry();
+            }
         }
     }
 
@@ -334,14 +396,17 @@ public final class Config<T> implements AutoCloseable {
     private T parse(Tree tree, boolean ofCandidate) throws Exception {
         try {
             return parser.parse(new Fields(path, tree, ofCandidate, seals));
-        } catch (Exception error) {
-            throw seals.hasOpened() ? withoutValues(error, fault(error)) : error;
+        } catch (Exception | Error error) {
+            if (seals.hasOpened()) {
+                throw withoutValues(error, fault(error));
+            }
+            throw error;
         }
     }
 
     /** The message and the causes of an exception may quote an opened value. Its stack trace cannot. */
     private static InvalidConfigException withoutValues(Throwable error, String message) {
-        var safe = new InvalidConfigException(message);
+        var safe = new InvalidConfigException(message, Seals.awaitsIdentity(error));
         safe.setStackTrace(error.getStackTrace());
         return safe;
     }
@@ -375,7 +440,7 @@ public final class Config<T> implements AutoCloseable {
     }
 
     /** Never empty. The message of a foreign exception may quote a secret value, so only its class appears. */
-    private static String fault(Exception cause) {
+    private static String fault(Throwable cause) {
         String message = cause instanceof InvalidConfigException ? cause.getMessage() : null;
         return message == null || message.isEmpty()
                 ? "the parser has thrown " + cause.getClass().getName()

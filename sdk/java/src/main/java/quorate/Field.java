@@ -29,7 +29,7 @@ import quorate.internal.google.gson.stream.JsonToken;
  * The later source wins. The rules are in sdk/conformance/tables.
  *
  * <p>A key is parsed only when the caller asks for its parts, and only once for all its fields. A sealed text is opened
- * only when the caller asks for its value or its parts. No error quotes a value.
+ * only when the caller asks for its value or its parts. No error quotes a value, or a name from an opened document.
  */
 final class Field {
     /** Values by their stored names. */
@@ -51,8 +51,14 @@ final class Field {
         }
     }
 
-    final String key;
+    private final String key;
     final String prefix;
+
+    /** The name in errors: the key, or the {@link #mask} if that would show a name from an opened document. */
+    final String label;
+
+    /** The nearest sealed key above, and a star. Null if there is none. */
+    private final String mask;
 
     /** The own key and all keys below it, without Consul's folders. */
     final List<KeyValue> keys;
@@ -69,10 +75,23 @@ final class Field {
     private List<Index<JsonElement>> documents;
     private volatile boolean readAsText;
 
-    Field(String key, String prefix, Collection<KeyValue> subtree, List<JsonElement> members, Seals seals) {
+    Field(String path, Collection<KeyValue> subtree, Seals seals) {
+        this(path, path.endsWith("/") ? path : path + "/", path, null, subtree, List.of(), seals);
+    }
+
+    private Field(
+            String key,
+            String prefix,
+            String label,
+            String mask,
+            Collection<KeyValue> subtree,
+            List<JsonElement> members,
+            Seals seals) {
         this.seals = seals;
         this.key = key;
         this.prefix = prefix;
+        this.label = label;
+        this.mask = mask;
         keys = subtree.stream()
                 .filter(kv -> !(kv.key().endsWith("/") && kv.wire.getValue().isEmpty()))
                 .toList();
@@ -114,7 +133,7 @@ final class Field {
     }
 
     String text() {
-        String text = plain(key, storedText());
+        String text = plain(label, storedText());
         readAsText = true;
         return text;
     }
@@ -125,10 +144,10 @@ final class Field {
 
     String storedText() {
         if (!hasText()) {
-            throw new InvalidConfigException(key + " is missing");
+            throw new InvalidConfigException(label + " is missing");
         }
         if (!last().isJsonPrimitive()) {
-            throw new InvalidConfigException(key + " is not a single value");
+            throw new InvalidConfigException(label + " is not a single value");
         }
         checkEncoding();
         return last().getAsString();
@@ -158,7 +177,7 @@ final class Field {
                     .toList();
         }
         if (!(parsed(last()) instanceof JsonArray array)) {
-            throw new InvalidConfigException(key + " is not a JSON array");
+            throw new InvalidConfigException(label + " is not a JSON array");
         }
         return IntStream.range(0, array.size())
                 .mapToObj(at -> child(Integer.toString(at), List.of(array.get(at))))
@@ -166,7 +185,13 @@ final class Field {
     }
 
     private Field child(String name, List<JsonElement> members) {
-        return new Field(prefix + name, prefix + name + "/", below.exact.getOrDefault(name, List.of()), members, seals);
+        List<KeyValue> subtree = below.exact.getOrDefault(name, List.of());
+        boolean isMasked = !label.equals(key);
+        String inner = !isMasked && sources.stream().anyMatch(Field::isSealed) ? prefix + "*" : mask;
+        // The name of a stored key is no secret, and neither is a name that the document lacks.
+        boolean isSecret = inner != null && subtree.isEmpty() && (isMasked || !members.isEmpty());
+        String path = prefix + name;
+        return new Field(path, path + "/", isSecret ? inner : path, inner, subtree, members, seals);
     }
 
     private List<JsonElement> members(Function<Index<JsonElement>, String> name) {
@@ -192,7 +217,7 @@ final class Field {
             }
             // A parser that has taken the text reads the document itself, perhaps in a dialect with comments.
             if (isWrong && !(readAsText && text().strip().startsWith("{"))) {
-                throw new InvalidConfigException(key + " must have fields, but is not a JSON object");
+                throw new InvalidConfigException(label + " must have fields, but is not a JSON object");
             }
             documents = found;
         }
@@ -217,7 +242,7 @@ final class Field {
     }
 
     private JsonElement opened(JsonElement source) {
-        return isSealed(source) ? new JsonPrimitive(seals.open(key, source.getAsString())) : source;
+        return isSealed(source) ? new JsonPrimitive(seals.open(label, source.getAsString())) : source;
     }
 
     private static boolean isSealed(JsonElement source) {

@@ -20,7 +20,7 @@ public final class Fields {
     private final Field root;
 
     Fields(String path, Tree tree, boolean isCandidate, Seals seals) {
-        this(tree, isCandidate, new Field(path, path.endsWith("/") ? path : path + "/", tree.all(), List.of(), seals));
+        this(tree, isCandidate, new Field(path, tree.all(), seals));
     }
 
     private Fields(Tree tree, boolean isCandidate, Field root) {
@@ -150,7 +150,7 @@ public final class Fields {
         try {
             return parse.apply(text);
         } catch (IllegalArgumentException | ArithmeticException quotesTheValue) {
-            throw new InvalidConfigException(field.key + " is not " + expected);
+            throw new InvalidConfigException(field.label + " is not " + expected);
         }
     }
 }

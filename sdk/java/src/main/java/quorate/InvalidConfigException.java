@@ -7,8 +7,16 @@ package quorate;
 public class InvalidConfigException extends IllegalArgumentException {
     private static final long serialVersionUID = 1;
 
+    /** A sealed value has not opened, and a change of the identity file may cure that. */
+    final boolean awaitsIdentity;
+
     /** Takes a message that quotes no value, such as "size must be at least 1". */
     public InvalidConfigException(String message) {
+        this(message, false);
+    }
+
+    InvalidConfigException(String message, boolean awaitsIdentity) {
         super(message);
+        this.awaitsIdentity = awaitsIdentity;
     }
 }

@@ -1,6 +1,7 @@
 package quorate;
 
 import java.io.IOException;
+import java.net.BindException;
 import java.net.DatagramSocket;
 import java.net.InetAddress;
 import java.net.InetSocketAddress;
@@ -18,6 +19,17 @@ final class OwnAddress {
     /** True for no address, and for the spellings of {@code 0.0.0.0} and {@code ::}. */
     static boolean isMissing(String address) {
         return address.matches("[0.:\\[\\]]*");
+    }
+
+    /** True if the host no longer has an address that {@link #find} has given. This neither sends nor blocks. */
+    static boolean isLost(String address) {
+        try {
+            new DatagramSocket(new InetSocketAddress(address, 0)).close();
+            return false;
+        } catch (IOException error) {
+            // Java's form of "address not available". Other errors, such as too many open files, prove nothing.
+            return error instanceof BindException;
+        }
     }
 
     /** The future fails if another attempt may do better. */

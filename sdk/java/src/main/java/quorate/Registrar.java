@@ -30,6 +30,7 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
     final Listeners<State> listeners;
     private final long ttlMs;
     private final long drainMs;
+    private final boolean findsAddress;
     private final String label;
     private final HealthProbe probe;
     private final Loop.Timer next;
@@ -75,7 +76,7 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
 
     Registrar(Core core, quorate.internal.v1.Instance instance, long ttlMs, long drainMs, HealthProbe.Plan plan) {
         super(core, DiscoveryGrpc.getRegisterMethod(), PAUSE_MAX_DEFAULT_MS);
-        boolean findsAddress = OwnAddress.isMissing(instance.getAddress());
+        findsAddress = OwnAddress.isMissing(instance.getAddress());
         this.instance = findsAddress ? instance.toBuilder().clearAddress().build() : instance;
         if (plan.function() != null && hasTtlCheck()) {
             throw Failure.invalid("a health function and a TTL check cannot be combined; remove the TTL check, because"
@@ -215,15 +216,15 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
 
     @Override
     void opened(Connection connection) {
-        if (!ownAddress().isEmpty()) {
-            sendInstance();
-        } else if (!findingAddress) {
+        if (findsAddress && !findingAddress && (ownAddress().isEmpty() || OwnAddress.isLost(ownAddress()))) {
             findingAddress = true;
             core.then(OwnAddress.find(core, connection.dialer.address()), this::foundAddress);
+        } else if (!findingAddress) {
+            sendInstance();
         }
     }
 
-    private void foundAddress(String address, Throwable error) {
+    void foundAddress(String address, Throwable error) {
         findingAddress = false;
         if (error == null) {
             instance = instance.toBuilder().setAddress(address).build();
@@ -234,7 +235,7 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
     }
 
     private void sendIfIdle() {
-        if (isOpen() && sent == null && !ownAddress().isEmpty()) {
+        if (isOpen() && sent == null && !findingAddress) {
             sendInstance();
         }
     }
@@ -377,7 +378,7 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
         unsent.forEach(report -> report.completeExceptionally(ENDED.thrown()));
         unanswered.forEach(report -> inDoubt(report, ENDED));
         enter(State.ENDED);
-        if (isOpen() && mayExist) {
+        if (isOpen() && mayExist && !findingAddress) {
             ask(RegisterRequest.newBuilder().setLeave(Leave.getDefaultInstance()));
         } else {
             deregister();

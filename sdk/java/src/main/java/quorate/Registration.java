@@ -31,7 +31,10 @@ public final class Registration implements AutoCloseable {
         return registrar.state();
     }
 
-    /** Returns the address of the instance. If the client finds it, it is empty until a member has answered. */
+    /**
+     * Returns the address of the instance. If the client finds it, it is empty until a member has answered, and changes if
+     * the host loses it.
+     */
     public String address() {
         return registrar.ownAddress();
     }

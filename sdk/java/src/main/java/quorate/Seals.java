@@ -61,6 +61,11 @@ final class Seals {
         return text;
     }
 
+    /** Whether a change of the identity file may cure the error. A parser may have wrapped the library's exception. */
+    static boolean awaitsIdentity(Throwable error) {
+        return Failure.anyIn(error, each -> each instanceof InvalidConfigException fault && fault.awaitsIdentity);
+    }
+
     /** Opens a value that is one sealed text. Any other value stays unchanged. */
     String open(String key, String value) {
         String sealed = alone(value);
@@ -99,7 +104,7 @@ final class Seals {
             throw fault(key, DAMAGED);
         }
         if (plain == null) {
-            throw fault(
+            throw identityFault(
                     key,
                     usable.size() < identities.size()
                             ? "is sealed for other recipients, or for a post-quantum key, which Java's age library"
@@ -164,7 +169,11 @@ final class Seals {
     }
 
     private InvalidConfigException unreadable(String key, String why) {
-        return fault(key, "is sealed, but the identity file " + identityFile + " " + why);
+        return identityFault(key, "is sealed, but the identity file " + identityFile + " " + why);
+    }
+
+    private static InvalidConfigException identityFault(String key, String why) {
+        return new InvalidConfigException(key + " " + why, true);
     }
 
     private static InvalidConfigException fault(String key, String why) {

@@ -17,6 +17,9 @@ import quorate.internal.v1.ResolveRequest;
 
 /** The conformance suite has the usual course of a health function, and of a drain. */
 class HealthTest extends WithMember {
+    /** An address for documentation, which no host has. */
+    private static final String FOREIGN = "203.0.113.7";
+
     private RegistrationBuilder registration(String service) {
         return q.registration(Instance.of(service, "a", "127.0.0.1", 1))
                 .ttl(LONG)
@@ -136,6 +139,29 @@ class HealthTest extends WithMember {
             }
         }
         assertFalse(OwnAddress.isMissing("10.0.0.0"));
+    }
+
+    @Test
+    void aNewStreamReplacesAFoundAddressThatTheHostHasLost() throws InterruptedException {
+        var registrar =
+                new Registrar(q.core, Instance.of("moved", "a", 1).wire, LONG.toMillis(), 0, HealthProbe.Plan.NONE);
+        try (Registration me = registrar.open(false)) {
+            q.core.loop.run(() -> registrar.foundAddress(FOREIGN, null));
+            await(FOREIGN, me::address);
+            me.report(Health.PASSING);
+            assertEquals(FOREIGN, stored("moved").getAddress());
+            q.core.loop.run(registrar::late);
+            await("127.0.0.1", () -> stored("moved").getAddress());
+            assertEquals("127.0.0.1", me.address());
+        }
+        assertFalse(OwnAddress.isLost("127.0.0.1"));
+    }
+
+    @Test
+    void aNamedAddressStaysAlthoughTheHostLacksIt() {
+        try (Registration me = register(Instance.of("named", "a", FOREIGN, 1))) {
+            assertEquals(FOREIGN, me.address());
+        }
     }
 
     @Test

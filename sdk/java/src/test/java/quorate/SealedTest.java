@@ -16,6 +16,8 @@ import java.net.URLClassLoader;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.nio.file.StandardCopyOption;
+import java.nio.file.StandardOpenOption;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Arrays;
@@ -23,6 +25,7 @@ import java.util.Base64;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
@@ -64,6 +67,8 @@ class SealedTest extends WithMember {
         var error = assertThrows(InvalidConfigException.class, () -> new SealedText(text).open("/k", identityFile));
         assertTrue(error.getMessage().startsWith("/k ") && error.getMessage().contains(cause), error.getMessage());
         assertFalse(error.getMessage().contains("AGE-SECRET"), error.getMessage());
+        var curable = List.of("cannot be read", "damaged key", "post-quantum", "other recipients");
+        assertEquals(curable.contains(cause), Seals.awaitsIdentity(error), cause);
     }
 
     private static String withHeader(String stanzas) {
@@ -148,6 +153,79 @@ class SealedTest extends WithMember {
             assertEquals(
                     Map.of("url", "s3cret is no URI"),
                     client.config("/leak", Fields::asMap).get());
+        }
+    }
+
+    @Test
+    void theLogHasNoMessageOfAListener() throws IOException, InterruptedException {
+        q.put("/heard/word", seal("s3cret", recipient));
+        try (var client = member.builder().identityFile(identity).connect()) {
+            var config = client.config("/heard", fields -> fields.text("word"));
+            config.onChange(change -> URI.create(change.value() + " "));
+            config.onInvalid(invalid -> URI.create(config.get() + " "));
+            q.delete("/heard/word");
+            await(2, errors::size);
+            for (String error : errors) {
+                assertTrue(error.contains("java.net.URI.create") && !error.contains("s3cret"), error);
+            }
+            var error = assertThrows(QuorateException.class, () -> {
+                q.put("/heard/word", seal("s3cret", recipient));
+                client.config("/heard", fields -> {
+                    throw new AssertionError(fields.text("word"));
+                });
+            });
+            assertTrue(error.getMessage().endsWith("thrown java.lang.AssertionError"), error.getMessage());
+        }
+    }
+
+    @Test
+    void noErrorShowsANameFromAnOpenedDocument() throws IOException {
+        q.put("/names/m", seal("{\"m\": {\"s3cret\": \"x\"}, \"n\": {\"s3cret\": {}}}", recipient));
+        q.put("/names/m/stored", "x");
+        Map<String, Config.Parser<?>> parsers = Map.of(
+                "/names/m/* is not an integer of 32 bits",
+                        fields -> fields.map("m/m").get("s3cret").integer(""),
+                "/names/m/* is missing",
+                        fields -> fields.map("m/n").get("s3cret").text("port"),
+                "/names/m/* is not a single value", fields -> fields.text("m/n/s3cret"),
+                "/names/m/* is not a JSON array", fields -> fields.list("m/m/s3cret"),
+                "/names/m/absent is missing", fields -> fields.text("m/absent"),
+                "/names/m/stored is not true or false", fields -> fields.flag("m/stored"));
+        try (var client = member.builder().identityFile(identity).connect()) {
+            parsers.forEach((expected, parser) -> {
+                var error = assertThrows(QuorateException.class, () -> client.config("/names", parser));
+                assertTrue(error.getMessage().endsWith(": " + expected), error.getMessage());
+            });
+        }
+    }
+
+    @Test
+    void aValueOpensWhenItsKeyArrives() throws IOException, InterruptedException {
+        String late = seal("", "keygen");
+        q.put("/late/word", seal("first", recipient));
+        var parses = new AtomicInteger();
+        try (var client = member.builder().identityFile(identity).connect()) {
+            var config = client.config("/late", fields -> {
+                parses.incrementAndGet();
+                return fields.text("word");
+            });
+            var refusals = new LinkedBlockingQueue<Config.Invalid>();
+            var changes = new LinkedBlockingQueue<Config.Change<String>>();
+            config.onInvalid(refusals::add);
+            config.onChange(changes::add);
+            assertEquals("first", changes.take().value());
+            long revision =
+                    q.put("/late/word", seal("second", recipientOf(late))).revision();
+            assertEquals(List.of("/late/word"), refusals.take().keys());
+            // The fourth parse begins only after the first retry has failed.
+            await(true, () -> parses.get() >= 4);
+
+            Path next = Files.copy(identity, folder.resolve("next"));
+            Files.writeString(next, "\n" + late, StandardOpenOption.APPEND);
+            Files.move(next, identity, StandardCopyOption.ATOMIC_MOVE);
+            assertEquals(new Config.Change<>("second", revision, List.of("/late/word")), changes.take());
+            assertTrue(config.invalid().isEmpty() && refusals.isEmpty());
+            assertEquals(1, warnings("sealed for other recipients"));
         }
     }
 

@@ -6,6 +6,7 @@ import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.function.Supplier;
 import java.util.logging.Level;
 import java.util.logging.Logger;
+import java.util.logging.SimpleFormatter;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeAll;
@@ -23,6 +24,9 @@ abstract class WithMember {
 
     private final Logger logger = Logger.getLogger("quorate");
     private final List<String> warnings = new CopyOnWriteArrayList<>();
+
+    /** The library's errors of this test, with their stack traces. */
+    final List<String> errors = new CopyOnWriteArrayList<>();
 
     /** Counts the library's warnings of this test that contain the text. */
     long warnings(String text) {
@@ -52,7 +56,14 @@ abstract class WithMember {
 
     @BeforeEach
     void connect() {
-        logger.setFilter(line -> !line.getLevel().equals(Level.WARNING) || warnings.add(line.getMessage()));
+        logger.setFilter(line -> {
+            if (line.getLevel().equals(Level.WARNING)) {
+                warnings.add(line.getMessage());
+            } else if (line.getLevel().equals(Level.SEVERE)) {
+                errors.add(new SimpleFormatter().format(line));
+            }
+            return true;
+        });
         q = member.builder().shutdownWait(Duration.ZERO).connect();
     }
 
