@@ -60,7 +60,7 @@ import quorate.SealedText;
 
 /**
  * Binds properties to new objects of the types that the application's beans ask for, and so finds invalid values before a
- * bean sees them. Each failure is an {@link InvalidConfigException} without a cause, because Spring's messages quote values.
+ * bean sees them. Each failure is an {@link InvalidConfigException} without Spring's own as its cause, because that quotes values.
  */
 final class Bindings {
     /** An object that a {@code @Bean} method prepares is not {@code complete} here, so its constraints are not checked. */
@@ -115,7 +115,7 @@ final class Bindings {
     }
 
     /** While some imports are {@code unread}, a placeholder may still get its value from one of them. */
-    static void checkLogLevels(MutablePropertySources sources, boolean unread) {
+    static void checkLogLevels(Imports imports, MutablePropertySources sources, boolean unread) {
         var placeholders = new PropertySourcesPlaceholdersResolver(sources);
         PlaceholdersResolver resolver = value -> {
             Object level = placeholders.resolvePlaceholders(value);
@@ -125,12 +125,12 @@ final class Bindings {
             new Binder(ConfigurationPropertySources.from(sources), resolver)
                     .bind("logging.level", Bindable.mapOf(String.class, LogLevel.class));
         } catch (BindException error) {
-            throw describe(error);
+            throw describe(imports, error);
         }
     }
 
     void check(MutablePropertySources sources) {
-        checkLogLevels(sources, false);
+        checkLogLevels(imports, sources, false);
         Binder binder = binder(sources);
         targets.forEach(target -> bind(sources, binder, target));
         var resolver = ConfigurationPropertySources.createPropertyResolver(sources);
@@ -252,25 +252,30 @@ final class Bindings {
                     ? binder.bindOrCreate(prefix, bindable, handler)
                     : binder.bind(prefix, bindable, handler);
         } catch (BindException error) {
-            throw describe(error);
+            throw describe(imports, error);
         }
     }
 
-    /** The library's message says why a sealed value does not open, and quotes no value. */
-    private static void rethrowSealFault(RuntimeException error, Object reader) {
+    /** The library's message says why a sealed value does not open, and quotes no value. As the cause, it starts the retries. */
+    private static void rethrowSealFault(RuntimeException error, String reader) {
         if (NestedExceptionUtils.getMostSpecificCause(error) instanceof InvalidConfigException fault) {
-            throw new InvalidConfigException(reader + ": " + fault.getMessage());
+            var named = new InvalidConfigException(reader + ": " + fault.getMessage());
+            named.initCause(fault);
+            throw named;
         }
     }
 
-    private static InvalidConfigException describe(BindException error) {
-        rethrowSealFault(error, error.getName());
-        String text = "the property " + error.getName() + " is no valid "
-                + error.getTarget().getType();
+    private static InvalidConfigException describe(Imports imports, BindException error) {
+        String name = imports.shown(error.getName().toString());
+        boolean hidesNames = !name.equals(error.getName().toString());
+        rethrowSealFault(error, name);
+        String text =
+                "the property " + name + " is no valid " + error.getTarget().getType();
         if (error.getCause() instanceof BindValidationException broken) {
             text += broken.getValidationErrors().getAllErrors().stream()
                     .map(each -> (each instanceof FieldError field ? field.getField() + " " : "") + "violates @"
                             + each.getCode())
+                    .map(fault -> hidesNames ? fault.replaceAll("(?s)\\[.*]", "[*]") : fault)
                     .collect(Collectors.joining(", ", ": ", ""));
         } else if (error.getOrigin() != null) {
             text += " (" + error.getOrigin() + ")";

@@ -39,7 +39,7 @@ final class Documents {
     private static final Pattern NOT_ASCII = Pattern.compile("\\\\\\\\|\\\\?(\\P{ASCII})");
 
     /** Actuator and Spring's error reports show this. */
-    record KeyOrigin(String key) implements Origin {
+    record KeyOrigin(String key, boolean isSealedDocument) implements Origin {
         @Override
         public String toString() {
             return "Quorate key " + key;
@@ -64,6 +64,11 @@ final class Documents {
         Map<String, Object> values = new LinkedHashMap<>();
         documents.merged.forEach((name, value) -> values.put(prefix + name, value));
         return values;
+    }
+
+    /** The name for logs and errors. The names in a sealed document are secret, so these get its key and a star. */
+    static String shown(String name, Object value) {
+        return Origin.from(value) instanceof KeyOrigin origin && origin.isSealedDocument() ? origin.key() + "/*" : name;
     }
 
     private void addDocuments(KeyValue key) {
@@ -173,7 +178,7 @@ final class Documents {
         if (bare instanceof String text && (inSealedDocument || new SealedText(text).hasSeal())) {
             bare = new SealedProperty(key.key(), text, environment);
         }
-        return OriginTrackedValue.of(bare, new KeyOrigin(key.key()));
+        return OriginTrackedValue.of(bare, new KeyOrigin(key.key(), inSealedDocument));
     }
 
     private List<Map<String, Object>> parse(String text) {

@@ -127,7 +127,7 @@ final class FirstRead implements ApplicationListener<SpringApplicationEvent>, Or
         Function<Tree, Map<String, Object>> parse = tree -> {
             Map<String, Object> values = Documents.read(source, tree, environment);
             return imports.pin(Map.of(source, values), () -> {
-                Bindings.checkLogLevels(Bindings.copy(environment), unread);
+                Bindings.checkLogLevels(imports, Bindings.copy(environment), unread);
                 return values;
             });
         };

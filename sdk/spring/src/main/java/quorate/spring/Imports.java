@@ -8,6 +8,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.Supplier;
 import java.util.stream.Stream;
 import org.springframework.boot.context.properties.ConfigurationPropertiesBindHandlerAdvisor;
@@ -37,6 +38,14 @@ final class Imports implements ConfigurationPropertiesBindHandlerAdvisor {
     private final Set<ConfigImport> known = new LinkedHashSet<>();
     private volatile Map<ConfigImport, Map<String, Object>> installed = Map.of();
 
+    /** The sealed values at the first binding of each bean. A record keeps them for good. */
+    private final Map<String, List<SealedProperty>> firstBound = new ConcurrentHashMap<>();
+
+    /** The same for the last binding. A bean keeps these until Spring has bound it again. */
+    private final Map<String, List<SealedProperty>> lastBound = new ConcurrentHashMap<>();
+
+    private volatile boolean hasReplacedOpened;
+
     @SuppressWarnings("ThreadLocalUsage") // A JVM can have several environments.
     private final ThreadLocal<Map<ConfigImport, Map<String, Object>>> pinned = new ThreadLocal<>();
 
@@ -65,6 +74,7 @@ final class Imports implements ConfigurationPropertiesBindHandlerAdvisor {
 
     /** Replaces all values of an import in one step. */
     synchronized void install(ConfigImport source, Map<String, Object> values) {
+        hasReplacedOpened = hasOpened();
         installed = merged(installed, Map.of(source, values));
     }
 
@@ -82,16 +92,36 @@ final class Imports implements ConfigurationPropertiesBindHandlerAdvisor {
                         : value.toString().equals(text));
     }
 
-    /** The plain texts of the sealed values that the application has read. */
+    /** Whether the application's exceptions may quote a plain text. */
+    boolean hasOpened() {
+        return hasReplacedOpened || openedTexts().findAny().isPresent();
+    }
+
+    /** The plain texts of the sealed values that the application has read, also of replaced ones that a bean may still have. */
     Stream<String> openedTexts() {
-        return openedTexts(sealedValues());
+        Stream<SealedProperty> bound = Stream.concat(firstBound.values().stream(), lastBound.values().stream())
+                .flatMap(List::stream);
+        return Stream.concat(sealedValues(), bound)
+                .flatMap(value -> value.opened().stream())
+                .filter(text -> !text.isEmpty());
     }
 
-    static Stream<String> openedTexts(Stream<SealedProperty> values) {
-        return values.flatMap(value -> value.opened().stream()).filter(text -> !text.isEmpty());
+    /** Like {@link Documents#shown}, for any spelling of a property, and for the names above it. */
+    String shown(String name) {
+        var asked = ConfigurationPropertyName.adapt(name, '.');
+        for (Map<String, Object> values : visible().values()) {
+            for (var property : values.entrySet()) {
+                String shown = Documents.shown(name, property.getValue());
+                var own = ConfigurationPropertyName.adapt(property.getKey(), '.');
+                if (!shown.equals(name) && (asked.equals(own) || asked.isAncestorOf(own))) {
+                    return shown;
+                }
+            }
+        }
+        return name;
     }
 
-    Stream<SealedProperty> sealedValues() {
+    private Stream<SealedProperty> sealedValues() {
         return bareValues().filter(SealedProperty.class::isInstance).map(SealedProperty.class::cast);
     }
 
@@ -132,8 +162,19 @@ final class Imports implements ConfigurationPropertiesBindHandlerAdvisor {
             public <T> Bindable<T> onStart(ConfigurationPropertyName name, Bindable<T> target, BindContext context) {
                 if (context.getDepth() == 0) {
                     ConfigurationPropertyCaching.get(context.getSources()).clear();
+                    firstBound.putIfAbsent(
+                            name + " " + target.getType(), sealedValues().toList());
                 }
                 return super.onStart(name, target, context);
+            }
+
+            @Override
+            public void onFinish(ConfigurationPropertyName name, Bindable<?> target, BindContext context, Object result)
+                    throws Exception {
+                if (context.getDepth() == 0) {
+                    lastBound.put(name + " " + target.getType(), sealedValues().toList());
+                }
+                super.onFinish(name, target, context, result);
             }
         };
     }

@@ -297,16 +297,21 @@ public final class LiveProperties {
         Set<String> changed = new TreeSet<>(before.keySet());
         changed.addAll(values.keySet());
         changed.removeIf(name -> Objects.equals(before.get(name), values.get(name)));
+        Set<String> shown = new TreeSet<>();
+        changed.forEach(name -> shown.add(Documents.shown(name, values.getOrDefault(name, before.get(name)))));
+        if (!shown.isEmpty()) {
+            LOG.info(source + " has changed the properties " + shown);
+        }
         changed.addAll(Objects.requireNonNullElse(overtaken.remove(source), Set.of()));
         if (changed.isEmpty()) {
             return;
         }
-        LOG.info(source + " has changed the properties " + changed);
         try {
             withClasses(() -> {
                 Set<String> removed = new TreeSet<>(changed);
                 removed.removeAll(values.keySet());
-                announce(changed, removed);
+                undo(source, removed);
+                announce(changed);
                 if (isCandidate(source)) {
                     createRefreshedBeans();
                 }
@@ -320,7 +325,7 @@ public final class LiveProperties {
             if (config.get().equals(values)) {
                 config.refuse(fault);
             }
-            if (imports.openedTexts().findAny().isPresent()) {
+            if (imports.hasOpened()) {
                 // The library logs the error, whose messages may quote an opened value.
                 var safe = new IllegalStateException(fault);
                 safe.setStackTrace(cause.getStackTrace());
@@ -341,9 +346,8 @@ public final class LiveProperties {
         return present == announced;
     }
 
-    private void announce(Set<String> changed, Set<String> removed) {
+    private void announce(Set<String> changed) {
         try {
-            undo(removed);
             context.publishEvent(new EnvironmentChangeEvent(context, changed));
         } finally {
             // A wrapper may have had decrypted values in a cache until the event.
@@ -353,11 +357,11 @@ public final class LiveProperties {
     }
 
     /** A setter may refuse its own default. That must not keep the change from the other beans. */
-    private void undo(Set<String> removed) {
+    private void undo(ConfigImport source, Set<String> removed) {
         try {
             Removals.undo(context, bindings.get(), removed);
         } catch (RuntimeException error) {
-            LOG.warn("a bean keeps one of the removed properties " + removed + ": "
+            LOG.warn("a bean keeps a property that " + source + " has removed: "
                     + error.getClass().getName());
         }
     }

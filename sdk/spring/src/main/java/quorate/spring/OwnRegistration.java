@@ -1,11 +1,14 @@
 package quorate.spring;
 
 import java.net.InetAddress;
+import java.net.NetworkInterface;
+import java.net.SocketException;
 import java.net.URI;
 import java.time.Duration;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
+import java.util.Optional;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.Supplier;
 import org.springframework.boot.context.properties.bind.Bindable;
@@ -19,7 +22,7 @@ import org.springframework.util.function.SingletonSupplier;
 import quorate.HealthCheck;
 import quorate.Instance;
 
-/** Describes this application as an instance. Its port and its id are final once the web server has started. */
+/** Describes this application as an instance. Its port is final once the web server has started. */
 final class OwnRegistration implements Registration {
     /** The properties below {@code quorate.registration}. The first four are null unless they are set. */
     record Settings(
@@ -39,7 +42,10 @@ final class OwnRegistration implements Registration {
     private final ApplicationContext context;
     private final Environment environment;
     private final Map<String, String> metadata;
-    private final Supplier<String> address = SingletonSupplier.of(this::findAddress);
+    private final Supplier<String> firstAddress = SingletonSupplier.of(this::findAddress);
+
+    /** The address that Spring has selected. Null if a property names the address. */
+    private volatile InetAddress selected;
 
     /** Set at the registration, so that a later change of the name or the port cannot orphan the instance. */
     private volatile String fixedName;
@@ -66,7 +72,8 @@ final class OwnRegistration implements Registration {
 
     @Override
     public String getHost() {
-        return QuorateServiceInstance.host(address.get());
+        String first = firstAddress.get();
+        return QuorateServiceInstance.host(selected == null ? first : selected.getHostAddress());
     }
 
     @Override
@@ -119,6 +126,27 @@ final class OwnRegistration implements Registration {
                 .toArray(HealthCheck[]::new);
     }
 
+    /** Another address, if the host has lost the selected one. */
+    Optional<InetAddress> nextAddress() {
+        try {
+            if (selected == null || NetworkInterface.getByInetAddress(selected) != null) {
+                return Optional.empty();
+            }
+        } catch (SocketException unknown) {
+            return Optional.empty();
+        }
+        return Optional.ofNullable(select()).filter(next -> !next.isLoopbackAddress() && !next.equals(selected));
+    }
+
+    /** This also changes the default id, because another host may get the old address. */
+    void moveTo(InetAddress next) {
+        selected = next;
+    }
+
+    private InetAddress select() {
+        return context.getBean(InetUtils.class).findFirstNonLoopbackAddress();
+    }
+
     /** Reads the values that are known only once the web server runs. */
     void prepare() {
         fixedName = configuredName();
@@ -167,7 +195,8 @@ final class OwnRegistration implements Registration {
                 .bind("server.address", InetAddress.class)
                 .orElse(null);
         if (found == null || found.isAnyLocalAddress()) {
-            found = context.getBean(InetUtils.class).findFirstNonLoopbackAddress();
+            found = select();
+            selected = found;
         }
         if (found == null) {
             throw new IllegalStateException("this host has no address to register; set quorate.registration.address");

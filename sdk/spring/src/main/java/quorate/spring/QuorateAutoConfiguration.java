@@ -1,8 +1,6 @@
 package quorate.spring;
 
 import com.zaxxer.hikari.HikariDataSource;
-import java.util.List;
-import java.util.stream.Stream;
 import net.javacrumbs.shedlock.core.LockProvider;
 import org.springframework.beans.factory.config.BeanDefinition;
 import org.springframework.beans.factory.config.BeanPostProcessor;
@@ -93,12 +91,10 @@ public final class QuorateAutoConfiguration {
         @Lazy(false)
         SanitizingFunction quorateSanitizingFunction(ConfigurableApplicationContext context) {
             Imports imports = Imports.of(context);
-            // After a change, a record still has the values of the start, and the pool may have any earlier password.
-            List<SealedProperty> atStart = imports.sealedValues().toList();
+            // The pool may have any earlier password.
             return data -> data.getValue() instanceof SealedProperty
                             || data.getKey().matches("spring\\.datasource\\.hikari\\.(credentials\\.)?password")
-                            || Imports.openedTexts(Stream.concat(atStart.stream(), imports.sealedValues()))
-                                    .anyMatch(String.valueOf(data.getValue())::contains)
+                            || imports.openedTexts().anyMatch(String.valueOf(data.getValue())::contains)
                     ? data.withSanitizedValue()
                     : data;
         }

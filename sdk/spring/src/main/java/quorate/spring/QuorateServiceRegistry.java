@@ -63,8 +63,28 @@ final class QuorateServiceRegistry implements ServiceRegistry<Registration> {
             }
             entry = new Entry(instance, builder.registerInBackground());
             entries.put(key, entry);
+            if (registration instanceof OwnRegistration own) {
+                entry.handle().onState(state -> {
+                    if (state == State.REGISTERED) {
+                        followAddress(own);
+                    }
+                });
+            }
         }
         return entry.handle();
+    }
+
+    /** A new address of the host breaks the stream. Once the next stream works, the host has that address. */
+    private synchronized void followAddress(OwnRegistration own) {
+        String key = key(own);
+        if (entries.containsKey(key)) {
+            own.nextAddress().ifPresent(next -> {
+                remove(key);
+                own.moveTo(next);
+                Optional.ofNullable(withdrawn.remove(key)).ifPresent(status -> withdrawn.put(key(own), status));
+                open(own);
+            });
+        }
     }
 
     @Override

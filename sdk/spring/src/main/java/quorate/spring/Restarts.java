@@ -74,7 +74,11 @@ final class Restarts {
         changed.addAll(next.keySet());
         changed.removeIf(name -> Objects.equals(old.get(name), next.get(name)));
         if (!changed.isEmpty()) {
-            throw new InvalidConfigException(refusal(String.join(", ", changed)));
+            Set<String> shown = new TreeSet<>();
+            for (String name : changed) {
+                shown.add(imports.pin(next.containsKey(name) ? after : before, () -> imports.shown(name)));
+            }
+            throw new InvalidConfigException(refusal(String.join(", ", shown)));
         }
     }
 

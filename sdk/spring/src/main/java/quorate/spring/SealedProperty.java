@@ -40,7 +40,7 @@ final class SealedProperty implements CharSequence {
         return Optional.ofNullable(plain);
     }
 
-    /** Throws an {@link InvalidConfigException} if the value does not open. */
+    /** Throws an {@link InvalidConfigException} if the value does not open, or would not reach a bean unchanged. */
     @Override
     public String toString() {
         if (plain == null) {
@@ -48,6 +48,12 @@ final class SealedProperty implements CharSequence {
             // Spring needs the names of the items before it reads any value.
             if (!TextYaml.items(text).keySet().equals(Set.of(""))) {
                 throw new InvalidConfigException(key + " is a sealed JSON array; seal each item instead");
+            }
+            // No escape helps: Spring expands a value once, twice or never, depending on how a bean reads it.
+            if (text.contains("${") || text.contains("#{")) {
+                throw new InvalidConfigException(
+                        key + " has a sealed value in which Spring would expand a placeholder or an expression; seal a"
+                                + " value without a $ or # before a {, or bind it as SealedText and open it yourself");
             }
             plain = text;
         }

@@ -9,6 +9,7 @@ import com.zaxxer.hikari.HikariDataSource;
 import java.io.IOException;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
+import java.nio.file.StandardCopyOption;
 import java.sql.DriverManager;
 import java.util.List;
 import java.util.Map;
@@ -74,6 +75,14 @@ class SealedTest extends WithRollouts {
         }
     }
 
+    @ConfigurationProperties("late")
+    record Late(String word, Map<String, Integer> sizes) {}
+
+    @Configuration(proxyBeanMethods = false)
+    @EnableAutoConfiguration
+    @EnableConfigurationProperties(Late.class)
+    static class LateApp {}
+
     private String identity;
 
     @BeforeEach
@@ -97,7 +106,8 @@ class SealedTest extends WithRollouts {
     @Test
     void onlyValuesThatBeansReadAreOpened(CapturedOutput log) throws Exception {
         String foreign = seal(SECRET, "other");
-        String own = seal(SECRET + "${x}", "own");
+        String word = SECRET + "\\$ {x}#";
+        String own = seal(word, "own");
         q.put("/low/vault/size", foreign);
         q.put("/sealed", "vault: {word: '" + own + "', items: ['" + own + "'], any: {a: '" + own + "'}, bare: b}");
         q.put("/sealed/vault/size", seal("7", "own"));
@@ -107,7 +117,6 @@ class SealedTest extends WithRollouts {
         q.put("/whole", seal("pool: {name: " + SECRET + ", size: 4}", "own"));
         String imports = "spring.config.import=quorate:/low,quorate:/sealed,quorate:/whole";
         try (var app = run(App.class, imports, identity)) {
-            String word = SECRET + "${x}";
             var expected =
                     new Vault(word, 7, List.of(word), Map.of("a", word), new SealedText(foreign), new SealedText("b"));
             assertEquals(expected, app.getBean(Vault.class));
@@ -129,6 +138,81 @@ class SealedTest extends WithRollouts {
             }
         }
         assertFalse(log.getAll().contains(SECRET));
+    }
+
+    @Test
+    void aValueThatSpringWouldExpandIsInvalidForEachReader(CapturedOutput log) throws Exception {
+        String harmless = SECRET + "\\$}{#\\";
+        String sealed = seal(harmless, "own");
+        q.put("/expand/vault/items/0", "${linked}");
+        List<String> keys = List.of("/expand/vault/word", "/expand/linked", "/expand/token");
+        keys.forEach(key -> q.put(key, sealed));
+        try (var app = run(App.class, "spring.config.import=quorate:/expand", identity)) {
+            for (String key : keys) {
+                for (String part : List.of("${quorate.timeout}", "#{1}")) {
+                    q.put(key, seal(SECRET + part, "own"));
+                    await("invalid", () -> ConfigTest.state(app, "/expand"));
+                    await(true, () -> log.getAll().contains(key + " has a sealed value in which Spring would expand"));
+                    Vault vault = app.getBean(LiveProperties.class).get(Vault.class);
+                    assertEquals(harmless, vault.word());
+                    assertEquals(List.of(harmless), vault.items());
+                    assertEquals(
+                            "db://" + harmless,
+                            app.getBean("url", Supplier.class).get());
+                    q.put(key, sealed);
+                    await("current", () -> ConfigTest.state(app, "/expand"));
+                }
+            }
+        }
+        assertFalse(log.getAll().contains(SECRET));
+    }
+
+    @Test
+    void aValueOpensWhenItsKeyArrives() throws Exception {
+        try (var app = run(App.class, "spring.config.import=quorate:/arrives", identity)) {
+            q.put("/arrives/pool/name", seal(SECRET, "other"));
+            await("invalid", () -> ConfigTest.state(app, "/arrives"));
+            Files.move(folder.resolve("other.key"), folder.resolve("own.key"), StandardCopyOption.ATOMIC_MOVE);
+            await(SECRET, () -> ConfigTest.pool(app).name());
+            assertEquals("current", ConfigTest.state(app, "/arrives"));
+        }
+    }
+
+    @Test
+    void theLogHasNeitherTheNamesOfASealedDocumentNorARemovedValue(CapturedOutput log) throws Exception {
+        try (var app = run(
+                LateApp.class, "spring.config.import=quorate:/names", identity, "logging.level.quorate.spring=info")) {
+            q.put("/names", seal("late: {sizes: {" + SECRET + ": many}}", "own"));
+            await(true, () -> log.getAll().contains("the property /names/* is no valid java.lang.Integer"));
+            q.put("/names", seal("late: {word: " + SECRET + ", sizes: {" + SECRET + ": 1}}", "own"));
+            await(true, () -> log.getAll().contains("has changed the properties [/names/*]"));
+
+            app.addApplicationListener(event -> {
+                if (event instanceof EnvironmentChangeEvent
+                        && !app.getEnvironment().containsProperty("late.word")) {
+                    throw new IllegalArgumentException(SECRET);
+                }
+            });
+            q.delete("/names");
+            await(true, () -> log.getAll().contains("has thrown java.lang.IllegalArgumentException"));
+        }
+        assertFalse(log.getAll().contains(SECRET));
+    }
+
+    @Test
+    void actuatorHidesAReplacedValueThatALazyBeanHas() throws Exception {
+        q.put("/replaced/late/sizes/visible", "1");
+        try (var app = runWithActuator(LateApp.class, "/replaced", "spring.main.lazy-initialization=true")) {
+            var properties = app.getBean(LiveProperties.class);
+            q.put("/replaced/late/word", seal(SECRET + "-1", "own"));
+            await(SECRET + "-1", () -> properties.get(Late.class).word());
+            Late late = app.getBean(Late.class);
+            q.put("/replaced/late/word", seal(SECRET + "-2", "own"));
+            await(SECRET + "-2", () -> properties.get(Late.class).word());
+            assertEquals(SECRET + "-1", late.word());
+            String shown = actuator(app, "configprops/late");
+            assertTrue(shown.contains("\"visible\":1") && !shown.contains(SECRET), shown);
+        }
     }
 
     @Test
@@ -226,30 +310,38 @@ class SealedTest extends WithRollouts {
         q.put(path + "/unread", seal(SECRET, "other"));
         q.put(path + "/vault/word", "visible-word");
         q.put(path + "/vault/items/0", "with-${spring.datasource.password}");
-        var app = run(
-                Shop.class,
+        var app = runWithActuator(Shop.class, path, "spring.datasource.username=shop");
+        await(true, () -> readers(path).contains("canary"));
+        return app;
+    }
+
+    private ConfigurableApplicationContext runWithActuator(Class<?> application, String path, String property) {
+        return run(
+                application,
                 "spring.config.import=quorate:" + path,
                 identity,
                 "quorate.reader=canary",
-                "spring.datasource.username=shop",
+                property,
                 "spring.main.web-application-type=servlet",
                 "server.address=127.0.0.1",
                 "server.port=0",
                 "management.endpoints.web.exposure.include=env,configprops",
                 "management.endpoint.env.show-values=always",
                 "management.endpoint.configprops.show-values=always");
-        await(true, () -> readers(path).contains("canary"));
-        return app;
+    }
+
+    private static String actuator(ConfigurableApplicationContext app, String endpoint) {
+        String port = app.getEnvironment().getProperty("local.server.port");
+        return RestClient.create()
+                .get()
+                .uri("http://127.0.0.1:" + port + "/actuator/" + endpoint)
+                .retrieve()
+                .body(String.class);
     }
 
     private static void assertActuatorShowsNoSecret(ConfigurableApplicationContext app) {
-        String port = app.getEnvironment().getProperty("local.server.port");
         for (String endpoint : List.of("env", "configprops/vault", "configprops/spring.datasource")) {
-            String shown = RestClient.create()
-                    .get()
-                    .uri("http://127.0.0.1:" + port + "/actuator/" + endpoint)
-                    .retrieve()
-                    .body(String.class);
+            String shown = actuator(app, endpoint);
             assertTrue(shown.contains("visible-word") || shown.contains("jdbc:h2:mem:"), endpoint);
             assertFalse(shown.contains(SECRET), endpoint);
         }

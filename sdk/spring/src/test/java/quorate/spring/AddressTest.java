@@ -1,0 +1,56 @@
+package quorate.spring;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+
+import java.net.InetAddress;
+import java.net.InetSocketAddress;
+import java.util.List;
+import org.junit.jupiter.api.Test;
+import org.springframework.cloud.commons.util.InetUtils;
+import org.springframework.cloud.commons.util.InetUtilsProperties;
+import org.springframework.context.annotation.Bean;
+import org.springframework.context.annotation.Configuration;
+import org.springframework.context.annotation.Import;
+import quorate.KeyValue;
+
+/** Spring selects addresses for documentation, which no host has. Nothing is sent to them. */
+class AddressTest extends WithMember {
+    private static volatile String selected = "203.0.113.7";
+
+    @Configuration(proxyBeanMethods = false)
+    @Import(ConfigTest.App.class)
+    static class App {
+        @Bean
+        InetUtils inetUtils() {
+            return new InetUtils(new InetUtilsProperties()) {
+                @Override
+                public InetAddress findFirstNonLoopbackAddress() {
+                    return new InetSocketAddress(selected, 0).getAddress();
+                }
+            };
+        }
+    }
+
+    @Test
+    void theInstanceLeavesALostAddressAndKeepsItsStatus() throws Exception {
+        try (var app = run(
+                App.class,
+                "spring.application.name=moved",
+                "spring.cloud.service-registry.auto-registration.enabled=false",
+                "quorate.registration.port=80")) {
+            var registry = app.getBean(QuorateServiceRegistry.class);
+            var own = app.getBean(OwnRegistration.class);
+            registry.setStatus(own, "OUT_OF_SERVICE");
+            assertEquals("203.0.113.7", own.getHost());
+            selected = "203.0.113.8";
+            registry.register(own);
+            await(
+                    List.of("/services/moved/203.0.113.8-80"),
+                    () -> q.range("/services/moved/").stream()
+                            .map(KeyValue::key)
+                            .toList());
+            assertEquals("203.0.113.8", own.getHost());
+            assertEquals("OUT_OF_SERVICE", registry.<String>getStatus(own));
+        }
+    }
+}
