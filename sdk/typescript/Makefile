@@ -34,7 +34,7 @@ example = $(call install,examples/$(1),$(3)) && { cmp -s $(WORK)/.sum $(3)/node_
 stubs = mkdir -p $(1) && protoc -I ../../proto --plugin=$(BIN)/protoc-gen-es --es_out=$(1) \
 	--es_opt=target=ts,import_extension=js $(PROTOS)
 
-.PHONY: verify generate format test adapter application package test-install test-manual bench tools build
+.PHONY: verify generate format test adapter application package test-examples test-install test-manual bench tools build
 .NOTPARALLEL:
 
 # A change of any file or tool empties WORK, so the mark is that of exactly this code.
@@ -68,7 +68,11 @@ application: build
 	@$(call example,greeter,examples/greeter/app.js,$(OUT)/application)
 	@$(call example,orders,dist/examples/orders/app.js,$(OUT)/orders)
 
-test-install: package
+test-examples: application
+	cd $(WORK) && GREETER=$(OUT)/application/app.js ORDERS=$(OUT)/orders/app.js \
+		node --test --test-reporter=spec --test-timeout=180000 dist/test/shutdown.js
+
+test-install: package test-examples
 	cd $(WORK) && TARBALL=$(TARBALL) SOURCE=$(CURDIR) node --test --test-reporter=spec dist/test/install.js
 
 test-manual: build

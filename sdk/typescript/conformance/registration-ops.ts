@@ -1,6 +1,6 @@
 // The adapter's operations for registrations and their health.
 
-import type { Health, Registration } from "quorate";
+import type { Health, HealthResult, Registration } from "quorate";
 
 import { open, type Ops, q, type Request, valueOf } from "./protocol.js";
 
@@ -14,11 +14,11 @@ class Patient {
     this.#wake?.();
   }
 
-  readonly health = async (signal: AbortSignal): Promise<unknown> => {
+  readonly health = async (signal: AbortSignal): Promise<HealthResult> => {
     signal.addEventListener("abort", () => this.#wake?.());
     while (this.#mode === "hang" && !signal.aborted) await new Promise<void>((resolve) => (this.#wake = resolve));
     if (this.#mode === "throw") throw new Error("12-secret");
-    return this.#mode;
+    return this.#mode === "hang" ? undefined : this.#mode;
   };
 }
 

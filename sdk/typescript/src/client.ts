@@ -21,6 +21,7 @@ import { currentScopes } from "./scope.js";
 import { listServices, Service, type ServiceOptions, type ServiceSummary } from "./service.js";
 import { type ConnectOptions, settingsOf } from "./settings.js";
 import { deferred } from "./time.js";
+import { outsideTraces } from "./tracing.js";
 import type { Bytes, CallOptions, ClientState, KeyValue, WriteOptions } from "./types.js";
 import { WatchHub } from "./watch-hub.js";
 import { Watch, type WatchOptions } from "./watch.js";
@@ -204,7 +205,9 @@ export class Client implements AsyncDisposable {
     value: Bytes,
     ...rest: [LeaderWork<T>] | [LeadOptions, LeaderWork<T>]
   ): Promise<T | undefined> {
-    return this.#jobs.lead(name, value, ...optionsAndWork<LeadOptions, LeaderWork<T>>("lead", rest));
+    const [options, work] = optionsAndWork<LeadOptions, LeaderWork<T>>("lead", rest);
+    // A leader may work for months, and the trace that has started it would never end.
+    return outsideTraces(() => this.#jobs.lead(name, value, options, work));
   }
 
   /** Waits until the caller leads an election. Other programs can read `value`, for example an address. */

@@ -15,12 +15,13 @@ import { type Connection, encode, type Method } from "./connection.js";
 import { Copies } from "./copies.js";
 import { Endpoints } from "./endpoints.js";
 import { closed, type Happened, isError, isOutage, isRefusal, messageOf, QuorateError, type Reason } from "./errors.js";
+import { withoutMessage } from "./errors.js";
 import { Fault, timedOut } from "./fault.js";
 import { Cluster as ClusterService } from "./gen/quorate/v1/cluster_pb.js";
 import type { Header } from "./gen/quorate/v1/common_pb.js";
 import { Login } from "./login.js";
 import { Reachability } from "./reachability.js";
-import type { ConnectOptions, Sealing, Settings } from "./settings.js";
+import type { ConnectOptions, SealingState, Settings } from "./settings.js";
 import { backoffMs, ignore, pause, within } from "./time.js";
 import { Tls } from "./tls.js";
 import type { CallOptions, WriteOptions } from "./types.js";
@@ -103,7 +104,7 @@ export class Cluster {
   readonly login: Login;
   readonly reachability = new Reachability(this);
   readonly copies: Copies | undefined;
-  readonly sealing: Sealing;
+  readonly sealing: SealingState;
   /** The name under which configurations report to the cluster. */
   readonly reader: string;
   readonly program: string;
@@ -125,7 +126,7 @@ export class Cluster {
   readonly #cleanUps = new Set<Promise<unknown>>();
 
   constructor(settings: Settings, { onError, logger }: ConnectOptions) {
-    this.sealing = { identityFile: settings.identityFile, openedPaths: settings.openedPaths };
+    this.sealing = { identityFile: settings.identityFile, openedPaths: settings.openedPaths, hasOpened: false };
     this.reader = settings.reader;
     this.program = settings.program;
     this.#timeoutMs = settings.timeoutMs;
@@ -219,6 +220,11 @@ export class Cluster {
     const settled: Promise<unknown> = work.then(ignore, ignore).then(() => this.#cleanUps.delete(settled));
     this.#cleanUps.add(settled);
     return work;
+  }
+
+  /** The form in which an error of the program may be logged or stored. Any of its code may quote an opened value. */
+  concealed(error: unknown): unknown {
+    return this.sealing.hasOpened ? withoutMessage(error) : error;
   }
 
   /** Passes on an error that no call can report. */

@@ -6,6 +6,7 @@
 // - The copy on disk always comes from the last valid tree, and has its cluster id.
 // - Messages name keys and never values, which may be secrets.
 // - While sealed values are opened, changes wait. Only the newest tree and candidate are judged afterwards.
+// - A timer runs only while a stored value does not open, because its key may still arrive in the identity file.
 
 import { stringOf } from "./arguments.js";
 import { Cache, Tree } from "./cache.js";
@@ -19,6 +20,9 @@ import { type Candidate, Reader, type Verdicts } from "./reader.js";
 import { within } from "./time.js";
 import type { CallOptions } from "./types.js";
 import type { WatchHub } from "./watch-hub.js";
+
+/** Kubernetes may update a Secret after the sealed value has arrived. A try costs one key exchange for each value. */
+const REOPEN_MS = 2000;
 
 /** A change of a configuration. */
 export interface ConfigChange {
@@ -73,6 +77,9 @@ export class Config<T> implements Disposable {
   #invalid: InvalidChange | undefined;
   /** What the reader reports about `#invalid`. */
   #fault = "";
+  /** The stored keys are invalid because a value has not opened. */
+  #mayOpenLater = false;
+  #reopening: NodeJS.Timeout | undefined;
   /** The newest tree that was valid. Unlike `#valid`, it also moves with a write of equal values. */
   #lastAccepted: Tree;
   /** The candidate of the reader. It may wait for its sealed values before it is judged. */
@@ -223,6 +230,7 @@ export class Config<T> implements Disposable {
   close(): void {
     this.#disown();
     this.#isClosed = true;
+    clearTimeout(this.#reopening);
     this.#reader.close();
     this.#candidate = undefined;
     this.#cache.close();
@@ -252,6 +260,8 @@ export class Config<T> implements Disposable {
     this.#update(tree);
     if (offered) this.#judge(offered);
     this.#decoder.forgetFaults();
+    clearTimeout(this.#reopening);
+    if (this.#mayOpenLater) this.#reopening = setTimeout(() => this.#advance(), REOPEN_MS).unref();
   }
 
   async #open(texts: string[]): Promise<void> {
@@ -265,7 +275,8 @@ export class Config<T> implements Disposable {
   #update(tree: Tree): void {
     const before = this.#seen;
     this.#seen = tree;
-    if (tree.differences(before).length > 0) this.#parse(tree);
+    const isChange = tree.differences(before).length > 0;
+    if (isChange || this.#mayOpenLater) this.#parse(tree, isChange);
     if (!this.#invalid) this.#lastAccepted = tree;
     if (tree.hasClusterOf(this.#valid.tree)) return;
     if (!this.#invalid) {
@@ -279,8 +290,9 @@ export class Config<T> implements Disposable {
     }
   }
 
-  #parse(tree: Tree): void {
-    this.#invalid = undefined;
+  #parse(tree: Tree, isChange: boolean): void {
+    const before = this.#invalid;
+    [this.#invalid, this.#mayOpenLater] = [undefined, false];
     const keys = tree.differences(this.#valid.tree);
     if (keys.length === 0) return;
     const parsed = this.#decoder.parse(tree);
@@ -289,6 +301,8 @@ export class Config<T> implements Disposable {
       this.#copy?.store(() => tree.encode());
       return this.#feed.changed();
     }
+    this.#mayOpenLater = parsed.mayOpenLater ?? false;
+    if (!isChange && parsed.why === this.#fault) return void (this.#invalid = before);
     const message = `invalid configuration at ${this.#path}, so the last valid one stays; ${advice(keys, parsed.why)}`;
     this.#fault = parsed.why ?? faultOf(keys);
     this.#invalid = { revision: tree.revision, keys, error: invalid(message, parsed.cause) };

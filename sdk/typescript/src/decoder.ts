@@ -12,7 +12,7 @@ import type { Tree } from "./cache.js";
 import { Field } from "./field.js";
 import { type Parsed, type Parser, parseTree } from "./parser.js";
 import { hasMark, sealedTextOf, SealFault, unseal } from "./sealed.js";
-import type { Sealing } from "./settings.js";
+import type { SealingState } from "./settings.js";
 import { sealsBoundBy } from "./zod.js";
 
 /** A bound field with the mark. `text` is missing if the field is not just one sealed text. */
@@ -28,17 +28,17 @@ interface BoundSeals {
   readonly leftOut: ReadonlySet<string>;
 }
 
-/** `why` names the first key that does not open, and the cause. */
-export type Decoded<T> = Parsed<T> & { why?: string };
+/** `why` names the first key that does not open, and the cause. With `mayOpenLater`, a new identity may help. */
+export type Decoded<T> = Parsed<T> & { why?: string; mayOpenLater?: boolean };
 
 export class Decoder<T> {
   readonly #parser: Parser<T>;
   readonly #path: string;
-  readonly #sealing: Sealing;
+  readonly #sealing: SealingState;
   /** By sealed text. */
   readonly #results = new Map<string, Uint8Array | SealFault>();
 
-  constructor(parser: Parser<T>, path: string, sealing: Sealing) {
+  constructor(parser: Parser<T>, path: string, sealing: SealingState) {
     this.#parser = parser;
     this.#path = path;
     this.#sealing = sealing;
@@ -53,30 +53,39 @@ export class Decoder<T> {
   }
 
   async open(texts: readonly string[]): Promise<void> {
-    for (const text of texts) this.#results.set(text, await unseal(text, this.#sealing.identityFile));
+    for (const text of texts) {
+      const result = await unseal(text, this.#sealing.identityFile);
+      this.#results.set(text, result);
+      if (!(result instanceof SealFault)) this.#sealing.hasOpened = true;
+    }
   }
 
   async openAll(trees: readonly Tree[]): Promise<void> {
     for (let texts = this.missing(trees); texts.length > 0; texts = this.missing(trees)) await this.open(texts);
   }
 
-  /** The next change tries these texts again, because the identity file may have been replaced. */
+  /** The next `open` tries these texts again, because the identity file may have been replaced. */
   forgetFaults(): void {
     for (const [text, result] of this.#results) if (result instanceof SealFault) this.#results.delete(text);
   }
 
   parse(tree: Tree): Decoded<T> {
     const { opened, shut, leftOut } = this.#sealsOf(tree);
-    const outside = (path: string): string => opened.find((seal) => path.startsWith(`${seal.path}/`))?.path ?? path;
+    const outside = (path: string): string => {
+      const document = opened.find((seal) => path.startsWith(`${seal.path}/`));
+      return document ? `${document.path}/*` : path;
+    };
     const [first] = shut;
     if (first) {
       const fault = first.text === undefined ? undefined : this.#results.get(first.text);
       const cause =
         fault instanceof SealFault ? fault.message : "has a sealed text in other text; seal the whole value";
       const refused = [...new Set(shut.map(({ path }) => outside(path)))];
-      return { refused, cause: undefined, why: `${outside(first.path) || "/"} ${cause}` };
+      const why = `${outside(first.path) || "/"} ${cause}`;
+      return { refused, cause: undefined, why, mayOpenLater: fault instanceof SealFault };
     }
-    const parsed = parseTree(this.#parser, this.#path, tree, { reveal: (value) => this.#plainOf(value), leftOut });
+    const seals = { reveal: (value: string) => this.#plainOf(value), leftOut, hidesNames: opened.length > 0 };
+    const parsed = parseTree(this.#parser, this.#path, tree, seals);
     if ("value" in parsed || opened.length === 0) return parsed;
     return { refused: [...new Set(parsed.refused.map(outside))], cause: undefined };
   }

@@ -136,6 +136,15 @@ export function typeOf(error: unknown): string {
   return isError(error) ? error.constructor.name || "Error" : `a value of the type ${typeof error}`;
 }
 
+/** @internal A substitute for an error of the program. It has the type and the stack frames, but no message or cause. */
+export function withoutMessage(error: unknown): Error {
+  const [stack, message] = [isError(error) ? String(error.stack) : "", messageOf(error)];
+  // A line of the message can look like a frame. So a stack counts only after the message, and only if it has that.
+  const start = stack.indexOf(message);
+  const frames = start < 0 ? [] : (stack.slice(start + message.length).match(/\n {4}at .*/g) ?? []);
+  return new Error(`${typeOf(error)} (its message is left out, because it may quote a sealed value)${frames.join("")}`);
+}
+
 /** @internal Whether the cluster could not serve a call for now. */
 export function isOutage(error: unknown): boolean {
   if (!(error instanceof QuorateError)) return false;

@@ -26,6 +26,8 @@ export interface Seals {
   reveal(value: string, path: string): Uint8Array | undefined;
   /** The values at these paths count as missing. */
   readonly leftOut: ReadonlySet<string>;
+  /** A transformation can move a name out of an opened document, so errors show only stored and declared names. */
+  readonly hidesNames?: boolean;
 }
 
 export function hasParts(reading: Reading): reading is Field[] | Map<string, Field> {
@@ -37,6 +39,8 @@ export class Field {
   readonly path: string;
   /** The readings of the parts were found with a part of the schema, and must stay. */
   isSettled = false;
+  /** The names that the schema has for the parts. */
+  declared: readonly string[] = [];
   readonly #key: Key | undefined;
   /** What the documents above say about this field. */
   readonly #member: unknown;
@@ -138,6 +142,7 @@ export class Field {
   members(declared: readonly string[] = []): Map<string, Field> | undefined {
     const members = this.readings.find((reading) => reading instanceof Map);
     if (!members || declared.length === 0) return members;
+    this.declared = declared;
     const [exact, others] = [new Set(declared), new Map<string, string[]>()];
     for (const name of [...members.keys()].filter((each) => !exact.has(each)).sort(byBytes)) {
       others.set(loose(name), [...(others.get(loose(name)) ?? []), name]);

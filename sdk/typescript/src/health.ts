@@ -2,7 +2,8 @@
 //
 // Invariants:
 // - At most one call runs. A call that is late makes the instance critical, and its result does not count.
-// - A note names only the type of an error, because messages hold URLs with passwords. The local log has the message.
+// - A note names only the type of an error, because messages hold URLs with passwords. The local log has the message,
+//   unless the client has opened a sealed value.
 
 import { cutText, millisecondsOf } from "./arguments.js";
 import type { Cluster } from "./cluster.js";
@@ -13,14 +14,17 @@ import { deferred, onAbort, pause, Timer } from "./time.js";
 /** How an instance is doing. Callers find instances that are `passing` or `warning`. */
 export type Health = "passing" | "warning" | "critical";
 
+/** What a health function may return. No result and `true` are passing, and `false` is critical. */
+export type HealthResult = Health | boolean | undefined | void;
+
 /** The options of {@link Client.register} with which the instance follows the program's health. */
 export interface HealthOptions {
   /**
-   * The library calls this before the first registration, and then regularly. It may be async. `false`, an exception and
-   * a rejection are critical, a {@link Health} counts as it is, and any other result is passing. The signal aborts when
-   * the call is late, or the registration closes.
+   * The library calls this before the first registration, and then regularly. It may be async. An exception, a
+   * rejection and a result that is no {@link HealthResult} are critical. The signal aborts when the call is late, or the
+   * registration closes.
    */
-  health?: ((signal: AbortSignal) => unknown) | undefined;
+  health?: ((signal: AbortSignal) => HealthResult | PromiseLike<HealthResult>) | undefined;
   /** The pause between two calls of `health`. The default is 2 000. */
   healthIntervalMs?: number | undefined;
   /** A call of `health` that has not returned in this time makes the instance critical. The default is 5 000. */
@@ -93,7 +97,8 @@ export class HealthMonitor {
       if (!call.signal.aborted) this.#take(report);
     } catch (error) {
       const note = cutText(`the health function has thrown ${typeOf(error)}`, NOTE_BYTES_MAX);
-      if (!call.signal.aborted) this.#take({ health: "critical", note }, `: ${messageOf(error)}`);
+      const detail = `: ${messageOf(this.#cluster.concealed(error))}`;
+      if (!call.signal.aborted) this.#take({ health: "critical", note }, detail);
     } finally {
       timer.clear();
       remove();
@@ -111,6 +116,9 @@ export class HealthMonitor {
 }
 
 function reportOf(result: unknown): Report {
-  if (result !== false && result !== "critical" && result !== "warning") return { health: "passing", note: "" };
+  if (result === undefined || result === true || result === "passing") return { health: "passing", note: "" };
+  if (result !== false && result !== "critical" && result !== "warning") {
+    return { health: "critical", note: "the health function has returned an unknown result" };
+  }
   return { health: result || "critical", note: `the health function has returned ${String(result)}` };
 }

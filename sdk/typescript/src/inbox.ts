@@ -85,7 +85,7 @@ export class Feed<T> {
         try {
           if (!stop.signal.aborted) await listener(value);
         } catch (error) {
-          cluster.report(error);
+          cluster.report(cluster.concealed(error));
         }
       }
     };
@@ -110,8 +110,7 @@ export class Listeners<T> {
   }
 
   call(event: T, listeners: Iterable<(event: T) => unknown> = this.#all): void {
-    for (const listener of listeners) {
-      outsideScopes(() => Promise.resolve(event).then(listener)).catch((error: unknown) => this.#cluster.report(error));
-    }
+    const report = (error: unknown): void => this.#cluster.report(this.#cluster.concealed(error));
+    for (const listener of listeners) outsideScopes(() => Promise.resolve(event).then(listener)).catch(report);
   }
 }

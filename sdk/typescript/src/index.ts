@@ -11,7 +11,7 @@ export type { Config, ConfigChange, InvalidChange } from "./config.js";
 export type { ErrorKind, Happened, Reason, WriteId } from "./errors.js";
 export { LockBusyError, LockLostError, QuorateError } from "./errors.js";
 export type { Guard, Leadership } from "./guard.js";
-export type { Health, HealthOptions } from "./health.js";
+export type { Health, HealthOptions, HealthResult } from "./health.js";
 export type { HealthCheck, NewInstance } from "./instance.js";
 export type { EveryOptions, Job, LeadOptions, OnceOptions, SlotWork } from "./jobs.js";
 export type { Child, CopyOptions, CopyResult, DeleteOptions, DeleteResult, Expect } from "./kv.js";

@@ -119,6 +119,7 @@ export class Jobs {
     const isStopped = (): boolean => stopping.aborted || options.signal?.aborted === true;
     const warn = (message: string): void => (isStopped() ? undefined : cluster.warn(message));
     let hasWarned = false;
+    let workFailure: string | undefined;
     try {
       while (!isStopped()) {
         let share: Share;
@@ -145,13 +146,17 @@ export class Jobs {
           warn(`${label} has ended for good, because its work has returned`);
           return ending.value;
         }
-        if (!ending.isTemporary) throw ending.error;
-        if (!hasWarned) warn(`${label} starts again, because its work has failed: ${messageOf(ending.error)}`);
+        const failure = messageOf(cluster.concealed(ending.error));
+        if (!ending.isTemporary) {
+          workFailure = failure;
+          throw ending.error;
+        }
+        if (!hasWarned) warn(`${label} starts again, because its work has failed: ${failure}`);
         hasWarned = true;
         await pause(PAUSE_MS, stopping, options.signal);
       }
     } catch (error) {
-      warn(`${label} has ended for good: ${messageOf(error)}`);
+      warn(`${label} has ended for good: ${workFailure ?? messageOf(error)}`);
       throw error;
     }
     return undefined;
@@ -294,10 +299,11 @@ export class Jobs {
           done = slot;
           refusals.clear();
         }
-      } catch (cause) {
+      } catch (error) {
         if (done !== slot) {
-          if (cause instanceof QuorateError && !isStopped()) refusals.report(cause);
-        } else if (!(cause instanceof LockLostError && isStopped())) {
+          if (error instanceof QuorateError && !isStopped()) refusals.report(error);
+        } else if (!(error instanceof LockLostError && isStopped())) {
+          const cause = cluster.concealed(error);
           cluster.report(new Error(`the job ${name} has failed in slot ${slot}: ${messageOf(cause)}`, { cause }));
         }
       }

@@ -37,7 +37,8 @@ export class LastRuns {
     };
     await put({ result: "running" });
     return (result, cause) => {
-      const error = result === "failed" ? SUMMARY.exec(messageOf(cause))?.[0].toWellFormed() : undefined;
+      const message = messageOf(this.#cluster.concealed(cause));
+      const error = result === "failed" ? SUMMARY.exec(message)?.[0].toWellFormed() : undefined;
       return put({ ended_ms: Date.now(), result, error });
     };
   }

@@ -3,6 +3,7 @@
 import { createSocket } from "node:dgram";
 import { lookup } from "node:dns/promises";
 import { once } from "node:events";
+import { isIPv6 } from "node:net";
 
 import type { Connection } from "./connection.js";
 import { within } from "./time.js";
@@ -19,6 +20,20 @@ export async function ownAddress({ localAddress, announced }: Connection, signal
   const routed = await routeTo(announced, signal).catch(() => localAddress);
   signal.throwIfAborted();
   return isLoopback(routed) ? localAddress : routed;
+}
+
+/** Whether the host has lost an address, as after a new lease of DHCP. Other failures say nothing about that. */
+export async function isGone(address: string): Promise<boolean> {
+  const socket = createSocket(isIPv6(address) ? "udp6" : "udp4");
+  try {
+    // Without `exclusive`, a worker of `node:cluster` would ask its primary to bind.
+    await once(socket.bind({ address, port: 0, exclusive: true }), "listening");
+    return false;
+  } catch (error) {
+    return (error as NodeJS.ErrnoException).code === "EADDRNOTAVAIL";
+  } finally {
+    socket.close();
+  }
 }
 
 /** Connecting a UDP socket sends nothing. */

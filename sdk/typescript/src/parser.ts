@@ -39,7 +39,8 @@ export function parseTree<T>(parser: Parser<T>, path: string, tree: Iterable<Key
     // The type may have a default as a whole, or one for each field.
     if ("issues" in outcome && (top.input() ?? "") === "") outcome = parse(parser, {});
     if ("value" in outcome) return outcome;
-    return { refused: [...new Set(outcome.issues.map((issue) => locate(top, issue).path))], cause: outcome.cause };
+    const paths = outcome.issues.map((issue) => locate(top, issue, seals?.hidesNames).path);
+    return { refused: [...new Set(paths)], cause: outcome.cause };
   } catch (cause) {
     // A very deep document overflows the stack. That must not end the program that follows it.
     return { refused: [], cause };

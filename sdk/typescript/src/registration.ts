@@ -9,6 +9,7 @@
 // - Reports use the stream. `ReportHealth` names no lease, so it would also change such a successor. It only
 //   renews TTL checks, after the stream has confirmed the report.
 // - The instance has the worse of the program's last report and the last result of its health function.
+// - A member trusts a stated health until the instance's checks have failed. So a passing function alone states none.
 // - A stream has at most one unanswered message, apart from `Leave`.
 
 import type { MessageInitShape } from "@bufbuild/protobuf";
@@ -25,7 +26,7 @@ import { instanceOf, type NewInstance } from "./instance.js";
 import { Kv } from "./kv.js";
 import { MemberStream, PATIENCE_MS } from "./member-stream.js";
 import { CALL, checkOptions } from "./options.js";
-import { ownAddress } from "./own-address.js";
+import { isGone, ownAddress } from "./own-address.js";
 import { type Deferred, deferred, ignore, Instant, pause, Timer, within } from "./time.js";
 import type { CallOptions } from "./types.js";
 
@@ -62,6 +63,7 @@ export class Registration implements AsyncDisposable {
   readonly #cluster: Cluster;
   readonly #stream: MemberStream<typeof wire.RegisterRequestSchema, typeof wire.RegisterResponseSchema>;
   readonly #instance: ReturnType<typeof instanceOf>;
+  readonly #findsAddress: boolean;
   readonly #ttlMs: number;
   readonly #drainMs: number;
   readonly #monitor: HealthMonitor | undefined;
@@ -79,6 +81,8 @@ export class Registration implements AsyncDisposable {
   #report = this.#ownReport;
   /** The report in the last message with the whole instance. */
   #sentReport = this.#report;
+  /** Once it is set, it stays: a message without a health would keep the stored one. */
+  #statesHealth = false;
   #sentAt: Instant | undefined;
   #awaitsAnswer = false;
   /** The caller has the handle, so no call can report a refusal. */
@@ -95,6 +99,7 @@ export class Registration implements AsyncDisposable {
   private constructor(cluster: Cluster, instance: NewInstance, options: RegisterOptions) {
     this.#cluster = cluster;
     this.#instance = instanceOf(instance);
+    this.#findsAddress = this.#instance.address === "";
     this.#ttlMs = millisecondsOf("ttlMs", options.ttlMs ?? TTL_DEFAULT_MS);
     this.#drainMs = millisecondsOf("drainMs", options.drainMs ?? DRAIN_DEFAULT_MS, 0);
     this.#listeners = new Listeners(cluster);
@@ -134,7 +139,7 @@ export class Registration implements AsyncDisposable {
     return this.#state;
   }
 
-  /** The address of the instance. One that the library must find is missing until a member has answered. */
+  /** The address of the instance. One that the library finds is missing until a member has answered, and can change. */
   get address(): string | undefined {
     return this.#instance.address || undefined;
   }
@@ -223,7 +228,11 @@ export class Registration implements AsyncDisposable {
   }
 
   async #prepare(connection: Connection, signal: AbortSignal): Promise<void> {
-    this.#instance.address ||= await ownAddress(connection, signal);
+    const { address } = this.#instance;
+    if (this.#findsAddress && (address === "" || (await isGone(address)))) {
+      signal.throwIfAborted();
+      this.#instance.address = await ownAddress(connection, signal);
+    }
     await this.#monitor?.first;
   }
 
@@ -246,7 +255,9 @@ export class Registration implements AsyncDisposable {
     this.#heartbeat.clear();
     this.#sentReport = this.#report;
     for (const call of this.#waiting) call.isSent = true;
-    const instance = { ...this.#instance, ...this.#report };
+    const hasNews = this.#ownReport.health !== wire.Health.HEALTH_UNSPECIFIED || this.#report.health > HEALTHS.passing;
+    this.#statesHealth ||= hasNews || this.#instance.checks.length === 0 || this.#rival === "equal";
+    const instance = { ...this.#instance, ...(this.#statesHealth && this.#report) };
     const value = { instance, ttlMs: BigInt(this.#ttlMs), leaseId: this.#leaseId, explicitLeave: true, standby: true };
     this.#send({ message: { case: "register", value } });
   }

@@ -58,12 +58,14 @@ export function search<T>(parser: Parser<T>, top: Field): Outcome<T> {
   return { value: trials.value };
 }
 
-/** The field that an issue names, if it exists, and its whole path. */
-export function locate(top: Field, issue: Issue): { field: Field | undefined; path: string } {
+/** The field that an issue names, if it exists, and its whole path. With `hidesNames`, an unknown name becomes `*`. */
+export function locate(top: Field, issue: Issue, hidesNames = false): { field: Field | undefined; path: string } {
   let [field, path]: [Field | undefined, string] = [top, top.path];
   for (const part of issue.path ?? []) {
     const name = String(typeof part === "object" ? part.key : part);
+    const isDeclared = field?.declared.includes(name);
     field = field?.part(name);
+    if (hidesNames && !field && !isDeclared) return { field, path: `${path}/*` };
     path = field?.path ?? `${path}/${name}`;
   }
   return { field, path };

@@ -80,6 +80,12 @@ export interface Sealing {
   readonly openedPaths: readonly string[];
 }
 
+/** @internal All configurations of a client share this. */
+export interface SealingState extends Sealing {
+  /** The program has, or has had, the plain text of a sealed value. */
+  hasOpened: boolean;
+}
+
 /** @internal */
 export interface Settings extends Sealing {
   readonly endpoints: readonly Address[];

@@ -4,17 +4,18 @@ import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { createSocket } from "node:dgram";
 import { once } from "node:events";
-import { type AddressInfo, createServer } from "node:net";
 import { networkInterfaces } from "node:os";
 import { test } from "node:test";
 
-import type { NewInstance } from "quorate";
+import type { HealthResult, NewInstance } from "quorate";
 import { startMember } from "quorate/testing";
 
+import { Connection } from "../src/connection.js";
+import { Fault } from "../src/fault.js";
 import { Inbox } from "../src/inbox.js";
 import { type Deferred, deferred } from "../src/time.js";
 import { member, q } from "./shared.js";
-import { exampleBelow, failureOf, first, PATIENT, variablesFor, withLog } from "./support.js";
+import { exampleBelow, failureOf, first, freePort, PATIENT, variablesFor, withLog } from "./support.js";
 
 const QUICK = { ttlMs: 600_000, drainMs: 0, healthIntervalMs: 1, healthTimeoutMs: 600_000 };
 const instanceOf = (service: string): NewInstance => ({ service, id: "a", address: "127.0.0.1", port: 1 });
@@ -29,10 +30,10 @@ async function stored(service: string, pattern: RegExp): Promise<string> {
 /** A health function that returns only when the test settles its call. */
 function steered() {
   const calls = new Inbox<Deferred<unknown> & { signal: AbortSignal }>();
-  const health = (signal: AbortSignal): Promise<unknown> => {
+  const health = (signal: AbortSignal): Promise<HealthResult> => {
     const call = deferred<unknown>();
     calls.push({ ...call, signal });
-    return call.promise;
+    return call.promise as Promise<HealthResult>;
   };
   return { health, next: async () => (await calls.next()).value ?? assert.fail("no call") };
 }
@@ -40,7 +41,7 @@ function steered() {
 test("only a changed result is logged and sent, and only the log has the message", async () => {
   const [[client, log], { health, next }] = [await withLog(member), steered()];
   await using me = await client.register(instanceOf("changes"), { ...QUICK, health, background: true });
-  (await next()).resolve({ rows: [] });
+  (await next()).resolve(true);
   await stored("changes", /127/);
   for (const attempt of [1, 2, 3]) (await next()).reject(new RangeError(`hunter2, attempt ${attempt}`));
   assert.doesNotMatch(await stored("changes", /has thrown RangeError/), /hunter2/);
@@ -55,6 +56,34 @@ test("only a changed result is logged and sent, and only the log has the message
   ]);
   await me.close();
   assert.ok(last.signal.aborted);
+});
+
+test("an unknown result is critical", async () => {
+  const [[client, log], { health, next }] = [await withLog(member), steered()];
+  await using me = await client.register(instanceOf("unknown"), { ...QUICK, health, background: true });
+  for (const result of [0, 1, null, "", "CRITICAL", ["critical", "why"], { rows: [] }]) {
+    (await next()).resolve(result);
+    await stored("unknown", /"the health function has returned an unknown result"/);
+    assert.match(log.at(-1) ?? "", /is critical: /);
+    (await next()).resolve("passing");
+    await stored("unknown", /^(?![^]*unknown result)[^]*127/);
+  }
+});
+
+test("a passing function does not vouch for a check, but ends its own warning", async () => {
+  await using checking = await startMember({ ...PATIENT, args: ["--check-networks", "127.0.0.0/8"] });
+  const [[client], { health, next }] = [await withLog(checking), steered()];
+  // The check needs 100 minutes to pass or to fail.
+  const checks = [{ tcp: checking.endpoint, intervalMs: 60_000, passes: 100, failures: 100 }];
+  await client.register({ ...instanceOf("unproven"), checks }, { ...QUICK, health: () => true });
+  assert.deepEqual((await client.service("unproven")).instances, []);
+
+  await client.register({ ...instanceOf("warns"), checks }, { ...QUICK, health, background: true });
+  const service = await client.service("warns");
+  (await next()).resolve("warning");
+  await first(service, ([instance]) => instance?.health === "warning");
+  (await next()).resolve(true);
+  await first(service, ([instance]) => instance?.health === "passing");
 });
 
 test("a late call is critical and is cancelled, and no second call runs beside it", async () => {
@@ -142,6 +171,29 @@ test("a client that drains still takes locks, but no registration", async () => 
   await closed;
 });
 
+test("a new stream finds the address again, but only a found one that the host has lost", async (t) => {
+  // No host has an address of TEST-NET-3.
+  const lost = "203.0.113.7";
+  let local = lost;
+  const getter = t.mock.getter(Connection.prototype, "localAddress", () => local);
+  const [client] = await withLog(member);
+  await using found = await client.register({ service: "moved", id: "a", port: 1 }, QUICK);
+  await using named = await client.register({ ...instanceOf("named"), address: lost }, QUICK);
+  assert.equal(found.address, lost);
+  const reconnectFrom = async (address: string): Promise<void> => {
+    local = address;
+    const registered = [found, named].map(
+      (me) => new Promise<void>((resolve) => me.onState((state) => state === "registered" && resolve())),
+    );
+    (getter.mock.calls.at(-1)?.this as Connection).destroy(new Fault("the host has moved"));
+    await Promise.all(registered);
+  };
+  await reconnectFrom("127.0.0.1");
+  await stored("moved", /127\.0\.0\.1/);
+  await reconnectFrom("203.0.113.8");
+  assert.deepEqual([found.address, named.address], ["127.0.0.1", lost]);
+});
+
 const external = Object.values(networkInterfaces())
   .flat()
   .find((each) => each?.family === "IPv4" && !each.internal)?.address;
@@ -164,11 +216,7 @@ test(
 );
 
 test("the server of the README finds its address, and drains for a second", async (t) => {
-  const free = createServer().listen(0);
-  await once(free, "listening");
-  const { port } = free.address() as AddressInfo;
-  await once(free.close(), "close");
-  const file = await exampleBelow("Health and draining", `serve(q, ${port})`);
+  const file = await exampleBelow("Health and draining", `serve(q, ${await freePort()})`);
   const program = spawn(process.execPath, [file], { env: variablesFor(member.endpoint) });
   t.after(() => program.kill("SIGKILL"));
   const exited = once(program, "exit");

@@ -1,7 +1,7 @@
 // Sealed values: what each kind of parser binds, and the faults. The conformance suite has rollouts and copies.
 
 import assert from "node:assert/strict";
-import { mkdtemp, open, rm, writeFile } from "node:fs/promises";
+import { mkdtemp, open, rename, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
@@ -12,6 +12,7 @@ import { type Client, type Config, type Parser, SealedText } from "quorate";
 import { z } from "zod";
 import { z as z3 } from "zod/v3";
 
+import { Inbox } from "../src/inbox.js";
 import { deferred } from "../src/time.js";
 import { seal, textOfMessage } from "./seal.js";
 import { member, q } from "./shared.js";
@@ -184,6 +185,66 @@ test("a refusal by the parser shows no plain text", async () => {
   for (const [parser, v] of rows) {
     assert.doesNotMatch(inspect(await failureOf(load(client, parser, { v })), { depth: null }), /12-secret/);
   }
+});
+
+test("an error shows a star for the names of an opened document, also after a transformation", async () => {
+  const [client] = await withLog(member, { identityFile });
+  const [names, counts] = [await seal('{"12-secret": "many"}', own), z.record(z.string(), z.int())];
+  const lifted = z.object({ v: z.record(z.string(), z.string()) }).transform(({ v }) => v);
+  const rows: [Parser<unknown>, string, RegExp][] = [
+    [z.object({ v: counts }), names, /check \/c\d+\/v\/\*$/],
+    [z.unknown(), await seal(JSON.stringify({ "12-secret": foreign }), own), /: \/c\d+\/v\/\* is sealed for other/],
+    [lifted.pipe(counts as never), names, /check \/c\d+\/\*$/],
+    [z.object({ v: z.string(), size: z.int() }), mine, /check \/c\d+\/size$/],
+  ];
+  for (const [parser, v, message] of rows)
+    assert.match((await failureOf(load(client, parser, { v }))).message, message);
+});
+
+test("after a value has opened, the program's errors are logged and stored without their messages", async () => {
+  const errors = new Inbox<Error>();
+  const [client, log] = await withLog(member, { identityFile, onError: (error) => errors.push(error) });
+  using config = await load(client, z.object({ v: z.string(), n: z.int() }), { v: mine, n: "1" }, "/quoted");
+  const { v } = config.value;
+  function quote(): never {
+    throw new RangeError(`${v}\n    at ${v}`, { cause: new Error(v) });
+  }
+  const held = { ttlMs: 600_000 };
+  config.onChange(quote);
+  config.onInvalid(quote);
+  await q.put("/quoted/n", "many");
+  const job = client.every("quoting", 1e12, held, quote);
+  const texts: string[] = [];
+  while (texts.length < 3) texts.push(inspect((await errors.next()).value, { depth: null }));
+  await job.close();
+  await client.register({ service: "quoting", id: "a", port: 1 }, { ...held, drainMs: 0, health: quote });
+  await assert.rejects(client.lead("quoting-leader", "", held, quote), { message: /12-secret/ });
+  texts.push(...log.filter((line) => line.includes("quoting")));
+  assert.equal(texts.length, 5);
+  for (const text of texts) assert.match(text, /RangeError \(its message is left out.*\n +at .*quote/);
+  const lastRun = (await q.get("quoting.last-run"))?.text ?? "";
+  assert.match(lastRun, /"error":"RangeError /);
+  assert.doesNotMatch([...texts, ...log, lastRun].join(), /12-secret/);
+});
+
+test("a key that arrives after its value opens it without a change, and the fault is logged once", async () => {
+  const file = await fileWith("late", own);
+  const [client, log] = await withLog(member, { identityFile: file });
+  using config = await load(client, z.object({ a: z.string() }), { a: "plain" }, "/late");
+  const [invalid, faults] = [deferred(), new Array<Error>()];
+  config.onInvalid(({ error }) => (faults.push(error), invalid.resolve()));
+  const { revision } = await q.put("/late/a", foreign);
+  await invalid.promise;
+
+  // The pipe shows a try that fails in the same way. It opens when the library begins to read it.
+  await run("mkfifo", [`${file}.pipe`]);
+  await rename(`${file}.pipe`, file);
+  const writer = await open(file, "w");
+  await rename(await fileWith("late.new", `${own}\n${other}`), file);
+  await writer.writeFile(own);
+  await writer.close();
+  await until(config, ({ a }) => a === "12-secret");
+  assert.deepEqual([config.revision, config.error, faults.length, log.length], [revision, undefined, 1, 1]);
 });
 
 test("a change of another key needs no identity, and a value that has gone is not kept", async () => {

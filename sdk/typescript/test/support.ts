@@ -2,7 +2,9 @@
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
+import { once } from "node:events";
 import { readFile, writeFile } from "node:fs/promises";
+import { type AddressInfo, createServer } from "node:net";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 
@@ -37,6 +39,14 @@ export async function exampleBelow(heading: string, call: string): Promise<strin
   const program = `${source}import { connect } from "quorate"; await using q = await connect(); await ${call};`;
   await writeFile(file, ts.transpile(program, compilerOptions));
   return fileURLToPath(file);
+}
+
+export async function freePort(): Promise<number> {
+  const server = createServer().listen(0);
+  await once(server, "listening");
+  const { port } = server.address() as AddressInfo;
+  await once(server.close(), "close");
+  return port;
 }
 
 export function variablesFor(endpoint: string): NodeJS.ProcessEnv {

@@ -73,6 +73,9 @@ test("the three jobs are one trace with the member's spans, and background work 
     const inListener = await new Promise((resolve) => config.onChange(() => resolve(currentSpan())));
     assert.deepEqual([config.value, inListener, await callByName(t, q)], ["20", undefined, undefined]);
     const inWork = await q.withLock("backup", { ttlMs: 600_000 }, currentSpan);
+    const guards = [await q.lock("first", { ttlMs: 600_000 }), await q.lock("second", { ttlMs: 600_000 })];
+    for (const guard of guards) await guard.release();
+    assert.equal(currentSpan(), span.spanContext().spanId);
     span.end();
     return { root: span.spanContext(), inWork };
   });
@@ -101,4 +104,14 @@ test("the three jobs are one trace with the member's spans, and background work 
     assert.equal(traceId, root.traceId);
     assert.match(nameOf(parentSpanId) ?? "", new RegExp(`/${method}$`));
   }
+});
+
+test("the work of a leader is outside of the trace that has started it", async () => {
+  await using member = await startMember(PATIENT);
+  const q = await member.connect({ ...PATIENT, logger: { warn: ignore } });
+  await trace.getTracer("test").startActiveSpan("start", async (span) => {
+    assert.equal(await q.lead("leader", "", { ttlMs: 600_000 }, () => currentSpan() ?? "no span"), "no span");
+    assert.equal(currentSpan(), span.spanContext().spanId);
+    span.end();
+  });
 });

@@ -10,6 +10,8 @@ const { z } = require("zod");
 
 const { SERVICE = "greeter", UPSTREAM = SERVICE, ADDRESS = "127.0.0.1", PORT = "8080" } = process.env;
 const Settings = z.object({ greeting: z.string().default("hello"), repeat: z.int().default(1) });
+/** At shutdown, running requests get this long to finish. */
+const GRACE_MS = 10_000;
 
 async function main() {
   // With QUORATE_CACHE_DIR, these calls also succeed while the cluster is down.
@@ -34,7 +36,7 @@ async function main() {
   await events.once(server, "listening");
 
   const instance = { service: SERVICE, id: `${ADDRESS}-${PORT}`, address: ADDRESS, port: Number(PORT) };
-  // A real application asks its database here, as in `() => pool.query("select 1")`.
+  // A real application asks its database here, as in `async () => { await pool.query("select 1"); }`.
   const me = await q.register(instance, { background: true, health: () => server.listening });
   q.every("jobs/tick", 1000, async (guard, slot) => {
     console.log(`tick ${String(slot)}`);
@@ -46,8 +48,9 @@ async function main() {
   await me.close().catch(() => undefined);
   // A caller that keeps using its connection would otherwise hold the server open.
   server.prependListener("request", (_, response) => response.setHeader("connection", "close"));
+  setTimeout(() => server.closeAllConnections(), GRACE_MS).unref();
   await events.once(server.close(), "close");
-  await Promise.all([dispatcher.close(), q.close()]);
+  await Promise.all([dispatcher.destroy(), q.close()]);
 }
 
 main().catch((/** @type {unknown} */ error) => {

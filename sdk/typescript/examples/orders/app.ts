@@ -19,6 +19,8 @@ const Account = z.object({ dbUser: z.string(), dbPassword: z.string() });
 /** Without a limit, a query to a silent database would hang for minutes, and delay the next health check as long. */
 const DATABASE_MS = 4000;
 const RETRY_MS = 1000;
+/** At shutdown, running requests get this long to finish. */
+const GRACE_MS = 10_000;
 
 const stopped = Promise.race([once(process, "SIGTERM"), once(process, "SIGINT")]);
 const q = await connect();
@@ -28,7 +30,9 @@ let account = settings.value;
 let pool = openPool(account);
 
 function openPool({ dbUser: user, dbPassword: password }: z.infer<typeof Account>): pg.Pool {
-  const opened = new pg.Pool({ user, password, connectionTimeoutMillis: DATABASE_MS, query_timeout: DATABASE_MS });
+  // A silent database never closes its connections, so idle ones must not keep the process alive.
+  const limits = { connectionTimeoutMillis: DATABASE_MS, query_timeout: DATABASE_MS, allowExitOnIdle: true };
+  const opened = new pg.Pool({ user, password, ...limits });
   // Without a listener, an idle connection that breaks would end the process.
   return opened.on("error", (error) => console.error(`a connection to the database has ended: ${error.message}`));
 }
@@ -87,11 +91,17 @@ let following = Promise.resolve();
 settings.onChange(() => (following = followAccount()));
 
 const instance = { service: SERVICE, id: `${ADDRESS ?? hostname()}-${PORT}`, address: ADDRESS, port: Number(PORT) };
-const me = await q.register(instance, { background: true, health: () => pool.query("SELECT 1") });
+const me = await q.register(instance, {
+  background: true,
+  async health() {
+    await pool.query("SELECT 1");
+  },
+});
 
 await stopped;
 // The server still answers while its callers learn of the removal. In an outage, the instance ends with its TTL.
 await me.close().catch(console.error);
+setTimeout(() => server.closeAllConnections(), GRACE_MS).unref();
 await once(server.close(), "close");
-await Promise.all([dispatcher.close(), q.close(), following]);
+await Promise.all([dispatcher.destroy(), q.close(), following]);
 await closePool(pool);
