@@ -173,8 +173,8 @@ impl Reading {
     ) -> Result<Vec<String>, Failure> {
         let name_of = |key: &[u8]| Some(str::from_utf8(key.strip_prefix(prefix)?).ok()?.split('/').next()?.to_owned());
         let changes = self.candidates.iter().flat_map(|candidate| candidate.changes.iter());
-        let (puts, deletes): (Vec<_>, Vec<_>) = changes.partition(|(_, value)| value.is_some());
-        let deleted: BTreeSet<_> = deletes.into_iter().map(|(key, _)| key).collect();
+        let (puts, removals): (Vec<_>, Vec<_>) = changes.partition(|(_, value)| value.is_some());
+        let deleted: BTreeSet<_> = removals.into_iter().map(|(key, _)| key).collect();
         // A name stays if one of its keys does.
         for name in deleted.iter().filter_map(|key| name_of(key)).collect::<BTreeSet<_>>() {
             let stored = self.client.prefix([prefix, name.as_bytes()].concat()).at(revision).keys_only().stream();
