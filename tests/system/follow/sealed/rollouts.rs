@@ -48,9 +48,9 @@ async fn a_template_lists_the_keys_that_a_candidate_adds_and_not_those_that_it_d
 #[tokio::test]
 async fn exec_names_the_directories_whose_values_it_has_opened() {
     let shell = Shell::of(Cluster::start(1).await);
-    let script = r#"quorate put /c/a 1 > log; quorate put /d/b 2 > log
+    let script = r"quorate put /c/a 1 > log; quorate put /d/b 2 > log
         quorate exec /c/ /d --once --identity a.key -- sh -c 'printenv QUORATE_OPENED_PATHS; quorate serve --check > log'
-        quorate exec /c --once -- printenv QUORATE_OPENED_PATHS || echo none"#;
+        quorate exec /c --once -- printenv QUORATE_OPENED_PATHS || echo none";
     assert_eq!(shell.ok(script).trim(), "/c\n/d\nnone");
 }
 
