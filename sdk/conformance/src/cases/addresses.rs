@@ -194,7 +194,7 @@ pub async fn tls(scene: &mut Scene) -> Outcome {
     addresses(scene, true).await
 }
 
-/// Each adapter has a host of its own, and registers without an address.
+/// Each adapter runs on a separate host, and registers without an address.
 pub async fn own(scene: &mut Scene) -> Outcome {
     let network = Network::new(1 + scene.programs.len());
     let mut cluster = Cluster::prepare(1, &[]);
