@@ -19,6 +19,7 @@ test("empty variables give the defaults of the command line", () => {
       login: { secret: undefined, secretFile: undefined },
       cacheDir: undefined,
       identityFile: undefined,
+      openedPaths: [],
       reader: `${hostname()}-${process.pid}`,
       program: "",
       shutdownWaitMs: 5000,
