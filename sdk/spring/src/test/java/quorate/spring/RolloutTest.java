@@ -186,7 +186,7 @@ class RolloutTest extends WithRollouts {
                 "quorate.reader=canary",
                 "quorate.config.live=own",
                 "quorate.program=" + program,
-                "logging.level.quorate=off");
+                "logging.level.root=off");
         await(true, () -> readers(path).contains("canary"));
         return app;
     }
