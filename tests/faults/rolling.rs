@@ -84,7 +84,7 @@ async fn upgrade_releases(state_versions: impl RangeBounds<u32> + Clone) {
         let sessions = Sessions::open(&cluster, version).await;
         let run = start(&cluster, PATIENCE).await;
         upgrade_on_trial(&run, &mut cluster, &sessions, version).await;
-        is_restored_by(&program, &cluster, 0).await;
+        is_restored_by(&program, &[], &cluster, 0).await;
         assert_log_format(&cluster, version);
         for member in 0..3 {
             go_back(&run, &mut cluster, member, &program, version).await;
@@ -269,14 +269,15 @@ fn use_program(place: &mut Place, program: &Path, version: u32) {
 }
 
 /// The program restores a snapshot of this member, and serves it.
-async fn is_restored_by(program: &Path, cluster: &Cluster, member: usize) {
+async fn is_restored_by(program: &Path, flags: &[&str], cluster: &Cluster, member: usize) {
     cluster.client().await.put("/saved", "by the new program").await.unwrap();
     let file = cluster.dir().join("new.qsnap");
     std::fs::write(&file, snapshot(cluster, member).await).unwrap();
     let mut restored = Cluster::prepare(1, &[]);
     program.clone_into(&mut restored.places[0].program);
     let mut restore = without_settings(Command::new(program));
-    let output = restore.args(["snapshot", "restore"]).arg(file).args(restored.places[0].arguments()).output().unwrap();
+    restore.args(["snapshot", "restore"]).args(flags).arg(file);
+    let output = restore.args(restored.places[0].arguments()).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     restored.run_all().await;
     assert_eq!(restored.client().await.get("/saved").await.unwrap().into_value().unwrap(), "by the new program");

@@ -44,9 +44,9 @@ async fn a_cluster_mixes_x86_64_with_the_arm64_program() {
     cluster.assert_same_digests().await;
     assert_same_scrubs(&cluster).await;
 
-    // Each restores a snapshot of the other one.
+    // Each restores a snapshot of the other one, as a copy beside the running cluster.
     for (member, program) in [(0, &arm64), (2, &binary())] {
-        is_restored_by(program, &cluster, member).await;
+        is_restored_by(program, &["--copy"], &cluster, member).await;
     }
 }
 
