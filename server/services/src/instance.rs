@@ -45,7 +45,7 @@ pub struct StoredInstance {
 
 impl Registration {
     pub fn new(request: v1::RegisterInstance) -> Result<Self, DiscoveryError> {
-        let v1::RegisterInstance { instance, ttl_ms, lease_id, permanent, adopt, standby, .. } = request;
+        let v1::RegisterInstance { instance, ttl_ms, lease_id, permanent, adopt, standby, await_checks, .. } = request;
         let instance = instance.ok_or_else(|| DiscoveryError::invalid("register.instance is missing"))?;
         let ttl_ms = match ttl_ms {
             _ if permanent => None,
@@ -62,7 +62,7 @@ impl Registration {
         let name = InstanceName::new(instance.service.clone(), instance.id.clone())?;
         name.check_dns()?;
         let reports = instance.health() != v1::Health::Unspecified;
-        let document = document(instance)?;
+        let document = document(instance, await_checks)?;
         document.write().map_err(DiscoveryError::TooLarge)?;
         Ok(Self { name, document, reports, ttl_ms, lease: LeaseId::new(lease_id), adopts: adopt, stands_by: standby })
     }
@@ -128,7 +128,7 @@ pub fn maintenance(on: bool, note: String) -> Result<Option<Maintenance>, Discov
     Ok(on.then_some(Maintenance { note }))
 }
 
-fn document(instance: v1::Instance) -> Result<Document, DiscoveryError> {
+fn document(instance: v1::Instance, awaits_checks: bool) -> Result<Document, DiscoveryError> {
     let invalid = DiscoveryError::Invalid;
     let said = v1::Health::try_from(instance.health)
         .map_err(|_| invalid(format!("health {} is not known to this version", instance.health)))?;
@@ -141,7 +141,7 @@ fn document(instance: v1::Instance) -> Result<Document, DiscoveryError> {
     check_note(&instance.health_note).map_err(invalid)?;
     let mut checks: Vec<Check> = instance.checks.into_iter().map(Check::from_wire).collect();
     // An instance that reports a good health is trusted until the first checks. A TTL check passes only by a report.
-    if matches!(said, v1::Health::Passing | v1::Health::Warning) {
+    if !awaits_checks && matches!(said, v1::Health::Passing | v1::Health::Warning) {
         for check in checks.iter_mut().filter(|check| !matches!(check.kind(), Some(Kind::Ttl(_)))) {
             check.status = Health::Passing;
         }
