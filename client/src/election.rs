@@ -20,6 +20,7 @@ use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::job::{EndWarning, Retries};
 use crate::lease::LeaseGuard;
 use crate::lock::LockMode;
+use crate::secrecy;
 use crate::types::{IntoBytes, milliseconds};
 
 mod leadership;
@@ -169,7 +170,7 @@ impl Election {
         work: &mut impl AsyncFnMut(&Leadership) -> Result<T, E>,
     ) -> Result<Result<T, String>> {
         let running = Box::pin(work(&leadership));
-        let done = leadership.held.run(true, self.at_loss, running).await?.map_err(|error| error.to_string());
+        let done = leadership.held.run(true, self.at_loss, running).await?.map_err(|error| secrecy::describe(&error));
         // A work that was signalled may have returned early.
         leadership.check()?;
         // The work was not signalled, so its result counts even if the resignation finds a loss.

@@ -15,6 +15,7 @@ use crate::call::backoff;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::lock::{Lock, LockGuard};
+use crate::secrecy;
 use crate::types::IntoBytes;
 
 mod last_run;
@@ -143,7 +144,7 @@ impl Job {
         slot: i64,
         work: impl AsyncFnOnce(&LockGuard, i64) -> Result<(), E>,
     ) -> Result<bool, E> {
-        self.attempt(slot, None, |error: &E| Some(error.to_string()), work).await?.has_run()
+        self.attempt(slot, None, |error: &E| Some(secrecy::describe(error)), work).await?.has_run()
     }
 
     /// Runs `work` once in each period, until the client closes or this future is dropped. A slot is the start of its
@@ -181,7 +182,7 @@ impl Job {
                 PAUSE_MAX
             } else {
                 let job = self.clone().wait(left);
-                match job.attempt(slot, Some(period), |error: &E| Some(error.to_string()), &mut work).await {
+                match job.attempt(slot, Some(period), |error: &E| Some(secrecy::describe(error)), &mut work).await {
                     Ok(outcome) => {
                         if let Outcome::Skipped(last) = outcome
                             && !has_warned

@@ -103,6 +103,7 @@ mod received;
 mod recipes;
 mod reflector;
 pub mod rules;
+mod secrecy;
 mod shutdown;
 mod staleness;
 mod tasks;

@@ -78,10 +78,14 @@ impl Network {
 
     /// Replaces the address of member `i`, as a new lease of DHCP does.
     pub fn renumber(&self, i: usize, number: usize) -> Ipv4Addr {
-        let namespace = &self.namespaces[i];
-        ip(&format!("-n {namespace} -4 addr flush dev eth0")).expect("remove an address");
-        ip(&format!("-n {namespace} addr add {}/24 dev eth0", self.host(number))).expect("add an address");
+        self.remove_address(i);
+        ip(&format!("-n {} addr add {}/24 dev eth0", self.namespaces[i], self.host(number))).expect("add an address");
         self.host(number)
+    }
+
+    /// Leaves member `i` without an address in the network.
+    pub fn remove_address(&self, i: usize) {
+        ip(&format!("-n {} -4 addr flush dev eth0", self.namespaces[i])).expect("remove an address");
     }
 
     /// Gives member `i` an interface whose address no other host reaches, as Docker does.

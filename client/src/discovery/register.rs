@@ -166,7 +166,7 @@ impl Register {
     {
         self.health.function = Some(Arc::new(move || {
             let call = function();
-            Box::pin(async move { call.await.map_err(|error| error.to_string()) })
+            Box::pin(async move { call.await.map_err(|error| crate::secrecy::describe(&error)) })
         }));
         self
     }

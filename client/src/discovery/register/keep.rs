@@ -70,9 +70,6 @@ pub(super) struct RegistrationTask {
     health: HealthFunction,
     /// The last result of the health function. It replaces the health of `instance`, unless that is as bad.
     report: Option<Report>,
-    /// A member trusts a stated health until the checks have failed. So a result that has always passed is left out, unless it
-    /// must replace the health of an earlier registration.
-    states_result: bool,
     ttl: Duration,
     permanent: bool,
     lease_id: i64,
@@ -107,7 +104,6 @@ impl RegistrationTask {
             own_address: None,
             health,
             report: None,
-            states_result: false,
             ttl,
             permanent,
             lease_id: if permanent { 0 } else { rand::random_range(1..=i64::MAX) },
@@ -154,7 +150,6 @@ impl RegistrationTask {
                     Err(error) => self.failed(error),
                 },
                 Some(report) = reports.next() => {
-                    self.states_result |= report.health != Health::Passing || self.instance.checks.is_empty();
                     self.report = Some(report);
                     self.send_instance();
                 }
@@ -189,15 +184,21 @@ impl RegistrationTask {
 
     /// Opens the stream, sends a heartbeat, or gives up a stream whose answer is late.
     async fn due(&mut self) {
-        self.own_address.take_if(|own| !self.stream.is_open() && address::is_gone(*own));
-        if !self.stream.is_open() && self.lacks_address() {
-            self.find_address().await;
-        } else if !self.stream.is_open() {
+        if self.stream.is_open() && !self.unanswered.is_empty() {
+            return self.failed(self.stream.unserved());
+        }
+        let known = self.own_address;
+        if (self.lacks_address() || known.is_some_and(address::is_gone))
+            && let Err(error) = self.find_address().await
+        {
+            return self.failed(error);
+        }
+        if !self.stream.is_open() {
             self.open().await;
-        } else if self.unanswered.is_empty() {
+        } else if self.own_address == known {
             self.send(v1::register_request::Message::Heartbeat(v1::Heartbeat {}));
         } else {
-            self.failed(self.stream.unserved());
+            self.send(self.register_message());
         }
     }
 
@@ -205,14 +206,14 @@ impl RegistrationTask {
         !self.permanent && self.own_address.is_none() && address::is_missing(&self.instance.address)
     }
 
-    async fn find_address(&mut self) {
-        match address::find(&self.client, self.patience()).await {
-            Ok(found) => {
-                self.status.send_modify(|status| status.instance.address = found.to_string());
-                self.own_address = Some(found);
-            }
-            Err(error) => self.failed(error),
+    async fn find_address(&mut self) -> Result<()> {
+        let found = address::find(&self.client, self.patience()).await?;
+        // A host never loses loopback. In place of a lost address, it would end the search for good.
+        if self.own_address.is_none() || !found.is_loopback() {
+            self.status.send_modify(|status| status.instance.address = found.to_string());
+            self.own_address = Some(found);
         }
+        Ok(())
     }
 
     async fn open(&mut self) {
@@ -241,7 +242,7 @@ impl RegistrationTask {
         if let Some(own) = self.own_address.filter(|_| address::is_missing(&instance.address)) {
             instance.address = own.to_string();
         }
-        let stated = self.report.as_ref().filter(|it| self.states_result && it.health > self.instance.health);
+        let stated = self.report.as_ref().filter(|it| it.health > self.instance.health);
         if let Some(Report { health, note }) = stated {
             (instance.health, instance.health_note) = (health.wire(), note.clone());
         }
@@ -255,6 +256,7 @@ impl RegistrationTask {
             adopt: false,
             // Also a caller that waits for the id is next in line.
             standby: !self.permanent,
+            await_checks: self.health.function.is_some(),
         })
     }
 
@@ -343,7 +345,6 @@ impl RegistrationTask {
         let mut pause = self.stream.failed(&self.client.state().endpoints, &error);
         let is_taken = error.reason() == Some(Reason::InstanceExists);
         self.may_own_id &= !is_taken;
-        self.states_result |= is_taken;
         if is_taken && self.confirmed.is_none() {
             self.wait_for_id(&error);
         } else if error.reason() == Some(Reason::LeaseNotFound) {

@@ -137,6 +137,7 @@ mod with_age {
         })?;
         let mut plain = Vec::new();
         reader.read_to_end(&mut plain).map_err(|_| DAMAGED)?;
+        crate::secrecy::note_opened();
         Ok(plain)
     }
 }

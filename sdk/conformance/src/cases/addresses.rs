@@ -11,13 +11,14 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use futures::future::try_join_all;
+use quorate::Client;
 use quorate_tests::certificates::Authority;
 use quorate_tests::cluster::{Cluster, DEFAULT_ELECTIONS};
 use quorate_tests::netns::Network;
 use quorate_tests::process::{binary, without_settings};
 use serde_json::json;
 use tokio::process::Child;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::access::write;
 use super::endpoints::SILENCE_NOTICED_WITHIN;
@@ -194,34 +195,57 @@ pub async fn tls(scene: &mut Scene) -> Outcome {
     addresses(scene, true).await
 }
 
-/// Each adapter runs on a separate host, and registers without an address.
+/// Each adapter registers without an address: first on a separate host, and then beside the member, over loopback.
 pub async fn own(scene: &mut Scene) -> Outcome {
     let network = Network::new(1 + scene.programs.len());
     let mut cluster = Cluster::prepare(1, &[]);
     cluster.move_into(&network);
+    let advertised = cluster.places[0].client.clone();
+    let mut flags = cluster.arguments(0);
+    flags.iter_mut().filter(|flag| **flag == advertised).for_each(|flag| "0.0.0.0:2379".clone_into(flag));
+    cluster.run_with(0, &[flags, vec!["--advertise".to_owned(), advertised.clone()]].concat());
     let cluster = started(cluster).await?;
     scene.store = cluster.client().await;
+
+    let mut beside = Vec::new();
     for (host, program) in (1..).zip(&scene.programs) {
         network.add_private_bridge(host);
-        let launcher = vec!["ip".to_owned(), "netns".to_owned(), "exec".to_owned(), network.namespace(host)];
-        let (program, id) = (Program { launcher, ..program.clone() }, format!("host-{host}"));
-        let adapter =
-            scene.connect_program(&program, &[("QUORATE_ENDPOINTS", &cluster.places[0].client)], None).await?;
-        let fields = json!({"service": scene.service, "instance": id, "port": 8080, "ttl_ms": SHORT_TTL_MS});
-        let registration = adapter.open("register", fields).await?;
-        let until_at = async |address: String| {
-            let is_listed = async || {
-                let all = scene.store.service(&scene.service).resolve().await?.instances;
-                Ok(all.iter().any(|instance| instance.id == id && instance.address == address))
-            };
-            eventually(&format!("the instance of {} has the address {address}", program.name), is_listed).await
-        };
-        until_at(network.address(host)).await?;
-        until_at(network.renumber(host, 100 + host).to_string()).await?;
-        adapter.close(registration).await?;
+        let adapter = register_at(scene, program, &network.namespace(host), &advertised).await?;
+        until_at(scene, &program.name, &network.address(host)).await?;
+        until_at(scene, &program.name, &network.renumber(host, 100 + host).to_string()).await?;
+        adapter.disconnect().await?;
+        adapter.finish().await?;
+        beside.push(register_at(scene, program, &network.namespace(0), "127.0.0.1:2379").await?);
+        until_at(scene, &program.name, &network.address(0)).await?;
+    }
+
+    // The time without an address is the test: each library finds only loopback at a heartbeat.
+    network.remove_address(0);
+    sleep(Duration::from_millis(SHORT_TTL_MS)).await;
+    let moved = network.renumber(0, 100).to_string();
+    scene.store = Client::builder().endpoints([format!("{moved}:2379")]).deadline(PATIENCE).build()?;
+    for (program, adapter) in scene.programs.iter().zip(beside) {
+        until_at(scene, &program.name, &moved).await?;
         adapter.finish().await?;
     }
     Ok(())
+}
+
+async fn register_at(scene: &Scene, program: &Program, namespace: &str, endpoint: &str) -> Outcome<Adapter> {
+    let launcher = ["ip", "netns", "exec", namespace].map(str::to_owned).into();
+    let there = Program { launcher, ..program.clone() };
+    let adapter = scene.connect_program(&there, &[("QUORATE_ENDPOINTS", endpoint)], None).await?;
+    let fields = json!({"service": scene.service, "instance": program.name, "port": 8080, "ttl_ms": SHORT_TTL_MS});
+    adapter.open("register", fields).await?;
+    Ok(adapter)
+}
+
+async fn until_at(scene: &Scene, id: &str, address: &str) -> Outcome {
+    let is_listed = async || {
+        let all = scene.store.service(&scene.service).resolve().await?.instances;
+        Ok(all.iter().any(|instance| instance.id == id && instance.address == address))
+    };
+    eventually(&format!("the instance of {id} has the address {address}"), is_listed).await
 }
 
 async fn addresses(scene: &mut Scene, is_secure: bool) -> Outcome {

@@ -11,7 +11,7 @@ use crate::backend::{Backend, Reply};
 use crate::check::{Outcome, ensure, eventually, names, same};
 use crate::driver::Adapter;
 use crate::proxy::ALL_PORTS;
-use crate::scene::{LONG_TTL_MS, Scene};
+use crate::scene::{LONG_TTL_MS, SHORT_TTL_MS, Scene};
 
 /// The message of the adapter's error.
 const SECRET: &str = "12-secret";
@@ -28,7 +28,7 @@ async fn until_health(scene: &Scene, id: &str, health: Health) -> Outcome<Instan
     stored(scene, id).await
 }
 
-fn with_function(scene: &Scene, id: &str, mode: &str) -> Value {
+pub fn with_function(scene: &Scene, id: &str, mode: &str) -> Value {
     let mut fields = instance(scene, id, LONG_TTL_MS);
     (fields["health"], fields["health_interval_ms"], fields["health_timeout_ms"]) =
         (mode.into(), 50.into(), 2_000.into());
@@ -123,11 +123,27 @@ async fn checks(scene: &Scene, adapter: &Adapter) -> Outcome {
     adapter.close(registration).await?;
 
     let mut fields = with_function(scene, "unproven", "passing");
+    fields["ttl_ms"] = SHORT_TTL_MS.into();
     fields["checks"] =
         json!([{"http": format!("http://{}/health", backend.address), "interval_ms": 60_000, "failures": 3}]);
     let registration = adapter.open("register", fields).await?;
     let now = stored(scene, "unproven").await?;
     ensure!(now.health == Health::Critical, "expected the function not to vouch for a check, but got {now:?}");
+
+    // Nor does it later, when the instance is registered again.
+    let set = async |mode: &str| adapter.call("set_health", json!({"handle": registration, "health": mode})).await;
+    for (mode, is_noted) in [("critical", true), ("passing", false)] {
+        set(mode).await?;
+        let has_result = async || {
+            let document = scene.stored(&scene.instance_key("unproven")).await?;
+            Ok(document.value_text().contains("health function") == is_noted)
+        };
+        eventually(&format!("the member has the result {mode}"), has_result).await?;
+    }
+    scene.store.delete(scene.instance_key("unproven")).await?;
+    eventually("the instance is back", async || Ok(stored(scene, "unproven").await.is_ok())).await?;
+    let now = stored(scene, "unproven").await?;
+    ensure!(now.health == Health::Critical, "expected the check to count for a new registration, but got {now:?}");
     adapter.close(registration).await
 }
 

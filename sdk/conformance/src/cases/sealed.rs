@@ -7,10 +7,12 @@ use serde_json::json;
 
 use super::configuration::set;
 use super::copies::files;
+use super::health::with_function;
+use super::jobs::{begin, fails, once};
 use super::rollout::{READER, Subtree};
 use crate::check::{Outcome, ensure, hex, names};
 use crate::driver::Adapter;
-use crate::scene::{LONG_CALL_MS, Scene};
+use crate::scene::{LONG_CALL_MS, LONG_TTL_MS, Scene};
 
 /// Each plain text begins so.
 const SECRET: &str = "12-secret";
@@ -39,7 +41,8 @@ pub async fn sealed(scene: &mut Scene) -> Outcome {
 
     let (file_name, copies_name) = (file.display().to_string(), copies.display().to_string());
     let variables = [("QUORATE_IDENTITY_FILE", &*file_name), ("QUORATE_CACHE_DIR", &*copies_name)];
-    let adapter = scene.connect_with(&variables, Some(LONG_CALL_MS)).await?;
+    let adapter = scene.start(&variables)?;
+    adapter.call("connect", json!({"timeout_ms": LONG_CALL_MS, "shutdown_wait_ms": 200})).await?;
     let config = adapter.open("config", json!({"path": path, "reader": READER})).await?;
     let has = async |fields| adapter.until("value", json!({"handle": config}), fields).await;
     has(json!({"secret": SECRET, "size": 7, "sealed": foreign})).await?;
@@ -68,9 +71,36 @@ pub async fn sealed(scene: &mut Scene) -> Outcome {
     scene.store.delete(format!("{path}/secret")).await?;
     has(json!({"secret": "12-secret in JSON"})).await?;
 
+    fail_with_the_plain_text(scene, &adapter).await?;
     adapter.disconnect().await?;
     has_no_plain_text(&adapter, &copies)?;
     adapter.finish().await
+}
+
+/// The adapter's errors quote the plain text, as a program's may.
+async fn fail_with_the_plain_text(scene: &Scene, adapter: &Adapter) -> Outcome {
+    let registration = adapter.open("register", with_function(scene, "a", "throw")).await?;
+    adapter.close(registration).await?;
+
+    let [single, periodic, leading] = ["single", "periodic", "leading"].map(|name| scene.key(name));
+    fails(adapter, begin(adapter, "once", once(&single, "1")).await?).await?;
+    let run = String::from_utf8(scene.stored(&format!("{single}.last-run")).await?.value.to_vec())?;
+    ensure!(
+        run.contains("failed") && !run.contains(SECRET),
+        "expected a failed run without its message, but got {run}"
+    );
+
+    let every = json!({"name": periodic, "period_ms": 1_000, "ttl_ms": LONG_TTL_MS, "steered": true});
+    for (op, fields) in [("every", every), ("lead", json!({"name": leading, "value": "01", "ttl_ms": LONG_TTL_MS}))] {
+        let job = adapter.open(op, fields).await?;
+        adapter.later_event(job, json!({"event": "began"})).await?;
+        adapter.call("finish", json!({"handle": job, "fail": true})).await?;
+        // The next run shows that the library has handled the error.
+        adapter.later_event(job, json!({"event": "began"})).await?;
+    }
+    let stored = scene.store.prefix(periodic).await?.kvs;
+    ensure!(stored.iter().all(|kv| !kv.value_text().contains(SECRET)), "expected no message in {stored:?}");
+    Ok(())
 }
 
 fn has_no_plain_text(adapter: &Adapter, copies: &Path) -> Outcome {

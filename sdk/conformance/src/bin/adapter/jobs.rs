@@ -74,7 +74,7 @@ impl Work {
         loop {
             match ordered.next().await {
                 None | Some(Order::Finish { fails: false }) => return Ok(Ok(())),
-                Some(Order::Finish { fails: true }) => return Ok(Err(invalid("the runner has made the work fail"))),
+                Some(Order::Finish { fails: true }) => return Ok(Err(invalid("12-secret"))),
                 Some(Order::Write { key, is_fenced, hides }) => {
                     let put = self.client.put(key, "1");
                     let put = if is_fenced { put.fence(fence.clone()) } else { put };
