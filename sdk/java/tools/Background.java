@@ -65,7 +65,7 @@ final class Background implements AutoCloseable {
     void finish(boolean fails) {
         steps.add((guard, events) -> {
             if (fails) {
-                throw new IllegalStateException("the runner lets the work fail");
+                throw new IllegalStateException("12-secret");
             }
             return false;
         });

@@ -168,7 +168,7 @@ public final class Config<T> implements AutoCloseable {
     public void onChange(Consumer<? super Change<T>> listener) {
         Objects.requireNonNull(listener);
         var last = new AtomicReference<Tree>();
-        listen(changes, version -> {
+        changes.add(version -> {
             Tree before = last.getAndSet(version.tree);
             Change<T> change = version.change;
             try {
@@ -182,21 +182,6 @@ public final class Config<T> implements AutoCloseable {
                     if (version.equals(current)) {
                         refuse("a listener has thrown " + error.getClass().getName());
                     }
-                }
-                throw error;
-            }
-        });
-    }
-
-    /** The exception of a listener goes to the log. */
-    private <V> void listen(Listeners<V> listeners, Consumer<? super V> listener) {
-        listeners.add(value -> {
-            try {
-                listener.accept(value);
-            } catch (Throwable error) {
-                if (seals.hasOpened()) {
-                    throw withoutValues(
-                            error, "a listener has thrown " + error.getClass().getName());
                 }
                 throw error;
             }
@@ -221,7 +206,7 @@ public final class Config<T> implements AutoCloseable {
 
     /** Calls the listener once for each invalid tree, also for the present one. A slow listener misses older ones. */
     public void onInvalid(Consumer<? super Invalid> listener) {
-        listen(refusals, Objects.requireNonNull(listener));
+        refusals.add(listener);
     }
 
     /** Stops following the store. The last value stays readable. */
@@ -398,17 +383,13 @@ public final class Config<T> implements AutoCloseable {
             return parser.parse(new Fields(path, tree, ofCandidate, seals));
         } catch (Exception | Error error) {
             if (seals.hasOpened()) {
-                throw withoutValues(error, fault(error));
+                // The message and the causes may quote an opened value. The stack trace cannot.
+                var safe = new InvalidConfigException(fault(error), Seals.awaitsIdentity(error));
+                safe.setStackTrace(error.getStackTrace());
+                throw safe;
             }
             throw error;
         }
-    }
-
-    /** The message and the causes of an exception may quote an opened value. Its stack trace cannot. */
-    private static InvalidConfigException withoutValues(Throwable error, String message) {
-        var safe = new InvalidConfigException(message, Seals.awaitsIdentity(error));
-        safe.setStackTrace(error.getStackTrace());
-        return safe;
     }
 
     private void keep(Tree tree) {

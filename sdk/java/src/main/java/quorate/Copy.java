@@ -60,7 +60,7 @@ final class Copy {
                 return parser.parseFrom(all.substring(BODY_AT));
             }
         } catch (IOException unreadable) {
-            Log.debug("there is no usable copy: %s", unreadable);
+            Log.debug("there is no usable copy: %s", unreadable.toString());
         }
         return null;
     }

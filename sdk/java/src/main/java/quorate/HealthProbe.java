@@ -73,7 +73,7 @@ final class HealthProbe {
             var result = new Result(
                     Health.CRITICAL,
                     "the health function has thrown " + error.getClass().getName());
-            String message = error.getMessage();
+            String message = Secrecy.hasOpened ? null : error.getMessage();
             loop.run(() -> returned(result, message == null ? "" : ": " + message));
         }
     }

@@ -206,7 +206,8 @@ public final class JobBuilder {
                 settled = slot;
                 // The stack trace of an outage or a loss tells nothing.
                 boolean isUsual = error instanceof QuorateException known && known.failure.isOutage();
-                String text = "the job " + name + " has failed in the slot " + slot + ": " + Failure.unwrap(error);
+                Throwable shown = Secrecy.concealed(Failure.unwrap(error));
+                String text = "the job " + name + " has failed in the slot " + slot + ": " + shown;
                 Log.warnOf(isUsual || LastRun.isStop(error) ? null : error, text);
             }
         }

@@ -59,7 +59,7 @@ final class LastRun {
         String result = guard.isHeld() || (recordsAfter && error == null) ? "ok" : "stopped";
         if (error != null && (guard.isHeld() || !isStop(error))) {
             result = "failed";
-            record.addProperty("error", firstLine(ofTheWork(error)));
+            record.addProperty("error", firstLine(Secrecy.concealed(ofTheWork(error))));
         }
         record.addProperty("ended_ms", System.currentTimeMillis());
         // An interrupt that the work has left behind would end the put.

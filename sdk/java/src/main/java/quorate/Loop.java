@@ -82,7 +82,7 @@ final class Loop {
     }
 
     void callback(Runnable task) {
-        callbacks.execute(Trace.detached(task));
+        callbacks.execute(Trace.detached(() -> logged(task)));
     }
 
     /** Ends the threads. A callback may call this too. */

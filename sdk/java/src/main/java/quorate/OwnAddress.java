@@ -21,6 +21,11 @@ final class OwnAddress {
         return address.matches("[0.:\\[\\]]*");
     }
 
+    /** The argument is an address that {@link #find} has given, so this needs no lookup. */
+    static boolean isLoopback(String address) {
+        return new InetSocketAddress(address, 0).getAddress().isLoopbackAddress();
+    }
+
     /** True if the host no longer has an address that {@link #find} has given. This neither sends nor blocks. */
     static boolean isLost(String address) {
         try {

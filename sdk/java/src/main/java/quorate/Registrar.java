@@ -1,5 +1,6 @@
 package quorate;
 
+import java.net.InetAddress;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
@@ -31,6 +32,7 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
     private final long ttlMs;
     private final long drainMs;
     private final boolean findsAddress;
+    private final boolean hasFunction;
     private final String label;
     private final HealthProbe probe;
     private final Loop.Timer next;
@@ -60,10 +62,12 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
     /** The cluster may have the instance, or have this lease as the next in line for it. */
     private boolean mayExist;
 
-    /** The member does not have the newest result of the health function yet. */
+    /** The address of the member of the last stream. */
+    private InetAddress member;
+
+    /** The stream has not carried the newest health and address yet. */
     private boolean outdated;
 
-    private boolean statesHealth;
     private boolean wasConfirmed;
     private boolean findingAddress;
     private boolean hasPredecessor;
@@ -78,7 +82,8 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
         super(core, DiscoveryGrpc.getRegisterMethod(), PAUSE_MAX_DEFAULT_MS);
         findsAddress = OwnAddress.isMissing(instance.getAddress());
         this.instance = findsAddress ? instance.toBuilder().clearAddress().build() : instance;
-        if (plan.function() != null && hasTtlCheck()) {
+        hasFunction = plan.function() != null;
+        if (hasFunction && hasTtlCheck()) {
             throw Failure.invalid("a health function and a TTL check cannot be combined; remove the TTL check, because"
                     + " the lease and the function's timeout already notice a hung program");
         }
@@ -168,7 +173,7 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
         // This comes first, because it waits for a registration that is not confirmed yet.
         reportOnStream(health.wire(), note);
         // Only ReportHealth renews TTL checks. It names no lease, so a standby would change the instance of its holder.
-        if (hasTtlCheck() && (state == State.REGISTERED || state == State.INTERRUPTED)) {
+        if (hasTtlCheck() && hasLease()) {
             var request = ReportHealthRequest.newBuilder()
                     .setService(instance.getService())
                     .setId(instance.getId())
@@ -196,6 +201,7 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
                     instance.toBuilder().setHealth(health).setHealthNote(note).build();
             unsent.removeIf(CompletableFuture::isDone);
             unsent.add(done);
+            outdated = true;
             if (standsBy && state == State.REGISTERING) {
                 done.complete(null);
             }
@@ -216,26 +222,49 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
 
     @Override
     void opened(Connection connection) {
+        member = connection.dialer.address();
+        outdated = true;
+        checkAddress();
+        sendIfIdle();
+    }
+
+    private void heartbeat() {
+        ask(RegisterRequest.newBuilder().setHeartbeat(Heartbeat.getDefaultInstance()));
+    }
+
+    /** A stream over loopback outlasts a change of the host's address, so each confirmed message checks too. */
+    private void checkAddress() {
         if (findsAddress && !findingAddress && (ownAddress().isEmpty() || OwnAddress.isLost(ownAddress()))) {
             findingAddress = true;
-            core.then(OwnAddress.find(core, connection.dialer.address()), this::foundAddress);
-        } else if (!findingAddress) {
-            sendInstance();
+            core.then(OwnAddress.find(core, member), this::foundAddress);
         }
     }
 
     void foundAddress(String address, Throwable error) {
         findingAddress = false;
-        if (error == null) {
+        // A host never loses loopback. In place of a lost address, it would end the search for good.
+        if (error == null && (ownAddress().isEmpty() || !OwnAddress.isLoopback(address))) {
+            outdated |= !address.equals(ownAddress());
             instance = instance.toBuilder().setAddress(address).build();
+        }
+        if (!ownAddress().isEmpty()) {
             sendIfIdle();
         } else if (isOpen()) {
             fail(Failure.of(error).with(Failure.Nature.PASSING));
         }
     }
 
+    private boolean hasLease() {
+        return state == State.REGISTERED || state == State.INTERRUPTED;
+    }
+
+    /** The search for an address never delays the renewal of a lease. */
+    private boolean maySend() {
+        return isOpen() && (hasLease() || !findingAddress);
+    }
+
     private void sendIfIdle() {
-        if (isOpen() && sent == null && !findingAddress) {
+        if (outdated && sent == null && maySend()) {
             sendInstance();
         }
     }
@@ -244,13 +273,9 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
         mayExist = true;
         outdated = false;
         var own = instance.toBuilder();
-        if (probed.health().compareTo(Health.of(instance.getHealth())) > 0) {
+        // An unspecified health has the lowest number, so each result of a function replaces it.
+        if (hasFunction && probed.health().wire().getNumber() > own.getHealthValue()) {
             own.setHealth(probed.health().wire()).setHealthNote(probed.note());
-        }
-        // Without a health, a new instance waits for its checks, but an existing one keeps its last report.
-        statesHealth |= own.getHealthValue() != 0 || own.getChecksCount() == 0 || standsBy;
-        if (statesHealth) {
-            own.setHealth(Health.of(own.getHealth()).wire());
         }
         unanswered.addAll(unsent);
         unanswered.removeIf(CompletableFuture::isDone);
@@ -259,6 +284,7 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
                 .setInstance(own)
                 .setTtlMs(ttlMs)
                 .setLeaseId(leaseId)
+                .setAwaitChecks(hasFunction)
                 .setStandby(true);
         ask(RegisterRequest.newBuilder().setRegister(register.setExplicitLeave(true)));
     }
@@ -267,8 +293,7 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
         sent = Moment.now();
         send(request.build());
         // Without a lease to save, the member gets the time for a write.
-        boolean isAlive = state == State.REGISTERED || state == State.INTERRUPTED;
-        next.set(isAlive ? Keeper.patienceMs(ttlMs) : core.attemptMs(), this::late);
+        next.set(hasLease() ? Keeper.patienceMs(ttlMs) : core.attemptMs(), this::late);
     }
 
     @Override
@@ -289,12 +314,11 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
         registered.complete(null);
         unanswered.forEach(report -> report.complete(null));
         unanswered.clear();
-        if (unsent.isEmpty() && !outdated) {
-            next.set(
-                    ttlMs / 3 - ageMs,
-                    () -> ask(RegisterRequest.newBuilder().setHeartbeat(Heartbeat.getDefaultInstance())));
-        } else {
+        checkAddress();
+        if (outdated) {
             sendInstance();
+        } else {
+            next.set(ttlMs / 3 - ageMs, this::heartbeat);
         }
     }
 
@@ -377,8 +401,9 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
         expiry.cancel();
         unsent.forEach(report -> report.completeExceptionally(ENDED.thrown()));
         unanswered.forEach(report -> inDoubt(report, ENDED));
+        boolean streamHasInstance = mayExist && maySend();
         enter(State.ENDED);
-        if (isOpen() && mayExist && !findingAddress) {
+        if (streamHasInstance) {
             ask(RegisterRequest.newBuilder().setLeave(Leave.getDefaultInstance()));
         } else {
             deregister();

@@ -35,6 +35,14 @@ public record SealedText(String text) {
         return Seals.requirePlain(key, new Seals(identityFile).open(key, text));
     }
 
+    /**
+     * Returns the form in which the library logs an error. Once this process has opened any sealed value, that is a copy
+     * with only the types and stack frames. Before that, it is the error itself.
+     */
+    public static Throwable concealed(Throwable error) {
+        return Secrecy.concealed(error);
+    }
+
     /** Returns the stored text. */
     @Override
     public String toString() {

@@ -80,7 +80,7 @@ final class Seals {
                         .noneMatch(kv -> kv.text().contains(text)));
     }
 
-    /** Whether the program's exceptions may quote a plain text. */
+    /** Whether the parser of this configuration has got a plain text. */
     boolean hasOpened() {
         return hasOpened;
     }
@@ -112,6 +112,7 @@ final class Seals {
                             : "is sealed for other recipients; name one of their identities, or seal it again");
         }
         hasOpened = true;
+        Secrecy.hasOpened = true;
         ByteString bytes = ByteString.copyFrom(plain);
         if (!bytes.isValidUtf8()) {
             throw fault(key, "is not UTF-8");

@@ -122,8 +122,8 @@ public final class Watch<T> implements Iterable<T>, AutoCloseable {
             try {
                 forEach(action);
                 done.complete(null);
-            } catch (RuntimeException | Error error) {
-                Log.warn("the reader of a watch has stopped: %s", error.toString());
+            } catch (Throwable error) {
+                Log.warn("the reader of a watch has stopped: %s", error);
                 done.completeExceptionally(error);
             }
         });

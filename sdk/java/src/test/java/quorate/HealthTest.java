@@ -5,6 +5,9 @@ import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import java.io.IOException;
+import java.net.InetAddress;
+import java.net.ServerSocket;
 import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
@@ -68,6 +71,23 @@ class HealthTest extends WithMember {
         assertEquals(Health.CRITICAL, health("returns"));
         works.set(true);
         await(Health.PASSING, () -> health("returns"));
+    }
+
+    @Test
+    void aStandbyWithAPassingFunctionDoesNotVouchForItsCheck() throws IOException, InterruptedException {
+        // The test owns this port, and never answers.
+        try (var port = new ServerSocket(0, 1, InetAddress.getLoopbackAddress())) {
+            Registration holder = registration("unproven").register();
+            Registration standby = registration("unproven")
+                    .checks(HealthCheck.http("http://127.0.0.1:" + port.getLocalPort())
+                            .interval(LONG)
+                            .failures(3))
+                    .healthyIf(() -> true)
+                    .register();
+            holder.close();
+            await(Registration.State.REGISTERED, standby::state);
+            assertEquals(Health.CRITICAL, health("unproven"));
+        }
     }
 
     @Test
@@ -141,19 +161,29 @@ class HealthTest extends WithMember {
         assertFalse(OwnAddress.isMissing("10.0.0.0"));
     }
 
+    /** The member has only loopback, so the test hands in other results. The case addresses-own changes a real address. */
     @Test
-    void aNewStreamReplacesAFoundAddressThatTheHostHasLost() throws InterruptedException {
+    void onlyAnotherRealAddressReplacesALostOne() throws InterruptedException {
         var registrar =
                 new Registrar(q.core, Instance.of("moved", "a", 1).wire, LONG.toMillis(), 0, HealthProbe.Plan.NONE);
         try (Registration me = registrar.open(false)) {
+            long lease = q.get("/services/moved/a").orElseThrow().leaseId();
             q.core.loop.run(() -> registrar.foundAddress(FOREIGN, null));
-            await(FOREIGN, me::address);
-            me.report(Health.PASSING);
-            assertEquals(FOREIGN, stored("moved").getAddress());
-            q.core.loop.run(registrar::late);
-            await("127.0.0.1", () -> stored("moved").getAddress());
-            assertEquals("127.0.0.1", me.address());
+            await(FOREIGN, () -> stored("moved").getAddress());
+            List<Runnable> setbacks = List.of(
+                    () -> registrar.foundAddress("127.0.0.1", null),
+                    () -> registrar.foundAddress("0:0:0:0:0:0:0:1", null),
+                    () -> registrar.foundAddress(
+                            null, Failure.unanswered("no route").thrown()),
+                    registrar::late);
+            for (Runnable setback : setbacks) {
+                q.core.loop.run(setback);
+                me.report(Health.PASSING);
+                assertEquals(FOREIGN, stored("moved").getAddress());
+            }
+            assertEquals(lease, q.get("/services/moved/a").orElseThrow().leaseId());
         }
+        assertTrue(OwnAddress.isLost(FOREIGN));
         assertFalse(OwnAddress.isLost("127.0.0.1"));
     }
 

@@ -2,6 +2,7 @@ package quorate;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertSame;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
@@ -24,7 +25,9 @@ import java.util.Arrays;
 import java.util.Base64;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.CompletionException;
 import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.TimeoutException;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
@@ -175,6 +178,63 @@ class SealedTest extends WithMember {
                 });
             });
             assertTrue(error.getMessage().endsWith("thrown java.lang.AssertionError"), error.getMessage());
+        }
+    }
+
+    @Test
+    void afterAnyOpeningOnlyTheProgramGetsTheMessagesOfItsErrors() throws IOException, InterruptedException {
+        String plain = new SealedText(seal("s3cret", recipient)).open("/k", identity);
+        var cause = new IOException(plain);
+        var error = new IllegalStateException(plain, cause);
+        cause.initCause(error);
+        error.addSuppressed(new TimeoutException(plain));
+        JobBuilder.Work fails = (guard, slot) -> {
+            throw error;
+        };
+
+        assertSame(
+                error,
+                assertThrows(
+                        IllegalStateException.class,
+                        () -> q.job("/once").ttl(LONG).once(1, fails)));
+        String run = q.get("/once.last-run").orElseThrow().text();
+        assertTrue(run.contains("\"java.lang.IllegalStateException") && !run.contains(plain), run);
+
+        q.job("/every").ttl(LONG).every(Arguments.FOREVER, fails);
+        var terms = new AtomicInteger();
+        Job<Void> leader = q.election("/lead").lead("me", leadership -> {
+            throw terms.getAndIncrement() == 0 ? new IllegalStateException(plain, new LockLostException(plain)) : error;
+        });
+        assertSame(
+                error,
+                assertThrows(CompletionException.class, leader.result()::join).getCause());
+        var reading = q.watch("/watched").open().forEachAsync(changes -> {
+            throw error;
+        });
+        q.put("/watched", "1");
+        assertSame(error, assertThrows(CompletionException.class, reading::join).getCause());
+        q.registration(Instance.of("ill", "a", "127.0.0.1", 1))
+                .drain(Duration.ZERO)
+                .healthTimeout(LONG)
+                .health(() -> {
+                    throw error;
+                })
+                .register();
+        q.onState(state -> {
+            throw error;
+        });
+
+        await(false, errors::isEmpty);
+        for (String part : List.of("/every has failed", "campaigns again", "for good", "a watch", "health function")) {
+            await(
+                    true,
+                    () -> warningTraces.stream()
+                            .anyMatch(line -> line.contains(part) && line.contains("IllegalStateException")));
+        }
+        String log = warningTraces + "\n" + errors;
+        assertFalse(log.contains(plain), log);
+        for (String part : List.of("Caused by: java.io.IOException", "TimeoutException", "at quorate.SealedTest.")) {
+            assertTrue(log.contains(part), log);
         }
     }
 

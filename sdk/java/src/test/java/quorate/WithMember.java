@@ -25,6 +25,9 @@ abstract class WithMember {
     private final Logger logger = Logger.getLogger("quorate");
     private final List<String> warnings = new CopyOnWriteArrayList<>();
 
+    /** The library's warnings of this test, with their stack traces. */
+    final List<String> warningTraces = new CopyOnWriteArrayList<>();
+
     /** The library's errors of this test, with their stack traces. */
     final List<String> errors = new CopyOnWriteArrayList<>();
 
@@ -56,9 +59,11 @@ abstract class WithMember {
 
     @BeforeEach
     void connect() {
+        Secrecy.hasOpened = false;
         logger.setFilter(line -> {
             if (line.getLevel().equals(Level.WARNING)) {
                 warnings.add(line.getMessage());
+                warningTraces.add(new SimpleFormatter().format(line));
             } else if (line.getLevel().equals(Level.SEVERE)) {
                 errors.add(new SimpleFormatter().format(line));
             }
