@@ -16,7 +16,7 @@ from typing import Any
 
 import quorate
 from forms import Json, changes_json, check_of, compare_of, error_json, kv_json, leader_json, operation_of, seconds
-from health import HealthMode
+from health import SECRET, HealthMode
 from modes import END, PLAIN, call, collect, leave, on_thread, step
 from plants import plant
 from quorate.testing import Member
@@ -65,7 +65,7 @@ class Work:
                 if order["op"] == "write":
                     await self.write(guard, order)
                 elif order.get("fail"):
-                    raise WorkFailed("the work has failed")
+                    raise WorkFailed(SECRET)
                 else:
                     return
             except asyncio.CancelledError:

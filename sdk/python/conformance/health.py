@@ -5,6 +5,9 @@ from __future__ import annotations
 import asyncio
 import threading
 
+# The message of the adapter's errors. A stack frame shows its line, so no `raise` may spell it out.
+SECRET = "12-secret"
+
 
 class HealthMode:
     def __init__(self, mode: str) -> None:
@@ -18,7 +21,7 @@ class HealthMode:
 
     def _result(self) -> str:
         if self._mode == "throw":
-            raise RuntimeError("12-secret")
+            raise RuntimeError(SECRET)
         return self._mode
 
     async def run(self) -> str:

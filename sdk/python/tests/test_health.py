@@ -116,6 +116,14 @@ def test_a_passing_function_does_not_vouch_for_checks(member: Member, q: quorate
         for result in (False, True, False):
             function.return_value = result
             eventually(lambda: ("has returned False" in stored(q, "vouches")) is not function.return_value)
+        # The registration restores a deleted instance, whose checks have not passed either.
+        function.return_value = True
+        eventually(lambda: "has returned False" not in stored(q, "vouches"))
+        q.delete("/services/vouches/a")
+        holder.report("passing")
+        assert (bool(stored(q, "vouches")), q.service("vouches").instances) == (True, ())
+        function.return_value = False
+        eventually(lambda: "has returned False" in stored(q, "vouches"))
         # A worker that takes over replaces the last result of its predecessor.
         standby = other.register("vouches", "a", health=lambda: True, checks=checks, **QUICK)
         holder.close()
@@ -163,7 +171,11 @@ def test_the_own_address_is_found(q: quorate.Client, address: str | None) -> Non
 
 def test_a_program_beside_a_member_takes_the_route_to_its_public_address(q: quorate.Client, member: Member) -> None:
     routes = mock.Mock(side_effect=[local_end(member.endpoint), "192.0.2.7"])
-    with mock.patch("quorate._own_address.local_end", routes), q.register("beside", "a", **QUICK) as me:
+    with (
+        mock.patch("quorate._own_address.local_end", routes),
+        mock.patch("quorate._discovery.is_gone", return_value=False),
+        q.register("beside", "a", **QUICK) as me,
+    ):
         assert (me.address, routes.call_args_list) == ("192.0.2.7", [mock.call(member.endpoint)] * 2)
 
 
@@ -178,8 +190,39 @@ def test_only_a_found_address_that_the_host_has_lost_is_found_again() -> None:
             eventually(lambda: all(each.state != "registered" for each in (moved, kept, named)))
             member.start()
             eventually(lambda: all(each.state == "registered" for each in (moved, kept, named)))
+            eventually(lambda: "192.0.2.8" in stored(q, "moves", "moved"))
         assert [each.address for each in (moved, kept, named)] == ["192.0.2.8", "127.0.0.1", "192.0.2.7"]
-        assert json.loads(stored(q, "moves", "moved"))["address"] == "192.0.2.8"
+
+
+def test_a_heartbeat_replaces_a_lost_address_but_never_by_loopback(q: quorate.Client) -> None:
+    route, answers = mock.Mock(return_value="192.0.2.7"), threading.Event()
+    gone = mock.Mock(return_value=False)
+    with (
+        mock.patch("quorate._own_address.local_end", route),
+        mock.patch("quorate._discovery.is_gone", gone),
+        q.register("beats", "a", ttl=3, **QUICK) as me,
+        mock.patch.object(me._resource, "received", wraps=me._resource.received) as received,
+    ):
+        first = q.get("/services/beats/a")
+
+        def keeps_its_address(result: Callable[[str], object]) -> None:
+            route.reset_mock()
+            route.side_effect, gone.side_effect = result, lambda address: address == "192.0.2.7"
+            eventually(lambda: route.called)
+            beats = received.call_count
+            eventually(lambda: received.call_count > beats + 1)
+            assert (me.address, q.get("/services/beats/a")) == ("192.0.2.7", first)
+
+        keeps_its_address(lambda _: "127.0.0.1")
+        keeps_its_address(mock.Mock(side_effect=OSError("no route")))
+        # A lookup that hangs stops no heartbeat.
+        keeps_its_address(lambda _: answers.wait(PATIENCE) and "192.0.2.8")
+        answers.set()
+        eventually(lambda: "192.0.2.8" in stored(q, "beats"))
+        moved = q.get("/services/beats/a")
+        assert first
+        assert moved
+        assert (me.address, moved.lease_id, moved.version) == ("192.0.2.8", first.lease_id, 2)
 
 
 def test_a_background_registration_finds_its_address_after_an_outage() -> None:

@@ -116,7 +116,7 @@ class CacheWatcher(Mirror, Watcher):
     def bequeath(self, core: Core) -> CacheWatcher:
         heir = CacheWatcher(core.watches, self.path, self.create.configuration_only)
         heir._keys, heir._shared, heir.revision = self._keys, True, self.revision
-        heir.version, heir._resets, heir.has_opened = self.version, self._resets, self.has_opened
+        heir.version, heir._resets = self.version, self._resets
         return heir
 
     def get(self, key: str) -> KeyValue | None:

@@ -6,12 +6,11 @@ import asyncio
 import inspect
 import logging
 import threading
-import traceback
 from collections.abc import Callable
 from typing import Generic, TypeVar
 
 from quorate._errors import InvalidArgument
-from quorate._io import Io, complete, log, post, start_task
+from quorate._io import INTERRUPTS, Io, complete, post, start_task
 from quorate._runtime import Resource
 
 T = TypeVar("T")
@@ -22,21 +21,6 @@ def check_function(io: Io, function: object, what: str) -> None:
         raise InvalidArgument(f"the {what} must be a function, not {type(function).__name__}")
     if io.blocks and inspect.iscoroutinefunction(function):
         raise InvalidArgument(f"a coroutine function as the {what} needs quorate.aio")
-
-
-def _without_messages(error: BaseException) -> str:
-    """The types and the stack frames of an error, of its causes, and of the members of a group."""
-    parts, seen = list[str](), set[int]()
-    pending: list[object] = [error]
-    while pending:
-        if not isinstance(each := pending.pop(), BaseException) or id(each) in seen:
-            continue
-        seen.add(id(each))
-        parts.append("".join([f"{type(each).__name__}\n", *traceback.format_tb(each.__traceback__)]))
-        pending.append(each.__cause__ if each.__suppress_context__ else each.__context__)
-        if isinstance(grouped := getattr(each, "exceptions", None), tuple | list):
-            pending += grouped
-    return "caused by ".join(parts).rstrip()
 
 
 class Callback(Generic[T]):
@@ -97,6 +81,7 @@ class Callback(Generic[T]):
                 self._running = False
 
     async def _catch_up(self) -> None:
+        secrecy = self._resource.runtime.secrecy
         while True:
             with self._lock:
                 version = self._version()
@@ -108,18 +93,12 @@ class Callback(Generic[T]):
                 await self._call(self._value())
             except asyncio.CancelledError as error:
                 # The function may have awaited a task that it has cancelled. It must still get later versions.
-                self._log(logging.DEBUG, "a callback was cancelled", error)
+                secrecy.log_with_stack(logging.DEBUG, "a callback was cancelled", error)
             except BaseException as error:
-                if self._loop and not isinstance(error, Exception):
+                if self._loop and isinstance(error, INTERRUPTS):
                     self._running = False
                     raise
-                self._log(logging.ERROR, "a callback has raised an exception", error)
-
-    def _log(self, level: int, event: str, error: BaseException) -> None:
-        if self._resource.has_opened:
-            log.log(level, "%s (a message could quote a sealed value): %s", event, _without_messages(error))
-        else:
-            log.log(level, event, exc_info=error)
+                secrecy.log_with_stack(logging.ERROR, "a callback has raised an exception", error)
 
     async def _call(self, value: T) -> None:
         result = self._function(value)

@@ -77,7 +77,8 @@ class ConfigWatcher(CacheWatcher, Generic[T]):
         self._given_name = watches.caller.default_reader if reader is None else reader
         self._program = watches.caller.default_program if program is None else program
         who = identity(self._given_name, self._program)
-        self._target, self._parse = target, Parser(path, target, watches.caller.identity_file)
+        self._target = target
+        self._parse = Parser(path, target, watches.caller.identity_file, watches.caller.runtime.secrecy)
         super().__init__(watches, path, configuration_only=True)
         self.label = f"the configuration {path}"
         self.file = self.caller.copies.file("config", path, getattr(target, "__qualname__", ""))
@@ -203,10 +204,7 @@ class ConfigWatcher(CacheWatcher, Generic[T]):
         self._judging = None
 
     async def _read(self, tree: Tree, *, is_candidate: bool = False) -> T:
-        try:
-            return await self.runtime.off_loop(lambda: self._parse(tree, is_candidate=is_candidate))
-        finally:
-            self.has_opened |= self._parse.has_opened
+        return await self.runtime.off_loop(lambda: self._parse(tree, is_candidate=is_candidate))
 
     async def _judge(self, tree: Tree, cluster_id: int) -> None:
         if self._judged is None or await self._differences(self._judged, tree) or self._has_new_identity:
@@ -307,7 +305,7 @@ class ConfigWatcher(CacheWatcher, Generic[T]):
         heir.invalid, heir.last_invalid = self.invalid, self.last_invalid
         heir._origin, heir._foreign = self._origin, self._foreign
         heir._valid_revision, heir._judged_revision = self._valid_revision, self._judged_revision
-        heir._fault, heir._unopened, heir.has_opened = self._fault, self._unopened, self.has_opened
+        heir._fault, heir._unopened = self._fault, self._unopened
         # The child is a new reader, which no rollout has chosen yet. So it returns to the tree.
         if self.candidate:
             heir.updates += 1

@@ -65,6 +65,7 @@ class Core:
 
     def inherit(self, parent: Core) -> list[tuple[Resource, Resource]]:
         """Reopens the parent's caches, configurations and services. Returns each resource with its heir."""
+        self.runtime.secrecy = parent.runtime.secrecy
         pairs = [
             (old, old.bequeath(self))
             for old in list(parent.runtime.resources)

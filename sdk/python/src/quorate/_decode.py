@@ -21,6 +21,7 @@ from quorate._errors import InvalidArgument
 from quorate._nodes import ABSENT, Fraction, Node, fold, nest
 from quorate._scalars import READERS
 from quorate._sealed import OpenedTree, Opener, SealedText, Unopened
+from quorate._secrecy import Secrecy
 from quorate._types import Tree
 
 T = TypeVar("T")
@@ -63,16 +64,18 @@ def without_sealed_names(fault: str, opener: Opener, tree: Tree) -> str:
 class Parser(Generic[T]):
     """Reads trees as one target. It keeps the opened values of the last valid tree, to spare their key exchanges."""
 
-    def __init__(self, path: str, target: Callable[..., T], identity_file: Path | None = None) -> None:
+    def __init__(
+        self, path: str, target: Callable[..., T], identity_file: Path | None = None, secrecy: Secrecy | None = None
+    ) -> None:
         self._is_type = isinstance(target, type) or bool(typing.get_origin(target)) or target is SealedText
         if not self._is_type and not callable(target):
             raise InvalidArgument(f"the target must be a type or a function, not {type(target).__name__}")
         self._path, self._target, self._identity_file = path, target, identity_file
         self._known: dict[str, bytes] = {}
-        self.has_opened = False
+        self._secrecy = secrecy or Secrecy()
 
     def __call__(self, tree: Tree, *, is_candidate: bool = False) -> T:
-        opener = Opener(self._identity_file, self._known)
+        opener = Opener(self._identity_file, self._known, self._secrecy)
         try:
             if self._is_type:
                 value = typing.cast("T", _read(nest(tree, self._path, opener), self._target, self._path))
@@ -86,8 +89,6 @@ class Parser(Generic[T]):
             if not is_candidate:
                 self._known = opener.opened
             return value
-        finally:
-            self.has_opened |= bool(opener.keys)
         # The new error has no cause, because that may quote a plain text.
         fault = without_sealed_names(fault, opener, tree)
         raise Unopened(fault, opener.failure) if opener.failure else Mismatch(fault)

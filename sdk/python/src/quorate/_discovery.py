@@ -18,7 +18,7 @@ from quorate._health import HealthFunction
 from quorate._io import ASYNC, entropy, log
 from quorate._leases import Moment, level_of, patience_of
 from quorate._mirror import Mirror
-from quorate._own_address import find_own_address, is_gone, is_unspecified
+from quorate._own_address import find_own_address, is_gone, is_loopback, is_unspecified
 from quorate._streams import Follower, Loading, Stream, read_error
 from quorate._types import Health, Instance, RegistrationState, instance_of, to_health, to_millis
 from quorate._wire import discovery_pb2 as wire
@@ -57,8 +57,8 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
         self._lease_id = entropy.randrange(1, 1 << 63)
         # When the unanswered message was sent. A stream has at most one.
         self._asked_at: Moment | None = None
-        # The numbers of the last report that was made, sent and confirmed.
-        self._last_report = self._sent_report = self._stored_report = 0
+        # The numbers of the last change of the instance that was made, sent and confirmed.
+        self._last_change = self._sent_change = self._stored_change = 0
         self._heartbeat: asyncio.TimerHandle | None = None
         self._expiry: asyncio.TimerHandle | None = None
         self._may_exist = False
@@ -82,6 +82,7 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
         self._finds_address = is_unspecified(instance.address)
         if self._finds_address:
             instance.address = ""
+        self._searching: asyncio.Task[None] | None = None
 
     @property
     def address(self) -> str | None:
@@ -90,16 +91,14 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
     async def begin(self) -> None:
         if self._health:
             label = f"the instance {self._instance.service}/{self._instance.id}"
-            self._following = self.runtime.spawn(self._health.follow(label, self._took_health))
+            self._following = self.runtime.spawn(self._health.follow(label, self.runtime.secrecy, self._took_health))
         else:
             self.start()
         if not self._background:
             await self.load(self)
 
     def _took_health(self, health: Health, note: str) -> None:
-        # A member trusts a stated health until the checks have failed, so a function that passes must state none.
-        if health != "passing" or self._instance.health or not self._instance.checks:
-            self._found = to_health(health), note
+        self._found = to_health(health), note
         if self._worse() != (self._instance.health, self._instance.health_note):
             self._send_health()
         self.start()
@@ -114,8 +113,35 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
                 await Call(self.caller, _REPORT, request, writes=True).run(ASYNC)
 
     async def prepare(self, connection: Connection, metadata: Metadata) -> None:
-        if self._finds_address and (not self.address or is_gone(self.address)):
+        if not self.address:
             self._instance.address = await find_own_address(self.runtime, connection, metadata)
+        elif search := self._check_address(connection):
+            # A standby sends no heartbeats, and needs the new address to stay next in line.
+            await asyncio.wait([search], timeout=patience_of(self._ttl))
+
+    def _check_address(self, connection: Connection) -> asyncio.Task[None] | None:
+        """Returns the search that replaces a lost address. It has its own task, so that it delays no heartbeat."""
+        if self._searching and not self._searching.done():
+            return self._searching
+        is_lost = self._finds_address and is_gone(self._instance.address)
+        self._searching = self.runtime.spawn(self._replace_address(connection)) if is_lost else None
+        return self._searching
+
+    async def _replace_address(self, connection: Connection) -> None:
+        try:
+            metadata = await self.caller.prepare(ASYNC, connection, self.caller.timeout)
+            found = await find_own_address(self.runtime, connection, metadata)
+        except Failure as failure:
+            log.debug("the instance %s keeps its lost address for now: %s", self._instance.id, failure.message)
+            return
+        # A host never loses loopback. In place of a lost address, it would end the search for good.
+        if found != self.address and not is_loopback(found):
+            self._instance.address = found
+            self._send_change()
+
+    def _cancel_search(self) -> None:
+        if self._searching:
+            self._searching.cancel()
 
     async def wait_ready(self, follower: Follower[Any]) -> None:
         # The first call of the health function has its own time limit.
@@ -133,10 +159,6 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
             other = json.loads((await self.caller.read(ASYNC, _GET, request)).kv.value)
             same = (other["address"], other["port"]) == (own.address, own.port)
             self._stands_by = same and self.state != "registered"
-            if self._stands_by and not own.health and self.state != "ended":
-                # Without a health, the instance would keep the last report of the worker that has it now.
-                self._found = wire.PASSING, ""
-                self._send_health()
             self.signal.notify()
             if not same and not self._warned:
                 self._warned = True
@@ -162,16 +184,18 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
         self.stream.due.start(patience_of(self._ttl))
         self._asked_at = Moment()
         self._may_exist = True
+        self._check_address(self.stream.connection)
         if heartbeat:
             self.stream.send(wire.RegisterRequest(heartbeat=wire.Heartbeat()))
         else:
-            self._sent_report = self._last_report
+            self._sent_change = self._last_change
             whole = wire.RegisterInstance(
                 instance=self._instance,
                 ttl_ms=to_millis(self._ttl),
                 lease_id=self._lease_id,
                 explicit_leave=True,
                 standby=True,
+                await_checks=self._health is not None,
             )
             self.stream.send(wire.RegisterRequest(register=whole))
 
@@ -199,15 +223,16 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
         self._heartbeat = loop.call_later(self._ttl / 3 - elapsed, lambda: self._send(heartbeat=True))
         self.ready, self._stands_by, self._was_taken = True, False, False
         self._enter("registered")
-        if self._stored_report != self._sent_report:
-            self._stored_report = self._sent_report
+        if self._stored_change != self._sent_change:
+            self._stored_change = self._sent_change
             self.signal.notify()
-        if self._sent_report != self._last_report:
+        if self._sent_change != self._last_change:
             self._send(heartbeat=False)
 
     def broke(self, failure: Failure) -> None:
         if self._heartbeat:
             self._heartbeat.cancel()
+        self._cancel_search()
         self._in_doubt |= failure.temporary
         if failure.reason == "LEASE_NOT_FOUND":
             self._lease_id = entropy.randrange(1, 1 << 63)
@@ -241,12 +266,12 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
             raise InvalidArgument(f"the note has more than {_NOTE_BYTES_MAX} bytes")
         self._reported = health, note
         self._send_health()
-        number = self._last_report
+        number = self._last_change
         if self._stands_by and not self.ready:
             return
         timeout = self.caller.timeout
-        await ASYNC.until(self.signal, lambda: self._stored_report >= number or self.state == "ended", timeout)
-        if self._stored_report < number:
+        await ASYNC.until(self.signal, lambda: self._stored_change >= number or self.state == "ended", timeout)
+        if self._stored_change < number:
             failure = self.caller.timed_out(timeout, self.last_failure)
             if self.state == "ended":
                 failure = Failure("the registration was closed during the report", Kind.GIVE_UP, temporary=False)
@@ -259,7 +284,10 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
 
     def _send_health(self) -> None:
         self._instance.health, self._instance.health_note = self._worse()
-        self._last_report += 1
+        self._send_change()
+
+    def _send_change(self) -> None:
+        self._last_change += 1
         if not self._asked_at:
             self._send(heartbeat=False)
 
@@ -271,6 +299,7 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
     def stop(self) -> None:
         """Leaves an open stream to `release`, which sends `Leave` on it."""
         self._cancel_timers()
+        self._cancel_search()
         self.state = "ended"
         if self._following:
             self._following.cancel()

@@ -15,8 +15,9 @@ from typing import Any
 
 from quorate._callbacks import check_function
 from quorate._errors import InvalidArgument
-from quorate._io import ASYNC, Io, log, post, start_task
+from quorate._io import ASYNC, INTERRUPTS, Io, log, post, start_task
 from quorate._runtime import Job
+from quorate._secrecy import Secrecy
 from quorate._traces import leave_trace
 from quorate._types import Duration, Health, to_millis, to_seconds
 from quorate._wire.discovery_pb2 import HealthCheck
@@ -69,10 +70,10 @@ def to_check(check: Check, position: int, *, has_function: bool) -> HealthCheck:
     return HealthCheck(id="" if check.ttl is None else f"ttl-{position}", **fields)
 
 
-def _judge(call: Job[object]) -> tuple[Health, str, str]:
+def _judge(call: Job[object], secrecy: Secrecy) -> tuple[Health, str, str]:
     """Returns the health, the note for the cluster, and further text for the local log."""
     if (error := call.exception()) is not None:
-        return "critical", f"the health function has raised {type(error).__name__}", f": {error}"
+        return "critical", f"the health function has raised {type(error).__name__}", secrecy.message_of(error)
     result = call.result()
     if result is None or result is True or (isinstance(result, str) and result == "passing"):
         return "passing", "", ""
@@ -95,7 +96,7 @@ class HealthFunction:
         self._has_thread = False
         self._cancelled: Job[object] | None = None
 
-    async def follow(self, label: str, took: Callable[[Health, str], None]) -> None:
+    async def follow(self, label: str, secrecy: Secrecy, took: Callable[[Health, str], None]) -> None:
         """Runs on the client's loop until it is cancelled. `took` gets the first result, and each changed one."""
         last: tuple[Health, str] | None = None
         call: Job[object] = Job()
@@ -105,7 +106,7 @@ class HealthFunction:
                 self._begin(call)
                 in_time = await call.wait(ASYNC, self._timeout)
                 late = f"the health function has not returned within {self._timeout:g}s"
-                health, note, detail = _judge(call) if in_time else ("critical", late, "")
+                health, note, detail = _judge(call, secrecy) if in_time else ("critical", late, "")
                 if (health, note) != last:
                     if last or note:
                         log.warning("%s is %s%s%s", label, health, note and f": {note}", detail)
@@ -160,7 +161,9 @@ class HealthFunction:
         async def main() -> None:
             try:
                 call.set_result(await begin())
-            except Exception as error:
+            except INTERRUPTS:
+                raise
+            except BaseException as error:
                 call.set_exception(error)
 
         def ended(_: object) -> None:

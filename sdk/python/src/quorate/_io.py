@@ -23,6 +23,8 @@ log = logging.getLogger("quorate")
 entropy = random.SystemRandom()
 # A loop refers to its tasks only weakly.
 _TASKS: set[asyncio.Task[None]] = set()
+# Only these errors of the program may leave a task or thread of the library, because Python logs their messages.
+INTERRUPTS = (KeyboardInterrupt, SystemExit, GeneratorExit, asyncio.CancelledError)
 
 
 def complete(coroutine: Coroutine[Any, Any, T]) -> T:

@@ -105,8 +105,11 @@ class Runner(Resource):
 
     def finish(self, raised: BaseException | None) -> None:
         if not self.stopped and not isinstance(raised, asyncio.CancelledError | GeneratorExit):
-            level, cause = (logging.ERROR, summary_of(raised)) if raised else (logging.WARNING, "its work has returned")
-            log.log(level, "the job %s has ended for good: %s", self.name, cause, exc_info=raised)
+            event, secrecy = f"the job {self.name} has ended for good", self.runtime.secrecy
+            if raised is None:
+                log.warning("%s: its work has returned", event)
+            else:
+                secrecy.log_with_stack(logging.ERROR, f"{event}: {summary_of(raised, secrecy)}", raised)
         self.raised = Closed("the job was cancelled") if isinstance(raised, asyncio.CancelledError) else raised
         self.finished = True
         self.runtime.resources.pop(self, None)

@@ -23,6 +23,10 @@ def is_unspecified(address: str) -> bool:
         return not address
 
 
+def is_loopback(address: str) -> bool:
+    return ipaddress.ip_address(address).is_loopback
+
+
 def is_gone(address: str) -> bool:
     """Whether the host has lost an address, as after a new lease of DHCP."""
     try:
@@ -53,7 +57,7 @@ async def find_own_address(runtime: Runtime, connection: Connection, metadata: M
         own = await runtime.off_loop(lambda: local_end(member))
     except OSError as error:
         raise Failure(f"cannot find the own address on the route to {connection.address}: {error}") from None
-    if not ipaddress.ip_address(own).is_loopback:
+    if not is_loopback(own):
         return own
     # A program beside a member of a real cluster must not publish loopback.
     try:
@@ -64,5 +68,5 @@ async def find_own_address(runtime: Runtime, connection: Connection, metadata: M
         return own
     with contextlib.suppress(OSError, ValueError):
         public = await runtime.off_loop(lambda: local_end(status.member.client_address))
-        return own if ipaddress.ip_address(public).is_loopback else public
+        return own if is_loopback(public) else public
     return own

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-import contextlib
 import json
 from dataclasses import asdict, dataclass
+
+from quorate._secrecy import Secrecy
 
 _ERROR_CHARACTERS = 200
 
@@ -43,11 +44,8 @@ class LastRun:
         return "its work was stopped" if self.result == "stopped" else None
 
 
-def summary_of(error: BaseException) -> str:
-    text = ""
-    with contextlib.suppress(Exception):
-        text = str(error).strip()
-    return _first_line(type(error).__name__ + (text and f": {text}"))
+def summary_of(error: BaseException, secrecy: Secrecy) -> str:
+    return _first_line(secrecy.describe(error))
 
 
 def _first_line(text: str) -> str:

@@ -19,6 +19,7 @@ from typing import Any, TypeVar, cast
 from quorate import _gevent
 from quorate._errors import Closed, QuorateError
 from quorate._io import ASYNC, Io, Signal, log, post
+from quorate._secrecy import Secrecy
 
 T = TypeVar("T")
 
@@ -57,6 +58,7 @@ class Runtime:
         self.drained_at = 0.0
         # The program may end with a failure, so a rollout must not take the close for an orderly one.
         self.program_failed = False
+        self.secrecy = Secrecy()
         self._stopped = False
         self._lock = threading.Lock()
         self._threads: set[threading.Thread] = set()
@@ -219,8 +221,6 @@ class Resource:
         self.error: QuorateError | None = None
         # The functions that move the callbacks to the resource that replaces this one in the child of a fork.
         self.movers: list[Callable[[Resource], None]] = []
-        # The program has got the plain text of a sealed value, so an error of a callback may quote it.
-        self.has_opened = False
         runtime.resources[self] = None
 
     @property

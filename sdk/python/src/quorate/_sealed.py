@@ -16,6 +16,7 @@ from dataclasses import astuple, dataclass
 from pathlib import Path
 from typing import Any, NewType
 
+from quorate._secrecy import Secrecy
 from quorate._types import KeyValue, Tree
 
 SealedText = NewType("SealedText", str)
@@ -135,8 +136,8 @@ def _names_in(value: object) -> Iterator[str]:
 class Opener:
     """Opens the values of one reading of a tree."""
 
-    def __init__(self, identity_file: Path | None, known: Mapping[str, bytes]) -> None:
-        self._file, self._known = identity_file, known
+    def __init__(self, identity_file: Path | None, known: Mapping[str, bytes], secrecy: Secrecy) -> None:
+        self._file, self._known, self._secrecy = identity_file, known, secrecy
         self.has_identity = identity_file is not None
         # The plain values by their sealed texts, and the keys that had them.
         self.opened: dict[str, bytes] = {}
@@ -156,6 +157,7 @@ class Opener:
             except Unopened as fault:
                 self.failure = FailedOpening(text, self._file, str(fault)) if self._file else None
                 raise Unopened(f"{key} {fault}") from None
+        self._secrecy.has_opened = True
         self.keys.add(key)
         return self.opened[text]
 

@@ -92,9 +92,9 @@ class QuorateSettingsSource(PydanticBaseSettingsSource):
         cache, watcher = self._cache, self._cache._resource
         version, tree = watcher.version, cache.tree
         if (readings := _READINGS.get(None)) is None:
-            opener: Opener = _Refuser(None, {})
+            opener: Opener = _Refuser(None, {}, watcher.runtime.secrecy)
         else:
-            opener = Opener(watcher.caller.identity_file, {})
+            opener = Opener(watcher.caller.identity_file, {}, watcher.runtime.secrecy)
             readings.append((cache.path, opener, tree))
         root = nest(tree, cache.path, opener)
         root.overrides = self.current_state
@@ -104,9 +104,6 @@ class QuorateSettingsSource(PydanticBaseSettingsSource):
             if opener.failure:
                 post(watcher.runtime.loop, watcher.await_key, opener.failure, version)
             raise _without_values(error, self.settings_cls, [(cache.path, opener, tree)]) from None
-        finally:
-            if opener.keys:
-                watcher.has_opened = True
         if not isinstance(values, dict):
             raise SettingsError(f"the key {self._cache.path} must be a JSON object or a directory")
         return values

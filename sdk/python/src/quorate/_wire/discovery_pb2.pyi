@@ -227,8 +227,9 @@ class Leave(_message.Message):
     def __init__(self) -> None: ...
 
 class RegisterInstance(_message.Message):
-    __slots__ = ["adopt", "explicit_leave", "instance", "lease_id", "permanent", "standby", "ttl_ms"]
+    __slots__ = ["adopt", "await_checks", "explicit_leave", "instance", "lease_id", "permanent", "standby", "ttl_ms"]
     ADOPT_FIELD_NUMBER: _ClassVar[int]
+    AWAIT_CHECKS_FIELD_NUMBER: _ClassVar[int]
     EXPLICIT_LEAVE_FIELD_NUMBER: _ClassVar[int]
     INSTANCE_FIELD_NUMBER: _ClassVar[int]
     LEASE_ID_FIELD_NUMBER: _ClassVar[int]
@@ -236,13 +237,14 @@ class RegisterInstance(_message.Message):
     STANDBY_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     adopt: bool
+    await_checks: bool
     explicit_leave: bool
     instance: Instance
     lease_id: int
     permanent: bool
     standby: bool
     ttl_ms: int
-    def __init__(self, instance: _Optional[_Union[Instance, _Mapping]] = ..., ttl_ms: _Optional[int] = ..., lease_id: _Optional[int] = ..., permanent: bool = ..., explicit_leave: bool = ..., adopt: bool = ..., standby: bool = ...) -> None: ...
+    def __init__(self, instance: _Optional[_Union[Instance, _Mapping]] = ..., ttl_ms: _Optional[int] = ..., lease_id: _Optional[int] = ..., permanent: bool = ..., explicit_leave: bool = ..., adopt: bool = ..., standby: bool = ..., await_checks: bool = ...) -> None: ...
 
 class RegisterRequest(_message.Message):
     __slots__ = ["heartbeat", "leave", "register"]

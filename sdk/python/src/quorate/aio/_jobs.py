@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import functools
 import inspect
+import logging
 import time
 from collections.abc import Awaitable, Callable
 from datetime import tzinfo
@@ -14,7 +15,7 @@ from typing import Any, Concatenate, Generic, Literal, ParamSpec, TypeVar, cast
 from quorate._callbacks import check_function
 from quorate._claims import Claim, process_name
 from quorate._errors import Closed, Happened, InvalidArgument, LockBusy, LockLost, QuorateError
-from quorate._io import log
+from quorate._io import INTERRUPTS, log
 from quorate._jobs import Runner, check_slot, is_passing, now_ms, slot_of
 from quorate._runs import LastRun, summary_of
 from quorate._schedulers import Periods, without_guard
@@ -125,7 +126,8 @@ class _Slots:
         except BaseException as error:
             if this.result != "ok":
                 stopped = isinstance(error, asyncio.CancelledError) or (isinstance(error, LockLost) and guard.lost)
-                this.result, this.error = ("stopped", None) if stopped else ("failed", summary_of(error))
+                summary = summary_of(error, guard._resource.runtime.secrecy)
+                this.result, this.error = ("stopped", None) if stopped else ("failed", summary)
             raise
         finally:
             this.ended_ms = now_ms()
@@ -254,13 +256,16 @@ class _Schedule:
             await _pause(runner, min(self._left(slot), _PAUSE_S))
 
     def _log(self, runner: Runner, slot: int, error: Exception) -> None:
-        has_begun, was_stopped = slot == self._settled, isinstance(error, LockLost | Closed)
-        if isinstance(error, QuorateError) and (not has_begun or (was_stopped and runner.stopped)):
+        event, secrecy = f"the job {runner.name} has failed in the slot {slot}", runner.runtime.secrecy
+        was_stopped = isinstance(error, LockLost | Closed)
+        if isinstance(error, QuorateError) and slot != self._settled:
+            # The work has not begun, so the error is the library's own.
             runner.complain(error)
         elif isinstance(error, QuorateError) and (error._is_outage or was_stopped):
-            log.warning("the job %s has failed in the slot %d: %s", runner.name, slot, error)
+            level = logging.DEBUG if was_stopped and runner.stopped else logging.WARNING
+            log.log(level, "%s: %s", event, secrecy.describe(error))
         else:
-            log.error("the job %s has failed in the slot %d", runner.name, slot, exc_info=error)
+            secrecy.log_with_stack(logging.ERROR, event, error)
 
     def _left(self, slot: int) -> float:
         return (slot + self._period_ms - now_ms()) / 1000
@@ -337,7 +342,8 @@ async def _lead(runner: Runner, claim: Callable[[], Claim], work: Callable[[Lead
             elif not warned or ended - began > hold.claim.ttl + hold.caller.timeout:
                 # A term that outlasts a failing call by a TTL ends a series of failures.
                 warned = True
-                log.warning("the leader of %s campaigns again after an error: %s", runner.name, summary_of(failure))
+                summary = summary_of(failure, runner.runtime.secrecy)
+                log.warning("the leader of %s campaigns again after an error: %s", runner.name, summary)
         await _pause(runner, _PAUSE_S)
 
 
@@ -424,7 +430,7 @@ class Jobs(Keys):
                 runner.result = await body(runner)
             except BaseException as error:
                 runner.finish(error)
-                if not isinstance(error, Exception):
+                if isinstance(error, INTERRUPTS):
                     raise
             else:
                 runner.finish(None)
