@@ -11,6 +11,7 @@ import quorate.Changes;
 import quorate.Quorate;
 import quorate.QuorateException;
 import quorate.Reason;
+import quorate.SealedText;
 import quorate.Watch;
 
 /**
@@ -126,7 +127,9 @@ final class Heartbeats implements SmartLifecycle {
             try {
                 context.publishEvent(new HeartbeatEvent(Heartbeats.this, version));
             } catch (RuntimeException | Error error) {
-                LOG.warn("a listener of HeartbeatEvent has failed, and will be called again at the next change", error);
+                LOG.warn(
+                        "a listener of HeartbeatEvent has failed, and will be called again at the next change",
+                        SealedText.concealed(error));
             }
         }
     }

@@ -44,8 +44,6 @@ final class Imports implements ConfigurationPropertiesBindHandlerAdvisor {
     /** The same for the last binding. A bean keeps these until Spring has bound it again. */
     private final Map<String, List<SealedProperty>> lastBound = new ConcurrentHashMap<>();
 
-    private volatile boolean hasReplacedOpened;
-
     @SuppressWarnings("ThreadLocalUsage") // A JVM can have several environments.
     private final ThreadLocal<Map<ConfigImport, Map<String, Object>>> pinned = new ThreadLocal<>();
 
@@ -74,7 +72,6 @@ final class Imports implements ConfigurationPropertiesBindHandlerAdvisor {
 
     /** Replaces all values of an import in one step. */
     synchronized void install(ConfigImport source, Map<String, Object> values) {
-        hasReplacedOpened = hasOpened();
         installed = merged(installed, Map.of(source, values));
     }
 
@@ -90,11 +87,6 @@ final class Imports implements ConfigurationPropertiesBindHandlerAdvisor {
                                         .filter(plain -> plain.equals(text))
                                         .isPresent()
                         : value.toString().equals(text));
-    }
-
-    /** Whether the application's exceptions may quote a plain text. */
-    boolean hasOpened() {
-        return hasReplacedOpened || openedTexts().findAny().isPresent();
     }
 
     /** The plain texts of the sealed values that the application has read, also of replaced ones that a bean may still have. */

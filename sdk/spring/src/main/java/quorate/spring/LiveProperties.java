@@ -29,8 +29,10 @@ import org.springframework.util.function.SingletonSupplier;
 import quorate.Cache;
 import quorate.Config;
 import quorate.Fields;
+import quorate.InvalidConfigException;
 import quorate.Quorate;
 import quorate.QuorateException;
+import quorate.SealedText;
 
 /**
  * The newest valid configuration. This bean follows the {@code quorate:} imports. A change reaches the environment only if all
@@ -230,12 +232,16 @@ public final class LiveProperties {
         // The return from a candidate runs no check, so later checks learn of it here.
         config.onChange(change -> accepted.updateAndGet(
                 all -> Imports.merged(all, Map.of(source, configs.get(source).get()))));
-        // The library's warning leaves out the messages of Spring's own exceptions.
-        config.onInvalid(
-                refusal -> LOG.warn(source + " is refused: " + refusal.cause().getMessage()));
+        config.onInvalid(refusal -> warnOfCause(source, refusal.cause()));
         if (started) {
             config.onChange(change -> apply(source));
         }
+    }
+
+    /** The library's warning leaves out the messages of Spring's own exceptions. */
+    private static void warnOfCause(ConfigImport source, Exception cause) {
+        Throwable shown = cause instanceof InvalidConfigException ? cause : SealedText.concealed(cause);
+        LOG.warn(source + " is refused: " + shown.getMessage());
     }
 
     private Map<String, Object> install(ConfigImport source) {
@@ -324,12 +330,6 @@ public final class LiveProperties {
             String fault = "a bean or a listener has thrown " + cause.getClass().getName();
             if (config.get().equals(values)) {
                 config.refuse(fault);
-            }
-            if (imports.hasOpened()) {
-                // The library logs the error, whose messages may quote an opened value.
-                var safe = new IllegalStateException(fault);
-                safe.setStackTrace(cause.getStackTrace());
-                throw safe;
             }
             throw error;
         } finally {

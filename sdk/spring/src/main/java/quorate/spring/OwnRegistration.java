@@ -126,6 +126,10 @@ final class OwnRegistration implements Registration {
                 .toArray(HealthCheck[]::new);
     }
 
+    boolean hasSelectedAddress() {
+        return selected != null;
+    }
+
     /** Another address, if the host has lost the selected one. */
     Optional<InetAddress> nextAddress() {
         try {

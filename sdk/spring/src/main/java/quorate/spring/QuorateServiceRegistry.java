@@ -27,6 +27,7 @@ final class QuorateServiceRegistry implements ServiceRegistry<Registration> {
     private final Quorate client;
     private final Duration ttl;
     private final Optional<Readiness> readiness;
+    private final Threads threads;
     private final Map<String, Entry> entries = new ConcurrentHashMap<>();
 
     /**
@@ -35,7 +36,11 @@ final class QuorateServiceRegistry implements ServiceRegistry<Registration> {
      */
     private final Map<String, String> withdrawn = new ConcurrentHashMap<>();
 
-    QuorateServiceRegistry(Quorate client, Duration ttl, Optional<Readiness> readiness) {
+    /** Checks the address that Spring has selected. Null until the application registers with such an address. */
+    private Thread addressChecker;
+
+    QuorateServiceRegistry(Quorate client, Duration ttl, Optional<Readiness> readiness, Threads threads) {
+        this.threads = threads;
         this.readiness = readiness;
         this.client = client;
         this.ttl = ttl;
@@ -63,21 +68,32 @@ final class QuorateServiceRegistry implements ServiceRegistry<Registration> {
             }
             entry = new Entry(instance, builder.registerInBackground());
             entries.put(key, entry);
-            if (registration instanceof OwnRegistration own) {
-                entry.handle().onState(state -> {
-                    if (state == State.REGISTERED) {
-                        followAddress(own);
-                    }
-                });
+            if (registration instanceof OwnRegistration own && own.hasSelectedAddress()) {
+                entry.handle().onState(state -> followAddress(own));
+                if (addressChecker == null) {
+                    addressChecker = threads.start(() -> checkAddressRegularly(own));
+                }
             }
         }
         return entry.handle();
     }
 
-    /** A new address of the host breaks the stream. Once the next stream works, the host has that address. */
+    /** A stream over loopback outlasts a change of the host's address. So this checks as often as heartbeats are sent. */
+    private void checkAddressRegularly(OwnRegistration own) {
+        try {
+            while (true) {
+                Thread.sleep(ttl.toMillis() / 3);
+                followAddress(own);
+            }
+        } catch (InterruptedException closed) {
+            Thread.currentThread().interrupt();
+        }
+    }
+
+    /** The instance moves only while its stream works, because the old instance must leave first. */
     private synchronized void followAddress(OwnRegistration own) {
         String key = key(own);
-        if (entries.containsKey(key)) {
+        if (state(own).equals(Optional.of(State.REGISTERED))) {
             own.nextAddress().ifPresent(next -> {
                 remove(key);
                 own.moveTo(next);
@@ -104,6 +120,10 @@ final class QuorateServiceRegistry implements ServiceRegistry<Registration> {
 
     @Override
     public synchronized void close() {
+        if (addressChecker != null) {
+            addressChecker.interrupt();
+            addressChecker = null;
+        }
         entries.values().forEach(entry -> entry.handle().close());
         entries.clear();
     }

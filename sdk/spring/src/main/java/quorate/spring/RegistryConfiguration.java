@@ -27,9 +27,13 @@ final class RegistryConfiguration {
 
     @Bean
     @Fallback
-    QuorateServiceRegistry quorateServiceRegistry(Quorate client, OwnRegistration own, Optional<Readiness> readiness) {
+    QuorateServiceRegistry quorateServiceRegistry(
+            Quorate client, OwnRegistration own, Optional<Readiness> readiness, ApplicationContext context) {
         return new QuorateServiceRegistry(
-                client, own.settings.ttl(), readiness.filter(group -> own.settings.readiness()));
+                client,
+                own.settings.ttl(),
+                readiness.filter(group -> own.settings.readiness()),
+                new Threads("quorate-address", context.getClassLoader()));
     }
 
     @Bean

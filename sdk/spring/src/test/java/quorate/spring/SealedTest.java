@@ -24,6 +24,8 @@ import org.springframework.boot.context.properties.ConfigurationProperties;
 import org.springframework.boot.context.properties.EnableConfigurationProperties;
 import org.springframework.boot.test.system.CapturedOutput;
 import org.springframework.boot.test.system.OutputCaptureExtension;
+import org.springframework.cloud.client.discovery.event.HeartbeatEvent;
+import org.springframework.cloud.client.discovery.event.InstanceRegisteredEvent;
 import org.springframework.cloud.context.config.annotation.RefreshScope;
 import org.springframework.cloud.context.environment.EnvironmentChangeEvent;
 import org.springframework.context.ConfigurableApplicationContext;
@@ -31,6 +33,8 @@ import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
 import org.springframework.context.annotation.Import;
 import org.springframework.context.annotation.Lazy;
+import org.springframework.context.annotation.Primary;
+import org.springframework.context.event.EventListener;
 import org.springframework.core.NestedExceptionUtils;
 import org.springframework.core.env.Environment;
 import org.springframework.web.client.RestClient;
@@ -82,6 +86,31 @@ class SealedTest extends WithRollouts {
     @EnableAutoConfiguration
     @EnableConfigurationProperties(Late.class)
     static class LateApp {}
+
+    @Configuration(proxyBeanMethods = false)
+    @Import(ConfigTest.App.class)
+    static class Loud {
+        @Value("${word}")
+        String word;
+
+        @Bean
+        @Primary
+        Readiness readiness() {
+            return new Readiness(() -> {
+                throw new ArithmeticException(word);
+            });
+        }
+
+        @EventListener(HeartbeatEvent.class)
+        void onHeartbeat() {
+            throw new ArrayStoreException(word);
+        }
+
+        @EventListener(InstanceRegisteredEvent.class)
+        void onRegistered() {
+            throw new SecurityException(word);
+        }
+    }
 
     private String identity;
 
@@ -194,7 +223,27 @@ class SealedTest extends WithRollouts {
                 }
             });
             q.delete("/names");
-            await(true, () -> log.getAll().contains("has thrown java.lang.IllegalArgumentException"));
+            await(true, () -> log.getAll().contains("java.lang.IllegalArgumentException (its message is left out"));
+        }
+        assertFalse(log.getAll().contains(SECRET));
+    }
+
+    @Test
+    void theLogHasNoMessageOfReadinessOrOfDiscoveryListeners(CapturedOutput log) throws Exception {
+        q.put("/loud/word", seal(SECRET, "own"));
+        try (var app = run(
+                Loud.class,
+                "spring.config.import=quorate:/loud",
+                identity,
+                "spring.application.name=loud",
+                "quorate.registration.address=127.0.0.1",
+                "quorate.registration.port=1",
+                "quorate.registration.drain=0s")) {
+            assertEquals(SECRET, app.getBean(Loud.class).word);
+            for (String type : List.of("ArithmeticException", "ArrayStoreException", "SecurityException")) {
+                await(true, () -> log.getAll().contains(type));
+            }
+            assertFalse(q.get("/services/loud/127.0.0.1-1").orElseThrow().text().contains(SECRET));
         }
         assertFalse(log.getAll().contains(SECRET));
     }
