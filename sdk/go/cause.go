@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"syscall"
 )
 
 func logStopped(logger *slog.Logger, instance, cause string) {
@@ -20,17 +21,20 @@ func logResumed(logger *slog.Logger, instance string) {
 }
 
 // causeOf describes a failed call. It quotes only errors of known types, because others may quote the answer.
-func causeOf(answer *http.Response, err error) string {
+func (c *Client) causeOf(answer *http.Response, err error) string {
 	var (
 		socket      *net.OpError
 		certificate *tls.CertificateVerificationError
 		network     net.Error
+		errno       syscall.Errno
 	)
 	switch {
 	case answer != nil:
 		return fmt.Sprint("it has answered with the status ", answer.StatusCode)
-	case errors.As(err, &socket):
+	case errors.As(err, &socket) && !c.hasOpened.Load(): // It may wrap an error of the program's dialer.
 		return socket.Error()
+	case errors.As(err, &errno):
+		return errno.Error()
 	case errors.As(err, &certificate):
 		return certificate.Error()
 	case errors.As(err, &network) && network.Timeout():

@@ -37,6 +37,7 @@ type Client struct {
 	openedPaths  []string // Without an identity: the directories whose sealed values quorate exec has opened.
 	readerName   string
 	program      string
+	hasOpened    atomic.Bool // The program has got the plain text of a sealed value, so any of its errors may quote one.
 	copyFailed   atomic.Bool
 	progressed   atomic.Pointer[time.Time] // When a part of a large answer last arrived.
 

@@ -43,8 +43,6 @@ type Config[T any] struct {
 	copied  atomic.Pointer[Error] // Why the value comes from the copy, until a tree of the cluster is parsed.
 	running context.Context
 
-	hasOpened atomic.Bool // The program has got a plain value, so the text of its panic may quote one.
-
 	mu        sync.Mutex    // Guards the rest, and orders the calls of parse, the states and the reports.
 	seen      *Tree         // The last tree, valid or not.
 	lastValid parsedTree[T] // Of the cluster or the copy, never a candidate.
@@ -148,7 +146,7 @@ func (c *Config[T]) state() configState[T] { return c.states.latest().value }
 func (c *Config[T]) read(tree *Tree) (parsed parsedTree[T], failure *Error) {
 	client, view := c.cache.client, *tree
 	parsed = parsedTree[T]{tree: tree, opener: sealed.NewOpener(client.identityFile, c.lastValid.opener, c.candidate.parsed.opener)}
-	view.unsealer = &unsealer{client: client, opener: parsed.opener, hasOpened: &c.hasOpened}
+	view.unsealer = &unsealer{client: client, opener: parsed.opener}
 	var err error
 	defer func() {
 		// One bad value must not crash all programs that follow it.

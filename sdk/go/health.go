@@ -24,7 +24,7 @@ const (
 // Nil is passing, and an error or a panic is critical. A [Health] is an error too, so check can return [Warning].
 // An unknown Health is critical, and so is an error that wraps [Passing].
 // After the [HealthTimeout], the instance is critical and the context ends. The next call waits until check has returned.
-// The cluster gets only the type of an error, and the log gets its text.
+// The cluster gets only the type of an error, and the log gets its text until the client has opened a sealed value.
 //
 // The instance has the worse of the last result and the last [Registration.Report]. Register refuses a TTL check beside it.
 // Other [Checks] must pass too.
@@ -63,18 +63,6 @@ func worse(report, finding healthReport) healthReport {
 		return finding
 	}
 	return report
-}
-
-// statedHealth is the health that the stream carries. It runs with the lock.
-//
-// A member trusts a stated health until the checks have failed. So a result that has always passed is left out, unless it
-// must replace the health of another registration.
-func (r *Registration) statedHealth() healthReport {
-	isUnstated := r.instance.Health == pb.Health_HEALTH_UNSPECIFIED && r.report.health == pb.Health_HEALTH_UNSPECIFIED
-	if isUnstated && r.finding.health == pb.Health_PASSING && len(r.instance.Checks) > 0 && !r.standby {
-		return healthReport{}
-	}
-	return worse(r.report, r.finding)
 }
 
 type healthResult struct {
@@ -155,6 +143,9 @@ func (r *Registration) followHealth(f healthFunc) {
 		if last = result; isNews && result.health == Passing {
 			r.client.logger.Warn("quorate: the health function is passing again", "instance", r.current().Id)
 		} else if isNews {
+			if result.detail != "" && r.client.hasOpened.Load() {
+				result.detail = "an error " + hiddenText
+			}
 			r.client.logger.Warn("quorate: "+result.note, "instance", r.current().Id, "health", result.health, "error", result.detail)
 		}
 		r.setFinding(healthReport{healths[result.health], cutText(result.note, healthNoteBytesMax)})

@@ -69,31 +69,6 @@ func TestUnclearResultIsCritical(t *testing.T) {
 	}
 }
 
-func TestPassingResultIsStatedOnlyIfNeeded(t *testing.T) {
-	const none, passing, critical = pb.Health_HEALTH_UNSPECIFIED, pb.Health_PASSING, pb.Health_CRITICAL
-	one := []*pb.HealthCheck{{}}
-	for name, c := range map[string]struct {
-		checks          []*pb.HealthCheck
-		standby         bool
-		report, want    pb.Health
-		earlierFindings []pb.Health
-	}{
-		"has always passed": {checks: one, earlierFindings: []pb.Health{passing}, want: none},
-		"has no checks":     {want: passing},
-		"has failed before": {checks: one, earlierFindings: []pb.Health{critical, passing}, want: passing},
-		"has a report":      {checks: one, report: passing, want: passing},
-		"stands by":         {checks: one, standby: true, want: passing},
-	} {
-		r := &Registration{instance: &pb.Instance{Checks: c.checks}, standby: c.standby, report: healthReport{health: c.report}}
-		for _, health := range append(c.earlierFindings, passing) {
-			r.setFinding(healthReport{health: health})
-		}
-		if got := r.current().Health; got != c.want {
-			t.Errorf("%s: got %v, want %v", name, got, c.want)
-		}
-	}
-}
-
 // No host has an address of TEST-NET. The test only binds sockets, and sends nothing.
 func TestLostAddressIsFoundAgain(t *testing.T) {
 	const lost, next, kept = "203.0.113.2", "203.0.113.3", "127.0.0.1"
@@ -115,6 +90,26 @@ func TestLostAddressIsFoundAgain(t *testing.T) {
 			t.Errorf("%+v: got %s", c, got)
 		}
 	}
+}
+
+func TestAddressIsCheckedAtEachHeartbeat(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const lost, next = "203.0.113.2", "203.0.113.3"
+		r := &Registration{
+			client: &Client{alive: t.Context()}, ttl: 3 * time.Second,
+			instance: &pb.Instance{Address: lost}, findsAddress: true, changed: make(chan struct{}, 1),
+		}
+		found := []string{"127.0.0.1", lost, next}
+		go r.followAddress(t.Context(), func(context.Context) (address string) {
+			address, found = found[0], found[1:]
+			return address
+		})
+		began := time.Now()
+		<-r.changed
+		if got := r.Instance().Address; got != next || time.Since(began) != 3*time.Second {
+			t.Fatalf("got %s after %v", got, time.Since(began))
+		}
+	})
 }
 
 func TestOwnAddressAvoidsLoopback(t *testing.T) {

@@ -173,7 +173,7 @@ func (r *jobRun) record(ctx context.Context, g *Guard) error {
 // Every logs the errors of work, and outlasts outages and refusals. It returns only for a wrong argument, which it
 // also logs, at the end of ctx, or with [ErrClosed].
 func (c *Client) Every(ctx context.Context, name string, period time.Duration, work Job, opts ...JobOption) error {
-	return c.logEnd(ctx, "job", name, func() error { return c.every(c.tracer.Detach(ctx), name, period, work, opts) })
+	return c.logEnd(ctx, "job", name, func() (_, _ error) { return nil, c.every(c.tracer.Detach(ctx), name, period, work, opts) })
 }
 
 func (c *Client) every(ctx context.Context, name string, period time.Duration, work Job, opts []JobOption) error {
@@ -205,7 +205,7 @@ func (c *Client) every(ctx context.Context, name string, period time.Duration, w
 			return work(ctx, g, slot)
 		}, *o)
 		if run.began && err != nil && (run.trace.Result == runFailed || c.endOfJob(ctx) == nil) {
-			c.logger.Warn("quorate: the job has failed", "job", name, "slot", slot, "error", err)
+			c.logger.Warn("quorate: the job has failed", "job", name, "slot", slot, "error", c.concealed(err))
 		}
 		if !warnedAhead && run.recorded > slot+2*length+recordAheadMax.Milliseconds() {
 			warnedAhead = true
@@ -226,14 +226,17 @@ func (c *Client) every(ctx context.Context, name string, period time.Duration, w
 }
 
 // logEnd warns if loop ends unasked, because a program that has started it with "go" does not see its result.
-func (c *Client) logEnd(ctx context.Context, what, name string, loop func() error) (err error) {
-	err = errPanicked
+// loop returns the result of the program's work, or a failure of the library.
+func (c *Client) logEnd(ctx context.Context, what, name string, loop func() (result, failure error)) error {
+	var result, failure error = nil, errPanicked
 	defer func() {
 		if c.endOfJob(ctx) == nil {
-			c.logger.Warn("quorate: the "+what+" has ended for good", "name", name, "cause", cmp.Or(err, errors.New("the work has returned")))
+			cause := cmp.Or(failure, c.concealed(result), errors.New("the work has returned"))
+			c.logger.Warn("quorate: the "+what+" has ended for good", "name", name, "cause", cause)
 		}
 	}()
-	return loop()
+	result, failure = loop()
+	return cmp.Or(failure, result)
 }
 
 // endOfJob returns why a job must end, or nil.

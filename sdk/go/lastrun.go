@@ -65,7 +65,7 @@ func (r *jobRun) runWithTrace(ctx context.Context, g *Guard, run func() error) (
 		case signalled && (err == nil || errors.Is(err, context.Canceled) || errors.Is(err, ErrClosed)):
 			r.trace.Result = runStopped
 		case err != nil:
-			line, _, _ := strings.Cut(fmt.Sprintf("%.*v", errorCharactersMax, err), "\n")
+			line, _, _ := strings.Cut(fmt.Sprintf("%.*v", errorCharactersMax, r.client.concealed(err)), "\n")
 			r.trace.Result, r.trace.Error = runFailed, strings.TrimSpace(line)
 		default:
 			r.trace.Result = runOK

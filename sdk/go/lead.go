@@ -19,10 +19,10 @@ import (
 // If work otherwise returns while the caller leads, Lead resigns and returns that result. It also returns for a wrong
 // argument, and at the end of a [Wait]. It logs these ends as a warning, but not the end of ctx or [ErrClosed].
 func (c *Client) Lead(ctx context.Context, name, value string, work func(context.Context, *Leadership) error, opts ...CampaignOption) error {
-	return c.logEnd(ctx, "leader", name, func() error { return c.lead(c.tracer.Detach(ctx), name, value, work, opts) })
+	return c.logEnd(ctx, "leader", name, func() (_, _ error) { return c.lead(c.tracer.Detach(ctx), name, value, work, opts) })
 }
 
-func (c *Client) lead(ctx context.Context, name, value string, work func(context.Context, *Leadership) error, opts []CampaignOption) error {
+func (c *Client) lead(ctx context.Context, name, value string, work func(context.Context, *Leadership) error, opts []CampaignOption) (_, failure error) {
 	running, cancel := alsoUntil(ctx, c.stopping)
 	defer cancel()
 	var (
@@ -51,13 +51,13 @@ func (c *Client) lead(ctx context.Context, name, value string, work func(context
 		blamesCluster := result != nil && (hasClusterCause(result) || failing || c.monitor.hadOutageSince(ended.Add(-ttl)))
 		switch {
 		case leads && (!blamesCluster || c.endOfJob(ctx) != nil):
-			return result
+			return result, nil
 		case c.endOfJob(ctx) != nil:
 		case leads && inSeries:
 			c.sleep(running, refusalPause)
 		case leads:
 			inSeries = true
-			c.logger.Warn("quorate: the leader's work has failed; campaigning again", "election", name, "error", result)
+			c.logger.Warn("quorate: the leader's work has failed; campaigning again", "election", name, "error", c.concealed(result))
 			c.sleep(running, callPauseMax)
 		case !began.IsZero():
 			c.logger.Warn("quorate: the leadership is lost; campaigning again", "election", name, "error", err)
@@ -65,12 +65,12 @@ func (c *Client) lead(ctx context.Context, name, value string, work func(context
 			// After a failed resignation, the caller's own key stays until its lease ends.
 			c.sleep(running, refusalPause)
 		case errors.Is(err, ErrInvalidArgument), errors.Is(err, ErrLockBusy), errors.Is(err, ErrLockConflict), errors.Is(err, ErrTooLarge):
-			return err
+			return nil, err
 		default:
 			c.sleep(running, failures.note(err))
 		}
 	}
-	return c.endOfJob(ctx)
+	return nil, c.endOfJob(ctx)
 }
 
 // hasOtherLeader also says yes after a refusal, so that a missing right cannot make a [Wait] endless.

@@ -29,7 +29,7 @@ func (c *Config[T]) Updates(ctx context.Context) iter.Seq2[ConfigUpdate[T], erro
 // A slow apply skips to the newest value.
 //
 // A candidate is accepted when apply has returned. If apply panics, the candidate is refused, and apply gets the last valid
-// value again. Without a candidate, a panic ends the program. If the configuration has opened a sealed value, the crash
+// value again. Without a candidate, a panic ends the program. If the client has opened a sealed value, the crash
 // shows only the type and the frames of the panic, whose text may quote that value.
 func (c *Config[T]) OnChange(apply func(ConfigUpdate[T])) {
 	l := &listener[T]{config: c, recovers: true, yield: func(update ConfigUpdate[T], err error) bool {
@@ -65,12 +65,11 @@ func (l *listener[T]) run(first *moment[configState[T]]) {
 	var hidden string
 	func() {
 		defer func() {
-			if !l.config.hasOpened.Load() {
+			if !l.config.cache.client.hasOpened.Load() {
 				return
 			}
 			if cause := recover(); cause != nil {
-				hidden = fmt.Sprintf("quorate: a callback of %s has panicked with %T, whose text is hidden because it may quote a sealed value\n%s",
-					l.config.path, cause, frames())
+				hidden = fmt.Sprintf("quorate: a callback of %s has panicked with %T, %s\n%s", l.config.path, cause, hiddenText, frames())
 			}
 		}()
 		l.follow(context.Background(), first)

@@ -80,7 +80,8 @@ func TestPanicWithoutACandidateEndsTheProgram(t *testing.T) {
 	}
 	seal, arrive := lateIdentity(t, c.cache.client)
 	arrive()
-	c.take(treeAt(2, seal("2")))
+	other := &Config[int]{path: "/c", cache: c.cache, parse: c.parse}
+	other.read(treeAt(2, seal("2")))
 	if text := crash(); strings.Contains(text, "secret") || !strings.Contains(text, "*errors.errorString") || !strings.Contains(text, t.Name()) {
 		t.Fatalf("want only the type and the frames: %s", text)
 	}

@@ -59,18 +59,29 @@ func isGone(address string) bool {
 	return errors.Is(err, syscall.EADDRNOTAVAIL) || errors.Is(err, windowsAddressNotAvailable)
 }
 
-// lacksAddress reports whether the next stream must first find the address.
+// lacksAddress reports whether the client must find the address, for the first time or again.
 func (r *Registration) lacksAddress() bool {
 	address := r.current().Address
 	return r.findsAddress && (address == "" || isGone(address))
+}
+
+// followAddress checks the address as often as heartbeats are sent, because a stream over loopback outlasts its loss.
+// It runs beside the stream, so that a slow lookup delays no heartbeat.
+func (r *Registration) followAddress(stream context.Context, find func(context.Context) string) {
+	for r.client.sleep(stream, r.ttl/3) {
+		if r.lacksAddress() {
+			r.setAddress(find(stream))
+		}
+	}
 }
 
 // setAddress never replaces a lost address with loopback. The host would never lose that, so the search would end for good.
 func (r *Registration) setAddress(address string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.instance.Address == "" || !net.ParseIP(address).IsLoopback() {
+	if known := r.instance.Address; known == "" || known != address && !net.ParseIP(address).IsLoopback() {
 		r.instance = proto.CloneOf(r.instance)
 		r.instance.Address = address
+		offer(r.changed, struct{}{})
 	}
 }

@@ -76,7 +76,7 @@ type Registration struct {
 // Register announces an instance, and returns once the cluster lists it.
 //
 // Without an address, the instance gets the local address of the route to the cluster: see [Registration.Instance].
-// If the host has lost that address when the client reconnects, the instance gets the new one.
+// If the host loses that address, the instance gets the new one within the interval of the heartbeats, a third of the [TTL].
 //
 // If the id is registered with the same address and port, as by another worker or before a crash, Register returns at once.
 // The registration then stands by as [Registering], and takes over when the other one ends. With another address, Register
@@ -208,6 +208,9 @@ func (r *Registration) serve(ctx context.Context, cn *conn, late *time.Timer) er
 			offer(answers, answer)
 		}
 	})
+	if r.findsAddress {
+		r.client.spawn(func() { r.followAddress(s.ctx, cn.ownAddress) })
+	}
 	r.mayExist = true
 	var registered *pb.Instance // The instance as this stream has sent it.
 	for {
@@ -217,6 +220,7 @@ func (r *Registration) serve(ctx context.Context, cn *conn, late *time.Timer) er
 			registered = present
 			s.send(&pb.RegisterRequest{Message: &pb.RegisterRequest_Register{Register: &pb.RegisterInstance{
 				Instance: registered, TtlMs: milliseconds(r.ttl), LeaseId: r.leaseID, ExplicitLeave: true, Standby: true,
+				AwaitChecks: r.checked != nil,
 			}}})
 		} else {
 			s.send(&pb.RegisterRequest{Message: &pb.RegisterRequest_Heartbeat{Heartbeat: &pb.Heartbeat{}}})
@@ -304,19 +308,14 @@ func (r *Registration) setFinding(finding healthReport) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.finding = finding
-	r.sendChangedHealth()
-}
-
-// sendChangedHealth runs with the lock.
-func (r *Registration) sendChangedHealth() {
-	if r.statedHealth() != (healthReport{r.instance.Health, r.instance.HealthNote}) {
+	if worse(r.report, finding) != (healthReport{r.instance.Health, r.instance.HealthNote}) {
 		r.sendHealth()
 	}
 }
 
 // sendHealth runs with the lock.
 func (r *Registration) sendHealth() {
-	present := r.statedHealth()
+	present := worse(r.report, r.finding)
 	r.instance = proto.CloneOf(r.instance)
 	r.instance.Health, r.instance.HealthNote = present.health, present.note
 	offer(r.changed, struct{}{})
@@ -368,7 +367,6 @@ func (r *Registration) standsBy() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.standby, r.awaited = true, false
-	r.sendChangedHealth()
 	offer(r.started, nil)
 	return true
 }

@@ -1,6 +1,7 @@
 package quorate_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -147,21 +148,25 @@ func TestMembersRunTheChecks(t *testing.T) {
 	wantListed(ctx, t, service, 0)
 }
 
-func TestPassingFunctionVouchesOnlyAtATakeover(t *testing.T) {
+func TestPassingFunctionNeverVouchesForACheck(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	q := quoratetest.Start(t, "--check-networks", "127.0.0.1/32").Connect(t, quorate.WithTimeout(patience))
 	server := httptest.NewServer(http.NotFoundHandler())
 	defer server.Close()
-	register := func() *quorate.Registration {
-		return must(q.Register(ctx, quorate.Instance{Service: "unproven", ID: "a", Port: 1}, quorate.Drain(0), quorate.TTL(patience),
-			quorate.HealthFunc(func(context.Context) error { return nil }), quorate.HealthTimeout(patience),
-			quorate.Checks(quorate.Check{HTTP: server.URL, Interval: time.Minute, Failures: 3})))
+	options := []quorate.RegisterOption{quorate.Drain(0), quorate.TTL(patience),
+		quorate.Checks(quorate.Check{HTTP: server.URL, Interval: time.Minute, Failures: 3})}
+	// Without a function, the program's own report still vouches.
+	must(q.Register(ctx, quorate.Instance{Service: "trusted", ID: "a", Port: 1, Health: quorate.Passing}, options...))
+	wantEqual(t, "the trusted instances", len(must(q.Service(ctx, "trusted")).Instances()), 1)
+
+	options = append(options, quorate.HealthFunc(func(context.Context) error { return nil }), quorate.HealthTimeout(patience))
+	for _, report := range []quorate.Health{"", quorate.Passing, quorate.Warning} {
+		me := must(q.Register(ctx, quorate.Instance{Service: "unproven", ID: "a" + string(report), Port: 1, Health: report}, options...))
+		wantEqual(t, "the sent health", me.Instance().Health, cmp.Or(report, quorate.Passing))
 	}
-	register()
 	wantEqual(t, "the healthy instances", len(must(q.Service(ctx, "unproven")).Instances()), 0)
-	wantEqual(t, "the health of a worker that stands by", register().Instance().Health, quorate.Passing)
 }
 
 func TestOnlyReportsRenewATTLCheck(t *testing.T) {

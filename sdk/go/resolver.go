@@ -74,7 +74,7 @@ func feed(channel resolver.ClientConn, s *Service, known addressWeights) {
 		var shares []share
 		for _, address := range slices.Sorted(maps.Keys(addresses)) {
 			state.Addresses = append(state.Addresses, resolver.Address{Addr: address})
-			shares = append(shares, share{weight: addresses[address], name: "of " + s.name + " at " + address, logger: s.client.logger})
+			shares = append(shares, share{weight: addresses[address], name: "of " + s.name + " at " + address, client: s.client})
 		}
 		state.Attributes = attributes.New(sharesKey{}, &shares)
 		// gRPC refuses only an empty set. Its calls then fail until the next change.

@@ -16,7 +16,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"quorate.invalid/quorate/internal/sealed"
@@ -24,6 +23,9 @@ import (
 
 // A stored value whose key is missing is tried again after this time. Kubernetes may update the identity file after the value.
 const reopenPause = 2 * time.Second
+
+// hiddenText follows the type of an error or a panic of the program.
+const hiddenText = "whose text is hidden because it may quote a sealed value"
 
 // SealedText is the type of a field that gets the stored text unchanged, whether it is sealed or not. It needs no identity.
 type SealedText string
@@ -96,8 +98,7 @@ func (n *node) takesJSON(target reflect.Value) bool {
 
 // unsealer opens the values of the tree that a parser gets. The program may keep that tree.
 type unsealer struct {
-	client    *Client
-	hasOpened *atomic.Bool // Of the configuration.
+	client *Client
 
 	mu       sync.Mutex
 	opener   *sealed.Opener
@@ -130,7 +131,7 @@ func (u *unsealer) open(kv KeyValue) (text string) {
 
 func (u *unsealer) noteOpened() {
 	if u.opener.HasOpened() {
-		u.hasOpened.Store(true)
+		u.client.hasOpened.Store(true)
 	}
 }
 
@@ -150,7 +151,16 @@ func (u *unsealer) finish(err error) error {
 	case errors.As(err, &own):
 		return own
 	}
-	return fmt.Errorf("%s with a %T, whose text is hidden because it may quote a sealed value", unexplainedFault, err)
+	return fmt.Errorf("%s with a %T, %s", unexplainedFault, err, hiddenText)
+}
+
+// concealed returns the form in which an error of the program may be logged or stored.
+// An [Error] is no exception, because a program can build one, and because it quotes the cause of a cancelled context.
+func (c *Client) concealed(err error) error {
+	if err == nil || err == errPanicked || !c.hasOpened.Load() {
+		return err
+	}
+	return fmt.Errorf("%T, %s", err, hiddenText)
 }
 
 // reopen judges the last tree again, because its key may have reached the identity file.

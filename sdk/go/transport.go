@@ -108,7 +108,7 @@ func (t *Transport) RoundTrip(request *http.Request) (*http.Response, error) {
 			unsent = nil
 		}
 		v := e.verdict(request.Context(), next)
-		if r.service.settle(chosen, v, func() string { return causeOf(next, err) }); v == failed {
+		if r.service.settle(chosen, v, func() string { return r.service.client.causeOf(next, err) }); v == failed {
 			attempts++
 		}
 		again := v == unreachable || v == failed && attempts < httpAttemptsMax && isIdempotent(request.Method) && r.service.mayRetry()

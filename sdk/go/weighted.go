@@ -9,7 +9,6 @@ package quorate
 
 import (
 	"cmp"
-	"log/slog"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -42,8 +41,8 @@ type shareKey struct{}
 type share struct {
 	index  int // The position in the resolver's list. endpointsharding reports its children in random order.
 	weight uint64
-	name   string       // For the log.
-	logger *slog.Logger // Nil with another resolver.
+	name   string  // For the log.
+	client *Client // Nil with another resolver.
 }
 
 type weightedBuilder struct{}
@@ -148,13 +147,13 @@ func (c *weightedChannel) track(children []endpointsharding.ChildState) {
 
 func logChange(child endpointsharding.ChildState, hadFailed bool) {
 	switch own, state := shareOf(child.Endpoint), child.State.ConnectivityState; {
-	case own.logger == nil:
+	case own.client == nil:
 	case state == connectivity.Ready && hadFailed:
-		logResumed(own.logger, own.name)
+		logResumed(own.client.logger, own.name)
 	case state == connectivity.TransientFailure && !hadFailed:
 		// In this state, the picker only returns the error of the connection.
 		_, err := child.State.Picker.Pick(balancer.PickInfo{})
-		logStopped(own.logger, own.name, causeOf(nil, err))
+		logStopped(own.client.logger, own.name, own.client.causeOf(nil, err))
 	}
 }
 

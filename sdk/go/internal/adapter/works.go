@@ -76,7 +76,7 @@ func obey(ctx context.Context, q *quorate.Client, guard *quorate.Guard, order *r
 	// A work that was told to stop can still save its progress.
 	switch ctx = context.WithoutCancel(ctx); {
 	case order.Fail:
-		return foreign(errors.New("the work has failed"))
+		return foreign(errors.New("12-secret"))
 	case order.Op == "finish":
 		return nil
 	case order.Fenced:

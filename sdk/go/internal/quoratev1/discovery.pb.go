@@ -716,7 +716,10 @@ type RegisterInstance struct {
 	// If another lease has registered this instance with the same address and port, this registration still fails with
 	// INSTANCE_EXISTS, but it is next in line. The instance passes to its `lease_id` without a gap when the other one
 	// leaves or falls silent. Repeat the request each second, and call Deregister with `lease_id` to give up.
-	Standby       bool `protobuf:"varint,7,opt,name=standby,proto3" json:"standby,omitempty"`
+	Standby bool `protobuf:"varint,7,opt,name=standby,proto3" json:"standby,omitempty"`
+	// The instance's health does not vouch for its checks, so a new check is critical until it has passed. This is for a
+	// health that the program measures itself, which says nothing about its port.
+	AwaitChecks   bool `protobuf:"varint,8,opt,name=await_checks,json=awaitChecks,proto3" json:"await_checks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -796,6 +799,13 @@ func (x *RegisterInstance) GetAdopt() bool {
 func (x *RegisterInstance) GetStandby() bool {
 	if x != nil {
 		return x.Standby
+	}
+	return false
+}
+
+func (x *RegisterInstance) GetAwaitChecks() bool {
+	if x != nil {
+		return x.AwaitChecks
 	}
 	return false
 }
@@ -2749,7 +2759,7 @@ const file_quorate_v1_discovery_proto_rawDesc = "" +
 	"\bregister\x18\x01 \x01(\v2\x1c.quorate.v1.RegisterInstanceH\x00R\bregister\x125\n" +
 	"\theartbeat\x18\x02 \x01(\v2\x15.quorate.v1.HeartbeatH\x00R\theartbeat\x12)\n" +
 	"\x05leave\x18\x03 \x01(\v2\x11.quorate.v1.LeaveH\x00R\x05leaveB\t\n" +
-	"\amessage\"\xeb\x01\n" +
+	"\amessage\"\x8e\x02\n" +
 	"\x10RegisterInstance\x120\n" +
 	"\binstance\x18\x01 \x01(\v2\x14.quorate.v1.InstanceR\binstance\x12\x15\n" +
 	"\x06ttl_ms\x18\x02 \x01(\x04R\x05ttlMs\x12\x19\n" +
@@ -2757,7 +2767,8 @@ const file_quorate_v1_discovery_proto_rawDesc = "" +
 	"\tpermanent\x18\x04 \x01(\bR\tpermanent\x12%\n" +
 	"\x0eexplicit_leave\x18\x05 \x01(\bR\rexplicitLeave\x12\x14\n" +
 	"\x05adopt\x18\x06 \x01(\bR\x05adopt\x12\x18\n" +
-	"\astandby\x18\a \x01(\bR\astandby\"\v\n" +
+	"\astandby\x18\a \x01(\bR\astandby\x12!\n" +
+	"\fawait_checks\x18\b \x01(\bR\vawaitChecks\"\v\n" +
 	"\tHeartbeat\"\a\n" +
 	"\x05Leave\"\xd8\x01\n" +
 	"\x10RegisterResponse\x12*\n" +
