@@ -32,7 +32,7 @@ class Gate {
         const order = this.#orders.shift();
         if (!order) await new Promise<void>((resolve) => (this.wake = resolve));
         else if (order.op === "write") await write(emit, guard, order);
-        else if (order.fail) throw new OutsideError("the work has failed");
+        else if (order.fail) throw new OutsideError("12-secret");
         else return;
       }
     } finally {

@@ -50,6 +50,6 @@ async function routeTo(authority: string, signal: AbortSignal): Promise<string> 
   }
 }
 
-function isLoopback(address: string): boolean {
+export function isLoopback(address: string): boolean {
   return /^(::1$|(::ffff:)?127\.)/i.test(address);
 }

@@ -9,7 +9,6 @@
 // - Reports use the stream. `ReportHealth` names no lease, so it would also change such a successor. It only
 //   renews TTL checks, after the stream has confirmed the report.
 // - The instance has the worse of the program's last report and the last result of its health function.
-// - A member trusts a stated health until the instance's checks have failed. So a passing function alone states none.
 // - A stream has at most one unanswered message, apart from `Leave`.
 
 import type { MessageInitShape } from "@bufbuild/protobuf";
@@ -26,7 +25,7 @@ import { instanceOf, type NewInstance } from "./instance.js";
 import { Kv } from "./kv.js";
 import { MemberStream, PATIENCE_MS } from "./member-stream.js";
 import { CALL, checkOptions } from "./options.js";
-import { isGone, ownAddress } from "./own-address.js";
+import { isGone, isLoopback, ownAddress } from "./own-address.js";
 import { type Deferred, deferred, ignore, Instant, pause, Timer, within } from "./time.js";
 import type { CallOptions } from "./types.js";
 
@@ -74,15 +73,13 @@ export class Registration implements AsyncDisposable {
   readonly #refusals: Refusals;
   readonly #heartbeat = new Timer();
   readonly #expiry = new Timer();
+  readonly #addressChecks = new AbortController();
   /** The calls of `report` that wait, and whether the stream has sent each report or a later one. */
   readonly #waiting = new Set<{ stored: Deferred<void>; isSent: boolean }>();
   #leaseId = randomId();
   #ownReport = { health: wire.Health.HEALTH_UNSPECIFIED, healthNote: "" };
-  #report = this.#ownReport;
-  /** The report in the last message with the whole instance. */
-  #sentReport = this.#report;
-  /** Once it is set, it stays: a message without a health would keep the stored one. */
-  #statesHealth = false;
+  /** The instance has changed since the stream last sent it. */
+  #hasChanged = false;
   #sentAt: Instant | undefined;
   #awaitsAnswer = false;
   /** The caller has the handle, so no call can report a refusal. */
@@ -108,7 +105,7 @@ export class Registration implements AsyncDisposable {
     encode(wire.InstanceSchema, this.#instance);
     if (options.health !== undefined) {
       if (this.#ttlChecks.length > 0) throw invalid(TTL_BESIDE_FUNCTION);
-      this.#monitor = new HealthMonitor(cluster, this.#label, options, () => this.#sendHealth());
+      this.#monitor = new HealthMonitor(cluster, this.#label, options, () => this.#sendChange());
     }
     this.#stream = new MemberStream(cluster, wire.Discovery.method.register, {
       prepare: (connection, signal) => this.#prepare(connection, signal),
@@ -116,6 +113,7 @@ export class Registration implements AsyncDisposable {
       received: (answer) => this.#received(answer),
       broke: (fault, final) => this.#broke(fault, final),
     });
+    if (this.#findsAddress) void this.#followAddress(this.#addressChecks.signal);
     this.#disown = cluster.ownFirst({ leave: () => this.#leaveOnce(), drainLeftMs: () => this.#drainLeftMs() });
   }
 
@@ -172,9 +170,9 @@ export class Registration implements AsyncDisposable {
     this.#ownReport = { health: choiceOf("health", health, HEALTHS), healthNote };
     const [call, deadline] = [{ stored: deferred(), isSent: false }, performance.now() + timeoutMs];
     // A standby has nothing in the cluster. It sends the report when it takes over.
-    if (this.#rival === "equal" && this.#state === "registering") return this.#sendHealth();
+    if (this.#rival === "equal" && this.#state === "registering") return this.#sendChange();
     this.#waiting.add(call);
-    this.#sendHealth();
+    this.#sendChange();
     const late = (): Error => timedOut(timeoutMs, this.#stream.lastFault, "unknown");
     try {
       await within(call.stored.promise, [options.signal], timeoutMs, late);
@@ -228,18 +226,33 @@ export class Registration implements AsyncDisposable {
   }
 
   async #prepare(connection: Connection, signal: AbortSignal): Promise<void> {
-    const { address } = this.#instance;
-    if (this.#findsAddress && (address === "" || (await isGone(address)))) {
-      signal.throwIfAborted();
-      this.#instance.address = await ownAddress(connection, signal);
-    }
+    if (this.#findsAddress) await this.#findAddress(connection, signal);
     await this.#monitor?.first;
   }
 
-  #sendHealth(): void {
-    const result = this.#monitor?.last;
-    const isWorse = result && HEALTHS[result.health] > this.#ownReport.health;
-    this.#report = isWorse ? { health: HEALTHS[result.health], healthNote: result.note } : this.#ownReport;
+  /** A stream over loopback outlasts the host's address. The check runs beside it, so a slow lookup delays no heartbeat. */
+  async #followAddress(stopped: AbortSignal): Promise<void> {
+    const heartbeatMs = this.#ttlMs / 3;
+    for (await pause(heartbeatMs, stopped); !stopped.aborted; await pause(heartbeatMs, stopped)) {
+      const { connection } = this.#stream;
+      // After a failure, such as a lack of sockets, the next round tries again.
+      if (connection) await this.#findAddress(connection, stopped).catch(ignore);
+    }
+  }
+
+  async #findAddress(connection: Connection, signal: AbortSignal): Promise<void> {
+    const known = this.#instance.address;
+    if (known !== "" && !(await isGone(known))) return;
+    signal.throwIfAborted();
+    const found = await ownAddress(connection, signal);
+    // A host never loses loopback. In place of a lost address, it would end the search for good.
+    if (found === known || (known !== "" && isLoopback(found))) return;
+    this.#instance.address = found;
+    this.#sendChange();
+  }
+
+  #sendChange(): void {
+    this.#hasChanged = true;
     if (this.#stream.isOpen && !this.#awaitsAnswer && !this.#left) this.#sendInstance();
   }
 
@@ -253,12 +266,19 @@ export class Registration implements AsyncDisposable {
 
   #sendInstance(): void {
     this.#heartbeat.clear();
-    this.#sentReport = this.#report;
+    this.#hasChanged = false;
     for (const call of this.#waiting) call.isSent = true;
-    const hasNews = this.#ownReport.health !== wire.Health.HEALTH_UNSPECIFIED || this.#report.health > HEALTHS.passing;
-    this.#statesHealth ||= hasNews || this.#instance.checks.length === 0 || this.#rival === "equal";
-    const instance = { ...this.#instance, ...(this.#statesHealth && this.#report) };
-    const value = { instance, ttlMs: BigInt(this.#ttlMs), leaseId: this.#leaseId, explicitLeave: true, standby: true };
+    const result = this.#monitor?.last;
+    const isWorse = result && HEALTHS[result.health] > this.#ownReport.health;
+    const report = isWorse ? { health: HEALTHS[result.health], healthNote: result.note } : this.#ownReport;
+    const value = {
+      instance: { ...this.#instance, ...report },
+      ttlMs: BigInt(this.#ttlMs),
+      leaseId: this.#leaseId,
+      explicitLeave: true,
+      standby: true,
+      awaitChecks: this.#monitor !== undefined,
+    };
     this.#send({ message: { case: "register", value } });
   }
 
@@ -285,7 +305,7 @@ export class Registration implements AsyncDisposable {
     for (const { stored, isSent } of this.#waiting) if (isSent) stored.resolve();
     const ageMs = this.#sentAt?.elapsedMs() ?? 0;
     this.#expiry.set(this.#ttlMs - ageMs, () => this.#enter("lost"));
-    if (this.#sentReport !== this.#report) this.#sendInstance();
+    if (this.#hasChanged) this.#sendInstance();
     else this.#heartbeat.set(this.#ttlMs / 3 - ageMs, () => this.#send({ message: { case: "heartbeat", value: {} } }));
     this.#enter("registered");
     this.#registered.resolve();
@@ -330,6 +350,7 @@ export class Registration implements AsyncDisposable {
     this.#registered.reject(closed());
     this.#heartbeat.clear();
     this.#expiry.clear();
+    this.#addressChecks.abort();
     this.#left = deferred();
     for (const { stored } of this.#waiting) {
       stored.reject(

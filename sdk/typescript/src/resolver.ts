@@ -14,6 +14,8 @@ import { LOG_CALLS, type LogCalls, WEIGHTED, WEIGHTS } from "./weighted.js";
 
 /** With `useLast`, it tries until the signal aborts or the client closes, and calls that if the answer is late. */
 type Follow = (name: string, options: ServiceOptions, useLast?: () => void) => Promise<Service>;
+/** Logs why the calls of an instance have stopped, or without a cause that they go on. */
+type Warn = (instance: string, authority: string, cause: string | undefined) => void;
 
 /** A channel that wakes up waits this long for the current instances, unless the client knows of an outage. */
 const FRESH_MS = 500;
@@ -29,7 +31,7 @@ class QuorateResolver implements experimental.Resolver {
   readonly #path: string;
   readonly #listener: experimental.ResolverListener;
   readonly #follow: Follow | undefined;
-  readonly #warn: ((message: string) => void) | undefined;
+  readonly #warn: Warn | undefined;
   /** Exists while the service is loaded or followed. */
   #running: AbortController | undefined;
   /** An idle channel follows no service, but keeps this resolver. */
@@ -39,7 +41,7 @@ class QuorateResolver implements experimental.Resolver {
     this.#path = target.path;
     this.#listener = listener;
     this.#follow = options[FOLLOW] as Follow | undefined;
-    this.#warn = options[WARN] as ((message: string) => void) | undefined;
+    this.#warn = options[WARN] as Warn | undefined;
   }
 
   static getDefaultAuthority(target: experimental.GrpcUri): string {
@@ -104,7 +106,7 @@ class QuorateResolver implements experimental.Resolver {
   readonly #logCalls: LogCalls = (key, cause) => {
     const instance = this.#last?.find((each) => experimental.endpointToString(endpointOf(each)) === key);
     const name = this.#path.replace(/\?.*/, "");
-    if (instance) this.#warn?.(lineOfCalls(`${name}/${instance.id}`, instance.authority, cause && withoutNotes(cause)));
+    if (instance) this.#warn?.(`${name}/${instance.id}`, instance.authority, cause);
   };
 
   #fail(why: string): void {
@@ -132,6 +134,12 @@ async function loadAgain(cluster: Cluster, name: string, options: ServiceOptions
   }
 }
 
+/** The cause of a failed connection may quote an error of the program, such as one of `checkServerIdentity`. */
+function shownCause(cluster: Cluster, cause: string): string {
+  if (!cluster.sealing.hasOpened) return withoutNotes(cause);
+  return /\bconnect E[A-Z]+\b/.exec(cause)?.[0] ?? "the connection has failed";
+}
+
 export function channelOptions(cluster: Cluster): Record<string, unknown> {
   const follow: Follow = (name, options, useLast) => {
     if (!useLast) return Service.load(cluster, name, options);
@@ -139,9 +147,12 @@ export function channelOptions(cluster: Cluster): Record<string, unknown> {
     fallback.set(cluster.reachability.state === "interrupted" ? 0 : FRESH_MS, useLast);
     return loadAgain(cluster, name, options).finally(() => fallback.clear());
   };
+  const warn: Warn = (instance, authority, cause) => {
+    cluster.warn(lineOfCalls(instance, authority, cause && shownCause(cluster, cause)));
+  };
   return {
     [FOLLOW]: follow,
-    [WARN]: (message: string) => cluster.warn(message),
+    [WARN]: warn,
     "grpc.service_config": JSON.stringify({ loadBalancingConfig: [{ [WEIGHTED]: {} }] }),
     // With `https_proxy` set, grpc-js would send the name of the service to the proxy, and never ask this resolver.
     "grpc.enable_http_proxy": 0,

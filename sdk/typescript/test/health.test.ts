@@ -7,7 +7,7 @@ import { once } from "node:events";
 import { networkInterfaces } from "node:os";
 import { test } from "node:test";
 
-import type { HealthResult, NewInstance } from "quorate";
+import type { HealthResult, NewInstance, RegisterOptions } from "quorate";
 import { startMember } from "quorate/testing";
 
 import { Connection } from "../src/connection.js";
@@ -70,20 +70,24 @@ test("an unknown result is critical", async () => {
   }
 });
 
-test("a passing function does not vouch for a check, but ends its own warning", async () => {
+test("a function never vouches for a check, but a report without a function does", async () => {
   await using checking = await startMember({ ...PATIENT, args: ["--check-networks", "127.0.0.0/8"] });
-  const [[client], { health, next }] = [await withLog(checking), steered()];
+  const [client] = await withLog(checking);
   // The check needs 100 minutes to pass or to fail.
   const checks = [{ tcp: checking.endpoint, intervalMs: 60_000, passes: 100, failures: 100 }];
   await client.register({ ...instanceOf("unproven"), checks }, { ...QUICK, health: () => true });
-  assert.deepEqual((await client.service("unproven")).instances, []);
-
-  await client.register({ ...instanceOf("warns"), checks }, { ...QUICK, health, background: true });
-  const service = await client.service("warns");
-  (await next()).resolve("warning");
-  await first(service, ([instance]) => instance?.health === "warning");
-  (await next()).resolve(true);
-  await first(service, ([instance]) => instance?.health === "passing");
+  await client.register({ ...instanceOf("warns"), checks }, { ...QUICK, health: () => "warning" });
+  // A report before the first message is part of the new instance.
+  const reportEarly = async (service: string, options: RegisterOptions): Promise<void> => {
+    const me = await client.register({ ...instanceOf(service), checks }, { ...QUICK, ...options, background: true });
+    await me.report("passing");
+  };
+  await reportEarly("reports", { health: () => true });
+  await reportEarly("trusted", {});
+  const counts = ["unproven", "warns", "reports", "trusted"].map(
+    async (name) => (await client.service(name)).instances.length,
+  );
+  assert.deepEqual(await Promise.all(counts), [0, 0, 0, 1]);
 });
 
 test("a late call is critical and is cancelled, and no second call runs beside it", async () => {
@@ -174,24 +178,41 @@ test("a client that drains still takes locks, but no registration", async () => 
 test("a new stream finds the address again, but only a found one that the host has lost", async (t) => {
   // No host has an address of TEST-NET-3.
   const lost = "203.0.113.7";
-  let local = lost;
+  let local = "127.0.0.1";
   const getter = t.mock.getter(Connection.prototype, "localAddress", () => local);
   const [client] = await withLog(member);
+  await using kept = await client.register({ service: "kept", id: "a", port: 1 }, QUICK);
+  local = lost;
   await using found = await client.register({ service: "moved", id: "a", port: 1 }, QUICK);
   await using named = await client.register({ ...instanceOf("named"), address: lost }, QUICK);
   assert.equal(found.address, lost);
   const reconnectFrom = async (address: string): Promise<void> => {
     local = address;
-    const registered = [found, named].map(
+    const registered = [kept, found, named].map(
       (me) => new Promise<void>((resolve) => me.onState((state) => state === "registered" && resolve())),
     );
     (getter.mock.calls.at(-1)?.this as Connection).destroy(new Fault("the host has moved"));
     await Promise.all(registered);
   };
   await reconnectFrom("127.0.0.1");
-  await stored("moved", /127\.0\.0\.1/);
+  assert.equal(found.address, lost);
   await reconnectFrom("203.0.113.8");
-  assert.deepEqual([found.address, named.address], ["127.0.0.1", lost]);
+  await stored("moved", /203\.0\.113\.8/);
+  assert.deepEqual([kept.address, named.address], ["127.0.0.1", lost]);
+});
+
+test("an open stream gets the new address of the host, and never loopback", async (t) => {
+  const [lost, searches] = ["203.0.113.7", new Inbox<string>()];
+  let local = lost;
+  t.mock.getter(Connection.prototype, "localAddress", () => (searches.push(local), local));
+  const [client] = await withLog(member);
+  await using me = await client.register({ service: "renumbered", id: "a", port: 1 }, { ...QUICK, ttlMs: 3000 });
+  local = "127.0.0.1";
+  // The second search shows that the first one has ended.
+  for (let seen = 0; seen < 2;) if ((await searches.next()).value === local) seen++;
+  assert.equal(me.address, lost);
+  local = "203.0.113.8";
+  await stored("renumbered", /203\.0\.113\.8/);
 });
 
 const external = Object.values(networkInterfaces())

@@ -7,6 +7,7 @@ import { join } from "node:path";
 import { after, test } from "node:test";
 import { inspect } from "node:util";
 
+import * as grpc from "@grpc/grpc-js";
 import { generateHybridIdentity, generateX25519Identity } from "age-encryption";
 import { type Client, type Config, type Parser, SealedText } from "quorate";
 import { z } from "zod";
@@ -16,7 +17,7 @@ import { Inbox } from "../src/inbox.js";
 import { deferred } from "../src/time.js";
 import { seal, textOfMessage } from "./seal.js";
 import { member, q } from "./shared.js";
-import { exampleBelow, failureOf, run, variablesFor, withLog } from "./support.js";
+import { exampleBelow, failureOf, freePort, run, variablesFor, withLog } from "./support.js";
 
 type Keys = Record<string, string>;
 
@@ -225,6 +226,23 @@ test("after a value has opened, the program's errors are logged and stored witho
   const lastRun = (await q.get("quoting.last-run"))?.text ?? "";
   assert.match(lastRun, /"error":"RangeError /);
   assert.doesNotMatch([...texts, ...log, lastRun].join(), /12-secret/);
+});
+
+test("after a value has opened, a channel logs only the code of a failed connection", async (t) => {
+  const [logged, port] = [deferred<string>(), await freePort()];
+  const [client] = await withLog(member, {
+    identityFile,
+    logger: { warn: (line) => line.startsWith("stopped") && logged.resolve(line) },
+  });
+  await load(client, z.string(), { "": mine });
+  await client.register({ service: "refusing", id: "a", address: "127.0.0.1", port }, { ttlMs: 600_000, drainMs: 0 });
+  const channel = new grpc.Channel("quorate:///refusing", grpc.credentials.createInsecure(), client.channelOptions());
+  t.after(() => channel.close());
+  channel.getConnectivityState(true);
+  assert.equal(
+    await logged.promise,
+    `stopped calling the instance refusing/a at 127.0.0.1:${port}: connect ECONNREFUSED`,
+  );
 });
 
 test("a key that arrives after its value opens it without a change, and the fault is logged once", async () => {
