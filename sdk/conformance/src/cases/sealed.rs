@@ -90,14 +90,15 @@ async fn fail_with_the_plain_text(scene: &Scene, adapter: &Adapter) -> Outcome {
         "expected a failed run without its message, but got {run}"
     );
 
+    let lead = json!({"name": leading, "value": "01", "ttl_ms": LONG_TTL_MS});
+    fails(adapter, begin(adapter, "lead", lead).await?).await?;
+
     let every = json!({"name": periodic, "period_ms": 1_000, "ttl_ms": LONG_TTL_MS, "steered": true});
-    for (op, fields) in [("every", every), ("lead", json!({"name": leading, "value": "01", "ttl_ms": LONG_TTL_MS}))] {
-        let job = adapter.open(op, fields).await?;
-        adapter.later_event(job, json!({"event": "began"})).await?;
-        adapter.call("finish", json!({"handle": job, "fail": true})).await?;
-        // The next run shows that the library has handled the error.
-        adapter.later_event(job, json!({"event": "began"})).await?;
-    }
+    let job = adapter.open("every", every).await?;
+    adapter.later_event(job, json!({"event": "began"})).await?;
+    adapter.call("finish", json!({"handle": job, "fail": true})).await?;
+    // The next run shows that the library has handled the error.
+    adapter.later_event(job, json!({"event": "began"})).await?;
     let stored = scene.store.prefix(periodic).await?.kvs;
     ensure!(stored.iter().all(|kv| !kv.value_text().contains(SECRET)), "expected no message in {stored:?}");
     Ok(())
