@@ -32,12 +32,7 @@ impl Guests {
     /// Adds the user. `None`: access control is disabled, or this client may not change users.
     pub async fn invite(world: &World, client: &Client) -> quorate::Result<Option<Self>> {
         let auth = client.auth();
-        let is_enabled = match auth.status().await {
-            // Older members have no access control.
-            Err(error) if error.reason() == Some(Reason::Unimplemented) => false,
-            status => status?.enabled,
-        };
-        if !is_enabled {
+        if !auth.status().await?.enabled {
             return Ok(None);
         }
         // No other run has this prefix.

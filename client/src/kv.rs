@@ -84,7 +84,7 @@ macro_rules! noted {
     ($builder:ty) => {
         impl $builder {
             /// Says why the change is made, in at most 256 bytes. [`Client::log`](crate::Client::log) shows the note to all
-            /// who may read a changed key. It needs state version 8. Members older than 0.5.0 ignore it.
+            /// who may read a changed key. Members older than 0.5.0 ignore it.
             pub fn note(mut self, note: impl Into<String>) -> Self {
                 self.request.note = note.into();
                 self

@@ -38,7 +38,7 @@ pub struct Offer {
 /// How a rule is changed, for [`Client::set_rule_with`], [`Client::try_rule`] and [`Client::delete_rule_with`].
 #[derive(Debug, Clone, Default)]
 pub struct RuleOptions {
-    /// Means the rule of a team, even if the caller has the right `cluster`. It needs state version 9.
+    /// Means the rule of a team, even if the caller has the right `cluster`.
     pub team: bool,
     /// Why the rule is changed, in at most 256 bytes. Members older than 0.6.0 ignore it.
     pub note: String,
@@ -53,8 +53,6 @@ pub struct RuleOptions {
 pub struct RuleList {
     /// In byte order of their paths. The operator's rule of a path comes before the team's.
     pub rules: Vec<Rule>,
-    /// The state version in force has rules of teams.
-    pub team_rules: bool,
     /// The caller lacks the right `cluster`, so it can change only the rules of teams.
     pub caller_is_team: bool,
     /// The id with which the cluster was founded. A recovery keeps it. 0 below state version 9.
@@ -88,7 +86,6 @@ impl Client {
     }
 
     /// Fails as [`Client::set_rule_with`] would, and changes nothing. Returns how the stored keys violate the schema.
-    /// Members older than 0.6.0 refuse this call.
     pub async fn try_rule(&self, path: impl Into<String>, limits: Limits, options: RuleOptions) -> Result<Vec<String>> {
         self.check_kind(options.team).await?;
         let request = v1::TryRuleRequest { path: path.into(), limits: Some(limits), team: options.team };
@@ -111,7 +108,7 @@ impl Client {
     }
 
     /// Refuses each change and each new holder in a subtree, until [`Client::open_subtree`]. Reads, renewals and releases go
-    /// on. Each refusal shows the note. It needs the right `cluster`, and state version 9.
+    /// on. Each refusal shows the note. It needs the right `cluster`.
     pub async fn close_subtree(&self, path: impl Into<String>, note: impl Into<String>) -> Result<Rule> {
         self.check_kind(false).await?;
         let request = v1::CloseSubtreeRequest { id: None, path: path.into(), note: note.into() };
@@ -169,9 +166,9 @@ impl Client {
             let page = self.run(v1::ListRulesRequest { after, read }, CallOptions::default()).await?;
             rules.extend(page.rules);
             if !page.more {
-                let v1::ListRulesResponse { team_rules, caller_is_team, origin_id, header, .. } = page;
+                let v1::ListRulesResponse { caller_is_team, origin_id, header, .. } = page;
                 let revision = Revision(header.map_or(0, |header| header.revision));
-                return Ok(RuleList { rules, team_rules, caller_is_team, origin_id, revision });
+                return Ok(RuleList { rules, caller_is_team, origin_id, revision });
             }
         }
     }
@@ -208,13 +205,13 @@ impl Client {
     }
 
     /// The running rollouts at, below and above a path, with their changes. It leaves out those whose subtree the caller may
-    /// not read. Members older than 0.6.0 refuse this call.
+    /// not read.
     pub async fn rollouts(&self, path: impl Into<String>) -> Result<Vec<Rollout>> {
         Ok(self.run(v1::ListRolloutsRequest { path: path.into() }, CallOptions::default()).await?.rollouts)
     }
 
-    /// Ends a rollout, whose readers then go back. The id 0 means the one that runs at the path. It needs state version 9, and
-    /// fails with [`Reason::Precondition`](crate::Reason::Precondition) if the rollout has ended.
+    /// Ends a rollout, whose readers then go back. The id 0 means the one that runs at the path. It fails with
+    /// [`Reason::Precondition`](crate::Reason::Precondition) if the rollout has ended.
     pub async fn abort_rollout(
         &self,
         path: impl Into<String>,

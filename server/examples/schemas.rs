@@ -10,7 +10,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use quorate_member::schema::{Allowance, Extent, JsonSchema, refusal_of_version_8};
+use quorate_member::schema::{Allowance, Extent, JsonSchema};
 use serde_json::Value as Json;
 
 const ACCEPTED_MIN: usize = 570;
@@ -77,15 +77,10 @@ fn try_schema(store: &Path, name: &str, counts: &mut Counts) {
     };
     // The command line sends a schema without its indentation.
     let text = serde_json::from_slice::<Json>(&text).unwrap().to_string();
-    let is_old = refusal_of_version_8(&text).is_none();
     counts.add("store: schemas");
-    if is_old {
-        counts.add("store: accepted by release 0.5.0");
-    }
     let schema = match JsonSchema::compile(&text) {
         Ok(schema) => schema,
         Err(cause) => {
-            assert!(!is_old, "{name}: {cause}");
             println!("{name}: {cause}");
             let reasons = ["refer only to its own parts", "bytes", "look-behind", "refers to itself"];
             let reason = reasons.into_iter().find(|reason| cause.contains(reason)).unwrap_or("other");

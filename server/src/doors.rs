@@ -36,6 +36,13 @@ pub(crate) struct BoundDoors {
     eureka: Option<TcpListener>,
 }
 
+/// Doors of which only that of the probes is open.
+pub(crate) struct ClosedDoors {
+    bound: BoundDoors,
+    metrics: Option<Port>,
+    threads: PortThreads,
+}
+
 pub(crate) struct Doors {
     pub clients: Port,
     metrics: Option<Port>,
@@ -73,10 +80,24 @@ impl BoundDoors {
             eureka: config.eureka_listen.as_deref().map(&listen).transpose()?,
         })
     }
+
+    pub fn open_probes(mut self, owner: &MemberOwner, config: &Config, accept_on: &Handle) -> io::Result<ClosedDoors> {
+        let member = owner.member();
+        let runtimes =
+            (0..config.door_threads.max(1)).map(|_| member.tasks().own_runtime(Task::ClientRuntime, "q-read"));
+        let threads = PortThreads { accept_on: accept_on.clone(), serve_on: runtimes.collect::<io::Result<_>>()? };
+        let open_metrics = |listener| GrpcDoor::open_metrics(member, listener, &config.http, threads.clone());
+        let metrics = self.metrics.take().map(open_metrics).transpose()?;
+        if let Some(metrics) = &metrics {
+            tracing::info!(address = %metrics.address(), "serving probes and metrics");
+        }
+        Ok(ClosedDoors { bound: self, metrics, threads })
+    }
 }
 
 impl Doors {
-    pub fn open(bound: BoundDoors, owner: &MemberOwner, config: &Config, accept_on: &Handle) -> io::Result<Self> {
+    pub fn open(closed: ClosedDoors, owner: &MemberOwner, config: &Config) -> io::Result<Self> {
+        let ClosedDoors { bound, metrics, threads } = closed;
         let member = owner.member();
         let discovery = quorate_discovery::start(owner, CheckNetworks::new(config.check_networks.clone()))?;
         let domains = [&config.dns_domain].into_iter().chain(&config.other_dns_domains).cloned().collect();
@@ -87,14 +108,6 @@ impl Doors {
         if let Some(dns) = &dns {
             owner.note_dns();
             tracing::info!(address = %dns.address(), domain = %config.dns_domain, "answering names of services");
-        }
-        let runtimes =
-            (0..config.door_threads.max(1)).map(|_| member.tasks().own_runtime(Task::ClientRuntime, "q-read"));
-        let threads = PortThreads { accept_on: accept_on.clone(), serve_on: runtimes.collect::<io::Result<_>>()? };
-        let open_metrics = |listener| GrpcDoor::open_metrics(member, listener, &config.http, threads.clone());
-        let metrics = bound.metrics.map(open_metrics).transpose()?;
-        if let Some(metrics) = &metrics {
-            tracing::info!(address = %metrics.address(), "serving probes and metrics");
         }
         let open_zookeeper = |(listener, settings)| ZooKeeperDoor::open(member, listener, settings, threads.clone());
         let zookeeper = bound.zookeeper.map(open_zookeeper).transpose()?;

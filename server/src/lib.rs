@@ -10,6 +10,7 @@ mod doors;
 #[warn(missing_docs)]
 mod ephemeral;
 mod first_access;
+mod floor;
 mod lost_cluster;
 pub mod restore;
 #[warn(missing_docs)]

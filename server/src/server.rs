@@ -4,6 +4,7 @@
 //! Invariants:
 //! - The client port opens only when this member belongs to a cluster. If it has a quorum, it first applies all entries
 //!   that were committed before the start. Without one, it serves from its own disk, like a member that is cut off.
+//! - Below the [floor](quorate_state::versions::FLOOR), no door opens and no job starts. Only `metrics-listen` answers.
 //! - If a part fails that the member cannot do without, the whole member fails. [`Server::failed`] gives the reason.
 
 use std::io;
@@ -41,7 +42,7 @@ use tokio::time::timeout;
 
 use crate::doors::{BoundDoors, Doors, sasl_users};
 use crate::restore::{raised, record_beginning};
-use crate::{StartError, first_access};
+use crate::{StartError, first_access, floor};
 
 /// A part that has failed reports its reason within this time.
 const REASON_TIMEOUT: Duration = Duration::from_secs(1);
@@ -74,7 +75,9 @@ impl Server {
     /// Like [`Server::start`], but a member that has data also returns when it finds no quorum. It then answers the
     /// calls that need none: status, probes, metrics and serializable reads.
     pub async fn open(config: Config) -> Result<Self, StartError> {
+        floor::check_setting(&config)?;
         check_new_member(&config)?;
+        Box::pin(floor::check_peers(&config)).await?;
         let is_allowed = Box::pin(crate::lost_cluster::allows_founding(&config)).await?;
         // The time of `found-before` may have passed meanwhile.
         check_new_member(&config)?;
@@ -120,14 +123,12 @@ impl Server {
         let data_dir = open_data_dir(&config)?;
         let ports = Ports::bind(&config, sasl_users)?;
         let peer_address = ports.peers.local_addr()?;
-        tls.check_port(PortKind::Peers, peer_address, &tls.peers);
 
         let runtime = tasks.start_runtime()?;
         let hub = Arc::new(Hub::new(config.watch_window_bytes));
         let lessor = Arc::new(Lessor::default());
         let sink = Listeners::new(Arc::clone(&hub), Arc::clone(&lessor)).counting(meters.leases());
-        let addresses = advertised(&config, &ports)?;
-        tls.check_hosts(&addresses.client, &addresses.peer);
+        let addresses = advertised(&config, &ports, &tls)?;
         tasks.spawn_until_stopped(Task::Certificates, runtime.handle(), tls.clone().watch());
         let assembly = assembly(&config, &tls, &data_dir, ports.peers, addresses, sink, (&tasks, &runtime))?;
         let Assembled { consensus, local, bootstrap, .. } =
@@ -143,10 +144,9 @@ impl Server {
             tasks.ended().await;
             return Ok(Err(restart));
         }
-        // The data of an older release has no note of its version.
+        // A snapshot may have brought a version that the directory has not noted yet.
         check_version(&config, consensus.applied_now().state_version)?;
 
-        LeaderJobs { consensus: Arc::clone(&consensus), lessor }.start(&tasks, runtime.handle());
         let identity = Identity { cluster_id: local.cluster().map_or(0, ClusterId::get), member_id: local.id };
         let owner = MemberOwner::new(MemberParts {
             consensus: Arc::clone(&consensus),
@@ -158,9 +158,13 @@ impl Server {
             tasks: tasks.clone(),
             meters: Arc::clone(&meters),
         });
+        let doors = ports.doors.open_probes(&owner, &config, runtime.handle())?;
+        unless_failed(&tasks, floor::until_reached(&config, &consensus)).await?;
+
+        LeaderJobs { consensus: Arc::clone(&consensus), lessor }.start(&tasks, runtime.handle());
         owner.use_key(SessionKey::open(data_dir.path())?, config.session_ttl);
         let reloadable = Reloadable::start(&config, &owner, &consensus, &meters, runtime.handle())?;
-        let doors = Doors::open(ports.doors, &owner, &config, runtime.handle())?;
+        let doors = Doors::open(doors, &owner, &config)?;
         let (id, clients) = (identity.member_id, doors.clients.address());
         tracing::info!(%id, name = config.name, %clients, peers = %peer_address, "serving");
         Ok(Ok(Self {
@@ -179,6 +183,7 @@ impl Server {
     /// Makes those checks of [`Server::start`] that change nothing: of the certificates, of the users for SASL, and of a
     /// new member's addresses and access.
     pub fn check(config: &Config) -> Result<(), StartError> {
+        floor::check_setting(config)?;
         MemberTls::open(config)?;
         sasl_users(config)?;
         check_new_member(config)?;
@@ -369,9 +374,12 @@ fn resolve(address: &str) -> Result<Vec<SocketAddr>, StartError> {
     }
 }
 
-/// The addresses that this member announces.
-fn advertised(config: &Config, ports: &Ports) -> io::Result<Addresses> {
-    let addresses = Addresses::new(config, ports.doors.clients.local_addr()?, ports.peers.local_addr()?);
+/// The addresses that this member announces. The log says if they do not fit its certificates.
+fn advertised(config: &Config, ports: &Ports, tls: &MemberTls) -> io::Result<Addresses> {
+    let peers = ports.peers.local_addr()?;
+    let addresses = Addresses::new(config, ports.doors.clients.local_addr()?, peers);
+    tls.check_port(PortKind::Peers, peers, &tls.peers);
+    tls.check_hosts(&addresses.client, &addresses.peer);
     if let Err(unknown) = addresses.check(config) {
         tracing::warn!("{unknown}; until then the list of members keeps the address that it has");
     }

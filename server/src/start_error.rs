@@ -19,6 +19,9 @@ pub enum StartError {
     /// The settings of a new member leave its cluster open to strangers, or name no usable password.
     #[error("{0}")]
     Access(String),
+    /// A setting or an older member keeps the cluster below the lowest state version that this release serves.
+    #[error("{0}")]
+    BelowFloor(String),
     /// The data directory belongs to another member, is damaged, or is in use.
     #[error(transparent)]
     DataDir(#[from] DataDirError),

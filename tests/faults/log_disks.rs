@@ -1,4 +1,4 @@
-//! The log on disks that change a bit, have large sectors, or refuse its format.
+//! The log on disks that change a bit, or have large sectors.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
@@ -6,7 +6,6 @@ use std::path::Path;
 
 use quorate_consensus::store::state_dir::REJOIN_ADVICE;
 use quorate_proto::MemberId;
-use quorate_state::versions::{LOG_SEGMENTS, STATE_VERSION};
 use quorate_tests::cluster::{Cluster, DEFAULT_ELECTIONS};
 use quorate_tests::load::{Load, progress};
 use quorate_tests::process::binary;
@@ -177,14 +176,6 @@ async fn a_member_whose_store_needs_a_damaged_entry_does_not_start_and_the_advic
     assert_filled(&cluster).await;
 }
 
-/// Starts the only member at the last state version whose log is a database.
-async fn start_before_segments(cluster: &mut Cluster) {
-    let mut arguments = cluster.arguments(0);
-    arguments.extend(["--state-version-max".to_owned(), (LOG_SEGMENTS - 1).to_string()]);
-    cluster.run_with(0, &arguments);
-    cluster.wait_for_state_version(LOG_SEGMENTS - 1).await;
-}
-
 async fn kill_and_start(cluster: &mut Cluster) {
     cluster.kill(0);
     cluster.run(0);
@@ -193,39 +184,16 @@ async fn kill_and_start(cluster: &mut Cluster) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: needs root for a loop device"]
-async fn the_log_moves_into_segments_on_a_disk_with_sectors_of_16_kib() {
+async fn the_log_works_on_a_disk_with_sectors_of_16_kib() {
     turn::half();
     let disk = Tmpfs::with_sectors(4_096, 16 << 10);
     let mut cluster = Cluster::prepare(1, &[]);
     cluster.places[0].data = disk.data();
-    start_before_segments(&mut cluster).await;
-    fill(&cluster).await;
-    kill_and_start(&mut cluster).await;
-    assert!(segments(&disk.data()).is_empty());
-    cluster.client().await.finish_upgrade().await.unwrap();
-    cluster.wait_for_state_version(STATE_VERSION).await;
+    cluster.run_all().await;
     fill(&cluster).await;
     cluster.client().await.put("/last", "write").await.unwrap();
     assert!(segments(&disk.data()).len() > 1);
     kill_and_start(&mut cluster).await;
     assert_filled(&cluster).await;
     assert_eq!(cluster.client().await.get("/last").await.unwrap().into_value().unwrap(), b"write".to_vec());
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_cannot_write_a_segment_holds_the_state_version_back() {
-    let mut cluster = Cluster::prepare(1, &[]);
-    start_before_segments(&mut cluster).await;
-    let obstacle = cluster.places[0].data.join("log/segment.new");
-    fs::create_dir(&obstacle).unwrap();
-    kill_and_start(&mut cluster).await;
-    let client = cluster.client().await;
-    assert_eq!(client.finish_upgrade().await.unwrap().held_back_by.len(), 1);
-    client.put("/a", "1").await.unwrap();
-    assert!(cluster.process(0).output().contains("the disk refuses the new format of the log"));
-
-    fs::remove_dir(&obstacle).unwrap();
-    kill_and_start(&mut cluster).await;
-    client.finish_upgrade().await.unwrap();
-    cluster.wait_for_state_version(STATE_VERSION).await;
 }

@@ -5,7 +5,6 @@ mod architectures;
 mod fleet;
 mod sessions;
 
-use std::ops::RangeBounds;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
@@ -13,34 +12,27 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::TryStreamExt as _;
-use quorate::{Client, MemberId, Reason, Tls};
+use quorate::{Client, MemberId, Tls};
 use quorate_consensus::archive;
 use quorate_consensus::store::read_cache::Caches;
 use quorate_consensus::store::rocks::RocksStore;
 use quorate_state::store::Store as _;
-use quorate_state::versions::{HOLDS, LOG_SEGMENTS, NODES, STATE_VERSION, UNASKED_MAX, first_release};
+use quorate_state::versions::{FLOOR, STATE_VERSION, first_release};
 use quorate_state::view::View;
 use quorate_tests::certificates::Authority;
 use quorate_tests::chaos::{REPLAYED, RunResult};
 use quorate_tests::checkers::history::Outcome;
 use quorate_tests::cluster::{Cluster, Place};
 use quorate_tests::load::{Load, progress};
-use quorate_tests::process::{binary, previous_release, released, releases_at, state_version, without_settings};
-use quorate_tests::segments::segments;
+use quorate_tests::process::{binary, released, without_settings};
+use quorate_tests::turn;
 use quorate_tests::wait::until;
-use quorate_tests::web::Web;
-use quorate_tests::{turn, zookeeper};
-use quorate_zookeeper_wire::ClientError;
 
 use crate::histories::{Run, start};
 use sessions::Sessions;
 
 /// The library repeats a call until this deadline.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// The first state version with accounts.
-const ACCOUNTS: u32 = 3;
-/// The first state version whose release reads the file `state-version`.
-const VERSION_NOTE: u32 = 7;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: keeps a core busy"]
@@ -54,74 +46,46 @@ async fn a_rolling_restart_fails_no_retryable_request() {
     end(run, &cluster).await;
 }
 
+/// The release is upgraded on trial, and returns. It is then upgraded for good.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: needs the programs of released versions"]
 async fn an_upgrade_from_the_previous_released_program_and_the_way_back_fail_no_retryable_request() {
     turn::half();
-    upgrade_releases(state_version(&previous_release())..).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: needs the programs of released versions"]
-async fn an_upgrade_from_an_older_released_program_and_the_way_back_fail_no_retryable_request() {
-    turn::half();
-    upgrade_releases(..state_version(&previous_release())).await;
-}
-
-/// Each release is upgraded on trial, and returns. It is then upgraded for good, unless it has the newest state version.
-async fn upgrade_releases(state_versions: impl RangeBounds<u32> + Clone) {
     let programs = tempfile::tempdir().unwrap();
-    for (release, program) in releases_at(state_versions.clone()).iter().zip(released(programs.path(), state_versions))
-    {
-        println!("the release {}", program.display());
-        let version = state_version(release);
-        let mut cluster = Cluster::prepare(3, &[]);
-        for place in &mut cluster.places {
-            use_program(place, &program, version);
-        }
-        cluster.run_all().await;
-        cluster.wait_for_state_version(version).await;
-        let sessions = Sessions::open(&cluster, version).await;
-        let run = start(&cluster, PATIENCE).await;
-        upgrade_on_trial(&run, &mut cluster, &sessions, version).await;
-        is_restored_by(&program, &[], &cluster, 0).await;
-        assert_log_format(&cluster, version);
-        for member in 0..3 {
-            go_back(&run, &mut cluster, member, &program, version).await;
-            sessions.assert_alive(&cluster).await;
-        }
-        assert_eq!(cluster.status(0).await.unwrap().state_version, version);
-        if version < HOLDS {
-            upgrade_for_good(&run, &mut cluster, version).await;
-        } else if version < STATE_VERSION {
-            upgrade_until_held_back(&run, &mut cluster, version).await;
-        }
-        if version < STATE_VERSION {
-            finish(&run, &mut cluster, &program, version).await;
-        }
+    let program = released(programs.path(), FLOOR..).remove(0);
+    let mut cluster = cluster_of(&program).await;
+    let sessions = Sessions::open(&cluster).await;
+    let run = start(&cluster, PATIENCE).await;
+    upgrade_on_trial(&run, &mut cluster, &sessions).await;
+    is_restored_by(&program, &[], &cluster, 0).await;
+    for member in 0..3 {
+        go_back(&run, &mut cluster, member, &program).await;
         sessions.assert_alive(&cluster).await;
-        sessions.close(&cluster).await;
-        end(run, &cluster).await;
-        assert_same_scrubs(&cluster).await;
-        kill_of_all_loses_nothing(&mut cluster).await;
     }
+    assert_eq!(cluster.status(0).await.unwrap().state_version, FLOOR);
+    upgrade_until_held_back(&run, &mut cluster).await;
+    finish(&run, &mut cluster, &program).await;
+    sessions.assert_alive(&cluster).await;
+    sessions.close(&cluster).await;
+    end(run, &cluster).await;
+    assert_same_scrubs(&cluster).await;
+    kill_of_all_loses_nothing(&mut cluster).await;
 }
 
-/// Each member has segments if this state version has them, and none otherwise.
-fn assert_log_format(cluster: &Cluster, version: u32) {
-    for place in &cluster.places {
-        let found = segments(&place.data);
-        assert_eq!(found.is_empty(), version < LOG_SEGMENTS, "{} at state version {version}: {found:?}", place.name);
-    }
+/// Three members of the previous release, with the ports of ZooKeeper and Consul.
+async fn cluster_of(program: &Path) -> Cluster {
+    let mut cluster = Cluster::prepare(3, &[]);
+    cluster.places.iter_mut().for_each(|place| use_program(place, program));
+    cluster.run_all().await;
+    cluster.wait_for_state_version(FLOOR).await;
+    cluster
 }
 
-/// After an upgrade, each log begins in the database of the release and continues in segments.
 async fn kill_of_all_loses_nothing(cluster: &mut Cluster) {
     let client = cluster.client().await;
     let load = Load::start(&client, 4);
     progress(&client, 100).await;
     (0..3).for_each(|member| cluster.kill(member));
-    assert_log_format(cluster, STATE_VERSION);
     cluster.run_all().await;
     progress(&client, 50).await;
     load.verify(cluster, &client).await;
@@ -129,60 +93,33 @@ async fn kill_of_all_loses_nothing(cluster: &mut Cluster) {
 }
 
 /// Upgrades all members, and holds the state version. On the way, each program leads the other one.
-async fn upgrade_on_trial(run: &Run, cluster: &mut Cluster, sessions: &Sessions, version: u32) {
+async fn upgrade_on_trial(run: &Run, cluster: &mut Cluster, sessions: &Sessions) {
     let old_leader = cluster.wait_for_leader().await;
     let (first, second) = ((old_leader + 1) % 3, (old_leader + 2) % 3);
-    let hold =
-        if version < UNASKED_MAX { vec!["--state-version-max".to_owned(), version.to_string()] } else { Vec::new() };
     // A new leader has two old followers. Then an old leader has two new followers.
     for (member, leader) in [(first, first), (second, old_leader)] {
-        upgrade(run, cluster, member, &hold).await;
+        upgrade(run, cluster, member).await;
         sessions.assert_alive(cluster).await;
         lead(run, cluster, leader).await;
         sessions.assert_alive(cluster).await;
     }
-    upgrade(run, cluster, old_leader, &hold).await;
+    upgrade(run, cluster, old_leader).await;
     sessions.assert_alive(cluster).await;
 }
 
-/// The last old member holds back all that it cannot read. The state version rises with its restart.
-async fn upgrade_for_good(run: &Run, cluster: &mut Cluster, version: u32) {
-    let old_leader = cluster.wait_for_leader().await;
-    let (first, second) = ((old_leader + 1) % 3, (old_leader + 2) % 3);
-    upgrade(run, cluster, first, &[]).await;
-    upgrade(run, cluster, second, &[]).await;
-    if version < ACCOUNTS {
-        accounts_need_all_members(&cluster.places[second].client).await;
-    }
-    if version < NODES {
-        zookeeper_port_needs_all_members(run, cluster, first).await;
-    }
-    let (status, text) = Web::new(cluster.consul(first)).text("PUT /v1/kv/upgraded/", "").await;
-    assert!(status == 500 && text.contains("state version 6"), "{status} {text}");
-    upgrade(run, cluster, old_leader, &[]).await;
-    cluster.wait_for_state_version(HOLDS).await;
-    let door = Web::new(cluster.consul(first));
-    assert_eq!(door.text("GET /v1/kv/upgraded/", "").await.0, 404, "the refused put has no effect");
-    assert_eq!(door.text("GET /v1/catalog/services", "").await.0, 200);
-    zookeeper::session(cluster.zookeeper(first)).await.unwrap();
-}
-
 /// Upgrades all members. Before the last one, the upgrade cannot be finished.
-async fn upgrade_until_held_back(run: &Run, cluster: &mut Cluster, version: u32) {
-    upgrade(run, cluster, 0, &[]).await;
-    upgrade(run, cluster, 1, &[]).await;
+async fn upgrade_until_held_back(run: &Run, cluster: &mut Cluster) {
+    upgrade(run, cluster, 0).await;
+    upgrade(run, cluster, 1).await;
     let new = Client::builder().endpoints([&cluster.places[0].client]).deadline(PATIENCE).build().unwrap();
     let held = new.finish_upgrade().await.unwrap();
-    assert!(held.state_version == version && !held.held_back_by.is_empty(), "{held:?}");
-    upgrade(run, cluster, 2, &[]).await;
+    assert!(held.state_version == FLOOR && !held.held_back_by.is_empty(), "{held:?}");
+    upgrade(run, cluster, 2).await;
 }
 
 /// The newest state version waits for the operator. Afterwards the released program refuses the data, and leaves it whole.
-async fn finish(run: &Run, cluster: &mut Cluster, released: &Path, version: u32) {
-    let before = version.max(UNASKED_MAX);
-    cluster.wait_for_state_version(before).await;
-    assert_eq!(cluster.status(0).await.unwrap().state_version, before);
-    assert_log_format(cluster, before);
+async fn finish(run: &Run, cluster: &mut Cluster, released: &Path) {
+    assert_eq!(cluster.status(0).await.unwrap().state_version, FLOOR);
     let client = cluster.client().await;
     // On a busy machine, a member may answer too late.
     until("the end of the upgrade", || async {
@@ -195,13 +132,12 @@ async fn finish(run: &Run, cluster: &mut Cluster, released: &Path, version: u32)
     cluster.wait_for_state_version(STATE_VERSION).await;
     let fault = run.load.recorder().fault("0 is killed, and the release refuses its data".to_owned());
     cluster.kill(0);
-    use_program(&mut cluster.places[0], released, version);
+    use_program(&mut cluster.places[0], released);
     cluster.run(0);
     let refusal = cluster.ended(0).await;
     let needs = format!("state version {STATE_VERSION}, which needs release {}", first_release(STATE_VERSION));
-    let cause = if version < VERSION_NOTE { "format 2" } else { needs.as_str() };
-    assert!(refusal.contains(cause) && refusal.contains("newer"), "{refusal}");
-    use_program(&mut cluster.places[0], &binary(), STATE_VERSION);
+    assert!(refusal.contains(&needs) && refusal.contains("newer"), "{refusal}");
+    use_program(&mut cluster.places[0], &binary());
     cluster.run(0);
     run.healed(fault, cluster).await;
 }
@@ -256,16 +192,11 @@ async fn a_rolling_change_to_tls_fails_no_retryable_request() {
     assert!(plain.get("/written").await.is_err(), "a member still answers without TLS");
 }
 
-/// Gives a member this program from its next start on, with the ports that its state version has.
-fn use_program(place: &mut Place, program: &Path, version: u32) {
+/// Gives a member this program from its next start on.
+fn use_program(place: &mut Place, program: &Path) {
     program.clone_into(&mut place.program);
-    (place.zookeeper, place.consul) = (None, None);
-    if version >= NODES {
-        place.open_zookeeper_port();
-    }
-    if version >= HOLDS {
-        place.open_consul_port();
-    }
+    place.open_zookeeper_port();
+    place.open_consul_port();
 }
 
 /// The program restores a snapshot of this member, and serves it.
@@ -304,20 +235,6 @@ async fn snapshot(cluster: &Cluster, member: usize) -> Vec<u8> {
     client.snapshot().await.unwrap().try_collect::<Vec<_>>().await.unwrap().concat()
 }
 
-/// The old leader cannot read a change of accounts, so the new member must refuse it, and say why.
-async fn accounts_need_all_members(new_member: &str) {
-    let client = Client::builder().endpoints([new_member]).build().unwrap();
-    let refused = client.auth().role_add("ops").await.unwrap_err();
-    assert_eq!(refused.reason(), Some(Reason::StateVersion), "{refused}");
-}
-
-/// One member cannot read nodes. So even a new leader closes each connection, and never tells a client "expired".
-async fn zookeeper_port_needs_all_members(run: &Run, cluster: &Cluster, new_member: usize) {
-    lead(run, cluster, new_member).await;
-    let refused = zookeeper::session(cluster.zookeeper(new_member)).await.err();
-    assert!(refused.as_ref().is_some_and(ClientError::is_connection_loss), "{refused:?}");
-}
-
 async fn restart(run: &Run, cluster: &mut Cluster, member: usize) {
     let arguments = cluster.arguments(member);
     restart_with(run, cluster, member, &arguments).await;
@@ -331,16 +248,15 @@ async fn restart_with(run: &Run, cluster: &mut Cluster, member: usize, arguments
     run.go_on(200).await;
 }
 
-async fn upgrade(run: &Run, cluster: &mut Cluster, member: usize, flags: &[String]) {
-    use_program(&mut cluster.places[member], &binary(), STATE_VERSION);
-    let arguments = [&cluster.arguments(member), flags].concat();
-    restart_with(run, cluster, member, &arguments).await;
+async fn upgrade(run: &Run, cluster: &mut Cluster, member: usize) {
+    use_program(&mut cluster.places[member], &binary());
+    restart(run, cluster, member).await;
 }
 
-async fn go_back(run: &Run, cluster: &mut Cluster, member: usize, released: &Path, version: u32) {
+async fn go_back(run: &Run, cluster: &mut Cluster, member: usize, released: &Path) {
     let fault = run.load.recorder().fault(format!("{member} is killed and returns to the release"));
     cluster.kill(member);
-    use_program(&mut cluster.places[member], released, version);
+    use_program(&mut cluster.places[member], released);
     cluster.run(member);
     run.healed(fault, cluster).await;
 }

@@ -25,11 +25,6 @@ pub const DEFAULT_ELECTIONS: [&str; 4] = ["--election-min-ms", "250", "--electio
 /// Flags with election timeouts that outlast a stall of the machine.
 const CALM_ELECTIONS: [&str; 4] = ["--election-min-ms", "1500", "--election-max-ms", "2000"];
 
-/// The ZooKeeper port serves once this state version is in force.
-const ZOOKEEPER_STATE_VERSION: u32 = 5;
-/// The same for the Consul port.
-const CONSUL_STATE_VERSION: u32 = 6;
-
 /// The addresses and the directory of a member, which may run or not.
 pub struct Place {
     pub name: String,
@@ -143,16 +138,6 @@ impl Cluster {
         })
         .await;
         self.wait_for_leader().await;
-    }
-
-    /// Waits until the ZooKeeper ports of all running members serve, which takes a moment after the cluster's start.
-    pub async fn wait_for_zookeeper(&self) {
-        self.wait_for_state_version(ZOOKEEPER_STATE_VERSION).await;
-    }
-
-    /// The same for the Consul ports.
-    pub async fn wait_for_consul(&self) {
-        self.wait_for_state_version(CONSUL_STATE_VERSION).await;
     }
 
     /// Waits until all running members have at least this state version.

@@ -174,9 +174,9 @@ async fn the_list_shows_all_locks_and_elections() {
     assert_eq!(run(&cluster, &["lock"]).0, 2);
     assert_eq!(run(&cluster, &["lock", "", "--who"]).0, 2);
     assert_eq!(run(&cluster, &["lock", "jobs", "--list", "--", "true"]).0, 2);
-    // The peer port lacks the call, as a released member does.
+    // The peer port lacks the call.
     let (code, _, said) = run(&cluster, &["lock", "--list", "--endpoints", &cluster.places[0].peer]);
-    assert!(code == 1 && said.contains("cannot list locks") && said.contains("--who"), "{code} {said}");
+    assert!(code == 1 && said.contains("not its peer address"), "{code} {said}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -2,7 +2,7 @@
 //! loss of a majority. A client's token, watch, reflector and lease from before never go backwards.
 
 mod disasters;
-mod guards;
+pub mod guards;
 mod holders;
 mod model;
 mod proofs;

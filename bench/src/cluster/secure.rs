@@ -46,7 +46,7 @@ pub fn make_certificates(quorate: &Path, dir: &Path, members: &[Member]) -> Resu
 /// Enables access control. The role of the load generator allows all that its works do.
 pub async fn enable_access_control(client: &Client) -> Result<()> {
     let (auth, begun) = (client.auth(), Instant::now());
-    // A young cluster has no users before its leader has raised the state version.
+    // A young cluster of Quorate 0.6.0 has no users before its leader has raised the state version.
     while let Err(error) = auth.user_add_without_password(ROOT).await {
         if begun.elapsed() > PATIENCE {
             return wrong(format!("the cluster has no users after {PATIENCE:?}: {error}"));

@@ -79,7 +79,7 @@ async fn start_with_keys(subject: Subject, paths: &Paths) -> Result<Cluster> {
 
 async fn start(subject: Subject, paths: &Paths) -> Result<Cluster> {
     let cluster = Cluster::start(subject, [System::Consul, System::QuorateForConsul], paths, None).await?;
-    // A young cluster of Quorate refuses requests until its leader has raised the state version.
+    // A young cluster of Quorate 0.6.0 refuses requests until its leader has raised the state version.
     for member in cluster.members() {
         let mut client = HttpClient::new(member.consul_address());
         until_ok(async || client.get("/v1/catalog/services").await).await?;

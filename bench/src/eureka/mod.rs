@@ -85,7 +85,7 @@ pub async fn run(paths: &Paths, plan: &Plan, selection: &Selection, figures: &mu
 
 /// Each instance sends a heartbeat to each member, and registers where that fails. A busy Eureka drops replications.
 async fn fill(cluster: &Cluster, instances: usize) -> Result<()> {
-    // A young cluster of Quorate refuses requests until its leader has raised the state version.
+    // A young cluster of Quorate 0.6.0 refuses requests until its leader has raised the state version.
     for member in cluster.members() {
         until_ok(async || EurekaClient::new(member).register(&application_of(0), 0).await).await?;
     }

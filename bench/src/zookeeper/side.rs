@@ -35,7 +35,7 @@ impl Side {
     pub async fn start(subject: Subject, paths: &Paths) -> Result<Self> {
         let systems = [System::ZooKeeper, System::QuorateForZooKeeper];
         let mut side = Self { subject, cluster: Cluster::start(subject, systems, paths, None).await? };
-        // A young cluster of Quorate serves no session before its leader has raised the state version.
+        // A young cluster of Quorate 0.6.0 serves no session before its leader has raised the state version.
         for member in side.cluster.members() {
             let mut session = Session::new(member.zookeeper_address());
             session.repeat(Session::sync).await?;

@@ -191,6 +191,7 @@ fn check(settings: &Settings, config: &Config, output: Output) -> Result<(), Fai
 fn not_started(error: &StartError) -> Failure {
     match error {
         StartError::Access(text) => Failure::Usage(text.clone()),
+        StartError::BelowFloor(text) => Failure::Precondition(text.clone()),
         error => Failure::Failed(error.to_string()),
     }
 }

@@ -69,15 +69,6 @@ impl Failure {
         Self::Failed(format!("{what}: {error}"))
     }
 
-    /// The failure of a call that older members lack. Such a member's refusal becomes `text`.
-    pub fn or_too_old(error: quorate::Error, text: &str) -> Self {
-        if error.reason() == Some(quorate::Reason::Unimplemented) {
-            Self::Failed(text.to_owned())
-        } else {
-            error.into()
-        }
-    }
-
     /// The same kind of failure with another text.
     #[must_use]
     pub fn reworded(mut self, change: impl FnOnce(&str) -> String) -> Self {

@@ -13,6 +13,7 @@ mod commands;
 pub mod connection;
 mod drawing;
 pub mod failure;
+mod floor;
 pub mod input;
 pub mod output;
 pub mod output_file;

@@ -16,7 +16,7 @@ use crate::error::Result;
 const FETCH_ALLOWANCE: Duration = Duration::from_secs(30);
 
 impl Auth {
-    /// Adds an issuer of JWTs. It needs state version 9. Its tokens are refused until [`Self::issuer_bind`] gives them a
+    /// Adds an issuer of JWTs. Its tokens are refused until [`Self::issuer_bind`] gives them a
     /// user. If the member must first fetch the keys, the call may take 30 s longer than the client's deadline.
     ///
     /// ```no_run

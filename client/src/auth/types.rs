@@ -108,7 +108,7 @@ pub enum Grant {
     Snapshot,
     /// Compact history. [`Grant::Cluster`] includes it.
     Compact,
-    /// Change the team's rules of each subtree that the role may read and write. It needs state version 9.
+    /// Change the team's rules of each subtree that the role may read and write.
     Rules,
 }
 

@@ -10,7 +10,7 @@ use crate::types::{Header, IntoBytes};
 
 impl Client {
     /// Makes all edits in one revision, or none. A key that has an owner fails the call with
-    /// [`Reason::Precondition`](crate::Reason::Precondition). The cluster needs state version 7.
+    /// [`Reason::Precondition`](crate::Reason::Precondition).
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {

@@ -8,7 +8,7 @@ use crate::client::Client;
 use crate::types::{Header, IntoBytes, KeyValue};
 
 impl Client {
-    /// Lists the versions of a key that are not compacted, the newest first. Members of version 0.2 refuse this call.
+    /// Lists the versions of a key that are not compacted, the newest first.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {

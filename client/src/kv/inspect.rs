@@ -12,8 +12,7 @@ use crate::error::Result;
 use crate::types::{Header, KeyValue};
 
 impl Get {
-    /// Reads the key with its attributes and its owner. Members before 0.4.0 refuse this with
-    /// [`Reason::Unimplemented`](crate::Reason::Unimplemented).
+    /// Reads the key with its attributes and its owner.
     pub async fn inspect(self) -> Result<InspectResponse> {
         let v1::GetRequest { key, revision, read } = self.request;
         let end = Key::after(&key).into();

@@ -15,7 +15,7 @@ use crate::types::{Header, IntoBytes};
 
 impl Client {
     /// Lists the revisions that have changed a path or the keys below it, the newest first. With a `/` at its end, the path
-    /// itself is left out. The caller needs the right to read all these keys. Members older than 0.5.0 refuse this call.
+    /// itself is left out. The caller needs the right to read all these keys.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {

@@ -61,8 +61,8 @@
 {{- $sick = append $sick $pod }}
 {{- end }}
 {{- end }}
-{{- /* A restore changes the directory, and stops all members anyway. The chart of 0.4.0 had the directory in a ConfigMap. */}}
-{{- $directory := lookup "v1" "ConfigMap" $namespace $name | dig "data" "QUORATE_DATA_DIR" "" }}
+{{- /* A restore changes the directory, and stops all members anyway. */}}
+{{- $directory := "" }}
 {{- range (first .spec.template.spec.containers).env }}
 {{- $directory = eq .name "QUORATE_DATA_DIR" | ternary .value $directory }}
 {{- end }}

@@ -148,7 +148,7 @@ Only an install that finds no old volumes sets it. An upgrade keeps it until a m
 {{- dateInZone "2006-01-02T15:04:05Z" (now | mustDateModify .Values.firstStartWindow) "UTC" }}
 {{- end }}
 {{- else if not (lookup "apps/v1" "StatefulSet" $namespace $name | dig "status" "readyReplicas" 0) }}
-{{- lookup "v1" "ConfigMap" $namespace (printf "%s-cluster" $name) | default (lookup "v1" "ConfigMap" $namespace $name) | dig "data" "QUORATE_FOUND_BEFORE" "" }}
+{{- lookup "v1" "ConfigMap" $namespace (printf "%s-cluster" $name) | dig "data" "QUORATE_FOUND_BEFORE" "" }}
 {{- end }}
 {{- end }}
 

@@ -15,7 +15,6 @@ use quorate_base::runtime::chance;
 use quorate_consul_wire::{Answered, ConsulError};
 use quorate_services::HostRecord;
 use quorate_state::flaw::Flaw;
-use quorate_state::versions;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
@@ -230,10 +229,6 @@ impl AgentCore {
     /// Creates `alive`. Its lease ends with the key, so the agent notices the removal of its host.
     async fn claim(&self, own: &AgentMark) -> Result<LeaseId, JoinFailure> {
         let client = &self.link.client;
-        if client.status().await?.state_version < versions::HOSTS {
-            let reason = "the cluster does not know hosts yet; a new one soon does, and an older one after `quorate upgrade finish`";
-            return Err(JoinFailure::Temporary(reason.to_owned()));
-        }
         self.standing.send_replace(HostStanding::Joining);
         self.contents.lock().forget_old_probes();
         let record = client.get(self.name.key()).await?.kv.and_then(|record| HostRecord::read(&record.value).ok());

@@ -292,6 +292,7 @@ impl AgentCore {
             "ID": contents.node.id, "TaggedAddresses": contents.node.tagged_addresses,
             "Service": entry.service, "Checks": checks,
         });
+        // Without `own-ids`, a member of 0.6.0 refuses an id that another team has on this host.
         RelayedRequest::put("catalog/register?replace-existing-checks&own-ids", &body, login)
     }
 }

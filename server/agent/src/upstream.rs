@@ -229,7 +229,7 @@ impl MemberLink {
 fn unserved(response: &Response<Bytes>) -> Option<String> {
     match response.headers().get(DOOR_HEADER) {
         Some(value) => (value == "unavailable").then(|| text_of(response)),
-        // Clients would read the 404 of an older member as an empty answer.
+        // Clients would read the 404 of another server as an empty answer.
         None => (response.status() == 404 || !response.status().is_client_error())
             .then(|| format!("the status {} is not from a member that serves agents; upgrade it", response.status())),
     }

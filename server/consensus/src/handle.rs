@@ -94,12 +94,10 @@ impl Consensus {
     /// Like [`Self::submit`], for a caller that has encoded the command.
     pub async fn submit_encoded(
         &self,
-        mut command: EncodedCommand,
+        command: EncodedCommand,
         deadline: Instant,
     ) -> Result<Committed, ConsensusError> {
         self.check_state_version(command.state_version, deadline).await?;
-        // A leader from before this version does not know runs.
-        command.may_join &= self.applied_now().state_version >= versions::NODES;
         match self.ask_leader(&LeaderCall::Write(command), deadline).await? {
             LeaderAnswer::Written(committed) => Ok(committed),
             other => Err(wrong_answer(&other)),
@@ -113,8 +111,7 @@ impl Consensus {
         commands: Vec<EncodedCommand>,
         deadline: Instant,
     ) -> Result<CommittedRun, ConsensusError> {
-        // A leader from before this version does not know runs.
-        let needed = commands.iter().map(|command| command.state_version).fold(versions::NODES, u32::max);
+        let needed = commands.iter().map(|command| command.state_version).fold(versions::FIRST, u32::max);
         self.check_state_version(needed, deadline).await?;
         let count = commands.len();
         match self.ask_leader(&LeaderCall::WriteAll(commands), deadline).await? {

@@ -21,7 +21,6 @@ use quorate_services::{
     Check, ConsulOrigin, DiscoveryError, Document, Health, HostName, InstanceName, Maintenance, OnHost, Reported,
 };
 use quorate_state::command::{Expect, Owner, Txn, TxnOp};
-use quorate_state::versions;
 
 use super::catalog::{ConsulId, is_reached};
 use super::claims::ClaimingTxn;
@@ -63,7 +62,6 @@ impl Services {
     pub async fn register_consul(&self, mut asked: Document, replace_checks: bool) -> Result<(), DiscoveryError> {
         asked.checks.iter_mut().try_for_each(prepare)?;
         let name = checked_origin(&asked)?.instance_name()?;
-        self.require_version(versions::HOLDS).await?;
         self.encrypt_queries(&mut asked.checks).await?;
         let attempt = || async {
             let mut plan = self.begin_claiming().await?;
@@ -147,7 +145,6 @@ impl Services {
         if status == Health::Maintenance {
             return Err(DiscoveryError::invalid("a check says passing, warning or critical"));
         }
-        self.require_version(versions::HOLDS).await?;
         let (id, reported) = (ConsulId::Check(check_id), Reported { health: status, note: note(output) });
         // The report notices a stale answer. So the first look needs no read barrier.
         match self.try_report(id, &reported, Freshness::LOCAL).await {
@@ -220,7 +217,6 @@ impl Services {
         if moved.is_none() && at.found.document() == Some(&document) && at.found.is_recorded() {
             return Ok(());
         }
-        self.require_version(document.state_version()).await?;
         // All ids of an instance are new on another host.
         let (own, on_same_host) = (old.unwrap_or(at), old.filter(|old| old.host() == document.host()));
         let is_new = |id: &&str| on_same_host.is_none_or(|old| !old.has(ConsulId::Check(id)));
@@ -264,7 +260,6 @@ impl Services {
 
     /// Reads the instance that has an id from the store. `None`: it has lost the id just now.
     async fn read_holder(&self, id: ConsulId<'_>) -> Result<Option<(ReadInstance, ClaimingTxn)>, DiscoveryError> {
-        self.require_version(versions::HOLDS).await?;
         let (holder, revision) = self.meant(id, Freshness::LINEARIZABLE).await?;
         let holder = self.read_instance(holder.ok_or_else(|| id.unknown())?.name.clone()).await?;
         let is_reached = holder.found.document().is_some_and(|document| self.reaches(id, document));

@@ -57,7 +57,6 @@ impl Services {
         asked.check().map_err(DiscoveryError::Invalid)?;
         let origin = asked.eureka.as_deref().ok_or_else(|| DiscoveryError::invalid("the field eureka is missing"))?;
         let name = EurekaName::new(&origin.app, &origin.id)?;
-        self.require_version(asked.state_version()).await?;
         let attempt = || async {
             let found = self.find_current(&name).await?;
             self.check_aliases(&name.native, asked).await?;

@@ -58,7 +58,6 @@ use quorate_services::names::span_of_prefix;
 use quorate_services::{CheckNetworks, DiscoveryError, Document, HostName, InstanceName};
 use quorate_state::accounts::{Access, Right};
 use quorate_state::command::{Expect, Owner, Put, Span};
-use quorate_state::versions;
 use quorate_state::view::ReadError;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
@@ -77,8 +76,6 @@ pub use watch::Watching;
 
 /// How often a write is tried when other callers change the same keys.
 const ATTEMPTS_MAX: usize = 16;
-/// A new cluster raises its state version within this time.
-const VERSION_PATIENCE: Duration = Duration::from_secs(2);
 
 /// What a member remembers about services.
 pub(crate) struct Discovery {
@@ -169,15 +166,6 @@ impl Services {
     /// The same for writes of health and maintenance, which the quota does not refuse.
     fn vital(&self) -> Self {
         Self { call: self.call.clone().vital(), host: self.host.clone() }
-    }
-
-    /// Refuses a write that members of an earlier state version would drop or misread.
-    async fn require_version(&self, needed: u32) -> Result<(), DiscoveryError> {
-        if needed > self.call.member().state_version().max(versions::FIRST) {
-            // Boxed, because few writes get here.
-            Box::pin(self.call.until_state_version(needed, VERSION_PATIENCE)).await?;
-        }
-        Ok(())
     }
 
     fn shared(&self) -> &Discovery {

@@ -82,14 +82,6 @@ impl Services {
         Ok(self.first_own_among(holders, 1).await?.pop().or(oldest))
     }
 
-    /// Refuses a caller who does not own the oldest instance with this id. An agent of release 0.4.0 has one entry for
-    /// each id, and replaces it for each caller whose registration succeeds.
-    pub async fn refuse_foreign_id(&self, node: &HostName, id: &str) -> Result<(), DiscoveryError> {
-        self.call.barrier().await?;
-        let oldest = self.read_catalog(|all| all.holders(Some(node), ConsulId::Instance(id)).first().cloned()).await?;
-        Ok(self.call.check(oldest.map_or(Needs::Login, |oldest| changing(&oldest.name))).await?)
-    }
-
     /// The first of the holders, unless they are on several hosts.
     pub(crate) fn single(
         &self,

@@ -8,7 +8,7 @@
 
 use quorate_services::{Check, DiscoveryError};
 
-use super::{Services, VERSION_PATIENCE};
+use super::Services;
 
 /// The note of a check whose query does not open.
 pub const FOREIGN_QUERY: &str =
@@ -26,7 +26,7 @@ impl Services {
         }
         // The bounds hold for the whole URL.
         checks.iter().try_for_each(|check| check.check()).map_err(DiscoveryError::Invalid)?;
-        let Some(cipher) = Box::pin(self.call.new_or_stored_cipher(VERSION_PATIENCE)).await? else { return Ok(()) };
+        let Some(cipher) = Box::pin(self.call.new_or_stored_cipher()).await? else { return Ok(()) };
         for check in checks {
             let Some((url, query)) = check.http.as_deref().and_then(|url| url.split_once('?')) else { continue };
             check.encrypted_query =

@@ -78,7 +78,6 @@ impl Services {
         asked: &Registration,
         held: Option<LeaseId>,
     ) -> Result<v1::RegisterResponse, DiscoveryError> {
-        self.require_version(asked.document.state_version()).await?;
         let mut asked = Cow::Borrowed(asked);
         if asked.document.checks.iter().any(has_plain_query) {
             self.encrypt_queries(&mut asked.to_mut().document.checks).await?;

@@ -16,7 +16,6 @@ use quorate_proto::{LeaseId, Revision, v1};
 use quorate_services::document::note;
 use quorate_services::{DiscoveryError, Document, Health, InstanceName, Reported};
 use quorate_state::command::{Compare, Expect, Owner, Target, Txn, TxnOp};
-use quorate_state::versions;
 use tokio::time::sleep;
 
 use super::register::Found;
@@ -54,7 +53,6 @@ impl Services {
         check: &str,
         reported: Reported,
     ) -> Result<(v1::Header, Health), DiscoveryError> {
-        self.require_version(versions::HOLDS).await?;
         self.take_report(name, |document| set_result(name, document, check, &reported)).await
     }
 

@@ -6,11 +6,8 @@ use quorate_consensus::Leadership;
 
 use crate::Member;
 
-/// Starts a job whenever this member begins to lead, from a state version on. It completes when the member has stopped.
-pub async fn while_leading<F: Future<Output = Infallible>>(member: &Member, version: u32, job: impl Fn() -> F) {
-    if member.consensus.applied().wait_for(|mark| mark.state_version >= version).await.is_err() {
-        return;
-    }
+/// Starts a job whenever this member begins to lead. It completes when the member has stopped.
+pub async fn while_leading<F: Future<Output = Infallible>>(member: &Member, job: impl Fn() -> F) {
     let mut leadership = member.consensus.leadership();
     loop {
         let now = *leadership.borrow_and_update();

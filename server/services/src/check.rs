@@ -290,12 +290,6 @@ impl Check {
         }
     }
 
-    /// Whether it has a field that members before state version 6 drop.
-    pub fn has_added_fields(&self) -> bool {
-        let texts = [&self.id, &self.name, &self.notes, &self.tls_server_name];
-        self.tls_skip_verify || self.grpc_tls || texts.iter().any(|text| !text.is_empty())
-    }
-
     fn check_id(&self) -> Result<(), String> {
         text("the id of a check", &self.id, ID_BYTES_MAX)
     }

@@ -12,7 +12,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use quorate_proto::v1;
-use quorate_state::versions;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -28,9 +27,6 @@ const DOCUMENT_BYTES_MAX: usize = 256 << 10;
 const TAGS_MAX: usize = 256;
 /// Traefik keeps whole routing rules in tags.
 const TAG_BYTES_MAX: usize = 4_096;
-/// Members before state version 6 cannot read a document with more tags, or with longer ones.
-const EARLIER_TAGS_MAX: usize = 64;
-const EARLIER_TAG_BYTES_MAX: usize = 253;
 const ZONE_BYTES_MAX: usize = 253;
 const METADATA_MAX: usize = 64;
 const METADATA_NAME_BYTES_MAX: usize = 128;
@@ -209,17 +205,6 @@ impl Document {
 
     pub fn health(&self) -> Health {
         self.health.unwrap_or_else(|| self.verdict().0)
-    }
-
-    /// The first state version whose members all read this document, and keep it whole.
-    pub fn state_version(&self) -> u32 {
-        if self.on_host.is_some() || self.port == 0 || self.checks.iter().any(|check| check.result_of.is_some()) {
-            return versions::HOSTS;
-        }
-        let has_more_tags =
-            self.tags.len() > EARLIER_TAGS_MAX || self.tags.iter().any(|tag| tag.len() > EARLIER_TAG_BYTES_MAX);
-        let is_new = has_more_tags || self.consul.is_some() || self.checks.iter().any(Check::has_added_fields);
-        if is_new { versions::HOLDS } else { versions::FIRST }
     }
 
     /// The ids of the checks that have one.

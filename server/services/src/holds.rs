@@ -279,6 +279,11 @@ mod fuzz;
 
 #[cfg(test)]
 mod tests {
+    use quorate_state::apply::{Entry, LogPosition, Machine, Payload};
+    use quorate_state::command::{Batch, Command, Envelope, Owner, Principal, Put};
+    use quorate_state::store::{MemoryStore, Store as _};
+    use quorate_state::versions::FLOOR;
+
     use super::*;
 
     const ID: &str = "00000000-0000-002f-f000-00000000001c";
@@ -322,6 +327,23 @@ mod tests {
             let golden = format!(r#"{{"hold":1,"flags":18446744073709551615,"lock_index":2{text}}}"#);
             assert_eq!(record.encode(), golden);
             assert_eq!(FlagsRecord::decode(golden.as_bytes()), Some(record));
+        }
+    }
+
+    #[test]
+    fn a_record_that_is_older_than_the_rights_on_records_is_not_trusted() {
+        let key = Key::new("quorate.flags/a").unwrap();
+        let record = FlagsRecord { flags: 9, lock_index: 1, holder: None };
+        let put = Command::Put(Put::new(key.clone(), record.encode(), Owner::None));
+        let mut machine = Machine::open(MemoryStore::new()).unwrap();
+        let steps = [(put.clone(), false), (Command::SetStateVersion(FLOOR), false), (put, true)];
+        for ((command, is_trusted), index) in steps.into_iter().zip(1..) {
+            let commands = vec![Envelope::new(None, Principal::Cluster, command)];
+            let payload = Payload::Batch(Batch { stamp_ms: 1, commands });
+            machine.apply(&[Entry { position: LogPosition { term: 1, index }, payload }]).unwrap();
+            let view = View::new(machine.store().snapshot()).unwrap();
+            let stored = view.get(&key, None).unwrap().unwrap();
+            assert_eq!(FlagsRecord::trusted(&view, &stored).unwrap().is_some(), is_trusted, "step {index}");
         }
     }
 

@@ -36,36 +36,32 @@ pub const STATE_VERSION: u32 = 10;
 const RELEASES: [&str; STATE_VERSION as usize] =
     ["0.1.0", "0.1.0", "0.2.0", "0.3.0", "0.3.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"];
 
-/// By default, a running cluster rises to this version by itself, as it did in release 0.3.0. Higher ones wait for an
-/// operator.
-pub const UNASKED_MAX: u32 = 6;
+/// The version of the previous release. A member serves no client below it, so only apply knows the lower versions.
+pub const FLOOR: u32 = 9;
 
 /// The version of a new store.
 pub const FIRST: u32 = 1;
 
 /// The first version with users, roles and API tokens.
-pub const ACCOUNTS: u32 = 3;
+pub(crate) const ACCOUNTS: u32 = 3;
 
 /// The first version in which a request id remembers its sender and its command.
-pub const ORIGINS: u32 = 4;
+pub(crate) const ORIGINS: u32 = 4;
 
 /// The first version in which a user without a password cannot give itself one.
 pub(crate) const FIRST_PASSWORD_BY_ROOT: u32 = 4;
 
-/// The first version whose members all accept sessions that their use prolongs. Apply does not see sessions.
-pub const PROLONGED_SESSIONS: u32 = 4;
-
 /// The first version with nodes and claimed leases.
-pub const NODES: u32 = 5;
+pub(crate) const NODES: u32 = 5;
 
 /// The first version with the revisions of prefixes, the records of held keys, and named health checks.
-pub const HOLDS: u32 = 6;
+pub(crate) const HOLDS: u32 = 6;
 
 /// The first version in which each user may compare whether the record of a session exists.
 pub const SESSION_COMPARES: u32 = 10;
 
 /// The first version in which the time of the store returns from the future.
-pub const FALLING_TIME: u32 = 7;
+pub(crate) const FALLING_TIME: u32 = 7;
 
 /// The first version in which compaction is a right of its own.
 pub(crate) const COMPACT_RIGHT: u32 = 7;
@@ -76,38 +72,29 @@ pub(crate) const WAY_TO_GRANT: u32 = 7;
 /// The first version in which a command may have [`LONG_STEPS_MAX`](crate::nodes::LONG_STEPS_MAX) steps.
 pub(crate) const LONG_STEPS: u32 = 7;
 
-/// The first version whose members all know [`Identity::ANY_SASL`](crate::nodes::Identity::ANY_SASL).
-pub const ANY_SASL: u32 = 7;
-
 /// The first version in which the attributes of keys have a history, and apply knows their owners.
-pub const ATTRIBUTES: u32 = 7;
-
-/// The first version whose members all know hosts, checks that are only a result, and port 0. Apply sees none of them.
-pub const HOSTS: u32 = 7;
-
-/// The first version whose members can all read a membership with observers. Apply does not look into it.
-pub const OBSERVERS: u32 = 7;
+pub(crate) const ATTRIBUTES: u32 = 7;
 
 /// The first version whose members write the Raft log into segment files. Apply does not see them.
 pub const LOG_SEGMENTS: u32 = 8;
 
 /// The first version in which each revision has an author.
-pub const AUTHORS: u32 = 8;
+pub(crate) const AUTHORS: u32 = 8;
 
 /// The first version with rules for subtrees, and with rollouts.
-pub const RULES: u32 = 8;
+pub(crate) const RULES: u32 = 8;
 
 /// The first version in which rules and rollouts leave events, and a rollout can be aborted.
-pub const RULE_EVENTS: u32 = 9;
+pub(crate) const RULE_EVENTS: u32 = 9;
 
 /// The first version in which teams have rules, a freeze stops only keys that last, and more schemas are accepted.
-pub const TEAM_RULES: u32 = 9;
+pub(crate) const TEAM_RULES: u32 = 9;
 
 /// The first version with issuers of JWTs.
-pub const ISSUERS: u32 = 9;
+pub(crate) const ISSUERS: u32 = 9;
 
 /// The first version in which a subtree can be closed, and moved to another cluster.
-pub const MOVES: u32 = 9;
+pub(crate) const MOVES: u32 = 9;
 
 /// The first version in which locks and jobs in a subtree do not end its rollout.
 pub const LOCKS_IN_ROLLOUTS: u32 = 10;

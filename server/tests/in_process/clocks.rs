@@ -8,7 +8,6 @@ use quorate_server::config::{AutoCompaction, Config};
 use quorate_state::accounts::{AccountChange, ROOT};
 use quorate_state::command::{Command, Principal};
 use quorate_state::nodes::{AccessList, CallerIdentities, Create, NodeKind, Nodes, Step};
-use quorate_state::versions::FALLING_TIME;
 
 use crate::authentication::{change, run, secure};
 use crate::harness::{Options, TestCluster, TestServer, put, test_config, until_equal, until_true};
@@ -82,16 +81,12 @@ async fn a_majority_overrules_the_clock_of_its_leader_and_an_alarm_names_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_store_with_a_wrong_date_recovers_with_the_upgrade() {
-    let server = TestServer::single_at(FALLING_TIME - 1).await;
+async fn a_store_with_a_wrong_date_recovers_without_a_write() {
+    let server = TestServer::single().await;
     let token = token(&server).await;
     server.tasks.clock.set_error_ms(100 * DAY_MS);
     assert!(writes(&server, &Principal::Cluster).await);
     server.tasks.clock.set_error_ms(0);
-    assert!(!writes(&server, &token).await, "apply must decide as the previous release does");
-    assert!(alarms(&server).contains("100 days ahead") && alarms(&server).contains("upgrade finish"));
-
-    run(&server, Command::SetStateVersion(FALLING_TIME)).await;
     until_true("the time returns without a write", || {
         server.consensus.applied_now().stamp_ms <= server.tasks.wall_ms()
     })

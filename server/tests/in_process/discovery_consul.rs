@@ -12,13 +12,12 @@ use quorate_server::config::{AuditTarget, Config, UsageLimits};
 use quorate_services::{Check, ConsulOrigin, DiscoveryError, Document, Health, ListedInstance};
 use quorate_state::accounts::{Access, AccountChange, Right};
 use quorate_state::command::{Command, Owner, Principal, Put, Span};
-use quorate_state::versions;
 use quorate_tests::wait::until;
 use tonic::{Code, Status};
 
 use crate::authentication::{run, secure};
 use crate::discovery_support::{Registration, client, instance, register_permanently, registration_of, watch_all};
-use crate::harness::{TestCluster, TestServer, detail, test_config};
+use crate::harness::{TestCluster, TestServer, test_config};
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -295,23 +294,10 @@ async fn a_caller_changes_and_sees_only_its_services_and_the_audit_log_names_it(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn named_checks_and_long_tags_wait_for_state_version_6() {
-    let server = TestServer::single_at(versions::NODES).await;
+async fn native_instances_have_long_tags_and_named_checks() {
+    let server = TestServer::single().await;
     let named = v1::Instance { checks: vec![native_ttl("x"), native_ttl("y")], ..instance("web", "a") };
     let tagged = v1::Instance { tags: vec!["t".repeat(4_096)], ..instance("web", "b") };
-    let refusal = async |instance: &v1::Instance| {
-        Registration::open(&server).await.try_register(registration_of(instance.clone())).await.unwrap_err()
-    };
-    let services = services(&server);
-    let consul = services.register_consul(document("web", "c", vec![]), false);
-    let (first, second, reported, consul) =
-        tokio::join!(refusal(&named), refusal(&tagged), report(&server, "x", v1::Health::Passing), consul);
-    for refused in [first, second, reported.unwrap_err()] {
-        assert_eq!(detail(&refused).kind(), v1::error_detail::Kind::StateVersion, "{refused}");
-    }
-    assert!(consul.unwrap_err().to_string().contains("version"));
-
-    run(&server, Command::SetStateVersion(versions::HOLDS)).await;
     register_permanently(&server, tagged).await;
     register_permanently(&server, named.clone()).await;
     assert_eq!(report(&server, "y", v1::Health::Warning).await.unwrap(), v1::Health::Critical, "x has no report");

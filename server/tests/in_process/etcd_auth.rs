@@ -24,7 +24,6 @@ impl Server {
         let channel = Endpoint::new(member.endpoint()).unwrap().connect_lazy();
         let mut auth = pb::auth_client::AuthClient::new(channel.clone());
         let root = pb::AuthUserAddRequest { name: "root".into(), password: "pw".into(), ..Default::default() };
-        // A new cluster has no users before its leader has raised the state version.
         until("the user root", || async { auth.clone().user_add(root.clone()).await }).await;
         let grant = pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
         auth.user_grant_role(grant).await.unwrap();

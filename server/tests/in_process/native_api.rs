@@ -14,7 +14,6 @@ use quorate_tests::wait::until;
 use tokio::time::{Instant, timeout_at};
 use tonic::Code;
 
-use crate::harness::raw_channel::{RawChannel, origin};
 use crate::harness::{TestServer, WatchStream, detail, soon, until_true, with_timeout};
 
 fn put(key: &str, value: &str) -> v1::PutRequest {
@@ -594,15 +593,10 @@ async fn status_digest_snapshot_health_and_reflection_are_served() {
 #[tokio::test(flavor = "multi_thread")]
 async fn error_details_are_a_google_rpc_status() {
     let server = TestServer::single().await;
-    let unnamed = RawChannel::connect(&server).await;
-    let mut kv = v1::kv_client::KvClient::with_origin(unnamed, origin());
-    let status = kv.get(get("")).await.unwrap_err();
+    let status = server.kv().get(get("")).await.unwrap_err();
     let expected = detail(&status).to_status_details(status.code().into(), status.message());
     assert_eq!((status.code(), detail(&status).kind()), (Code::InvalidArgument, Kind::InvalidArgument));
     assert_eq!(status.details(), expected);
-    // Our older client libraries expect the details without the surrounding `google.rpc.Status`.
-    let status = server.kv().get(get("")).await.unwrap_err();
-    assert_eq!(status.details(), detail(&status).encode_to_vec());
     server.stop().await;
 }
 

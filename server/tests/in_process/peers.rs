@@ -14,6 +14,7 @@ use quorate_server::config::Start;
 use quorate_state::command::{Command, CopyTree, Delete, Expect, Span};
 use quorate_state::compaction::{Purge, purge_step};
 use quorate_state::store::{Read as _, Store as _, WriteBatch};
+use quorate_state::versions::{FLOOR, STATE_VERSION};
 use quorate_tests::wait::{PATIENCE, until};
 use tokio::time::Instant;
 use tonic::{Code, Request};
@@ -431,15 +432,19 @@ async fn a_wrong_digest_stops_its_member_in_an_idle_cluster() {
 /// During a rolling upgrade, commands of the next version are refused until all members support it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_state_version_rises_once_all_members_support_it() {
-    let mut cluster = TestCluster::plan(Options { state_version: Some(1), ..Options::sockets(3) });
-    cluster.config(3).state_version_max = 1;
+    let mut cluster = TestCluster::plan(Options { state_version: Some(FLOOR), ..Options::sockets(3) });
+    (1..=3).for_each(|number| cluster.config(number).state_version_unasked_max = STATE_VERSION);
+    cluster.config(3).state_version_max = FLOOR;
     cluster.form().await;
     let first = cluster[1].id();
     cluster[2].consensus.transfer_leader(Some(first), soon()).await.unwrap();
+    let long_key = format!("/{}", "long".repeat(2_000));
     for n in 0..6 {
-        let refused =
-            cluster[n % 3 + 1].consensus.submit(without_request_id(Command::Scrub), soon()).await.unwrap_err();
-        assert!(matches!(refused, ConsensusError::StateVersion { needed: 2, in_force: 1 }), "{refused:?}");
+        let refused = cluster[n % 3 + 1].put(&long_key, "1", soon()).await.unwrap_err();
+        assert!(
+            matches!(refused, ConsensusError::StateVersion { needed: STATE_VERSION, in_force: FLOOR }),
+            "{refused:?}"
+        );
         assert_eq!(refused.happened(), Happened::No);
         assert!(refused.to_string().contains("upgrade all members first"), "{refused}");
         // All six rounds together last as long as two rounds of version requests between the members.
@@ -447,20 +452,19 @@ async fn the_state_version_rises_once_all_members_support_it() {
     }
     cluster[2].put("/a", "1", soon()).await.unwrap();
 
-    cluster.config(3).state_version_max = 2;
+    cluster.config(3).state_version_max = STATE_VERSION;
     cluster.restart(3).await;
-    cluster.until_state_version(2).await;
-    let (_, hashes) = scrub(&cluster).await;
-    assert!(hashes.values().all(|hash| *hash == hashes[&1]), "{hashes:x?}");
+    cluster.until_state_version(STATE_VERSION).await;
+    cluster[2].put(&long_key, "1", soon()).await.unwrap();
 
     // A member that does not support the current version cannot join.
     let via = cluster.join_at(2);
-    cluster.config(4).state_version_max = 1;
+    cluster.config(4).state_version_max = FLOOR;
     cluster.start_as(4, via.clone()).await.unwrap();
     let refusal = cluster[4].joined_cluster().await.unwrap_err();
-    assert!(refusal.contains("knows state version 1 at most, the cluster is at 2"), "{refusal}");
+    assert!(refusal.contains(&format!("version {FLOOR} at most, the cluster is at {STATE_VERSION}")), "{refusal}");
     cluster.kill(4).await;
-    cluster.config(4).state_version_max = 2;
+    cluster.config(4).state_version_max = STATE_VERSION;
     cluster.start_as(4, via).await.unwrap();
     cluster[4].joined_cluster().await.unwrap();
     assert_eq!(cluster[4].get("/a").await.as_deref(), Some("1"));

@@ -16,7 +16,7 @@ use quorate_proto::etcd::etcdserverpb as pb;
 use quorate_proto::v1;
 use quorate_state::accounts::{AccountChange, ROOT};
 use quorate_state::command::{Command, Envelope, Principal};
-use quorate_state::versions::STATE_VERSION;
+use quorate_state::versions::{FLOOR, STATE_VERSION};
 use quorate_tests::checkers::history::RightEvent;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -51,6 +51,11 @@ pub async fn enable_access_control(consensus: &Consensus) {
     for change in changes {
         submit(consensus, Command::Accounts(change)).await;
     }
+}
+
+/// No real member serves below this version. So the runs without a further rise test a cluster before `upgrade finish`.
+pub async fn reach_floor(consensus: &Consensus) {
+    submit(consensus, Command::SetStateVersion(FLOOR)).await;
 }
 
 /// Real members raise the version after they have compared theirs over streams, which the simulation leaves out.

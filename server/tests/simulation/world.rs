@@ -23,7 +23,7 @@ use quorate_state::accounts::ROOT;
 use quorate_state::command::{Principal, RangeQuery, Span};
 use quorate_state::flaw::Flaw;
 use quorate_state::store::Store as _;
-use quorate_state::versions::STATE_VERSION;
+use quorate_state::versions::{FLOOR, STATE_VERSION};
 use quorate_state::view::View;
 use quorate_tests::chaos::Rng;
 use quorate_tests::checkers::history::{Digest, History, Kv, LeaseEvent, Snapshot};
@@ -288,6 +288,10 @@ impl World {
         let nodes = (1..=self.plan.members).map(|id| (member_id(id), node(id))).collect();
         let Process { host, consensus, .. } = &self.running[&1];
         host.run(consensus.initialise(nodes)).await.unwrap();
+        host.run(guests::reach_floor(consensus)).await;
+        for process in self.running.values() {
+            process.consensus.applied().wait_for(|applied| applied.state_version >= FLOOR).await.unwrap();
+        }
         if self.plan.secured {
             host.run(guests::enable_access_control(consensus)).await;
         }

@@ -6,7 +6,6 @@
 use std::os::unix::fs::PermissionsExt as _;
 
 use quorate::JwtCheck;
-use quorate_state::versions::TEAM_RULES;
 use quorate_tests::cluster::Cluster;
 use quorate_tests::jwt::{Algorithm, HttpsIssuer, IssuerMode, Signer, claims};
 use quorate_tests::process::binary;
@@ -73,7 +72,6 @@ async fn one_value_adds_the_issuer_once() {
     let job = job_line(&plane, &cluster).await;
     plane.refuses(&format!("QUORATE_TIMEOUT=1s {job}"), &cluster.places[0].client).await;
     cluster = cluster.started().await;
-    cluster.wait_for_state_version(TEAM_RULES).await;
     server.set_mode(IssuerMode::Empty);
     plane.refuses(&job, "keys cannot be used").await;
     server.set_mode(IssuerMode::Sound);

@@ -4,15 +4,15 @@
 //! Invariants:
 //! - No lease and no check ends by its time, however slow the machine is.
 
-use quorate_state::versions::OBSERVERS;
+use quorate_state::versions::FLOOR;
 use quorate_tests::agent::Agent;
 use quorate_tests::cluster::Cluster;
-use quorate_tests::process::{binary, released, releases_at, state_version};
+use quorate_tests::process::{binary, released};
 use quorate_tests::turn;
 use quorate_tests::wait::until;
 use quorate_tests::web::Web;
 
-use super::{PATIENCE, assert_same_scrubs, end, go_back, upgrade, use_program};
+use super::{PATIENCE, assert_same_scrubs, cluster_of, end, go_back, upgrade, use_program};
 use crate::histories::start;
 
 const OBSERVER: usize = 3;
@@ -25,45 +25,40 @@ const REPORTS: [(&str, &str); 2] = [("warn", "warning"), ("pass", "passing")];
 async fn a_host_and_an_observer_outlast_an_upgrade_from_a_released_program_and_the_way_back() {
     turn::half();
     let programs = tempfile::tempdir().unwrap();
-    for (release, program) in releases_at(OBSERVERS..).iter().zip(released(programs.path(), OBSERVERS..)) {
-        let version = state_version(release);
-        let mut cluster = Cluster::prepare(3, &[]);
-        cluster.places.iter_mut().for_each(|place| use_program(place, &program, version));
-        cluster.run_all().await;
-        cluster.wait_for_state_version(version).await;
-        cluster.add_place();
-        use_program(&mut cluster.places[OBSERVER], &program, version);
-        cluster.run_joining(OBSERVER, 0, &["--observer"]);
-        cluster.wait_for_observer(OBSERVER).await;
+    let program = released(programs.path(), FLOOR..).remove(0);
+    let mut cluster = cluster_of(&program).await;
+    cluster.add_place();
+    use_program(&mut cluster.places[OBSERVER], &program);
+    cluster.run_joining(OBSERVER, 0, &["--observer"]);
+    cluster.wait_for_observer(OBSERVER).await;
 
-        let mut agent = Agent::new("h1", &cluster.endpoints()[..OBSERVER]).with(&["--stay", "--lease-ttl=1h"]);
-        agent.program.clone_from(&program);
-        agent.start().await;
-        // Only the agent's data directory keeps a definition that came by HTTP.
-        let web = r#"{"Name": "web", "Port": 80, "Check": {"TTL": "1h"}}"#;
-        assert_eq!(agent.ask("PUT /v1/agent/service/register", web).await.0, 200);
-        let session = agent.web().ok("PUT /v1/session/create", "").await["ID"].as_str().unwrap().to_owned();
-        assert_eq!(agent.web().ok(&format!("PUT {HELD_KEY}?acquire={session}"), "").await, true);
+    let mut agent = Agent::new("h1", &cluster.endpoints()[..OBSERVER]).with(&["--stay", "--lease-ttl=1h"]);
+    agent.program.clone_from(&program);
+    agent.start().await;
+    // Only the agent's data directory keeps a definition that came by HTTP.
+    let web = r#"{"Name": "web", "Port": 80, "Check": {"TTL": "1h"}}"#;
+    assert_eq!(agent.ask("PUT /v1/agent/service/register", web).await.0, 200);
+    let session = agent.web().ok("PUT /v1/session/create", "").await["ID"].as_str().unwrap().to_owned();
+    assert_eq!(agent.web().ok(&format!("PUT {HELD_KEY}?acquire={session}"), "").await, true);
 
-        let run = start(&cluster, PATIENCE).await;
-        for next in [binary(), program.clone()] {
-            for member in [OBSERVER, 0, 1, 2] {
-                if next == program {
-                    go_back(&run, &mut cluster, member, &program, version).await;
-                } else {
-                    upgrade(&run, &mut cluster, member, &[]).await;
-                }
-                assert_sound(&cluster, &agent, &session).await;
+    let run = start(&cluster, PATIENCE).await;
+    for next in [binary(), program.clone()] {
+        for member in [OBSERVER, 0, 1, 2] {
+            if next == program {
+                go_back(&run, &mut cluster, member, &program).await;
+            } else {
+                upgrade(&run, &mut cluster, member).await;
             }
-            assert!(agent.process().stop().success());
-            agent.program = next;
-            agent.start().await;
             assert_sound(&cluster, &agent, &session).await;
         }
-        assert_eq!(cluster.status(0).await.unwrap().state_version, version);
-        end(run, &cluster).await;
-        assert_same_scrubs(&cluster).await;
+        assert!(agent.process().stop().success());
+        agent.program = next;
+        agent.start().await;
+        assert_sound(&cluster, &agent, &session).await;
     }
+    assert_eq!(cluster.status(0).await.unwrap().state_version, FLOOR);
+    end(run, &cluster).await;
+    assert_same_scrubs(&cluster).await;
 }
 
 /// The observer is still one, and shows each report that the agent takes. The session of the host still holds its key.

@@ -7,7 +7,6 @@ use std::error::Error;
 use std::time::Duration;
 
 use quorate::{Client, LockGuard};
-use quorate_state::versions::HOLDS;
 use quorate_tests::cluster::Cluster;
 use quorate_tests::wait::until;
 use quorate_tests::web::Web;
@@ -23,27 +22,24 @@ const CONSUL_KEY: &str = "/v1/kv/sessions/consul";
 pub struct Sessions {
     native: LockGuard,
     etcd: i64,
-    /// The sessions of ZooKeeper and of Consul, if the release has these ports.
-    others: Option<(ConnectRequest, String)>,
+    zookeeper: ConnectRequest,
+    consul: String,
 }
 
 impl Sessions {
-    pub async fn open(cluster: &Cluster, state_version: u32) -> Self {
+    pub async fn open(cluster: &Cluster) -> Self {
         let ttl = Duration::from_secs(TTL_SECONDS.unsigned_abs());
         let native = cluster.client().await.lock(LOCK).ttl(ttl).acquire().await.unwrap();
         let mut client = etcd_client(cluster, 0).await;
         let etcd = client.lease_grant(TTL_SECONDS, None).await.unwrap().id();
         client.put(ETCD_KEY, "", Some(etcd_client::PutOptions::new().with_lease(etcd))).await.unwrap();
-        if state_version < HOLDS {
-            return Self { native, etcd, others: None };
-        }
         let mut connection = zookeeper::session(cluster.zookeeper(0)).await.unwrap();
         connection.call(&Request::Create(Create::new(NODE, None, Mode::Ephemeral))).await.unwrap().result.unwrap();
         let web = Web::new(cluster.consul(0));
         let session = format!(r#"{{"TTL": "{TTL_SECONDS}s", "Behavior": "delete", "LockDelay": "0s"}}"#);
         let consul = web.ok("PUT /v1/session/create", session).await["ID"].as_str().unwrap().to_owned();
         assert_eq!(web.ok(&format!("PUT {CONSUL_KEY}?acquire={consul}"), "").await, true);
-        Self { native, etcd, others: Some((connection.resume_request(), consul)) }
+        Self { native, etcd, zookeeper: connection.resume_request(), consul }
     }
 
     /// Renews each session at each member. Only the native client repeats a call during an election by itself.
@@ -57,17 +53,15 @@ impl Sessions {
     /// Ends the sessions, which must still be alive. Their keys must go with them.
     pub async fn close(self, cluster: &Cluster) {
         self.assert_alive(cluster).await;
-        let (client, Self { native, etcd, others }) = (cluster.client().await, self);
+        let (client, Self { native, etcd, zookeeper: resume, consul }) = (cluster.client().await, self);
         native.release().await.unwrap();
         until("the end of the keys of the sessions", || async {
             // These calls fail during an election, and after an earlier attempt has succeeded.
             let _ = etcd_client(cluster, 0).await.lease_revoke(etcd).await;
-            if let Some((resume, consul)) = &others {
-                if let Ok(mut connection) = zookeeper::connect(cluster.zookeeper(0), resume).await {
-                    let _ = connection.call(&Request::CloseSession).await;
-                }
-                Web::new(cluster.consul(0)).text(&format!("PUT /v1/session/destroy/{consul}"), "").await;
+            if let Ok(mut connection) = zookeeper::connect(cluster.zookeeper(0), &resume).await {
+                let _ = connection.call(&Request::CloseSession).await;
             }
+            Web::new(cluster.consul(0)).text(&format!("PUT /v1/session/destroy/{consul}"), "").await;
             let left = [client.stat("/sessions").await.unwrap(), client.stat(NODE).await.unwrap()];
             if left.iter().all(|stat| stat.kv.is_none() && stat.directory.is_none()) { Ok(()) } else { Err(left) }
         })
@@ -86,7 +80,7 @@ impl Sessions {
         client.lease_keep_alive(self.etcd).await?;
         assert_eq!(client.get(ETCD_KEY, None).await?.kvs()[0].lease(), self.etcd);
 
-        let Some((resume, consul)) = &self.others else { return Ok(()) };
+        let Self { zookeeper: resume, consul, .. } = self;
         let mut connection = zookeeper::connect(cluster.zookeeper(member), resume).await?;
         let node = connection.call(&Request::Exists { path: NODE.to_owned(), watch: false }).await?.result.unwrap();
         assert_eq!(node.stat().unwrap().ephemeral_owner, resume.session_id);

@@ -1,7 +1,6 @@
 //! A member with access control, its administrator, and credentials for others.
 
 use quorate_tests::cluster::Cluster;
-use quorate_tests::wait::until;
 use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 
@@ -28,9 +27,9 @@ impl Secured {
         let endpoint = Endpoint::from_shared(cluster.endpoints()[0].clone()).unwrap();
         let wire = Wire::new(endpoint.connect_lazy());
         let root = format!("name: 'root' password: '{PASSWORD}'");
-        // A young cluster does not know users before its leader has raised the state version.
-        until("the user root", || wire.call("quorate.v1.Auth/UserAdd", &root, None)).await;
-        for (method, request) in [("GrantRole", "user: 'root' role: 'root'"), ("Enable", "")] {
+        for (method, request) in
+            [("UserAdd", root.as_str()), ("GrantRole", "user: 'root' role: 'root'"), ("Enable", "")]
+        {
             wire.call(&format!("quorate.v1.Auth/{method}"), request, None).await.unwrap();
         }
         let mut secured = Self { cluster, wire, root: String::new() };

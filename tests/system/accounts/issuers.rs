@@ -3,11 +3,9 @@
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 
-use quorate_state::versions::TEAM_RULES;
 use quorate_tests::agent::Agent;
 use quorate_tests::cluster::Cluster;
 use quorate_tests::jwt::{Algorithm, HttpsIssuer, IssuerMode, Signer, claims, jwks};
-use quorate_tests::process::{binary, released};
 use quorate_tests::wait::until;
 use serde_json::json;
 
@@ -20,7 +18,6 @@ const TOKEN_BYTES_MAX: usize = 8 << 10;
 
 async fn start() -> (Cluster, Shell, Signer) {
     let cluster = Cluster::start(1).await;
-    cluster.wait_for_state_version(TEAM_RULES).await;
     let anybody = Shell::new(&cluster);
     set_up(&anybody);
     (cluster, anybody, Signer::new(Algorithm::Es256, "first"))
@@ -189,30 +186,4 @@ async fn doctor_shows_the_age_of_keys_to_root_and_a_failing_fetch_to_all() {
         assert!(ended.stdout.contains("runbook.md#the-keys-of-an-issuer-cannot-be-fetched"), "{ended:?}");
     }
     assert!(root.run("issuer list").stderr.contains("the stored ones stay"));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: needs the programs of released versions"]
-async fn a_released_program_in_the_cluster_leads_to_a_clear_refusal() {
-    let dir = tempfile::tempdir().unwrap();
-    let old = released(dir.path(), TEAM_RULES - 1..TEAM_RULES).remove(0);
-    let mut cluster = Cluster::prepare(3, &[]);
-    cluster.places[0].program = old;
-    cluster.run_all().await;
-    cluster.wait_for_state_version(TEAM_RULES - 1).await;
-    let add = add(dir.path(), &Signer::new(Algorithm::EdDsa, "").pem());
-    let [at_old, at_new] = [0, 1].map(|i| Shell::new(&cluster).with("QUORATE_ENDPOINTS", &cluster.places[i].client));
-    at_old.fails(&add, 1, "too old for issuers of JWTs; upgrade all members");
-    at_new.fails(&add, 1, "needs state version 9");
-    assert!(!at_old.run("doctor").stderr.contains("issuer"));
-
-    cluster.stop(0);
-    cluster.places[0].program = binary();
-    cluster.run(0);
-    until("the end of the upgrade", || async {
-        Some(at_new.run("upgrade finish").code).filter(|code| *code == 0).ok_or(())
-    })
-    .await;
-    cluster.wait_for_state_version(TEAM_RULES).await;
-    at_old.ok(&add);
 }

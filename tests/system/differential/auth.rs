@@ -10,7 +10,6 @@ use quorate_proto::etcd::etcdserverpb as pb;
 use quorate_proto::etcd::etcdserverpb::auth_client::AuthClient;
 use quorate_proto::etcd::etcdserverpb::kv_client::KvClient;
 use quorate_tests::etcd::{Etcd, channel};
-use quorate_tests::wait::until;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
@@ -53,9 +52,6 @@ impl Server {
     async fn connect(endpoint: &str) -> Self {
         let channel = channel(endpoint).await.unwrap();
         let auth = AuthClient::new(channel.clone());
-        // A new Quorate cluster has no roles before its leader has raised the state version.
-        let first = pb::AuthRoleAddRequest { name: "first".into() };
-        until("the first role", || async { auth.clone().role_add(first.clone()).await }).await;
         Self { auth, kv: KvClient::new(channel), tokens: BTreeMap::new() }
     }
 

@@ -1,8 +1,8 @@
-//! `quorate log` and `--note`: each tool stores its note, and a cluster that cannot store one says so.
+//! `quorate log` and `--note`: each tool stores its note.
 
 use std::time::Duration;
 
-use quorate::{Fence, Op, Reason, Txn};
+use quorate::{Fence, Op, Txn};
 use quorate_tests::cluster::Cluster;
 use quorate_tests::wait::until;
 use quorate_tests::web::Web;
@@ -114,17 +114,4 @@ async fn an_expiry_names_the_cluster(user: &User) {
     let is_gone = || async { user.client.get("/brief").await.unwrap().kv.map_or(Ok(()), |_| Err("it exists")) };
     until("the key has expired", is_gone).await;
     assert!(user.expect(0, "log /brief --limit 1").contains("the cluster  - /brief (lease ended)"));
-}
-
-#[tokio::test]
-async fn below_state_version_8_a_note_is_refused_and_changes_have_no_author() {
-    let mut cluster = Cluster::prepare(1, &["--state-version-max", "7"]);
-    cluster.run_all().await;
-    cluster.wait_for_state_version(7).await;
-    let user = user_of(cluster).await;
-    user.put("/old", "1").await;
-    let refused = user.client.put("/old", "2").note("lost").await.unwrap_err();
-    assert_eq!(refused.reason(), Some(Reason::StateVersion), "{refused}");
-    let log = user.json("log /old");
-    assert_eq!((log["revisions"].as_array().unwrap().len(), &log["revisions"][0]["author"]), (1, &Json::Null));
 }

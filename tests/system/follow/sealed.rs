@@ -6,9 +6,8 @@ use std::path::Path;
 use std::process::Command;
 
 use quorate_base::sealed::MARK;
-use quorate_state::versions::RULES;
 use quorate_tests::cluster::Cluster;
-use quorate_tests::process::{binary, released, without_settings};
+use quorate_tests::process::{binary, without_settings};
 use quorate_tests::wait::until;
 
 use super::{Running, has};
@@ -244,32 +243,4 @@ async fn render_hides_its_file_and_quotes_no_opened_value() {
         shell.write("t", template);
         shell.refuses(code, "quorate render t --identity a.key", cause);
     }
-}
-
-#[tokio::test]
-#[ignore = "slow: needs the programs of released versions"]
-async fn sealed_values_pass_through_a_released_program() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::prepare(3, &[]);
-    cluster.places[0].program = released(dir.path(), RULES..=RULES).remove(0);
-    cluster.run_all().await;
-    cluster.wait_for_state_version(RULES).await;
-    // The commands of the shell talk to the old member.
-    let shell = Shell::of(cluster);
-    shell.write("strings.json", r#"{"additionalProperties": {"type": "string"}}"#);
-    shell.ok("quorate rule set /c --schema strings.json; echo hunter1 | quorate put /c/password --seal @a.pub");
-    let _exec = shell.exec("a.key");
-    shell.program_has("hunter1").await;
-    shell.until_reader().await;
-    shell.ok("echo \"password: $(echo hunter2 | quorate seal @a.pub)\" > c.yaml");
-    shell.ok("quorate rollout c.yaml --to /c --yes --wait 0s");
-    shell.program_has("hunter2").await;
-    shell.ok("quorate seal rotate /c @b.pub --identity a.key --yes");
-    assert_eq!(shell.ok("quorate get /c/password --open --identity b.key"), "hunter2");
-
-    // The old member would ignore the keyword, and admit a plain password.
-    shell.write("schema.json", SCHEMA);
-    let at_new = format!("quorate rule set /c --schema schema.json --endpoints {}", shell.cluster.places[1].client);
-    shell.refuses(1, &at_new, "state version 9");
-    shell.cluster.assert_same_digests().await;
 }

@@ -20,10 +20,7 @@ async fn start(flags: &[&str]) -> Cluster {
     let mut cluster = Cluster::prepare(1, flags);
     cluster.places[0].open_zookeeper_port();
     cluster.places[0].open_consul_port();
-    let cluster = cluster.started().await;
-    cluster.wait_for_zookeeper().await;
-    cluster.wait_for_consul().await;
-    cluster
+    cluster.started().await
 }
 
 async fn call(session: &mut Connection, request: Request) -> Response {

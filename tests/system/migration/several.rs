@@ -39,8 +39,6 @@ impl Site {
         cluster.places[0].open_zookeeper_port();
         cluster.places[0].open_consul_port();
         let cluster = cluster.started().await;
-        cluster.wait_for_zookeeper().await;
-        cluster.wait_for_consul().await;
         Self {
             native: cluster.client().await,
             etcd: etcd_client::Client::connect(cluster.endpoints(), None).await.unwrap(),

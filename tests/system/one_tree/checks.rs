@@ -51,7 +51,7 @@ pub fn slots(before: &View, after: &View, said: &Said) -> Vec<String> {
 
 /// The doors of Consul and Eureka list the same instances as healthy.
 pub async fn one_registry(clients: &Clients) -> Option<String> {
-    let (_, text) = clients.eureka.as_ref()?.text(&format!("GET /eureka/apps/{}", clients.name), "").await;
+    let (_, text) = clients.eureka.text(&format!("GET /eureka/apps/{}", clients.name), "").await;
     let listed: Json = serde_json::from_str(&text).unwrap_or_default();
     let up = listed["application"]["instance"].as_array().into_iter().flatten().filter(|it| it["status"] == "UP");
     let up: BTreeSet<_> = up.map(|it| it["instanceId"].as_str()).collect();

@@ -27,8 +27,7 @@ pub struct Clients {
     pub native: Client,
     pub http: Web,
     pub consul: Web,
-    /// `None`: the member is of release 0.3.0, which has neither this port nor hosts.
-    pub eureka: Option<Web>,
+    pub eureka: Web,
     /// A session that may read all nodes, and one without a login.
     pub owner: Connection,
     pub stranger: Connection,
@@ -57,7 +56,7 @@ impl Clients {
             stranger: session(cluster.zookeeper(0)).await.unwrap(),
             http,
             consul,
-            eureka: cluster.places[0].eureka.as_deref().map(eureka::client),
+            eureka: eureka::client(cluster.eureka(0)),
             owner,
             guards: Vec::new(),
             modes: BTreeSet::new(),
@@ -192,14 +191,13 @@ impl Clients {
 
     /// Each registration of a kind has another health than the one before it.
     async fn register(&mut self, kind: Kind) {
-        let Some(door) = &self.eureka else { return };
         let id = format!("{}{kind:?}", self.name);
         let is_failing = !self.failing.remove(&id) && self.failing.insert(id.clone());
         if kind == Kind::EurekaInstance {
             let mut instance = eureka::instance(&self.name, &id);
             instance["ipAddr"] = json!("::1");
             instance["status"] = json!(if is_failing { "DOWN" } else { "UP" });
-            eureka::register(door, &instance).await;
+            eureka::register(&self.eureka, &instance).await;
             return;
         }
         let check = json!({"CheckID": NODE_CHECK, "Status": if is_failing { "critical" } else { "passing" }});

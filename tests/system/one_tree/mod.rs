@@ -10,11 +10,8 @@ mod tools;
 mod view;
 
 use std::collections::BTreeSet;
-use std::path::Path;
 
-use quorate_state::versions::HOLDS;
 use quorate_tests::cluster::Cluster;
-use quorate_tests::process::{binary, released};
 use quorate_zookeeper_wire::{ANY_VERSION, Acl, Create, Mode, Request, permission};
 
 use self::clients::Clients;
@@ -35,29 +32,17 @@ struct Broken {
     promises: Vec<String>,
 }
 
-fn prepare(program: &Path) -> Cluster {
+fn prepare() -> Cluster {
     let mut cluster = Cluster::prepare(1, &[]);
     cluster.places[0].open_zookeeper_port();
     cluster.places[0].open_consul_port();
-    if program == binary() {
-        cluster.places[0].open_eureka_port();
-    }
-    program.clone_into(&mut cluster.places[0].program);
-    cluster
-}
-
-async fn start(mut cluster: Cluster) -> Cluster {
-    if cluster.places[0].program == binary() {
-        return cluster.started().await;
-    }
-    cluster.run_all().await;
-    cluster.wait_for_consul().await;
+    cluster.places[0].open_eureka_port();
     cluster
 }
 
 /// A cluster that plays etcd, ZooKeeper and Consul for the imports. Most of its names are in the tree too.
 async fn start_source() -> Cluster {
-    let source = start(prepare(&binary())).await;
+    let source = prepare().started().await;
     let client = source.client().await;
     for key in ["/Plain", "/Secret", "/Queue/item-0000000007", "/imported/key"] {
         client.put(key, "imported").await.unwrap();
@@ -86,7 +71,7 @@ async fn random_tools_respect_what_the_doors_have_stored() {
     let (source, seeds) = (start_source().await, seeds(SEEDS, SEEDS));
     let mut failures = Vec::new();
     for some in seeds.collect::<Vec<_>>().chunks(SEEDS_OF_A_CLUSTER) {
-        let cluster = start(prepare(&binary())).await;
+        let cluster = prepare().started().await;
         for seed in some {
             let Err(broken) = run(&cluster, &source, &steps::sequence(*seed)).await else { continue };
             let short =
@@ -125,16 +110,16 @@ fn known_faults() -> Vec<(Vec<Step>, &'static str)> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_known_faults_are_gone() {
-    let cluster = start(prepare(&binary())).await;
-    for (steps, _) in known_faults() {
-        run(&cluster, &cluster, &steps).await.unwrap();
+    let cluster = prepare().started().await;
+    for (steps, promise) in known_faults() {
+        run(&cluster, &cluster, &steps).await.expect(promise);
     }
 }
 
 /// The usual seeds meet each kind with only a few tools.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tools_respect_hosts_and_the_instances_of_eureka() {
-    let cluster = start(prepare(&binary())).await;
+    let cluster = prepare().started().await;
     let keeping = [Tool::Revert, Tool::Import, Tool::Copy, Tool::Edit, Tool::ConsoleSave];
     let taking = [Tool::Move, Tool::Traffic, Tool::Remove, Tool::ConsoleRestore, Tool::Traffic, Tool::ConsoleDelete];
     for kind in [Kind::Host, Kind::HostedInstance, Kind::EurekaInstance] {
@@ -152,7 +137,7 @@ async fn each_tool_spares_each_kind_of_key_in_use() {
     quorate_tests::turn::half();
     let (source, mut failures) = (start_source().await, Vec::new());
     for kind in [Leased, Lock, DelayedLock, Election, Job, RunningJob, Ephemeral, NodeLock, ConsulLock, Instance] {
-        let cluster = start(prepare(&binary())).await;
+        let cluster = prepare().started().await;
         for tool in TOOLS {
             // The traffic makes the first state an old one. With `back` at 1, no tool gets a flag.
             let step = |tool| Step { tool, place: Place::Thing(0, kind), other: 0, back: 1, is_undone: false };
@@ -165,28 +150,16 @@ async fn each_tool_spares_each_kind_of_key_in_use() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rotation_of_seals_respects_each_kind_of_key() {
-    let cluster = start(prepare(&binary())).await;
+    let cluster = prepare().started().await;
     // Without `--include-leased`, and with it.
     let steps =
         [1, 0].map(|back| Step { tool: Tool::SealRotate, place: Place::Area(0), other: 0, back, is_undone: true });
     run(&cluster, &cluster, &steps).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: needs the programs of released versions"]
-async fn the_checks_find_the_faults_of_a_released_program() {
-    let dir = tempfile::tempdir().unwrap();
-    let program = released(dir.path(), HOLDS..=HOLDS).remove(0);
-    let cluster = start(prepare(&program)).await;
-    for (steps, promise) in known_faults() {
-        let broken = run(&cluster, &cluster, &steps).await.expect_err(promise);
-        assert!(broken.promises.iter().any(|text| text.starts_with(promise)), "{promise}: {broken:?}");
-    }
-}
-
 #[tokio::test]
 async fn no_tool_undoes_a_later_acl_in_silence_or_keeps_an_ephemeral_key_alive() {
-    let cluster = start(prepare(&binary())).await;
+    let cluster = prepare().started().await;
     let mut clients = Clients::connect(&cluster).await;
     let session = clients.consul.ok("PUT /v1/session/create", r#"{"Behavior": "delete"}"#).await;
     clients.consul.ok(&format!("PUT /v1/kv/w/alive?acquire={}", session["ID"].as_str().unwrap()), "").await;
@@ -212,7 +185,7 @@ async fn no_tool_undoes_a_later_acl_in_silence_or_keeps_an_ephemeral_key_alive()
 
 #[tokio::test]
 async fn no_command_and_no_kind_of_key_stays_outside() {
-    let cluster = start(prepare(&binary())).await;
+    let cluster = prepare().started().await;
     let pages = cluster.dir().join("pages");
     assert!(command().arg("manual").arg(&pages).output().unwrap().status.success());
     let known: Vec<&str> =

@@ -10,14 +10,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use quorate::{OwnerKind, Revision};
 use quorate_tests::cluster::Cluster;
-use quorate_tests::process::binary;
 use quorate_zookeeper_wire::{ANY_VERSION, Acl, Create, Mode, Request, Response, Stat, permission};
 use serde_json::{Value as Json, json};
 
 use super::clients::Clients;
 use super::steps::{self, KINDS};
 use super::tools::Run;
-use super::{SEEDS, prepare, start, start_source};
+use super::{SEEDS, prepare, start_source};
 use crate::sequences::seeds;
 use crate::split::TwoClusters;
 
@@ -159,7 +158,7 @@ async fn move_and_compare(both: &TwoClusters, mut clients: Clients) -> ClientAns
 }
 
 async fn start_both() -> TwoClusters {
-    TwoClusters::beside(start(prepare(&binary())).await, 1, &[]).await
+    TwoClusters::beside(prepare().started().await, 1, &[]).await
 }
 
 #[tokio::test]

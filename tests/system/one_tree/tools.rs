@@ -5,7 +5,6 @@ use std::process::{Command, Stdio};
 
 use quorate::{KeyEdit, OwnerKind, Revision};
 use quorate_tests::cluster::Cluster;
-use quorate_tests::process::binary;
 use quorate_tests::wait::until;
 use serde_json::Value as Json;
 use tempfile::TempDir;
@@ -45,7 +44,7 @@ impl<'a> Run<'a> {
             clients.make(0, *kind).await;
         }
         let (views, files) = (vec![View::read(&mut clients).await], tempfile::tempdir().unwrap());
-        assert_eq!(views[0].health.len(), if clients.eureka.is_some() { 5 } else { 2 }, "all registrations count");
+        assert_eq!(views[0].health.len(), 5, "all registrations count");
         std::fs::write(files.path().join("small.json"), r#"{"Plain": "file", "Flagged": "file"}"#).unwrap();
         Self { clients, cluster, source, files, views, said: Said::new(), named: None, broken: Vec::new() }
     }
@@ -58,8 +57,8 @@ impl<'a> Run<'a> {
         let has_changed = self.now().keys != before.keys;
         println!("{:?} changed the tree: {has_changed}", step.tool);
         if step.is_undone && step.tool != Tool::Traffic && has_changed {
-            // The step may have set an ACL. A released program undoes that without a flag.
-            let flag = if self.cluster.places[0].program == binary() { "--widen-access --allow-plain" } else { "" };
+            // The step may have set an ACL.
+            let flag = "--widen-access --allow-plain";
             for top in self.clients.tops() {
                 let (_, output) = self.command(&format!("revert {top} -r --yes --revision {} {flag}", before.revision));
                 self.said.extend(keys(&output["acl_replaced"]));
@@ -280,12 +279,11 @@ impl<'a> Run<'a> {
     }
 
     async fn restore_snapshot(&mut self, earlier: &View) {
-        let restored = super::prepare(&self.cluster.places[0].program);
-        let copy = if self.cluster.places[0].program == binary() { " --copy" } else { "" };
-        let flags = restored.places[0].arguments()[..8].join(" ") + copy;
+        let restored = super::prepare();
+        let flags = restored.places[0].arguments()[..8].join(" ") + " --copy";
         assert_eq!(self.command("snapshot save snapshot --overwrite").0, 0);
         assert_eq!(self.command(&format!("snapshot restore snapshot {flags} --revision {}", earlier.revision)).0, 0);
-        let restored = super::start(restored).await;
+        let restored = restored.started().await;
         let mut clients = Clients::connect(&restored).await;
         clients.name.clone_from(&self.clients.name);
         let view = View::read(&mut clients).await;

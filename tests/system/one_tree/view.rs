@@ -51,17 +51,9 @@ impl View {
         let health = until("the host's record in its instance", || health(clients)).await;
         let (mut found, mut revision) = (Vec::new(), 0);
         for top in clients.tops() {
-            let range = || clients.native.range(top.clone(), format!("{top}0"));
-            let (header, keys) = match range().inspect().await {
-                Ok(answer) => (answer.header, answer.keys),
-                Err(error) if error.reason() == Some(quorate::Reason::Unimplemented) => {
-                    let answer = range().await.unwrap();
-                    (answer.header, answer.kvs.into_iter().map(InspectedKey::from).collect())
-                }
-                Err(error) => panic!("{error}"),
-            };
-            revision = header.revision.get();
-            found.extend(keys);
+            let answer = clients.native.range(top.clone(), format!("{top}0")).inspect().await.unwrap();
+            revision = answer.header.revision.get();
+            found.extend(answer.keys);
         }
         let paths: Vec<String> = found.iter().map(|key| String::from_utf8(key.kv.key.to_vec()).unwrap()).collect();
         let data = ask(&mut clients.stranger, &paths, |path| Request::GetData { path, watch: false }).await;

@@ -1,8 +1,7 @@
 //! The role of an observer: how a member gets it, keeps it and loses it. `faults/observers.rs` has the faults.
 
-use quorate_state::versions::OBSERVERS;
 use quorate_tests::cluster::Cluster;
-use quorate_tests::process::{binary, released};
+use quorate_tests::process::binary;
 use quorate_tests::wait::until;
 use quorate_tests::zookeeper::word;
 use serde_json::Value as Json;
@@ -133,29 +132,8 @@ async fn no_change_of_voters_counts_on_a_member_that_has_just_ended() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_observer_needs_a_cluster_that_knows_the_role() {
-    let mut cluster = Cluster::prepare(1, &["--state-version-max", "6"]);
-    let alone = format!("serve --observer --data-dir {}/alone --check", cluster.dir().display());
-    run(binary(), &alone).await.assert(1, "--join");
-    cluster.run_all().await;
-    let observer = cluster.add_place();
-    cluster.run_joining(observer, 0, &["--observer"]);
-    let refusal = cluster.ended(observer).await;
-    assert!(refusal.contains("needs state version 7"), "{refusal}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: needs the released programs"]
-async fn no_released_program_takes_an_observer_for_a_voter() {
+async fn an_observer_needs_a_cluster_to_join() {
     let dir = tempfile::tempdir().unwrap();
-    for program in released(dir.path(), ..OBSERVERS) {
-        let mut cluster = Cluster::prepare(1, &[]);
-        cluster.places[0].program = program;
-        cluster.run_all().await;
-        let observer = cluster.add_place();
-        cluster.run_joining(observer, 0, &["--observer"]);
-        let refusal = cluster.ended(observer).await;
-        assert!(refusal.contains("knows no observers"), "{refusal}");
-        assert_eq!(cluster.client().await.members().await.unwrap().members.len(), 1);
-    }
+    let alone = format!("serve --observer --data-dir {}/alone --check", dir.path().display());
+    run(binary(), &alone).await.assert(1, "--join");
 }

@@ -42,7 +42,6 @@ async fn a_member_with_another_root_keeps_its_doors_closed_until_all_have_it() {
         start(&mut cluster, i, if i == 0 { NEW } else { "" });
     }
     cluster.wait_for_voters(3).await;
-    cluster.wait_for_consul().await;
     let doors = async |cluster: &Cluster, i| {
         let (status, _) = Web::new(cluster.consul(i)).text("PUT /v1/kv/a", "").await;
         [status == 200, zookeeper::session(cluster.zookeeper(i)).await.is_ok()]

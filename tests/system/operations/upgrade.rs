@@ -1,17 +1,15 @@
 //! An operator decides when the state version rises. `state-version-max` stands in for an older program here, and
 //! tests/faults/rolling.rs uses the real ones.
 
-use quorate_proto::v1::{AccessEntry, Node};
-use quorate_state::versions::STATE_VERSION;
+use quorate_state::versions::{FLOOR, STATE_VERSION};
 use quorate_tests::cluster::Cluster;
 use quorate_tests::process::binary;
-use quorate_tests::segments::segments;
 use quorate_tests::wait::until;
 
 use super::{quorate, run};
 
-const HELD: &str = "--state-version-max 3";
-const REMINDER: &str = "so release 0.2.0 can still come back; `quorate upgrade finish` raises it";
+const HELD: &str = "--state-version-max 9";
+const REMINDER: &str = "so release 0.6.0 can still come back; `quorate upgrade finish` raises it";
 
 fn start(cluster: &mut Cluster, i: usize, flags: &str) {
     let mut arguments = cluster.arguments(i);
@@ -39,7 +37,7 @@ async fn held_cluster(size: usize) -> Cluster {
     let mut cluster = Cluster::prepare(size, &[]);
     (0..size).for_each(|i| start(&mut cluster, i, HELD));
     cluster.wait_for_voters(size).await;
-    until_version(&cluster, 3).await;
+    until_version(&cluster, FLOOR).await;
     cluster
 }
 
@@ -49,7 +47,7 @@ async fn a_new_cluster_takes_the_state_version_of_its_oldest_member_whoever_begi
         let mut cluster = Cluster::prepare(3, &[]);
         (0..3).for_each(|i| start(&mut cluster, i, if i == oldest { HELD } else { "" }));
         cluster.wait_for_voters(3).await;
-        until_version(&cluster, 3).await;
+        until_version(&cluster, FLOOR).await;
     }
 }
 
@@ -58,11 +56,9 @@ async fn the_state_version_waits_for_the_operator_who_learns_which_members_hold_
     let mut cluster = held_cluster(3).await;
     restart(&mut cluster, 0, "--upgrade auto").await;
     restart(&mut cluster, 1, "").await;
-    // A rise to 4 would end the way back to release 0.2.0, although the command fails.
-    restart(&mut cluster, 2, "--upgrade manual --state-version-max 4").await;
     let held = quorate(&cluster, "upgrade finish").await;
-    held.assert(1, "the state version stays at 3");
-    held.assert(1, "finished:\n  n3 allows only state version 4; upgrade its program");
+    held.assert(1, "the state version stays at 9");
+    held.assert(1, "finished:\n  n3 allows only state version 9; upgrade its program");
     cluster.stop(2);
     quorate(&cluster, "upgrade finish").await.assert(1, "finished:\n  n3 does not answer");
 
@@ -70,26 +66,19 @@ async fn the_state_version_waits_for_the_operator_who_learns_which_members_hold_
     start(&mut cluster, 2, "--upgrade manual");
     cluster.wait_for_leader().await;
     quorate(&cluster, "member transfer n1").await.ok();
-    // The import needs a newer version. Its refusal comes only after the leader has had time for a rise.
-    let access = vec![AccessEntry { permissions: 31, scheme: "world".into(), id: "anyone".into() }];
-    let node = Node { path: "/a".into(), access, ..Node::default() };
-    let refused = cluster.client().await.import_nodes("/", vec![node]).await.unwrap_err().to_string();
-    assert!(refused.contains("the cluster is at 3") && refused.contains("`quorate upgrade finish`"), "{refused}");
+    let refused = cluster.client().await.put(format!("/{}", "long".repeat(2_000)), "").await.unwrap_err().to_string();
+    assert!(refused.contains("`quorate upgrade finish`"), "{refused}");
     quorate(&cluster, "status").await.assert(0, REMINDER);
     let doctor = quorate(&cluster, "doctor --slow-disk 1m").await;
     assert!(doctor.err.contains(REMINDER) && !doctor.out.contains("state version"), "it is no finding: {doctor:#?}");
 
-    assert!(cluster.places.iter().all(|place| segments(&place.data).is_empty()), "a segment exists before the rise");
     let at_follower = format!("--endpoints {} --timeout 1m upgrade finish", cluster.places[1].client);
     assert_eq!(
         run(binary(), &at_follower).await.ok(),
-        format!("the state version has risen from 3 to {STATE_VERSION}\n")
+        format!("the state version has risen from {FLOOR} to {STATE_VERSION}\n")
     );
     until_version(&cluster, STATE_VERSION).await;
     quorate(&cluster, "put /after 1").await.ok();
-    for place in &cluster.places {
-        until("a segment of the log", || async { segments(&place.data).pop().ok_or("none") }).await;
-    }
     quorate(&cluster, "upgrade finish").await.assert(0, "already");
     assert!(!quorate(&cluster, "status").await.err.contains(REMINDER));
 
@@ -119,20 +108,10 @@ async fn scheduled_backups_keep_the_newest_one_from_before_the_rise() {
         .await;
     };
     quorate(&cluster, "put /a 1").await.ok();
-    until_backups_are(&[(2, 3)]).await;
+    until_backups_are(&[(2, FLOOR)]).await;
     quorate(&cluster, "upgrade finish").await.ok();
     for revision in [3, 4] {
         quorate(&cluster, "put /a 2").await.ok();
-        until_backups_are(&[(2, 3), (revision, STATE_VERSION)]).await;
-    }
-}
-
-/// The member used to wait for the version for longer than an attempt lasts. The client repeated it, and gave up with code 6.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_command_that_needs_the_next_state_version_names_that_cause() {
-    let cluster = held_cluster(1).await;
-    let register = "service register web w1 --address 127.0.0.1 --port 1 --host h1";
-    for command in [register, &format!("{register} --ttl 3s"), &format!("{register} --permanent"), "host remove h1"] {
-        quorate(&cluster, command).await.assert(1, "`quorate upgrade finish`");
+        until_backups_are(&[(2, FLOOR), (revision, STATE_VERSION)]).await;
     }
 }

@@ -5,14 +5,14 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use quorate::{Client, LeaseId, Revision};
-use quorate_state::versions::{HOLDS, HOSTS, NODES, RULES, TEAM_RULES};
+use quorate::{LeaseId, Revision};
+use quorate_state::versions::FLOOR;
 use quorate_tests::cluster::{Cluster, Place};
-use quorate_tests::process::{binary, releases, releases_at, state_version, without_settings};
-use quorate_tests::wait::{PATIENCE, until};
+use quorate_tests::process::{binary, releases, releases_at, without_settings};
+use quorate_tests::wait::until;
 use quorate_tests::web::Web;
 use quorate_tests::{eureka, zookeeper};
-use quorate_zookeeper_wire::{ClientError, Create, ErrorCode, Mode, Request, Response, Stat};
+use quorate_zookeeper_wire::{Create, ErrorCode, Mode, Request, Response, Stat};
 use serde_json::{Value, json};
 
 use crate::support::{json as json_of, run};
@@ -22,11 +22,15 @@ const RESTORED_AHEAD: i64 = 1_000_000_000;
 const QUESTIONS: [(&str, [&str; 2]); 3] =
     [("ls", ["ls", "/"]), ("versioned", ["get", "/config/versioned"]), ("worker", ["get", "/workers/7"])];
 
-/// The first state version with accounts.
+/// The state versions of the first releases whose data has each of these parts.
 const ACCOUNTS: u32 = 3;
+const DOORS: u32 = 6;
+const HOSTS: u32 = 7;
+const RULES: u32 = 8;
+const TEAM_RULES: u32 = 9;
 
 /// Unpacks the data of a release into a directory, and returns the folder in it.
-fn unpack(release: &Path, directory: &Path) -> PathBuf {
+pub fn unpack(release: &Path, directory: &Path) -> PathBuf {
     let status = Command::new("tar").arg("xJf").arg(release.join("data.tar.xz")).arg("-C").arg(directory).status();
     assert!(status.expect("tar and xz are installed").success());
     directory.join(format!("released-{}", release.file_name().unwrap().to_str().unwrap()))
@@ -69,7 +73,6 @@ fn contains(now: &Value, released: &Value) -> bool {
 
 /// The released keys are nodes. Their directories had no counter of created children, so it starts at the present ones.
 async fn nodes_are_read_and_extended(cluster: &Cluster) {
-    cluster.wait_for_zookeeper().await;
     let native = cluster.client().await;
     let mut session = zookeeper::session(cluster.zookeeper(0)).await.unwrap();
     let mut call = async |request: Request| session.call(&request).await.unwrap().result.unwrap();
@@ -97,7 +100,6 @@ async fn nodes_are_read_and_extended(cluster: &Cluster) {
 
 /// The released directories give Consul's clients an index. It is equal at all members, and follows a folder that comes and goes.
 async fn prefixes_have_indexes(cluster: &Cluster) {
-    cluster.wait_for_consul().await;
     let doors: Vec<Web> = (0..cluster.places.len()).map(|member| Web::new(cluster.consul(member))).collect();
     let read = async |door: &Web| {
         let reply = door.send("GET /v1/kv/config/?recurse", "").await.unwrap();
@@ -175,19 +177,9 @@ async fn killed_members_of_a_release_form_their_cluster_again() {
         cluster.run(0);
         cluster.run(1);
         cluster.wait_for_leader().await;
-        // After this read, the member has applied the whole log of the release.
-        let first = Client::builder().endpoints([&cluster.places[0].client]).deadline(PATIENCE).build().unwrap();
-        first.get("/config/versioned").await.unwrap();
-        // The third member may still have the released program, so the state version stays.
-        let version = cluster.status(0).await.unwrap().state_version;
-        assert_eq!(version, state_version(&release));
-        if version < NODES {
-            let refused = zookeeper::session(cluster.zookeeper(0)).await.err();
-            assert!(refused.as_ref().is_some_and(ClientError::is_connection_loss), "{refused:?}");
-        }
-        let (status, text) = Web::new(cluster.consul(0)).text("GET /v1/kv/config/versioned", "").await;
-        let is_refused = status == 500 && text.contains("state version 6");
-        assert!(if version < HOLDS { is_refused } else { status == 200 }, "{status} {text}");
+        // The silent member holds back neither the floor nor the doors. It then replays the entries of the release.
+        assert_eq!(cluster.status(0).await.unwrap().state_version, FLOOR);
+        assert_eq!(Web::new(cluster.consul(0)).text("GET /v1/kv/config/versioned", "").await.0, 200);
         cluster.run_all().await;
         answers_as_released(&cluster, &data, "three");
         nodes_are_read_and_extended(&cluster).await;
@@ -252,7 +244,7 @@ async fn a_released_member_keeps_its_accounts_locks_and_services() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_released_member_keeps_the_data_of_zookeepers_and_consuls_clients() {
-    for release in releases_at(HOLDS..) {
+    for release in releases_at(DOORS..) {
         let mut cluster = Cluster::prepare(1, &[]);
         let data = unpack(&release, cluster.dir());
         std::fs::rename(data.join("doors/n1"), &cluster.places[0].data).unwrap();

@@ -3,5 +3,6 @@
 //! `tests/released/README.md` states the promise, and how to record the next release.
 
 mod data;
+mod floor;
 mod manual;
 mod protocols;

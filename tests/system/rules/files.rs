@@ -33,13 +33,6 @@ fn assert_says(output: &str, parts: &[&str]) {
     }
 }
 
-async fn at_state_version_8() -> Operator {
-    let mut cluster = Cluster::prepare(1, &["--state-version-max", "8"]);
-    cluster.run_all().await;
-    cluster.wait_for_state_version(8).await;
-    Operator::of(cluster).await
-}
-
 #[tokio::test]
 async fn a_file_makes_the_rules_match_and_a_second_run_changes_nothing() {
     let operator = Operator::of(Cluster::start(1).await).await;
@@ -155,8 +148,8 @@ async fn a_rule_that_only_warns_names_key_and_writer_and_a_dry_run_says_so() {
 }
 
 #[tokio::test]
-async fn at_state_version_8_schemas_may_have_comments_and_indentation_but_teams_have_no_rules() {
-    let operator = at_state_version_8().await;
+async fn schemas_may_have_comments_and_indentation() {
+    let operator = Operator::of(Cluster::start(1).await).await;
     let wide = SCHEMA.replace(' ', &" ".repeat(200_000));
     let yaml = "properties:\n  pool: {type: integer, minimum: 1}\n";
     for (name, text) in [("a.json", &*format!("// why\n{SCHEMA}")), ("b.json", &*wide), ("c.yaml", yaml)] {
@@ -164,11 +157,7 @@ async fn at_state_version_8_schemas_may_have_comments_and_indentation_but_teams_
         operator.expect(11, &format!("put /{name}-keys/pool 0"));
     }
     let apply = format!("rule apply {} --yes --prune", operator.file("rules.yaml", "path: /\nrules: {/c: {keep: 9}}"));
-    for line in ["rule set /c --keys 1", "rule freeze /c", "rule delete /a.json-keys", &apply] {
-        assert_says(&operator.expect(2, &format!("{line} --team")), &["state version 9"]);
-    }
     assert_says(&operator.expect(0, &apply), &["1 added, 0 changed, 3 deleted"]);
-    assert_says(&operator.expect(0, "log /c/secret --forget"), &["all other keys in /c"]);
 }
 
 #[tokio::test]

@@ -169,19 +169,6 @@ async fn an_override_needs_its_right_and_a_team_sees_only_its_own_rules_and_read
     operator.expect(0, &format!("put /teams/a/pool 2 --override --note repair --token {root}"));
 }
 
-#[tokio::test]
-async fn below_state_version_8_there_are_readers_but_no_rules() {
-    let mut cluster = Cluster::prepare(1, &["--state-version-max", "7"]);
-    cluster.run_all().await;
-    cluster.wait_for_state_version(7).await;
-    let operator = Operator::of(cluster).await;
-    operator.client.put("/c/pool", "1").await.unwrap();
-    let _programs = operator.programs("/c", 1).await;
-    for line in ["rule freeze /c".to_owned(), format!("rollout {} --to /c --yes", operator.file("c.yaml", "pool: 2"))] {
-        assert!(operator.expect(1, &line).contains("state version"), "{line}");
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_freeze_names_the_holders_in_its_subtree_and_asks() {
     let operator = Operator::of(Cluster::start(1).await).await;

@@ -2,7 +2,7 @@
 
 use futures::{StreamExt as _, stream};
 use quorate::rules::Offer;
-use quorate::{KeyEdit, LeaseId, Reason};
+use quorate::{KeyEdit, LeaseId};
 use quorate_proto::v1;
 use quorate_proto::v1::config_client::ConfigClient;
 use quorate_tests::cluster::Cluster;
@@ -207,18 +207,4 @@ async fn a_new_leader_neither_ends_nor_prolongs_a_candidate() {
         let repeated = response(&mut holder).await;
         assert!(repeated.candidate_id == id && repeated.valid_ms < before_ms, "{repeated:?}");
     }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn at_state_version_8_a_rollout_is_listed_and_written_but_not_aborted() {
-    let mut cluster = Cluster::prepare(1, &["--state-version-max", "8"]);
-    cluster.run_all().await;
-    cluster.wait_for_state_version(8).await;
-    let operator = Operator::of(cluster).await;
-    let ((lease, id), client) = (offer(&operator, "/c").await, &operator.client);
-    assert_eq!(client.fail_rollout("/c", id, "").await.unwrap_err().reason(), Some(Reason::StateVersion));
-    assert!(operator.expect(1, "rollout abort /c").contains("state version 9"));
-    assert_eq!(operator.json("rollout status")["rollouts"][0]["readers"][0]["state"], "unlisted");
-    client.finish_rollout("/c", lease, "").await.unwrap();
-    assert_eq!(operator.json("log /c")["events"], json!([]));
 }

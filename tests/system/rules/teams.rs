@@ -1,6 +1,6 @@
-//! What a team may do with rules and learn from them, and the upgrade that brings its rules.
+//! What a team may do with rules and learn from them, and that an upgrade changes no verdict.
 
-use quorate_state::versions::{RULES, TEAM_RULES};
+use quorate_state::versions::{FLOOR, STATE_VERSION};
 use quorate_tests::cluster::Cluster;
 use quorate_tests::process::{binary, released};
 use quorate_tests::web::Web;
@@ -8,7 +8,6 @@ use serde_json::{Value as Json, json};
 
 use super::Operator;
 
-/// Release 0.5.0 refuses it, because it refers to itself.
 const RECURSIVE: &str = r##"{"type": ["object", "integer"], "additionalProperties": {"$ref": "#"}}"##;
 
 #[tokio::test]
@@ -110,7 +109,7 @@ async fn no_value_that_consul_acquires_in_a_freeze_lasts() {
     assert_eq!(operator.value("/c/pool").await.as_deref(), Some("3"));
 }
 
-/// Meets each limit at each member. Returns the statuses, which depend on the state version alone.
+/// Meets each limit at each member. Returns the statuses, which are the same at all members.
 async fn meet_rules(operator: &Operator, round: usize) -> Vec<u16> {
     let mut statuses = Vec::new();
     for (member, endpoint) in operator.cluster.endpoints().iter().enumerate() {
@@ -143,17 +142,16 @@ async fn meet_rules(operator: &Operator, round: usize) -> Vec<u16> {
 
 #[tokio::test]
 #[ignore = "slow: needs the programs of released versions"]
-async fn a_released_program_judges_alike_until_the_upgrade_is_finished() {
+async fn a_released_program_judges_alike_throughout_an_upgrade() {
     let dir = tempfile::tempdir().unwrap();
-    let old = released(dir.path(), RULES..=RULES).remove(0);
+    let old = released(dir.path(), FLOOR..=FLOOR).remove(0);
     let mut cluster = Cluster::prepare(3, &[]);
     cluster.places.iter_mut().for_each(|place| place.program.clone_from(&old));
     cluster.run_all().await;
-    cluster.wait_for_state_version(RULES).await;
+    cluster.wait_for_state_version(FLOOR).await;
     let mut operator = Operator::of(cluster).await;
-    let mut wanted = [200, 200, 200, 200, 400, 200, 200, 400, 400, 400];
+    let wanted = [200, 200, 200, 200, 400, 200, 200, 400, 200, 200];
     assert_eq!(meet_rules(&operator, 0).await, wanted);
-    assert!(operator.expect(1, "role grant a rules").contains("too old for this right"));
     // A mixed cluster, a new one, the way back, and a new one again.
     for (round, (members, program)) in
         [(0..1, binary()), (1..3, binary()), (0..3, old), (0..3, binary())].into_iter().enumerate()
@@ -165,15 +163,10 @@ async fn a_released_program_judges_alike_until_the_upgrade_is_finished() {
             operator.cluster.wait_for_leader().await;
         }
         assert_eq!(meet_rules(&operator, round + 1).await, wanted, "round {round}");
-        operator.expect(2, "rule set /team --team --keys 1");
     }
-    operator.expect(0, "role add a");
-    assert!(operator.expect(1, "role grant a rules").contains("state version 9"));
     operator.expect(0, "upgrade finish");
-    operator.cluster.wait_for_state_version(TEAM_RULES).await;
-    wanted[8..].fill(200);
+    operator.cluster.wait_for_state_version(STATE_VERSION).await;
     assert_eq!(meet_rules(&operator, 9).await, wanted);
     let rules = operator.client.rules().await.unwrap();
     assert!(rules.len() == 18 && rules.iter().all(|rule| !rule.team), "{rules:?}");
-    operator.expect(0, "role grant a rules");
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use quorate_proto::v1::move_subtree_request::Step;
 use quorate_proto::v1::{MoveSubtreeRequest, OtherCluster};
-use quorate_state::versions::MOVES;
+use quorate_state::versions::FLOOR;
 use quorate_tests::cluster::Cluster;
 use quorate_tests::process::released;
 use quorate_tests::web::Web;
@@ -445,26 +445,34 @@ async fn after_a_move_the_old_cluster_a_copy_and_a_restored_destination_say_wher
 
 #[tokio::test]
 #[ignore = "slow: needs the programs of released versions"]
-async fn a_cluster_with_a_released_program_gives_a_clear_refusal() {
+async fn a_released_program_below_the_floor_gets_no_command_that_it_would_misunderstand() {
     let dir = tempfile::tempdir().unwrap();
-    let mut old = Cluster::prepare(3, &[]);
-    old.places[0].program = released(dir.path(), MOVES - 1..MOVES).remove(0);
+    let mut old = Cluster::prepare(1, &[]);
+    old.places[0].program = released(dir.path(), FLOOR - 1..FLOOR).remove(0);
     old.run_all().await;
-    old.wait_for_state_version(MOVES - 1).await;
+    old.wait_for_state_version(FLOOR - 1).await;
     let both = TwoClusters::beside(old, 1, &[]).await;
     run_each(&both, &["--at main put /k/a 1", "--at shard rule close /other"]);
     let before = stored(&both);
-    // The first member has the released program, and the second one the new program.
-    for (member, words) in both.main.places.iter().zip(["too old", "needs state version 9"]) {
-        let old = &member.client;
-        expect(&both, &format!("--endpoints {old} rule close /k"), 1, &[words]);
-        for (line, side) in [
-            (format!("--at shard import quorate /k --from {old}"), "source"),
-            (format!("--endpoints {old} import quorate /other --from-at shard"), "destination"),
-        ] {
-            expect(&both, &line, 1, &[&format!("the {side} {old} lacks state version 9; upgrade all its members")]);
-        }
+    let (rules, export) = (dir.path().join("rules.yaml"), dir.path().join("consul.json"));
+    std::fs::write(&rules, "path: /\nrules: {/k: {keep: 9}}").unwrap();
+    std::fs::write(&export, r#"[{"key": "c", "flags": 1, "value": "MQ=="}]"#).unwrap();
+    for line in [
+        "--at main cp /k /copy",
+        "--at main mv /k /moved",
+        "--at main log /k/a --forget",
+        &format!("--at main rule apply {} --yes", rules.display()),
+        &format!("--at main import consul --file {} --to /consul", export.display()),
+        "--at shard import quorate /k --from-at main",
+        "--at main import quorate /other --from-at shard",
+    ] {
+        expect(&both, line, 1, &["use the command line of its release"]);
     }
+    expect(&both, "--at main rule close /k", 1, &["too old"]);
     assert_eq!(stored(&both), before);
-    expect(&both, "at --status", 0, &["3 of 3", "/other"]);
+
+    // An operator needs these for the upgrade.
+    let save = format!("--at main snapshot save {}", dir.path().join("before.qsnap").display());
+    run_each(&both, &["--at main status", &save, "--at main upgrade finish"]);
+    expect(&both, "at --status", 0, &["/other"]);
 }

@@ -28,6 +28,7 @@ async fn with_doors(size: usize, flags: &[&str]) -> Cluster {
     for place in &mut cluster.places {
         place.open_zookeeper_port();
         place.open_consul_port();
+        place.open_eureka_port();
     }
     cluster.started().await
 }

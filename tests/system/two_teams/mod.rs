@@ -15,9 +15,6 @@ mod steps;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_state::versions::HOSTS;
-use quorate_tests::process::{binary, released};
-
 use self::issuers::ISSUERS;
 use self::moves::{MOVES, sequence};
 use self::run::{Promise, TeamRun};
@@ -50,7 +47,7 @@ async fn compare(site: &SharedSite, seed: u64, steps: &[TeamStep]) -> Result<BTr
 #[ignore = "slow: tries many cases"]
 async fn a_team_fares_as_it_would_alone() {
     quorate_tests::turn::half();
-    let (site, seeds) = (SharedSite::start(&binary()).await, seeds(SEEDS, SEEDS));
+    let (site, seeds) = (SharedSite::start().await, seeds(SEEDS, SEEDS));
     let (mut counts, mut succeeded) = (BTreeMap::<Vec<Promise>, usize>::new(), BTreeSet::new());
     for seed in seeds.clone() {
         let found = match compare(&site, seed, &sequence(seed)).await {
@@ -76,21 +73,4 @@ async fn a_team_fares_as_it_would_alone() {
         let tried = seeds.flat_map(sequence).map(|step| step.kind).filter(|kind| !refused.contains(kind));
         assert_eq!(succeeded, tried.collect(), "a kind of step that always fails tests nothing");
     }
-}
-
-#[tokio::test]
-#[ignore = "slow: needs the programs of released versions"]
-async fn the_model_finds_the_faults_of_a_released_program() {
-    let dir = tempfile::tempdir().unwrap();
-    let site = SharedSite::start(&released(dir.path(), HOSTS..=HOSTS).remove(0)).await;
-    let mut missed = vec![Promise::Aliases, Promise::Results, Promise::Sessions, Promise::Renewals];
-    for seed in 0..100 {
-        if let Err(found) = compare(&site, seed, &steps::sequence(seed)).await {
-            missed.retain(|promise| !found.broken.contains_key(promise));
-        }
-        if missed.is_empty() {
-            return;
-        }
-    }
-    panic!("no seed breaks {missed:?}");
 }

@@ -73,9 +73,7 @@ impl<'a> TeamRun<'a> {
         run.look_at_ids().await;
         run.look_at_aliases().await;
         run.look_at_sessions().await;
-        if site.has_rules {
-            run.look_at_rules().await;
-        }
+        run.look_at_rules().await;
         for id in created {
             site.as_root(TeamDoor::Consul, &format!("PUT /v1/session/destroy/{id}"), "").await;
         }

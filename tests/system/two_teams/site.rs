@@ -1,7 +1,5 @@
 //! One member with all doors, an agent, and the tokens of both teams. All sequences use them, one after the other.
 
-use std::path::Path;
-
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use quorate::rules::Limits;
@@ -10,7 +8,6 @@ use quorate_tests::address::{at, loopback};
 use quorate_tests::agent::Agent;
 use quorate_tests::cluster::Cluster;
 use quorate_tests::eureka;
-use quorate_tests::process::binary;
 use quorate_tests::wait::{PATIENCE, until};
 use quorate_tests::web::Web;
 use quorate_tests::zookeeper::session;
@@ -25,9 +22,7 @@ use super::steps::{AGENT_HOST, HOSTS, IDS, SERVICES, TeamDoor};
 
 pub struct SharedSite {
     pub root: String,
-    /// A released program has no rules of teams.
-    pub has_rules: bool,
-    /// Of each team: without and with the right to read all services. The second is a JWT, except at a released program.
+    /// Of each team: without and with the right to read all services. The second is a JWT.
     pub tokens: [[String; 2]; 2],
     client: Web,
     consul: Web,
@@ -51,31 +46,25 @@ async fn token(client: &Client, role: &str, services: &[&str], reads_all: bool) 
 }
 
 impl SharedSite {
-    pub async fn start(program: &Path) -> Self {
+    pub async fn start() -> Self {
         let dns = at(loopback(), 8600);
         let mut cluster = Cluster::prepare(1, &["--dns-listen", &dns]);
         let place = &mut cluster.places[0];
         place.open_zookeeper_port();
         place.open_consul_port();
         place.open_eureka_port();
-        program.clone_into(&mut place.program);
-        cluster.run_all().await;
-        cluster.wait_for_state_version(quorate_state::versions::HOSTS).await;
+        let cluster = cluster.started().await;
         let (client, mut tokens) = (cluster.client().await, <[[String; 2]; 2]>::default());
         for (team, kind) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
             tokens[team][kind] = token(&client, &format!("team{team}-{kind}"), &SERVICES[team], kind == 1).await;
         }
-        let has_rules = program == binary();
-        if has_rules {
-            for role in ["team0-0", "team1-0"] {
-                client.auth().grant(role, Grant::Rules).await.unwrap();
-            }
-            client.set_rule("/config", Limits { schema: Some(shared_schema()), ..Limits::default() }).await.unwrap();
-            [tokens[0][1], tokens[1][1]] = issuers::tokens(&client, ["team0-1", "team1-1"]).await;
+        for role in ["team0-0", "team1-0"] {
+            client.auth().grant(role, Grant::Rules).await.unwrap();
         }
+        client.set_rule("/config", Limits { schema: Some(shared_schema()), ..Limits::default() }).await.unwrap();
+        [tokens[0][1], tokens[1][1]] = issuers::tokens(&client, ["team0-1", "team1-1"]).await;
         token(&client, "dns", &[], true).await;
-        let mut agent = Agent::new(AGENT_HOST, &cluster.endpoints());
-        program.clone_into(&mut agent.program);
+        let agent = Agent::new(AGENT_HOST, &cluster.endpoints());
         let file = agent.path("token");
         std::fs::write(&file, token(&client, "host", &[&format!("@hosts/{AGENT_HOST}")], false).await).unwrap();
         agent.write("disk.hcl", r#"check { name = "disk" ttl = "24h" status = "passing" }"#);
@@ -85,7 +74,6 @@ impl SharedSite {
         client.auth().enable().await.unwrap();
         let mut site = Self {
             root,
-            has_rules,
             tokens,
             client: Web::new(&cluster.places[0].client),
             consul: Web::new(cluster.consul(0)),
@@ -171,12 +159,10 @@ impl SharedSite {
 
     /// Removes the rules, the configuration, the instances and the locks of both teams.
     pub async fn clear(&self, host: &'static str) {
-        if self.has_rules {
-            let listed = self.as_root(TeamDoor::Client, "GET /v1/rules", "").await;
-            for rule in listed["rules"].as_array().unwrap().iter().filter(|rule| rule["team"] == true) {
-                let body = json!({"path": rule["path"], "team": true}).to_string();
-                self.as_root(TeamDoor::Client, "POST /v1/config/delete-rule", &body).await;
-            }
+        let listed = self.as_root(TeamDoor::Client, "GET /v1/rules", "").await;
+        for rule in listed["rules"].as_array().unwrap().iter().filter(|rule| rule["team"] == true) {
+            let body = json!({"path": rule["path"], "team": true}).to_string();
+            self.as_root(TeamDoor::Client, "POST /v1/config/delete-rule", &body).await;
         }
         for [token, _] in self.tokens.iter().filter(|_| host == AGENT_HOST) {
             for id in IDS {

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use quorate_consensus::data_dir::Mark;
+use quorate_state::versions::FLOOR;
 use quorate_tests::cluster::Cluster;
 use quorate_tests::copy::copy_dir;
 use quorate_tests::process::{binary, released};
@@ -26,11 +27,11 @@ fn serve_alone(rehearsal: &mut Rehearsal, i: usize, more: &[&str]) {
 
 /// Production is member 0, and has lost member 1. Staging is member 2, and an empty member 1 joins it.
 async fn join_staging(programs: [&Path; 2], flags: &[&str]) -> Rehearsal {
-    // Release 0.5.0 knows this state version.
-    let mut rehearsal = Rehearsal { cluster: Cluster::prepare(1, &["--state-version-max=8"]), token: 0 };
+    let previous = format!("--state-version-max={FLOOR}");
+    let mut rehearsal = Rehearsal { cluster: Cluster::prepare(1, &[&previous]), token: 0 };
     rehearsal.cluster.places[0].program = programs[0].into();
     rehearsal.cluster.run_all().await;
-    rehearsal.cluster.wait_for_state_version(quorate_state::versions::OBSERVERS).await;
+    rehearsal.cluster.wait_for_state_version(FLOOR).await;
     let (lost, staging) = (rehearsal.cluster.observe(0).await, rehearsal.cluster.add_place());
     let file = rehearsal.save(0, "backup.qsnap", &[]);
     rehearsal.restore(staging, &file, flags);
@@ -66,7 +67,7 @@ async fn a_join_to_staging_raises_an_alarm_in_both_clusters_and_ends_none() {
 #[ignore = "slow: needs the released programs"]
 async fn a_released_program_ends_for_a_failover_but_not_for_staging() {
     let dir = tempfile::tempdir().unwrap();
-    let (old, new) = (&*released(dir.path(), 8..=8).remove(0), &*binary());
+    let (old, new) = (&*released(dir.path(), FLOOR..).remove(0), &*binary());
     join_staging([old, old], &["--copy"]).await;
     for (programs, flags) in [([old, new], &["--copy"][..]), ([new, old], &[])] {
         let mut rehearsal = join_staging(programs, flags).await;

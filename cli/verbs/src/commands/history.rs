@@ -97,7 +97,7 @@ async fn read(key: &Key, count: usize, client: &Client) -> Result<(Vec<KeyVersio
     loop {
         let limit = u32::try_from(count - versions.len()).unwrap_or(u32::MAX).min(PAGE_VERSIONS);
         let before = versions.last().map(|version| version.revision).unwrap_or_default();
-        let page = client.history(key).before(before).limit(limit).await.map_err(explained)?;
+        let page = client.history(key).before(before).limit(limit).await?;
         let is_last = !page.more || page.versions.is_empty();
         versions.extend(page.versions);
         if is_last || versions.len() >= count {
@@ -123,12 +123,6 @@ async fn inspect_version(
         Err(error) if error.reason() == Some(Reason::Compacted) => Ok(None),
         found => Ok(found?.filter(|key| key.kv.mod_revision == version.revision && !has_unknown_attributes(key))),
     }
-}
-
-fn explained(error: Error) -> Failure {
-    let text = "this member is too old to list the history of a key; upgrade it. Until then, \
-                `quorate get KEY --revision REVISION` reads an old value, and diff and revert work";
-    Failure::or_too_old(error, text)
 }
 
 fn change(version: &KeyVersion) -> &'static str {

@@ -10,7 +10,7 @@ use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args, Subcommand};
-use quorate::{Client, Error, JwtCheck, NewIssuer};
+use quorate::{Client, JwtCheck, NewIssuer};
 use quorate_base::files::{read_at_most, read_named_text};
 use serde_json::{Value as Json, json};
 
@@ -143,24 +143,18 @@ pub async fn run(command: IssuerCommand, client: &Client, output: Output) -> Res
     let auth = client.auth();
     match command {
         IssuerCommand::Add(args) => add(args, client, output).await,
-        IssuerCommand::List => list::print(&auth.issuers().await.map_err(explained)?, output),
+        IssuerCommand::List => list::print(&auth.issuers().await?, output),
         IssuerCommand::Remove(OneIssuer { name }) => {
-            auth.issuer_delete(&name).await.map_err(explained)?;
+            auth.issuer_delete(&name).await?;
             output.either(|| format!("the issuer {name} is removed, with its bindings"), || json!({"issuer": name}))
         }
         IssuerCommand::Bind(args) => bind(args, client, output).await,
         IssuerCommand::Unbind(UnbindArgs { issuer: OneIssuer { name }, id }) => {
-            auth.issuer_unbind(&name, id).await.map_err(explained)?;
+            auth.issuer_unbind(&name, id).await?;
             output.either(|| format!("the binding {id} of {name} is removed"), || json!({"issuer": name, "id": id}))
         }
         IssuerCommand::Check(args) => check(&args, client, output).await,
     }
-}
-
-fn explained(error: Error) -> Failure {
-    let text =
-        "this member is too old for issuers of JWTs; upgrade all members first, then run `quorate upgrade finish`";
-    Failure::or_too_old(error, text)
 }
 
 async fn add(args: AddArgs, client: &Client, output: Output) -> Result<(), Failure> {
@@ -173,7 +167,7 @@ async fn add(args: AddArgs, client: &Client, output: Output) -> Result<(), Failu
     if let Some(file) = issuer_ca {
         issuer = issuer.ca(public_text(&file)?);
     }
-    client.auth().issuer_add(if replace { issuer.replace() } else { issuer }).await.map_err(explained)?;
+    client.auth().issuer_add(if replace { issuer.replace() } else { issuer }).await?;
     let text = || {
         if replace {
             return format!(
@@ -209,7 +203,7 @@ fn has_private_key(text: &str) -> bool {
 
 async fn bind(args: BindArgs, client: &Client, output: Output) -> Result<(), Failure> {
     let BindArgs { issuer: OneIssuer { name }, claims, user } = args;
-    client.auth().issuer_bind(&name, claims.clone(), &user).await.map_err(explained)?;
+    client.auth().issuer_bind(&name, claims.clone(), &user).await?;
     for (claim, value) in &claims {
         if value.strip_suffix('*').unwrap_or(value).contains('*') {
             note(&format!("only a last * is a wildcard; the others in {} match only a *", printable(claim.as_bytes())));
@@ -237,7 +231,7 @@ async fn check(args: &CheckArgs, client: &Client, output: Output) -> Result<(), 
     let read = read_at_most(io::stdin(), STDIN_BYTES_MAX).map_err(|error| Failure::io("cannot read stdin", &error))?;
     let token = token_in(read.as_deref().unwrap_or_default())
         .ok_or_else(|| Failure::Usage("stdin has no token, which is one line of at most 8 KiB".to_owned()))?;
-    match client.auth().issuer_check(token).await.map_err(explained)? {
+    match client.auth().issuer_check(token).await? {
         JwtCheck::Accepted(jwt) => {
             let [user, issuer, subject] = [&jwt.user, &jwt.issuer, &jwt.subject].map(|it| printable(it.as_bytes()));
             let (id, end) = (jwt.binding_id, render::time(jwt.expires_unix_ms));

@@ -27,8 +27,8 @@ A cluster keeps its history for one day by default (setting compact-age-s). `quo
 Exit code 3 if that history has no change of these keys.
 The verdicts of rollouts and the changes of rules follow on stderr. In JSON, they are `events`.
 
---forget removes the changes of a path from the history that rules keep. Below state version 9, it also removes all earlier
-revisions of other paths. Change a secret that has leaked: the Raft log and backups still have it in clear.
+--forget removes the changes of a path from the history that rules keep.
+Change a secret that has leaked: the Raft log and backups still have it in clear.
 
 Examples:
   quorate put /config/db/pool 40 --note 'ticket 812'
@@ -90,8 +90,8 @@ pub struct LogArgs {
     /// Remove the changes of this path that rules keep; needs the right `cluster`, or `rules` for a team's rules
     #[arg(long, conflicts_with_all = ["prefix", "limit", "before", "diff"], requires = "key")]
     forget: bool,
-    /// With --forget: do not ask
-    #[arg(long, short, requires = "forget")]
+    /// Has no effect: --forget asks nothing. Scripts may still pass it
+    #[arg(long, short, requires = "forget", hide = true)]
     yes: bool,
 }
 
@@ -104,12 +104,12 @@ pub fn run(args: LogArgs, global: &Global, output: Output) -> Result<(), Failure
 
 async fn log(args: LogArgs, client: &Client, output: Output) -> Result<(), Failure> {
     if args.forget {
-        return forget::run(&args.key, args.yes, client, output).await;
+        return forget::run(&args.key, client, output).await;
     }
     if !args.prefix {
         input::key(&args.key)?;
     }
-    let page = read(&args, client).await.map_err(explained)?;
+    let page = read(&args, client).await?;
     if !output.is_json() {
         print_revisions(&page.entries, args.diff, client, output).await?;
         print_events(&page, output.to_stderr())?;
@@ -236,10 +236,6 @@ async fn read(args: &LogArgs, client: &Client) -> Result<LogPage, Error> {
         };
         before = next;
     }
-}
-
-fn explained(error: Error) -> Failure {
-    Failure::or_too_old(error, "this member is too old to list changes; upgrade it. Until then, use history and diff")
 }
 
 async fn values(entry: &LogEntry, client: &Client) -> Result<Vec<Values>, Error> {

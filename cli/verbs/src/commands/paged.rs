@@ -12,18 +12,15 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 use bytes::Bytes;
 use quorate::{Apply, Client, Delete, Error, Fence, InspectedKey, Key, OpResult, Reason, Revision, Txn, TxnCall};
-use quorate_state::key::FLAGS_LABEL;
 
-use super::diff::apply::refusal;
 use super::diff::changes::Change;
 use super::diff::held::{FORCE_DELETES, KeySpan, Look, unless_held};
 use super::diff::owners::{
     LeftOut, NEVER_COPIED, in_use, is_held, is_job_record, is_never_copied, is_never_moved, refuse_below_ephemeral,
-    unknown_attributes,
 };
-use super::diff::send::{Purpose, hidden_attributes, is_too_old, send};
+use super::diff::send::{Purpose, hidden_attributes, send};
 use super::diff::subtree::{Pages, ancestors, inspect_key, inspect_parent};
-use super::diff::wanted::{Wanted, has_unknown_attributes};
+use super::diff::wanted::Wanted;
 use crate::commands::log::NoteArgs;
 use crate::failure::Failure;
 use crate::output::{note, printable};
@@ -162,13 +159,8 @@ pub struct Survey {
     parents: BTreeMap<Bytes, InspectedKey>,
     /// The records of jobs, which a move copies and leaves.
     pub job_records: Vec<Bytes>,
-    /// One key with attributes, which an older cluster could not write in pages.
-    pub with_attributes: Option<InspectedKey>,
     /// One key whose attributes the user may not read.
     hidden: Option<Bytes>,
-    pub has_unknown_attributes: bool,
-    /// A key has Consul's flags, which a cluster below state version 7 does not move.
-    pub has_flags: bool,
 }
 
 impl Transfer<'_> {
@@ -191,12 +183,8 @@ impl Transfer<'_> {
                     survey.left_out.add_owned(&key, NEVER_COPIED);
                     continue;
                 }
-                survey.has_flags |= key.details.iter().any(|(name, _)| name == FLAGS_LABEL);
-                survey.has_unknown_attributes |= has_unknown_attributes(&key);
                 if key.attributes_hidden {
                     survey.hidden = Some(key.kv.key.clone());
-                } else if survey.with_attributes.is_none() && Wanted::like(&key).changes_attributes_of(None) {
-                    survey.with_attributes = Some(key.clone());
                 }
                 survey.parents.extend(ancestors(&key.kv.key).filter_map(|path| restricted.remove_entry(path)));
                 if key.restricted && self.remove_source {
@@ -212,7 +200,9 @@ impl Transfer<'_> {
         if below(self.from, self.to) || below(self.to, self.from) {
             return Err(Failure::Usage(format!("{} and {} overlap", self.from, self.to)));
         }
-        self.check_attributes(survey).await?;
+        if let Some(key) = &survey.hidden {
+            return Err(hidden_attributes(key));
+        }
         let mut progress = Progress::new();
         let mut changed = Changed::default();
         loop {
@@ -239,22 +229,6 @@ impl Transfer<'_> {
             }
         }
         Ok(changed)
-    }
-
-    /// Fails before the first page if a key would lose its attributes.
-    async fn check_attributes(&self, survey: &Survey) -> Result<(), Failure> {
-        if let Some(key) = &survey.hidden {
-            return Err(hidden_attributes(key));
-        }
-        if survey.has_unknown_attributes {
-            note(&unknown_attributes(&format!("the keys of {}", self.from)));
-        }
-        let Some(key) = &survey.with_attributes else { return Ok(()) };
-        let put = [self.put(key)];
-        match send(&put, Purpose::Check, self.why, self.client).await {
-            Err(error) if is_too_old(&error) => Err(refusal(error, &put)),
-            _ => Ok(()),
-        }
     }
 
     /// Removes the keys that an earlier run has copied. Fails if another key is at the destination of one.

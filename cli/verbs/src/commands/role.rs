@@ -80,7 +80,7 @@ pub async fn run(command: RoleCommand, client: &Client, output: Output) -> Resul
         }
         RoleCommand::Grant(RoleGrantArgs { name: OneRole { role }, grant }) => {
             let grant = grant.new_grant()?;
-            auth.grant(&role, grant.clone()).await.map_err(too_old)?;
+            auth.grant(&role, grant.clone()).await?;
             let words = grants::range_in_words(&grant).map(|words| format!(": {words}")).unwrap_or_default();
             changed(&role, &format!("allows {}{words}", text(&grant)), output)
         }
@@ -92,12 +92,6 @@ pub async fn run(command: RoleCommand, client: &Client, output: Output) -> Resul
             changed(&role, &format!("no longer allows {}", text(&grant)), output)
         }
     }
-}
-
-/// A member takes a right that it does not know for an empty grant, which this command never sends.
-fn too_old(error: quorate::Error) -> Failure {
-    let text = "this member is too old for this right; upgrade all members first, then run `quorate upgrade finish`";
-    if error.to_string().contains("the grant is empty") { Failure::Failed(text.to_owned()) } else { error.into() }
 }
 
 fn text(grant: &Grant) -> String {

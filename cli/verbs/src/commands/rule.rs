@@ -173,12 +173,8 @@ pub struct SetArgs {
 
 impl KindArgs {
     /// Whether the command means the rules of teams.
-    fn is_team(&self, list: &RuleList) -> Result<bool, Failure> {
-        if self.team && !list.team_rules {
-            let text = "rules of teams need state version 9; upgrade all members, and run `quorate upgrade finish`";
-            return Err(Failure::Usage(text.to_owned()));
-        }
-        Ok(self.team || list.caller_is_team)
+    fn is_team(&self, list: &RuleList) -> bool {
+        self.team || list.caller_is_team
     }
 }
 
@@ -200,7 +196,7 @@ pub async fn run(verb: RuleCommand, client: &Client, output: Output) -> Result<(
             Box::pin(freeze::run(&subtree.path, note, yes, kind, client, output)).await
         }
         RuleCommand::Close { subtree, note } => {
-            let rule = client.close_subtree(subtree.path, note.unwrap_or_default()).await.map_err(too_old)?;
+            let rule = client.close_subtree(subtree.path, note.unwrap_or_default()).await?;
             if output.is_json() {
                 output.json(&json!({"rule": rule_json(&rule)}))
             } else {
@@ -266,7 +262,7 @@ fn note_violation(violation: &str) {
 
 async fn delete(path: &str, why: &WhyArgs, client: &Client, output: Output) -> Result<(), Failure> {
     let before = client.rule_list().await.ok().and_then(|list| {
-        let team = why.kind.team || list.caller_is_team;
+        let team = why.kind.is_team(&list);
         list.rules.into_iter().find(|rule| rule.path == path && rule.team == team)
     });
     if let Err(error) = client.delete_rule_with(path, why.options()).await {
@@ -292,7 +288,7 @@ async fn delete(path: &str, why: &WhyArgs, client: &Client, output: Output) -> R
 
 async fn unfreeze(path: &str, why: &WhyArgs, client: &Client, output: Output) -> Result<(), Failure> {
     let list = client.rule_list().await?;
-    let (team, shown) = (why.kind.is_team(&list)?, printable(path.as_bytes()));
+    let (team, shown) = (why.kind.is_team(&list), printable(path.as_bytes()));
     let frozen = list.rules.iter().filter(|rule| is_frozen(rule) && overlap(rule.path.as_bytes(), path.as_bytes()));
     let (own, others): (Vec<&Rule>, Vec<&Rule>) = frozen.partition(|rule| rule.path == path && rule.team == team);
     if let Some(other) = others.iter().find(|rule| own.is_empty() && rule.path == path) {
@@ -321,14 +317,8 @@ async fn open(path: &str, accept_loss: bool, why: String, client: &Client, outpu
     for other in closed.filter(|rule| rule.path != path) {
         note(&format!("{} has a close of its own, which stays", printable(other.path.as_bytes())));
     }
-    client.open_subtree(path, accept_loss, why).await.map_err(too_old)?;
+    client.open_subtree(path, accept_loss, why).await?;
     output.either(|| format!("the close of {shown} has ended"), || json!({"path": path, "closed": false}))
-}
-
-fn too_old(error: quorate::Error) -> Failure {
-    let text =
-        "this member is too old to close a subtree; upgrade all members first, then run `quorate upgrade finish`";
-    Failure::or_too_old(error, text)
 }
 
 /// The failure if a path has the `thing` only in the kind of rule that the command does not mean.

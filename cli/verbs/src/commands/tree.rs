@@ -4,19 +4,19 @@
 //! - All pages of a listing are read at the same revision.
 
 use clap::Args;
-use quorate::{Child, Client, KeyEdit, KeyValue, Path, Revision, StatResponse};
+use quorate::{Child, Client, KeyValue, Path, Revision, StatResponse};
 use serde_json::{Value as Json, json};
 
 use super::diff::owners::{note_keys, owner_text};
-use super::diff::send::is_too_old;
 use super::diff::subtree::inspect_key;
-use super::diff::wanted::{details, has_unknown_attributes};
+use super::diff::wanted::details;
 use super::kv::ReadArgs;
 use super::log::NoteArgs;
 use super::paged::{self, Changed, Survey, Transfer};
 use crate::candidates;
 use crate::drawing::{DrawingOptions, KeyTree};
 use crate::failure::Failure;
+use crate::floor;
 use crate::input::{self, prefix_below};
 use crate::output::{Output, Style, note, printable};
 use crate::render::{self, short_value};
@@ -299,7 +299,7 @@ pub async fn stat(args: StatArgs, client: &Client, output: Output) -> Result<(),
         if args.size { Some(client.sizes(input::prefix_below(&args.path), 1, usize::MAX).await?) } else { None };
     let inspected = if found.kv.is_some() { inspect_key(args.path.as_bytes(), None, client).await? } else { None };
     let owner = inspected.as_ref().and_then(owner_text);
-    let attributes = inspected.as_ref().filter(|key| !has_unknown_attributes(key)).map(details);
+    let attributes = inspected.as_ref().map(details);
     if output.is_json() {
         let key = found.kv.as_ref().map(|kv| render::key_value(kv, false));
         let directory = found.directory.as_ref().map(|directory| {
@@ -353,6 +353,8 @@ pub async fn rename(args: MoveArgs, client: &Client, output: Output) -> Result<(
 }
 
 async fn copy_or_move(args: &CopyArgs, remove_source: bool, client: &Client, output: Output) -> Result<(), Failure> {
+    // An older cluster would copy locks too, and lose Consul's flags.
+    floor::require(client).await?;
     let (from, to, why) = (&args.from, &args.to, &args.note);
     let paged = Transfer { client, from, to, keep_leases: args.keep_leases, remove_source, why };
     let survey = paged.survey().await?;
@@ -378,32 +380,16 @@ async fn copy_or_move(args: &CopyArgs, remove_source: bool, client: &Client, out
 /// Copies or moves in one transaction if that is possible, otherwise in pages.
 async fn transfer(paged: Transfer<'_>, survey: &Survey) -> Result<Changed, Failure> {
     let Transfer { client, from, to, keep_leases, remove_source, why } = paged;
-    let has_locks = survey.left_out.count() > 0;
-    let is_old = (has_locks || survey.has_flags || survey.with_attributes.is_some())
-        && client.apply([KeyEdit::put(to, "")]).dry_run().await.is_err_and(|error| is_too_old(&error));
-    if is_old && remove_source && survey.has_flags {
-        return Err(Failure::Failed(format!(
-            "keys of {from} have Consul flags, which a move loses below state version 7; nothing was changed. Run \
-             `quorate upgrade finish` first, or use cp and delete"
-        )));
-    }
-    let cause = if is_old && has_locks {
-        "below state version 7, one transaction would copy the locks too"
-    } else if !survey.job_records.is_empty() {
-        "one transaction would take the records of jobs along"
-    } else {
+    let cause = if survey.job_records.is_empty() {
         let call = if remove_source { client.rename(from, to) } else { client.copy(from, to) };
         let call = if keep_leases { call.keep_leases() } else { call };
         match call.note(why.text()).override_rules(why.overrides).await {
             Err(error) if paged::is_too_large(&error) => "there are too many keys for one transaction",
             Err(error) => return Err(error.into()),
-            Ok(answer) => {
-                if is_old || survey.has_unknown_attributes {
-                    note("below state version 7, the new keys get their ACLs, but no Consul flags");
-                }
-                return Ok(Changed { keys: answer.keys, revision: answer.header.revision });
-            }
+            Ok(answer) => return Ok(Changed { keys: answer.keys, revision: answer.header.revision }),
         }
+    } else {
+        "one transaction would take the records of jobs along"
     };
     let existing = client.stat(to).await?;
     if existing.kv.is_some() || existing.directory.is_some_and(|directory| directory.children > 0) {

@@ -2,7 +2,7 @@
 
 use clap::Subcommand;
 use quorate::{Client, Upgraded};
-use quorate_state::versions::{FIRST, first_release};
+use quorate_state::versions::first_release;
 use serde_json::json;
 
 use super::status::Row;
@@ -25,10 +25,8 @@ pub enum UpgradeCommand {
 }
 
 pub async fn run(UpgradeCommand::Finish: UpgradeCommand, client: &Client, output: Output) -> Result<(), Failure> {
-    let too_old = "the member that was asked runs an older program, or --endpoints names its peer address; restart all \
-                   members with the new program first";
-    let upgraded = client.finish_upgrade().await.map_err(|error| Failure::or_too_old(error, too_old));
-    let Upgraded { previous_state_version: before, state_version: now, held_back_by, .. } = upgraded?;
+    let Upgraded { previous_state_version: before, state_version: now, held_back_by, .. } =
+        client.finish_upgrade().await?;
     let obstacles: Vec<_> =
         held_back_by.iter().map(|(member, reason)| json!({"member": member.name, "reason": reason})).collect();
     output.either(
@@ -51,8 +49,7 @@ pub fn reminder(rows: &[Row]) -> Option<String> {
     let answers: Vec<_> = rows.iter().filter_map(|row| row.status.as_ref().ok()).collect();
     let in_force = answers.iter().map(|status| status.state_version).max()?;
     let newest = answers.iter().map(|status| status.newest_state_version).min()?;
-    // A new cluster leaves the first version by itself.
-    (FIRST < in_force && in_force < newest).then(|| {
+    (in_force < newest).then(|| {
         format!(
             "the cluster is at state version {in_force}, so release {} can still come back; `quorate upgrade \
              finish` raises it to {newest}, for good",

@@ -124,10 +124,8 @@ pub async fn successor(scene: &mut Scene) -> Outcome {
 
     proxy.heal();
     standby(scene, &adapter).await?;
-    if members_hand_over(scene).await? {
-        restart(scene, &adapter).await?;
-        workers(scene, &adapter).await?;
-    }
+    restart(scene, &adapter).await?;
+    workers(scene, &adapter).await?;
     adapter.finish().await
 }
 
@@ -209,20 +207,6 @@ async fn standby(scene: &Scene, adapter: &Adapter) -> Outcome {
     adapter.later_event(staying, json!({"state": "registered"})).await?;
     ensure!(scene.lease_of(&key).await? != lease, "expected the standby to take over with a lease of its own");
     adapter.close(staying).await
-}
-
-/// Members up to 0.5.0 remove the instance of a holder that leaves. The library has no part in this probe.
-async fn members_hand_over(scene: &Scene) -> Outcome<bool> {
-    let (key, equal) = (scene.instance_key("p"), Instance::new(&scene.service, "p").address("127.0.0.1").port(8080));
-    let holder = scene.store.register(equal.clone()).await?;
-    let (standby, created) = (scene.store.register(equal).await?, scene.stored(&key).await?.create_revision);
-    holder.deregister().await?;
-    let has_stayed = scene.get(&key).await?.is_some_and(|kv| kv.create_revision == created);
-    standby.deregister().await?;
-    if !has_stayed {
-        scene.transcript.note("runner", "the members do not hand over, so the steps without a gap are left out");
-    }
-    Ok(has_stayed)
 }
 
 /// The previous run of the program was killed, and its lease runs out.

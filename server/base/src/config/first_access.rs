@@ -2,8 +2,6 @@
 
 use std::path::PathBuf;
 
-use quorate_state::versions::ACCOUNTS;
-
 use super::{ConfigError, Settings, operations};
 
 /// Who may use a cluster that this member founds.
@@ -17,8 +15,5 @@ pub struct FirstAccess {
 
 pub(super) fn read(settings: &Settings) -> Result<FirstAccess, ConfigError> {
     let root_password_file = Some(settings.text("root-password-file")).filter(|file| !file.is_empty()).map(Into::into);
-    if root_password_file.is_some() && operations::state_version_max(settings)? < ACCOUNTS {
-        return Err(settings.refuse("state-version-max", &format!("root-password-file needs at least {ACCOUNTS}")));
-    }
     Ok(FirstAccess { root_password_file, is_open: operations::switch(settings, "open-access")? })
 }

@@ -35,56 +35,13 @@ const CRATES: [&str; 22] = [
     "tracing",
 ];
 
-/// Programs name the modules of a member as parts of `quorate_server`. These are the modules that such a name means.
-const ALIASES: [(&str, &[&str]); 13] = [
-    ("", &["quorate_base", "quorate_consensus", "quorate_door", "quorate_member"]),
-    ("::api", &["quorate_door_grpc", "quorate_door_dns"]),
-    ("::backups", &["quorate_member::member::backups"]),
-    ("::client_port", &["quorate_door_grpc::port", "quorate_member::port"]),
-    ("::consensus", &["quorate_consensus"]),
-    ("::discovery", &["quorate_member::discovery"]),
-    ("::leader", &["quorate_member::leader"]),
-    ("::locks", &["quorate_member::locks"]),
-    ("::member", &["quorate_member::member", "quorate_member::call"]),
-    ("::security", &["quorate_member::access", "quorate_base::tls"]),
-    ("::tasks", &["quorate_base::runtime::tasks"]),
-    ("::telemetry", &["quorate_base::telemetry"]),
-    ("::watch", &["quorate_member::watch"]),
-];
-
-/// Released names of modules, and the crates that now have their code.
-const MOVED: [(&str, &str); 4] = [
-    ("quorate_door_consul", "quorate_consul_wire"),
-    ("quorate_door_dns", "quorate_dns_wire"),
-    ("quorate_member::discovery", "quorate_discovery"),
-    ("quorate_member::discovery", "quorate_services"),
-];
-
-/// The filter for `tracing`: each part about `quorate_server` also applies to the crates that a member is made of.
+/// The filter for `tracing`. In it, `quorate_server` stands for each crate of a member that has no part of its own.
 pub fn with_all_crates(filter: &str) -> String {
-    let mut parts = vec![filter.to_owned()];
-    for rest in filter.split(',').filter_map(|part| part.strip_prefix("quorate_server")) {
-        let (path, level) = rest.split_at(rest.find('=').unwrap_or(rest.len()));
-        let Some((alias, modules)) = ALIASES.iter().rev().find(|(alias, _)| path.starts_with(alias)) else { continue };
-        let below = &path[alias.len()..];
-        if below.is_empty() || !alias.is_empty() && below.starts_with("::") {
-            parts.extend(modules.iter().map(|module| format!("{module}{below}{level}")));
-        }
-    }
-    with_moved_code(&parts.join(","))
-}
-
-fn with_moved_code(filter: &str) -> String {
     let given = || filter.split(',').map(|part| part.split_at(part.find('=').unwrap_or(part.len())));
-    let mut parts = vec![filter.to_owned()];
-    for (old, new) in MOVED.into_iter().filter(|(_, new)| given().all(|(path, _)| path != *new)) {
-        // As in `tracing`, the longest prefix decides.
-        let above = given().filter(|(path, _)| old.starts_with(path) && !new.starts_with(path));
-        parts.extend(above.max_by_key(|(path, _)| path.len()).map(|(_, level)| format!("{new}{level}")));
-        let below = filter.split(',').filter_map(|part| part.strip_prefix(old)?.strip_prefix("::"));
-        parts.extend(below.map(|rest| format!("{new}::{rest}")));
-    }
-    parts.join(",")
+    let Some((_, level)) = given().find(|(path, _)| *path == "quorate_server") else { return filter.to_owned() };
+    let is_named = |name: &str| given().any(|(path, _)| path.starts_with("quorate_") && name.starts_with(path));
+    let others = CRATES.iter().filter(|name| name.starts_with("quorate_") && !is_named(name));
+    others.fold(filter.to_owned(), |filter, name| format!("{filter},{name}{level}"))
 }
 
 /// Returns the filter, or the reason why the text is refused.
@@ -155,22 +112,12 @@ mod tests {
 
     #[test]
     fn a_filter_for_the_server_reaches_its_crates() {
-        for (filter, added) in [
-            ("info", ""),
-            ("quorate_server::restore=debug", ""),
-            ("info,quorate_server::leader=debug", ",quorate_member::leader=debug"),
-            ("quorate_server::consensus::peers=off", ",quorate_consensus::peers=off"),
-            (
-                "quorate_server",
-                ",quorate_base,quorate_consensus,quorate_door,quorate_member,\
-                 quorate_consul_wire,quorate_dns_wire,quorate_discovery,quorate_services",
-            ),
-            ("quorate_member::discovery=debug,quorate_member=off", ",quorate_discovery=debug,quorate_services=debug"),
-            ("quorate_discovery=debug,quorate_member=off", ",quorate_services=off"),
-            ("quorate_door_dns::server=debug", ",quorate_dns_wire::server=debug"),
-        ] {
-            assert_eq!(with_all_crates(filter), format!("{filter}{added}"));
+        for filter in ["info", "quorate_server::restore=debug", "quorate_member=off"] {
+            assert_eq!(with_all_crates(filter), filter);
         }
+        assert!(with_all_crates("quorate_server").contains(",quorate_consensus,"));
+        let filter = with_all_crates("quorate_door=debug,quorate_server=off");
+        assert!(filter.contains(",quorate_member=off") && !filter.contains("quorate_door_"), "{filter}");
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The settings for the log, traces, upgrades and the JSON APIs.
 
 use http::Uri;
-use quorate_state::versions::{FIRST, STATE_VERSION, UNASKED_MAX};
+use quorate_state::versions::{FIRST, FLOOR, STATE_VERSION};
 
 use super::{ConfigError, Settings};
 use crate::net::web::host_of;
@@ -71,7 +71,7 @@ pub(super) fn traces(settings: &Settings) -> Result<Option<Traces>, ConfigError>
 pub(super) fn state_version_max(settings: &Settings) -> Result<u32, ConfigError> {
     let text = settings.text("state-version-max");
     let advice =
-        "write a state version, such as 3 for release 0.2.0; `quorate status --output json` shows the one in force";
+        "write a state version, such as 9 for release 0.6.0; `quorate status --output json` shows the one in force";
     let asked = if text.is_empty() { Some(STATE_VERSION) } else { text.parse().ok().filter(|asked| *asked >= FIRST) };
     asked.map(|asked| asked.min(STATE_VERSION)).ok_or_else(|| settings.refuse("state-version-max", advice))
 }
@@ -79,8 +79,7 @@ pub(super) fn state_version_max(settings: &Settings) -> Result<u32, ConfigError>
 /// The highest state version to which a running cluster rises by itself.
 pub(super) fn upgrade(settings: &Settings) -> Result<u32, ConfigError> {
     match settings.text("upgrade").to_ascii_lowercase().as_str() {
-        "" => Ok(UNASKED_MAX),
-        "manual" => Ok(FIRST),
+        "" | "manual" => Ok(FLOOR),
         "auto" => Ok(STATE_VERSION),
         _ => Err(settings.refuse("upgrade", "write manual or auto")),
     }

@@ -152,13 +152,13 @@ pub const SETTINGS: &[Setting] = &[
         "upgrade",
         "MODE",
         "",
-        "manual: a new state version waits for `quorate upgrade finish`, and the older release can come back until then; auto: it rises once all members know it. Without this setting, only versions up to 6 rise by themselves.",
+        "manual: a new state version waits for `quorate upgrade finish`, and the older release can come back until then; auto: it rises once all members know it. The default is manual.",
     ),
     text(
         "state-version-max",
         "VERSION",
         "",
-        "The state version stays at this one or below, even in a new cluster or at `quorate upgrade finish`; empty: no limit. Set it while members of an older release must be able to join.",
+        "The state version stays at this one or below, even in a new cluster or at `quorate upgrade finish`; empty: no limit. Set it while members of the previous release must be able to join.",
     ),
     number(
         "heartbeat-ms",

@@ -21,7 +21,6 @@ use quorate_proto::v1::admin_client::AdminClient;
 use quorate_proto::v1::cluster_client::ClusterClient;
 use quorate_proto::{ClusterId, MemberId, v1};
 use quorate_state::accounts::SecretHash;
-use quorate_state::versions::OBSERVERS;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
@@ -243,18 +242,6 @@ impl Bootstrap {
 
     /// One attempt to join. The inner error is the answer of the other member.
     async fn ask_to_be_added(&self, address: &str) -> Result<Result<ClusterId, Status>, BootstrapError> {
-        // An older program would ignore the role, and add an ordinary learner.
-        if self.observer {
-            match self.newest_state_version(self.client_port(address)?, address).await {
-                Ok(OBSERVERS..) => {}
-                Ok(_) => {
-                    return refused(format!(
-                        "the member at {address} knows no observers; upgrade all members, and run `quorate upgrade finish`"
-                    ));
-                }
-                Err(status) => return Ok(Err(status)),
-            }
-        }
         let own = || Node { observer: self.observer, ..self.own_node() };
         // A kept connection would not say each time why it failed.
         let (mut client, request) = self.request_to_add(address, own())?;
@@ -272,14 +259,6 @@ impl Bootstrap {
                 Err(status) => Err(status),
             },
         })
-    }
-
-    /// Asks the member at `address`, which may be its peer port.
-    async fn newest_state_version(&self, client_port: Channel, address: &str) -> Result<u32, Status> {
-        match AdminClient::new(client_port).status(v1::StatusRequest {}).await {
-            Ok(answer) => Ok(answer.into_inner().newest_state_version),
-            Err(status) => Ok(self.greet_peer_port(address, status).await?.state_version_max),
-        }
     }
 
     /// Asks for a vote until this member has one. It gets one when it has caught up.

@@ -13,7 +13,7 @@ use quorate_base::runtime::wall_clock::Offset;
 use quorate_proto::MemberId;
 use quorate_state::command::{Command, Envelope, Principal};
 use quorate_state::stamp::is_in_future;
-use quorate_state::versions::FALLING_TIME;
+use quorate_state::versions::FLOOR;
 
 use crate::{Consensus, Leadership, MemberRecord};
 
@@ -22,16 +22,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 impl Consensus {
     pub fn clock_alarms(&self) -> Vec<String> {
-        let (applied, now_ms) = (self.applied_now(), self.parts.tasks.wall_ms());
-        let is_stuck = applied.state_version < FALLING_TIME && is_in_future(applied.stamp_ms, now_ms);
-        let stuck = is_stuck.then(|| {
-            format!(
-                "the time of the store is {} the clock, so API tokens end too early; check the clocks, and run \
-                 `quorate upgrade finish`, which lets that time return",
-                in_words(applied.stamp_ms.saturating_sub(now_ms))
-            )
-        });
-        self.parts.clock_alarm.lock().iter().cloned().chain(stuck).collect()
+        self.parts.clock_alarm.lock().iter().cloned().collect()
     }
 
     /// `offset_of` gives the last known clock of another member.
@@ -72,7 +63,7 @@ impl Consensus {
             tokio::time::sleep(PAUSE).await;
             let (applied, leadership) = (self.applied_now(), *self.parts.leadership.borrow());
             if let Leadership::Leading { term } = leadership
-                && applied.state_version >= FALLING_TIME
+                && applied.state_version >= FLOOR
                 && is_in_future(applied.stamp_ms, self.parts.tasks.wall_ms())
             {
                 // The command changes nothing. Its batch has the time.

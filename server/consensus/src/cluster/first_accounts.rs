@@ -6,7 +6,7 @@
 
 use quorate_state::accounts::{AccountChange, ROOT, SecretHash};
 use quorate_state::command::{Command, Envelope, Principal};
-use quorate_state::versions::ACCOUNTS;
+use quorate_state::versions::FLOOR;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::bootstrap::{ATTEMPT, Bootstrap, BootstrapError, PAUSE, refused};
@@ -49,8 +49,8 @@ impl Bootstrap {
         if self.consensus.applied_now().auth.enabled {
             return Ok(());
         }
-        // The snapshot keeps its state version, so that its release can still come back.
-        let mut commands = first_commands(self.consensus.applied_now().state_version.max(ACCOUNTS), password.clone());
+        // A snapshot of the previous release keeps its state version, so that that release can still come back.
+        let mut commands = first_commands(self.consensus.applied_now().state_version.max(FLOOR), password.clone());
         if password != SecretHash::UNUSABLE {
             let change = AccountChange::UserPassword { name: ROOT.to_owned(), password: Some(password) };
             commands.insert(commands.len() - 1, Envelope::new(None, Principal::Cluster, Command::Accounts(change)));

@@ -29,7 +29,6 @@ use quorate_proto::MemberId;
 use quorate_proto::peer::MembershipChange;
 use quorate_proto::peer::membership_change::Kind as ChangeKind;
 use quorate_state::flaw::Flaw;
-use quorate_state::versions::OBSERVERS;
 use tokio::sync::{Mutex, Notify, oneshot};
 use tokio::time::Instant;
 
@@ -70,9 +69,6 @@ impl Consensus {
         deadline: Instant,
     ) -> Result<Vec<MemberRecord>, ConsensusError> {
         let MemberRecord { id, name, peer_address, client_address, observer, .. } = member;
-        if observer {
-            self.check_state_version(OBSERVERS, deadline).await?;
-        }
         let (kind, id) = (ChangeKind::AddLearner.into(), id.get());
         let change = MembershipChange { kind, id, name, peer_address, client_address, state_version_max, observer };
         self.change(change, deadline).await

@@ -9,6 +9,7 @@ mod come_back;
 pub mod disk_space;
 pub mod first_accounts;
 pub mod fitness;
+pub mod floor;
 pub mod founding;
 pub mod meeting;
 pub(crate) mod membership;

@@ -2,11 +2,12 @@
 //! older program never gets a command that it cannot read. `quorate_state::versions` lists what needs which version.
 //!
 //! A rise ends the way back to the older program. So it waits for [`Consensus::finish_upgrade`], unless the cluster is
-//! new, or all members allow the version unasked.
+//! new, is below the floor, or all members allow the version unasked.
 //!
 //! Invariants:
-//! - The version rises only to what every member, voter or learner, has answered in the same round. A member that does
-//!   not answer prevents the rise.
+//! - From the floor on, the version rises only to what every member, voter or learner, has answered in the same round. A
+//!   member that does not answer prevents the rise.
+//! - Below the floor, a majority of the voters is enough. No member serves there, so none could remove a silent one.
 //! - No member is added between the questions and the end of the proposal, because both hold `MembershipLock`.
 //!   Afterwards, new members must know the version.
 
@@ -15,8 +16,9 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use quorate_base::error::{ConsensusError, Happened};
+use quorate_proto::peer::HelloResponse;
 use quorate_state::command::{Command, Envelope, Principal};
-use quorate_state::versions::{FIRST, STATE_VERSION};
+use quorate_state::versions::{FIRST, FLOOR, STATE_VERSION};
 use tokio::time::Instant;
 
 use crate::cluster::membership::{MembershipLock, refused};
@@ -27,14 +29,15 @@ use crate::{Leadership, MemberRecord};
 
 /// Pause between two rounds of questions, while the version can rise.
 const PAUSE: Duration = Duration::from_secs(2);
-/// The same in the first minute of this member. Most members of a new cluster appear within its first second.
-const PAUSE_AT_FIRST: Duration = Duration::from_millis(250);
-/// A command that needs a higher version waits this long for it, because its cluster may be new.
-const RAISE_PATIENCE: Duration = Duration::from_secs(3);
+/// The same below the floor, where clients wait for the rise.
+const PAUSE_BELOW_FLOOR: Duration = Duration::from_millis(50);
 const PROPOSE_MAX: Duration = Duration::from_secs(10);
-/// Waits this long for listed members that have not appeared yet. With an older program, they could not join after the
-/// rise.
-const AWAITED_MAX: Duration = Duration::from_mins(1);
+/// A new cluster waits this long for members that have answered its founder, but have not joined yet. With a lower limit of
+/// their own, they could not join after the rise.
+const AWAITED_MAX: Duration = Duration::from_secs(10);
+
+/// A member, with the versions that it allows, or with the reason for its silence.
+type VersionAnswer = (MemberRecord, Result<AllowedVersions, String>);
 
 /// The state versions that one member allows.
 #[derive(Debug, Clone, Copy)]
@@ -54,6 +57,11 @@ pub struct Upgraded {
 }
 
 impl AllowedVersions {
+    pub(crate) fn of(hello: &HelloResponse) -> Self {
+        let max = hello.state_version_max.max(FIRST);
+        Self { max, unasked_max: hello.state_version_unasked_max.unwrap_or(max) }
+    }
+
     fn unasked(self, in_force: u32) -> u32 {
         // Each release raises the first version by itself, so only a new cluster has it.
         if in_force == FIRST { self.max } else { self.max.min(self.unasked_max) }
@@ -76,10 +84,7 @@ impl Consensus {
             let reason = match answer {
                 Ok(AllowedVersions { max, .. }) if max >= newest => return None,
                 Ok(AllowedVersions { max, .. }) => {
-                    format!(
-                        "allows only state version {max}; upgrade its program, or remove its state-version-max. If \
-                     neither applies, its log says why its disk refuses the new format"
-                    )
+                    format!("allows only state version {max}; upgrade its program, or remove its state-version-max")
                 }
                 Err(why) => format!("does not answer ({why}); start it, or remove it if it will not return"),
             };
@@ -103,7 +108,9 @@ impl Consensus {
         let Leadership::Leading { term } = *self.leadership().borrow() else {
             return Err(no_quorum("this member does not lead"));
         };
-        let raise = self.raise(term, |allowed| if allowed.max >= wanted { wanted } else { FIRST });
+        let raise = self.raise(term, |answers| {
+            lowest(answers, |allowed| allowed.max.min(wanted)).map(|all| all.filter(|it| *it == wanted))
+        });
         let late = ConsensusError::Deadline { waiting_for: "the state version to rise", happened: Happened::Unknown };
         let in_force = tokio::time::timeout_at(deadline, raise).await.unwrap_or(Err(late))?;
         if in_force < wanted {
@@ -112,26 +119,25 @@ impl Consensus {
         Ok(in_force)
     }
 
-    /// Raises the version as far as it may rise unasked. Works until Raft has ended. `listed` counts the names of
-    /// `--cluster`, which a founder records only when it leads already.
-    pub(crate) async fn raise_unasked(self, own: AllowedVersions, listed: usize) -> Result<(), Infallible> {
-        let mut leadership = self.leadership();
-        let began = Instant::now();
+    /// Raises the version as far as it may rise unasked. Works until Raft has ended. A new cluster waits for `awaited`
+    /// members, this one included.
+    pub(crate) async fn raise_unasked(self, own: AllowedVersions, awaited: usize) -> Result<(), Infallible> {
+        let (mut leadership, mut leads_since) = (self.leadership(), None);
         loop {
             let now = *leadership.borrow_and_update();
             let in_force = self.applied_now().state_version;
             match now {
                 Leadership::Leading { term } if in_force < own.unasked(in_force) => {
-                    let is_new = began.elapsed() < AWAITED_MAX;
-                    let members = self.status().members;
-                    let waits = is_new
-                        && (members.len() < listed || members.iter().any(|member| member.client_address.is_empty()));
-                    if !waits && let Err(error) = self.raise(term, |allowed| allowed.unasked(in_force)).await {
+                    let started = self.status().members.iter().filter(|it| !it.client_address.is_empty()).count();
+                    let is_early = leads_since.get_or_insert_with(Instant::now).elapsed() < AWAITED_MAX;
+                    let waits = in_force == FIRST && started < awaited && is_early;
+                    if !waits && let Err(error) = self.raise(term, |answers| unasked(answers, in_force)).await {
                         tracing::debug!(%error, "the state version was not raised; it will be tried again");
                     }
-                    tokio::time::sleep(if is_new { PAUSE_AT_FIRST } else { PAUSE }).await;
+                    tokio::time::sleep(if in_force < FLOOR && is_early { PAUSE_BELOW_FLOOR } else { PAUSE }).await;
                 }
                 _ => {
+                    leads_since = None;
                     if leadership.changed().await.is_err() {
                         return Ok(());
                     }
@@ -140,18 +146,17 @@ impl Consensus {
         }
     }
 
-    /// Asks all members, and raises the version to the lowest of their limits. Gives the version in force.
-    async fn raise(&self, term: u64, limit: impl Fn(AllowedVersions) -> u32) -> Result<u32, ConsensusError> {
+    /// Asks all members, and raises the version to the one that `choose` gives. Returns the version in force.
+    async fn raise(
+        &self,
+        term: u64,
+        choose: impl FnOnce(&[VersionAnswer]) -> Result<Option<u32>, ConsensusError>,
+    ) -> Result<u32, ConsensusError> {
         let lock = self.raft().extension::<MembershipLock>();
         let mut proposed = lock.0.lock().await;
-        let mut limits = Vec::new();
-        for (MemberRecord { name, .. }, answer) in self.ask_for_versions().await {
-            let silent =
-                |why| refused(format!("member {name} does not answer the leader ({why}); check its peer port"));
-            limits.push(limit(answer.map_err(silent)?));
-        }
+        let chosen = choose(&self.ask_for_versions().await)?;
         let (in_force, before) = (self.applied_now().state_version, *proposed);
-        let Some(version) = limits.into_iter().min().filter(|version| *version > in_force) else { return Ok(in_force) };
+        let Some(version) = chosen.filter(|version| *version > in_force) else { return Ok(in_force) };
         *proposed = version.max(before);
         let command = Command::SetStateVersion(version);
         let envelope = Envelope::new(None, Principal::Cluster, command);
@@ -160,12 +165,12 @@ impl Consensus {
             *proposed = before;
         }
         done?;
-        tracing::info!(version, "the state version was raised: all members know it");
+        tracing::info!(version, "the state version was raised");
         Ok(version)
     }
 
     /// Asks each member that has ever started.
-    async fn ask_for_versions(&self) -> Vec<(MemberRecord, Result<AllowedVersions, String>)> {
+    async fn ask_for_versions(&self) -> Vec<VersionAnswer> {
         let started = self.status().members.into_iter().filter(|member| !member.client_address.is_empty());
         join_all(started.map(async |member| {
             let answer = self.parts.peers.allowed_versions(member.id, &member.peer_address).await;
@@ -174,24 +179,85 @@ impl Consensus {
         .await
     }
 
-    /// Refuses a command if its state version does not come into force soon. An older leader could not read the command,
-    /// nor say so.
+    /// Refuses a command above the state version in force. An older leader could not read the command, nor say so.
     pub(crate) async fn check_state_version(&self, needed: u32, deadline: Instant) -> Result<(), ConsensusError> {
         if needed > FIRST && needed > self.applied_now().state_version {
-            // Boxed, because few commands need this.
-            return Box::pin(self.wait_for_state_version(needed, deadline)).await;
+            // This member may lag behind. Boxed, because few commands need this.
+            Box::pin(self.read_barrier(deadline)).await?;
+            let in_force = self.applied_now().state_version;
+            if needed > in_force {
+                return Err(ConsensusError::StateVersion { needed, in_force });
+            }
         }
         Ok(())
     }
+}
 
-    async fn wait_for_state_version(&self, needed: u32, deadline: Instant) -> Result<(), ConsensusError> {
-        // This member may lag behind.
-        self.read_barrier(deadline).await?;
-        // The refusal must also reach a distant caller in time, or its outcome would be unknown.
-        let now = Instant::now();
-        let deadline = now + RAISE_PATIENCE.min(deadline.saturating_duration_since(now) * 3 / 4);
-        let raised =
-            self.wait_applied(deadline, "the state version to rise", |mark| mark.state_version >= needed).await;
-        raised.map_err(|_| ConsensusError::StateVersion { needed, in_force: self.applied_now().state_version })
+/// The lowest limit of all members. A silent one prevents the rise.
+fn lowest(answers: &[VersionAnswer], limit: impl Fn(AllowedVersions) -> u32) -> Result<Option<u32>, ConsensusError> {
+    let limits = answers.iter().map(|(MemberRecord { name, .. }, answer)| match answer {
+        Ok(allowed) => Ok(limit(*allowed)),
+        Err(why) => Err(refused(format!("member {name} does not answer the leader ({why}); check its peer port"))),
+    });
+    Ok(limits.collect::<Result<Vec<_>, _>>()?.into_iter().min())
+}
+
+/// The version to which a cluster rises without an operator.
+fn unasked(answers: &[VersionAnswer], in_force: u32) -> Result<Option<u32>, ConsensusError> {
+    if in_force >= FLOOR {
+        return lowest(answers, |allowed| allowed.unasked(in_force));
+    }
+    let limit =
+        |answer: &VersionAnswer| Some(answer.1.as_ref().ok()?.unasked(in_force)).filter(|limit| *limit >= FLOOR);
+    let voters = answers.iter().filter(|(member, _)| !member.learner);
+    if voters.clone().filter_map(limit).count() <= voters.count() / 2 {
+        return Ok(None);
+    }
+    Ok(if in_force == FIRST { answers.iter().filter_map(limit).min() } else { Some(FLOOR) })
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::MemberId;
+
+    use super::*;
+
+    /// Capitals vote. `n` has this release, `a` has it with `upgrade = auto`, `p` has the previous one, and `s` is silent.
+    fn answer(letter: char) -> VersionAnswer {
+        let allowed = match letter.to_ascii_lowercase() {
+            'n' => Ok(AllowedVersions { max: STATE_VERSION, unasked_max: FLOOR }),
+            'a' => Ok(AllowedVersions { max: STATE_VERSION, unasked_max: STATE_VERSION }),
+            'p' => Ok(AllowedVersions { max: FLOOR, unasked_max: FIRST }),
+            _ => Err("silent".to_owned()),
+        };
+        let member = MemberRecord {
+            id: MemberId::new(1).unwrap(),
+            name: letter.into(),
+            peer_address: String::new(),
+            client_address: String::new(),
+            learner: letter.is_lowercase(),
+            observer: false,
+        };
+        (member, allowed)
+    }
+
+    #[test]
+    fn a_majority_reaches_the_floor_and_only_all_members_go_beyond() {
+        let old = FLOOR - 1;
+        for (in_force, members, wanted) in [
+            (FIRST, "N NNN NNS NNSs", STATE_VERSION),
+            (FIRST, "NNP NNNp", FLOOR),
+            (FIRST, "NSS NS", FIRST),
+            (old, "N NNS NNP AAS AAA NNSp", FLOOR),
+            (old, "NPP NSS NP NSSnn NNPP", old),
+            (FLOOR, "A AAAa", STATE_VERSION),
+            (FLOOR, "N AAN AAS AAP AAAs", FLOOR),
+        ] {
+            for case in members.split(' ') {
+                let answers: Vec<_> = case.chars().map(answer).collect();
+                let chosen = unasked(&answers, in_force).ok().flatten().unwrap_or(in_force);
+                assert_eq!(chosen.max(in_force), wanted, "{case} at {in_force}");
+            }
+        }
     }
 }

@@ -80,6 +80,11 @@ pub(super) fn read(path: &Path) -> Result<u32, DataDirError> {
 }
 
 impl DataDir {
+    /// The noted state version of a directory, which need not exist or be locked. `None`: the note is damaged, or too new.
+    pub fn noted_version(path: &Path) -> Option<u32> {
+        read(path).ok()
+    }
+
     /// The noted state version. If an older release has used the directory last, the store may have a higher one.
     pub fn state_version(&self) -> u32 {
         *self.state_version.lock()

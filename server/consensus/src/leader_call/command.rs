@@ -129,7 +129,7 @@ mod tests {
     fn an_author_needs_its_state_version_at_the_sender_but_not_at_a_leader_that_lags() {
         let plain = Envelope::new(None, Principal::Nobody, Command::LeaseCheckpoint(Vec::new()));
         let sent = EncodedCommand::new(&Envelope { author: Some(Author::default()), ..plain });
-        assert_eq!(sent.state_version, versions::AUTHORS);
+        assert!(sent.state_version > versions::FIRST);
         assert_eq!(EncodedCommand::received(sent.envelope).unwrap().state_version, versions::FIRST);
     }
 

@@ -112,22 +112,18 @@ impl MemberLog {
         Ok(Self { data_dir: Some(data_dir), ..log })
     }
 
-    /// Lowers a state version to the highest one whose log works on this disk. Call this before the log is opened.
-    pub(crate) fn usable_version(data_dir: &DataDir, wanted: u32) -> u32 {
-        if wanted < versions::LOG_SEGMENTS || data_dir.state_version() >= versions::LOG_SEGMENTS {
-            return wanted;
+    /// Refuses a disk on which segments do not work, while an older release can still use the directory. Call this before the
+    /// log is opened.
+    pub(crate) fn check_format(data_dir: &DataDir) -> io::Result<()> {
+        if data_dir.state_version() >= versions::LOG_SEGMENTS {
+            return Ok(());
         }
         match segments::try_format(&data_dir.log()) {
             // A full disk says nothing about the format, and has its own alarm.
-            Err(error) if !matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
-                tracing::warn!(
-                    %error,
-                    "the disk refuses the new format of the log, so this member holds the state version back; repair \
-                     or change the disk, and restart the member"
-                );
-                versions::LOG_SEGMENTS - 1
-            }
-            _ => wanted,
+            Err(error) if !matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => Err(
+                io::Error::other(format!("the disk refuses the format of the log: {error}; repair or change the disk")),
+            ),
+            _ => Ok(()),
         }
     }
 

@@ -21,8 +21,10 @@ use quorate_base::runtime::latest;
 use quorate_base::tls::{MemberTls, NEEDS_TLS};
 use quorate_proto::peer::peer_client::PeerClient;
 use quorate_proto::peer::{HelloRequest, HelloResponse};
+use quorate_proto::v1::admin_client::AdminClient;
+use quorate_proto::v1::{StatusRequest, StatusResponse};
 use quorate_proto::{ClusterId, MemberId};
-use quorate_state::versions::{STATE_VERSION, UNASKED_MAX};
+use quorate_state::versions::{FLOOR, STATE_VERSION};
 use tokio::time::{Instant, sleep};
 use tonic::metadata::MetadataMap;
 use tonic::transport::{Channel, Endpoint};
@@ -108,7 +110,7 @@ impl LocalMember {
             id,
             name,
             client_address,
-            versions: AllowedVersions { max: STATE_VERSION, unasked_max: UNASKED_MAX },
+            versions: AllowedVersions { max: STATE_VERSION, unasked_max: FLOOR },
             cluster: latest::Sender::new(cluster),
             raft: OnceLock::new(),
             removed: latest::Sender::new(false),
@@ -332,6 +334,12 @@ impl Links {
         }
     }
 
+    /// Asks a member at its client port.
+    pub(crate) async fn status_at(&self, address: &str) -> Result<StatusResponse, Status> {
+        let mut admin = AdminClient::new(self.tls.clients.channel(&endpoint(address)?, ANSWER_MAX));
+        answered(answer_max(address), admin.status(StatusRequest {})).await
+    }
+
     pub(crate) async fn allowed_versions(&self, id: MemberId, address: &str) -> Result<AllowedVersions, String> {
         if id == self.local.id {
             return Ok(self.local.versions);
@@ -340,8 +348,7 @@ impl Links {
         if answer.member_id != id.get() || ClusterId::new(answer.cluster_id) != self.local.cluster() {
             return Err(format!("another member is at {address}"));
         }
-        let max = answer.state_version_max.max(1);
-        Ok(AllowedVersions { max, unasked_max: answer.state_version_unasked_max.unwrap_or(max) })
+        Ok(AllowedVersions::of(&answer))
     }
 
     /// A client on a connection of its own, which is not kept. For a member whose id is unknown, and for calls on

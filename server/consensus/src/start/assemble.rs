@@ -98,8 +98,8 @@ impl Assembly {
         check_marks(&self.data_dir)?;
         let (tasks, runtime, identity) = (self.tasks.clone(), self.runtime.clone(), self.data_dir.identity());
         let mut local = LocalMember::new(identity.member, identity.name, self.client_address, identity.cluster);
-        let max = MemberLog::usable_version(&self.data_dir, self.state_version_max);
-        local.versions = AllowedVersions { max, unasked_max: self.state_version_unasked_max };
+        MemberLog::check_format(&self.data_dir)?;
+        local.versions = AllowedVersions { max: self.state_version_max, unasked_max: self.state_version_unasked_max };
         let local = Arc::new(local);
         let links = Arc::new(Links::new(local.clone(), self.timing, self.tls));
         let disk = Arc::new(DiskSpace::new(self.data_dir.path().to_owned(), self.disk_reserve_bytes));
@@ -142,7 +142,7 @@ impl Assembly {
         tasks.spawn(Task::Removal, &runtime, removal);
         let comparison = Comparison { consensus: consensus.clone(), links: links.clone(), tasks: tasks.clone() };
         tasks.spawn_until_stopped(Task::DigestCompare, &runtime, comparison.clone().run());
-        let raise = consensus.clone().raise_unasked(local.versions, self.start.listed().len());
+        let raise = consensus.clone().raise_unasked(local.versions, founders(&self.start, self.founds_with_majority));
         tasks.spawn_until_stopped(Task::StateVersion, &runtime, raise);
         tasks.spawn_until_stopped(Task::StateVersion, &runtime, self.data_dir.clone().note_versions(consensus.clone()));
         tasks.spawn(Task::RevisionAges, &runtime, self.data_dir.clone().keep_ages(consensus.clone()));
@@ -160,4 +160,10 @@ impl Assembly {
 async fn open_log(data_dir: Arc<DataDir>) -> io::Result<Arc<dyn LogDisk>> {
     let log = tokio::task::spawn_blocking(move || MemberLog::of_member(data_dir)).await.map_err(io::Error::other)??;
     Ok(Arc::new(log))
+}
+
+/// The number of members without which a new cluster does not begin.
+fn founders(start: &Start, is_majority_enough: bool) -> usize {
+    let listed = start.listed().len();
+    if is_majority_enough { listed / 2 + 1 } else { listed }
 }

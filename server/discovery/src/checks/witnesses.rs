@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A failure counts if most of the members that made the check saw it, and at least two. A member decides alone only
-//!   if there is no other voter, or if one runs an older program.
+//!   if there is no other voter.
 //! - A witness connects only to its own `check-networks`.
 //! - A witness has no queue. Its load is bounded because each caller holds a place of its own lane meanwhile.
 
@@ -61,33 +61,31 @@ pub async fn confirm(
     let own = others.remove(0);
     others.retain(|other| !other.learner);
     others.sort_by_key(|other| !running.contains(&other.id));
-    let (majority, mut decides_alone) = (others.len().div_ceil(2) + 1, others.is_empty());
+    let majority = others.len().div_ceil(2) + 1;
     let (mut seen, mut unasked) = (vec![(own.name.as_str(), failure)], others.iter());
     loop {
         let failures = seen.iter().filter(|(_, outcome)| outcome.is_failure()).count();
         let missing = majority.saturating_sub(failures.max(seen.len() - failures));
         let asked: Vec<&MemberRecord> = unasked.by_ref().take(missing).collect();
         if asked.is_empty() {
-            return verdict(&seen).filter(|_| seen.len() > 1 || decides_alone);
+            return verdict(&seen).filter(|_| seen.len() > 1 || others.is_empty());
         }
         let answers = join_all(asked.iter().map(|witness| ask(call, witness, check))).await;
         for (witness, answer) in asked.into_iter().zip(answers) {
             match answer {
-                Ok(Some(outcome)) => seen.push((witness.name.as_str(), outcome)),
-                Ok(None) => decides_alone = true,
+                Ok(outcome) => seen.push((witness.name.as_str(), outcome)),
                 Err(reason) => tracing::debug!(member = witness.name, reason, "a failed check was not confirmed"),
             }
         }
     }
 }
 
-/// `None`: the witness runs an older program.
-async fn ask(call: &TrustedCall, witness: &MemberRecord, check: &Check) -> Result<Option<Outcome>, String> {
+async fn ask(call: &TrustedCall, witness: &MemberRecord, check: &Check) -> Result<Outcome, String> {
     let body = serde_json::to_vec(check).map_err(|error| error.to_string())?;
     let asked = call.consensus().probe_at(witness.id, &witness.peer_address, body.into());
     let answer = timeout(Duration::from_millis(check.timeout_ms) + TRAVEL_MAX, asked).await;
     let answer = answer.map_err(|late| late.to_string())??;
-    answer.map(|body| serde_json::from_slice(&body).map_err(|error| error.to_string())).transpose()
+    serde_json::from_slice(&answer.ok_or("it makes no checks for others")?).map_err(|error| error.to_string())
 }
 
 /// What most of these members saw. A tie is no failure. A refusal at one of them shows that the host can be reached.

@@ -11,7 +11,6 @@ use quorate_member::{Freshness, Needs};
 use quorate_services::hosts::address_of;
 use quorate_services::{Check, DiscoveryError, Document, HostName, HostRecord, OnHost};
 use quorate_state::command::{Compare, Delete, Span, Target, Txn, TxnOp};
-use quorate_state::versions;
 
 use super::placement::RegisteredBy;
 use super::{ReadInstance, Replacement, merged, prepare};
@@ -88,7 +87,6 @@ impl Services {
     /// Writes a host, an instance on it, and results of checks.
     pub async fn register_in_catalog(&self, mut entry: CatalogEntry) -> Result<(), DiscoveryError> {
         let mut others = entry.sort_checks()?;
-        self.require_version(versions::HOSTS).await?;
         let of_instance = entry.instance.as_mut().map(|instance| &mut instance.checks);
         let checks: Vec<&mut Check> =
             others.values_mut().chain(of_instance).flatten().chain(&mut entry.node.checks).collect();

@@ -3,7 +3,7 @@
 //! | request | host |
 //! |---|---|
 //! | with a name | that name |
-//! | from a proxy, or before state version 7 | none: its ids are those of all instances without an agent |
+//! | from a proxy | none: its ids are those of all instances without an agent |
 //! | from an address whose record is an alias | the named host, unless that has an agent |
 //! | any other | its address |
 //!
@@ -20,7 +20,6 @@ use quorate_proto::{Key, v1};
 use quorate_services::hosts::proxies::{parse, read_proxies};
 use quorate_services::{DiscoveryError, HOSTS_DIRECTORY, HostName, HostRecord, names};
 use quorate_state::command::{Command, Owner, Put, Span};
-use quorate_state::versions;
 use quorate_state::view::ReadError;
 use serde_json::json;
 use tokio::time::Instant;
@@ -67,11 +66,9 @@ impl Services {
         source: Option<IpAddr>,
     ) -> Result<Option<HostName>, DiscoveryError> {
         if let Some(name) = header {
-            let name = HostName::new(name)?;
-            self.require_version(versions::HOSTS).await?;
-            return Ok(Some(name));
+            return Ok(Some(HostName::new(name)?));
         }
-        let Some(source) = source.filter(|_| self.call.member().state_version() >= versions::HOSTS) else {
+        let Some(source) = source else {
             return Ok(None);
         };
         let read = self.call.read(Freshness::LOCAL, Needs::Nothing, Weight::Light, move |view| {
@@ -111,7 +108,6 @@ impl Services {
 
     pub async fn set_proxies(&self, networks: &[String]) -> Result<v1::Header, DiscoveryError> {
         let value = json!({"proxies": texts(&parse(networks).map_err(DiscoveryError::Invalid)?)}).to_string();
-        // No state version is needed. So an operator can name the proxies before hosts begin to count.
         let put = Put::new(settings_key(), value.into(), Owner::None);
         Ok(self.call.write_decided(Command::Put(put)).await?.header)
     }

@@ -22,7 +22,6 @@ use quorate_services::hosts::is_of_hosts;
 use quorate_services::{DiscoveryError, HostName, HostRecord, ListedInstance};
 use quorate_state::command::{Command, LeaseEnd, Txn, TxnOp};
 use quorate_state::outcome::Rejection;
-use quorate_state::versions;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::writes::{delete, unchanged};
@@ -62,7 +61,7 @@ struct HostWrites<'a> {
 
 /// Runs the job whenever this member leads.
 pub async fn run(discovery: Services) -> Result<(), Infallible> {
-    while_leading(discovery.call.member(), versions::HOSTS, || lead(&discovery)).await;
+    while_leading(discovery.call.member(), || lead(&discovery)).await;
     Ok(())
 }
 

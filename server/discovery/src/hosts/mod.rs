@@ -10,7 +10,6 @@
 //! Invariants:
 //! - The name of a host is a scope, and no credential. An instance needs only the right on its service.
 //! - Instances do not share the lease of the agent. So each may have its own token, and stays listed when its host fails.
-//! - No record and no copy is written before state version 7.
 
 mod caller;
 

@@ -10,7 +10,6 @@ use quorate_member::{Freshness, Needs};
 use quorate_proto::LeaseId;
 use quorate_services::hosts::AliveKey;
 use quorate_services::{Check, DiscoveryError, Health, HostName, HostRecord};
-use quorate_state::versions;
 
 use crate::follower::ParsedChange;
 use crate::owners::{HOST_OWNER, check_owners};
@@ -25,12 +24,10 @@ impl Services {
         let checks = &mut record.checks;
         checks.check().map_err(DiscoveryError::Invalid)?;
         let name = HostName::new(record.node.clone());
-        let may_have_agent =
-            record.has_node_check && name.is_ok() && self.call.member().state_version() >= versions::HOSTS;
+        let may_have_agent = record.has_node_check && name.is_ok();
         if checks.is_empty() && !may_have_agent {
             return Ok(());
         }
-        self.require_version(versions::HOSTS).await?;
         let stored = self.read_host(&name?, Freshness::LINEARIZABLE, Needs::Login).await?;
         if record.has_node_check {
             checks.alive = lease_of(stored.alive.as_ref());

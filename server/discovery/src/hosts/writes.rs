@@ -11,7 +11,6 @@ use quorate_member::Freshness;
 use quorate_proto::{Key, v1};
 use quorate_services::{DiscoveryError, HostName, HostRecord, ListedInstance, Maintenance};
 use quorate_state::command::{Command, Compare, Delete, Span, Txn, TxnOp};
-use quorate_state::versions;
 
 use super::{StoredHost, as_read, owning, put_record};
 use crate::claims::succeeded;
@@ -99,7 +98,6 @@ impl Services {
         host: &HostName,
         change: impl Fn(&StoredHost) -> Result<Option<HostRecord>, DiscoveryError>,
     ) -> Result<v1::Header, DiscoveryError> {
-        self.require_version(versions::HOSTS).await?;
         let attempt = || async {
             let stored = self.read_host(host, Freshness::LINEARIZABLE, owning(host)).await?;
             let op = match change(&stored)? {
@@ -121,7 +119,6 @@ impl Services {
 
     /// A host as it is now, if the caller has the right on it.
     async fn owned_host(&self, host: &HostName) -> Result<Option<Arc<ListedHost>>, DiscoveryError> {
-        self.require_version(versions::HOSTS).await?;
         self.call.reading(Freshness::LINEARIZABLE, owning(host)).await?.check().await?;
         self.read_catalog(|contents| contents.hosts.get(host).cloned()).await
     }

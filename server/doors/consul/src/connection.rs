@@ -6,7 +6,6 @@
 //! - A certificate does not count below [`crate::MOUNT`]. It is the agent's, which must not lend its rights to its callers.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use http::header::{self, HeaderName, HeaderValue};
 use http::request::Parts;
@@ -18,15 +17,12 @@ use quorate_consul_wire::{ALLOWED_HEADERS, DOOR_HEADER, EXPOSED_HEADERS, QueryPa
 use quorate_member::access::LoginError;
 use quorate_member::port::http::{HttpCaller, HttpRefusal, bearer_token, guard_response, read_body};
 use quorate_member::{Accepted, Call, SharedDoor};
-use quorate_state::versions;
 use tonic::Code;
 use tonic::body::Body;
 
 use crate::routes::handler_of;
 use crate::{Answered, ConsulError, ConsulReply, ConsulRequest, DoorParts};
 
-/// A request waits this long for the state version of the door. A new cluster raises it within a second.
-pub(crate) const VERSION_PATIENCE: Duration = Duration::from_secs(2);
 /// The time since the last contact of a member that has heard of no leader. Clients then ask for a fresher answer.
 const NO_CONTACT_MS: u64 = 24 * 3_600 * 1_000;
 
@@ -99,7 +95,9 @@ impl AgentConnection {
         let call = self.caller.call(method, query.filled("token").or_else(in_header), head).await;
         let call = call.map_err(|CallerRefusal(error)| error)?;
         let answered = async {
-            admit(&call, route.kind).await?;
+            if route.kind != RouteKind::Status {
+                call.refuse_stranger().await?;
+            }
             check_settings(&call, &head.method).await?;
             // A transaction has its values in Base64, which needs four bytes for three.
             let bytes_max = call.member().limits().request_bytes_max / 3 * 4;
@@ -131,20 +129,6 @@ impl AgentConnection {
         call.end(error.code, &error.text);
         Err(error)
     }
-}
-
-/// Refuses a caller without credentials, and each caller before the cluster can serve this door.
-async fn admit(call: &Call, kind: RouteKind) -> Answered<()> {
-    let (member, is_status) = (call.member(), kind == RouteKind::Status);
-    if !is_status {
-        call.refuse_stranger().await?;
-    }
-    // Programs wait for a leader in `status/leader`. Once it names one, the other routes must work.
-    if member.state_version() < versions::HOLDS && (!is_status || member.has_leader()) {
-        let call = call.clone().until(crate::request::deadline());
-        Box::pin(call.until_state_version(versions::HOLDS, VERSION_PATIENCE)).await?;
-    }
-    Ok(())
 }
 
 /// Refuses each request while the root or the datacenter differs from that of the other members.

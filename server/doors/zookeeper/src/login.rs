@@ -33,7 +33,6 @@ use quorate_member::{Call, Connection, KnownMethod, Login, Member, Method, Refus
 use quorate_state::command::Principal;
 use quorate_state::nodes::Identity;
 use quorate_state::outcome::Rejection;
-use quorate_state::versions;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use tokio::time::{Duration, Instant, sleep_until};
 use tonic::Code;
@@ -148,8 +147,7 @@ impl Logins {
 
     /// The identities that ACLs are compared with.
     pub(crate) fn identities(&self) -> Vec<Identity> {
-        let is_super = self.identities.iter().any(|identity| identity.scheme == SASL && identity.id == SASL_SUPER)
-            && self.connection.member().state_version() >= versions::ANY_SASL;
+        let is_super = self.identities.iter().any(|identity| identity.scheme == SASL && identity.id == SASL_SUPER);
         self.identities.iter().cloned().chain(is_super.then(|| identity(Identity::ANY_SASL, String::new()))).collect()
     }
 

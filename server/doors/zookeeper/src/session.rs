@@ -19,7 +19,6 @@ use quorate_proto::LeaseId;
 use quorate_state::command::Command;
 use quorate_state::nodes::{Claim, LeaseClaim, LeaseSecret};
 use quorate_state::outcome::Done;
-use quorate_state::versions;
 use quorate_zookeeper_wire::{ConnectAnswer, ConnectRequest, PASSWORD_BYTES};
 use ring::digest::{SHA256, digest};
 use tokio::time::{Instant, sleep};
@@ -29,8 +28,10 @@ use crate::watches::SessionWatches;
 
 /// The timeout that a client asks for is clamped to these.
 pub(crate) const TIMEOUTS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_mins(10);
-/// A busy session costs one renewal in this time.
+/// A lease lasts this much longer than the timeout of its session.
 const RENEWAL_AGE_MAX: Duration = Duration::from_secs(1);
+/// A busy session costs one renewal in this time. It is a tenth shorter, because the leader's clock may run that much faster.
+const RENEW_AFTER: Duration = Duration::from_millis(900);
 /// The watches of an idle client are at most this far behind the leader. A request waits as long for its state.
 const LAG_MAX: Duration = Duration::from_secs(10);
 
@@ -62,17 +63,14 @@ impl ClientSession {
         let lease = LeaseId::new(request.session_id);
         let call = call.clone().until(Instant::now() + patience(timeout));
         let read = call.read(Freshness::LINEARIZABLE, Needs::Nothing, Weight::Light, move |view| {
-            Ok((view.state_version(), lease.map(|lease| view.lease(lease)).transpose()?.flatten()))
+            Ok(lease.map(|lease| view.lease(lease)).transpose()?.flatten())
         });
         let (password, secret) = (Bytes::copy_from_slice(&request.password), secret_of(&request.password));
-        let (state_version, record) = tokio::select! {
+        let record = tokio::select! {
             biased;
             read = read => read?,
             never = keep_resuming(&call, lease, secret, timeout) => match never {},
         };
-        if state_version < versions::NODES {
-            return Err(Hangup::Because("not all members have been upgraded to state version 5"));
-        }
         let Some(lease) = lease else { return Ok(Some(Self::new(timeout))) };
         Ok(record.and_then(|record| {
             let holder = record.claim.filter(|claim| claim.secret == secret)?.holder;
@@ -165,7 +163,7 @@ impl ClientSession {
     }
 
     pub fn needs_renewal(&self, now: Instant) -> bool {
-        self.renewed_at.is_none_or(|at| now.duration_since(at) >= RENEWAL_AGE_MAX)
+        self.renewed_at.is_none_or(|at| now.duration_since(at) >= RENEW_AFTER)
     }
 
     /// Renews the lease, unless the last renewal is recent enough.

@@ -14,7 +14,6 @@ use quorate_member::{
     Call, Connection, Freshness, KnownMethod, Login, Member, MemberStatus, Method, Needs, SharedDoor, Weight,
 };
 use quorate_proto::MemberId;
-use quorate_state::versions;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tonic::Code;
@@ -212,15 +211,12 @@ impl Latency {
 }
 
 impl Serving {
-    /// `None`: the member has no quorum or another root, or its cluster does not know nodes yet.
+    /// `None`: the member has no quorum or another root.
     async fn of(call: &Call) -> Option<Self> {
-        let read = call
-            .read(Freshness::LOCAL, Needs::Nothing, Weight::Light, |view| Ok((view.state_version(), view.counts())));
-        let (state_version, counts) = read.await.ok()?;
+        let read = call.read(Freshness::LOCAL, Needs::Nothing, Weight::Light, |view| Ok(view.counts()));
+        let counts = read.await.ok()?;
         let member = call.member();
-        let is_serving = state_version >= versions::NODES
-            && member.has_leader()
-            && member.shared_settings().difference(SharedDoor::ZooKeeper).is_none();
+        let is_serving = member.has_leader() && member.shared_settings().difference(SharedDoor::ZooKeeper).is_none();
         is_serving.then(|| Self { status: member.status(), keys: counts.keys, answering: member.answering_followers() })
     }
 

@@ -27,7 +27,6 @@ use quorate_state::accounts::{AccountChange, AuthStatus, SecretHash};
 use quorate_state::command::{Command, Envelope, Principal};
 use quorate_state::outcome::{AccessError, Fault, Rejection};
 use quorate_state::store::{Pinned, Read};
-use quorate_state::versions;
 use quorate_state::view::{ReadError, View};
 use ring::digest::{SHA256, digest};
 use tokio::sync::OnceCell;
@@ -188,8 +187,7 @@ impl Authenticator {
     /// Like [`Self::log_in`], but each use prolongs the session. etcd's clients count on that.
     pub async fn log_in_prolonged(&self, call: &Call, name: &str, password: &str) -> Result<String, LoginError> {
         let text = self.log_in(call, name, password).await?;
-        let is_known_to_all = self.consensus.applied_now().state_version >= versions::PROLONGED_SESSIONS;
-        let signed = SignedSession::read(&text).filter(|_| is_known_to_all);
+        let signed = SignedSession::read(&text);
         Ok(signed.map_or(text, |signed| self.key().sign_prolonged(&signed.session)))
     }
 
@@ -297,12 +295,9 @@ impl Authenticator {
         self.key.get_or_init(SessionKey::temporary)
     }
 
-    /// Stores the public key as soon as the cluster can have it. So a key that an operator has deleted is replaced, even
-    /// if nobody logs in at this member.
+    /// Stores the public key at the start. So a key that an operator has deleted is replaced, even
+    /// if no user logs in at this member.
     pub async fn announce_key(self: Arc<Self>) -> Result<(), Infallible> {
-        let needed = versions::since(&Command::Accounts(AccountChange::Disable));
-        // The sender of this channel lives in the consensus.
-        let _ = self.consensus.applied().wait_for(|mark| mark.state_version >= needed).await;
         while let Err(error) = self.announced.get_or_try_init(|| self.announce(due::default())).await {
             tracing::debug!(%error, "the public key for sessions is not stored yet");
             sleep(ANNOUNCE_PAUSE).await;

@@ -26,11 +26,11 @@ impl TrustedCall {
     }
 
     /// Gives the cluster a secret if it has none. `None`: its state version is too low for that.
-    pub async fn new_or_stored_cipher(&self, patience: std::time::Duration) -> Result<Option<Cipher>, RequestError> {
+    pub async fn new_or_stored_cipher(&self) -> Result<Option<Cipher>, RequestError> {
         if let Some(cipher) = self.cipher().await? {
             return Ok(Some(cipher));
         }
-        match self.until_state_version(versions::SECRET, patience).await {
+        match self.until_state_version(versions::SECRET).await {
             Err(ConsensusError::StateVersion { .. }) => return Ok(None),
             waited => waited?,
         }

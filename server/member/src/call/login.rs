@@ -1,11 +1,10 @@
 //! Logins, passwords and the issuers of JWTs.
 
-use quorate_base::error::{ConsensusError, RequestError};
+use quorate_base::error::RequestError;
 use quorate_proto::Revision;
 use quorate_proto::peer::IssuerFetch;
 use quorate_proto::v1::RefusedCaller;
 use quorate_state::accounts::{Issuer, SecretHash};
-use quorate_state::versions;
 
 use crate::access::jwt::{AcceptedJwt, JwtRefusal, fetch};
 use crate::access::{LoginError, NewKeys};
@@ -38,14 +37,7 @@ impl Call {
             && matches!(self.member.authenticator.has_password(self, name, password).await, Ok(Some(_)))
     }
 
-    /// Refuses a caller who may not add an issuer, and a cluster that cannot store one.
-    pub async fn prepare_issuers(&self) -> Result<(), RequestError> {
-        self.read(Freshness::LINEARIZABLE, Needs::Root, Weight::Light, |_| Ok(())).await?;
-        let (needed, in_force) = (versions::ISSUERS, self.member.state_version());
-        if in_force < needed { Err(ConsensusError::StateVersion { needed, in_force }.into()) } else { Ok(()) }
-    }
-
-    /// A new issuer with its keys, or why they cannot be had. Call [`Self::prepare_issuers`] first.
+    /// A new issuer with its keys, or why they cannot be had. Check first that the caller has the role `root`.
     pub async fn new_issuer(&self, url: String, audience: String, keys: NewKeys) -> Result<Issuer, String> {
         fetch::new_issuer(&self.member.tasks, url, audience, keys).await
     }

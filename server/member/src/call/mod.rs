@@ -171,7 +171,7 @@ impl Call {
         Self { author: Some(Arc::new(self.author())), who: Principal::Cluster, ..self }
     }
 
-    /// The same call with a note for the revisions that it makes. Its writes then need state version 8.
+    /// The same call with a note for the revisions that it makes.
     #[must_use]
     pub fn with_note(self, note: String) -> Self {
         if note.is_empty() { self } else { Self { author: Some(Arc::new(Author { note, ..self.author() })), ..self } }

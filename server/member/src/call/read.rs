@@ -9,7 +9,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use quorate_base::error::{ConsensusError, Happened, RequestError};
 use quorate_base::runtime::due;
@@ -22,11 +21,10 @@ use quorate_proto::v1::ReadOptions;
 use quorate_state::command::{Command, Txn};
 use quorate_state::outcome::TxnDone;
 use quorate_state::store::Pinned;
-use quorate_state::versions;
 use quorate_state::view::{ReadError, View};
 use tokio::sync::oneshot;
 use tokio::task::JoinError;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{Call, Member, Needs};
@@ -174,21 +172,13 @@ impl Call {
         self.member.answer_of(barrier).await
     }
 
-    /// Fails unless a state version is in force. Only a new cluster gets the `patience`, because it needs a moment to raise
-    /// its version. The answer comes before the caller's deadline, so that the caller knows that nothing has happened.
-    pub async fn until_state_version(&self, needed: u32, patience: Duration) -> Result<(), ConsensusError> {
+    /// Fails unless a state version is in force. An upgraded cluster stays at the previous one until `upgrade finish`.
+    pub async fn until_state_version(&self, needed: u32) -> Result<(), ConsensusError> {
         if self.member.state_version() >= needed {
             return Ok(());
         }
         // This member may lag. Without a quorum, the missing quorum is the better explanation.
         self.barrier().await?;
-        let wait = patience.min(self.deadline.saturating_duration_since(Instant::now()) * 3 / 4);
-        let mut applied = self.member.consensus.applied();
-        let raised = async { applied.wait_for(|mark| mark.state_version > versions::FIRST).await.is_ok() };
-        if timeout(wait, raised).await.is_err() && wait < patience {
-            let waiting_for = "the state version to rise, which needs all members";
-            return Err(ConsensusError::Deadline { waiting_for, happened: Happened::No });
-        }
         let in_force = self.member.state_version();
         if in_force >= needed { Ok(()) } else { Err(ConsensusError::StateVersion { needed, in_force }) }
     }

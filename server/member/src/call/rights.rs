@@ -16,7 +16,6 @@ use quorate_state::command::{Command, Compare, Envelope, Fingerprint, Principal}
 use quorate_state::nodes::LeaseSecret;
 use quorate_state::outcome::{AccessError, Rejection};
 use quorate_state::store::{Pinned, Store as _};
-use quorate_state::versions;
 use quorate_state::view::View;
 use tokio::time::Instant;
 
@@ -128,9 +127,6 @@ impl Call {
             return Err(refused.into());
         }
         // An earlier attempt may have passed. Only apply knows that, and it needs only the fingerprint.
-        if self.member.consensus.applied_now().state_version < versions::ORIGINS {
-            return Ok(());
-        }
         let command = Command::Refused(Fingerprint::of(&envelope.command), None);
         let stand_in = Envelope::new(envelope.request, envelope.principal.clone(), command);
         match self.send_to_leader(self.encode(&stand_in)).await {
@@ -219,7 +215,7 @@ impl Call {
             self.rehearse(&Needs::Renewal(lease));
             return Ok(renewal);
         }
-        // The sender lacks the right, or the leader runs an older program.
+        // The leader has not confirmed the right. A read decides, and gives the reason for a refusal.
         if self.who != Principal::Cluster {
             self.read(Freshness::LINEARIZABLE, Needs::Renewal(lease), Weight::Light, |_| Ok(())).await?;
         }
@@ -231,7 +227,7 @@ impl Call {
     /// call. `None`: the lease has ended, or is about to end.
     pub async fn renew_session(&self, lease: LeaseId) -> Result<Option<u64>, RequestError> {
         let GuardedRenewal { ttl_ms, applied_index, .. } = self.renew_comparing(lease, Vec::new()).await?;
-        // An older leader names no index. A member that is left behind refuses the barrier, so that the session moves.
+        // An unguarded renewal has no index. A member that is left behind refuses the barrier, so that the session moves.
         if applied_index.is_none() || self.member.consensus.condition().is_left_behind {
             self.barrier().await?;
         }

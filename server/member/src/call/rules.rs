@@ -1,10 +1,8 @@
 //! Sets or closes a rule with its first count, and tries rules and edits.
 //!
 //! Invariants:
-//! - A schema reaches the log only if this member can compile it. Below state version 9, release 0.5.0 must accept and enforce it too.
+//! - A schema reaches the log only if this member can compile it.
 //! - The first count reads pages at one revision, so it delays no write.
-
-use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_base::error::RequestError;
@@ -15,9 +13,8 @@ use quorate_state::outcome::Rejection;
 use quorate_state::rules::{
     Breach, LimitsChange, MoveStep, Rule, RuleChange, RuleName, RuleOwner, Usage, ranges_of, span_of,
 };
-use quorate_state::versions;
 
-use crate::schema::{JsonSchema, refusal_of_version_8};
+use crate::schema::JsonSchema;
 use crate::{Call, Freshness, Needs, Position, Weight, Written};
 
 /// One step of a count reads this much, which takes some milliseconds.
@@ -34,13 +31,11 @@ pub struct RuleSet {
 }
 
 impl Call {
-    /// The kind of rule that the sender changes. Below state version 9, only the operator has rules.
+    /// The kind of rule that the sender changes.
     pub async fn rule_owner(&self) -> Result<RuleOwner, RequestError> {
         self.barrier().await?;
         let sender = self.sender();
-        let is_team = self.read_view(Weight::Light, move |view| {
-            Ok(view.state_version() >= versions::TEAM_RULES && !sender.has(view, &Needs::CLUSTER)?)
-        });
+        let is_team = self.read_view(Weight::Light, move |view| Ok(!sender.has(view, &Needs::CLUSTER)?));
         Ok(if is_team.await? { RuleOwner::Team } else { RuleOwner::Operator })
     }
 
@@ -90,17 +85,6 @@ impl Call {
         self.readable_violations(&path, schema).await
     }
 
-    /// The change that deletes a rule without a freeze. Below state version 9, only this read looks at the freeze.
-    pub async fn delete_unless_frozen(&self, path: Key) -> Result<RuleChange, RequestError> {
-        if self.member.state_version() >= versions::TEAM_RULES {
-            return Ok(RuleChange::DeleteUnlessFrozen);
-        }
-        let name = RuleOwner::Operator.at(path.to_bytes());
-        let read = self.read(Freshness::LINEARIZABLE, Needs::CLUSTER, Weight::Light, move |view| Ok(view.rule(&name)?));
-        read.await?.map_or(Ok(()), |(rule, _)| rule.check_not_frozen(&path))?;
-        Ok(RuleChange::Delete)
-    }
-
     async fn checked_schema(
         &self,
         path: &Key,
@@ -108,19 +92,9 @@ impl Call {
         change: &LimitsChange,
     ) -> Result<Option<JsonSchema>, RequestError> {
         let Some(text) = change.schema.clone().filter(|text| !text.is_empty()) else { return Ok(None) };
-        let version =
-            self.read(Freshness::LINEARIZABLE, to_change(path, owner), Weight::Light, |view| Ok(view.state_version()));
-        let is_version_8 = version.await? < versions::TEAM_RULES;
-        let compile = move || {
-            let schema = JsonSchema::compile(&text).map_err(Rejection::Invalid)?;
-            let is_new = is_version_8 && (schema.demands_sealing() || refusal_of_version_8(&text).is_some());
-            Ok::<_, Rejection>((schema, is_new))
-        };
-        let (schema, is_new) = self.compute(compile).await??;
-        if is_new {
-            self.until_state_version(versions::TEAM_RULES, Duration::ZERO).await?;
-        }
-        Ok(Some(schema))
+        // The right comes first, because a compilation takes much time.
+        self.read(Freshness::LINEARIZABLE, to_change(path, owner), Weight::Light, |_| Ok(())).await?;
+        Ok(Some(self.compute(move || JsonSchema::compile(&text).map_err(Rejection::Invalid)).await??))
     }
 
     async fn complete(

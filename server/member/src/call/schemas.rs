@@ -275,7 +275,7 @@ impl KnownRules {
     fn compiled(&self, known: &KnownSchema) -> Result<Arc<JsonSchema>, String> {
         let compile = || {
             self.make_room();
-            JsonSchema::compile(&known.text).map(Arc::new)
+            JsonSchema::compile_stored(&known.text).map(Arc::new)
         };
         known.compiled.lock().get_or_insert_with(compile).clone()
     }

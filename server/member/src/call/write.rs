@@ -2,7 +2,6 @@
 //!
 //! Invariants:
 //! - Each write has a request id, so that this member can repeat it at the next leader.
-//! - A single write is no run, because leaders of older releases know no runs.
 //! - Once an attempt may have happened, no failure is answered as "did not happen".
 
 use std::sync::Arc;
@@ -21,7 +20,6 @@ use quorate_state::key::KeyEdit;
 use quorate_state::nodes::{LONG_STEPS_MAX, Step};
 use quorate_state::outcome::{AccessError, Done, Outcome, Rejection};
 use quorate_state::rules::{MoveStep, MovedRecord, RuleChange};
-use quorate_state::versions;
 use tokio::time::Instant;
 
 use super::withheld::{Loggable, may_be_withheld};
@@ -234,11 +232,9 @@ impl Call {
         written
     }
 
-    /// Before state version 8, an address is left out. A note is never dropped, so its write is refused then.
     pub(super) fn envelope(&self, request: Option<RequestId>, command: Command) -> Envelope {
         let author = self.author();
-        let is_in_force = || self.member.consensus.applied_now().state_version >= versions::AUTHORS;
-        let is_sent = !author.note.is_empty() || (author.who != Principal::Cluster && is_in_force());
+        let is_sent = !author.note.is_empty() || author.who != Principal::Cluster;
         Envelope { author: is_sent.then_some(author), ..Envelope::new(request, self.who.clone(), command) }
     }
 

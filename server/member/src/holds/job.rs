@@ -16,7 +16,6 @@ use quorate_proto::{Key, Revision};
 use quorate_state::command::{RangeQuery, Span};
 use quorate_state::holds::{FLAGS_PREFIX, HELD_PREFIX, key_of};
 use quorate_state::outcome::KeyValue;
-use quorate_state::versions;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -35,8 +34,7 @@ const PAGE_BYTES: usize = 1 << 20;
 
 /// Runs the job whenever this member leads. It completes only when the member has stopped.
 pub(crate) async fn run(member: Arc<Member>) -> Result<(), Infallible> {
-    // Under an older state version, keys with the names of records are a user's data.
-    while_leading(&member, versions::HOLDS, || lead(&member)).await;
+    while_leading(&member, || lead(&member)).await;
     Ok(())
 }
 

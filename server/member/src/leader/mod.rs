@@ -27,7 +27,6 @@ use quorate_consensus::{Consensus, Leadership, LeaseClock};
 use quorate_proto::{Key, LeaseId};
 use quorate_state::nodes::DueNodes;
 use quorate_state::store::Store as _;
-use quorate_state::versions;
 use quorate_state::view::{LeaseRecord, ReadError, View};
 use tokio::runtime::Handle;
 
@@ -94,9 +93,6 @@ impl LeaderJobs {
     }
 
     async fn due_nodes(&self, after: Option<Key>, tasks: &Tasks) -> Option<DueNodes> {
-        if self.consensus.applied_now().state_version < versions::NODES {
-            return None;
-        }
         let (store, ages) = (self.consensus.store(), self.consensus.ages());
         let read = move || {
             View::new(store.snapshot())?.due_nodes(|meta| ages.age_ms(meta.mod_revision), after.as_ref(), removal::PAGE)

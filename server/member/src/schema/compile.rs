@@ -31,7 +31,7 @@ const IN_PLACE_DEPTH_MAX: usize = 128;
 /// A fault shows this much of a list of allowed values.
 const SHOWN_BYTES_MAX: usize = 200;
 
-/// `is_trusted`: release 0.5.0 accepts the schema, so its bounds hold instead of these, and a wrong keyword is ignored.
+/// `is_trusted`: an earlier release has checked and stored the schema. So its size has no bound, and a wrong keyword is ignored.
 pub(super) fn compile(schema: &Json, draft: Draft, is_trusted: bool) -> Result<SchemaGraph, String> {
     let room_bytes = if is_trusted { usize::MAX } else { PATTERNS_BYTES_MAX };
     let mut compiler = Compiler {

@@ -21,7 +21,6 @@ mod number;
 mod pattern;
 mod references;
 mod value;
-mod version_8;
 
 use std::collections::{BTreeMap, HashSet};
 use std::fmt;
@@ -38,7 +37,6 @@ use allowance::{Excess, Steps};
 use check::{Evaluation, Violation};
 use document::DocumentBuilder;
 use keyword::SchemaGraph;
-pub use version_8::refusal_of_version_8;
 
 /// The beginning of the fault of `x-sealed`.
 const NOT_SEALED: &str = "is not sealed";
@@ -81,7 +79,20 @@ pub enum Extent {
 }
 
 impl JsonSchema {
+    /// Compiles a new schema.
     pub fn compile(text: &str) -> Result<Self, String> {
+        Self::compile_with(text, |schema, draft| {
+            check_form(schema, draft)?;
+            compile::compile(schema, draft, false)
+        })
+    }
+
+    /// Compiles the schema of a stored rule. It must go on working, although releases up to 0.6.0 had wider limits.
+    pub(crate) fn compile_stored(text: &str) -> Result<Self, String> {
+        Self::compile(text).or_else(|_| Self::compile_with(text, |schema, draft| compile::compile(schema, draft, true)))
+    }
+
+    fn compile_with(text: &str, build: fn(&Json, Draft) -> Result<SchemaGraph, String>) -> Result<Self, String> {
         if text.len() > Limits::SCHEMA_BYTES_MAX {
             return Err(format!("the schema has more than {} bytes; shorten it", Limits::SCHEMA_BYTES_MAX));
         }
@@ -89,20 +100,14 @@ impl JsonSchema {
             let error = error.to_string().replace("the body", "the schema").replace("the request", "the schema");
             if error.contains("not JSON") { format!("{error}; write it as JSON, not as YAML") } else { error }
         })?;
-        let draft = Draft::default().detect(&schema);
-        let graph = check_form(&schema, draft).and_then(|()| compile::compile(&schema, draft, false));
-        // A stored schema must go on working, even where release 0.5.0 had wider limits.
-        let graph = graph.or_else(|cause| match refusal_of_version_8(text) {
-            None => compile::compile(&schema, draft, true),
-            Some(_) => Err(cause),
-        });
+        let graph = build(&schema, Draft::default().detect(&schema));
         let mut graph = graph.map_err(|cause| shortened(format!("the schema {cause}"), FAULT_BYTES_MAX))?;
         // Names and patterns are copied from the text.
         graph.memory_bytes += 3 * text.len();
         Ok(Self { graph })
     }
 
-    /// Whether the schema has the keyword `x-sealed`, which release 0.5.0 ignores.
+    /// Whether the schema has the keyword `x-sealed`.
     pub fn demands_sealing(&self) -> bool {
         self.graph.has_sealed
     }

@@ -33,7 +33,7 @@ fn the_bytes_of_a_document_do_not_change() {
     );
 }
 
-/// The example of docs/internals/formats.md with the fields of state version 6.
+/// The example of docs/internals/formats.md with named checks and the field `consul`.
 const GOLDEN_OF_CONSUL: &str = concat!(
     r#"{"address":"10.0.0.5","port":8443,"weight":1,"health":"passing","checks":[{"id":"service:pg/p1","name":"API","#,
     r#""notes":"Asks the database","grpc":"10.0.0.5:8443","tls_skip_verify":true,"tls_server_name":"pg.internal","#,
@@ -46,7 +46,6 @@ const GOLDEN_OF_CONSUL: &str = concat!(
 fn the_bytes_and_the_key_of_an_instance_of_consul_do_not_change() {
     let document = read(GOLDEN_OF_CONSUL);
     assert_eq!(String::from_utf8(document.write().unwrap()).unwrap(), GOLDEN_OF_CONSUL);
-    assert_eq!((read(GOLDEN).state_version(), document.state_version()), (1, 6));
     let origin = document.consul.unwrap();
     let key =
         |id: &str| ConsulOrigin { id: id.to_owned(), ..origin.clone() }.instance_name().unwrap().key().to_string();
@@ -79,15 +78,14 @@ fn an_older_document_that_uses_the_new_names_for_something_else_stays_readable()
 }
 
 #[test]
-fn tags_are_bounded_and_large_ones_need_state_version_6() {
+fn tags_are_bounded() {
     let tagged = |count: usize, bytes: usize| {
         let tags = (0..count).map(|tag| format!("{tag:0bytes$}")).collect();
         let document = Document { tags, ..Document::new("h".to_owned(), 1) };
-        document.check().and_then(|()| document.write()).map(|_| document.state_version()).ok()
+        document.check().and_then(|()| document.write()).is_ok()
     };
-    assert_eq!([tagged(64, 253), tagged(65, 3), tagged(1, 254)], [Some(1), Some(6), Some(6)]);
-    assert_eq!([tagged(256, 3), tagged(60, 4_096)], [Some(6); 2]);
-    assert_eq!([tagged(257, 3), tagged(1, 4_097), tagged(65, 4_096)], [None; 3]);
+    assert_eq!([tagged(256, 3), tagged(60, 4_096)], [true; 2]);
+    assert_eq!([tagged(257, 3), tagged(1, 4_097), tagged(65, 4_096)], [false; 3]);
 }
 
 #[test]

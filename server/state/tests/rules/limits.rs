@@ -98,7 +98,7 @@ fn a_restore_to_a_time_keeps_each_delete_before_it() {
 #[test]
 fn a_put_under_a_wrong_date_does_not_mislead_a_restore_to_a_time() {
     let store = store();
-    run(&store, 0, None, Command::SetStateVersion(quorate_state::versions::FALLING_TIME));
+    run(&store, 0, None, Command::SetStateVersion(quorate_state::versions::FLOOR));
     for stamp_ms in [100_000, 9_000_000, 200_000, 300_000] {
         run(&store, stamp_ms, None, Command::Put(Put::new(key("/a"), Bytes::new(), Owner::None)));
     }

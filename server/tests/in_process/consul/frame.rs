@@ -1,4 +1,4 @@
-//! What all routes share: paths, parameters, refusals, limits of bodies, web pages, TLS and the state version.
+//! What all routes share: paths, parameters, refusals, limits of bodies, web pages and TLS.
 
 use std::time::Duration;
 
@@ -121,32 +121,6 @@ async fn web_pages_need_a_listed_origin_and_host() {
     server.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_door_answers_500_until_its_state_version_is_in_force() {
-    let server = TestServer::single_at(quorate_state::versions::NODES).await;
-    let agent = TestAgent::at(&server);
-    let answers = tokio::join!(agent.put("kv/a", "1"), agent.get("catalog/services"), agent.get("status/leader"));
-    for answer in <[HttpAnswer; 3]>::from(answers) {
-        answer.is(500, "needs state version 6");
-    }
-    // Until the upgrade is finished, the routes of the earlier release work without hosts.
-    run(&server, Command::SetStateVersion(quorate_state::versions::HOLDS)).await;
-    agent.put("agent/service/register", r#"{"Name":"web","Address":"10.0.0.7","Port":80}"#).await.is(200, "");
-    for path in ["agent/services", "agent/health/service/name/web", "catalog/nodes", "health/node/10.0.0.7"] {
-        agent.get(path).await.is(200, "10.0.0.7");
-    }
-    agent.get("agent/self").await.is(200, "127.0.0.1");
-    agent.put("session/create", "").await.is(200, "ID");
-    let (node, portless) = (r#"{"Node":"h","Address":"10.0.0.7"}"#, r#"{"Name":"web"}"#);
-    let writes = [("catalog/register", node), ("agent/service/register", portless), ("agent/maintenance?enable=1", "")];
-    for answer in futures::future::join_all(writes.map(|(path, body)| agent.put(path, body))).await {
-        answer.is(500, "state version 7");
-    }
-    run(&server, Command::SetStateVersion(STATE_VERSION)).await;
-    assert!(agent.put("kv/a?cas=0", "1").await.is_true());
-    server.stop().await;
-}
-
 /// Go's clients choose HTTP/2 when TLS offers it.
 #[tokio::test(flavor = "multi_thread")]
 async fn with_tls_the_door_speaks_http2_and_a_certificate_names_the_user() {
@@ -173,8 +147,7 @@ async fn with_tls_the_door_speaks_http2_and_a_certificate_names_the_user() {
         answer.status()
     };
     let status = async |user: &str| status_at(address, "", user).await;
-    until("the state version", || async { Some(status("guest").await).filter(|status| *status == 200).ok_or(()) })
-        .await;
+    until("the door", || async { Some(status("guest").await).filter(|status| *status == 200).ok_or(()) }).await;
     assert!(!Web::new(&address.to_string()).send("GET /v1/kv/a", "").await.is_ok_and(|plain| plain.status == 200));
 
     assert_eq!(status_at(server.client_address(), "/consul", "root").await, 200);

@@ -21,7 +21,6 @@ use quorate_door_consul::{ConsulDoor, ConsulSettings};
 use quorate_member::{Member, Port, PortThreads};
 use quorate_server::config::Config;
 use quorate_state::command::Command;
-use quorate_state::versions::STATE_VERSION;
 use quorate_tests::wait::until;
 use quorate_tests::web::Web;
 use serde_json::Value;

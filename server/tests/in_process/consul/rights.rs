@@ -267,7 +267,7 @@ async fn a_rate_limit_refuses_no_renewal_of_a_session() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_old_agent_is_refused_a_strangers_id_and_a_new_one_names_the_service() {
+async fn two_teams_share_an_id_and_a_deregistration_names_the_service() {
     let server = TestServer::single().await;
     let agent = TestAgent::at(&server).on_host("h");
     agent.put("catalog/register", r#"{"Node":"h","Address":"10.0.0.8"}"#).await.is(200, "true");
@@ -280,7 +280,7 @@ async fn an_old_agent_is_refused_a_strangers_id_and_a_new_one_names_the_service(
     let entry = |name: &str| json!({"Node": "h", "SkipNodeUpdate": true, "Service": {"Service": name, "ID": "x"}});
     for _ in 0..2 {
         web.put_json("catalog/register", &entry("web")).await.is(200, "true");
-        api.put_json("catalog/register", &entry("api")).await.is(403, "Permission denied");
+        api.put_json("catalog/register", &entry("api")).await.is(200, "true");
         api.put_json("catalog/register?own-ids", &entry("api")).await.is(200, "true");
     }
     host.put("catalog/deregister", r#"{"Node":"h","ServiceID":"x","ServiceName":"API"}"#).await.is(200, "true");

@@ -8,7 +8,6 @@ use quorate_proto::Key;
 use quorate_server::Server;
 use quorate_server::restore::force_new_cluster;
 use quorate_state::command::{Delete, Envelope, LeaseEnd, Owner, Principal, Put, Span};
-use quorate_state::versions;
 use serde_json::json;
 
 use super::sessions::{expire, lease_of, stored};
@@ -163,36 +162,20 @@ async fn a_session_may_hold_thousands_of_keys_and_more_bytes_than_one_command() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_leader_trusts_no_record_from_before_the_state_version_and_bounds_a_forged_delay() {
-    let server = TestServer::single_at(versions::NODES).await;
-    put_raw(&server, "/old", "kept", Owner::None).await;
-    put_raw(&server, "quorate.flags/old", forged(0), Owner::None).await;
-    put_raw(&server, "quorate.flags/without", forged(0), Owner::None).await;
-    run(&server, Command::SetStateVersion(versions::HOLDS)).await;
-    let agent = TestAgent::at(&server);
-    // One revision makes the job look at all these keys together. It cannot finish the last one before the others.
+async fn the_leader_keeps_a_value_that_is_no_record_and_bounds_a_forged_delay() {
+    let server = TestServer::single().await;
+    // One revision makes the job look at both keys together. It cannot finish the last one before the first.
     let lease = quorate_member::new_lease_id();
-    let look_at = async |keys: &[&str], last: &str| {
-        run(&server, Command::LeaseGrant { lease, ttl_ms: 600_000 }).await;
-        for key in keys.iter().chain([&last]) {
-            put_raw(&server, &format!("quorate.held/{key}"), "x", Owner::Lease(lease)).await;
-        }
-        put_raw(&server, &format!("/{last}"), "", Owner::None).await;
-        put_raw(&server, &format!("quorate.flags/{last}"), forged(u64::MAX), Owner::None).await;
-        expire(&server, lease).await;
-        until_gone(&server, &format!("/{last}")).await;
-        assert_eq!(delay_ms(&server, last).await, Some(60_000));
-    };
-    put_raw(&server, "quorate.flags/data", "{}", Owner::None).await;
-    look_at(&["data", "old", "without"], "z1").await;
-    for key in ["/old", "quorate.flags/old", "quorate.flags/without", "quorate.flags/data"] {
-        assert!(stored(&server, key).await.is_some(), "{key}");
+    run(&server, Command::LeaseGrant { lease, ttl_ms: 600_000 }).await;
+    for (key, flags) in [("data", Bytes::from("{}")), ("last", forged(u64::MAX))] {
+        put_raw(&server, &format!("quorate.held/{key}"), "x", Owner::Lease(lease)).await;
+        put_raw(&server, &format!("/{key}"), "", Owner::None).await;
+        put_raw(&server, &format!("quorate.flags/{key}"), flags, Owner::None).await;
     }
-    // A put does not make the old holder count either.
-    assert!(agent.put("kv/old?flags=1", "kept").await.is_true());
-    look_at(&["old"], "z2").await;
-    let entry = agent.entry_of("old").await;
-    assert_eq!((&entry["Flags"], &entry["Session"]), (&json!(1), &Value::Null));
+    expire(&server, lease).await;
+    until_gone(&server, "/last").await;
+    assert_eq!(delay_ms(&server, "last").await, Some(60_000));
+    assert!(stored(&server, "quorate.flags/data").await.is_some());
     server.stop().await;
 }
 

@@ -11,7 +11,6 @@ use quorate_proto::{Key, Path, v1};
 use quorate_services::{Check, DiscoveryError, Document, Health, HostName, HostRecord, ListedInstance, Maintenance};
 use quorate_state::accounts::{Access, AccountChange, Right};
 use quorate_state::command::{Command, Owner, Principal, Put, Span};
-use quorate_state::versions;
 
 use crate::authentication::{change, run, secure};
 use crate::discovery_consul::{document, services, ttl};
@@ -130,21 +129,6 @@ async fn an_instance_of_the_last_release_stays_reachable_until_its_host_adopts_i
     assert_eq!(own(&old).await[0].name.id, "web", "its key stays");
     new.deregister_consul("web").await.unwrap();
     assert!(is_unknown(&new.deregister_consul("web").await));
-    server.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn before_its_state_version_nothing_has_a_host() {
-    let server = TestServer::single_at(versions::HOLDS).await;
-    let services = services(&server);
-    assert_eq!(services.caller_host(None, "10.0.0.1".parse().ok()).await.unwrap(), None);
-    let (named, without_port) = tokio::join!(
-        services.register_in_catalog(entry("a", None, &[])),
-        services.register_consul(Document { port: 0, ..web("10.0.0.1") }, false)
-    );
-    for refused in [named, without_port] {
-        assert!(format!("{refused:?}").contains("StateVersion"), "{refused:?}");
-    }
     server.stop().await;
 }
 

@@ -22,15 +22,11 @@ async fn until_monitored(port: &Port, name: &str, wanted: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_door_serves_from_its_state_version_on_and_words_tell_its_state() {
-    let server = TestServer::single_at(quorate_state::versions::NODES - 1).await;
+async fn words_tell_the_state_of_the_door() {
+    let server = TestServer::single().await;
     let port = open_with(&server, None, SaslUsers::default());
     let address = port.address();
-    assert_eq!(answer_to(address, &after_handshake(&[])).await, b"", "an answer would end the client's session");
-    assert_eq!([word(address, "ruok").await, word(address, "isro").await], ["imok", "null"]);
-    assert!(word(address, "srvr").await.contains("not currently serving"));
-
-    run(&server, Command::SetStateVersion(STATE_VERSION)).await;
+    assert_eq!(word(address, "ruok").await, "imok");
     let mut session = Session::new(&port).await;
     for request in [create("/a"), ephemeral("/b"), watch("/a"), watch("/b"), set("/b", "fires")] {
         session.ok(request).await;

@@ -22,7 +22,6 @@ use quorate_member::{Port, PortThreads};
 use quorate_proto::{ApiTokenId, Key, Path};
 use quorate_state::accounts::{Access, AccountChange, Right};
 use quorate_state::command::{Command, Owner, Put, Span};
-use quorate_state::versions::STATE_VERSION;
 use quorate_zookeeper_wire::{
     ANY_VERSION, Client, ClientError, ConnectRequest, Create, ErrorCode, EventType, Incoming, Mode, Request, Response,
     Stat,

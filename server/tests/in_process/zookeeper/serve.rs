@@ -111,7 +111,7 @@ async fn a_member_serves_with_the_tls_of_its_client_port() {
     let server = Server::start(config).await.unwrap();
     let address = server.zookeeper_address().unwrap();
 
-    let mut bob = until("the state version of the door", || connect(address, &authority, None)).await;
+    let mut bob = until("a session", || connect(address, &authority, None)).await;
     sasl(&mut bob, "bob", "secret").await.unwrap();
     bob.ok(create("/app")).await;
     let large = Bytes::from(vec![7; 1_300_000]);

@@ -91,6 +91,7 @@ async fn a_member_without_a_quorum_falls_silent_and_never_says_expired() {
         if answer.contains("not currently serving") { Ok(()) } else { Err(answer) }
     })
     .await;
+    assert_eq!([word(cut_off.address(), "ruok").await, word(cut_off.address(), "isro").await], ["imok", "null"]);
 
     // The member has never heard of the later session. It must not call it expired.
     for request in [later.0.resume_request(), moving.0.resume_request(), new] {

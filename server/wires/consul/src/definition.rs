@@ -95,14 +95,10 @@ pub fn without_brackets(host: &str) -> &str {
 }
 
 impl ServiceDefinition {
-    /// Takes out the checks, and fills in the default ids, names and port.
+    /// Takes out the checks, and fills in the default ids and names.
     pub fn take_checks(&mut self) -> Vec<CheckDefinition> {
         if self.id.is_empty() {
             self.id.clone_from(&self.name);
-        }
-        // An agent sends this definition on, and a member of 0.4.0 reads only `Port`.
-        if self.port == 0 {
-            self.port = self.ports.iter().find(|named| named.default).map_or(0, |named| named.port);
         }
         let first = self.check.take().filter(|check| !check.is_blank());
         let mut checks: Vec<_> = first.into_iter().chain(self.checks.drain(..)).collect();

@@ -30,7 +30,7 @@ pub use reply::ConsulReply;
 
 /// The client port serves Consul's door below this path, for agents.
 pub const MOUNT: &str = "/consul";
-/// Answers below [`MOUNT`] have it, so that an agent can tell them from the 404 of an older member. The value is `served`,
+/// Answers below [`MOUNT`] have it, so that an agent can tell them from the 404 of another server. The value is `served`,
 /// or `unavailable` if the agent may send the request to another member.
 pub const DOOR_HEADER: &str = "quorate-door";
 pub const ALLOWED_HEADERS: &str = "accept, authorization, content-type, traceparent, x-consul-token";

@@ -1,11 +1,8 @@
-//! The keys of issuers: their rotation, issuers that fail, backups, the dry run, and members of a released version.
+//! The keys of issuers: their rotation, issuers that fail, backups, and the dry run.
 
 use futures::future::join_all;
 use quorate::{IssuerSource, NewIssuer};
-use quorate_state::versions::RULES;
-use quorate_tests::cluster::Cluster;
 use quorate_tests::jwt::{AUDIENCE, Algorithm, HttpsIssuer, IssuerMode, KEYS_PATH, MOVED_PATH, Signer, claims};
-use quorate_tests::process::released;
 use quorate_tests::wait::until;
 use tonic::Code;
 
@@ -241,33 +238,4 @@ async fn the_dry_run_takes_a_jwt_as_credentials() {
     let found = reasons().await;
     let has = |call: &str, words: &str| found.iter().any(|reason| reason.contains(call) && reason.contains(words));
     assert!(found.len() == 2 && has("Kv/Put", "may not write /other") && has("Kv/Get", ""), "{found:?}");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: needs the programs of released versions"]
-async fn a_released_program_in_the_cluster_leads_to_a_clear_refusal_of_an_issuer() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::prepare(3, &[]);
-    cluster.places[0].program = released(dir.path(), RULES..=RULES).remove(0);
-    cluster.run_all().await;
-    let keys = dir.path().join("keys.pem");
-    std::fs::write(&keys, Signer::new(Algorithm::Es256, "k1").pem()).unwrap();
-    let add = ["issuer", "add", ISSUER, "--url", URL, "--audience", AUDIENCE, "--keys-file", keys.to_str().unwrap()];
-    for (member, words) in [(0, "this member is too old"), (1, "needs state version 9")] {
-        let (code, _, said) = run(&cluster, &[&add[..], &["--endpoints", &cluster.places[member].client]].concat());
-        println!("member {member}: {said}");
-        assert!(code != 0 && said.contains(words) && said.contains("quorate upgrade finish"), "{code}: {said}");
-    }
-
-    // The advice works.
-    cluster.stop(0);
-    cluster.places[0].program = cluster.places[1].program.clone();
-    cluster.run_all().await;
-    until("the end of the upgrade", || async {
-        let (code, _, said) = run(&cluster, &["upgrade", "finish"]);
-        if code == 0 { Ok(()) } else { Err(said) }
-    })
-    .await;
-    let (code, _, said) = run(&cluster, &add);
-    assert_eq!(code, 0, "{said}");
 }

@@ -90,7 +90,6 @@ impl Operator {
             this.give_new_dir(member);
             this.serve(member, "");
         }
-        this.cluster.wait_for_state_version(quorate_state::versions::OBSERVERS).await;
         let client = this.cluster.client().await;
         for key in 1..=KEYS {
             client.put(format!("/data/{key}"), "x".repeat(1_000)).await.unwrap();

@@ -12,7 +12,7 @@ use rustix::process::Signal;
 
 use crate::commands::auth::ROOT;
 use crate::commands::demo::members::Members;
-use crate::commands::demo::observer::{common_leader, until};
+use crate::commands::demo::observer::common_leader;
 use crate::failure::Failure;
 
 const MEMBERS: usize = 3;
@@ -46,8 +46,7 @@ impl LocalCluster {
         self.leader().await?;
         let (client, password) = (self.client()?, &self.password);
         let auth = client.auth();
-        // A young cluster has no users before its leader has raised the state version.
-        until("the first user", async || Ok(auth.user_add(ROOT, password).await.ok())).await?;
+        auth.user_add(ROOT, password).await?;
         auth.grant_role(ROOT, ROOT).await?;
         auth.user_add(NEIGHBOUR, password).await?;
         auth.grant_role(NEIGHBOUR, ROOT).await?;

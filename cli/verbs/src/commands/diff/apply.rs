@@ -20,10 +20,10 @@ use super::changes::{Change, Changes, Shown};
 use super::owners::{
     LeftOut, in_use, is_job_record, is_never_copied, note_keys, refuse_below_ephemeral, unknown_attributes,
 };
-use super::send::{Purpose, hidden_attributes, is_too_old, note_warnings, send_for_warnings};
+use super::send::{Purpose, hidden_attributes, note_warnings, send_for_warnings};
 use super::subtree::{Subtree, ancestors, counted, inspect_parent};
 use super::values::ValuesArgs;
-use super::wanted::{WantedAttributes, has_unknown_attributes};
+use super::wanted::WantedAttributes;
 use crate::commands::log::NoteArgs;
 use crate::commands::paged::is_too_large;
 use crate::failure::Failure;
@@ -242,8 +242,7 @@ impl ApplyArgs {
         let result = checked.send_all(changes, false, Purpose::CheckPage, &self.note, client).await;
         result.map_err(|error| refusal(error, &changes[checked.changes..]))?;
         let cause = format!(
-            "{} do not fit into one revision (at most {} changes, or txn-ops-max below state version 7, and \
-             request-bytes-max)",
+            "{} do not fit into one revision (at most {} changes, and request-bytes-max)",
             counted(changes.len(), "change"),
             Apply::EDITS_MAX
         );
@@ -338,9 +337,6 @@ fn note_attributes(changes: &Changes) -> (Json, Json) {
     let keys = |is_meant: fn(&Change) -> bool| {
         changes.0.iter().filter(move |change| is_meant(change)).map(|change| &change.key)
     };
-    note_keys(keys(|change| change.before.as_ref().is_some_and(has_unknown_attributes)), |keys| {
-        format!("the member is too old to tell whether a Consul lock, an instance or an ACL depends on {keys}")
-    });
     let replaced = keys(acl::is_replaced);
     let unknown =
         keys(|change| change.after.as_ref().is_some_and(|after| after.attributes == WantedAttributes::Unknown));
@@ -374,16 +370,11 @@ fn check_keys(changes: &Changes) -> Result<(), Failure> {
 }
 
 /// Explains why the check of these changes has failed. A change that is too large is the first one.
-pub fn refusal(error: Error, changes: &[Change]) -> Failure {
-    match (changes.first(), changes.iter().find(|change| change.changes_attributes())) {
-        (Some(first), _) if is_too_large(&error) => {
+fn refusal(error: Error, changes: &[Change]) -> Failure {
+    match changes.first() {
+        Some(first) if is_too_large(&error) => {
             Failure::Failed(format!("{} is too large: {error}", printable(&first.key)))
         }
-        (_, Some(change)) if is_too_old(&error) => Failure::Failed(format!(
-            "this cluster cannot write the attributes of {}, such as an ACL or flags; nothing was changed. Upgrade all \
-             members, and run `quorate upgrade finish`",
-            printable(&change.key)
-        )),
         _ => before_writing(error),
     }
 }

@@ -126,7 +126,7 @@ pub fn note_keys<'a>(keys: impl Iterator<Item = &'a Bytes>, text: impl FnOnce(&s
 /// The note for [`note_keys`] about a source without attributes.
 pub fn unknown_attributes(keys: &str) -> String {
     format!(
-        "the member or the revision is too old to tell the ACL and other attributes of {keys}; a key that is created \
-         from such a key is open to all ZooKeeper clients, and has no Consul flags"
+        "the revision is too old to tell the ACL and other attributes of {keys}; a key that is created from such a key is \
+         open to all ZooKeeper clients, and has no Consul flags"
     )
 }

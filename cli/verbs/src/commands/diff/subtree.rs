@@ -3,14 +3,11 @@
 //! Invariants:
 //! - All keys are read at one revision.
 //! - Keys that are not paths, such as `/a//b`, belong to the subtree too.
-//! - At a member of version 0.3 or older, attributes are unknown, and only a lease is an owner.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate::{
-    Access, Client, Error, Grant, InspectResponse, InspectedKey, Key, KeySet, OwnerKind, Range, Reason, Revision,
-};
+use quorate::{Access, Client, Error, Grant, InspectedKey, Key, KeySet, OwnerKind, Reason, Revision};
 
 use super::wanted::Wanted;
 use crate::commands::import::RECORDS_PREFIX;
@@ -133,7 +130,8 @@ impl<'a> Pages<'a> {
     pub async fn next(&mut self) -> Result<Option<Vec<InspectedKey>>, Error> {
         let Some(start) = self.start.take() else { return Ok(None) };
         let range = self.client.range(start, &self.end).at(self.revision).page_size(PAGE_KEYS);
-        let page = inspect_page(if self.keys_only { range.keys_only() } else { range }).await?;
+        let range = if self.keys_only { range.keys_only() } else { range };
+        let page = Box::pin(range.inspect_page()).await?;
         if self.revision == Revision::ZERO {
             self.revision = page.header.revision;
         }
@@ -144,22 +142,7 @@ impl<'a> Pages<'a> {
 
 /// Reads one key at a revision, or as it is now.
 pub async fn inspect_key(key: &[u8], at: Option<Revision>, client: &Client) -> Result<Option<InspectedKey>, Error> {
-    let get = || client.get(key).at(at.unwrap_or_default());
-    match Box::pin(get().inspect()).await {
-        Err(error) if error.reason() == Some(Reason::Unimplemented) => Ok(get().await?.kv.map(Into::into)),
-        answer => Ok(answer?.keys.pop()),
-    }
-}
-
-async fn inspect_page(range: Range) -> Result<InspectResponse, Error> {
-    match Box::pin(range.clone().inspect_page()).await {
-        Err(error) if error.reason() == Some(Reason::Unimplemented) => {
-            let page = Box::pin(range.page()).await?;
-            let keys = page.kvs.into_iter().map(Into::into).collect();
-            Ok(InspectResponse { header: page.header, keys, more: page.more })
-        }
-        answer => answer,
-    }
+    Ok(Box::pin(client.get(key).at(at.unwrap_or_default()).inspect()).await?.keys.pop())
 }
 
 /// The next possible key. The start of a range may not be longer than a key.

@@ -27,7 +27,7 @@ pub enum WantedAttributes {
     Known(Attributes),
     /// The file has only a value.
     Unstated,
-    /// The member or the revision is too old to have them.
+    /// The revision is too old to have them.
     Unknown,
     /// They have the hash of a password, which only the role `root` may read.
     Hidden,

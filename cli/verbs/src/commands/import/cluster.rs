@@ -34,7 +34,7 @@ use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::output::{Output, note, printable};
 use crate::target::{self, TargetArgs, Values};
-use crate::{candidates, input};
+use crate::{candidates, floor, input};
 
 pub const EXAMPLES: &str = "\
 Close the subtree at the source first. The import waits until no key in it is in use. It then copies keys, attributes, \
@@ -148,14 +148,11 @@ pub async fn run(args: ClusterArgs, connection: &Connection, output: Output) -> 
 impl MoveSide {
     async fn read(connection: &Connection, role: &str) -> Result<Self, Failure> {
         let (client, name) = (connection.client()?, connection.cluster_name());
+        let in_cluster = |failure: Failure| failure.reworded(|text| format!("the {role} {name}: {text}"));
+        // An older cluster has no origin id.
+        floor::require(&client).await.map_err(in_cluster)?;
         let read = tokio::try_join!(client.rule_list(), async { Ok(client.auth().status().await?.enabled) });
-        let (rules, has_access_control) =
-            read.map_err(|error| Failure::from(error).reworded(|text| format!("the {role} {name}: {text}")))?;
-        if rules.origin_id == 0 {
-            return Err(Failure::Failed(format!(
-                "the {role} {name} lacks state version 9; upgrade all its members, and run `quorate upgrade finish`"
-            )));
-        }
+        let (rules, has_access_control) = read.map_err(|error| in_cluster(error.into()))?;
         let name = name[..name.floor_char_boundary(Author::NOTE_BYTES_MAX)].to_owned();
         Ok(Self { client, cluster: OtherCluster { id: rules.origin_id, name }, rules, has_access_control })
     }

@@ -14,7 +14,6 @@ mod services;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use quorate::{Client, Key};
 use serde_json::json;
@@ -31,7 +30,7 @@ use crate::commands::export::formats::{folder, text};
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::output::{Output, note, printable};
-use crate::{candidates, input};
+use crate::{candidates, floor, input};
 use agent::{Agent, AgentUrl};
 use entries::SourceKeys;
 use services::SourceInstances;
@@ -93,7 +92,7 @@ pub async fn run(mut args: ConsulArgs, connection: &Connection, output: Output) 
     let (source, mut instances) = read_source(&args, &target.directory, connection).await?;
     check_open_copy(&args, &source, &client).await?;
     let wanted_instances = args.services.then_some(&mut instances);
-    let (written, plan) = Box::pin(import(&target, &source, wanted_instances, &client, connection.timeout)).await?;
+    let (written, plan) = Box::pin(import(&target, &source, wanted_instances, &client)).await?;
     let (digest, deleted) = (format!("{:016x}", source.content().digest()), plan.deleted());
     let (copied, left_out) = (instances.documents.len(), &instances.left_out);
     let (keys, root) = (counted(source.keys.len(), "key"), printable(target.directory.as_bytes()));
@@ -186,10 +185,10 @@ async fn import<'a>(
     source: &SourceKeys,
     instances: Option<&mut SourceInstances>,
     client: &Client,
-    patience: Duration,
 ) -> Result<(usize, Plan<'a>), Failure> {
     let (args, root) = (target.args, &target.directory);
-    copy::wait_for_state_version(client, instances.is_some(), patience).await?;
+    // An older cluster may ignore flags and hosts.
+    floor::require(client).await?;
     let present = PresentKeys::read(target, client).await?;
     let here = copy::read_keys(client, root).await?;
     source.refuse_own_sessions(&here)?;

@@ -107,8 +107,8 @@ impl<'a> Target<'a> {
         let to = args.to.as_deref().map(input::without_slash);
         match (kind.root_setting(), to, root) {
             (Some(setting), None, None) => note(&format!(
-                "no endpoint names its {setting}, because it has no {kind} port or runs an older program. The keys go \
-                 to /; --to names another directory"
+                "no endpoint names its {setting}, because it has no {kind} port. The keys go to /; --to names \
+                 another directory"
             )),
             (Some(setting), Some(to), Some(root)) if to != root => note(&format!(
                 "the {setting} of the members is {}, so {kind}'s clients will not find the keys under their old names",

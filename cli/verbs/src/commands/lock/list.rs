@@ -20,9 +20,7 @@ const PAGE_LOCKS: u32 = 1000;
 const WAITERS_NAMED: usize = 3;
 
 pub async fn run(prefix: &[u8], client: &Client, output: Output) -> Result<(), Failure> {
-    let too_old = "this member cannot list locks: it is older than 0.3.0, or --endpoints names its peer address. \
-                   `quorate lock NAME --who` shows one lock at a member of any version";
-    let locks = all_pages(prefix, client).await.map_err(|error| Failure::or_too_old(error, too_old))?;
+    let locks = all_pages(prefix, client).await?;
     if output.is_json() {
         return output.json(&json!({"locks": locks.iter().map(lock_json).collect::<Vec<_>>()}));
     }

@@ -1,37 +1,27 @@
 //! `quorate log --forget`: removes the changes of a path from the history that rules keep.
 //!
 //! Invariants:
-//! - Only a person at a terminal is asked, and only if other paths would lose history too.
 //! - The command names each rule that still keeps the path.
-
-use std::io::{self, IsTerminal as _};
 
 use quorate::rules::{Rule, RuleList};
 use quorate::{Access, Client, Grant, KeySet};
-use quorate_state::rules::{covers, overlap};
+use quorate_state::rules::overlap;
 use serde_json::{Value as Json, json};
 
-use crate::commands::diff::apply::ask;
 use crate::commands::rule::name_of;
 use crate::failure::Failure;
-use crate::input;
 use crate::output::{Output, note, printable};
+use crate::{floor, input};
 
-pub async fn run(key: &[u8], yes: bool, client: &Client, output: Output) -> Result<(), Failure> {
+pub async fn run(key: &[u8], client: &Client, output: Output) -> Result<(), Failure> {
     let path = str::from_utf8(key).map_err(|error| error.to_string()).and_then(input::directory);
     let path = path.map_err(|cause| Failure::Usage(format!("--forget needs a path: {cause}")))?;
     let shown = printable(path.as_bytes());
-    let RuleList { rules: mut keeping, team_rules, caller_is_team, .. } = client.rule_list().await?;
+    // An older cluster would also remove the history of other paths.
+    floor::require(client).await?;
+    let RuleList { rules: mut keeping, caller_is_team, .. } = client.rule_list().await?;
     keeping.retain(|rule| rule.limits.as_ref().is_some_and(|limits| limits.keep() > 0));
     keeping.retain(|rule| overlap(rule.path.as_bytes(), path.as_bytes()));
-    let wider = keeping.iter().find(|rule| !covers(path.as_bytes(), rule.path.as_bytes()));
-    if let Some(wider) = wider.filter(|_| !team_rules && !caller_is_team) {
-        let wider = printable(wider.path.as_bytes());
-        note(&format!("below state version 9, this also removes the earlier revisions of all other keys in {wider}"));
-        if !yes && io::stdin().is_terminal() && io::stdout().is_terminal() {
-            ask("Forget them too? [y/N] ".to_owned(), "nothing was changed; --yes does not ask").await?;
-        }
-    }
     client.forget(&path).await?;
     let mut others = Vec::new();
     for rule in keeping.iter().filter(|_| caller_is_team) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate::rules::{ListedReader, Presence, Rollout, RolloutChange};
-use quorate::{Author, Client, Error, LeaseId, Reason};
+use quorate::{Author, Client, LeaseId, Reason};
 use serde_json::{Value as Json, json};
 
 use crate::commands::diff::changes::value_diff;
@@ -16,7 +16,7 @@ use crate::render;
 /// Lists the rollouts at, below and above a path.
 pub async fn status(path: &str, values: ValuesArgs, client: &Client, output: Output) -> Result<(), Failure> {
     let with_values = values.are_shown(output);
-    let (rollouts, mut documents) = (client.rollouts(path).await.map_err(explained)?, Vec::new());
+    let (rollouts, mut documents) = (client.rollouts(path).await?, Vec::new());
     for rollout in &rollouts {
         let found = client.readers(&rollout.path).await?;
         let readers = reader_rows(rollout, &found.readers);
@@ -49,7 +49,7 @@ pub async fn abort(path: &str, note: &str, client: &Client, output: Output) -> R
         Err(error) if error.reason() == Some(Reason::Precondition) => {
             Err(Failure::NotFound(format!("no rollout has the path {path}; `quorate rollout status` lists the paths")))
         }
-        Err(error) => Err(explained(error)),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -57,11 +57,6 @@ pub async fn abort(path: &str, note: &str, client: &Client, output: Output) -> R
 pub async fn why_ended(path: &str, candidate_id: u64, client: &Client) -> Option<String> {
     let page = client.log(path).events().await.ok()?;
     page.events.iter().find(|event| event.candidate_id == candidate_id).and_then(verdict_text)
-}
-
-fn explained(error: Error) -> Failure {
-    let advice = "`quorate readers` lists rollouts, and `quorate rule freeze` ends them";
-    Failure::or_too_old(error, &format!("this member is too old for this command; upgrade it. Until then, {advice}"))
 }
 
 #[derive(Default)]

@@ -13,11 +13,12 @@ use quorate_state::rules::covers;
 use serde_json::{Value as Json, json};
 
 use super::file::RulesFile;
-use super::plan::{self, Action, RuleChange, has_only_state, is_frozen};
+use super::plan::{self, Action, RuleChange, has_only_state};
 use super::{KindArgs, WhyArgs};
 use crate::commands::diff::apply::{ask, on_thread};
 use crate::commands::diff::subtree::counted;
 use crate::failure::Failure;
+use crate::floor;
 use crate::output::{Output, note, printable};
 
 pub const HELP: &str = "\
@@ -57,7 +58,7 @@ pub struct ApplyArgs {
 
 pub async fn export(path: String, kind: &KindArgs, client: &Client, output: Output) -> Result<(), Failure> {
     let list = client.rule_list().await?;
-    let team = kind.is_team(&list)?;
+    let team = kind.is_team(&list);
     if list.rules.iter().any(|rule| rule.team != team && covers(path.as_bytes(), rule.path.as_bytes())) {
         note(if team {
             "the operator's rules are left out"
@@ -73,8 +74,10 @@ pub async fn export(path: String, kind: &KindArgs, client: &Client, output: Outp
 pub async fn run(args: ApplyArgs, client: &Client, output: Output) -> Result<(), Failure> {
     let ApplyArgs { file, prune, yes, dry_run, why } = args;
     let file = on_thread(move || RulesFile::read(&file)).await?;
+    // An older cluster would ignore `unless_frozen`.
+    floor::require(client).await?;
     let list = client.rule_list().await?;
-    let (team, has_team_rules) = (why.kind.is_team(&list)?, list.team_rules);
+    let team = why.kind.is_team(&list);
     super::note_if_moved(&file.path, &list.rules);
     let present = governed(list, &file.path, team);
     let mut changes = plan::changes(&file, &present, prune);
@@ -98,7 +101,7 @@ pub async fn run(args: ApplyArgs, client: &Client, output: Output) -> Result<(),
         ask(format!("{summary}. Apply? [y/N] "), no_terminal).await?;
     }
     for (done, change) in changes.iter_mut().enumerate().filter(|_| !dry_run) {
-        let made = make(change, &options, has_team_rules, client).await;
+        let made = make(change, &options, client).await;
         made.map_err(|failure| explained(failure, &change.path, done, total))?;
     }
     document["changes"] = changes.iter().map(RuleChange::json).collect::<Json>();
@@ -138,30 +141,17 @@ async fn check(changes: &mut [RuleChange], options: &RuleOptions, client: &Clien
     for change in changes {
         match client.try_rule(&change.path, change.request.clone(), options.clone()).await {
             Ok(violations) => add_violations(change, violations),
-            Err(error) if error.reason() == Some(Reason::Unimplemented) => {
-                note("this member is too old to check rules before they are set");
-                break;
-            }
             Err(error) => return Err(explained(error.into(), &change.path, 0, 0)),
         }
     }
     Ok(())
 }
 
-async fn make(
-    change: &mut RuleChange,
-    options: &RuleOptions,
-    has_team_rules: bool,
-    client: &Client,
-) -> Result<(), Failure> {
+async fn make(change: &mut RuleChange, options: &RuleOptions, client: &Client) -> Result<(), Failure> {
     if change.action != Action::Delete {
         let (_, violations) = client.set_rule_with(&change.path, change.request.clone(), options.clone()).await?;
         add_violations(change, violations);
         return Ok(());
-    }
-    // A member of release 0.5.0 ignores `unless_frozen`, and the question may have been open for long.
-    if !has_team_rules && client.rules().await?.iter().any(|rule| rule.path == change.path && is_frozen(rule)) {
-        return Err(Failure::Precondition("it was frozen since the diff".to_owned()));
     }
     match client.delete_rule_with(&change.path, options.clone()).await {
         Err(error) if error.reason() == Some(Reason::KeyNotFound) => Ok(()),

@@ -17,7 +17,7 @@ use crate::output::{byte_count, printable};
 
 /// Indentation and comments can make a file eight times as large as its schema, and UTF-32 four times.
 const FILE_BYTES_MAX: usize = 32 * Limits::SCHEMA_BYTES_MAX;
-/// The largest schema below state version 9.
+/// A larger schema loses its blanks, so that they do not count for its limit.
 const VERBATIM_BYTES_MAX: usize = 64 << 10;
 
 pub fn read(file: &Path) -> Result<String, Failure> {

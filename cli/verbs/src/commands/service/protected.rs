@@ -1,6 +1,6 @@
 //! Finds the protected services, for `quorate service list` and `quorate doctor`.
 //!
-//! It resolves each service. That works with older members too, and needs no right beyond those of the list.
+//! It resolves each service. That needs no right beyond those of the list.
 
 use std::collections::BTreeSet;
 

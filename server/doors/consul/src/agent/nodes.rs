@@ -9,7 +9,6 @@ use quorate_member::{Freshness, Needs};
 use quorate_services::{HostName, Maintenance, cut_note};
 use quorate_state::accounts::{Access, Right};
 use quorate_state::command::Span;
-use quorate_state::versions;
 use serde_json::{Value, json};
 
 use super::maintenance_reason;
@@ -109,7 +108,6 @@ pub(crate) async fn maintenance(request: &ConsulRequest) -> Answered {
 
 /// Starts the maintenance of the caller's host. `None` ends it.
 pub(super) async fn maintain(request: &ConsulRequest, reason: Option<&str>) -> Answered {
-    request.call.until_state_version(versions::HOSTS, crate::connection::VERSION_PATIENCE).await?;
     let unknown = "Your host is not known, because the request came through a proxy; send the header Quorate-Host, \
                    or use `quorate host maintenance`";
     let host = request.host().await?.ok_or_else(|| ConsulError::invalid(unknown))?;

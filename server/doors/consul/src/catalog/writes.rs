@@ -117,14 +117,6 @@ pub(crate) async fn register(request: &ConsulRequest) -> Answered {
         replace_checks: request.flag("replace-existing-checks")?,
         host,
     };
-    // Agents name their host in the header. Those after release 0.4.0 test the owner of an id themselves, and say so.
-    if request.named_host.is_some()
-        && !request.flag("own-ids")?
-        && request.call.member().has_access_control()
-        && let Some(origin) = entry.instance.as_ref().and_then(|instance| instance.consul.as_ref())
-    {
-        request.call.services().refuse_foreign_id(&entry.host, &origin.id).await?;
-    }
     match request.call.services().register_in_catalog(entry).await {
         Ok(()) => Ok(ConsulReply::boolean(true)),
         Err(DiscoveryError::NotFound { name }) => Err(ConsulError::failed(format!(

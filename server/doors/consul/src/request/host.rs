@@ -15,7 +15,7 @@ use crate::{Answered, ConsulRequest};
 
 /// The node that `agent/self` names.
 pub(crate) struct OwnNode {
-    /// `None`: the request came through a proxy, or the state version has no hosts yet.
+    /// `None`: the request came through a proxy.
     pub host: Option<HostName>,
     /// Empty if the connection has none.
     pub address: String,

@@ -79,7 +79,7 @@ async fn auth_enable(call: AccountCall, _: pb::AuthEnableRequest) -> Result<pb::
 
 async fn auth_disable(call: AccountCall, _: pb::AuthDisableRequest) -> Result<pb::AuthDisableResponse> {
     let (status, header) = call.status().await?;
-    // There is nothing to change, and older members may not know the change yet.
+    // If access control is disabled already, the call writes nothing.
     let header = if status.enabled { call.change(AccountChange::Disable).await? } else { header };
     Ok(pb::AuthDisableResponse { header })
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use http::request::Parts;
 use http::{Response, StatusCode};
 use quorate_member::{Call, Freshness, Needs, Weight};
+use quorate_state::versions::FLOOR;
 use serde_json::json;
 use tokio::time::{Instant, timeout};
 use tonic::body::Body;
@@ -55,6 +56,7 @@ impl ProbeCheck {
             Self::LinearizableRead => {
                 member.stall().map_or(Ok(()), Err)?;
                 fails_if(!member.has_leader(), "etcdserver: no leader")?;
+                fails_if(member.state_version() < FLOOR, "the state version is too low for this release")?;
                 call.clone().until(Instant::now() + PATIENCE).barrier().await.map_err(|error| error.to_string())
             }
             Self::NonLearner => {

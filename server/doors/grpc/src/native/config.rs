@@ -19,7 +19,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::moves::{close_subtree, move_subtree, open_subtree, read_subtree};
 use super::rules::{delete_rule, forget, list_rules, set_rule, try_rule};
-use super::whole_keys::{VERSION_PATIENCE, edits};
+use super::whole_keys::edits;
 use super::{fenced, timed_call, unary};
 use crate::answers::convert;
 use crate::answers::errors::{Refusal, Result, relabel_too_large, unexpected_outcome};
@@ -55,7 +55,7 @@ pub(super) async fn write(call: &Call, id: Option<&v1::WriteId>, path: Key, chan
 
 pub(super) async fn submit(call: &Call, id: Option<&v1::WriteId>, command: Command) -> Result<Written> {
     let id = validate::request_id(id)?;
-    call.until_state_version(versions::since(&command), VERSION_PATIENCE).await?;
+    call.until_state_version(versions::since(&command)).await?;
     Ok(call.write(id, command).await?)
 }
 

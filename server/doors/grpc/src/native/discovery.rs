@@ -1,7 +1,7 @@
 //! `Discovery`: register, resolve, watch, report.
 //!
 //! Invariants:
-//! - This file only translates. [`quorate_member::discovery`] decides what a request means.
+//! - This file only translates. [`quorate_discovery`] decides what a request means.
 
 use std::sync::Arc;
 

@@ -27,7 +27,7 @@ async fn change_issuers(
 pub(super) async fn issuer_add(call: Call, request: v1::IssuerAddRequest) -> Result<v1::IssuerAddResponse> {
     let source = request.source();
     let v1::IssuerAddRequest { id, name, url, audience, keys, ca, replace, source: _ } = request;
-    call.prepare_issuers().await?;
+    read(&call, Needs::Root, |_| Ok(())).await?;
     let (name, audience) = (new_name(name)?, one_line("audience", audience)?);
     if keys.len().max(ca.len()) > PEM_BYTES_MAX {
         return Err(Refusal::invalid("the keys or the CA have more than 256 KiB; give only those of this issuer"));

@@ -12,11 +12,9 @@ use quorate_state::rules::{
     Arrival, Close, MOVED_RECORDS_MAX, MoveStep, MovedRecord, OtherCluster, RuleChange, RuleOwner, SubtreePage,
     SubtreeQuery,
 };
-use quorate_state::versions;
 
 use super::config::{subtree, write};
 use super::rules::rule;
-use super::whole_keys::VERSION_PATIENCE;
 use crate::answers::errors::{Refusal, Result};
 use crate::requests::validate;
 
@@ -25,7 +23,6 @@ pub(super) async fn close_subtree(
     mut request: v1::CloseSubtreeRequest,
 ) -> Result<v1::CloseSubtreeResponse> {
     let (id, path) = (validate::request_id(request.id.as_ref())?, subtree(&request.path)?);
-    call.until_state_version(versions::MOVES, VERSION_PATIENCE).await?;
     let set = call.close_subtree(id, path.clone(), validate::note(&mut request.note)?).await?;
     let rule = set.rule.map(|it| rule(&RuleOwner::Operator.at(path.into_bytes()), it));
     Ok(v1::CloseSubtreeResponse { header: Some(set.written.header), log_index: set.written.log_index, rule })
@@ -41,7 +38,6 @@ pub(super) async fn open_subtree(call: Call, mut request: v1::OpenSubtreeRequest
 pub(super) async fn read_subtree(call: Call, request: v1::ReadSubtreeRequest) -> Result<v1::ReadSubtreeResponse> {
     let v1::ReadSubtreeRequest { path, close_id, cursor, only_counts, skip_leased } = request;
     let query = SubtreeQuery { path: subtree(&path)?, cursor, only_counts, skips_leased: skip_leased };
-    call.until_state_version(versions::MOVES, VERSION_PATIENCE).await?;
     let read = move |view: &StoreView<'_>| {
         let (rule, _) = view.rule(&RuleOwner::Operator.at(query.path.to_bytes()))?.unwrap_or_default();
         if let (true, Err(rejection)) = (close_id != 0, rule.close_of(&query.path, close_id)) {
@@ -64,7 +60,6 @@ pub(super) async fn move_subtree(call: Call, request: v1::MoveSubtreeRequest) ->
     let (id, path, is_dry_run) = (request.id, subtree(&request.path)?, request.dry_run);
     let step = step_of(request)?;
     if is_dry_run {
-        call.until_state_version(versions::MOVES, VERSION_PATIENCE).await?;
         let tried = call
             .read(Freshness::LINEARIZABLE, Needs::Root, Weight::Heavy, move |view| Ok(view.try_move(&path, &step)?));
         tried.await??;

@@ -5,13 +5,11 @@
 //! - A node that was imported is listed with the same fields.
 
 use bytes::Bytes;
-use quorate_base::error::ConsensusError;
 use quorate_member::{Call, Freshness, Needs, StoreView, Weight};
 use quorate_proto::{Key, LeaseId, Path, v1};
 use quorate_state::command::{Command, RangeQuery, Span};
 use quorate_state::nodes::{AccessEntry, AccessList, CallerIdentities, Import, Node, Nodes, STEPS_MAX, Step};
 use quorate_state::outcome::Done;
-use quorate_state::versions::NODES;
 use quorate_state::view::ReadError;
 
 use crate::answers::convert;
@@ -64,13 +62,9 @@ fn step(root: &Key, node: v1::Node) -> Result<Step> {
 pub async fn list(call: Call, request: v1::ListNodesRequest) -> Result<v1::ListNodesResponse> {
     let (root, cursor) = (Key::new(validate::directory(request.root)?)?, request.cursor);
     let read = call.read(Freshness::LINEARIZABLE, Needs::Root, Weight::Heavy, move |view| {
-        Ok((page(view, &root, &cursor)?, view.revision(), view.state_version()))
+        Ok((page(view, &root, &cursor)?, view.revision()))
     });
-    let (page, revision, in_force) = read.await?;
-    // An import lists first. So it learns of old members before it has deleted anything.
-    if in_force < NODES {
-        return Err(ConsensusError::StateVersion { needed: NODES, in_force }.into());
-    }
+    let (page, revision) = read.await?;
     let limits = call.member().limits();
     Ok(v1::ListNodesResponse {
         header: Some(call.header(revision)),

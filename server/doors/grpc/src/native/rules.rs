@@ -11,11 +11,9 @@ use quorate_state::outcome::{Fault, Rejection};
 use quorate_state::rules::{
     Breach, Budget, Cause, Limits, LimitsChange, Rule, RuleChange, RuleName, RuleOwner, Usage, Violation, span_of,
 };
-use quorate_state::versions;
 
 use super::config::{submit, subtree, text_of};
 use super::moves::{arrival, close};
-use super::whole_keys::VERSION_PATIENCE;
 use crate::answers::convert;
 use crate::answers::errors::{Refusal, Result};
 use crate::requests::validate;
@@ -45,10 +43,8 @@ pub(super) async fn try_rule(call: Call, request: v1::TryRuleRequest) -> Result<
 
 pub(super) async fn delete_rule(call: Call, mut request: v1::DeleteRuleRequest) -> Result<v1::DeleteRuleResponse> {
     let (call, path) = (call.with_note(validate::note(&mut request.note)?), subtree(&request.path)?);
-    let (owner, mut change) = (owner(&call, request.team).await?, RuleChange::Delete);
-    if request.unless_frozen {
-        change = call.delete_unless_frozen(path.clone()).await?;
-    }
+    let owner = owner(&call, request.team).await?;
+    let change = if request.unless_frozen { RuleChange::DeleteUnlessFrozen } else { RuleChange::Delete };
     let command = Command::Rules { path: path.clone(), owner, change };
     let written = submit(&call, request.id.as_ref(), command).await.map_err(|refusal| {
         let is_missing = refusal == Refusal::from(Rejection::KeyNotFound { key: path.clone() });
@@ -67,20 +63,16 @@ pub(super) async fn forget(call: Call, request: v1::ForgetRequest) -> Result<v1:
 
 /// Whose rule a request means.
 async fn owner(call: &Call, asks_for_team: bool) -> Result<RuleOwner> {
-    let version = if asks_for_team { versions::TEAM_RULES } else { versions::RULES };
-    call.until_state_version(version, VERSION_PATIENCE).await?;
     Ok(if asks_for_team { RuleOwner::Team } else { call.rule_owner().await? })
 }
 
 pub(super) async fn list_rules(call: Call, request: v1::ListRulesRequest) -> Result<v1::ListRulesResponse> {
     let (sender, cluster_id) = (call.sender(), call.header(Revision::ZERO).cluster_id);
     let read = move |view: &StoreView<'_>| {
-        let (team_rules, caller_is_team) =
-            (view.state_version() >= versions::TEAM_RULES, !sender.has(view, &Needs::CLUSTER)?);
-        let (mut page, mut bytes) = (v1::ListRulesResponse { team_rules, caller_is_team, ..Default::default() }, 0);
-        if view.state_version() >= versions::MOVES {
-            page.origin_id = view.origin()?.unwrap_or(cluster_id);
-        }
+        let caller_is_team = !sender.has(view, &Needs::CLUSTER)?;
+        let origin_id = view.origin()?.unwrap_or(cluster_id);
+        let mut page = v1::ListRulesResponse { team_rules: true, caller_is_team, origin_id, ..Default::default() };
+        let mut bytes = 0;
         let rules = view.rules()?;
         for (name, known) in rules.all().into_iter().filter(|(name, _)| &name.path[..] > request.after.as_bytes()) {
             let Some(listed) = listed(view, &sender, &name, known)? else { continue };

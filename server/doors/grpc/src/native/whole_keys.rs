@@ -4,24 +4,18 @@
 //! - This file names no single attribute but the access list, so a new one passes through it.
 //! - While access control is enabled, only the role `root` gets the hash of a password.
 
-use std::time::Duration;
-
 use prost::Message as _;
 use quorate_member::{Call, Needs, StoreView, Weight, in_use};
 use quorate_proto::{Key, LeaseId, v1};
 use quorate_state::command::{Command, Owner, RangeQuery, Span};
 use quorate_state::key::{Attributes, EDITS_MAX, KeyEdit};
 use quorate_state::outcome::{Done, RangeDone};
-use quorate_state::versions;
 use quorate_state::view::ReadError;
 
 use crate::answers::convert;
 use crate::answers::errors::{Refusal, Result, unexpected_outcome};
 use crate::requests::limits::ANSWER_BYTES_MAX;
 use crate::requests::validate;
-
-/// A new cluster needs a moment to raise its state version.
-pub(super) const VERSION_PATIENCE: Duration = Duration::from_millis(500);
 
 pub async fn inspect(call: Call, request: v1::InspectRequest) -> Result<v1::InspectResponse> {
     // The end of the longest key is too long for a range.
@@ -90,11 +84,9 @@ fn kept_page(done: RangeDone) -> v1::InspectResponse {
 }
 
 pub async fn apply(call: Call, mut request: v1::ApplyRequest) -> Result<v1::ApplyResponse> {
-    let state_version = if request.note.is_empty() { versions::ATTRIBUTES } else { versions::AUTHORS };
     let call = validate::authored(call, &mut request.note, request.override_rules)?;
     let (id, edits) = (validate::request_id(request.id.as_ref())?, edits(request.edits)?);
     if request.dry_run {
-        call.until_state_version(state_version, VERSION_PATIENCE).await?;
         let (tried, warnings) = call.try_edits(edits).await?;
         return Ok(v1::ApplyResponse {
             header: Some(call.header(tried.revision)),

@@ -18,7 +18,6 @@ use quorate_consensus::Leadership;
 use quorate_proto::peer::{IssuerFetch, IssuersQuestion, IssuersReport};
 use quorate_state::accounts::{AccountChange, Issuer, IssuerChange, KeySource};
 use quorate_state::command::Command;
-use quorate_state::versions;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -68,7 +67,7 @@ impl Drop for Following<'_> {
 
 /// Runs the job whenever this member leads. It completes only when the member has stopped.
 pub(crate) async fn run(member: Arc<Member>) -> Result<(), Infallible> {
-    while_leading(&member, versions::ISSUERS, || lead(&member)).await;
+    while_leading(&member, || lead(&member)).await;
     Ok(())
 }
 

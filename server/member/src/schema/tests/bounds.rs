@@ -72,14 +72,6 @@ fn a_schema_without_a_bound_on_its_work_is_refused() {
 }
 
 #[test]
-fn the_checks_of_version_8_do_not_translate_a_long_pattern() {
-    let pattern = r"\d".repeat(20_000);
-    for schema in [json!({"pattern": pattern}), json!({"patternProperties": {&pattern: {}}})] {
-        assert!(refusal_of_version_8(&schema.to_string()).is_some_and(|cause| cause.contains("too many escapes")));
-    }
-}
-
-#[test]
 fn the_memory_of_a_schema_is_at_most_its_estimate() {
     let fields = |field: Json| (0..9_000).map(|number| (format!("f{number}"), field.clone())).collect::<Map<_, _>>();
     // The first schema of a draft compiles the schema of schemas.

@@ -17,7 +17,7 @@ fn fields(count: usize, field: impl Fn(usize) -> Json) -> Json {
     json!({"properties": (0..count).map(|number| (format!("f{number}"), field(number))).collect::<Map<_, _>>()})
 }
 
-/// Each with a valid value and a wrong one. Release 0.5.0 refuses them all.
+/// Each with a valid value and a wrong one.
 fn new_forms() -> Vec<(Json, Json, Json)> {
     let mut shared = fields(500, |_| json!({"$ref": "#/$defs/name"}));
     shared["$defs"] = json!({"name": {"pattern": "^[a-z]+$"}});
@@ -55,17 +55,19 @@ fn the_forms_of_public_schemas_are_accepted() {
 }
 
 #[test]
-fn version_8_refuses_what_its_release_refused() {
-    for (schema, _, _) in new_forms() {
-        assert!(refusal_of_version_8(&schema.to_string()).is_some(), "{schema}");
+fn a_stored_schema_still_judges_if_a_new_one_would_be_refused() {
+    let divisors = json!({"anyOf": (2..2_000).map(|number| json!({"multipleOf": number})).collect::<Vec<_>>()});
+    let wrong_keyword = json!({"$ref": "#/x", "x": {"minimum": 1, "required": true}});
+    for (schema, valid, wrong) in [(divisors, "1999", "2003"), (wrong_keyword, "1", "0")] {
+        assert!(JsonSchema::compile(&schema.to_string()).is_err(), "{valid}");
+        let stored = JsonSchema::compile_stored(&schema.to_string()).unwrap();
+        let passes = |value: &str| {
+            let keys = [(&b"/c.json"[..], value.as_bytes())];
+            stored.faults(b"/c.json", keys, Extent::Key, &mut Allowance::default()).is_empty()
+        };
+        assert_eq!([passes(valid), passes(wrong)], [true, false], "{valid}");
     }
-    // The last two exceed the limits of a new schema.
-    let divisors = json!({"anyOf": (1..2_000).map(|number| json!({"multipleOf": number})).collect::<Vec<_>>()});
-    for schema in
-        [ORDERS.to_owned(), divisors.to_string(), json!({"pattern": format!("^{}", "a".repeat(40_000))}).to_string()]
-    {
-        assert_eq!((refusal_of_version_8(&schema), JsonSchema::compile(&schema).err()), (None, None));
-    }
+    JsonSchema::compile_stored(&json!({"pattern": format!("^{}", "a".repeat(40_000))}).to_string()).unwrap();
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The judge of state version 8. Members of release 0.5.0 apply the same log, so its results must never change.
+//! The judge of state version 8. Stored logs have entries of that version, so its results must never change.
 //!
 //! Invariants:
 //! - No rule refuses the release of a lock or the health of an instance, unless it brings other data. No quota refuses shrinking.

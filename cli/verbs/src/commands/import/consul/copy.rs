@@ -4,15 +4,12 @@
 //! - Keys that the Consul port does not list stay as they are: instances, and keys that are not UTF-8.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::TryStreamExt as _;
 use quorate::{Client, Key, KeyValue};
 use quorate_services::holds::FlagsRecord;
 use quorate_state::holds::{FLAGS_PREFIX, flags_key};
-use quorate_state::versions;
-use tokio::time::{Instant, sleep};
 
 use super::super::batches::KeyWrite;
 use super::super::digest::Content;
@@ -22,7 +19,6 @@ use crate::input::prefix_below;
 use crate::progress::Progress;
 
 pub const INSTANCES: &[u8] = b"/services/";
-const STATUS_PAUSE: Duration = Duration::from_millis(100);
 
 pub type ExistingKeys = BTreeMap<Key, ExistingKey>;
 
@@ -30,28 +26,6 @@ pub struct ExistingKey {
     value: Bytes,
     pub record: FlagsRecord,
     has_lease: bool,
-}
-
-/// Older members ignore flags and hosts. Only a new cluster gets a moment to reach its state version.
-pub async fn wait_for_state_version(client: &Client, has_hosts: bool, patience: Duration) -> Result<(), Failure> {
-    let needed = if has_hosts { versions::HOSTS } else { versions::HOLDS };
-    let (start, mut is_current) = (Instant::now(), false);
-    loop {
-        let in_force = client.status().await?.state_version;
-        if in_force >= needed {
-            return Ok(());
-        }
-        // The member may lag behind a rise. A linearizable read ends that.
-        if !std::mem::replace(&mut is_current, true) {
-            drop(client.auth().status().await);
-        } else if in_force > versions::FIRST || start.elapsed() >= patience {
-            return Err(Failure::Unavailable(format!(
-                "the import needs state version {needed}, but the cluster is at {in_force}; upgrade all members, and then \
-                 run `quorate upgrade finish`"
-            )));
-        }
-        sleep(STATUS_PAUSE).await;
-    }
 }
 
 /// The keys below the root with their flags, at one revision.
