@@ -1,55 +1,15 @@
-//! The global flags, and one variant for each verb of this crate.
+//! One variant for each verb of this crate.
 //!
 //! Invariants:
 //! - The help of every verb shows an example.
 
-use std::time::Duration;
+use clap::Subcommand;
 
-use clap::{Args, Subcommand};
-
-use crate::commands::fence::Fencing;
 use crate::commands::{
     at, auth, cert, chaos, compact, demo, diff, doctor, edit, elect, exec, export, history, host, import, issuer, kv,
     lease, lock, log, member, once, prepare, readers, reload, render, revert, role, rollout, rule, seal, service,
     status, token, top, tree, txn, upgrade, user, wait, watch,
 };
-use crate::connection::Connection;
-use crate::failure::Failure;
-use crate::input;
-use crate::output::Format;
-use crate::target::TargetArgs;
-
-#[derive(Debug, Clone, Args)]
-#[command(next_help_heading = "Global options")]
-pub struct Global {
-    #[command(flatten)]
-    pub target: TargetArgs,
-
-    /// Time limit for one request, including retries
-    #[arg(long, global = true, env = "QUORATE_TIMEOUT", default_value = "10s", value_parser = input::duration)]
-    #[arg(value_name = "DURATION", hide_env_values = true)]
-    pub timeout: Duration,
-    /// Whether `timeout` is from the command line. Only then it limits a whole `wait`.
-    #[arg(skip)]
-    pub has_timeout_flag: bool,
-
-    /// Write keys even if a surrounding lock, elect or once has lost its hold. On these three: let COMMAND do so
-    #[arg(long, global = true)]
-    pub no_fence: bool,
-
-    /// Format of the results
-    #[arg(long, short, global = true, env = "QUORATE_OUTPUT", default_value = "table", value_name = "FORMAT")]
-    #[arg(hide_env_values = true)]
-    pub output: Format,
-}
-
-impl Global {
-    /// Reads the named cluster, if one is in use.
-    pub fn connection(&self) -> Result<Connection, Failure> {
-        let fencing = if self.no_fence { Fencing::Off } else { Fencing::Writes };
-        Ok(Connection::new(&self.target, self.timeout)?.with_fencing(fencing))
-    }
-}
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
@@ -201,7 +161,7 @@ pub enum Command {
 #[derive(Debug, clap::Parser)]
 pub struct Cli {
     #[command(flatten)]
-    pub global: Global,
+    pub global: crate::Global,
     #[command(subcommand)]
     pub command: Command,
 }

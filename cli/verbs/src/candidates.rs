@@ -11,9 +11,9 @@ use clap_complete::engine::{ArgValueCompleter, CompletionCandidate};
 use quorate::{Client, Result};
 
 use crate::clusters::Clusters;
-use crate::commands::block_on;
 use crate::connection::Connection;
 use crate::failure::Failure;
+use crate::running::block_on;
 use crate::target::{OPTIONS, PASSWORD, TargetArgs, TargetOption, variable};
 
 const PATIENCE: Duration = Duration::from_secs(1);

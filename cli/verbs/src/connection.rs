@@ -92,7 +92,7 @@ impl Connection {
             })
         };
         // The caller may be within a runtime. The command itself reports a cluster that does not answer.
-        let asked = std::thread::scope(|scope| scope.spawn(|| crate::commands::block_on(ask)).join());
+        let asked = std::thread::scope(|scope| scope.spawn(|| crate::running::block_on(ask)).join());
         matches!(asked, Ok(Ok(true)))
     }
 

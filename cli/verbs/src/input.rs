@@ -129,6 +129,14 @@ impl Value {
     }
 }
 
+/// The path of a rule.
+pub fn subtree(text: &str) -> Result<String, String> {
+    if text.ends_with('*') {
+        return Err("a rule has no patterns, and covers all keys below its path; leave out the star".to_owned());
+    }
+    directory(text)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -9,11 +9,11 @@ pub mod records;
 
 use serde_json::{Value as Json, json};
 
-use super::{block_on, until_interrupted};
-use crate::args::Global;
 use crate::clusters::Clusters;
 use crate::failure::Failure;
+use crate::global::Global;
 use crate::output::{Output, note};
+use crate::running::{block_on, until_interrupted};
 use crate::target::{Values, has_tls};
 
 pub const EXAMPLES: &str = "\

@@ -22,8 +22,8 @@ use self::changes::{Changes, Shown};
 use self::owners::is_configuration;
 use self::subtree::Subtree;
 use self::values::ValuesArgs;
-use crate::args::Global;
 use crate::failure::Failure;
+use crate::global::Global;
 use crate::output::Output;
 use crate::{candidates, input};
 
@@ -64,7 +64,7 @@ pub struct DiffArgs {
 }
 
 pub fn run(args: DiffArgs, global: &Global, output: Output) -> Result<(), Failure> {
-    super::request(global, output, async |client| diff(args, client, output).await)
+    crate::running::request(global, output, async |client| diff(args, client, output).await)
 }
 
 async fn diff(args: DiffArgs, client: &Client, output: Output) -> Result<(), Failure> {

@@ -23,10 +23,10 @@ use super::diff::subtree::inspect_key;
 use super::diff::wanted::Wanted;
 use super::export::formats::FileFormat;
 use super::kv::note_if_hidden;
-use super::log::NoteArgs;
-use crate::args::Global;
+use crate::commands::authors::NoteArgs;
 use crate::connection::Connection;
 use crate::failure::Failure;
+use crate::global::Global;
 use crate::output::{Output, note, printable, shell_word};
 use crate::sealing::guard::SealGuard;
 use crate::{candidates, input, render};
@@ -138,7 +138,7 @@ impl Edit {
                 },
             };
             let asked = ask(format!("{failure}\n{question} [y/N] "), "");
-            super::block_on(super::until_interrupted(asked)).map_err(|_| failure)?;
+            crate::running::block_on(crate::running::until_interrupted(asked)).map_err(|_| failure)?;
         }
     }
 
@@ -231,7 +231,7 @@ impl Edit {
 
     fn request<T>(&self, call: impl AsyncFnOnce(&Client) -> Result<T, Failure>) -> Result<T, Failure> {
         let mut answer = None;
-        super::request_on(&self.connection, self.output, async |client| {
+        crate::running::request_on(&self.connection, self.output, async |client| {
             call(client).await.map(|all| answer = Some(all))
         })?;
         answer.ok_or(Failure::Interrupted)

@@ -20,8 +20,8 @@ use super::diff::owners::{LeftOut, NEVER_COPIED, is_never_copied, note_keys, out
 use super::diff::subtree::{Subtree, counted};
 use super::diff::wanted::{Wanted, has_unknown_attributes};
 use super::import::to_zookeeper;
-use crate::args::Global;
 use crate::failure::Failure;
+use crate::global::Global;
 use crate::output::{Output, note};
 use crate::output_file::{OutputFile, is_stdout, write_failure};
 use crate::{candidates, input};
@@ -87,11 +87,11 @@ enum ExportFormat {
 pub fn run(mut args: ExportArgs, global: &Global, output: Output) -> Result<(), Failure> {
     let connection = global.connection()?.with_old_copies(args.old_copy);
     match (args.system.take(), args.path.take().unwrap_or_default()) {
-        (Some(OtherSystem::ZooKeeper(args)), _) => {
-            super::block_on(super::until_interrupted(Box::pin(to_zookeeper::run(*args, &connection, output))))
-        }
+        (Some(OtherSystem::ZooKeeper(args)), _) => crate::running::block_on(crate::running::until_interrupted(
+            Box::pin(to_zookeeper::run(*args, &connection, output)),
+        )),
         (None, path) => {
-            super::request_on(&connection, output, async |client| export(&path, args, client, output).await)
+            crate::running::request_on(&connection, output, async |client| export(&path, args, client, output).await)
         }
     }
 }

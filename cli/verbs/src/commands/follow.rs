@@ -20,7 +20,6 @@ use quorate::{Candidate, Client, Health, Instance, KeyValue, Leader, Reason, Rev
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::service::FilterArgs;
 use crate::failure::Failure;
 use crate::input::{self, prefix_below};
 use crate::output::printable;
@@ -38,6 +37,19 @@ const OUTAGE_AFTER: Duration = Duration::from_secs(5);
 const SETTLES_MAX: u32 = 10;
 /// The directory that holds the instances of all services.
 const SERVICES: &str = "/services";
+
+#[derive(Debug, Clone, Args)]
+pub struct FilterArgs {
+    /// Only instances with this tag; may be given more than once
+    #[arg(long, value_name = "TAG")]
+    pub tag: Vec<String>,
+    /// Only instances in this zone
+    #[arg(long)]
+    pub zone: Option<String>,
+    /// Also instances that should not get calls: critical, in maintenance, unreadable
+    #[arg(long)]
+    pub all: bool,
+}
 
 /// When a verb acts on a change.
 #[derive(Debug, Clone, Copy, Args)]

@@ -11,9 +11,9 @@ use serde_json::{Value as Json, json};
 use super::diff::changes::{attributes_diff, value_diff};
 use super::diff::subtree::inspect_key;
 use super::diff::wanted::{Wanted, details, has_unknown_attributes};
-use super::log::{author_cells, author_json, byline};
-use crate::args::Global;
+use crate::commands::authors::{author_cells, author_json, byline};
 use crate::failure::Failure;
+use crate::global::Global;
 use crate::output::{Output, Style, note};
 use crate::render::{self, short_value};
 use crate::{candidates, input};
@@ -47,7 +47,7 @@ pub struct HistoryArgs {
 }
 
 pub fn run(args: HistoryArgs, global: &Global, output: Output) -> Result<(), Failure> {
-    super::request(global, output, async |client| history(args, client, output).await)
+    crate::running::request(global, output, async |client| history(args, client, output).await)
 }
 
 async fn history(args: HistoryArgs, client: &Client, output: Output) -> Result<(), Failure> {

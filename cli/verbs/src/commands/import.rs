@@ -41,7 +41,6 @@ use access::{SourceLoginArgs, SourceTlsArgs};
 use accounts::Rights;
 use keys::EtcdKeys;
 use last::LastImport;
-pub use last::RECORDS_PREFIX;
 use leases::Leases;
 use plan::Plan;
 use prefix::KeyPrefix;

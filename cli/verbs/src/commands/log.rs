@@ -1,4 +1,4 @@
-//! `quorate log`: shows who has changed a subtree, when and why. And `--note`, with which a write says why.
+//! `quorate log`: shows who has changed a subtree, when and why.
 //!
 //! Invariants:
 //! - The newest revision comes first.
@@ -11,13 +11,13 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use quorate::rules::{LogEvent, LogEventKind};
 use quorate::{Author, ChangeKind, Client, Error, LogEntry, LogPage, Revision};
-use quorate_state::command;
 use serde_json::{Value as Json, json};
 
+use super::authors::{author_cells, author_json, byline, without_mark};
 use super::diff::changes::value_diff;
 use super::diff::subtree::counted;
-use crate::args::Global;
 use crate::failure::Failure;
+use crate::global::Global;
 use crate::output::{Output, Style, note, printable};
 use crate::{candidates, input, render};
 
@@ -41,33 +41,6 @@ Examples:
 const PAGE_REVISIONS: u32 = 10_000;
 /// The old and the new value of each key need a read of their own.
 const READS_IN_FLIGHT: usize = 16;
-/// Stands before the note of a change with `--override`.
-const OVERRIDE_MARK: &str = "[overrode the rules]";
-
-#[derive(Debug, Default, clap::Args)]
-pub struct NoteArgs {
-    /// Why you make this change, in at most 256 bytes; `quorate log` shows it
-    #[arg(long = "note", id = "note", value_name = "TEXT", value_parser = parse_note)]
-    text: Option<String>,
-    /// Pass the rules of the subtree, also a freeze, but no close; needs --note and the right `cluster`
-    #[arg(long = "override", id = "override", requires = "note")]
-    pub overrides: bool,
-}
-
-impl NoteArgs {
-    /// Empty without a note.
-    pub fn text(&self) -> &str {
-        self.text.as_deref().unwrap_or_default()
-    }
-}
-
-pub fn parse_note(text: &str) -> Result<String, String> {
-    let (text, bytes_max) = (text.trim(), command::Author::NOTE_BYTES_MAX);
-    if text.len() > bytes_max {
-        return Err(format!("the note has {} bytes, at most {bytes_max} are allowed; shorten it", text.len()));
-    }
-    Ok(text.to_owned())
-}
 
 #[derive(Debug, clap::Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
@@ -99,7 +72,7 @@ pub struct LogArgs {
 type Values = [Option<Bytes>; 2];
 
 pub fn run(args: LogArgs, global: &Global, output: Output) -> Result<(), Failure> {
-    super::request(global, output, async |client| log(args, client, output).await)
+    crate::running::request(global, output, async |client| log(args, client, output).await)
 }
 
 async fn log(args: LogArgs, client: &Client, output: Output) -> Result<(), Failure> {
@@ -276,40 +249,6 @@ fn row(entry: &LogEntry) -> Vec<String> {
     let keys = if entry.change_count > 1 { format!("{first} and {} more", entry.change_count - 1) } else { first };
     let [author, why] = author_cells(entry.author.as_ref());
     vec![entry.revision.to_string(), time, author, keys, why]
-}
-
-/// The author and the note, for a table.
-pub fn author_cells(author: Option<&Author>) -> [String; 2] {
-    let Some(author) = author else { return ["-".to_owned(), String::new()] };
-    let mut why = without_mark(&author.note);
-    // The quotes also expose a mark that is spelled with similar letters.
-    if why.chars().take_while(|c| !c.is_ascii_alphanumeric()).any(|c| c == '[') {
-        why = format!("\"{why}\"");
-    }
-    [without_mark(&author.to_string()), if author.overrode_rules { format!("{OVERRIDE_MARK} {why}") } else { why }]
-}
-
-/// Makes the text of a caller printable. A search for the mark of an override does not find it.
-fn without_mark(text: &str) -> String {
-    printable(text.as_bytes()).replace(OVERRIDE_MARK, "\\[overrode the rules\\]")
-}
-
-/// The end of a line that names a revision.
-pub fn byline(author: Option<&Author>) -> String {
-    match author_cells(author) {
-        _ if author.is_none() => String::new(),
-        [name, why] if why.is_empty() => format!(" by {name}"),
-        [name, why] => format!(" by {name}: {why}"),
-    }
-}
-
-pub fn author_json(author: Option<&Author>) -> Json {
-    json!(author.map(|author| json!({
-        "user": author.user, "token": author.token.map(|token| token.to_string()), "cluster": author.is_cluster,
-        "address": author.address.map(|address| address.to_string()), "note": author.note,
-        "made_unix_ms": author.made_unix_ms, "overrode_rules": author.overrode_rules,
-        "token_note": Some(&author.token_note).filter(|note| !note.is_empty()), "subject": author.subject,
-    })))
 }
 
 fn print_diff(entry: &LogEntry, values: &[Values], output: Output) -> Result<(), Failure> {

@@ -6,6 +6,7 @@
 
 pub mod at;
 pub mod auth;
+pub mod authors;
 pub mod cert;
 pub mod chaos;
 pub mod compact;
@@ -51,15 +52,12 @@ pub mod user;
 pub mod wait;
 pub mod watch;
 
-use quorate::Client;
-use rustix::process::{Signal, getpid};
-
 use self::service::ServiceCommand;
-use crate::args::{Command, Global};
-use crate::connection::Connection;
+use crate::args::Command;
 use crate::failure::Failure;
-use crate::output::{Output, note};
-use crate::signals::Signals;
+use crate::global::Global;
+use crate::output::Output;
+use crate::running::{block_on, holding, naming_silent_members, request, request_on, until_interrupted};
 
 pub fn run(command: Command, global: &Global) -> Result<(), Failure> {
     let output = Output::new(global.output);
@@ -178,74 +176,4 @@ fn run_rule(verb: rule::RuleCommand, global: &Global, output: Output) -> Result<
     request_on(&global.connection()?.with_old_copies(true), output, async |client| {
         rule::run(verb, client, output).await
     })
-}
-
-/// Runs a verb that needs a client, until it ends or the user presses Ctrl-C.
-pub fn request(
-    global: &Global,
-    output: Output,
-    verb: impl AsyncFnOnce(&Client) -> Result<(), Failure>,
-) -> Result<(), Failure> {
-    request_on(&global.connection()?, output, verb)
-}
-
-fn request_on(
-    connection: &Connection,
-    output: Output,
-    verb: impl AsyncFnOnce(&Client) -> Result<(), Failure>,
-) -> Result<(), Failure> {
-    let verb = async { verb(&connection.client()?).await };
-    block_on(until_interrupted(naming_silent_members(verb, connection, output)))
-}
-
-/// Runs a verb that may start a command of the user, or hold a lock, a leadership or a registration.
-fn holding(
-    has_command: bool,
-    global: &Global,
-    output: Output,
-    verb: impl AsyncFnOnce(&Connection) -> Result<(), Failure>,
-) -> Result<(), Failure> {
-    hold::in_two_processes(has_command, || {
-        let connection = global.connection()?;
-        let fencing = connection.fencing.of_holder();
-        let connection = &connection.with_fencing(fencing);
-        let verb = naming_silent_members(verb(connection), connection, output);
-        if has_command { run_to_end(hold::holder_runtime()?, verb) } else { block_on(verb) }
-    })
-}
-
-/// Runs a future on a new runtime of this thread.
-pub fn block_on<T>(future: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    run_to_end(runtime.map_err(|error| Failure::io("cannot start", &error))?, future)
-}
-
-/// Runs `future`, and ends the runtime. A plain drop would wait for each lookup of a name, however silent the name server is.
-pub fn run_to_end<T>(runtime: tokio::runtime::Runtime, future: impl Future<Output = T>) -> T {
-    let result = runtime.block_on(future);
-    runtime.shutdown_timeout(std::time::Duration::from_secs(2));
-    result
-}
-
-/// Runs `verb`. If it takes long, prints which members do not answer.
-async fn naming_silent_members<T>(verb: impl Future<Output = T>, connection: &Connection, output: Output) -> T {
-    let silent_members = async {
-        tokio::time::sleep(status::SOON).await;
-        if !output.is_json() {
-            status::silent_members(connection).await.iter().for_each(|text| note(text));
-        }
-    };
-    tokio::pin!(verb);
-    tokio::select! {
-        biased;
-        done = &mut verb => return done,
-        () = silent_members => {}
-    }
-    verb.await
-}
-
-async fn until_interrupted(verb: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
-    // The first process of a container gets only the signals that it handles.
-    let ending: &[Signal] = if getpid().is_init() { &[Signal::INT, Signal::TERM] } else { &[Signal::INT] };
-    hold::until_signal(&mut Signals::listen(ending)?, verb).await
 }

@@ -21,7 +21,7 @@ use super::diff::owners::{
 use super::diff::send::{Purpose, hidden_attributes, send};
 use super::diff::subtree::{Pages, ancestors, inspect_key, inspect_parent};
 use super::diff::wanted::Wanted;
-use crate::commands::log::NoteArgs;
+use crate::commands::authors::NoteArgs;
 use crate::failure::Failure;
 use crate::output::{note, printable};
 use crate::progress::Progress;

@@ -26,9 +26,9 @@ use quorate_base::config::with_home;
 
 use self::members::Member;
 use super::cert::{self, CERTIFICATE_MODE, CaArgs, CertCommand, FileArgs, KEY_MODE, MemberArgs};
-use crate::args::Global;
 use crate::clusters::{Clusters, NewEntry};
 use crate::failure::Failure;
+use crate::global::Global;
 use crate::output::Output;
 
 pub const EXAMPLES: &str = "\

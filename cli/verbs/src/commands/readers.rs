@@ -8,7 +8,7 @@ use quorate::{Author, Client};
 use serde_json::{Value as Json, json};
 
 use super::diff::subtree::counted;
-use super::log::{author_json, byline};
+use crate::commands::authors::{author_json, byline};
 use crate::failure::Failure;
 use crate::output::{Output, note, printable};
 use crate::{candidates, input};

@@ -14,8 +14,8 @@ use super::diff::apply::ApplyArgs;
 use super::diff::changes::Changes;
 use super::diff::owners::{LeftOut, in_use, is_job_record, is_never_copied, outlives_owner, owner_text};
 use super::diff::subtree::{Subtree, inspect_key};
-use crate::args::Global;
 use crate::failure::Failure;
+use crate::global::Global;
 use crate::output::Output;
 use crate::{candidates, input};
 
@@ -48,7 +48,7 @@ pub struct RevertArgs {
 }
 
 pub fn run(args: RevertArgs, global: &Global, output: Output) -> Result<(), Failure> {
-    super::request(global, output, async |client| revert(args, client, output).await)
+    crate::running::request(global, output, async |client| revert(args, client, output).await)
 }
 
 async fn revert(args: RevertArgs, client: &Client, output: Output) -> Result<(), Failure> {

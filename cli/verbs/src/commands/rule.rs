@@ -19,12 +19,14 @@ use quorate::{Client, Reason};
 use quorate_state::rules::{covers, overlap};
 use serde_json::json;
 
-use self::limits::{budget, limit, subtree};
+use self::limits::{budget, limit};
 use self::list::rule_json;
 use self::plan::is_frozen;
-use super::log::parse_note;
 use crate::candidates;
+use crate::commands::authors::parse_note;
+use crate::commands::authors::whose;
 use crate::failure::Failure;
+use crate::input::subtree;
 use crate::output::{Output, note, printable, without_controls};
 
 pub const EXAMPLES: &str = "\
@@ -218,11 +220,6 @@ pub async fn run(verb: RuleCommand, client: &Client, output: Output) -> Result<(
     }
 }
 
-/// As in `the operator's rule of /config`.
-pub fn name_of(rule: &Rule) -> String {
-    format!("{} rule of {}", whose(rule), printable(rule.path.as_bytes()))
-}
-
 /// A pipeline may still have the endpoints of the old cluster.
 fn note_if_moved(path: &str, rules: &[Rule]) {
     for rule in rules.iter().filter(|rule| overlap(rule.path.as_bytes(), path.as_bytes())) {
@@ -231,10 +228,6 @@ fn note_if_moved(path: &str, rules: &[Rule]) {
             note(&format!("{moved} has moved to {name}; a rule of this cluster has no effect there"));
         }
     }
-}
-
-fn whose(rule: &Rule) -> &'static str {
-    if rule.team { "the team's" } else { "the operator's" }
 }
 
 async fn set(path: &str, limits: Limits, why: &WhyArgs, client: &Client, output: Output) -> Result<(), Failure> {

@@ -22,8 +22,8 @@ use super::diff::changes::{Change, Changes};
 use super::diff::owners::LeftOut;
 use super::diff::subtree::{Subtree, counted};
 use super::diff::wanted::Wanted;
-use crate::args::Global;
 use crate::failure::Failure;
+use crate::global::Global;
 use crate::input::{self, Value};
 use crate::output::{Output, note};
 use crate::sealing::{self, IdentityArgs, Opener};
@@ -105,7 +105,9 @@ pub fn run(args: SealArgs, global: &Global, output: Output) -> Result<(), Failur
         Some(SealCommand::Keygen { post_quantum }) => keygen(post_quantum, output),
         Some(SealCommand::Rotate(args)) => {
             let (recipients, opener) = (sealing::recipients(&args.recipients)?, args.identity.read()?);
-            super::request(global, output, async |client| rotate(&args, &recipients, &opener, client, output).await)
+            crate::running::request(global, output, async |client| {
+                rotate(&args, &recipients, &opener, client, output).await
+            })
         }
     }
 }

@@ -11,6 +11,7 @@ use quorate_base::runbook::Symptom;
 use serde_json::{Value as Json, json};
 
 use crate::candidates;
+use crate::commands::follow::FilterArgs;
 use crate::failure::Failure;
 use crate::output::{Output, Style, note, printable};
 
@@ -96,19 +97,6 @@ pub struct WatchArgs {
     /// End after this many changes; the current instances count as the first change
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     pub count: Option<u64>,
-}
-
-#[derive(Debug, Clone, Args)]
-pub struct FilterArgs {
-    /// Only instances with this tag; may be given more than once
-    #[arg(long, value_name = "TAG")]
-    pub tag: Vec<String>,
-    /// Only instances in this zone
-    #[arg(long)]
-    pub zone: Option<String>,
-    /// Also instances that should not get calls: critical, in maintenance, unreadable
-    #[arg(long)]
-    pub all: bool,
 }
 
 #[derive(Debug, Args)]

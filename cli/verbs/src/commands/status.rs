@@ -6,7 +6,6 @@
 mod standby;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use clap::Args;
@@ -89,34 +88,6 @@ pub async fn of_members(client: &Client, connection: &Connection, only_endpoints
 
 /// A single member answers at once or not at all, so this wait is shorter than that for a quorum.
 pub const PATIENCE: Duration = Duration::from_secs(3);
-
-/// A verb that takes this long asks the members for their status, with the same time limit. So the user learns after a
-/// second why nothing happens.
-pub const SOON: Duration = Duration::from_millis(500);
-
-/// Explains why the cluster does not answer: one sentence for the silent endpoints, and one for a missing leader.
-pub async fn silent_members(connection: &Connection) -> Vec<String> {
-    let connection = connection.within(SOON);
-    let Ok(client) = connection.client() else { return Vec::new() };
-    let rows = ask_endpoints(&client, &connection).await;
-    let silent: Vec<&str> = rows.iter().filter(|row| row.status.is_err()).map(|row| row.endpoint.as_str()).collect();
-    let is_local = |endpoint: &&str| endpoint.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback());
-    // The causes are left to the error with which the command ends.
-    let advice = if silent.len() == rows.len() && silent.iter().all(is_local) {
-        "`quorate serve` starts a member, and --endpoints names others"
-    } else {
-        "`quorate status` shows the cause"
-    };
-    let mut sentences = Vec::new();
-    if !silent.is_empty() {
-        sentences.push(format!("no answer from {}; trying again ({advice})", silent.join(", ")));
-    }
-    let mut answers = rows.iter().filter_map(|row| row.status.as_ref().ok()).peekable();
-    if answers.peek().is_some() && answers.all(|status| status.leader.is_none()) {
-        sentences.push("no member knows a leader yet".to_owned());
-    }
-    sentences
-}
 
 async fn ask_endpoints(client: &Client, connection: &Connection) -> Vec<Row> {
     ask(client, connection.endpoints.iter().map(|endpoint| (None, endpoint.clone())).collect()).await

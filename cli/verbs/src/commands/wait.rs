@@ -12,10 +12,10 @@ use quorate::{Client, Key};
 use serde_json::{Value as Json, json};
 
 use super::follow::{Reading, Trouble};
-use super::service::FilterArgs;
-use crate::args::Global;
 use crate::candidates;
+use crate::commands::follow::FilterArgs;
 use crate::failure::Failure;
+use crate::global::Global;
 use crate::input::{self, Value};
 use crate::output::{Output, note, printable};
 use crate::render::{self, short_value};

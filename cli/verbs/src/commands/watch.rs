@@ -14,12 +14,12 @@ use futures::StreamExt;
 use quorate::{Client, Event, EventKind, Revision, Watch, WatchStream};
 use serde_json::{Value as Json, json};
 
-use super::status::SOON;
 use crate::candidates;
 use crate::failure::Failure;
 use crate::input;
 use crate::output::{Output, Style, note, printable};
 use crate::render::{self, short_value};
+use crate::running::SOON;
 
 mod command;
 

@@ -10,11 +10,11 @@ use quorate::rules::{self, Rule, RuleList};
 use quorate_state::rules::{Arrival, Close, MoveRecord, MoveRecords, OtherCluster};
 
 use crate::clusters::Clusters;
-use crate::commands::block_on;
 use crate::commands::status::PATIENCE;
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::output::note;
+use crate::running::block_on;
 use crate::target::{TargetArgs, Values};
 
 /// The evidence for a restore. It never fails, because a restore must work while other clusters are down.

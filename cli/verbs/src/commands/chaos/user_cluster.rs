@@ -15,8 +15,8 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::ChaosArgs;
+use crate::commands::authors::NoteArgs;
 use crate::commands::diff::held::KeySpan;
-use crate::commands::log::NoteArgs;
 use crate::commands::paged::Deletion;
 use crate::connection::Connection;
 use crate::failure::Failure;

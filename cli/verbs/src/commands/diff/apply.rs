@@ -24,7 +24,7 @@ use super::send::{Purpose, hidden_attributes, note_warnings, send_for_warnings};
 use super::subtree::{Subtree, ancestors, counted, inspect_parent};
 use super::values::ValuesArgs;
 use super::wanted::WantedAttributes;
-use crate::commands::log::NoteArgs;
+use crate::commands::authors::NoteArgs;
 use crate::commands::paged::is_too_large;
 use crate::failure::Failure;
 use crate::output::{Output, note, printable};

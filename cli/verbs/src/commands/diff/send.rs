@@ -8,7 +8,7 @@ use serde_json::Value as Json;
 
 use super::changes::Change;
 use super::wanted::WantedAttributes;
-use crate::commands::log::NoteArgs;
+use crate::commands::authors::NoteArgs;
 use crate::failure::Failure;
 use crate::output::{note, printable, without_controls};
 

@@ -10,11 +10,12 @@ use bytes::Bytes;
 use quorate::{Access, Client, Error, Grant, InspectedKey, Key, KeySet, OwnerKind, Reason, Revision};
 
 use super::wanted::Wanted;
-use crate::commands::import::RECORDS_PREFIX;
 use crate::input::prefix_below;
 use crate::output::{note, printable};
 use crate::progress::Progress;
 
+/// The records of imports. They are no paths, so the tools for subtrees leave them alone.
+pub const RECORDS_PREFIX: &str = "quorate.imports/";
 /// A page is small enough to be moved in one revision, and does not delay other clients.
 const PAGE_KEYS: u32 = 2_000;
 

@@ -16,11 +16,11 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::batches::written_meanwhile;
 use super::digest::Content;
-use super::last::RECORDS_PREFIX;
 use super::leases::Leases;
 use super::plan::Plan;
 use super::prefix::KeyPrefix;
 use super::side::{Side, Summary};
+use crate::commands::diff::subtree::RECORDS_PREFIX;
 use crate::failure::Failure;
 use crate::output::printable;
 use crate::progress::Progress;

@@ -17,12 +17,10 @@ use serde::{Deserialize, Serialize};
 
 use super::present::{PresentKey, PresentKeys};
 use super::target::{SourceKind, Target};
-use crate::commands::diff::subtree::{ancestors, inspect_if_readable};
+use crate::commands::diff::subtree::{RECORDS_PREFIX, ancestors, inspect_if_readable};
 use crate::failure::Failure;
 use crate::output::{note, printable};
 
-/// The records are no paths, so the tools for subtrees leave them alone.
-pub const RECORDS_PREFIX: &str = "quorate.imports/";
 /// This many spans take about 2 KiB. An `--overwrite` that would delete the keys of further spans stops at these.
 const FOREIGN_SPANS_MAX: usize = 50;
 /// Reads in flight, so that many share one round to the leader.

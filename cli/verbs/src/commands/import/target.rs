@@ -9,8 +9,8 @@ use std::time::Instant;
 
 use quorate::{Client, Path};
 
-use super::last::RECORDS_PREFIX;
 use super::open::OpenArgs;
+use crate::commands::diff::subtree::RECORDS_PREFIX;
 use crate::failure::Failure;
 use crate::output::{note, printable};
 use crate::{candidates, input};

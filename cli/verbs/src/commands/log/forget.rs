@@ -8,7 +8,7 @@ use quorate::{Access, Client, Grant, KeySet};
 use quorate_state::rules::overlap;
 use serde_json::{Value as Json, json};
 
-use crate::commands::rule::name_of;
+use crate::commands::authors::name_of;
 use crate::failure::Failure;
 use crate::output::{Output, note, printable};
 use crate::{floor, input};

@@ -8,8 +8,8 @@ use minijinja::{Error, Value, context};
 use quorate::{Instance, KeyValue};
 
 use super::functions::error_of_key;
+use crate::commands::follow::FilterArgs;
 use crate::commands::follow::Reading;
-use crate::commands::service::FilterArgs;
 use crate::failure::Failure;
 use crate::input::prefix_below;
 use crate::output::printable;

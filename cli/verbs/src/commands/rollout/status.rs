@@ -6,9 +6,10 @@ use quorate::rules::{ListedReader, Presence, Rollout, RolloutChange};
 use quorate::{Author, Client, LeaseId, Reason};
 use serde_json::{Value as Json, json};
 
+use crate::commands::authors::{author_json, byline};
 use crate::commands::diff::changes::value_diff;
 use crate::commands::diff::values::{ValuesArgs, note_hidden_values};
-use crate::commands::log::{author_json, byline, verdict_text};
+use crate::commands::log::verdict_text;
 use crate::failure::Failure;
 use crate::output::{self, Output, Style, printable};
 use crate::render;

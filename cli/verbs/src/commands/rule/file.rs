@@ -24,13 +24,14 @@ use quorate::rules::Limits;
 use quorate_state::rules::{self, covers};
 use serde_json::{Map, Value as Json, json};
 
-use super::limits::{budget, limit, spelled, subtree};
+use super::limits::{budget, limit, spelled};
 use super::schema;
 use crate::commands::export::formats::document::{self, Content, Field, Node};
 use crate::commands::export::formats::folder::read_at_most;
 use crate::commands::export::formats::write::yaml_scalar;
 use crate::commands::export::formats::{BYTES_MAX, Fault, FileFormat, text};
 use crate::failure::Failure;
+use crate::input::subtree;
 use crate::output::{byte_count, printable};
 use crate::render::short_value;
 

@@ -14,13 +14,6 @@ const BYTE_UNITS: &[(&str, u64)] =
     &[("GiB", 1 << 30), ("GB", 1_000_000_000), ("MiB", 1 << 20), ("MB", 1_000_000), ("KiB", 1 << 10)];
 const TIME_UNITS: &[(&str, u64)] = &[("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 
-pub fn subtree(text: &str) -> Result<String, String> {
-    if text.ends_with('*') {
-        return Err("a rule has no patterns, and covers all keys below its path; leave out the star".to_owned());
-    }
-    input::directory(text)
-}
-
 fn amount(text: &str, unit: &str) -> Result<u64, String> {
     let example = if unit == "BYTES" { "a size, as in 64KiB" } else { "a whole number" };
     quantity::parse(text, unit).ok_or_else(|| format!("write {example}, or none"))

@@ -10,8 +10,9 @@ use quorate::rules::{Budget, OtherCluster, Rule, RuleViolation};
 use quorate_state::rules::covers;
 use serde_json::{Value as Json, json};
 
-use super::{name_of, schema};
-use crate::commands::log::{author_cells, author_json};
+use super::schema;
+use crate::commands::authors::name_of;
+use crate::commands::authors::{author_cells, author_json};
 use crate::failure::Failure;
 use crate::output::{Output, Style, byte_count, note, printable, without_controls};
 use crate::render;

@@ -18,7 +18,7 @@ use self::language::{Condition, PutLease, Script, Statement};
 use super::diff::held::{FORCE_DELETES, KeySpan, Look, PlannedPut, check_puts, unless_held};
 use super::fence::FenceArgs;
 use super::kv::note_if_hidden;
-use super::log::NoteArgs;
+use crate::commands::authors::NoteArgs;
 use crate::failure::Failure;
 use crate::input::Value;
 use crate::output::{Output, Style, note, printable};

@@ -35,7 +35,7 @@ impl Hints {
             }
         }
         for rule in source.rules.rules.iter().filter(|it| it.path != args.path && covers(it.path.as_bytes(), path)) {
-            let rule = crate::commands::rule::name_of(rule);
+            let rule = crate::commands::authors::name_of(rule);
             warnings.push(format!("{rule} at {from} lies above the subtree, and does not move"));
         }
         for rule in here.rules.rules.iter().filter(|it| it.path != args.path && it.close.is_some()) {
