@@ -5,11 +5,15 @@
 
 use clap::Subcommand;
 
-use crate::commands::{
-    at, auth, cert, chaos, compact, demo, diff, doctor, edit, elect, exec, export, history, host, import, issuer, kv,
-    lease, lock, log, member, once, prepare, readers, reload, render, revert, role, rollout, rule, seal, service,
-    status, token, top, tree, txn, upgrade, user, wait, watch,
-};
+use crate::commands::history::{diff, export, import, log, revert, versions};
+use crate::commands::jobs::{lock, service, watch};
+use crate::commands::keys::{edit, kv, tree, txn};
+use crate::commands::operators::{compact, doctor, member, reload, status, top, upgrade};
+use crate::commands::programs::{elect, exec, host, lease, once, render, wait};
+use crate::commands::safe_changes::{readers, rollout, rule, seal};
+use crate::commands::security::{auth, cert, issuer, role, token, user};
+use crate::commands::shell::at;
+use crate::commands::start::{chaos, demo, prepare};
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
@@ -56,8 +60,8 @@ pub enum Command {
     #[command(after_help = log::EXAMPLES)]
     Log(log::LogArgs),
     /// Show the earlier values of a key
-    #[command(after_help = history::EXAMPLES)]
-    History(history::HistoryArgs),
+    #[command(after_help = versions::EXAMPLES)]
+    History(versions::HistoryArgs),
     /// Compare a subtree with an earlier revision, or with another subtree
     #[command(after_help = diff::EXAMPLES)]
     Diff(diff::DiffArgs),

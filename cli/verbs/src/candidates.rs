@@ -13,7 +13,7 @@ use quorate::{Client, Result};
 use crate::clusters::Clusters;
 use crate::connection::Connection;
 use crate::failure::Failure;
-use crate::running::block_on;
+use crate::shared::running::block_on;
 use crate::target::{OPTIONS, PASSWORD, TargetArgs, TargetOption, variable};
 
 const PATIENCE: Duration = Duration::from_secs(1);

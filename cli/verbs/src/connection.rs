@@ -15,10 +15,10 @@ use quorate_base::runtime::wall_clock::unix_ms;
 use quorate_base::tls::certificates::{Facts, Lifetime, day};
 use quorate_base::tls::pem::PemFile;
 
-use crate::commands::fence::Fencing;
 use crate::failure::Failure;
 use crate::output::note;
 use crate::prompt;
+use crate::shared::fence::Fencing;
 use crate::target::{ENDPOINT_DEFAULT, OPTIONS, PASSWORD, TargetArgs, Values, has_tls};
 
 /// The members, how to connect to them, and the time limit of each request.
@@ -92,7 +92,7 @@ impl Connection {
             })
         };
         // The caller may be within a runtime. The command itself reports a cluster that does not answer.
-        let asked = std::thread::scope(|scope| scope.spawn(|| crate::running::block_on(ask)).join());
+        let asked = std::thread::scope(|scope| scope.spawn(|| crate::shared::running::block_on(ask)).join());
         matches!(asked, Ok(Ok(true)))
     }
 

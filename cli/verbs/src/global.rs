@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use clap::Args;
 
-use crate::commands::fence::Fencing;
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::input;
 use crate::output::Format;
+use crate::shared::fence::Fencing;
 use crate::target::TargetArgs;
 
 #[derive(Debug, Clone, Args)]

@@ -1,63 +1,34 @@
-//! The verbs, one file for each verb or family of verbs, and how each one runs.
+//! The verbs, with one folder for each group of `quorate --help`, and how each one runs.
 //!
 //! Invariants:
 //! - Ctrl-C ends a client verb with exit code 130. `demo`, `chaos`, `lock`, `elect`, `rollout`, `service register`
 //!   and all verbs that run a command handle signals themselves, because they must clean up.
 
-pub mod at;
-pub mod auth;
-pub mod authors;
-pub mod cert;
-pub mod chaos;
-pub mod compact;
-pub mod demo;
-pub mod diff;
-pub mod doctor;
-pub mod edit;
-pub mod elect;
-pub mod exec;
-pub mod export;
-pub mod fence;
-pub mod follow;
-pub mod grants;
 pub mod history;
-pub mod hold;
-pub mod host;
-pub mod import;
-pub mod issuer;
-pub mod kv;
-pub mod lease;
-pub mod lock;
-pub mod log;
-pub mod member;
-pub mod once;
-pub mod paged;
-pub mod prepare;
-pub mod readers;
-pub mod reload;
-pub mod render;
-pub mod revert;
-pub mod role;
-pub mod rollout;
-pub mod rule;
-pub mod seal;
-pub mod service;
-pub mod status;
-pub mod token;
-pub mod top;
-pub mod tree;
-pub mod txn;
-pub mod upgrade;
-pub mod user;
-pub mod wait;
-pub mod watch;
+pub mod jobs;
+pub mod keys;
+pub mod operators;
+pub mod programs;
+pub mod safe_changes;
+pub mod security;
+pub mod shell;
+pub mod start;
 
-use self::service::ServiceCommand;
+use self::history::{diff, export, import, log, revert};
+use self::jobs::{lock, service, watch};
+use self::keys::{edit, kv, tree, txn};
+use self::operators::{compact, doctor, member, reload, status, top, upgrade};
+use self::programs::{elect, exec, host, lease, once, render, wait};
+use self::safe_changes::{readers, rollout, rule, seal};
+use self::security::{auth, cert, issuer, role, token, user};
+use self::shell::at;
+use self::start::{chaos, demo, prepare};
 use crate::args::Command;
+use crate::commands::jobs::service::ServiceCommand;
 use crate::failure::Failure;
 use crate::global::Global;
 use crate::output::Output;
-use crate::running::{block_on, holding, naming_silent_members, request, request_on, until_interrupted};
+use crate::shared::running::{block_on, holding, naming_silent_members, request, request_on, until_interrupted};
 
 pub fn run(command: Command, global: &Global) -> Result<(), Failure> {
     let output = Output::new(global.output);
@@ -91,7 +62,7 @@ pub fn run(command: Command, global: &Global) -> Result<(), Failure> {
         Command::Watch(args) => request(global, output, async |client| watch::run(args, client, output).await),
         Command::Export(args) => export::run(args, global, output),
         Command::Edit(args) => edit::run(args, global, output),
-        Command::History(args) => history::run(args, global, output),
+        Command::History(args) => history::versions::run(args, global, output),
         Command::Log(args) => log::run(args, global, output),
         Command::Diff(args) => diff::run(args, global, output),
         Command::Revert(args) => revert::run(args, global, output),

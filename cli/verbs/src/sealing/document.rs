@@ -25,8 +25,8 @@ use std::path::Path;
 use quorate_base::sealed::{self, MARK};
 
 use super::refusal;
-use crate::commands::export::formats::FileFormat;
 use crate::failure::Failure;
+use crate::shared::files::FileFormat;
 
 /// The parser of XML compares the attributes of an element in pairs.
 const XML_ATTRIBUTES_MAX: usize = 20_000;

@@ -16,9 +16,9 @@ use quorate::{Access, Client, Grant, KeySet};
 use quorate_base::sealed::{self, MARK};
 use regex_lite::{Captures, Regex};
 
-use crate::commands::diff::subtree::unless_denied;
 use crate::failure::Failure;
 use crate::output::printable;
+use crate::shared::writer::subtree::unless_denied;
 
 /// A transaction can have thousands of puts, so this many reads are in flight.
 const READS_AT_ONCE: usize = 32;

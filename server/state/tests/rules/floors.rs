@@ -53,7 +53,7 @@ fn the_agent_the_model_and_the_verbs_need_no_member() {
 }
 
 /// The paths after each `start`, with braces expanded. Comments and the module `tests` do not count.
-fn paths_after(start: &str, text: &str) -> Vec<String> {
+pub(crate) fn paths_after(start: &str, text: &str) -> Vec<String> {
     let lines = text.lines().take_while(|line| *line != "mod tests {");
     let code = lines
         .map(|line| line.split("// ").next().unwrap())

@@ -9,6 +9,7 @@ mod groups;
 mod limits;
 mod manual;
 mod properties;
+mod rooms;
 mod scripts;
 mod tidy;
 mod walk;

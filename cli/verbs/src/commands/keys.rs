@@ -1,0 +1,6 @@
+//! The verbs for keys.
+
+pub mod edit;
+pub mod kv;
+pub mod tree;
+pub mod txn;

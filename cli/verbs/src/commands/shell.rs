@@ -1,0 +1,3 @@
+//! The verbs for the shell.
+
+pub mod at;
