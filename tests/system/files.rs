@@ -206,6 +206,12 @@ async fn an_edit_is_written_or_kept(user: &User) {
     let advice = said.split_once(": quorate put").unwrap().1;
     assert_eq!(user.edit("/edit/other", &format!("\"$PROGRAM\" put {advice}")).0, 0, "the advice works in a shell");
     assert_eq!(value().await, "[3]");
+    assert_eq!(user.edit(key, "echo '[4] // why' > $1").0, 2, "the readers of this value may know no comments");
+    user.put("/edit/c.json", "// why\n[1]").await;
+    assert_eq!(
+        ["// why\n[2,]", "// why\n[2]"].map(|it| user.edit("/edit/c.json", &format!("echo '{it}' > $1")).0),
+        [2, 0]
+    );
     let (_, said) = user.edit("/edit/a\tb", "echo 5 > $1; false");
     user.edit("/edit/other", &format!("\"$PROGRAM\" put {}", said.split_once(": quorate put").unwrap().1));
     assert_eq!(user.keys("/edit/a").await, [("\tb".into(), "5".into())], "the advice names the same key");

@@ -111,8 +111,6 @@ async fn a_script_from_windows_runs_and_a_watch_prints_its_whole_revision() {
     let file = cluster.dir().join("script");
     let script = "\u{feff}put /w/a 1\r\n\u{feff}put /w/b 2\r\n";
     std::fs::write(&file, script.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>()).unwrap();
-    assert!(run(&cluster, &["txn", file.to_str().unwrap()]).2.contains("save it as UTF-8"));
-    std::fs::write(&file, script).unwrap();
     assert_eq!(json(&cluster, &["txn", file.to_str().unwrap()])["succeeded"], true);
     run(&cluster, &["put", "/w/c", "3"]);
     let events = run(&cluster, &["watch", "--subtree", "/w", "--from", "1", "--count", "1"]).1;

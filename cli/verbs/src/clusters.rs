@@ -18,7 +18,7 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as 
 use std::path::{Path, PathBuf};
 
 use quorate_base::files::read_named_text;
-use toml::Value;
+use quorate_formats::{Content, Field, Format};
 
 use crate::failure::Failure;
 use crate::target::{OPTIONS, Values, endpoint};
@@ -48,16 +48,16 @@ impl Clusters {
 
     fn parse(text: &str, file: PathBuf) -> Result<Self, Failure> {
         let wrong = |what: String| Failure::Usage(format!("{}: {what}", file.display()));
-        let mut table: toml::Table =
-            text.parse().map_err(|error| wrong(quorate_base::text::toml_fault(text, &error)))?;
-        let clusters = table.remove("clusters");
-        if let Some(name) = table.keys().next() {
+        let document = Format::Toml.read_one(text.as_bytes()).map_err(|fault| wrong(fault.to_string()))?;
+        let sections = document.content.fields().unwrap_or_default();
+        if let Some(Field { name, .. }) = sections.iter().find(|section| section.name != "clusters") {
             return Err(wrong(format!("{name:?} is unknown; a cluster begins with [clusters.NAME]")));
         }
         let mut all = BTreeMap::new();
-        for (name, cluster) in clusters.as_ref().and_then(Value::as_table).into_iter().flatten() {
+        for Field { name, value, .. } in sections.iter().filter_map(|section| section.value.content.fields()).flatten()
+        {
             let of_cluster = |what: String| wrong(format!("[clusters.{name}]: {what}"));
-            let options = cluster.as_table().ok_or_else(|| of_cluster("this is not a section".to_owned()))?;
+            let options = value.content.fields().ok_or_else(|| of_cluster("this is not a section".to_owned()))?;
             let folder = file.parent().unwrap_or(Path::new(""));
             all.insert(name.clone(), values(options, folder).map_err(of_cluster)?);
         }
@@ -124,17 +124,16 @@ fn path() -> Result<PathBuf, Failure> {
 }
 
 /// The options of one cluster.
-fn values(options: &toml::Table, folder: &Path) -> Result<Values, String> {
+fn values(options: &[Field], folder: &Path) -> Result<Values, String> {
     let mut values = Values::new();
-    for (key, value) in options {
+    for Field { name: key, value, .. } in options {
         let name = key.replace('_', "-");
         let option = OPTIONS.iter().find(|option| option.name == name && name != "at");
         let name = option.ok_or_else(|| format!("there is no option {key:?}"))?.name;
-        let words = match value {
-            Value::String(text) => Some(vec![text.as_str()]),
-            Value::Array(items) => items.iter().map(Value::as_str).collect(),
-            _ => None,
-        };
+        let items = if let Content::List(items) = &value.content { items } else { std::slice::from_ref(value) };
+        let words =
+            items.iter().map(|item| if let Content::Text(text) = &item.content { Some(&text[..]) } else { None });
+        let words: Option<Vec<&str>> = words.collect();
         let words = words.ok_or_else(|| format!("{key} must be a text in quotes, or a list of them"))?;
         let text = match name {
             "endpoints" => {

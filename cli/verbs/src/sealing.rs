@@ -178,7 +178,9 @@ pub(crate) fn recipients(arguments: &[String]) -> Result<Recipients, Failure> {
             }
             None => argument.clone(),
         };
-        let lines = text.lines().filter_map(|line| line.split('#').next());
+        // `age-keygen` prints the public key after these words.
+        let lines =
+            text.split(['\r', '\n']).filter_map(|line| line.trim().trim_start_matches("Public key:").split('#').next());
         let listed = lines.collect::<Vec<_>>().join(" ");
         // An unset variable must not leave a recipient out.
         if listed.trim().is_empty() {
@@ -245,6 +247,7 @@ mod tests {
     fn a_file_of_recipients_is_recognised_as_a_value() {
         let key = sealed::generate(false).recipient;
         assert!(is_recipient(&key) && is_recipient(&format!("# orders\n{key}\n")));
+        assert!(is_recipient(&format!("Public key: {key}\r\n")));
         assert!(!is_recipient("age1password") && !is_recipient(&format!("user={key}")));
     }
 

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quorate_base::files::read_at_most;
-use quorate_base::text::{self, LineFault};
+use quorate_formats::{LineFault, text};
 use serde_json::Value;
 
 use shape::{CHECK, FileShaper, SERVICE, is_name};

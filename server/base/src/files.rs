@@ -8,6 +8,8 @@ use std::io::{self, Read, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
+use quorate_formats::text;
+
 /// The limit for settings, certificates and secrets.
 pub const NAMED_BYTES_MAX: usize = 16 << 20;
 
@@ -26,12 +28,9 @@ pub fn read_named(path: &Path) -> io::Result<Vec<u8>> {
 
 /// Like [`read_named`], for text in UTF-8, or in UTF-16 as Windows PowerShell writes it. A byte order mark is removed.
 pub fn read_named_text(path: &Path) -> io::Result<String> {
-    match String::from_utf8(read_named(path)?) {
-        Ok(text) => Ok(text.trim_start_matches('\u{feff}').to_owned()),
-        // The cause would quote a byte of a secret.
-        Err(error) => crate::text::decode(error.as_bytes())
-            .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "it is not text in UTF-8; save it as UTF-8")),
-    }
+    let bytes = read_named(path)?;
+    let text = text::decode(&bytes).map_err(|fault| io::Error::new(io::ErrorKind::InvalidData, fault))?;
+    Ok(text.into_owned())
 }
 
 /// Reads a small file. `None`: it does not exist.

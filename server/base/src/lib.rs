@@ -1,5 +1,5 @@
 //! What all parts of a member use. It knows nothing of Raft, of the store, or of an API, and may use only
-//! `quorate-proto` and `quorate-state`.
+//! `quorate-formats`, `quorate-proto` and `quorate-state`.
 //!
 //! | folder | job |
 //! |---|---|
@@ -12,7 +12,7 @@
 //! | `telemetry` | metrics, traces, and the queue of a log |
 //! | `runbook` | the section of the runbook for each alarm and finding |
 //! | `sealed` | the format of sealed values |
-//! | `files`, `text` | bounded reads and durable changes of small files; the encodings of text files |
+//! | `files` | bounded reads and durable changes of small files |
 #![deny(clippy::disallowed_macros)]
 
 #[warn(missing_docs)]
@@ -27,5 +27,4 @@ pub mod runbook;
 pub mod runtime;
 pub mod sealed;
 pub mod telemetry;
-pub mod text;
 pub mod tls;

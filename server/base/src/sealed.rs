@@ -17,9 +17,9 @@ use age::secrecy::ExposeSecret as _;
 use age::{DecryptError, Decryptor, Identity, IdentityFile};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use quorate_formats::text;
 
 use crate::config::Recipients;
-use crate::text;
 
 /// The prefix, and `age-encryption.org/v1` in base64.
 pub const MARK: &str = "sealed:YWdlLWVuY3J5cHRpb24ub3JnL3Yx";

@@ -6,8 +6,7 @@
 //!   value.
 //! - A field with the exact name takes precedence over one with a similar name.
 
-use std::borrow::Cow;
-
+use quorate_formats::text;
 use serde_json::{Map, Number, Value};
 
 /// The longest value that a fault quotes.
@@ -39,7 +38,8 @@ pub enum Form {
 pub type Fields = [(&'static str, Form)];
 
 pub fn object(bytes: &[u8]) -> Result<Map<String, Value>, String> {
-    match serde_json::from_str(&text(bytes)?).map_err(|error| error.to_string())? {
+    let text = text::decode(bytes).map_err(|_| "it is not UTF-8; save it as UTF-8")?;
+    match serde_json::from_str(&text).map_err(|error| error.to_string())? {
         Value::Object(object) => Ok(object),
         other => Err(format!("it is {}, not an object in braces", shown(&other))),
     }
@@ -70,21 +70,6 @@ fn is_similar(left: &str, right: &str) -> bool {
         name.trim().bytes().filter(|byte| !matches!(byte, b'_' | b'-' | b' ')).map(|byte| byte.to_ascii_lowercase())
     }
     letters(left).eq(letters(right))
-}
-
-/// Decodes UTF-16 with a byte order mark, and UTF-8.
-fn text(bytes: &[u8]) -> Result<Cow<'_, str>, String> {
-    let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = rest.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
-        String::from_utf16(&units).map(Cow::Owned).map_err(|_| "it begins like UTF-16, and is not".to_owned())
-    };
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => {
-            std::str::from_utf8(rest).map(Cow::Borrowed).map_err(|_| "it is not UTF-8; save it as UTF-8".to_owned())
-        }
-    }
 }
 
 impl Form {

@@ -23,10 +23,10 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 use quorate_base::sealed::{self, MARK};
+use quorate_formats::{Content, Format as FileFormat, Node, Options};
 
 use super::refusal;
 use crate::failure::Failure;
-use crate::shared::files::FileFormat;
 
 /// The parser of XML compares the attributes of an element in pairs.
 const XML_ATTRIBUTES_MAX: usize = 20_000;
@@ -208,28 +208,40 @@ impl Format {
 
     fn name(self) -> &'static str {
         match self {
-            Self::File(FileFormat::Json) => "JSON",
-            Self::File(FileFormat::Yaml) => "YAML",
-            Self::File(FileFormat::Toml) => "TOML",
-            Self::File(FileFormat::Env) => ".env",
-            Self::File(FileFormat::Properties) => ".properties",
-            Self::File(FileFormat::Folder) => "a folder",
+            Self::File(format) => format.name(),
             Self::Xml => "XML",
         }
     }
 
-    /// The error is the line of a fault.
+    /// All names and strings of a value. The error is only the line of a fault, because its cause may quote a secret.
     fn texts(self, value: &str) -> Result<Vec<String>, usize> {
-        match self {
-            Self::File(format) => format.texts(value),
-            Self::Xml => xml_texts(value),
+        let Self::File(format) = self else { return xml_texts(value) };
+        let documents = format.parse(value, Options { foreign_tags: true, ..Options::FILE });
+        let mut texts = Vec::new();
+        for document in documents.map_err(|fault| fault.line)? {
+            add_texts(&document, &mut texts);
+        }
+        Ok(texts)
+    }
+}
+
+fn add_texts(node: &Node, texts: &mut Vec<String>) {
+    match &node.content {
+        Content::Null | Content::Literal(_) | Content::Binary(_) => {}
+        Content::Text(text) => texts.push(text.clone()),
+        Content::List(items) => items.iter().for_each(|item| add_texts(item, texts)),
+        Content::Mapping(fields) => {
+            for field in fields {
+                texts.push(field.name.clone());
+                add_texts(&field.value, texts);
+            }
         }
     }
 }
 
 fn xml_texts(value: &str) -> Result<Vec<String>, usize> {
     if let Some((at, _)) = value.match_indices('=').nth(XML_ATTRIBUTES_MAX) {
-        return Err(quorate_base::text::line_at(value.as_bytes(), at));
+        return Err(quorate_formats::text::line_at(value.as_bytes(), at));
     }
     // Java's properties in XML have a DOCTYPE. The parser reads no other file.
     let options = roxmltree::ParsingOptions { allow_dtd: true, ..Default::default() };

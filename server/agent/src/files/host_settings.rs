@@ -8,8 +8,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 
-use quorate_base::text::LineFault;
 use quorate_consul_wire::{GoDuration, is_set, without_brackets};
+use quorate_formats::LineFault;
 use quorate_services::HostRecord;
 
 use super::shape::{self, FileShaper, is_name};

@@ -6,8 +6,8 @@
 //! - A field that asks for something which Quorate lacks stays in the body, so that the registration refuses it.
 //! - An unknown key in a definition is refused, as in Consul. A misspelled `check` would leave an instance always healthy.
 
-use quorate_base::text::LineFault;
 use quorate_consul_wire::GoDuration;
+use quorate_formats::LineFault;
 use serde_json::{Map, Value};
 
 use super::syntax::{FileNode, FileValue, whole_number};

@@ -7,7 +7,7 @@
 //! - A key that is given twice stays twice, and a number keeps its spelling.
 //! - The depth of the tree is bounded. Time and memory grow linearly with the text.
 
-use quorate_base::text::LineFault;
+use quorate_formats::LineFault;
 
 const DEPTH_MAX: usize = 32;
 

@@ -56,8 +56,10 @@ fn as_editors_save(text: &str) -> Vec<Vec<u8>> {
     let mut all = Vec::new();
     for (mark, end) in [("", "\n"), ("", "\r\n"), ("\u{feff}", "\r\n"), ("\u{feff}", "\r")] {
         let text = format!("{mark}{}", text.replace('\n', end));
-        all.push(text.encode_utf16().flat_map(u16::to_le_bytes).collect());
-        all.push(text.encode_utf16().flat_map(u16::to_be_bytes).collect());
+        if !mark.is_empty() {
+            all.push(text.encode_utf16().flat_map(u16::to_le_bytes).collect());
+            all.push(text.encode_utf16().flat_map(u16::to_be_bytes).collect());
+        }
         all.push(text.into_bytes());
     }
     all
@@ -145,7 +147,7 @@ fn a_folder_is_read_in_order() {
     let refusal = |paths: &[PathBuf]| read(paths).faults[0].to_string();
     assert!(refusal(&[at("none")]).contains("none: No such file"));
     std::fs::write(at("z.hcl"), b"\n# \xfc").unwrap();
-    assert!(refusal(&[at("")]).contains("z.hcl:2: the byte 0xfc is not UTF-8"));
+    assert!(refusal(&[at("")]).contains("z.hcl:2: this is not text in UTF-8"));
     std::fs::write(at("z.hcl"), vec![b'#'; FILE_BYTES_MAX + 1]).unwrap();
     assert!(refusal(&[at("")]).contains("z.hcl: the file has more than"));
     let _socket = std::os::unix::net::UnixListener::bind(at("s.hcl")).unwrap();

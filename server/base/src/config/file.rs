@@ -6,7 +6,7 @@
 
 use std::path::Path;
 
-use toml::Value;
+use quorate_formats::{Content, Field, Format, Node};
 
 use super::{ConfigError, Settings, Source, table};
 use crate::files::read_named;
@@ -18,56 +18,50 @@ pub fn read(settings: &mut Settings, path: &Path) -> Result<(), ConfigError> {
 }
 
 pub(super) fn read_bytes(settings: &mut Settings, bytes: &[u8], path: &Path) -> Result<(), ConfigError> {
-    // Text in UTF-16 has a zero byte beside each letter.
-    let text = std::str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
-    let text = text.ok_or_else(|| refused(path, "this is not text in UTF-8; save the file as UTF-8".to_owned()))?;
-    let text = text.trim_start_matches('\u{feff}');
-    let values: toml::Table = text.parse().map_err(|error| refused(path, crate::text::toml_fault(text, &error)))?;
+    let document = Format::Toml.read_one(bytes).map_err(|fault| refused(path, fault.to_string()))?;
     let mut seen = Vec::new();
-    for (name, value) in values {
-        let setting = table::find(&name);
-        if value.is_table() && setting.is_none() {
+    for Field { name, value, .. } in document.content.fields().unwrap_or_default() {
+        let setting = table::find(name);
+        if value.content.fields().is_some() && setting.is_none() {
             return Err(refused(
                 path,
                 format!("there are no sections; remove [{name}] and write its settings without it"),
             ));
         }
-        let value = text_of(&value).ok_or_else(|| {
-            refused(
-                path,
-                format!("{name} has a value of type {}; write a string, a number or a list of them", value.type_str()),
-            )
-        })?;
+        let nested = || refused(path, format!("{name} has a nested value; write a string, a number or a list of them"));
+        let value = text_of(value).ok_or_else(nested)?;
         if let Some(setting) = setting {
             if seen.contains(&setting.name) {
                 return Err(refused(path, format!("{} is set twice", setting.name)));
             }
             seen.push(setting.name);
         }
-        settings.set(&name, value, Source::File(path.to_owned()))?;
+        settings.set(name, value, Source::File(path.to_owned()))?;
     }
     Ok(())
 }
 
-fn text_of(value: &Value) -> Option<String> {
-    match value {
-        Value::Array(items) => items.iter().map(scalar).collect::<Option<Vec<_>>>().map(|items| items.join(",")),
-        Value::Table(items) => {
-            let pairs = items.iter().map(|(name, value)| Some(format!("{name}={}", scalar(value)?)));
-            pairs.collect::<Option<Vec<_>>>().map(|pairs| pairs.join(","))
+fn text_of(value: &Node) -> Option<String> {
+    let parts: Option<Vec<String>> = match &value.content {
+        Content::List(items) => items.iter().map(|item| scalar(item)).collect(),
+        Content::Mapping(fields) => {
+            fields.iter().map(|field| Some(format!("{}={}", field.name, scalar(&field.value)?))).collect()
         }
-        value => scalar(value),
-    }
+        _ => return scalar(value),
+    };
+    Some(parts?.join(","))
 }
 
-fn scalar(value: &Value) -> Option<String> {
-    match value {
-        Value::String(text) => Some(text.clone()),
-        Value::Integer(number) => Some(number.to_string()),
-        Value::Float(number) => Some(number.to_string()),
-        Value::Boolean(flag) => Some(flag.to_string()),
-        Value::Datetime(time) => Some(time.to_string()),
-        Value::Array(_) | Value::Table(_) => None,
+/// A float such as `7.0` or `1e6` may stand for a whole number.
+fn scalar(value: &Node) -> Option<String> {
+    match &value.content {
+        Content::Literal(number)
+            if number.contains(['.', 'e', 'E'])
+                && let Ok(float) = number.parse::<f64>() =>
+        {
+            Some(float.to_string())
+        }
+        content => content.scalar().map(str::to_owned),
     }
 }
 

@@ -270,6 +270,8 @@ log = \"Warning\"\r
     assert_eq!((config.cache_bytes, config.limits.txn_ops_max, config.log.as_str()), (64 << 20, 7, "warn"));
     let table = from_file(b"name = 'n2'\n[cluster]\nn1 = 'h:1'\nn2 = 'h:2'\n").unwrap();
     assert_eq!(table.start, config.start);
+    let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
+    assert_eq!(from_file(&utf16).unwrap().start, config.start);
 }
 
 #[test]
@@ -285,7 +287,6 @@ fn a_file_that_cannot_be_read_is_refused_with_what_to_write() {
         (b"log = \"inof\"", "log: \"inof\" cannot be used"),
         (b"# gr\xf6\xdfe\nname = \"x\"", as_utf8),
         (&utf16("name = \"x\""), as_utf8),
-        (&utf16("\u{feff}name = \"x\""), as_utf8),
     ] {
         let error = from_file(bytes).unwrap_err();
         assert!(error.contains(what) && error.contains("quorate.toml"), "{error}");

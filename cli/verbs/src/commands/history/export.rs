@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use quorate::Client;
+use quorate_formats::{Format, VALUES_MAX};
 use serde_json::json;
 
 use super::import::to_zookeeper;
@@ -18,7 +19,7 @@ use crate::failure::Failure;
 use crate::global::Global;
 use crate::output::{Output, note};
 use crate::output_file::{OutputFile, is_stdout, write_failure};
-use crate::shared::files::{BYTES_MAX, FileFormat, VALUES_MAX, Values, attributes_entry, folder, write};
+use crate::shared::files::{BYTES_MAX, Values, attributes_entry, folder, write};
 use crate::shared::writer::owners::{
     LeftOut, NEVER_COPIED, is_never_copied, note_keys, outlives_owner, unknown_attributes,
 };
@@ -176,11 +177,11 @@ fn entries(subtree: &Subtree) -> Values {
 }
 
 fn format_of(to: &Path) -> Result<ExportFormat, Failure> {
-    match FileFormat::of_name(to) {
+    match Format::of_name(to) {
         _ if to.as_os_str().as_bytes().ends_with(b"/") || to.is_dir() => Ok(ExportFormat::Folder),
-        Some(FileFormat::Json) => Ok(ExportFormat::Json),
-        Some(FileFormat::Yaml) => Ok(ExportFormat::Yaml),
-        Some(FileFormat::Toml) => Ok(ExportFormat::Toml),
+        Some(Format::Json) => Ok(ExportFormat::Json),
+        Some(Format::Yaml) => Ok(ExportFormat::Yaml),
+        Some(Format::Toml) => Ok(ExportFormat::Toml),
         _ if is_stdout(to) => Ok(ExportFormat::Json),
         _ => Err(Failure::Usage(format!(
             "the name {} shows no format that export writes; add --format json, yaml, toml or folder",

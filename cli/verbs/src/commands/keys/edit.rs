@@ -12,6 +12,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 use quorate::{Client, InspectedKey, Key, Reason, Revision};
+use quorate_formats::{Format, JsonDialect, Options};
 use serde_json::json;
 
 use self::draft::Draft;
@@ -22,7 +23,6 @@ use crate::global::Global;
 use crate::output::{Output, note, printable, shell_word};
 use crate::sealing::guard::SealGuard;
 use crate::shared::authors::NoteArgs;
-use crate::shared::files::FileFormat;
 use crate::shared::writer::apply::ask;
 use crate::shared::writer::changes::{Change, value_diff};
 use crate::shared::writer::owners::in_use;
@@ -42,6 +42,8 @@ Examples:
   quorate edit /config/app.yaml
   quorate edit /config/limits --format json
   EDITOR='code --wait' quorate edit /config/motd";
+
+const STRICT: Options = Options { json: JsonDialect::Strict, ..Options::VALUE };
 
 #[derive(Debug, clap::Args)]
 pub struct EditArgs {
@@ -79,13 +81,16 @@ pub fn run(args: EditArgs, global: &Global, output: Output) -> Result<(), Failur
         return Err(Failure::Usage(format!("the value of {key} is not text; use quorate get and quorate put")));
     };
     let (format, extension) = match edit.args.format.unwrap_or_else(|| syntax_of(&key, original)) {
-        Syntax::Json => (Some(FileFormat::Json), Some("json")),
-        Syntax::Yaml => (Some(FileFormat::Yaml), Some("yaml")),
-        Syntax::Toml => (Some(FileFormat::Toml), Some("toml")),
+        Syntax::Json => (Some(Format::Json), Some("json")),
+        Syntax::Yaml => (Some(Format::Yaml), Some("yaml")),
+        Syntax::Toml => (Some(Format::Toml), Some("toml")),
         Syntax::Text => (None, None),
     };
     let draft = Draft::create(key.as_bytes(), extension, original)?;
-    let revision = match edit.until_written(&draft, format) {
+    // Only a value that has comments shows that its readers accept them.
+    let is_valid = |options| Format::Json.parse(original, options).is_ok();
+    let options = if is_valid(Options::VALUE) && !is_valid(STRICT) { Options::VALUE } else { STRICT };
+    let revision = match edit.until_written(&draft, format, options) {
         Err(failure) if draft.is_edited() => return Err(edit.keeping(&draft, failure)),
         result => {
             draft.remove();
@@ -100,11 +105,11 @@ pub fn run(args: EditArgs, global: &Global, output: Output) -> Result<(), Failur
 }
 
 fn syntax_of(key: &Key, value: &str) -> Syntax {
-    match FileFormat::of_name(Path::new(std::ffi::OsStr::from_bytes(key.as_bytes()))) {
-        Some(FileFormat::Json) => Syntax::Json,
-        Some(FileFormat::Yaml) => Syntax::Yaml,
-        Some(FileFormat::Toml) => Syntax::Toml,
-        _ if value.trim_start().starts_with(['{', '[']) && FileFormat::Json.check(value).is_ok() => Syntax::Json,
+    match Format::of_name(Path::new(std::ffi::OsStr::from_bytes(key.as_bytes()))) {
+        Some(Format::Json) => Syntax::Json,
+        Some(Format::Yaml) => Syntax::Yaml,
+        Some(Format::Toml) => Syntax::Toml,
+        _ if value.trim_start().starts_with(['{', '[']) && Format::Json.parse(value, STRICT).is_ok() => Syntax::Json,
         _ => Syntax::Text,
     }
 }
@@ -119,13 +124,19 @@ struct Edit {
 
 impl Edit {
     /// Opens the editor until the value is written, or the user gives up. Returns `None` if nothing was edited.
-    fn until_written(&mut self, draft: &Draft, format: Option<FileFormat>) -> Result<Option<Revision>, Failure> {
+    fn until_written(
+        &mut self,
+        draft: &Draft,
+        format: Option<Format>,
+        options: Options,
+    ) -> Result<Option<Revision>, Failure> {
         loop {
             draft.open_editor()?;
             if !draft.is_edited() {
                 return Ok(None);
             }
-            let checked = draft.read()?.and_then(|value| format.map_or(Ok(()), |f| f.check(&value)).map(|()| value));
+            let checked =
+                draft.read()?.and_then(|value| format.map(|it| it.parse(&value, options)).transpose().map(|_| value));
             let (failure, question) = match checked {
                 Err(fault) => (Failure::Usage(fault.to_string()), "Edit again?"),
                 Ok(value) if value.is_empty() => (Failure::Usage("the file is empty".to_owned()), "Edit again?"),

@@ -231,7 +231,7 @@ async fn check(args: &CheckArgs, client: &Client, output: Output) -> Result<(), 
     let read = read_at_most(io::stdin(), STDIN_BYTES_MAX).map_err(|error| Failure::io("cannot read stdin", &error))?;
     let token = token_in(read.as_deref().unwrap_or_default())
         .ok_or_else(|| Failure::Usage("stdin has no token, which is one line of at most 8 KiB".to_owned()))?;
-    match client.auth().issuer_check(token).await? {
+    match client.auth().issuer_check(&token).await? {
         JwtCheck::Accepted(jwt) => {
             let [user, issuer, subject] = [&jwt.user, &jwt.issuer, &jwt.subject].map(|it| printable(it.as_bytes()));
             let (id, end) = (jwt.binding_id, render::time(jwt.expires_unix_ms));
@@ -260,9 +260,10 @@ async fn check(args: &CheckArgs, client: &Client, output: Output) -> Result<(), 
 }
 
 /// The token of a file, or of a copied header.
-fn token_in(input: &[u8]) -> Option<&str> {
-    let text = std::str::from_utf8(input).ok()?.trim_start_matches('\u{feff}').trim();
-    Some(text.strip_prefix("Bearer ").unwrap_or(text)).filter(|token| !token.is_empty() && !token.contains('\n'))
+fn token_in(input: &[u8]) -> Option<String> {
+    let text = quorate_formats::text::decode(input).ok()?;
+    let token = text.trim().trim_start_matches("Bearer ");
+    (!token.is_empty() && !token.contains('\n')).then(|| token.to_owned())
 }
 
 #[cfg(test)]
@@ -278,7 +279,7 @@ mod tests {
     #[test]
     fn a_token_is_read_as_people_store_it() {
         for input in ["a.b.c", "a.b.c\n", "\u{feff}a.b.c\r\n\r\n", "Bearer a.b.c"] {
-            assert_eq!(token_in(input.as_bytes()), Some("a.b.c"), "{input:?}");
+            assert_eq!(token_in(input.as_bytes()).as_deref(), Some("a.b.c"), "{input:?}");
         }
         for input in [&b""[..], b" \n", b"a.b.c\nd.e.f", b"\xff"] {
             assert_eq!(token_in(input), None, "{input:?}");

@@ -21,6 +21,7 @@ fn each_place_of_a_format_holds_any_password() {
         ("/a.yaml", "c: |\n  text\na: §\n"),
         ("/a.YML", "\u{feff}a:\r\n  - b:  '§' # why\r\n---\r\nb: !Ref c\r\n"),
         ("/a.yaml", "{a: §}"),
+        ("/a.yaml", "# it's a \"secret\nb: [\n1\n]\na: §\n"),
         ("/a.toml", "[a]\nb = '§'\n"),
         ("/a.toml", "b = §"),
         ("/a.env", "A=§\nB=1"),

@@ -1,37 +1,39 @@
 //! Reads and writes a whole document, for files that do not become keys: rules and schemas.
 //!
 //! Invariants:
-//! - The readers and their limits are those of `import file`.
 //! - Fields keep their order, and numbers their spelling.
 
 use std::fmt::Write as _;
 use std::rc::Rc;
 
-pub use super::node::{Content, Field, Node};
-use super::write::yaml_scalar;
-use super::{Fault, json, keys, text, yaml};
+use quorate_formats::{Content, Field, Format, LineFault, Node};
 
-/// Reads JSON, which may have comments, or else one document of YAML.
-pub fn read(text: &str, is_json: bool) -> Result<Rc<Node>, Fault> {
-    let text = text::without_fence(text::with_line_feeds(text.to_owned()));
-    match json::read(&text) {
-        Err(_) if !is_json => {}
-        read => return read,
-    }
-    match &yaml::read(&text)?[..] {
-        [] => Node::new(1, Content::Null),
-        [only] => Ok(Rc::clone(only)),
-        [_, second, ..] => Err(Fault::new(second.line, "a second document begins here; give it a file of its own")),
-    }
+use super::write::{quoted, yaml_scalar};
+
+/// Reads JSON, or else one document of YAML. JSON comes first, because its comments would be text in YAML.
+pub fn read(bytes: &[u8], is_json: bool) -> Result<Rc<Node>, LineFault> {
+    Format::Json.read_one(bytes).or_else(|fault| if is_json { Err(fault) } else { Format::Yaml.read_one(bytes) })
 }
 
 /// JSON without blanks.
-pub fn compact_json(node: &Node) -> Result<String, Fault> {
-    keys::as_json(node)
+pub fn compact_json(node: &Node) -> Result<String, LineFault> {
+    Ok(match &node.content {
+        Content::Null => "null".to_owned(),
+        Content::Text(text) => quoted(text),
+        Content::Literal(text) => text.clone(),
+        Content::Binary(_) => return Err(LineFault::new(node.line, "a list becomes JSON, which has no binary values")),
+        Content::List(items) => {
+            format!("[{}]", items.iter().map(|item| compact_json(item)).collect::<Result<Vec<_>, _>>()?.join(","))
+        }
+        Content::Mapping(fields) => {
+            let member = |field: &Field| Ok(format!("{}:{}", quoted(&field.name), compact_json(&field.value)?));
+            format!("{{{}}}", fields.iter().map(member).collect::<Result<Vec<_>, LineFault>>()?.join(","))
+        }
+    })
 }
 
 /// YAML that follows a name and its colon, up to the end of its last line. Nested lines begin with `indent`.
-pub fn yaml_value(node: &Node, indent: &str) -> Result<String, Fault> {
+pub fn yaml_value(node: &Node, indent: &str) -> Result<String, LineFault> {
     let (mut text, deeper) = ("\n".to_owned(), format!("{indent}  "));
     match &node.content {
         Content::Mapping(fields) if !fields.is_empty() => {

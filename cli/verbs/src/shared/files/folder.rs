@@ -12,8 +12,9 @@ use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use quorate_formats::{DEPTH_MAX, VALUES_MAX};
 
-use super::{BYTES_MAX, DEPTH_MAX, VALUES_MAX, Values, attributes_entry, names, split_entry};
+use super::{BYTES_MAX, Values, attributes_entry, names, split_entry};
 use crate::failure::Failure;
 use crate::output::{byte_count, note, printable};
 use crate::progress::Progress;

@@ -2,16 +2,16 @@
 
 use quorate_state::testing::fuzz::fuzz;
 
-use super::tests::assert_round_trip;
+use super::tests::{assert_round_trip, check};
 use super::*;
 
 const CORPUS: &str = include_str!("../../../../../tests/corpus/files.txt");
 
 #[test]
 fn files() {
-    use FileFormat::{Env, Json, Properties, Toml, Yaml};
+    use Format::{Env, Json, Properties, Toml, Yaml};
     fuzz("files", CORPUS, |input| {
-        let is_read = |format: FileFormat| match format.read(input, None, &[]) {
+        let is_read = |format: Format| match read(format, input, None, &[]) {
             Ok(values) => {
                 values.keys().all(|key| matches!(split_entry(key).0, [] | [b'/', ..])) || unreachable!("{values:?}")
             }
@@ -22,9 +22,14 @@ fn files() {
         };
         if let Ok(text) = std::str::from_utf8(input)
             && serde_json::from_str::<serde_json::Value>(text).is_ok()
-            && let Err(fault) = Json.check(text)
+            && let Err(fault) = check(Json, text)
         {
             assert!(fault.cause.contains("repeated") || fault.cause.contains("nested"), "{fault}");
+        }
+        if let Ok(text) = std::str::from_utf8(input)
+            && check(Json, text).is_ok()
+        {
+            serde_json::from_str::<serde::de::IgnoredAny>(text.trim_start_matches('\u{feff}')).unwrap();
         }
         // Almost every text is a properties file, so that format must not decide which inputs are kept.
         is_read(Properties);

@@ -6,17 +6,16 @@
 
 use std::collections::BTreeMap;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use quorate::Key;
+use quorate_formats::text::base64;
+use quorate_formats::{Content, Field, LineFault, Node};
 
-use super::node::{Content, Field, Node, repeated};
-use super::write::quoted;
-use super::{BYTES_MAX, Fault, Values, attributes_entry, names};
+use super::document::compact_json;
+use super::{BYTES_MAX, Values, attributes_entry, names};
 use crate::output::byte_count;
 
-pub fn of(document: &Node, separator: Option<&str>) -> Result<Values, Fault> {
+pub fn of(document: &Node, separator: Option<&str>) -> Result<Values, LineFault> {
     let mut collected = Collected { separator, values: BTreeMap::new(), bytes: 0 };
     match &document.content {
         Content::Null => {}
@@ -24,16 +23,10 @@ pub fn of(document: &Node, separator: Option<&str>) -> Result<Values, Fault> {
         _ => {
             let cause = "the document is a list or a single value, but keys need names; \
                          `quorate put KEY @FILE` stores a whole file in one key";
-            return Err(Fault::new(document.line, cause));
+            return Err(LineFault::new(document.line, cause));
         }
     }
     Ok(collected.values.into_iter().map(|(key, (value, _))| (key, value)).collect())
-}
-
-/// Decodes base64, which may be spread over lines.
-pub fn base64(text: &str, line: usize) -> Result<Vec<u8>, Fault> {
-    let digits: String = text.split_ascii_whitespace().collect();
-    STANDARD.decode(digits).map_err(|_| Fault::new(line, "the value is not base64"))
 }
 
 struct Collected<'a> {
@@ -44,7 +37,7 @@ struct Collected<'a> {
 }
 
 impl Collected<'_> {
-    fn add_fields(&mut self, directory: &[u8], fields: &[Field]) -> Result<(), Fault> {
+    fn add_fields(&mut self, directory: &[u8], fields: &[Field]) -> Result<(), LineFault> {
         // Other programs use the name `$attributes` too. Without a value beside it, it is an ordinary name.
         let has_value = fields.iter().any(|field| [names::VALUE, names::BASE64].contains(&field.name.as_str()));
         for field in fields {
@@ -52,7 +45,7 @@ impl Collected<'_> {
                 (names::BASE64, Content::Text(text) | Content::Literal(text)) => {
                     self.add(directory.to_vec(), base64(text, field.line)?, field.line)?;
                 }
-                (names::BASE64, _) => return Err(Fault::new(field.line, "the value of $base64 must be text")),
+                (names::BASE64, _) => return Err(LineFault::new(field.line, "the value of $base64 must be text")),
                 (names::ATTRIBUTES, Content::Text(text) | Content::Literal(text)) if has_value => {
                     self.add(attributes_entry(directory), text.clone().into_bytes(), field.line)?;
                 }
@@ -64,60 +57,44 @@ impl Collected<'_> {
         Ok(())
     }
 
-    fn key(&self, directory: &[u8], field: &Field) -> Result<Vec<u8>, Fault> {
+    fn key(&self, directory: &[u8], field: &Field) -> Result<Vec<u8>, LineFault> {
         let name = self.separator.map_or_else(|| field.name.clone(), |separator| field.name.replace(separator, "/"));
         let mut key = directory.to_vec();
         for segment in name.strip_prefix('/').unwrap_or(&name).split('/') {
             if segment.is_empty() {
-                return Err(Fault::new(field.line, "the name gives a path with an empty segment; rename it"));
+                return Err(LineFault::new(field.line, "the name gives a path with an empty segment; rename it"));
             }
             key.push(b'/');
             key.extend_from_slice(&names::from_field(segment));
             if key.len() > Key::BYTES_MAX {
-                return Err(Fault::new(field.line, format!("the key has more than {} bytes", Key::BYTES_MAX)));
+                return Err(LineFault::new(field.line, format!("the key has more than {} bytes", Key::BYTES_MAX)));
             }
         }
         Ok(key)
     }
 
-    fn add(&mut self, key: Vec<u8>, value: Vec<u8>, line: usize) -> Result<(), Fault> {
+    fn add(&mut self, key: Vec<u8>, value: Vec<u8>, line: usize) -> Result<(), LineFault> {
         self.bytes += key.len() + value.len();
         if self.bytes > BYTES_MAX {
             let limit = byte_count(BYTES_MAX as u64);
-            return Err(Fault::new(line, format!("the keys and values have more than {limit}; split the file")));
+            return Err(LineFault::new(line, format!("the keys and values have more than {limit}; split the file")));
         }
         let key = Bytes::from(key);
         match self.values.insert(key.clone(), (value.into(), line)) {
             Some((_, other)) => {
                 let name = key.strip_prefix(b"/").unwrap_or(names::VALUE.as_bytes());
-                Err(repeated(name, other.min(line), other.max(line)))
+                Err(LineFault::repeated(&String::from_utf8_lossy(name), other.min(line), other.max(line)))
             }
             None => Ok(()),
         }
     }
 }
 
-fn value(node: &Node) -> Result<Vec<u8>, Fault> {
+fn value(node: &Node) -> Result<Vec<u8>, LineFault> {
     Ok(match &node.content {
         Content::Null => Vec::new(),
         Content::Text(text) | Content::Literal(text) => text.clone().into_bytes(),
         Content::Binary(bytes) => bytes.clone(),
-        Content::List(_) | Content::Mapping(_) => as_json(node)?.into_bytes(),
-    })
-}
-
-pub(super) fn as_json(node: &Node) -> Result<String, Fault> {
-    Ok(match &node.content {
-        Content::Null => "null".to_owned(),
-        Content::Text(text) => quoted(text),
-        Content::Literal(text) => text.clone(),
-        Content::Binary(_) => return Err(Fault::new(node.line, "a list becomes JSON, which has no binary values")),
-        Content::List(items) => {
-            format!("[{}]", items.iter().map(|item| as_json(item)).collect::<Result<Vec<_>, _>>()?.join(","))
-        }
-        Content::Mapping(fields) => {
-            let member = |field: &Field| Ok(format!("{}:{}", quoted(&field.name), as_json(&field.value)?));
-            format!("{{{}}}", fields.iter().map(member).collect::<Result<Vec<_>, Fault>>()?.join(","))
-        }
+        Content::List(_) | Content::Mapping(_) => compact_json(node)?.into_bytes(),
     })
 }

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use bytes::Bytes;
+use quorate_formats::{Content, DEPTH_MAX, LineFault, Node};
 
-use super::node::{Content, Node};
-use super::{BYTES_MAX, DEPTH_MAX, Fault, Values, keys};
+use super::{BYTES_MAX, Values, keys};
 use crate::render::short_value;
 
 /// The properties that make a document conditional, as [`property`] spells them.
@@ -25,7 +25,7 @@ pub fn merge(
     separator: Option<&str>,
     chosen: &[String],
     merges_unasked: bool,
-) -> Result<Values, Fault> {
+) -> Result<Values, LineFault> {
     if let ([only], []) = (documents, chosen) {
         return keys::of(only, separator);
     }
@@ -38,13 +38,13 @@ pub fn merge(
             properties.entry(property(&key)).or_default().push((key, value));
         }
         if bytes > BYTES_MAX {
-            return Err(Fault::new(document.line, "the documents are too large together; split the file"));
+            return Err(LineFault::new(document.line, "the documents are too large together; split the file"));
         }
         let mut applies = true;
         for condition in CONDITIONS.iter().filter_map(|name| properties.remove(*name)) {
             let text: Vec<_> = condition.iter().map(|(_, value)| String::from_utf8_lossy(value)).collect();
             let unreadable =
-                || Fault::new(document.line, "the profiles of this document cannot be read; check `( ) & |`");
+                || LineFault::new(document.line, "the profiles of this document cannot be read; check `( ) & |`");
             applies &= profiles.fulfil(&text.join(",")).ok_or_else(unreadable)?;
         }
         if applies {
@@ -57,10 +57,10 @@ pub fn merge(
     let advice = format!("choose Spring's profiles with --profile ({})", names.join(", "));
     if let Some(second) = documents.get(1).filter(|_| !is_clear) {
         let cause = format!("a second document begins here; {advice}, or import each document by itself");
-        return Err(Fault::new(second.line, cause));
+        return Err(LineFault::new(second.line, cause));
     }
     if let Some(unknown) = chosen.iter().find(|name| !profiles.named.contains(*name)) {
-        return Err(Fault::new(1, format!("no document names `{}`; {advice}", short_value(unknown.as_bytes()))));
+        return Err(LineFault::new(1, format!("no document names `{}`; {advice}", short_value(unknown.as_bytes()))));
     }
     if chosen.is_empty() {
         // Nothing shows that the file is Spring's, so its dividers are only comments.

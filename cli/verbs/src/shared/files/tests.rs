@@ -2,23 +2,30 @@
 
 use std::fs;
 
-use super::FileFormat::{Env, Json, Properties, Toml, Yaml};
+use quorate_formats::Format::{Env, Json, Properties, Toml, Yaml};
+use quorate_formats::{DEPTH_MAX, JsonDialect, Options};
+
 use super::*;
 
-fn pairs(format: FileFormat, text: impl AsRef<[u8]>) -> Vec<String> {
+fn pairs(format: Format, text: impl AsRef<[u8]>) -> Vec<String> {
     let pair = |(key, value): (&Bytes, &Bytes)| format!("{}={}", key.escape_ascii(), String::from_utf8_lossy(value));
-    format.read(text.as_ref(), None, &[]).unwrap().iter().map(pair).collect()
+    read(format, text.as_ref(), None, &[]).unwrap().iter().map(pair).collect()
 }
 
 #[track_caller]
-fn assert_refused(format: FileFormat, text: impl AsRef<[u8]>, line: usize, cause: &str) {
-    let fault = format.read(text.as_ref(), None, &[]).unwrap_err();
+fn assert_refused(format: Format, text: impl AsRef<[u8]>, line: usize, cause: &str) {
+    let fault = read(format, text.as_ref(), None, &[]).unwrap_err();
     assert!(fault.line == line && fault.cause.contains(cause), "{fault}");
+}
+
+/// As `edit` checks a new value.
+pub fn check(format: Format, text: &str) -> Result<(), LineFault> {
+    format.parse(text, Options { json: JsonDialect::Strict, ..Options::VALUE }).map(drop)
 }
 
 pub fn assert_round_trip(values: &Values) {
     for (format, text) in [(Json, write::json(values)), (Yaml, write::yaml(values)), (Toml, write::toml(values))] {
-        assert_eq!(format.read(text.as_bytes(), None, &[]).as_ref(), Ok(values), "{text}");
+        assert_eq!(read(format, text.as_bytes(), None, &[]).as_ref(), Ok(values), "{text}");
     }
 }
 
@@ -109,11 +116,11 @@ fn an_import_reads_json_that_an_edit_must_not_store() {
     let texts = [
         ("{\"a\": \"//\",\n}", "no comma"),
         ("// note\n{/* b */\"a\": \"//\"} // end", "no comments"),
-        ("```json\n{\"a\": \"//\"}\n```\n", "expected a value"),
+        ("```json\n{\"a\": \"//\"}\n```\n", "unexpected token"),
     ];
     for (text, cause) in texts {
         assert_eq!(pairs(Json, text), ["/a=//"]);
-        assert!(Json.check(text).unwrap_err().cause.contains(cause), "{text}");
+        assert!(check(Json, text).unwrap_err().cause.contains(cause), "{text}");
     }
 }
 
@@ -127,7 +134,9 @@ fn yaml_merges_mappings() {
 fn yaml_needs_no_indentation_between_brackets() {
     let yaml = "l: [\n  \"x\"\n]\nm:\n  n: {\na: 1,\n\"b\": [\n2]\n  }\no: |\n  ]\n";
     assert_eq!(pairs(Yaml, yaml), ["/l=[\"x\"]", "/m/n/a=1", "/m/n/b=[2]", "/o=]\n"]);
-    assert!(Yaml.check("l: [\n  x,\nm: 1\n").is_err());
+    let many: String = (0..20_000).map(|at| format!("l{at}: [\n1,\n2\n]\n")).collect::<Vec<_>>().concat();
+    assert_eq!(pairs(Yaml, many).len(), 20_000);
+    assert!(check(Yaml, "l: [\n  x,\nm: 1\n").is_err());
 }
 
 #[test]
@@ -138,12 +147,12 @@ fn profiles_choose_the_documents() {
                       spring.config.activate.on-profile=prod & !(eu | us)\nA=3";
     for (format, text) in [(Yaml, yaml), (Properties, properties)] {
         assert_refused(format, text, 3, "--profile (default, dev, eu, prod, us)");
-        let read =
-            |names: &str| format.read(text.as_bytes(), None, &names.split(',').map(String::from).collect::<Vec<_>>());
+        let merged =
+            |names: &str| read(format, text.as_bytes(), None, &names.split(',').map(String::from).collect::<Vec<_>>());
         for (names, value) in [("default", "1"), ("dev", "2"), ("prod,dev", "3"), ("prod,eu", "2"), ("prod,us", "1")] {
-            assert_eq!(read(names).unwrap().into_values().collect::<Vec<_>>(), [value], "{names}");
+            assert_eq!(merged(names).unwrap().into_values().collect::<Vec<_>>(), [value], "{names}");
         }
-        assert!(read("pord").unwrap_err().cause.contains("no document names `pord`"));
+        assert!(merged("pord").unwrap_err().cause.contains("no document names `pord`"));
     }
     assert_eq!(pairs(Properties, "#---\na=1\n#---\nA=2\n#---"), ["/A=2", "/a=1"]);
 }
@@ -157,9 +166,9 @@ fn env_files_are_read_without_expansion() {
 
 #[test]
 fn properties_follow_java() {
-    let text = b"! note\\\na.b = 1\nc:2\nd 3\ne\\ f=x\\\n   y\ng=\\u00e4\\ud83d\\ude00\xe4\nh\ni=\\\\\n";
+    let text = b"! C:\\users\\\na.b = 1\nc:2\nd 3\ne\\ f=x\\\n   y\ng=\\u00e4\\ud83d\\ude00\xe4\nh\ni=\\\\\n";
     assert_eq!(pairs(Properties, text), ["/a.b=1", "/c=2", "/d=3", "/e f=xy", "/g=ä😀ä", "/h=", "/i=\\"]);
-    let split = Properties.read(b"a=1\na.b=2", Some("."), &[]).unwrap();
+    let split = read(Properties, b"a=1\na.b=2", Some("."), &[]).unwrap();
     assert_eq!(split.into_keys().collect::<Vec<_>>(), ["/a", "/a/b"]);
 }
 
@@ -170,9 +179,16 @@ fn encodings_and_line_ends_do_not_change_the_keys() {
     for (format, text) in texts {
         for text in [format!("\u{feff}{}", text.replace('\n', "\r\n")), text.replace('\n', "\r")] {
             let utf16 = |bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
-            for bytes in [text.clone().into_bytes(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
-                assert_eq!(pairs(format, bytes), ["/a=ä"], "{text:?}");
+            assert_eq!(pairs(format, &text), ["/a=ä"], "{text:?}");
+            for bytes in [utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
+                if text.starts_with('\u{feff}') {
+                    assert_eq!(pairs(format, bytes), ["/a=ä"], "{text:?}");
+                } else {
+                    assert_refused(format, bytes, 1, "save the file as UTF-8");
+                }
             }
+            let utf32: Vec<u8> = text.chars().flat_map(|it| u32::from(it).to_le_bytes()).collect();
+            assert_refused(format, utf32, 1, "save the file as UTF-8");
         }
     }
 }
@@ -185,14 +201,14 @@ fn a_fault_names_its_line_and_its_cause() {
     assert_refused(Toml, "a = 1\na = 2", 2, "duplicate key");
     assert_refused(Env, "A=1\nA=2", 2, "line 1 has it too");
     assert_refused(Properties, "a=1\n\na:2", 3, "line 1 has it too");
-    assert_refused(Json, "{\"a\":\n010}", 2, "double quotes");
+    assert_refused(Json, "{\"a\":\nyes}", 2, "double quotes");
     assert_refused(Json, "[1]", 1, "quorate put");
     assert_refused(Yaml, "a: 1\n---\nb: 2", 3, "second document");
     assert_refused(Yaml, "a: 1\nb: !secret x", 2, "unknown tag");
     assert_refused(Yaml, "a:\u{a0}1\nb: 2", 2, "no-break space");
     assert_refused(Yaml, "a:\n\u{a0}\u{a0}b: 2", 2, "indented with a no-break space");
     assert_refused(Yaml, "a//b: 1", 1, "empty segment");
-    assert_refused(Yaml, b"a: 1\nb: \xe4", 2, "not UTF-8");
+    assert_refused(Yaml, b"a: 1\nb: \xe4", 2, "not text in UTF-8");
     assert_refused(Env, "A=1\nB=\"x\nC=2", 2, "closing");
     assert_refused(Properties, "a=C:\\users", 1, "four hexadecimal digits");
 }
@@ -216,7 +232,7 @@ fn no_fault_quotes_a_value() {
             for (at, replaced) in (0..pattern.len()).flat_map(|at| [(at, 0), (at, 1)]) {
                 let broken = [&pattern[..at], slip, &pattern[at + replaced..]].concat().replace('@', SECRET);
                 for fault in
-                    [format.read(broken.as_bytes(), None, &[]).err(), format.check(&broken).err()].iter().flatten()
+                    [read(format, broken.as_bytes(), None, &[]).err(), check(format, &broken).err()].iter().flatten()
                 {
                     assert!(!fault.cause.contains(SECRET), "{broken:?}: {fault}");
                     faults += 1;
@@ -233,13 +249,13 @@ fn no_fault_quotes_a_value() {
 #[test]
 fn the_parsers_read_only_a_limited_part_ahead() {
     // The fault at the end shows whether the parser has read that far.
-    let list = format!("[{}\"", "1,".repeat(100));
-    assert!(toml::read_within(&format!("a = {list}"), 50).unwrap_err().cause.contains("more than 50"));
-    assert!(yaml::read_within(&format!("{{a: {list}"), 50).unwrap_err().cause.contains("more than 50"));
-    let cut_value = yaml::read_within(&format!("a: {}", "x,".repeat(100)), 50);
-    assert!(cut_value.unwrap_err().cause.contains("more than 50"));
-    assert!(yaml::read_within(&"- a, b\n".repeat(100), 50).is_ok(), "the limit is for each event");
-    assert!(toml::read_within(&format!("a = '{list}'"), 50).is_ok(), "a string is one token");
+    let list = format!("[{}\"", "1,".repeat(2_000));
+    let options = Options { values_max: 50, ..Options::FILE };
+    for (format, before) in [(Toml, "a = "), (Yaml, "{a: "), (Yaml, "["), (Json, "")] {
+        let fault = format.parse(&format!("{before}{list}"), options).unwrap_err();
+        assert!(fault.cause.contains("has more than"), "{fault}");
+    }
+    assert!(Toml.parse(&format!("a = '{list}'"), options).is_ok(), "a string is one token");
     assert_refused(Toml, "[[a]]\n".repeat(300_000), 250_001, "opening brackets");
 }
 

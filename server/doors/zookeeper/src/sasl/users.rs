@@ -18,6 +18,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use quorate_base::files::read_at_most;
+use quorate_formats::text;
 
 /// Room for ten thousand users.
 const FILE_BYTES_MAX: usize = 1 << 20;
@@ -72,8 +73,7 @@ impl SaslUsers {
     }
 
     pub(super) fn parse(bytes: &[u8]) -> Result<Self, String> {
-        let text = str::from_utf8(bytes).map_err(|_| "the file is not UTF-8; save it in that encoding")?;
-        let text = text.trim_start_matches('\u{feff}');
+        let text = &text::with_line_feeds(text::decode(bytes).map_err(|fault| fault.to_string())?);
         let mut users = Self::default();
         if Tokens::of(text).nth(1).is_some_and(|(_, token)| token == Token::Sign('{')) {
             users.add_jaas(text)?;

@@ -11,7 +11,7 @@ use object_store::RetryConfig;
 use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
 use quorate_base::config::BucketAccess;
 use quorate_base::files::read_at_most;
-use quorate_base::text;
+use quorate_formats::text;
 
 use super::http::BucketHttp;
 
@@ -95,7 +95,7 @@ fn read_file(file: &Path, profile: &str) -> Result<AwsValues, String> {
         .and_then(|file| read_at_most(file, FILE_BYTES_MAX))
         .map_err(|error| error.to_string())?
         .ok_or("the file has more than 1 MiB; name the file with the keys")?;
-    let text = text::decode(&bytes).map_err(|fault| format!("line {}: {}", fault.line, fault.cause))?;
+    let text = text::decode(&bytes).map_err(|fault| fault.to_string())?;
     parse(&text::with_line_feeds(text), profile)
 }
 

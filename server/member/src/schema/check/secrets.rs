@@ -7,7 +7,7 @@
 //! - A name in a text may be a part of a secret, so a fault has only its line.
 
 use quorate_base::sealed;
-use quorate_base::text::line_at;
+use quorate_formats::text::line_at;
 
 use super::objects::NAME_STEPS;
 use super::{Evaluation, Fit, Validity};

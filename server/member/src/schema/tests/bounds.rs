@@ -105,19 +105,19 @@ fn a_value_without_a_bound_on_its_size_is_refused() {
     let laughs =
         (1..40).fold("a0: &a0 [x, x]\n".to_owned(), |text, n| format!("{text}a{n}: &a{n} [*a{0}, *a{0}]\n", n - 1));
     for (key, value, expected) in [
-        ("/c.yaml", laughs, "more than 100000 parts"),
-        ("/c.yaml", "[".repeat(1_000_000), "more than 100000 parts"),
+        ("/c.yaml", laughs, "more than 100000 values"),
+        ("/c.yaml", "[".repeat(1_000_000), "64 levels"),
         ("/c.yaml", "- ".repeat(10_000), "64 levels"),
         ("/c.toml", format!("a = {}", "[".repeat(50_000)), "not TOML"),
-        ("/c.json", "[".repeat(50_000), "not JSON"),
-        ("/c.json", list(700_000, "1"), "more than 100000 parts"),
-        ("/c", list(700_000, "[]"), "more than 100000 parts"),
+        ("/c.json", "[".repeat(50_000), "127 levels"),
+        ("/c.json", list(700_000, "1"), "more than 100000 values"),
+        ("/c", list(700_000, "[]"), "more than 100000 values"),
     ] {
         assert_refused(&json!({}), key, &value, expected);
     }
     assert!(faults("{}", "/c", &[(&"/c".repeat(2_000), "")], Extent::Key).contains("64 levels"));
     let copies = format!("[&a {}, {}]", "x".repeat(500_000), list(10_000, "*a"));
-    assert_refused(&json!({"uniqueItems": true}), "/c.yaml", &copies, "too long");
+    assert_refused(&json!({"uniqueItems": true}), "/c.yaml", &copies, "aliases add more");
 }
 
 #[test]

@@ -162,6 +162,8 @@ fn a_file_is_read_as_the_importer_reads_it() {
         ),
         ("/c.yaml", "1.10: a\nnull: b\n'<<': c", json!({"1.10": "a", "null": "b", "<<": "c"})),
         ("/c.yaml", "---\na:\n  b: [\n  1,\n  2\n  ]\n---\n", json!({"a": {"b": [1, 2]}})),
+        ("/c.json", "// why\r\n{\"a\": /* one */ 1}", json!({"a": 1})),
+        ("/c.yaml", &"- [\n1,\n2\n]\n".repeat(400), json!(vec![[1, 2]; 400])),
         ("/c.toml", "a = [inf, -inf, nan, 0x1F, 1_0.5]", json!({"a": ["inf", "-inf", "nan", 31, 10.5]})),
     ] {
         assert_eq!(file_faults(&json!({"const": expected}), name, text), "", "{text}");
@@ -169,11 +171,25 @@ fn a_file_is_read_as_the_importer_reads_it() {
     for (text, expected) in [
         ("a: 1\nb: 2\na: 3", "repeats a name in line 3"),
         ("<<: {a: 1}\n<<: {b: 1}", "repeats a name in line 2"),
-        ("<<: 1", "`<<` without a mapping"),
-        ("a: {{secret}}", "not text in line 1"),
-        ("a: 1\n---\nb: 1", "several documents"),
+        ("<<: 1", "`<<` needs a mapping"),
+        ("a: {{secret}}", "line 1: a name must be text"),
+        ("a: 1\n---\nb: 1", "line 3: a second document"),
     ] {
         let found = file_faults(&json!({}), "/c.yaml", text);
         assert!(found.contains(expected), "{text}: {found}");
     }
+}
+
+/// Most programs stop at such a comma, and the libraries read no comment in a key that is no file.
+#[test]
+fn json_that_only_the_importer_reads_is_refused() {
+    for (name, text, expected) in [
+        ("/c.json", "{\"a\": 1,\n}", "no comma before"),
+        ("/c.json", "{\n\u{a0}\"a\": 1}", "line 2: JSON does not allow this kind of blank"),
+        ("/c", "{\"a\": 1 // why\n}", "no comments"),
+    ] {
+        let found = file_faults(&json!({"type": "object"}), name, text);
+        assert!(found.contains(expected), "{text}: {found}");
+    }
+    assert_eq!(file_faults(&json!({"type": "string"}), "/c", &"1 ".repeat(200_000)), "");
 }

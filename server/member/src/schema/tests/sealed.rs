@@ -103,7 +103,7 @@ fn the_keyword_holds_for_the_fields_of_a_document() {
 fn a_plain_secret_does_not_hide_behind_a_repeated_name() {
     let repeated = r#"{"password": "hunter2", "password": "$"}"#;
     for key in ["/c/a", "/c/a.json"] {
-        check(&json!({"properties": {"password": {"x-sealed": true}}}), key, repeated, "repeated");
+        check(&json!({"properties": {"password": {"x-sealed": true}}}), key, repeated, "repeats a name");
         check(&json!({"properties": {"password": {"type": "string"}}}), key, repeated, "");
     }
 }

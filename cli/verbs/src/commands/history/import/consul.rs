@@ -16,6 +16,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use quorate::{Client, Key};
+use quorate_formats::text;
 use serde_json::json;
 
 use super::access::SourceTlsArgs;
@@ -27,7 +28,7 @@ use super::target::{SERVICES, SourceKind, Target, TargetArgs};
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::output::{Output, note, printable};
-use crate::shared::files::{folder, text};
+use crate::shared::files::folder;
 use crate::shared::writer::apply::on_thread;
 use crate::shared::writer::subtree::counted;
 use crate::{candidates, floor, input};
@@ -174,7 +175,7 @@ fn token(args: &ConsulArgs) -> Result<Option<String>, Failure> {
 fn token_in(file: &Path) -> Result<String, Failure> {
     let bytes = folder::read_at_most(file, TOKEN_FILE_BYTES_MAX);
     let bytes = bytes.map_err(|error| Failure::io(&format!("cannot read {}", file.display()), &error))?;
-    let text = bytes.and_then(|bytes| text::decode(&bytes).ok()).unwrap_or_default();
+    let text = bytes.as_deref().and_then(|bytes| text::decode(bytes).ok()).unwrap_or_default();
     let token = text.trim().lines().next().map(str::to_owned);
     token.ok_or_else(|| Failure::Usage(format!("{} has no token; write the token of Consul into it", file.display())))
 }

@@ -12,12 +12,13 @@ use std::time::UNIX_EPOCH;
 use bytes::Bytes;
 use clap::builder::NonEmptyStringValueParser;
 use quorate::Client;
+use quorate_formats::Format;
 
 use super::loss::described;
 use crate::failure::Failure;
 use crate::output::{Output, byte_count, note, printable};
 use crate::provenance::Provenance;
-use crate::shared::files::{BYTES_MAX, FileFormat, Values, folder, split_entry};
+use crate::shared::files::{self, BYTES_MAX, Values, folder, split_entry};
 use crate::shared::writer::acl;
 use crate::shared::writer::apply::{ApplyArgs, on_thread};
 use crate::shared::writer::changes::{Change, Changes};
@@ -62,7 +63,7 @@ pub struct SourceArgs {
     pub to: String,
     /// Format [default: by the name of the file]
     #[arg(long)]
-    format: Option<FileFormat>,
+    format: Option<Source>,
     /// Split the names in the file into directories at this text, such as . or __
     #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
     separator: Option<String>,
@@ -72,6 +73,18 @@ pub struct SourceArgs {
     /// Delete the keys at and below PATH that the file does not have
     #[arg(long)]
     prune: bool,
+}
+
+/// The values of `--format`.
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+enum Source {
+    Json,
+    #[value(alias = "yml")]
+    Yaml,
+    Toml,
+    Env,
+    Properties,
+    Folder,
 }
 
 pub async fn run(FileArgs { source, apply }: FileArgs, client: &Client, output: Output) -> Result<(), Failure> {
@@ -141,33 +154,32 @@ fn with_attributes(values: Values) -> Result<BTreeMap<Bytes, Wanted>, Failure> {
     Ok(wanted)
 }
 
-fn read(
-    file: &Path,
-    format: Option<FileFormat>,
-    separator: Option<&str>,
-    profiles: &[String],
-) -> Result<Values, Failure> {
+fn read(file: &Path, format: Option<Source>, separator: Option<&str>, profiles: &[String]) -> Result<Values, Failure> {
     let name = if file == "-" { "stdin".to_owned() } else { file.display().to_string() };
     let cannot = |error: std::io::Error| Failure::io(&format!("cannot read {name}"), &error);
     let is_folder = file != "-" && file.metadata().map_err(cannot)?.is_dir();
-    match format.or(is_folder.then_some(FileFormat::Folder)).or_else(|| FileFormat::of_name(file)) {
-        None => Err(Failure::Usage(format!(
-            "the format of {name} is not known; add --format json, yaml, toml, env or properties"
-        ))),
-        Some(FileFormat::Folder) if separator.is_some() => {
-            Err(Failure::Usage("--separator splits the names in a file, not those in a folder".to_owned()))
+    let format = match format.or(is_folder.then_some(Source::Folder)) {
+        Some(Source::Folder) if separator.is_some() => {
+            return Err(Failure::Usage("--separator splits the names in a file, not those in a folder".to_owned()));
         }
-        Some(FileFormat::Folder) => folder::read(file),
-        Some(format) => {
-            let bytes = folder::read_at_most(file, BYTES_MAX).map_err(cannot)?.ok_or_else(|| {
-                Failure::Usage(format!("{name} has more than {}; split it", byte_count(BYTES_MAX as u64)))
-            })?;
-            let values =
-                format.read(&bytes, separator, profiles).map_err(|fault| Failure::Usage(format!("{name}, {fault}")))?;
-            if format == FileFormat::Env && values.values().any(|value| value.windows(2).any(|pair| pair == b"${")) {
-                note("values with ${…} are stored as that text; variables are not expanded");
-            }
-            Ok(values)
-        }
+        Some(Source::Folder) => return folder::read(file),
+        Some(Source::Json) => Format::Json,
+        Some(Source::Yaml) => Format::Yaml,
+        Some(Source::Toml) => Format::Toml,
+        Some(Source::Env) => Format::Env,
+        Some(Source::Properties) => Format::Properties,
+        None => Format::of_name(file).ok_or_else(|| {
+            Failure::Usage(format!(
+                "the format of {name} is not known; add --format json, yaml, toml, env or properties"
+            ))
+        })?,
+    };
+    let too_large = || Failure::Usage(format!("{name} has more than {}; split it", byte_count(BYTES_MAX as u64)));
+    let bytes = folder::read_at_most(file, BYTES_MAX).map_err(cannot)?.ok_or_else(too_large)?;
+    let values =
+        files::read(format, &bytes, separator, profiles).map_err(|fault| Failure::Usage(format!("{name}, {fault}")))?;
+    if format == Format::Env && values.values().any(|value| value.windows(2).any(|pair| pair == b"${")) {
+        note("values with ${…} are stored as that text; variables are not expanded");
     }
+    Ok(values)
 }

@@ -5,6 +5,7 @@
 //! - Only the user can read it, because a value may be a secret.
 //! - The editor gets the name of the file as an argument. No shell reads the key or the value.
 
+use quorate_formats::{LineFault, text};
 use std::fs::{self, DirBuilder, Permissions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
@@ -12,7 +13,6 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::failure::Failure;
-use crate::shared::files::{Fault, text};
 
 /// The characters of a key's last segment that name the file.
 const NAME_CHARS_MAX: usize = 100;
@@ -58,10 +58,10 @@ impl Draft {
     }
 
     /// The edited value. The inner error is a fault in the encoding, which the user can correct.
-    pub fn read(&self) -> Result<Result<String, Fault>, Failure> {
+    pub fn read(&self) -> Result<Result<String, LineFault>, Failure> {
         let cannot = |error: io::Error| Failure::io(&format!("cannot read {}", self.file.display()), &error);
         let bytes = fs::read(&self.file).map_err(cannot)?;
-        Ok(text::decode(&bytes).map(|edited| like_original(edited, &self.original)))
+        Ok(text::decode(&bytes).map(|edited| like_original(edited.into_owned(), &self.original)))
     }
 
     /// Whether the file may hold work of the user.

@@ -12,6 +12,7 @@ use std::io::IsTerminal;
 use bytes::Bytes;
 use clap::Args;
 use quorate::{Client, Compare, Op, OpResult, Txn, TxnCall, TxnResponse};
+use quorate_formats::text;
 use serde_json::{Value as Json, json};
 
 use self::language::{Condition, PutLease, Script, Statement};
@@ -142,10 +143,8 @@ fn read(file: &OsString) -> Result<String, Failure> {
         );
     }
     let bytes = if file == "-" { Value::Stdin } else { Value::File(file.clone()) }.read()?;
-    // Text in UTF-16, as PowerShell writes it, has a zero byte beside each letter.
-    let is_utf16 = matches!(bytes[..], [_, 0, _, 0, ..] | [0, _, 0, _, ..]);
-    let text = String::from_utf8(bytes.into()).ok().filter(|_| !is_utf16);
-    text.ok_or_else(|| Failure::Failed("the transaction is not text in UTF-8; save it as UTF-8".to_owned()))
+    let text = text::decode(&bytes).map_err(|fault| Failure::Failed(format!("the transaction, {fault}")))?;
+    Ok(text::with_line_feeds(text).into_owned())
 }
 
 fn transaction(script: &Script, client: &Client, from_stdin: bool) -> Result<Txn, Failure> {

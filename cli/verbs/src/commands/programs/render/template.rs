@@ -14,6 +14,7 @@ use std::path::Path;
 
 use minijinja::syntax::SyntaxConfig;
 use minijinja::{AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, Value};
+use quorate_formats::text::decode;
 use tokio::sync::{mpsc, oneshot};
 
 use super::functions::{self, MissingKey, UnusableKey};
@@ -22,7 +23,6 @@ use crate::failure::Failure;
 use crate::output::printable;
 use crate::sealing::Opener;
 use crate::shared::files::folder::read_at_most;
-use crate::shared::files::text::decode;
 use crate::shared::follow::Reading;
 
 /// Limits of the template file and of its result, far above those of real configuration files.
@@ -53,7 +53,7 @@ impl Template {
         let bytes = read_at_most(path, TEMPLATE_BYTES_MAX)
             .map_err(|error| Failure::io(&format!("cannot read {name}"), &error))?
             .ok_or_else(|| Failure::Usage(format!("{name} is too large: a template has at most 1 MiB")))?;
-        let source = decode(&bytes).map_err(|fault| Failure::Usage(format!("{name}, {fault}")))?;
+        let source = decode(&bytes).map_err(|fault| Failure::Usage(format!("{name}, {fault}")))?.into_owned();
         let invalid = |error: Error| Failure::Usage(describe(&name, &error, |_| true));
         let mut environment = Environment::new();
         environment.set_syntax(SyntaxConfig::builder().keep_trailing_newline(true).build().map_err(invalid)?);

@@ -21,6 +21,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use quorate::rules::Limits;
+use quorate_formats::{Content, Field, Format, LineFault, Node};
 use quorate_state::rules::{self, covers};
 use serde_json::{Map, Value as Json, json};
 
@@ -30,10 +31,10 @@ use crate::failure::Failure;
 use crate::input::subtree;
 use crate::output::{byte_count, printable};
 use crate::render::short_value;
-use crate::shared::files::document::{self, Content, Field, Node};
+use crate::shared::files::BYTES_MAX;
+use crate::shared::files::document;
 use crate::shared::files::folder::read_at_most;
 use crate::shared::files::write::yaml_scalar;
-use crate::shared::files::{BYTES_MAX, Fault, FileFormat, text};
 
 const SHAPE: &str = "a file of rules has the fields `path` and `rules`; `quorate rule export` writes one";
 const LIMITS: &str = "a rule has keys, bytes, value-bytes, writes, deletes, keep, schema and warn";
@@ -53,18 +54,18 @@ impl RulesFile {
             read_at_most(file, BYTES_MAX).map_err(|error| Failure::io(&format!("cannot read {name}"), &error))?;
         let too_large = || Failure::Usage(format!("{name} has more than {}; split it", byte_count(BYTES_MAX as u64)));
         let folder = file.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        Self::parse(&bytes.ok_or_else(too_large)?, FileFormat::of_name(file) == Some(FileFormat::Json), folder)
+        Self::parse(&bytes.ok_or_else(too_large)?, Format::of_name(file) == Some(Format::Json), folder)
             .map_err(|fault| Failure::Usage(format!("{name}, {fault}")))
     }
 
-    fn parse(bytes: &[u8], is_json: bool, folder: &Path) -> Result<Self, Fault> {
-        let top = document::read(&text::decode(bytes)?, is_json)?;
+    fn parse(bytes: &[u8], is_json: bool, folder: &Path) -> Result<Self, LineFault> {
+        let top = document::read(bytes, is_json)?;
         let fields = fields_of(&top, top.line, SHAPE)?;
         if let Some(other) = fields.iter().find(|field| field.name != "path" && field.name != "rules") {
             return Err(fault(other, &format!("the field is unknown; {SHAPE}")));
         }
         let named = |name: &str| {
-            let missing = || Fault::new(top.line, format!("`{name}` is missing; {SHAPE}"));
+            let missing = || LineFault::new(top.line, format!("`{name}` is missing; {SHAPE}"));
             fields.iter().find(|field| field.name == name).ok_or_else(missing)
         };
         let (path, listed) = (named("path")?, named("rules")?);
@@ -129,13 +130,13 @@ impl RulesFile {
 
 /// `None` if the reader would not give the schema back, for example because of its depth.
 fn inline_yaml(schema: &str) -> Option<String> {
-    let yaml = document::yaml_value(&*document::read(schema, true).ok()?, "      ").ok()?;
+    let yaml = document::yaml_value(&*document::read(schema.as_bytes(), true).ok()?, "      ").ok()?;
     let trial = format!("path: /\nrules:\n  /:\n    schema:{yaml}");
     let read = RulesFile::parse(trial.as_bytes(), false, Path::new(".")).ok()?;
     schema::same(read.rules.get("/")?.schema(), schema).then_some(yaml)
 }
 
-fn limits_of(rule: &Field, folder: &Path) -> Result<Limits, Fault> {
+fn limits_of(rule: &Field, folder: &Path) -> Result<Limits, LineFault> {
     let mut limits = Limits::default();
     let shape = format!("`{}` needs its limits, or {{}} for none; {LIMITS}", short_value(rule.name.as_bytes()));
     for field in fields_of(&rule.value, rule.line, &shape)? {
@@ -172,10 +173,10 @@ fn schema_of(node: &Node, folder: &Path) -> Result<String, String> {
     if inline.len() > rules::Limits::SCHEMA_BYTES_MAX { Err(format!("it {}", schema::too_large())) } else { Ok(inline) }
 }
 
-fn fields_of<'a>(node: &'a Node, line: usize, shape: &str) -> Result<&'a [Field], Fault> {
+fn fields_of<'a>(node: &'a Node, line: usize, shape: &str) -> Result<&'a [Field], LineFault> {
     match &node.content {
         Content::Mapping(fields) => Ok(fields),
-        _ => Err(Fault::new(line, shape)),
+        _ => Err(LineFault::new(line, shape)),
     }
 }
 
@@ -186,6 +187,6 @@ fn scalar(field: &Field) -> Result<&str, String> {
     }
 }
 
-fn fault(field: &Field, cause: &str) -> Fault {
-    Fault::new(field.line, format!("`{}`: {cause}", short_value(field.name.as_bytes())))
+fn fault(field: &Field, cause: &str) -> LineFault {
+    LineFault::new(field.line, format!("`{}`: {cause}", short_value(field.name.as_bytes())))
 }

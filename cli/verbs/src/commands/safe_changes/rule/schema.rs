@@ -6,17 +6,18 @@
 
 use std::path::Path;
 
+use quorate_formats::{Format, LineFault, text};
 use quorate_state::rules::Limits;
 use serde::de::IgnoredAny;
 use serde_json::Value as Json;
 
 use crate::failure::Failure;
 use crate::output::{byte_count, printable};
+use crate::shared::files::document;
 use crate::shared::files::folder::read_at_most;
-use crate::shared::files::{Fault, FileFormat, document, text};
 
-/// Indentation and comments can make a file eight times as large as its schema, and UTF-32 four times.
-const FILE_BYTES_MAX: usize = 32 * Limits::SCHEMA_BYTES_MAX;
+/// Indentation and comments can make a file eight times as large as its schema, and UTF-16 doubles that.
+const FILE_BYTES_MAX: usize = 16 * Limits::SCHEMA_BYTES_MAX;
 /// A larger schema loses its blanks, so that they do not count for its limit.
 const VERBATIM_BYTES_MAX: usize = 64 << 10;
 
@@ -25,12 +26,12 @@ pub fn read(file: &Path) -> Result<String, Failure> {
     let too_large = || Failure::Usage(format!("{name} {}", too_large()));
     let bytes =
         read_at_most(file, FILE_BYTES_MAX).map_err(|error| Failure::io(&format!("cannot read {name}"), &error))?;
-    let in_file = |fault: Fault| Failure::Usage(format!("{name}, {fault}"));
-    let text = text::decode(&bytes.ok_or_else(too_large)?).map_err(in_file)?;
+    let in_file = |fault: LineFault| Failure::Usage(format!("{name}, {fault}"));
+    let text = text::decode(&bytes.ok_or_else(too_large)?).map_err(in_file)?.into_owned();
     if text.trim().is_empty() {
         return Err(Failure::Usage(format!("{name} is empty; --schema none removes a schema")));
     }
-    let schema = as_json(text, FileFormat::of_name(file) != Some(FileFormat::Yaml)).map_err(in_file)?;
+    let schema = as_json(text, Format::of_name(file) != Some(Format::Yaml)).map_err(in_file)?;
     if schema.len() > Limits::SCHEMA_BYTES_MAX { Err(too_large()) } else { Ok(schema) }
 }
 
@@ -42,10 +43,10 @@ pub fn too_large() -> String {
     )
 }
 
-pub fn as_json(text: String, is_json: bool) -> Result<String, Fault> {
+pub fn as_json(text: String, is_json: bool) -> Result<String, LineFault> {
     // The importer's reader refuses repeated names and deep nesting, which a member accepts in a schema.
     if serde_json::from_str::<IgnoredAny>(&text).is_err() {
-        return document::compact_json(&*document::read(&text, is_json)?);
+        return document::compact_json(&*document::read(text.as_bytes(), is_json)?);
     }
     Ok(if text.len() > VERBATIM_BYTES_MAX { without_blanks(&text) } else { text })
 }

@@ -6,6 +6,7 @@ use std::path::Path;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use quorate::Key;
+use quorate_formats::text;
 use quorate_services::holds::{LEASED_FLAGS, SessionId};
 use quorate_state::holds::KEY_BYTES_MAX;
 use serde::Deserialize;
@@ -20,7 +21,7 @@ use crate::input::prefix_below;
 use crate::output::{note, printable};
 use crate::provenance::Provenance;
 use crate::render::short_value;
-use crate::shared::files::{folder, text};
+use crate::shared::files::folder;
 use crate::shared::writer::subtree::counted;
 
 #[derive(Default)]
@@ -68,8 +69,8 @@ impl SourceKeys {
         let name = if file == "-" { "stdin".to_owned() } else { file.display().to_string() };
         let bytes = folder::read_at_most(file, JSON_BYTES_MAX);
         let bytes = bytes.map_err(|error| Failure::io(&format!("cannot read {name}"), &error))?;
-        let text = text::decode(&bytes.ok_or_else(|| too_large(&name))?);
-        let text = text.map_err(|fault| Failure::Usage(format!("{name}, {fault}")))?;
+        let bytes = bytes.ok_or_else(|| too_large(&name))?;
+        let text = text::decode(&bytes).map_err(|fault| Failure::Usage(format!("{name}, {fault}")))?;
         if text.trim().is_empty() {
             return Err(Failure::Usage(format!("{name} is empty; check that `consul kv export` has succeeded")));
         }

@@ -1,12 +1,15 @@
 //! Reads the formats with a name and a value on each line: `.env` and Java's `.properties`.
 //!
+//! The crate `java-properties` refuses a path of Windows in a comment, and the two escapes of an emoji. So the rules are here.
+//!
 //! Invariants:
 //! - Nothing is expanded or run: `$HOME` and `$(date)` stay text.
 
 use std::rc::Rc;
 
-use super::Fault;
-use super::node::{Content, Field, Node, check_limits};
+use crate::node::{Content, Field, Node, refuse_repeated};
+use crate::text::BYTE_ORDER_MARK;
+use crate::{LineFault, Options};
 
 const BLANKS: [char; 3] = [' ', '\t', '\x0c'];
 
@@ -15,33 +18,41 @@ type Lines<'a, 'text> = &'a mut dyn Iterator<Item = (usize, &'text str)>;
 /// Reads a name and a value that begin in this line, or says why it cannot.
 type ReadPair = for<'text> fn(&'text str, Lines<'_, 'text>) -> Result<(String, String), String>;
 
-pub fn read_env(text: &str) -> Result<Vec<Rc<Node>>, Fault> {
-    read(text, &['#'], &[], variable)
+pub(crate) fn read_env(text: &str, options: Options) -> Result<Vec<Rc<Node>>, LineFault> {
+    read(text, options, &['#'], &[], variable)
 }
 
-pub fn read_properties(text: &str) -> Result<Vec<Rc<Node>>, Fault> {
+pub(crate) fn read_properties(text: &str, options: Options) -> Result<Vec<Rc<Node>>, LineFault> {
     // Spring divides a file into documents at these lines.
-    read(text, &['#', '!'], &["#---", "!---"], property)
+    read(text, options, &['#', '!'], &["#---", "!---"], property)
 }
 
-fn read(text: &str, comments: &[char], dividers: &[&str], pair: ReadPair) -> Result<Vec<Rc<Node>>, Fault> {
+fn read(
+    text: &str,
+    options: Options,
+    comments: &[char],
+    dividers: &[&str],
+    pair: ReadPair,
+) -> Result<Vec<Rc<Node>>, LineFault> {
     let mut lines = (1..).zip(text.lines());
     let (mut documents, mut fields, mut values) = (Vec::new(), Vec::new(), 0);
-    let document =
-        |fields: Vec<Field>| Node::new(fields.first().map_or(1, |first| first.line), Content::Mapping(fields));
+    let document = |fields: Vec<Field>| {
+        refuse_repeated(&fields)?;
+        Ok(Node::new(fields.first().map_or(1, |first| first.line), Content::Mapping(fields)))
+    };
     while let Some((line, content)) = lines.next() {
         if dividers.contains(&content.trim_end()) && !fields.is_empty() {
             documents.push(document(std::mem::take(&mut fields))?);
         }
         // Files that were joined with `cat` have a byte order mark in the middle.
-        let content = content.trim_start_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
+        let content = content.trim_start_matches(|c: char| c.is_whitespace() || c == BYTE_ORDER_MARK);
         if content.is_empty() || content.starts_with(comments) {
             continue;
         }
         values += 1;
-        check_limits(line, 1, values + documents.len())?;
-        let (name, value) = pair(content, &mut lines).map_err(|cause| Fault::new(line, cause))?;
-        fields.push(Field { name, line, value: Node::new(line, Content::Text(value))? });
+        options.check_limits(line, 1, values + documents.len())?;
+        let (name, value) = pair(content, &mut lines).map_err(|cause| LineFault::new(line, cause))?;
+        fields.push(Field { name, line, value: Node::new(line, Content::Text(value)) });
     }
     documents.push(document(fields)?);
     Ok(documents)

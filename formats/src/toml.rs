@@ -10,49 +10,47 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 use toml_parser::lexer::TokenKind::{Dot, LeftCurlyBracket, LeftSquareBracket};
 
-use super::node::{Content, Field, Node, check_limits};
-use super::text::line_at;
-use super::{Fault, VALUES_MAX, column_after, json};
+use crate::node::{Content, Field, Node};
+use crate::text::line_at;
+use crate::{LineFault, Options};
 
 /// A line such as `a = 1` has six tokens, because the blanks and the line end count.
-const TOKENS_MAX: usize = 6 * VALUES_MAX;
+const TOKENS_PER_VALUE: usize = 6;
 /// The signs that may begin a table. The parser needs about a kilobyte for each table.
 const TABLES_MAX: usize = 500_000;
 
-pub fn read(text: &str) -> Result<Rc<Node>, Fault> {
-    read_within(text, TOKENS_MAX)
-}
-
-pub(super) fn read_within(text: &str, tokens_max: usize) -> Result<Rc<Node>, Fault> {
+pub(crate) fn read(text: &str, options: Options) -> Result<Rc<Node>, LineFault> {
+    let tokens_max = TOKENS_PER_VALUE * options.values_max;
+    let tables_max = TABLES_MAX.min(options.values_max);
     let mut tables = 0;
     for (before, token) in toml_parser::Source::new(text).lex().enumerate() {
         tables += usize::from(matches!(token.kind(), LeftSquareBracket | LeftCurlyBracket | Dot));
         let excess = if before >= tokens_max {
             format!("{tokens_max} names, values, signs and blanks")
-        } else if tables > TABLES_MAX {
-            format!("{TABLES_MAX} opening brackets and dots outside of quotes")
+        } else if tables > tables_max {
+            format!("{tables_max} opening brackets and dots outside of quotes")
         } else {
             continue;
         };
         let cause = format!("the document has more than {excess}; split it, or use JSON");
-        return Err(Fault::new(line_at(text.as_bytes(), token.span().start()), cause));
+        return Err(LineFault::too_large(line_at(text.as_bytes(), token.span().start()), cause));
     }
-    let table = DeTable::parse(text).map_err(|error| {
-        let at = error.span().map_or(0, |span| span.start);
-        let column = column_after(text.get(..at).unwrap_or_default());
-        Fault::of_parser(text, line_at(text.as_bytes(), at), column, error.message())
-    })?;
-    let reader = Reader { text, line_ends: text.match_indices('\n').map(|(at, _)| at).collect() };
-    Node::new(1, reader.table(table.get_ref(), 1)?)
+    let table = DeTable::parse(text);
+    let table =
+        table.map_err(|error| LineFault::of_parser(text, error.span().unwrap_or_default().start, error.message()))?;
+    let line_ends = text.match_indices('\n').map(|(at, _)| at).collect();
+    Ok(Node::new(1, TomlReader { text, line_ends, options, values: 0 }.table(table.get_ref(), 1)?))
 }
 
-struct Reader<'a> {
+struct TomlReader<'a> {
     text: &'a str,
     line_ends: Vec<usize>,
+    options: Options,
+    values: usize,
 }
 
-impl Reader<'_> {
-    fn table(&self, table: &DeTable<'_>, depth: usize) -> Result<Content, Fault> {
+impl TomlReader<'_> {
+    fn table(&mut self, table: &DeTable<'_>, depth: usize) -> Result<Content, LineFault> {
         let mut fields = Vec::new();
         for (name, value) in table {
             let value = self.node(value, depth)?;
@@ -61,19 +59,17 @@ impl Reader<'_> {
         Ok(Content::Mapping(fields))
     }
 
-    fn node(&self, value: &Spanned<DeValue<'_>>, depth: usize) -> Result<Rc<Node>, Fault> {
+    fn node(&mut self, value: &Spanned<DeValue<'_>>, depth: usize) -> Result<Rc<Node>, LineFault> {
         let line = self.line(value);
-        check_limits(line, depth, 0)?;
+        self.values += 1;
+        self.options.check_limits(line, depth, self.values)?;
         let content = match value.get_ref() {
             DeValue::String(text) => Content::Text(text.to_string()),
             DeValue::Integer(integer) => match i128::from_str_radix(integer.as_str(), integer.radix()) {
                 Ok(integer) => Content::Literal(integer.to_string()),
-                Err(error) => return Err(Fault::new(line, format!("{error}; put the number in quotes"))),
+                Err(error) => return Err(LineFault::new(line, format!("{error}; put the number in quotes"))),
             },
-            DeValue::Float(float) => match float.as_str().trim_start_matches('+') {
-                float if json::is_literal(float) => Content::Literal(float.to_owned()),
-                float => Content::Text(float.to_owned()),
-            },
+            DeValue::Float(float) => Content::of_word(float.as_str().trim_start_matches('+')),
             DeValue::Boolean(boolean) => Content::Literal(boolean.to_string()),
             DeValue::Datetime(time) => {
                 Content::Text(self.text.get(value.span()).map_or_else(|| time.to_string(), str::to_owned))
@@ -83,7 +79,7 @@ impl Reader<'_> {
             }
             DeValue::Table(table) => self.table(table, depth + 1)?,
         };
-        Node::new(line, content)
+        Ok(Node::new(line, content))
     }
 
     fn line<T>(&self, item: &Spanned<T>) -> usize {
