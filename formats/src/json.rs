@@ -119,7 +119,7 @@ impl JsonReader<'_> {
             Value::Object(object) => {
                 let mut fields = Vec::with_capacity(object.properties.len());
                 for property in object.properties {
-                    let line = self.lines.at(property.range.start);
+                    let line = self.lines.at(property.start());
                     fields.push(Field { name: property.name.into_string(), line, value: self.node(property.value)? });
                 }
                 if !self.options.repeats_in_json {

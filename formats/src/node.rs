@@ -33,7 +33,7 @@ pub struct Field {
 }
 
 impl Node {
-    pub(crate) fn new(line: usize, content: Content) -> Rc<Self> {
+    pub fn new(line: usize, content: Content) -> Rc<Self> {
         Rc::new(Self { line, content, is_bare: false })
     }
 }

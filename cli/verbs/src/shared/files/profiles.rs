@@ -64,11 +64,8 @@ pub fn merge(
     }
     if chosen.is_empty() {
         // Nothing shows that the file is Spring's, so its dividers are only comments.
-        let fields = documents.iter().flat_map(|document| match &document.content {
-            Content::Mapping(fields) => fields.clone(),
-            _ => Vec::new(),
-        });
-        return keys::of(&*Node::new(1, Content::Mapping(fields.collect()))?, separator);
+        let fields = documents.iter().filter_map(|document| document.content.fields()).flatten().cloned();
+        return keys::of(&Node::new(1, Content::Mapping(fields.collect())), separator);
     }
     Ok(merged.into_values().flatten().collect())
 }
