@@ -255,9 +255,8 @@ stage-sdk-tests:
 	@$(call each_changed_library,test-install)
 	@$(call each_library,test-manual,rust $(LANGUAGES))
 
-# The Rust library also works with members that know no fence, which the others must refuse.
 stage-conformance:
-	$(BIN)-conformance --quorate $(BIN) --adapter rust=$(BIN)-adapter --known-failure rust/old-member \
+	$(BIN)-conformance --quorate $(BIN) --adapter rust=$(BIN)-adapter \
 		$(foreach language,$(LANGUAGES),--adapter $(language)=$(SDK)/$(language)/adapter) \
 		$(if $(filter python,$(LANGUAGES)),--planted python=$(SDK)/python/adapter)
 	$(if $(filter python,$(LANGUAGES)),$(PYTHON_GROWTH))

@@ -64,8 +64,6 @@ struct CallQueue {
     waker: Option<Waker>,
     /// The member has accepted the credentials of the stream.
     is_accepted: bool,
-    /// The member does not have the batch service.
-    unsupported: bool,
     /// The batch stream was dropped.
     closed: bool,
 }
@@ -97,7 +95,7 @@ impl BatchStream {
         self.calls.is_refused.load(Ordering::Relaxed)
     }
 
-    /// Sends a request and waits for its answer. [`Reason::Unimplemented`] means that the member has no batch stream.
+    /// Sends a request and waits for its answer.
     pub(crate) async fn call(&self, request: Request, deadline: Instant) -> Result<Answer> {
         let calls = &self.calls;
         let _slot = calls.slots.acquire().await.map_err(|_| Error::Closed)?;
@@ -105,9 +103,6 @@ impl BatchStream {
         let bytes = bytes_of(&request);
         let tag = {
             let mut state = calls.state.lock();
-            if state.unsupported {
-                return Err(unsupported(&calls.address));
-            }
             state.last_tag += 1;
             let tag = state.last_tag;
             state.waiting.push_back(QueuedCall { tag, request, bytes, deadline, reply });
@@ -213,20 +208,17 @@ impl Calls {
         if let Some(waker) = state.waker.take() {
             waker.wake();
         }
-        state.unsupported |= status.code() == Code::Unimplemented;
-        // The member refuses the caller, and has read none of its calls.
-        let is_refused = !was_open && matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied);
-        let error = if state.unsupported {
-            unsupported(&self.address)
-        } else if is_refused {
+        // The server refuses the caller or is no member, and has read none of the calls.
+        let is_refused =
+            !was_open && matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied | Code::Unimplemented);
+        let error = if is_refused {
             self.login.explain(Error::from_status(status, &self.address), false)
         } else {
             broken(status, &self.address)
         };
         // The member may have started some of the sent calls, unless no connection could be opened or used.
         let never = matches!(error, Error::Unreachable { happened: Happened::No, .. } | Error::Tls { .. });
-        let never = never || state.unsupported || is_refused;
-        let of_sent = if never { Happened::No } else { Happened::Unknown };
+        let of_sent = if never || is_refused { Happened::No } else { Happened::Unknown };
         for (_, reply) in state.sent.drain() {
             let _ = reply.send(Err(error.clone().with_outcome(of_sent, None)));
         }
@@ -290,10 +282,6 @@ fn bytes_of(request: &Request) -> usize {
         Request::Range(range) => range.encoded_len(),
         Request::Txn(txn) => txn.encoded_len(),
     }
-}
-
-fn unsupported(address: &str) -> Error {
-    Error::refused(Reason::Unimplemented, Happened::No, "the member has no batch stream", address)
 }
 
 /// The error for calls on a broken stream. They may be tried at another member.

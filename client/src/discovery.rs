@@ -89,7 +89,7 @@ impl Client {
         self.deregister_lease(service.into(), id.into(), None).await
     }
 
-    /// With a lease, a successor with the same id stays. Members of 0.2.0 ignore the lease.
+    /// With a lease, a successor with the same id stays.
     async fn deregister_lease(&self, service: String, id: String, lease: Option<LeaseId>) -> Result<bool> {
         let request = v1::DeregisterRequest { service, id, lease_id: LeaseId::wire(lease) };
         Ok(self.run(request, CallOptions::default()).await?.deregistered)

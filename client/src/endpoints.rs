@@ -118,6 +118,13 @@ impl Endpoint {
     service!(discovery, discovery_client, DiscoveryClient);
     service!(auth, auth_client, AuthClient);
 
+    /// Reads the status of the member, which also serves as its greeting.
+    pub(crate) async fn status(&self, request: tonic::Request<v1::StatusRequest>) -> Result<v1::StatusResponse> {
+        let status = self.admin().status(request).await.map_err(|status| self.error(&status))?.into_inner();
+        self.channel.greeting.saw(&status);
+        Ok(status)
+    }
+
     /// Converts a status of this member.
     pub(crate) fn error(&self, status: &tonic::Status) -> Error {
         self.login.explain(Error::from_status(status, &self.address), false)

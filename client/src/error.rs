@@ -15,6 +15,8 @@ use crate::write_id::WriteId;
 mod from_wire;
 mod lost;
 
+pub(crate) use from_wire::unsent_status;
+
 pub use lost::Lost;
 
 /// The result of every call of this library.

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use futures::Stream;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use prost::Message as _;
 use quorate_proto::v1;
 use quorate_proto::v1::batch_answer::Answer;
 use quorate_proto::v1::batch_item::Request as Item;
@@ -123,7 +122,8 @@ pub(crate) struct Script {
     watch: Arc<OnWatch>,
     keep_alive: Arc<OnKeepAlive>,
     locks: Locks,
-    batch: bool,
+    /// The fake reports the status of release 0.2.0.
+    is_old: bool,
     /// The answers in a message are in reverse order.
     reversed: bool,
     pub(crate) seen: Arc<Mutex<Seen>>,
@@ -150,7 +150,7 @@ impl Default for Script {
             watch: Arc::new(|_, _, _| Box::pin(futures::future::pending())),
             keep_alive: Arc::new(|_, _| Some(60_000)),
             locks: Locks::default(),
-            batch: true,
+            is_old: false,
             reversed: false,
             seen: Arc::default(),
         }
@@ -185,8 +185,8 @@ impl Script {
         self
     }
 
-    pub(crate) fn without_batch(mut self) -> Self {
-        self.batch = false;
+    pub(crate) fn old(mut self) -> Self {
+        self.is_old = true;
         self
     }
 
@@ -224,7 +224,7 @@ impl Script {
             .add_service(v1::election_server::ElectionServer::new(self.locks.clone()))
             .add_service(v1::admin_server::AdminServer::new(self.clone()))
             .add_service(v1::cluster_server::ClusterServer::new(self.clone()))
-            .add_optional_service(self.batch.then(|| v1::batch_server::BatchServer::new(self.clone())));
+            .add_service(v1::batch_server::BatchServer::new(self.clone()));
         let server = Server::start("127.0.0.1:0", router);
         Fake { address: server.address.clone(), script: self, _server: server }
     }
@@ -280,7 +280,9 @@ pub(crate) fn refusal(
     retry_after_ms: u64,
 ) -> Status {
     let detail = v1::ErrorDetail { kind: kind.into(), happened: happened.into(), retry_after_ms, ..Default::default() };
-    Status::with_details(Code::Unavailable, format!("{kind:?}"), detail.encode_to_vec().into())
+    let message = format!("{kind:?}");
+    let details = detail.to_status_details(Code::Unavailable.into(), &message);
+    Status::with_details(Code::Unavailable, message, details.into())
 }
 
 macro_rules! unary {
@@ -342,7 +344,7 @@ impl v1::batch_server::Batch for Script {
                         Reply::Refuse(status) => Answer::Error(v1::BatchError {
                             code: status.code().into(),
                             message: status.message().to_owned(),
-                            detail: v1::ErrorDetail::decode(status.details()).ok(),
+                            detail: v1::ErrorDetail::from_status_details(status.details()),
                         }),
                         Reply::Hang => continue,
                         Reply::Break => {
@@ -440,7 +442,8 @@ impl v1::admin_server::Admin for Script {
 
     async fn status(&self, _: Request<v1::StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {
         self.seen.lock().statuses += 1;
-        Ok(Response::new(v1::StatusResponse { applied_index: 42, ..Default::default() }))
+        let (api_level, version) = if self.is_old { (0, "0.2.0".to_owned()) } else { (1, String::new()) };
+        Ok(Response::new(v1::StatusResponse { applied_index: 42, api_level, version, ..Default::default() }))
     }
 
     async fn snapshot(&self, _: Request<v1::SnapshotRequest>) -> Result<Response<Self::SnapshotStream>, Status> {

@@ -1,9 +1,7 @@
 //! Writes that the cluster applies only while a lock or a leadership is held.
 //!
 //! Invariants:
-//! - The fence of one write is sent as a compare of a transaction around it, and not as the field `fence`. Members of
-//!   0.2.0 ignore that field, and would write. Asking for `api_level` first is not safe: one address may lead to
-//!   several members.
+//! - Fences are sent as compares of a transaction around the write, because the field `fence` has room for only one.
 //! - A repeated write always reaches the cluster, even after a loss, because its first attempt may have been applied.
 
 use std::mem::take;
@@ -143,7 +141,7 @@ pub(crate) fn unexpected_result() -> Error {
     Error::protocol("the cluster", "the result of a fenced write is missing, or has the wrong type")
 }
 
-/// Refuses a transaction with a fenced operation, because a member of 0.2.0 would apply it without the fence.
+/// Refuses a transaction with a fenced operation, because a fence holds for the whole request.
 pub(crate) fn refuse_fenced_operations(txn: &v1::TxnRequest) -> Result<()> {
     txn.then.iter().chain(&txn.otherwise).try_for_each(|op| match &op.op {
         Some(Op::Put(v1::PutRequest { fence: Some(_), .. }) | Op::Delete(v1::DeleteRequest { fence: Some(_), .. })) => {

@@ -88,6 +88,7 @@ mod fence;
 mod fence_source;
 mod fenced_write;
 mod forward;
+mod greeting;
 mod import;
 mod job;
 mod kv;

@@ -22,14 +22,14 @@ use http::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use parking_lot::Mutex;
 use quorate_proto::v1;
 use quorate_proto::v1::auth_client::AuthClient;
-use quorate_proto::v1::error_detail::{Happened as WireHappened, Kind};
 use tokio::time::Instant;
 use tonic::body::Body;
 use tonic::{Code, Status};
-use tower::{BoxError, Service};
+use tower::{BoxError, Service, ServiceExt as _};
 
 use self::sources::Source;
-use crate::error::{Error, Happened, Reason, Result};
+use crate::error::{Error, Happened, Reason, Result, unsent_status};
+use crate::greeting::{self, Greeting};
 use crate::transport::ExplainedChannel;
 
 /// The longest wait for a session. A member checks the passwords of many clients one after another.
@@ -41,7 +41,7 @@ const SOURCE_LAG_MAX: Duration = Duration::from_mins(1);
 /// A refusal ends only a session that is older than this. Late refusals of the previous session arrive earlier.
 const SESSION_AGE_MIN: Duration = Duration::from_millis(100);
 /// Requests that need no credentials. A login needs a quorum, but the status of a member does not.
-const NEED_NO_LOGIN: [&str; 2] = ["/quorate.v1.Admin/Status", "/quorate.v1.Auth/Login"];
+const NEED_NO_LOGIN: [&str; 2] = [greeting::STATUS, "/quorate.v1.Auth/Login"];
 
 /// The credentials that the caller of the library has set.
 #[derive(Clone, Default)]
@@ -219,8 +219,6 @@ impl Login {
         let session = match token {
             Ok(token) if token.is_empty() => Session::NotNeeded,
             Ok(token) => Session::of(&token).ok_or_else(|| Status::internal("the session is unreadable"))?,
-            // An older member has no users.
-            Err(status) if status.code() == Code::Unimplemented => Session::NotNeeded,
             Err(status) => {
                 if status.code() == Code::Unauthenticated {
                     let mut state = self.state.lock();
@@ -248,20 +246,14 @@ fn unsent(status: Status) -> Status {
     if Error::from_status(&status, "").happened() == Happened::No {
         return status;
     }
-    let (code, message) = (Code::Unavailable, format!("the login got no answer: {}", status.message()));
-    let detail = v1::ErrorDetail {
-        kind: Kind::MemberFailed.into(),
-        happened: WireHappened::No.into(),
-        ..v1::ErrorDetail::default()
-    };
-    let details = detail.to_status_details(code.into(), &message);
-    Status::with_details(code, message, details.into())
+    unsent_status(format!("the login got no answer: {}", status.message()))
 }
 
-/// The channel to a member. It adds the credentials of the client to each request.
+/// The channel to a member. It greets the member first, and adds the credentials of the client to each request.
 #[derive(Clone)]
 pub(crate) struct MemberChannel {
     channel: ExplainedChannel,
+    pub(crate) greeting: Greeting,
     login: Arc<Login>,
     /// The last login at this member.
     last_login: Arc<Mutex<Option<SharedLogin>>>,
@@ -272,7 +264,8 @@ type SharedLogin = Shared<BoxFuture<'static, Result<Session, Status>>>;
 
 impl MemberChannel {
     pub(crate) fn new(channel: ExplainedChannel, login: &Arc<Login>) -> Self {
-        Self { channel, login: Arc::clone(login), last_login: Arc::default(), metadata: None }
+        let (greeting, last_login) = Default::default();
+        Self { channel, greeting, login: Arc::clone(login), last_login, metadata: None }
     }
 
     /// The same connection, whose requests also get this metadata.
@@ -321,18 +314,23 @@ impl Service<http::Request<Body>> for MemberChannel {
         if let Some(metadata) = &self.metadata {
             request.headers_mut().extend(HeaderMap::clone(metadata));
         }
-        let session = self.login.session();
-        if !matches!(session, Session::Missing) || NEED_NO_LOGIN.contains(&request.uri().path()) {
+        let (session, path) = (self.login.session(), request.uri().path());
+        let must_greet = self.greeting.holds_back(path);
+        let must_log_in = matches!(session, Session::Missing) && !NEED_NO_LOGIN.contains(&path);
+        if !must_greet && !must_log_in {
             session.add_to(&mut request);
             return self.channel.call(request);
         }
-        let login = self.log_in();
-        // The channel that is ready must take the request.
-        let next = self.channel.clone();
-        let mut ready = std::mem::replace(&mut self.channel, next);
+        // A clone gives up the reserved place in the channel. Otherwise waiting requests could leave none for the greeting.
+        self.channel = self.channel.clone();
+        let (this, timeout) = (self.clone(), request.headers().get(greeting::TIMEOUT).cloned());
         Box::pin(async move {
-            login.await?.add_to(&mut request);
-            ready.call(request).await
+            if must_greet {
+                this.greeting.complete(this.channel.clone(), timeout).await?;
+            }
+            let session = if must_log_in { this.log_in().await? } else { session };
+            session.add_to(&mut request);
+            this.channel.oneshot(request).await
         })
     }
 }

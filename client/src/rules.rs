@@ -15,7 +15,7 @@ use quorate_proto::{LeaseId, Revision, v1};
 
 use crate::call::CallOptions;
 use crate::client::Client;
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::kv::KeyEdit;
 use crate::types::Header;
 
@@ -38,7 +38,7 @@ pub struct Offer {
 /// How a rule is changed, for [`Client::set_rule_with`], [`Client::try_rule`] and [`Client::delete_rule_with`].
 #[derive(Debug, Clone, Default)]
 pub struct RuleOptions {
-    /// Means the rule of a team, even if the caller has the right `cluster`.
+    /// Means the rule of a team, even if the caller has the right `cluster`. Members older than 0.6.0 ignore it.
     pub team: bool,
     /// Why the rule is changed, in at most 256 bytes. Members older than 0.6.0 ignore it.
     pub note: String,
@@ -79,7 +79,7 @@ impl Client {
         options: RuleOptions,
     ) -> Result<(Rule, Vec<String>)> {
         let RuleOptions { team, note, .. } = options;
-        self.check_kind(team).await?;
+        self.check_quorum().await?;
         let request = v1::SetRuleRequest { id: None, path: path.into(), limits: Some(limits), team, note };
         let answer = self.run(request, self.long_call()).await?;
         Ok((answer.rule.unwrap_or_default(), answer.violations))
@@ -87,7 +87,7 @@ impl Client {
 
     /// Fails as [`Client::set_rule_with`] would, and changes nothing. Returns how the stored keys violate the schema.
     pub async fn try_rule(&self, path: impl Into<String>, limits: Limits, options: RuleOptions) -> Result<Vec<String>> {
-        self.check_kind(options.team).await?;
+        self.check_quorum().await?;
         let request = v1::TryRuleRequest { path: path.into(), limits: Some(limits), team: options.team };
         Ok(self.run(request, self.long_call()).await?.violations)
     }
@@ -100,9 +100,6 @@ impl Client {
     /// The same with a note, for the rule of a team, or only without a freeze.
     pub async fn delete_rule_with(&self, path: impl Into<String>, options: RuleOptions) -> Result<()> {
         let RuleOptions { team, note, unless_frozen } = options;
-        if team {
-            self.check_kind(team).await?;
-        }
         let request = v1::DeleteRuleRequest { id: None, path: path.into(), team, note, unless_frozen };
         self.run(request, CallOptions::default()).await.map(drop)
     }
@@ -110,7 +107,7 @@ impl Client {
     /// Refuses each change and each new holder in a subtree, until [`Client::open_subtree`]. Reads, renewals and releases go
     /// on. Each refusal shows the note. It needs the right `cluster`.
     pub async fn close_subtree(&self, path: impl Into<String>, note: impl Into<String>) -> Result<Rule> {
-        self.check_kind(false).await?;
+        self.check_quorum().await?;
         let request = v1::CloseSubtreeRequest { id: None, path: path.into(), note: note.into() };
         Ok(self.run(request, self.long_call()).await?.rule.unwrap_or_default())
     }
@@ -127,16 +124,10 @@ impl Client {
         self.run(request, CallOptions::default()).await.map(drop)
     }
 
-    /// A member of release 0.5.0 ignores `team`, and would change the operator's rule. This call is also quick, so an outage
-    /// does not take the long deadline of the next one.
-    async fn check_kind(&self, team: bool) -> Result<()> {
+    /// A quick read before a long call, so that an outage does not take the long deadline.
+    async fn check_quorum(&self) -> Result<()> {
         // No path sorts after `0`.
-        let page = self.run(v1::ListRulesRequest { after: "0".to_owned(), read: None }, CallOptions::default()).await?;
-        if team && !page.team_rules {
-            let cause = "rules of teams need state version 9; upgrade all members, and run `quorate upgrade finish`";
-            return Err(Error::invalid(cause));
-        }
-        Ok(())
+        self.run(v1::ListRulesRequest { after: "0".to_owned(), read: None }, CallOptions::default()).await.map(drop)
     }
 
     fn long_call(&self) -> CallOptions {

@@ -131,10 +131,8 @@ impl WriteIds {
         if !self.is_stale() {
             return Ok(());
         }
-        match endpoint.admin().status(v1::StatusRequest {}).await {
-            Ok(status) => self.saw_log_index(status.get_ref().applied_index),
-            Err(status) => return Err(endpoint.error(&status).with_outcome(Happened::No, None)),
-        }
+        let status = endpoint.status(tonic::Request::new(v1::StatusRequest {})).await;
+        self.saw_log_index(status.map_err(|error| error.with_outcome(Happened::No, None))?.applied_index);
         self.state.lock().seen_at = Some(Instant::now());
         Ok(())
     }

@@ -29,16 +29,10 @@ impl ErrorDetail {
         RpcStatus { code, message: message.to_owned(), details: vec![detail] }.encode_to_vec()
     }
 
-    /// Reads the details of a gRPC status. Older members send an `ErrorDetail` without `google.rpc.Status` around it.
+    /// Reads the details of a gRPC status.
     pub fn from_status_details(details: &[u8]) -> Option<Self> {
-        if details.is_empty() {
-            return None;
-        }
-        let inside = RpcStatus::decode(details).ok().and_then(|status| {
-            let detail = status.details.into_iter().find(|detail| detail.type_url == TYPE_URL)?;
-            Self::decode(&detail.value[..]).ok()
-        });
-        inside.or_else(|| Self::decode(details).ok())
+        let detail = RpcStatus::decode(details).ok()?.details.into_iter().find(|detail| detail.type_url == TYPE_URL)?;
+        Self::decode(&detail.value[..]).ok()
     }
 }
 
@@ -48,7 +42,7 @@ mod tests {
     use crate::v1::error_detail::{Happened, Kind};
 
     #[test]
-    fn both_forms_are_read() {
+    fn a_detail_is_read_as_it_was_written() {
         for happened in [Happened::No, Happened::Unknown] {
             let detail = ErrorDetail {
                 kind: Kind::LockBusy.into(),
@@ -58,7 +52,6 @@ mod tests {
             };
             let details = detail.to_status_details(9, "l is held by others");
             assert_eq!(ErrorDetail::from_status_details(&details).as_ref(), Some(&detail));
-            assert_eq!(ErrorDetail::from_status_details(&detail.encode_to_vec()).as_ref(), Some(&detail));
         }
         assert_eq!(ErrorDetail::from_status_details(b""), None);
         assert_eq!(ErrorDetail::from_status_details(b"\xff"), None);

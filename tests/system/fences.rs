@@ -51,7 +51,7 @@ async fn only_the_holder_writes() {
     holder_writes_and_former_holder_does_not(&cluster.client().await).await;
 }
 
-/// Members before 0.3.0 ignore the field `fence`.
+/// Members before 0.3.0 would ignore a fence, and are refused.
 #[tokio::test]
 #[ignore = "slow: needs the programs of released versions"]
 async fn only_the_holder_writes_at_a_released_program() {
@@ -60,6 +60,12 @@ async fn only_the_holder_writes_at_a_released_program() {
         let mut cluster = Cluster::prepare(1, &[]);
         cluster.places[0].program = program;
         cluster.run_all().await;
+        if cluster.status(0).await.unwrap().api_level == 0 {
+            let client = Client::builder().endpoints(cluster.endpoints()).build().unwrap();
+            let refusal = client.put("/a", "1").await.unwrap_err();
+            assert!(refusal.to_string().contains("upgrade it to 0.3.0"), "{refusal}");
+            continue;
+        }
         let client = cluster.client().await;
         holder_writes_and_former_holder_does_not(&client).await;
         let instance = quorate::Instance::new("orders", "a").address("127.0.0.1").port(1);

@@ -44,14 +44,6 @@ async fn a_broken_stream_sends_all_again_under_their_ids() {
 }
 
 #[tokio::test]
-async fn a_member_without_the_stream_is_asked_call_by_call() {
-    let fake = Script::default().without_batch().start();
-    put_many(&fake.client(), 20).await;
-    let seen = fake.script.seen.lock();
-    assert_eq!((seen.unary, seen.messages.len()), (20, 0));
-}
-
-#[tokio::test]
 async fn large_requests_go_alone() {
     let fake = Script::default().start();
     let client = fake.client();

@@ -15,7 +15,7 @@ use quorate_proto::v1::batch_item::Request;
 use tokio::time::Instant;
 
 use crate::endpoints::Endpoint;
-use crate::error::{Error, Reason, Result};
+use crate::error::{Error, Result};
 
 /// A larger request is sent by itself, so that it does not delay others in a batch.
 const BATCHED_BYTES_MAX: usize = 256 << 10;
@@ -134,12 +134,10 @@ macro_rules! send {
         ) -> BoxFuture<'static, Result<Self::Answer>> {
             Box::pin(async move {
                 if batching && self.encoded_len() <= BATCHED_BYTES_MAX {
-                    match endpoint.batch_stream().call(Request::$kind(self.clone()), deadline).await {
-                        Ok(Answer::$kind(answer)) => return Ok(answer),
-                        Ok(_) => return Err(Error::protocol(&endpoint.address, "an answer has the wrong type")),
-                        Err(error) if error.reason() == Some(Reason::Unimplemented) => {}
-                        Err(error) => return Err(error),
-                    }
+                    return match endpoint.batch_stream().call(Request::$kind(self), deadline).await? {
+                        Answer::$kind(answer) => Ok(answer),
+                        _ => Err(Error::protocol(&endpoint.address, "an answer has the wrong type")),
+                    };
                 }
                 let answer = endpoint.$service().$method(timed(self, deadline)).await;
                 answer.map(tonic::Response::into_inner).map_err(|status| endpoint.error(&status))
@@ -154,6 +152,20 @@ macro_rules! header {
             answer.header.as_ref().map_or(0, |header| header.cluster_id)
         }
     };
+}
+
+impl Call for v1::StatusRequest {
+    type Answer = v1::StatusResponse;
+
+    header!();
+
+    fn safety(&self) -> Safety {
+        Safety::Read
+    }
+
+    fn send(self, endpoint: Arc<Endpoint>, deadline: Instant, _: bool) -> BoxFuture<'static, Result<Self::Answer>> {
+        Box::pin(async move { endpoint.status(timed(self, deadline)).await })
+    }
 }
 
 macro_rules! write {
@@ -275,7 +287,6 @@ calls! {
     config.open_subtree, OpenSubtreeRequest => OpenSubtreeResponse, Id, write;
     config.read_subtree, ReadSubtreeRequest => ReadSubtreeResponse, Read;
     config.move_subtree, MoveSubtreeRequest => MoveSubtreeResponse, Id, write;
-    admin.status, StatusRequest => StatusResponse, Read, header;
     admin.overview, OverviewRequest => OverviewResponse, Read;
     admin.digest, DigestRequest => DigestResponse, Read;
     admin.checklist, ChecklistRequest => ChecklistResponse, Read;

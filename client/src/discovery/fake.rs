@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use quorate_proto::v1;
+use quorate_proto::v1::admin_server::AdminServer;
 use quorate_proto::v1::discovery_server::{Discovery, DiscoveryServer};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::StreamExt as _;
@@ -16,7 +17,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::Client;
 pub(super) use crate::fake::Server as Member;
-use crate::fake::{self, Boxed, missing};
+use crate::fake::{self, Boxed, Script, missing};
 
 /// The state that the members share.
 #[derive(Clone)]
@@ -101,7 +102,8 @@ impl Registry {
 
     /// Starts a member at the address of a stopped one.
     pub(super) fn member_at(&self, address: &str) -> Member {
-        Member::start(address, tonic::transport::Server::builder().add_service(DiscoveryServer::new(self.clone())))
+        let router = tonic::transport::Server::builder().add_service(AdminServer::new(Script::default()));
+        Member::start(address, router.add_service(DiscoveryServer::new(self.clone())))
     }
 
     fn answer(&self, message: v1::register_request::Message, own: &mut Option<v1::RegisterInstance>) -> Option<Answer> {
@@ -115,7 +117,7 @@ impl Registry {
                 self.state.lock().heartbeats += 1;
                 own.clone().unwrap()
             }
-            Message::Leave(_) => panic!("released members do not know Leave"),
+            Message::Leave(_) => panic!("the library deregisters with a call of its own"),
         };
         if self.state.lock().silent {
             return None;
@@ -220,7 +222,9 @@ impl Discovery for Registry {
         &self,
         request: Request<v1::DeregisterRequest>,
     ) -> Result<Response<v1::DeregisterResponse>, Status> {
-        let deregistered = self.remove(&request.into_inner().id);
+        let v1::DeregisterRequest { id, lease_id, .. } = request.into_inner();
+        let is_meant = self.instance(&id).is_some_and(|found| lease_id == 0 || lease_id == found.lease_id);
+        let deregistered = is_meant && self.remove(&id);
         Ok(Response::new(v1::DeregisterResponse { deregistered, header: None }))
     }
 

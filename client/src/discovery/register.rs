@@ -8,12 +8,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_proto::{Revision, v1};
+use quorate_proto::Revision;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::check::CheckKind;
 use super::instance::{Health, Instance};
-use crate::call::CallOptions;
 use crate::client::Client;
 use crate::config::bounded;
 use crate::error::{Error, Happened, Reason, Result};
@@ -22,7 +21,6 @@ use crate::shutdown::{Hook, Step};
 use crate::tasks::{self, Task, TaskGuard};
 
 mod address;
-mod cut;
 mod health;
 mod keep;
 mod status;
@@ -467,14 +465,9 @@ async fn remove(client: &Client, status: &watch::Receiver<RegistrationStatus>, l
     match leftover {
         Leftover::Instance => deregister.await,
         // Best effort: the members forget a standby after some seconds.
-        Leftover::PlaceInLine => Ok(compares_leases(client).await && deregister.await.unwrap_or(false)),
+        Leftover::PlaceInLine => Ok(deregister.await.unwrap_or(false)),
         Leftover::Nothing => Ok(false),
     }
-}
-
-/// A member of 0.2.0 ignores the lease of a deregistration, and would remove the instance of the holder.
-async fn compares_leases(client: &Client) -> bool {
-    client.run(v1::StatusRequest {}, CallOptions::default()).await.is_ok_and(|status| status.api_level > 0)
 }
 
 /// Stops the task and its stream, so that no heartbeat is in flight afterwards.

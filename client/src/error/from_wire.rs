@@ -87,6 +87,17 @@ impl Error {
     }
 }
 
+/// The status for a request that was never sent, because a step before it has failed at this member.
+pub(crate) fn unsent_status(message: String) -> Status {
+    let detail = v1::ErrorDetail {
+        kind: v1::error_detail::Kind::MemberFailed.into(),
+        happened: v1::error_detail::Happened::No.into(),
+        ..v1::ErrorDetail::default()
+    };
+    let details = detail.to_status_details(Code::Unavailable.into(), &message);
+    Status::with_details(Code::Unavailable, message, details.into())
+}
+
 fn detail_of(status: &Status) -> Option<v1::ErrorDetail> {
     let detail = v1::ErrorDetail::from_status_details(status.details())?;
     (detail.kind() != v1::error_detail::Kind::Unspecified).then_some(detail)

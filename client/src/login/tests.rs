@@ -5,10 +5,10 @@
 
 use futures::TryStreamExt as _;
 use futures::future::join_all;
-use prost::Message as _;
 use quorate_proto::v1::admin_server::AdminServer;
 use quorate_proto::v1::auth_server::{Auth, AuthServer};
 use quorate_proto::v1::batch_server::BatchServer;
+use quorate_proto::v1::error_detail::{Happened as WireHappened, Kind};
 use quorate_proto::v1::kv_server::KvServer;
 use quorate_proto::v1::watch_server::WatchServer;
 use tonic::{Request, Response};
@@ -37,7 +37,11 @@ fn refused(message: &str) -> Status {
         happened: WireHappened::No.into(),
         ..v1::ErrorDetail::default()
     };
-    Status::with_details(Code::Unauthenticated, message, detail.encode_to_vec().into())
+    Status::with_details(
+        Code::Unauthenticated,
+        message,
+        detail.to_status_details(Code::Unauthenticated.into(), message).into(),
+    )
 }
 
 impl Guard {

@@ -165,7 +165,7 @@ impl WatchFollower {
         let create = v1::WatchCreate {
             start_revision: self.assembler.next(),
             min_revision: self.create.min_revision.max(self.seen),
-            // Another cluster then answers at once. A member of 0.2.0 ignores this, and the stream asks for its status.
+            // Another cluster then answers at once.
             cluster_id: self.stream.cluster_id,
             ..self.create.clone()
         };

@@ -3,6 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::{fs, process};
 
+use quorate_proto::v1::PutRequest;
+use quorate_proto::v1::kv_client::KvClient;
 use quorate_state::versions::{FIRST, FLOOR, first_release};
 use quorate_tests::address::free;
 use quorate_tests::cluster::Cluster;
@@ -64,6 +66,13 @@ fn run_release(cluster: &mut Cluster, member: usize, program: &Path, version: u3
     cluster.run_with(member, &cluster.arguments(member).into_iter().chain(limit).collect::<Vec<_>>());
 }
 
+/// The library refuses the oldest releases.
+async fn put(cluster: &Cluster, key: &'static str) {
+    let kv = KvClient::connect(format!("http://{}", cluster.places[0].client)).await.unwrap();
+    let request = PutRequest { key: key.into(), value: "1".into(), ..PutRequest::default() };
+    until("a put", || async { kv.clone().put(request.clone()).await }).await;
+}
+
 /// Three members of a release, at a state version. The last one is stopped before the put of `/late`.
 async fn old_cluster(program: &Path, version: u32) -> Cluster {
     let mut cluster = Cluster::prepare(3, &[]);
@@ -71,10 +80,10 @@ async fn old_cluster(program: &Path, version: u32) -> Cluster {
     cluster.run_all().await;
     cluster.wait_for_state_version(version).await;
     // A member needs the list of its peers, which the last one may not have applied yet.
-    cluster.client().await.put("/early", "1").await.unwrap();
+    put(&cluster, "/early").await;
     cluster.assert_same_digests().await;
     cluster.stop(2);
-    cluster.client().await.put("/late", "1").await.unwrap();
+    put(&cluster, "/late").await;
     cluster
 }
 

@@ -18,7 +18,7 @@ use crate::{Instance, Tls};
 
 /// Starts and registers an instance that answers by script.
 fn register(registry: &Registry, id: &str, zone: &str, script: Script) -> Fake {
-    let fake = script.without_batch().start();
+    let fake = script.start();
     registry.put(instance(id, &fake.address).zone(zone).wire());
     fake
 }
@@ -82,7 +82,7 @@ async fn a_canary_with_one_percent_of_the_weight_gets_about_one_percent_of_the_c
     let registry = Registry::new();
     let member = registry.member();
     let [stable, canary] = [("stable", 99), ("canary", 1)].map(|(id, weight)| {
-        let fake = Script::default().without_batch().start();
+        let fake = Script::default().start();
         registry.put(instance(id, &fake.address).weight(weight).wire());
         fake
     });
@@ -263,7 +263,7 @@ async fn the_layer_fails_at_once_while_its_breaker_is_open_and_heals() {
         0..5 => Reply::Refuse(tonic::Status::unavailable("not now")),
         _ => Reply::Answer(usual(item)),
     });
-    let fake = script.without_batch().start();
+    let fake = script.start();
     let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{}", fake.address)).unwrap();
     let policy = BalancePolicy { open_min: Duration::from_millis(50), ..BalancePolicy::default() };
     let guarded = ResilientLayer::new(policy).layer(endpoint.connect_lazy());

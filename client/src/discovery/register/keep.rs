@@ -5,7 +5,7 @@
 //! - Each stream starts with the whole instance, and with the lease of the stream before.
 //! - The task chooses the lease id. So if the answer to the first message is lost, the repeated message finds its own
 //!   lease.
-//! - The stream is cut instead of closed, because a member of 0.2.0 removes the instance when the stream is closed.
+//! - The end of a stream never removes the instance.
 //! - A standby keeps its lease id and repeats its attempt at least each second, because the members hand over to that id.
 //! - A refusal is returned to the caller of the refused update. The registration continues with the previous instance.
 //! - The results of a health function travel in the stream. So they are repeated, and never reach another's instance.
@@ -17,20 +17,17 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::future::OptionFuture;
-use quorate_proto::v1::discovery_client::DiscoveryClient;
 use quorate_proto::{LeaseId, v1};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
-use tower::ServiceExt as _;
 
-use super::cut::{self, Cut};
 use super::health::{HealthFunction, Report};
 use super::{Register, RegistrationState, RegistrationStatus, address};
 use crate::client::Client;
 use crate::discovery::instance::{Health, Instance};
 use crate::discovery::watch::is_temporary;
-use crate::endpoints::{ANSWER_BYTES_MAX, Endpoint};
+use crate::endpoints::Endpoint;
 use crate::error::{Error, Happened, Reason, Result};
 use crate::member_stream::{MemberStream, OPEN_WITHIN};
 use crate::types::milliseconds;
@@ -77,8 +74,8 @@ pub(super) struct RegistrationTask {
     status: watch::Sender<RegistrationStatus>,
     /// The caller who waits for the outcome of the current instance.
     waiting: Option<oneshot::Sender<Result<()>>>,
-    /// The sender of the open stream. The cut comes first, so that it is dropped before the sender and the stream.
-    requests: Option<(Cut, mpsc::Sender<v1::RegisterRequest>)>,
+    /// The sender of the open stream.
+    requests: Option<mpsc::Sender<v1::RegisterRequest>>,
     stream: MemberStream<v1::RegisterResponse>,
     /// The send times of the unanswered messages.
     unanswered: VecDeque<Instant>,
@@ -219,16 +216,12 @@ impl RegistrationTask {
     async fn open(&mut self) {
         self.open_at = None;
         let (requests, queue) = mpsc::channel(QUEUE);
-        let (cut, cuttable) = cut::cuttable();
-        self.requests = Some((cut, requests));
+        self.requests = Some(requests);
         self.unanswered.clear();
         let message = self.register_message();
         self.send(message);
-        let register = |endpoint: Arc<Endpoint>| async move {
-            let channel = endpoint.channel.clone().map_request(cuttable);
-            let mut discovery = DiscoveryClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
-            discovery.register(ReceiverStream::new(queue)).await
-        };
+        let register =
+            |endpoint: Arc<Endpoint>| async move { endpoint.discovery().register(ReceiverStream::new(queue)).await };
         let within = self.patience();
         if let Err(error) = self.stream.open(&self.client.state().endpoints, within, register).await {
             // A member that did not answer in time may have registered the instance.
@@ -251,7 +244,6 @@ impl RegistrationTask {
             ttl_ms: if self.permanent { 0 } else { milliseconds(self.ttl) },
             lease_id: self.lease_id,
             permanent: self.permanent,
-            // A proxy may turn the cut of the stream into a half-close.
             explicit_leave: true,
             adopt: false,
             // Also a caller that waits for the id is next in line.
@@ -261,7 +253,7 @@ impl RegistrationTask {
     }
 
     fn send(&mut self, message: v1::register_request::Message) {
-        let Some((_, requests)) = &self.requests else { return };
+        let Some(requests) = &self.requests else { return };
         self.sent = Instant::now();
         self.may_own_id = true;
         // If the channel is full or closed, no answer comes, and the timeout notices that.
@@ -333,7 +325,6 @@ impl RegistrationTask {
         }
     }
 
-    /// Cuts the stream.
     fn disconnect(&mut self) {
         self.requests = None;
         self.stream.close();
@@ -401,7 +392,7 @@ impl RegistrationTask {
         self.logged.replace(reason) != Some(reason)
     }
 
-    /// Waits for the missing answers, then cuts the stream. Afterwards no message of the stream has any effect.
+    /// Waits for the missing answers, then closes the stream. Afterwards no message of the stream has any effect.
     async fn close(&mut self) {
         let patience = self.patience();
         let answered = async {
@@ -415,7 +406,7 @@ impl RegistrationTask {
                 }
             }
         };
-        // After a timeout, the stream is cut anyway.
+        // After a timeout, the stream is closed anyway.
         let _ = tokio::time::timeout(patience, answered).await;
         self.disconnect();
     }

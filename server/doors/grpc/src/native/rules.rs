@@ -71,6 +71,7 @@ pub(super) async fn list_rules(call: Call, request: v1::ListRulesRequest) -> Res
     let read = move |view: &StoreView<'_>| {
         let caller_is_team = !sender.has(view, &Needs::CLUSTER)?;
         let origin_id = view.origin()?.unwrap_or(cluster_id);
+        // Without `team_rules`, the Rust library of 0.6.0 refuses to change the rule of a team.
         let mut page = v1::ListRulesResponse { team_rules: true, caller_is_team, origin_id, ..Default::default() };
         let mut bytes = 0;
         let rules = view.rules()?;
