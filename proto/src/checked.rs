@@ -4,7 +4,8 @@
 //! Invariants:
 //! - The checksum is a protobuf field that no message declares. So older members skip it.
 //! - It comes first, so a message that was cut short still has it.
-//! - A message without it is accepted, because older members send none.
+//! - A message without it is accepted, because releases up to 0.3.0 send none. A member must understand their greeting,
+//!   or it would not notice that they keep the cluster below the floor.
 
 use std::marker::PhantomData;
 

@@ -348,13 +348,13 @@ impl Consensus {
         self.parts.witness.get()?(check).await
     }
 
-    /// Asks another member to make a health check. `None`: its program is too old for that.
+    /// Asks another member to make a health check.
     pub async fn probe_at(
         &self,
         member: MemberId,
         peer_address: &str,
         check: bytes::Bytes,
-    ) -> Result<Option<bytes::Bytes>, String> {
+    ) -> Result<bytes::Bytes, String> {
         self.parts.peers.probe(member, peer_address, check).await
     }
 

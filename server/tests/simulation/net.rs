@@ -640,13 +640,13 @@ impl Peers for SimPeers {
         self.forward(leader, deadline, what, ask).boxed()
     }
 
-    fn probe<'a>(&'a self, member: MemberId, _: &'a str, check: Bytes) -> BoxFuture<'a, Result<Option<Bytes>, String>> {
+    fn probe<'a>(&'a self, member: MemberId, _: &'a str, check: Bytes) -> BoxFuture<'a, Result<Bytes, String>> {
         let ask = move |target: Consensus| {
             let check = check.clone();
             async move { target.probe_here(check).await }
         };
         let answer = self.net.call(self.from, member.get(), SNAPSHOT_PATIENCE, once("probe"), ask);
-        answer.map(|answer| answer.ok().flatten().map(Some).ok_or_else(|| "no answer".to_owned())).boxed()
+        answer.map(|answer| answer.ok().flatten().ok_or_else(|| "no answer".to_owned())).boxed()
     }
 
     fn free_bytes(&self, member: MemberId) -> Option<u64> {

@@ -70,15 +70,10 @@ pub struct Bootstrap {
     pub acceptor: Arc<Acceptor>,
 }
 
-/// The id of the cluster that these members begin.
+/// The id of the cluster that this member begins.
 #[expect(clippy::expect_used, clippy::missing_panics_doc, reason = "a number with its highest bit set is not 0")]
-pub fn derive_cluster(members: impl IntoIterator<Item = MemberId>) -> ClusterId {
-    let mut ids: Vec<u64> = members.into_iter().map(MemberId::get).collect();
-    ids.sort_unstable();
-    let mut bytes = b"quorate cluster 1".to_vec();
-    for id in ids {
-        bytes.extend_from_slice(&id.to_be_bytes());
-    }
+pub fn derive_cluster(founder: MemberId) -> ClusterId {
+    let bytes = [&b"quorate cluster 1"[..], &founder.get().to_be_bytes()].concat();
     ClusterId::new(xxh3_64(&bytes) | (1 << 63)).expect("not 0")
 }
 
@@ -151,19 +146,13 @@ impl Bootstrap {
         if self.root_password.is_some() {
             self.data_dir.set(Mark::Unsecured)?;
         }
-        self.begin(BTreeMap::from([(self.local().id, self.own_node())])).await?;
-        self.secure().await
-    }
-
-    /// Begins a cluster with `members`, which are all empty. Only the member with the lowest id creates it in Raft.
-    pub(crate) async fn begin(&self, members: BTreeMap<MemberId, Node>) -> Result<(), BootstrapError> {
-        let cluster = derive_cluster(members.keys().copied());
+        let cluster = derive_cluster(self.local().id);
         self.belong(cluster)?;
-        if members.keys().next() == Some(&self.local().id) && !self.consensus.is_initialised() {
-            tracing::info!(%cluster, members = members.len(), "beginning the cluster");
-            self.consensus.initialise(members).await?;
+        if !self.consensus.is_initialised() {
+            tracing::info!(%cluster, "beginning the cluster");
+            self.consensus.initialise(BTreeMap::from([(self.local().id, self.own_node())])).await?;
         }
-        Ok(())
+        self.secure().await
     }
 
     /// A client for the member at this client address, and the request to add this member, described by `node`.

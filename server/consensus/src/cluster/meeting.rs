@@ -1,10 +1,6 @@
 //! The first start of a member with `--cluster`. It finds the other members, and then either begins the cluster or
 //! claims its name in a cluster that has begun. `founding.rs` chooses the member that begins.
 //!
-//! An older rule applies if a listed member runs an older program, or if an older program began the cluster without
-//! finishing. Then all listed members must be running. All become voters at once, and the member with the lowest id
-//! begins.
-//!
 //! Invariants:
 //! - An empty member never replaces another one. It claims a name that is still free, or refuses to start. With
 //!   `cluster-state = existing` it founds nothing, and joins once its name is free.
@@ -50,8 +46,6 @@ pub const MAY_NOT_FOUND: &str = "this member is empty, and begins no cluster. If
 /// A listed member that belongs to no running cluster yet.
 struct EmptyMember {
     node: Node,
-    cluster: Option<ClusterId>,
-    founds_by_majority: bool,
     founds_secured: bool,
 }
 
@@ -97,8 +91,8 @@ impl Bootstrap {
     /// Asks all listed members repeatedly, until this one belongs to a cluster.
     pub(crate) async fn meet(&self, listed: &[(String, String)]) -> Result<(), BootstrapError> {
         let own = self.local().id;
-        let by_older_rule = self.local().cluster().is_some() && !self.acceptor.is_open();
-        let mut round = if by_older_rule { 0 } else { self.acceptor.begin()? };
+        let belongs = self.local().cluster().is_some();
+        let mut round = if belongs { 0 } else { self.acceptor.begin()? };
         let (mut logged, mut enough_since, mut chosen) = (String::new(), None, None);
         if self.is_founder() {
             // It was chosen before a restart, and the others may already wait for it.
@@ -122,17 +116,12 @@ impl Bootstrap {
                     }
                     Err(status) => seen.missing.push(format!("{address}: {}", status.message())),
                 }
-            } else if !self.acceptor.may_found && self.local().cluster().is_none() {
+            } else if belongs {
+                seen.missing.push("no running member of this member's cluster lists it".to_owned());
+            } else if !self.acceptor.may_found {
                 seen.missing.push(MAY_NOT_FOUND.to_owned());
             } else if let Some(name) = seen.securing().filter(|_| self.acceptor.leaves_founding_to_secured()) {
                 seen.missing.push(format!("{name} is to begin the cluster, because it has root-password-file"));
-            } else if by_older_rule || seen.newcomers.values().any(|newcomer| !newcomer.founds_by_majority) {
-                if seen.missing.is_empty() {
-                    match self.all_founders(std::mem::take(&mut seen.newcomers)) {
-                        Ok(members) => return self.begin(members).await,
-                        Err(obstacle) => seen.missing.push(obstacle),
-                    }
-                }
             } else if let Some(founder) = chosen {
                 // The founder learns of the choice by its own proposal, which a further one of this member could outbid.
                 seen.missing.push(format!("member {founder} is to begin the cluster"));
@@ -250,7 +239,7 @@ impl Bootstrap {
 
     /// Whether this member has begun its cluster alone.
     pub(crate) fn is_founder(&self) -> bool {
-        self.local().cluster() == Some(derive_cluster([self.local().id]))
+        self.local().cluster() == Some(derive_cluster(self.local().id))
     }
 
     /// Ends the first start. Returns once clients may be served.
@@ -307,28 +296,6 @@ impl Bootstrap {
         if awaited.is_empty() { Ok(()) } else { Ok(self.consensus.await_members(awaited).await?) }
     }
 
-    /// The members that begin by the older rule. All have answered. The error names one that belongs to another cluster
-    /// than their common one: an older program answers like that while it opens its databases.
-    fn all_founders(&self, newcomers: BTreeMap<MemberId, EmptyMember>) -> Result<BTreeMap<MemberId, Node>, String> {
-        if self.root_password.is_some() {
-            return Err("root-password-file needs this release at all founders".to_owned());
-        }
-        let (node, cluster) = (self.own_node(), self.local().cluster());
-        let own = EmptyMember { node, cluster, founds_by_majority: false, founds_secured: false };
-        let members: BTreeMap<MemberId, EmptyMember> = newcomers.into_iter().chain([(self.local().id, own)]).collect();
-        let cluster = derive_cluster(members.keys().copied());
-        for newcomer in members.values() {
-            if let Some(other) = newcomer.cluster.filter(|other| *other != cluster) {
-                return Err(format!(
-                    "{} belongs to cluster {other}, and is starting or has no log of it yet; if this lasts although \
-                     that cluster never had data, give it a new directory",
-                    newcomer.node.name
-                ));
-            }
-        }
-        Ok(members.into_iter().map(|(id, newcomer)| (id, newcomer.node)).collect())
-    }
-
     /// Adds an answer to the replies, or refuses it.
     fn classify(
         &self,
@@ -345,10 +312,15 @@ impl Bootstrap {
             return refused(format!("at {address} is {:?}, not {name:?}; correct --cluster or --name", answer.name));
         }
         let cluster = ClusterId::new(answer.cluster_id);
+        if !answer.initialised && !answer.founds_by_majority {
+            // Its cluster may have data.
+            seen.is_any_starting = true;
+            seen.missing.push(format!("{name} has joined a cluster and has no log of it yet, or runs release 0.1.0"));
+            return Ok(());
+        }
         if !answer.initialised {
             let node = Node { client_address: answer.client_address, ..Node::awaited(answer.name, address.to_owned()) };
-            let HelloResponse { founds_by_majority, founds_secured, .. } = answer;
-            let newcomer = EmptyMember { node, cluster, founds_by_majority, founds_secured };
+            let newcomer = EmptyMember { node, founds_secured: answer.founds_secured };
             if seen.newcomers.insert(id, newcomer).is_some() {
                 return refused(format!("{name:?} answers at two of the addresses of --cluster; correct it"));
             }

@@ -92,14 +92,9 @@ pub trait Peers: Send + Sync + 'static {
         Box::pin(async { Err("the member has no peer port".to_owned()) })
     }
 
-    /// Asks a member to make a health check. `None`: its program does not know this call.
-    fn probe<'a>(
-        &'a self,
-        _: MemberId,
-        _address: &'a str,
-        _check: Bytes,
-    ) -> BoxFuture<'a, Result<Option<Bytes>, String>> {
-        Box::pin(async { Ok(None) })
+    /// Asks a member to make a health check.
+    fn probe<'a>(&'a self, _: MemberId, _address: &'a str, _check: Bytes) -> BoxFuture<'a, Result<Bytes, String>> {
+        Box::pin(async { Err("the member has no peer port".to_owned()) })
     }
 
     /// Asks which member is at an address. `None`: none answers.

@@ -97,12 +97,11 @@ impl Peers for LeaderStream {
         member: MemberId,
         address: &'a str,
         body: bytes::Bytes,
-    ) -> BoxFuture<'a, Result<Option<bytes::Bytes>, String>> {
+    ) -> BoxFuture<'a, Result<bytes::Bytes, String>> {
         let (target, check) = ((member.get(), address), quorate_proto::peer::Frame { body, vitals: None });
-        Box::pin(self.links.call(target, Purpose::Report, check, async |mut peer, it| match peer.probe(it).await {
-            Err(status) if status.code() == tonic::Code::Unimplemented => Ok(tonic::Response::new(None)),
-            answer => Ok(answer?.map(|outcome| Some(outcome.body))),
-        }))
+        Box::pin(async move {
+            Ok(self.links.call(target, Purpose::Report, check, async |mut peer, it| peer.probe(it).await).await?.body)
+        })
     }
 
     fn hello<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Option<quorate_proto::peer::HelloResponse>> {

@@ -85,7 +85,7 @@ async fn ask(call: &TrustedCall, witness: &MemberRecord, check: &Check) -> Resul
     let asked = call.consensus().probe_at(witness.id, &witness.peer_address, body.into());
     let answer = timeout(Duration::from_millis(check.timeout_ms) + TRAVEL_MAX, asked).await;
     let answer = answer.map_err(|late| late.to_string())??;
-    serde_json::from_slice(&answer.ok_or("it makes no checks for others")?).map_err(|error| error.to_string())
+    serde_json::from_slice(&answer).map_err(|error| error.to_string())
 }
 
 /// What most of these members saw. A tie is no failure. A refusal at one of them shows that the host can be reached.

@@ -266,10 +266,10 @@ impl Peers for Link {
         member: MemberId,
         _: &'a str,
         check: bytes::Bytes,
-    ) -> BoxFuture<'a, Result<Option<bytes::Bytes>, String>> {
+    ) -> BoxFuture<'a, Result<bytes::Bytes, String>> {
         let call = move |target: Consensus| async move { target.probe_here(check).await };
         let asked = self.net.call(self.from, member.get(), call);
-        Box::pin(asked.map(|answer| answer.ok().flatten().map(Some).ok_or_else(|| "no answer".to_owned())))
+        Box::pin(asked.map(|answer| answer.ok().flatten().ok_or_else(|| "no answer".to_owned())))
     }
 
     fn free_bytes(&self, member: MemberId) -> Option<u64> {
