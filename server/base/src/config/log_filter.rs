@@ -35,7 +35,7 @@ const CRATES: [&str; 22] = [
     "tracing",
 ];
 
-/// The filter for `tracing`. In it, `quorate_server` stands for each crate of a member that has no part of its own.
+/// The filter for `tracing`. In it, `quorate_server` stands for each crate of a member that the filter does not name.
 pub fn with_all_crates(filter: &str) -> String {
     let given = || filter.split(',').map(|part| part.split_at(part.find('=').unwrap_or(part.len())));
     let Some((_, level)) = given().find(|(path, _)| *path == "quorate_server") else { return filter.to_owned() };

@@ -5,7 +5,7 @@ use quorate_base::config::{Config, Start};
 use quorate_proto::ClusterId;
 use quorate_state::versions::{FIRST, FLOOR};
 
-use crate::cluster::state_version::AllowedVersions;
+use crate::cluster::state_version::{AllowedVersions, reaches_floor};
 use crate::data_dir::Survey;
 use crate::peers::links::Links;
 
@@ -62,7 +62,7 @@ async fn stance_of(links: &Links, member: &KnownMember, cluster: Option<ClusterI
         return Stance::Neither;
     };
     let allowed = AllowedVersions::of(&hello);
-    if allowed.max.min(allowed.unasked_max) >= FLOOR {
+    if allowed.unasked(FLOOR - 1) >= FLOOR {
         Stance::Rises
     } else if allowed.max < FLOOR || serves_below_floor(links, &hello.client_address).await {
         Stance::HoldsBack
@@ -79,10 +79,10 @@ async fn serves_below_floor(links: &Links, client_address: &str) -> bool {
 /// The name of a member that holds the cluster back, unless a majority of the voters lets it rise.
 fn holder_of<'a>(members: &'a [KnownMember], stances: &[Stance]) -> Option<&'a String> {
     let all = || members.iter().zip(stances);
-    let voters = all().filter(|(member, _)| member.votes);
-    let rising = voters.clone().filter(|(_, stance)| **stance == Stance::Rises).count();
-    let holder = all().find(|(_, stance)| **stance == Stance::HoldsBack).map(|(member, _)| &member.name);
-    holder.filter(|_| rising <= voters.count() / 2)
+    if reaches_floor(all().filter(|(member, _)| member.votes).map(|(_, stance)| *stance == Stance::Rises)) {
+        return None;
+    }
+    all().find(|(_, stance)| **stance == Stance::HoldsBack).map(|(member, _)| &member.name)
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use quorate_base::error::{ConsensusError, Happened};
 use quorate_proto::peer::HelloResponse;
 use quorate_state::command::{Command, Envelope, Principal};
 use quorate_state::versions::{FIRST, FLOOR, STATE_VERSION};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use crate::cluster::membership::{MembershipLock, refused};
 use crate::errors::no_quorum;
@@ -62,7 +62,8 @@ impl AllowedVersions {
         Self { max, unasked_max: hello.state_version_unasked_max.unwrap_or(max) }
     }
 
-    fn unasked(self, in_force: u32) -> u32 {
+    /// The version to which the member lets a cluster rise without an operator.
+    pub(super) fn unasked(self, in_force: u32) -> u32 {
         // Each release raises the first version by itself, so only a new cluster has it.
         if in_force == FIRST { self.max } else { self.max.min(self.unasked_max) }
     }
@@ -112,7 +113,7 @@ impl Consensus {
             lowest(answers, |allowed| allowed.max.min(wanted)).map(|all| all.filter(|it| *it == wanted))
         });
         let late = ConsensusError::Deadline { waiting_for: "the state version to rise", happened: Happened::Unknown };
-        let in_force = tokio::time::timeout_at(deadline, raise).await.unwrap_or(Err(late))?;
+        let in_force = timeout_at(deadline, raise).await.unwrap_or(Err(late))?;
         if in_force < wanted {
             return Err(refused(format!("a member no longer allows state version {wanted}; ask again to learn which")));
         }
@@ -122,16 +123,24 @@ impl Consensus {
     /// Raises the version as far as it may rise unasked. Works until Raft has ended. A new cluster waits for `awaited`
     /// members, this one included.
     pub(crate) async fn raise_unasked(self, own: AllowedVersions, awaited: usize) -> Result<(), Infallible> {
-        let (mut leadership, mut leads_since) = (self.leadership(), None);
+        let mut leadership = self.leadership();
+        let mut applied = self.applied();
+        let mut leads_since = None;
         loop {
             let now = *leadership.borrow_and_update();
-            let in_force = self.applied_now().state_version;
+            let in_force = applied.borrow_and_update().state_version;
             match now {
                 Leadership::Leading { term } if in_force < own.unasked(in_force) => {
-                    let started = self.status().members.iter().filter(|it| !it.client_address.is_empty()).count();
-                    let is_early = leads_since.get_or_insert_with(Instant::now).elapsed() < AWAITED_MAX;
-                    let waits = in_force == FIRST && started < awaited && is_early;
-                    if !waits && let Err(error) = self.raise(term, |answers| unasked(answers, in_force)).await {
+                    let early_until = *leads_since.get_or_insert_with(Instant::now) + AWAITED_MAX;
+                    let is_early = Instant::now() < early_until;
+                    if in_force == FIRST && is_early && self.started_members().count() < awaited {
+                        // A member that joins changes the membership. An error means that apply has ended.
+                        if matches!(timeout_at(early_until, applied.changed()).await, Ok(Err(_))) {
+                            return Ok(());
+                        }
+                        continue;
+                    }
+                    if let Err(error) = self.raise(term, |answers| unasked(answers, in_force)).await {
                         tracing::debug!(%error, "the state version was not raised; it will be tried again");
                     }
                     tokio::time::sleep(if in_force < FLOOR && is_early { PAUSE_BELOW_FLOOR } else { PAUSE }).await;
@@ -169,10 +178,13 @@ impl Consensus {
         Ok(version)
     }
 
-    /// Asks each member that has ever started.
+    /// The members that have ever started.
+    fn started_members(&self) -> impl Iterator<Item = MemberRecord> + use<> {
+        self.status().members.into_iter().filter(|member| !member.client_address.is_empty())
+    }
+
     async fn ask_for_versions(&self) -> Vec<VersionAnswer> {
-        let started = self.status().members.into_iter().filter(|member| !member.client_address.is_empty());
-        join_all(started.map(async |member| {
+        join_all(self.started_members().map(async |member| {
             let answer = self.parts.peers.allowed_versions(member.id, &member.peer_address).await;
             (member, answer)
         }))
@@ -210,10 +222,15 @@ fn unasked(answers: &[VersionAnswer], in_force: u32) -> Result<Option<u32>, Cons
     let limit =
         |answer: &VersionAnswer| Some(answer.1.as_ref().ok()?.unasked(in_force)).filter(|limit| *limit >= FLOOR);
     let voters = answers.iter().filter(|(member, _)| !member.learner);
-    if voters.clone().filter_map(limit).count() <= voters.count() / 2 {
+    if !reaches_floor(voters.map(|answer| limit(answer).is_some())) {
         return Ok(None);
     }
     Ok(if in_force == FIRST { answers.iter().filter_map(limit).min() } else { Some(FLOOR) })
+}
+
+/// Whether a cluster below the floor rises to it. Each item says whether one voter allows that.
+pub(super) fn reaches_floor(voters: impl Iterator<Item = bool> + Clone) -> bool {
+    voters.clone().filter(|allows| *allows).count() > voters.count() / 2
 }
 
 #[cfg(test)]
