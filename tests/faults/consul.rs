@@ -10,7 +10,6 @@ mod wire;
 
 use std::fs::File;
 use std::io::{BufWriter, Write as _};
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use quorate_tests::checkers::Violation;
@@ -18,7 +17,6 @@ use quorate_tests::checkers::consul::{self, Reply, Request, Tally};
 use quorate_tests::checkers::history::History;
 use quorate_tests::cluster::{Cluster, DEFAULT_ELECTIONS, Place};
 use quorate_tests::netns::Network;
-use quorate_tests::process::{Process, binary};
 use quorate_tests::turn;
 
 use crate::cut::partition;
@@ -91,7 +89,7 @@ async fn consul_is_linearizable_through_a_minute_of_faults() {
     .await;
 }
 
-/// The bugs are in `server/doors/consul/src/kv/flaw.rs`.
+/// The bugs are in `server/base/src/flaw.rs`.
 #[cfg(debug_assertions)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: a cluster for each planted bug"]
@@ -99,13 +97,13 @@ async fn each_bug_that_is_planted_in_consuls_door_is_found() {
     turn::half();
     'flaws: for flaw in ["RepeatsUnknown", "UncomparedIndex", "UncomparedTree", "UncomparedHold", "UncomparedSession"] {
         for number in 0..RUNS_MAX {
-            let mut trial = Trial::start(cluster_with(flaw).await, number).await;
-            for _ in 0..2 {
-                match flaw {
-                    "RepeatsUnknown" => trial.suffer(Fault::PausedFollowers).await,
-                    _ => trial.clients.go_on(ANSWERS).await,
-                }
+            let mut cluster = Cluster::prepare(3, &DEFAULT_ELECTIONS);
+            for place in &mut cluster.places {
+                place.open_consul_port();
+                place.flaw = Some(flaw);
             }
+            let mut trial = Trial::start(cluster.started().await, number).await;
+            trial.clients.go_on(2 * ANSWERS).await;
             if let Err(violation) = trial.end().await.check() {
                 println!("{flaw} is found in run {number}: {violation}");
                 continue 'flaws;
@@ -113,20 +111,6 @@ async fn each_bug_that_is_planted_in_consuls_door_is_found() {
         }
         panic!("{flaw} is not found in {RUNS_MAX} runs");
     }
-}
-
-#[cfg_attr(not(debug_assertions), expect(dead_code, reason = "only the planted bugs need it"))]
-async fn cluster_with(flaw: &str) -> Cluster {
-    let mut cluster = Cluster::prepare(3, &DEFAULT_ELECTIONS);
-    cluster.places.iter_mut().for_each(Place::open_consul_port);
-    for i in 0..3 {
-        let mut arguments = vec![format!("TEST_CONSUL_FLAW={flaw}"), binary().display().to_string(), "serve".into()];
-        arguments.extend(cluster.arguments(i));
-        let output = cluster.dir().join(format!("{i}.log"));
-        // `env` replaces itself with the program, so signals reach the right process.
-        cluster.processes[i] = Some(Process::start_program(Path::new("env"), &arguments, &output));
-    }
-    cluster.started().await
 }
 
 /// Checks the history of each run, until the runs together have all usual cases and these.

@@ -43,6 +43,8 @@ pub struct Place {
     pub program: PathBuf,
     /// The network namespace; `None`: that of this process.
     pub namespace: Option<String>,
+    /// The name of a bug of `server/base/src/flaw.rs`. It is planted only outside a namespace.
+    pub flaw: Option<&'static str>,
 }
 
 pub struct Cluster {
@@ -212,10 +214,11 @@ impl Cluster {
         let calm = CALM_ELECTIONS.iter().filter(|_| is_calm).map(|flag| (*flag).to_owned());
         let arguments: &Vec<String> = &arguments.iter().cloned().chain(calm).collect();
         let output = self.dir.path().join(format!("{}.log", self.places[i].name));
-        let Place { program, namespace, .. } = &self.places[i];
-        self.processes[i] = Some(match namespace {
-            Some(namespace) => Process::start_in(namespace, program, arguments, &output),
-            None => Process::start(program, arguments, &output),
+        let Place { program, namespace, flaw, .. } = &self.places[i];
+        self.processes[i] = Some(match (namespace, flaw) {
+            (Some(namespace), _) => Process::start_in(namespace, program, arguments, &output),
+            (None, Some(flaw)) => Process::start_with_flaw(program, flaw, arguments, &output),
+            (None, None) => Process::start(program, arguments, &output),
         });
     }
 
@@ -371,7 +374,19 @@ impl Place {
         let (client, peer) = (at(address, 2379), at(address, 2380));
         let program = binary();
         let (zookeeper, consul, eureka) = (None, None, None);
-        Self { name, client, peer, peer_listen: None, zookeeper, consul, eureka, data, program, namespace: None }
+        Self {
+            name,
+            client,
+            peer,
+            peer_listen: None,
+            zookeeper,
+            consul,
+            eureka,
+            data,
+            program,
+            namespace: None,
+            flaw: None,
+        }
     }
 
     /// Gives the member a ZooKeeper port on its client address, from its next start on.

@@ -27,6 +27,13 @@ impl Process {
         Self::start_by(Command::new(program), arguments, output)
     }
 
+    /// The same with a planted bug of `server/base/src/flaw.rs`.
+    pub fn start_with_flaw(program: &Path, flaw: &str, arguments: &[String], output: &Path) -> Self {
+        let mut command = Command::new(program);
+        command.env("TEST_FLAW", flaw);
+        Self::start_by(command, arguments, output)
+    }
+
     /// The same with a soft and a hard limit of open files.
     pub fn start_with_files([soft, hard]: [u32; 2], arguments: &[String], output: &Path) -> Self {
         let mut command = Command::new("sh");

@@ -6,6 +6,7 @@
 //! | `config`, `error` | the settings; why a request failed, and whether its write has happened |
 //! | `runtime` | tasks, deadlines, randomness and channels, in a form that a simulation can repeat |
 //! | `net`, `tls` | addresses, sockets and the limit of open files; certificates and TLS of all ports |
+//! | `flaw` | bugs that tests plant in a development build |
 //! | `opaque` | a box that keeps the build of async code short |
 //! | `platform` | the facts and switches that differ between Linux and other systems |
 //! | `inbound` | bounds a request in gRPC or JSON before it is decoded |
@@ -19,6 +20,7 @@
 pub mod config;
 pub mod error;
 pub mod files;
+pub mod flaw;
 pub mod inbound;
 pub mod net;
 pub mod opaque;

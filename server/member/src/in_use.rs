@@ -15,6 +15,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use quorate_base::flaw::ProcessFlaw;
 use quorate_proto::{Key, Revision, v1};
 use quorate_state::command::{RangeQuery, Span};
 use quorate_state::holds::{HELD_PREFIX, SESSIONS_PREFIX};
@@ -181,6 +182,9 @@ pub(crate) fn find_contender<R: Read>(
 
 /// The name of the job whose record this key is.
 fn job_of<'k, R: Read>(view: &View<R>, key: &'k Key, at: Option<Revision>) -> Result<Option<&'k [u8]>, ReadError> {
+    if ProcessFlaw::ForgetsJobs.is_planted() {
+        return Ok(None);
+    }
     let has_trace = |job| Ok::<_, ReadError>(record(view, job, LAST_RUN, at)?.is_some_and(|kv| is_trace(&kv)));
     if let Some(job) = key.as_bytes().strip_suffix(LAST_RUN) {
         return Ok(has_trace(job)?.then_some(job));

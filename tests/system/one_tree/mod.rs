@@ -116,6 +116,20 @@ async fn the_known_faults_are_gone() {
     }
 }
 
+#[cfg(debug_assertions)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_model_finds_a_planted_bug() {
+    let step = |tool| Step { tool, place: Place::Thing(0, Kind::Job), other: 0, back: 1, is_undone: false };
+    let steps = [step(Tool::Traffic), step(Tool::Revert)];
+    for flaw in [None, Some("ForgetsJobs")] {
+        let mut cluster = prepare();
+        cluster.places[0].flaw = flaw;
+        let cluster = cluster.started().await;
+        let broken = run(&cluster, &cluster, &steps).await.err().map_or(Vec::new(), |broken| broken.promises);
+        assert_eq!(broken.iter().any(|text| text.starts_with("slots")), flaw.is_some(), "{flaw:?}: {broken:?}");
+    }
+}
+
 /// The usual seeds meet each kind with only a few tools.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tools_respect_hosts_and_the_instances_of_eureka() {

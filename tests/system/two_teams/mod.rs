@@ -47,7 +47,7 @@ async fn compare(site: &SharedSite, seed: u64, steps: &[TeamStep]) -> Result<BTr
 #[ignore = "slow: tries many cases"]
 async fn a_team_fares_as_it_would_alone() {
     quorate_tests::turn::half();
-    let (site, seeds) = (SharedSite::start().await, seeds(SEEDS, SEEDS));
+    let (site, seeds) = (SharedSite::start(None).await, seeds(SEEDS, SEEDS));
     let (mut counts, mut succeeded) = (BTreeMap::<Vec<Promise>, usize>::new(), BTreeSet::new());
     for seed in seeds.clone() {
         let found = match compare(&site, seed, &sequence(seed)).await {
@@ -73,4 +73,23 @@ async fn a_team_fares_as_it_would_alone() {
         let tried = seeds.flat_map(sequence).map(|step| step.kind).filter(|kind| !refused.contains(kind));
         assert_eq!(succeeded, tried.collect(), "a kind of step that always fails tests nothing");
     }
+}
+
+#[cfg(debug_assertions)]
+#[tokio::test]
+#[ignore = "slow: tries many cases"]
+async fn the_usual_seeds_find_a_planted_bug() {
+    quorate_tests::turn::half();
+    let site = SharedSite::start(Some("IgnoresCreator")).await;
+    let mut missed = vec![Promise::Sessions, Promise::Renewals];
+    for seed in 0..SEEDS {
+        if let Err(found) = compare(&site, seed, &sequence(seed)).await {
+            println!("QUORATE_SEED={seed} breaks {:?}", found.broken.keys());
+            missed.retain(|promise| !found.broken.contains_key(promise));
+        }
+        if missed.is_empty() {
+            return;
+        }
+    }
+    panic!("no seed breaks {missed:?}");
 }

@@ -46,10 +46,12 @@ async fn token(client: &Client, role: &str, services: &[&str], reads_all: bool) 
 }
 
 impl SharedSite {
-    pub async fn start() -> Self {
+    /// `flaw` names a bug to plant in the member.
+    pub async fn start(flaw: Option<&'static str>) -> Self {
         let dns = at(loopback(), 8600);
         let mut cluster = Cluster::prepare(1, &["--dns-listen", &dns]);
         let place = &mut cluster.places[0];
+        place.flaw = flaw;
         place.open_zookeeper_port();
         place.open_consul_port();
         place.open_eureka_port();

@@ -8,12 +8,10 @@
 //! | `operation` | the operations of a request, and the rights that they need |
 //! | `plan`, `effect` | run operations in memory, and turn the result into one transaction |
 //! | `commit` | reads, plans and writes until no other writer was faster |
-//! | `flaw` | bugs that tests plant |
 
 mod commit;
 mod effect;
 mod entry;
-mod flaw;
 mod instances;
 mod names;
 mod operation;

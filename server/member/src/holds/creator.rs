@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use quorate_base::error::RequestError;
+use quorate_base::flaw::ProcessFlaw;
 use quorate_proto::LeaseId;
 use quorate_state::command::{Command, Owner, Principal, Txn, TxnOp};
 use quorate_state::outcome::{AccessError, Fault, Rejection};
@@ -60,6 +61,7 @@ pub(crate) fn may_use_sessions(
             creator.is_none()
         })?;
         if let Some(creator) = creator
+            && !ProcessFlaw::IgnoresCreator.is_planted()
             && !includes(&creator, view, who)?
             && view.may_change_accounts(who)?.is_err()
         {

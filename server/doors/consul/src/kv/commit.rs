@@ -10,7 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_base::error::{Happened, RequestError};
+use quorate_base::error::{ConsensusError, Happened, RequestError};
+use quorate_base::flaw::ProcessFlaw;
 use quorate_base::runtime::chance;
 use quorate_member::{Call, Freshness, Needs, StoreView, Weight, unexpected};
 use quorate_proto::{Key, Revision};
@@ -22,7 +23,6 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::effect::{plain_put, removal};
 use super::entry::KeyEntry;
-use super::flaw::DoorFlaw;
 use super::names::KvRoot;
 use super::operation::KeyOperation;
 use super::plan::{KeyPlan, OpRefusal, PlannedResult};
@@ -43,6 +43,8 @@ const RACE_PATIENCE: Duration = Duration::from_secs(20);
 const PAUSE_MAX: Duration = Duration::from_millis(3);
 /// A request with more operations is planned on a blocking thread.
 const LIGHT_OPERATIONS_MAX: usize = 8;
+/// With [`ProcessFlaw::RepeatsUnknown`], the answers at one of this many revisions are lost. A test writes hundreds.
+const LOST_ANSWER_EVERY: i64 = 8;
 
 /// The queues in which this member's writers of a contended key wait.
 pub(crate) struct WriterTurns(Box<[Semaphore; QUEUES]>);
@@ -158,7 +160,7 @@ async fn attempt(
             // After the end of a session, the next plan refuses its operation.
             Ok(_) | Err(RequestError::Rejected(Rejection::LeaseNotFound { .. })) => return Ok(None),
             Err(RequestError::Consensus(error))
-                if DoorFlaw::RepeatsUnknown.is_planted() && error.happened() == Happened::Unknown =>
+                if ProcessFlaw::RepeatsUnknown.is_planted() && error.happened() == Happened::Unknown =>
             {
                 return Ok(None);
             }
@@ -192,6 +194,9 @@ fn with_revision(PlannedResult { mut entry, exists }: PlannedResult, written: Re
 
 async fn submit(call: &Call, txn: Txn) -> Result<(TxnDone, Revision), RequestError> {
     let written = call.write_decided(Command::Txn(txn)).await?;
+    if ProcessFlaw::RepeatsUnknown.is_planted() && written.header.revision % LOST_ANSWER_EVERY == 0 {
+        return Err(ConsensusError::Deadline { waiting_for: "a lost answer", happened: Happened::Unknown }.into());
+    }
     match written.done {
         Done::Txn(done) => Ok((done, Revision(written.header.revision))),
         done => Err(unexpected(&done)),

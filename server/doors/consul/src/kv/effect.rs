@@ -9,13 +9,13 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use quorate_base::flaw::ProcessFlaw;
 use quorate_member::holds::SessionId;
 use quorate_proto::{Key, Revision};
 use quorate_state::command::{Compare, Delete, Owner, Put, Relation, Span, Target, Txn, TxnOp};
 use quorate_state::holds::{flags_key, flags_span, held_key, held_span};
 
 use super::entry::KeyEntry;
-use super::flaw::DoorFlaw;
 use super::names::{KeyRange, span_of};
 use super::plan::{KeyPlan, PlannedKey, Reliance};
 use crate::{Answered, ConsulError};
@@ -74,7 +74,7 @@ impl KeyPlan {
             return Ok(None);
         }
         let mut compares: Vec<Compare> = self.keys.iter().flat_map(|(key, planned)| planned.compares(key)).collect();
-        if !DoorFlaw::UncomparedTree.is_planted() {
+        if !ProcessFlaw::UncomparedTree.is_planted() {
             compares.extend(self.tree_compares()?);
         }
         compares.extend(merged(&self.scanned_trees).into_iter().map(|range| Compare {
@@ -83,7 +83,7 @@ impl KeyPlan {
             relation: Relation::Less,
             target: Target::CreateRevision(self.revision.next()),
         }));
-        if self.may_compare_sessions && !DoorFlaw::UncomparedSession.is_planted() {
+        if self.may_compare_sessions && !ProcessFlaw::UncomparedSession.is_planted() {
             let sessions: BTreeSet<_> = self.keys.values().flat_map(PlannedKey::passing_holders).collect();
             compares.extend(sessions.into_iter().map(|session| Compare::equal(session.key(), Target::Exists(true))));
         }
@@ -118,13 +118,13 @@ impl PlannedKey {
         let target = match self.reliance {
             Reliance::Nothing => return Vec::new(),
             Reliance::Lifetime => Target::CreateRevision(created),
-            Reliance::Content if DoorFlaw::UncomparedIndex.is_planted() => Target::CreateRevision(created),
+            Reliance::Content if ProcessFlaw::UncomparedIndex.is_planted() => Target::CreateRevision(created),
             Reliance::Content => Target::ModRevision(modified),
         };
         let unchanged = |record: Option<Key>, revision| Some(Compare::equal(record?, Target::ModRevision(revision)));
         let mut compares = vec![Compare::equal(key.clone(), target)];
         compares.extend(unchanged(flags_key(key), self.flags_revision));
-        if self.relies_on_held && !DoorFlaw::UncomparedHold.is_planted() {
+        if self.relies_on_held && !ProcessFlaw::UncomparedHold.is_planted() {
             // The record ends with the session's lease. So this fails from the moment at which the session ends.
             let revision = self.held.as_ref().map_or(Revision::ZERO, |held| held.meta.mod_revision);
             compares.extend(unchanged(held_key(key), revision));
