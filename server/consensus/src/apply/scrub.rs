@@ -24,8 +24,8 @@ use quorate_state::view::View;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-use crate::cluster::disk_space::DiskSpace;
 use crate::log::LogReader;
+use crate::store::disk_space::DiskSpace;
 use crate::store::rocks::RocksStore;
 use crate::store::state_dir::{CurrentStore, REJOIN_ADVICE};
 

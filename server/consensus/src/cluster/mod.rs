@@ -6,7 +6,6 @@ pub mod ages;
 pub mod bootstrap;
 mod clocks;
 mod come_back;
-pub mod disk_space;
 pub mod first_accounts;
 pub mod fitness;
 pub mod floor;

@@ -34,11 +34,11 @@ use super::join::{JoinedWrites, QueuedCall, WriteKind};
 use super::{LeaderAnswer, LeaderCall};
 use crate::apply::applier::Raft;
 use crate::bounded_queue::{QueueSender, bounded_queue};
-use crate::cluster::disk_space::DiskSpace;
 use crate::errors::no_quorum;
 use crate::peers::leader_end::StreamEnd;
 use crate::peers::links::{Links, Purpose};
 use crate::shares::{Party, Shares};
+use crate::store::disk_space::DiskSpace;
 use crate::types::TypeConfig;
 
 /// Calls of one party that wait for the leader's answer.

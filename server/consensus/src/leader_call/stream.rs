@@ -17,10 +17,10 @@ use tokio::time::Instant;
 use super::lane::CallLane;
 use super::{LeaderAnswer, LeaderCall, Peers};
 use crate::apply::applier::Raft;
-use crate::cluster::disk_space::{DiskReports, DiskSpace};
 use crate::cluster::state_version::AllowedVersions;
 use crate::peers::leader_end::StreamEnd;
 use crate::peers::links::{Links, Purpose};
+use crate::store::disk_space::{DiskReports, DiskSpace};
 
 /// A call of this size fits into one packet on each link that carries IPv6.
 const SMALL_BYTES_MAX: usize = 1_000;

@@ -36,12 +36,12 @@ use tokio::time::Instant;
 
 use crate::apply::applier::{AppliedMark, Raft};
 use crate::bounded_queue::{QueueReceiver, QueueSender, bounded_queue};
-use crate::cluster::disk_space::DiskSpace;
 use crate::errors::{LEFT_BEHIND, failed, no_quorum, unconfirmed};
 use crate::leader_call::{EncodedCommand, Peers};
 use crate::log::LogReader;
 use crate::peers::contact::Contacts;
 use crate::propose::rounds::Rounds;
+use crate::store::disk_space::DiskSpace;
 use crate::types::{EncodedBatch, TypeConfig};
 use crate::{Committed, CommittedRun, Leadership, flaws};
 

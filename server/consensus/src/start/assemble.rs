@@ -19,7 +19,6 @@ use tokio::runtime::Handle;
 
 use crate::apply::digests::Comparison;
 use crate::cluster::bootstrap::{Bootstrap, stop_when_removed};
-use crate::cluster::disk_space::DiskSpace;
 use crate::cluster::founding::Acceptor;
 use crate::cluster::shared_settings::OwnSetting;
 use crate::cluster::standing::check_marks;
@@ -35,6 +34,7 @@ use crate::peers::network::NetworkFactory;
 use crate::peers::recognition::Recognition;
 use crate::peers::service::PeerService;
 use crate::peers::snapshot_send::SnapshotReceiver;
+use crate::store::disk_space::DiskSpace;
 use crate::store::read_cache::Caches;
 use crate::store::snapshotter::SnapshotRules;
 use crate::{ApplySink, Consensus, ConsensusStartError, Params};

@@ -27,7 +27,6 @@ use tokio::runtime::Handle;
 
 use crate::apply::applier::Raft;
 use crate::apply::scrub::Scrubber;
-use crate::cluster::disk_space::{Databases, DiskSpace};
 use crate::data_dir::DataDirError;
 use crate::errors::{cause_of, no_quorum};
 use crate::handle::{Consensus, Parts};
@@ -39,6 +38,7 @@ use crate::peers::network::ENTRIES_MAX;
 use crate::propose::barrier::BarrierHandle;
 use crate::propose::proposer::{ProposerContext, ProposerHandle};
 use crate::start::observer::RaftObserver;
+use crate::store::disk_space::{Databases, DiskSpace};
 use crate::store::purger::purge;
 use crate::store::read_cache::Caches;
 use crate::store::reclaim::Reclaimer;

@@ -1,5 +1,6 @@
-//! The applied state on disk: its database, its read cache, its snapshots, and the removal of old history.
+//! The applied state on disk: its database, its read cache, its snapshots, its free space, and the removal of old history.
 
+pub mod disk_space;
 pub(crate) mod merges;
 pub(crate) mod purger;
 pub mod read_cache;

@@ -14,7 +14,7 @@ use quorate_base::runtime::tasks::{Tasks, Work};
 use quorate_state::compaction::{CHANGES_PER_STEP, Purge, backlog, purge_step};
 use quorate_state::outcome::Fault;
 
-use crate::cluster::disk_space::DiskSpace;
+use crate::store::disk_space::DiskSpace;
 use crate::store::state_dir::CurrentStore;
 
 /// A backlog of usual size is deleted within about this time.

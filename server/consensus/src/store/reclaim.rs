@@ -16,8 +16,8 @@ use quorate_proto::Revision;
 use quorate_state::store::Store as _;
 use quorate_state::view::View;
 
-use crate::cluster::disk_space::DiskSpace;
 use crate::log::LogReader;
+use crate::store::disk_space::DiskSpace;
 use crate::store::snapshot::Snapshots;
 use crate::store::state_dir::CurrentStore;
 

@@ -17,10 +17,10 @@ use parking_lot::Mutex;
 use quorate_base::runtime::tasks::Tasks;
 
 use crate::apply::applier::Raft;
-use crate::cluster::disk_space::DiskSpace;
 use crate::cluster::membership::matched;
 use crate::log::LogReader;
 use crate::peers::contact::Contacts;
+use crate::store::disk_space::DiskSpace;
 use crate::types::{LogId, RaftMetrics, Snapshot, TypeConfig};
 
 #[derive(Debug, Clone, Copy)]

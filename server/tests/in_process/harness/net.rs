@@ -20,11 +20,11 @@ use openraft::raft::{
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
 use quorate_base::error::{ConsensusError, Happened};
-use quorate_consensus::cluster::disk_space::DiskSpace;
 use quorate_consensus::data_dir::DataDir;
 use quorate_consensus::leader_call::{LeaderAnswer, LeaderCall, Peers};
 use quorate_consensus::log::disk::{LogDisk, LogLoad, LogOp, MemberLog};
 use quorate_consensus::peers::contact::Contacts;
+use quorate_consensus::store::disk_space::DiskSpace;
 use quorate_consensus::store::read_cache::Caches;
 use quorate_consensus::store::snapshotter::SnapshotRules;
 use quorate_consensus::types::{Entry, Node, Snapshot, SnapshotDir, TypeConfig, Vote};
