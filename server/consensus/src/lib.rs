@@ -27,7 +27,6 @@ pub mod store;
 pub mod types;
 
 pub use handle::Consensus;
-pub use propose::proposer::RUN_COMMANDS_MAX;
 pub use start::{ConsensusStartError, Params};
 
 use futures::future::BoxFuture;
@@ -38,6 +37,9 @@ use quorate_state::accounts::AuthStatus;
 use quorate_state::apply::Applied;
 use quorate_state::outcome::{Changes, LeaseChange, Outcome};
 use tokio::time::Instant;
+
+/// The commands of one run.
+pub const RUN_COMMANDS_MAX: usize = 512;
 
 /// A command that was committed and applied. Its outcome may still be a refusal by the state machine.
 #[derive(Debug, Clone)]

@@ -43,10 +43,7 @@ use crate::peers::contact::Contacts;
 use crate::propose::rounds::Rounds;
 use crate::store::disk_space::DiskSpace;
 use crate::types::{EncodedBatch, TypeConfig};
-use crate::{Committed, CommittedRun, Leadership, flaws};
-
-/// The commands of one run.
-pub const RUN_COMMANDS_MAX: usize = 512;
+use crate::{Committed, CommittedRun, Leadership, RUN_COMMANDS_MAX, flaws};
 
 /// A batch takes runs until it has this many commands.
 const BATCH_COMMANDS_MAX: usize = 512;
