@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! - The check before the start writes nothing, so the older release can go on with a refused directory.
+//!   After a later refusal, the log may have segments, which need release 0.5.0.
 //! - A member that starts while the older ones are away raises nothing without a majority: see `cluster/state_version.rs`.
 
 use std::sync::Arc;
@@ -51,7 +52,7 @@ pub(crate) async fn check_peers(config: &Config) -> Result<(), StartError> {
     let links = Links::new(Arc::new(local), config.timing, MemberTls::open(config)?);
     let Some(holder) = older_member(config, &links).await else { return Ok(()) };
     Err(StartError::BelowFloor(format!(
-        "member {holder} runs an older release, and its cluster is below state version {FLOOR}; this directory still works with that release. {}",
+        "member {holder} runs an older release, and its cluster is below state version {FLOOR}. {}",
         step()
     )))
 }

@@ -452,8 +452,8 @@ fn rebase_as_cluster(
     let rebased = rebase(store, &RebaseOptions { revision_step: size, now_ms, membership })?;
     RestoreNote { from, to: rebased.revision }.write(store)?;
     store.flush(true)?;
-    continue_log(log, &rebased)?;
     dir.note_version(&VersionNote::of(View::new(store.snapshot())?.state_version()))?;
+    continue_log(log, &rebased)?;
     Ok(rebased)
 }
 

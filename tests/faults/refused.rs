@@ -125,10 +125,10 @@ async fn missing_files_are_refused_and_never_created_again() {
         (data.join("identity"), &data, "identity: it is missing"),
         (data.join("FORMAT"), &data, "FORMAT: it is missing"),
         (data.join("log"), &data, "log: it is missing"),
-        (data.join("log/CURRENT"), &data, "CURRENT: it is missing, but this member belongs to a cluster"),
+        (segments(&data).pop().unwrap(), &data, "log: its files are missing, but this member belongs to a cluster"),
         (data.join("state"), &data, "state: it is missing"),
         // A valid log may reorganise its files when it is opened, so only the state must stay unchanged from here on.
-        (segments(&data).pop().unwrap(), &state, "the log is damaged"),
+        (data.join("log/SYNCED"), &state, "the log is damaged"),
         (data.join("state/CURRENT"), &state, "CURRENT is missing"),
         (epoch.clone(), &state, "epoch-000001 is damaged"),
         (epoch.join("CURRENT"), &state, "epoch-000001 is damaged"),

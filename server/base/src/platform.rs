@@ -10,7 +10,6 @@ mod portable;
 
 use std::fs::File;
 use std::io;
-use std::path::Path;
 
 use prometheus::proto::MetricFamily;
 
@@ -32,9 +31,6 @@ pub trait HostMachine: Sync {
 
     /// Turns direct I/O on or off for this file.
     fn set_direct_io(&self, file: &File, is_direct: bool) -> io::Result<()>;
-
-    /// Creates a file without a name in this directory, and opens it for direct I/O.
-    fn direct_file_in(&self, directory: &Path) -> io::Result<File>;
 }
 
 pub fn machine() -> &'static dyn HostMachine {

@@ -75,7 +75,7 @@ pub(crate) const LONG_STEPS: u32 = 7;
 /// The first version in which the attributes of keys have a history, and apply knows their owners.
 pub(crate) const ATTRIBUTES: u32 = 7;
 
-/// The first version whose members write the Raft log into segment files. Apply does not see them.
+/// The first version whose releases read the Raft log from segment files. Apply does not see them.
 pub const LOG_SEGMENTS: u32 = 8;
 
 /// The first version in which each revision has an author.

@@ -5,7 +5,7 @@ use std::{fs, process};
 
 use quorate_proto::v1::PutRequest;
 use quorate_proto::v1::kv_client::KvClient;
-use quorate_state::versions::{FIRST, FLOOR, first_release};
+use quorate_state::versions::{FIRST, FLOOR, LOG_SEGMENTS, first_release};
 use quorate_tests::address::free;
 use quorate_tests::cluster::Cluster;
 use quorate_tests::process::{binary, released, releases_at, state_version, without_settings};
@@ -92,6 +92,7 @@ async fn old_cluster(program: &Path, version: u32) -> Cluster {
 async fn a_cluster_of_each_released_program_below_the_floor_is_upgraded_only_as_a_whole() {
     turn::half();
     let programs = tempfile::tempdir().unwrap();
+    let first_with_segments = released(programs.path(), LOG_SEGMENTS..=LOG_SEGMENTS).remove(0);
     for (release, program) in releases_at(..).iter().zip(released(programs.path(), ..)) {
         // The previous release stands for an upgrade that was never finished.
         let version = state_version(release).min(FLOOR - 1);
@@ -111,10 +112,11 @@ async fn a_cluster_of_each_released_program_below_the_floor_is_upgraded_only_as_
         assert_eq!(web.text("GET /readyz", "").await.0, 503);
         assert!(!cluster.process(0).output()[earlier..].contains("clients="), "a door has opened");
 
-        // It leaves the cluster to older members that return, and can then go back itself.
+        // It leaves the cluster to older members that return. It may have voted meanwhile, and so have a segment.
         run_release(&mut cluster, 1, &program, version);
         assert!(cluster.ended(0).await.contains("runs an older release"));
-        run_release(&mut cluster, 0, &program, version);
+        let back = if version >= LOG_SEGMENTS { &program } else { &first_with_segments };
+        run_release(&mut cluster, 0, back, version);
         cluster.wait_for_leader().await;
         assert_eq!(cluster.status(0).await.unwrap().state_version, version);
 

@@ -3,7 +3,7 @@
 use super::{Config, ConfigError, Settings};
 use crate::platform::machine;
 
-/// The most that store and log hold in tables that are not yet on disk. The caches get the rest of the budget.
+/// The most that store and log hold in tables in memory. The log has some only while it reads an older database. The caches get the rest of the budget.
 pub const WRITE_BUFFER_BYTES: usize = 72 << 20;
 /// A default budget has at least this much for caches.
 const CACHE_BYTES_MIN: usize = 32 << 20;

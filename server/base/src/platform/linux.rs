@@ -7,7 +7,7 @@ use std::path::Path;
 use prometheus::core::Collector as _;
 use prometheus::process_collector::ProcessCollector;
 use prometheus::proto::MetricFamily;
-use rustix::fs::{Mode, OFlags, fcntl_setfl};
+use rustix::fs::{OFlags, fcntl_setfl};
 
 use super::HostMachine;
 
@@ -36,11 +36,6 @@ impl HostMachine for LinuxMachine {
 
     fn set_direct_io(&self, file: &File, is_direct: bool) -> io::Result<()> {
         Ok(fcntl_setfl(file, if is_direct { OFlags::DIRECT } else { OFlags::empty() })?)
-    }
-
-    fn direct_file_in(&self, directory: &Path) -> io::Result<File> {
-        let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::DIRECT;
-        Ok(rustix::fs::open(directory, flags, Mode::RUSR | Mode::WUSR)?.into())
     }
 }
 

@@ -2,7 +2,6 @@
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
-use std::path::Path;
 
 use prometheus::proto::MetricFamily;
 use sysinfo::{MemoryRefreshKind, RefreshKind, System};
@@ -38,10 +37,6 @@ impl HostMachine for PortableMachine {
 
     fn set_direct_io(&self, _: &File, is_direct: bool) -> io::Result<()> {
         if is_direct { Err(ErrorKind::Unsupported.into()) } else { Ok(()) }
-    }
-
-    fn direct_file_in(&self, _: &Path) -> io::Result<File> {
-        Err(ErrorKind::Unsupported.into())
     }
 }
 

@@ -339,7 +339,7 @@ fn check_parts(path: &Path, identity: &StoredIdentity) -> Result<(), DataDirErro
         }
     }
     if identity.cluster.is_some() && !MemberLog::exists(&path.join("log")) {
-        return Err(damaged(path.join("log/CURRENT"), "it is missing, but this member belongs to a cluster"));
+        return Err(damaged(path.join("log"), "its files are missing, but this member belongs to a cluster"));
     }
     Ok(())
 }

@@ -1,13 +1,14 @@
 //! The Raft log on disk. It is behind a trait, so that tests can use a disk that fails or loses data.
 //!
-//! A log begins in a database, which older releases can read. From state version 8 on, it continues in segments. The
-//! database keeps the earlier entries, and is removed when they are purged.
+//! The log is written into segments. Releases up to 0.6.0 began it in a database, which keeps the entries before the first
+//! segment, and is removed when they are purged.
 //!
 //! Invariants:
 //! - One `write` is atomic. With `sync`, it is on disk when it returns. After a failed write, the log accepts no other.
 //! - The log has no holes: the first entry follows the purged ones, and each entry follows the one before it.
 //! - If synced data is missing at start, the log is damaged: see `synced.rs`.
-//! - The first segment begins only after the data directory has noted the version. So older releases refuse it.
+//! - A segment continues a database only after the directory has noted state version 8. So releases that know no segments
+//!   refuse it.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -18,7 +19,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use quorate_state::versions;
 
-use crate::data_dir::DataDir;
+use crate::data_dir::{DataDir, VersionNote};
 use crate::log::damage::LogDamage;
 use crate::log::database::LogDatabase;
 use crate::log::segments::{self, LogSegments};
@@ -64,7 +65,7 @@ pub struct LogLoad {
     pub last: Option<LogId>,
 }
 
-/// The disk of the log. One thread writes, many read. `merge_within` and `reclaim` may run beside the writer.
+/// The disk of the log. One thread writes, many read. `remove_purged` may run beside the writer.
 pub trait LogDisk: Send + Sync + 'static {
     /// Reads the notes, and checks that no entry is missing at the start of the log.
     fn load(&self) -> io::Result<LogLoad>;
@@ -78,16 +79,8 @@ pub trait LogDisk: Send + Sync + 'static {
     }
     /// Approximate disk space of the log.
     fn bytes(&self) -> u64;
-    /// Bytes in memory that will take disk space again when they are written to tables.
-    fn unflushed_bytes(&self) -> u64 {
-        0
-    }
-    /// Says how many bytes of disk the log may take for merges and spare files. Gives the bytes that a merge may need now.
-    fn merge_within(&self, _room: u64) -> io::Result<u64> {
-        Ok(0)
-    }
-    /// Frees the disk space of purged entries. Takes a while, during which reads and writes go on.
-    fn reclaim(&self) -> io::Result<()> {
+    /// Removes the files that have only purged entries. Some stay for reuse, if the disk has this many bytes of `room`.
+    fn remove_purged(&self, _room: u64) -> io::Result<()> {
         Ok(())
     }
 }
@@ -145,7 +138,7 @@ impl MemberLog {
 
         let segments = LogSegments::open(path)?;
         let continued = segments.needs_database().filter(|_| !segments.has_gap());
-        let database = continued.map(|position| open_database(path, position, writes)).transpose()?;
+        let database = continued.map(|position| open_database(path, position)).transpose()?.flatten();
         let found = segments.position().or(database.as_ref().map(LogDatabase::position)).unwrap_or(0);
         match noted {
             Some(noted) if noted > found => {
@@ -165,7 +158,12 @@ impl MemberLog {
         }
         let (path, database) = (path.to_owned(), Mutex::new(database.map(Arc::new)));
         let (truncating, failed) = Default::default();
-        Ok(Self { path, database, segments, truncating, failed, synced, data_dir: None })
+        let log = Self { path, database, segments, truncating, failed, synced, data_dir: None };
+        // A new log must exist before its member joins a cluster. A database stays as it is until the first write.
+        if writes && log.database().is_none() {
+            log.use_segments()?;
+        }
+        Ok(log)
     }
 
     /// Whether [`Self::open`] would find a log, and not create one.
@@ -173,13 +171,8 @@ impl MemberLog {
         LogDatabase::exists(path) || segments::numbers(path).is_ok_and(|numbers| !numbers.is_empty())
     }
 
-    pub(super) fn database(&self) -> Option<Arc<LogDatabase>> {
+    fn database(&self) -> Option<Arc<LogDatabase>> {
         self.database.lock().clone()
-    }
-
-    /// The database, until the first segment has begun.
-    fn database_in_use(&self) -> Option<Arc<LogDatabase>> {
-        self.database().filter(|_| self.segments.position().is_none())
     }
 
     fn note(&self) -> io::Result<&SyncedNote> {
@@ -187,38 +180,21 @@ impl MemberLog {
     }
 
     /// Begins the first segment, unless there is one.
-    pub(super) fn use_segments(&self) -> io::Result<()> {
-        let Some(database) = self.database_in_use() else { return Ok(()) };
-        let position = database.position();
-        database.sync()?;
-        self.note()?.set(self.segments.begin(database.load()?, position)?)?;
+    fn use_segments(&self) -> io::Result<()> {
+        if self.segments.position().is_some() {
+            return Ok(());
+        }
+        let mut previous_end = 0;
+        if let Some(database) = self.database() {
+            database.sync()?;
+            previous_end = database.position();
+        }
+        if let Some(data_dir) = &self.data_dir {
+            data_dir.note_version(&VersionNote::of(versions::LOG_SEGMENTS)).map_err(io::Error::other)?;
+        }
+        self.note()?.set(self.segments.begin(self.load()?, previous_end)?)?;
         // From now on, the database alone must never pass for the whole log.
         self.note()?.sync()
-    }
-
-    /// Gives the position after the write.
-    fn write_to_end(&self, ops: &[LogOp], sync: bool) -> io::Result<u64> {
-        if let Some(database) = self.database_in_use() {
-            return database.write(ops, sync).map(|()| database.position());
-        }
-        let position = self.segments.write(ops, sync)?;
-        if let (Some(purge), Some(database)) = (ops.iter().rfind(|op| op.is_purge()), self.database()) {
-            // A failure costs only space.
-            let _ = database.write(std::slice::from_ref(purge), true);
-        }
-        Ok(position)
-    }
-
-    /// Removes the files that have only purged entries. Some stay for reuse, if the disk has this much `room`.
-    fn remove_purged(&self, room: u64) -> io::Result<()> {
-        if self.segments.needs_database().is_none() {
-            // While another thread uses the database, it stays until the next call.
-            let unused = self.database.lock().take_if(|database| Arc::strong_count(database) == 1);
-            if unused.map(drop).is_some() {
-                LogDatabase::remove(&self.path)?;
-            }
-        }
-        self.segments.remove_spares(room)
     }
 
     /// Runs a write, unless an earlier one failed.
@@ -235,19 +211,21 @@ impl MemberLog {
     }
 }
 
-/// The segments continue the database from this position on. It is 0 without segments.
-fn open_database(path: &Path, position: u64, writes: bool) -> io::Result<LogDatabase> {
-    if position > 0 && !LogDatabase::exists(path) {
-        return Err(damaged("CURRENT: it is missing, but this member belongs to a cluster"));
+/// The segments continue the database from this position on. It is 0 without segments. `None`: the log is new.
+fn open_database(path: &Path, position: u64) -> io::Result<Option<LogDatabase>> {
+    if !LogDatabase::exists(path) {
+        let missing = || damaged("CURRENT: it is missing, but this member belongs to a cluster");
+        return if position == 0 { Ok(None) } else { Err(missing()) };
     }
-    let database = LogDatabase::open(path, writes)?;
-    if database.position() < position { Err(damaged("the end of its database is gone")) } else { Ok(database) }
+    let database = LogDatabase::open(path)?;
+    if database.position() < position { Err(damaged("the end of its database is gone")) } else { Ok(Some(database)) }
 }
 
 impl LogDisk for MemberLog {
     fn load(&self) -> io::Result<LogLoad> {
-        let earlier = self.database_in_use().map(|database| database.load()).transpose()?;
-        let Some((notes, last)) = self.segments.load() else { return Ok(earlier.unwrap_or_default()) };
+        let Some((notes, last)) = self.segments.load() else {
+            return self.database().map_or_else(|| Ok(LogLoad::default()), |database| database.load());
+        };
         let id_of = |index| Ok(self.read(index, index + 1, 1)?.first().ok_or_else(|| damaged("a hole"))?.log_id);
         Ok(LogLoad { last: last.map::<io::Result<_>, _>(id_of).transpose()?, ..notes })
     }
@@ -260,11 +238,9 @@ impl LogDisk for MemberLog {
         self.unless_failed(|| {
             if let Some(data_dir) = &self.data_dir {
                 data_dir.note_rise_in(ops)?;
-                if data_dir.state_version() >= versions::LOG_SEGMENTS {
-                    self.use_segments()?;
-                }
             }
-            let position = self.write_to_end(ops, sync)?;
+            self.use_segments()?;
+            let position = self.segments.write(ops, sync)?;
             if sync { note.set(position) } else { Ok(()) }
         })
     }
@@ -298,24 +274,15 @@ impl LogDisk for MemberLog {
         self.segments.bytes() + self.database().map_or(0, |database| database.bytes())
     }
 
-    fn unflushed_bytes(&self) -> u64 {
-        self.database().map_or(0, |database| database.unflushed_bytes())
-    }
-
-    fn merge_within(&self, room: u64) -> io::Result<u64> {
-        self.remove_purged(room)?;
-        self.database().map_or(Ok(0), |database| database.merge_within(room))
-    }
-
-    fn reclaim(&self) -> io::Result<()> {
-        self.remove_purged(0)?;
-        let Some(database) = self.database() else { return Ok(()) };
-        if self.database_in_use().is_some() {
-            self.unless_failed(|| database.delete_purged())?;
-        } else {
-            database.delete_purged()?;
+    fn remove_purged(&self, room: u64) -> io::Result<()> {
+        if self.segments.needs_database().is_none() {
+            // While another thread uses the database, it stays until the next call.
+            let unused = self.database.lock().take_if(|database| Arc::strong_count(database) == 1);
+            if unused.map(drop).is_some() {
+                LogDatabase::remove(&self.path)?;
+            }
         }
-        database.rewrite()
+        self.segments.remove_spares(room)
     }
 }
 

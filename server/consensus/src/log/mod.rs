@@ -9,7 +9,7 @@
 
 pub mod codec;
 pub mod damage;
-pub(crate) mod database;
+mod database;
 pub mod disk;
 mod segments;
 mod size;

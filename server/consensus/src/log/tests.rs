@@ -74,23 +74,18 @@ impl RaftStateMachine<TypeConfig> for Positions {
 
 struct Builder {
     tail_bytes_max: u64,
-    has_segments: bool,
 }
 
 impl StoreBuilder<TypeConfig, LogStore, Positions, (Writer, tempfile::TempDir)> for Builder {
     async fn build(&self) -> Result<((Writer, tempfile::TempDir), LogStore, Positions), StorageError<TypeConfig>> {
         let dir = tempfile::tempdir().unwrap();
         let disk = Arc::new(MemberLog::open(dir.path()).unwrap());
-        if self.has_segments {
-            disk.use_segments().unwrap();
-        }
         let (writer, store) = start(disk, self.tail_bytes_max);
         Ok(((writer, dir), store, Positions::default()))
     }
 }
 
-/// The thread of a writer, which ends after its store was dropped. The test waits for that: `RocksDB` aborts a process
-/// that ends while a database is being closed.
+/// The thread of a writer, which ends after its store was dropped. The test waits for that, and then removes the directory.
 struct Writer(Option<JoinHandle<io::Result<()>>>);
 
 impl Writer {
@@ -118,14 +113,12 @@ fn entry(term: u64, index: u64, bytes: usize) -> Entry {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn openraft_suite_with_the_tail_in_memory() {
-    Suite::test_all(Builder { tail_bytes_max: TAIL_BYTES_MAX, has_segments: true }).await.unwrap();
+    Suite::test_all(Builder { tail_bytes_max: TAIL_BYTES_MAX }).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn openraft_suite_with_everything_read_from_disk() {
-    for has_segments in [false, true] {
-        Suite::test_all(Builder { tail_bytes_max: 0, has_segments }).await.unwrap();
-    }
+    Suite::test_all(Builder { tail_bytes_max: 0 }).await.unwrap();
 }
 
 #[tokio::test]

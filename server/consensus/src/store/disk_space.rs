@@ -31,7 +31,7 @@ const INTERVAL: Duration = Duration::from_millis(100);
 /// A member reports its free space to the leader ten times a second, and to all others once. A report counts for this time.
 const SAID: Duration = Duration::from_secs(5);
 
-/// The databases that share the disk.
+/// Store and log, which share the disk.
 pub struct Databases {
     pub state: Arc<CurrentStore>,
     pub log: LogReader,
@@ -40,15 +40,14 @@ pub struct Databases {
 impl Databases {
     /// Bytes in memory that are still to be written.
     fn owed_bytes(&self) -> u64 {
-        self.state.get().unflushed_bytes() + self.log.disk().unflushed_bytes()
+        self.state.get().unflushed_bytes()
     }
 
-    /// Lets the databases merge tables as long as a merge needs at most `room` bytes.
+    /// Lets the store merge tables as long as a merge needs at most `room` bytes. The log keeps spare files within them.
     fn merge_within(&self, room: u64) -> io::Result<()> {
-        let taken = self.log.disk().merge_within(room);
-        let left = taken.as_ref().map_or(0, |taken| room.saturating_sub(*taken));
-        self.state.get().merge_within(left).map_err(io::Error::other)?;
-        taken.map(drop)
+        let removed = self.log.disk().remove_purged(room);
+        self.state.get().merge_within(room).map_err(io::Error::other)?;
+        removed
     }
 }
 

@@ -34,19 +34,18 @@ impl MergeControl {
         Self(Mutex::new(Some(false)))
     }
 
-    /// Lets the database merge as long as a merge needs at most `room` bytes. Gives the bytes that one may need now.
-    pub fn merge_within(&self, db: &DB, room: u64) -> Result<u64, Error> {
+    /// Lets the database merge as long as a merge needs at most `room` bytes.
+    pub fn merge_within(&self, db: &DB, room: u64) -> Result<(), Error> {
         let mut state = self.0.lock();
         let room = if *state == Some(true) { room } else { room.saturating_sub(SLACK_BYTES) };
-        let needed = needed_bytes(db, room)?;
-        let may = needed <= room;
+        let may = needed_bytes(db, room)? <= room;
         if *state != Some(may) {
             // After an error, the option may have changed or not.
             *state = None;
             db.set_options(&[("disable_auto_compactions", if may { "false" } else { "true" })])?;
             *state = Some(may);
         }
-        Ok(if may { needed } else { 0 })
+        Ok(())
     }
 }
 
@@ -134,14 +133,13 @@ mod tests {
         (0..50).for_each(table);
         assert_eq!(tables(&db), 50, "none is merged, and no write was held back");
 
-        assert_eq!(merges.merge_within(&db, SLACK_BYTES).unwrap(), 0);
+        merges.merge_within(&db, SLACK_BYTES).unwrap();
         assert_eq!(tables(&db), 50, "there is no room for any of it");
-        let takes = merges.merge_within(&db, SLACK_BYTES + (1 << 20)).unwrap();
-        assert!(takes > 0 && takes < 1 << 20, "{takes}");
+        merges.merge_within(&db, SLACK_BYTES + (1 << 20)).unwrap();
         db.wait_for_compact(&WaitForCompactOptions::default()).unwrap();
         assert_eq!(tables(&db), 1);
 
-        assert_eq!(merges.merge_within(&db, 0).unwrap(), 0);
+        merges.merge_within(&db, 0).unwrap();
         (0..20).for_each(table);
         assert_eq!(tables(&db), 21);
     }

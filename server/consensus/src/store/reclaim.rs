@@ -90,9 +90,7 @@ impl Reclaimer {
             // The next write could fill the disk and end the member.
             return Ok(0);
         }
-        if self.log.live_bytes() <= self.room() {
-            self.log.disk().reclaim()?;
-        }
+        self.log.disk().remove_purged(0)?;
         self.rewrite(tasks)?;
         // Replaced tables stay on disk as long as a snapshot links to them.
         self.snapshots.build(&self.store)?;

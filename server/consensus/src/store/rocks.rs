@@ -25,18 +25,17 @@ use rocksdb::{
     WriteOptions,
 };
 
-use crate::log::database::LOG_BUFFER_BYTES;
 use crate::store::merges::MergeControl;
 use crate::store::rewrites::{self, Slice};
 
-/// The format of the tables of store and log. It is pinned, so that a newer `RocksDB` writes nothing that the previous
+/// The format of the tables. It is pinned, so that a newer `RocksDB` writes nothing that the previous
 /// release cannot read.
-pub(crate) const TABLE_FORMAT: i32 = 5;
+const TABLE_FORMAT: i32 = 5;
 
-/// The tables in memory. With those of the log, they are the write buffers in the budget of memory.
+/// The tables in memory. The budget of memory counts them as write buffers.
 const BUFFER_BYTES: usize = 2 << 20;
 const BUFFERS_MAX: u8 = 24;
-const _: () = assert!(BUFFER_BYTES * BUFFERS_MAX as usize + LOG_BUFFER_BYTES == WRITE_BUFFER_BYTES);
+const _: () = assert!(BUFFER_BYTES * BUFFERS_MAX as usize <= WRITE_BUFFER_BYTES);
 
 /// What an entry of a write batch takes besides its bytes, at most.
 const WRITE_OVERHEAD_BYTES: usize = 16;
@@ -92,9 +91,8 @@ impl RocksStore {
         self.damage.0.get_or_init(|| what);
     }
 
-    /// Lets the database merge its tables as long as a merge needs at most `room` bytes. Gives the bytes that one may
-    /// need now.
-    pub fn merge_within(&self, room: u64) -> Result<u64, StoreError> {
+    /// Lets the database merge its tables as long as a merge needs at most `room` bytes.
+    pub fn merge_within(&self, room: u64) -> Result<(), StoreError> {
         self.merges.merge_within(&self.db, room).map_err(io)
     }
 

@@ -1,11 +1,46 @@
-//! The log in its database: its content after reopening, after a kill, and after damage.
+//! A log that an earlier release has begun in a database: its content after a kill, after damage, and after further writes.
 
-use rocksdb::WaitForCompactOptions;
+use rocksdb::{WaitForCompactOptions, WriteBatch};
 
 use super::*;
-use crate::log::disk::{LogDisk as _, MemberLog};
+use crate::log::disk::{LogDisk as _, LogOp, MemberLog};
 use crate::log::synced::SyncedNote;
 use crate::types::{EncodedBatch, EntryPayload, Vote, log_id};
+
+/// Bytes of a table in memory. A write-ahead file has about as many.
+const TABLE_BYTES: usize = 1 << 20;
+
+/// Writes a log as the releases did.
+pub(in crate::log) struct ReleasedLog(DB);
+
+impl ReleasedLog {
+    pub fn open(path: &Path) -> Self {
+        let mut options = Options::default();
+        options.create_if_missing(true);
+        options.create_missing_column_families(true);
+        options.set_write_buffer_size(TABLE_BYTES);
+        options.set_atomic_flush(true);
+        options.set_recycle_log_file_num(3);
+        let families = [DEFAULT_COLUMN_FAMILY_NAME, NOTES].map(|name| (name, options.clone()));
+        Self(DB::open_cf_with_opts(&options, path, families).unwrap())
+    }
+
+    pub fn write(&self, ops: &[LogOp]) {
+        let (notes, mut batch) = (self.0.cf_handle(NOTES).unwrap(), WriteBatch::default());
+        batch.put_cf(notes, FORMAT, [LAYOUT]);
+        for op in ops {
+            match op {
+                LogOp::Append { index, entry } => batch.put(entry_key(*index), entry),
+                LogOp::TruncateFrom(index) => batch.delete_range(entry_key(*index), entry_key(u64::MAX)),
+                LogOp::PurgeThrough(id) => batch.put_cf(notes, PURGED, codec::encode_log_id(id)),
+                LogOp::Vote(vote) => batch.put_cf(notes, VOTE, codec::encode_vote(vote)),
+                LogOp::Committed(id) => batch.put_cf(notes, COMMITTED, codec::encode_log_id(id)),
+            }
+        }
+        self.0.write(batch).unwrap();
+        SyncedNote::open(self.0.path()).unwrap().set(self.0.latest_sequence_number()).unwrap();
+    }
+}
 
 fn append(term: u64, index: u64) -> LogOp {
     let entry = Entry { log_id: log_id(term, index), payload: EntryPayload::Blank };
@@ -17,11 +52,10 @@ fn written_data_is_there_after_reopening() {
     let dir = tempfile::tempdir().unwrap();
     let vote = Vote::new(3, 7);
     {
-        let disk = MemberLog::open(dir.path()).unwrap();
-        assert_eq!(disk.load().unwrap(), LogLoad::default());
-        disk.write(&[append(1, 0), append(1, 1), append(2, 2), append(2, 3)], true).unwrap();
-        disk.write(&[LogOp::TruncateFrom(2), append(3, 2), LogOp::Vote(vote)], true).unwrap();
-        disk.write(&[LogOp::PurgeThrough(log_id(1, 0)), LogOp::Committed(log_id(1, 1))], true).unwrap();
+        let released = ReleasedLog::open(dir.path());
+        released.write(&[append(1, 0), append(1, 1), append(2, 2), append(2, 3)]);
+        released.write(&[LogOp::TruncateFrom(2), append(3, 2), LogOp::Vote(vote)]);
+        released.write(&[LogOp::PurgeThrough(log_id(1, 0)), LogOp::Committed(log_id(1, 1))]);
     }
     let disk = MemberLog::open(dir.path()).unwrap();
     let expected = LogLoad {
@@ -37,7 +71,7 @@ fn written_data_is_there_after_reopening() {
     assert!(disk.read(0, 9, 1).is_err(), "what was purged is not passed over in silence");
 }
 
-/// A purge removes the tables that have only purged entries, at once and durably. When power failed before the purge
+/// After a purge, the files that have only purged entries are removed. When power failed before the purge
 /// itself was on disk, the beginning of the log was missing, and the member did not start.
 #[test]
 fn a_purge_is_on_disk_before_files_go() {
@@ -46,20 +80,18 @@ fn a_purge_is_on_disk_before_files_go() {
     disk.write(&[append(1, 0), append(1, 1)], true).unwrap();
     disk.write(&[append(1, 2)], false).unwrap();
     let noted = || SyncedNote::read(dir.path()).unwrap().unwrap();
-    assert!(noted() < disk.database().unwrap().db.latest_sequence_number(), "the entry was not to be synced");
+    assert!(Some(noted()) < disk.segments.position(), "the entry was not to be synced");
     disk.write(&[LogOp::PurgeThrough(log_id(1, 1))], false).unwrap();
-    assert_eq!(noted(), disk.database().unwrap().db.latest_sequence_number());
+    assert_eq!(Some(noted()), disk.segments.position());
 }
 
 #[test]
-fn after_a_failed_write_nothing_more_is_taken_nor_reclaimed() {
+fn after_a_failed_write_nothing_more_is_taken() {
     let dir = tempfile::tempdir().unwrap();
     let disk = MemberLog::open(dir.path()).unwrap();
     disk.write(&[append(1, 0), append(1, 1), LogOp::PurgeThrough(log_id(1, 0))], true).unwrap();
     disk.unless_failed(|| Err(io::Error::other("no answer from the disk"))).unwrap_err();
-    for refused in [disk.write(&[append(1, 2)], true), disk.reclaim()] {
-        assert!(refused.unwrap_err().to_string().contains("failed before"));
-    }
+    assert!(disk.write(&[append(1, 2)], true).unwrap_err().to_string().contains("failed before"));
     assert_eq!(disk.load().unwrap().last, Some(log_id(1, 1)));
 }
 
@@ -89,7 +121,7 @@ fn newest(dir: &Path) -> std::path::PathBuf {
 }
 
 fn is_as_long_as_a_full_one(file: &Path) -> bool {
-    file.metadata().is_ok_and(|metadata| metadata.len() >= TABLE_BYTES as u64)
+    file.metadata().is_ok_and(|metadata| metadata.len() >= TABLE_BYTES as u64 / 2)
 }
 
 /// Changes the last byte of the entry with this index.
@@ -106,11 +138,11 @@ fn spoil(file: &Path, index: u64) {
 fn old_data_of_a_recycled_file_is_never_read() {
     let dir = tempfile::tempdir().unwrap();
     let (path, killed, torn) = (dir.path().join("log"), dir.path().join("killed"), dir.path().join("torn"));
-    let disk = MemberLog::open(&path).unwrap();
+    let disk = ReleasedLog::open(&path);
     let (mut entries, mut before) = (0, newest(&path));
     // Until a new file is a recycled one, which still has its old length. Then a little more.
     loop {
-        disk.write(&[sized(entries, 1 << 19)], true).unwrap();
+        disk.write(&[sized(entries, 1 << 16)]);
         entries += 1;
         let now = newest(&path);
         if now != before && is_as_long_as_a_full_one(&now) {
@@ -121,13 +153,13 @@ fn old_data_of_a_recycled_file_is_never_read() {
     }
     let last = entries + 20;
     for index in entries..=last {
-        disk.write(&[sized(index, 100)], true).unwrap();
+        disk.write(&[sized(index, 100)]);
     }
     // While the files are copied, none may come or go. A table that is not written yet would hold back the next write.
-    disk.database().unwrap().db.wait_for_compact(&WaitForCompactOptions::default()).unwrap();
-    disk.database().unwrap().db.cancel_all_background_work(true);
+    disk.0.wait_for_compact(&WaitForCompactOptions::default()).unwrap();
+    disk.0.cancel_all_background_work(true);
     copy(&path, &killed);
-    disk.write(&[sized(last + 1, 100)], true).unwrap();
+    disk.write(&[sized(last + 1, 100)]);
     copy(&path, &torn);
     std::fs::copy(killed.join("SYNCED"), torn.join("SYNCED")).unwrap();
     drop(disk);
@@ -153,17 +185,15 @@ fn only_missing_synced_data_is_damage() {
     let dir = tempfile::tempdir().unwrap();
     let older = dir.path().join("older");
     let path = dir.path().join("log");
-    MemberLog::open(&path).unwrap().write(&[append(1, 0)], true).unwrap();
+    ReleasedLog::open(&path).write(&[append(1, 0)]);
     copy(&path, &older);
-    MemberLog::open(&path).unwrap().write(&[append(1, 1)], false).unwrap();
-    // An older note with a newer log, and an older log with a note that counts only synced writes.
+    ReleasedLog::open(&path).write(&[append(1, 1)]);
+    // An older note with a newer log.
     let note = std::fs::read(path.join("SYNCED")).unwrap();
-    assert_eq!(note, std::fs::read(older.join("SYNCED")).unwrap());
+    std::fs::copy(older.join("SYNCED"), path.join("SYNCED")).unwrap();
     MemberLog::open(&path).unwrap();
-    MemberLog::open(&older).unwrap();
 
-    MemberLog::open(&path).unwrap().write(&[LogOp::Vote(Vote::new(3, 7))], true).unwrap();
-    std::fs::copy(path.join("SYNCED"), older.join("SYNCED")).unwrap();
+    std::fs::write(older.join("SYNCED"), note).unwrap();
     for _ in 0..2 {
         let error = MemberLog::open(&older).map(drop).unwrap_err().to_string();
         assert!(error.contains("its end is gone") && error.contains("--join"), "{error}");
@@ -173,79 +203,42 @@ fn only_missing_synced_data_is_damage() {
     assert!(error.contains("what was synced is gone"), "{error}");
 }
 
-/// The tables of entries, by number, with their levels.
-fn tables(disk: &MemberLog) -> std::collections::BTreeMap<String, i32> {
-    let files = disk.database().unwrap().db.live_files().unwrap().into_iter();
-    files.filter(|file| file.column_family_name != NOTES).map(|file| (file.name, file.level)).collect()
-}
-
-fn wait_for_merges(disk: &MemberLog) {
-    disk.merge_within(u64::MAX).unwrap();
-    disk.database().unwrap().db.wait_for_compact(&WaitForCompactOptions::default()).unwrap();
-}
-
-/// Merges took all of the disk every 64 MiB, on all members at about the same time, while every sync waited.
-#[test]
-fn no_entry_is_written_to_a_second_table() {
-    let dir = tempfile::tempdir().unwrap();
-    let disk = MemberLog::open(dir.path()).unwrap();
-    let mut before = tables(&disk);
-    for index in 0..80 {
-        let committed = LogOp::Committed(log_id(1, index));
-        disk.write(&[sized(index, 1 << 20), committed, LogOp::Vote(Vote::new(index, 7))], true).unwrap();
-        if index % 40 == 30 {
-            disk.write(&[LogOp::PurgeThrough(log_id(1, index - 25))], true).unwrap();
-        }
-        if index % 40 == 39 {
-            disk.database().unwrap().db.flush().unwrap();
-            before.extend(tables(&disk));
-            wait_for_merges(&disk);
-            let now = tables(&disk);
-            assert!(now.len() >= 4 && now.values().any(|level| *level > 0), "{now:?}");
-            assert!(now.keys().all(|table| before.contains_key(table)), "{before:?} became {now:?}");
-        }
-    }
-    assert!(tables(&disk).len() < before.len(), "what is purged has gone");
-
-    disk.write(&[LogOp::TruncateFrom(70), sized(70, 9 << 20)], true).unwrap();
-    disk.reclaim().unwrap();
-    let all = disk.read(46, u64::MAX, u64::MAX).unwrap();
-    assert!(all.iter().map(|entry| entry.log_id.index).eq(46..=70));
-}
-
 #[test]
 fn a_log_without_its_format_note_is_damaged() {
     let dir = tempfile::tempdir().unwrap();
-    {
-        let disk = MemberLog::open(dir.path()).unwrap();
-        disk.database().unwrap().db.delete_cf(disk.database().unwrap().notes().unwrap(), FORMAT).unwrap();
-    }
+    let released = ReleasedLog::open(dir.path());
+    released.write(&[]);
+    released.0.delete_cf(released.0.cf_handle(NOTES).unwrap(), FORMAT).unwrap();
+    drop(released);
     let error = MemberLog::open(dir.path()).err().unwrap();
     assert!(error.to_string().contains("its format note"), "{error}");
 }
 
+/// The files of the database, with their bytes.
+fn files(dir: &Path) -> std::collections::BTreeMap<std::path::PathBuf, Vec<u8>> {
+    let all = fs::read_dir(dir).unwrap().map(|item| item.unwrap().path());
+    let own = all.filter(|file| !file.ends_with("SYNCED") && file.extension().is_none_or(|is| is != "segment"));
+    own.map(|file| (file.clone(), fs::read(file).unwrap())).collect()
+}
+
 #[test]
-fn purged_entries_give_their_disk_back_when_asked_to() {
+fn a_database_stays_unchanged_until_its_last_entry_is_purged() {
     let dir = tempfile::tempdir().unwrap();
+    ReleasedLog::open(dir.path()).write(&[append(1, 0), append(1, 1)]);
+    let before = files(dir.path());
     let disk = MemberLog::open(dir.path()).unwrap();
-    let large = |index| LogOp::Append { index, entry: Bytes::from(vec![7; 1 << 20]) };
-    for index in 0..40 {
-        disk.write(&[large(index)], true).unwrap();
-    }
-    disk.write(&[LogOp::PurgeThrough(log_id(1, 37))], false).unwrap();
-    disk.reclaim().unwrap();
-    let files = std::fs::read_dir(dir.path()).unwrap().map(|item| item.unwrap());
-    let (logs, others): (Vec<_>, Vec<_>) = files.partition(|file| is_write_ahead(&file.path()));
-    let bytes: u64 = others.iter().map(|file| file.metadata().unwrap().len()).sum();
-    assert!(bytes < 5 << 20, "{bytes} bytes for two entries of a mebibyte");
-    assert!(logs.len() <= WRITE_AHEAD_FILES_KEPT + 1, "{logs:?}");
-    assert!(disk.unflushed_bytes() < 1 << 20);
+    assert_eq!(disk.segments.position(), None, "the release can still use the log");
+    disk.write(&[append(1, 2), LogOp::PurgeThrough(log_id(1, 0))], true).unwrap();
+    disk.remove_purged(0).unwrap();
+    assert!(files(dir.path()) == before);
+    disk.write(&[LogOp::PurgeThrough(log_id(1, 1))], true).unwrap();
+    disk.remove_purged(0).unwrap();
+    assert!(files(dir.path()).is_empty());
 }
 
 #[test]
 fn a_hole_at_the_beginning_is_damage() {
     let dir = tempfile::tempdir().unwrap();
-    let disk = MemberLog::open(dir.path()).unwrap();
-    disk.write(&[append(1, 4)], true).unwrap();
-    assert!(disk.load().unwrap_err().to_string().contains("damaged"));
+    ReleasedLog::open(dir.path()).write(&[append(1, 4)]);
+    assert!(MemberLog::open(dir.path()).unwrap().load().unwrap_err().to_string().contains("damaged"));
 }

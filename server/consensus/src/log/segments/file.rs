@@ -94,13 +94,6 @@ pub(super) fn read(path: &Path, wanted: Range<usize>) -> io::Result<Bytes> {
     Ok(Bytes::from(memory).slice(start + skipped.min(count)..start + count))
 }
 
-/// Whether a block in this directory can bypass the page cache. A file system may accept the flag, and refuse the write.
-pub(in crate::log) fn takes_direct_io(directory: &Path) -> bool {
-    let (mut memory, start) = aligned(BLOCK_BYTES);
-    memory.resize(start + BLOCK_BYTES, 0);
-    machine().direct_file_in(directory).is_ok_and(|file| file.write_all_at(&memory[start..], 0).is_ok())
-}
-
 /// Turns direct I/O off for this file if a call needs another alignment, as with larger sectors or pages.
 fn or_buffered<T>(file: &File, mut call: impl FnMut(&File) -> io::Result<T>) -> io::Result<T> {
     match call(file) {

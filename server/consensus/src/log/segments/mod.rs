@@ -1,4 +1,4 @@
-//! The log in plain files, from state version 8 on. Each write is one record at the end of the newest segment.
+//! The log in plain files. Each write is one record at the end of the newest segment.
 //!
 //! A start reads only the newest segment, and the heads of the others. The files of purged segments are overwritten by new
 //! ones, so that a sync has no metadata to wait for.
@@ -27,7 +27,6 @@ use quorate_base::runtime::chance;
 use rustix::io::Errno;
 
 use self::chain::{EntryOffsets, Segment, SegmentChain};
-pub(super) use self::file::takes_direct_io;
 use self::file::{BLOCK_BYTES, SegmentWriter};
 use self::record::{SegmentHead, SegmentRecords, decode_ops, encode_ops};
 use crate::data_dir::entries;
@@ -199,7 +198,7 @@ impl LogSegments {
         self.chain.lock().segments.iter().map(|segment| segment.end as u64).sum()
     }
 
-    /// Begins the first segment, after a database with this content and position. Gives the new position.
+    /// Begins the first segment, after a database with this content and position, which is 0 for a new log. Gives the new position.
     pub fn begin(&self, mut notes: LogLoad, previous_end: u64) -> io::Result<u64> {
         let first = notes.last.take().map_or(0, |id| id.index + 1);
         self.add_segment(&mut self.writer.lock(), SegmentHead { number: 1, first, previous_end, notes }, &[])

@@ -11,6 +11,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::*;
 use crate::log::LogStore;
 use crate::log::codec::encode_entry;
+use crate::log::database::tests::ReleasedLog;
 use crate::log::disk::{LogDisk as _, MemberLog};
 use crate::types::{EncodedBatch, EntryPayload, Vote, log_id};
 
@@ -58,9 +59,8 @@ fn open(path: &Path, segment_bytes: usize) -> MemberLog {
 fn filled(segment_bytes: usize, count: u64, bytes: usize) -> (tempfile::TempDir, MemberLog) {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), segment_bytes);
-    log.use_segments().unwrap();
     (0..count).for_each(|index| log.write(&[append(1, index, bytes)], true).unwrap());
-    log.merge_within(u64::MAX).unwrap();
+    log.remove_purged(u64::MAX).unwrap();
     (dir, log)
 }
 
@@ -103,12 +103,16 @@ fn random_op(random: &mut StdRng, Range { start, end }: Range<u64>) -> LogOp {
 fn any_writes_before_and_after_the_first_segment_are_read_back() {
     for seed in 0..8 {
         let (dir, mut random) = (tempfile::tempdir().unwrap(), StdRng::seed_from_u64(seed));
-        let (mut log, mut model) = (open(dir.path(), 9000), Content::default());
+        let mut model = Content::default();
+        // The first log has no database.
+        for _ in 0..seed * 6 {
+            let op = random_op(&mut random, model.indexes());
+            model.apply(&op);
+            ReleasedLog::open(dir.path()).write(&[op]);
+        }
+        let mut log = open(dir.path(), 9000);
+        assert!(Content::of(&log).unwrap() == model, "seed {seed}");
         for step in 0..150 {
-            if step == seed * 3 {
-                assert!(numbers(dir.path()).unwrap().is_empty());
-                log.use_segments().unwrap();
-            }
             let mut ops = Vec::new();
             for _ in 0..random.random_range(1..4) {
                 ops.push(random_op(&mut random, model.indexes()));
@@ -116,7 +120,7 @@ fn any_writes_before_and_after_the_first_segment_are_read_back() {
             }
             log.write(&ops, random.random()).unwrap();
             match random.random_range(0..12) {
-                0 => log.reclaim().unwrap(),
+                0 => log.remove_purged(0).unwrap(),
                 1 | 2 => {
                     drop(log);
                     log = open(dir.path(), 9000);
@@ -130,7 +134,7 @@ fn any_writes_before_and_after_the_first_segment_are_read_back() {
             assert!(Content::of(&log).unwrap() == model, "seed {seed}, step {step}");
         }
         assert_eq!(log.read(0, 1, 1).unwrap_err().kind(), io::ErrorKind::NotFound);
-        log.reclaim().unwrap();
+        log.remove_purged(0).unwrap();
         let files = entries(dir.path()).unwrap();
         assert_eq!(files.len(), log.segments.chain.lock().segments.len() + 1, "only SYNCED is no segment: {files:?}");
     }
@@ -220,9 +224,8 @@ fn a_changed_byte_is_never_taken_for_the_end() {
 #[test]
 fn a_missing_cut_or_exchanged_file_is_damage() {
     let dir = tempfile::tempdir().unwrap();
+    ReleasedLog::open(dir.path()).write(&[append(1, 0, 100)]);
     let log = open(dir.path(), 100);
-    log.write(&[append(1, 0, 100)], true).unwrap();
-    log.use_segments().unwrap();
     (1..4).for_each(|index| log.write(&[append(1, index, 100)], true).unwrap());
     drop(log);
     let files = [1, 2, 3].map(|number| dir.path().join(name(number)));
@@ -380,7 +383,7 @@ fn spare_files_are_bounded_and_go_when_the_disk_is_short() {
     let (dir, log) = filled(100, 20, 100);
     log.write(&[LogOp::PurgeThrough(log_id(1, 19))], false).unwrap();
     for (room, spares) in [(u64::MAX, SPARES_MAX), (250, 2), (0, 0)] {
-        log.merge_within(room).unwrap();
+        log.remove_purged(room).unwrap();
         assert_eq!(numbers(dir.path()).unwrap().len(), 1 + spares);
     }
 }
