@@ -55,7 +55,7 @@ pub struct RuleList {
     pub rules: Vec<Rule>,
     /// The caller lacks the right `cluster`, so it can change only the rules of teams.
     pub caller_is_team: bool,
-    /// The id with which the cluster was founded. A recovery keeps it. 0 below state version 9.
+    /// The id with which the cluster was founded. A recovery keeps it.
     pub origin_id: u64,
     /// The revision of the store when the last rule was read.
     pub revision: Revision,
@@ -164,8 +164,8 @@ impl Client {
         }
     }
 
-    /// Removes the kept changes of a subtree: with the right `cluster` from all rules, and for a team from its own. Below
-    /// state version 9, it also removes all changes that were kept before them.
+    /// Removes the kept changes of a subtree: with the right `cluster` from all rules, and for a team from its own. Members
+    /// older than 0.6.0 also remove all changes that were kept before them.
     pub async fn forget(&self, path: impl Into<String>) -> Result<()> {
         self.run(v1::ForgetRequest { id: None, path: path.into() }, CallOptions::default()).await.map(drop)
     }

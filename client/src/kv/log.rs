@@ -51,7 +51,7 @@ impl Log {
         self
     }
 
-    /// Also fills [`LogPage::events`]. The cluster has them from state version 9 on.
+    /// Also fills [`LogPage::events`].
     pub fn events(mut self) -> Self {
         self.request.events = true;
         self

@@ -308,7 +308,7 @@ type Grant_Snapshot struct {
 }
 
 type Grant_Compact struct {
-	// True: compact history. It needs state version 7.
+	// True: compact history.
 	Compact bool `protobuf:"varint,35,opt,name=compact,proto3,oneof"`
 }
 

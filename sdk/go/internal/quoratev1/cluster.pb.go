@@ -32,7 +32,7 @@ type Member struct {
 	ClientAddress string `protobuf:"bytes,4,opt,name=client_address,json=clientAddress,proto3" json:"client_address,omitempty"`
 	// The member has no vote, or a change of its vote is not complete.
 	Learner bool `protobuf:"varint,5,opt,name=learner,proto3" json:"learner,omitempty"`
-	// A learner that gets a vote only from `MemberPromote`. A new member may ask for this, from state version 7 on.
+	// A learner that gets a vote only from `MemberPromote`. A new member may ask for this.
 	Observer      bool `protobuf:"varint,6,opt,name=observer,proto3" json:"observer,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -1,6 +1,6 @@
 // Safe changes of configuration: rules for subtrees, the programs that read a subtree, and changes in steps.
 //
-// All writes here need state version 8. Each `path` is a path, or "/" for all keys that begin with "/".
+// Each `path` is a path, or "/" for all keys that begin with "/".
 //
 // A path can have two rules: the operator's, and from state version 9 on a team's. A caller with the right `cluster` is the
 // operator. Any other caller changes the team's rule, and needs the right `rules` and the rights to read and write the subtree.
@@ -779,8 +779,7 @@ type SetRuleRequest struct {
 	Id     *WriteId               `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	Path   string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
 	Limits *Limits                `protobuf:"bytes,3,opt,name=limits,proto3" json:"limits,omitempty"`
-	// The rule of a team, even if the caller has the right `cluster`. Members older than 0.6.0 ignore it, so first check
-	// `team_rules` of ListRules.
+	// The rule of a team, even if the caller has the right `cluster`. Members older than 0.6.0 ignore it.
 	Team bool `protobuf:"varint,4,opt,name=team,proto3" json:"team,omitempty"`
 	// As in PutRequest. The log shows it.
 	Note          string `protobuf:"bytes,5,opt,name=note,proto3" json:"note,omitempty"`
@@ -1227,7 +1226,7 @@ type ListRulesResponse struct {
 	Rules []*Rule `protobuf:"bytes,2,rep,name=rules,proto3" json:"rules,omitempty"`
 	// The response has ended at 2 MiB.
 	More bool `protobuf:"varint,3,opt,name=more,proto3" json:"more,omitempty"`
-	// The state version in force has rules of teams.
+	// Always true. The Rust library of 0.6.0 checks it.
 	TeamRules bool `protobuf:"varint,4,opt,name=team_rules,json=teamRules,proto3" json:"team_rules,omitempty"`
 	// The caller lacks the right `cluster`, so it can change only the rules of teams.
 	CallerIsTeam bool `protobuf:"varint,5,opt,name=caller_is_team,json=callerIsTeam,proto3" json:"caller_is_team,omitempty"`

@@ -1,6 +1,6 @@
 // Safe changes of configuration: rules for subtrees, the programs that read a subtree, and changes in steps.
 //
-// All writes here need state version 8. Each `path` is a path, or "/" for all keys that begin with "/".
+// Each `path` is a path, or "/" for all keys that begin with "/".
 //
 // A path can have two rules: the operator's, and from state version 9 on a team's. A caller with the right `cluster` is the
 // operator. Any other caller changes the team's rule, and needs the right `rules` and the rights to read and write the subtree.

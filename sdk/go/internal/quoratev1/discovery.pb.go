@@ -158,8 +158,7 @@ type Instance struct {
 	Checks []*HealthCheck `protobuf:"bytes,10,rep,name=checks,proto3" json:"checks,omitempty"`
 	// The reason for `health`, for people.
 	HealthNote string `protobuf:"bytes,11,opt,name=health_note,json=healthNote,proto3" json:"health_note,omitempty"`
-	// The name of the host on which the instance runs. Empty for none. The health of the host counts in `health`. A name
-	// needs state version 7.
+	// The name of the host on which the instance runs. Empty for none. The health of the host counts in `health`.
 	Host string `protobuf:"bytes,19,opt,name=host,proto3" json:"host,omitempty"`
 	// The cluster sets all following fields.
 	CreateRevision int64 `protobuf:"varint,12,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
@@ -1575,7 +1574,7 @@ type ReportHealthRequest struct {
 	// The reason, for people. At most 1 024 bytes.
 	Note string `protobuf:"bytes,4,opt,name=note,proto3" json:"note,omitempty"`
 	// The id of one TTL check. Only this check is renewed, and it gets `health` and `note`. Empty: they are the health of
-	// the instance itself, and all its TTL checks pass. An id needs state version 6.
+	// the instance itself, and all its TTL checks pass.
 	Check         string `protobuf:"bytes,5,opt,name=check,proto3" json:"check,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

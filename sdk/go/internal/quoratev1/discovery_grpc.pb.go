@@ -64,8 +64,7 @@ type DiscoveryClient interface {
 	Hosts(ctx context.Context, in *HostsRequest, opts ...grpc.CallOption) (*HostsResponse, error)
 	// Returns one host and its instances.
 	DescribeHost(ctx context.Context, in *DescribeHostRequest, opts ...grpc.CallOption) (*DescribeHostResponse, error)
-	// Takes all instances of a host out of service, or back into service. This and the next two calls need state
-	// version 7.
+	// Takes all instances of a host out of service, or back into service.
 	SetHostMaintenance(ctx context.Context, in *SetHostMaintenanceRequest, opts ...grpc.CallOption) (*SetHostMaintenanceResponse, error)
 	// Removes a host, its aliases, and those of its instances that have no lease. A running agent registers them again.
 	RemoveHost(ctx context.Context, in *RemoveHostRequest, opts ...grpc.CallOption) (*RemoveHostResponse, error)
@@ -251,8 +250,7 @@ type DiscoveryServer interface {
 	Hosts(context.Context, *HostsRequest) (*HostsResponse, error)
 	// Returns one host and its instances.
 	DescribeHost(context.Context, *DescribeHostRequest) (*DescribeHostResponse, error)
-	// Takes all instances of a host out of service, or back into service. This and the next two calls need state
-	// version 7.
+	// Takes all instances of a host out of service, or back into service.
 	SetHostMaintenance(context.Context, *SetHostMaintenanceRequest) (*SetHostMaintenanceResponse, error)
 	// Removes a host, its aliases, and those of its instances that have no lease. A running agent registers them again.
 	RemoveHost(context.Context, *RemoveHostRequest) (*RemoveHostResponse, error)

@@ -683,7 +683,7 @@ type PutRequest struct {
 	// Create a new key in the directory `key`. Its name is the next sequence number of the directory, with 20 digits.
 	Sequential bool   `protobuf:"varint,10,opt,name=sequential,proto3" json:"sequential,omitempty"`
 	Fence      *Fence `protobuf:"bytes,11,opt,name=fence,proto3" json:"fence,omitempty"`
-	// Why the change is made, in at most 256 bytes. History and Log show it. It needs state version 8.
+	// Why the change is made, in at most 256 bytes. History and Log show it.
 	Note string `protobuf:"bytes,12,opt,name=note,proto3" json:"note,omitempty"`
 	// Pass the rules of the subtree. It needs a note and the right `cluster`, and Log shows it.
 	OverrideRules bool `protobuf:"varint,13,opt,name=override_rules,json=overrideRules,proto3" json:"override_rules,omitempty"`

@@ -58,9 +58,9 @@ type KvClient interface {
 	// Compares keys, then runs one of two lists of operations. All changes have one revision.
 	Txn(ctx context.Context, in *TxnRequest, opts ...grpc.CallOption) (*TxnResponse, error)
 	// Copies a path and all paths below it, at most 10 000 keys, in one revision. The destination must not exist.
-	// From state version 7 on, it leaves out the contenders of locks and ephemeral nodes.
+	// It leaves out the contenders of locks and ephemeral nodes.
 	Copy(ctx context.Context, in *CopyRequest, opts ...grpc.CallOption) (*CopyResponse, error)
-	// The same, and deletes the source in this revision. From state version 7 on, it fails with PRECONDITION if a key has
+	// The same, and deletes the source in this revision. It fails with PRECONDITION if a key has
 	// an owner other than a plain lease.
 	Move(ctx context.Context, in *MoveRequest, opts ...grpc.CallOption) (*MoveResponse, error)
 	// Lists the versions of a key that are not compacted, the newest first, with its deletions.
@@ -75,7 +75,7 @@ type KvClient interface {
 	ListNodes(ctx context.Context, in *ListNodesRequest, opts ...grpc.CallOption) (*ListNodesResponse, error)
 	// Returns keys with their attributes and owners, in byte order.
 	Inspect(ctx context.Context, in *InspectRequest, opts ...grpc.CallOption) (*InspectResponse, error)
-	// Writes or deletes up to 10 000 keys with their attributes, in one revision. It needs state version 7, and the rights
+	// Writes or deletes up to 10 000 keys with their attributes, in one revision. It needs the rights
 	// to read and write each key.
 	Apply(ctx context.Context, in *ApplyRequest, opts ...grpc.CallOption) (*ApplyResponse, error)
 }
@@ -265,9 +265,9 @@ type KvServer interface {
 	// Compares keys, then runs one of two lists of operations. All changes have one revision.
 	Txn(context.Context, *TxnRequest) (*TxnResponse, error)
 	// Copies a path and all paths below it, at most 10 000 keys, in one revision. The destination must not exist.
-	// From state version 7 on, it leaves out the contenders of locks and ephemeral nodes.
+	// It leaves out the contenders of locks and ephemeral nodes.
 	Copy(context.Context, *CopyRequest) (*CopyResponse, error)
-	// The same, and deletes the source in this revision. From state version 7 on, it fails with PRECONDITION if a key has
+	// The same, and deletes the source in this revision. It fails with PRECONDITION if a key has
 	// an owner other than a plain lease.
 	Move(context.Context, *MoveRequest) (*MoveResponse, error)
 	// Lists the versions of a key that are not compacted, the newest first, with its deletions.
@@ -282,7 +282,7 @@ type KvServer interface {
 	ListNodes(context.Context, *ListNodesRequest) (*ListNodesResponse, error)
 	// Returns keys with their attributes and owners, in byte order.
 	Inspect(context.Context, *InspectRequest) (*InspectResponse, error)
-	// Writes or deletes up to 10 000 keys with their attributes, in one revision. It needs state version 7, and the rights
+	// Writes or deletes up to 10 000 keys with their attributes, in one revision. It needs the rights
 	// to read and write each key.
 	Apply(context.Context, *ApplyRequest) (*ApplyResponse, error)
 	mustEmbedUnimplementedKvServer()

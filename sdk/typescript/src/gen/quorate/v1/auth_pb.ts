@@ -87,7 +87,7 @@ export type Grant = Message<"quorate.v1.Grant"> & {
     case: "snapshot";
   } | {
     /**
-     * True: compact history. It needs state version 7.
+     * True: compact history.
      *
      * @generated from field: bool compact = 35;
      */

@@ -52,7 +52,7 @@ export type Member = Message<"quorate.v1.Member"> & {
   learner: boolean;
 
   /**
-   * A learner that gets a vote only from `MemberPromote`. A new member may ask for this, from state version 7 on.
+   * A learner that gets a vote only from `MemberPromote`. A new member may ask for this.
    *
    * @generated from field: bool observer = 6;
    */

@@ -1,6 +1,6 @@
 // Safe changes of configuration: rules for subtrees, the programs that read a subtree, and changes in steps.
 //
-// All writes here need state version 8. Each `path` is a path, or "/" for all keys that begin with "/".
+// Each `path` is a path, or "/" for all keys that begin with "/".
 //
 // A path can have two rules: the operator's, and from state version 9 on a team's. A caller with the right `cluster` is the
 // operator. Any other caller changes the team's rule, and needs the right `rules` and the rights to read and write the subtree.
@@ -416,8 +416,7 @@ export type SetRuleRequest = Message<"quorate.v1.SetRuleRequest"> & {
   limits?: Limits | undefined;
 
   /**
-   * The rule of a team, even if the caller has the right `cluster`. Members older than 0.6.0 ignore it, so first check
-   * `team_rules` of ListRules.
+   * The rule of a team, even if the caller has the right `cluster`. Members older than 0.6.0 ignore it.
    *
    * @generated from field: bool team = 4;
    */
@@ -638,7 +637,7 @@ export type ListRulesResponse = Message<"quorate.v1.ListRulesResponse"> & {
   more: boolean;
 
   /**
-   * The state version in force has rules of teams.
+   * Always true. The Rust library of 0.6.0 checks it.
    *
    * @generated from field: bool team_rules = 4;
    */

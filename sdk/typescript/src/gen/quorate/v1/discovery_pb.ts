@@ -98,8 +98,7 @@ export type Instance = Message<"quorate.v1.Instance"> & {
   healthNote: string;
 
   /**
-   * The name of the host on which the instance runs. Empty for none. The health of the host counts in `health`. A name
-   * needs state version 7.
+   * The name of the host on which the instance runs. Empty for none. The health of the host counts in `health`.
    *
    * @generated from field: string host = 19;
    */
@@ -892,7 +891,7 @@ export type ReportHealthRequest = Message<"quorate.v1.ReportHealthRequest"> & {
 
   /**
    * The id of one TTL check. Only this check is renewed, and it gets `health` and `note`. Empty: they are the health of
-   * the instance itself, and all its TTL checks pass. An id needs state version 6.
+   * the instance itself, and all its TTL checks pass.
    *
    * @generated from field: string check = 5;
    */
@@ -1562,8 +1561,7 @@ export const Discovery: GenService<{
     output: typeof DescribeHostResponseSchema;
   },
   /**
-   * Takes all instances of a host out of service, or back into service. This and the next two calls need state
-   * version 7.
+   * Takes all instances of a host out of service, or back into service.
    *
    * @generated from rpc quorate.v1.Discovery.SetHostMaintenance
    */

@@ -227,7 +227,7 @@ export type PutRequest = Message<"quorate.v1.PutRequest"> & {
   fence?: Fence | undefined;
 
   /**
-   * Why the change is made, in at most 256 bytes. History and Log show it. It needs state version 8.
+   * Why the change is made, in at most 256 bytes. History and Log show it.
    *
    * @generated from field: string note = 12;
    */
@@ -2578,7 +2578,7 @@ export const Kv: GenService<{
   },
   /**
    * Copies a path and all paths below it, at most 10 000 keys, in one revision. The destination must not exist.
-   * From state version 7 on, it leaves out the contenders of locks and ephemeral nodes.
+   * It leaves out the contenders of locks and ephemeral nodes.
    *
    * @generated from rpc quorate.v1.Kv.Copy
    */
@@ -2588,7 +2588,7 @@ export const Kv: GenService<{
     output: typeof CopyResponseSchema;
   },
   /**
-   * The same, and deletes the source in this revision. From state version 7 on, it fails with PRECONDITION if a key has
+   * The same, and deletes the source in this revision. It fails with PRECONDITION if a key has
    * an owner other than a plain lease.
    *
    * @generated from rpc quorate.v1.Kv.Move
@@ -2659,7 +2659,7 @@ export const Kv: GenService<{
     output: typeof InspectResponseSchema;
   },
   /**
-   * Writes or deletes up to 10 000 keys with their attributes, in one revision. It needs state version 7, and the rights
+   * Writes or deletes up to 10 000 keys with their attributes, in one revision. It needs the rights
    * to read and write each key.
    *
    * @generated from rpc quorate.v1.Kv.Apply
