@@ -9,7 +9,7 @@ use quorate_state::versions::FLOOR;
 
 use crate::failure::Failure;
 
-/// Call it before the first change.
+/// Call it before the first change. It has the deadline of each call, and saves the status that the library reads before a write.
 pub async fn require(client: &Client) -> Result<(), Failure> {
     let in_force = client.status().await?.state_version;
     if in_force >= FLOOR {

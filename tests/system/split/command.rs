@@ -461,6 +461,7 @@ async fn a_released_program_below_the_floor_gets_no_command_that_it_would_misund
         "--at main cp /k /copy",
         "--at main mv /k /moved",
         "--at main log /k/a --forget",
+        "--at main rule set /k --keys 5 --team",
         &format!("--at main rule apply {} --yes", rules.display()),
         &format!("--at main import consul --file {} --to /consul", export.display()),
         "--at shard import quorate /k --from-at main",

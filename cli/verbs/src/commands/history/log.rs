@@ -43,7 +43,6 @@ const PAGE_REVISIONS: u32 = 10_000;
 const READS_IN_FLIGHT: usize = 16;
 
 #[derive(Debug, clap::Args)]
-#[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
 pub struct LogArgs {
     /// Path or key whose changes are shown; it may be deleted
     #[arg(value_parser = input::prefix_parser(), default_value = "/", add = candidates::keys())]
@@ -63,9 +62,6 @@ pub struct LogArgs {
     /// Remove the changes of this path that rules keep; needs the right `cluster`, or `rules` for a team's rules
     #[arg(long, conflicts_with_all = ["prefix", "limit", "before", "diff"], requires = "key")]
     forget: bool,
-    /// Has no effect: --forget asks nothing. Scripts may still pass it
-    #[arg(long, short, requires = "forget", hide = true)]
-    yes: bool,
 }
 
 /// The value of a key before and after a revision.

@@ -187,6 +187,13 @@ impl WhyArgs {
 }
 
 pub async fn run(verb: RuleCommand, client: &Client, output: Output) -> Result<(), Failure> {
+    if matches!(
+        verb,
+        RuleCommand::Set(_) | RuleCommand::Delete(_) | RuleCommand::Freeze { .. } | RuleCommand::Unfreeze(_)
+    ) {
+        // An older cluster would ignore `--team`, and change the operator's rule.
+        crate::floor::require(client).await?;
+    }
     match verb {
         RuleCommand::List => list::print(&client.rules().await?, output),
         RuleCommand::Show(PathArg { path }) => list::show(&path, client.rules().await?, output),
