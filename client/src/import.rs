@@ -9,6 +9,7 @@ use quorate_proto::v1;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::{self, ClientConfig};
 
 use crate::call::CallOptions;
 use crate::client::Client;
@@ -65,5 +66,19 @@ impl Tls {
         config.alpn_protocols.clear();
         let name = client.server_name(host).map_err(io::Error::other)?;
         TlsConnector::from(Arc::new(config)).connect(name, stream).await.map_err(explain)
+    }
+
+    /// The configuration for a client of HTTP/1 that makes the handshake itself.
+    #[doc(hidden)]
+    pub fn for_http_client(&self) -> Result<ClientConfig> {
+        let mut config = Arc::unwrap_or_clone(TlsClient::new(self.clone())?.config());
+        config.alpn_protocols.clear();
+        Ok(config)
+    }
+
+    /// The fault of such a handshake, and its remedy.
+    #[doc(hidden)]
+    pub fn explain(error: rustls::Error) -> String {
+        explain(io::Error::other(error)).to_string()
     }
 }

@@ -189,7 +189,8 @@ impl Tls {
         if named.is_empty() && system.is_empty() {
             return Err(Error::invalid("this system trusts no certificate authority; give the CA of the cluster"));
         }
-        Ok(Verifier { named, system, algorithms: provider.signature_verification_algorithms })
+        let server_name = self.server_name.as_deref().map(parse_name).transpose()?;
+        Ok(Verifier { named, system, server_name, algorithms: provider.signature_verification_algorithms })
     }
 }
 

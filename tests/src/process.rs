@@ -191,10 +191,12 @@ pub fn kill_children() {
     }
 }
 
-/// Removes all `QUORATE_*` and `AWS_*` variables from a command. Settings of the user must not change the tests, and variables of
-/// the tests are not settings of members.
+/// Removes all `QUORATE_*` and `AWS_*` variables and the proxies from a command. Settings of the user must not change the tests,
+/// and variables of the tests are not settings of members.
 pub fn without_settings(mut command: Command) -> Command {
-    let is_setting = |name: &str| name.starts_with("QUORATE_") || name.starts_with("AWS_");
+    let is_setting = |name: &str| {
+        name.starts_with("QUORATE_") || name.starts_with("AWS_") || name.to_ascii_uppercase().ends_with("_PROXY")
+    };
     for (name, _) in std::env::vars_os().filter(|(name, _)| is_setting(&name.to_string_lossy())) {
         command.env_remove(name);
     }

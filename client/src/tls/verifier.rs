@@ -22,6 +22,8 @@ pub(super) struct Verifier {
     pub(super) named: Vec<CertificateDer<'static>>,
     /// The CAs of this system, if they are trusted.
     pub(super) system: RootCertStore,
+    /// Replaces the name of the handshake, which an HTTP client takes from its URL.
+    pub(super) server_name: Option<ServerName<'static>>,
     pub(super) algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -67,7 +69,7 @@ impl ServerCertVerifier for Verifier {
             is_signed(false)?;
             return Err(CertificateError::Other(OtherError(Arc::new(CaOutOfDate))).into());
         }
-        match verify_server_name(&parsed, name) {
+        match verify_server_name(&parsed, self.server_name.as_ref().unwrap_or(name)) {
             // By default, `openssl req -x509` writes no hosts.
             Err(Error::InvalidCertificate(CertificateError::NotValidForNameContext { presented, .. }))
                 if is_named && presented.is_empty() => {}

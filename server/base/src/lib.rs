@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `config`, `error` | the settings; why a request failed, and whether its write has happened |
 //! | `runtime` | tasks, deadlines, randomness and channels, in a form that a simulation can repeat |
-//! | `net`, `tls` | addresses, sockets and the limit of open files; certificates and TLS of all ports |
+//! | `net`, `tls` | addresses, sockets, the limit of open files and the HTTP client; certificates and TLS of all ports |
 //! | `opaque` | a box that keeps the build of async code short |
 //! | `platform` | the facts and switches that differ between Linux and other systems |
 //! | `inbound` | bounds a request in gRPC or JSON before it is decoded |

@@ -17,7 +17,6 @@ mod leading;
 mod load;
 pub mod locks;
 mod member;
-mod outbound;
 pub mod port;
 mod readers;
 pub mod schema;

@@ -11,13 +11,8 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{Request, Uri};
-use http_body_util::Full;
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
 use parking_lot::{Mutex, RwLock};
 use prometheus::IntCounter;
 use serde_json::{Value as Json, json};
@@ -27,6 +22,7 @@ use tonic::Code;
 
 use super::Step;
 use crate::config::Traces;
+use crate::net::outbound::{self, SendLimits};
 use crate::net::web::without_credentials;
 use crate::runtime::chance;
 use crate::runtime::wall_clock::since_1970;
@@ -36,6 +32,9 @@ const QUEUE_MAX: usize = 2_048;
 /// Traces are collected for this time, so that one message carries many.
 const BATCH_TIME: Duration = Duration::from_millis(500);
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The answer of a collector has at most a count and a message.
+const LIMITS: SendLimits =
+    SendLimits { connect_within: EXPORT_TIMEOUT, silence_max: EXPORT_TIMEOUT, answer_bytes_max: 1 << 20 };
 /// Numbers of OTLP's enums.
 const KIND_INTERNAL: u8 = 1;
 const KIND_SERVER: u8 = 2;
@@ -98,14 +97,13 @@ impl Tracer {
 
     /// Sends the traces to the collector until the future is dropped.
     pub async fn export(self: Arc<Self>, member: String) -> Result<(), Infallible> {
-        let client = Client::builder(TokioExecutor::new()).build_http();
         loop {
             self.filled.notified().await;
             sleep(BATCH_TIME).await;
             let traces = std::mem::take(&mut *self.queue.lock());
             let url = self.settings.read().as_ref().map(|settings| settings.url.clone());
             let Some(url) = url.filter(|_| !traces.is_empty()) else { continue };
-            if let Err(error) = post(&client, &url, &message(&member, &traces)).await {
+            if let Err(error) = post(&url, &message(&member, &traces)).await {
                 self.dropped.inc_by(traces.len() as u64);
                 let url = without_credentials(&url.to_string());
                 tracing::warn!(%url, error, "the collector does not take traces; check trace-url");
@@ -114,9 +112,10 @@ impl Tracer {
     }
 }
 
-async fn post(client: &Client<HttpConnector, Full<Bytes>>, url: &Uri, message: &Json) -> Result<(), String> {
+async fn post(url: &Uri, message: &Json) -> Result<(), String> {
     let request = Request::post(url).header(CONTENT_TYPE, "application/json").body(message.to_string().into());
-    let answer = timeout(EXPORT_TIMEOUT, client.request(request.map_err(|error| error.to_string())?)).await;
+    let answer =
+        timeout(EXPORT_TIMEOUT, outbound::send(request.map_err(|error| error.to_string())?, None, LIMITS)).await;
     let status = answer.map_err(|_| "no answer in time")?.map_err(|error| error.to_string())?.status();
     if status.is_success() { Ok(()) } else { Err(status.to_string()) }
 }

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use crate::tidy::{is_test, report, root, rust_files, shown};
 
 /// The modules of `server/member`, the lowest first. Each imports only earlier ones, so they form no circle.
-const FLOORS: [&str; 14] = [
-    "in_use", "outbound", "leading", "schema", "readers", "load", "access", "watch", "call", "port", "holds", "locks",
-    "leader", "member",
+const FLOORS: [&str; 13] = [
+    "in_use", "leading", "schema", "readers", "load", "access", "watch", "call", "port", "holds", "locks", "leader",
+    "member",
 ];
 
 /// Each module may name these types. A member holds all parts, a call holds its member, and modules add methods to both.

@@ -6,14 +6,13 @@
 //!   certificate of the issuer's CA. No URL from a caller or from an answer gets it.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{ACCEPT, AUTHORIZATION};
+use http::header::AUTHORIZATION;
 use http::{Request, StatusCode};
-use http_body_util::Empty;
 use quorate_base::error::shorten::shortened;
+use quorate_base::net::outbound::{self, SendFailure, SendLimits};
 use quorate_base::runtime::tasks::{Tasks, Work};
 use quorate_base::tls::machine_trust::client_config;
 use quorate_state::accounts::{Issuer, IssuerKey, KeySource};
@@ -23,10 +22,12 @@ use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 
 use super::keys;
-use crate::outbound;
 
 const FETCH_WITHIN: Duration = Duration::from_secs(10);
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+/// A fetch has two requests. If the first of two addresses is silent, each request loses half of this time.
+const CONNECT_WITHIN: Duration = Duration::from_secs(7);
+const LIMITS: SendLimits =
+    SendLimits { connect_within: CONNECT_WITHIN, silence_max: Duration::MAX, answer_bytes_max: 1 << 20 };
 const FAILURE_BYTES_MAX: usize = 512;
 const DISCOVERY_PATH: &str = "/.well-known/openid-configuration";
 const KUBERNETES_KEYS_PATH: &str = "/openid/v1/jwks";
@@ -44,7 +45,7 @@ pub enum NewKeys {
 
 /// A server, and how to talk to it.
 struct KeyServer {
-    tls: Arc<ClientConfig>,
+    tls: ClientConfig,
     bearer: Option<String>,
 }
 
@@ -116,7 +117,7 @@ async fn of_service_account(tasks: &Tasks, name: &'static str) -> Result<String,
 }
 
 /// Trusts the authorities in `ca`, or without any those of this machine.
-async fn trusting(tasks: &Tasks, ca: &str) -> Result<Arc<ClientConfig>, String> {
+async fn trusting(tasks: &Tasks, ca: &str) -> Result<ClientConfig, String> {
     let ca = ca.trim_start_matches('\u{feff}').to_owned();
     let load = move || {
         let (authorities, lack) = if ca.is_empty() {
@@ -127,7 +128,7 @@ async fn trusting(tasks: &Tasks, ca: &str) -> Result<Arc<ClientConfig>, String> 
         } else {
             (CertificateDer::pem_slice_iter(ca.as_bytes()).flatten().collect(), "the CA has no certificate in PEM")
         };
-        if authorities.is_empty() { Err(lack.to_owned()) } else { client_config(authorities).map(Arc::new) }
+        if authorities.is_empty() { Err(lack.to_owned()) } else { client_config(authorities) }
     };
     tasks.blocking(Work::Look, load).await.map_err(|error| error.to_string())?
 }
@@ -145,15 +146,15 @@ impl KeyServer {
         if !url.starts_with("https://") {
             return Err(format!("{url:?} does not begin with https://, so the keys could be forged on their way"));
         }
-        let mut request = Request::get(url).header(ACCEPT, "*/*");
+        let mut request = Request::get(url);
         if let Some(token) = &self.bearer {
             request = request.header(AUTHORIZATION, format!("Bearer {token}"));
         }
-        let request = request.body(Empty::<Bytes>::new()).map_err(|error| format!("cannot ask {url:?}: {error}"))?;
-        let answer = outbound::send(request, || Ok(Arc::clone(&self.tls)), ANSWER_BYTES_MAX, || ()).await;
+        let request = request.body(Bytes::new()).map_err(|error| format!("cannot ask {url:?}: {error}"))?;
+        let answer = outbound::send(request, Some(self.tls.clone()), LIMITS).await;
         let answer = answer.map_err(|failure| match failure {
-            outbound::SendFailure::Untrusted(reason) => {
-                format!("{reason}; for a private CA, run `quorate issuer add` with --issuer-ca, and for a stored issuer with --replace")
+            SendFailure::Untrusted { .. } => {
+                format!("{failure}; for a private CA, run `quorate issuer add` with --issuer-ca, and for a stored issuer with --replace")
             }
             other => other.to_string(),
         })?;

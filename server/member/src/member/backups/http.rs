@@ -1,4 +1,4 @@
-//! The HTTP client of a bucket. The library's own would bring a second HTTP client and a second TLS provider.
+//! Lets the library for S3 send its requests with our HTTP client. The library's own would bring a second TLS provider.
 //!
 //! Invariants:
 //! - A request fails after [`SILENCE_MAX`] without progress, however long it takes in all. Only a download repeats it then.
@@ -9,26 +9,27 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use http_body_util::BodyExt as _;
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
-use parking_lot::Mutex;
+use quorate_base::net::outbound::{self, SendFailure, SendLimits};
 use quorate_base::tls::machine_trust::client_config;
-use tokio::time::{Instant, timeout_at};
 use tokio_rustls::rustls::ClientConfig;
 
 use super::bucket::PART_BYTES;
 use super::listing::only_readable;
-use crate::outbound::{self, SendFailure};
 
 const SILENCE_MAX: Duration = Duration::from_secs(20);
+const LIMITS: SendLimits =
+    SendLimits { connect_within: SILENCE_MAX, silence_max: SILENCE_MAX, answer_bytes_max: 2 * PART_BYTES };
 
 #[derive(Debug, Clone)]
 pub(super) struct BucketHttp {
     /// `None`: the authorities of this machine are trusted.
     authorities: Option<PathBuf>,
-    tls: Arc<OnceLock<Result<Arc<ClientConfig>, String>>>,
+    tls: Arc<OnceLock<Result<ClientConfig, String>>>,
 }
 
 impl BucketHttp {
@@ -36,7 +37,7 @@ impl BucketHttp {
         Self { authorities, tls: Arc::default() }
     }
 
-    fn tls(&self) -> Result<Arc<ClientConfig>, String> {
+    fn tls(&self) -> Result<ClientConfig, String> {
         let load = || {
             let loaded = match &self.authorities {
                 Some(file) => rustls_native_certs::load_certs_from_paths(Some(file), None),
@@ -47,33 +48,26 @@ impl BucketHttp {
                     "no authority is trusted; install ca-certificates, or name a file in AWS_CA_BUNDLE".to_owned()
                 );
             }
-            client_config(loaded.certs).map(Arc::new)
+            client_config(loaded.certs)
         };
         self.tls.get_or_init(load).clone()
-    }
-
-    async fn send(&self, mut request: HttpRequest, progress: &Mutex<Instant>) -> Result<HttpResponse, HttpError> {
-        if !request.method().is_safe() {
-            // S3 refuses a POST without a length, even an empty one.
-            let bytes = request.body().content_length();
-            request.headers_mut().insert(http::header::CONTENT_LENGTH, bytes.into());
-        }
-        let is_list = request.uri().query().is_some_and(|query| query.split('&').any(|pair| pair == "list-type=2"));
-        let answer = outbound::send(request, || self.tls(), 2 * PART_BYTES, || *progress.lock() = Instant::now()).await;
-        let answer = answer.map_err(|error| match error {
-            SendFailure::NoServer => failure(HttpErrorKind::InvalidRequest, error.to_string()),
-            SendFailure::Unreachable(reason) => failure(HttpErrorKind::Connect, reason),
-            SendFailure::Untrusted(reason) => {
-                failure(HttpErrorKind::Connect, format!("{reason}; AWS_CA_BUNDLE names another CA"))
-            }
-            SendFailure::Broken(_) => failure(HttpErrorKind::Interrupted, error.to_string()),
-        })?;
-        Ok(answer.map(|body| if is_list { only_readable(&body) } else { body }.into()))
     }
 }
 
 fn failure(kind: HttpErrorKind, error: impl Into<Box<dyn Error + Send + Sync>>) -> HttpError {
     HttpError::new_boxed(kind, error.into())
+}
+
+/// The kind decides whether the library repeats the request.
+fn of_send(error: SendFailure) -> HttpError {
+    match error {
+        SendFailure::Unreachable { .. } => failure(HttpErrorKind::Connect, error),
+        SendFailure::Untrusted { .. } => {
+            failure(HttpErrorKind::Connect, format!("{error}; AWS_CA_BUNDLE names another CA"))
+        }
+        SendFailure::Broken { .. } => failure(HttpErrorKind::Interrupted, error),
+        SendFailure::Silent { .. } | SendFailure::TooLarge { .. } => failure(HttpErrorKind::Unknown, error),
+    }
 }
 
 impl HttpConnector for BucketHttp {
@@ -85,18 +79,12 @@ impl HttpConnector for BucketHttp {
 #[async_trait::async_trait]
 impl HttpService for BucketHttp {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let (progress, server) = (Mutex::new(Instant::now()), request.uri().host().unwrap_or_default().to_owned());
-        let mut answer = std::pin::pin!(self.send(request, &progress));
-        loop {
-            let since = *progress.lock();
-            match timeout_at(since + SILENCE_MAX, &mut answer).await {
-                Ok(answer) => return answer,
-                Err(_) if *progress.lock() > since => {}
-                Err(_) => {
-                    let silent = format!("{server} has been silent for {} s", SILENCE_MAX.as_secs());
-                    return Err(failure(HttpErrorKind::Unknown, silent));
-                }
-            }
-        }
+        let is_list = request.uri().query().is_some_and(|query| query.split('&').any(|pair| pair == "list-type=2"));
+        let tls = (request.uri().scheme_str() != Some("http")).then(|| self.tls()).transpose();
+        let tls = tls.map_err(|reason| failure(HttpErrorKind::Connect, reason))?;
+        let (head, body) = request.into_parts();
+        let request = http::Request::from_parts(head, body.collect().await?.to_bytes());
+        let answer = outbound::send(request, tls, LIMITS).await.map_err(of_send)?;
+        Ok(answer.map(|body| if is_list { only_readable(&body) } else { body }.into()))
     }
 }

@@ -1,22 +1,18 @@
 //! Reads JSON from an agent of Consul.
 //!
 //! Invariants:
-//! - Only the address of `--from` gets the token. A redirect is not followed.
+//! - Only the address of `--from` gets the token, and without TLS the proxy of `HTTP_PROXY`. A redirect is not followed.
 //! - An answer that ACLs have cut is refused, because `--overwrite` would delete the hidden keys.
 
-use std::error::Error;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{HOST, HeaderValue};
-use http::{Request, Response, StatusCode};
-use http_body_util::{BodyExt as _, Empty};
-use hyper_util::rt::TokioIo;
+use http::{HeaderValue, Request, Response, StatusCode};
 use quorate::Tls;
+use quorate_base::net::outbound::{self, SendFailure, SendLimits};
 use serde::de::DeserializeOwned;
-use tokio::time::timeout;
 
-use super::super::access::{ConnectFault, NO_ANSWER, Server, is_of_settings};
+use super::super::access::{ConnectFault, NO_ANSWER, Server};
 use crate::failure::Failure;
 use crate::output::byte_count;
 use crate::provenance::Provenance;
@@ -122,52 +118,28 @@ impl Agent {
         Failure::Failed(format!("{}: {cause}; check that --from names Consul's HTTP port", self.server))
     }
 
-    async fn exchange(&self, path: &str) -> Result<Response<Vec<u8>>, Failure> {
-        let stream = match self.in_time(self.server.connect(self.tls.as_ref())).await? {
-            Err(error) if is_of_settings(&error) => return Err(Failure::Usage(error.to_string())),
-            connected => connected.map_err(|error| self.unreachable(&error))?,
-        };
-        let broken = |error: hyper::Error| self.unreachable(&error);
-        let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
-        let mut request = Request::get(format!("/v1/{path}")).header(HOST, self.server.to_string());
+    async fn exchange(&self, path: &str) -> Result<Response<Bytes>, Failure> {
+        let tls = self.tls.as_ref().map(Tls::for_http_client).transpose();
+        let tls = tls.map_err(|error| Failure::Usage(error.to_string()))?;
+        let scheme = if tls.is_some() { "https" } else { "http" };
+        let mut request = Request::get(format!("{scheme}://{}/v1/{path}", self.server));
         if let Some(token) = &self.token {
             request = request.header("x-consul-token", token);
         }
-        let request =
-            request.body(Empty::<Bytes>::new()).map_err(|error| Failure::Usage(format!("--from: {error}")))?;
-        let answer = async move {
-            let (head, mut body) = self.in_time(sender.send_request(request)).await?.map_err(broken)?.into_parts();
-            let mut bytes = Vec::new();
-            while let Some(frame) = self.in_time(body.frame()).await? {
-                bytes.extend_from_slice(&frame.map_err(broken)?.into_data().unwrap_or_default());
-                if bytes.len() > JSON_BYTES_MAX {
-                    return Err(too_large(&format!("the answer of Consul at {}", self.server)));
-                }
-            }
-            Ok(Response::from_parts(head, bytes))
-        };
-        tokio::pin!(answer);
-        tokio::select! {
-            biased;
-            answer = &mut answer => answer,
-            ended = connection => match ended {
-                Ok(()) => answer.await,
-                // The request learns only that its connection has ended. The connection knows why.
-                Err(error) => answer.await.map_err(|_| broken(error)),
-            },
-        }
-    }
-
-    async fn in_time<T>(&self, work: impl Future<Output = T>) -> Result<T, Failure> {
-        let late = |_| Failure::Unavailable(format!("Consul at {}: {NO_ANSWER}", self.server));
-        timeout(self.timeout, work).await.map_err(late)
+        let request = request.body(Bytes::new()).map_err(|error| Failure::Usage(format!("--from: {error}")))?;
+        let limits =
+            SendLimits { connect_within: self.timeout, silence_max: self.timeout, answer_bytes_max: JSON_BYTES_MAX };
+        outbound::send(request, tls, limits).await.map_err(|failure| match failure {
+            SendFailure::Unreachable { cause, .. } | SendFailure::Broken { cause, .. } => self.unreachable(&cause),
+            SendFailure::Untrusted { cause, .. } => self.unreachable(&Tls::explain(cause)),
+            SendFailure::Silent { .. } => Failure::Unavailable(format!("Consul at {}: {NO_ANSWER}", self.server)),
+            SendFailure::TooLarge { .. } => too_large(&format!("the answer of Consul at {}", self.server)),
+        })
     }
 
     /// The cause of a failed connection, with the flag that removes it.
-    fn unreachable(&self, error: &(dyn Error + 'static)) -> Failure {
-        let text = std::iter::successors(Some(error), |error| (*error).source()).last().unwrap_or(error).to_string();
-        let advice = match ConnectFault::of(&text) {
+    fn unreachable(&self, text: &str) -> Failure {
+        let advice = match ConnectFault::of(text) {
             Some(ConnectFault::NoServer) => "check --from, and its port",
             _ if self.tls.is_none() => "check that it is Consul's HTTP port. For TLS, use https:// and --from-ca",
             Some(ConnectFault::UnknownCa) => "name Consul's CA with --from-ca",
