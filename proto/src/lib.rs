@@ -14,6 +14,8 @@ mod key;
 mod path;
 #[cfg(feature = "client")]
 mod secrets;
+#[doc(hidden)]
+pub mod units;
 
 #[cfg(feature = "client")]
 pub use codec::{CallCodec, CallEncoder};

@@ -3,9 +3,20 @@
 use std::str::FromStr;
 use std::time::Duration;
 
+use quorate_proto::units;
+
 /// No integer of 128 bits has more digits.
 const DIGITS_MAX: usize = 39;
-const SECOND_NS: u128 = 1_000_000_000;
+const SECOND_NS: u64 = 1_000_000_000;
+const UNITS: [(&str, u64); 7] = [
+    ("h", 3_600 * SECOND_NS),
+    ("m", 60 * SECOND_NS),
+    ("s", SECOND_NS),
+    ("ms", 1_000_000),
+    ("us", 1_000),
+    ("µs", 1_000),
+    ("ns", 1),
+];
 
 /// Removes underscores, each of which must stand between two digits.
 fn plain(text: &str) -> Option<String> {
@@ -44,29 +55,6 @@ pub(super) fn duration(text: &str) -> Option<Duration> {
         return Some(Duration::ZERO);
     }
     let text = text.strip_prefix("PT").map_or_else(|| text.to_owned(), str::to_ascii_lowercase);
-    let is_numeric = |letter: char| letter.is_ascii_digit() || letter == '.';
-    let (mut rest, mut total_ns) = (text.strip_prefix('+').unwrap_or(&text), 0_u128);
-    loop {
-        let (number, after) = rest.split_at(rest.find(|letter| !is_numeric(letter))?);
-        let (unit, after) = after.split_at(after.find(is_numeric).unwrap_or(after.len()));
-        let unit_ns = match unit {
-            "h" => 3600 * SECOND_NS,
-            "m" => 60 * SECOND_NS,
-            "s" => SECOND_NS,
-            "ms" => 1_000_000,
-            "us" | "µs" => 1000,
-            "ns" => 1,
-            _ => return None,
-        };
-        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-        let scaled = [whole, fraction].concat().parse::<u128>().ok()?.checked_mul(unit_ns)?;
-        total_ns = total_ns.checked_add(scaled / 10_u128.checked_pow(fraction.len().try_into().ok()?)?)?;
-        if after.is_empty() {
-            return Some(Duration::new(
-                (total_ns / SECOND_NS).try_into().ok()?,
-                (total_ns % SECOND_NS).try_into().ok()?,
-            ));
-        }
-        rest = after;
-    }
+    let total_ns = units::sum(text.strip_prefix('+').unwrap_or(&text), &UNITS)?;
+    (total_ns <= Duration::MAX.as_nanos()).then(|| Duration::from_nanos_u128(total_ns))
 }

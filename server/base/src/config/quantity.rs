@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use prost_types::Timestamp;
 use quorate_proto::Revision;
+use quorate_proto::units::{is_in_number, sum};
 
 const SECOND_NS: u64 = 1_000_000_000;
 /// Units in nanoseconds.
@@ -65,33 +66,6 @@ fn compact(text: &str) -> String {
         joined.push_str(word);
     }
     joined.replace('_', "").to_ascii_lowercase()
-}
-
-/// Adds one or more numbers, each with its unit.
-fn sum(text: &str, units: &[(&str, u64)]) -> Option<u128> {
-    let (mut rest, mut total) = (text, 0_u128);
-    loop {
-        let (number, after) = rest.split_at(rest.find(|c| !is_in_number(c))?);
-        let (name, after) = after.split_at(after.find(is_in_number).unwrap_or(after.len()));
-        let (_, factor) = units.iter().find(|(unit, _)| *unit == name)?;
-        total = total.checked_add(times(number, *factor)?)?;
-        rest = after;
-        if rest.is_empty() {
-            return Some(total);
-        }
-    }
-}
-
-fn is_in_number(letter: char) -> bool {
-    letter.is_ascii_digit() || letter == '.'
-}
-
-/// Multiplies a number, which may have a fraction.
-fn times(number: &str, factor: u64) -> Option<u128> {
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    let scale = 10_u128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
-    let digits: u128 = format!("{whole}{fraction}").parse().ok()?;
-    Some(digits.checked_mul(factor.into())? / scale)
 }
 
 /// Parses a time. Without a zone, the user and the program might mean different hours.

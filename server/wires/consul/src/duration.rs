@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use quorate_proto::units;
 use serde::de::{self, Deserialize, Deserializer, Visitor};
 use serde::{Serialize, Serializer};
 
@@ -20,8 +21,6 @@ const UNITS: [(&str, u64); 8] = [
 ];
 /// Go's longest duration, about 292 years.
 const NS_MAX: u64 = i64::MAX.unsigned_abs();
-/// Further digits of a fraction are less than a nanosecond, also of an hour.
-const FRACTION_DIGITS_MAX: usize = 18;
 
 /// A duration in JSON: a text, or nanoseconds as a number.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -62,33 +61,9 @@ impl GoDuration {
 }
 
 /// The sum of numbers with units. `None`: the text has another form, or the sum is too large.
-fn sum_ns(mut text: &str) -> Option<u64> {
-    if text == "0" {
-        return Some(0);
-    }
-    let is_of_number = |letter: char| letter.is_ascii_digit() || letter == '.';
-    let mut sum = 0_u64;
-    loop {
-        let (number, rest) = text.split_at(text.find(|letter| !is_of_number(letter))?);
-        let (unit, rest) = rest.split_at(rest.find(is_of_number).unwrap_or(rest.len()));
-        let (_, unit_ns) = UNITS.iter().find(|(name, _)| *name == unit)?;
-        sum = sum.checked_add(product_ns(number, *unit_ns)?).filter(|sum| *sum <= NS_MAX)?;
-        if rest.is_empty() {
-            return Some(sum);
-        }
-        text = rest;
-    }
-}
-
-/// `number` has only digits and dots.
-fn product_ns(number: &str, unit_ns: u64) -> Option<u64> {
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    if whole.is_empty() && fraction.is_empty() || fraction.contains('.') {
-        return None;
-    }
-    let fraction = fraction.get(..FRACTION_DIGITS_MAX).unwrap_or(fraction);
-    let digits: u128 = format!("0{whole}{fraction}").parse().ok()?;
-    u64::try_from(digits.checked_mul(unit_ns.into())? / 10_u128.pow(u32::try_from(fraction.len()).ok()?)).ok()
+fn sum_ns(text: &str) -> Option<u64> {
+    let sum = if text == "0" { 0 } else { units::sum(text, &UNITS)? };
+    u64::try_from(sum).ok().filter(|sum| *sum <= NS_MAX)
 }
 
 /// The number with its last digits behind a dot, without zeros at the end.
