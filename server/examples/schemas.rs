@@ -1,4 +1,4 @@
-//! Tries the schemas of rules on two public collections: `make schemas STORE=FOLDER SUITE=FOLDER`.
+//! Tries the schemas of rules on two public collections: `make trial NAME=schemas STORE=FOLDER SUITE=FOLDER`.
 //!
 //! The folders are copies of the repositories `SchemaStore/schemastore` and `json-schema-org/JSON-Schema-Test-Suite`.
 //! The trial fails on a wrong verdict in the suite's required tests, or if too few schemas of the store are accepted.
@@ -37,7 +37,7 @@ impl Counts {
 
 fn main() -> ExitCode {
     let [store, suite] = &std::env::args_os().skip(1).map(PathBuf::from).collect::<Vec<_>>()[..] else {
-        eprintln!("usage: make schemas STORE=FOLDER SUITE=FOLDER");
+        eprintln!("usage: make trial NAME=schemas STORE=FOLDER SUITE=FOLDER");
         return ExitCode::from(2);
     };
     let mut counts = Counts::default();

@@ -1,4 +1,4 @@
-//! Full load is no fault. `make busy MINUTES=10` runs the long forms, with more load and the default timeouts.
+//! Full load is no fault. `make trial NAME=busy MINUTES=10` runs the long forms, with more load and the default timeouts.
 
 use std::time::{Duration, Instant};
 

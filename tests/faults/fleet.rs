@@ -1,6 +1,6 @@
 //! Three hosts with equal service files and an agent each. One host dies, and later the whole cluster stops.
 //!
-//! The test prints what it measures. With `QUORATE_MINUTES`, as in `make fleet`, the outage takes that long, the agents
+//! The test prints what it measures. With `QUORATE_MINUTES`, as in `make trial NAME=fleet`, the outage takes that long, the agents
 //! have their default lease, and a dead host must leave DNS within 20 s.
 
 mod names;

@@ -1,4 +1,4 @@
-//! Observers under faults, the loss of a region, and the watchers that observers take from the voters. `make watchers`
+//! Observers under faults, the loss of a region, and the watchers that observers take from the voters. `make trial NAME=watchers`
 //! measures the last with 100 000.
 
 mod region;

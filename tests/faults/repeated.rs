@@ -1,6 +1,6 @@
 //! Clients with short deadlines repeat calls while the leader is paused. No write happens twice, and no read is stale.
 //!
-//! `make pauses MINUTES=60` runs this for longer, because a stale read needs an unlucky moment.
+//! `make trial NAME=pauses MINUTES=60` runs this for longer, because a stale read needs an unlucky moment.
 
 use std::time::Duration;
 

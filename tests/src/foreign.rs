@@ -33,8 +33,8 @@ pub fn installed() -> PathBuf {
     target().join("foreign-clients")
 }
 
-/// Installs the clients. The script takes seconds even if all are there, so it runs once for a test program. The Makefile
-/// runs it once for all programs, and sets `TEST_FOREIGN_INSTALLED`.
+/// Installs the clients. The script takes seconds even if all are there, so it runs once for a test program. The stage
+/// `foreign` runs it once for all programs, and later stages set `TEST_FOREIGN_INSTALLED`.
 pub async fn install() {
     static DONE: OnceCell<()> = OnceCell::const_new();
     if std::env::var_os("TEST_FOREIGN_INSTALLED").is_some() {

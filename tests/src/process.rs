@@ -216,7 +216,7 @@ pub fn binary() -> PathBuf {
 /// The programs of the releases whose highest state version is in this range. `TEST_RELEASED` names a folder with
 /// `<commit>/quorate` or `<commit>/quorate.xz`. Packed programs are unpacked into `directory`.
 ///
-/// A test that calls this has `released_program` in its name. The Makefile skips those tests if the variable is not set.
+/// A test that calls this has `released_program` in its name. scripts/stages skips those tests if the variable is not set.
 pub fn released(directory: &Path, state_versions: impl RangeBounds<u32>) -> Vec<PathBuf> {
     let folder = std::env::var_os("TEST_RELEASED")
         .expect("set TEST_RELEASED to a folder with the released programs, as <commit>/quorate or <commit>/quorate.xz");

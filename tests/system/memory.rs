@@ -1,5 +1,5 @@
 //! The memory of a member with `memory-bytes` of 128 MiB, under large lists and under watchers that do not read.
-//! `make memory` runs the long forms with an optimised build.
+//! `make trial NAME=memory` runs the long forms with an optimised build.
 
 use std::time::Instant;
 

@@ -282,7 +282,7 @@ async fn a_lost_lock_ends_every_process() {
     assert_gone(&both);
 }
 
-/// These are the forms that macOS has. `make test-portable` runs the other tests of this file with them.
+/// These are the forms that macOS has. `make stage NAME=portable` runs the other tests of this file with them.
 #[tokio::test]
 async fn the_portable_forms_end_a_child_an_orphan_and_a_process_in_another_session() {
     let cluster = Cluster::start(1).await;

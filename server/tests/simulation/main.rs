@@ -1,8 +1,8 @@
 //! Deterministic simulation: whole clusters and their clients run in one thread, under simulated time, with faults of
 //! the network, the disks and the clocks. A seed determines the run. See docs/internals/simulation.md.
 //!
-//! `QUORATE_SEED` replays one run and prints its trace; with `QUORATE_SCENARIO` it replays one of a scenario. `make
-//! simulate SEEDS=1000` runs more seeds.
+//! `QUORATE_SEED` replays one run and prints its trace; with `QUORATE_SCENARIO` it replays one of a scenario.
+//! `make trial NAME=simulate SEEDS=1000` runs more seeds.
 
 #![allow(missing_docs, clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests")]
 #![allow(
@@ -111,7 +111,7 @@ fn run_all(scenario: Option<Scenario>, seeds: &[u64], keep: Keep) -> Vec<(u64, S
     let work = || {
         while let Some(seed) = seeds.get(usize::try_from(next.fetch_add(1, Ordering::Relaxed)).unwrap()) {
             let named = scenario.map(|scenario| format!(" SCENARIO={scenario:?}")).unwrap_or_default();
-            let replay = format!("make simulate{named} SEED={seed}");
+            let replay = format!("make trial NAME=simulate{named} SEED={seed}");
             println!("seed {seed} begins; {replay} replays it");
             let report = std::panic::catch_unwind(|| match scenario {
                 Some(scenario) => scenarios::run(scenario, *seed, keep, None),
@@ -218,7 +218,7 @@ fn a_leader_that_receives_nothing_is_silent_until_the_others_have_elected() {
     assert_scenarios_pass(Some(Scenario::Grey), &[405], Keep::Tail);
 }
 
-/// Each illness at each role, with changing operations. `make simulate SCENARIO=ill` runs all combinations.
+/// Each illness at each role, with changing operations. `make trial NAME=simulate SCENARIO=ill` runs all combinations.
 #[test]
 #[ignore = "slow: simulates many runs"]
 fn one_ill_member_harms_no_sound_one() {
@@ -437,5 +437,8 @@ fn every_planted_bug_is_found() {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
     let missed = missed.into_inner();
-    assert!(missed.is_empty(), "not found: {missed:?}; `QUORATE_BUG=NAME make flaws SEEDS=20` searches another run");
+    assert!(
+        missed.is_empty(),
+        "not found: {missed:?}; `QUORATE_BUG=NAME make trial NAME=flaws SEEDS=20` searches another run"
+    );
 }

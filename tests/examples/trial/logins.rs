@@ -1,6 +1,6 @@
 //! Measures a member's CPU time for a read with a JWT that it knows, against one with an API token.
 //!
-//! `make bench-logins`, or `target/debug/examples/trial logins` after a build of the workspace.
+//! `make trial NAME=bench-logins`, or `target/debug/examples/trial logins` after a build of the workspace.
 //!
 //! Invariants:
 //! - Both tokens have the same role at the same member. They take turns, and odd rounds reverse the order.

@@ -1,6 +1,6 @@
 //! Pauses the leader about once a second for a long time, while clients of both APIs repeat their calls.
 //!
-//! `make pauses MINUTES=60`. `QUORATE_BINARY=/path/to/quorate` tests another version, and `QUORATE_SEED=7` repeats a
+//! `make trial NAME=pauses MINUTES=60`. `QUORATE_BINARY=/path/to/quorate` tests another version, and `QUORATE_SEED=7` repeats a
 //! schedule.
 //!
 //! Invariants:

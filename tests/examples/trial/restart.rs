@@ -1,7 +1,7 @@
 //! Measures restarts with many keys, after a clean stop and after a kill under load: the memory, and the time until
 //! each member answers a linearizable read.
 //!
-//! `make restart`, or `target/debug/examples/trial restart [members] [keys] [bytes of a value]` after a build of the
+//! `make trial NAME=restart`, or `target/debug/examples/trial restart [members] [keys] [bytes of a value]` after a build of the
 //! workspace.
 //!
 //! Invariants:

@@ -1,6 +1,6 @@
 //! Measures what rules add to the CPU time of a put, and how long `quorate readers` takes for many readers.
 //!
-//! `make bench-rules`, or `target/debug/examples/trial rules [earlier program]` after a build of the workspace.
+//! `make trial NAME=bench-rules`, or `target/debug/examples/trial rules [earlier program]` after a build of the workspace.
 //!
 //! Invariants:
 //! - Each setting has its own cluster of three. They take turns, and odd rounds reverse the order.

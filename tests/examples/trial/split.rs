@@ -1,7 +1,7 @@
 //! Measures the move of a large subtree to a new cluster: the time, and the memory of the command and of the members.
 //! A tenth of the keys moves first, so that the two results show what grows with the size.
 //!
-//! `make split KEYS=1000000`, or `target/debug/examples/trial split [keys] [members of each cluster]` after a build of
+//! `make trial NAME=split KEYS=1000000`, or `target/debug/examples/trial split [keys] [members of each cluster]` after a build of
 //! the workspace.
 //!
 //! Invariants:

@@ -1,4 +1,4 @@
-//! Members on x86-64 and on arm64 in one cluster. `make test-arm64` builds the program for arm64, and runs it under qemu.
+//! Members on x86-64 and on arm64 in one cluster. `make stage NAME=arm64` builds the program for arm64, and runs it under qemu.
 
 use std::path::{Path, PathBuf};
 
@@ -17,7 +17,7 @@ const ARM64: u8 = 183;
 #[ignore = "slow: needs the program for arm64"]
 async fn a_cluster_mixes_x86_64_with_the_arm64_program() {
     turn::half();
-    let arm64 = PathBuf::from(std::env::var_os("TEST_ARM64").expect("set TEST_ARM64, or run `make test-arm64`"));
+    let arm64 = PathBuf::from(std::env::var_os("TEST_ARM64").expect("set TEST_ARM64, or run `make stage NAME=arm64`"));
     assert_eq!([architecture(&binary()), architecture(&arm64)], [X86_64, ARM64]);
     let mut cluster = Cluster::prepare(3, &[]);
     cluster.places[0].program.clone_from(&arm64);

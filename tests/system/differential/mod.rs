@@ -1,6 +1,6 @@
 //! Quorate's etcd API and Debian's etcd receive the same random requests. Every field of their responses must be equal.
 //!
-//! `QUORATE_SEED=7` repeats the sequence of one seed, and `QUORATE_SEEDS=1000` runs more of them (`make differential`).
+//! `QUORATE_SEED=7` repeats the sequence of one seed, and `QUORATE_SEEDS=1000` runs more of them (`make trial NAME=differential`).
 //! A step is one request. A target is a server that executes steps. A pair compares two targets. The exceptions list
 //! the intended differences.
 //!

@@ -1,6 +1,6 @@
 //! Fills one tree through all doors, runs random sequences of tools on it, and checks the promises after each step.
 //!
-//! `QUORATE_SEED=7` repeats one sequence, and `make one-tree SEEDS=1000` runs more of them.
+//! `QUORATE_SEED=7` repeats one sequence, and `make trial NAME=one-tree SEEDS=1000` runs more of them.
 
 mod checks;
 mod clients;

@@ -4,7 +4,7 @@
 //!
 //! There is one exception. An agent refuses an id that the other team holds there, so the run alone omits that request.
 //!
-//! `QUORATE_SEED=7` repeats one sequence, and `make two-teams SEEDS=1000` runs more of them.
+//! `QUORATE_SEED=7` repeats one sequence, and `make trial NAME=two-teams SEEDS=1000` runs more of them.
 
 mod issuers;
 mod moves;

@@ -8,7 +8,7 @@
 //! 5. A cluster that no operator has replaced serves on, with all its writes.
 //!
 //! The seed chooses the steps and the times of the kills. Only the steps with `--copy` need a release after 0.4.0, so
-//! `QUORATE_BINARY` can name an older one. `make recoveries` runs more seeds.
+//! `QUORATE_BINARY` can name an older one. `make trial NAME=recoveries` runs more seeds.
 
 mod operator;
 

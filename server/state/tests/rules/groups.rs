@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::tidy::{report, root, rust_files, shown, walk};
+use crate::tidy::{documents, report, root, rust_files, shown, walk};
 
 fn read(path: impl AsRef<Path>) -> String {
     std::fs::read_to_string(root().join(path)).unwrap()
@@ -59,12 +59,28 @@ fn each_folder_is_in_a_group_or_left_to_the_gate() {
 
 #[test]
 fn each_stage_runs() {
-    let (makefile, ci) = (read("Makefile"), read("scripts/ci"));
+    let (script, ci) = (read("scripts/stages"), read("scripts/ci"));
     let code = ci.lines().filter(|line| !line.starts_with('#'));
     let words: Vec<&str> = code.flat_map(|line| line.split([' ', ';'])).collect();
-    let targets = makefile.lines().filter_map(|line| Some(line.split_once(':')?.0.to_owned()));
-    let stages = targets.filter(|target| target.starts_with("stage-")).chain(values("stages"));
+    let defined = script.lines().filter_map(|line| Some(line.strip_prefix("stage_")?.split_once("()")?.0.to_owned()));
+    let stages = defined.chain(values("stages"));
     report("stages that scripts/ci lacks", &stages.filter(|stage| !words.contains(&&**stage)).collect::<Vec<_>>());
+}
+
+#[test]
+fn each_trial_and_stage_that_a_text_names_exists() {
+    let mut wrong = Vec::new();
+    for (kind, script) in [("trial", read("scripts/trial")), ("stage", read("scripts/stages"))] {
+        for path in documents().into_iter().chain(rust_files()).chain([root().join("Makefile")]) {
+            for rest in read(&path).split(&format!("make {kind} NAME=")).skip(1) {
+                let name: String = rest.chars().take_while(|it| it.is_ascii_alphanumeric() || *it == '-').collect();
+                if !name.is_empty() && !script.contains(&format!("\n{kind}_{name}() ")) {
+                    wrong.push(format!("{}: {kind} {name}", shown(&path)));
+                }
+            }
+        }
+    }
+    report("these do not exist", &wrong);
 }
 
 #[test]

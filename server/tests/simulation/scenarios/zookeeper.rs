@@ -90,7 +90,7 @@ fn zxids_of_events(connection: &Connection) -> impl Iterator<Item = i64> {
 #[ignore = "slow: simulates many runs"]
 fn sessions_pass_with_a_new_seed_and_give_the_same_trace_twice() {
     let seed = crate::new_seeds(1)[0];
-    println!("make simulate SCENARIO=zookeeper SEED={seed} replays this");
+    println!("make trial NAME=simulate SCENARIO=zookeeper SEED={seed} replays this");
     let [one, two] = [(); 2].map(|()| super::run(Scenario::Zookeeper, seed, Keep::All, None));
     assert_eq!(one.wrong, [""; 0]);
     crate::assert_same_trace(seed, &one.trace.kept(), &two.trace.kept());

@@ -1,6 +1,6 @@
 //! Quorate's Consul port and Consul 1.7.3 receive the same requests. Status, headers and bodies must be equal.
 //!
-//! `QUORATE_SEED=7` repeats the sequence of one seed, and `QUORATE_SEEDS=1000` runs more of them (`make differential`).
+//! `QUORATE_SEED=7` repeats the sequence of one seed, and `QUORATE_SEEDS=1000` runs more of them (`make trial NAME=differential`).
 //! A step is one request. A target is a server that executes steps. A pair compares two targets. The exceptions list
 //! the intended differences. `scenarios.txt` has the fixed sequences.
 //!

@@ -1,6 +1,6 @@
 //! Quorate's Eureka port and Eureka 2.0.4 receive the same requests. Status, headers and bodies must be equal.
 //!
-//! `QUORATE_SEED=7` repeats the sequence of one seed, and `QUORATE_SEEDS=1000` runs more of them (`make differential`).
+//! `QUORATE_SEED=7` repeats the sequence of one seed, and `QUORATE_SEEDS=1000` runs more of them (`make trial NAME=differential`).
 //! `scenarios.txt` has the fixed sequences, and explains the form of a step.
 //!
 //! Invariants:

@@ -1,4 +1,4 @@
-//! Encrypted backups in real S3 servers. `make buckets` measures the memory with larger stores.
+//! Encrypted backups in real S3 servers. `make trial NAME=buckets` measures the memory with larger stores.
 
 mod mock;
 mod server;

@@ -1,7 +1,7 @@
 //! Quorate's ZooKeeper port and ZooKeeper 3.9.5 receive the same random requests from three sessions. Their replies and
 //! events must be equal, and in the same order.
 //!
-//! `QUORATE_SEED=7` repeats the sequence of one seed, and `QUORATE_SEEDS=1000` runs more of them (`make differential`).
+//! `QUORATE_SEED=7` repeats the sequence of one seed, and `QUORATE_SEEDS=1000` runs more of them (`make trial NAME=differential`).
 //! A step is one action of a session. A target is a server that executes steps. A pair compares two targets. The
 //! exceptions list the intended differences.
 //!

@@ -1,4 +1,4 @@
-//! The forms that public schemas have, and values of an ordinary size. `make schemas` tries the public schemas themselves.
+//! The forms that public schemas have, and values of an ordinary size. `make trial NAME=schemas` tries the public schemas themselves.
 
 use serde_json::{Map, json};
 

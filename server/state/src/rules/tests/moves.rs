@@ -259,7 +259,7 @@ fn a_destination_takes_only_the_import_that_it_expects() {
     assert!(fill(close_id).is_err() && expect(close_id).is_err() && copy.rule("/a").close.is_some());
 }
 
-/// `make fuzz` finds its targets by the name of this module.
+/// `make trial NAME=fuzz` finds its targets by the name of this module.
 mod fuzz {
     use super::*;
 

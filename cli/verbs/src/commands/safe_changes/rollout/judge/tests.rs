@@ -1,4 +1,4 @@
-//! Generated fleets, and single cases that they lack. `make rollouts` tries more fleets.
+//! Generated fleets, and single cases that they lack. `make trial NAME=rollouts` tries more fleets.
 #![allow(clippy::disallowed_macros, reason = "the tests print their figures")]
 
 mod fleet;
