@@ -41,7 +41,9 @@ help:
 setup:
 	@scripts/setup
 
-build: setup
+# With --workspace, the dependencies have the features of the tests. --bin compiles only the crates that this program needs.
+build:
+	@scripts/setup build
 	@scripts/announce-build
 	$(CARGO) build --locked --workspace --bin quorate
 
@@ -49,7 +51,7 @@ demo: build
 	$(BIN) demo
 
 # Builds the whole workspace. A single package has other features, so its dependencies would be compiled again.
-example: build
+example: setup build
 	$(CARGO) build --locked --workspace --examples
 	$(CARGO_TARGET_DIR)/debug/examples/$(or $(NAME),tour)
 

@@ -80,8 +80,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --no-self-update
-      - run: brew install protobuf
-      - run: scripts/setup && cargo build --locked --release --package quorate-cli
+      - run: scripts/setup build && cargo build --locked --release --package quorate-cli
       - run: target/release/quorate demo
       - name: Pack the program
         shell: bash

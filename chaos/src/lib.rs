@@ -1,5 +1,5 @@
 //! Histories of real clusters: clients of both APIs record their requests and responses during faults, and a report
-//! shows the verdicts of the checkers. `quorate chaos`, the fault tests and the soak test use it.
+//! shows the verdicts of the checkers. The program `quorate-chaos`, the fault tests and the soak test use it.
 //!
 //! | file | what |
 //! |---|---|

@@ -1,6 +1,6 @@
 //! What clients saw of a cluster: the plain data that every checker reads.
 //!
-//! A recorder (a simulation, a test with real processes, `quorate chaos`) fills a [`History`]. A history can be written
+//! A recorder (a simulation, a test with real processes, `quorate-chaos`) fills a [`History`]. A history can be written
 //! as lines of JSON, one [`Record`] each, and read again.
 //!
 //! Invariants:

@@ -14,7 +14,7 @@ const GROUPS: [(&str, &str); 9] = [
     ("Commands for keys", "get put delete ls tree stat cp mv edit txn"),
     ("Commands for history and files", "log history diff revert export import"),
     ("Commands for safe changes", "rule readers rollout seal"),
-    ("Commands for operators", "status doctor top member snapshot compact reload upgrade chaos"),
+    ("Commands for operators", "status doctor top member snapshot compact reload upgrade"),
     ("Commands for security", "cert auth user role token issuer recover"),
     ("Commands for your shell", "at completions manual"),
 ];

@@ -12,7 +12,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command, Error};
 
-use self::table::{BEFORE_COMMAND, Hint, NAMES, WORDS};
+use self::table::{BEFORE_COMMAND, CHAOS, Hint, NAMES, WORDS};
 
 /// The ids of the arguments which show that the user means the name of a lock or an election as a name.
 const DELIBERATE: [&str; 5] = ["command", "who", "list", "force_release", "observe"];
@@ -73,7 +73,8 @@ fn find(table: &[Hint], verb: &str, word: &str) -> Option<String> {
     let has = |list: &str, wanted: &str| list.split(", ").any(|each| each == wanted);
     let (_, _, job, example) =
         table.iter().find(|(verbs, words, ..)| (*verbs == "*" || has(verbs, verb)) && has(words, word))?;
-    Some(format!("to {job}: quorate {example}"))
+    let program = if example.starts_with(CHAOS) { "" } else { "quorate " };
+    Some(format!("to {job}: {program}{example}"))
 }
 
 /// Replaces the tips of a usage error, if a better one is known. `arguments` lacks the name of the program.
@@ -130,7 +131,7 @@ mod tests {
     #[test]
     fn the_example_of_each_hint_is_a_valid_command() {
         let mut root = Cli::command();
-        for (.., example) in WORDS.iter().chain(NAMES) {
+        for (.., example) in WORDS.iter().chain(NAMES).filter(|(.., example)| !example.starts_with(CHAOS)) {
             let parsed = root.try_get_matches_from_mut(["quorate"].into_iter().chain(example.split(' ')));
             assert!(!parsed.as_ref().is_err_and(Error::use_stderr), "{example}: {parsed:?}");
         }

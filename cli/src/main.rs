@@ -7,14 +7,12 @@ mod args;
 mod commands;
 mod help;
 mod hints;
-mod typed_secrets;
 
 use std::process::ExitCode;
 
 use clap::parser::ValueSource;
 use clap::{CommandFactory as _, FromArgMatches as _};
-use quorate_verbs::failure::Failure;
-use quorate_verbs::{input, output, stderr};
+use quorate_verbs::{exit, input, output};
 
 use crate::args::Cli;
 
@@ -27,30 +25,15 @@ fn main() -> ExitCode {
     commands::completions::answer_shell();
     let cli = parse_arguments();
     let format = cli.global.output;
-    let code = match commands::run(cli) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => {
-            report(&failure, format);
-            ExitCode::from(failure.exit_code())
-        }
-    };
-    stderr::flush();
-    code
+    exit::with_result(commands::run(cli), format)
 }
 
 /// Frees the parser and its help texts before the verb runs, because an agent would keep them for ever.
 fn parse_arguments() -> Cli {
-    // Help and version go to stdout with code 0, errors to stderr with code 2.
     let mut command = help::with_layout(input::with_home_in_files(Cli::command()));
     let arguments: Vec<_> = std::env::args_os().collect();
     let matches = command.try_get_matches_from_mut(&arguments).unwrap_or_else(|error| {
-        let error = hints::add_to(error, &mut command, arguments.get(1..).unwrap_or_default());
-        let text = error.to_string();
-        let masked = typed_secrets::masked(text.clone());
-        if error.use_stderr() && masked != text {
-            clap::Error::raw(error.kind(), masked.trim_start_matches("error: ")).exit()
-        }
-        error.exit()
+        exit::with_usage_error(&hints::add_to(error, &mut command, arguments.get(1..).unwrap_or_default()))
     });
     let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut command).exit());
     cli.global.has_timeout_flag = matches.value_source("timeout") == Some(ValueSource::CommandLine);
@@ -58,21 +41,4 @@ fn parse_arguments() -> Cli {
         output::note(&hint);
     }
     cli
-}
-
-/// Prints the failure on stderr.
-fn report(failure: &Failure, format: output::Format) {
-    if failure.is_silent() {
-        return;
-    }
-    let text = typed_secrets::masked(failure.to_string());
-    match format {
-        output::Format::Table => output::note(&text),
-        output::Format::Json => {
-            let error = serde_json::json!({
-                "error": text, "kind": failure.kind(), "exit_code": failure.exit_code(),
-            });
-            stderr::print(format_args!("{error}\n"));
-        }
-    }
 }

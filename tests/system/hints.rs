@@ -17,6 +17,7 @@ const MISTAKES: &[(&str, i32, &str)] = &[
     ("register web", 2, "quorate service register "),
     ("template a.j2", 2, "quorate render "),
     ("cron", 2, "quorate once "),
+    ("chaos --local", 2, "cli/chaos`: quorate-chaos --local"),
     ("version", 2, "quorate --version"),
     ("kv get a", 2, "quorate get "),
     ("service health web", 2, "quorate service list "),

@@ -16,7 +16,6 @@ mod accounts;
 mod agent;
 mod arguments;
 mod broken_output;
-mod chaos;
 mod conformance;
 mod consul;
 mod cut_off;

@@ -6,6 +6,8 @@
 /// The verbs after which the words stand (`*`: all), the words, the job, and an example. Commas separate the lists.
 pub type Hint = (&'static str, &'static str, &'static str, &'static str);
 
+/// An example that begins with this program is no command of `quorate`.
+pub const CHAOS: &str = "quorate-chaos";
 const REGISTER: &str = "service register orders orders-1 --address 10.0.0.7 --port 8080";
 const ONCE: &str = "once jobs/report --per 1h -- ./report.sh";
 
@@ -42,6 +44,12 @@ pub const WORDS: &[Hint] = &[
     ("", "members, peers, operator", "list the members", "member list"),
     ("", "endpoint, info, cluster, cluster-info, leader", "see the members and their leader", "status"),
     ("", "health, check, alarm, debug", "examine the cluster", "doctor"),
+    (
+        "",
+        "chaos",
+        "inject faults, use the program of `cargo install --locked --path cli/chaos`",
+        "quorate-chaos --local",
+    ),
     ("", "move-leader", "choose the leader", "member transfer n2"),
     ("", "compaction, defrag", "free disk space", "compact --keep 1000"),
     ("", "backup", "save a snapshot", "snapshot save backup.qsnap"),

@@ -13,7 +13,7 @@ use crate::commands::programs::{elect, exec, host, lease, once, render, wait};
 use crate::commands::safe_changes::{readers, rollout, rule, seal};
 use crate::commands::security::{auth, cert, issuer, role, token, user};
 use crate::commands::shell::at;
-use crate::commands::start::{chaos, demo, prepare};
+use crate::commands::start::{demo, prepare};
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
@@ -23,9 +23,6 @@ pub enum Command {
     /// Start a three-member cluster on this machine, show what it does, and check it
     #[command(after_help = demo::EXAMPLES)]
     Demo(demo::DemoArgs),
-    /// Inject faults into a test cluster, and check that it keeps every promise
-    #[command(after_help = chaos::EXAMPLES)]
-    Chaos(Box<chaos::ChaosArgs>),
     /// Print the value of a key
     #[command(after_help = kv::GET_EXAMPLES)]
     Get(kv::GetArgs),

@@ -22,7 +22,7 @@ Exit codes:
   6    outcome unknown: the write may or may not have happened; read before you repeat it
   7    busy: another client held the lock or led the election until --wait ran out, or --try was given
   8    lost: the lock or the leadership was lost: the command was ended, or its write was refused
-  9    violated: chaos found a broken promise
+  9    violated: quorate-chaos found a broken promise
   10   denied: the credentials are missing or wrong, or a right is missing
   11   refused: a rule or a seal has refused the change, or a rollout went back
   130  interrupted by Ctrl-C

@@ -12,6 +12,7 @@ mod clusters;
 mod commands;
 pub mod connection;
 mod drawing;
+pub mod exit;
 pub mod failure;
 mod floor;
 mod global;
@@ -28,6 +29,7 @@ mod shared;
 pub mod signals;
 pub mod stderr;
 mod target;
+mod typed_secrets;
 
 pub use args::Command;
 pub use commands::run;
@@ -36,3 +38,15 @@ pub use global::Global;
 pub use shared::files::folder::read_at_most;
 pub use shared::hold::ended_by;
 pub use shared::running::{block_on, request, run_to_end};
+
+/// The parts of the demo and of `delete` that `quorate-chaos` uses too.
+pub mod for_chaos {
+    pub use crate::commands::security::auth::ROOT;
+    pub use crate::commands::start::demo::interrupted;
+    pub use crate::commands::start::demo::members::Members;
+    pub use crate::commands::start::demo::narrator::Narrator;
+    pub use crate::commands::start::demo::observer::common_leader;
+    pub use crate::shared::authors::NoteArgs;
+    pub use crate::shared::writer::held::KeySpan;
+    pub use crate::shared::writer::paged::Deletion;
+}

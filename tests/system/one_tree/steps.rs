@@ -29,7 +29,7 @@ pub const OUTSIDE: [&str; 4] = [
     // These are clients, as `Tool::Traffic` is.
     "lease* lock elect once service* host* agent",
     // These manage members, accounts, rules and history.
-    "serve demo chaos member* upgrade* reload cert* recover auth* user* role* token* issuer* compact rule*",
+    "serve demo member* upgrade* reload cert* recover auth* user* role* token* issuer* compact rule*",
     // This one ends the life of a tree in its cluster, so `moves.rs` runs it after a sequence.
     "import-quorate",
 ];

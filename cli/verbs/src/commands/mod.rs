@@ -1,7 +1,7 @@
 //! The verbs, with one folder for each group of `quorate --help`, and how each one runs.
 //!
 //! Invariants:
-//! - Ctrl-C ends a client verb with exit code 130. `demo`, `chaos`, `lock`, `elect`, `rollout`, `service register`
+//! - Ctrl-C ends a client verb with exit code 130. `demo`, `lock`, `elect`, `rollout`, `service register`
 //!   and all verbs that run a command handle signals themselves, because they must clean up.
 
 pub mod history;
@@ -22,7 +22,7 @@ use self::programs::{elect, exec, host, lease, once, render, wait};
 use self::safe_changes::{readers, rollout, rule, seal};
 use self::security::{auth, cert, issuer, role, token, user};
 use self::shell::at;
-use self::start::{chaos, demo, prepare};
+use self::start::{demo, prepare};
 use crate::args::Command;
 use crate::commands::jobs::service::ServiceCommand;
 use crate::failure::Failure;
@@ -37,7 +37,6 @@ pub fn run(command: Command, global: &Global) -> Result<(), Failure> {
         Command::Prepare(args) => prepare::run(&args, global, output),
         Command::Demo(args) => block_on(demo::run(args, output)),
         Command::At(args) => at::run(&args, global, output),
-        Command::Chaos(args) => block_on(chaos::run(*args, &global.connection()?, output)),
         // These report silent members themselves.
         Command::Status(args) => block_on(until_interrupted(status::run(args, &global.connection()?, output))),
         Command::Doctor(args) => block_on(until_interrupted(doctor::run(args, &global.connection()?, output))),

@@ -28,7 +28,11 @@ fn read(path: &str) -> String {
 fn reach(name: &str, found: &mut BTreeSet<String>) {
     let workspace = read("Cargo.toml");
     let (_, rest) = workspace.split_once(&format!("\n{name} = {{ path = \"")).expect(name);
-    let manifest = read(&format!("{}/Cargo.toml", rest.split('"').next().unwrap()));
+    reach_from(rest.split('"').next().unwrap(), found);
+}
+
+fn reach_from(folder: &str, found: &mut BTreeSet<String>) {
+    let manifest = read(&format!("{folder}/Cargo.toml"));
     let tables = manifest.split("\n[").filter(|table| !table.starts_with("dev-dependencies"));
     for line in tables.flat_map(str::lines).filter(|line| line.starts_with("quorate")) {
         let needed = line.split(['.', ' ']).next().unwrap();
@@ -50,6 +54,15 @@ fn the_agent_the_model_and_the_verbs_need_no_member() {
     report("the verbs need", &reached("quorate-verbs"));
     report("the model needs", &reached("quorate-services"));
     assert_eq!(reached("quorate-discovery"), ["quorate-consensus", "quorate-member"]);
+}
+
+/// Users would compile them, and etcd's client with its `protoc`.
+#[test]
+fn the_program_quorate_needs_no_checkers() {
+    let mut found = BTreeSet::new();
+    reach_from("cli", &mut found);
+    assert!(found.contains("quorate-verbs"), "{found:?}");
+    assert!(!found.contains("quorate-chaos") && !found.contains("quorate-checkers"), "{found:?}");
 }
 
 /// The paths after each `start`, with braces expanded. Comments and the module `tests` do not count.

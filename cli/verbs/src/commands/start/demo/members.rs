@@ -1,4 +1,4 @@
-//! Members of the demo and of `chaos`: child processes of this binary, with their data in a temporary directory.
+//! Members of the demo and of `quorate-chaos`: child processes, with their data in a temporary directory.
 //!
 //! Invariants:
 //! - No child outlives its `Members`: `stop` sends SIGTERM, and dropping kills.
@@ -6,12 +6,11 @@
 //! - Each child has its own process group. So Ctrl-C reaches only this process, which then stops the children.
 
 use std::fs::File;
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use quorate_chaos::Forwarder;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
@@ -26,10 +25,10 @@ const STOP_WITHIN: Duration = Duration::from_secs(10);
 pub struct MemberProcess {
     pub name: String,
     pub client_address: String,
-    peer_address: String,
+    peer_address: SocketAddr,
     /// Differs from `peer_address` behind a forwarder.
-    peer_listen: String,
-    forwarder_address: String,
+    peer_listen: SocketAddr,
+    forwarder_address: SocketAddr,
     data_dir: PathBuf,
     log: PathBuf,
     child: Option<Child>,
@@ -42,10 +41,10 @@ impl MemberProcess {
     }
 
     /// Lets the other members reach this one through a forwarder. No member may run yet.
-    pub async fn put_behind_forwarder(&mut self) -> std::io::Result<Forwarder> {
-        self.peer_address.clone_from(&self.forwarder_address);
-        let parse = |address: &str| address.parse().map_err(std::io::Error::other);
-        Forwarder::direct(parse(&self.peer_address)?, parse(&self.peer_listen)?).await
+    /// Returns the address of the forwarder, and that of its target.
+    pub fn put_behind_forwarder(&mut self) -> (SocketAddr, SocketAddr) {
+        self.peer_address = self.forwarder_address;
+        (self.forwarder_address, self.peer_listen)
     }
 
     /// The last lines of the log, which show why a member failed.
@@ -68,22 +67,23 @@ impl MemberProcess {
 
 pub struct Members {
     pub all: Vec<MemberProcess>,
+    program: PathBuf,
     dir: TempDir,
 }
 
 impl Members {
-    /// Chooses addresses and directories for `count` members, but starts none.
-    pub fn prepare(dir_prefix: &str, count: usize) -> Result<Self, Failure> {
+    /// Chooses addresses and directories for `count` members, but starts none. `program` is `quorate`.
+    pub fn prepare(program: PathBuf, dir_prefix: &str, count: usize) -> Result<Self, Failure> {
         let dir = tempfile::Builder::new().prefix(dir_prefix).tempdir();
         let dir = dir.map_err(|error| Failure::io("cannot create a temporary directory", &error))?;
         let addresses = free_addresses(3 * count).map_err(|error| Failure::io("cannot find free ports", &error))?;
-        let member = |(index, own): (usize, &[String])| {
+        let member = |(index, own): (usize, &[SocketAddr])| {
             let name = format!("n{}", index + 1);
             MemberProcess {
-                client_address: own[0].clone(),
-                peer_address: own[1].clone(),
-                peer_listen: own[1].clone(),
-                forwarder_address: own[2].clone(),
+                client_address: own[0].to_string(),
+                peer_address: own[1],
+                peer_listen: own[1],
+                forwarder_address: own[2],
                 data_dir: dir.path().join(&name),
                 log: dir.path().join(format!("{name}.log")),
                 name,
@@ -91,7 +91,7 @@ impl Members {
             }
         };
         let all = addresses.chunks_exact(3).enumerate().map(member).collect();
-        Ok(Self { all, dir })
+        Ok(Self { all, program, dir })
     }
 
     pub fn dir(&self) -> &Path {
@@ -106,11 +106,10 @@ impl Members {
     /// Starts or restarts a member.
     pub fn start(&mut self, index: usize) -> Result<(), Failure> {
         let cluster: Vec<String> = self.all.iter().map(|m| format!("{}={}", m.name, m.peer_address)).collect();
-        let binary = std::env::current_exe().map_err(|error| Failure::io("cannot find this binary", &error))?;
         let member = &mut self.all[index];
         let log = File::options().create(true).append(true).open(&member.log);
         let log = log.map_err(|error| Failure::io("cannot create a log file", &error))?;
-        let mut command = Command::new(binary);
+        let mut command = Command::new(&self.program);
         // The members must not inherit the user's settings.
         for (name, _) in std::env::vars_os() {
             if name.to_string_lossy().starts_with("QUORATE_") {
@@ -118,12 +117,14 @@ impl Members {
             }
         }
         command.arg("serve").args(["--name", &member.name]).arg("--data-dir").arg(&member.data_dir);
-        command.args(["--listen", &member.client_address, "--peer-listen", &member.peer_listen]);
-        command.args(["--peer-advertise", &member.peer_address, "--cluster", &cluster.join(",")]);
+        command.args(["--listen", &member.client_address, "--peer-listen", &member.peer_listen.to_string()]);
+        command.args(["--peer-advertise", &member.peer_address.to_string(), "--cluster", &cluster.join(",")]);
         // Users who try out service discovery register programs on this machine.
         command.args(["--check-networks", "127.0.0.0/8,::1/128,10.0.0.0/8,172.16.0.0/12,192.168.0.0/16,fc00::/7"]);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).process_group(0).kill_on_drop(true);
-        let child = command.spawn().map_err(|error| Failure::io("cannot start a member", &error))?;
+        let child = command
+            .spawn()
+            .map_err(|error| Failure::io(&format!("cannot start {}", self.program.display()), &error))?;
         member.child = Some(child);
         Ok(())
     }
@@ -182,10 +183,10 @@ impl Members {
 }
 
 /// Finds free loopback addresses. All listeners stay open until the end, so that the addresses differ.
-fn free_addresses(count: usize) -> std::io::Result<Vec<String>> {
+fn free_addresses(count: usize) -> std::io::Result<Vec<SocketAddr>> {
     let listeners: Vec<TcpListener> =
         (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<std::io::Result<_>>()?;
-    listeners.iter().map(|listener| Ok(listener.local_addr()?.to_string())).collect()
+    listeners.iter().map(TcpListener::local_addr).collect()
 }
 
 #[cfg(test)]
@@ -196,9 +197,12 @@ mod tests {
 
     #[test]
     fn every_member_gets_two_addresses_of_its_own() {
-        let members = Members::prepare("quorate-demo-", 3).unwrap();
-        let addresses: BTreeSet<&String> =
-            members.all.iter().flat_map(|member| [&member.client_address, &member.peer_address]).collect();
+        let members = Members::prepare("quorate".into(), "quorate-demo-", 3).unwrap();
+        let addresses: BTreeSet<String> = members
+            .all
+            .iter()
+            .flat_map(|member| [member.client_address.clone(), member.peer_address.to_string()])
+            .collect();
         assert_eq!(addresses.len(), 6);
         assert_eq!(members.endpoints().len(), 3);
         assert!(members.dir().is_dir());

@@ -44,7 +44,8 @@ pub struct DemoArgs {
 
 pub async fn run(args: DemoArgs, output: Output) -> Result<(), Failure> {
     let narrator = Narrator::new(output);
-    let mut members = Members::prepare("quorate-demo-", 3)?;
+    let program = std::env::current_exe().map_err(|error| Failure::io("cannot find this binary", &error))?;
+    let mut members = Members::prepare(program, "quorate-demo-", 3)?;
     let result = tokio::select! {
         biased;
         failure = interrupted() => Err(failure),

@@ -1,4 +1,4 @@
-//! Prints the progress of `demo` and `chaos`, with the time since the start.
+//! Prints the progress of `demo` and `quorate-chaos`, with the time since the start.
 //!
 //! Invariants:
 //! - Each line is printed at once.
@@ -24,6 +24,7 @@ impl Narrator {
     }
 
     /// Ignores errors of printing from now on.
+    #[must_use]
     pub fn losing_lines(self) -> Self {
         Self { loses_lines: true, ..self }
     }

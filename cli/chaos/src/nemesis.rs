@@ -4,12 +4,12 @@
 //! - Each fault ends before the next one starts, and before the run ends.
 
 use quorate_chaos::{Recorder, Rng};
+use quorate_verbs::failure::Failure;
+use quorate_verbs::for_chaos::Narrator;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::local_cluster::LocalCluster;
 use super::user_cluster::UserCluster;
-use crate::commands::start::demo::narrator::Narrator;
-use crate::failure::Failure;
 
 pub enum Nemesis {
     Local(Box<LocalCluster>),

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - Nothing happens to the cluster before its owner has agreed. Keys that already exist are never touched.
-//! - `quorate chaos` never stops or removes a member of this cluster. Only commands of the owner may do that.
+//! - `quorate-chaos` never stops or removes a member of this cluster. Only commands of the owner may do that.
 //! - If the command that starts a fault was run, the command that ends it runs too, even if the first one failed.
 
 use std::ffi::OsString;
@@ -11,16 +11,14 @@ use std::time::Duration;
 
 use quorate::Key;
 use quorate_chaos::Rng;
+use quorate_verbs::connection::Connection;
+use quorate_verbs::failure::Failure;
+use quorate_verbs::for_chaos::{Deletion, KeySpan, NoteArgs};
+use quorate_verbs::input::prefix_below;
 use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::ChaosArgs;
-use crate::connection::Connection;
-use crate::failure::Failure;
-use crate::input::prefix_below;
-use crate::shared::authors::NoteArgs;
-use crate::shared::writer::held::KeySpan;
-use crate::shared::writer::paged::Deletion;
 
 /// A command of the user may take this long.
 const COMMAND_PATIENCE: Duration = Duration::from_mins(1);

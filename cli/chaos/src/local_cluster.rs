@@ -4,16 +4,14 @@
 //! Invariants:
 //! - After `heal`, all members run and know the same leader.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use quorate::Client;
 use quorate_chaos::{Disturbance, Forwarder, Neighbour, Noise, Rng};
+use quorate_verbs::failure::Failure;
+use quorate_verbs::for_chaos::{Members, ROOT, common_leader};
 use rustix::process::Signal;
-
-use crate::commands::security::auth::ROOT;
-use crate::commands::start::demo::members::Members;
-use crate::commands::start::demo::observer::common_leader;
-use crate::failure::Failure;
 
 const MEMBERS: usize = 3;
 const NEIGHBOUR: &str = "neighbour";
@@ -27,12 +25,21 @@ pub struct LocalCluster {
     password: String,
 }
 
+/// The program `quorate` beside this one, or else that of the `PATH`.
+fn quorate_program() -> PathBuf {
+    let beside = std::env::current_exe().map(|own| own.with_file_name("quorate"));
+    beside.ok().filter(|program| program.is_file()).unwrap_or_else(|| "quorate".into())
+}
+
 impl LocalCluster {
     pub async fn start() -> Result<Self, Failure> {
-        let mut members = Members::prepare("quorate-chaos-", MEMBERS)?;
+        let mut members = Members::prepare(quorate_program(), "quorate-chaos-", MEMBERS)?;
         let mut links = Vec::new();
         for member in &mut members.all {
-            links.push(member.put_behind_forwarder().await.map_err(|error| Failure::io("cannot open a link", &error))?);
+            let (address, target) = member.put_behind_forwarder();
+            links.push(
+                Forwarder::direct(address, target).await.map_err(|error| Failure::io("cannot open a link", &error))?,
+            );
         }
         for index in 0..MEMBERS {
             members.start(index)?;

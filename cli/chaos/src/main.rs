@@ -1,9 +1,10 @@
-//! `quorate chaos`: runs clients of both APIs on a test cluster, injects faults, and checks everything that the clients saw.
+//! `quorate-chaos`: runs clients of both APIs on a test cluster, injects faults, and checks everything that the clients saw.
 //!
 //! Invariants:
 //! - In any case (violations, errors, Ctrl-C), the faults end, and the members of a local cluster stop.
 //! - On a user's cluster, clients write only below the prefix, which must be empty before.
 //! - The exit code is 0 only if every checked promise was kept.
+#![deny(clippy::disallowed_macros)]
 
 mod local_cluster;
 mod nemesis;
@@ -11,38 +12,42 @@ mod user_cluster;
 
 use std::io::{BufReader, BufWriter, Write as _};
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::Args;
+use clap::{CommandFactory as _, FromArgMatches as _, Parser};
 use quorate_chaos::{FinishError, Load, Plan, Recorder, Report, ReportHeader, Rng, RunResult};
 use quorate_checkers::history::History;
 use quorate_checkers::{Tolerance, Violation, check};
+use quorate_verbs::connection::Connection;
+use quorate_verbs::failure::Failure;
+use quorate_verbs::for_chaos::{Narrator, interrupted};
+use quorate_verbs::output::Output;
+use quorate_verbs::output_file::{self, OutputFile};
+use quorate_verbs::{Global, block_on, exit, input};
 use tokio::time::Instant;
 
 use self::local_cluster::LocalCluster;
 use self::nemesis::Nemesis;
 use self::user_cluster::{FaultCommands, UserCluster};
-use super::demo::interrupted;
-use super::demo::narrator::Narrator;
-use crate::connection::Connection;
-use crate::failure::Failure;
-use crate::output::Output;
-use crate::output_file::{self, OutputFile};
 
-pub const EXAMPLES: &str = "\
+const EXAMPLES: &str = "\
 Clients of both APIs (Quorate's and etcd's) read, write, watch, take leases and locks, and lead elections during faults.
-Then quorate checks what they saw: linearizability, exactly-once writes, revisions, watches, leases, locks, elections,
+Then quorate-chaos checks what they saw: linearizability, exactly-once writes, revisions, watches, leases, locks, elections,
 directories, rights, and equal digests of all members. Exit code 9 if a promise was broken.
 With --local, the faults kill and pause three members on this machine, disturb their links, and add noisy neighbours.
+The members run the program quorate that lies beside this one, or else that of the PATH.
 On your own cluster, the faults are transfers of leadership and the commands of --fault-command.
 
 Examples:
-  quorate chaos --local --seconds 60 --report report.html
-  quorate chaos --endpoints a:2379,b:2379,c:2379 --yes-this-is-a-test-cluster \\
+  quorate-chaos --local --seconds 60 --report report.html
+  quorate-chaos --endpoints a:2379,b:2379,c:2379 --yes-this-is-a-test-cluster \\
       --fault-command 'net=ssh b ./cut-network=ssh b ./mend-network'
-  quorate chaos --check history.jsonl     check a history from --history";
+  quorate-chaos --check history.jsonl     check a history from --history";
 
-#[derive(Debug, Clone, Args)]
+/// Inject faults into a test cluster of Quorate, and check that it keeps every promise
+#[derive(Debug, Parser)]
+#[command(name = "quorate-chaos", version, after_help = EXAMPLES)]
 pub struct ChaosArgs {
     /// Start a new cluster of three members in a temporary directory, and test it
     #[arg(long, conflicts_with = "fault_commands")]
@@ -71,6 +76,8 @@ pub struct ChaosArgs {
     /// Allow faults in the cluster of --endpoints
     #[arg(long)]
     pub yes_this_is_a_test_cluster: bool,
+    #[command(flatten)]
+    pub global: Global,
 }
 
 /// Parses a path other than the root.
@@ -82,7 +89,16 @@ fn prefix(text: &str) -> Result<String, String> {
     }
 }
 
-pub async fn run(args: ChaosArgs, connection: &Connection, output: Output) -> Result<(), Failure> {
+fn main() -> ExitCode {
+    let matches = input::with_home_in_files(ChaosArgs::command()).try_get_matches();
+    let args = matches.and_then(|matches| ChaosArgs::from_arg_matches(&matches));
+    let args = args.unwrap_or_else(|error| exit::with_usage_error(&error));
+    let (connection, format) = (args.global.connection(), args.global.output);
+    let result = connection.and_then(|connection| block_on(run(args, &connection, Output::new(format))));
+    exit::with_result(result, format)
+}
+
+async fn run(args: ChaosArgs, connection: &Connection, output: Output) -> Result<(), Failure> {
     let takes_stdout = args.report.iter().chain(&args.history).any(|path| output_file::is_stdout(path));
     let narrator = Narrator::new(if takes_stdout { output.to_stderr() } else { output });
     if let Some(path) = &args.check {
@@ -152,7 +168,7 @@ fn subject(args: &ChaosArgs, rng: &Rng, endpoints: &[String], finished: &RunResu
         setting("prefix", args.prefix.clone()),
         setting("leases may end later by", format!("{} ms", finished.tolerance.lease_late_ms)),
     ];
-    ReportHeader { title: "quorate chaos".to_owned(), settings }
+    ReportHeader { title: "quorate-chaos".to_owned(), settings }
 }
 
 fn unfinished(error: FinishError) -> Failure {
@@ -188,9 +204,9 @@ fn check_file(path: &Path, narrator: Narrator) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use quorate_checkers::history::{ActionResult, Input, Operation, Outcome, Response};
+    use quorate_verbs::output::Format;
 
     use super::*;
-    use crate::output::Format;
 
     fn acknowledged(revision: i64) -> Operation {
         let put = ActionResult::Put { key: "/a".into(), previous: None };
@@ -223,6 +239,11 @@ mod tests {
         let failure = check_file(file.path(), Narrator::new(Output::new(Format::Table))).unwrap_err();
         assert_eq!(failure.exit_code(), 1);
         assert!(failure.to_string().contains("line 1"), "{failure}");
+    }
+
+    #[test]
+    fn the_definition_of_the_command_line_is_consistent() {
+        ChaosArgs::command().debug_assert();
     }
 
     #[test]

@@ -1,24 +1,37 @@
-//! `quorate chaos` on a local cluster, and on a cluster of the user.
+//! `quorate-chaos` on a local cluster, and on a cluster of the user.
 //!
 //! Invariants:
 //! - After the command has ended, no member runs and no directory is left.
 
+// The harness needs `/proc` and many loopback addresses.
+#![cfg(target_os = "linux")]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
 use std::path::Path;
-use std::process::{Output, Stdio};
+use std::process::{Command, Output, Stdio};
 
 use quorate_tests::cluster::Cluster;
+use quorate_tests::process::without_settings;
 use quorate_tests::turn;
 
-use crate::support;
-
 fn chaos(temp_dir: &Path, flags: &[&str]) -> Output {
-    let mut command = support::command();
-    command.arg("chaos").args(flags).env("TMPDIR", temp_dir).stdin(Stdio::null());
+    let mut command = without_settings(Command::new(env!("CARGO_BIN_EXE_quorate-chaos")));
+    command.args(flags).env("TMPDIR", temp_dir).stdin(Stdio::null());
     command.output().unwrap()
 }
 
 fn said(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
+}
+
+#[test]
+fn a_wrong_argument_ends_with_code_2_and_without_its_password() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    for flag in ["--seconds", "--endpoints"] {
+        let refused = chaos(temp_dir.path(), &[flag, "http://ann:hunter2@127.0.0.1:0"]);
+        assert_eq!(refused.status.code(), Some(2), "{}", said(&refused));
+        assert!(!said(&refused).contains("hunter2"), "{}", said(&refused));
+    }
 }
 
 #[test]
