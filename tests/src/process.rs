@@ -198,10 +198,12 @@ pub fn kill_children() {
     }
 }
 
-/// Removes all `QUORATE_*` and `AWS_*` variables from a command. Settings of the user must not change the tests, and variables of
-/// the tests are not settings of members.
+/// Removes all `QUORATE_*` and `AWS_*` variables and the proxies from a command. Settings of the user must not change the tests,
+/// and variables of the tests are not settings of members.
 pub fn without_settings(mut command: Command) -> Command {
-    let is_setting = |name: &str| name.starts_with("QUORATE_") || name.starts_with("AWS_");
+    let is_setting = |name: &str| {
+        name.starts_with("QUORATE_") || name.starts_with("AWS_") || name.to_ascii_uppercase().ends_with("_PROXY")
+    };
     for (name, _) in std::env::vars_os().filter(|(name, _)| is_setting(&name.to_string_lossy())) {
         command.env_remove(name);
     }
@@ -221,7 +223,7 @@ pub fn binary() -> PathBuf {
 /// The programs of the releases whose highest state version is in this range. `TEST_RELEASED` names a folder with
 /// `<commit>/quorate` or `<commit>/quorate.xz`. Packed programs are unpacked into `directory`.
 ///
-/// A test that calls this has `released_program` in its name. The Makefile skips those tests if the variable is not set.
+/// A test that calls this has `released_program` in its name. scripts/stages skips those tests if the variable is not set.
 pub fn released(directory: &Path, state_versions: impl RangeBounds<u32>) -> Vec<PathBuf> {
     let folder = std::env::var_os("TEST_RELEASED")
         .expect("set TEST_RELEASED to a folder with the released programs, as <commit>/quorate or <commit>/quorate.xz");
