@@ -9,22 +9,20 @@ use std::collections::{HashMap, HashSet};
 use std::ptr;
 use std::rc::Rc;
 
-use jsonschema::Draft;
 use serde_json::{Value as Json, json};
 
 use super::allowance::Allowance;
+use super::draft::{Draft, FormCheck, WrongPart};
 use super::formats::ValueReader;
 use super::keyword::{Assertion, Keyword, Properties, SchemaGraph, Subschema, SubschemaId};
 use super::number::Number;
 use super::pattern::Pattern;
 use super::references::References;
+use super::text_formats::TextFormat;
 use super::value::{JsonTypes, folded};
 
 /// The patterns of a schema. The largest public schemas take 3.5 MB with all their keywords.
 const PATTERNS_BYTES_MAX: usize = 8 << 20;
-/// The distinct formats and divisors of a schema, and the memory of each.
-const VALIDATORS_MAX: usize = 1_000;
-const VALIDATOR_BYTES: usize = 4 << 10;
 /// The subschemas that check one value, and their levels.
 const IN_PLACE_MAX: usize = 100_000;
 const IN_PLACE_DEPTH_MAX: usize = 128;
@@ -36,20 +34,24 @@ pub(super) fn compile(schema: &Json, draft: Draft, is_trusted: bool) -> Result<S
     let room_bytes = if is_trusted { usize::MAX } else { PATTERNS_BYTES_MAX };
     let mut compiler = Compiler {
         draft,
-        is_trusted,
         references: References::of(schema, draft),
         graph: SchemaGraph::default(),
         ids: HashMap::new(),
         queue: Vec::new(),
         patterns: HashMap::new(),
-        validators: HashMap::new(),
         room_bytes,
     };
     compiler.id_of(schema);
+    let mut form = FormCheck::new(draft);
+    let placed =
+        |WrongPart { part, cause }| format!("is not valid at #{}: {cause}", pointer(schema, part).unwrap_or_default());
     while let Some((id, part)) = compiler.queue.pop() {
-        let keywords = compiler.keywords(part);
-        compiler.graph.subschemas[id].keywords = keywords
-            .map_err(|cause| format!("is not valid at #{}: {cause}", pointer(schema, part).unwrap_or_default()))?;
+        // The form of a boolean depends on its keyword, so the check of its parent has judged it.
+        if !is_trusted && !part.is_boolean() {
+            form.schema(part).map_err(placed)?;
+        }
+        let keywords = compiler.keywords(part).map_err(|cause| placed(WrongPart { part, cause }))?;
+        compiler.graph.subschemas[id].keywords = keywords;
     }
     let Compiler { mut graph, room_bytes: left_bytes, .. } = compiler;
     let mut sizes = vec![None; graph.subschemas.len()];
@@ -112,7 +114,7 @@ fn summarize(
             Keyword::Assert(assertion, _) => match **assertion {
                 Assertion::Type(kinds) | Assertion::Among { kinds, .. } => named = named | kinds,
                 Assertion::Sealed => (named, is_sealed) = (named | JsonTypes::TEXT, true),
-                Assertion::Bound { .. } | Assertion::MultipleOf { .. } => implied = implied | JsonTypes::NUMBER,
+                Assertion::Bound { .. } | Assertion::MultipleOf(_) => implied = implied | JsonTypes::NUMBER,
                 Assertion::Pattern(_) | Assertion::Count { of: JsonTypes::TEXT, .. } => {
                     implied = implied | JsonTypes::TEXT;
                 }
@@ -134,14 +136,12 @@ fn summarize(
 
 struct Compiler<'s> {
     draft: Draft,
-    is_trusted: bool,
     references: References<'s>,
     graph: SchemaGraph,
     /// By the address of their JSON.
     ids: HashMap<*const Json, SubschemaId>,
     queue: Vec<(SubschemaId, &'s Json)>,
     patterns: HashMap<&'s str, usize>,
-    validators: HashMap<String, usize>,
     /// The memory that is left for patterns.
     room_bytes: usize,
 }
@@ -167,8 +167,7 @@ impl<'s> Compiler<'s> {
         let fields = match part {
             Json::Object(fields) => fields,
             Json::Bool(false) => return Ok(vec![Keyword::False]),
-            _ if part.is_boolean() || self.is_trusted => return Ok(Vec::new()),
-            _ => return Err("a schema must be an object or a boolean".to_owned()),
+            _ => return Ok(Vec::new()),
         };
         // The other keywords describe the plain value, which no member has. A wrong spelling of `true` must not admit that value.
         if fields.get("x-sealed").is_some_and(|value| *value != false) {
@@ -177,19 +176,17 @@ impl<'s> Compiler<'s> {
             return Ok(vec![Keyword::Assert(Box::new(Assertion::Sealed), text)]);
         }
         // Up to draft 7, a reference hides the keywords beside it.
-        if let Some(Json::String(target)) = fields.get("$ref").filter(|_| self.draft <= Draft::Draft7) {
+        if let Some(Json::String(target)) = fields.get("$ref").filter(|_| self.draft <= Draft::V7) {
             return Ok(vec![self.reference(part, target)?]);
         }
         let mut keywords = Vec::new();
         for (name, value) in fields {
-            if self.draft < first_draft(name) {
+            if !self.draft.knows(name) {
                 continue;
             }
-            match self.assertion(part, name, value) {
-                Ok(Some((assertion, text))) => keywords.push(Keyword::Assert(Box::new(assertion), text)),
-                Ok(None) => self.add_applicator(part, name, value, &mut keywords)?,
-                Err(_) if self.is_trusted && name != "pattern" => {}
-                Err(cause) => return Err(cause),
+            match self.assertion(part, name, value)? {
+                Some((assertion, text)) => keywords.push(Keyword::Assert(Box::new(assertion), text)),
+                None => self.add_applicator(part, name, value, &mut keywords)?,
             }
         }
         keywords.extend(self.properties(part)?);
@@ -219,13 +216,10 @@ impl<'s> Compiler<'s> {
         keywords: &mut Vec<Keyword>,
     ) -> Result<(), String> {
         let count = |name, default| {
-            let given = part.get(name).filter(|_| self.draft >= Draft::Draft201909);
+            let given = part.get(name).filter(|_| self.draft >= Draft::V2019);
             given.and_then(Number::of_json).and_then(Number::to_count).unwrap_or(default)
         };
         keywords.push(match (name, value) {
-            ("$schema", Json::String(_)) if !self.is_trusted && self.draft.detect(part) != self.draft => {
-                return Err("this part has another draft than the whole; use one draft".to_owned());
-            }
             ("$dynamicRef" | "$recursiveRef", _) if !self.references.has_one_resource() => {
                 return Err(format!("{name} cannot be used beside a nested $id; use $ref"));
             }
@@ -240,7 +234,7 @@ impl<'s> Compiler<'s> {
             }
             ("contains", _) => {
                 let (min, max) = (count("minContains", 1), count("maxContains", usize::MAX));
-                Keyword::Contains { item: self.id_of(value), min, max, evaluates: self.draft >= Draft::Draft202012 }
+                Keyword::Contains { item: self.id_of(value), min, max, evaluates: self.draft >= Draft::V2020 }
             }
             ("required", Json::Array(names)) => self.required(names),
             ("propertyNames", _) => Keyword::PropertyNames(self.id_of(value)),
@@ -255,7 +249,6 @@ impl<'s> Compiler<'s> {
                     self.id_of(value),
                 )
             }
-            ("$ref" | "allOf" | "anyOf" | "oneOf" | "required", _) if !self.is_trusted => return Err(wrong(name)),
             _ => return Ok(()),
         });
         Ok(())
@@ -296,7 +289,7 @@ impl<'s> Compiler<'s> {
     }
 
     fn items(&mut self, part: &'s Json) -> Option<Keyword> {
-        let prefix = part.get("prefixItems").filter(|_| self.draft >= Draft::Draft202012);
+        let prefix = part.get("prefixItems").filter(|_| self.draft >= Draft::V2020);
         let (first, rest) = match (part.get("items"), prefix) {
             (Some(Json::Array(first)), _) => (self.ids_of(first), self.id_in(part, "additionalItems")),
             (_, Some(Json::Array(first))) => (self.ids_of(first), self.id_in(part, "items")),
@@ -305,43 +298,41 @@ impl<'s> Compiler<'s> {
         Some(Keyword::Items { first, rest })
     }
 
-    /// The assertion, and the text of its fault. `None` for other keywords.
+    /// The assertion, and the text of its fault. `None` for other keywords, and for a wrong value in a stored schema.
     fn assertion(&mut self, part: &Json, name: &str, value: &'s Json) -> Result<Option<(Assertion, String)>, String> {
-        let number = || Number::of_json(value).ok_or_else(|| wrong(name));
-        let text = || value.as_str().ok_or_else(|| wrong(name));
+        let number = Number::of_json(value);
         let side = if name.starts_with("min") || name.ends_with("Minimum") { Less } else { Greater };
-        let is_old = self.draft == Draft::Draft4;
-        Ok(Some(match name {
-            "type" => types(value, is_old)?,
-            "enum" => self.among(value.as_array().ok_or_else(|| wrong(name))?)?,
-            "const" => self.among(std::slice::from_ref(value))?,
-            "minimum" | "maximum" => {
+        let is_old = self.draft == Draft::V4;
+        Ok(match (name, value) {
+            ("type", _) => types(value, is_old),
+            ("enum", Json::Array(allowed)) => Some(self.among(allowed)?),
+            ("const", _) => Some(self.among(std::slice::from_ref(value))?),
+            ("minimum" | "maximum", _) => {
                 let flag = part.get(if side == Less { "exclusiveMinimum" } else { "exclusiveMaximum" });
-                bound(number()?, side, is_old && flag == Some(&Json::Bool(true)))
+                number.map(|limit| bound(limit, side, is_old && flag == Some(&Json::Bool(true))))
             }
-            "exclusiveMinimum" | "exclusiveMaximum" => bound(number()?, side, true),
-            "minLength" | "maxLength" | "minItems" | "maxItems" | "minProperties" | "maxProperties" => {
-                count(name, number()?.to_count().ok_or_else(|| wrong(name))?, side)
+            ("exclusiveMinimum" | "exclusiveMaximum", _) if !is_old => number.map(|limit| bound(limit, side, true)),
+            ("minLength" | "maxLength" | "minItems" | "maxItems" | "minProperties" | "maxProperties", _) => {
+                number.and_then(Number::to_count).map(|limit| count(name, limit, side))
             }
-            "multipleOf" => {
-                let (divisor, validator) = (number()?, self.validator(&json!({name: value}))?);
-                (Assertion::MultipleOf { divisor, validator }, format!("is not a multiple of {value}"))
+            ("multipleOf", _) if value.as_f64() > Some(0.0) => {
+                number.map(|divisor| (Assertion::MultipleOf(divisor), format!("is not a multiple of {value}")))
             }
-            "pattern" => (Assertion::Pattern(self.pattern(text()?)?), format!("does not match \"{}\"", text()?)),
-            "uniqueItems" if *value == true => (Assertion::Unique, "has non-unique elements".to_owned()),
+            ("pattern", Json::String(source)) => {
+                Some((Assertion::Pattern(self.pattern(source)?), format!("does not match \"{source}\"")))
+            }
+            ("uniqueItems", Json::Bool(true)) => Some((Assertion::Unique, "has non-unique elements".to_owned())),
             // Later drafts only annotate with these keywords.
-            "format" if self.draft <= Draft::Draft7 => {
-                (Assertion::Format { validator: self.validator(&json!({name: text()?}))? }, format!("is not a {value}"))
+            ("format", Json::String(format)) if self.draft <= Draft::V7 => {
+                TextFormat::named(format, self.draft).map(|it| (Assertion::Format(it), format!("is not a {value}")))
             }
-            "contentEncoding" | "contentMediaType" if self.draft <= Draft::Draft7 => {
-                let mut alone = json!({name: text()?});
-                if let Some(encoding) = part.get("contentEncoding") {
-                    alone["contentEncoding"] = encoding.clone();
-                }
-                (Assertion::Format { validator: self.validator(&alone)? }, format!("is not compliant with {value}"))
+            ("contentEncoding" | "contentMediaType", Json::String(text)) if self.draft <= Draft::V7 => {
+                let encoding = part.get("contentEncoding").and_then(Json::as_str);
+                let format = TextFormat::content(encoding, (name == "contentMediaType").then_some(text));
+                format.map(|it| (Assertion::Format(it), format!("is not compliant with {value}")))
             }
-            _ => return Ok(None),
-        }))
+            _ => None,
+        })
     }
 
     fn among(&mut self, allowed: &[Json]) -> Result<(Assertion, String), String> {
@@ -374,57 +365,17 @@ impl<'s> Compiler<'s> {
         self.patterns.insert(source, self.graph.patterns.len() - 1);
         Ok(self.graph.patterns.len() - 1)
     }
-
-    fn validator(&mut self, alone: &Json) -> Result<usize, String> {
-        let (text, next) = (alone.to_string(), self.graph.validators.len());
-        if let Some(known) = self.validators.get(&text) {
-            return Ok(*known);
-        }
-        if next >= VALIDATORS_MAX && !self.is_trusted {
-            return Err(format!("there are more than {VALIDATORS_MAX} different formats and divisors; simplify it"));
-        }
-        let validator = jsonschema::options().with_draft(self.draft).offline().build(alone);
-        self.graph.validators.push(validator.map_err(|error| error.to_string())?);
-        self.graph.memory_bytes += VALIDATOR_BYTES;
-        self.validators.insert(text, next);
-        Ok(next)
-    }
 }
 
-/// Earlier drafts ignore the keyword. Draft 4 lacks `const`, but public schemas rely on it there.
-fn first_draft(keyword: &str) -> Draft {
-    match keyword {
-        "contains" | "propertyNames" | "exclusiveMinimum" | "exclusiveMaximum" | "contentEncoding"
-        | "contentMediaType" => Draft::Draft6,
-        "if" => Draft::Draft7,
-        "dependentRequired" | "dependentSchemas" | "unevaluatedProperties" | "unevaluatedItems" | "$recursiveRef" => {
-            Draft::Draft201909
-        }
-        "$dynamicRef" => Draft::Draft202012,
-        _ => Draft::Draft4,
-    }
-}
-
-fn wrong(keyword: &str) -> String {
-    format!("{keyword} has a wrong value; correct it")
-}
-
-fn types(value: &Json, is_old: bool) -> Result<(Assertion, String), String> {
+fn types(value: &Json, is_old: bool) -> Option<(Assertion, String)> {
     let names = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
-    let kind = |name: &Json| match name.as_str() {
-        Some("null") => Ok(JsonTypes::NULL),
-        Some("boolean") => Ok(JsonTypes::BOOLEAN),
-        Some("integer") if is_old => Ok(JsonTypes::INTEGER),
-        Some("integer") => Ok(JsonTypes::INTEGER | JsonTypes::WHOLE_FLOAT),
-        Some("number") => Ok(JsonTypes::NUMBER),
-        Some("string") => Ok(JsonTypes::TEXT),
-        Some("array") => Ok(JsonTypes::LIST),
-        Some("object") => Ok(JsonTypes::OBJECT),
-        _ => Err(wrong("type")),
+    let kind = |name: &Json| match JsonTypes::named(name.as_str()?)? {
+        JsonTypes::INTEGER if !is_old => Some(JsonTypes::INTEGER | JsonTypes::WHOLE_FLOAT),
+        kind => Some(kind),
     };
-    let kinds = names.iter().try_fold(JsonTypes::NONE, |kinds, name| kind(name).map(|kind| kinds | kind))?;
+    let kinds = names.iter().try_fold(JsonTypes::NONE, |kinds, name| Some(kinds | kind(name)?))?;
     let shown = names.iter().map(Json::to_string).collect::<Vec<_>>().join(", ");
-    Ok((Assertion::Type(kinds), format!("is not of type{} {shown}", if names.len() == 1 { "" } else { "s" })))
+    Some((Assertion::Type(kinds), format!("is not of type{} {shown}", if names.len() == 1 { "" } else { "s" })))
 }
 
 fn bound(limit: Number, side: Ordering, is_exclusive: bool) -> (Assertion, String) {

@@ -8,7 +8,6 @@ use super::*;
 #[test]
 fn schemas_and_values() {
     let corpus = include_str!("../../../../tests/corpus/schemas.txt");
-    // The first schema of each draft compiles the schema of schemas.
     fuzz_in(MemoryLimit { base: 32 << 20, each: 1_024 }, "schemas and values", corpus, |input| {
         let [schema, key, value] = input.splitn(3, |byte| *byte == b'|').collect::<Vec<_>>()[..] else { return false };
         let Ok(Ok(schema)) = str::from_utf8(schema).map(JsonSchema::compile) else { return false };

@@ -7,10 +7,9 @@
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use jsonschema::Validator;
-
 use super::number::Number;
 use super::pattern::Pattern;
+use super::text_formats::TextFormat;
 use super::value::JsonTypes;
 
 /// A position in [`SchemaGraph::subschemas`].
@@ -21,8 +20,6 @@ pub(super) struct SchemaGraph {
     /// The first is the whole schema.
     pub subschemas: Vec<Subschema>,
     pub patterns: Vec<Pattern>,
-    /// The keywords that the crate `jsonschema` checks, each alone: formats, encodings and division.
-    pub validators: Vec<Validator>,
     /// A check must note which parts of a value it has evaluated.
     pub has_unevaluated: bool,
     /// A subschema has the keyword `x-sealed`.
@@ -118,14 +115,9 @@ pub(super) enum Assertion {
         limit: usize,
         side: Ordering,
     },
-    MultipleOf {
-        divisor: Number,
-        validator: usize,
-    },
+    MultipleOf(Number),
     Pattern(usize),
-    Format {
-        validator: usize,
-    },
+    Format(TextFormat),
     Unique,
     /// The keyword `x-sealed`.
     Sealed,

@@ -3,8 +3,8 @@
 //! The keys of a subtree form one document: each directory is an object, and each key a field. A single key is checked as a
 //! document that has only this field, so what the other fields would have to be does not count.
 //!
-//! The crate `jsonschema` checks only the schema itself, and formats. Its validator cannot be interrupted, and knows only one
-//! reading of a value. So the modules `compile` and `check` implement the keywords, and a test compares their verdicts with the crate's.
+//! The modules `compile` and `check` implement the keywords, because no library bounds its work on a hostile schema:
+//! see `docs/internals/decisions/0010-schemas-have-our-own-validator.md`.
 //!
 //! Invariants:
 //! - No fault quotes a value.
@@ -15,27 +15,28 @@ mod allowance;
 mod check;
 mod compile;
 mod document;
+mod draft;
 mod formats;
 mod keyword;
 mod number;
 mod pattern;
 mod references;
+mod text_formats;
 mod value;
 
 use std::collections::{BTreeMap, HashSet};
 use std::fmt;
 
 use bytes::Bytes;
-use jsonschema::Draft;
 use quorate_base::error::shorten::shortened;
 use quorate_base::inbound::json::parse_json;
 use quorate_state::rules::{Limits, paths_above};
-use serde_json::Value as Json;
 
 pub use allowance::Allowance;
 use allowance::{Excess, Steps};
 use check::{Evaluation, Violation};
 use document::DocumentBuilder;
+use draft::Draft;
 use keyword::SchemaGraph;
 
 /// The beginning of the fault of `x-sealed`.
@@ -43,8 +44,6 @@ const NOT_SEALED: &str = "is not sealed";
 
 const FAULTS_MAX: usize = 100;
 const FAULT_BYTES_MAX: usize = 400;
-/// The memory for finding the place at which a schema is not valid.
-const ERROR_BYTES_MAX: usize = 24 << 20;
 
 pub struct JsonSchema {
     graph: SchemaGraph,
@@ -81,18 +80,15 @@ pub enum Extent {
 impl JsonSchema {
     /// Compiles a new schema.
     pub fn compile(text: &str) -> Result<Self, String> {
-        Self::compile_with(text, |schema, draft| {
-            check_form(schema, draft)?;
-            compile::compile(schema, draft, false)
-        })
+        Self::compile_with(text, false)
     }
 
     /// Compiles the schema of a stored rule. It must go on working, although releases up to 0.6.0 had wider limits.
     pub(crate) fn compile_stored(text: &str) -> Result<Self, String> {
-        Self::compile(text).or_else(|_| Self::compile_with(text, |schema, draft| compile::compile(schema, draft, true)))
+        Self::compile_with(text, true)
     }
 
-    fn compile_with(text: &str, build: fn(&Json, Draft) -> Result<SchemaGraph, String>) -> Result<Self, String> {
+    fn compile_with(text: &str, is_stored: bool) -> Result<Self, String> {
         if text.len() > Limits::SCHEMA_BYTES_MAX {
             return Err(format!("the schema has more than {} bytes; shorten it", Limits::SCHEMA_BYTES_MAX));
         }
@@ -100,7 +96,9 @@ impl JsonSchema {
             let error = error.to_string().replace("the body", "the schema").replace("the request", "the schema");
             if error.contains("not JSON") { format!("{error}; write it as JSON, not as YAML") } else { error }
         })?;
-        let graph = build(&schema, Draft::default().detect(&schema));
+        let draft = Draft::of(&schema).or(is_stored.then_some(Draft::V2020));
+        let draft = draft.ok_or("the schema has an unknown $schema; name a draft from 4 to 2020-12")?;
+        let graph = compile::compile(&schema, draft, is_stored);
         let mut graph = graph.map_err(|cause| shortened(format!("the schema {cause}"), FAULT_BYTES_MAX))?;
         // Names and patterns are copied from the text.
         graph.memory_bytes += 3 * text.len();
@@ -191,33 +189,6 @@ impl JsonSchema {
         let document = DocumentBuilder { path, extent, has_secrets, steps, violations }.build(keys)?;
         document.map_or(Ok(()), |document| Evaluation::run(&self.graph, &document, steps, violations))
     }
-}
-
-/// Checks a schema against the schema of its draft. The error continues the words "the schema".
-fn check_form(schema: &Json, draft: Draft) -> Result<(), String> {
-    if draft == Draft::Unknown {
-        return Err("has an unknown $schema; name a draft from 4 to 2020-12".to_owned());
-    }
-    if jsonschema::meta::is_valid(schema) {
-        return Ok(());
-    }
-    if error_bytes(schema, 1, 0) > ERROR_BYTES_MAX {
-        return Err("is not valid for its draft; an editor can show the place".to_owned());
-    }
-    jsonschema::meta::validate(schema).map_err(|error| {
-        format!("is not valid at #{}: {}; correct it", error.instance_path(), error.masked_with("this part"))
-    })
-}
-
-/// At worst, the error of a wrong schema has the path of each part, and a copy of it for each level above.
-fn error_bytes(part: &Json, depth: usize, path_bytes: usize) -> usize {
-    let inner = |name: &str, part| depth * name.len() + error_bytes(part, depth + 1, path_bytes + name.len());
-    path_bytes
-        + match part {
-            Json::Object(fields) => depth * 600 + fields.iter().map(|(name, field)| inner(name, field)).sum::<usize>(),
-            Json::Array(items) => depth * 64 + items.iter().map(|item| inner("/0", item)).sum::<usize>(),
-            _ => depth * (64 + part.as_str().map_or(0, str::len)),
-        }
 }
 
 fn to_faults(mut violations: Vec<Violation>) -> Vec<SchemaFault> {

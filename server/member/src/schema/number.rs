@@ -65,10 +65,6 @@ impl Number {
         Self::parse(&json.as_number()?.to_string())
     }
 
-    pub(super) fn to_json(self) -> Json {
-        self.exact.and_then(serde_json::Number::from_i128).map_or_else(|| self.float.into(), Json::Number)
-    }
-
     pub(super) fn compare(self, other: Self) -> Ordering {
         match (self.exact, other.exact) {
             (Some(this), Some(other)) => this.cmp(&other),
@@ -76,9 +72,31 @@ impl Number {
         }
     }
 
-    /// `None` unless both are integers.
-    pub(super) fn is_multiple_of(self, other: Self) -> Option<bool> {
-        Some(self.exact?.checked_rem(other.exact?)? == 0)
+    /// Divides the decimal digits, because 0.3 is no multiple of 0.1 in binary.
+    pub(super) fn is_multiple_of(self, divisor: Self) -> bool {
+        let (Some((digits, exponent)), Some((unit, unit_exponent))) = (self.decimal(), divisor.decimal()) else {
+            return false;
+        };
+        let shift = exponent.abs_diff(unit_exponent);
+        if exponent < unit_exponent {
+            let unit = 10_u128.checked_pow(shift).and_then(|scale| unit.checked_mul(scale));
+            return digits == 0 || unit.is_some_and(|unit| digits.is_multiple_of(unit));
+        }
+        // The unit has 64 bits, so further zeros supply no factor that it lacks.
+        (0..shift.min(64))
+            .try_fold(digits, |rest, _| (rest * 10).checked_rem(unit))
+            .is_some_and(|it| it.is_multiple_of(unit))
+    }
+
+    /// The magnitude as digits and a power of ten.
+    fn decimal(self) -> Option<(u128, i32)> {
+        if let Some(exact) = self.exact {
+            return Some((exact.unsigned_abs(), 0));
+        }
+        let text = format!("{:e}", self.float.abs());
+        let (mantissa, exponent) = text.split_once('e')?;
+        let digits = mantissa.replace('.', "");
+        Some((digits.parse().ok()?, exponent.parse::<i32>().ok()? + 1 - i32::try_from(digits.len()).ok()?))
     }
 
     pub(super) fn to_count(self) -> Option<usize> {

@@ -6,8 +6,10 @@
 use std::collections::HashMap;
 use std::ptr;
 
-use jsonschema::{Draft, Uri, uri};
+use fluent_uri::{Uri, UriRef};
 use serde_json::{Map, Value as Json};
+
+use super::draft::Draft;
 
 /// The base of a schema without an `$id`.
 const DEFAULT_BASE: &str = "json-schema:///";
@@ -38,7 +40,7 @@ pub(super) struct References<'s> {
 
 impl<'s> References<'s> {
     pub(super) fn of(schema: &'s Json, draft: Draft) -> Self {
-        let resources = vec![SchemaResource { root: schema, base: uri::from_str(DEFAULT_BASE).ok() }];
+        let resources = vec![SchemaResource { root: schema, base: Uri::parse(DEFAULT_BASE.to_owned()).ok() }];
         let (by_uri, owners, anchors) = Default::default();
         let mut references = Self { draft, resources, by_uri, owners, anchors };
         references.scan(schema, 0, true);
@@ -66,7 +68,8 @@ impl<'s> References<'s> {
     }
 
     fn absolute(&self, owner: usize, address: &str) -> Option<Uri<String>> {
-        let absolute = uri::resolve_against(&self.resources[owner].base.as_ref()?.borrow(), address).ok()?;
+        let absolute =
+            UriRef::parse(address).ok()?.resolve_against(self.resources[owner].base.as_ref()?).ok()?.normalize();
         (absolute.as_str().len() <= BASE_BYTES_MAX).then_some(absolute)
     }
 
@@ -92,7 +95,7 @@ impl<'s> References<'s> {
     fn note_names(&mut self, part: &'s Json, keywords: &'s Map<String, Json>, mut owner: usize) -> usize {
         let text = |name: &str| keywords.get(name).and_then(Json::as_str);
         // Up to draft 7, a reference hides the keywords beside it.
-        let is_hidden = self.draft <= Draft::Draft7 && text("$ref").is_some() && !self.owners.is_empty();
+        let is_hidden = self.draft <= Draft::V7 && text("$ref").is_some() && !self.owners.is_empty();
         let id = text(self.draft.id_keyword()).filter(|_| !is_hidden).unwrap_or_default();
         let (address, fragment) = id.split_once('#').unwrap_or((id, ""));
         if !address.is_empty() {

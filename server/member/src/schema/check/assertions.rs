@@ -4,7 +4,6 @@ use std::cmp::Ordering;
 use std::collections::HashSet;
 
 use quorate_base::sealed;
-use serde_json::Value as Json;
 
 use super::{Evaluation, Fit, Validity};
 use crate::schema::allowance::Excess;
@@ -12,8 +11,8 @@ use crate::schema::formats::ValueReader;
 use crate::schema::keyword::Assertion;
 use crate::schema::value::{JsonTypes, Value, ValueContent};
 
-/// `multipleOf` computes with fractions of any length.
-const DIVISION_STEPS: usize = 1_000;
+/// `multipleOf` writes a fraction in decimal digits, and divides up to 64 times.
+const DIVISION_STEPS: usize = 50;
 /// For each byte that a format parses.
 const FORMAT_STEPS: usize = 8;
 
@@ -60,19 +59,16 @@ impl Evaluation<'_> {
                 };
                 count.cmp(limit) != *side
             }
-            (Assertion::MultipleOf { divisor, validator }, ValueContent::Number(number)) => {
-                if let Some(is_multiple) = number.is_multiple_of(*divisor) {
-                    return Ok(is_multiple);
-                }
+            (Assertion::MultipleOf(divisor), ValueContent::Number(number)) => {
                 self.steps.take(DIVISION_STEPS)?;
-                self.graph.validators[*validator].is_valid(&number.to_json())
+                number.is_multiple_of(*divisor)
             }
             (Assertion::Pattern(pattern), ValueContent::Text(text)) => {
                 self.matcher.finds(&self.graph.patterns[*pattern], text, self.steps)?
             }
-            (Assertion::Format { validator }, ValueContent::Text(text)) => {
+            (Assertion::Format(format), ValueContent::Text(text)) => {
                 self.steps.take(FORMAT_STEPS * (4 + text.len()))?;
-                self.graph.validators[*validator].is_valid(&Json::from(&**text))
+                format.allows(text)
             }
             (Assertion::Unique, ValueContent::List(items)) => {
                 let identities = items.iter().map(|item| item.identity(self.steps));
@@ -101,7 +97,7 @@ fn reads_text(assertion: &Assertion) -> bool {
     match assertion {
         Assertion::Count { limit: 0, side: Ordering::Less, .. } => false,
         Assertion::Count { of: kinds, .. } | Assertion::Among { kinds, .. } => kinds.meets(JsonTypes::TEXT),
-        Assertion::Pattern(_) | Assertion::Format { .. } => true,
+        Assertion::Pattern(_) | Assertion::Format(_) => true,
         _ => false,
     }
 }

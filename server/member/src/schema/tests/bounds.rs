@@ -58,9 +58,8 @@ fn a_schema_without_a_bound_on_its_work_is_refused() {
         (each(1_000, |number| json!({"pattern": format!("{number}.{{50000}}")})), "patterns are too large"),
         (each(5_000, |number| json!({"pattern": format!(r"{number}\p{{L}}")})), "patterns are too large"),
         (each(15, |number| json!({"pattern": format!("{number}[{wide_class}]")})), "patterns are too large"),
-        (each(5_000, |number| json!({"multipleOf": number + 1, "title": "many"})), "formats and divisors"),
         (json!({"items": {"pattern": "^(a+)+\\1$"}}), "not valid at #/items: a pattern may have no look-behind"),
-        (deep_and_wrong, "not valid for its draft"),
+        (deep_and_wrong, "not valid at #/items/items"),
         (json!({"type": "numbr"}), "not valid at #/type"),
         (json!({"description": "a".repeat(Limits::SCHEMA_BYTES_MAX)}), "more than 524288 bytes"),
     ] {
@@ -74,8 +73,6 @@ fn a_schema_without_a_bound_on_its_work_is_refused() {
 #[test]
 fn the_memory_of_a_schema_is_at_most_its_estimate() {
     let fields = |field: Json| (0..9_000).map(|number| (format!("f{number}"), field.clone())).collect::<Map<_, _>>();
-    // The first schema of a draft compiles the schema of schemas.
-    JsonSchema::compile(r#"{"multipleOf": 0.5}"#).unwrap();
     for schema in [
         json!({"properties": fields(json!({"type": "string", "minLength": 1}))}),
         json!({"properties": fields(json!({"properties": {"a": {"enum": [1]}}}))}),
