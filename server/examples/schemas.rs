@@ -13,7 +13,7 @@ use std::process::ExitCode;
 use quorate_member::schema::{Allowance, Extent, JsonSchema};
 use serde_json::Value as Json;
 
-const ACCEPTED_MIN: usize = 570;
+const ACCEPTED_MIN: usize = 620;
 const DRAFTS: [(&str, &str); 5] = [
     ("draft4", "http://json-schema.org/draft-04/schema#"),
     ("draft6", "http://json-schema.org/draft-06/schema#"),
@@ -45,7 +45,9 @@ fn main() -> ExitCode {
         try_schema(store, samples.file_name().unwrap().to_str().unwrap(), &mut counts);
     }
     for (draft, uri) in DRAFTS {
-        for (folder, label) in [("", "suite"), ("optional", "suite, optional")] {
+        // Later drafts only annotate with formats.
+        let formats = uri.contains("draft-0").then_some(("optional/format", "suite, formats"));
+        for (folder, label) in [("", "suite"), ("optional", "suite, optional")].into_iter().chain(formats) {
             for file in entries(&suite.join("tests").join(draft).join(folder)).iter().filter(|path| path.is_file()) {
                 try_cases(file, uri, label, &mut counts);
             }

@@ -25,7 +25,7 @@ const RULES: [(&str, bool, &str, ErrorCode); 7] = [
 ];
 const VALUE: &str = "long text";
 
-async fn start() -> (Operator, Connection, Web) {
+pub(super) async fn start() -> (Operator, Connection, Web) {
     let mut cluster = Cluster::prepare(1, &[]);
     cluster.places[0].open_zookeeper_port();
     cluster.places[0].open_consul_port();
@@ -34,15 +34,15 @@ async fn start() -> (Operator, Connection, Web) {
     (Operator::of(cluster).await, zookeeper, consul)
 }
 
-async fn ask(connection: &mut Connection, request: Request) -> Option<ErrorCode> {
+pub(super) async fn ask(connection: &mut Connection, request: Request) -> Option<ErrorCode> {
     connection.call(&request).await.unwrap().result.err()
 }
 
-fn create(path: &str, mode: Mode) -> Request {
+pub(super) fn create(path: &str, mode: Mode) -> Request {
     Request::Create(Create::new(path, None, mode))
 }
 
-fn delete(path: &str) -> Request {
+pub(super) fn delete(path: &str) -> Request {
     Request::Delete { path: path.to_owned(), version: ANY_VERSION }
 }
 

@@ -6,6 +6,7 @@ mod files;
 mod outages;
 mod oversight;
 mod rollouts;
+mod siblings;
 mod teams;
 
 use std::process::{Child, Stdio};

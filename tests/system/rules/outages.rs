@@ -105,7 +105,8 @@ async fn blank_fields_reach_everybody_at_once(operator: &Operator) {
     let without = operator.file("without.yaml", "limit: 9");
     assert!(operator.expect(11, &format!("import file {without} --to /policy --prune --yes")).contains("required"));
     operator.expect(0, "put /elsewhere x");
-    operator.expect(0, "delete /policy/pool");
+    assert!(operator.expect(11, "delete /policy/pool").contains("required"));
+    operator.expect(0, "delete /policy --recursive");
     assert!(operator.expect(11, "mv /elsewhere /policy/pool").contains("integer"));
 }
 

@@ -89,6 +89,10 @@ async fn run(
         }
         let call = call.until(end);
         let mut envelope = call.envelope(Some(minted.nth(offset)), command);
+        if !part.is_empty() && call.may_read_siblings(&envelope) {
+            run.send(std::mem::take(&mut part)).await;
+            bytes = 0;
+        }
         let mut checked = run.check(&call, &mut envelope).await;
         if checked.is_ok() && may_be_withheld(&envelope) {
             // The write is decided on the store, which must have the earlier writes.

@@ -3,8 +3,11 @@
 //! Invariants:
 //! - The verdict names the revision of the rules that it knows. Apply rejects one that is older than a schema.
 //! - Edits, copies and rollouts are checked with the whole subtree. Only the violations that they cause count.
+//! - Each value of another write is checked alone. The module `siblings` then checks the write with the keys that decide about it.
 //! - A verdict names no key that its sender may not read, except those that the sender writes, and their parents.
 //! - Schemas are compiled and evaluated on blocking threads, at which the parties take turns. Only small valid values need none.
+
+mod siblings;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -118,8 +121,14 @@ impl Call {
         };
         let (rules_revision, mut faults) = (known.revision, Vec::new());
         if !known.allows_quickly(&subjects) {
+            let known = Arc::clone(&known);
             for (rule, findings) in self.compute(move || known.findings(&subjects, &mut Allowance::default())).await? {
                 faults.extend(self.first_shown(findings).await?.map(|fault| (rule, fault)));
+            }
+        }
+        for (rule, fault) in self.faults_with_siblings(known, envelope).await? {
+            if faults.iter().all(|(violated, _)| *violated != rule) {
+                faults.push((rule, fault));
             }
         }
         envelope.verdict = Some(Box::new(SchemaVerdict { rules_revision, read_at, faults }));
@@ -154,8 +163,7 @@ impl Call {
         let first = self.read_view(Weight::Light, move |view| {
             let mut hidden = None;
             for PlacedFault { fault, is_own } in &findings {
-                let needs = Key::new(fault.key.clone()).map_or(Needs::Root, |key| Needs::Keys(Span::Key(key)));
-                if *is_own || sender.has(view, &needs)? {
+                if *is_own || sender.has(view, &to_read(&fault.key))? {
                     return Ok(Some(fault.to_string()));
                 }
                 hidden = hidden.or((!fault.is_missing).then_some(HIDDEN_FAULT));
@@ -211,15 +219,12 @@ impl Call {
     pub(super) async fn violations(&self, path: Bytes, schema: JsonSchema) -> Result<Vec<String>, RequestError> {
         let subtree = path.clone();
         let stored = self.read_view(Weight::Heavy, move |view| document(view, &subtree, &mut { DOCUMENT_BYTES_MAX }));
-        let Some(mut stored) = stored.await? else {
+        let Some(stored) = stored.await? else {
             let mebibytes = DOCUMENT_BYTES_MAX >> 20;
             return Ok(vec![format!(
                 "the stored keys were not checked: they are over {DOCUMENT_KEYS_MAX}, or {mebibytes} MiB"
             )]);
         };
-        for record in in_use::job_records(stored.iter()) {
-            stored.remove(&record);
-        }
         let faults = self.compute(move || {
             let keys = stored.iter().map(|(key, value)| (&key[..], &value[..]));
             schema.faults(&path, keys, Extent::Whole, &mut Allowance::default())
@@ -236,8 +241,7 @@ impl KnownRules {
             let mut schemas = self.schemas.get(path).into_iter().flat_map(BTreeMap::values);
             matches!(subject, Subject::Keys(_))
                 && schemas.all(|known| {
-                    let schema = known.compiled.try_lock().and_then(|slot| slot.as_ref()?.as_ref().ok().cloned());
-                    schema.is_some_and(|it| subject.findings(&it, path, &mut allowance).is_empty())
+                    known.if_compiled().is_some_and(|it| subject.findings(&it, path, &mut allowance).is_empty())
                         && !allowance.is_spent()
                 })
         })
@@ -294,15 +298,25 @@ impl KnownRules {
     }
 }
 
+impl KnownSchema {
+    /// It never waits for a compilation.
+    fn if_compiled(&self) -> Option<Arc<JsonSchema>> {
+        self.compiled.try_lock()?.as_ref()?.as_ref().ok().cloned()
+    }
+}
+
+impl PlacedFault {
+    fn new(fault: SchemaFault, changes: &Values) -> Self {
+        Self { is_own: changes.keys().any(|key| covers(&fault.key, key)), fault }
+    }
+}
+
 impl Subject {
     fn findings(&self, schema: &JsonSchema, path: &[u8], allowance: &mut Allowance) -> Vec<PlacedFault> {
         match self {
             Self::Document { stored, changes } => {
-                let finding = |fault: SchemaFault| PlacedFault {
-                    is_own: changes.keys().any(|key| covers(&fault.key, key)),
-                    fault,
-                };
-                schema.new_faults(path, stored, changes, allowance).into_iter().map(finding).collect()
+                let faults = schema.new_faults(path, stored, changes, allowance);
+                faults.into_iter().map(|fault| PlacedFault::new(fault, changes)).collect()
             }
             Self::Keys(keys) => {
                 let of_key = |(key, value, extent): &(Bytes, Bytes, Extent)| {
@@ -314,17 +328,25 @@ impl Subject {
     }
 }
 
+fn to_read(key: &Bytes) -> Needs {
+    Key::new(key.clone()).map_or(Needs::Root, |key| Needs::Keys(Span::Key(key)))
+}
+
 fn schemas_above<'a>(known: &'a KnownRules, key: &'a [u8]) -> impl Iterator<Item = Bytes> + 'a {
     paths_above(key).filter_map(|path| Some(known.schemas.get_key_value(path)?.0.clone()))
 }
 
-/// The keys of a subtree that have no lease. `None`: they are too many, or take more than `room`.
+/// The keys of a subtree that have no lease, and are no records of jobs. `None`: they are too many, or take more than `room`.
 fn document(view: &StoreView<'_>, path: &[u8], room: &mut usize) -> Result<Option<BTreeMap<Bytes, Bytes>>, ReadError> {
     let query = RangeQuery { limit: Some(DOCUMENT_KEYS_MAX), bytes_max: Some(*room), ..RangeQuery::all(span_of(path)) };
     let done = view.range(&query)?;
     *room = room.saturating_sub(done.kvs.iter().map(|kv| kv.key.as_bytes().len() + kv.value.len()).sum());
     let plain = done.kvs.into_iter().filter(|kv| kv.meta.lease.is_none());
-    Ok((!done.more).then(|| plain.map(|kv| (kv.key.into_bytes(), kv.value)).collect()))
+    let mut stored: BTreeMap<_, _> = plain.map(|kv| (kv.key.into_bytes(), kv.value)).collect();
+    for record in in_use::job_records(stored.iter()) {
+        stored.remove(&record);
+    }
+    Ok((!done.more).then_some(stored))
 }
 
 /// A copy as edits. A source that is too large is rejected by apply.

@@ -7,6 +7,7 @@
 //! - Only a rejection is decided here. It changes nothing, so the state after the barrier is a valid moment for it.
 //! - Under a schema with `x-sealed`, each violation refuses a client's transaction, also in a branch that does not run. A
 //!   secret may lie behind a mistyped name or a syntax error. The keys of locks and jobs are no such violations.
+//! - Apply ignores the verdict on a plain delete, so only the member can refuse that. It tries the delete as a transaction.
 //! - The stand-in has the id and the fingerprint of the write. So an earlier attempt that took effect still answers for it.
 
 use quorate_base::error::RequestError;
@@ -25,10 +26,11 @@ pub(super) enum Loggable {
     Nothing(Rejection),
 }
 
-/// Whether the write has a value that violates a schema. Most contenders of locks have none.
+/// Whether the write violates a schema, and has a value or is a plain delete. Most contenders of locks have no value.
 pub(super) fn may_be_withheld(envelope: &Envelope) -> bool {
     envelope.verdict.as_ref().is_some_and(|verdict| !verdict.faults.is_empty())
-        && Written::of(&envelope.command).values().iter().any(|value| !value.is_empty())
+        && (matches!(envelope.command, Command::Delete(_))
+            || Written::of(&envelope.command).values().iter().any(|value| !value.is_empty()))
 }
 
 /// The puts of all branches that may write configuration. Each is a plain put, so that only a rule can refuse it.
@@ -58,7 +60,10 @@ impl Call {
             self.barrier().await?;
             let puts = if self.has_foreign_branches { lone_puts(&envelope.command) } else { Vec::new() };
             let suspects = self.unsealed_suspects(puts).await?;
-            let (tried, now_ms) = (envelope.clone(), self.member.tasks.wall_ms());
+            let (mut tried, now_ms) = (envelope.clone(), self.member.tasks.wall_ms());
+            if let Command::Delete(delete) = &envelope.command {
+                tried.command = Command::Txn(Txn { then: vec![TxnOp::Delete(delete.clone())], ..Txn::default() });
+            }
             let rehearsed = self.member.read_unchecked(Weight::Heavy, move |view| {
                 if let Err(rejection) = view.rehearse(&tried, now_ms)? {
                     return Ok(Some((rejection, view.state_version() >= versions::WITHHELD)));

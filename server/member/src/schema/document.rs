@@ -55,7 +55,7 @@ impl DocumentBuilder<'_> {
             has_keys = true;
             let mut rest = &key[base.len().min(key.len())..];
             if let Some(directory) = rest.strip_suffix(b"/").filter(|rest| value.is_empty() || rest.is_empty()) {
-                if value.is_empty() && self.extent == Extent::Whole {
+                if value.is_empty() && !matches!(self.extent, Extent::Key | Extent::Parent) {
                     continue;
                 }
                 rest = directory;
@@ -112,7 +112,12 @@ impl DocumentBuilder<'_> {
             ValueContent::List(_) => Rc::new(Value { content: ValueContent::List(items.into()), ..own }),
             _ => Rc::new(own),
         });
-        Ok(Value { is_partial: self.extent != Extent::Whole, ..Value::directory(path.into(), members.into(), own) })
+        let is_partial = match self.extent {
+            Extent::Whole => false,
+            Extent::Directory { path_bytes } => path.len() < path_bytes,
+            Extent::Key | Extent::Parent | Extent::Growing => true,
+        };
+        Ok(Value { is_partial, ..Value::directory(path.into(), members.into(), own) })
     }
 
     fn read(&mut self, stored: &StoredKey<'_>, inherited: Option<Value>) -> Result<Value, Excess> {
@@ -135,7 +140,10 @@ impl DocumentBuilder<'_> {
             // Other APIs store a directory as an empty key.
             (_, Some(inherited)) if stored.value.is_empty() && inherited.members().is_some() => Ok(inherited),
             (Ok(value), Some(inherited)) => self.merged(&inherited, value),
-            (Ok(value), None) => Ok(Value { is_partial: self.extent == Extent::Parent, ..value }),
+            (Ok(value), None) => {
+                let is_partial = stored.value.is_empty() && matches!(self.extent, Extent::Parent | Extent::Growing);
+                Ok(Value { is_partial, ..value })
+            }
         }
     }
 
@@ -152,6 +160,13 @@ impl DocumentBuilder<'_> {
 
     fn refuse(&mut self, key: &Rc<[u8]>, text: String) {
         let place = String::from_utf8_lossy(key).into_owned();
-        self.violations.push(Violation { key: Rc::clone(key), is_missing: false, place, text, level: 0 });
+        self.violations.push(Violation {
+            key: Rc::clone(key),
+            is_missing: false,
+            place,
+            text,
+            level: 0,
+            is_of_tag: false,
+        });
     }
 }

@@ -133,3 +133,17 @@ pub(super) struct Properties {
     /// A name or a pattern begins with a slash, which the importer drops.
     pub has_absolute_names: bool,
 }
+
+impl Properties {
+    /// Whether a declared name has `name` before a slash.
+    pub(super) fn begins_a_name(&self, name: &str) -> bool {
+        let start = [name, "/"].concat();
+        self.declared.range(start.clone()..).next().is_some_and(|(declared, _)| declared.starts_with(&start))
+    }
+
+    /// The subschemas that may judge a member, whichever patterns match. `spelling` is its folded name.
+    pub(super) fn candidates(&self, name: &str, spelling: &str) -> impl Iterator<Item = SubschemaId> {
+        let declared = self.declared.get(name).or_else(|| self.declared.get(self.spellings.get(spelling)?));
+        declared.copied().or(self.additional).into_iter().chain(self.patterns.iter().map(|(_, id)| *id))
+    }
+}

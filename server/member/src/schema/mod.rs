@@ -1,7 +1,8 @@
 //! Checks keys against the JSON Schema of a rule.
 //!
 //! The keys of a subtree form one document: each directory is an object, and each key a field. A single key is checked as a
-//! document that has only this field, so what the other fields would have to be does not count.
+//! document that has only this field, so what the other fields would have to be does not count. The module `siblings`
+//! adds that, where the schema relates fields.
 //!
 //! The modules `compile` and `check` implement the keywords, because no library bounds its work on a hostile schema:
 //! see `docs/internals/decisions/0010-schemas-have-our-own-validator.md`.
@@ -21,6 +22,7 @@ mod keyword;
 mod number;
 mod pattern;
 mod references;
+mod siblings;
 mod text_formats;
 mod value;
 
@@ -75,6 +77,19 @@ pub enum Extent {
     Key,
     /// One empty key, which may become a directory.
     Parent,
+    /// All keys of the directory whose path has this length, and some keys above it.
+    Directory { path_bytes: usize },
+    /// A subtree that may get further keys.
+    Growing,
+}
+
+/// The violations of a subtree after some changes.
+struct Comparison {
+    /// The new ones, and those of written keys.
+    added: Vec<Violation>,
+    kept: Vec<Violation>,
+    /// The subtree had a violation before. It is false if only written keys have violations now.
+    had_faults: bool,
 }
 
 impl JsonSchema {
@@ -145,25 +160,13 @@ impl JsonSchema {
         changes: &BTreeMap<Bytes, Option<Bytes>>,
         allowance: &mut Allowance,
     ) -> Vec<SchemaFault> {
-        let written = || changes.iter().filter_map(|(key, value)| Some((&key[..], &value.as_ref()?[..])));
-        let before = || stored.iter().map(|(key, value)| (&key[..], &value[..]));
-        let after = before().filter(|(key, _)| !changes.contains_key(*key)).chain(written());
-        let (mut old, mut new, steps) = (Vec::new(), Vec::new(), &mut allowance.of_documents);
-        let mut checked = self.check(path, after, Extent::Whole, steps, &mut new);
-        let is_written = |violation: &Violation| changes.get(&*violation.key).is_some_and(Option::is_some);
-        if checked.is_ok() && !new.iter().all(is_written) {
-            checked = self.check(path, before(), Extent::Whole, steps, &mut old);
-        }
-        let known: HashSet<_> = old.iter().map(|old| (&old.key, &old.place, &old.text)).collect();
-        let (new, kept): (Vec<_>, Vec<_>) = new
-            .into_iter()
-            .partition(|it| checked.is_ok() && (is_written(it) || !known.contains(&(&it.key, &it.place, &it.text))));
-        let mut faults = to_faults(new);
+        let compared = self.compare(path, stored, changes, Extent::Whole, &mut allowance.of_documents);
+        let is_unchecked = compared.is_err();
+        let (mut faults, kept) = compared.map(|it| (to_faults(it.added), it.kept)).unwrap_or_default();
         // An old fault of a directory, such as a forbidden name, may hide the faults of the keys in it.
         let wrong: HashSet<&[u8]> = kept.iter().map(|violation| &*violation.key).collect();
-        let may_be_hidden =
-            |key| checked.is_err() || !wrong.is_empty() && paths_above(key).any(|it| wrong.contains(it));
-        for (key, value) in written().filter(|(key, _)| may_be_hidden(key)) {
+        let may_be_hidden = |key| is_unchecked || !wrong.is_empty() && paths_above(key).any(|it| wrong.contains(it));
+        for (key, value) in written(changes).filter(|(key, _)| may_be_hidden(key)) {
             if faults.len() >= FAULTS_MAX || !faults.is_empty() && allowance.of_keys.are_spent() {
                 break;
             }
@@ -175,6 +178,28 @@ impl JsonSchema {
             }
         }
         faults
+    }
+
+    fn compare(
+        &self,
+        path: &[u8],
+        stored: &BTreeMap<Bytes, Bytes>,
+        changes: &BTreeMap<Bytes, Option<Bytes>>,
+        extent: Extent,
+        steps: &mut Steps,
+    ) -> Result<Comparison, Excess> {
+        let before = || stored.iter().map(|(key, value)| (&key[..], &value[..]));
+        let after = before().filter(|(key, _)| !changes.contains_key(*key)).chain(written(changes));
+        let (mut old, mut new) = (Vec::new(), Vec::new());
+        self.check(path, after, extent, steps, &mut new)?;
+        let is_written = |violation: &Violation| changes.get(&*violation.key).is_some_and(Option::is_some);
+        if !new.iter().all(is_written) {
+            self.check(path, before(), extent, steps, &mut old)?;
+        }
+        let known: HashSet<_> = old.iter().map(|old| (&old.key, &old.place, &old.text)).collect();
+        let (added, kept) =
+            new.into_iter().partition(|it| is_written(it) || !known.contains(&(&it.key, &it.place, &it.text)));
+        Ok(Comparison { added, kept, had_faults: !old.is_empty() })
     }
 
     fn check<'v>(
@@ -189,6 +214,10 @@ impl JsonSchema {
         let document = DocumentBuilder { path, extent, has_secrets, steps, violations }.build(keys)?;
         document.map_or(Ok(()), |document| Evaluation::run(&self.graph, &document, steps, violations))
     }
+}
+
+fn written(changes: &BTreeMap<Bytes, Option<Bytes>>) -> impl Iterator<Item = (&[u8], &[u8])> {
+    changes.iter().filter_map(|(key, value)| Some((&key[..], &value.as_ref()?[..])))
 }
 
 fn to_faults(mut violations: Vec<Violation>) -> Vec<SchemaFault> {

@@ -11,6 +11,7 @@ use std::fmt::Write as _;
 use std::iter::Peekable;
 use std::str::Chars;
 
+use regex_syntax::ast::ClassAsciiKind;
 use regex_syntax::hir::{Class, ClassUnicode, Hir, HirKind, Look, Repetition};
 
 use super::allowance::{Excess, Steps};
@@ -162,11 +163,24 @@ fn translate_class(rest: &mut Peekable<Chars<'_>>, translated: &mut String) {
                 continue;
             }
             '\\' => is_single = translate_escape(rest, translated),
+            '[' if let Some(class) = posix_class(rest) => {
+                translated.push_str(&class);
+                is_single = false;
+            }
             '[' | '&' | '~' | '-' => translated.extend(['\\', letter]),
             _ => translated.push(letter),
         }
         (can_begin_range, is_in_range) = (is_single && !is_in_range, false);
     }
+}
+
+/// Takes the rest of a class such as `[:alnum:]`. ECMA-262 would read its letters and a `]`, which no author means.
+fn posix_class(rest: &mut Peekable<Chars<'_>>) -> Option<String> {
+    let ahead: String = rest.clone().take(":^xdigit:]".len()).collect();
+    let (name, _) = ahead.strip_prefix(':')?.split_once(":]")?;
+    ClassAsciiKind::from_name(name.strip_prefix('^').unwrap_or(name))?;
+    rest.find(|letter| *letter == ']');
+    Some(format!("[:{name}:]"))
 }
 
 struct PatternBuilder<'r> {

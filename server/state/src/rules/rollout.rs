@@ -18,7 +18,7 @@ use crate::command::Envelope;
 use crate::draft::{Draft, Stop};
 use crate::key::KeyEdit;
 use crate::leases;
-use crate::outcome::{Fault, LeaseChange, Rejection};
+use crate::outcome::{Change, Fault, LeaseChange, Rejection};
 use crate::store::Read;
 use crate::view::View;
 
@@ -67,6 +67,14 @@ impl<R: Read> View<R> {
         draft.head.auth.enabled = false;
         draft.begin_batch(now_ms);
         Ok(draft.decide(envelope)?.map(drop))
+    }
+
+    /// The changes that a command would make at `now_ms` without rights and rules. A rejected command has none.
+    pub fn changes_of(&self, envelope: &Envelope, now_ms: i64) -> Result<Vec<Change>, Fault> {
+        let mut draft = Draft::new(&self.read, self.head, Arc::default(), Arc::default());
+        draft.head.auth.enabled = false;
+        draft.begin_batch(now_ms);
+        Ok(if draft.decide(envelope)?.is_ok() { draft.changes } else { Vec::new() })
     }
 }
 

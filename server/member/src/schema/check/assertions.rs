@@ -30,6 +30,9 @@ impl Evaluation<'_> {
         if self.is_reporting {
             let syntax = self.syntax_error(assertion, value);
             self.report(value, || syntax.unwrap_or_else(|| format!("the value {text}")))?;
+            if let (Assertion::Among { identities, .. }, Some(violation)) = (assertion, self.violations.last_mut()) {
+                violation.is_of_tag = identities.len() == 1;
+            }
         }
         Ok(if matches!(assertion, Assertion::Type(_) | Assertion::Among { .. }) { Fit::WrongType } else { Fit::Wrong })
     }

@@ -113,7 +113,7 @@ impl Evaluation<'_> {
         Ok(fit)
     }
 
-    /// Of branches that all fail, this reports the only one for the value's type, or else the one that fails deepest.
+    /// Of branches that all fail, this reports the only one for the value's type and tag, or else the one that fails deepest.
     fn report_branches(&mut self, parts: &[SubschemaId], keyword: &str, value: &Value) -> Validity {
         if !self.is_reporting {
             return Ok(Fit::WrongType);
@@ -125,6 +125,11 @@ impl Evaluation<'_> {
                 branches.push(self.violations.split_off(start));
                 checked?;
             }
+        }
+        let has_tag =
+            |violations: &[Violation]| !violations.iter().any(|it| it.is_of_tag && it.level == self.level + 1);
+        if branches.iter().any(|violations| has_tag(violations)) {
+            branches.retain(|violations| has_tag(violations));
         }
         let level = |violations: &[Violation]| violations.iter().map(|violation| violation.level).max();
         let is_only = branches.len() == 1;

@@ -18,7 +18,7 @@ use std::collections::HashSet;
 use std::rc::Rc;
 
 use super::allowance::{Excess, Steps};
-use super::keyword::{Keyword, SchemaGraph, SubschemaId};
+use super::keyword::{Assertion, Keyword, SchemaGraph, SubschemaId};
 use super::pattern::Matcher;
 use super::value::{JsonTypes, Value, ValueContent};
 
@@ -40,6 +40,8 @@ pub(super) struct Violation {
     pub text: String,
     /// How deep the value lies in the document, from 1. It is 0 for a key that cannot be read.
     pub level: usize,
+    /// The value is not the only one that its field allows. Such a field is usually the tag of a union.
+    pub is_of_tag: bool,
 }
 
 /// How well a value fits, from worst to best.
@@ -235,10 +237,13 @@ impl<'c> Evaluation<'c> {
             return Err(Excess::Depth);
         }
         let (start, has_parts) = (self.marks.len(), value.kind().meets(JsonTypes::LIST | JsonTypes::OBJECT));
-        let mut fit = if value.is_partial && has_parts { Fit::Unknown } else { Fit::Exact };
+        let mut fit = Fit::Exact;
         for keyword in &self.graph.subschemas[id].keywords {
             self.steps.take(2)?;
-            let of_keyword = self.keyword(keyword, id, start, value)?;
+            let mut of_keyword = self.keyword(keyword, id, start, value)?;
+            if value.is_partial && has_parts && !self.stays_true(keyword, value)? {
+                of_keyword = of_keyword.min(Fit::Unknown);
+            }
             // The first failure decides, so that a report and a verdict agree.
             fit = if fit.passes() { fit.min(of_keyword) } else { fit };
             if self.is_decided(fit) || !fit.passes() && !has_parts {
@@ -247,6 +252,25 @@ impl<'c> Evaluation<'c> {
         }
         self.nesting -= 1;
         Ok(fit)
+    }
+
+    /// Whether a keyword that holds for the known members of a partial directory also holds with further keys.
+    fn stays_true(&mut self, keyword: &Keyword, directory: &Value) -> Result<bool, Excess> {
+        Ok(match keyword {
+            Keyword::Assert(assertion, _) => matches!(**assertion, Assertion::Type(_)),
+            Keyword::Properties(properties) if properties.patterns.is_empty() && properties.additional.is_none() => {
+                for name in properties.declared.keys() {
+                    self.steps.take(objects::NAME_STEPS + name.len() / 4)?;
+                    if directory.member(name).is_none() {
+                        return Ok(false);
+                    }
+                }
+                true
+            }
+            // These give an unknown fit themselves.
+            Keyword::Required(_) | Keyword::AllOf(_) | Keyword::AnyOf(_) | Keyword::Not(_) | Keyword::If { .. } => true,
+            _ => false,
+        })
     }
 
     /// The marks of the subschema `id` begin at `start`.
@@ -317,7 +341,14 @@ impl<'c> Evaluation<'c> {
 
     fn add_violation(&mut self, key: Rc<[u8]>, is_missing: bool, text: String) -> Result<(), Excess> {
         self.steps.take(VIOLATION_STEPS + 2 * (key.len() + self.place.len() + text.len()))?;
-        self.violations.push(Violation { key, is_missing, place: self.place.clone(), text, level: self.level });
+        self.violations.push(Violation {
+            key,
+            is_missing,
+            place: self.place.clone(),
+            text,
+            level: self.level,
+            is_of_tag: false,
+        });
         Ok(())
     }
 }

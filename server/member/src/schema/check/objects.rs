@@ -20,6 +20,9 @@ use crate::schema::value::{JsonTypes, Value, ValueContent, folded};
 const ASSUMED_LEVELS_MAX: usize = 8;
 /// For a search among the names of an object, beside the steps for the name's bytes.
 pub(super) const NAME_STEPS: usize = 8;
+/// A field without a type cannot count as an empty object, or `required` would never refuse it.
+const UNTYPED_ADVICE: &str =
+    "; an empty object gives no key, so it passes only with \"type\": \"object\" in the schema";
 
 impl<'c> Evaluation<'c> {
     pub(super) fn properties(&mut self, properties: &Properties, object: &Value) -> Validity {
@@ -34,14 +37,14 @@ impl<'c> Evaluation<'c> {
     fn member(&mut self, properties: &Properties, object: &Value, at: usize, name: &str, member: &Value) -> Validity {
         let mut ids = self.subschemas_of(properties, name)?;
         let is_declared = properties.declared.contains_key(name);
-        let keys_below = member.keys_below().filter(|_| begins_a_name(properties, name));
+        let keys_below = member.keys_below().filter(|_| properties.begins_a_name(name));
         if let Some(keys) = keys_below.filter(|_| !is_declared) {
             return self
                 .all(keys, |check, (inner, key)| check.member(properties, object, at, &joined(name, inner), key));
         }
         if ids.is_empty() && member.is_key && properties.has_absolute_names && !name.starts_with('/') {
             let absolute = joined("", name);
-            if !self.subschemas_of(properties, &absolute)?.is_empty() || begins_a_name(properties, &absolute) {
+            if !self.subschemas_of(properties, &absolute)?.is_empty() || properties.begins_a_name(&absolute) {
                 return self.member(properties, object, at, &absolute, member);
             }
         }
@@ -190,7 +193,8 @@ impl<'c> Evaluation<'c> {
             }
             if check.is_reporting {
                 let key = if is_directory { key_below(object, name) } else { Rc::clone(&object.key) };
-                check.add_violation(key, is_directory, format!("\"{name}\" is a required property"))?;
+                let advice = if is_directory && check.has_no_type(id, name)? { UNTYPED_ADVICE } else { "" };
+                check.add_violation(key, is_directory, format!("\"{name}\" is a required property{advice}"))?;
             }
             Ok(Fit::Wrong)
         })
@@ -224,8 +228,8 @@ impl<'c> Evaluation<'c> {
         Ok(None)
     }
 
-    /// Whether the missing member `name` is an object that may be empty.
-    fn may_be_empty(&mut self, id: SubschemaId, name: &str, directory: &Value) -> Result<bool, Excess> {
+    /// The subschemas for the missing member `name`, which the subschema `id` requires.
+    fn subschemas_of_missing(&mut self, id: SubschemaId, name: &str) -> Result<Vec<SubschemaId>, Excess> {
         let mut ids = Vec::new();
         for properties in [self.properties_of(self.entry, false)?, self.properties_of(id, false)?].concat() {
             let named = self.subschemas_of(properties, name)?;
@@ -233,6 +237,17 @@ impl<'c> Evaluation<'c> {
         }
         ids.sort_unstable();
         ids.dedup();
+        Ok(ids)
+    }
+
+    fn has_no_type(&mut self, id: SubschemaId, name: &str) -> Result<bool, Excess> {
+        let mut subschemas = self.subschemas_of_missing(id, name)?.into_iter().map(|id| &self.graph.subschemas[id]);
+        Ok(subschemas.all(|subschema| subschema.named | subschema.implied == JsonTypes::NONE))
+    }
+
+    /// Whether the missing member `name` is an object that may be empty.
+    fn may_be_empty(&mut self, id: SubschemaId, name: &str, directory: &Value) -> Result<bool, Excess> {
+        let ids = self.subschemas_of_missing(id, name)?;
         if self.assumed_levels >= ASSUMED_LEVELS_MAX || !ids.iter().any(|id| self.takes_object(*id)) {
             return Ok(false);
         }
@@ -304,12 +319,6 @@ impl<'c> Evaluation<'c> {
         }
         Ok(false)
     }
-}
-
-/// Whether a declared name has `name` before a slash.
-fn begins_a_name(properties: &Properties, name: &str) -> bool {
-    let start = joined(name, "");
-    properties.declared.range(start.clone()..).next().is_some_and(|(declared, _)| declared.starts_with(&start))
 }
 
 fn joined(directory: &str, name: &str) -> String {

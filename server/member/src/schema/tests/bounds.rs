@@ -120,6 +120,7 @@ fn a_value_without_a_bound_on_its_size_is_refused() {
 #[test]
 fn branches_without_a_bound_on_their_work_are_refused() {
     assert_refused(&json!({"items": each(3_000, |_| json!({}))}), "/c", &list(5_000, "1"), "too long");
+    assert_refused(&json!({"items": each(30_000, |_| json!({"not": false}))}), "/c", &list(99_000, "1"), "too long");
     let twice = json!({"items": {"$ref": "#"}, "contains": {"$ref": "#"}});
     assert_refused(&twice, "/c", &nested(100, "1"), "too long");
 }

@@ -1,4 +1,4 @@
-//! Random schemas and values. The crate `jsonschema` gives the right verdict for a file.
+//! Random schemas and values. A plain model of the specification gives the right verdict for a file.
 
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
@@ -64,25 +64,27 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_file_gets_the_verdict_of_another_validator(schema in schema(), values in vec(value(), 20)) {
-        let (ours, other) = (JsonSchema::compile(&schema.to_string()).unwrap(), jsonschema::validator_for(&schema).unwrap());
+    fn a_file_gets_the_verdict_of_the_model(schema in schema(), values in vec(value(), 20)) {
+        let ours = JsonSchema::compile(&schema.to_string()).unwrap();
         for value in values {
             let text = value.to_string();
             let found = ours.faults(b"/c.json", [(&b"/c.json"[..], text.as_bytes())], Extent::Key, &mut Allowance::default());
-            prop_assert_eq!(found.is_empty(), other.is_valid(&value), "{} for {}: {:?}", schema, value, found);
+            prop_assert_eq!(found.is_empty(), model::evaluate(&schema, &value).is_some(), "{} for {}: {:?}", schema, value, found);
         }
     }
 
     /// Otherwise a valid document could not be written key by key.
     #[test]
-    fn each_file_of_a_valid_subtree_passes_alone(schema in schema(), document in object(value())) {
+    fn each_file_of_a_valid_subtree_passes_alone_and_with_others(schema in schema(), document in object(value())) {
         let schema = schema.to_string().replace(r#""a""#, r#""a.json""#).replace(r#""b""#, r#""b.json""#);
         let schema = schema.replace(r#""ab""#, r#""ab.json""#);
         let files: Vec<_> = document.as_object().unwrap().iter().map(|(name, it)| (format!("/c/{name}.json"), it.to_string())).collect();
         let keys: Vec<_> = files.iter().map(|(key, value)| (&key[..], &value[..])).collect();
         if faults(&schema, "/c", &keys, Extent::Whole).is_empty() {
-            for key in keys {
-                prop_assert_eq!(faults(&schema, "/c", &[key], Extent::Key), "", "{} for {:?}", &schema, key);
+            for (at, key) in keys.iter().enumerate() {
+                prop_assert_eq!(faults(&schema, "/c", &[*key], Extent::Key), "", "{} for {:?}", &schema, key);
+                let others = [&keys[..at], &keys[at + 1..]].concat();
+                prop_assert_eq!(faults(&schema, "/c", &others, Extent::Growing), "", "{} for {:?}", &schema, &others);
             }
         }
     }

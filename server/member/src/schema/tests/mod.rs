@@ -2,9 +2,13 @@
 
 mod bounds;
 mod generated;
+mod keywords;
+mod model;
 mod ordinary;
 mod readings;
 mod sealed;
+mod siblings;
+mod zz;
 
 use serde_json::json;
 

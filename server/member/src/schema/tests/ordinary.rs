@@ -93,6 +93,9 @@ fn patterns_have_the_dialect_of_ecma() {
         (r"^[a-c-e+--]+$", "b-e,", "d"),
         (r"^[[&&~~]+$", "[&~", "a"),
         (r"^\${[a-z]+}\<\cJ$", "${a}<\n", "$a<\n"),
+        ("^[[:alnum:]]+$", "abc1", "a]"),
+        ("^[_[:upper:]-][[:^digit:]]$", "-a", "A1"),
+        ("^[[:own:]]$", "o]", "o"),
         (r"\bb\b", "äb c", "abc"),
         (r"(?i)^(ab|c){2,}$", "ABc", "ab"),
     ] {

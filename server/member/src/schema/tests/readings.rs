@@ -99,8 +99,12 @@ fn a_required_object_may_be_missing_only_if_it_may_be_empty() {
     let needs = |name: &str, part: Json| json!({"allOf": [{"required": [name]}], "properties": {name: part}});
     let check = |schema: Json| faults(&schema.to_string(), "/c", &[("/c/other", "1")], Extent::Whole);
     assert_eq!(check(needs("tls", needs("client", json!({"type": "object"})))), "");
-    for part in [json!({"type": "object", "minProperties": 1}), needs("key", json!({"type": "string"})), json!({})] {
+    for part in [json!({"type": "object", "minProperties": 1}), needs("key", json!({"type": "string"}))] {
         assert_eq!(check(needs("tls", part)), "/c: \"tls\" is a required property");
+    }
+    assert_eq!(check(needs("tls", json!({"properties": {"key": {}}}))), "");
+    for untyped in [json!({"required": ["tls"]}), needs("tls", json!({"description": "any"}))] {
+        assert!(check(untyped).ends_with("passes only with \"type\": \"object\" in the schema"));
     }
     let tls = json!({"properties": {"tls": {"type": "object"}}, "if": {"required": ["tls"]}, "then": false});
     assert_eq!(check(tls), "");
