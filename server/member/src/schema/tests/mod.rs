@@ -2,9 +2,12 @@
 
 mod bounds;
 mod generated;
+mod keywords;
+mod model;
 mod ordinary;
 mod readings;
 mod sealed;
+mod siblings;
 
 use serde_json::json;
 
