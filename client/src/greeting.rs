@@ -73,8 +73,8 @@ mod tests {
         let (old, new) = (Script::default().old().start(), Script::default().start());
         with_growing_limit(Duration::from_millis(200), async |limit| {
             let error = old.client().put("/a", "1").deadline(limit).await.unwrap_err();
-            assert_eq!(error.happened(), Happened::No);
-            error.to_string().contains("version 0.2.0")
+            // On a busy machine, the deadline may cut the last attempt off, and leave its outcome unknown.
+            error.happened() == Happened::No && error.to_string().contains("version 0.2.0")
         })
         .await;
         assert_eq!(old.client().status().await.unwrap().version, "0.2.0");

@@ -258,7 +258,7 @@ fn a_member_of_a_cluster_without_its_log_is_refused() {
     let (dir, _) = used();
     DataDir::open(dir.path(), "a").unwrap().set_cluster(cluster(7)).unwrap();
     let error = refused(dir.path(), "a");
-    assert!(error.contains("it is missing, but this member belongs to a cluster"), "{error}");
+    assert!(error.contains("its files are missing, but this member belongs to a cluster"), "{error}");
     assert!(error.contains("--join"), "{error}");
 }
 

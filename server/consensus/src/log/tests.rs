@@ -257,9 +257,9 @@ async fn a_purge_by_a_newer_term_leaves_nothing_of_an_older_one() {
 
 #[tokio::test]
 async fn apply_reads_entries_in_bounded_pieces() {
-    let dir = tempfile::tempdir().unwrap();
     for tail_bytes_max in [0, 3 << 20] {
-        let disk = Arc::new(MemberLog::open(&dir.path().join(tail_bytes_max.to_string())).unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let disk = Arc::new(MemberLog::open(dir.path()).unwrap());
         let (_writer, mut store) = start(disk, tail_bytes_max);
         let entries: Vec<_> = (0..20).map(|index| entry(1, index, 400 << 10)).collect();
         store.blocking_append(entries.clone()).await.unwrap();
