@@ -9,7 +9,7 @@ mod readings;
 mod sealed;
 mod siblings;
 
-use serde_json::json;
+use serde_json::{Value as Json, json};
 
 use super::*;
 
