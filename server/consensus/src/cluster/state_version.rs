@@ -140,7 +140,7 @@ impl Consensus {
                         }
                         continue;
                     }
-                    if let Err(error) = self.raise(term, |answers| unasked(answers, in_force)).await {
+                    if let Err(error) = self.raise(term, |answers| unasked(answers, in_force, is_early)).await {
                         tracing::debug!(%error, "the state version was not raised; it will be tried again");
                     }
                     tokio::time::sleep(if in_force < FLOOR && is_early { PAUSE_BELOW_FLOOR } else { PAUSE }).await;
@@ -214,8 +214,12 @@ fn lowest(answers: &[VersionAnswer], limit: impl Fn(AllowedVersions) -> u32) -> 
     Ok(limits.collect::<Result<Vec<_>, _>>()?.into_iter().min())
 }
 
-/// The version to which a cluster rises without an operator.
-fn unasked(answers: &[VersionAnswer], in_force: u32) -> Result<Option<u32>, ConsensusError> {
+/// The version to which a cluster rises without an operator. `is_early`: the leader is within [`AWAITED_MAX`].
+fn unasked(answers: &[VersionAnswer], in_force: u32, is_early: bool) -> Result<Option<u32>, ConsensusError> {
+    // A founder that has just joined may not answer yet. With a lower limit of its own, it would end after the rise.
+    if in_force == FIRST && is_early && answers.iter().any(|(_, allowed)| allowed.is_err()) {
+        return Ok(None);
+    }
     if in_force >= FLOOR {
         return lowest(answers, |allowed| allowed.unasked(in_force));
     }
@@ -259,6 +263,12 @@ mod tests {
     }
 
     #[test]
+    fn a_new_cluster_first_waits_for_a_silent_founder() {
+        let chosen = |members: &str| unasked(&members.chars().map(answer).collect::<Vec<_>>(), FIRST, true).unwrap();
+        assert_eq!(["Nns", "Nnp", "Nnn"].map(chosen), [None, Some(FLOOR), Some(STATE_VERSION)]);
+    }
+
+    #[test]
     fn a_majority_reaches_the_floor_and_only_all_members_go_beyond() {
         let old = FLOOR - 1;
         for (in_force, members, wanted) in [
@@ -272,7 +282,7 @@ mod tests {
         ] {
             for case in members.split(' ') {
                 let answers: Vec<_> = case.chars().map(answer).collect();
-                let chosen = unasked(&answers, in_force).ok().flatten().unwrap_or(in_force);
+                let chosen = unasked(&answers, in_force, false).ok().flatten().unwrap_or(in_force);
                 assert_eq!(chosen.max(in_force), wanted, "{case} at {in_force}");
             }
         }
