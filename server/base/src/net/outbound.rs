@@ -20,7 +20,7 @@ use http::{Request, Response, Uri};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
 use reqwest::redirect::Policy;
-use reqwest::{Body, Client, ClientBuilder};
+use reqwest::{Body, Client, ClientBuilder, NoProxy, Proxy};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 use tokio_rustls::rustls::{self, ClientConfig, RootCertStore};
@@ -101,9 +101,29 @@ fn client(
 ) -> Result<Client, Box<dyn Error>> {
     let api_server = std::env::var("KUBERNETES_SERVICE_HOST").ok();
     let is_direct = is_local(url.host().unwrap_or_default(), api_server.as_deref());
-    let builder = if is_direct { builder.no_proxy() } else { builder };
+    let proxy = if is_direct { None } else { proxy_for(url, |name| std::env::var(name).ok())? };
+    let builder = proxy.into_iter().fold(builder.no_proxy(), ClientBuilder::proxy);
     let builder = builder.tls_backend_preconfigured(tls.map_or_else(trusting_nobody, Ok)?);
     Ok(builder.redirect(Policy::none()).user_agent(AGENT).connect_timeout(limits.connect_within).build()?)
+}
+
+/// The library would skip a wrong variable without a word, or take a part of the password for the proxy.
+fn proxy_for(url: &Uri, variable: impl Fn(&str) -> Option<String>) -> Result<Option<Proxy>, String> {
+    let read = |name: &'static str| {
+        let mut values = [name, &name.to_lowercase()].map(&variable).into_iter().flatten();
+        Some((name, values.find(|value| !value.trim().is_empty())?))
+    };
+    let (own, default_port) = if url.scheme_str() == Some("https") { ("HTTPS_PROXY", 443) } else { ("HTTP_PROXY", 80) };
+    let Some((name, value)) = read(own).or_else(|| read("ALL_PROXY")) else { return Ok(None) };
+    let authority = value.split_once("://").map_or(&value[..], |(_, rest)| rest).trim().trim_end_matches('/');
+    let proxy = Proxy::all(value.trim()).ok().filter(|_| !authority.contains(['#', '?', '/', ' ']));
+    let proxy = proxy.ok_or_else(|| {
+        format!("{name} is not like http://user:password@host:3128; write the signs of a password as %23 and so on")
+    })?;
+    let (_, excluded) = read("NO_PROXY").unwrap_or_default();
+    let port = format!(":{}", url.port_u16().unwrap_or(default_port));
+    let hosts: Vec<&str> = excluded.split([',', ' ']).map(|host| host.strip_suffix(&port).unwrap_or(host)).collect();
+    Ok(Some(proxy.no_proxy(NoProxy::from_string(&hosts.join(",")))))
 }
 
 fn trusting_nobody() -> Result<ClientConfig, rustls::Error> {

@@ -78,6 +78,16 @@ fn this_machine_its_api_server_and_the_metadata_services_are_local() {
     assert!(!is_local("10.96.0.1", None));
 }
 
+#[test]
+fn a_wrong_proxy_is_refused_without_its_password() {
+    let url = Uri::from_static("http://far.test/");
+    for value in ["http://a:1#secret@p:1", "http://a:1/secret@p:1", "a:1?secret@p", "http://p:secret", "http://a b"] {
+        let error = proxy_for(&url, |name| (name == "all_proxy").then(|| value.to_owned())).unwrap_err();
+        assert!(error.starts_with("ALL_PROXY is not") && !error.contains("secret"), "{value}: {error}");
+    }
+    assert!(proxy_for(&url, |name| (name == "HTTP_PROXY").then(|| "p:3128".to_owned())).unwrap().is_some());
+}
+
 #[tokio::test]
 async fn a_request_uses_the_proxy_unless_its_host_is_excluded() {
     if let Ok(server) = std::env::var(SERVER_VARIABLE) {
@@ -106,9 +116,10 @@ async fn a_request_uses_the_proxy_unless_its_host_is_excluded() {
     let proxy = format!("http://ann:secret@{}", proxy.await);
     let variables = vec![
         (SERVER_VARIABLE, server.to_string()),
-        ("HTTP_PROXY", proxy.clone()),
+        ("HTTP_PROXY", format!("{proxy} ")),
         ("https_proxy", proxy),
-        ("NO_PROXY", "other.test, near.test".to_owned()),
+        ("HTTPS_PROXY", String::new()),
+        ("NO_PROXY", "other.test, far.test:81 near.test:80".to_owned()),
         ("KUBERNETES_SERVICE_HOST", "api.test".to_owned()),
     ];
     run_as_child("a_request_uses_the_proxy_unless_its_host_is_excluded", variables).await;
@@ -117,7 +128,7 @@ async fn a_request_uses_the_proxy_unless_its_host_is_excluded() {
 #[tokio::test]
 async fn the_error_of_a_proxy_has_no_secret() {
     if let Ok(server) = std::env::var(SERVER_VARIABLE) {
-        for (scheme, cause) in [("http", "the proxy http://127.0.0.1:"), ("https", "proxy authentication")] {
+        for (scheme, cause) in [("http", "the proxy http://127.0.0.1:"), ("https", "proxy authorization")] {
             let url = format!("{scheme}://bob:secret@far.test/secret?secret");
             let error = get(&url, &[server.parse().unwrap()], None, LIMITS).await;
             assert!(error.starts_with("cannot connect to far.test: ") && error.contains(cause), "{error}");
