@@ -76,7 +76,10 @@ async fn each_door_refuses_the_put_and_the_delete_that_an_import_would_refuse() 
     let switch =
         [TxnOp::put("/c/db/kind", "pg", None), TxnOp::delete("/c/db/path", None), TxnOp::put("/c/db/port", "1", None)];
     etcd.txn(Txn::new().and_then(switch).or_else([TxnOp::delete("/c/name", None)])).await.unwrap();
-    assert_eq!(etcd.delete("/c/", prefix()).await.unwrap().deleted(), 3);
+    let deleted = etcd.delete("/c/", prefix().map(DeleteOptions::with_prev_key)).await.unwrap();
+    // ZooKeeper's delete has left an empty parent.
+    let keys: Vec<_> = deleted.prev_kvs().iter().map(|kv| kv.key_str().unwrap()).collect();
+    assert_eq!(keys, ["/c/db", "/c/db/kind", "/c/db/port", "/c/name"]);
 }
 
 #[tokio::test]

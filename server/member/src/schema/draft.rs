@@ -22,7 +22,7 @@ pub(super) enum Draft {
 
 /// What the value of a keyword must be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Shape {
+enum KeywordForm {
     Anything,
     Boolean,
     Text,
@@ -76,46 +76,46 @@ impl Draft {
         self.shape(keyword).is_some()
     }
 
-    fn shape(self, keyword: &str) -> Option<Shape> {
+    fn shape(self, keyword: &str) -> Option<KeywordForm> {
         let (since, shape) = match keyword {
-            "$schema" => (Self::V4, Shape::SameDraft),
-            _ if keyword == self.id_keyword() => (Self::V4, Shape::Text),
-            "$ref" | "title" | "description" | "pattern" | "format" => (Self::V4, Shape::Text),
-            "$comment" => (Self::V7, Shape::Text),
-            "contentEncoding" | "contentMediaType" => (Self::V6, Shape::Text),
-            "$anchor" | "$recursiveRef" => (Self::V2019, Shape::Text),
-            "$dynamicAnchor" | "$dynamicRef" => (Self::V2020, Shape::Text),
+            "$schema" => (Self::V4, KeywordForm::SameDraft),
+            _ if keyword == self.id_keyword() => (Self::V4, KeywordForm::Text),
+            "$ref" | "title" | "description" | "pattern" | "format" => (Self::V4, KeywordForm::Text),
+            "$comment" => (Self::V7, KeywordForm::Text),
+            "contentEncoding" | "contentMediaType" => (Self::V6, KeywordForm::Text),
+            "$anchor" | "$recursiveRef" => (Self::V2019, KeywordForm::Text),
+            "$dynamicAnchor" | "$dynamicRef" => (Self::V2020, KeywordForm::Text),
             // Draft 4 lacks `const`, but public schemas rely on it there.
-            "const" => (Self::V4, Shape::Anything),
-            "type" => (Self::V4, Shape::Types),
-            "enum" => (Self::V4, Shape::List),
-            "examples" => (Self::V6, Shape::List),
-            "required" => (Self::V4, Shape::Names),
-            "minimum" | "maximum" => (Self::V4, Shape::Number),
-            "exclusiveMinimum" | "exclusiveMaximum" if self == Self::V4 => (Self::V4, Shape::Boolean),
-            "exclusiveMinimum" | "exclusiveMaximum" => (Self::V6, Shape::Number),
-            "multipleOf" => (Self::V4, Shape::Divisor),
+            "const" => (Self::V4, KeywordForm::Anything),
+            "type" => (Self::V4, KeywordForm::Types),
+            "enum" => (Self::V4, KeywordForm::List),
+            "examples" => (Self::V6, KeywordForm::List),
+            "required" => (Self::V4, KeywordForm::Names),
+            "minimum" | "maximum" => (Self::V4, KeywordForm::Number),
+            "exclusiveMinimum" | "exclusiveMaximum" if self == Self::V4 => (Self::V4, KeywordForm::Boolean),
+            "exclusiveMinimum" | "exclusiveMaximum" => (Self::V6, KeywordForm::Number),
+            "multipleOf" => (Self::V4, KeywordForm::Divisor),
             "minLength" | "maxLength" | "minItems" | "maxItems" | "minProperties" | "maxProperties" => {
-                (Self::V4, Shape::Count)
+                (Self::V4, KeywordForm::Count)
             }
-            "minContains" | "maxContains" => (Self::V2019, Shape::Count),
-            "uniqueItems" => (Self::V4, Shape::Boolean),
-            "readOnly" => (Self::V7, Shape::Boolean),
-            "writeOnly" | "deprecated" => (Self::V2019, Shape::Boolean),
-            "not" => (Self::V4, Shape::Schema),
-            "contains" | "propertyNames" => (Self::V6, Shape::Schema),
-            "if" | "then" | "else" => (Self::V7, Shape::Schema),
-            "unevaluatedProperties" | "unevaluatedItems" | "contentSchema" => (Self::V2019, Shape::Schema),
-            "additionalProperties" => (Self::V4, Shape::SchemaOrBoolean),
-            "additionalItems" if self < Self::V2020 => (Self::V4, Shape::SchemaOrBoolean),
-            "items" if self < Self::V2020 => (Self::V4, Shape::SchemaOrSchemas),
-            "items" => (Self::V2020, Shape::Schema),
-            "allOf" | "anyOf" | "oneOf" => (Self::V4, Shape::Schemas),
-            "prefixItems" => (Self::V2020, Shape::Schemas),
-            "properties" | "patternProperties" | "definitions" => (Self::V4, Shape::Map(&Shape::Schema)),
-            "$defs" | "dependentSchemas" => (Self::V2019, Shape::Map(&Shape::Schema)),
-            "dependencies" => (Self::V4, Shape::Map(&Shape::SchemaOrNames)),
-            "dependentRequired" => (Self::V2019, Shape::Map(&Shape::Names)),
+            "minContains" | "maxContains" => (Self::V2019, KeywordForm::Count),
+            "uniqueItems" => (Self::V4, KeywordForm::Boolean),
+            "readOnly" => (Self::V7, KeywordForm::Boolean),
+            "writeOnly" | "deprecated" => (Self::V2019, KeywordForm::Boolean),
+            "not" => (Self::V4, KeywordForm::Schema),
+            "contains" | "propertyNames" => (Self::V6, KeywordForm::Schema),
+            "if" | "then" | "else" => (Self::V7, KeywordForm::Schema),
+            "unevaluatedProperties" | "unevaluatedItems" | "contentSchema" => (Self::V2019, KeywordForm::Schema),
+            "additionalProperties" => (Self::V4, KeywordForm::SchemaOrBoolean),
+            "additionalItems" if self < Self::V2020 => (Self::V4, KeywordForm::SchemaOrBoolean),
+            "items" if self < Self::V2020 => (Self::V4, KeywordForm::SchemaOrSchemas),
+            "items" => (Self::V2020, KeywordForm::Schema),
+            "allOf" | "anyOf" | "oneOf" => (Self::V4, KeywordForm::Schemas),
+            "prefixItems" => (Self::V2020, KeywordForm::Schemas),
+            "properties" | "patternProperties" | "definitions" => (Self::V4, KeywordForm::Map(&KeywordForm::Schema)),
+            "$defs" | "dependentSchemas" => (Self::V2019, KeywordForm::Map(&KeywordForm::Schema)),
+            "dependencies" => (Self::V4, KeywordForm::Map(&KeywordForm::SchemaOrNames)),
+            "dependentRequired" => (Self::V2019, KeywordForm::Map(&KeywordForm::Names)),
             _ => return None,
         };
         (self >= since).then_some(shape)
@@ -135,26 +135,29 @@ impl FormCheck {
     }
 
     pub(super) fn schema<'s>(&mut self, part: &'s Json) -> Result<(), WrongPart<'s>> {
-        self.value(Shape::Schema, part)
+        self.value(KeywordForm::Schema, part)
     }
 
-    fn value<'s>(&mut self, shape: Shape, part: &'s Json) -> Result<(), WrongPart<'s>> {
+    fn value<'s>(&mut self, shape: KeywordForm, part: &'s Json) -> Result<(), WrongPart<'s>> {
         match (shape, part) {
             (
-                Shape::Schema | Shape::SchemaOrBoolean | Shape::SchemaOrSchemas | Shape::SchemaOrNames,
+                KeywordForm::Schema
+                | KeywordForm::SchemaOrBoolean
+                | KeywordForm::SchemaOrSchemas
+                | KeywordForm::SchemaOrNames,
                 Json::Object(keywords),
             ) => {
                 if self.checked.insert(part) {
                     for (keyword, value) in keywords {
-                        self.value(self.draft.shape(keyword).unwrap_or(Shape::Anything), value)?;
+                        self.value(self.draft.shape(keyword).unwrap_or(KeywordForm::Anything), value)?;
                     }
                 }
                 Ok(())
             }
-            (Shape::Schemas | Shape::SchemaOrSchemas, Json::Array(parts)) if !parts.is_empty() => {
+            (KeywordForm::Schemas | KeywordForm::SchemaOrSchemas, Json::Array(parts)) if !parts.is_empty() => {
                 parts.iter().try_for_each(|part| self.schema(part))
             }
-            (Shape::Map(inner), Json::Object(fields)) => {
+            (KeywordForm::Map(inner), Json::Object(fields)) => {
                 fields.values().try_for_each(|field| self.value(*inner, field))
             }
             _ if self.fits(shape, part) => Ok(()),
@@ -163,26 +166,26 @@ impl FormCheck {
     }
 
     /// For a value without subschemas.
-    fn fits(&self, shape: Shape, part: &Json) -> bool {
+    fn fits(&self, shape: KeywordForm, part: &Json) -> bool {
         let is_old = self.draft == Draft::V4;
         let is_type = |name: &Json| name.as_str().and_then(JsonTypes::named).is_some();
         match (shape, part) {
-            (Shape::Anything, _)
-            | (Shape::Boolean | Shape::SchemaOrBoolean, Json::Bool(_))
-            | (Shape::Text, Json::String(_))
-            | (Shape::Number, Json::Number(_))
-            | (Shape::List, Json::Array(_)) => true,
-            (Shape::Schema | Shape::SchemaOrSchemas | Shape::SchemaOrNames, Json::Bool(_)) => !is_old,
-            (Shape::SameDraft, Json::String(uri)) => Draft::named(uri) == Some(self.draft),
-            (Shape::Divisor, _) => part.as_f64().is_some_and(|divisor| divisor > 0.0),
-            (Shape::Count, _) => Number::of_json(part).and_then(Number::to_count).is_some(),
-            (Shape::Names | Shape::SchemaOrNames, Json::Array(names)) => {
+            (KeywordForm::Anything, _)
+            | (KeywordForm::Boolean | KeywordForm::SchemaOrBoolean, Json::Bool(_))
+            | (KeywordForm::Text, Json::String(_))
+            | (KeywordForm::Number, Json::Number(_))
+            | (KeywordForm::List, Json::Array(_)) => true,
+            (KeywordForm::Schema | KeywordForm::SchemaOrSchemas | KeywordForm::SchemaOrNames, Json::Bool(_)) => !is_old,
+            (KeywordForm::SameDraft, Json::String(uri)) => Draft::named(uri) == Some(self.draft),
+            (KeywordForm::Divisor, _) => part.as_f64().is_some_and(|divisor| divisor > 0.0),
+            (KeywordForm::Count, _) => Number::of_json(part).and_then(Number::to_count).is_some(),
+            (KeywordForm::Names | KeywordForm::SchemaOrNames, Json::Array(names)) => {
                 are_distinct_texts(names) && !(is_old && names.is_empty())
             }
-            (Shape::Types, Json::Array(names)) => {
+            (KeywordForm::Types, Json::Array(names)) => {
                 !names.is_empty() && are_distinct_texts(names) && names.iter().all(is_type)
             }
-            (Shape::Types, _) => is_type(part),
+            (KeywordForm::Types, _) => is_type(part),
             _ => false,
         }
     }
@@ -192,22 +195,22 @@ fn are_distinct_texts(items: &[Json]) -> bool {
     items.iter().filter_map(Json::as_str).collect::<HashSet<_>>().len() == items.len()
 }
 
-fn wanted(shape: Shape) -> &'static str {
+fn wanted(shape: KeywordForm) -> &'static str {
     match shape {
-        Shape::Anything => "any value",
-        Shape::Boolean => "true or false",
-        Shape::Text => "a string",
-        Shape::Number => "a number",
-        Shape::Divisor => "a number above 0",
-        Shape::Count => "a whole number from 0 on",
-        Shape::List => "a list",
-        Shape::Names => "a list of names, each of them once",
-        Shape::Types => "null, boolean, integer, number, string, array or object in quotes, or a list of these",
-        Shape::SameDraft => "the same $schema as for the whole, or none",
-        Shape::Schema | Shape::SchemaOrBoolean => "one schema, such as {\"type\": \"string\"}",
-        Shape::Schemas => "a list with at least one schema",
-        Shape::SchemaOrSchemas => "a schema, or a list with at least one",
-        Shape::SchemaOrNames => "a schema, or a list of names, each of them once",
-        Shape::Map(_) => "an object",
+        KeywordForm::Anything => "any value",
+        KeywordForm::Boolean => "true or false",
+        KeywordForm::Text => "a string",
+        KeywordForm::Number => "a number",
+        KeywordForm::Divisor => "a number above 0",
+        KeywordForm::Count => "a whole number from 0 on",
+        KeywordForm::List => "a list",
+        KeywordForm::Names => "a list of names, each of them once",
+        KeywordForm::Types => "null, boolean, integer, number, string, array or object in quotes, or a list of these",
+        KeywordForm::SameDraft => "the same $schema as for the whole, or none",
+        KeywordForm::Schema | KeywordForm::SchemaOrBoolean => "one schema, such as {\"type\": \"string\"}",
+        KeywordForm::Schemas => "a list with at least one schema",
+        KeywordForm::SchemaOrSchemas => "a schema, or a list with at least one",
+        KeywordForm::SchemaOrNames => "a schema, or a list of names, each of them once",
+        KeywordForm::Map(_) => "an object",
     }
 }

@@ -17,7 +17,7 @@ use base64::engine::general_purpose::STANDARD;
 use quorate_base::inbound::json::VALUES_MAX;
 use quorate_base::sealed;
 pub(super) use quorate_formats::DEPTH_MAX;
-use quorate_formats::{Content, FaultKind, Format, JsonDialect, LineFault, Node, Options};
+use quorate_formats::{Content, FaultKind, Format, JSON_DEPTH_MAX, JsonDialect, LineFault, Node, Options};
 
 use super::allowance::Steps;
 use super::number::Number;
@@ -27,8 +27,6 @@ use super::value::{Value, ValueContent};
 pub(super) const VALUE_STEPS: usize = 60;
 /// The steps for each byte that the parsers of YAML and TOML read.
 const PARSER_STEPS: usize = 2;
-/// JSON may nest as deeply as a schema, which can list whole values.
-const JSON_DEPTH_MAX: usize = 127;
 
 /// Reads one value.
 pub(super) struct ValueReader<'r> {

@@ -84,7 +84,7 @@ pub enum Extent {
 }
 
 /// The violations of a subtree after some changes.
-struct Comparison {
+struct ViolationChange {
     /// The new ones, and those of written keys.
     added: Vec<Violation>,
     kept: Vec<Violation>,
@@ -187,7 +187,7 @@ impl JsonSchema {
         changes: &BTreeMap<Bytes, Option<Bytes>>,
         extent: Extent,
         steps: &mut Steps,
-    ) -> Result<Comparison, Excess> {
+    ) -> Result<ViolationChange, Excess> {
         let before = || stored.iter().map(|(key, value)| (&key[..], &value[..]));
         let after = before().filter(|(key, _)| !changes.contains_key(*key)).chain(written(changes));
         let (mut old, mut new) = (Vec::new(), Vec::new());
@@ -199,7 +199,7 @@ impl JsonSchema {
         let known: HashSet<_> = old.iter().map(|old| (&old.key, &old.place, &old.text)).collect();
         let (added, kept) =
             new.into_iter().partition(|it| is_written(it) || !known.contains(&(&it.key, &it.place, &it.text)));
-        Ok(Comparison { added, kept, had_faults: !old.is_empty() })
+        Ok(ViolationChange { added, kept, had_faults: !old.is_empty() })
     }
 
     fn check<'v>(

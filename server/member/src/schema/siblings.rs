@@ -6,8 +6,8 @@
 //! | the write | a new fault counts | a missing key counts |
 //! |---|---|---|
 //! | deletes a key | yes | yes |
-//! | only replaces values | yes | if the directory had no fault |
-//! | adds a key, or fills an empty one | yes | no, because a tree is built key by key |
+//! | replaces a value | yes | if the directory had no fault |
+//! | only adds keys, or fills empty ones | yes | no, because a tree is built key by key |
 
 use std::collections::BTreeMap;
 
@@ -137,8 +137,8 @@ impl JsonSchema {
             return Vec::new();
         }
         let mut compare = |extent| self.compare(path, stored, changes, extent, &mut allowance.of_documents);
-        let adds = changes.keys().any(|key| stored.get(key).is_none_or(Bytes::is_empty));
-        let compared = if adds && !deletes {
+        let only_adds = changes.keys().all(|key| stored.get(key).is_none_or(Bytes::is_empty));
+        let compared = if only_adds && !deletes {
             compare(Extent::Growing)
         } else {
             match compare(Extent::Directory { path_bytes: directory.len() }) {

@@ -93,7 +93,9 @@ fn names(text: &str, syntax: Syntax) -> impl Iterator<Item = (usize, &str)> {
             let through = |end: &str| rest.find(end).map_or(rest.len(), |found| found + end.len());
             let length = match first {
                 '<' if rest.starts_with("<!--") => through("-->"),
-                '#' if syntax != Syntax::Xml && begins_line(&text[..at]) => through("\n"),
+                '#' if syntax != Syntax::Xml && begins_line(&text[..at]) => {
+                    rest.find(['\r', '\n']).unwrap_or(rest.len())
+                }
                 _ if sealed::has_mark(rest) => sealed::spans(rest).next().map_or(1, |span| span.end),
                 _ if is_in_name(first) => {
                     let name = &rest[..rest.find(|letter| !is_in_name(letter)).unwrap_or(rest.len())];
@@ -108,7 +110,7 @@ fn names(text: &str, syntax: Syntax) -> impl Iterator<Item = (usize, &str)> {
 }
 
 fn begins_line(before: &str) -> bool {
-    matches!(before.trim_end_matches([' ', '\t']).chars().next_back(), None | Some('\n'))
+    matches!(before.trim_end_matches([' ', '\t']).chars().next_back(), None | Some('\r' | '\n'))
 }
 
 /// The text from the value of a word on. `None`: the word is no name.

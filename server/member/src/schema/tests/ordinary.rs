@@ -56,10 +56,10 @@ fn the_forms_of_public_schemas_are_accepted() {
 
 #[test]
 fn a_stored_schema_still_judges_if_a_new_one_would_be_refused() {
-    let patterns = (0..20).map(|number| json!({"pattern": format!("^{number}$|x.{{20000}}")}));
+    let patterns = (0..100).map(|number| json!({"pattern": format!("^{number}$|x.{{20000}}")}));
     let patterns = json!({"anyOf": patterns.collect::<Vec<_>>()});
     let wrong_keyword = json!({"$ref": "#/x", "x": {"minimum": 1, "required": true}});
-    for (schema, valid, wrong) in [(patterns, "\"19\"", "\"20\""), (wrong_keyword, "1", "0")] {
+    for (schema, valid, wrong) in [(patterns, "\"19\"", "\"100\""), (wrong_keyword, "1", "0")] {
         assert!(JsonSchema::compile(&schema.to_string()).is_err(), "{valid}");
         let stored = JsonSchema::compile_stored(&schema.to_string()).unwrap();
         let passes = |value: &str| {

@@ -73,6 +73,7 @@ fn the_keyword_holds_for_the_fields_of_a_document() {
         ("/c/a.env", "user=ä\nexport PASSWORD='$'\n"),
         ("/c/a.properties", "user = a\ndb.password = $"),
         ("/c/a.properties", "# password: ask ops\npassword $"),
+        ("/c/a.properties", "# why\rpassword $\r"),
         ("/c/a.yaml", "db.password: $"),
         ("/c/a", "db:\n  password: $"),
         ("/c/a", r#"{"password": "$",}"#),

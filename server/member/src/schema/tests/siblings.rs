@@ -45,6 +45,8 @@ fn a_write_is_refused_for_the_faults_that_it_adds() {
         (valid, "/name", "/c: \"name\" is a required property"),
         (valid, "/db/kind /db/port", "/c: \"db\" is a required property"),
         ("/db/kind=pg /db/port=x /name=a", "/name", "/c: \"name\" is a required property"),
+        (valid, "/db/kind=sqlite /pool=5", "/c/db: \"path\" is a required property"),
+        (valid, "/db/kind=sqlite /db/path=a", ""),
         (valid, "/db/port=2", ""),
         (valid, "/db/kind=sqlite /db/path=a /db/port", ""),
         // An incomplete tree may change its mind, and old faults stop no other write.
@@ -90,7 +92,7 @@ fn only_the_directory_that_relates_a_key_is_read() {
     let schema = JsonSchema::compile(&union().to_string()).unwrap();
     for (key, shrinking, expected) in [
         ("/c/db/port", None, Some("/c/db")),
-        ("/c/DB/port", None, Some("/c/db")),
+        ("/c/DB/port", None, Some("/c/DB")),
         ("/c/db", None, Some("/c/db")),
         ("/c/name", None, None),
         ("/c/flags/dark", None, None),
