@@ -241,9 +241,13 @@ async fn progress_is_reported_periodically_to_watches_that_request_it() {
     watching.create(watch("a", "")).await;
     let notified = watching.create(pb::WatchCreateRequest { progress_notify: true, ..watch("b", "") }).await;
     kv(&server).put(put("x", "1")).await.unwrap();
-    for _ in 0..2 {
+    let mut after_the_put = 0;
+    while after_the_put < 2 {
         let mark = watching.next().await;
-        assert_eq!((mark.watch_id, revision(&mark), mark.events.len()), (notified.watch_id, 2, 0));
+        assert_eq!((mark.watch_id, mark.events.len()), (notified.watch_id, 0));
+        // A slow put lets reports of the first revision come before.
+        assert!(revision(&mark) == 2 || (revision(&mark), after_the_put) == (1, 0), "{mark:?}");
+        after_the_put += revision(&mark) - 1;
     }
     server.stop().await;
 }
