@@ -14,16 +14,19 @@ pub(crate) fn read(path: &Path) -> io::Result<Vec<u8>> {
 
 /// Reads text in UTF-8, or in UTF-16 as Windows PowerShell writes it. A byte order mark is removed.
 pub(crate) fn read_text(path: &Path) -> io::Result<String> {
+    decode(&read(path)?).ok_or_else(|| io::Error::other("it is not text in UTF-8; save it as UTF-8"))
+}
+
+pub(crate) fn decode(bytes: &[u8]) -> Option<String> {
     let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| match bytes.as_chunks() {
         (units, []) => char::decode_utf16(units.iter().copied().map(unit)).map(Result::ok).collect(),
         _ => None,
     };
-    let text: Option<String> = match read(path)?.as_slice() {
+    let text: Option<String> = match bytes {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
         bytes => std::str::from_utf8(bytes).ok().map(|text| text.trim_start_matches('\u{feff}').to_owned()),
     };
     // A zero character is the rest of a mark of UTF-32.
-    let text = text.filter(|text| !text.starts_with('\0'));
-    text.ok_or_else(|| io::Error::other("it is not text in UTF-8; save it as UTF-8"))
+    text.filter(|text| !text.starts_with('\0'))
 }

@@ -247,7 +247,9 @@ impl fmt::Debug for Pem {
 /// The text with each marker at the beginning of a line, because the library skips other blocks without a word. `cat`
 /// leaves byte order marks inside a file, and joins two markers if the first file lacks its last line end.
 fn lines(text: &[u8]) -> Vec<u8> {
-    let text = String::from_utf8_lossy(text).replace("----------BEGIN", "-----\n-----BEGIN");
+    // A revocation list in the file may be binary.
+    let text = crate::named_file::decode(text).unwrap_or_else(|| String::from_utf8_lossy(text).into_owned());
+    let text = text.replace("----------BEGIN", "-----\n-----BEGIN");
     text.split(['\r', '\n', '\u{feff}']).map(str::trim).collect::<Vec<_>>().join("\n").into_bytes()
 }
 

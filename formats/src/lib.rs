@@ -26,6 +26,8 @@ pub use node::{Content, Field, Node};
 pub const VALUES_MAX: usize = 2_000_000;
 /// Levels of nesting. The readers are recursive, so this bounds their stack.
 pub const DEPTH_MAX: usize = 64;
+/// For the JSON in a key, which may nest as deeply as a schema or a request.
+pub const JSON_DEPTH_MAX: usize = 127;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Format {

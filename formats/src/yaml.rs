@@ -127,7 +127,11 @@ impl<'a> YamlReader<'a> {
             if matches!(event, Event::MappingEnd { .. }) {
                 break;
             }
-            let is_merge = matches!(event.scalar(), Some(("<<", ScalarStyle::Plain { .. }))) && event.tag().is_none();
+            let is_merge = match event.tag() {
+                // `yq` writes this tag.
+                Some(tag) => tag.suffix_in_namespace(CORE_TAGS).is_some_and(|name| name == "merge"),
+                None => matches!(event.scalar(), Some(("<<", ScalarStyle::Plain { .. }))),
+            };
             let name = self.name(&event, line, depth)?;
             let (event, value_line) = self.next()?;
             let value = self.node(&event, value_line, depth)?;

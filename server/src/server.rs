@@ -448,7 +448,7 @@ async fn enter_cluster(
         biased;
         caught_up = consensus.caught_up() => caught_up.map_err(StartError::Recovery)?,
         _ = contact_lost.wait_for(|lost| *lost), if has_data => {
-            tracing::warn!("this member has found no quorum yet, and serves from its own disk meanwhile");
+            tracing::warn!("this member has found no quorum yet, and goes on with the data on its own disk");
         }
     }
     Ok(None)

@@ -107,7 +107,10 @@ fn list(given: &Path) -> io::Result<Vec<PathBuf>> {
         let entry = entry?;
         // Editors and archives leave files such as `.#web.hcl` and `._web.json`.
         let (path, is_hidden) = (entry.path(), entry.file_name().as_encoded_bytes().starts_with(b"."));
-        if path.extension().is_some_and(|end| end == "json" || end == "hcl") && !is_hidden && !path.is_dir() {
+        if path.extension().is_some_and(|end| end.eq_ignore_ascii_case("json") || end.eq_ignore_ascii_case("hcl"))
+            && !is_hidden
+            && !path.is_dir()
+        {
             paths.push(path);
         }
     }
@@ -126,7 +129,7 @@ fn load(path: &Path) -> io::Result<Vec<u8>> {
 
 impl ServiceFiles {
     fn add(&mut self, path: &Path, bytes: &[u8]) -> Vec<LineFault> {
-        let is_json = path.extension().is_some_and(|end| end == "json");
+        let is_json = path.extension().is_some_and(|end| end.eq_ignore_ascii_case("json"));
         let fields = match text::decode(bytes).and_then(|text| syntax::parse(&text::with_line_feeds(text), is_json)) {
             Ok(fields) => fields,
             Err(fault) => return vec![fault],

@@ -138,7 +138,8 @@ impl Identities {
     #[must_use]
     pub fn add_file(&mut self, bytes: &[u8]) -> bool {
         let text = text::decode(bytes).map(text::with_line_feeds).unwrap_or_default();
-        let lines = text.lines().map(str::trim).collect::<Vec<_>>().join("\n");
+        // `cat` leaves byte order marks inside a file.
+        let lines = text.split(['\n', '\u{feff}']).map(str::trim).collect::<Vec<_>>().join("\n");
         let keys = IdentityFile::from_buffer(lines.as_bytes()).ok().and_then(|keys| keys.into_identities().ok());
         let before = self.0.len();
         self.0.extend(keys.into_iter().flatten());

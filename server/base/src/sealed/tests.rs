@@ -26,7 +26,7 @@ fn recipients(keys: &[GeneratedIdentity]) -> Recipients {
 
 #[test]
 fn a_message_of_the_program_age_opens() {
-    let file = format!("\u{feff}# a comment\r\n  {IDENTITY} \r\n");
+    let file = format!("\u{feff}# a comment\r\n\u{feff}# another\r\n  {IDENTITY} \r\n");
     assert_eq!(identities(&file).open(GOLDEN).unwrap(), b"hunter2");
     assert_eq!(identities(&generate(false).file).open(GOLDEN), Err(SealFault::OtherRecipients));
     for wrong in ["", "# nothing", &generate(false).recipient] {

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use quorate_formats::text;
 use tokio_rustls::rustls::pki_types::pem::{Error, PemObject as _};
 use tokio_rustls::rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use x509_parser::parse_x509_crl;
@@ -34,6 +35,8 @@ pub struct PemFile {
 impl PemFile {
     pub fn read(path: PathBuf) -> Self {
         let content = crate::files::read_named(&path).map_err(|error| error.kind());
+        // A revocation list may be binary.
+        let content = content.map(|bytes| text::decode(&bytes).map(|text| text.as_bytes().to_vec()).unwrap_or(bytes));
         Self { path, content }
     }
 
@@ -146,6 +149,14 @@ pub fn encode(label: &str, der: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_file_may_be_in_utf_16() {
+        let (file, text) = (tempfile::NamedTempFile::new().unwrap(), encode("PRIVATE KEY", &[3, 4]));
+        let utf16: Vec<u8> = format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+        std::fs::write(&file, utf16).unwrap();
+        assert_eq!(PemFile::read(file.path().to_owned()).private_key().unwrap().secret_der(), [3, 4]);
+    }
 
     fn file(content: &str) -> PemFile {
         PemFile { path: "x.pem".into(), content: Ok(content.as_bytes().to_vec()) }

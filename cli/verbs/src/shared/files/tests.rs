@@ -128,6 +128,7 @@ fn an_import_reads_json_that_an_edit_must_not_store() {
 fn yaml_merges_mappings() {
     let yaml = "---\na: &a {x: 1, y: 1}\nb:\n  y: 2\n  <<: [*a, {x: 3, z: 3}]\n---\n";
     assert_eq!(pairs(Yaml, yaml), ["/a/x=1", "/a/y=1", "/b/x=1", "/b/y=2", "/b/z=3"]);
+    assert_eq!(pairs(Yaml, "a: &a {x: 1}\nb:\n  !!merge <<: *a\n"), ["/a/x=1", "/b/x=1"]);
 }
 
 #[test]

@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use minijinja::value::{Kwargs, ValueKind};
 use minijinja::{Environment, Error, ErrorKind, State, Value, filters};
+use quorate_formats::{Format, JSON_DEPTH_MAX, Options};
 use serde_json::Value as Json;
 use tokio::sync::{mpsc, oneshot};
 
@@ -13,6 +14,7 @@ use super::reads::{self, Read};
 use crate::input;
 use crate::output::printable;
 use crate::sealing::{NO_ENV_STRING, env_string, needs_opening};
+use crate::shared::files::document::compact_json;
 
 /// A read, and the way back for its result.
 pub type Request = (Read, oneshot::Sender<Result<Value, Error>>);
@@ -64,7 +66,11 @@ pub fn add(environment: &mut Environment<'static>, requests: mpsc::Sender<Reques
     });
     environment.add_function("fail", |message: String| Err::<Value, _>(error(message)));
     environment.add_filter("fromjson", |text: &str| {
-        serde_json::from_str(text).map(from_json).map_err(|cause| error(format!("the text is not JSON: {cause}")))
+        let wrong = |cause: &dyn std::fmt::Display| error(format!("the text is not JSON: {cause}"));
+        // A schema accepts these values in a key.
+        let options = Options { repeats_in_json: true, depth_max: JSON_DEPTH_MAX, ..Options::VALUE };
+        let json = Format::Json.parse_one(text, options).and_then(|document| compact_json(&document));
+        serde_json::from_str(&json.map_err(|fault| wrong(&fault))?).map(from_json).map_err(|cause| wrong(&cause))
     });
     environment.add_filter("quote", |text: &str| format!("'{}'", text.replace('\'', "'\\''")));
     environment.add_filter("dotenv", |text: &str| {
