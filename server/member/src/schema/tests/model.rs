@@ -13,15 +13,12 @@ pub(super) fn evaluate(schema: &Json, value: &Json) -> Option<Evaluated> {
     let Some(keywords) = schema.as_object() else { return (*schema == true).then(Evaluated::new) };
     keywords.iter().all(|(keyword, argument)| holds(keyword, argument, value)).then_some(())?;
     let mut evaluated = in_place(schema, value)?;
-    let rest = match value {
-        Json::Array(items) => {
-            evaluated.extend(of_items(schema, items)?);
-            schema.get("unevaluatedItems")
-        }
-        _ => {
-            evaluated.extend(of_members(schema, value)?);
-            schema.get("unevaluatedProperties")
-        }
+    let rest = if let Json::Array(items) = value {
+        evaluated.extend(of_items(schema, items)?);
+        schema.get("unevaluatedItems")
+    } else {
+        evaluated.extend(of_members(schema, value)?);
+        schema.get("unevaluatedProperties")
     };
     let items = value.as_array().into_iter().flatten().enumerate().map(|(at, item)| (at.to_string(), item));
     let members = value.as_object().into_iter().flatten().map(|(name, member)| (name.clone(), member));
