@@ -161,7 +161,7 @@ class SealedTest extends WithRollouts {
             for (var fault : faults.entrySet()) {
                 q.put(fault.getKey(), fault.getValue().get(0));
                 await(true, () -> log.getAll().contains(fault.getValue().get(1)));
-                assertEquals("invalid", ConfigTest.state(app, "/sealed"));
+                await("invalid", () -> ConfigTest.state(app, "/sealed"));
                 q.put(fault.getKey(), "1");
                 await("current", () -> ConfigTest.state(app, "/sealed"));
             }
