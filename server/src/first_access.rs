@@ -89,7 +89,7 @@ fn password_text(config: &Config) -> Result<Option<String>, StartError> {
 
 fn first_line(config: &Config, file: &Path) -> Result<String, StartError> {
     let text = read_named_text(file).map_err(|error| unusable(config, &error.to_string()))?;
-    let password = text.lines().next().filter(|line| !line.is_empty()).map(str::to_owned);
+    let password = text.split(['\r', '\n']).next().filter(|line| !line.is_empty()).map(str::to_owned);
     password.ok_or_else(|| unusable(config, "its first line is empty"))
 }
 

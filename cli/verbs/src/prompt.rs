@@ -75,7 +75,7 @@ pub fn confirm(question: &str, no_terminal: &str, is_yes: impl FnOnce(&str) -> b
 pub fn from_file(path: &Path) -> Result<String, Failure> {
     let cannot = |error: &io::Error| Failure::io(&format!("cannot read {}", path.display()), error);
     let text = read_named_text(path).map_err(|error| cannot(&error))?;
-    match text.lines().next().filter(|line| !line.is_empty()) {
+    match text.split(['\r', '\n']).next().filter(|line| !line.is_empty()) {
         Some(password) => Ok(password.to_owned()),
         None => Err(Failure::Usage(format!("{} has no password in its first line", path.display()))),
     }

@@ -75,7 +75,7 @@ fn first_line(file: PathBuf) -> impl Fn() -> io::Result<String> + Send + Sync + 
         }
         let failed = |cause: &str| io::Error::other(format!("{}: {cause}", file.display()));
         let text = crate::named_file::read_text(&file).map_err(|error| failed(&error.to_string()))?;
-        let line = text.lines().next().filter(|line| !line.is_empty());
+        let line = text.split(['\r', '\n']).next().filter(|line| !line.is_empty());
         let line = line.ok_or_else(|| failed("its first line is empty"))?.to_owned();
         if std::fs::metadata(&file).is_ok_and(|metadata| !metadata.is_file()) {
             let _ = of_pipe.set(line.clone());

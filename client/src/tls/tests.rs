@@ -203,6 +203,15 @@ async fn pem_texts_may_have_comments_and_windows_line_ends() {
 }
 
 #[tokio::test]
+async fn a_pem_file_may_be_in_utf_16() {
+    let (ca, fake, file) = (Authority::new("ca"), Script::default().start(), tempfile::NamedTempFile::new().unwrap());
+    let server = TlsServer::new(ca.issue(&[HOST])).in_front_of(&fake);
+    let utf16: Vec<u8> = format!("\u{feff}{}", ca.pem).encode_utf16().flat_map(u16::to_le_bytes).collect();
+    std::fs::write(&file, utf16).unwrap();
+    client_of(&server, Tls::new().ca_file(file.path())).get("/a").await.unwrap();
+}
+
+#[tokio::test]
 async fn unusable_certificates_and_keys_are_refused_before_the_first_call() {
     let ca = Authority::new("ca");
     let (alice, bob) = (ca.issue(&["alice"]), ca.issue(&["bob"]));

@@ -81,7 +81,7 @@ export class Login {
     } catch (error) {
       throw invalid(`cannot read the ${what} file ${file}: ${messageOf(error)}`, error);
     }
-    const secret = this.#checked(text.replace(/^\uFEFF/, "").split(/\r?\n/)[0] ?? "");
+    const secret = this.#checked(text.replace(/^\uFEFF/, "").split(/[\r\n]/)[0] ?? "");
     if (secret === "") throw invalid(`${file} has no ${what} in its first line`);
     return secret;
   }

@@ -138,7 +138,7 @@ async fn address_towards(endpoint: &str) -> Option<IpAddr> {
 
 pub(crate) fn read_token(file: &Path) -> Result<String, String> {
     let text = read_named_text(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
-    let token = text.lines().next().unwrap_or_default().trim();
+    let token = text.split(['\r', '\n']).next().unwrap_or_default().trim();
     if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err(format!("{} has no token in its first line", file.display()));
     }

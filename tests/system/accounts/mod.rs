@@ -207,6 +207,8 @@ async fn a_name_with_a_colon_is_managed_and_logs_in() {
         std::fs::write(&file, content.encode_utf16().flat_map(unit).collect::<Vec<_>>()).unwrap();
         assert_eq!(anybody.json(&format!("{with_file} auth status"))["user"], "system:master");
     }
+    std::fs::write(&file, "pw\r").unwrap();
+    assert_eq!(anybody.json(&format!("{with_file} auth status"))["user"], "system:master");
     assert_eq!(with_variable.json("--user system:master auth status")["user"], "system:master");
     let as_in_etcdctl = with_variable.with("QUORATE_USER", &format!("alice:{ALICE_PASSWORD}"));
     assert_eq!(as_in_etcdctl.json("auth status")["user"], "alice");

@@ -21,6 +21,7 @@ const RESULTS: &[(&str, &str)] = &[
         "a,d a,d/json [] {}",
     ),
     ("{% set j = key('/c/d/json') | fromjson %}{{ j.n[0] + 1 }} {{ j.on }}", "2 true"),
+    ("{{ ('// why\n[1 /* a */]' | fromjson)[0] + 1 }}", "2"),
     ("{% for i in service('web', tag='v1') %}{{ i.endpoint }} {{ i.metadata.m }}{% endfor %}", "[::1]:80 x"),
     ("{{ service('web', all=true) | length }} {{ service('web', zone='z') }} {{ services()[0] }}", "2 [] web"),
     ("{{ leader('jobs').value }} {{ leader('other') is none }} {{ env('NOT_SET', 'd') }}", "me true d"),

@@ -1,6 +1,6 @@
 //! A put or a delete gets the verdict that an import of the resulting tree would get.
 
-use etcd_client::{DeleteOptions, Txn, TxnOp};
+use etcd_client::{DeleteOptions, PutOptions, Txn, TxnOp};
 use quorate_tests::cluster::Cluster;
 use quorate_tests::wait::until;
 use quorate_zookeeper_wire::{ANY_VERSION, ErrorCode, Mode, Request};
@@ -43,6 +43,9 @@ async fn each_door_refuses_the_put_and_the_delete_that_an_import_would_refuse() 
         ),
         ("put /c/db/kind sqlite", "{name: shop, db: {kind: sqlite, port: 5432}}", "\"path\" is a required"),
         ("delete /c/db/port", "{name: shop, db: {kind: pg}}", "\"port\" is a required"),
+        ("put /c/db/port 5432 --ttl 1h", "{name: shop, db: {kind: pg}}", "\"port\" is a required"),
+        ("put /c/name shop --ttl 1h", "{db: {kind: pg, port: 5432}}", "\"name\" is a required"),
+        ("put /c/db/kind mysql", "{name: shop, db: {kind: mysql, port: 5432}}", "not \"sqlite\" or \"pg\""),
         ("delete /c/db --recursive", "{name: shop}", "\"db\" is a required"),
     ] {
         let import = format!("import file {} --to /c --prune --yes", operator.file("c.yaml", file));
@@ -51,6 +54,8 @@ async fn each_door_refuses_the_put_and_the_delete_that_an_import_would_refuse() 
         }
     }
     assert!(etcd.put("/c/db/port", "x", None).await.unwrap_err().to_string().contains("integer"));
+    let leased = PutOptions::new().with_ignore_value().with_lease(etcd.lease_grant(600, None).await.unwrap().id());
+    assert!(etcd.put("/c/name", "", Some(leased)).await.unwrap_err().to_string().contains("required"));
     let prefix = || Some(DeleteOptions::new().with_prefix());
     for (key, options) in [("/c/name", None), ("/c/db/", prefix())] {
         assert!(etcd.delete(key, options).await.unwrap_err().to_string().contains("required"), "{key}");
@@ -87,6 +92,10 @@ async fn leases_locks_overrides_and_warnings_pass_a_required_key() {
     let operator = Operator::of(Cluster::start(1).await).await;
     build_key_by_key(&operator);
     operator.expect(0, "lock /c/db/migrate -- true");
+    // A lease passes for a key that no keyword requires, and for one that is missing.
+    for line in ["put /c/db/user a", "put /c/db/user a --ttl 1h", "delete /c/name --override --note test"] {
+        operator.expect(0, line);
+    }
     operator.expect(0, "put /c/name shop --ttl 1s");
     until("the lease has ended", || async { operator.value("/c/name").await.map_or(Ok(()), Err) }).await;
     operator.expect(11, "delete /c/db/port");

@@ -136,14 +136,17 @@ fn a_json_file_that_is_cut_anywhere_is_refused() {
 fn a_folder_is_read_in_order() {
     let folder = tempfile::tempdir().unwrap();
     let at = |name: &str| folder.path().join(name);
-    for name in ["b.hcl", "a.json", "c.json.bak", "._a.json"] {
+    for name in ["b.hcl", "a.json", "WEB.JSON", "c.json.bak", "._a.json"] {
         std::fs::write(at(name), json!({"service": {"name": name}}).to_string()).unwrap();
     }
     std::fs::write(at("empty.hcl"), "").unwrap();
     std::fs::create_dir(at("folder.hcl")).unwrap();
     let files = read(&[at(""), at("c.json.bak")]);
     assert!(files.faults.is_empty());
-    assert_eq!(bodies(&files.services), json!([{"name": "a.json"}, {"name": "b.hcl"}, {"name": "c.json.bak"}]));
+    assert_eq!(
+        bodies(&files.services),
+        json!([{"name": "WEB.JSON"}, {"name": "a.json"}, {"name": "b.hcl"}, {"name": "c.json.bak"}])
+    );
     let refusal = |paths: &[PathBuf]| read(paths).faults[0].to_string();
     assert!(refusal(&[at("none")]).contains("none: No such file"));
     std::fs::write(at("z.hcl"), b"\n# \xfc").unwrap();

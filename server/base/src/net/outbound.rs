@@ -16,11 +16,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::CONTENT_LENGTH;
-use http::{Request, Response, Uri};
+use http::{Request, Response, StatusCode, Uri};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
+use hyper_util::client::proxy::matcher::Matcher;
 use reqwest::redirect::Policy;
-use reqwest::{Body, Client, ClientBuilder, NoProxy, Proxy};
+use reqwest::{Body, Client, ClientBuilder, Proxy};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 use tokio_rustls::rustls::{self, ClientConfig, RootCertStore};
@@ -53,6 +54,11 @@ pub enum SendFailure {
     /// The request has not left.
     #[error("cannot connect to {server}: {cause}")]
     Unreachable { server: String, cause: String },
+    /// The request has not passed the proxy.
+    #[error(
+        "cannot connect to {server} through its proxy: {cause}; check HTTPS_PROXY, HTTP_PROXY and ALL_PROXY, or add the host to NO_PROXY"
+    )]
+    Proxy { server: String, cause: String },
     /// The TLS handshake has failed.
     #[error("cannot connect to {server}: {cause}")]
     Untrusted { server: String, cause: rustls::Error },
@@ -81,27 +87,34 @@ async fn send_with(
     limits: SendLimits,
 ) -> Result<Response<Bytes>, SendFailure> {
     let server = server_of(request.uri());
-    let client = client(builder, request.uri(), tls, limits);
+    let proxy = proxy_for(request.uri(), |name| std::env::var(name).ok());
+    let proxy = proxy.map_err(|cause| SendFailure::Proxy { server: server.clone(), cause })?;
+    let has_proxy = proxy.is_some();
+    let client = client(builder, proxy, tls, limits);
     let client =
         client.map_err(|error| SendFailure::Unreachable { server: server.clone(), cause: error.to_string() })?;
     let progress = Arc::new(Notify::new());
     let silence = async { while timeout(limits.silence_max, progress.notified()).await.is_ok() {} };
-    tokio::select! {
+    let answer = tokio::select! {
         biased;
         answer = exchange(&client, request, limits, &progress) => answer,
-        () = silence => Err(SendFailure::Silent { server, time: limits.silence_max }),
+        () = silence => return Err(SendFailure::Silent { server, time: limits.silence_max }),
+    };
+    match answer {
+        Err(SendFailure::Unreachable { cause, .. }) if has_proxy => Err(SendFailure::Proxy { server, cause }),
+        Ok(answer) if has_proxy && answer.status() == StatusCode::PROXY_AUTHENTICATION_REQUIRED => {
+            Err(SendFailure::Proxy { server, cause: "it refuses the login".to_owned() })
+        }
+        answer => answer,
     }
 }
 
 fn client(
     builder: ClientBuilder,
-    url: &Uri,
+    proxy: Option<Proxy>,
     tls: Option<ClientConfig>,
     limits: SendLimits,
 ) -> Result<Client, Box<dyn Error>> {
-    let api_server = std::env::var("KUBERNETES_SERVICE_HOST").ok();
-    let is_direct = is_local(url.host().unwrap_or_default(), api_server.as_deref());
-    let proxy = if is_direct { None } else { proxy_for(url, |name| std::env::var(name).ok())? };
     let builder = proxy.into_iter().fold(builder.no_proxy(), ClientBuilder::proxy);
     let builder = builder.tls_backend_preconfigured(tls.map_or_else(trusting_nobody, Ok)?);
     Ok(builder.redirect(Policy::none()).user_agent(AGENT).connect_timeout(limits.connect_within).build()?)
@@ -115,15 +128,23 @@ fn proxy_for(url: &Uri, variable: impl Fn(&str) -> Option<String>) -> Result<Opt
     };
     let (own, default_port) = if url.scheme_str() == Some("https") { ("HTTPS_PROXY", 443) } else { ("HTTP_PROXY", 80) };
     let Some((name, value)) = read(own).or_else(|| read("ALL_PROXY")) else { return Ok(None) };
-    let authority = value.split_once("://").map_or(&value[..], |(_, rest)| rest).trim().trim_end_matches('/');
-    let proxy = Proxy::all(value.trim()).ok().filter(|_| !authority.contains(['#', '?', '/', ' ']));
-    let proxy = proxy.ok_or_else(|| {
-        format!("{name} is not like http://user:password@host:3128; write the signs of a password as %23 and so on")
-    })?;
     let (_, excluded) = read("NO_PROXY").unwrap_or_default();
     let port = format!(":{}", url.port_u16().unwrap_or(default_port));
     let hosts: Vec<&str> = excluded.split([',', ' ']).map(|host| host.strip_suffix(&port).unwrap_or(host)).collect();
-    Ok(Some(proxy.no_proxy(NoProxy::from_string(&hosts.join(",")))))
+    // Only the exclusions of this matcher count, so that a wrong proxy stops no direct request.
+    let is_excluded = Matcher::builder().all("proxy").no(hosts.join(",")).build().intercept(url).is_none();
+    if is_excluded || is_local(url.host().unwrap_or_default(), variable("KUBERNETES_SERVICE_HOST").as_deref()) {
+        return Ok(None);
+    }
+    let (scheme, authority) = value.trim().split_once("://").unwrap_or(("http", value.trim()));
+    if !["http", "https"].contains(&&*scheme.to_lowercase()) {
+        return Err(format!("{name} is not an HTTP proxy, and SOCKS is not supported"));
+    }
+    let proxy =
+        Proxy::all(value.trim()).ok().filter(|_| !authority.trim_end_matches('/').contains(['#', '?', '/', ' ']));
+    proxy.map(Some).ok_or_else(|| {
+        format!("{name} is not like http://user:password@host:3128; write the signs of a password as %23 and so on")
+    })
 }
 
 fn trusting_nobody() -> Result<ClientConfig, rustls::Error> {
@@ -204,7 +225,7 @@ fn failure(error: &reqwest::Error, server: String, limits: SendLimits) -> SendFa
         return SendFailure::Silent { server, time: limits.connect_within };
     }
     match (error.proxy_url(), innermost.and_then(|cause| cause.downcast_ref::<rustls::Error>())) {
-        (Some(proxy), _) => SendFailure::Unreachable { server, cause: format!("the proxy {proxy} fails: {cause}") },
+        (Some(proxy), _) => SendFailure::Unreachable { server, cause: format!("{proxy} fails: {cause}") },
         (None, Some(cause)) => SendFailure::Untrusted { server, cause: cause.clone() },
         (None, None) => SendFailure::Unreachable { server, cause },
     }

@@ -93,7 +93,7 @@ impl<'r> ValueReader<'r> {
             Err(fault) => fault,
         };
         // The parts of JSON before the fault took time too.
-        if text.trim_start().starts_with(['{', '[']) {
+        if format == Format::Json && text.trim_start().starts_with(['{', '[']) {
             self.steps.take(PARSER_STEPS * text.len())?;
         }
         self.is_document = kind != FaultKind::Invalid;

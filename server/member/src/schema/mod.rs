@@ -32,6 +32,7 @@ use std::fmt;
 use bytes::Bytes;
 use quorate_base::error::shorten::shortened;
 use quorate_base::inbound::json::parse_json;
+use quorate_formats::{Format, JSON_DEPTH_MAX, Options};
 use quorate_state::rules::{Limits, paths_above};
 
 pub use allowance::Allowance;
@@ -111,6 +112,12 @@ impl JsonSchema {
             let error = error.to_string().replace("the body", "the schema").replace("the request", "the schema");
             if error.contains("not JSON") { format!("{error}; write it as JSON, not as YAML") } else { error }
         })?;
+        // A second `required` would hide the first.
+        if !is_stored
+            && let Err(fault) = Format::Json.parse(text, Options { depth_max: JSON_DEPTH_MAX + 1, ..Options::FILE })
+        {
+            return Err(format!("in the schema, {fault}"));
+        }
         let draft = Draft::of(&schema).or(is_stored.then_some(Draft::V2020));
         let draft = draft.ok_or("the schema has an unknown $schema; name a draft from 4 to 2020-12")?;
         let graph = compile::compile(&schema, draft, is_stored);

@@ -85,6 +85,12 @@ fn a_wrong_proxy_is_refused_without_its_password() {
         let error = proxy_for(&url, |name| (name == "all_proxy").then(|| value.to_owned())).unwrap_err();
         assert!(error.starts_with("ALL_PROXY is not") && !error.contains("secret"), "{value}: {error}");
     }
+    let socks = |name: &str| (name == "ALL_PROXY").then(|| "socks5://p:1080".to_owned());
+    assert!(proxy_for(&url, socks).unwrap_err().contains("SOCKS"));
+    let excluded = |name: &str| socks(name).or((name == "NO_PROXY").then(|| "*".to_owned()));
+    for url in [url.clone(), Uri::from_static("https://192.0.2.1")] {
+        assert!(proxy_for(&url, excluded).unwrap().is_none(), "{url}");
+    }
     assert!(proxy_for(&url, |name| (name == "HTTP_PROXY").then(|| "p:3128".to_owned())).unwrap().is_some());
 }
 
@@ -128,10 +134,13 @@ async fn a_request_uses_the_proxy_unless_its_host_is_excluded() {
 #[tokio::test]
 async fn the_error_of_a_proxy_has_no_secret() {
     if let Ok(server) = std::env::var(SERVER_VARIABLE) {
-        for (scheme, cause) in [("http", "the proxy http://127.0.0.1:"), ("https", "proxy authorization")] {
+        for (scheme, cause) in [("http", "http://127.0.0.1:"), ("https", "proxy authorization")] {
             let url = format!("{scheme}://bob:secret@far.test/secret?secret");
             let error = get(&url, &[server.parse().unwrap()], None, LIMITS).await;
-            assert!(error.starts_with("cannot connect to far.test: ") && error.contains(cause), "{error}");
+            assert!(
+                error.starts_with("cannot connect to far.test through its proxy: ") && error.contains(cause),
+                "{error}"
+            );
             assert!(!error.contains("secret"), "{error}");
         }
         return;
@@ -145,6 +154,18 @@ async fn the_error_of_a_proxy_has_no_secret() {
         ("HTTPS_PROXY", format!("http://ann:secret@{refusing}")),
     ];
     run_as_child("the_error_of_a_proxy_has_no_secret", variables).await;
+}
+
+#[tokio::test]
+async fn a_refused_login_is_the_failure_of_the_proxy() {
+    if let Ok(server) = std::env::var(SERVER_VARIABLE) {
+        let error = get("http://far.test/", &[server.parse().unwrap()], None, LIMITS).await;
+        assert!(error.contains("its proxy: it refuses the login; check"), "{error}");
+        return;
+    }
+    let refusing = mock(|_, stream| answer(stream, "407 Login", "")).await;
+    let variables = vec![(SERVER_VARIABLE, refusing.to_string()), ("HTTP_PROXY", refusing.to_string())];
+    run_as_child("a_refused_login_is_the_failure_of_the_proxy", variables).await;
 }
 
 /// Linux ignores further connections to a listener whose queue is full.

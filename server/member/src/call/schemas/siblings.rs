@@ -32,6 +32,7 @@ const PROBE_BYTES_MAX: usize = 64 << 10;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Touch {
     Put,
+    /// Also a put with a lease, whose end deletes the key.
     Delete,
     /// A deleted range begins or ends here. A range with both ends outside a subtree takes all of it, or nothing.
     RangeEnd,
@@ -58,7 +59,7 @@ impl Call {
         }
     }
 
-    /// The rules that the write violates together with the stored keys, each with its first violation.
+    /// The rules that the write violates together with the stored keys, each with a violation. A rule may come twice.
     pub(super) async fn faults_with_siblings(
         &self,
         known: Arc<KnownRules>,
@@ -101,11 +102,12 @@ impl Call {
             let all_changes = view.changes_of(&envelope, now_ms)?;
             let (mut subjects, mut room, mut allowance) = (Vec::new(), DOCUMENT_BYTES_MAX, Allowance::default());
             for (rule, schema) in &schemas {
-                let mut changes = Values::new();
+                let (mut changes, mut ending) = (Values::new(), Values::new());
                 for change in
                     all_changes.iter().filter(|it| covers(&rule.path, it.key.as_bytes())).take(DOCUMENT_KEYS_MAX + 1)
                 {
                     changes.extend(configuration_change(view, change)?);
+                    ending.extend(ending_key(view, change)?.map(|key| (key, None)));
                 }
                 // By the verdict on its own value, a sender who may only write could guess the values of other keys.
                 for (key, _) in changes.iter().filter(|(_, value)| value.is_some()) {
@@ -113,15 +115,20 @@ impl Call {
                         return Ok(Vec::new());
                     }
                 }
-                let Some(directory) = deciding_directory(view, schema, &rule.path, &changes, &mut allowance)? else {
-                    continue;
-                };
-                let Some(mut stored) = document(view, &directory, &mut room)? else { continue };
-                for above in paths_above(&directory).filter(|above| covers(&rule.path, above)) {
-                    stored.extend(lasting_value(view, above)?.map(|value| (directory.slice_ref(above), value)));
+                // The tree must fit now, and after the end of the new leases.
+                let later = (!ending.is_empty()).then(|| changes.clone().into_iter().chain(ending).collect());
+                for changes in std::iter::once(changes).chain(later) {
+                    let Some(directory) = deciding_directory(view, schema, &rule.path, &changes, &mut allowance)?
+                    else {
+                        continue;
+                    };
+                    let Some(mut stored) = document(view, &directory, &mut room)? else { continue };
+                    for above in paths_above(&directory).filter(|above| covers(&rule.path, above)) {
+                        stored.extend(lasting_value(view, above)?.map(|value| (directory.slice_ref(above), value)));
+                    }
+                    let is_readable = sender.has(view, &Needs::Keys(span_of(&directory)))?;
+                    subjects.push((rule.clone(), Siblings { directory, stored, changes, is_readable }));
                 }
-                let is_readable = sender.has(view, &Needs::Keys(span_of(&directory)))?;
-                subjects.push((rule.clone(), Siblings { directory, stored, changes, is_readable }));
             }
             Ok(subjects)
         });
@@ -197,8 +204,12 @@ fn touched(command: &Command) -> Vec<(Bytes, Touch)> {
 }
 
 fn of_put(put: &Put) -> Option<(Bytes, Touch)> {
-    let is_queued = matches!(put.owner, Owner::Lease(lease) if is_contender(&put.key, lease));
-    (put.value.is_some() && !is_queued).then(|| (put.key.to_bytes(), Touch::Put))
+    let touch = match put.owner {
+        Owner::Lease(lease) if is_contender(&put.key, lease) => None,
+        Owner::Lease(_) | Owner::Ttl { .. } => Some(Touch::Delete),
+        Owner::None | Owner::Keep => put.value.is_some().then_some(Touch::Put),
+    };
+    touch.map(|touch| (put.key.to_bytes(), touch))
 }
 
 fn add_deleted(span: &Span, touched: &mut Vec<(Bytes, Touch)>) {
@@ -231,6 +242,12 @@ fn configuration_change(view: &StoreView<'_>, change: &Change) -> Result<Option<
         ChangeKind::Put { value, .. } => Some((key, Some(value.clone()))),
         ChangeKind::Delete { .. } => lasting_value(view, &key)?.map(|_| (key, None)),
     })
+}
+
+/// The key of a change that gives a lease to a lasting key.
+fn ending_key(view: &StoreView<'_>, change: &Change) -> Result<Option<Bytes>, ReadError> {
+    let gets_lease = matches!(&change.kind, ChangeKind::Put { meta, .. } if meta.lease.is_some());
+    Ok((gets_lease && lasting_value(view, change.key.as_bytes())?.is_some()).then(|| change.key.to_bytes()))
 }
 
 /// The directory that has all changes, and all keys that may decide about them. `None` without changes.

@@ -61,7 +61,7 @@ fn failure(kind: HttpErrorKind, error: impl Into<Box<dyn Error + Send + Sync>>) 
 /// The kind decides whether the library repeats the request.
 fn of_send(error: SendFailure) -> HttpError {
     match error {
-        SendFailure::Unreachable { .. } => failure(HttpErrorKind::Connect, error),
+        SendFailure::Unreachable { .. } | SendFailure::Proxy { .. } => failure(HttpErrorKind::Connect, error),
         SendFailure::Untrusted { .. } => {
             failure(HttpErrorKind::Connect, format!("{error}; AWS_CA_BUNDLE names another CA"))
         }

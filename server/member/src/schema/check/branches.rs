@@ -114,6 +114,7 @@ impl Evaluation<'_> {
     }
 
     /// Of branches that all fail, this reports the only one for the value's type and tag, or else the one that fails deepest.
+    /// Branches that fail alike count as one.
     fn report_branches(&mut self, parts: &[SubschemaId], keyword: &str, value: &Value) -> Validity {
         if !self.is_reporting {
             return Ok(Fit::WrongType);
@@ -130,9 +131,12 @@ impl Evaluation<'_> {
             |violations: &[Violation]| !violations.iter().any(|it| it.is_of_tag && it.level == self.level + 1);
         if branches.iter().any(|violations| has_tag(violations)) {
             branches.retain(|violations| has_tag(violations));
+        } else if let Some(violation) = unknown_tag(&branches, self.level + 1) {
+            self.violations.push(violation);
+            return Ok(Fit::WrongType);
         }
         let level = |violations: &[Violation]| violations.iter().map(|violation| violation.level).max();
-        let is_only = branches.len() == 1;
+        let is_only = branches.windows(2).all(|pair| said(&pair[0]).eq(said(&pair[1])));
         let deepest = branches.into_iter().min_by_key(|violations| (Reverse(level(violations)), violations.len()));
         if let Some(violations) = deepest.filter(|violations| is_only || level(violations) > Some(self.level)) {
             self.violations.extend(violations);
@@ -143,4 +147,20 @@ impl Evaluation<'_> {
         }
         Ok(Fit::WrongType)
     }
+}
+
+fn said(violations: &[Violation]) -> impl Iterator<Item = (&String, &String)> {
+    violations.iter().map(|violation| (&violation.place, &violation.text))
+}
+
+/// One violation that names the tags of all branches, if they have them in the same field.
+fn unknown_tag(branches: &[Vec<Violation>], level: usize) -> Option<Violation> {
+    let mut tags = branches.iter().map(|violations| violations.iter().find(|it| it.is_of_tag && it.level == level));
+    let mut joined = tags.next()??.clone();
+    for tag in tags {
+        let tag = tag.filter(|tag| tag.place == joined.place)?;
+        joined.text.push_str(" or ");
+        joined.text.push_str(tag.text.strip_prefix("the value is not ")?);
+    }
+    Some(joined)
 }

@@ -38,6 +38,14 @@ fn a_wrong_keyword_is_refused_with_its_place_and_its_cause() {
 }
 
 #[test]
+fn only_a_stored_schema_may_repeat_a_name() {
+    let schema = "{\"items\": {\"required\": [\"a\"],\n\"required\": [\"b\"]}}";
+    let cause = JsonSchema::compile(schema).err().unwrap();
+    assert!(cause.contains("line 2: `required` is repeated"), "{cause}");
+    JsonSchema::compile_stored(schema).unwrap();
+}
+
+#[test]
 fn drafts_up_to_7_check_formats() {
     for (format, valid, wrong) in [
         ("date", "2024-02-29 0001-01-01", "2023-02-29 2024-2-09 20240229 +024-02-29"),

@@ -65,6 +65,18 @@ fn a_write_is_refused_for_the_faults_that_it_adds() {
 }
 
 #[test]
+fn a_refusal_of_a_union_names_the_tags_or_the_fault_of_all_variants() {
+    let mut schema = union();
+    for variant in ["Sqlite", "Pg"] {
+        schema["$defs"][variant]["additionalProperties"] = false.into();
+    }
+    assert_eq!(judge(&schema, "/c", "", "/db/kind=mysql"), "/c/db/kind: the value is not \"sqlite\" or \"pg\"");
+    for stored in ["", "/db/kind=pg"] {
+        assert!(judge(&schema, "/c", stored, "/db/prot=1").contains("'prot' was unexpected"), "{stored}");
+    }
+}
+
+#[test]
 fn each_keyword_that_relates_keys_holds_while_a_tree_grows() {
     let port = |of: &str| json!({"properties": {"port": {"type": of}}});
     let condition = json!({"if": {"properties": {"kind": {"const": "pg"}}}, "then": port("integer")});

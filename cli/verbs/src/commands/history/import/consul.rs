@@ -176,7 +176,7 @@ fn token_in(file: &Path) -> Result<String, Failure> {
     let bytes = folder::read_at_most(file, TOKEN_FILE_BYTES_MAX);
     let bytes = bytes.map_err(|error| Failure::io(&format!("cannot read {}", file.display()), &error))?;
     let text = bytes.as_deref().and_then(|bytes| text::decode(bytes).ok()).unwrap_or_default();
-    let token = text.trim().lines().next().map(str::to_owned);
+    let token = text.trim().split(['\r', '\n']).next().filter(|line| !line.is_empty()).map(str::to_owned);
     token.ok_or_else(|| Failure::Usage(format!("{} has no token; write the token of Consul into it", file.display())))
 }
 

@@ -44,7 +44,7 @@ pub fn too_large() -> String {
 }
 
 pub fn as_json(text: String, is_json: bool) -> Result<String, LineFault> {
-    // The importer's reader refuses repeated names and deep nesting, which a member accepts in a schema.
+    // The importer's reader refuses deep nesting, which a member accepts in a schema. The member refuses repeated names.
     if serde_json::from_str::<IgnoredAny>(&text).is_err() {
         return document::compact_json(&*document::read(text.as_bytes(), is_json)?);
     }

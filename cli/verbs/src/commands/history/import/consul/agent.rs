@@ -131,6 +131,7 @@ impl Agent {
             SendLimits { connect_within: self.timeout, silence_max: self.timeout, answer_bytes_max: JSON_BYTES_MAX };
         outbound::send(request, tls, limits).await.map_err(|failure| match failure {
             SendFailure::Unreachable { cause, .. } | SendFailure::Broken { cause, .. } => self.unreachable(&cause),
+            SendFailure::Proxy { .. } => Failure::Unavailable(failure.to_string()),
             SendFailure::Untrusted { cause, .. } => self.unreachable(&Tls::explain(cause)),
             SendFailure::Silent { .. } => Failure::Unavailable(format!("Consul at {}: {NO_ANSWER}", self.server)),
             SendFailure::TooLarge { .. } => too_large(&format!("the answer of Consul at {}", self.server)),
